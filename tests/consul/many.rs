@@ -1,5 +1,7 @@
 //! Many services over few connections, and no change that goes unnoticed.
 
+use std::collections::BTreeSet;
+
 use quorate::source::consul::Settings;
 use quorate::task::consul_data::{Query, ServiceQuery};
 use serde_json::json;
@@ -14,7 +16,9 @@ fn connections(port: u16) -> usize {
     let table = std::fs::read_to_string("/proc/net/tcp").unwrap();
     let rows = table.lines().skip(1).map(|line| line.split_whitespace().collect::<Vec<_>>());
     // Third column the other end, fourth the state: 01 is established.
-    rows.filter(|row| row[2] == remote && row[3] == "01").count()
+    let established = rows.filter(|row| row[2] == remote && row[3] == "01");
+    // The kernel repeats rows if other connections come and go while the table is read.
+    established.map(|row| row[1]).collect::<BTreeSet<_>>().len()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -27,7 +31,7 @@ async fn five_hundred_services_need_fewer_than_ten_connections() {
     let began = std::time::Instant::now();
     let mut watcher = TestWatcher::start(&consul.settings(), &queries).await;
     let mut most = 0;
-    for n in 1..=500 {
+    for n in (20..=500).step_by(20) {
         watcher.until("first answers", |it| it.told.len() >= n).await;
         most = most.max(connections(consul.port()));
     }

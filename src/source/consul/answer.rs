@@ -10,6 +10,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
+use super::node_dump::NodeDump;
 use super::request::Endpoint;
 use crate::task::consul_data::Instance;
 
@@ -24,6 +25,8 @@ pub(crate) enum Content {
     Checks(Arc<BTreeMap<String, u64>>),
     /// Only its index matters.
     Nodes,
+    /// A hash of the instances of each service.
+    NodeDump(Arc<NodeDump>),
     /// Keys and values; empty: absent.
     Kv(Arc<BTreeMap<String, String>>),
     /// Whether Consul has a leader.
@@ -41,6 +44,7 @@ pub(crate) fn parse(endpoint: &Endpoint, status: u16, body: &[u8]) -> Result<Con
         }
         Endpoint::Checks(_) => Content::Checks(Arc::new(checks(body)?)),
         Endpoint::Nodes(_) => Content::Nodes,
+        Endpoint::NodeDump(_) => Content::NodeDump(Arc::new(NodeDump::parse(body)?)),
         Endpoint::Kv(_) if status == 404 => Content::Kv(Arc::default()),
         Endpoint::Kv(_) => Content::Kv(Arc::new(pairs(body)?)),
         Endpoint::Leader => Content::Leader(json::<String>(body).is_ok_and(|leader| !leader.is_empty())),

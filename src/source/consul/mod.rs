@@ -3,6 +3,7 @@
 mod answer;
 pub mod client;
 pub mod error;
+mod node_dump;
 mod plan;
 mod query_schedule;
 pub mod register;

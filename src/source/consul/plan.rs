@@ -3,7 +3,8 @@
 //! A few services of a datacenter are watched one by one, with a blocking query each. More than
 //! [`super::Settings::watch_connections`] are watched together: three blocking queries (checks, the catalog, nodes)
 //! show that *something* changed, and then everything that may have changed is read. These three change with every
-//! change that the answer about a service can show; `tests/consul` checks that.
+//! change that the answer about a service can show; `tests/consul` checks that. If many services are watched, the node
+//! dump shows which of them have changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,6 +15,11 @@ use super::answer::Content;
 use super::error::ConsulError;
 use super::request::{Endpoint, Scope};
 use crate::task::consul_data::{CatalogQuery, Data, Query, RegexpQuery};
+
+/// Up to this many services are cheaper to read than the node dump.
+const DUMP_ABOVE: usize = 32;
+/// The node dump has all services. It is used if at least one in this many is watched.
+const DUMP_SHARE: usize = 4;
 
 /// How an endpoint is asked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -113,12 +119,20 @@ pub(super) fn endpoints<'a>(
     for (scope, endpoints) in services {
         let is_together = endpoints.len() > single_max;
         let kind = if is_together { Kind::Read } else { Kind::Watch };
+        if is_together && is_dump_useful(&scope, endpoints.len(), &get) {
+            plan.insert(Endpoint::NodeDump(scope.clone()), Kind::Read);
+        }
         plan.extend(endpoints.into_iter().map(|endpoint| (endpoint, kind)));
         if is_together {
             plan.extend(sentinels(&scope).map(|endpoint| (endpoint, Kind::Watch)));
         }
     }
     plan
+}
+
+fn is_dump_useful<'a>(scope: &Scope, watched: usize, get: impl Fn(&Endpoint) -> Option<&'a Content>) -> bool {
+    let [catalog, ..] = sentinels(scope);
+    watched > DUMP_ABOVE && matches!(get(&catalog), Some(Content::Catalog(all)) if all.len() <= watched * DUMP_SHARE)
 }
 
 /// The answer to a query, once everything that it needs is there.

@@ -107,6 +107,17 @@ impl QuerySchedule {
         }
     }
 
+    /// Makes sure that a request starts after `now`: `pause` after the last one, or when the current one has ended.
+    pub(super) fn request(&mut self, endpoint: &Endpoint, slot: &mut Slot, pause: Duration, now: Duration) {
+        if slot.ticket.is_some() {
+            slot.again = true;
+            return;
+        }
+        let due = slot.fresh.map_or(now, |fresh| now.max(fresh + pause));
+        let due = slot.due.filter(|_| slot.error.is_none()).map_or(due, |earlier| earlier.min(due));
+        self.set_due(endpoint, slot, Some(due));
+    }
+
     /// Changes the priority of a read.
     pub(super) fn set_rank(&mut self, endpoint: &Endpoint, slot: &mut Slot, rank: Class) {
         if slot.rank != rank {

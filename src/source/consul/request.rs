@@ -33,6 +33,8 @@ pub(crate) enum Endpoint {
     Checks(Scope),
     /// All nodes. When only a node's address or metadata changes, no other index grows.
     Nodes(Scope),
+    /// All nodes with their instances and checks. It shows which services have changed.
+    NodeDump(Scope),
     /// A key or a prefix.
     Kv(KvQuery),
 }
@@ -56,9 +58,11 @@ impl Endpoint {
 
     pub(crate) fn scope(&self) -> Scope {
         match self {
-            Self::Service { scope, .. } | Self::Catalog { scope, .. } | Self::Checks(scope) | Self::Nodes(scope) => {
-                scope.clone()
-            }
+            Self::Service { scope, .. }
+            | Self::Catalog { scope, .. }
+            | Self::Checks(scope)
+            | Self::Nodes(scope)
+            | Self::NodeDump(scope) => scope.clone(),
             Self::Kv(query) => Scope { datacenter: query.datacenter.clone(), namespace: query.namespace.clone() },
             Self::Leader => Scope::default(),
         }
@@ -71,6 +75,7 @@ impl Endpoint {
             Self::Catalog { .. } => vec!["v1", "catalog", "services"],
             Self::Checks(_) => vec!["v1", "health", "state", "any"],
             Self::Nodes(_) => vec!["v1", "catalog", "nodes"],
+            Self::NodeDump(_) => vec!["v1", "internal", "ui", "nodes"],
             Self::Kv(query) => ["v1", "kv"].into_iter().chain(query.path.split('/')).collect(),
             Self::Leader => vec!["v1", "status", "leader"],
         }
@@ -102,7 +107,7 @@ impl Endpoint {
                     add("node-meta", &format!("{key}:{value}"));
                 }
             }
-            Self::Checks(_) | Self::Nodes(_) => {}
+            Self::Checks(_) | Self::Nodes(_) | Self::NodeDump(_) => {}
         }
         add("dc", &scope.datacenter);
         add("ns", if scope.namespace.is_empty() { namespace } else { &scope.namespace });

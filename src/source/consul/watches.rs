@@ -13,6 +13,7 @@
 
 mod connection_limit;
 mod guards;
+mod invalidation;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -23,7 +24,8 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use self::connection_limit::ConnectionLimit;
 use self::guards::Guards;
-use super::answer::{Content, differing};
+use self::invalidation::Previous;
+use super::answer::Content;
 use super::client::Reply;
 use super::error::ConsulError;
 use super::plan::{self, Compiled, Kind};
@@ -41,11 +43,6 @@ const WAIT: Duration = Duration::from_secs(30);
 /// The same for the first blocking query of a watch. If Consul refuses connections, this and other watches are closed at
 /// once, but Consul counts their connections until the wait is over.
 const WAIT_FIRST: Duration = Duration::from_secs(2);
-/// A service that only *may* have changed is read again after this time for each watched service in its scope, at least
-/// after `GAP`. So the number of reads per second is limited, however many services there are.
-const SWEEP_GAP: Duration = Duration::from_millis(1);
-/// A service that has changed within this time is read before others that may have: it is the most likely one.
-const RECENT: Duration = Duration::from_mins(10);
 /// Reads at a time, for all scopes. Each has its own connection.
 const READS_MAX: usize = 3;
 /// The first wait after a failure. It doubles up to `BACKOFF_MAX`. Up to half of it is added at random.
@@ -80,13 +77,11 @@ struct Doubt {
     until: Duration,
 }
 
-/// The state of all watches.
-pub(super) struct Watches {
-    limit: ConnectionLimit,
-    queries: BTreeMap<Query, Compiled>,
+/// The watched queries, and what was reported about them.
+#[derive(Default)]
+struct Queries {
+    compiled: BTreeMap<Query, Compiled>,
     topics: BTreeMap<Query, Topic>,
-    slots: BTreeMap<Endpoint, Slot>,
-    schedule: QuerySchedule,
     /// The queries that use the answer of an endpoint.
     readers: BTreeMap<Endpoint, Vec<Query>>,
     /// Queries with an empty answer that is held back.
@@ -95,6 +90,14 @@ pub(super) struct Watches {
     waiting: usize,
     /// The errors of the queries, or the number of queries without an answer, may have changed.
     faults_moved: bool,
+}
+
+/// The state of all watches.
+pub(super) struct Watches {
+    limit: ConnectionLimit,
+    queries: Queries,
+    slots: BTreeMap<Endpoint, Slot>,
+    schedule: QuerySchedule,
     tickets: BTreeMap<u64, (Endpoint, Kind)>,
     next: u64,
     shaken: Option<Duration>,
@@ -106,14 +109,9 @@ impl Watches {
     pub(super) fn new(single_max: usize, seed: u64) -> Self {
         Self {
             limit: ConnectionLimit::new(single_max),
-            queries: BTreeMap::new(),
-            topics: BTreeMap::new(),
+            queries: Queries::default(),
             slots: BTreeMap::new(),
             schedule: QuerySchedule::default(),
-            readers: BTreeMap::new(),
-            doubted: BTreeSet::new(),
-            waiting: 0,
-            faults_moved: false,
             tickets: BTreeMap::new(),
             next: 0,
             shaken: None,
@@ -124,22 +122,24 @@ impl Watches {
 
     /// Watches these queries and no others. A new query with a known answer is reported at once.
     pub(super) fn set_queries(&mut self, queries: &BTreeSet<Query>, now: Duration) {
-        self.queries.retain(|query, _| queries.contains(query));
-        self.topics.retain(|query, _| queries.contains(query));
-        self.doubted.retain(|query| queries.contains(query));
-        self.faults_moved = true;
+        self.queries.compiled.retain(|query, _| queries.contains(query));
+        self.queries.topics.retain(|query, _| queries.contains(query));
+        self.queries.doubted.retain(|query| queries.contains(query));
+        self.queries.faults_moved = true;
         let mut new = Vec::new();
-        for query in queries.iter().filter(|query| !self.queries.contains_key(query)).cloned().collect::<Vec<_>>() {
+        for query in
+            queries.iter().filter(|query| !self.queries.compiled.contains_key(query)).cloned().collect::<Vec<_>>()
+        {
             match Compiled::new(&query) {
                 Ok(compiled) => {
-                    self.queries.insert(query.clone(), compiled);
-                    self.topics.insert(query.clone(), Topic::default());
+                    self.queries.compiled.insert(query.clone(), compiled);
+                    self.queries.topics.insert(query.clone(), Topic::default());
                     new.push(query);
                 }
                 Err(error) => self.outputs.push_back(Output::Notice(query, Err(error))),
             }
         }
-        self.waiting = self.topics.values().filter(|topic| topic.published.is_none()).count();
+        self.queries.waiting = self.queries.topics.values().filter(|topic| topic.published.is_none()).count();
         self.replan(now);
         for query in new {
             self.evaluate(&query, now);
@@ -183,7 +183,8 @@ impl Watches {
             let blocking = is_blocking.then_some(Blocking { index: slot.index, wait });
             let is_calm = self.shaken.is_none_or(|shaken| now.saturating_sub(shaken) >= SHAKEN);
             let knows = slot.content.is_some() && slot.index > 0 && slot.tries == 0 && !slot.is_plain && is_calm;
-            let known = (slot.kind == Kind::Read && knows).then_some(slot.index);
+            let is_service = matches!(endpoint, Endpoint::Service { .. });
+            let known = (slot.kind == Kind::Read && is_service && knows).then_some(slot.index);
             self.schedule.set_due(&endpoint, slot, None);
             self.schedule.set_rank(&endpoint, slot, Class::Sweep);
             (slot.ticket, slot.started, slot.is_plain, slot.has_waited) = (Some(ticket), now, false, is_blocking);
@@ -210,7 +211,7 @@ impl Watches {
 
     /// Whether the result of [`Self::faults`] may have changed since the last call.
     pub(super) fn have_faults_moved(&mut self) -> bool {
-        std::mem::take(&mut self.faults_moved)
+        std::mem::take(&mut self.queries.faults_moved)
     }
 
     /// The errors of the queries, and the number of queries without a first answer.
@@ -218,11 +219,11 @@ impl Watches {
         let failing: Vec<_> =
             self.slots.iter().filter_map(|(endpoint, slot)| Some((endpoint, slot.error.as_ref()?))).collect();
         let mut faults = BTreeMap::new();
-        for query in self.queries.keys().filter(|_| !failing.is_empty()) {
+        for query in self.queries.compiled.keys().filter(|_| !failing.is_empty()) {
             let why = failing.iter().find(|(endpoint, _)| self.depends(query, endpoint));
             faults.extend(why.map(|(_, error)| (query.clone(), (*error).clone())));
         }
-        (faults, self.waiting)
+        (faults, self.queries.waiting)
     }
 
     fn reads_out(&self) -> usize {
@@ -239,10 +240,14 @@ impl Watches {
     }
 
     fn replan(&mut self, now: Duration) {
-        let plan = plan::endpoints(&self.queries, self.limit.single_max(), |endpoint| self.content(endpoint));
+        let plan = plan::endpoints(&self.queries.compiled, self.limit.single_max(), |endpoint| self.content(endpoint));
         let gone: Vec<_> = self.slots.keys().filter(|it| !plan.contains_key(it)).cloned().collect();
         for endpoint in gone {
             self.remove(&endpoint);
+            // A change may have waited for this dump.
+            if let Endpoint::NodeDump(scope) = &endpoint {
+                self.sweep(scope, now);
+            }
         }
         for (endpoint, kind) in plan {
             if self.slots.get(&endpoint).is_some_and(|slot| slot.kind == kind) {
@@ -255,21 +260,21 @@ impl Watches {
             self.slots.insert(endpoint, slot);
         }
         let mut readers: BTreeMap<Endpoint, Vec<Query>> = BTreeMap::new();
-        for (query, compiled) in &self.queries {
+        for (query, compiled) in &self.queries.compiled {
             let basis = plan::basis(query, compiled, |endpoint| self.content(endpoint));
             let names = matches!(query, Query::Services(_)).then(|| plan::catalog(query));
             for endpoint in basis.into_iter().chain(names) {
                 readers.entry(endpoint).or_default().push(query.clone());
             }
         }
-        self.readers = readers;
+        self.queries.readers = readers;
     }
 
     fn remove(&mut self, endpoint: &Endpoint) -> Option<Slot> {
         self.cancel(endpoint);
         let slot = self.slots.remove(endpoint)?;
         self.schedule.remove(endpoint, &slot);
-        self.faults_moved |= slot.error.is_some();
+        self.queries.faults_moved |= slot.error.is_some();
         Some(slot)
     }
 
@@ -286,7 +291,7 @@ impl Watches {
         let Some(slot) = self.slots.get_mut(endpoint) else { return };
         let is_recovered = slot.tries > 0;
         let went_back = reply.index < slot.index;
-        let has_moved = reply.index != slot.index;
+        let index = slot.index;
         let old = slot.content.clone();
         let new = reply.content.clone().or_else(|| old.clone());
         let has_changed = old != new;
@@ -295,7 +300,7 @@ impl Watches {
         }
         let is_leaderless = new == Some(Content::Leader(false));
         slot.content = new;
-        self.faults_moved |= slot.error.is_some();
+        self.queries.faults_moved |= slot.error.is_some();
         slot.index = if went_back { 0 } else { reply.index };
         (slot.ticket, slot.tries, slot.error, slot.refused) = (None, 0, None, None);
         slot.fresh = Some(slot.started);
@@ -309,8 +314,8 @@ impl Watches {
         if is_recovered {
             self.hasten(endpoint, now);
         }
-        let everything = is_recovered || went_back || old.is_none();
-        self.mark(endpoint, old.as_ref(), everything, has_moved, now);
+        let previous = old.filter(|_| !is_recovered && !went_back).map(|content| Previous { content, index });
+        self.invalidate(endpoint, previous, now);
         if has_changed && matches!(endpoint, Endpoint::Catalog { .. }) {
             self.replan(now);
         }
@@ -320,6 +325,9 @@ impl Watches {
     }
 
     fn handle_failure(&mut self, endpoint: &Endpoint, error: &ConsulError, now: Duration) {
+        if let Endpoint::NodeDump(scope) = endpoint {
+            return self.handle_dump_failure(scope, error, now);
+        }
         let Some(tries) = self.slots.get(endpoint).map(|slot| slot.tries) else { return };
         let doubled = BACKOFF.saturating_mul(1 << tries.min(6)).min(BACKOFF_MAX);
         let wait = self.spread(if error.is_lasting() { BACKOFF_MAX } else { doubled }, 2);
@@ -331,8 +339,8 @@ impl Watches {
         self.schedule.set_due(endpoint, slot, Some(now + wait));
         slot.tries = slot.tries.saturating_add(1);
         if slot.error.replace(error.clone()).as_ref() != Some(error) {
-            self.faults_moved = true;
-            let told: Vec<_> = self.queries.keys().filter(|it| self.depends(it, endpoint)).cloned().collect();
+            self.queries.faults_moved = true;
+            let told: Vec<_> = self.queries.compiled.keys().filter(|it| self.depends(it, endpoint)).cloned().collect();
             for query in told {
                 self.outputs.push_back(Output::Notice(query, Err(error.clone())));
             }
@@ -354,60 +362,13 @@ impl Watches {
         }
     }
 
-    /// Marks the services that have changed, or may have, after the answer of a sentinel.
-    fn mark(&mut self, sentinel: &Endpoint, old: Option<&Content>, everything: bool, has_moved: bool, now: Duration) {
-        if !has_moved && !everything {
-            return;
-        }
-        let new = self.content(sentinel).cloned();
-        let (moved, all): (BTreeSet<String>, bool) = match (sentinel, old, &new) {
-            (Endpoint::Checks(_), Some(Content::Checks(old)), Some(Content::Checks(new))) => {
-                let moved = differing(old, new);
-                let all = everything || moved.contains("");
-                (moved, all)
-            }
-            (Endpoint::Catalog { node_meta, .. }, Some(Content::Catalog(old)), Some(Content::Catalog(new)))
-                if node_meta.is_empty() =>
-            {
-                (differing(old, new), true)
-            }
-            (Endpoint::Catalog { node_meta, .. }, ..) if !node_meta.is_empty() => return,
-            (Endpoint::Checks(_) | Endpoint::Nodes(_) | Endpoint::Catalog { .. }, ..) => (BTreeSet::new(), true),
-            _ => return,
-        };
-        let scope = sentinel.scope();
-        let services =
-            self.slots.keys().filter(|it| matches!(it, Endpoint::Service { scope: own, .. } if *own == scope));
-        let sweep = SWEEP_GAP.saturating_mul(u32::try_from(services.count()).unwrap_or(u32::MAX)).max(GAP);
-        for (endpoint, slot) in self.slots.iter_mut().filter(|(_, slot)| slot.kind == Kind::Read) {
-            let Endpoint::Service { scope: own, name, .. } = endpoint else { continue };
-            let is_urgent = moved.contains(name);
-            if *own != scope || !(is_urgent || all) {
-                continue;
-            }
-            let is_recent = slot.changed.is_some_and(|changed| now.saturating_sub(changed) < RECENT);
-            if is_urgent {
-                self.schedule.set_rank(endpoint, slot, Class::Urgent);
-            } else if is_recent && !slot.is_urgent() {
-                self.schedule.set_rank(endpoint, slot, Class::Recent);
-            }
-            if slot.ticket.is_some() {
-                slot.again = true;
-                continue;
-            }
-            let pause = if is_urgent { GAP } else { sweep };
-            let due = slot.fresh.map_or(now, |fresh| now.max(fresh + pause));
-            let due = slot.due().filter(|_| slot.error.is_none()).map_or(due, |earlier| earlier.min(due));
-            self.schedule.set_due(endpoint, slot, Some(due));
-        }
-    }
-
     /// The queries that an answer may affect: those that use it, and those with an empty answer that is held back.
     fn concerned(&self, endpoint: &Endpoint, has_changed: bool) -> BTreeSet<Query> {
-        let is_unanswered = |query: &Query| self.topics.get(query).is_some_and(|topic| topic.published.is_none());
-        let readers = self.readers.get(endpoint).into_iter().flatten();
+        let is_unanswered =
+            |query: &Query| self.queries.topics.get(query).is_some_and(|topic| topic.published.is_none());
+        let readers = self.queries.readers.get(endpoint).into_iter().flatten();
         let concerned = readers.filter(|query| has_changed || is_unanswered(query));
-        concerned.chain(&self.doubted).cloned().collect()
+        concerned.chain(&self.queries.doubted).cloned().collect()
     }
 
     /// Whether an answer or a failure of the endpoint affects the query.
@@ -428,7 +389,7 @@ impl Watches {
 
     /// Reports the data of a query if it is new and trusted.
     fn evaluate(&mut self, query: &Query, now: Duration) {
-        let Some(compiled) = self.queries.get(query) else { return };
+        let Some(compiled) = self.queries.compiled.get(query) else { return };
         let get = |endpoint: &Endpoint| self.content(endpoint);
         let Some(data) = plan::compose(query, compiled, get) else { return };
         let mut basis = plan::basis(query, compiled, get);
@@ -436,10 +397,10 @@ impl Watches {
             basis.push(plan::catalog(query));
         }
         let shaken = self.shaken;
-        let Some(topic) = self.topics.get_mut(query) else { return };
+        let Some(topic) = self.queries.topics.get_mut(query) else { return };
         if topic.published.as_deref() == Some(&data) {
             topic.doubt = None;
-            self.doubted.remove(query);
+            self.queries.doubted.remove(query);
             return;
         }
         let vanished = plan::is_empty(&data) && topic.published.as_deref().is_some_and(|old| !plan::is_empty(old));
@@ -450,19 +411,19 @@ impl Watches {
                 Doubt { since: now, until: now + if was_shaken { SETTLE_SHAKEN } else { SETTLE } }
             });
             topic.doubt = Some(doubt);
-            self.doubted.insert(query.clone());
+            self.queries.doubted.insert(query.clone());
             if !self.is_confirmed(&basis, doubt, now) {
                 return;
             }
         }
         let data = Arc::new(data);
-        if let Some(topic) = self.topics.get_mut(query) {
+        if let Some(topic) = self.queries.topics.get_mut(query) {
             let is_first = topic.published.is_none();
             (topic.published, topic.doubt) = (Some(Arc::clone(&data)), None);
-            self.doubted.remove(query);
+            self.queries.doubted.remove(query);
             if is_first {
-                self.waiting = self.waiting.saturating_sub(1);
-                self.faults_moved = true;
+                self.queries.waiting = self.queries.waiting.saturating_sub(1);
+                self.queries.faults_moved = true;
             }
         }
         self.outputs.push_back(Output::Notice(query.clone(), Ok(data)));

@@ -96,7 +96,7 @@ impl Watches {
 
     /// Whether watching services together takes fewer connections than now.
     fn can_save_connections(&self) -> bool {
-        let together = plan::endpoints(&self.queries, FEW, |endpoint| self.content(endpoint));
+        let together = plan::endpoints(&self.queries.compiled, FEW, |endpoint| self.content(endpoint));
         let needed = together.values().filter(|kind| **kind == Kind::Watch).count();
         needed < self.slots.values().filter(|slot| slot.kind == Kind::Watch).count()
     }

@@ -17,7 +17,9 @@ impl<'a> Guards<'a> {
     }
 
     pub(super) fn allow(&mut self, endpoint: &'a Endpoint) -> bool {
-        let Endpoint::Service { scope, .. } = endpoint else { return *endpoint == Endpoint::Leader };
+        let (Endpoint::Service { scope, .. } | Endpoint::NodeDump(scope)) = endpoint else {
+            return *endpoint == Endpoint::Leader;
+        };
         *self.scopes.entry(scope).or_insert_with(|| self.watches.is_guarded(scope))
     }
 }

@@ -2,6 +2,7 @@ use super::*;
 use crate::task::consul_data::{Instance, KvQuery, RegexpQuery, ServiceQuery};
 
 mod connection_limit;
+mod node_dump;
 
 /// The watches, a clock, and the requests that are out.
 struct Bench {

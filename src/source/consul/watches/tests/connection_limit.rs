@@ -23,6 +23,7 @@ fn answer(bench: &mut Bench, endpoint: &Endpoint) {
         Endpoint::Catalog { .. } => names(&["a"]),
         Endpoint::Checks(_) => checks(&[]),
         Endpoint::Nodes(_) => Content::Nodes,
+        Endpoint::NodeDump(_) => Content::NodeDump(Arc::default()),
         Endpoint::Kv(_) => Content::Kv(Arc::default()),
         Endpoint::Leader => Content::Leader(true),
     };

@@ -1,0 +1,133 @@
+//! Many services are watched together, and the node dump selects those to read.
+
+use super::*;
+use crate::source::consul::node_dump::NodeDump;
+
+const SERVICES: usize = 40;
+
+/// The watches, and a Consul that answers their reads.
+struct Site {
+    bench: Bench,
+    index: u64,
+    /// The index of each service.
+    indexes: BTreeMap<String, u64>,
+    dump: Result<NodeDump, ConsulError>,
+}
+
+impl Site {
+    fn new() -> Self {
+        let indexes: BTreeMap<String, u64> = (0..SERVICES).map(|n| (format!("s{n}"), 1)).collect();
+        let bench = Bench::new(&indexes.keys().map(|name| service(name)).collect::<Vec<_>>());
+        let dump = Ok(NodeDump { services: indexes.clone(), instances: SERVICES });
+        let mut site = Self { bench, index: 1, indexes, dump };
+        site.bench.reply(&Endpoint::Checks(Scope::default()), Ok((1, checks(&[]))));
+        site.bench.reply(&Endpoint::Nodes(Scope::default()), Ok((1, Content::Nodes)));
+        site.answer_catalog();
+        assert_eq!(site.reads().len(), SERVICES);
+        site
+    }
+
+    fn answer_catalog(&mut self) {
+        let [catalog, ..] = plan::sentinels(&Scope::default());
+        let all: Vec<&str> = self.indexes.keys().map(String::as_str).collect();
+        self.bench.reply(&catalog, Ok((self.index, names(&all))));
+    }
+
+    /// Changes an instance. Returns the services that are read because of it.
+    fn change(&mut self, name: &str) -> Vec<String> {
+        self.index += 1;
+        self.indexes.insert(name.into(), self.index);
+        if let Some(hash) = self.dump.as_mut().ok().and_then(|dump| dump.services.get_mut(name)) {
+            *hash = self.index;
+        }
+        self.answer_catalog();
+        self.reads()
+    }
+
+    /// Answers all reads of the next five seconds. Returns the services among them.
+    fn reads(&mut self) -> Vec<String> {
+        let mut read = BTreeSet::new();
+        for _ in 0..100 {
+            for endpoint in self.bench.out.keys().cloned().collect::<Vec<_>>() {
+                let reply = match &endpoint {
+                    Endpoint::Service { name, .. } => {
+                        read.insert(name.clone());
+                        Ok((self.indexes[name], instances(&["a"])))
+                    }
+                    Endpoint::NodeDump(_) => self.dump.clone().map(|dump| (self.index, Content::NodeDump(dump.into()))),
+                    _ => continue,
+                };
+                self.bench.reply(&endpoint, reply);
+            }
+            self.bench.pass(50);
+        }
+        read.into_iter().collect()
+    }
+}
+
+#[test]
+fn only_the_changed_service_is_read() {
+    let mut site = Site::new();
+    assert_eq!(site.change("s7"), ["s7"]);
+    assert_eq!(site.change("s9"), ["s9"]);
+}
+
+#[test]
+fn without_the_dump_all_services_are_read_until_it_works_again() {
+    let mut site = Site::new();
+    let working = std::mem::replace(&mut site.dump, Err(ConsulError::Response { status: 403, body: String::new() }));
+    assert_eq!([site.change("s7").len(), site.change("s7").len()], [SERVICES; 2]);
+    assert!(site.bench.watches.faults().0.is_empty() && site.bench.notices.iter().all(|(_, data)| data.is_ok()));
+    site.dump = working;
+    site.bench.pass(600_000);
+    assert_eq!(site.reads().len(), SERVICES);
+    assert_eq!(site.change("s7"), ["s7"]);
+}
+
+#[test]
+fn a_dump_that_costs_more_than_all_reads_is_not_used() {
+    let mut site = Site::new();
+    site.dump.as_mut().unwrap().instances = 100_000;
+    assert_eq!(site.change("s7"), ["s7"]);
+    assert_eq!(site.change("s7").len(), SERVICES);
+}
+
+#[test]
+fn a_service_that_the_dump_lacks_is_read_after_every_change() {
+    let mut site = Site::new();
+    site.dump.as_mut().unwrap().services.remove("s7");
+    site.change("s1");
+    assert_eq!(site.change("s7"), ["s7"]);
+}
+
+#[test]
+fn a_change_is_not_lost_when_the_catalog_becomes_too_large_for_the_dump() {
+    let mut site = Site::new();
+    site.indexes.extend((0..1000).map(|n| (format!("other{n}"), 2)));
+    assert_eq!(site.change("s7").len(), SERVICES);
+}
+
+#[test]
+fn a_read_between_two_equal_hashes_is_repeated() {
+    let mut site = Site::new();
+    let sentinel = Endpoint::Checks(Scope::default());
+    // The read sees index 3, of which neither the checks nor the dump know.
+    site.indexes.insert("s7".into(), 3);
+    site.bench.reply(&sentinel, Ok((2, checks(&[("s7", 1)]))));
+    assert_eq!(site.reads(), ["s7"]);
+    // Index 4 undoes that change.
+    site.index = 4;
+    site.bench.reply(&sentinel, Ok((4, checks(&[("s7", 1)]))));
+    assert_eq!(site.reads(), ["s7"], "it may have seen a check that is gone");
+    site.answer_catalog();
+    assert_eq!(site.reads(), ["s7"], "it may have seen an instance that is gone");
+}
+
+#[test]
+fn all_services_are_read_when_the_index_goes_back() {
+    let mut site = Site::new();
+    site.change("s7");
+    site.index = 1;
+    site.answer_catalog();
+    assert_eq!(site.reads().len(), SERVICES);
+}
