@@ -1,6 +1,8 @@
 //! Names and numbers in messages. Each has its own type, so that two `u64`s are never confused.
 
+use std::cmp::Ordering;
 use std::fmt;
+use std::hash::{Hash, Hasher};
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -25,7 +27,7 @@ pub enum MemberIdError {
 
 /// The name of an agent: 1 to 63 of `A-Z a-z 0-9 . _ -`. The lowest in byte order leads. Copies share the text: it is
 /// in every message, voter and run.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Eq)]
 pub struct MemberId {
     /// The first eight bytes as a number. It decides most comparisons. Missing bytes are zero, which no name has.
     start: u64,
@@ -55,6 +57,42 @@ impl MemberId {
     /// The name as text.
     pub fn as_str(&self) -> &str {
         &self.text
+    }
+
+    /// Whether `start` has the whole name and its end.
+    #[inline]
+    fn is_short(&self) -> bool {
+        self.text.len() < size_of::<u64>()
+    }
+}
+
+impl PartialEq for MemberId {
+    #[inline]
+    fn eq(&self, other: &Self) -> bool {
+        self.start == other.start && (self.is_short() || self.text == other.text)
+    }
+}
+
+impl Ord for MemberId {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        match self.start.cmp(&other.start) {
+            Ordering::Equal if !self.is_short() => self.text.cmp(&other.text),
+            order => order,
+        }
+    }
+}
+
+impl PartialOrd for MemberId {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Hash for MemberId {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.text.hash(state);
     }
 }
 

@@ -205,6 +205,13 @@ proptest! {
     }
 
     #[test]
+    fn ids_compare_like_their_text(one in "a{5,9}[ab]{0,2}", other in "a{5,9}[ab]{0,2}") {
+        let ids = [&one, &other].map(|text| MemberId::new(text).ok());
+        prop_assert_eq!(ids[0].cmp(&ids[1]), one.cmp(&other));
+        prop_assert_eq!(ids[0] == ids[1], one == other);
+    }
+
+    #[test]
     fn damaged_messages_never_panic_and_have_one_form(
         message in message(),
         at in any::<prop::sample::Index>(),

@@ -19,7 +19,7 @@ use quorate_proto::message::{Entry, VOTERS_KEY};
 use tracing::warn;
 
 use super::traffic_keys::TrafficKeys;
-use crate::cluster::leadership::tiebreaker;
+use crate::cluster::leadership::registers::TIEBREAKER_KEY;
 use crate::keyring::{Agreed, REGISTER};
 
 /// Registers that are stored unencrypted. A new leader needs the journal of runs at once. The access registers say who
@@ -27,7 +27,7 @@ use crate::keyring::{Agreed, REGISTER};
 /// tokens are hashes.
 const PLAIN: [&str; 5] = ["run/", "placed/", "begun/", "token/", "access/"];
 /// The registers that the cluster core itself reads.
-const OF_THE_CORE: [&str; 2] = [VOTERS_KEY, tiebreaker::KEY];
+const OF_THE_CORE: [&str; 2] = [VOTERS_KEY, TIEBREAKER_KEY];
 
 /// Whether the value of this register is encrypted. The set of voters and the keys of the cluster are not, because they
 /// are needed to find and decrypt the rest.
@@ -271,7 +271,7 @@ mod tests {
         for key in ["task/a", "history/a", "history-0/a", "applied/a", "asked/a", "cancelled/a", "state/a", "new/a"] {
             assert!(is_sealed(key), "{key}");
         }
-        for key in [VOTERS_KEY, tiebreaker::KEY, REGISTER, "run/a", "token/a", "access/bootstrap"] {
+        for key in [VOTERS_KEY, TIEBREAKER_KEY, REGISTER, "run/a", "token/a", "access/bootstrap"] {
             assert!(!is_sealed(key), "{key}");
         }
         let at_rest = of_cluster(&[1], None);

@@ -51,6 +51,9 @@ use std::time::Duration;
 
 use runner::{Bounds, explore_all};
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Generated states of a model in the short run. Most models are bounded by this number instead of time, so that they
 /// do the same work on every machine.
 const STATES: usize = 400_000;

@@ -7,8 +7,12 @@
 #![expect(clippy::unwrap_used, reason = "the simulator's own mistakes shall stop it")]
 
 mod cluster;
+mod event_queue;
 mod gossip;
 mod history;
 mod leadership;
 mod net;
 mod seeds;
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -21,3 +21,17 @@ impl Now {
         self.mono.saturating_sub(earlier.mono).max(self.boot.saturating_sub(earlier.boot))
     }
 }
+
+/// When to wake up, on the clock `mono`, and why.
+pub(super) type Timeout = Option<(Duration, &'static str)>;
+
+/// The earliest of these timeouts. Of equal ones, the first.
+pub(super) fn earliest<const N: usize>(timeouts: [Timeout; N]) -> Timeout {
+    let mut earliest: Timeout = None;
+    for (at, why) in timeouts.iter().flatten() {
+        if earliest.is_none_or(|(first, _)| *at < first) {
+            earliest = Some((*at, why));
+        }
+    }
+    earliest
+}

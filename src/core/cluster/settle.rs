@@ -10,6 +10,7 @@ use quorate_proto::codec;
 use quorate_proto::message::{Body, Message, Renewal, Voter};
 use quorate_proto::seal::{KIND_GOSSIP, KIND_RENEWAL};
 
+use super::clock::earliest;
 use super::encoding::{control_bytes, plain_bytes};
 use super::leadership::{self, Peer};
 use super::member::{Member, MemberState};
@@ -40,13 +41,14 @@ impl Cluster {
             self.contact.make();
         }
         // A single agent needs no other one, and so has no reason to be without a leader.
-        if !self.leadership.reason().is_empty()
+        let reason = self.leadership.reason(now);
+        if !reason.is_empty()
             && let Some(advice) = self.contact.news(now.mono)
         {
             self.outputs.push_back(Output::Event(Event::Unanswered { advice }));
         }
-        self.renew_view(now);
-        self.timeout = [self.membership.poll_timeout(), self.leadership.poll_timeout()].into_iter().flatten().min();
+        self.renew_view(reason, now);
+        self.timeout = earliest([self.membership.poll_timeout(), self.leadership.poll_timeout()]);
     }
 
     /// Carries out the outputs of leadership. Returns whether one of them was passed to membership.
@@ -176,16 +178,15 @@ impl Cluster {
         views.into()
     }
 
-    /// Why there is no leader, and what to check if nobody answers.
-    fn reason(&self, now: Now) -> String {
-        let reason = self.leadership.reason();
+    /// Adds what to check if nobody answers to the reason why there is no leader.
+    fn with_advice(&self, reason: String, now: Now) -> String {
         match self.contact.advice(now.mono).filter(|_| !reason.is_empty()) {
             Some(advice) => format!("{reason}; {advice}"),
-            None => reason.to_owned(),
+            None => reason,
         }
     }
 
-    fn renew_view(&mut self, now: Now) {
+    fn renew_view(&mut self, reason: String, now: Now) {
         let voters = self.leadership.voters();
         let leader = self.leadership.leader().cloned();
         let members = self.member_views(&voters, leader.as_ref(), now);
@@ -213,7 +214,7 @@ impl Cluster {
             mode: self.settings.mode,
             formed: self.leadership.is_formed(),
             cluster: self.leadership.durable().cluster,
-            reason: self.reason(now),
+            reason: self.with_advice(reason, now),
             alarms: self.leadership.alarms().cloned().collect(),
             tiebreaker,
         };

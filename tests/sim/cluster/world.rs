@@ -3,8 +3,7 @@
 //! `net` handles datagrams and wake-ups; everything else waits in one queue. After every event the checkers see what
 //! happened, and the first violation ends the run.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -21,6 +20,7 @@ use super::host::{Host, Input, RunNumber};
 use super::overlaps::{Broken, Journal, Overlaps};
 use super::registers;
 use super::scenario::{MS, SECOND, Scenario};
+use crate::event_queue::EventQueue;
 use crate::leadership::checkers::Checkers;
 use crate::leadership::clock::{HostClock, Real};
 use crate::leadership::dice::Dice;
@@ -93,25 +93,6 @@ pub(super) enum Happening {
     NextFault,
 }
 
-struct Scheduled(Real, u64, Happening);
-
-impl PartialEq for Scheduled {
-    fn eq(&self, other: &Self) -> bool {
-        (self.0, self.1) == (other.0, other.1)
-    }
-}
-impl Eq for Scheduled {}
-impl PartialOrd for Scheduled {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-impl Ord for Scheduled {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (self.0, self.1).cmp(&(other.0, other.1))
-    }
-}
-
 pub(super) struct World {
     pub(super) scenario: Scenario,
     pub(super) rules: Rules,
@@ -125,8 +106,7 @@ pub(super) struct World {
     pub(super) gaps: Gaps,
     pub(super) stats: Stats,
     pub(super) checkers: Checkers,
-    queue: BinaryHeap<Reverse<Scheduled>>,
-    number: u64,
+    queue: EventQueue<Happening>,
     pub(super) lives: u32,
     disks: u32,
     pub(super) runs: RunNumber,
@@ -182,8 +162,7 @@ impl World {
             gaps: Gaps::default(),
             stats: Stats::default(),
             checkers: Checkers::default(),
-            queue: BinaryHeap::new(),
-            number: 0,
+            queue: EventQueue::new(),
             lives: 0,
             disks: 0,
             runs: 0,
@@ -260,8 +239,7 @@ impl World {
     }
 
     pub(super) fn at(&mut self, at: Real, what: Happening) {
-        self.number += 1;
-        self.queue.push(Reverse(Scheduled(at.max(self.real()), self.number, what)));
+        self.queue.push(at.max(self.real()), what);
     }
 
     pub(super) fn after(&mut self, delay: Real, what: Happening) {
@@ -286,11 +264,10 @@ impl World {
     /// Runs until `end`, or to the first violation.
     pub(super) fn run_until(&mut self, end: Real) -> Result<(), Violation> {
         loop {
-            let next = self.queue.peek().map_or(end, |Reverse(Scheduled(at, ..))| (*at).min(end));
+            let next = self.queue.next_time().map_or(end, |at| at.min(end));
             if let Some(arrival) = self.net.next(Duration::from_micros(next)) {
                 self.arrive(arrival);
-            } else if self.queue.peek().is_some_and(|Reverse(Scheduled(at, ..))| *at <= end) {
-                let Some(Reverse(Scheduled(_, _, what))) = self.queue.pop() else { return Ok(()) };
+            } else if let Some((_, what)) = self.queue.pop_until(end) {
                 self.happen(what);
             } else {
                 return Ok(());

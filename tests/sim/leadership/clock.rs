@@ -50,7 +50,7 @@ impl HostClock {
     }
 
     fn compute(&self, real: Real) -> Now {
-        let passed = Duration::from_micros(real.saturating_sub(self.since)).mul_f64(self.rate);
+        let passed = Duration::from_nanos(scale(real.saturating_sub(self.since) * 1_000, self.rate));
         match self.flow {
             Flow::Runs => Now { mono: self.mono + passed, boot: self.boot + passed },
             Flow::Frozen => Now { mono: self.mono, boot: self.boot },
@@ -64,8 +64,8 @@ impl HostClock {
         if left.is_zero() {
             return real;
         }
-        let micros = left.div_f64(self.rate).as_micros();
-        real.saturating_add(u64::try_from(micros).unwrap_or(u64::MAX / 2)).saturating_add(2)
+        let nanos = u64::try_from(left.as_nanos()).unwrap_or(u64::MAX);
+        real + scale(nanos, self.rate.recip()) / 1_000 + 2
     }
 
     fn rebase(&mut self, real: Real) {
@@ -83,6 +83,17 @@ impl HostClock {
         self.rebase(real);
         self.flow = flow;
     }
+}
+
+/// Multiplies and rounds. `Duration::mul_f64` takes several times as long.
+#[expect(
+    clippy::cast_precision_loss,
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "exact for 100 days, and rates are positive"
+)]
+fn scale(nanos: u64, factor: f64) -> u64 {
+    (nanos as f64 * factor + 0.5) as u64
 }
 
 #[cfg(test)]

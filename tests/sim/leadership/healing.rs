@@ -11,6 +11,7 @@ use quorate_proto::message::{VOTERS_KEY, Value, Voter, decode_voters};
 use super::clock::{CALM_DRIFT, Flow, Real};
 use super::facts::Violation;
 use super::network::Weather;
+use super::node::Host;
 use super::scenario::{Advice, SECOND};
 use super::world::{GRANT, World};
 
@@ -94,8 +95,11 @@ impl World {
     fn what_is_wrong_with_leader(&self) -> Option<String> {
         let leaders = self.leaders();
         let [leader] = leaders[..] else {
-            let tell = |m: &Leadership| format!("{}: {} (voters {:?})", m.process().id, m.reason(), m.voters());
-            let reasons: Vec<String> = self.machines().map(tell).collect();
+            let tell = |host: &Host| {
+                let machine = &host.running.as_ref()?.machine;
+                Some(format!("{}: {} (voters {:?})", host.id, machine.reason(host.now(self.real)), machine.voters()))
+            };
+            let reasons: Vec<String> = self.hosts.iter().filter_map(tell).collect();
             return Some(format!("{} leaders; {}", leaders.len(), reasons.join("; ")));
         };
         let machine = &self.hosts[leader].running.as_ref()?.machine;

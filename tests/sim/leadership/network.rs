@@ -30,6 +30,7 @@ pub(crate) struct Network {
     size: usize,
     cut: Vec<bool>,
     pub(crate) weather: Weather,
+    pub(crate) sent: u64,
     pub(crate) lost: u64,
     pub(crate) duplicated: u64,
     pub(crate) cut_off: u64,
@@ -37,7 +38,15 @@ pub(crate) struct Network {
 
 impl Network {
     pub(crate) fn new(size: usize) -> Self {
-        Self { size, cut: vec![false; size * size], weather: Weather::USUAL, lost: 0, duplicated: 0, cut_off: 0 }
+        Self {
+            size,
+            cut: vec![false; size * size],
+            weather: Weather::USUAL,
+            sent: 0,
+            lost: 0,
+            duplicated: 0,
+            cut_off: 0,
+        }
     }
 
     pub(crate) fn is_cut(&self, from: usize, to: usize) -> bool {

@@ -24,7 +24,7 @@ const SUSPECT_AFTER: Real = 400 * MS;
 pub(crate) const DOWN_AFTER: Real = 1_200 * MS;
 
 /// One look from one host at another.
-pub(crate) fn look(contact: &mut Contact, other: &Host, reachable: bool, real: Real, local: Duration) {
+pub(crate) fn look(contact: &mut Contact, other: &Host, reachable: bool, real: Real, local: impl FnOnce() -> Duration) {
     let life = other.running.as_ref().map_or(0, |r| r.life);
     if reachable && (!contact.reachable || contact.life != life) {
         *contact = Contact {
@@ -32,7 +32,7 @@ pub(crate) fn look(contact: &mut Contact, other: &Host, reachable: bool, real: R
             since: real,
             instance: Some(other.disk.durable.instance),
             life,
-            alive_since: local,
+            alive_since: local(),
         };
     } else if !reachable && contact.reachable {
         contact.reachable = false;
@@ -53,7 +53,25 @@ fn verdict(contact: &Contact, real: Real) -> Option<MemberState> {
     })
 }
 
-/// The whole advice that one host gets.
+/// The members as a correct failure detector of this host sees them.
+fn accurate(me: usize, hosts: &[Host], real: Real) -> impl Iterator<Item = (&MemberId, Peer)> {
+    let others = hosts[me].contacts.iter().zip(hosts).enumerate().filter(move |(i, _)| *i != me);
+    others.filter_map(move |(_, (contact, other))| {
+        let peer = Peer {
+            instance: contact.instance?,
+            addr: other.addr,
+            generation: Generation(u64::from(contact.life)),
+            state: verdict(contact, real)?,
+            alive_since: contact.alive_since,
+            has_horizon: true,
+            has_tiebreaker: true,
+            role: other.role,
+        };
+        Some((&other.id, peer))
+    })
+}
+
+/// The whole advice that one host gets. `None`: the same as `before`.
 pub(crate) fn advise(
     me: usize,
     hosts: &[Host],
@@ -61,25 +79,11 @@ pub(crate) fn advise(
     before: &BTreeMap<MemberId, Peer>,
     real: Real,
     dice: &mut Dice,
-) -> BTreeMap<MemberId, Peer> {
-    let mut peers = BTreeMap::new();
-    for (i, contact) in hosts[me].contacts.iter().enumerate().filter(|(i, _)| *i != me) {
-        let other = &hosts[i];
-        if let (Some(state), Some(instance)) = (verdict(contact, real), contact.instance) {
-            let generation = Generation(u64::from(contact.life));
-            let peer = Peer {
-                instance,
-                addr: other.addr,
-                generation,
-                state,
-                alive_since: contact.alive_since,
-                has_horizon: true,
-                has_tiebreaker: true,
-                role: other.role,
-            };
-            peers.insert(other.id.clone(), peer);
-        }
+) -> Option<BTreeMap<MemberId, Peer>> {
+    if advice == Advice::Accurate && accurate(me, hosts, real).eq(before.iter().map(|(id, peer)| (id, *peer))) {
+        return None;
     }
+    let mut peers: BTreeMap<_, _> = accurate(me, hosts, real).map(|(id, peer)| (id.clone(), peer)).collect();
     match advice {
         Advice::Accurate => {}
         Advice::Erratic => {
@@ -96,12 +100,12 @@ pub(crate) fn advise(
         Advice::Alone => peers.values_mut().for_each(|peer| peer.state = MemberState::Down),
         Advice::Lying => {
             if !dice.percent(20) {
-                return before.clone();
+                return None;
             }
-            return lie(me, hosts, real, dice);
+            peers = lie(me, hosts, real, dice);
         }
     }
-    peers
+    (peers != *before).then_some(peers)
 }
 
 fn any_state(dice: &mut Dice) -> MemberState {

@@ -17,6 +17,7 @@ pub(super) fn run(scenario: &Scenario, rules: Rules, seed: u64, trace: bool) -> 
         Err(Violation { invariant: "panic", text, at: world.real })
     });
     let mut stats = std::mem::take(&mut world.stats);
+    stats.add("messages", world.network.sent);
     stats.add("lost messages", world.network.lost);
     stats.add("doubled messages", world.network.duplicated);
     stats.add("messages into a cut", world.network.cut_off);

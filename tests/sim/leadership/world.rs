@@ -8,8 +8,7 @@ mod processes;
 mod views;
 mod wires;
 
-use std::cmp::Ordering;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -29,6 +28,7 @@ use super::node::{Contact, Host, Input};
 use super::resource::Resources;
 use super::scenario::{Advice, MS, Scenario};
 use super::stats::Stats;
+use crate::event_queue::EventQueue;
 
 /// D of an ordinary process.
 pub(crate) const GRANT: Duration = Duration::from_millis(1_050);
@@ -132,29 +132,6 @@ pub(crate) enum Healing {
     Advice,
 }
 
-struct Scheduled {
-    at: Real,
-    number: u64,
-    what: Happening,
-}
-
-impl PartialEq for Scheduled {
-    fn eq(&self, other: &Self) -> bool {
-        self.cmp(other) == Ordering::Equal
-    }
-}
-impl Eq for Scheduled {}
-impl PartialOrd for Scheduled {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-impl Ord for Scheduled {
-    fn cmp(&self, other: &Self) -> Ordering {
-        (other.at, other.number).cmp(&(self.at, self.number))
-    }
-}
-
 pub(crate) struct World {
     pub(crate) scenario: Scenario,
     pub(crate) rules: Rules,
@@ -166,8 +143,7 @@ pub(crate) struct World {
     pub(crate) stats: Stats,
     pub(crate) resources: Resources,
     checkers: Checkers,
-    queue: BinaryHeap<Scheduled>,
-    number: u64,
+    queue: EventQueue<Happening>,
     lives: u32,
     disks: u32,
     values: u64,
@@ -209,8 +185,7 @@ impl World {
             stats: Stats::default(),
             resources: Resources::default(),
             checkers: Checkers::default(),
-            queue: BinaryHeap::new(),
-            number: 0,
+            queue: EventQueue::new(),
             lives: 0,
             disks: 0,
             values: 0,
@@ -272,8 +247,7 @@ impl World {
     }
 
     pub(crate) fn at(&mut self, at: Real, what: Happening) {
-        self.number += 1;
-        self.queue.push(Scheduled { at, number: self.number, what });
+        self.queue.push(at, what);
     }
 
     pub(crate) fn after(&mut self, delay: Real, what: Happening) {
@@ -282,11 +256,7 @@ impl World {
 
     /// Runs until `end`, or to the first violation.
     pub(crate) fn run_until(&mut self, end: Real) -> Result<(), Violation> {
-        while let Some(next) = self.queue.peek() {
-            if next.at > end {
-                break;
-            }
-            let Some(Scheduled { at, what, .. }) = self.queue.pop() else { break };
+        while let Some((at, what)) = self.queue.pop_until(end) {
             self.real = self.real.max(at);
             self.happen(what);
             if self.broken.is_none() {

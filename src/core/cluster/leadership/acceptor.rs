@@ -41,6 +41,8 @@ pub(crate) struct Acceptor {
     voters: Option<(Stamp, Voters)>,
     /// The horizon in that register (R22).
     horizon: Horizon,
+    /// The register of the tiebreaker, decoded once.
+    tiebreaker: Option<Stamp>,
     /// Registers up to this stamp have been removed.
     removed: Stamp,
     /// How many registers are tombstones.
@@ -73,6 +75,7 @@ impl Acceptor {
             durable,
             voters: None,
             horizon: Horizon::default(),
+            tiebreaker: None,
             removed: Stamp::default(),
             deleted: 0,
             grant,
@@ -88,7 +91,7 @@ impl Acceptor {
             heard: epoch,
             replaced: Vec::new(),
         };
-        acceptor.read_voters();
+        acceptor.decode_registers();
         acceptor.count_deleted();
         acceptor
     }
@@ -146,16 +149,22 @@ impl Acceptor {
     }
 
     fn note(&mut self, changes: &[Change]) {
-        let is_voters = |c: &Change| matches!(c, Change::Register { key, .. } if key == VOTERS_KEY);
-        if changes.iter().any(is_voters) {
-            self.read_voters();
+        let is_decoded = |change: &Change| match change {
+            Change::Register { key, .. } | Change::Forget { key } => {
+                key == VOTERS_KEY || key == registers::TIEBREAKER_KEY
+            }
+            _ => false,
+        };
+        if changes.iter().any(is_decoded) {
+            self.decode_registers();
         }
     }
 
-    fn read_voters(&mut self) {
+    fn decode_registers(&mut self) {
         let read = registers::voters(&self.durable.registers, self.rules);
         self.horizon = read.as_ref().map_or(Horizon::default(), |(_, _, horizon)| *horizon);
         self.voters = read.map(|(stamp, voters, _)| (stamp, voters));
+        self.tiebreaker = registers::tiebreaker_generation(&self.durable.registers);
     }
 
     fn count_deleted(&mut self) {
@@ -165,6 +174,11 @@ impl Acceptor {
     /// The horizon in the register of the voters (R22).
     pub(crate) fn horizon(&self) -> Horizon {
         self.horizon
+    }
+
+    /// Since when the register outside of the cluster counts (K7).
+    pub(crate) fn tiebreaker_generation(&self) -> Option<Stamp> {
+        self.tiebreaker
     }
 
     /// How many registers are tombstones.
@@ -208,6 +222,7 @@ impl Acceptor {
             }
             stays
         });
+        self.note(changes);
         self.count_deleted();
     }
 

@@ -22,6 +22,7 @@ use quorate_proto::{BlobHash, Epoch, Seq, Stamp};
 
 use super::{AfterPersist, Leadership, Output, Role, Rule, registers};
 use crate::cluster::Now;
+use crate::cluster::clock::earliest;
 
 /// How long contents that nothing names are kept.
 const KEEP: Duration = Duration::from_secs(30);
@@ -73,7 +74,7 @@ impl Blobs {
     pub(super) fn poll_timeout(&self) -> Option<(Duration, &'static str)> {
         let wanted = self.wanted.values().map(|w| w.next).min().map(|at| (at, "ask for contents again"));
         let loose = self.loose.values().min().map(|since| (*since + KEEP, "drop contents that nothing names"));
-        [wanted, loose].into_iter().flatten().min()
+        earliest([wanted, loose])
     }
 
     /// Whether an answer from the leader of this epoch waits for contents. If so, there is no need to pull again.

@@ -110,6 +110,9 @@ impl Leadership {
             Role::PreClaiming(p) => Some((p.next_send.min(p.until), "repeat pre-claim")),
             Role::Claiming(c) => c.started.map(|_| (c.next_send, "repeat claim")),
             Role::Leading(_) => None,
+            Role::Follower if self.succession.leaderless_since.is_none() => {
+                Some((self.acceptor.lease_until(), "the granted lease ends"))
+            }
             Role::Follower => self.earliest_attempt().map(|at| (at, "try to claim")),
         }
     }
@@ -145,7 +148,7 @@ impl Leadership {
     pub(super) fn advance_claim(&mut self, now: Now) {
         match &mut self.role {
             Role::Follower => {
-                if self.earliest_attempt().is_some_and(|at| at <= now.mono) {
+                if self.acceptor.lease_until() <= now.mono && self.earliest_attempt().is_some_and(|at| at <= now.mono) {
                     self.begin_claim(now);
                 }
             }

@@ -87,7 +87,6 @@ impl Hash for KnownLeader {
             // For people and events; no decision of this machine reads them.
             last_end: _,
             leaderships: _,
-            reason: _,
         } = self;
         (id, pulling).hash(state);
     }

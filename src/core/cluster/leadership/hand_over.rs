@@ -30,7 +30,8 @@ impl Leadership {
     /// Hands leadership to a lower id that has been alive for long enough and has caught up, unless runs are active.
     pub(super) fn settle(&mut self, now: Now) {
         let Role::Leading(leading) = &self.role else { return };
-        if !leading.is_settled() || leading.has_runs || !self.may_leave_it_to_another() {
+        let is_lowest = self.peers.iter().next().is_none_or(|(lowest, _)| *lowest >= self.me.id);
+        if is_lowest || !leading.is_settled() || leading.has_runs || !self.may_leave_it_to_another() {
             return;
         }
         // Only the lowest id: any other would have to hand over again.

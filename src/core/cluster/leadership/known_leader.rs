@@ -20,8 +20,6 @@ pub(super) struct KnownLeader {
     pub(super) leaderships: Leaderships,
     /// The last pull that this agent sent as a follower.
     pub(super) pulling: Option<Pulling>,
-    /// Why there is no leader, or what is wrong although there is one, for people.
-    pub(super) reason: String,
 }
 
 /// A pull that waits for its answer. Only this answer counts as one from the leader.
@@ -69,14 +67,15 @@ impl Leadership {
         }
     }
 
-    pub(super) fn explain(&mut self, now: Now) {
-        self.leader.reason = if let Some(text) = self.founding.reason() {
+    /// Why there is no leader, or what the founding waits for; empty when all is well.
+    pub fn reason(&self, now: Now) -> String {
+        if let Some(text) = self.founding.reason() {
             text
         } else if self.leader.id.is_some() {
             self.explain_split().unwrap_or_default()
         } else {
             self.explain_no_leader(now)
-        };
+        }
     }
 
     pub(super) fn explain_no_leader(&self, now: Now) -> String {

@@ -15,6 +15,7 @@ use super::quorum::Quorum;
 use super::renewal::Window;
 use super::{AfterPersist, Leadership, Lease, Peer, Role, Rule, holder_length, registers};
 use crate::cluster::Now;
+use crate::cluster::clock::earliest;
 use crate::cluster::member::MemberState;
 use crate::cluster::output::{Event, WriteId};
 use crate::cluster::settings::LeadershipMode;
@@ -174,8 +175,8 @@ impl Leadership {
         let retry = (!leading.unanswered.is_empty()).then_some((leading.next_retry, "repeat renewal"));
         let write = leading.pending.values().map(|p| p.next_send).min().map(|at| (at, "repeat write"));
         let recovery = self.recovery_ends(leading).map(|at| (at, "recovery takes too long"));
-        let lease = [(leading.next_renew, "renew the lease"), (leading.lease.ends_mono(), "lease ends")].map(Some);
-        lease.into_iter().chain([retry, write, recovery]).flatten().min()
+        let renew = Some((leading.next_renew, "renew the lease"));
+        earliest([Some((leading.lease.ends_mono(), "lease ends")), renew, retry, write, recovery])
     }
 
     /// A majority has granted: recover, then act.

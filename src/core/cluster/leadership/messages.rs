@@ -67,7 +67,7 @@ impl Leadership {
             }
             (None, _) => matches!(body, Body::Found { .. } | Body::Formed { .. } | Body::Conflict { .. }),
             (Some(_), _) => {
-                self.clear_alarm(&format!("{OTHER_CLUSTER}{}", header.from.id));
+                self.clear_alarm_about(OTHER_CLUSTER, &header.from.id);
                 true
             }
         }

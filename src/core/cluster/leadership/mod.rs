@@ -84,6 +84,7 @@ use self::tiebreaker::Tiebreaker;
 use self::voters::Voting;
 use super::lease::{Lease, RATE_BOUND};
 use crate::cluster::Now;
+use crate::cluster::clock::earliest;
 use crate::cluster::durable::Durable;
 use crate::cluster::member::MemberState;
 use crate::cluster::output::{Ticket, WriteId};
@@ -269,7 +270,7 @@ impl Leadership {
         if self.outputs.ended {
             return None;
         }
-        [
+        earliest([
             self.founding.poll_timeout(),
             self.poll_claim_timeout(),
             self.poll_lead_timeout(),
@@ -279,10 +280,7 @@ impl Leadership {
             self.poll_tiebreaker_timeout(),
             self.poll_disk_timeout(),
             self.outputs.poll_alarm_timeout(),
-        ]
-        .into_iter()
-        .flatten()
-        .min()
+        ])
     }
 
     fn poll_follow_timeout(&self) -> Option<(Duration, &'static str)> {
@@ -303,7 +301,6 @@ impl Leadership {
         self.advance_blobs(now);
         self.repeat_release(now);
         self.follow_leader(now);
-        self.explain(now);
         self.outputs.end_alarms(now);
     }
 }

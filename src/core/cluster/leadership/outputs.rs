@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate_proto::BlobHash;
 use quorate_proto::message::{Body, Header, Message, Round};
+use quorate_proto::{BlobHash, MemberId};
 
 use super::{AfterPersist, Leadership, Rule};
 use crate::cluster::Now;
@@ -201,6 +201,13 @@ impl Leadership {
     pub(super) fn passing_alarm(&mut self, key: &str, text: String, now: Now) {
         self.outputs.ends.insert(key.to_owned(), now.mono + PASSING);
         self.alarm(key, text);
+    }
+
+    /// Clears the alarm whose key is `prefix` and the id. Every message leads here, and usually there is no alarm.
+    pub(super) fn clear_alarm_about(&mut self, prefix: &str, id: &MemberId) {
+        if !self.outputs.alarms.is_empty() {
+            self.clear_alarm(&format!("{prefix}{id}"));
+        }
     }
 
     pub(super) fn clear_alarm(&mut self, key: &str) {

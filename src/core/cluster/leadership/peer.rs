@@ -1,6 +1,7 @@
 //! The other members, as `membership` describes them.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::hash::{Hash, Hasher};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -36,7 +37,7 @@ pub struct Peer {
 }
 
 /// The other members as membership knows them now, and what was noted when that changed.
-#[derive(Debug, Clone, Default, Hash)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Peers {
     known: BTreeMap<MemberId, Peer>,
     /// The recent failures of each member. They double `settle`.
@@ -45,6 +46,16 @@ pub(super) struct Peers {
     absent: BTreeMap<MemberId, Duration>,
     /// Where each voter was seen last.
     places: BTreeMap<MemberId, (Instance, SocketAddr)>,
+    /// The voters for which `absent` and `places` are up to date. Empty after a change of the members.
+    noted: Vec<Voter>,
+}
+
+impl Hash for Peers {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        // `noted` only saves work.
+        let Self { known, failures, absent, places, noted: _ } = self;
+        (known, failures, absent, places).hash(state);
+    }
 }
 
 impl Peers {
@@ -69,6 +80,7 @@ impl Peers {
             }
         }
         self.known = peers;
+        self.noted.clear();
     }
 
     pub(super) fn note_failure(&mut self, id: &MemberId, now: Duration) {
@@ -91,6 +103,10 @@ impl Peers {
 
     /// Notes which voters are not here now, and where the others are. `me` is always here.
     pub(super) fn note_voters(&mut self, voters: &[Voter], me: &MemberId, now: Duration) {
+        if self.noted == voters {
+            return;
+        }
+        voters.clone_into(&mut self.noted);
         let is_voter = |id: &MemberId| voters.iter().any(|voter| voter.id == *id);
         self.absent.retain(|id, _| is_voter(id));
         self.places.retain(|id, _| is_voter(id));

@@ -51,6 +51,11 @@ impl Quorum {
         self.sets.iter().flatten().any(|voter| voter.id == *id && voter.instance == instance)
     }
 
+    /// The ids of all voters. One that is in both sets comes twice.
+    pub(crate) fn ids(&self) -> impl Iterator<Item = &MemberId> {
+        self.sets.iter().flatten().map(|voter| &voter.id)
+    }
+
     /// Every voter of every set, each once, sorted.
     pub(crate) fn voters(&self) -> BTreeSet<&Voter> {
         self.sets.iter().flatten().collect()

@@ -10,17 +10,26 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_proto::message::{BUCKETS, Horizon, Put, Register, VOTERS_KEY, Value, Voters, decode_voters};
-use quorate_proto::{BlobHash, Stamp};
+use quorate_proto::{BlobHash, Stamp, codec};
 
 use super::rules::{Rule, Rules};
 
 /// Key to stamp and value; `None` is a tombstone.
 pub type Registers = BTreeMap<String, (Stamp, Option<Value>)>;
 
+/// The cluster's own register that says since when the outside register counts.
+pub const TIEBREAKER_KEY: &str = "tiebreaker";
+
 /// Keys that are kept, deleted ones included: some 10 MB of memory when all are used.
 const KEYS_MAX: usize = 100_000;
 /// Bytes of keys and values in one answer to a pull, unless one bucket alone has more.
 const ANSWER_BYTES: usize = 4 * 1024 * 1024;
+
+/// The value of [`TIEBREAKER_KEY`].
+pub(crate) fn tiebreaker_generation(registers: &Registers) -> Option<Stamp> {
+    let (_, value) = registers.get(TIEBREAKER_KEY)?;
+    codec::decode_frame(value.as_ref()?.inline()?).ok()
+}
 
 /// Hash over every (key, stamp): equal indexes, equal contents.
 pub(crate) fn index_hash(registers: &Registers) -> [u8; 16] {
@@ -50,11 +59,13 @@ fn bucket(key: &str) -> usize {
 
 /// Describes for a pull what this agent has already: one hash for each bucket.
 pub(crate) fn index(registers: &Registers) -> Vec<[u8; 12]> {
-    let mut hashers = vec![blake3::Hasher::new(); BUCKETS];
+    // A hasher has 2 kB, and most buckets of a small cluster are empty.
+    let mut hashers: Vec<Option<Box<blake3::Hasher>>> = vec![None; BUCKETS];
     for (key, (stamp, _)) in registers {
-        count(&mut hashers[bucket(key)], key, *stamp);
+        count(hashers[bucket(key)].get_or_insert_default(), key, *stamp);
     }
-    hashers.iter().map(short).collect()
+    let empty = short(&blake3::Hasher::new());
+    hashers.iter().map(|hasher| hasher.as_deref().map_or(empty, short)).collect()
 }
 
 /// Every register in the buckets that differ from `have`, as many whole buckets as fit. Also whether that is all.

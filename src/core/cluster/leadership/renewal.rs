@@ -58,7 +58,7 @@ impl Leadership {
                 leading.quorum = quorum;
             }
         }
-        let everyone = self.everyone();
+        let mut receivers = self.everyone();
         let round = if first { self.outputs.next_round() } else { Round(0) };
         let (renew, retry) = (self.timing.renew, self.timing.retry);
         let Role::Leading(leading) = &mut self.role else { return };
@@ -68,18 +68,18 @@ impl Leadership {
             // Voters may grant shorter leases than this agent would: R = D / 4 counts from the granted length.
             leading.next_renew = now.mono + renew.min(leading.lease.length() / 4);
             // Only voters are asked again. The answer of a learner does not extend the lease.
-            leading.unanswered = leading.quorum.voters().iter().map(|v| v.id.clone()).collect();
-            leading.unanswered.remove(&self.me.id);
+            leading.unanswered.clear();
+            leading.unanswered.extend(leading.quorum.ids().filter(|id| **id != self.me.id).cloned());
         }
         leading.next_retry = now.mono + retry;
         let body = Body::Renew { epoch: leading.epoch, round: leading.round, committed: leading.committed };
-        let unanswered = leading.unanswered.clone();
+        if !first {
+            receivers.retain(|(id, _)| leading.unanswered.contains(id));
+        }
         // This agent is a grantor as well, and extends its own grant with each round.
         self.acceptor.extend(self.timing.grant, now.mono);
-        for (id, addr) in everyone {
-            if first || unanswered.contains(&id) {
-                self.send(addr, body.clone());
-            }
+        for (_, addr) in receivers {
+            self.send(addr, body.clone());
         }
         self.extend_window(now);
     }

@@ -24,6 +24,8 @@ use super::{Leadership, Rule};
 use crate::cluster::Now;
 use crate::cluster::output::Event;
 
+/// Key of the alarm, before the id of the member.
+const ALARM: &str = "copy:";
 /// Data directories that are remembered; membership bounds them as well.
 const DIRECTORIES_MAX: usize = 1_024;
 /// Earlier processes of one directory that are remembered, to tell late messages from old copies.
@@ -151,12 +153,11 @@ impl Leadership {
         if !self.rules.keep(Rule::OldCopies) {
             return true;
         }
-        let Process { id, instance, boot } = header.from.clone();
-        let key = format!("copy:{id}");
+        let Process { ref id, instance, boot } = header.from;
         let verdict = self.processes.directories.judge(header, is_last_word(body), self.timing.grant, now.mono);
         let (known, text) = match verdict {
             SenderStatus::Fine => {
-                self.clear_alarm(&key);
+                self.clear_alarm_about(ALARM, id);
                 return true;
             }
             // A guardian's message that a process no longer acts or has no runs stays true, however late it arrives.
@@ -181,7 +182,7 @@ impl Leadership {
             }
         };
         if let Some(text) = text {
-            self.passing_alarm(&key, text, now);
+            self.passing_alarm(&format!("{ALARM}{id}"), text, now);
         }
         self.send(addr, Body::Amnesia { instance, boot, known });
         false

@@ -161,8 +161,8 @@ fn new_agents_join_the_cluster_that_a_single_agent_founded_under_its_own_name() 
     let three = grown(&[1]);
     for (number, machine) in &three {
         assert_eq!(machine.durable().cluster, three[0].1.durable().cluster, "a{number}");
-        assert_eq!(machine.leader(), Some(&id("a1")), "a{number}: {}", machine.reason());
-        assert_eq!(machine.reason(), "");
+        assert_eq!(machine.leader(), Some(&id("a1")), "a{number}: {}", machine.reason(at(Duration::from_secs(5))));
+        assert_eq!(machine.reason(at(Duration::from_secs(5))), "");
     }
 }
 
@@ -170,7 +170,7 @@ fn new_agents_join_the_cluster_that_a_single_agent_founded_under_its_own_name() 
 fn single_agents_that_all_kept_their_data_say_that_they_are_no_cluster() {
     let three = grown(&[1, 2]);
     for (number, other) in [(0, "a2"), (1, "a1")] {
-        let reason = three[number].1.reason();
+        let reason = three[number].1.reason(at(Duration::from_secs(5)));
         assert!(reason.contains(&format!("this agent and {other} were started with data of different")), "{reason}");
     }
 }

@@ -17,7 +17,7 @@
 //! - K5 The leader writes both names when decisions need both voters again, the other one has every register, and the
 //!   other one has answered a renewal that was sent after the read on whose index the change is made.
 //! - K6 If a leader does not hear the other voter for half its window, it takes the register before the window ends.
-//! - K7 The register counts only while the cluster says so in a register of its own ([`KEY`]), which also says since
+//! - K7 The register counts only while the cluster says so in a register of its own ([`TIEBREAKER_KEY`]), which also says since
 //!   when. Without it, or with another generation in Consul, nobody decides alone. While it exists, there are at most
 //!   two voters, and only a leader that is alone changes them: otherwise a set of voters and a voter that is alone
 //!   could decide at the same time (I10).
@@ -47,15 +47,13 @@ use quorate_proto::message::{Put, Round, Value, Voter, Voters};
 use quorate_proto::{Stamp, codec};
 
 use super::quorum::Quorum;
+use super::registers::TIEBREAKER_KEY;
 use super::{Leadership, Output, Role, Rule, registers};
 use crate::cluster::Now;
 use crate::cluster::member::MemberState;
 use crate::cluster::output::Event;
 use crate::cluster::settings::{LeadershipMode, Settings};
 use crate::cluster::tiebreaker::{Answer, Found, Record, Request};
-
-/// The cluster's own register that says since when the outside register counts.
-pub const KEY: &str = "tiebreaker";
 
 /// Timeout of a request, as a multiple of the length of a grant.
 const ANSWER: u32 = 2;
@@ -188,8 +186,7 @@ impl Leadership {
 
     /// The generation on which the cluster has agreed: since when the outside register counts.
     fn generation(&self) -> Option<Stamp> {
-        let (_, value) = self.acceptor.registers().get(KEY)?;
-        codec::decode_frame(value.as_ref()?.inline()?).ok()
+        self.acceptor.tiebreaker_generation()
     }
 
     /// Whether only `change_pair` changes the voters (K7).
@@ -251,7 +248,7 @@ impl Leadership {
         let Ok(since) = codec::encode(&stamp) else { return };
         self.tiebreaker.unused = wanted.then_some(stamp);
         let value = wanted.then_some(Value::Inline(since));
-        self.write_batch(&[Put { key: KEY.to_owned(), value }], None, now);
+        self.write_batch(&[Put { key: TIEBREAKER_KEY.to_owned(), value }], None, now);
     }
 
     /// K8: a read has shown that the register has no record of the generation on which the cluster has agreed.

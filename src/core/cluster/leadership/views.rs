@@ -75,11 +75,6 @@ impl Leadership {
         self.acceptor.applied() > Seq(0)
     }
 
-    /// Why there is no leader, or what the founding waits for; empty when all is well.
-    pub fn reason(&self) -> &str {
-        &self.leader.reason
-    }
-
     /// The present alarms, for people.
     pub fn alarms(&self) -> impl Iterator<Item = &String> {
         self.outputs.alarms.values()

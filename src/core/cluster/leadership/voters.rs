@@ -187,12 +187,13 @@ impl Leadership {
             .iter()
             .filter(|(id, p)| {
                 p.state == MemberState::Alive
+                    && !old.0.iter().any(|voter| voter.id == **id)
                     && !self.succession.withdrawn.contains_key(id)
                     && !leading.leavers.contains_key(id)
             })
             .filter(|(_, p)| now.mono >= p.alive_since + stable && (any || p.has_horizon))
             .map(|(id, p)| Voter { id: id.clone(), instance: p.instance })
-            .filter(|v| !old.0.iter().any(|o| o.id == v.id) && self.is_ready(v, now))
+            .filter(|v| self.is_ready(v, now))
             .collect()
     }
 

@@ -86,10 +86,10 @@ impl Leadership {
     /// The leader raises an alarm if the loss of a minority could leave no voter that can lead.
     pub(super) fn watch_witnesses(&mut self) {
         let Some(voters) = self.leading_voters() else { return self.clear_alarm(ALARM) };
-        let (witnesses, agents): (Vec<_>, Vec<_>) = voters.0.iter().partition(|voter| self.is_witness(&voter.id));
-        if witnesses.len() <= voters.0.len() / 2 {
+        if voters.0.iter().filter(|voter| self.is_witness(&voter.id)).count() <= voters.0.len() / 2 {
             return self.clear_alarm(ALARM);
         }
+        let (witnesses, agents): (Vec<_>, Vec<_>) = voters.0.iter().partition(|voter| self.is_witness(&voter.id));
         let text = format!(
             "{} of {} voters are witnesses ({}), which never lead: without {} nobody can; start another agent, or one of them \
              without role = \"witness\"",

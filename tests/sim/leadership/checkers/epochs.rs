@@ -1,20 +1,22 @@
 //! The highest epoch that a process knows never falls.
 
-use std::collections::BTreeMap;
-
 use quorate_proto::Epoch;
 
 use super::{Broken, Checker};
 use crate::leadership::facts::Fact;
 
-/// Per process.
+/// By the number of the process.
 #[derive(Default)]
-pub(crate) struct Epochs(BTreeMap<u32, Epoch>);
+pub(crate) struct Epochs(Vec<Epoch>);
 
 impl Checker for Epochs {
     fn check(&mut self, fact: &Fact<'_>) -> Result<(), Broken> {
         let Fact::Knows { life, epoch } = fact else { return Ok(()) };
-        let known = self.0.entry(*life).or_default();
+        let index = *life as usize;
+        if self.0.len() <= index {
+            self.0.resize(index + 1, Epoch(0));
+        }
+        let known = &mut self.0[index];
         if epoch < known {
             return Err(("epoch", format!("process {life} knew epoch {known} and now knows only {epoch}")));
         }

@@ -54,35 +54,32 @@ pub(crate) struct Checkers {
 
 impl Checkers {
     pub(crate) fn check(&mut self, fact: &Fact<'_>, at: Real) -> Result<(), Violation> {
-        let violation = |(invariant, text)| Violation { invariant, text, at };
+        self.check_all(fact).map_err(|(invariant, text)| Violation { invariant, text, at })
+    }
+
+    fn check_all(&mut self, fact: &Fact<'_>) -> Result<(), Broken> {
         // Most facts are of these two kinds, and one checker reads each of them.
         match fact {
-            Fact::Output { .. } => return self.silence.check(fact).map_err(violation),
-            Fact::Knows { .. } => return self.epochs.check(fact).map_err(violation),
+            Fact::Output { .. } => return self.silence.check(fact),
+            Fact::Knows { .. } => return self.epochs.check(fact),
             _ => {}
         }
-        let all: [&mut dyn Checker; 16] = [
-            &mut self.one_actor,
-            &mut self.promises,
-            &mut self.stamps,
-            &mut self.active_data,
-            &mut self.contents,
-            &mut self.windows,
-            &mut self.effects,
-            &mut self.fence,
-            &mut self.given_up,
-            &mut self.voter_sets,
-            &mut self.clusters,
-            &mut self.epochs,
-            &mut self.leases,
-            &mut self.timers,
-            &mut self.silence,
-            &mut self.witnesses,
-        ];
-        for checker in all {
-            checker.check(fact).map_err(violation)?;
-        }
-        Ok(())
+        self.one_actor.check(fact)?;
+        self.promises.check(fact)?;
+        self.stamps.check(fact)?;
+        self.active_data.check(fact)?;
+        self.contents.check(fact)?;
+        self.windows.check(fact)?;
+        self.effects.check(fact)?;
+        self.fence.check(fact)?;
+        self.given_up.check(fact)?;
+        self.voter_sets.check(fact)?;
+        self.clusters.check(fact)?;
+        self.epochs.check(fact)?;
+        self.leases.check(fact)?;
+        self.timers.check(fact)?;
+        self.silence.check(fact)?;
+        self.witnesses.check(fact)
     }
 
     /// The data that must be in the registers of the leader at the end.

@@ -27,6 +27,9 @@ impl World {
     }
 
     pub(super) fn look_at_windows(&mut self) {
+        if self.hosts.iter().filter(|host| host.running.as_ref().is_some_and(|r| r.lease.is_some())).count() < 2 {
+            return;
+        }
         let live = |(_, h): &(usize, &Host)| {
             let lease = h.running.as_ref().and_then(|r| r.lease);
             lease.is_some_and(|lease| lease.is_live(Duration::ZERO, h.now(self.real)))
@@ -46,7 +49,6 @@ impl World {
             if !self.hosts[me].is_up() {
                 continue;
             }
-            let local = self.hosts[me].now(self.real).mono;
             for other in 0..self.hosts.len() {
                 if other == me {
                     continue;
@@ -54,15 +56,13 @@ impl World {
                 let reachable =
                     self.hosts[other].is_up() && !self.network.is_cut(me, other) && !self.network.is_cut(other, me);
                 let mut contact = self.hosts[me].contacts[other];
+                let local = || self.hosts[me].now(self.real).mono;
                 oracle::look(&mut contact, &self.hosts[other], reachable, self.real, local);
                 self.hosts[me].contacts[other] = contact;
             }
             let Some(running) = &self.hosts[me].running else { continue };
-            let before = running.peers.clone();
-            let peers = oracle::advise(me, &self.hosts, self.advice, &before, self.real, &mut self.dice);
-            if peers == before {
-                continue;
-            }
+            let peers = oracle::advise(me, &self.hosts, self.advice, &running.peers, self.real, &mut self.dice);
+            let Some(peers) = peers else { continue };
             if let Some(running) = &mut self.hosts[me].running {
                 running.peers.clone_from(&peers);
             }

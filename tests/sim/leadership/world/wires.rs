@@ -34,7 +34,7 @@ impl World {
             }
             _ => {}
         }
-        self.stats.count("messages");
+        self.network.sent += 1;
         self.post(host, to, message);
     }
 

@@ -62,7 +62,7 @@ fn of_two_agents_that_do_not_hear_each_other_one_leads_on() {
     pair.pass(5_000);
     assert_eq!((pair.leader(), pair.names()), (Some(1), ids(&[1])));
     assert!(pair.writes(1, "alone"));
-    let why = pair.machines[&2].reason();
+    let why = pair.machines[&2].reason(pair.now());
     assert!(why.contains("names a1, which may have newer data than this agent"), "{why}");
     pair.heal();
     pair.pass(3_000);
@@ -103,7 +103,7 @@ fn a_consul_that_is_away_costs_nothing_until_an_agent_is_lost_too_and_is_an_alar
     pair.stop(1);
     pair.pass(10_000);
     assert_eq!(pair.leader(), None);
-    let why = pair.machines[&2].reason();
+    let why = pair.machines[&2].reason(pair.now());
     assert!(why.contains("the witness in Consul does not answer"), "{why}");
     pair.without_consul.clear();
     pair.pass(3_000);

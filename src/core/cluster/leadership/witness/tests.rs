@@ -55,7 +55,7 @@ fn a_witness_does_not_claim_whoever_is_gone_and_says_why() {
         witness.handle_timeout(at(Duration::from_secs(seconds)));
         assert!(matches!(witness.role, Role::Follower), "after {seconds} s");
     }
-    assert_eq!(witness.reason(), "only witnesses are here, which never lead; missing: a2");
+    assert_eq!(witness.reason(at(Duration::from_mins(10))), "only witnesses are here, which never lead; missing: a2");
     assert_eq!(witness.poll_claim_timeout(), None, "it does not even wake for it");
     // A leader that takes it for an agent and hands over to it gets no answer.
     let mut named = machine_of(1, None, &witness_settings(), Rules::default());

@@ -1,0 +1,35 @@
+//! The future events of a simulation, by time. Events of the same moment keep the order in which they were added.
+
+use crate::leadership::clock::Real;
+
+/// A sorted list with the next event last. Most new events are due soon, so this is faster than a heap.
+pub(crate) struct EventQueue<T>(Vec<(Real, T)>);
+
+impl<T> EventQueue<T> {
+    pub(crate) fn new() -> Self {
+        Self(Vec::new())
+    }
+
+    pub(crate) fn push(&mut self, at: Real, event: T) {
+        let place = self.0.iter().rposition(|(other, _)| *other > at).map_or(0, |later| later + 1);
+        self.0.insert(place, (at, event));
+    }
+
+    pub(crate) fn next_time(&self) -> Option<Real> {
+        self.0.last().map(|(at, _)| *at)
+    }
+
+    /// The next event, if it is due by `end`.
+    pub(crate) fn pop_until(&mut self, end: Real) -> Option<(Real, T)> {
+        self.0.pop_if(|(at, _)| *at <= end)
+    }
+}
+
+#[test]
+fn events_come_by_time_and_then_in_the_order_of_adding() {
+    let mut queue = EventQueue::new();
+    for (at, event) in [(2, 'b'), (3, 'd'), (1, 'a'), (2, 'c')] {
+        queue.push(at, event);
+    }
+    assert_eq!(std::iter::from_fn(|| queue.pop_until(2)).map(|(_, event)| event).collect::<String>(), "abc");
+}
