@@ -61,9 +61,9 @@ fn check(end: End, median: Real, worst: Real) {
 }
 
 #[test]
-fn a_crash_costs_the_detection_and_little_more() {
-    // The advice says down after 1.2 s, looking every 100 ms.
-    check(End::Crash, 1_350 * MS, 1_600 * MS);
+fn a_crash_costs_the_lease_and_little_more() {
+    // The lease has 1,050 ms.
+    check(End::Crash, 1_000 * MS, 1_150 * MS);
 }
 
 #[test]

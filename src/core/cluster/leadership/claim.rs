@@ -10,6 +10,7 @@ use quorate_proto::{BootNonce, Epoch, Instance, MemberId, Stamp};
 use super::registers::{self, Registers};
 use super::{AfterPersist, Leadership, Role, Rule, holder_length, is_here, millis, surely_over};
 use crate::cluster::Now;
+use crate::cluster::member::MemberState;
 use crate::cluster::output::Event;
 use crate::cluster::settings::LeadershipMode;
 
@@ -123,7 +124,9 @@ impl Leadership {
         if !self.is_formed() || !self.is_voter() || self.succession.retired || self.disk.is_full() || !may_lead {
             return None;
         }
-        let Some(rank) = self.candidates().into_iter().position(|id| *id == self.me.id) else {
+        let silent = self.silent_leader();
+        let mut line = self.candidates().into_iter().filter(|id| Some(*id) != silent);
+        let Some(rank) = line.position(|id| *id == self.me.id) else {
             return self.succession.withdrawn.get(&self.me.id).and_then(|w| w.until);
         };
         let base = self.acceptor.lease_until().max(self.acceptor.quiet_until()).max(self.succession.backoff_until);
@@ -197,6 +200,7 @@ impl Leadership {
             Some(state) if is_here(state) && self.succession.withdrawn.contains_key(&last.id) => {
                 format!("{} gave leadership up and this is the lowest id alive", last.id)
             }
+            Some(MemberState::Alive) => format!("the leader {} did not renew its lease", last.id),
             Some(state) => format!("the leader {} is {} and its lease is over", last.id, state.as_str()),
             None => format!("the leader {} is gone and its lease is over", last.id),
         }

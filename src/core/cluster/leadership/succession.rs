@@ -125,6 +125,17 @@ impl Leadership {
         ids
     }
 
+    /// The last leader, if it stopped renewing its lease. Nobody waits for its claim: gossip probes members at random, and
+    /// may suspect it only after the end of the lease. If it still leads, the other voters refuse the pre-claim.
+    pub(super) fn silent_leader(&self) -> Option<&MemberId> {
+        let (id, ended) = (&self.acceptor.holder()?.id, self.acceptor.lease_until());
+        // An agent that noticed the end late was paused itself, perhaps together with the leader.
+        let was_running = self.succession.leaderless_since? < ended + self.timing.retry;
+        let has_returned = self.peers.get(id)?.alive_since + self.timing.grant > ended;
+        let has_expired = self.voting.mode == LeadershipMode::Quorum && !self.acceptor.is_ended();
+        (has_expired && was_running && !has_returned && *id != self.me.id).then_some(id)
+    }
+
     pub(super) fn first_in_line(&self) -> Option<MemberId> {
         self.candidates().first().map(|id| (*id).clone())
     }

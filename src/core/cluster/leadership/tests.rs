@@ -156,6 +156,26 @@ fn grown(kept: &[u8]) -> Vec<(u8, Leadership)> {
     three
 }
 
+/// Who leads if a1 sends nothing more, gossip does not suspect it, and the others wake up `late` after its lease.
+fn leaders_after_silence(late: Duration) -> Vec<u8> {
+    let mut others = led().split_off(1);
+    let now = at(settings().timing.lease.grant + late);
+    for (_, machine) in &mut others {
+        machine.handle_timeout(now);
+    }
+    leaders(&talk(&mut others, now)).iter().map(|(who, _)| *who).collect()
+}
+
+#[test]
+fn the_next_agent_leads_when_the_lease_ends_without_waiting_for_gossip() {
+    assert_eq!(leaders_after_silence(Duration::ZERO), [2]);
+}
+
+#[test]
+fn agents_that_were_paused_themselves_wait_for_the_old_leader() {
+    assert!(leaders_after_silence(Duration::from_millis(500)).is_empty());
+}
+
 #[test]
 fn new_agents_join_the_cluster_that_a_single_agent_founded_under_its_own_name() {
     let three = grown(&[1]);
