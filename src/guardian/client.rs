@@ -127,6 +127,8 @@ struct State {
     requests: VecDeque<ToGuardian>,
     starting: BTreeMap<RunKey, Starting>,
     runs: BTreeMap<RunKey, KnownRun>,
+    /// The newest deadline while there is no run. It is sent before the next run, so an idle guardian never wakes up.
+    deferred: Option<(Epoch, Ends)>,
     /// The last handle was dropped, so there are no more requests.
     closed: bool,
     /// `bye` was called, so the end of the guardian is expected.
@@ -168,6 +170,17 @@ impl Shared {
         let mut state = self.state();
         if state.lost || state.requests.len() >= REQUESTS_MAX {
             return false;
+        }
+        match request {
+            ToGuardian::Deadline { epoch, ends } if state.runs.is_empty() && state.starting.is_empty() => {
+                state.deferred = state.deferred.filter(|(newest, _)| *newest > epoch).or(Some((epoch, ends)));
+                return true;
+            }
+            ToGuardian::Spawn(_) => {
+                let deferred = state.deferred.take();
+                state.requests.extend(deferred.map(|(epoch, ends)| ToGuardian::Deadline { epoch, ends }));
+            }
+            _ => {}
         }
         let news = |request: &ToGuardian| matches!(request, ToGuardian::Deadline { .. } | ToGuardian::OnDeath(_));
         if news(&request) {

@@ -9,19 +9,20 @@ pub mod command;
 pub mod encryption;
 mod ingress;
 pub mod last_words;
+mod poller;
 mod registers;
 mod ring;
 mod thread;
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use quorate_proto::seal::PLAIN_MAX;
-use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
-use tracing::{debug, warn};
+use tracing::debug;
 
 use super::blobs::{self, Blobs};
 use super::clock;
@@ -39,6 +40,7 @@ use addresses::Addresses;
 use command::{Command, ProposeError};
 use encryption::Encryption;
 use last_words::LastWords;
+use poller::Poller;
 use registers::Waiting;
 pub use ring::KeyRegister;
 use thread::Drift;
@@ -118,36 +120,27 @@ pub struct LargeValues {
 
 impl Core {
     /// Runs until `Command::Leave` is carried out, until `Command::Halt`, or until the agent is gone.
-    pub async fn run(mut self) {
+    fn run(mut self, poller: &Poller) {
         let mut buffer = vec![0_u8; 65_536];
         let mut waiting: Waiting = BTreeMap::new();
         let mut drift = Drift::new();
         self.obey(&mut waiting);
+        let mut context = Context::from_waker(&poller.waker);
+        // The queue wakes this thread only after it was found empty.
+        let mut has_commands = true;
         loop {
-            let now = clock::now();
             let deadline = self.cluster.poll_timeout().map(|(at, _)| at);
-            let sleep = deadline.map_or(IDLE_WAKE, |at| at.saturating_sub(now.mono)).min(IDLE_WAKE);
-            tokio::select! {
-                biased;
-                ready = self.socket.readable() => {
-                    if let Err(error) = ready {
-                        warn!(%error, "the gossip socket failed");
-                    }
-                    self.receive(&mut buffer);
-                }
-                command = self.commands.recv() => {
-                    match command {
-                        Some(Command::Halt) | None => return,
-                        Some(command) => self.command(command, &mut waiting),
-                    }
-                }
-                () = tokio::time::sleep(sleep) => {}
+            let sleep = deadline.map_or(IDLE_WAKE, |at| at.saturating_sub(clock::now().mono)).min(IDLE_WAKE);
+            if poller.wait(if has_commands { Duration::ZERO } else { sleep }) {
+                self.receive(&mut buffer);
             }
             for _ in 0..COMMANDS_PER_WAKE {
-                match self.commands.try_recv() {
-                    Ok(Command::Halt) => return,
-                    Ok(command) => self.command(command, &mut waiting),
-                    Err(_) => break,
+                let next = self.commands.poll_recv(&mut context);
+                has_commands = next.is_ready();
+                match next {
+                    Poll::Ready(Some(Command::Halt) | None) => return,
+                    Poll::Ready(Some(command)) => self.command(command, &mut waiting),
+                    Poll::Pending => break,
                 }
             }
             let now = clock::now();
@@ -325,7 +318,7 @@ impl Core {
             self.metrics.dropped("seal", 1);
             return;
         };
-        match self.socket.try_send_to(&datagram, to) {
+        match self.socket.send_to(&datagram, to) {
             Ok(size) => self.metrics.packets(Direction::Out, 1, size),
             // The datagram counts as lost. Timers repeat everything.
             Err(error) => {

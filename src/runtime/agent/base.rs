@@ -1,7 +1,7 @@
 //! The base of an agent: its disk, ports and keys, the connections to other agents, and the core of the cluster.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use quorate_proto::identity::Versions;
 use quorate_proto::message::Value;
 use quorate_proto::seal::Sealers;
 use quorate_proto::{Identity, Stamp};
-use tokio::net::{TcpListener, UdpSocket};
+use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
 
@@ -116,7 +116,7 @@ impl Ground {
         let stored = stored.and_then(|(_, value)| value.as_ref().and_then(Value::inline));
         let keys = TrafficKeys::new(configured, stored);
         let at_rest = AtRest::new(settings.at_rest.clone(), keys.clone(), stored);
-        let socket = core::bind(bind).and_then(UdpSocket::from_std);
+        let socket = core::bind(bind);
         let socket = socket.map_err(|source| StartError::Bind { addr: bind, what: "gossip (UDP)", source })?;
         let bound = socket.local_addr().unwrap_or(bind);
         metrics.set_gossip(bound);

@@ -38,7 +38,7 @@ impl Core {
         let now = clock::now().mono;
         self.encryption.refill(now);
         for _ in 0..DATAGRAMS_PER_WAKE {
-            let (size, from) = match self.socket.try_recv_from(buffer) {
+            let (size, from) = match self.socket.recv_from(buffer) {
                 // A socket for IPv4 and IPv6 gives an IPv4 sender an IPv6 address. Seeds and members have the usual one.
                 Ok((size, from)) => (size, SocketAddr::new(from.ip().to_canonical(), from.port())),
                 Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => return,

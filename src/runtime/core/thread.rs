@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tokio::net::UdpSocket;
-use tracing::{debug, warn};
+use tracing::debug;
 
 use super::Core;
+use super::poller::Poller;
 use crate::runtime::clock;
 
 /// The requested size of the receive buffer. A pause of a second with 50 members must not lose packets.
@@ -48,19 +48,10 @@ pub fn bind(addr: SocketAddr) -> std::io::Result<std::net::UdpSocket> {
 
 /// Starts the thread, with a higher priority if the system allows it, because late timers cause false suspicions.
 pub fn start(core: Core) -> std::io::Result<()> {
-    let socket = core.socket.into_std()?;
+    let poller = Poller::new(&core.socket)?;
     let work = move || {
         prefer_this_thread();
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_io().enable_time().build();
-        match runtime {
-            Ok(runtime) => runtime.block_on(async move {
-                match UdpSocket::from_std(socket) {
-                    Ok(socket) => Core { socket, ..core }.run().await,
-                    Err(error) => warn!(%error, "the gossip socket cannot be used"),
-                }
-            }),
-            Err(error) => warn!(%error, "the gossip thread cannot start"),
-        }
+        core.run(&poller);
     };
     std::thread::Builder::new().name("gossip".to_owned()).stack_size(1 << 20).spawn(work)?;
     Ok(())

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use chrono::SecondsFormat;
 use quorate_proto::Epoch;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tracing::warn;
 
 pub use self::reader::{LogReader, LogState, NoLog, Run};
@@ -160,12 +160,14 @@ pub(super) struct Logs {
     lives: Mutex<BTreeMap<RunId, Arc<Live>>>,
     jobs: Option<mpsc::UnboundedSender<Job>>,
     waiting: AtomicUsize,
+    /// Wakes the writer when a log begins.
+    begun: Notify,
 }
 
 impl Logs {
     /// Without any logs. `jobs`: the queue of the writer; without it nothing is stored.
     fn new(bounds: Bounds, jobs: Option<mpsc::UnboundedSender<Job>>) -> Self {
-        Self { bounds, lives: Mutex::default(), jobs, waiting: AtomicUsize::new(0) }
+        Self { bounds, lives: Mutex::default(), jobs, waiting: AtomicUsize::new(0), begun: Notify::new() }
     }
 
     fn lives(&self) -> MutexGuard<'_, BTreeMap<RunId, Arc<Live>>> {
@@ -180,7 +182,13 @@ impl Logs {
         let fresh = || Arc::new(Live::new(task.to_owned(), run, self.bounds.max_size));
         let live = lives.entry(run).or_insert_with(fresh).clone();
         live.state().over = false;
+        self.begun.notify_one();
         live
+    }
+
+    /// Whether any log may still grow.
+    fn has_open(&self) -> bool {
+        self.lives().values().any(|live| !live.state().over)
     }
 
     /// The log of a run of this agent.

@@ -71,6 +71,7 @@ impl LogWriter {
         let mut grow = tokio::time::interval(GROW);
         grow.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
+            let has_open = self.logs.has_open();
             let first = tokio::select! {
                 job = queue.recv() => match job {
                     Some(job) => job,
@@ -80,7 +81,12 @@ impl LogWriter {
                     self.prune().await;
                     continue;
                 }
-                _ = grow.tick() => {
+                // A run that ends within the interval costs one write of its log.
+                () = self.logs.begun.notified(), if !has_open => {
+                    grow.reset();
+                    continue;
+                }
+                _ = grow.tick(), if has_open => {
                     self.grow().await;
                     continue;
                 }

@@ -48,6 +48,12 @@ impl Membership {
             let screened = self.screen_records(&parsed, payload, now.mono);
             let payload = screened.as_deref().unwrap_or(payload);
             self.call(|foca, effects| foca.handle_data(payload, effects), now.mono);
+            // foca needs this timer even after the answer. Firing it now saves a wake-up.
+            if matches!(parsed.header.message, Message::Ack(_))
+                && let Some(timer) = self.timers.take_indirect_probe(&parsed.header.src)
+            {
+                self.fire(timer, now.mono);
+            }
         }
         parsed.header.src.identity().map(|identity| identity.gossip_addr)
     }

@@ -244,8 +244,7 @@ impl Membership {
 
     /// R12: starts probing again. An error while a probe is prepared loses the timer of the next one.
     fn watch(&mut self, now: Duration) {
-        let patience = self.health.stretch(self.timing.probe_period) * 3;
-        if self.health.silence(now) > patience && self.rules.keep(Rule::Watchdog) {
+        if self.health.silence(now) > self.probe_gap_max() && self.rules.keep(Rule::Watchdog) {
             let members: Vec<_> = self.swim.foca.iter_membership_state().cloned().collect();
             self.restart_swim();
             self.timers.clear_swim();
@@ -253,9 +252,18 @@ impl Membership {
             self.outputs.push_back(Output::Event(Event::Rebuilt));
             self.call(|foca, effects| foca.apply_many(members.into_iter(), false, effects), now);
         }
+        self.schedule_watch(now);
+    }
+
+    /// The longest time without a probe that is no fault.
+    fn probe_gap_max(&self) -> Duration {
+        self.health.stretch(self.timing.probe_period) * 3
+    }
+
+    /// Schedules the check of R12. Each probe postpones it, so it never wakes a healthy agent.
+    pub(super) fn schedule_watch(&mut self, now: Duration) {
         if self.phase == Phase::Active {
-            // The next check is when a silence that has begun is long enough.
-            let rest = patience.saturating_sub(self.health.silence(now)).max(self.timing.probe_period);
+            let rest = self.probe_gap_max().saturating_sub(self.health.silence(now)).max(self.timing.probe_period);
             self.timers.set(MaintenanceTimer::Watch, now + rest);
         }
     }

@@ -77,7 +77,10 @@ impl Membership {
             FocaEvent::Active => self.become_active(now),
             FocaEvent::Idle => self.become_alone(now),
             FocaEvent::Defunct => self.become_defunct(now),
-            FocaEvent::Pinged => self.health.handle_probe(now),
+            FocaEvent::Pinged => {
+                self.health.handle_probe(now);
+                self.schedule_watch(now);
+            }
             FocaEvent::ProbeFailed(peer) => {
                 self.stats.suspicions += 1;
                 self.health.handle_failure();

@@ -89,6 +89,12 @@ impl Timers {
         }
     }
 
+    /// Removes and returns the timer of the indirect probe of this member.
+    pub(super) fn take_indirect_probe(&mut self, member: &Peer) -> Option<Timer<Peer>> {
+        let is_it = |_: &_, pending: &mut Pending| matches!(&pending.timer, Timer::SendIndirectProbe { probed_id, .. } if probed_id == member);
+        self.swim.extract_if(.., is_it).next().map(|(_, pending)| pending.timer)
+    }
+
     /// Sets the deadline of a duty and replaces the earlier one.
     pub(super) fn set(&mut self, timer: MaintenanceTimer, at: Duration) {
         self.maintenance.insert(timer, at);
