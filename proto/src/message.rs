@@ -406,7 +406,7 @@ pub enum Body {
     /// U, to one process: its peers know another process for its data directory (protocol-safety 10). Either this
     /// process runs on an old copy, or two processes run on copies of one directory. Its messages are ignored, and it
     /// stops.
-    Amnesia {
+    OldCopy {
         /// The data directory.
         instance: Instance,
         /// The process that is meant. Any other one ignores this.

@@ -113,7 +113,7 @@ fn body() -> impl Strategy<Value = Body> {
         ),
         proposal().prop_map(|proposal| Body::Formed { proposal }),
         voter().prop_map(|Voter { id, instance }| Body::Conflict { id, instance }),
-        (process(), number()).prop_map(|(Process { instance, boot, .. }, known)| Body::Amnesia {
+        (process(), number()).prop_map(|(Process { instance, boot, .. }, known)| Body::OldCopy {
             instance,
             boot,
             known

@@ -202,7 +202,7 @@ fn bodies() -> Vec<(String, Body)> {
         found(Some(proposal()), vec![id("a"), id("b")]),
         Body::Formed { proposal: proposal() },
         Body::Conflict { id: id("a"), instance: Instance([0x61; 16]) },
-        Body::Amnesia { instance: Instance([0x61; 16]), boot: BootNonce([0xb0; 16]), known: 300 },
+        Body::OldCopy { instance: Instance([0x61; 16]), boot: BootNonce([0xb0; 16]), known: 300 },
         Body::LeaseEnded { epoch, holder: process("a"), dead: true },
         Body::RunsEnded { holder: process("a") },
     ]
@@ -229,7 +229,7 @@ fn name(body: &Body) -> String {
         Body::Found { accepted: Some(_), .. } => "Found accepted",
         Body::Formed { .. } => "Formed",
         Body::Conflict { .. } => "Conflict",
-        Body::Amnesia { .. } => "Amnesia",
+        Body::OldCopy { .. } => "OldCopy",
         Body::LeaseEnded { .. } => "LeaseEnded",
         Body::RunsEnded { .. } => "RunsEnded",
     };

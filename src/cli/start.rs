@@ -327,7 +327,7 @@ fn seeds() -> Seeds {
         boot: BootNonce(rand::random()),
         session: rand::random(),
         sealing: rand::random(),
-        last_words_sealing: rand::random(),
+        death_notices_sealing: rand::random(),
         core: rand::random(),
         tasks: rand::random(),
     }

@@ -6,9 +6,9 @@
 
 pub mod addresses;
 pub mod command;
+pub mod death_notice;
 pub mod encryption;
 mod ingress;
-pub mod last_words;
 mod poller;
 mod registers;
 mod ring;
@@ -38,8 +38,8 @@ use crate::journal::{BEGUN_PREFIX, Journal, PLACED_PREFIX};
 
 use addresses::Addresses;
 use command::{Command, ProposeError};
+use death_notice::DeathNotices;
 use encryption::Encryption;
-use last_words::LastWords;
 use poller::Poller;
 use registers::Waiting;
 pub use ring::KeyRegister;
@@ -78,34 +78,46 @@ pub enum Notice {
 pub struct Core {
     /// The cluster core.
     pub cluster: Cluster,
-    /// The gossip socket.
-    pub socket: UdpSocket,
-    /// Encrypts and decrypts datagrams.
-    pub encryption: Encryption,
-    /// Reports changes of the traffic keys.
-    pub key_register: KeyRegister,
-    /// The addresses of members and seeds.
-    pub addresses: Addresses,
+    /// The ways to other agents.
+    pub network: Network,
     /// From the agent.
     pub commands: mpsc::Receiver<Command>,
     /// To the agent.
     pub notices: mpsc::UnboundedSender<Notice>,
-    /// To the control connections.
-    pub control: mpsc::Sender<Outgoing>,
-    /// To the disk.
-    pub store: Store,
-    /// To the files of large values.
-    pub large_values: LargeValues,
+    /// The ways to the disk.
+    pub storage: Storage,
     /// To the task that sends requests to the witness in Consul.
     pub asks: mpsc::UnboundedSender<Ask>,
     /// The view for all other parts.
     pub view: watch::Sender<Arc<View>>,
     /// The messages that the guardian sends after the death of this process.
-    pub last_words: LastWords,
+    pub death_notices: DeathNotices,
     /// Counters.
     pub metrics: Arc<Metrics>,
     /// The last counters of the gossip machine.
     pub counted: Stats,
+}
+
+/// The ways to the disk.
+pub struct Storage {
+    /// To the disk.
+    pub store: Store,
+    /// To the files of large values.
+    pub large_values: LargeValues,
+    /// Reports changes of the traffic keys.
+    pub key_register: KeyRegister,
+}
+
+/// The ways to other agents.
+pub struct Network {
+    /// The gossip socket.
+    pub socket: UdpSocket,
+    /// Encrypts and decrypts datagrams.
+    pub encryption: Encryption,
+    /// The addresses of members and seeds.
+    pub addresses: Addresses,
+    /// To the control connections.
+    pub control: mpsc::Sender<Outgoing>,
 }
 
 /// The files of large values, and the task that fetches them from other members.
@@ -163,8 +175,8 @@ impl Core {
         let now = clock::now();
         match command {
             Command::Seeds(seeds) => {
-                self.addresses.seeds = seeds.values().flatten().copied().collect();
-                self.addresses.tell_known(self.cluster.view());
+                self.network.addresses.seeds = seeds.values().flatten().copied().collect();
+                self.network.addresses.tell_known(self.cluster.view());
                 self.cluster.handle_seeds(seeds, now);
             }
             Command::Ring(ring) => self.take_ring(ring),
@@ -175,7 +187,7 @@ impl Core {
                 }
             }
             Command::Persisted(ticket) => {
-                self.key_register.note_durable(ticket);
+                self.storage.key_register.note_durable(ticket);
                 self.cluster.handle_persisted(ticket, now);
             }
             Command::Generation(generation) => self.cluster.handle_generation(generation, now),
@@ -188,14 +200,14 @@ impl Core {
                 self.proposed(blobs::Proposal { epoch, entries, only, reply }, waiting);
             }
             Command::Prepared { epoch, puts, only, blobs, install, reply } => {
-                self.large_values.installs = install;
+                self.storage.large_values.installs = install;
                 for hash in blobs {
                     self.cluster.handle_blob(hash, now);
                 }
                 self.propose(epoch, puts, &only, reply, waiting);
             }
             Command::Blob { hash, install } => {
-                self.large_values.installs = install;
+                self.storage.large_values.installs = install;
                 self.cluster.handle_blob(hash, now);
             }
             Command::BlobFailed { hash, from, gone } => self.cluster.handle_blob_failed(hash, from, gone, now),
@@ -225,12 +237,16 @@ impl Core {
             match output {
                 Output::Transmit { to, plain } => self.transmit(to, &plain),
                 Output::Persist { ticket, changes } => {
-                    self.key_register.note_given(ticket);
-                    self.store.persist(ticket, changes);
+                    self.storage.key_register.note_given(ticket);
+                    self.storage.store.persist(ticket, changes);
                 }
                 // The receiver exists as long as this thread.
-                Output::Fetch { hash, len, from } => drop(self.large_values.fetch.send(Fetch { hash, len, from })),
-                Output::DropBlob { hash } => self.large_values.blobs.remove(hash, self.large_values.installs),
+                Output::Fetch { hash, len, from } => {
+                    self.storage.large_values.fetch.send(Fetch { hash, len, from }).ok();
+                }
+                Output::DropBlob { hash } => {
+                    self.storage.large_values.blobs.remove(hash, self.storage.large_values.installs);
+                }
                 Output::Ask { id, request } => drop(self.asks.send(Ask { id, request })),
                 Output::Event(Event::Committed(id)) => {
                     if let Some(reply) = waiting.remove(&id) {
@@ -252,7 +268,7 @@ impl Core {
                     let keyring = keyring.and_then(|(_, value)| Some(value.as_ref()?.inline()?.to_vec()));
                     let released = self.cluster.released().clone();
                     let leaderships = self.cluster.leaderships().clone();
-                    self.last_words.renew(&self.cluster, &mut self.encryption);
+                    self.death_notices.renew(&self.cluster, &mut self.network.encryption);
                     drop(self.notices.send(Notice::Led { lease, journal, keyring, released, leaderships }));
                 }
                 Output::Event(Event::Odd { number, text: None, .. }) => self.metrics.odd_message(number),
@@ -267,9 +283,9 @@ impl Core {
         let deleted = self.cluster.deleted_keys();
         self.metrics.set_keys(self.cluster.registers().len().saturating_sub(deleted), deleted);
         if let Some(generation) = self.cluster.adopt() {
-            self.store.adopt(generation);
+            self.storage.store.adopt(generation);
         }
-        self.key_register.watch(self.cluster.registers().get(crate::keyring::REGISTER));
+        self.storage.key_register.watch(self.cluster.registers().get(crate::keyring::REGISTER));
         self.publish();
     }
 
@@ -300,8 +316,8 @@ impl Core {
         let changed = self.view.borrow().index != self.cluster.view().index;
         if changed {
             self.view.send_replace(Arc::new(self.cluster.view().clone()));
-            self.addresses.tell_known(self.cluster.view());
-            self.last_words.renew(&self.cluster, &mut self.encryption);
+            self.network.addresses.tell_known(self.cluster.view());
+            self.death_notices.renew(&self.cluster, &mut self.network.encryption);
         }
         self.count_gossip();
         self.metrics.set_health_score(self.cluster.health_score());
@@ -309,16 +325,16 @@ impl Core {
 
     fn transmit(&mut self, to: SocketAddr, plain: &[u8]) {
         if plain.len() > PLAIN_MAX {
-            if self.control.try_send(Outgoing { to, message: plain[1..].to_vec() }).is_err() {
+            if self.network.control.try_send(Outgoing { to, message: plain[1..].to_vec() }).is_err() {
                 self.metrics.dropped("control_queue_full", 1);
             }
             return;
         }
-        let Ok(datagram) = self.encryption.seal(to, plain) else {
+        let Ok(datagram) = self.network.encryption.seal(to, plain) else {
             self.metrics.dropped("seal", 1);
             return;
         };
-        match self.socket.send_to(&datagram, to) {
+        match self.network.socket.send_to(&datagram, to) {
             Ok(size) => self.metrics.packets(Direction::Out, 1, size),
             // The datagram counts as lost. Timers repeat everything.
             Err(error) => {

@@ -139,7 +139,7 @@ impl Host {
         self.guard().interrupt(clock);
     }
 
-    pub(crate) fn renew_last_words(&mut self) {
+    pub(crate) fn renew_death_notice(&mut self) {
         let words = self.machine.death_notice();
         let guard = self.guard();
         let (release, lease_ended, to) =

@@ -317,7 +317,7 @@ impl Host {
         self.writes_settled();
         self.open = self.machine.lease(self.now()).map(|lease| lease.epoch());
         if config.runs {
-            self.renew_last_words();
+            self.renew_death_notice();
         }
         self.hash = self.fingerprint();
     }

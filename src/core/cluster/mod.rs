@@ -84,14 +84,19 @@ pub struct Cluster {
     settings: Settings,
     membership: Membership,
     leadership: Leadership,
-    seeds: BTreeMap<String, Vec<SocketAddr>>,
     own_addr: SocketAddr,
     peers: BTreeMap<MemberId, Peer>,
     missing: MissingVoters,
     contact: Contact,
     renewals: Renewals,
-    outputs: VecDeque<Output>,
+    outputs: Outputs,
     view: View,
+}
+
+/// What the driver takes after each input.
+#[derive(Debug, Default)]
+struct Outputs {
+    queue: VecDeque<Output>,
     /// The result of [`Cluster::poll_timeout`], which is needed several times for each input.
     timeout: Option<(std::time::Duration, &'static str)>,
     adopted: Option<Generation>,
@@ -139,17 +144,13 @@ impl Cluster {
             settings,
             membership,
             leadership,
-            seeds: BTreeMap::new(),
             own_addr,
             peers: BTreeMap::new(),
             missing,
             contact: Contact::new(now.mono),
             renewals: Renewals::default(),
-            outputs: VecDeque::new(),
+            outputs: Outputs::default(),
             view,
-            timeout: None,
-            adopted: None,
-            left: false,
         };
         cluster.leadership.handle_seeds(BTreeMap::new(), own_addr, now);
         cluster.settle(now);
@@ -195,10 +196,9 @@ impl Cluster {
 
     /// Sets the addresses of the configured seeds. Call this regularly, because names may resolve later or differently.
     pub fn handle_seeds(&mut self, seeds: BTreeMap<String, Vec<SocketAddr>>, now: Now) {
-        self.seeds = seeds;
-        let addrs = self.seeds.values().flatten().copied().collect();
+        let addrs = seeds.values().flatten().copied().collect();
         self.membership.handle_seeds(addrs, now);
-        self.leadership.handle_seeds(self.seeds.clone(), self.own_addr, now);
+        self.leadership.handle_seeds(seeds, self.own_addr, now);
         self.settle(now);
     }
 
@@ -325,22 +325,22 @@ impl Cluster {
 
     /// The next output.
     pub fn poll_output(&mut self) -> Option<Output> {
-        self.outputs.pop_front()
+        self.outputs.queue.pop_front()
     }
 
     /// When to call `handle_timeout` (monotonic clock), and why.
     pub fn poll_timeout(&self) -> Option<(std::time::Duration, &'static str)> {
-        self.timeout
+        self.outputs.timeout
     }
 
     /// A newer generation of this agent that others remember. Store it, then call `handle_generation` (gossip R8).
     pub fn adopt(&mut self) -> Option<Generation> {
-        self.adopted.take()
+        self.outputs.adopted.take()
     }
 
     /// Whether `leave` is done.
     pub fn has_left(&self) -> bool {
-        self.left
+        self.outputs.left
     }
 
     /// The cluster as this agent knows it.

@@ -45,10 +45,10 @@ impl Cluster {
         if !reason.is_empty()
             && let Some(advice) = self.contact.news(now.mono)
         {
-            self.outputs.push_back(Output::Event(Event::Unanswered { advice }));
+            self.outputs.queue.push_back(Output::Event(Event::Unanswered { advice }));
         }
         self.renew_view(reason, now);
-        self.timeout = earliest([self.membership.poll_timeout(), self.leadership.poll_timeout()]);
+        self.outputs.timeout = earliest([self.membership.poll_timeout(), self.leadership.poll_timeout()]);
     }
 
     /// Carries out the outputs of leadership. Returns whether one of them was passed to membership.
@@ -58,23 +58,23 @@ impl Cluster {
             match output {
                 leadership::Output::Send { to, message } => {
                     if let Some(plain) = self.renewal_bytes(to, &message).or_else(|| control_bytes(&message)) {
-                        self.outputs.push_back(Output::Transmit { to, plain });
+                        self.outputs.queue.push_back(Output::Transmit { to, plain });
                     }
                 }
                 leadership::Output::Persist { ticket, changes } => {
-                    self.outputs.push_back(Output::Persist { ticket, changes });
+                    self.outputs.queue.push_back(Output::Persist { ticket, changes });
                 }
                 leadership::Output::Fetch { hash, len, from } => {
-                    self.outputs.push_back(Output::Fetch { hash, len, from });
+                    self.outputs.queue.push_back(Output::Fetch { hash, len, from });
                 }
-                leadership::Output::DropBlob { hash } => self.outputs.push_back(Output::DropBlob { hash }),
-                leadership::Output::Ask { id, request } => self.outputs.push_back(Output::Ask { id, request }),
+                leadership::Output::DropBlob { hash } => self.outputs.queue.push_back(Output::DropBlob { hash }),
+                leadership::Output::Ask { id, request } => self.outputs.queue.push_back(Output::Ask { id, request }),
                 leadership::Output::Event(event) => {
                     if let Event::ProcessEnded { id } = &event {
                         self.handle_process_ended(&id.clone(), now);
                         told = true;
                     }
-                    self.outputs.push_back(Output::Event(event));
+                    self.outputs.queue.push_back(Output::Event(event));
                 }
             }
         }
@@ -102,7 +102,7 @@ impl Cluster {
     fn handle_membership_output(&mut self, output: membership::Output, now: Now) {
         match output {
             membership::Output::Transmit { to, payload } => {
-                self.outputs.push_back(Output::Transmit { to, plain: plain_bytes(KIND_GOSSIP, &payload) });
+                self.outputs.queue.push_back(Output::Transmit { to, plain: plain_bytes(KIND_GOSSIP, &payload) });
             }
             membership::Output::Event(event) => {
                 let event = match event {
@@ -112,7 +112,7 @@ impl Cluster {
                     membership::Event::Down { id } => Event::MemberDown { id },
                     membership::Event::Left { id } => Event::MemberLeft { id },
                     membership::Event::Conflict { id, instances: [a, b], addresses: [at_a, at_b] } => {
-                        if self.leadership.handle_namesakes(&id, [(a, at_a), (b, at_b)], now) {
+                        if self.leadership.handle_id_conflict(&id, [(a, at_a), (b, at_b)], now) {
                             return;
                         }
                         let text = format!(
@@ -133,10 +133,10 @@ impl Cluster {
                         text: "gossip had stopped probing and was started again: please report this".to_owned(),
                     },
                 };
-                self.outputs.push_back(Output::Event(event));
+                self.outputs.queue.push_back(Output::Event(event));
             }
-            membership::Output::AdoptGeneration(generation) => self.adopted = Some(generation),
-            membership::Output::Left => self.left = true,
+            membership::Output::AdoptGeneration(generation) => self.outputs.adopted = Some(generation),
+            membership::Output::Left => self.outputs.left = true,
         }
     }
 

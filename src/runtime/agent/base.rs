@@ -22,9 +22,9 @@ use crate::runtime::at_rest::AtRest;
 use crate::runtime::control::{self, Control, Outgoing};
 use crate::runtime::core::addresses::Addresses;
 use crate::runtime::core::command::Command;
+use crate::runtime::core::death_notice::{DeathNotice, DeathNotices};
 use crate::runtime::core::encryption::Encryption;
-use crate::runtime::core::last_words::{DeathNotice, LastWords};
-use crate::runtime::core::{Core, KeyRegister, LargeValues, Notice};
+use crate::runtime::core::{Core, KeyRegister, LargeValues, Network, Notice, Storage};
 use crate::runtime::keyring;
 use crate::runtime::metrics::Metrics;
 use crate::runtime::replica::Replica;
@@ -200,25 +200,29 @@ fn start_core(settings: &Settings, seed: &Seeds, ground: Ground, links: Links) -
         Cluster::new(settings.cluster.clone(), opened.durable, identity, seed.boot, rules, seed.core, now);
     cluster.handle_address_book(opened.peers, now);
     let (view, views) = watch::channel(Arc::new(cluster.view().clone()));
-    let (death_notice, newest_last_words) = watch::channel(DeathNotice::default());
+    let (death_notice, newest_death_notices) = watch::channel(DeathNotice::default());
     let (agreed, newest_agreed) = watch::channel(None);
     tokio::spawn(keyring::follow(keys.clone(), at_rest.clone(), newest_agreed, commands.clone()));
     let replica = Replica::new(commands.clone(), at_rest);
     let (notices, notice_queue) = mpsc::unbounded_channel();
     let (name, ring) = (&settings.cluster.name, keys.ring());
-    let last_words_sealers = Sealers::new(name, ring.as_ref(), seed.last_words_sealing);
+    let death_notices_sealers = Sealers::new(name, ring.as_ref(), seed.death_notices_sealing);
     let core = Core {
         cluster,
-        socket,
-        last_words: LastWords::new(death_notice, last_words_sealers, settings.executors == Executors::Members),
-        encryption: Encryption::new(name, ring, seed.sealing, now.mono),
-        key_register: KeyRegister::new(told_ring, agreed),
-        addresses: Addresses::new(known),
+        death_notices: DeathNotices::new(death_notice, death_notices_sealers, settings.executors == Executors::Members),
+        network: Network {
+            socket,
+            encryption: Encryption::new(name, ring, seed.sealing, now.mono),
+            addresses: Addresses::new(known),
+            control: outgoing,
+        },
+        storage: Storage {
+            store: store.clone(),
+            large_values: LargeValues { blobs, fetch, installs: 0 },
+            key_register: KeyRegister::new(told_ring, agreed),
+        },
         commands: command_queue,
         notices,
-        control: outgoing,
-        store: store.clone(),
-        large_values: LargeValues { blobs, fetch, installs: 0 },
         asks,
         view,
         metrics: metrics.clone(),
@@ -241,6 +245,6 @@ fn start_core(settings: &Settings, seed: &Seeds, ground: Ground, links: Links) -
         began: now.mono,
     };
     let queues =
-        FromBase { notices: notice_queue, failed: failed_queue, death_notice: newest_last_words, forwarded, runs };
+        FromBase { notices: notice_queue, failed: failed_queue, death_notice: newest_death_notices, forwarded, runs };
     Ok((base, queues))
 }

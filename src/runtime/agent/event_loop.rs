@@ -13,7 +13,7 @@ use crate::cluster::Event;
 use crate::guardian::{self, Datagram, OnDeath};
 use crate::runtime::core::Notice;
 use crate::runtime::core::command::Command;
-use crate::runtime::core::last_words::{Datagrams, DeathNotice};
+use crate::runtime::core::death_notice::{Datagrams, DeathNotice};
 use crate::runtime::delegation::DelegationEvent;
 use crate::runtime::persist::ADDRESS_BOOK_PERIOD;
 use crate::runtime::request::Request;

@@ -82,7 +82,7 @@ pub struct Seeds {
     /// For the sessions of the datagrams of this process.
     pub sealing: [u8; 32],
     /// For the sessions of the datagrams that its guardian may send.
-    pub last_words_sealing: [u8; 32],
+    pub death_notices_sealing: [u8; 32],
     /// For the cluster core.
     pub core: [u8; 32],
     /// For the module `task`.

@@ -36,9 +36,9 @@ impl Core {
 
     fn receive_into(&mut self, buffer: &mut [u8], received: &mut Received) {
         let now = clock::now().mono;
-        self.encryption.refill(now);
+        self.network.encryption.refill(now);
         for _ in 0..DATAGRAMS_PER_WAKE {
-            let (size, from) = match self.socket.recv_from(buffer) {
+            let (size, from) = match self.network.socket.recv_from(buffer) {
                 // A socket for IPv4 and IPv6 gives an IPv4 sender an IPv6 address. Seeds and members have the usual one.
                 Ok((size, from)) => (size, SocketAddr::new(from.ip().to_canonical(), from.port())),
                 Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => return,
@@ -49,7 +49,7 @@ impl Core {
             };
             received.packets += 1;
             received.bytes += size;
-            match self.encryption.open(&buffer[..size]) {
+            match self.network.encryption.open(&buffer[..size]) {
                 Ok(opened) => self.take(from, &opened),
                 Err(reason) => {
                     *received.dropped.entry(reason.as_str()).or_default() += 1;
@@ -61,7 +61,7 @@ impl Core {
 
     fn take(&mut self, from: SocketAddr, opened: &Opened) {
         if let Some(by) = opened.by {
-            self.encryption.heard(from, by);
+            self.network.encryption.heard(from, by);
         }
         let now = clock::now();
         let taken = match opened.kind {
@@ -69,7 +69,7 @@ impl Core {
                 let sender = self.cluster.handle_gossip(from, &opened.plain, now);
                 // With address translation, the sender's address differs from the address at which it is reached.
                 if let (Some(by), Some(sender)) = (opened.by, sender.filter(|sender| *sender != from)) {
-                    self.encryption.heard(sender, by);
+                    self.network.encryption.heard(sender, by);
                 }
                 Ok(())
             }
@@ -90,17 +90,18 @@ impl Core {
         if reason != Refused::UnknownKey {
             return;
         }
-        let Some(more) = self.addresses.unknown_senders.note(from.ip().to_canonical(), clock::now().mono) else {
+        let Some(more) = self.network.addresses.unknown_senders.note(from.ip().to_canonical(), clock::now().mono)
+        else {
             return;
         };
-        let is_known = self.addresses.seeds.contains(&from)
+        let is_known = self.network.addresses.seeds.contains(&from)
             || self
                 .cluster
                 .view()
                 .members
                 .iter()
                 .any(|member| member.gossip_addr == from && !self.is_observer(&member.id));
-        if !self.encryption.has_key() {
+        if !self.network.encryption.has_key() {
             warn!(%from, more, "datagrams are refused: they are encrypted, and this agent has no key (encrypt, encrypt_file)");
         } else if is_known && self.cluster.view().leader.is_none() {
             error!(

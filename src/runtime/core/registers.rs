@@ -23,7 +23,7 @@ impl Core {
                 let blobs::Proposal { epoch, entries, only, reply } = proposal;
                 self.propose(epoch, entries.iter().map(Put::from).collect(), &only, reply, waiting);
             }
-            Ok(true) => self.large_values.blobs.put(proposal),
+            Ok(true) => self.storage.large_values.blobs.put(proposal),
             Err(why) => drop(proposal.reply.send(Err(ProposeError::Refused(why)))),
         }
     }
@@ -69,7 +69,10 @@ impl Core {
             };
             Some((key.clone(), *stamp, value, here))
         };
-        Reading { registers: found.filter_map(register).collect(), files: self.large_values.blobs.files.clone() }
+        Reading {
+            registers: found.filter_map(register).collect(),
+            files: self.storage.large_values.blobs.files.clone(),
+        }
     }
 }
 

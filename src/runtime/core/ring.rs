@@ -57,8 +57,8 @@ impl KeyRegister {
 
 impl Core {
     pub(super) fn take_ring(&mut self, ring: Ring) {
-        self.last_words.set_ring(&ring);
-        self.encryption.set_ring(ring);
-        self.last_words.renew(&self.cluster, &mut self.encryption);
+        self.death_notices.set_ring(&ring);
+        self.network.encryption.set_ring(ring);
+        self.death_notices.renew(&self.cluster, &mut self.network.encryption);
     }
 }

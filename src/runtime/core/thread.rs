@@ -48,7 +48,7 @@ pub fn bind(addr: SocketAddr) -> std::io::Result<std::net::UdpSocket> {
 
 /// Starts the thread, with a higher priority if the system allows it, because late timers cause false suspicions.
 pub fn start(core: Core) -> std::io::Result<()> {
-    let poller = Poller::new(&core.socket)?;
+    let poller = Poller::new(&core.network.socket)?;
     let work = move || {
         prefer_this_thread();
         core.run(&poller);

@@ -240,7 +240,7 @@ impl World {
             self.after(delay, Happening::GenerationDone { host, life, generation });
         }
         self.fact(&Fact::Knows { life, epoch });
-        self.renew_last_words(host);
+        self.renew_death_notice(host);
         let Some(process) = &self.hosts[host].process else { return };
         if process.cluster.has_left() {
             self.stats.count("goodbyes");
@@ -252,7 +252,7 @@ impl World {
         self.schedule_wake(host);
     }
 
-    fn renew_last_words(&mut self, host: usize) {
+    fn renew_death_notice(&mut self, host: usize) {
         let machine = &mut self.hosts[host];
         let Some(process) = &mut machine.process else { return };
         let index = process.cluster.view().index;

@@ -66,7 +66,7 @@ fn exaggerate_body(body: &mut Body, huge: u64, dice: &mut Dice) {
         Body::Found { .. }
         | Body::Formed { .. }
         | Body::Conflict { .. }
-        | Body::Amnesia { .. }
+        | Body::OldCopy { .. }
         | Body::RunsEnded { .. } => {}
     }
 }

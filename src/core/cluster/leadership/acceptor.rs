@@ -33,10 +33,45 @@ pub(crate) struct Refusal {
 #[derive(Debug, Clone, Hash)]
 pub(crate) struct Acceptor {
     pub(crate) durable: Durable,
-    /// The length of a lease (D), as configured here.
-    grant: Duration,
+    lease: GrantedLease,
     rules: Rules,
     agent_role: AgentRole,
+    summary: Summary,
+    /// Promises recorded by this process, and how many of them are on disk.
+    promises: u64,
+    durable_promises: u64,
+    applied: Applied,
+    /// Highest epoch heard of in any message.
+    heard: Epoch,
+    /// Contents whose name was replaced in a register.
+    replaced: Vec<BlobHash>,
+}
+
+/// The batches of the promised epoch that are on this disk.
+#[derive(Debug, Clone, Default, Hash)]
+struct Applied {
+    /// Batches of the promised epoch applied without a gap.
+    upto: Seq,
+    /// Applied batches after a gap.
+    beyond: std::collections::BTreeSet<Seq>,
+}
+
+/// The lease that this voter grants.
+#[derive(Debug, Clone, Hash)]
+struct GrantedLease {
+    /// The length of a lease (D), as configured here.
+    length: Duration,
+    /// End, on the monotonic clock, of the lease granted to the holder of `durable.promised`.
+    until: Duration,
+    /// The holder whose lease ended early. Messages that were on the way then do not extend it.
+    ended: Option<(Epoch, Process)>,
+    /// R12: until then only the recorded holder gets a grant, and only if it is the same process.
+    quiet_until: Duration,
+}
+
+/// What follows from the registers. It is kept, because it is needed after every input.
+#[derive(Debug, Clone, Default, Hash)]
+struct Summary {
     /// The register of the voters, decoded once.
     voters: Option<(Stamp, Voters)>,
     /// The horizon in that register (R22).
@@ -47,23 +82,6 @@ pub(crate) struct Acceptor {
     removed: Stamp,
     /// How many registers are tombstones.
     deleted: usize,
-    /// End, on the monotonic clock, of the lease granted to the holder of `durable.promised`.
-    lease_until: Duration,
-    /// The holder whose lease ended early. Messages that were on the way then do not extend it.
-    ended: Option<(Epoch, Process)>,
-    /// R12: until then only the recorded holder gets a grant, and only if it is the same process.
-    quiet_until: Duration,
-    /// Promises recorded by this process, and how many of them are on disk.
-    promises: u64,
-    durable_promises: u64,
-    /// Batches of the promised epoch applied without a gap.
-    applied: Seq,
-    /// Applied batches after a gap.
-    applied_beyond: std::collections::BTreeSet<Seq>,
-    /// Highest epoch heard of in any message.
-    heard: Epoch,
-    /// Contents whose name was replaced in a register.
-    replaced: Vec<BlobHash>,
 }
 
 impl Acceptor {
@@ -73,21 +91,13 @@ impl Acceptor {
         let quiet = if rules.keep(Rule::QuietPeriod) { recorded } else { Duration::ZERO };
         let mut acceptor = Self {
             durable,
-            voters: None,
-            horizon: Horizon::default(),
-            tiebreaker: None,
-            removed: Stamp::default(),
-            deleted: 0,
-            grant,
+            summary: Summary::default(),
             rules,
             agent_role: AgentRole::Agent,
-            lease_until: Duration::ZERO,
-            ended: None,
-            quiet_until: now + quiet,
+            lease: GrantedLease { length: grant, until: Duration::ZERO, ended: None, quiet_until: now + quiet },
             promises: 0,
             durable_promises: 0,
-            applied: Seq(0),
-            applied_beyond: std::collections::BTreeSet::new(),
+            applied: Applied::default(),
             heard: epoch,
             replaced: Vec::new(),
         };
@@ -126,12 +136,12 @@ impl Acceptor {
 
     /// Stamp of the voter set stored here.
     pub(crate) fn voters_stamp(&self) -> Stamp {
-        self.voters.as_ref().map_or(Stamp::default(), |(stamp, _)| *stamp)
+        self.summary.voters.as_ref().map_or(Stamp::default(), |(stamp, _)| *stamp)
     }
 
     /// The voter set stored here.
     pub(crate) fn voters(&self) -> Option<&(Stamp, Voters)> {
-        self.voters.as_ref()
+        self.summary.voters.as_ref()
     }
 
     /// Changes the copy of the durable state. Every change of a register goes through this function or `note`.
@@ -162,28 +172,28 @@ impl Acceptor {
 
     fn decode_registers(&mut self) {
         let read = registers::voters(&self.durable.registers, self.rules);
-        self.horizon = read.as_ref().map_or(Horizon::default(), |(_, _, horizon)| *horizon);
-        self.voters = read.map(|(stamp, voters, _)| (stamp, voters));
-        self.tiebreaker = registers::tiebreaker_generation(&self.durable.registers);
+        self.summary.horizon = read.as_ref().map_or(Horizon::default(), |(_, _, horizon)| *horizon);
+        self.summary.voters = read.map(|(stamp, voters, _)| (stamp, voters));
+        self.summary.tiebreaker = registers::tiebreaker_generation(&self.durable.registers);
     }
 
     fn count_deleted(&mut self) {
-        self.deleted = self.durable.registers.values().filter(|(_, value)| value.is_none()).count();
+        self.summary.deleted = self.durable.registers.values().filter(|(_, value)| value.is_none()).count();
     }
 
     /// The horizon in the register of the voters (R22).
     pub(crate) fn horizon(&self) -> Horizon {
-        self.horizon
+        self.summary.horizon
     }
 
     /// Since when the register outside of the cluster counts (K7).
     pub(crate) fn tiebreaker_generation(&self) -> Option<Stamp> {
-        self.tiebreaker
+        self.summary.tiebreaker
     }
 
     /// How many registers are tombstones.
     pub(crate) fn deleted(&self) -> usize {
-        self.deleted
+        self.summary.deleted
     }
 
     /// Stores one register, if it is newer than the stored one and above the horizon.
@@ -192,7 +202,7 @@ impl Acceptor {
             return None;
         }
         let had = self.durable.registers.get(key);
-        let buried = stamp <= self.horizon.upto
+        let buried = stamp <= self.summary.horizon.upto
             && key != VOTERS_KEY
             && self.rules.knows_horizon()
             && self.rules.keep(Rule::BelowIsDeleted);
@@ -201,18 +211,19 @@ impl Acceptor {
         }
         let old = self.durable.registers.insert(key.to_owned(), (stamp, value.cloned()));
         let was_deleted = matches!(old, Some((_, None)));
-        self.deleted = (self.deleted + usize::from(value.is_none())).saturating_sub(usize::from(was_deleted));
+        self.summary.deleted =
+            (self.summary.deleted + usize::from(value.is_none())).saturating_sub(usize::from(was_deleted));
         self.replaced.extend(old.and_then(|(_, old)| old?.blob()).map(|(hash, _)| hash));
         Some(Change::Register { key: key.to_owned(), stamp, value: value.cloned() })
     }
 
     /// R22: removes the registers that are forgotten, in the transaction that stores the new register of the voters.
     fn forget(&mut self, changes: &mut Vec<Change>) {
-        let upto = self.horizon.forgotten;
-        if upto <= self.removed || !self.rules.knows_horizon() {
+        let upto = self.summary.horizon.forgotten;
+        if upto <= self.summary.removed || !self.rules.knows_horizon() {
             return;
         }
-        self.removed = upto;
+        self.summary.removed = upto;
         let replaced = &mut self.replaced;
         self.durable.registers.retain(|key, (stamp, value)| {
             let stays = *stamp > upto || key == VOTERS_KEY;
@@ -232,23 +243,23 @@ impl Acceptor {
 
     /// End of the lease granted here, if it still runs.
     pub(crate) fn lease_until(&self) -> Duration {
-        self.lease_until
+        self.lease.until
     }
 
     /// End of the quiet period.
     pub(crate) fn quiet_until(&self) -> Duration {
-        self.quiet_until
+        self.lease.quiet_until
     }
 
     /// Highest batch of the promised epoch applied without a gap.
     pub(crate) fn applied(&self) -> Seq {
-        self.applied
+        self.applied.upto
     }
 
     /// Whether a correct member can have reached this epoch. A new data directory without a promise and a voter set has
     /// nothing to compare it with, so it believes the leader of the cluster that it joins.
     pub(crate) fn is_believable(&self, epoch: Epoch) -> bool {
-        let is_new = self.durable.promised.is_none() && self.voters.is_none();
+        let is_new = self.durable.promised.is_none() && self.summary.voters.is_none();
         epoch.0 < EPOCH_MAX && (is_new || epoch.0 <= self.promised().0.saturating_add(JUMP_MAX))
     }
 
@@ -262,13 +273,13 @@ impl Acceptor {
         let again = self.rules.keep(Rule::OneClaimantPerEpoch);
         let newer = epoch > self.promised() || (epoch == self.promised() && (same || !again));
         if !newer {
-            return refuse(RefuseReason::Promised, now.max(self.lease_until));
+            return refuse(RefuseReason::Promised, now.max(self.lease.until));
         }
-        if !same && self.lease_until > now {
-            return refuse(RefuseReason::LeaseRuns, self.lease_until);
+        if !same && self.lease.until > now {
+            return refuse(RefuseReason::LeaseRuns, self.lease.until);
         }
-        if !same && self.quiet_until > now {
-            return refuse(RefuseReason::Quiet, self.quiet_until);
+        if !same && self.lease.quiet_until > now {
+            return refuse(RefuseReason::Quiet, self.lease.quiet_until);
         }
         Ok(())
     }
@@ -285,9 +296,9 @@ impl Acceptor {
         if self.is_ended() && self.promised() == epoch && self.holder() == Some(claimant) {
             return Ok((Duration::ZERO, Vec::new()));
         }
-        let lease = self.grant.min(asked);
+        let lease = self.lease.length.min(asked);
         // A late claim may ask for less time than a renewal has granted since. It does not shorten the lease.
-        self.lease_until = self.lease_until.max(now + lease);
+        self.lease.until = self.lease.until.max(now + lease);
         if self.promised() == epoch && self.holder() == Some(claimant) {
             return Ok((lease, Vec::new()));
         }
@@ -304,8 +315,8 @@ impl Acceptor {
         self.durable.promised = Some(promise.clone());
         self.promises += 1;
         self.heard = self.heard.max(epoch);
-        self.applied = Seq(0);
-        self.applied_beyond.clear();
+        self.applied.upto = Seq(0);
+        self.applied.beyond.clear();
         Change::Promise(promise)
     }
 
@@ -332,15 +343,16 @@ impl Acceptor {
             return Duration::ZERO;
         }
         let recorded = self.durable.promised.as_ref().map_or(Duration::ZERO, |p| p.lease);
-        let lease = self.grant.min(asked).min(recorded);
-        self.lease_until = self.lease_until.max(now + lease);
+        let lease = self.lease.length.min(asked).min(recorded);
+        self.lease.until = self.lease.until.max(now + lease);
         lease
     }
 
     /// Whether the holder of the newest promise has said that it no longer acts.
     pub(crate) fn is_ended(&self) -> bool {
         let newest = self.durable.promised.as_ref();
-        self.ended
+        self.lease
+            .ended
             .as_ref()
             .is_some_and(|(epoch, holder)| newest.is_some_and(|p| p.epoch == *epoch && p.holder == *holder))
     }
@@ -354,16 +366,16 @@ impl Acceptor {
 
     /// Used only without `Rule::TakeWaits`.
     pub(crate) fn forget_lease(&mut self) {
-        (self.lease_until, self.quiet_until) = (Duration::ZERO, Duration::ZERO);
+        (self.lease.until, self.lease.quiet_until) = (Duration::ZERO, Duration::ZERO);
     }
 
     /// The holder no longer acts: its lease is over (R16). Returns whether this voter had granted that lease.
     pub(crate) fn release(&mut self, epoch: Epoch, holder: &Process, now: Duration) -> bool {
         let ours = self.promised() == epoch && self.holder() == Some(holder);
         if ours {
-            self.ended = Some((epoch, holder.clone()));
-            self.lease_until = self.lease_until.min(now);
-            self.quiet_until = self.quiet_until.min(now);
+            self.lease.ended = Some((epoch, holder.clone()));
+            self.lease.until = self.lease.until.min(now);
+            self.lease.quiet_until = self.lease.quiet_until.min(now);
         }
         ours
     }
@@ -414,7 +426,7 @@ impl Acceptor {
             return Ok(Vec::new());
         }
         if epoch >= self.promised() {
-            return Ok(vec![self.record(epoch, leader, self.grant)]);
+            return Ok(vec![self.record(epoch, leader, self.lease.length)]);
         }
         if self.rules.keep(Rule::StaleEpochIsRefused) { refuse(RefuseReason::Promised) } else { Ok(Vec::new()) }
     }
@@ -422,7 +434,7 @@ impl Acceptor {
     /// A batch of the promised epoch is on disk.
     pub(crate) fn handle_applied(&mut self, epoch: Epoch, seq: Seq) {
         if epoch == self.promised() {
-            self.applied_beyond.insert(seq);
+            self.applied.beyond.insert(seq);
             self.close_gaps();
         }
     }
@@ -430,16 +442,16 @@ impl Acceptor {
     /// Everything up to this batch of the promised epoch is on disk.
     pub(crate) fn handle_caught_up(&mut self, epoch: Epoch, upto: Seq) {
         if epoch == self.promised() {
-            self.applied = self.applied.max(upto);
+            self.applied.upto = self.applied.upto.max(upto);
             self.close_gaps();
         }
     }
 
     fn close_gaps(&mut self) {
-        while self.applied_beyond.remove(&self.applied.next()) {
-            self.applied = self.applied.next();
+        while self.applied.beyond.remove(&self.applied.upto.next()) {
+            self.applied.upto = self.applied.upto.next();
         }
-        self.applied_beyond = self.applied_beyond.split_off(&self.applied.next());
+        self.applied.beyond = self.applied.beyond.split_off(&self.applied.upto.next());
     }
 }
 

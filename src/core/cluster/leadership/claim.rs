@@ -8,9 +8,8 @@ use quorate_proto::message::{Body, Process, RefuseReason, Register, Round, VOTER
 use quorate_proto::{BootNonce, Epoch, Instance, MemberId, Stamp};
 
 use super::registers::{self, Registers};
-use super::{AfterPersist, Leadership, Role, Rule, holder_length, is_here, millis, surely_over};
+use super::{AfterPersist, Leadership, Role, Rule, holder_length, millis, surely_over};
 use crate::cluster::Now;
-use crate::cluster::member::MemberState;
 use crate::cluster::output::Event;
 use crate::cluster::settings::LeadershipMode;
 
@@ -118,36 +117,6 @@ impl Leadership {
         }
     }
 
-    /// When this agent may claim, if nothing else happens. `None`: not before something changes.
-    fn earliest_attempt(&self) -> Option<Duration> {
-        let may_lead = self.may_ever_lead(&self.me.id);
-        if !self.is_formed() || !self.is_voter() || self.succession.retired || self.disk.is_full() || !may_lead {
-            return None;
-        }
-        let silent = self.silent_leader();
-        let mut line = self.candidates().into_iter().filter(|id| Some(*id) != silent);
-        let Some(rank) = line.position(|id| *id == self.me.id) else {
-            return self.succession.withdrawn.get(&self.me.id).and_then(|w| w.until);
-        };
-        let base = self.acceptor.lease_until().max(self.acceptor.quiet_until()).max(self.succession.backoff_until);
-        // A live member may not reach a majority. If the lowest id does not succeed, the next one tries after a while.
-        let patience = if rank == 0 {
-            Duration::ZERO
-        } else if self.voting.mode == LeadershipMode::Alive {
-            return None;
-        } else {
-            let since = self.succession.leaderless_since.unwrap_or(base);
-            let turn = u32::try_from(rank).unwrap_or(u32::MAX);
-            (since + self.timing.grant * 2 * turn).saturating_sub(base)
-        };
-        let hold = match &self.succession.named {
-            Some((id, _)) if *id == self.me.id => return Some(base),
-            Some((_, until)) => *until,
-            None => Duration::ZERO,
-        };
-        Some((base + patience).max(hold))
-    }
-
     pub(super) fn advance_claim(&mut self, now: Now) {
         match &mut self.role {
             Role::Follower => {
@@ -185,24 +154,6 @@ impl Leadership {
                 }
             }
             Role::Leading(_) => {}
-        }
-    }
-
-    /// Why a new leader was needed, for people.
-    fn why_claim(&self) -> String {
-        if self.succession.is_named(&self.me.id) {
-            return "leadership was handed to it".to_owned();
-        }
-        let Some(last) = self.acceptor.holder().filter(|p| p.id != self.me.id) else {
-            return "no agent leads and it is the lowest id alive".to_owned();
-        };
-        match self.peers.get(&last.id).map(|p| p.state) {
-            Some(state) if is_here(state) && self.succession.withdrawn.contains_key(&last.id) => {
-                format!("{} gave leadership up and this is the lowest id alive", last.id)
-            }
-            Some(MemberState::Alive) => format!("the leader {} did not renew its lease", last.id),
-            Some(state) => format!("the leader {} is {} and its lease is over", last.id, state.as_str()),
-            None => format!("the leader {} is gone and its lease is over", last.id),
         }
     }
 

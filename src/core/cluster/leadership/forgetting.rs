@@ -84,11 +84,11 @@ impl Leadership {
 
     fn forget_next(&mut self, now: Now) -> bool {
         let Role::Leading(leading) = &self.role else { return false };
-        if !leading.active || leading.hand_over.is_some() || self.disk.is_full() {
+        if !leading.is_active() || leading.hand_over.is_some() || self.disk.is_full() {
             return false;
         }
-        let Some(forgetting) = leading.forgetting.clone() else { return self.begin_to_forget() };
-        if leading.committed < forgetting.after {
+        let Some(forgetting) = leading.writes.forgetting.clone() else { return self.begin_to_forget() };
+        if leading.writes.committed < forgetting.after {
             return false;
         }
         match forgetting.stage {
@@ -111,7 +111,7 @@ impl Leadership {
             }
             Stage::Done => {
                 if let Role::Leading(leading) = &mut self.role {
-                    leading.forgetting = None;
+                    leading.writes.forgetting = None;
                 }
                 self.event(Event::Forgot { keys: forgetting.keys });
                 false
@@ -133,8 +133,8 @@ impl Leadership {
         }
         let stage = if self.keeps(Rule::RewriteFirst) { Stage::Rewrite(String::new()) } else { Stage::Announce };
         if let Role::Leading(leading) = &mut self.role {
-            let upto = Stamp { epoch: leading.epoch, seq: leading.next_seq };
-            leading.forgetting = Some(Forgetting { upto, stage, after: leading.next_seq, keys });
+            let upto = Stamp { epoch: leading.epoch, seq: leading.writes.last };
+            leading.writes.forgetting = Some(Forgetting { upto, stage, after: leading.writes.last, keys });
         }
         true
     }
@@ -142,10 +142,10 @@ impl Leadership {
     /// The next stage begins when everything that is written by now is committed.
     fn go_on(&mut self, stage: Stage) -> bool {
         if let Role::Leading(leading) = &mut self.role
-            && let Some(forgetting) = &mut leading.forgetting
+            && let Some(forgetting) = &mut leading.writes.forgetting
         {
             forgetting.stage = stage;
-            forgetting.after = leading.next_seq;
+            forgetting.after = leading.writes.last;
         }
         true
     }
@@ -172,7 +172,7 @@ impl Leadership {
     fn announce(&mut self, horizon: Horizon, now: Now) -> bool {
         let Role::Leading(leading) = &self.role else { return false };
         let Some((stamp, voters)) = self.acceptor.voters() else { return false };
-        if stamp.epoch != leading.epoch || stamp.seq > leading.committed {
+        if stamp.epoch != leading.epoch || stamp.seq > leading.writes.committed {
             return false;
         }
         let Ok(value) = encode_voters(voters, horizon) else { return false };

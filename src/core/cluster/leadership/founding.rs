@@ -57,19 +57,31 @@ struct Fresh {
 pub(super) struct FoundingMachine {
     name: String,
     expect: u16,
-    seeds: Vec<String>,
-    seeds_hash: [u8; 16],
+    seeds: Seeds,
+    record: Founding,
+    accepted: Acceptances,
+    fresh: BTreeMap<MemberId, Fresh>,
+    next_send: Option<Duration>,
+    waits_for: String,
+    asked_at: Option<Duration>,
+}
+
+/// The acceptances of the proposal that this agent has accepted.
+#[derive(Debug, Clone, Hash)]
+struct Acceptances {
+    by: BTreeSet<MemberId>,
+    is_durable: bool,
+    at: Option<Duration>,
+}
+
+/// The configured seeds, and where they are.
+#[derive(Debug, Clone, Hash)]
+struct Seeds {
+    names: Vec<String>,
+    hash: [u8; 16],
     /// The addresses of each seed. A name with several addresses is only a contact, not a seed.
     addresses: BTreeMap<String, Vec<SocketAddr>>,
     own_addr: Option<SocketAddr>,
-    record: Founding,
-    durable_acceptance: bool,
-    acceptances: BTreeSet<MemberId>,
-    fresh: BTreeMap<MemberId, Fresh>,
-    next_send: Option<Duration>,
-    accepted_at: Option<Duration>,
-    waits_for: String,
-    asked_at: Option<Duration>,
 }
 
 impl FoundingMachine {
@@ -78,7 +90,7 @@ impl FoundingMachine {
     fn is_own(&self, addr: SocketAddr) -> bool {
         let is_own_name =
             |own: SocketAddr| addr.ip().is_loopback() && !own.ip().is_loopback() && addr.port() == own.port();
-        self.own_addr.is_some_and(|own| own == addr || is_own_name(own))
+        self.seeds.own_addr.is_some_and(|own| own == addr || is_own_name(own))
     }
 
     pub(super) fn new(settings: &Settings, durable: &Durable) -> Self {
@@ -93,16 +105,20 @@ impl FoundingMachine {
         Self {
             name: settings.name.clone(),
             expect: settings.expect,
-            seeds: settings.seeds.clone(),
-            seeds_hash,
-            addresses: BTreeMap::new(),
-            own_addr: None,
+            seeds: Seeds {
+                names: settings.seeds.clone(),
+                hash: seeds_hash,
+                addresses: BTreeMap::new(),
+                own_addr: None,
+            },
             record: durable.founding.clone(),
-            durable_acceptance: accepted,
-            acceptances: accepted.then(|| durable.id.clone()).into_iter().collect(),
+            accepted: Acceptances {
+                by: accepted.then(|| durable.id.clone()).into_iter().collect(),
+                is_durable: accepted,
+                at: None,
+            },
             fresh: BTreeMap::new(),
             next_send: None,
-            accepted_at: None,
             waits_for: String::new(),
             asked_at: None,
         }
@@ -129,8 +145,8 @@ fn cluster_id(proposal: &Proposal) -> ClusterId {
 impl Leadership {
     /// Sets the addresses of the configured seeds, and the own gossip address.
     pub fn handle_seeds(&mut self, seeds: BTreeMap<String, Vec<SocketAddr>>, own: SocketAddr, now: Now) {
-        self.founding.addresses = seeds;
-        self.founding.own_addr = Some(own);
+        self.founding.seeds.addresses = seeds;
+        self.founding.seeds.own_addr = Some(own);
         self.advance(now);
     }
 
@@ -173,15 +189,15 @@ impl Leadership {
     }
 
     fn founding_targets(&self) -> BTreeSet<SocketAddr> {
-        let seeds = self.founding.addresses.values().flatten().copied();
+        let seeds = self.founding.seeds.addresses.values().flatten().copied();
         self.reachable().into_iter().chain(seeds).filter(|addr| !self.founding.is_own(*addr)).collect()
     }
 
     fn found_body(&self) -> Body {
         let f = &self.founding;
-        let accepted = f.record.accepted.clone().filter(|_| f.durable_acceptance);
-        let acceptances = if accepted.is_some() { f.acceptances.iter().cloned().collect() } else { Vec::new() };
-        Body::Found { name: f.name.clone(), expect: f.expect, seeds: f.seeds_hash, accepted, acceptances }
+        let accepted = f.record.accepted.clone().filter(|_| f.accepted.is_durable);
+        let acceptances = if accepted.is_some() { f.accepted.by.iter().cloned().collect() } else { Vec::new() };
+        Body::Found { name: f.name.clone(), expect: f.expect, seeds: f.seeds.hash, accepted, acceptances }
     }
 
     /// F2: all seeds, filled up to N with the lowest other fresh ids. `Err`: what is missing.
@@ -193,15 +209,15 @@ impl Leadership {
         for (id, fresh) in &f.fresh {
             if fresh.expect != f.expect {
                 odd.push(format!("{id} was started with expect = {}, this one with {}", fresh.expect, f.expect));
-            } else if fresh.seeds != f.seeds_hash {
+            } else if fresh.seeds != f.seeds.hash {
                 odd.push(format!("{id} was started with another join list; all founders need the same"));
             } else {
                 seen.insert(id, fresh.instance);
             }
         }
         let mut founders: BTreeMap<MemberId, Instance> = BTreeMap::new();
-        for seed in &f.seeds {
-            let addrs = f.addresses.get(seed).map_or(&[][..], Vec::as_slice);
+        for seed in &f.seeds.names {
+            let addrs = f.seeds.addresses.get(seed).map_or(&[][..], Vec::as_slice);
             let [addr] = addrs else {
                 if addrs.is_empty() {
                     odd.push(format!("the seed {seed} does not resolve yet"));
@@ -236,7 +252,7 @@ impl Leadership {
             return Err("founding: enough other agents found the cluster; this one will join it".to_owned());
         }
         self.check_founders(&founders)?;
-        Ok(Proposal { name: f.name.clone(), expect: f.expect, seeds: f.seeds_hash, founders })
+        Ok(Proposal { name: f.name.clone(), expect: f.expect, seeds: f.seeds.hash, founders })
     }
 
     /// F3: accepts a proposal, once in the life of a data directory.
@@ -244,15 +260,15 @@ impl Leadership {
         let names: Vec<&str> = proposal.founders.iter().map(|v| v.id.as_str()).collect();
         self.event(Event::Founding { text: format!("accepted {} as the founders", names.join(", ")) });
         self.founding.record.accepted = Some(proposal);
-        self.founding.accepted_at = Some(now.mono);
+        self.founding.accepted.at = Some(now.mono);
         let record = self.founding.record.clone();
         self.acceptor.durable.founding = record.clone();
         self.persist(vec![Change::Founding(record)], vec![AfterPersist::Accepted], now);
     }
 
     pub(super) fn handle_accepted(&mut self, now: Now) {
-        self.founding.durable_acceptance = true;
-        self.founding.acceptances.insert(self.me.id.clone());
+        self.founding.accepted.is_durable = true;
+        self.founding.accepted.by.insert(self.me.id.clone());
         self.founding.next_send = self.founding.next_send.map(|_| now.mono);
     }
 
@@ -265,9 +281,9 @@ impl Leadership {
             return;
         }
         let same = found.accepted.is_some() && found.accepted == self.founding.record.accepted;
-        if same && self.founding.durable_acceptance {
-            self.founding.acceptances.extend(found.acceptances);
-            self.founding.acceptances.insert(from.id.clone());
+        if same && self.founding.accepted.is_durable {
+            self.founding.accepted.by.extend(found.acceptances);
+            self.founding.accepted.by.insert(from.id.clone());
         }
         let fresh = Fresh {
             instance: from.instance,
@@ -283,10 +299,10 @@ impl Leadership {
     /// F4: formed when all N have accepted.
     fn check_formed(&mut self, now: Now) {
         let Some(proposal) = self.founding.record.accepted.clone() else { return };
-        if !self.founding.durable_acceptance {
+        if !self.founding.accepted.is_durable {
             return;
         }
-        let accepted = |v: &&Voter| self.founding.acceptances.contains(&v.id);
+        let accepted = |v: &&Voter| self.founding.accepted.by.contains(&v.id);
         let count = proposal.founders.iter().filter(accepted).count();
         let all = proposal.founders.len();
         let enough = if self.rules.keep(Rule::AllFounders) { all } else { all / 2 + 1 };
@@ -300,12 +316,12 @@ impl Leadership {
         let f = &mut self.founding;
         let Some(proposal) = &f.record.accepted else { return };
         let missing: Vec<&str> =
-            proposal.founders.iter().filter(|v| !f.acceptances.contains(&v.id)).map(|v| v.id.as_str()).collect();
+            proposal.founders.iter().filter(|v| !f.accepted.by.contains(&v.id)).map(|v| v.id.as_str()).collect();
         let mut text = format!("founding: waiting for {} to accept", missing.join(", "));
         if f.fresh.values().any(|fresh| fresh.accepted.as_ref().is_some_and(|p| p != proposal)) {
             text.push_str("; another agent has accepted other founders");
         }
-        let since = *f.accepted_at.get_or_insert(now.mono);
+        let since = *f.accepted.at.get_or_insert(now.mono);
         if now.mono > since + STUCK_AFTER {
             text.push_str(
                 "; nothing has run yet: if it does not come back, stop all agents that wait here, \

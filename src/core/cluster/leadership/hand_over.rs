@@ -81,7 +81,7 @@ impl Leadership {
         if leading.hand_over.as_ref().is_some_and(|present| after_runs || !present.after_runs) {
             return;
         }
-        if !leading.active {
+        if !leading.is_active() {
             self.lose(why, now);
             return;
         }

@@ -56,37 +56,61 @@ pub(super) struct Follower {
 #[derive(Debug, Clone, Hash)]
 pub(super) struct Leading {
     pub(super) epoch: Epoch,
-    pub(super) quorum: Quorum,
-    pub(super) rounds: Rounds,
-    pub(super) round: Round,
-    pub(super) next_renew: Duration,
-    pub(super) next_retry: Duration,
-    pub(super) unanswered: BTreeSet<MemberId>,
+    pub(super) voters: VoterSets,
+    pub(super) renewals: Renewals,
     pub(super) followers: BTreeMap<MemberId, Follower>,
-    pub(super) pending: BTreeMap<Seq, Pending>,
-    pub(super) next_seq: Seq,
-    /// The highest batch up to which all batches are committed.
-    pub(super) committed: Seq,
-    /// Last batch of the recovery; active when it is committed.
-    pub(super) recovery: Seq,
-    pub(super) active: bool,
-    /// The clock jumped: no effect may start until the lease is renewed.
-    pub(super) suspended: bool,
+    pub(super) writes: Writes,
+    pub(super) recovery: Recovery,
     pub(super) lease: Lease,
     pub(super) since: Duration,
-    /// When another voter acknowledged a batch of the recovery last.
-    pub(super) acknowledged_at: Duration,
+    pub(super) hand_over: Option<HandOver>,
+    /// It has runs that a hand-over would interrupt, so a lower id waits ([`Leadership::handle_active_runs`]).
+    pub(super) has_runs: bool,
+}
+
+/// The voters that decide, and the changes of them that wait.
+#[derive(Debug, Clone, Hash)]
+pub(super) struct VoterSets {
+    pub(super) quorum: Quorum,
     /// The old and the new voters, while a change of them waits until both cover the window. Until then the lease is
     /// extended only as far as both sets allow.
     pub(super) next_quorum: Option<Quorum>,
     /// Voters that asked to be removed, with their process. `None`: it was not heard under this leadership. They ask
     /// the next leader again, because an old request must not remove a process that came back.
     pub(super) leavers: BTreeMap<MemberId, Option<BootNonce>>,
-    pub(super) hand_over: Option<HandOver>,
-    /// It has runs that a hand-over would interrupt, so a lower id waits ([`Leadership::handle_active_runs`]).
-    pub(super) has_runs: bool,
+}
+
+/// The write-back of the merged registers (R8). The leader acts when it is done.
+#[derive(Debug, Clone, Hash)]
+pub(super) struct Recovery {
+    /// Last batch of the recovery; active when it is committed.
+    pub(super) last: Seq,
+    pub(super) is_done: bool,
+    /// When another voter acknowledged a batch of the recovery last.
+    pub(super) acknowledged_at: Duration,
+}
+
+/// The batches of this leadership.
+#[derive(Debug, Clone, Default, Hash)]
+pub(super) struct Writes {
+    pub(super) pending: BTreeMap<Seq, Pending>,
+    pub(super) last: Seq,
+    /// The highest batch up to which all batches are committed.
+    pub(super) committed: Seq,
     /// The progress of forgetting old deletions, while that is under way.
     pub(super) forgetting: Option<Forgetting>,
+}
+
+/// The rounds that renew the lease.
+#[derive(Debug, Clone, Hash)]
+pub(super) struct Renewals {
+    pub(super) rounds: Rounds,
+    pub(super) round: Round,
+    pub(super) next_round: Duration,
+    pub(super) next_retry: Duration,
+    pub(super) unanswered: BTreeSet<MemberId>,
+    /// The clock jumped: no effect may start until the lease is renewed.
+    pub(super) suspended: bool,
 }
 
 impl Leading {
@@ -95,44 +119,44 @@ impl Leading {
     }
 
     pub(super) fn is_active(&self) -> bool {
-        self.active
+        self.recovery.is_done
     }
 
     /// The stamp of the next batch.
     pub(super) fn next_stamp(&self) -> Stamp {
-        Stamp { epoch: self.epoch, seq: self.next_seq.next() }
+        Stamp { epoch: self.epoch, seq: self.writes.last.next() }
     }
 
     /// The writes that are not committed yet.
     pub(super) fn pending_puts(&self) -> Vec<&Put> {
-        self.pending.values().flat_map(|p| &p.entries).collect()
+        self.writes.pending.values().flat_map(|p| &p.entries).collect()
     }
 
     pub(super) fn lease(&self) -> Option<Lease> {
-        (self.active && !self.suspended).then_some(self.lease)
+        (self.recovery.is_done && !self.renewals.suspended).then_some(self.lease)
     }
 
     pub(super) fn set_quorum(&mut self, quorum: Quorum) {
-        self.quorum = quorum;
+        self.voters.quorum = quorum;
     }
 
     pub(super) fn set_next_quorum(&mut self, quorum: Option<Quorum>) {
-        self.next_quorum = quorum;
+        self.voters.next_quorum = quorum;
     }
 
     pub(super) fn has_nothing_pending(&self) -> bool {
-        self.pending.is_empty()
+        self.writes.pending.is_empty()
     }
 
     /// Whether the other one of two voters has not answered for half the window, or does not acknowledge writes.
     pub(super) fn lacks_the_other(&self, grant: Duration, now: Now) -> bool {
-        let waits = self.pending.values().map(|pending| pending.since).min();
+        let waits = self.writes.pending.values().map(|pending| pending.since).min();
         self.lease.left(now) * 2 < self.lease.length() || waits.is_some_and(|since| now.mono >= since + grant)
     }
 
     /// Whether this voter answers now, and lacks at most the batches that may be on their way.
     pub(super) fn is_nearly_caught_up(&self, voter: &Voter, within: Duration, now: Now) -> bool {
-        let near = |f: &Follower| f.applied.0 + UNDER_WAY >= self.committed.0;
+        let near = |f: &Follower| f.applied.0 + UNDER_WAY >= self.writes.committed.0;
         self.hears(voter, within, now) && self.followers.get(&voter.id).is_some_and(near)
     }
 
@@ -158,24 +182,25 @@ impl Leading {
 
     /// Whether no write is under way. A leader that hands over may still wait for its runs, for a long time.
     pub(super) fn has_committed_all(&self) -> bool {
-        self.active && self.pending.is_empty()
+        self.recovery.is_done && self.writes.pending.is_empty()
     }
 
     /// Whether this member answers now and has everything that is committed.
     pub(super) fn is_caught_up(&self, id: &MemberId, instance: Instance, within: Duration, now: Now) -> bool {
-        self.followers
-            .get(id)
-            .is_some_and(|f| f.instance == instance && now.mono < f.heard_at + within && f.applied >= self.committed)
+        self.followers.get(id).is_some_and(|f| {
+            f.instance == instance && now.mono < f.heard_at + within && f.applied >= self.writes.committed
+        })
     }
 }
 
 impl Leadership {
     pub(super) fn poll_lead_timeout(&self) -> Option<(Duration, &'static str)> {
         let Role::Leading(leading) = &self.role else { return None };
-        let retry = (!leading.unanswered.is_empty()).then_some((leading.next_retry, "repeat renewal"));
-        let write = leading.pending.values().map(|p| p.next_send).min().map(|at| (at, "repeat write"));
+        let retry =
+            (!leading.renewals.unanswered.is_empty()).then_some((leading.renewals.next_retry, "repeat renewal"));
+        let write = leading.writes.pending.values().map(|p| p.next_send).min().map(|at| (at, "repeat write"));
         let recovery = self.recovery_ends(leading).map(|at| (at, "recovery takes too long"));
-        let renew = Some((leading.next_renew, "renew the lease"));
+        let renew = Some((leading.renewals.next_round, "renew the lease"));
         earliest([Some((leading.lease.ends_mono(), "lease ends")), renew, retry, write, recovery])
     }
 
@@ -215,27 +240,22 @@ impl Leadership {
         rounds.sent(Round(0), claiming.answers.get(&self.me.id).map_or(now, |a| a.sent));
         self.role = Role::Leading(Box::new(Leading {
             epoch: claiming.epoch,
-            quorum: quorum.clone(),
+            voters: VoterSets { quorum: quorum.clone(), next_quorum: None, leavers: BTreeMap::new() },
+            renewals: Renewals {
+                rounds,
+                round: Round(0),
+                next_round: now.mono,
+                next_retry: now.mono,
+                unanswered: BTreeSet::new(),
+                suspended: false,
+            },
             followers: followers.collect(),
-            rounds,
-            round: Round(0),
-            next_renew: now.mono,
-            next_retry: now.mono,
-            unanswered: BTreeSet::new(),
-            pending: BTreeMap::new(),
-            next_seq: Seq(0),
-            committed: Seq(0),
-            recovery: Seq(batches.len() as u64),
-            active: false,
-            suspended: false,
+            writes: Writes::default(),
+            recovery: Recovery { last: Seq(batches.len() as u64), is_done: false, acknowledged_at: now.mono },
             lease,
             since: now.mono,
-            acknowledged_at: now.mono,
-            next_quorum: None,
-            leavers: BTreeMap::new(),
             hand_over: None,
             has_runs: false,
-            forgetting: None,
         }));
         self.read_tiebreaker_again();
         for entries in batches {
@@ -250,11 +270,11 @@ impl Leadership {
     pub(super) fn write_batch(&mut self, entries: &[Put], id: Option<WriteId>, now: Now) {
         let me = self.me.clone();
         let Role::Leading(leading) = &mut self.role else { return };
-        let (epoch, seq) = (leading.epoch, leading.next_seq.next());
-        leading.next_seq = seq;
+        let (epoch, seq) = (leading.epoch, leading.writes.last.next());
+        leading.writes.last = seq;
         let (since, next_send) = (now.mono, now.mono + self.timing.retry);
         let pending = Pending { entries: entries.to_vec(), acks: BTreeSet::new(), id, since, next_send };
-        leading.pending.insert(seq, pending);
+        leading.writes.pending.insert(seq, pending);
         match self.acceptor.write(epoch, seq, entries, &me) {
             Ok(changes) => self.persist(changes, vec![AfterPersist::OwnAck { epoch, seq }], now),
             Err(_) => return self.lose("this agent has promised a newer epoch to another", now),
@@ -278,9 +298,9 @@ impl Leadership {
     pub(super) fn handle_ack(&mut self, from: &Process, epoch: Epoch, seq: Seq, now: Now) {
         self.note_follower(from, now);
         if let Role::Leading(leading) = &mut self.role
-            && !leading.active
+            && !leading.is_active()
         {
-            leading.acknowledged_at = now.mono;
+            leading.recovery.acknowledged_at = now.mono;
         }
         self.count_ack(from, epoch, seq, now);
     }
@@ -295,10 +315,10 @@ impl Leadership {
         {
             follower.applied = seq;
         }
-        if !leading.quorum.contains(&from.id, from.instance) {
+        if !leading.voters.quorum.contains(&from.id, from.instance) {
             return;
         }
-        let Some(pending) = leading.pending.get_mut(&seq) else { return };
+        let Some(pending) = leading.writes.pending.get_mut(&seq) else { return };
         pending.acks.insert(from.id.clone());
         self.settle_write(seq, now);
     }
@@ -306,7 +326,7 @@ impl Leadership {
     /// The voters that decide have changed. Earlier acknowledgements may be enough now.
     pub(super) fn settle_writes(&mut self, now: Now) {
         let Role::Leading(leading) = &self.role else { return };
-        for seq in leading.pending.keys().copied().collect::<Vec<_>>() {
+        for seq in leading.writes.pending.keys().copied().collect::<Vec<_>>() {
             self.settle_write(seq, now);
         }
     }
@@ -314,14 +334,15 @@ impl Leadership {
     /// A write is committed when enough voters have stored it.
     fn settle_write(&mut self, seq: Seq, now: Now) {
         let Role::Leading(leading) = &mut self.role else { return };
-        let Some(pending) = leading.pending.get(&seq) else { return };
-        if !leading.quorum.is_met_by(&pending.acks) {
+        let Some(pending) = leading.writes.pending.get(&seq) else { return };
+        if !leading.voters.quorum.is_met_by(&pending.acks) {
             return;
         }
         let id = pending.id;
-        leading.pending.remove(&seq);
-        leading.committed = leading.pending.keys().next().map_or(leading.next_seq, |first| Seq(first.0 - 1));
-        let recovered = !leading.active && leading.committed >= leading.recovery;
+        leading.writes.pending.remove(&seq);
+        leading.writes.committed =
+            leading.writes.pending.keys().next().map_or(leading.writes.last, |first| Seq(first.0 - 1));
+        let recovered = !leading.is_active() && leading.writes.committed >= leading.recovery.last;
         self.handle_committed_change(seq);
         if let Some(id) = id {
             self.event(Event::Committed(id));
@@ -335,7 +356,7 @@ impl Leadership {
 
     fn activate(&mut self, now: Now) {
         let Role::Leading(leading) = &mut self.role else { return };
-        leading.active = true;
+        leading.recovery.is_done = true;
         let lease = leading.lease;
         self.note_leadership(lease.epoch(), now);
         self.event(Event::LeaseGained(lease));
@@ -355,8 +376,8 @@ impl Leadership {
     /// When a recovery has taken too long, because no other voter stores anything. `None`: it does not wait for others.
     fn recovery_ends(&self, leading: &Leading) -> Option<Duration> {
         let needs_others = self.voting.mode == LeadershipMode::Quorum && !self.is_tiebreaker_in_use();
-        let waits = !leading.active && needs_others && !leading.quorum.is_single();
-        waits.then(|| leading.acknowledged_at + RECOVERY_MIN.max(self.timing.grant * 8))
+        let waits = !leading.is_active() && needs_others && !leading.voters.quorum.is_single();
+        waits.then(|| leading.recovery.acknowledged_at + RECOVERY_MIN.max(self.timing.grant * 8))
     }
 
     /// A new leader may get renewals, which are small, but no acknowledgement: for example when a firewall stops TCP. Then
@@ -374,7 +395,7 @@ impl Leadership {
 
     fn repeat_writes(&mut self, now: Now) {
         let Role::Leading(leading) = &self.role else { return };
-        if leading.pending.values().all(|pending| now.mono < pending.next_send) {
+        if leading.writes.pending.values().all(|pending| now.mono < pending.next_send) {
             return;
         }
         let everyone = self.everyone();
@@ -382,7 +403,7 @@ impl Leadership {
         let Role::Leading(leading) = &mut self.role else { return };
         let epoch = leading.epoch;
         let mut again = Vec::new();
-        for (seq, pending) in &mut leading.pending {
+        for (seq, pending) in &mut leading.writes.pending {
             if now.mono >= pending.next_send {
                 pending.next_send = now.mono + retry;
                 let missing = everyone.iter().filter(|(id, _)| !pending.acks.contains(id));
@@ -421,11 +442,11 @@ impl Leadership {
     /// Stops leading at once (R10). Leases granted to this agent run out by themselves.
     pub(super) fn lose(&mut self, why: &str, now: Now) {
         let Role::Leading(leading) = std::mem::replace(&mut self.role, Role::Follower) else { return };
-        for id in leading.pending.values().filter_map(|p| p.id) {
+        for id in leading.writes.pending.values().filter_map(|p| p.id) {
             self.event(Event::Unknown(id));
         }
         self.back_off(Duration::ZERO, now);
-        if leading.active {
+        if leading.is_active() {
             self.releases.lost = Some(leading.epoch);
             self.event(Event::LeaseLost { epoch: leading.epoch, why: why.to_owned() });
         } else {

@@ -28,7 +28,7 @@ impl Leadership {
         // The same id in another cluster of this name is no conflict: only an alarm tells of that cluster.
         let is_foreign = header.cluster.zip(self.acceptor.durable.cluster).is_some_and(|(theirs, ours)| theirs != ours);
         if header.from.id == self.me.id && !is_foreign {
-            self.handle_namesake(addr, &header, &body, now);
+            self.handle_own_id(addr, &header, &body, now);
             return;
         }
         if !self.is_of_our_cluster(addr, &header, &body, now) {
@@ -115,7 +115,7 @@ impl Leadership {
             }
             Body::Formed { proposal } => self.handle_formed(header.cluster, proposal, now),
             Body::Conflict { id, instance } => self.handle_id_conflict_notice(&id, instance, header.voters, now),
-            Body::Amnesia { instance, boot, known } => self.handle_old_copy_notice(from, instance, boot, known, now),
+            Body::OldCopy { instance, boot, known } => self.handle_old_copy_notice(from, instance, boot, known, now),
         }
     }
 

@@ -68,7 +68,7 @@ fn odd_number(
         Body::Found { .. }
         | Body::Formed { .. }
         | Body::Conflict { .. }
-        | Body::Amnesia { .. }
+        | Body::OldCopy { .. }
         | Body::RunsEnded { .. } => None,
     }
 }
@@ -81,7 +81,7 @@ impl Leadership {
     /// Whether every number in a message is possible. If not, this is counted and reported.
     pub(super) fn are_numbers_sound(&mut self, addr: SocketAddr, header: &Header, body: &Body, now: Now) -> bool {
         let written = match &self.role {
-            Role::Leading(leading) => Some((leading.epoch, leading.next_seq)),
+            Role::Leading(leading) => Some((leading.epoch, leading.writes.last)),
             Role::Follower | Role::PreClaiming(_) | Role::Claiming(_) => None,
         };
         let Some(number) = odd_number(&self.acceptor, header, body, written) else { return true };

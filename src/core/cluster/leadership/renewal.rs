@@ -48,14 +48,14 @@ impl Leadership {
 
     pub(super) fn renew(&mut self, now: Now) {
         let Role::Leading(leading) = &self.role else { return };
-        let (first, again) = (now.mono >= leading.next_renew, now.mono >= leading.next_retry);
-        if !first && (!again || leading.unanswered.is_empty()) {
+        let (first, again) = (now.mono >= leading.renewals.next_round, now.mono >= leading.renewals.next_retry);
+        if !first && (!again || leading.renewals.unanswered.is_empty()) {
             return;
         }
         if self.voting.mode == LeadershipMode::Alive {
             let quorum = self.quorum();
             if let Role::Leading(leading) = &mut self.role {
-                leading.quorum = quorum;
+                leading.voters.quorum = quorum;
             }
         }
         let mut receivers = self.everyone();
@@ -63,18 +63,19 @@ impl Leadership {
         let (renew, retry) = (self.timing.renew, self.timing.retry);
         let Role::Leading(leading) = &mut self.role else { return };
         if first {
-            leading.round = round;
-            leading.rounds.sent(round, now);
+            leading.renewals.round = round;
+            leading.renewals.rounds.sent(round, now);
             // Voters may grant shorter leases than this agent would: R = D / 4 counts from the granted length.
-            leading.next_renew = now.mono + renew.min(leading.lease.length() / 4);
+            leading.renewals.next_round = now.mono + renew.min(leading.lease.length() / 4);
             // Only voters are asked again. The answer of a learner does not extend the lease.
-            leading.unanswered.clear();
-            leading.unanswered.extend(leading.quorum.ids().filter(|id| **id != self.me.id).cloned());
+            leading.renewals.unanswered.clear();
+            leading.renewals.unanswered.extend(leading.voters.quorum.ids().filter(|id| **id != self.me.id).cloned());
         }
-        leading.next_retry = now.mono + retry;
-        let body = Body::Renew { epoch: leading.epoch, round: leading.round, committed: leading.committed };
+        leading.renewals.next_retry = now.mono + retry;
+        let body =
+            Body::Renew { epoch: leading.epoch, round: leading.renewals.round, committed: leading.writes.committed };
         if !first {
-            receivers.retain(|(id, _)| leading.unanswered.contains(id));
+            receivers.retain(|(id, _)| leading.renewals.unanswered.contains(id));
         }
         // This agent is a grantor as well, and extends its own grant with each round.
         self.acceptor.extend(self.timing.grant, now.mono);
@@ -92,14 +93,14 @@ impl Leadership {
         if leading.epoch != epoch {
             return;
         }
-        let Some(mut sent) = leading.rounds.when(round) else { return };
+        let Some(mut sent) = leading.renewals.rounds.when(round) else { return };
         if !counts_from_sending {
             sent = now;
         }
         // An answer that was long under way, or waited for a paused process, says nothing about clocks.
-        let late = round != leading.round || now.since(sent) > retry;
-        if round == leading.round {
-            leading.unanswered.remove(&from.id);
+        let late = round != leading.renewals.round || now.since(sent) > retry;
+        if round == leading.renewals.round {
+            leading.renewals.unanswered.remove(&from.id);
         }
         if let Some(follower) = leading.followers.get_mut(&from.id) {
             if follower.answered.is_none_or(|(had, _)| had.mono < sent.mono) {
@@ -119,15 +120,15 @@ impl Leadership {
         let Role::Leading(leading) = &self.role else { return };
         // A new voter that stops answering must not end the leadership, so the change waits at most half a window.
         let patient = leading.lease.left(now) * 2 > leading.lease.length();
-        let quorum = leading.next_quorum.as_ref().filter(|_| patient).unwrap_or(&leading.quorum);
+        let quorum = leading.voters.next_quorum.as_ref().filter(|_| patient).unwrap_or(&leading.voters.quorum);
         let Some(Window { left, lease }) = self.window_of(quorum, now) else { return };
         let Role::Leading(leading) = &mut self.role else { return };
         if left <= leading.lease.left(now) || !leading.lease.is_live(Duration::ZERO, now) {
             return;
         }
         leading.lease = lease;
-        leading.suspended = false;
-        if leading.active {
+        leading.renewals.suspended = false;
+        if leading.is_active() {
             self.event(Event::LeaseExtended(lease));
         }
     }
@@ -135,7 +136,7 @@ impl Leadership {
     /// The window that this quorum has granted with its answers so far.
     pub(super) fn window_of(&self, quorum: &Quorum, now: Now) -> Option<Window> {
         let Role::Leading(leading) = &self.role else { return None };
-        let own = leading.rounds.newest().map(|sent| (sent, self.timing.grant));
+        let own = leading.renewals.rounds.newest().map(|sent| (sent, self.timing.grant));
         quorum.reached_by(|voter| {
             let answered = if voter.id == self.me.id {
                 own
@@ -156,13 +157,13 @@ impl Leadership {
     /// Forgets every answer counted so far and asks again at once.
     pub(super) fn suspend_lease(&mut self, now: Now) {
         let Role::Leading(leading) = &mut self.role else { return };
-        leading.suspended = true;
-        leading.rounds = Rounds::default();
-        leading.next_renew = now.mono;
+        leading.renewals.suspended = true;
+        leading.renewals.rounds = Rounds::default();
+        leading.renewals.next_round = now.mono;
         for follower in leading.followers.values_mut() {
             follower.answered = None;
         }
-        if leading.active {
+        if leading.is_active() {
             let epoch = leading.epoch;
             self.event(Event::LeaseSuspended { epoch });
         }

@@ -75,7 +75,7 @@ enum SenderStatus {
 }
 
 /// Whether a guardian may send this message after the death of the process.
-fn is_last_word(body: &Body) -> bool {
+fn is_death_notice(body: &Body) -> bool {
     matches!(body, Body::Release { .. } | Body::LeaseEnded { .. } | Body::RunsEnded { .. })
 }
 
@@ -86,7 +86,7 @@ impl Directories {
         directory.is_some_and(|directory| directory.past.contains(&process.boot))
     }
 
-    fn judge(&mut self, header: &Header, is_last_word: bool, grant: Duration, now: Duration) -> SenderStatus {
+    fn judge(&mut self, header: &Header, is_death_notice: bool, grant: Duration, now: Duration) -> SenderStatus {
         let Process { id, instance, boot } = &header.from;
         let full = self.0.len() >= DIRECTORIES_MAX;
         let Some(known) = self.0.get_mut(&(id.clone(), *instance)) else {
@@ -101,13 +101,13 @@ impl Directories {
         if known.boot == *boot {
             known.commits = known.commits.max(header.commits.now);
             return match known.rival.as_ref().is_some_and(|r| r.alive) {
-                true if is_last_word => SenderStatus::Unknown,
+                true if is_death_notice => SenderStatus::Unknown,
                 true => SenderStatus::Twin,
                 false => SenderStatus::Fine,
             };
         }
         if known.past.contains(boot) {
-            return if is_last_word { SenderStatus::Late } else { known.hear_past(*boot, grant, now) };
+            return if is_death_notice { SenderStatus::Late } else { known.hear_past(*boot, grant, now) };
         }
         if header.commits.started > known.commits {
             if known.past.len() == PAST_MAX {
@@ -120,7 +120,7 @@ impl Directories {
             known.rival = None;
             return SenderStatus::Fine;
         }
-        if is_last_word {
+        if is_death_notice {
             return SenderStatus::Unknown;
         }
         // Shortly after a process was heard for the first time, this may be a message of its predecessor.
@@ -154,14 +154,14 @@ impl Leadership {
             return true;
         }
         let Process { ref id, instance, boot } = header.from;
-        let verdict = self.processes.directories.judge(header, is_last_word(body), self.timing.grant, now.mono);
+        let verdict = self.processes.directories.judge(header, is_death_notice(body), self.timing.grant, now.mono);
         let (known, text) = match verdict {
             SenderStatus::Fine => {
                 self.clear_alarm_about(ALARM, id);
                 return true;
             }
             // A guardian's message that a process no longer acts or has no runs stays true, however late it arrives.
-            SenderStatus::Late => return is_last_word(body),
+            SenderStatus::Late => return is_death_notice(body),
             SenderStatus::Unknown => return false,
             SenderStatus::OldCopy { known, told } => {
                 let text = format!(
@@ -184,7 +184,7 @@ impl Leadership {
         if let Some(text) = text {
             self.passing_alarm(&format!("{ALARM}{id}"), text, now);
         }
-        self.send(addr, Body::Amnesia { instance, boot, known });
+        self.send(addr, Body::OldCopy { instance, boot, known });
         false
     }
 

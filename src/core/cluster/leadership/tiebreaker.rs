@@ -39,7 +39,7 @@
 //! How the register is read and written. More than two voters: they need no register. A register that goes back in
 //! time, for example a restored snapshot of Consul: that is not tolerated.
 
-mod words;
+mod status;
 
 use std::time::Duration;
 

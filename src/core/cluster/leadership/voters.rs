@@ -47,7 +47,7 @@ impl Leadership {
             return Err("the last voter that can lead cannot leave, the others are witnesses: stop it instead");
         }
         let Role::Leading(leading) = &mut self.role else { return Err("this agent does not lead") };
-        leading.leavers.insert(id.clone(), leading.boot_of(id));
+        leading.voters.leavers.insert(id.clone(), leading.boot_of(id));
         self.advance(now);
         Ok(())
     }
@@ -112,7 +112,7 @@ impl Leadership {
             return Some(Voters(pair));
         };
         let replaced = self.is_replaced(other, now) && !leading.hears(other, self.timing.grant * 2, now);
-        let leaves = leading.leavers.contains_key(&other.id);
+        let leaves = leading.voters.leavers.contains_key(&other.id);
         let goes = replaced || leaves || ready.is_some() && self.is_dead(other, now);
         goes.then(|| Voters(vec![me.clone()]))
     }
@@ -156,7 +156,7 @@ impl Leadership {
                 return Some(without(&voter.id));
             }
         }
-        if let Some(leaver) = old.0.iter().find(|v| leading.leavers.contains_key(&v.id) && old.0.len() > 1) {
+        if let Some(leaver) = old.0.iter().find(|v| leading.voters.leavers.contains_key(&v.id) && old.0.len() > 1) {
             return Some(without(&leaver.id));
         }
         let learners = self.learners_ready(old, now);
@@ -189,7 +189,7 @@ impl Leadership {
                 p.state == MemberState::Alive
                     && !old.0.iter().any(|voter| voter.id == **id)
                     && !self.succession.withdrawn.contains_key(id)
-                    && !leading.leavers.contains_key(id)
+                    && !leading.voters.leavers.contains_key(id)
             })
             .filter(|(_, p)| now.mono >= p.alive_since + stable && (any || p.has_horizon))
             .map(|(id, p)| Voter { id: id.clone(), instance: p.instance })

@@ -85,7 +85,7 @@ impl IdConflicts {
     }
 
     /// Handles a packet of another process that uses the own id.
-    pub(super) fn handle_namesake(&mut self, own: &Identity, other: &Identity, now: Duration) -> Option<Event> {
+    pub(super) fn handle_own_id(&mut self, own: &Identity, other: &Identity, now: Duration) -> Option<Event> {
         let may_be_echo = now.saturating_sub(self.started) < ECHO;
         if process(own) == process(other) || may_be_echo { None } else { self.alarm(own, other, now) }
     }
@@ -146,8 +146,8 @@ mod tests {
     fn another_data_directory_under_our_own_name_is_a_conflict_once_our_last_life_is_silent() {
         let ours = identity("a", 5);
         let theirs = Identity { instance: Instance([9; 16]), ..identity("a", 3) };
-        assert_eq!(IdConflicts::default().handle_namesake(&ours, &theirs, ms(100)), None, "our last life");
-        let alarm = IdConflicts::default().handle_namesake(&ours, &theirs, ms(600));
+        assert_eq!(IdConflicts::default().handle_own_id(&ours, &theirs, ms(100)), None, "our last life");
+        let alarm = IdConflicts::default().handle_own_id(&ours, &theirs, ms(600));
         assert!(matches!(alarm, Some(Event::Conflict { .. })), "{alarm:?}");
     }
 }

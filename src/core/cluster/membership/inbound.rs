@@ -44,9 +44,9 @@ impl Membership {
             self.stats.count("decode");
             return None;
         };
-        if self.screen_sender(from, &parsed, now.mono) {
-            let screened = self.screen_records(&parsed, payload, now.mono);
-            let payload = screened.as_deref().unwrap_or(payload);
+        if self.check_sender(from, &parsed, now.mono) {
+            let filtered = self.check_records(&parsed, payload, now.mono);
+            let payload = filtered.as_deref().unwrap_or(payload);
             self.call(|foca, effects| foca.handle_data(payload, effects), now.mono);
             // foca needs this timer even after the answer. Firing it now saves a wake-up.
             if matches!(parsed.header.message, Message::Ack(_))
@@ -59,13 +59,13 @@ impl Membership {
     }
 
     /// Checks the sender. False: the datagram is ignored.
-    fn screen_sender(&mut self, from: SocketAddr, parsed: &Parsed, now: Duration) -> bool {
+    fn check_sender(&mut self, from: SocketAddr, parsed: &Parsed, now: Duration) -> bool {
         let own = self.swim.identity().clone();
         let (Some(src), Some(ours)) = (parsed.header.src.identity(), own.identity()) else { return false };
         self.join_addresses.handle_answer(from, &src.id);
         if parsed.header.src.key() == own.key() {
             self.stats.count("from_ourselves");
-            let alarm = self.conflicts.handle_namesake(ours, src, now);
+            let alarm = self.conflicts.handle_own_id(ours, src, now);
             self.outputs.extend(alarm.map(Output::Event));
             if src.instance == ours.instance {
                 self.consider_later_life(src.generation, src.bump, now);
@@ -102,7 +102,7 @@ impl Membership {
     }
 
     /// Checks the records. Returns the datagram without those that foca must not get, if there are any.
-    fn screen_records(&mut self, parsed: &Parsed, payload: &[u8], now: Duration) -> Option<Vec<u8>> {
+    fn check_records(&mut self, parsed: &Parsed, payload: &[u8], now: Duration) -> Option<Vec<u8>> {
         let own = self.swim.identity().clone();
         let mut events = Vec::new();
         let mut admitted = BTreeSet::new();

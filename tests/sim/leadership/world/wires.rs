@@ -27,7 +27,7 @@ impl World {
                 self.leads(host, who, *epoch);
             }
             Body::Conflict { .. } => self.stats.count("conflicts told"),
-            Body::Amnesia { .. } => self.stats.count("old copies told"),
+            Body::OldCopy { .. } => self.stats.count("old copies told"),
             Body::Renew { epoch, .. } => self.leads(host, who, *epoch),
             Body::Grant { epoch, .. } | Body::Ack { epoch, .. } => {
                 self.fact(&Fact::Answered { disk: who.disk, epoch: *epoch });

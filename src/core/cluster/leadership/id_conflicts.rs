@@ -21,7 +21,7 @@ use crate::cluster::settings::LeadershipMode;
 impl Leadership {
     /// Gossip has heard two live agents with one id, each with its data directory and address. Returns false if neither
     /// of them is a voter: then nothing says which one is right.
-    pub fn handle_namesakes(&mut self, id: &MemberId, both: [(Instance, SocketAddr); 2], now: Now) -> bool {
+    pub fn handle_id_conflict(&mut self, id: &MemberId, both: [(Instance, SocketAddr); 2], now: Now) -> bool {
         if self.voting.mode == LeadershipMode::Alive {
             return false;
         }
@@ -42,7 +42,7 @@ impl Leadership {
 
     /// Handles a message from another process with this agent's name. Another instance is a conflict. The same instance
     /// is an earlier process of this agent or a clone.
-    pub(super) fn handle_namesake(&mut self, addr: SocketAddr, header: &Header, body: &Body, now: Now) {
+    pub(super) fn handle_own_id(&mut self, addr: SocketAddr, header: &Header, body: &Body, now: Now) {
         let other = header.from.instance;
         if other == self.me.instance {
             return;
@@ -125,7 +125,7 @@ mod tests {
     fn the_alarm_ends_some_time_after_the_second_agent_has_stopped() {
         let mut voter = machine(1, None);
         let both = [(process(2).instance, address(2)), (OTHER, address(9))];
-        assert!(voter.handle_namesakes(&id("a2"), both, at(Duration::ZERO)));
+        assert!(voter.handle_id_conflict(&id("a2"), both, at(Duration::ZERO)));
         let told = Body::Conflict { id: id("a2"), instance: process(2).instance };
         assert_eq!(sent(&mut voter), [(address(9), told)]);
         voter.handle_timeout(at(Duration::from_secs(100)));
@@ -139,14 +139,14 @@ mod tests {
         let mut voter = machine(1, None);
         let from = Process { instance: OTHER, ..process(1) };
         let header = Header { from, ..voter.header() };
-        voter.handle_namesake(address(9), &header, &Body::RunsEnded { holder: process(1) }, at(Duration::ZERO));
+        voter.handle_own_id(address(9), &header, &Body::RunsEnded { holder: process(1) }, at(Duration::ZERO));
         assert_eq!(sent(&mut voter).len(), 1);
         let conflict = Body::Conflict { id: id("a1"), instance: OTHER };
-        voter.handle_namesake(address(9), &header, &conflict, at(Duration::ZERO));
+        voter.handle_own_id(address(9), &header, &conflict, at(Duration::ZERO));
         assert_eq!(sent(&mut voter), []);
         // The other one knows newer voters, so it is right.
         let newer = Stamp { seq: header.voters.seq.next(), ..header.voters };
-        voter.handle_namesake(address(9), &Header { voters: newer, ..header }, &conflict, at(Duration::ZERO));
+        voter.handle_own_id(address(9), &Header { voters: newer, ..header }, &conflict, at(Duration::ZERO));
         let is_fatal = |output| matches!(output, Output::Event(Event::Fatal { .. }));
         assert!(std::iter::from_fn(|| voter.poll_output()).any(is_fatal));
     }

@@ -22,7 +22,7 @@ pub struct DeathNotice {
 }
 
 /// Prepares these messages.
-pub struct LastWords {
+pub struct DeathNotices {
     /// The newest messages, for the guardian.
     newest: watch::Sender<DeathNotice>,
     /// Encrypts them. It has a separate session, so that no nonce is used twice.
@@ -31,7 +31,7 @@ pub struct LastWords {
     makes_runs: bool,
 }
 
-impl LastWords {
+impl DeathNotices {
     /// Before the first messages.
     pub fn new(newest: watch::Sender<DeathNotice>, sealers: Sealers, makes_runs: bool) -> Self {
         Self { newest, sealers, makes_runs }
