@@ -2,6 +2,7 @@
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use crate::leadership::facts::Violation;
 use crate::leadership::stats::Stats;
@@ -20,6 +21,7 @@ pub(crate) struct Outcome {
 #[derive(Default)]
 pub(crate) struct Band {
     pub(crate) runs: u64,
+    took: Duration,
     pub(crate) simulated: u64,
     pub(crate) longest_gap: u64,
     pub(crate) stats: Stats,
@@ -41,12 +43,14 @@ impl std::fmt::Display for Failure {
 }
 
 /// Calls `run` with each seed, on all cores, until a failure that `stops`.
+#[expect(clippy::disallowed_methods, reason = "the speed is only printed")]
 pub(crate) fn run_band(
     scenario: &'static str,
     seeds: std::ops::Range<u64>,
     run: impl Fn(u64) -> Outcome + Sync,
     stops: impl Fn(&Violation) -> bool + Sync,
 ) -> Band {
+    let began = Instant::now();
     let next = AtomicU64::new(seeds.start);
     let halt = AtomicBool::new(false);
     let band = Mutex::new(Band::default());
@@ -69,8 +73,17 @@ pub(crate) fn run_band(
         }
     });
     let mut band = band.into_inner().unwrap();
+    band.took = began.elapsed();
     band.failures.sort_by_key(|failure| failure.seed);
     band
+}
+
+impl std::fmt::Display for Band {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (runs, seconds, simulated) = (self.runs, self.took.as_secs_f64(), self.simulated / 1_000_000);
+        let rate = u128::from(runs) * 1_000 / self.took.as_millis().max(1);
+        write!(f, "{runs} runs in {seconds:.1} s ({rate} seeds/s), {simulated} s simulated")
+    }
 }
 
 impl Band {

@@ -17,6 +17,7 @@ pub struct Now {
 impl Now {
     /// The time since `earlier` for a lease holder: the larger of the two differences (R14).
     #[must_use]
+    #[inline]
     pub fn since(self, earlier: Self) -> Duration {
         self.mono.saturating_sub(earlier.mono).max(self.boot.saturating_sub(earlier.boot))
     }

@@ -80,20 +80,10 @@ fn a_band_of_seeds_keeps_every_invariant() {
     println!("seeds from {from}");
     for scenario in chosen() {
         let seeds = number("SIM_SEEDS").unwrap_or(scenario.seeds_in_ci());
-        let began = fresh_seed();
         let run = |seed| run(&scenario, Rules::default(), seed, false);
         let band = run_band(scenario.name, from..from + seeds, run, |_| !keep_going);
-        let took = ((fresh_seed() - began) / 1_000_000).max(1);
-        println!(
-            "{}: {} runs in {took} s ({} seeds/s), {} s simulated, longest time without a leader that there could have been \
-             {} ms; {}",
-            scenario.name,
-            band.runs,
-            band.runs / took,
-            band.simulated / 1_000_000,
-            band.longest_gap / 1_000,
-            band.stats
-        );
+        let gap = band.longest_gap / 1_000;
+        println!("{}: {band}, longest avoidable time without a leader {gap} ms; {}", scenario.name, band.stats);
         for failure in &band.failures {
             println!("{failure}");
         }

@@ -95,12 +95,9 @@ fn a_band_of_seeds_keeps_every_invariant() {
     let keep_going = number("SIM_KEEP_GOING").is_some();
     println!("seeds from {from}");
     for scenario in chosen() {
-        let began = fresh_seed();
         let run = |seed| run(&scenario, Rules::default(), seed, false);
         let band = run_band(scenario.name, from..from + seeds, run, |_| !keep_going);
-        let took = (fresh_seed() - began) / 1_000_000;
-        let simulated = band.simulated / 1_000_000;
-        println!("{}: {} runs in {took} s, {simulated} s simulated; {}", scenario.name, band.runs, band.stats);
+        println!("{}: {band}; {}", scenario.name, band.stats);
         for failure in &band.failures {
             println!("{failure}");
         }

@@ -41,6 +41,8 @@ pub(crate) struct Running {
     /// The epoch under which it last wrote as a leader.
     pub(crate) leads: Option<Epoch>,
     pub(crate) writes: BTreeMap<WriteId, (String, Value)>,
+    /// The timeout of the machine after its last input.
+    pub(crate) timeout: Option<(Duration, &'static str)>,
     /// When it is to be woken.
     pub(crate) wake_at: Option<Real>,
     pub(crate) held: VecDeque<Input>,

@@ -270,6 +270,7 @@ impl World {
         Ok(())
     }
 
+    #[inline]
     pub(crate) fn fact(&mut self, fact: &Fact<'_>) {
         if self.broken.is_none()
             && let Err(violation) = self.checkers.check(fact, self.real)

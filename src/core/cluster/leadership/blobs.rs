@@ -71,7 +71,11 @@ struct Wanted {
 }
 
 impl Blobs {
+    #[inline]
     pub(super) fn poll_timeout(&self) -> Option<(Duration, &'static str)> {
+        if self.wanted.is_empty() && self.loose.is_empty() {
+            return None;
+        }
         let wanted = self.wanted.values().map(|w| w.next).min().map(|at| (at, "ask for contents again"));
         let loose = self.loose.values().min().map(|since| (*since + KEEP, "drop contents that nothing names"));
         earliest([wanted, loose])

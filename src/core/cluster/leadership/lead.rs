@@ -363,6 +363,9 @@ impl Leadership {
     }
 
     pub(super) fn advance_leading(&mut self, now: Now) {
+        if !matches!(self.role, Role::Leading(_)) {
+            return self.watch_witnesses();
+        }
         self.watch_window(now);
         self.watch_recovery(now);
         self.renew(now);

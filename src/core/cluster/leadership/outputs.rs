@@ -95,6 +95,9 @@ impl Outputs {
 
     pub(super) fn end_alarms(&mut self, now: Now) {
         let Self { alarms, ends, .. } = self;
+        if ends.is_empty() {
+            return;
+        }
         ends.retain(|key, end| {
             let goes_on = *end > now.mono;
             if !goes_on {
@@ -210,8 +213,11 @@ impl Leadership {
         }
     }
 
+    #[inline]
     pub(super) fn clear_alarm(&mut self, key: &str) {
-        self.outputs.alarms.remove(key);
-        self.outputs.ends.remove(key);
+        if !self.outputs.alarms.is_empty() {
+            self.outputs.alarms.remove(key);
+            self.outputs.ends.remove(key);
+        }
     }
 }

@@ -143,6 +143,13 @@ impl Leadership {
 
     fn wanted_voters(&self, old: &Voters, now: Now) -> Option<Voters> {
         let Role::Leading(leading) = &self.role else { return None };
+        // The usual case: every member votes, nobody leaves, and an odd set does not shrink.
+        let votes = |(id, peer): (&MemberId, &Peer)| {
+            old.0.iter().any(|voter| voter.id == *id && voter.instance == peer.instance)
+        };
+        if old.0.len() % 2 == 1 && leading.voters.leavers.is_empty() && self.peers.iter().all(votes) {
+            return None;
+        }
         let with = |voter: Voter| {
             let mut all = old.0.clone();
             all.push(voter);

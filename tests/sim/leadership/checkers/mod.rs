@@ -53,17 +53,19 @@ pub(crate) struct Checkers {
 }
 
 impl Checkers {
+    #[inline]
     pub(crate) fn check(&mut self, fact: &Fact<'_>, at: Real) -> Result<(), Violation> {
-        self.check_all(fact).map_err(|(invariant, text)| Violation { invariant, text, at })
+        // Most facts are of these kinds, and one checker reads each of them.
+        let checked = match fact {
+            Fact::Output { .. } => self.silence.check(fact),
+            Fact::Knows { .. } => self.epochs.check(fact),
+            Fact::Sleeps { .. } => self.timers.check(fact),
+            _ => self.check_all(fact),
+        };
+        checked.map_err(|(invariant, text)| Violation { invariant, text, at })
     }
 
     fn check_all(&mut self, fact: &Fact<'_>) -> Result<(), Broken> {
-        // Most facts are of these two kinds, and one checker reads each of them.
-        match fact {
-            Fact::Output { .. } => return self.silence.check(fact),
-            Fact::Knows { .. } => return self.epochs.check(fact),
-            _ => {}
-        }
         self.one_actor.check(fact)?;
         self.promises.check(fact)?;
         self.stamps.check(fact)?;

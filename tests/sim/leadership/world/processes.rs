@@ -43,6 +43,7 @@ impl World {
             lease: None,
             leads: None,
             writes: BTreeMap::new(),
+            timeout: None,
             wake_at: None,
             held: VecDeque::new(),
             peers: BTreeMap::new(),
@@ -169,15 +170,14 @@ impl World {
             return; // Scheduled before a later one replaced it.
         }
         running.wake_at = None;
-        let due = running.machine.poll_timeout().filter(|(at, _)| *at <= now.mono);
+        let due = running.timeout.filter(|(at, _)| *at <= now.mono);
         if due.is_none() {
             self.schedule_wake(host);
             return;
         }
         self.with(host, Leadership::handle_timeout);
         let Some(running) = &self.hosts[host].running else { return };
-        let next = running.machine.poll_timeout();
-        match next {
+        match running.timeout {
             Some((at, reason)) if at <= now.mono => self.fact(&Fact::Spins { life, reason }),
             Some(_) | None => self.fact(&Fact::Sleeps { life }),
         }
@@ -186,7 +186,7 @@ impl World {
     pub(super) fn schedule_wake(&mut self, host: usize) {
         let node = &mut self.hosts[host];
         let Some(running) = &mut node.running else { return };
-        let Some((deadline, _)) = running.machine.poll_timeout() else { return };
+        let Some((deadline, _)) = running.timeout else { return };
         let at = node.clock.real_at(deadline, self.real);
         if running.wake_at.is_none_or(|had| at < had || had < self.real) {
             running.wake_at = Some(at);
@@ -210,7 +210,8 @@ impl World {
             self.fact(&Fact::Output { life });
             self.obey(host, output);
         }
-        let Some(running) = &self.hosts[host].running else { return };
+        let Some(running) = &mut self.hosts[host].running else { return };
+        running.timeout = running.machine.poll_timeout();
         let epoch = running.machine.epoch();
         self.fact(&Fact::Knows { life, epoch });
         self.schedule_wake(host);
