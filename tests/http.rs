@@ -194,7 +194,7 @@ fn handle(snapshot: ClusterSnapshot, authorizer: Authorizer) -> (Handle, Ends) {
     let (requests, received) = mpsc::channel(8);
     let (metrics, authorizer) = (Arc::new(Metrics::new()), Arc::new(authorizer));
     let objects = Arc::new(Objects);
-    let (feed, logs, keyring, state) = (Arc::default(), None, None, None);
+    let (event_stream, logs, keyring, state) = (Arc::default(), None, None, None);
     let vitals = None;
     let handle = Handle {
         cluster,
@@ -202,7 +202,7 @@ fn handle(snapshot: ClusterSnapshot, authorizer: Authorizer) -> (Handle, Ends) {
         health,
         requests,
         state,
-        feed,
+        event_stream,
         logs,
         keyring,
         member_health: vitals,

@@ -33,9 +33,9 @@ pub use self::line::{Line, Outcome, Stage};
 use self::refusals::{LogDecision, Refusals};
 
 /// Lines that may wait for a sink. More at a time only come from a flood of requests that are refused.
-const WAITING: usize = 1_024;
+const QUEUE_MAX: usize = 1_024;
 /// Timeout for writing the line of a change.
-const PATIENCE: Duration = Duration::from_secs(5);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// `audit`
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -92,7 +92,7 @@ enum Job {
     Reopen,
 }
 
-/// The way to the sinks. Cheap to clone.
+/// Sends jobs to the sinks. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Trail {
     jobs: SyncSender<Job>,
@@ -118,7 +118,7 @@ impl Trail {
         required: bool,
         told: impl Fn(Written) + Send + Sync + 'static,
     ) -> io::Result<Self> {
-        let (jobs, received) = std::sync::mpsc::sync_channel(WAITING);
+        let (jobs, received) = std::sync::mpsc::sync_channel(QUEUE_MAX);
         let told = WriteListener(Arc::new(told));
         let heard = told.clone();
         std::thread::Builder::new()
@@ -155,25 +155,25 @@ impl Trail {
 
     /// Writes a line and waits until a sink has it. `Err`: none has.
     pub async fn write(&self, line: &Line) -> Result<(), WriteError> {
-        let outcome = self.give(line)?;
-        match tokio::time::timeout(PATIENCE, outcome).await {
+        let outcome = self.enqueue(line)?;
+        match tokio::time::timeout(WRITE_TIMEOUT, outcome).await {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(_)) => Err(WriteError("its thread is gone".to_owned())),
-            Err(_) => Err(WriteError(format!("no sink took the line within {PATIENCE:?}"))),
+            Err(_) => Err(WriteError(format!("no sink took the line within {WRITE_TIMEOUT:?}"))),
         }
     }
 
     /// Queues a line and does not wait. Its result is only counted.
     pub fn note(&self, line: &Line) {
-        drop(self.give(line));
+        drop(self.enqueue(line));
     }
 
-    fn give(&self, line: &Line) -> Result<oneshot::Receiver<Result<(), WriteError>>, WriteError> {
+    fn enqueue(&self, line: &Line) -> Result<oneshot::Receiver<Result<(), WriteError>>, WriteError> {
         let (reply, outcome) = oneshot::channel();
         self.jobs.try_send(Job::Write(line.text(), reply)).map_err(|error| {
             (self.listener.0)(Written::Lost);
             WriteError(match error {
-                TrySendError::Full(_) => format!("{WAITING} lines are waiting already"),
+                TrySendError::Full(_) => format!("{QUEUE_MAX} lines are waiting already"),
                 TrySendError::Disconnected(_) => "its thread is gone".to_owned(),
             })
         })?;

@@ -10,10 +10,10 @@ use std::time::Duration;
 use quorate_proto::network;
 
 /// Lines of one address within [`WINDOW`].
-const EACH: u32 = 60;
+const LINES_PER_ADDRESS: u32 = 60;
 const WINDOW: Duration = Duration::from_mins(1);
 /// Addresses kept; the rest share the lines of one.
-const ADDRESSES: usize = 1_024;
+const ADDRESSES_MAX: usize = 1_024;
 
 #[derive(Debug, Clone, Copy)]
 struct Entry {
@@ -39,9 +39,9 @@ impl Refusals {
     pub(super) fn note(&mut self, client: Option<IpAddr>, now: Duration) -> LogDecision {
         let mut client = client.map(network);
         let is_over = |entry: &Entry| now.saturating_sub(entry.since) >= WINDOW;
-        if !self.0.contains_key(&client) && self.0.len() >= ADDRESSES {
+        if !self.0.contains_key(&client) && self.0.len() >= ADDRESSES_MAX {
             self.0.retain(|_, entry| !is_over(entry) || entry.unwritten > 0);
-            if self.0.len() >= ADDRESSES {
+            if self.0.len() >= ADDRESSES_MAX {
                 client = None;
             }
         }
@@ -49,7 +49,7 @@ impl Refusals {
         if is_over(entry) {
             (entry.since, entry.lines) = (now, 0);
         }
-        if entry.lines < EACH {
+        if entry.lines < LINES_PER_ADDRESS {
             entry.lines += 1;
             return LogDecision::Line(std::mem::take(&mut entry.unwritten));
         }
@@ -70,7 +70,7 @@ mod tests {
     fn an_address_has_so_many_lines_a_minute_and_the_next_tells_of_the_rest() {
         let mut refusals = Refusals::default();
         let client = Some(IpAddr::from([10, 0, 0, 1]));
-        for _ in 0..EACH {
+        for _ in 0..LINES_PER_ADDRESS {
             assert_eq!(refusals.note(client, at(5)), LogDecision::Line(0));
         }
         assert_eq!(refusals.note(client, at(6)), LogDecision::Counted { first: true });
@@ -89,7 +89,7 @@ mod tests {
             let client = Some(IpAddr::from(n.to_be_bytes()));
             matches!(refusals.note(client, at(1)), LogDecision::Line(_))
         });
-        assert_eq!(lines.count(), ADDRESSES + EACH as usize);
-        assert!(refusals.0.len() <= ADDRESSES + 1);
+        assert_eq!(lines.count(), ADDRESSES_MAX + LINES_PER_ADDRESS as usize);
+        assert!(refusals.0.len() <= ADDRESSES_MAX + 1);
     }
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::{Job, Sink, WriteError, Written};
 
 /// Interval of log lines about lost lines.
-const TELL: Duration = Duration::from_mins(1);
+const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Writes lines until nobody can send any more.
 pub(super) fn run(mut sinks: Vec<Box<dyn Sink>>, jobs: &Receiver<Job>, told: impl Fn(Written)) {
@@ -24,7 +24,7 @@ pub(super) fn run(mut sinks: Vec<Box<dyn Sink>>, jobs: &Receiver<Job>, told: imp
                 let why = failed.join(", ");
                 let is_lost = failed.len() == sinks.len();
                 if !failed.is_empty() {
-                    trouble.tell(&why, is_lost);
+                    trouble.log_failure(&why, is_lost);
                 }
                 told(if is_lost { Written::Lost } else { Written::Yes });
                 // This fails if the sender does not wait for the result.
@@ -54,10 +54,10 @@ struct UnreportedLosses {
 
 impl UnreportedLosses {
     #[expect(clippy::disallowed_methods, reason = "the time only limits how often this thread logs an error")]
-    fn tell(&mut self, why: &str, is_lost: bool) {
+    fn log_failure(&mut self, why: &str, is_lost: bool) {
         *(if is_lost { &mut self.lost } else { &mut self.incomplete }) += 1;
         let now = Instant::now();
-        if self.last.is_some_and(|last| now.duration_since(last) < TELL) {
+        if self.last.is_some_and(|last| now.duration_since(last) < LOG_INTERVAL) {
             return;
         }
         tracing::error!(lost = self.lost, incomplete = self.incomplete, "the audit trail cannot be written: {why}");

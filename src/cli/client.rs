@@ -18,7 +18,7 @@ use crate::http::reply::Failure;
 use crate::tls::{self, Probe, TlsProblem, causes};
 
 /// Timeout of an answer: the agent itself needs up to 65 s for commands.
-const PATIENCE: Duration = Duration::from_secs(75);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// Maximum size of an answer. The largest one is a Terraform state of 16 MiB.
 const ANSWER_MAX: usize = 17 << 20;
@@ -41,7 +41,7 @@ pub(super) struct Client {
 impl Client {
     /// Uses the address of the flags, else that of the environment, else the default.
     pub(super) fn new(address: &Address) -> Result<Self, ClientError> {
-        Self::with(address, Some(PATIENCE))
+        Self::with(address, Some(RESPONSE_TIMEOUT))
     }
 
     /// The same without a timeout, for requests that run Terraform.
@@ -61,7 +61,7 @@ impl Client {
             Some(Probe::new(&host, url.port_or_known_default()?, &host, has_client_certificate, &config))
         });
         let mut builder = reqwest::Client::builder()
-            .connect_timeout(PATIENCE)
+            .connect_timeout(RESPONSE_TIMEOUT)
             // Agents are on the local network, so the environment's proxy does not apply.
             .no_proxy()
             .redirect(reqwest::redirect::Policy::none())

@@ -3,7 +3,7 @@
 use reqwest::StatusCode;
 
 use super::color::clean_lines;
-use super::tls::told;
+use super::tls::explain;
 use crate::tls::TlsProblem;
 
 /// Why a request to an agent failed.
@@ -27,7 +27,7 @@ pub(super) enum ClientError {
     #[error("{0}")]
     Setting(String),
     /// Only one side uses TLS, or one side does not trust the other. The agent did nothing.
-    #[error("cannot talk to {0}: {why}", why = told(*.1))]
+    #[error("cannot talk to {0}: {why}", why = explain(*.1))]
     Tls(String, TlsProblem),
     /// The agent refused the request.
     #[error("request returned {} status code with error: {message}{hint}", .status.as_u16())]

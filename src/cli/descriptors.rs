@@ -9,12 +9,12 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use crate::http;
 
 /// Files and sockets for gossip, control connections, the store, large values, Consul, and the listener for runs.
-const OTHERS: u64 = 2_048;
+const NON_API_DESCRIPTORS: u64 = 2_048;
 
 /// Raises the limit of open files to what the agent may need. Returns the limits for the API, which are lower (with a
 /// warning) if the machine does not allow enough files.
 pub(super) fn make_room(wanted: http::Limits) -> http::Limits {
-    let needed = wanted.connections as u64 + OTHERS;
+    let needed = wanted.connections as u64 + NON_API_DESCRIPTORS;
     let now = getrlimit(Resource::Nofile);
     // `None` means that there is no limit.
     let soft = now.current.unwrap_or(u64::MAX);
@@ -44,7 +44,7 @@ pub(super) fn make_room(wanted: http::Limits) -> http::Limits {
 
 /// The API gets what the other users of descriptors leave, but at least half of all.
 fn fitting(wanted: http::Limits, descriptors: u64) -> http::Limits {
-    let left = descriptors.saturating_sub(OTHERS).max(descriptors / 2).max(1);
+    let left = descriptors.saturating_sub(NON_API_DESCRIPTORS).max(descriptors / 2).max(1);
     let connections = wanted.connections.min(usize::try_from(left).unwrap_or(usize::MAX));
     http::Limits { connections, per_client: wanted.per_client.min(connections) }
 }

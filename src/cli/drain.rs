@@ -15,7 +15,7 @@ use crate::runtime::clock;
 use crate::task::duration;
 
 /// Interval of the requests while waiting.
-const AGAIN: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Flags of `drain`.
 #[derive(Debug, Args)]
@@ -95,7 +95,7 @@ fn until_idle(client: &Client, member: &str, wait: Duration, quiet: bool) -> Res
             };
             return Err(Failure::new(format!("the runs on {} did not end in time: {why}", clean(member))));
         }
-        std::thread::sleep(AGAIN);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 

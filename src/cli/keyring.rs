@@ -114,7 +114,7 @@ fn install(args: &InstallArgs) -> Result<(), Failure> {
         let kept = made.as_ref().map_or_else(String::new, |made| format!("\n{made}; install it from there"));
         failed(format!("{error}{kept}"))
     })?;
-    told(&client, &value, args.json, "can decrypt with the key", "is already installed")?;
+    print_change(&client, &value, args.json, "can decrypt with the key", "is already installed")?;
     match made {
         Some(made) if !args.json => {
             say(&format!("    {made}; put it in every agent's encrypt_file once it is in use (quorate keyring use)\n"))
@@ -133,10 +133,10 @@ fn change(args: &NamedArgs, what: &str, failed: &str, done: &str, already: &str)
     let query = if args.force { "?force=true" } else { "" };
     let value =
         client.post_json(&format!("/v1/keyring/{what}{query}"), &body).map_err(|error| fail(error.to_string()))?;
-    told(&client, &value, args.json, done, already)
+    print_change(&client, &value, args.json, done, already)
 }
 
-fn told(client: &Client, value: &Value, as_json: bool, done: &str, already: &str) -> Result<(), Failure> {
+fn print_change(client: &Client, value: &Value, as_json: bool, done: &str, already: &str) -> Result<(), Failure> {
     let changed: KeyringChanged = client.typed(value)?;
     say(&if as_json { pretty(value) } else { outcome(&changed, done, already) })
 }

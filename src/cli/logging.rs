@@ -12,7 +12,7 @@ use super::syslog::{Message, Socket};
 use crate::config::{LogFormat, LogSettings};
 
 /// Maximum number of lines that wait for a slow reader.
-const LINES: usize = 8_192;
+const QUEUED_LINES_MAX: usize = 8_192;
 
 /// Starts logging. Keep the guards until the end, because they write the last lines.
 pub(super) fn start(settings: &LogSettings) -> Vec<WorkerGuard> {
@@ -47,5 +47,5 @@ pub(super) fn start(settings: &LogSettings) -> Vec<WorkerGuard> {
 }
 
 fn in_a_thread(name: &str, writer: impl std::io::Write + Send + 'static) -> (NonBlocking, WorkerGuard) {
-    NonBlockingBuilder::default().lossy(true).buffered_lines_limit(LINES).thread_name(name).finish(writer)
+    NonBlockingBuilder::default().lossy(true).buffered_lines_limit(QUEUED_LINES_MAX).thread_name(name).finish(writer)
 }

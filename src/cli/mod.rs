@@ -11,6 +11,7 @@
 
 mod address;
 mod argv;
+mod audit_sinks;
 mod client;
 mod client_error;
 mod color;
@@ -53,7 +54,6 @@ mod time;
 mod tls;
 mod token;
 mod token_source;
-mod trail;
 mod watch;
 
 use std::ffi::{OsStr, OsString};

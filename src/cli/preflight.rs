@@ -6,9 +6,9 @@
 
 use std::collections::BTreeMap;
 
+use super::audit_sinks;
 use super::exit::Exit;
 use super::start_problem::{StartProblem, chain};
-use super::trail;
 use crate::config::Settings;
 use crate::http;
 use crate::notify;
@@ -45,11 +45,11 @@ pub(super) fn start_problems(
             add(check::network(ha.bind, ha.advertise).map_err(|error| StartProblem::of(&error)));
         }
     }
-    if let Some(audit) = settings.audit.as_ref().filter(|_| uses.listens) {
-        add(trail::check(audit, settings.log.syslog.as_ref()));
+    if let Some(audit) = settings.api.audit.as_ref().filter(|_| uses.listens) {
+        add(audit_sinks::check(audit, settings.reporting.log.syslog.as_ref()));
     }
     if settings.tasks.iter().any(|task| matches!(task.work, Work::Terraform(_))) {
-        let dir = &settings.working_dir;
+        let dir = &settings.runs.working_dir;
         add(check::directory(dir).map_err(|error| {
             StartProblem::error(format!("the directory of the tasks, {}, cannot be used: {error}", dir.display()))
         }));
@@ -57,12 +57,12 @@ pub(super) fn start_problems(
     if let Some(consul) = &settings.consul {
         add(consul::Client::check(consul).map_err(|error| StartProblem::of(&StartError::Consul(error))));
     }
-    for block in &settings.notify {
+    for block in &settings.reporting.notify {
         add(notify::Sender::new(block.clone(), Vec::new())
             .map(drop)
             .map_err(|why| StartProblem::of(&StartError::Notify { name: block.name.clone(), why })));
     }
-    if let Some(telemetry) = &settings.telemetry {
+    if let Some(telemetry) = &settings.reporting.telemetry {
         let exporter = telemetry::Exporter::new(telemetry, Vec::new());
         add(exporter.map(drop).map_err(|why| StartProblem::of(&StartError::Telemetry(why))));
     }
@@ -111,7 +111,7 @@ fn cannot_run(task: &TaskSpec, why: &str) -> StartProblem {
 fn path_of(task: &TaskSpec, settings: &Settings, env: &BTreeMap<String, String>) -> String {
     /// The search path of a process without the variable `PATH`.
     const USUAL: &str = "/bin:/usr/bin";
-    let set = task.run.env.clone().unwrap_or_default().under(&settings.run_env).set;
+    let set = task.run.env.clone().unwrap_or_default().under(&settings.runs.env).set;
     set.get("PATH").or_else(|| env.get("PATH")).map_or(USUAL, String::as_str).to_owned()
 }
 
@@ -121,7 +121,7 @@ fn secrets_missing(task: &TaskSpec, settings: &Settings, env: &BTreeMap<String, 
         Work::Terraform(work) => work.variables.clone(),
         Work::Command { .. } => BTreeMap::new(),
     };
-    let set = task.run.env.clone().unwrap_or_default().under(&settings.run_env).set;
+    let set = task.run.env.clone().unwrap_or_default().under(&settings.runs.env).set;
     let mut texts = RunTexts { task: task.name.clone(), variables, set, ..RunTexts::default() };
     let mut found = Vec::new();
     let looked = texts.each(&mut |place, text| {
@@ -137,9 +137,9 @@ fn secrets_missing(task: &TaskSpec, settings: &Settings, env: &BTreeMap<String, 
 }
 
 fn api(settings: &Settings) -> Result<(), StartProblem> {
-    http::listen::check(&settings.http_addr).map_err(|source| {
+    http::listen::check(&settings.api.addr).map_err(|source| {
         let in_use = source.kind() == std::io::ErrorKind::AddrInUse;
-        let text = chain(&http::ServeError::Bind { addr: settings.http_addr.clone(), source });
+        let text = chain(&http::ServeError::Bind { addr: settings.api.addr.clone(), source });
         StartProblem { text, exit: (!in_use).then_some(Exit::Config), is_met_again: in_use }
     })
 }

@@ -13,7 +13,7 @@ use crate::runtime::clock;
 use crate::task::duration;
 
 /// Interval of the requests while waiting.
-const AGAIN: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Flags of `ready`.
 #[derive(Debug, Args)]
@@ -64,7 +64,7 @@ pub(super) fn run(args: &ReadyArgs) -> Result<(), Failure> {
                 Err(_) => {}
             }
         }
-        std::thread::sleep(AGAIN);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 

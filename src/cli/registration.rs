@@ -15,10 +15,10 @@ use crate::config::Settings;
 use crate::runtime::handle::Handle;
 use crate::source::consul::{Client, ConsulError, Registrar};
 
-/// How long an agent without a leader waits before it registers all the same.
-const ACCEPTED: Duration = Duration::from_secs(10);
+/// How long an agent without a leader waits before it registers anyway.
+const LEADER_WAIT: Duration = Duration::from_secs(10);
 /// How long a clean stop waits for Consul to take the registration away.
-const GOODBYE: Duration = Duration::from_secs(5);
+const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A registration that exists or is in progress.
 pub(super) struct Registered {
@@ -54,7 +54,7 @@ pub(super) async fn register(
     let is_accepted = Arc::new(AtomicBool::new(false));
     let registered = is_accepted.clone();
     let registering = tokio::spawn(async move {
-        if !agent.wait_for_leader(ACCEPTED).await {
+        if !agent.wait_for_leader(LEADER_WAIT).await {
             return;
         }
         match own.register(&mut random).await {
@@ -77,7 +77,7 @@ impl Registered {
         if !self.is_accepted.load(Ordering::Relaxed) {
             return;
         }
-        match tokio::time::timeout(GOODBYE, self.registrar.deregister(&mut self.rng)).await {
+        match tokio::time::timeout(DEREGISTER_TIMEOUT, self.registrar.deregister(&mut self.rng)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::warn!(%error, "the service could not be deregistered from Consul"),
             Err(_) => tracing::warn!("Consul did not deregister the service in time"),

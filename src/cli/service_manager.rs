@@ -51,20 +51,20 @@ impl ServiceManager {
 
     /// The agent is ready, after a start or a reload.
     pub(super) fn ready(&self) {
-        self.tell("READY=1");
+        self.notify("READY=1");
     }
 
     /// The agent reloads its files. [`Self::ready`] ends this.
     pub(super) fn reloading(&self) {
-        self.tell(&format!("RELOADING=1\nMONOTONIC_USEC={}", clock::monotonic().as_micros()));
+        self.notify(&format!("RELOADING=1\nMONOTONIC_USEC={}", clock::monotonic().as_micros()));
     }
 
     /// The agent stops.
     pub(super) fn stopping(&self) {
-        self.tell("STOPPING=1");
+        self.notify("STOPPING=1");
     }
 
-    fn tell(&self, text: &str) {
+    fn notify(&self, text: &str) {
         let Some(told) = &self.told else { return };
         if let Err(error) = told.socket.send_to_addr(text.as_bytes(), &told.manager) {
             tracing::debug!(%error, "the service manager did not get {text:?}");
@@ -72,18 +72,18 @@ impl ServiceManager {
     }
 
     /// Reports the leader. With a watchdog, it also reports regularly that the agent works. Ends with the process.
-    pub(super) async fn keep_told(self, handle: Handle, watchdog: Watchdog) {
+    pub(super) async fn keep_notified(self, handle: Handle, watchdog: Watchdog) {
         if self.told.is_some() {
-            tokio::join!(self.say_who_leads(handle.cluster.clone()), self.watchdog(&handle, &watchdog));
+            tokio::join!(self.notify_leader(handle.cluster.clone()), self.watchdog(&handle, &watchdog));
         }
     }
 
-    async fn say_who_leads(&self, mut cluster: watch::Receiver<Arc<ClusterSnapshot>>) {
+    async fn notify_leader(&self, mut cluster: watch::Receiver<Arc<ClusterSnapshot>>) {
         let mut said = String::new();
         loop {
             let status = status(&cluster.borrow_and_update());
             if status != said {
-                self.tell(&format!("STATUS={status}"));
+                self.notify(&format!("STATUS={status}"));
                 said = status;
             }
             if cluster.changed().await.is_err() {
@@ -103,7 +103,7 @@ impl ServiceManager {
             // An agent that is stopping does not answer the check. Its shutdown has its own time limits.
             let stops = handle.health().checks.iter().any(|check| check.name == "stopping" && !check.passed);
             if stops || handle.requests.is_closed() || watchdog.is_alive().await {
-                self.tell("WATCHDOG=1");
+                self.notify("WATCHDOG=1");
             }
         }
     }

@@ -28,7 +28,7 @@ use super::reload::Files;
 use super::service_manager::{self, ServiceManager};
 use super::start_problem::{StartProblem, chain};
 use super::stored_id;
-use super::{descriptors, logging, signals, trail};
+use super::{audit_sinks, descriptors, logging, signals};
 use crate::cluster::settings::LeadershipMode;
 use crate::config;
 use crate::guardian::core_dumps;
@@ -44,11 +44,11 @@ use crate::task::spec::Work;
 use crate::terraform::binary::{self, BinaryError};
 
 /// Threads for everything but gossip, the disk and HTTP.
-const WORKERS: usize = 2;
+const WORKER_THREADS: usize = 2;
 /// Threads for blocking calls: DNS and files of workspaces.
-const BLOCKING: usize = 16;
+const BLOCKING_THREADS: usize = 16;
 /// Stack size of each thread.
-const STACK: usize = 1 << 20;
+const STACK_SIZE: usize = 1 << 20;
 
 /// Flags of `start`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
@@ -99,7 +99,7 @@ pub fn run(args: &StartArgs) -> ExitCode {
     names.extend(service_manager::VARIABLES.map(str::to_owned));
     let hidden = env::hide(&names);
     runtime::fail_stop::on_panic();
-    let guards = logging::start(&settings.log);
+    let guards = logging::start(&settings.reporting.log);
     if let Err(error) = hidden {
         tracing::warn!(%error, "secrets stay in the environment of this process, where other processes of its user can read them");
     }
@@ -128,9 +128,9 @@ pub fn run(args: &StartArgs) -> ExitCode {
     let reload =
         Files::new(args.config.files.clone(), args.config.overrides(), &settings, manager.clone(), objects.clone());
     let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(WORKERS)
-        .max_blocking_threads(BLOCKING)
-        .thread_stack_size(STACK)
+        .worker_threads(WORKER_THREADS)
+        .max_blocking_threads(BLOCKING_THREADS)
+        .thread_stack_size(STACK_SIZE)
         .thread_name("agent")
         .enable_all()
         .build();
@@ -193,8 +193,8 @@ async fn serve(settings: config::Settings, objects: Objects, reload: Files, mana
             return Exit::Config;
         }
     };
-    let open = |audit| trail::start(audit, before.log.syslog.as_ref(), agent.handle.metrics.clone());
-    let audit = match before.audit.as_ref().map(open).transpose() {
+    let open = |audit| audit_sinks::start(audit, before.reporting.log.syslog.as_ref(), agent.handle.metrics.clone());
+    let audit = match before.api.audit.as_ref().map(open).transpose() {
         Ok(audit) => audit,
         Err(error) => {
             tracing::error!("failed to open the audit trail: {error}");
@@ -228,7 +228,7 @@ async fn serve(settings: config::Settings, objects: Objects, reload: Files, mana
         );
     }
     manager.ready();
-    tokio::spawn(manager.clone().keep_told(agent.handle.clone(), agent.watchdog.clone()));
+    tokio::spawn(manager.clone().keep_notified(agent.handle.clone(), agent.watchdog.clone()));
     let registered = match registration::register(
         &before,
         agent.handle.clone(),
@@ -246,7 +246,7 @@ async fn serve(settings: config::Settings, objects: Objects, reload: Files, mana
     };
     let stop_runs = CancellationToken::new();
     if before.role() == AgentRole::Agent {
-        serve_runs(agent.state.clone(), agent.credentials.clone(), &agent.runs_heard_at, &stop_runs);
+        serve_runs(agent.state.clone(), agent.credentials.clone(), &agent.state_listener_addr, &stop_runs);
     }
     let ended = agent.done.await;
     signals.abort();
@@ -261,7 +261,7 @@ async fn serve(settings: config::Settings, objects: Objects, reload: Files, mana
     if let Err(error) = server.stopped().await {
         tracing::warn!(%error, "the HTTP API did not stop cleanly");
     }
-    told(ended)
+    report_exit(ended)
 }
 
 /// Lets runs on this machine keep their Terraform state in the cluster.
@@ -404,7 +404,7 @@ async fn sequence(mut settings: config::Settings, objects: Objects, mode: Mode) 
     };
     let own = std::env::temp_dir().join(format!("quorate-{}", std::process::id()));
     settings.data_dir.clone_from(&own);
-    settings.http_addr = std::net::SocketAddr::from(([127, 0, 0, 1], 0)).into();
+    settings.api.addr = std::net::SocketAddr::from(([127, 0, 0, 1], 0)).into();
     let runtime = match settings::of_runtime(settings, objects, None, asked) {
         Ok(runtime) => runtime::Settings { mode, ..runtime },
         Err(error) => return no_ring(error),
@@ -423,7 +423,7 @@ async fn sequence(mut settings: config::Settings, objects: Objects, mode: Mode) 
     if let Err(error) = std::fs::remove_dir_all(&own) {
         tracing::debug!(%error, "the directory of this run cannot be removed: {}", own.display());
     }
-    told(ended)
+    report_exit(ended)
 }
 
 /// Finds or downloads Terraform if one of the chosen tasks needs it, so that the exit code shows that it is missing.
@@ -440,7 +440,7 @@ async fn find_terraform(settings: &mut config::Settings, mode: &Mode) -> Result<
 }
 
 /// Logs why the agent ended, and returns the exit code.
-fn told(ended: Result<Result<(), String>, tokio::task::JoinError>) -> Exit {
+fn report_exit(ended: Result<Result<(), String>, tokio::task::JoinError>) -> Exit {
     match ended {
         Ok(Ok(())) => {
             tracing::info!("graceful shutdown");

@@ -99,7 +99,7 @@ pub(super) fn one_line(mut value: Value) -> String {
 }
 
 fn render(cluster: &Cluster, tasks: &Result<TasksNow, String>, now: DateTime<FixedOffset>, color: Color) -> String {
-    let mut screen = Screen { text: String::new(), color };
+    let mut screen = StatusOutput { text: String::new(), color };
     for alarm in &cluster.alarms {
         screen.line("ALARM", Style::Bad, alarm);
     }
@@ -151,7 +151,7 @@ fn deleted(tasks: &[String]) -> String {
 }
 
 /// Shows only queries that fail or wait. The last data of a failed query remains valid.
-fn consul_lines(screen: &mut Screen, consul: &ConsulNow, now: DateTime<FixedOffset>) {
+fn consul_lines(screen: &mut StatusOutput, consul: &ConsulNow, now: DateTime<FixedOffset>) {
     for fault in &consul.faults {
         let since = time::parse(&fault.since, &now);
         let since = since.map_or_else(String::new, |since| format!(" for {}", time::span(now - since)));
@@ -173,7 +173,7 @@ fn consul_lines(screen: &mut Screen, consul: &ConsulNow, now: DateTime<FixedOffs
 
 /// Terraform states that runs could not write. Without them resources could be lost.
 fn set_aside(states: &[SetAsideSummary], color: Color) -> String {
-    let mut screen = Screen { text: String::new(), color };
+    let mut screen = StatusOutput { text: String::new(), color };
     for state in states {
         screen.text.push('\n');
         // The text ends with the command. Here the command has its own line, which is never wrapped or cut, so that it
@@ -184,12 +184,12 @@ fn set_aside(states: &[SetAsideSummary], color: Color) -> String {
     screen.text
 }
 
-struct Screen {
+struct StatusOutput {
     text: String,
     color: Color,
 }
 
-impl Screen {
+impl StatusOutput {
     /// Writes a name and its text. The text is wrapped in its own column.
     fn line(&mut self, name: &str, style: Style, text: &str) {
         for (number, line) in wrap(&clean(text), WIDTH - INDENT, 4).iter().enumerate() {
@@ -201,7 +201,7 @@ impl Screen {
     }
 }
 
-fn head(screen: &mut Screen, cluster: &Cluster, now: DateTime<FixedOffset>) {
+fn head(screen: &mut StatusOutput, cluster: &Cluster, now: DateTime<FixedOffset>) {
     let details = cluster.details.as_ref();
     let clustered = details.is_none_or(|details| details.high_availability);
     if clustered {

@@ -29,7 +29,7 @@ const SOCKETS: [&str; 3] = ["/dev/log", "/var/run/syslog", "/var/run/log"];
 const MESSAGE_MAX: usize = 8 << 10;
 
 /// Timeout of a write to a receiver that does not read.
-const PATIENCE: Duration = Duration::from_secs(1);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An event as a message.
 pub(super) struct Message {
@@ -137,13 +137,13 @@ impl Connection {
         let datagram = UnixDatagram::unbound()?;
         match datagram.connect(path) {
             Ok(()) => {
-                datagram.set_write_timeout(Some(PATIENCE))?;
+                datagram.set_write_timeout(Some(WRITE_TIMEOUT))?;
                 Ok(Self::Datagram(datagram))
             }
             // Some receivers listen for streams.
             Err(error) if error.raw_os_error() == Some(rustix::io::Errno::PROTOTYPE.raw_os_error()) => {
                 let stream = UnixStream::connect(path)?;
-                stream.set_write_timeout(Some(PATIENCE))?;
+                stream.set_write_timeout(Some(WRITE_TIMEOUT))?;
                 Ok(Self::Stream(stream))
             }
             Err(error) => Err(error),

@@ -1,13 +1,13 @@
 //! `quorate task ...`: this file has `list` and `show`; the files below it have the other commands.
 
 mod approve;
-mod ask;
 mod cancel;
+mod change;
+mod confirm;
 mod create;
 mod inputs;
 mod logs;
 mod names;
-mod switch;
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ use super::time;
 use crate::http::reply::{DriftNow, PlanNow, TaskChange, TaskNow, TasksNow};
 use crate::runtime::clock;
 
-pub(super) use self::ask::Approval;
+pub(super) use self::confirm::Approval;
 pub(super) use self::names::encode;
 use self::names::one_name;
 
@@ -51,16 +51,16 @@ pub(super) enum TaskCommand {
     Create(create::CreateArgs),
     /// Enable a task, after showing its plan
     #[command(override_usage = "quorate task enable [-help] [options] <task name>")]
-    Enable(switch::ApproveArgs),
+    Enable(change::ApproveArgs),
     /// Disable a task, so that it does not run
     #[command(override_usage = "quorate task disable [-help] [options] <task name>")]
-    Disable(switch::DisableArgs),
+    Disable(change::DisableArgs),
     /// Delete a task; the resources that it created stay
     #[command(override_usage = "quorate task delete [-help] [options] <task name>")]
-    Delete(switch::DeleteArgs),
+    Delete(change::DeleteArgs),
     /// Run a task now, without waiting for its condition
     #[command(override_usage = "quorate task run [-help] [options] <task name>")]
-    Run(switch::NameArgs),
+    Run(change::NameArgs),
     /// End the current run of a task; later triggers still run the task
     #[command(override_usage = "quorate task cancel [-help] [options] <task name>")]
     Cancel(cancel::CancelArgs),
@@ -100,10 +100,10 @@ pub(super) fn run(command: TaskCommand, program: Program) -> Result<(), Failure>
         TaskCommand::List(args) => list(&args),
         TaskCommand::Show(args) => show(&args),
         TaskCommand::Create(args) => create::create(&args),
-        TaskCommand::Enable(args) => switch::enable(&args),
-        TaskCommand::Disable(args) => switch::disable(&args),
-        TaskCommand::Delete(args) => switch::delete(&args),
-        TaskCommand::Run(args) => switch::run(&args),
+        TaskCommand::Enable(args) => change::enable(&args),
+        TaskCommand::Disable(args) => change::disable(&args),
+        TaskCommand::Delete(args) => change::delete(&args),
+        TaskCommand::Run(args) => change::run(&args),
         TaskCommand::Cancel(args) => cancel::cancel(&args),
         TaskCommand::Plan(args) => approve::plan(&args),
         TaskCommand::Approve(args) => approve::approve(&args),
@@ -273,7 +273,7 @@ fn place(task: &TaskNow) -> String {
 
 /// The waiting plan: summary, id and decision.
 fn plan_line(plan: &PlanNow) -> String {
-    format!("{} {}, {}", plan.summary.text, approve::standing(plan), plan.id)
+    format!("{} {}, {}", plan.summary.text, approve::decision_text(plan), plan.id)
 }
 
 /// Whether there is drift, and when the last check was.

@@ -31,7 +31,7 @@ impl Trust {
 }
 
 /// The reason of a TLS error, and the flag that fixes it.
-pub(super) fn told(trouble: TlsProblem) -> String {
+pub(super) fn explain(trouble: TlsProblem) -> String {
     let help = match trouble {
         TlsProblem::ServerIsPlain => "\nwrite http:// in the address (-http-addr), or give the agent a `tls` block",
         TlsProblem::ServerNeedsTls => "\nwrite https:// in the address (-http-addr)",

@@ -149,7 +149,7 @@ fn bootstrap(args: &BootstrapArgs) -> Result<(), Failure> {
         )),
         _ => failed(what, &error),
     })?;
-    tell(&client, &value, args.json, "the first token, which may do everything,")
+    print_created(&client, &value, args.json, "the first token, which may do everything,")
 }
 
 /// The path of the agent's socket.
@@ -176,7 +176,7 @@ fn create(args: &CreateArgs) -> Result<(), Failure> {
         "ttl": args.ttl.as_deref().map(in_hours),
     });
     let value = client.post_json("/v1/tokens", &body).map_err(|error| failed("create a token", &error))?;
-    tell(&client, &value, args.json, "a token")
+    print_created(&client, &value, args.json, "a token")
 }
 
 /// Converts days to hours, because the API reads Go's durations, which have no days.
@@ -192,11 +192,11 @@ fn rotate(args: &RotateArgs) -> Result<(), Failure> {
     let path = format!("/v1/tokens/{}/rotate", encode(&args.accessor));
     let what = format!("rotate the token {}", clean(&args.accessor));
     let value = client.post(&path).map_err(|error| failed(&what, &error))?;
-    tell(&client, &value, args.json, "the new secret of a token")
+    print_created(&client, &value, args.json, "the new secret of a token")
 }
 
 /// Prints the secret on standard output and the rest on standard error.
-fn tell(client: &Client, value: &Value, json: bool, what: &str) -> Result<(), Failure> {
+fn print_created(client: &Client, value: &Value, json: bool, what: &str) -> Result<(), Failure> {
     if json {
         return say(&pretty(value));
     }

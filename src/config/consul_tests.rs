@@ -149,7 +149,7 @@ fn a_policy_changes_retries_and_parks() {
     assert_eq!((spec.retry.retries, spec.retry.base, spec.retry.cap), (5, s(2), s(900)));
     assert_eq!(spec.park, Some(Park { after: 3, base: s(30), cap: s(3600) }));
     assert_eq!(spec.guards, Guards { min_instances: Some(2), max_change_percent: Some(40) });
-    assert_eq!((settings.max_parallel, with("", &[]).max_parallel), (3, 8));
+    assert_eq!((settings.runs.max_parallel, with("", &[]).runs.max_parallel), (3, 8));
     assert!(errors(&task("max_change_percent = 101")).contains("from 1 to 100"));
     let cluster = |more: &str| with(&format!("high_availability {{ cluster {{ {more} gossip {{}} }} }}"), &[]).cluster;
     assert!(cluster("take_over = \"all\"").expect("a cluster").take_over_all);
@@ -166,7 +166,7 @@ fn an_empty_text_counts_as_not_given() {
     let settings = with(consul, &[]);
     let consul = settings.consul.expect("there is a block");
     assert_eq!((consul.tls, consul.auth), (None, None));
-    assert!(settings.log.syslog.is_none());
+    assert!(settings.reporting.log.syslog.is_none());
     let old = with("task {\n name = \"t\"\n module = \"\"\n source = \"registry/fw\"\n}\n", &[]);
     let Work::Terraform(work) = &old.tasks[0].work else { panic!("{:?}", old.tasks[0].work) };
     assert_eq!(work.module, "registry/fw");

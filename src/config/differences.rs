@@ -38,7 +38,7 @@ fn modules(settings: &Settings) -> bool {
 }
 
 fn api(raw: &RawRoot, settings: &Settings, found: &mut Vec<Diagnostic>) {
-    let Some(addr) = settings.http_addr.tcp() else { return };
+    let Some(addr) = settings.api.addr.tcp() else { return };
     if raw.http_addr.is_none() && addr.ip() == HTTP_ADDR.ip() {
         let message = format!(
             "the API listens on {addr} only: CTS listens on all interfaces, where everybody can control every task"

@@ -20,8 +20,8 @@ fn warnings(text: &str) -> Vec<String> {
 #[test]
 fn nothing_said_is_the_leader_alone() {
     let settings = good("max_parallel = 3");
-    assert_eq!((settings.executors, settings.executor.capacity), (Executors::Leader, 3));
-    assert!(settings.executor.labels.is_empty());
+    assert_eq!((settings.runs.executors, settings.runs.executor.capacity), (Executors::Leader, 3));
+    assert!(settings.runs.executor.labels.is_empty());
 }
 
 #[test]
@@ -33,8 +33,8 @@ fn members_share_runs_by_labels_capacity_and_what_tasks_ask_for() {
     );
     let settings = good(&text);
     assert_eq!(settings.warnings, Vec::new());
-    assert_eq!((settings.executors, settings.executor.capacity), (Executors::Members, 4));
-    assert_eq!(settings.executor.labels, labels);
+    assert_eq!((settings.runs.executors, settings.runs.executor.capacity), (Executors::Members, 4));
+    assert_eq!(settings.runs.executor.labels, labels);
     let expected = RunOn {
         labels: BTreeMap::from([("site".to_owned(), "fra".to_owned())]),
         ids: ["a1", "a2"].map(str::to_owned).into(),
@@ -54,13 +54,13 @@ fn json_says_the_same() {
     let env = BTreeMap::new();
     let settings = super::load_text("x.json", text, &super::Overrides::default(), &env, "host", "/srv".as_ref());
     let settings = settings.unwrap_or_else(|report| panic!("{report}"));
-    assert_eq!(settings.executor.labels["site"], "fra");
+    assert_eq!(settings.runs.executor.labels["site"], "fra");
     assert_eq!(settings.tasks[0].run.run_on.to_string(), "labels site=fra, ids a1");
 }
 
 #[test]
 fn capacity_is_what_the_guardian_takes() {
-    assert_eq!(good(&shared("max_parallel = 200", "")).executor.capacity, 64);
+    assert_eq!(good(&shared("max_parallel = 200", "")).runs.executor.capacity, 64);
     for capacity in ["0", "65"] {
         let found = bad(&shared(&format!("capacity = {capacity}"), ""));
         assert!(found[0].contains("`capacity` must be a number from 1 to 64"), "{found:?}");

@@ -46,8 +46,8 @@ pub use diagnostic::{Diagnostic, Report, Severity};
 pub use object_context::ObjectContext;
 pub use overrides::Overrides;
 pub use settings::{
-    ADMIN_SOCKET, AtRest, CLUSTER_NAME, ClusterKey, DATA_DIR, EnvNames, FollowerRequests, GOSSIP_PORT, HTTP_ADDR,
-    HTTP_PORT, HighAvailability, LogFormat, LogLevel, LogSettings, Settings, Syslog,
+    ADMIN_SOCKET, ApiSettings, AtRest, CLUSTER_NAME, ClusterKey, DATA_DIR, EnvNames, FollowerRequests, GOSSIP_PORT,
+    HTTP_ADDR, HTTP_PORT, HighAvailability, LogFormat, LogLevel, LogSettings, Reporting, RunSettings, Settings, Syslog,
 };
 pub use task_file::task_file;
 
@@ -139,7 +139,7 @@ fn resolve(
         };
         match parsed {
             Ok(mut object) => {
-                templates::look(&object, &mut env_names, &mut problems);
+                templates::check(&object, &mut env_names, &mut problems);
                 repeated::settle(&mut object, &mut problems);
                 raw.absorb(RawRoot::from_object(&object, "", &mut problems));
             }

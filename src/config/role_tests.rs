@@ -45,7 +45,7 @@ fn what_a_witness_has_no_use_for_is_ignored_and_named() {
         + "role = \"witness\"\ntask {\n name = \"a\"\n command = [\"x\"]\n}\ntask {\n name = \"b\"\n command = [\"x\"]\n}\n\
            consul { address = \"localhost:8500\" }\nnotify \"ops\" { command = [\"x\"] }\n";
     let settings = good(&shared);
-    assert!(settings.tasks.is_empty() && settings.consul.is_none() && settings.notify.is_empty());
+    assert!(settings.tasks.is_empty() && settings.consul.is_none() && settings.reporting.notify.is_empty());
     let said = said(&settings);
     assert!(
         said.contains(&(Severity::Warning, "a witness runs no tasks: a, b are ignored here".to_owned())),

@@ -36,28 +36,14 @@ pub struct Settings {
     pub id: MemberId,
     /// Whether the id is configured. Otherwise it is "cts-" and the host name.
     pub is_id_given: bool,
-    /// The address of the API.
-    pub http_addr: Addr,
-    /// `None`: the API speaks plain HTTP.
-    pub http_tls: Option<Tls>,
-    /// Limits of connections to the API.
-    pub http_limits: Limits,
-    /// `None`: there is no audit trail.
-    pub audit: Option<audit::Settings>,
-    /// The receivers of notices.
-    pub notify: Vec<notify::Settings>,
-    /// The collector of traces, if there is one.
-    pub telemetry: Option<telemetry::Settings>,
-    /// `None`: every caller of the API may do everything.
-    pub access: Option<access::Rules>,
-    /// Every caller of the API on another machine may change everything, and `insecure = true` confirms this.
-    pub insecure: bool,
+    /// The listener of the API, its access control and its audit trail.
+    pub api: ApiSettings,
     /// The directory for votes and replicated data; absolute.
     pub data_dir: PathBuf,
-    /// Parent of the tasks' directories; absolute.
-    pub working_dir: PathBuf,
-    /// The settings of the log.
-    pub log: LogSettings,
+    /// Where runs execute, and with which limits.
+    pub runs: RunSettings,
+    /// The log, notices and traces.
+    pub reporting: Reporting,
     /// `None`: a single agent that leads at once, as CTS.
     pub cluster: Option<HighAvailability>,
     /// In order of configuration.
@@ -68,6 +54,47 @@ pub struct Settings {
     pub consul: Option<consul::Settings>,
     /// Vault, when an address is known.
     pub vault: Option<vault::Settings>,
+    /// Environment variables that are treated as secrets.
+    pub env_names: EnvNames,
+    /// The settings with which task objects of the API are read.
+    pub objects: ObjectContext,
+    /// Warnings and notes; none of them stops the agent.
+    pub warnings: Vec<Diagnostic>,
+}
+
+/// The listener of the API, its access control and its audit trail.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ApiSettings {
+    /// The address of the API.
+    pub addr: Addr,
+    /// `None`: the API speaks plain HTTP.
+    pub tls: Option<Tls>,
+    /// Limits of connections to the API.
+    pub limits: Limits,
+    /// `None`: every caller of the API may do everything.
+    pub access: Option<access::Rules>,
+    /// Every caller of the API on another machine may change everything, and `insecure = true` confirms this.
+    pub insecure: bool,
+    /// `None`: there is no audit trail.
+    pub audit: Option<audit::Settings>,
+}
+
+/// The log, notices and traces.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Reporting {
+    /// The settings of the log.
+    pub log: LogSettings,
+    /// The receivers of notices.
+    pub notify: Vec<notify::Settings>,
+    /// The collector of traces, if there is one.
+    pub telemetry: Option<telemetry::Settings>,
+}
+
+/// Where runs execute, and with which limits.
+#[derive(Debug, Clone, PartialEq)]
+pub struct RunSettings {
+    /// Parent of the tasks' directories; absolute.
+    pub working_dir: PathBuf,
     /// Maximum number of parallel runs.
     pub max_parallel: u16,
     /// Who executes runs.
@@ -75,15 +102,9 @@ pub struct Settings {
     /// This agent as an executor.
     pub executor: task::spec::Executor,
     /// Limits for the logs of runs.
-    pub runs: task::LogBounds,
+    pub logs: task::LogBounds,
     /// The environment variables of runs, for all tasks.
-    pub run_env: task::spec::RunEnv,
-    /// Environment variables that are treated as secrets.
-    pub env_names: EnvNames,
-    /// The settings with which task objects of the API are read.
-    pub objects: ObjectContext,
-    /// Warnings and notes; none of them stops the agent.
-    pub warnings: Vec<Diagnostic>,
+    pub env: task::spec::RunEnv,
 }
 
 impl Settings {

@@ -26,7 +26,7 @@ const AT_RUN: [&[&str]; 4] =
     [&["terraform_provider"], &["driver", "terraform", "backend"], &["run_env", "set"], &["task"]];
 
 /// Refuses templates where they are not allowed. Adds the variables of the others to `names`.
-pub(super) fn look(file: &Object, names: &mut EnvNames, problems: &mut Problems) {
+pub(super) fn check(file: &Object, names: &mut EnvNames, problems: &mut Problems) {
     object(file, &mut Vec::new(), names, problems);
 }
 

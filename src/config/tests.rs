@@ -48,10 +48,12 @@ fn the_documented_default_is_the_default() {
 fn secrets_of_notices_come_from_elsewhere_and_are_the_agents_own() {
     let text = "notify \"ops\" {\n webhook = \"https://x/{{ env \\\"FW\\\" }}\"\n secret = \"{{ env \\\"FW\\\" }}\"\n}";
     let settings = good(text);
-    let crate::notify::Way::Webhook { url, secret, .. } = &settings.notify[0].way else { panic!("a webhook") };
+    let crate::notify::Transport::Webhook { url, secret, .. } = &settings.reporting.notify[0].transport else {
+        panic!("a webhook")
+    };
     assert_eq!((url.as_str(), secret.as_deref()), ("https://x/s3cret", Some("s3cret")));
     assert!(settings.env_names.own.contains("FW"), "no run sees it");
-    assert!(!format!("{:?}", settings.notify).contains("s3cret"));
+    assert!(!format!("{:?}", settings.reporting.notify).contains("s3cret"));
 }
 
 #[test]
@@ -64,7 +66,7 @@ fn the_documented_cluster_is_the_default_cluster() {
 fn nothing_configured_is_a_single_agent_on_loopback() {
     let settings = good("# nothing");
     assert_eq!(settings.id.as_str(), "cts-host");
-    assert_eq!(settings.http_addr, HTTP_ADDR.into());
+    assert_eq!(settings.api.addr, HTTP_ADDR.into());
     assert_eq!(settings.data_dir, Path::new("/srv/quorate-data"));
     assert_eq!(settings.cluster, None);
     assert!(settings.tasks.is_empty());
@@ -193,8 +195,8 @@ fn the_command_line_wins_over_the_file() {
     };
     let text = format!("id = \"a\"\nport = 1\nlog_level = \"warn\"\n{}", gossip("join = [\"x:1\"] settle = \"30s\""));
     let settings = over(&text, &flags).expect("good");
-    assert_eq!((settings.id.as_str(), settings.http_addr.tcp().unwrap().port()), ("cts-09", 9000));
-    assert_eq!(settings.log.level, LogLevel::Warn);
+    assert_eq!((settings.id.as_str(), settings.api.addr.tcp().unwrap().port()), ("cts-09", 9000));
+    assert_eq!(settings.reporting.log.level, LogLevel::Warn);
     let ha = settings.cluster.expect("a cluster");
     assert_eq!(ha.cluster.seeds, ["127.0.0.1:9001", "127.0.0.1:9002", "127.0.0.1:9003"]);
     assert_eq!((ha.bind.port(), ha.profile), (9001, Profile::Local));

@@ -22,7 +22,7 @@ const PERIOD: u64 = 100_000;
 
 /// The cgroups of one limited run.
 #[derive(Debug)]
-pub(super) struct Bounded {
+pub(super) struct LimitCgroups {
     /// The cgroups to enter, in this order.
     pub(super) dirs: Vec<PathBuf>,
     /// The cgroup of version 2, if there is one. All processes of the run are in it.
@@ -67,7 +67,7 @@ fn settings(bounds: &Bounds) -> Vec<Setting> {
     settings
 }
 
-impl Bounded {
+impl LimitCgroups {
     /// Makes the cgroups for these bounds. `number` distinguishes the runs of this guardian. The error is for people.
     pub(super) fn make(bounds: &Bounds, number: u64) -> Result<Self, String> {
         let read = |path: &str| fs::read_to_string(path).map_err(|error| format!("{path} cannot be read: {error}"));
@@ -277,7 +277,7 @@ mod tests {
         fs::write(own.join("cgroup.controllers"), "cpu memory pids\n").unwrap();
         fs::write(own.join("cgroup.subtree_control"), "memory cpu\n").unwrap();
         let bounds = Bounds { memory: Some(64 << 20), cpu_percent: Some(50), pids: None };
-        let mut made = Bounded { dirs: Vec::new(), whole: None, kills: None };
+        let mut made = LimitCgroups { dirs: Vec::new(), whole: None, kills: None };
         made.limit_second(own, "run", &settings(&bounds)).unwrap();
         let read = |file: &str| fs::read_to_string(own.join("run").join(file)).unwrap();
         assert_eq!((read("memory.max").as_str(), read("cpu.max").as_str()), ("67108864", "50000 100000"));

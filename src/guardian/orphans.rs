@@ -64,7 +64,7 @@ pub(super) fn sweep(runs: &BTreeMap<RunKey, KnownRun>) -> io::Result<usize> {
     let mut killed = BTreeSet::new();
     let mut interrupted = false;
     loop {
-        let (table, members) = look(root, runs, &mut tree)?;
+        let (table, members) = scan(root, runs, &mut tree)?;
         let left: usize = members.values().map(Vec::len).sum();
         let inherited = inherited(&table, root);
         if left == 0 && inherited.is_empty() {
@@ -93,7 +93,7 @@ pub(super) fn sweep(runs: &BTreeMap<RunKey, KnownRun>) -> io::Result<usize> {
     Ok(killed.len())
 }
 
-fn look(root: i32, runs: &BTreeMap<RunKey, KnownRun>, tree: &mut Tree) -> io::Result<(Table, Members)> {
+fn scan(root: i32, runs: &BTreeMap<RunKey, KnownRun>, tree: &mut Tree) -> io::Result<(Table, Members)> {
     let table = tree::table()?;
     let own_session = table.get(&root).map(|own| own.session);
     let mut claimed = BTreeMap::new();

@@ -35,14 +35,15 @@ pub(super) const BUILT_FROM: u64 = number(&[
     include_bytes!("../../proto/src/ids.rs"),
     include_bytes!("server/agent.rs"),
     include_bytes!("server/authority.rs"),
-    include_bytes!("server/beginning.rs"),
     include_bytes!("server/mod.rs"),
     include_bytes!("server/output.rs"),
     include_bytes!("server/phase.rs"),
     include_bytes!("server/release.rs"),
     include_bytes!("server/run.rs"),
     include_bytes!("server/spawn.rs"),
+    include_bytes!("server/startup.rs"),
     include_bytes!("server/state_relay.rs"),
+    include_bytes!("server/tracker.rs"),
     include_bytes!("server/wakeups.rs"),
 ]);
 

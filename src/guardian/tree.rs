@@ -233,7 +233,7 @@ mod tests {
         tree
     }
 
-    fn look(tree: &mut Tree, processes: &[Proc]) -> (Vec<i32>, Vec<i32>) {
+    fn scan(tree: &mut Tree, processes: &[Proc]) -> (Vec<i32>, Vec<i32>) {
         let members = tree.observe(&table_of(processes), &BTreeMap::new(), |_| None);
         let pids = |number| members[&run(number)].iter().map(|process| process.pid).collect();
         (pids(1), pids(2))
@@ -243,18 +243,18 @@ mod tests {
     fn descendants_are_of_the_run_of_their_parent_and_strangers_of_none() {
         let main = [process(100, ROOT, 100, ROOT), process(200, ROOT, 200, ROOT)];
         let below = [process(101, 100, 100, ROOT), process(102, 101, 102, 102), process(300, 1, 300, 300)];
-        assert_eq!(look(&mut two(), &[main.as_slice(), &below].concat()), (vec![100, 101, 102], vec![200]));
+        assert_eq!(scan(&mut two(), &[main.as_slice(), &below].concat()), (vec![100, 101, 102], vec![200]));
     }
 
     #[test]
     fn an_orphan_that_was_seen_is_remembered_also_in_a_session_of_its_own() {
         let mut tree = two();
         let child = process(102, 100, 102, 102);
-        look(&mut tree, &[process(100, ROOT, 100, ROOT), child, process(200, ROOT, 200, ROOT)]);
+        scan(&mut tree, &[process(100, ROOT, 100, ROOT), child, process(200, ROOT, 200, ROOT)]);
         let orphan = Proc { parent: ROOT, ..child };
         let its_child = process(103, ROOT, 103, 102);
-        assert_eq!(look(&mut tree, &[orphan, its_child]), (vec![102, 103], vec![]));
-        assert_eq!(look(&mut tree, &[its_child]), (vec![103], vec![]), "the session is still known");
+        assert_eq!(scan(&mut tree, &[orphan, its_child]), (vec![102, 103], vec![]));
+        assert_eq!(scan(&mut tree, &[its_child]), (vec![103], vec![]), "the session is still known");
     }
 
     #[test]
@@ -267,22 +267,22 @@ mod tests {
 
     #[test]
     fn an_orphan_that_nothing_tells_apart_counts_as_part_of_every_run() {
-        assert_eq!(look(&mut two(), &[process(150, ROOT, 150, 150)]), (vec![150], vec![150]));
+        assert_eq!(scan(&mut two(), &[process(150, ROOT, 150, 150)]), (vec![150], vec![150]));
     }
 
     #[test]
     fn a_reused_pid_is_not_an_old_friend() {
         let mut tree = two();
-        look(&mut tree, &[process(100, ROOT, 100, ROOT), process(102, 100, 102, 102), process(200, ROOT, 200, ROOT)]);
-        look(&mut tree, &[process(200, ROOT, 200, ROOT)]);
+        scan(&mut tree, &[process(100, ROOT, 100, ROOT), process(102, 100, 102, 102), process(200, ROOT, 200, ROOT)]);
+        scan(&mut tree, &[process(200, ROOT, 200, ROOT)]);
         let reused = Proc { start: 9_999, ..process(102, 200, 102, 102) };
-        assert_eq!(look(&mut tree, &[process(200, ROOT, 200, ROOT), reused]), (vec![], vec![102, 200]));
+        assert_eq!(scan(&mut tree, &[process(200, ROOT, 200, ROOT), reused]), (vec![], vec![102, 200]));
     }
 
     #[test]
     fn a_zombie_is_not_alive_but_a_cgroup_claims_whatever_its_parent() {
         let zombie = Proc { zombie: true, ..process(101, 100, 100, ROOT) };
-        assert_eq!(look(&mut two(), &[process(100, ROOT, 100, ROOT), zombie]), (vec![100], vec![]));
+        assert_eq!(scan(&mut two(), &[process(100, ROOT, 100, ROOT), zombie]), (vec![100], vec![]));
         let stranger = process(400, 1, 400, 400);
         let members = two().observe(&table_of(&[stranger]), &BTreeMap::from([(400, run(1))]), |_| None);
         assert_eq!(members[&run(1)], [stranger]);

@@ -127,7 +127,7 @@ impl Draft {
     pub(super) async fn begin(&mut self, path: &str, body: &[u8]) -> Result<(), ApiResponse> {
         // Unknown requests are recorded too, because they may change something.
         let Some(inner) = self.0.as_mut().filter(|inner| inner.change != Change::None) else { return Ok(()) };
-        inner.look_into(body).await;
+        inner.add_from_body(body).await;
         if inner.trail.is_required() {
             let asked = Line { stage: Stage::Asked, time: clock::utc(), ..inner.line.clone() };
             if let Err(lost) = inner.trail.write(&asked).await {
@@ -166,7 +166,7 @@ impl Draft {
         line.error = OWN_WORDS.contains(&answer.status).then(|| message(&answer.body)).flatten();
         if outcome == Outcome::Success {
             line.after = inner.after.take();
-            name_what_was_made(line, &answer.body);
+            add_from_response(line, &answer.body);
         }
         if inner.change == Change::Known || inner.begun {
             // The trail counts and reports lost lines.
@@ -189,7 +189,7 @@ impl Drop for Draft {
 
 impl Inner {
     /// Data that only the body has: the name of the created task, and the new value of a flag.
-    async fn look_into(&mut self, body: &[u8]) {
+    async fn add_from_body(&mut self, body: &[u8]) {
         match self.line.action.as_str() {
             "task.create" | "task.inspect" if self.line.task.is_none() => {
                 let body: Option<Value> = serde_json::from_slice(body).ok();
@@ -220,7 +220,8 @@ impl Inner {
         let mut tasks = self.handle.tasks();
         if self.handle.cluster().high_availability && !tasks.leading {
             let known = handle_request(&self.handle, Request::LastKnown);
-            let LastKnown { tasks: copy, .. } = tokio::time::timeout(limits::READ, known).await.ok()?.ok()?.ok()?;
+            let LastKnown { tasks: copy, .. } =
+                tokio::time::timeout(limits::READ_TIMEOUT, known).await.ok()?.ok()?.ok()?;
             tasks = std::sync::Arc::new(copy);
         }
         tasks.tasks.iter().find(|task| task.name == name).map(|task| task.enabled)
@@ -288,7 +289,7 @@ fn token_in(path: &str) -> Option<&str> {
 }
 
 /// Adds the token or key that only the answer names.
-fn name_what_was_made(line: &mut Line, answer: &[u8]) {
+fn add_from_response(line: &mut Line, answer: &[u8]) {
     let is_of_token = matches!(line.action.as_str(), "token.create" | "token.bootstrap");
     if !is_of_token && !line.action.starts_with("keyring.") {
         return;
@@ -350,10 +351,10 @@ mod tests {
             (None, None, None)
         );
         let mut line = Line { action: "token.create".to_owned(), ..Line::sample() };
-        name_what_was_made(&mut line, br#"{"token": {"accessor": "1f2e"}, "secret": "qrt_5"}"#);
+        add_from_response(&mut line, br#"{"token": {"accessor": "1f2e"}, "secret": "qrt_5"}"#);
         assert_eq!((line.token.as_deref(), line.text().contains("qrt_")), (Some("1f2e"), false));
         let mut line = Line { action: "keyring.use".to_owned(), ..Line::sample() };
-        name_what_was_made(&mut line, br#"{"fingerprint": "c3e0"}"#);
+        add_from_response(&mut line, br#"{"fingerprint": "c3e0"}"#);
         assert_eq!(line.key.as_deref(), Some("c3e0"));
     }
 

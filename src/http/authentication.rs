@@ -15,7 +15,7 @@ const CONSUL_TOKEN: &str = "x-consul-token";
 
 /// Checks a request before its body is read. `leads_to_another`: the request will be forwarded to the leader, which
 /// checks it again. `Err` also has the caller, as far as it is known.
-pub(super) async fn look(
+pub(super) async fn check_request(
     request: &HttpRequest,
     context: &ApiContext,
     path: &str,

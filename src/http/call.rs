@@ -78,7 +78,7 @@ impl NoAnswer {
     }
 }
 
-/// Sends a request to the agent and waits for the answer, at most [`limits::COMMAND`].
+/// Sends a request to the agent and waits for the answer, at most [`limits::COMMAND_TIMEOUT`].
 pub(super) async fn handle_request<T>(
     handle: &Handle,
     make: impl FnOnce(tokio::sync::oneshot::Sender<T>) -> Request,
@@ -88,7 +88,7 @@ pub(super) async fn handle_request<T>(
         handle.requests.send(make(reply)).await.map_err(|_| NoAnswer::Stopping)?;
         answer.await.map_err(|_| NoAnswer::Unknown)
     };
-    tokio::time::timeout(limits::COMMAND, ask).await.unwrap_or(Err(NoAnswer::Unknown))
+    tokio::time::timeout(limits::COMMAND_TIMEOUT, ask).await.unwrap_or(Err(NoAnswer::Unknown))
 }
 
 /// Asks the agent to create, enable or disable a task. There is no timeout, because this may run Terraform.

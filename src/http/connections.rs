@@ -132,12 +132,12 @@ impl Entry {
     fn late(&self, now: Duration) -> Option<CloseReason> {
         // While an answer cannot be written, the server does not read the next request. So its head is not late.
         if let Some(since) = self.blocked {
-            return (now.saturating_sub(since) > limits::ANSWER).then_some(CloseReason::SlowReader);
+            return (now.saturating_sub(since) > limits::RESPONSE_TIMEOUT).then_some(CloseReason::SlowReader);
         }
         let (limit, ended) = match self.phase {
             // The server itself answers 408 to a slow first request. It does not see the others, which are closed here.
-            Phase::New | Phase::Head => (limits::REQUEST_HEAD + limits::MARGIN, CloseReason::SlowHead),
-            Phase::Resting => (limits::KEEP_ALIVE + limits::MARGIN, CloseReason::Idle),
+            Phase::New | Phase::Head => (limits::REQUEST_HEAD + limits::CLOSE_MARGIN, CloseReason::SlowHead),
+            Phase::Resting => (limits::KEEP_ALIVE + limits::CLOSE_MARGIN, CloseReason::Idle),
             Phase::Reading | Phase::Changing => return None,
         };
         (now.saturating_sub(self.since) > limit).then_some(ended)

@@ -80,7 +80,7 @@ pub(super) fn answer(known: &RunsContext<'_>, call: &Call<'_>) -> ApiResponse {
         Ok(filter) => filter,
         Err(text) => return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text),
     };
-    let Some(batch) = known.handle.feed.after(filter.after, BATCH) else {
+    let Some(batch) = known.handle.event_stream.after(filter.after, BATCH) else {
         return no_leader(call, known.cluster);
     };
     let Batch { epoch, entries, gap, upto } = batch;

@@ -44,7 +44,7 @@ pub(super) struct StreamOutput {
 
 impl StreamOutput {
     /// Doubles the pause after a request without news.
-    pub(super) fn rest(&mut self) {
+    pub(super) fn back_off(&mut self) {
         self.pause = (self.pause * 2).clamp(limits::STREAM_PAUSE, limits::STREAM_PAUSE_MAX);
     }
 }
@@ -78,7 +78,8 @@ pub(super) async fn begin(
     let out = StreamOutput { chunks: VecDeque::new(), pause: limits::STREAM_PAUSE, is_over: false };
     // The requests for pieces have no body.
     let request = ApiRequest { body: Vec::new(), ..asked.clone() };
-    let mut rest = OpenStream { handle, mode, request, source, out, told: now, heard: now, shutdown, busy: None };
+    let mut rest =
+        OpenStream { handle, mode, request, source, out, last_sent: now, last_received: now, shutdown, busy: None };
     let mut answer = rest.ask().await;
     if answer.response.status != 200 {
         return Some((answer, None));
@@ -102,9 +103,9 @@ pub(super) struct OpenStream {
     source: Box<dyn Source>,
     out: StreamOutput,
     /// When the client last received data.
-    told: Duration,
+    last_sent: Duration,
     /// When a piece last arrived.
-    heard: Duration,
+    last_received: Duration,
     shutdown: CancellationToken,
     busy: Option<Busy>,
 }
@@ -128,7 +129,7 @@ impl OpenStream {
     async fn next_chunk(&mut self) -> Option<Bytes> {
         loop {
             if let Some(chunk) = self.out.chunks.pop_front() {
-                self.told = clock::now().mono;
+                self.last_sent = clock::now().mono;
                 return Some(chunk);
             }
             if self.out.is_over {
@@ -137,7 +138,7 @@ impl OpenStream {
             let (stops, pause) = (self.shutdown.clone(), self.out.pause);
             let look = async {
                 tokio::time::sleep(pause).await;
-                self.look().await;
+                self.fetch_next().await;
             };
             let stopped = tokio::select! {
                 () = look => false,
@@ -148,7 +149,7 @@ impl OpenStream {
                 self.out.is_over = true;
                 continue;
             }
-            if self.source.is_events() && clock::now().mono.saturating_sub(self.told) >= limits::STREAM_SIGN {
+            if self.source.is_events() && clock::now().mono.saturating_sub(self.last_sent) >= limits::STREAM_KEEPALIVE {
                 self.out.chunks.push_back(Bytes::from_static(b": still here\n\n"));
             }
         }
@@ -160,13 +161,13 @@ impl OpenStream {
     }
 
     /// Requests the next piece.
-    async fn look(&mut self) {
+    async fn fetch_next(&mut self) {
         let response = self.ask().await.response;
         let now = clock::now().mono;
         if response.status == 200 && self.source.take(&response.body, &mut self.out).is_ok() {
-            self.heard = now;
+            self.last_received = now;
         } else {
-            self.source.handle_refusal(&response, now.saturating_sub(self.heard), &mut self.out);
+            self.source.handle_refusal(&response, now.saturating_sub(self.last_received), &mut self.out);
         }
     }
 }

@@ -61,7 +61,7 @@ async fn ask(handle: &Handle, request: &ApiRequest) -> Asked {
     };
     let is_event = request.target.split('?').next() == Some(events::PATH);
     if is_event || stale::is_read(request) {
-        return tokio::time::timeout(limits::READ, ask).await.unwrap_or(Err(NoAnswer::Unknown));
+        return tokio::time::timeout(limits::READ_TIMEOUT, ask).await.unwrap_or(Err(NoAnswer::Unknown));
     }
     // A change may run Terraform, which may take long. The leader has limits for everything else.
     ask.await
@@ -81,7 +81,7 @@ async fn ask_next(handle: &Handle, request: &ApiRequest) -> Asked {
         }
         match ask(handle, request).await {
             Ok(Err(ForwardError::NoLeader { .. } | ForwardError::Lost { .. })) => {
-                tokio::time::sleep(limits::PAUSE).await;
+                tokio::time::sleep(limits::RETRY_PAUSE).await;
             }
             outcome => return outcome,
         }
@@ -93,7 +93,7 @@ async fn ask_next(handle: &Handle, request: &ApiRequest) -> Asked {
 pub(super) async fn send(handle: &Handle, request: ApiRequest) -> Answer {
     let mut outcome = ask(handle, &request).await;
     if matches!(outcome, Ok(Err(ForwardError::Lost { .. }))) && may_repeat(&request) {
-        let next = tokio::time::timeout(limits::SUCCESSION, ask_next(handle, &request)).await;
+        let next = tokio::time::timeout(limits::NEXT_LEADER_TIMEOUT, ask_next(handle, &request)).await;
         outcome = next.unwrap_or(outcome);
     }
     let call = Call::new(&request);
@@ -125,9 +125,9 @@ pub(super) async fn send(handle: &Handle, request: ApiRequest) -> Answer {
 pub async fn serve_forwarded(handle: &Handle, audit: Option<&Trail>, requests: mpsc::Receiver<Forwarded>) {
     let incoming = stream::unfold(requests, async |mut requests| Some((requests.recv().await?, requests)));
     // A client's request may last as long as a run. It must not keep that run from its state.
-    let clients = Semaphore::new(limits::FORWARDED);
+    let clients = Semaphore::new(limits::FORWARDED_MAX);
     incoming
-        .for_each_concurrent(limits::FORWARDED * 8, async |Forwarded { request, reply }| {
+        .for_each_concurrent(limits::FORWARDED_MAX * 8, async |Forwarded { request, reply }| {
             let is_of_run = request.target == STATE_PATH;
             let _room = if is_of_run { None } else { clients.acquire().await.ok() };
             let mut draft = Draft::of_forwarded(audit, handle, &request);

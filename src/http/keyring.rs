@@ -11,9 +11,9 @@ use super::limits;
 use super::query::flag;
 use super::refusal::no_leader;
 use super::reply::{Keyring, KeyringChanged, KeyringKey, KeyringMember};
-use crate::keyring::{Refusal, Standing, key_of_text};
+use crate::keyring::{MemberKeyState, Refusal, key_of_text};
 use crate::runtime::handle::{ApiResponse, Handle};
-use crate::runtime::keyring::{Changed, KeyringError, Listed, Named, Wanted};
+use crate::runtime::keyring::{Changed, KeyReference, KeyringError, KeyringRequest, Listed};
 
 /// Whether only the leader answers this path. Every agent answers the list.
 pub(super) fn is_keyring_path(path: &str) -> bool {
@@ -43,9 +43,9 @@ fn shown(handle: &Handle, listed: &[Listed], request_id: &str) -> Keyring {
     for Listed { member, standing } in listed {
         let id = member.id.to_string();
         let (report, why) = match standing {
-            Standing::Reported(report) => (Some(report), None),
-            Standing::Silent(why) => (None, Some(why.clone())),
-            Standing::Away => (None, Some(format!("it is {}", member.state.as_str()))),
+            MemberKeyState::Reported(report) => (Some(report), None),
+            MemberKeyState::Silent(why) => (None, Some(why.clone())),
+            MemberKeyState::Away => (None, Some(format!("it is {}", member.state.as_str()))),
         };
         for (number, print) in report.iter().flat_map(|report| report.keys.iter().enumerate()) {
             let key = keys.entry(print.clone()).or_insert_with(|| KeyringKey::new(print));
@@ -98,7 +98,7 @@ pub(super) async fn change(handle: &Handle, call: &Call<'_>) -> ApiResponse {
             "this agent has no keys: the cluster's traffic is not encrypted",
         );
     };
-    match tokio::time::timeout(limits::COMMAND, service.change(wanted, force)).await {
+    match tokio::time::timeout(limits::COMMAND_TIMEOUT, service.change(wanted, force)).await {
         Ok(Ok(changed)) => json(StatusCode::OK, &done(&changed, call.request_id)),
         Ok(Err(KeyringError::NotLeading)) => no_leader(call, &handle.cluster()),
         Ok(Err(why)) => call.error(status(&why), Shape::WithId, &why.to_string()),
@@ -107,7 +107,7 @@ pub(super) async fn change(handle: &Handle, call: &Call<'_>) -> ApiResponse {
 }
 
 /// The requested change. Errors do not repeat the input, because it may be a key.
-fn wanted(call: &Call<'_>) -> Result<Wanted, String> {
+fn wanted(call: &Call<'_>) -> Result<KeyringRequest, String> {
     let body: Body = serde_json::from_slice(call.body)
         .map_err(|_| "a JSON object with \"key\" or \"fingerprint\" is expected".to_owned())?;
     let key = match &body.key {
@@ -117,15 +117,17 @@ fn wanted(call: &Call<'_>) -> Result<Wanted, String> {
         None => None,
     };
     let named = match (key.clone(), body.fingerprint) {
-        (Some(key), None) => Some(Named::Key(key)),
-        (None, Some(print)) => Some(Named::Fingerprint(print)),
+        (Some(key), None) => Some(KeyReference::Key(key)),
+        (None, Some(print)) => Some(KeyReference::Fingerprint(print)),
         _ => None,
     };
     let either = || "exactly one of \"key\" and \"fingerprint\" is expected".to_owned();
     match call.path {
-        "/v1/keyring/install" => key.map(Wanted::Install).ok_or_else(|| "\"key\" is missing: the new key".to_owned()),
-        "/v1/keyring/use" => named.map(Wanted::Use).ok_or_else(either),
-        _ => named.map(Wanted::Remove).ok_or_else(either),
+        "/v1/keyring/install" => {
+            key.map(KeyringRequest::Install).ok_or_else(|| "\"key\" is missing: the new key".to_owned())
+        }
+        "/v1/keyring/use" => named.map(KeyringRequest::Use).ok_or_else(either),
+        _ => named.map(KeyringRequest::Remove).ok_or_else(either),
     }
 }
 
@@ -155,7 +157,7 @@ mod tests {
     use super::*;
     use crate::runtime::handle::Caller;
 
-    fn ask(path: &'static str, body: &'static str) -> Result<Wanted, String> {
+    fn ask(path: &'static str, body: &'static str) -> Result<KeyringRequest, String> {
         wanted(&Call {
             method: "POST",
             path,
@@ -169,10 +171,10 @@ mod tests {
     #[test]
     fn bodies_are_read_and_errors_repeat_nothing_of_them() {
         const KEY: &str = r#"{"key": "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8="}"#;
-        assert!(matches!(ask("/v1/keyring/install", KEY), Ok(Wanted::Install(_))));
-        assert!(matches!(ask("/v1/keyring/use", KEY), Ok(Wanted::Use(Named::Key(_)))));
+        assert!(matches!(ask("/v1/keyring/install", KEY), Ok(KeyringRequest::Install(_))));
+        assert!(matches!(ask("/v1/keyring/use", KEY), Ok(KeyringRequest::Use(KeyReference::Key(_)))));
         let named = ask("/v1/keyring/remove", r#"{"fingerprint": "ab12"}"#);
-        assert!(matches!(named, Ok(Wanted::Remove(Named::Fingerprint(_)))));
+        assert!(matches!(named, Ok(KeyringRequest::Remove(KeyReference::Fingerprint(_)))));
         for body in ["", "[]", r#"{"key": "c2VjcmV0"}"#, r#"{"key": 7}"#, r#"{"fingerprint": "c2VjcmV0"}"#, "c2VjcmV0"]
         {
             let why = ask("/v1/keyring/install", body).unwrap_err();

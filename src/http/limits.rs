@@ -26,27 +26,27 @@ pub(super) const RUNS: Limits = Limits { connections: 512, per_client: 512 };
 pub(super) const BACKLOG: i32 = 1024;
 
 /// Interval of the check for connections that take too long.
-pub(super) const SWEEP: Duration = Duration::from_secs(1);
+pub(super) const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Extra time before the agent closes a connection, so that the server's own timeout can first answer the client.
-pub(super) const MARGIN: Duration = Duration::from_secs(1);
+pub(super) const CLOSE_MARGIN: Duration = Duration::from_secs(1);
 
 /// Maximum size of a request head in bytes. The largest real heads have tokens and cookies of some KiB.
 pub(super) const HEAD_BYTES: usize = 32 << 10;
 
 /// Timeout for reading an answer that does not fit into the buffers of the kernel. It is the same as for sending a body
 /// of that size.
-pub(super) const ANSWER: Duration = STATE_BODY.within;
+pub(super) const RESPONSE_TIMEOUT: Duration = STATE_BODY.within;
 
 /// Size of the kernel's send buffer. It is small enough to detect a client that does not read, and large enough for a
 /// fast one.
 pub(super) const SEND_BUFFER: usize = 256 << 10;
 
 /// Pause when the machine or the process has no descriptors left.
-pub(super) const BREATH: Duration = Duration::from_millis(50);
+pub(super) const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Interval of log lines about refused and closed connections.
-pub(super) const TELL: Duration = Duration::from_secs(10);
+pub(super) const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Longest idle time between requests.
 pub(super) const KEEP_ALIVE: Duration = Duration::from_mins(1);
@@ -79,13 +79,13 @@ pub(super) const PATIENCE_MIN: Duration = Duration::from_secs(2);
 pub(super) const STATE_ANSWER: Duration = Duration::from_secs(15);
 
 /// Pause between two tries.
-pub(super) const PAUSE: Duration = Duration::from_millis(250);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// Timeout for closing a connection.
-pub(super) const DISCONNECT: Duration = Duration::from_secs(1);
+pub(super) const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Time for current requests after the start of a shutdown.
-pub(super) const DRAIN: Duration = Duration::from_secs(4);
+pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Longest long poll.
 pub(super) const WAIT_MAX: Duration = Duration::from_mins(10);
@@ -94,17 +94,17 @@ pub(super) const WAIT_MAX: Duration = Duration::from_mins(10);
 pub(super) const WAIT_DEFAULT: Duration = Duration::from_mins(5);
 
 /// Timeout of a command to the agent. A hand-over waits for the grace of runs.
-pub(super) const COMMAND: Duration = Duration::from_mins(1);
+pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// How long a request that ends a run waits for that end. It is less than [`COMMAND`], so that there is time for the
-/// answer.
+/// How long a request that ends a run waits for that end. It is less than [`COMMAND_TIMEOUT`], so that there is time
+/// for the answer.
 pub(super) const END_OF_RUN: Duration = Duration::from_secs(40);
 
 /// How long a follower waits for an unknown token, which may be new and still on its way.
 pub(super) const TOKEN_PATIENCE: Duration = Duration::from_millis(500);
 
 /// Timeout of a read, both from the leader and from this agent's own data.
-pub(super) const READ: Duration = Duration::from_secs(5);
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Pause of a log stream between requests: the shortest, and the longest when nothing comes.
 pub(super) const STREAM_PAUSE: Duration = Duration::from_millis(100);
@@ -114,10 +114,10 @@ pub(super) const STREAM_PAUSE_MAX: Duration = Duration::from_secs(1);
 pub(super) const LOG_PATIENCE: Duration = Duration::from_secs(30);
 
 /// Interval of the signs of life in a stream of events, which keep proxies from closing it.
-pub(super) const STREAM_SIGN: Duration = Duration::from_secs(15);
+pub(super) const STREAM_KEEPALIVE: Duration = Duration::from_secs(15);
 
 /// Timeout for the next leader, if a leader was lost before it answered a change: elections take a second or two.
-pub(super) const SUCCESSION: Duration = Duration::from_secs(5);
+pub(super) const NEXT_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum number of forwarded requests of clients that are answered at the same time. The others wait.
-pub(super) const FORWARDED: usize = 128;
+pub(super) const FORWARDED_MAX: usize = 128;

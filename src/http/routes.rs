@@ -74,7 +74,7 @@ async fn dispatch(
     let cluster = context.handle.cluster();
     let forwards = context.follower_requests == FollowerRequests::Forward;
     let leads_to_another = is_task_path(path) && forwards && cluster.high_availability && !cluster.leading;
-    let caller = match authentication::look(request, context, path, leads_to_another).await {
+    let caller = match authentication::check_request(request, context, path, leads_to_another).await {
         Ok(caller) => caller,
         Err(stopped) => {
             let (refused, caller) = *stopped;

@@ -27,7 +27,7 @@ pub(super) const PATH: &str = "/v1/runs";
 const LIMIT_MAX: usize = 1000;
 const LIMIT: usize = 100;
 /// Approximate maximum of log bytes in one answer.
-const PIECE: usize = 256 * 1024;
+const LOG_BYTES_MAX: usize = 256 * 1024;
 
 /// Whether a path is about runs.
 pub(super) fn is_run_path(path: &str) -> bool {
@@ -136,13 +136,13 @@ async fn add_logs(reader: &LogReader, runs: &mut [RunShown]) -> Result<(), Unrea
 }
 
 /// The task and the data of an active run, if the caller may see it.
-fn under_way<'a>(known: &'a RunsContext<'_>, id: Uuid) -> Option<(&'a str, &'a ActiveRun)> {
+fn active_run<'a>(known: &'a RunsContext<'_>, id: Uuid) -> Option<(&'a str, &'a ActiveRun)> {
     let mut runs = known.tasks.tasks.iter().filter_map(|task| Some((task.name.as_str(), task.run.as_ref()?)));
     runs.find(|(_, run)| run.id == id)
 }
 
 async fn find(known: &RunsContext<'_>, id: Uuid) -> Result<Option<RunShown>, Unreadable> {
-    let now = under_way(known, id);
+    let now = active_run(known, id);
     let found = match &known.handle.logs {
         Some(reader) => reader.find(id, now.map(|(task, _)| task)).await?,
         None => None,
@@ -194,7 +194,7 @@ async fn log(known: &RunsContext<'_>, call: &Call<'_>, id: Uuid) -> ApiResponse 
         );
         return call.error(StatusCode::FORBIDDEN, Shape::WithId, &text);
     }
-    match reader.read(&run.task, id, offset, PIECE).await {
+    match reader.read(&run.task, id, offset, LOG_BYTES_MAX).await {
         Ok((piece, over)) => {
             let body = LogPiece {
                 run: id.to_string(),

@@ -31,7 +31,7 @@ use super::listen::Listener;
 use super::stream::{Stream, TableEntry, Watched};
 use crate::runtime::clock;
 use crate::runtime::handle::MetricsText;
-use crate::runtime::silence::end_when_silent;
+use crate::runtime::keepalive::set_keepalive;
 
 /// A listener with its TLS settings and limits.
 #[derive(Debug)]
@@ -51,7 +51,8 @@ pub(super) fn system() -> SystemRunner {
     })
 }
 
-/// Serves `app` at an address until `shutdown` is cancelled. Then current requests have [`limits::DRAIN`] to end.
+/// Serves `app` at an address until `shutdown` is cancelled. Then current requests have [`limits::DRAIN_TIMEOUT`] to
+/// end.
 pub(super) async fn serve<I, S, B>(
     listening: Listening,
     app: impl Fn() -> I,
@@ -69,7 +70,7 @@ where
     let service = HttpService::build()
         .keep_alive(limits::KEEP_ALIVE)
         .client_request_timeout(limits::REQUEST_HEAD)
-        .client_disconnect_timeout(limits::DISCONNECT)
+        .client_disconnect_timeout(limits::DISCONNECT_TIMEOUT)
         .graceful_shutdown_signal(move || draining.clone().cancelled_owned())
         .on_connect_ext(|connection: &Watched, data| {
             data.insert(connection.place().clone());
@@ -97,7 +98,7 @@ where
             connections.changed.notified().await;
         }
     };
-    drop(tokio::time::timeout(limits::DRAIN, drained).await);
+    drop(tokio::time::timeout(limits::DRAIN_TIMEOUT, drained).await);
     Ok(())
 }
 
@@ -107,7 +108,7 @@ async fn sweep(connections: &Connections) {
         while connections.table.borrow().len() == 0 {
             connections.changed.notified().await;
         }
-        tokio::time::sleep(limits::SWEEP).await;
+        tokio::time::sleep(limits::SWEEP_INTERVAL).await;
         let late = connections.table.borrow_mut().take_late(clock::now().mono);
         for (id, why) in late {
             connections.end(id, why);
@@ -156,7 +157,7 @@ impl Connections {
                 self.changed.notify_one();
                 if let Some(other) = instead {
                     self.end(other, CloseReason::Evicted);
-                    self.tell(client, |told| told.ended += 1);
+                    self.log_throttled(client, |told| told.ended += 1);
                 }
                 Some((
                     TableEntry::new(Rc::clone(&self.table), id),
@@ -165,7 +166,7 @@ impl Connections {
             }
             Err(why) => {
                 self.metrics.http_connection_refused(why.as_str());
-                self.tell(client, |told| told.refused += 1);
+                self.log_throttled(client, |told| told.refused += 1);
                 None
             }
         }
@@ -190,10 +191,10 @@ impl Connections {
         }
     }
 
-    fn tell(&self, client: Client, note: impl Fn(&mut UnreportedConnections)) {
+    fn log_throttled(&self, client: Client, note: impl Fn(&mut UnreportedConnections)) {
         let (mut told, now) = (self.unreported.borrow_mut(), clock::now().mono);
         note(&mut told);
-        if told.last.is_some_and(|last| now.saturating_sub(last) < limits::TELL) {
+        if told.last.is_some_and(|last| now.saturating_sub(last) < limits::LOG_INTERVAL) {
             return;
         }
         tracing::warn!(
@@ -238,7 +239,7 @@ where
             Ok(accepted) => accepted,
             Err(error) => {
                 connections.cannot_accept(&error);
-                tokio::time::sleep(limits::BREATH).await;
+                tokio::time::sleep(limits::ACCEPT_BACKOFF).await;
                 continue;
             }
         };
@@ -335,7 +336,7 @@ async fn greet(stream: Stream, tls: Option<TlsAcceptor>) -> Option<Stream> {
 }
 
 fn prepare(stream: &TcpStream) {
-    end_when_silent(stream);
+    set_keepalive(stream);
     if let Err(error) = sockopt::set_socket_send_buffer_size(stream, limits::SEND_BUFFER) {
         tracing::debug!(%error, "the send buffer of a connection keeps its size");
     }

@@ -27,7 +27,7 @@ pub(super) fn is_read(request: &ApiRequest) -> bool {
 /// Answers from this agent's copy. Returns `otherwise`, the answer without a leader, if the copy cannot be read in
 /// time.
 pub(super) async fn instead(handle: &Handle, request: &ApiRequest, otherwise: Answer) -> Answer {
-    let known = tokio::time::timeout(limits::READ, handle_request(handle, Request::LastKnown)).await;
+    let known = tokio::time::timeout(limits::READ_TIMEOUT, handle_request(handle, Request::LastKnown)).await;
     let LastKnown { tasks, since } = match known {
         Ok(Ok(Ok(known))) => known,
         Ok(Ok(Err(why))) => {

@@ -129,7 +129,7 @@ impl Watched {
         if self.head.bytes > limits::HEAD_BYTES { Err(()) } else { Ok(()) }
     }
 
-    /// A timeout means that the kernel has given up the client (see [`end_when_silent`]).
+    /// A timeout means that the kernel has given up the client (see [`set_keepalive`]).
     fn failed(&self, error: &io::Error) {
         if error.kind() == io::ErrorKind::TimedOut {
             self.place.table.borrow_mut().give_up(self.place.id);

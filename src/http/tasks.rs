@@ -3,12 +3,12 @@
 //! Only the leader answers them. If this agent does not lead (any more), the answer is 503; the request is not
 //! forwarded a second time.
 
-mod now;
+mod activity;
 
 use actix_web::http::StatusCode;
 use chrono::{DateTime, SecondsFormat, Utc};
 
-use self::now::now_body;
+use self::activity::now_body;
 use super::call::{Call, handle_request, name_in_path, unknown_task};
 use super::error::{Shape, error, json};
 use super::keyring::is_keyring_path;
@@ -177,7 +177,7 @@ async fn internal(handle: &Handle, call: &Call<'_>, request: &ApiRequest) -> Opt
             Some(reload::note_differences(handle, call).await)
         }
         (_, KEYRING_PATH) => Some(match &handle.keyring {
-            Some(service) => service.tell(),
+            Some(service) => service.answer_peer(),
             None => call.error(
                 StatusCode::NOT_FOUND,
                 Shape::WithId,
@@ -185,7 +185,7 @@ async fn internal(handle: &Handle, call: &Call<'_>, request: &ApiRequest) -> Opt
             ),
         }),
         (_, VITALS_PATH) => Some(match &handle.member_health {
-            Some(service) => service.tell(),
+            Some(service) => service.answer_peer(),
             None => call.error(StatusCode::NOT_FOUND, Shape::WithId, "this agent does not report its health"),
         }),
         ("PUT", USED_PATH) => {

@@ -119,11 +119,11 @@ impl Served {
     fn new(tls: Tls, provider: Arc<CryptoProvider>, metrics: Option<Arc<dyn MetricsText>>) -> Result<Self, TlsError> {
         let (stamp, pair) = (tls.stamp(), Arc::new(tls.pair(&provider)?));
         let served = Self { tls, provider, current: Mutex::new((stamp, Arc::clone(&pair))), metrics };
-        served.tell_end(&pair);
+        served.publish_expiry(&pair);
         Ok(served)
     }
 
-    fn tell_end(&self, pair: &CertifiedKey) {
+    fn publish_expiry(&self, pair: &CertifiedKey) {
         let ends = pair.cert.first().and_then(|certificate| not_after(certificate));
         if let (Some(metrics), Some(ends)) = (&self.metrics, ends) {
             metrics.api_certificate(ends);
@@ -141,7 +141,7 @@ impl ResolvesServerCert for Served {
             current.0 = stamp;
             match self.tls.pair(&self.provider) {
                 Ok(pair) => {
-                    self.tell_end(&pair);
+                    self.publish_expiry(&pair);
                     current.1 = Arc::new(pair);
                     tracing::info!(cert = %self.tls.cert.display(), "the API has a new certificate");
                 }

@@ -34,7 +34,7 @@ pub(super) fn is_token_path(path: &str) -> bool {
 /// Body of `POST /v1/tokens`.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Wanted {
+struct CreateTokenBody {
     role: Role,
     #[serde(default)]
     tasks: Vec<String>,
@@ -62,13 +62,14 @@ pub(super) async fn answer(handle: &Handle, call: &Call<'_>, grants: &Grants) ->
         (_, _) if authorizer.rules().is_none() => Err(TokenStoreError::Off),
         ("GET", ("", "")) => Ok(list(authorizer, call)),
         ("POST", ("", "")) => match wanted(call.body) {
-            Ok(wanted) => {
-                authorizer.create(wanted, call.caller).await.map(|made| told(call, StatusCode::CREATED, &made))
-            }
+            Ok(wanted) => authorizer
+                .create(wanted, call.caller)
+                .await
+                .map(|made| created_response(call, StatusCode::CREATED, &made)),
             Err(why) => Err(TokenStoreError::Invalid(why)),
         },
         ("POST", ("bootstrap", "")) => {
-            authorizer.bootstrap(call.caller).await.map(|made| told(call, StatusCode::CREATED, &made))
+            authorizer.bootstrap(call.caller).await.map(|made| created_response(call, StatusCode::CREATED, &made))
         }
         ("GET", (accessor, "")) => show(authorizer, call, accessor),
         ("DELETE", (accessor, _)) => authorizer.revoke(accessor, call.caller).await.map(|()| {
@@ -76,7 +77,7 @@ pub(super) async fn answer(handle: &Handle, call: &Call<'_>, grants: &Grants) ->
             json(StatusCode::OK, &TokenRevoked { revoked, request_id })
         }),
         (_, (accessor, _)) => {
-            authorizer.rotate(accessor, call.caller).await.map(|made| told(call, StatusCode::OK, &made))
+            authorizer.rotate(accessor, call.caller).await.map(|made| created_response(call, StatusCode::OK, &made))
         }
     };
     outcome.unwrap_or_else(|error| refusal(handle, call, &error))
@@ -105,7 +106,7 @@ fn refusal(handle: &Handle, call: &Call<'_>, error: &TokenStoreError) -> ApiResp
 }
 
 fn wanted(body: &[u8]) -> Result<NewToken, String> {
-    let read: Wanted = serde_json::from_slice(body).map_err(|error| {
+    let read: CreateTokenBody = serde_json::from_slice(body).map_err(|error| {
         format!(
             "the request's body must be like {{\"role\": \"read\", \"tasks\": [\"web-*\"], \"ttl\": \"720h\"}}: {error}"
         )
@@ -119,18 +120,18 @@ fn wanted(body: &[u8]) -> Result<NewToken, String> {
 }
 
 fn list(authorizer: &Authorizer, call: &Call<'_>) -> ApiResponse {
-    let tokens = authorizer.book().tokens().iter().map(|(accessor, record)| shown(accessor, record)).collect();
+    let tokens = authorizer.token_table().tokens().iter().map(|(accessor, record)| shown(accessor, record)).collect();
     json(StatusCode::OK, &Tokens { tokens, request_id: call.request_id.to_owned() })
 }
 
 fn show(authorizer: &Authorizer, call: &Call<'_>, accessor: &str) -> Result<ApiResponse, TokenStoreError> {
-    let book = authorizer.book();
-    let record = book.get(accessor).ok_or_else(|| TokenStoreError::Unknown(accessor.to_owned()))?;
+    let token_table = authorizer.token_table();
+    let record = token_table.get(accessor).ok_or_else(|| TokenStoreError::Unknown(accessor.to_owned()))?;
     let body = TokenText { token: shown(accessor, record), request_id: call.request_id.to_owned() };
     Ok(json(StatusCode::OK, &body))
 }
 
-fn told(call: &Call<'_>, status: StatusCode, made: &CreatedToken) -> ApiResponse {
+fn created_response(call: &Call<'_>, status: StatusCode, made: &CreatedToken) -> ApiResponse {
     let token = shown(&made.accessor, &made.record);
     json(status, &TokenMade { token, secret: made.secret.reveal(), request_id: call.request_id.to_owned() })
 }
@@ -138,7 +139,9 @@ fn told(call: &Call<'_>, status: StatusCode, made: &CreatedToken) -> ApiResponse
 fn who(authorizer: &Authorizer, call: &Call<'_>, grants: &Grants) -> ApiResponse {
     let identity = &call.caller.identity;
     let token = match identity {
-        Identity::Token(token) => authorizer.book().get(&token.accessor).map(|record| shown(&token.accessor, record)),
+        Identity::Token(token) => {
+            authorizer.token_table().get(&token.accessor).map(|record| shown(&token.accessor, record))
+        }
         _ => None,
     };
     let own = grants

@@ -57,14 +57,14 @@ pub struct Settings {
     /// The events to send.
     pub on: BTreeSet<Kind>,
     /// The way of delivery.
-    pub way: Way,
+    pub transport: Transport,
     /// Timeout of one delivery.
     pub timeout: Duration,
 }
 
 /// How a notice is delivered.
 #[derive(Clone, PartialEq, Eq)]
-pub enum Way {
+pub enum Transport {
     /// `POST` to this address.
     Webhook {
         /// Often a secret itself.
@@ -80,7 +80,7 @@ pub enum Way {
     Command(Vec<String>),
 }
 
-impl fmt::Debug for Way {
+impl fmt::Debug for Transport {
     /// Without secrets: addresses of webhooks are some.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -130,9 +130,9 @@ pub struct Sender {
 impl Sender {
     /// `environment`: what a command sees. `Err`: the authorities cannot be read.
     pub fn new(settings: Settings, environment: Vec<(std::ffi::OsString, std::ffi::OsString)>) -> Result<Self, String> {
-        let client = match &settings.way {
-            Way::Webhook { ca_cert, .. } => Some(webhook::client(ca_cert.clone(), settings.timeout)?),
-            Way::Command(_) => None,
+        let client = match &settings.transport {
+            Transport::Webhook { ca_cert, .. } => Some(webhook::client(ca_cert.clone(), settings.timeout)?),
+            Transport::Command(_) => None,
         };
         Ok(Self { settings, client, environment })
     }
@@ -145,12 +145,12 @@ impl Sender {
     /// Delivers a notice once; `now`: seconds since 1970.
     pub async fn deliver(&self, notice: &Notice, now: i64) -> Result<(), Undelivered> {
         let delivery = async {
-            match (&self.settings.way, &self.client) {
-                (Way::Webhook { url, secret, format, .. }, Some(client)) => {
+            match (&self.settings.transport, &self.client) {
+                (Transport::Webhook { url, secret, format, .. }, Some(client)) => {
                     webhook::post(client, url, secret.as_deref(), *format, notice, now).await
                 }
-                (Way::Command(argv), _) => Ok(command::run(argv, &self.environment, notice).await?),
-                (Way::Webhook { .. }, None) => Err("there is no client".to_owned().into()),
+                (Transport::Command(argv), _) => Ok(command::run(argv, &self.environment, notice).await?),
+                (Transport::Webhook { .. }, None) => Err("there is no client".to_owned().into()),
             }
         };
         match tokio::time::timeout(self.settings.timeout, delivery).await {

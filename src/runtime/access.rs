@@ -1,9 +1,9 @@
 //! Identifies the callers of an agent, from its own rules and its own copy of the tokens.
 //!
-//! Tokens are replicated registers, `token/<accessor>`. Every agent reads its copy regularly ([`LOOK`]), so a change
-//! applies everywhere within a second. The leader knows its own changes at once ([`token_store`]). An agent without a
-//! majority still accepts a token that was revoked meanwhile, but such an agent can only show old data, reload its
-//! files, and leave.
+//! Tokens are replicated registers, `token/<accessor>`. Every agent reads its copy regularly ([`REFRESH_INTERVAL`]), so
+//! a change applies everywhere within a second. The leader knows its own changes at once ([`token_store`]). An agent
+//! without a majority still accepts a token that was revoked meanwhile, but such an agent can only show old data,
+//! reload its files, and leave.
 //!
 //! # Not here
 //!
@@ -33,11 +33,11 @@ use crate::cluster::{Lease, View};
 /// Register prefix of tokens.
 const TOKEN: &str = "token/";
 /// Interval at which an agent checks its copy for changes. It reads only an index of some hundred keys.
-const LOOK: Duration = Duration::from_millis(250);
+const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval at which expired tokens are deleted and uses are stored.
-const SWEEP: Duration = Duration::from_mins(1);
+const SWEEP_INTERVAL: Duration = Duration::from_mins(1);
 /// Timeout for reporting used tokens to the leader.
-const TELL: Duration = Duration::from_secs(5);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Uses are stored by the hour. So each token costs at most one write an hour.
 const HOUR: i64 = 3600;
 /// Maximum number of tokens read from one report of uses.
@@ -50,7 +50,7 @@ pub const USED_PATH: &str = "/internal/tokens-used";
 pub struct Authorizer {
     /// `None`: everybody may do everything.
     rules: Option<Rules>,
-    book: watch::Sender<Arc<TokenTable>>,
+    token_table: watch::Sender<Arc<TokenTable>>,
     tries: Mutex<Tries>,
     /// Tokens that were used here and whose record does not show it yet: accessor and hour.
     used: Mutex<BTreeMap<String, i64>>,
@@ -77,12 +77,18 @@ impl Authorizer {
     }
 
     /// With these rules and these tokens, for tests of the API.
-    pub fn fixed(rules: Rules, book: TokenTable) -> Self {
-        Self { book: watch::Sender::new(Arc::new(book)), ..Self::with(Some(rules), None) }
+    pub fn fixed(rules: Rules, token_table: TokenTable) -> Self {
+        Self { token_table: watch::Sender::new(Arc::new(token_table)), ..Self::with(Some(rules), None) }
     }
 
     fn with(rules: Option<Rules>, registers: Option<Registers>) -> Self {
-        Self { rules, book: watch::Sender::default(), tries: Mutex::default(), used: Mutex::default(), registers }
+        Self {
+            rules,
+            token_table: watch::Sender::default(),
+            tries: Mutex::default(),
+            used: Mutex::default(),
+            registers,
+        }
     }
 
     /// The rules; `None`: everybody may do everything.
@@ -91,24 +97,24 @@ impl Authorizer {
     }
 
     /// The tokens that this agent knows.
-    pub fn book(&self) -> Arc<TokenTable> {
-        self.book.borrow().clone()
+    pub fn token_table(&self) -> Arc<TokenTable> {
+        self.token_table.borrow().clone()
     }
 
     /// The same, and every change.
-    pub fn watch_book(&self) -> watch::Receiver<Arc<TokenTable>> {
-        self.book.subscribe()
+    pub fn watch_token_table(&self) -> watch::Receiver<Arc<TokenTable>> {
+        self.token_table.subscribe()
     }
 
     /// The identity and rights of a caller.
     pub fn admit(&self, identity: &Identity) -> Result<(Identity, Grants), Unknown> {
         let Some(rules) = &self.rules else { return Ok((identity.clone(), Grants::everything())) };
         let now = now();
-        let book = self.book();
-        let admitted = rules.admit(identity, &book, now)?;
+        let token_table = self.token_table();
+        let admitted = rules.admit(identity, &token_table, now)?;
         if let Identity::Token(token) = &admitted.0 {
             let hour = now - now.rem_euclid(HOUR);
-            if book.get(&token.accessor).is_some_and(|record| record.used < Some(hour)) {
+            if token_table.get(&token.accessor).is_some_and(|record| record.used < Some(hour)) {
                 self.used.lock().unwrap_or_else(PoisonError::into_inner).insert(token.accessor.clone(), hour);
             }
         }
@@ -150,13 +156,13 @@ impl Authorizer {
         if self.rules.is_none() {
             return;
         }
-        let mut look = tokio::time::interval(LOOK);
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut sweep = tokio::time::interval(SWEEP);
+        let mut refresh = tokio::time::interval(REFRESH_INTERVAL);
+        refresh.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut sweep = tokio::time::interval(SWEEP_INTERVAL);
         sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                _ = look.tick() => self.look(registers).await,
+                _ = refresh.tick() => self.reload_if_changed(registers).await,
                 _ = sweep.tick() => self.sweep(&me, &views, &control).await,
             }
         }
@@ -165,11 +171,11 @@ impl Authorizer {
     /// Reads the tokens now. A new leader does this before it answers anybody.
     pub async fn refresh(&self) {
         if let Some(registers) = self.registers.as_ref().filter(|_| self.rules.is_some()) {
-            self.look(registers).await;
+            self.reload_if_changed(registers).await;
         }
     }
 
-    async fn look(&self, registers: &Registers) {
+    async fn reload_if_changed(&self, registers: &Registers) {
         let mut known = registers.turn.lock().await;
         let index = registers.replica.index(TOKEN).await;
         let stamps: Vec<(String, Stamp)> = index.into_iter().map(|entry| (entry.key, entry.stamp)).collect();
@@ -178,16 +184,16 @@ impl Authorizer {
         }
         match registers.replica.list(TOKEN).await {
             Ok(found) => {
-                self.set_book(records(found));
+                self.set_token_table(records(found));
                 *known = stamps;
             }
             Err(why) => warn!(reason = %why, "the tokens cannot be read; the known ones stay valid"),
         }
     }
 
-    fn set_book(&self, tokens: BTreeMap<String, Record>) {
+    fn set_token_table(&self, tokens: BTreeMap<String, Record>) {
         debug!(tokens = tokens.len(), "the tokens are read");
-        self.book.send_replace(Arc::new(TokenTable::new(tokens)));
+        self.token_table.send_replace(Arc::new(TokenTable::new(tokens)));
     }
 
     /// The leader deletes expired tokens and stores uses. Other agents report their uses to the leader.
@@ -215,19 +221,19 @@ impl Authorizer {
             caller: Caller::member(me),
         };
         // If the report is lost, the next use of the token is reported again.
-        drop(control.ask(leader, request, TELL).await);
+        drop(control.ask(leader, request, REPORT_TIMEOUT).await);
     }
 
     /// Notes a report of another agent about the tokens that were used there.
     pub fn note_used(&self, body: &[u8]) {
         let Ok(told) = serde_json::from_slice::<BTreeMap<String, i64>>(body) else { return };
-        let (book, now) = (self.book(), now());
+        let (token_table, now) = (self.token_table(), now());
         let mut used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
         for (accessor, hour) in told.into_iter().take(USES_MAX) {
             // The clock of the other agent may be wrong, so the hour is limited to the last two of this clock.
             let hour = hour.clamp(now - 2 * HOUR, now);
             let hour = hour - hour.rem_euclid(HOUR);
-            if book.get(&accessor).is_some_and(|record| record.used < Some(hour)) {
+            if token_table.get(&accessor).is_some_and(|record| record.used < Some(hour)) {
                 used.insert(accessor, hour);
             }
         }

@@ -11,11 +11,11 @@ mod current_runs;
 mod delegated_runs;
 mod drain;
 mod event_loop;
+mod execution;
 mod hand_back;
 mod interrupted;
 mod last_known;
 mod leading;
-mod making;
 mod publish;
 mod readiness;
 mod records;
@@ -46,9 +46,9 @@ use self::consul::ConsulWatches;
 use self::current_runs::CurrentRuns;
 use self::delegated_runs::PendingAdoption;
 use self::event_loop::Queues;
+use self::execution::Execution;
 use self::interrupted::FormerRuns;
 use self::leading::LeadershipState;
-use self::making::Making;
 use self::publish::Published;
 use self::records::Recording;
 use self::requested_runs::RequestedRuns;
@@ -74,7 +74,7 @@ use crate::roster::Roster;
 use crate::task::{self, Assigner, RunId, Tasks};
 
 /// Requests of the API that wait for the agent.
-const REQUESTS: usize = 256;
+const REQUEST_QUEUE: usize = 256;
 
 /// A running agent.
 #[derive(Debug)]
@@ -83,12 +83,12 @@ pub struct Agent {
     pub handle: Handle,
     /// Requests that other agents forwarded, for the module `http` to answer.
     pub forwarded: mpsc::Receiver<Forwarded>,
-    /// Answers runs about their Terraform state. The address of its listener goes to `runs_heard_at`.
+    /// Answers runs about their Terraform state. The address of its listener goes to `state_listener_addr`.
     pub state: Arc<ClusterState>,
     /// The credentials of the runs that may ask.
     pub credentials: RunCredentials,
     /// The address of the listener for runs, when it is ready. Runs whose state the cluster keeps wait for it.
-    pub runs_heard_at: watch::Sender<Option<SocketAddr>>,
+    pub state_listener_addr: watch::Sender<Option<SocketAddr>>,
     /// Checks whether the agent works.
     pub watchdog: Watchdog,
     /// Send to read the configuration files again (SIGHUP).
@@ -106,10 +106,11 @@ impl Agent {
         let published = Published::new(&settings, &base);
         let senders = notices::senders(&settings).map_err(|(name, why)| StartError::Notify { name, why })?;
         let services = Services::start(&settings, &base, &published);
-        let (making, from_making) = Making::start(&settings, &seed, &base, &published, &services, from_base.runs)?;
-        let (consul, consul_queue) = watches(settings.consul.as_ref(), &seed).await?;
+        let (execution, from_execution) =
+            Execution::start(&settings, &seed, &base, &published, &services, from_base.runs)?;
+        let (consul, consul_queue) = watches(settings.tasks.consul.as_ref(), &seed).await?;
         let (reload, hang_up) = mpsc::channel(1);
-        let (requests, request_queue) = mpsc::channel(REQUESTS);
+        let (requests, request_queue) = mpsc::channel(REQUEST_QUEUE);
         let (finished, finished_queue) = mpsc::unbounded_channel();
         let (internal, internal_queue) = mpsc::unbounded_channel();
         let shutdown = CancellationToken::new();
@@ -120,23 +121,23 @@ impl Agent {
             internal: internal_queue,
             hang_up,
             failed: from_base.failed,
-            guardian: from_making.guardian,
+            guardian: from_execution.guardian,
             death_notice: from_base.death_notice,
             shutdown: shutdown.clone(),
             consul: consul_queue,
-            delegation: from_making.delegation,
+            delegation: from_execution.delegation,
         };
         let watchdog = Watchdog { replica: base.replica.clone(), requests: requests.clone() };
         let (state, credentials) = (services.state_service.clone(), services.credentials.clone());
-        let own = Own { authorizer: services.authorizer.clone(), consul, finished, internal };
-        let handle = services.handle(&settings, &base, &published, from_making.log_reader, requests, senders);
-        let agent = assemble(settings, &seed, base, published, making, own);
+        let resources = LoopResources { authorizer: services.authorizer.clone(), consul, finished, internal };
+        let handle = services.handle(&settings, &base, &published, from_execution.log_reader, requests, senders);
+        let agent = assemble(settings, &seed, base, published, execution, resources);
         Ok(Self {
             handle,
             forwarded: from_base.forwarded,
             state,
             credentials,
-            runs_heard_at: from_making.runs_heard_at,
+            state_listener_addr: from_execution.state_listener_addr,
             watchdog,
             reload,
             shutdown,
@@ -196,17 +197,22 @@ struct Loop {
     consul: Option<ConsulWatches>,
     /// Executes runs.
     runner: Arc<Runner>,
-    runs: CurrentRuns,
-    former_runs: FormerRuns,
-    requested: RequestedRuns,
+    runs: Runs,
     recording: Recording,
     published: Published,
     /// Gets the results of the loop's own background tasks.
     internal: mpsc::UnboundedSender<Internal>,
 }
 
-/// Data that only the loop uses.
-struct Own {
+/// The runs that the loop follows: its own, those of former leaders, and those that callers have requested.
+struct Runs {
+    current: CurrentRuns,
+    former: FormerRuns,
+    requested: RequestedRuns,
+}
+
+/// The services and channels that the loop takes over at its start.
+struct LoopResources {
     authorizer: Arc<Authorizer>,
     consul: Option<ConsulWatches>,
     finished: mpsc::UnboundedSender<(RunId, RunOutcome)>,
@@ -215,17 +221,25 @@ struct Own {
 
 /// The tasks of the configuration, before this agent leads.
 fn tasks(settings: &Settings, seed: &Seeds, is_shared: bool) -> Tasks {
-    let numbers = task::Settings { max_parallel: settings.max_parallel, take_over_all: settings.take_over_all };
-    let mut tasks = Tasks::new(settings.tasks.clone(), numbers, seed.tasks);
+    let numbers =
+        task::Settings { max_parallel: settings.tasks.max_parallel, take_over_all: settings.tasks.take_over_all };
+    let mut tasks = Tasks::new(settings.tasks.specs.clone(), numbers, seed.tasks);
     if is_shared {
-        tasks.delegate_with(Assigner::new(settings.id.clone(), settings.executor.clone()));
+        tasks.delegate_with(Assigner::new(settings.id.clone(), settings.runs.executor.clone()));
     }
     tasks
 }
 
 /// The loop, before any run.
-fn assemble(settings: Settings, seed: &Seeds, base: Base, published: Published, making: Making, own: Own) -> Loop {
-    let tasks = tasks(&settings, seed, making.is_shared);
+fn assemble(
+    settings: Settings,
+    seed: &Seeds,
+    base: Base,
+    published: Published,
+    execution: Execution,
+    resources: LoopResources,
+) -> Loop {
+    let tasks = tasks(&settings, seed, execution.is_shared);
     let fixed = LoopSettings {
         me: settings.id,
         mode: settings.mode,
@@ -233,10 +247,10 @@ fn assemble(settings: Settings, seed: &Seeds, base: Base, published: Published, 
         is_witness: settings.cluster.role == AgentRole::Witness,
         cluster_name: settings.cluster.name,
         from: Some(base.bound.ip()).filter(|ip| !ip.is_unspecified()),
-        reload: settings.reload,
+        reload: settings.tasks.reload,
     };
     if fixed.mode == Mode::Daemon {
-        let (runner, tasks) = (making.runner.clone(), settings.tasks.clone());
+        let (runner, tasks) = (execution.runner.clone(), settings.tasks.specs.clone());
         tokio::spawn(async move { runner.report_unsaved_states(tasks).await });
     }
     Loop {
@@ -244,15 +258,17 @@ fn assemble(settings: Settings, seed: &Seeds, base: Base, published: Published, 
         leadership: LeadershipState::new(base.lease.clone(), base.metrics.clone(), base.began),
         shutdown: ShutdownState::default(),
         tasks,
-        roster: Roster::new(settings.tasks, BTreeMap::new()),
-        consul: own.consul,
-        runner: making.runner,
-        runs: CurrentRuns::new(own.finished, making.executor),
-        former_runs: FormerRuns::default(),
-        requested: RequestedRuns::default(),
+        roster: Roster::new(settings.tasks.specs, BTreeMap::new()),
+        consul: resources.consul,
+        runner: execution.runner,
+        runs: Runs {
+            current: CurrentRuns::new(resources.finished, execution.executor),
+            former: FormerRuns::default(),
+            requested: RequestedRuns::default(),
+        },
         recording: Recording::new(Writer::new(base.replica.clone())),
-        cluster: ClusterLink::new(base, own.authorizer),
+        cluster: ClusterLink::new(base, resources.authorizer),
         published,
-        internal: own.internal,
+        internal: resources.internal,
     }
 }

@@ -5,7 +5,7 @@
 //! the keys before it writes anything ([`AtRest::learn`]), so it always uses the latest key of the cluster.
 //!
 //! A key can be removed when no stored value needs it, and no value on its way to the registers does:
-//! [`AtRest::is_under_way`].
+//! [`AtRest::is_in_flight`].
 //!
 //! # Not here
 //!
@@ -97,12 +97,12 @@ pub struct Sealed {
     /// The entries to write.
     pub entries: Vec<Entry>,
     /// Keeps their keys in use.
-    pub under_way: UnderWay,
+    pub in_flight: InFlight,
 }
 
 /// While this exists, something encrypted with these keys is on its way to a majority.
 #[derive(Debug, Clone)]
-pub struct UnderWay {
+pub struct InFlight {
     _keys: Arc<Keys>,
 }
 
@@ -177,13 +177,13 @@ impl AtRest {
         now.past.retain(|past| past.strong_count() > 0);
     }
 
-    /// Encrypts the values that must be encrypted. Keep [`Sealed::under_way`] until the write has ended.
+    /// Encrypts the values that must be encrypted. Keep [`Sealed::in_flight`] until the write has ended.
     pub fn seal(&self, mut entries: Vec<Entry>) -> Sealed {
         let keys = self.keys();
         for Entry { key, value } in entries.iter_mut().filter(|entry| is_sealed(&entry.key)) {
             *value = value.take().map(|value| keys.seal(key, value));
         }
-        Sealed { entries, under_way: UnderWay { _keys: keys } }
+        Sealed { entries, in_flight: InFlight { _keys: keys } }
     }
 
     /// Decrypts the value of a register.
@@ -208,7 +208,7 @@ impl AtRest {
     }
 
     /// Whether new values are encrypted with this key, or values encrypted with it are still on their way.
-    pub fn is_under_way(&self, id: KeyId) -> bool {
+    pub fn is_in_flight(&self, id: KeyId) -> bool {
         let now = self.now();
         let past = now.past.iter().filter_map(Weak::upgrade).any(|keys| keys.current() == Some(id));
         past || now.keys.current() == Some(id)
@@ -308,16 +308,16 @@ mod tests {
     #[test]
     fn a_key_is_in_use_while_something_sealed_with_it_is_on_its_way() {
         let at_rest = of_cluster(&[1], None);
-        assert!(at_rest.is_under_way(id(1)) && !at_rest.is_under_way(id(2)));
+        assert!(at_rest.is_in_flight(id(1)) && !at_rest.is_in_flight(id(2)));
         let first = at_rest.seal(Vec::new());
         at_rest.learn(Some(agreed(1, &[2, 1])), true);
         let second = at_rest.seal(Vec::new());
         at_rest.learn(Some(agreed(2, &[3, 2, 1])), true);
-        assert!(at_rest.is_under_way(id(1)) && at_rest.is_under_way(id(2)) && at_rest.is_under_way(id(3)));
+        assert!(at_rest.is_in_flight(id(1)) && at_rest.is_in_flight(id(2)) && at_rest.is_in_flight(id(3)));
         drop(first);
-        assert!(!at_rest.is_under_way(id(1)) && at_rest.is_under_way(id(2)));
+        assert!(!at_rest.is_in_flight(id(1)) && at_rest.is_in_flight(id(2)));
         drop(second);
-        assert!(!at_rest.is_under_way(id(2)));
+        assert!(!at_rest.is_in_flight(id(2)));
     }
 
     #[test]

@@ -21,7 +21,7 @@ use crate::store::{self, StoreError, Whole};
 /// Limit of the keys and inline values of one proposal in bytes. They must fit into one message, with room to spare.
 const BATCH_MAX: usize = 8 * 1024 * 1024;
 
-/// The way to the thread. Cheap to clone.
+/// Sends jobs to the thread. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Blobs {
     jobs: mpsc::Sender<Job>,

@@ -31,22 +31,22 @@ use tracing::{debug, warn};
 
 pub use self::contact::Contact;
 pub use self::contents::Transfer;
-use self::frames::{CALLERS, CALLERS_PATH, Frame, Unsigned, next, write};
+use self::frames::{CALLERS_PATH, CALLERS_TIMEOUT, Frame, Unsigned, next, write};
 use self::inbound::{Inbound, lock, run};
 
 use super::api_request::{ApiRequest, ApiResponse, Forwarded};
 use super::clock;
 use super::core::command::Command;
+use super::keepalive::set_keepalive;
 use super::metrics::Metrics;
-use super::silence::end_when_silent;
 use super::traffic_keys::TrafficKeys;
 use super::unknown_senders::UnknownSenders;
 use crate::store;
 
 /// Timeout for a peer to connect, and to prove that it has the key.
-const CONNECT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A connection without traffic is closed after this time, unless somebody waits for an answer over it.
-const IDLE: Duration = Duration::from_mins(2);
+const IDLE_TIMEOUT: Duration = Duration::from_mins(2);
 /// Limit of simultaneous connections that have proved that they have the key.
 const PROVEN_MAX: usize = 256;
 /// Limit of large values that are sent at the same time. Others wait.
@@ -87,27 +87,42 @@ pub struct Control {
 struct Shared {
     name: String,
     keys: TrafficKeys,
-    /// The key with which each peer was reached last.
-    sender_keys: std::sync::Mutex<SenderKeys>,
-    /// Addresses of members and seeds.
-    known: watch::Receiver<Arc<BTreeSet<IpAddr>>>,
-    inbound: std::sync::Mutex<Inbound>,
-    proven: Semaphore,
-    unknown_senders: std::sync::Mutex<UnknownSenders>,
+    inbound: InboundLimits,
     metrics: Arc<Metrics>,
     own: SocketAddr,
+    outbound: Outbound,
+    handlers: Handlers,
+    blobs: store::Blobs,
+    sending: Semaphore,
+}
+
+/// The limits for connections that others open.
+struct InboundLimits {
+    /// Addresses of members and seeds.
+    known: watch::Receiver<Arc<BTreeSet<IpAddr>>>,
+    unproven: std::sync::Mutex<Inbound>,
+    proven: Semaphore,
+}
+
+/// The connections that this agent opens.
+struct Outbound {
     links: Mutex<BTreeMap<SocketAddr, Link>>,
+    /// The key with which each peer was reached last.
+    sender_keys: std::sync::Mutex<SenderKeys>,
+    unknown_senders: std::sync::Mutex<UnknownSenders>,
+    next_request: std::sync::atomic::AtomicU64,
+}
+
+/// The queues for received messages and requests.
+struct Handlers {
     commands: mpsc::Sender<Command>,
     forwarded: mpsc::Sender<Forwarded>,
     runs: mpsc::Sender<Forwarded>,
-    blobs: store::Blobs,
-    sending: Semaphore,
-    next_request: std::sync::atomic::AtomicU64,
 }
 
 /// The parts that the control connections use.
 #[derive(Debug)]
-pub struct Parts {
+pub struct Dependencies {
     /// The name of the cluster.
     pub name: String,
     /// The keys for the connections.
@@ -137,25 +152,23 @@ impl std::fmt::Debug for Shared {
 
 impl Control {
     /// Creates it from these parts.
-    pub fn new(parts: Parts) -> Self {
-        let Parts { name, keys, own, commands, forwarded, runs, blobs, known, metrics } = parts;
+    pub fn new(deps: Dependencies) -> Self {
+        let Dependencies { name, keys, own, commands, forwarded, runs, blobs, known, metrics } = deps;
         let shared = Shared {
             name,
             keys,
-            sender_keys: std::sync::Mutex::default(),
-            known,
-            inbound: std::sync::Mutex::default(),
-            proven: Semaphore::new(PROVEN_MAX),
-            unknown_senders: std::sync::Mutex::default(),
+            inbound: InboundLimits { known, unproven: std::sync::Mutex::default(), proven: Semaphore::new(PROVEN_MAX) },
             metrics,
             own,
-            links: Mutex::new(BTreeMap::new()),
-            commands,
-            forwarded,
-            runs,
+            outbound: Outbound {
+                links: Mutex::new(BTreeMap::new()),
+                sender_keys: std::sync::Mutex::default(),
+                unknown_senders: std::sync::Mutex::default(),
+                next_request: std::sync::atomic::AtomicU64::new(1),
+            },
+            handlers: Handlers { commands, forwarded, runs },
             blobs,
             sending: Semaphore::new(SENDING_MAX),
-            next_request: std::sync::atomic::AtomicU64::new(1),
         };
         Self { shared: Arc::new(shared) }
     }
@@ -187,7 +200,7 @@ impl Control {
         let known = link.knows_callers.get_or_try_init(async || {
             let (method, target) = ("GET".to_owned(), CALLERS_PATH.to_owned());
             let probe = Unsigned { method, target, body: Vec::new(), request_id: String::new() };
-            let answer = self.exchange(&link, |number| Frame::Request(number, probe), CALLERS).await;
+            let answer = self.exchange(&link, |number| Frame::Request(number, probe), CALLERS_TIMEOUT).await;
             answer.map(|answer| answer.status == 200).ok_or(())
         });
         let frame: Box<dyn FnOnce(u64) -> Frame + Send> = match known.await {
@@ -200,7 +213,7 @@ impl Control {
     }
 
     async fn exchange(&self, link: &Link, frame: impl FnOnce(u64) -> Frame, limit: Duration) -> Option<ApiResponse> {
-        let number = self.shared.next_request.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        let number = self.shared.outbound.next_request.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let (reply, answer) = oneshot::channel();
         link.waiting.lock().await.insert(number, reply);
         let sent = link.frames.send(frame(number)).await;
@@ -219,7 +232,7 @@ impl Control {
     }
 
     async fn link(&self, to: SocketAddr) -> Link {
-        let mut links = self.shared.links.lock().await;
+        let mut links = self.shared.outbound.links.lock().await;
         if let Some(link) = links.get(&to).filter(|link| !link.frames.is_closed()) {
             return link.clone();
         }
@@ -260,7 +273,7 @@ impl Control {
                     // The next frame uses the newest key.
                     self.retire(to, by).await;
                 }
-                read = timeout(IDLE, stream.read(&mut buffer)) => {
+                read = timeout(IDLE_TIMEOUT, stream.read(&mut buffer)) => {
                     if read.is_err() && !waiting.lock().await.is_empty() {
                         continue;
                     }
@@ -284,18 +297,18 @@ impl Control {
     /// Connects to a peer with the first key that it accepts.
     async fn connect(&self, to: SocketAddr) -> std::io::Result<(TcpStream, Channel, Option<Fingerprint>)> {
         let ring = self.shared.keys.ring();
-        let keys = ring.as_ref().map(|ring| lock(&self.shared.sender_keys).order(to, ring));
+        let keys = ring.as_ref().map(|ring| lock(&self.shared.outbound.sender_keys).order(to, ring));
         let keys: Vec<_> = keys.map_or_else(|| vec![None], |keys| keys.into_iter().map(Some).collect());
         let mut refused = None;
         for by in keys {
-            let mut stream = timeout(CONNECT, TcpStream::connect(to)).await??;
-            end_when_silent(&stream);
+            let mut stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(to)).await??;
+            set_keepalive(&stream);
             let key = by.and_then(|by| ring.as_ref()?.key(by));
             let handshake = Handshake::initiator(&self.shared.name, key).map_err(std::io::Error::other)?;
-            match timeout(CONNECT, run(&mut stream, handshake)).await? {
+            match timeout(CONNECT_TIMEOUT, run(&mut stream, handshake)).await? {
                 Ok((channel, _)) => {
                     if let Some(by) = by {
-                        lock(&self.shared.sender_keys).heard(to, by);
+                        lock(&self.shared.outbound.sender_keys).heard(to, by);
                     }
                     return Ok((stream, channel, by));
                 }
@@ -304,7 +317,7 @@ impl Control {
                 Err(error) => return Err(error),
             }
         }
-        let told = lock(&self.shared.unknown_senders).note(to.ip(), clock::now().mono);
+        let told = lock(&self.shared.outbound.unknown_senders).note(to.ip(), clock::now().mono);
         if told.is_some() && ring.is_some() {
             warn!(
                 %to,
@@ -325,7 +338,7 @@ impl Control {
     /// Removes a link that does not use the primary key, so that the next frame opens a new connection.
     async fn retire(&self, to: SocketAddr, by: Option<Fingerprint>) {
         if by != self.shared.keys.ring().map(|ring| ring.primary()) {
-            self.shared.links.lock().await.remove(&to);
+            self.shared.outbound.links.lock().await.remove(&to);
         }
     }
 }

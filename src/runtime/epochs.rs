@@ -21,7 +21,7 @@ const PREFIX: &str = "epochs/";
 /// The number of stored entries.
 pub const SLOTS: u64 = 64;
 /// Delay of the write, so that it does not slow down the runs that start after a take-over.
-const AFTER: Duration = Duration::from_secs(1);
+const WRITE_DELAY: Duration = Duration::from_secs(1);
 /// Maximum length of a reason in bytes.
 const REASON_MAX: usize = 200;
 
@@ -92,7 +92,7 @@ fn key(epoch: Epoch) -> String {
 
 /// Stores the new leadership, and how the one before ended. `seen`: the leaderships that this agent saw, oldest first.
 pub(super) async fn begin(replica: Replica, own: Leadership, seen: Arc<Vec<Leadership>>) {
-    tokio::time::sleep(AFTER).await;
+    tokio::time::sleep(WRITE_DELAY).await;
     let entries: Vec<Entry> = entries(&all(&replica).await, &own, &seen).iter().map(StoredLeadership::entry).collect();
     if let Err(error) = replica.propose(own.epoch, entries).await {
         debug!(epoch = %own.epoch, %error, "the new leader could not be stored");
@@ -115,8 +115,8 @@ fn entries(kept: &[Leadership], own: &Leadership, seen: &[Leadership]) -> Vec<St
         });
         entries.push(StoredLeadership::from(&Leadership { until: Some(until), end, ..open.clone() }));
     }
-    // Leaderships that lasted less than `AFTER`. Older ones than the newest stored entry were left out by an earlier
-    // leader.
+    // Leaderships that lasted less than `WRITE_DELAY`. Older ones than the newest stored entry were left out by an
+    // earlier leader.
     let newest = kept.iter().map(|of| of.epoch).max();
     let short = seen.iter().filter(|of| of.until.is_some() && of.epoch < own.epoch && Some(of.epoch) > newest);
     entries.extend(short.map(StoredLeadership::from));
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_and_what_was_seen_are_one_story() {
+    fn stored_and_observed_leaderships_are_merged() {
         let kept = vec![led("a1", 1, 10, Some(20), "it handed over"), led("a2", 2, 20, None, "")];
         let seen = [led("a2", 2, 25, Some(70), "a2 is down"), led("a3", 9, 80, None, "")];
         let all = merged(kept, &seen);

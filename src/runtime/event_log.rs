@@ -6,7 +6,7 @@ use tracing::{debug, error, info, warn};
 use crate::cluster::Event;
 
 /// Writes one event down.
-pub(super) fn tell(event: &Event) {
+pub(super) fn log(event: &Event) {
     match event {
         Event::MemberUp { id, restarted: false } => info!(member = %id, "member is alive"),
         Event::MemberUp { id, restarted: true } => info!(member = %id, "member is alive, restarted"),

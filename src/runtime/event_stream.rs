@@ -322,8 +322,10 @@ impl Ring {
                 self.push(ClusterEvent::Drift { task: task.name.clone(), state }, now);
             }
             let was = old.and_then(|old| old.run.as_ref());
-            if let Some(look) = was.filter(|was| is_look(was) && task.run.as_ref().is_none_or(|run| run.id != was.id)) {
-                let event = look_over(look, task, old.and_then(|old| old.drift.as_ref()), self.epoch, now);
+            if let Some(check) =
+                was.filter(|was| is_drift_check(was) && task.run.as_ref().is_none_or(|run| run.id != was.id))
+            {
+                let event = drift_check_ended(check, task, old.and_then(|old| old.drift.as_ref()), self.epoch, now);
                 self.push(ClusterEvent::Ended { task: task.name.clone(), event }, now);
             }
             let Some(run) = &task.run else { continue };
@@ -337,13 +339,13 @@ impl Ring {
     }
 }
 
-fn is_look(run: &ActiveRun) -> bool {
+fn is_drift_check(run: &ActiveRun) -> bool {
     run.trigger == Trigger::DriftCheck.as_str()
 }
 
 /// The end of a drift check, which is no event of its task. `before`: the result of the previous check.
-fn look_over(
-    look: &ActiveRun,
+fn drift_check_ended(
+    check: &ActiveRun,
     task: &TaskReport,
     before: Option<&DriftState>,
     epoch: Option<u64>,
@@ -355,17 +357,17 @@ fn look_over(
         None => Some("the drift check was interrupted".to_owned()),
     };
     RunEvent {
-        id: look.id,
+        id: check.id,
         success: error.is_none(),
-        start_time: look.start_time,
+        start_time: check.start_time,
         end_time: now.into(),
         error,
         epoch: epoch.unwrap_or_default(),
-        trigger: look.trigger.clone(),
+        trigger: check.trigger.clone(),
         cut_short: state.is_none().then_some(CutShort::Interrupted),
         asked_by: None,
         changed: None,
-        agent: look.agent.clone(),
+        agent: check.agent.clone(),
         exit_code: None,
     }
 }

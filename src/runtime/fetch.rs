@@ -19,11 +19,11 @@ use super::persist;
 use crate::store::{StoreError, Whole};
 
 /// Limit of simultaneous transfers.
-const PARALLEL: usize = 4;
+const TRANSFERS_MAX: usize = 4;
 /// Limit of pieces that are read from the network and not yet written.
-const PIECES: usize = 16;
+const QUEUED_CHUNKS_MAX: usize = 16;
 /// Timeout of a peer that sends nothing.
-const SILENCE: Duration = Duration::from_secs(10);
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Contents that the core needs.
 #[derive(Debug, Clone, Copy)]
@@ -92,7 +92,7 @@ pub async fn run(
                 drop(commands.send(Command::BlobFailed { hash, from, gone }).await);
             }
         }
-        while running.len() < PARALLEL {
+        while running.len() < TRANSFERS_MAX {
             let Some(fetch) = queue.pop_front() else { break };
             running.insert(fetch.hash);
             let (control, blobs) = (control.clone(), blobs.clone());
@@ -103,7 +103,7 @@ pub async fn run(
 
 async fn transfer(Fetch { hash, len, from }: Fetch, control: &Control, blobs: &Blobs) -> Result<Whole, Failed> {
     let mut transfer = control.fetch(from, hash, len).await.map_err(Failed::Network)?;
-    let (pieces, mut written) = mpsc::channel::<Vec<u8>>(PIECES);
+    let (pieces, mut written) = mpsc::channel::<Vec<u8>>(QUEUED_CHUNKS_MAX);
     let files = blobs.files.clone();
     let writer = tokio::task::spawn_blocking(move || {
         let mut incoming = files.begin(hash, len)?;
@@ -122,7 +122,7 @@ async fn transfer(Fetch { hash, len, from }: Fetch, control: &Control, blobs: &B
 async fn receive(transfer: &mut Transfer, len: u32, pieces: &mpsc::Sender<Vec<u8>>) -> Result<(), Failed> {
     let mut left = usize::try_from(len).unwrap_or(usize::MAX);
     while left > 0 {
-        let piece = tokio::time::timeout(SILENCE, transfer.next()).await;
+        let piece = tokio::time::timeout(READ_TIMEOUT, transfer.next()).await;
         let piece = piece.map_err(|e| Failed::Network(e.into()))?.map_err(Failed::Network)?;
         let Some(piece) = piece else { return Err(Failed::Gone) };
         left = left.saturating_sub(piece.len());

@@ -35,7 +35,7 @@ pub struct Handle {
     /// The Terraform state that the cluster keeps; `None`: it keeps none.
     pub state: Option<Arc<ClusterState>>,
     /// The latest events.
-    pub feed: Arc<EventStream>,
+    pub event_stream: Arc<EventStream>,
     /// Reads runs and their logs.
     pub logs: Option<Arc<logs::LogReader>>,
     /// The keys of the cluster's traffic.

@@ -6,7 +6,7 @@
 //! `applied/<task>` has the hashed names of the instances. `made/<task>` has the executors of the runs and their exit
 //! codes.
 
-mod beside;
+mod run_details;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use quorate_proto::codec;
 use quorate_proto::message::Entry;
 use serde::{Deserialize, Serialize};
 
-use self::beside::{StoredInputHashes, StoredMade, add_changes, add_made, changed_entry};
+use self::run_details::{StoredExecutors, StoredInputHashes, add_changes, add_executors, changed_entry};
 use super::at_rest::Unreadable;
 use super::plans;
 use super::replica::Replica;
@@ -76,7 +76,7 @@ struct Block {
 #[bincode(crate = "quorate_proto::bincode_derive")]
 struct Stored {
     id: [u8; 16],
-    ending: Ending,
+    ending: StoredOutcome,
     start: i64,
     end: i64,
     epoch: u64,
@@ -87,7 +87,7 @@ struct Stored {
 /// The outcome. In older versions this was `false` or `true`, with the same bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
-enum Ending {
+enum StoredOutcome {
     Failure,
     Success,
     Cancelled,
@@ -103,12 +103,12 @@ impl From<&RunEvent> for Stored {
         Self {
             id: *event.id.as_bytes(),
             ending: match (event.success, event.cut_short) {
-                (true, Some(CutShort::Planned)) => Ending::Planned,
-                (true, _) => Ending::Success,
-                (false, None | Some(CutShort::Planned)) => Ending::Failure,
-                (false, Some(CutShort::Cancelled)) => Ending::Cancelled,
-                (false, Some(CutShort::TimedOut)) => Ending::TimedOut,
-                (false, Some(CutShort::Interrupted)) => Ending::Interrupted,
+                (true, Some(CutShort::Planned)) => StoredOutcome::Planned,
+                (true, _) => StoredOutcome::Success,
+                (false, None | Some(CutShort::Planned)) => StoredOutcome::Failure,
+                (false, Some(CutShort::Cancelled)) => StoredOutcome::Cancelled,
+                (false, Some(CutShort::TimedOut)) => StoredOutcome::TimedOut,
+                (false, Some(CutShort::Interrupted)) => StoredOutcome::Interrupted,
             },
             start: event.start_time.timestamp_micros(),
             end: event.end_time.timestamp_micros(),
@@ -130,18 +130,18 @@ impl From<Stored> for RunEvent {
         };
         Self {
             id: uuid::Uuid::from_bytes(stored.id),
-            success: matches!(stored.ending, Ending::Success | Ending::Planned),
+            success: matches!(stored.ending, StoredOutcome::Success | StoredOutcome::Planned),
             start_time: at(stored.start),
             end_time: at(stored.end),
             error: stored.error,
             epoch: stored.epoch,
             trigger,
             cut_short: match stored.ending {
-                Ending::Failure | Ending::Success => None,
-                Ending::Cancelled => Some(CutShort::Cancelled),
-                Ending::TimedOut => Some(CutShort::TimedOut),
-                Ending::Planned => Some(CutShort::Planned),
-                Ending::Interrupted => Some(CutShort::Interrupted),
+                StoredOutcome::Failure | StoredOutcome::Success => None,
+                StoredOutcome::Cancelled => Some(CutShort::Cancelled),
+                StoredOutcome::TimedOut => Some(CutShort::TimedOut),
+                StoredOutcome::Planned => Some(CutShort::Planned),
+                StoredOutcome::Interrupted => Some(CutShort::Interrupted),
             },
             asked_by,
             changed: None,
@@ -177,7 +177,7 @@ pub(super) fn entries(task: &str, kept: &SavedHistory) -> Vec<Entry> {
         entries.push(Entry { key: block_key(number, task), value: codec::encode(&block).ok() });
     }
     entries.extend(changed_entry(task, kept));
-    let made = StoredMade::of(&kept.events);
+    let made = StoredExecutors::of(&kept.events);
     if !made.runs.is_empty() {
         entries.push(Entry { key: format!("{MADE_PREFIX}{task}"), value: codec::encode(&made).ok() });
     }
@@ -262,7 +262,7 @@ pub(super) fn read(task: &str, newest: &[u8], others: &BTreeMap<String, Vec<u8>>
     events.extend(old.filter(|event| !there.contains(&event.id)));
     events.truncate(EVENTS_MAX);
     add_changes(task, &mut events, others);
-    add_made(task, &mut events, others);
+    add_executors(task, &mut events, others);
     let applied = others.get(&format!("{APPLIED_PREFIX}{task}"));
     let applied = applied.and_then(|bytes| codec::decode_frame::<Vec<u64>>(bytes).ok());
     let applied = applied.map(|names| names.into_iter().collect());
@@ -371,10 +371,10 @@ mod tests {
 
     #[test]
     fn how_a_run_ended_is_kept_in_the_bytes_that_older_agents_wrote() {
-        let byte = |ending: Ending| codec::encode(&ending).unwrap();
-        assert_eq!(byte(Ending::Failure), codec::encode(&false).unwrap());
-        assert_eq!(byte(Ending::Success), codec::encode(&true).unwrap());
-        assert_eq!(byte(Ending::Cancelled).len(), 1);
+        let byte = |ending: StoredOutcome| codec::encode(&ending).unwrap();
+        assert_eq!(byte(StoredOutcome::Failure), codec::encode(&false).unwrap());
+        assert_eq!(byte(StoredOutcome::Success), codec::encode(&true).unwrap());
+        assert_eq!(byte(StoredOutcome::Cancelled).len(), 1);
     }
 
     #[test]

@@ -26,16 +26,16 @@ use crate::cluster::member::MemberState;
 use crate::cluster::settings::LeadershipMode;
 use crate::cluster::view::MemberView;
 use crate::cluster::{Lease, View};
-use crate::keyring::{Agreed, Change, REGISTER, Refusal, Standing, Standings, decide, find};
+use crate::keyring::{Agreed, Change, MemberKeyState, MemberKeyStates, REGISTER, Refusal, decide, find};
 
 /// Path on which an agent is asked for its keys. Only over the control connection.
 pub const PATH: &str = "/internal/keyring";
 /// Timeout for the keys of a member.
-const ASK: Duration = Duration::from_secs(2);
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time for which a change waits for all connected members.
-const SEEN: Duration = Duration::from_secs(5);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between two checks.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Applies every new value of the register to the keys of this agent, for ever.
 pub async fn follow(
@@ -58,18 +58,18 @@ pub async fn follow(
 
 /// The request of an operator.
 #[derive(Debug, Clone)]
-pub enum Wanted {
+pub enum KeyringRequest {
     /// Add a new key.
     Install(Key),
     /// Encrypt with this key.
-    Use(Named),
+    Use(KeyReference),
     /// Remove this key.
-    Remove(Named),
+    Remove(KeyReference),
 }
 
 /// A key of the ring, as the operator names it.
 #[derive(Debug, Clone)]
-pub enum Named {
+pub enum KeyReference {
     /// The key itself.
     Key(Key),
     /// The beginning of its fingerprint.
@@ -140,7 +140,7 @@ pub struct Listed {
     /// The member.
     pub member: MemberView,
     /// Its report.
-    pub standing: Standing,
+    pub standing: MemberKeyState,
 }
 
 /// Answers requests about the keys. Each agent has one.
@@ -168,7 +168,7 @@ impl KeyringService {
     }
 
     /// This agent's answer to another agent. It contains no key.
-    pub fn tell(&self) -> ApiResponse {
+    pub fn answer_peer(&self) -> ApiResponse {
         let content_type = "application/json".to_owned();
         match self.keys.report() {
             Some(report) => {
@@ -187,16 +187,16 @@ impl KeyringService {
         let members: Vec<MemberView> = view.members.iter().filter(matters).cloned().collect();
         let listed = members.into_iter().map(async |member| {
             let standing = match member.state {
-                _ if member.id == view.observer => Standing::Reported(own.clone()),
+                _ if member.id == view.observer => MemberKeyState::Reported(own.clone()),
                 MemberState::Alive | MemberState::Suspect => self.ask(&view.observer, &member).await,
-                MemberState::Down | MemberState::Left => Standing::Away,
+                MemberState::Down | MemberState::Left => MemberKeyState::Away,
             };
             Listed { member, standing }
         });
         Ok(join_all(listed).await)
     }
 
-    async fn ask(&self, me: &MemberId, member: &MemberView) -> Standing {
+    async fn ask(&self, me: &MemberId, member: &MemberView) -> MemberKeyState {
         let request = ApiRequest {
             method: "GET".to_owned(),
             target: PATH.to_owned(),
@@ -204,21 +204,23 @@ impl KeyringService {
             request_id: String::new(),
             caller: Caller::member(me),
         };
-        match self.control.ask(member.gossip_addr, request, ASK).await {
-            None => Standing::Silent("it does not answer".to_owned()),
-            Some(answer) if answer.status == 200 => serde_json::from_slice(&answer.body)
-                .map_or_else(|_| Standing::Silent("its answer cannot be read".to_owned()), Standing::Reported),
-            Some(_) => Standing::Silent("it has an older version, which supports only one key".to_owned()),
+        match self.control.ask(member.gossip_addr, request, MEMBER_TIMEOUT).await {
+            None => MemberKeyState::Silent("it does not answer".to_owned()),
+            Some(answer) if answer.status == 200 => serde_json::from_slice(&answer.body).map_or_else(
+                |_| MemberKeyState::Silent("its answer cannot be read".to_owned()),
+                MemberKeyState::Reported,
+            ),
+            Some(_) => MemberKeyState::Silent("it has an older version, which supports only one key".to_owned()),
         }
     }
 
-    async fn standings(&self) -> Result<Standings, KeyringError> {
+    async fn key_states(&self) -> Result<MemberKeyStates, KeyringError> {
         let listed = self.list().await?;
         Ok(listed.into_iter().map(|listed| (listed.member.id, listed.standing)).collect())
     }
 
     /// Changes the keys of the cluster. Only the leader can do this. `force`: even if available members are not ready.
-    pub async fn change(&self, wanted: Wanted, force: bool) -> Result<Changed, KeyringError> {
+    pub async fn change(&self, wanted: KeyringRequest, force: bool) -> Result<Changed, KeyringError> {
         if self.keys.ring().is_none() {
             return Err(KeyringError::Plain);
         }
@@ -237,13 +239,13 @@ impl KeyringService {
         };
         let now = self.keys.base(register).ok_or(KeyringError::Plain)?;
         let change = resolve(wanted, &now)?;
-        let outcome = decide(&now, &change, &self.standings().await?, force)?;
+        let outcome = decide(&now, &change, &self.key_states().await?, force)?;
         let changed = outcome.next.is_some();
         if let Some(next) = outcome.next {
             if let Change::Remove(print) = &change
                 && let Some(key) = now.ring.key(*print)
             {
-                wait_until_unused(&self.replica, key, epoch, SEEN).await?;
+                wait_until_unused(&self.replica, key, epoch, PROPAGATION_TIMEOUT).await?;
             }
             let entry = Entry { key: REGISTER.to_owned(), value: Some(next.encode()) };
             self.replica.propose(epoch, vec![entry]).await.map_err(|error| match error {
@@ -264,17 +266,17 @@ impl KeyringService {
     async fn wait_seen(&self, change: &Change) -> Result<Vec<MemberId>, KeyringError> {
         let begun = clock::now().mono;
         loop {
-            let standings = self.standings().await?;
-            let waiting = standings.into_iter().filter(|(_, standing)| match standing {
-                Standing::Reported(report) => !change.is_seen_in(report),
-                Standing::Silent(_) => true,
-                Standing::Away => false,
+            let key_states = self.key_states().await?;
+            let waiting = key_states.into_iter().filter(|(_, standing)| match standing {
+                MemberKeyState::Reported(report) => !change.is_seen_in(report),
+                MemberKeyState::Silent(_) => true,
+                MemberKeyState::Away => false,
             });
             let waiting: Vec<MemberId> = waiting.map(|(id, _)| id).collect();
-            if waiting.is_empty() || clock::now().mono.saturating_sub(begun) >= SEEN {
+            if waiting.is_empty() || clock::now().mono.saturating_sub(begun) >= PROPAGATION_TIMEOUT {
                 return Ok(waiting);
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -296,29 +298,29 @@ async fn wait_until_unused(replica: &Replica, key: &Key, epoch: Epoch, patience:
         let resealing = tokio::spawn(async move { resealing.reseal(epoch).await });
         drop(tokio::time::timeout(left, resealing).await);
         let mut sealed = replica.sealed_by(id).await;
-        if replica.at_rest().is_under_way(id) {
+        if replica.at_rest().is_in_flight(id) {
             sealed.push("a write under way".to_owned());
         }
         let Some(first) = sealed.first().cloned() else { return Ok(()) };
         if clock::now().mono.saturating_sub(begun) >= patience {
             return Err(KeyringError::StillSeals { key: Fingerprint::of(key), count: sealed.len(), first });
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn resolve(wanted: Wanted, now: &Agreed) -> Result<Change, Refusal> {
-    let print = |named: Named, removed: &[Fingerprint]| match named {
-        Named::Key(key) => Ok(Fingerprint::of(&key)),
-        Named::Fingerprint(text) => match (find(&now.ring, &text), text.trim().parse::<Fingerprint>()) {
+fn resolve(wanted: KeyringRequest, now: &Agreed) -> Result<Change, Refusal> {
+    let print = |named: KeyReference, removed: &[Fingerprint]| match named {
+        KeyReference::Key(key) => Ok(Fingerprint::of(&key)),
+        KeyReference::Fingerprint(text) => match (find(&now.ring, &text), text.trim().parse::<Fingerprint>()) {
             (Err(Refusal::Unknown(_)), Ok(gone)) if removed.contains(&gone) => Ok(gone),
             (found, _) => found,
         },
     };
     Ok(match wanted {
-        Wanted::Install(key) => Change::Install(key),
-        Wanted::Use(named) => Change::Use(print(named, &[])?),
-        Wanted::Remove(named) => Change::Remove(print(named, &now.removed)?),
+        KeyringRequest::Install(key) => Change::Install(key),
+        KeyringRequest::Use(named) => Change::Use(print(named, &[])?),
+        KeyringRequest::Remove(named) => Change::Remove(print(named, &now.removed)?),
     })
 }
 
@@ -353,19 +355,23 @@ mod tests {
         fake.lock().unwrap().refused = None;
 
         // No stored value is encrypted with this key, but one is on its way.
-        let under_way = {
+        let in_flight = {
             let old = TrafficKeys::new(Some(Ring::of(key(1))), None);
             let at_rest = AtRest::new(Source::Cluster { seals: true }, old, None);
             (at_rest.seal(Vec::new()), leading(at_rest).0)
         };
         let ring = Ring::new([key(2), key(1)]).unwrap();
-        under_way.1.at_rest().learn(Some(Agreed { revision: 1, ring, removed: Vec::new() }), true);
-        let refused = wait_until_unused(&under_way.1, &key(1), epoch, Duration::ZERO).await.unwrap_err();
+        in_flight.1.at_rest().learn(Some(Agreed { revision: 1, ring, removed: Vec::new() }), true);
+        let refused = wait_until_unused(&in_flight.1, &key(1), epoch, Duration::ZERO).await.unwrap_err();
         assert!(refused.to_string().contains("a write under way"), "{refused}");
-        drop(under_way.0);
-        assert_eq!(wait_until_unused(&under_way.1, &key(1), epoch, Duration::ZERO).await, Ok(()));
+        drop(in_flight.0);
+        assert_eq!(wait_until_unused(&in_flight.1, &key(1), epoch, Duration::ZERO).await, Ok(()));
 
-        assert_eq!(wait_until_unused(&replica, &key(1), epoch, SEEN).await, Ok(()), "it was written anew");
+        assert_eq!(
+            wait_until_unused(&replica, &key(1), epoch, PROPAGATION_TIMEOUT).await,
+            Ok(()),
+            "it was written anew"
+        );
         assert_eq!(replica.get("task/a").await, Ok(Some(b"text".to_vec())));
         assert_eq!(replica.sealed_by(KeyId::of(&of_cluster_key(&[2; 32]))).await, ["task/a"]);
     }

@@ -1,8 +1,8 @@
 //! The health of each member, which gossip does not carry: all members are asked when somebody wants to see it.
 //!
 //! Only the member itself knows its health score (Lifeguard's local health) and the rest of its lease. All members are
-//! asked over the control connections at the same time. The answers are kept for [`FRESH`], so that many readers cost
-//! as much as one.
+//! asked over the control connections at the same time. The answers are kept for [`CACHE_TTL`], so that many readers
+//! cost as much as one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,9 +28,9 @@ use crate::cluster::view::MemberView;
 /// Path for requests about the health of an agent. Only over the control connection.
 pub const PATH: &str = "/internal/vitals";
 /// Timeout of a member, because a page waits for the slowest.
-const ASK: Duration = Duration::from_millis(500);
+const MEMBER_TIMEOUT: Duration = Duration::from_millis(500);
 /// The largest age of an answer.
-const FRESH: Duration = Duration::from_secs(2);
+const CACHE_TTL: Duration = Duration::from_secs(2);
 
 /// The health that an agent reports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,7 +100,7 @@ impl MemberHealthService {
     }
 
     /// This agent's answer to another agent.
-    pub fn tell(&self) -> ApiResponse {
+    pub fn answer_peer(&self) -> ApiResponse {
         let body = serde_json::to_vec(&self.own()).unwrap_or_default();
         ApiResponse { status: 200, content_type: "application/json".to_owned(), body }
     }
@@ -110,7 +110,7 @@ impl MemberHealthService {
         let mut heard = self.heard.lock().await;
         let now = clock::now().mono;
         if let Some((at, members)) = &*heard
-            && now.saturating_sub(*at) < FRESH
+            && now.saturating_sub(*at) < CACHE_TTL
         {
             return AllMemberHealth { members: members.clone(), age: now.saturating_sub(*at) };
         }
@@ -135,7 +135,7 @@ impl MemberHealthService {
             request_id: String::new(),
             caller: Caller::member(me),
         };
-        let answer = self.control.ask(member.gossip_addr, request, ASK).await?;
+        let answer = self.control.ask(member.gossip_addr, request, MEMBER_TIMEOUT).await?;
         (answer.status == 200).then(|| serde_json::from_slice(&answer.body).ok()).flatten()
     }
 }

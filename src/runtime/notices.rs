@@ -34,9 +34,9 @@ use crate::task::report::{CutShort, RunEvent};
 const PREFIX: &str = "notified/";
 /// Limit of remembered deliveries. It is higher than the number of events that a leader reports again from the epoch
 /// before.
-const REMEMBERED: usize = 2_000;
+const DELIVERED_MAX: usize = 2_000;
 /// Interval of the check for new events.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Limit of events that are read at once.
 const BATCH: usize = 100;
 /// The first and the longest pause between two attempts.
@@ -51,12 +51,12 @@ pub(super) fn senders(settings: &Settings) -> Result<Vec<Sender>, (String, Strin
         return Ok(Vec::new());
     }
     // Commands get the same environment as tasks with a command.
-    let names = &settings.run_env.names;
-    let environment = run_env(settings.environment.iter().cloned(), false, names, &settings.own_secrets);
+    let of_runs = &settings.runs.environment;
+    let environment = run_env(of_runs.inherited.iter().cloned(), false, &of_runs.run_env.names, &of_runs.own_secrets);
     let sender = |block: &notify::Settings| {
         Sender::new(block.clone(), environment.clone()).map_err(|why| (block.name.clone(), why))
     };
-    settings.notify.iter().map(sender).collect()
+    settings.reporting.notify.iter().map(sender).collect()
 }
 
 /// Starts one task for each sender.
@@ -98,7 +98,7 @@ impl Delivered {
         if !self.has(id) {
             self.0.push_back(Self::hash(id));
         }
-        while self.0.len() > REMEMBERED {
+        while self.0.len() > DELIVERED_MAX {
             self.0.pop_front();
         }
     }
@@ -132,7 +132,7 @@ impl Notifier {
             if let Some(lease) = lease {
                 self.clone().lead(lease).await;
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -159,7 +159,7 @@ impl Notifier {
         let (mut place, mut looks) = ((lease.epoch().0, 0), true);
         while self.leads(lease) {
             let Some(batch) = self.events.after(Some(place), BATCH).filter(|batch| batch.epoch == place.0) else {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             };
             place.1 = batch.upto;
@@ -168,12 +168,12 @@ impl Notifier {
             }
             let now = if batch.gap || std::mem::take(&mut looks) { self.now(place.0) } else { Vec::new() };
             for entry in now.iter().chain(&batch.entries) {
-                if !self.tell(lease, entry, is_first, &mut delivered).await {
+                if !self.send_notice(lease, entry, is_first, &mut delivered).await {
                     return;
                 }
             }
             if batch.entries.is_empty() {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             } else if is_first {
                 // This includes older runs, for which no notice is sent.
                 self.keep(lease, &delivered).await;
@@ -183,7 +183,7 @@ impl Notifier {
 
     /// Sends the notice for one entry, if there is one that was not delivered yet. `false`: the leadership has ended
     /// first.
-    async fn tell(&self, lease: Lease, entry: &Entry, is_first: bool, delivered: &mut Delivered) -> bool {
+    async fn send_notice(&self, lease: Lease, entry: &Entry, is_first: bool, delivered: &mut Delivered) -> bool {
         let Some(notice) = self.notice(entry, lease.epoch().0, delivered) else { return true };
         if delivered.has(&notice.id) {
             return true;
@@ -415,11 +415,11 @@ mod tests {
     #[test]
     fn what_was_delivered_is_read_back_and_bounded() {
         let mut delivered = Delivered::default();
-        for n in 0..=REMEMBERED {
+        for n in 0..=DELIVERED_MAX {
             delivered.add(&format!("run-{n}"));
         }
         delivered.add("run-7");
-        assert!(!delivered.has("run-0") && delivered.has("run-1") && delivered.0.len() == REMEMBERED);
+        assert!(!delivered.has("run-0") && delivered.has("run-1") && delivered.0.len() == DELIVERED_MAX);
         let value = delivered.register("pager").value.unwrap();
         assert_eq!(Delivered::read(&value), Some(delivered));
         assert_eq!(Delivered::read(b"odd"), None);

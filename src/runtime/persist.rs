@@ -27,7 +27,7 @@ const HYSTERESIS: usize = 2 * 1024 * 1024;
 /// Limit of transactions that are written together.
 const TOGETHER_MAX: usize = 64;
 
-/// The way to the thread. Cheap to clone.
+/// Sends jobs to the thread. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Store(mpsc::Sender<Job>);
 

@@ -24,7 +24,7 @@ use crate::store;
 pub use reseal::keep_sealed;
 
 /// Limit of attempts to read a register whose contents are replaced at the same time.
-const LOOKS: usize = 3;
+const READ_ATTEMPTS: usize = 3;
 
 /// Access to the registers. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -75,7 +75,7 @@ impl Replica {
         let sealed = self.at_rest.seal(entries);
         let outcome = async move {
             let outcome = answer.await.unwrap_or(Err(ProposeError::Unknown));
-            drop(sealed.under_way);
+            drop(sealed.in_flight);
             outcome
         };
         (Command::Propose(epoch, sealed.entries, reply), outcome)
@@ -137,7 +137,7 @@ impl Replica {
         take: impl Fn(&str, Value, &store::Blobs) -> io::Result<T> + Clone + Send + 'static,
     ) -> Vec<(String, Stamp, T)> {
         let mut why = String::new();
-        for _ in 0..LOOKS {
+        for _ in 0..READ_ATTEMPTS {
             let Some(Reading { mut registers, files }) = self.read(prefix, most).await else { return Vec::new() };
             registers.retain(|(key, _, _, here)| *here && wanted(key));
             let take = take.clone();

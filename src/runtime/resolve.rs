@@ -10,15 +10,15 @@ use tracing::{debug, info};
 
 use super::core::command::Command;
 
-/// The first pause after a name did not resolve. It doubles up to [`CALM`].
-const HASTE: Duration = Duration::from_millis(500);
+/// The first pause after a name did not resolve. It doubles up to [`REFRESH_INTERVAL`].
+const FIRST_RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The pause when all names resolve.
-const CALM: Duration = Duration::from_secs(30);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Resolves the seeds regularly, for ever, and tells the core.
 pub(super) async fn run(seeds: Vec<String>, commands: mpsc::Sender<Command>) {
     let mut last: BTreeMap<String, Vec<SocketAddr>> = BTreeMap::new();
-    let mut wait = HASTE;
+    let mut wait = FIRST_RETRY_PAUSE;
     loop {
         let mut found = BTreeMap::new();
         let mut answered = true;
@@ -39,9 +39,9 @@ pub(super) async fn run(seeds: Vec<String>, commands: mpsc::Sender<Command>) {
                 return;
             }
             last = found;
-            wait = HASTE;
+            wait = FIRST_RETRY_PAUSE;
         }
-        wait = if answered { CALM } else { (wait * 2).min(CALM) };
+        wait = if answered { REFRESH_INTERVAL } else { (wait * 2).min(REFRESH_INTERVAL) };
         tokio::time::sleep(wait).await;
     }
 }

@@ -13,7 +13,7 @@ mod fingerprint;
 mod interruption;
 mod mask;
 mod module;
-mod moving;
+mod module_run;
 mod output_tail;
 mod prepare;
 mod progress;
@@ -21,6 +21,7 @@ mod recorder;
 mod review;
 pub(super) mod run_user;
 mod secrets;
+mod state_migration;
 mod stopped;
 mod terraform_tools;
 mod unsaved_state;
@@ -38,7 +39,7 @@ pub(super) use self::authority::Authority;
 pub(super) use self::delegated::DelegatedRun;
 pub(super) use self::exec::Exits;
 pub(super) use self::interruption::Interruptions;
-use self::module::RunPurpose;
+use self::module_run::RunPurpose;
 pub(super) use self::progress::ProgressTable;
 pub(super) use self::secrets::{Environment, SecretsByRun};
 use self::stopped::Stopped;
@@ -63,22 +64,32 @@ use crate::terraform::{self, ConsulAccess};
 /// Executes runs. All runs share it.
 pub(super) struct Runner {
     pub(super) me: MemberId,
-    pub(super) guardian: Guardian,
-    pub(super) exits: Exits,
+    pub(super) processes: Processes,
     pub(super) authority: Authority,
     /// For the journal.
     pub(super) replica: Replica,
     pub(super) environment: Environment,
     pub(super) terraform: TerraformTools,
-    pub(super) metrics: Arc<Metrics>,
-    pub(super) logs: Arc<Logs>,
+    pub(super) observers: Observers,
     pub(super) state: StateAccess,
-    pub(super) progress: Arc<ProgressTable>,
     /// The waiting plans.
     pub(super) plans: Arc<Plans>,
     /// The leader's side of delegation on this agent.
     pub(super) leader: Arc<delegation::Leader>,
+}
+
+/// Starts the processes of runs, interrupts them, and receives their exits.
+pub(super) struct Processes {
+    pub(super) guardian: Guardian,
+    pub(super) exits: Exits,
     pub(super) interruptions: Interruptions,
+}
+
+/// Records the progress and the results of runs for people.
+pub(super) struct Observers {
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) logs: Arc<Logs>,
+    pub(super) progress: Arc<ProgressTable>,
     pub(super) traces: Traces,
 }
 
@@ -100,10 +111,10 @@ impl Runner {
     /// Executes a run, including both journal entries. Returns the fingerprint of its inputs too, if that is known.
     pub(super) async fn run(&self, start: &Start) -> (Outcome, Option<Fingerprint>) {
         let RunOutcome { outcome, fingerprint, end, begun, .. } = self.carry_out(start).await;
-        let journalled = self.enter_end(start, end).await;
+        let journalled = self.journal_end(start, end).await;
         let outcome = journal::outcome(outcome, journalled);
         self.report_end(&start.task, start.run, begun, &outcome);
-        self.traces.close(|run| run != start.run);
+        self.observers.traces.close(|run| run != start.run);
         (outcome, fingerprint)
     }
 
@@ -111,7 +122,7 @@ impl Runner {
     /// [`Runner::report_end`].
     pub(super) async fn carry_out(&self, start: &Start) -> RunOutcome {
         let mut carried = self.execute(start).await;
-        carried.exit_code = self.exits.take_code(start.run);
+        carried.exit_code = self.processes.exits.take_code(start.run);
         let mask = self.mask(start.run);
         if let Outcome::Failure(why) | Outcome::Interrupted(why) = &mut carried.outcome {
             // Secrets in the output of programs are already hidden, but this text may also contain values from the
@@ -119,7 +130,7 @@ impl Runner {
             *why = mask.hide_text(why);
         }
         self.environment.known.forget(start.run);
-        if let Some(live) = self.logs.of(start.run) {
+        if let Some(live) = self.observers.logs.of(start.run) {
             live.note(&ended(&carried.outcome));
         }
         carried
@@ -129,7 +140,7 @@ impl Runner {
         let (task, begun) = (start.task.clone(), clock::now().mono);
         if let Err(stopped) = self.secrets(start).await {
             self.count_start(start);
-            self.traces.open(start, begun);
+            self.observers.traces.open(start, begun);
             return RunOutcome {
                 task,
                 outcome: stopped.into(),
@@ -140,9 +151,9 @@ impl Runner {
             };
         }
         // The fingerprint is needed before the start only if the run is skipped when nothing has changed.
-        let looks = start.trigger == Trigger::DriftCheck;
-        let known = match start.unless.filter(|_| !looks) {
-            Some(_) => match self.leashed(start, async { Ok(self.fingerprint(start).await) }).await {
+        let is_drift_check = start.trigger == Trigger::DriftCheck;
+        let known = match start.unless.filter(|_| !is_drift_check) {
+            Some(_) => match self.interruptible(start, async { Ok(self.fingerprint(start).await) }).await {
                 Ok(fingerprint) => Some(fingerprint),
                 Err(stopped) => {
                     return RunOutcome {
@@ -171,13 +182,13 @@ impl Runner {
             };
         }
         self.count_start(start);
-        self.traces.open(start, begun);
+        self.observers.traces.open(start, begun);
         let trigger = start.trigger.as_str();
         let tried = if start.attempt == 0 { String::new() } else { format!(", retry {}", start.attempt) };
         let began = format!("run {} of {task} by {}, epoch {}: {trigger}{tried}", start.run, self.me, start.epoch);
-        self.logs.begin(&task, start.run).note(&began);
-        let purpose = if looks { RunPurpose::Drift } else { RunPurpose::Apply };
-        let journalled = self.journalled(start, purpose, known.is_none() && !looks).await;
+        self.observers.logs.begin(&task, start.run).note(&began);
+        let purpose = if is_drift_check { RunPurpose::Drift } else { RunPurpose::Apply };
+        let journalled = self.journalled(start, purpose, known.is_none() && !is_drift_check).await;
         let fingerprint = known.unwrap_or(journalled.fingerprint);
         RunOutcome {
             task,
@@ -192,7 +203,7 @@ impl Runner {
     /// Counts a started run. Only the leader counts, even if another member executes the run.
     fn count_start(&self, start: &Start) {
         if !self.authority.is_lent(start.run) {
-            self.metrics.run_started(&start.task);
+            self.observers.metrics.run_started(&start.task);
         }
     }
 
@@ -208,8 +219,8 @@ impl Runner {
             Outcome::Cancelled(_) => Counted::Cancelled,
             Outcome::TimedOut(_) => Counted::TimedOut,
         };
-        self.metrics.run_finished(task, counted, took);
-        self.traces.over(run, outcome);
+        self.observers.metrics.run_finished(task, counted, took);
+        self.observers.traces.over(run, outcome);
         let seconds = format!("{:.3}", took.as_secs_f64());
         if *outcome == Outcome::Success {
             info!(task, %run, seconds, "task completed");
@@ -228,7 +239,7 @@ impl Runner {
         }
         let purpose = if prepare { RunPurpose::Prepare } else { RunPurpose::Inspect };
         let outcome = self.inspected(start, purpose).await;
-        self.exits.take_code(start.run);
+        self.processes.exits.take_code(start.run);
         self.environment.known.forget(start.run);
         outcome
     }
@@ -237,15 +248,15 @@ impl Runner {
         if let Err(stopped) = self.secrets(start).await {
             return Err(ChangeError::Failed(stopped.text().to_owned()));
         }
-        self.traces.open(start, clock::now().mono);
+        self.observers.traces.open(start, clock::now().mono);
         let JournalledRun { mut outcome, plan, end, .. } = self.journalled(start, purpose, false).await;
         if let Outcome::Failure(why) | Outcome::Interrupted(why) = &mut outcome {
             *why = self.mask(start.run).hide_text(why);
         }
-        let journalled = self.enter_end(start, end).await;
+        let journalled = self.journal_end(start, end).await;
         let outcome = journal::outcome(outcome, journalled);
-        self.traces.over(start.run, &outcome);
-        self.traces.close(|run| run != start.run);
+        self.observers.traces.over(start.run, &outcome);
+        self.observers.traces.close(|run| run != start.run);
         match outcome {
             Outcome::Success | Outcome::Unchanged | Outcome::Planned(_) | Outcome::Drifted(_) => {
                 Ok(plan.map_or_else(Plan::default, |plan| Plan { changes_present: plan.changes, text: plan.text }))
@@ -260,7 +271,7 @@ impl Runner {
     /// entry.
     async fn journalled(&self, start: &Start, purpose: RunPurpose, asks_fingerprint: bool) -> JournalledRun {
         let over = |outcome| JournalledRun { outcome, plan: None, end: None, fingerprint: None };
-        let interruption = self.interruptions.of(start.run);
+        let interruption = self.processes.interruptions.of(start.run);
         interruption.begin(start.spec.timeout);
         let is_lent = self.authority.is_lent(start.run);
         let live = if is_lent { Ok(()) } else { self.authority.own_lease(start.epoch).map(|_| ()) };
@@ -278,20 +289,20 @@ impl Runner {
         let begun = clock::now().mono;
         let since = || clock::now().mono.saturating_sub(begun);
         let journal = async {
-            let span = self.traces.span(start.run, "journal");
+            let span = self.observers.traces.span(start.run, "journal");
             let entered = self.begin(start, &entered, purpose != RunPurpose::Apply, is_lent).await;
             span.end(entered.as_ref().err().map(String::as_str));
             (entered, since())
         };
         let ready = async {
-            let span = self.traces.span(start.run, "prepare");
+            let span = self.observers.traces.span(start.run, "prepare");
             let ready = Box::pin(self.prepare(start)).await;
             let why = ready.as_ref().err().map(|stopped| self.mask(start.run).hide_text(stopped.text()));
             span.end(why.as_deref());
             (ready, since())
         };
         let asked = async { if asks_fingerprint { self.fingerprint(start).await } else { None } };
-        let fingerprint = async { self.leashed(start, async { Ok(asked.await) }).await.unwrap_or_default() };
+        let fingerprint = async { self.interruptible(start, async { Ok(asked.await) }).await.unwrap_or_default() };
         let ((written, journal), (ready, prepared), fingerprint) = tokio::join!(journal, ready, fingerprint);
         if let Err(why) = written {
             self.discard(start, ready);
@@ -334,15 +345,15 @@ impl Runner {
     }
 
     /// Journals the end of a run separately from its event.
-    async fn enter_end(&self, start: &Start, end: Option<Entered>) -> Result<(), ProposeError> {
+    async fn journal_end(&self, start: &Start, end: Option<Entered>) -> Result<(), ProposeError> {
         let Some(end) = end else { return Ok(()) };
-        let span = self.traces.span(start.run, "event");
-        let entered = self.enter(&end, &start.task).await;
+        let span = self.observers.traces.span(start.run, "event");
+        let entered = self.write_journal(&end, &start.task).await;
         span.end(entered.as_ref().err().map(ToString::to_string).as_deref());
         entered
     }
 
-    async fn enter(&self, entered: &Entered, task: &str) -> Result<(), ProposeError> {
+    async fn write_journal(&self, entered: &Entered, task: &str) -> Result<(), ProposeError> {
         let entries: Vec<Entry> = entered.entry(task).into_iter().collect();
         self.replica.propose(entered.epoch, entries).await
     }
@@ -450,5 +461,5 @@ struct FinishedRun {
 /// Work that is ready to start.
 enum Ready {
     Command(Box<Spawn>),
-    Module(Box<module::Ready>),
+    Module(Box<module_run::PreparedWorkspace>),
 }

@@ -78,60 +78,102 @@ pub struct Settings {
     pub mode: Mode,
     /// The name of the agent.
     pub id: MemberId,
-    /// The address of its API.
-    pub api_addr: SocketAddr,
-    /// The host name of its API for people; may be empty.
-    pub address: String,
-    /// The access rules; `None`: no access control.
-    pub access: Option<access::Rules>,
-    /// The directory of its durable state.
-    pub data_dir: PathBuf,
-    /// The directory for tasks whose directories have their names.
-    pub working_dir: PathBuf,
+    /// The API of the agent.
+    pub api: ApiSettings,
+    /// The data on disk.
+    pub storage: Storage,
     /// The cluster it belongs to; a cluster of one without `network`.
     pub cluster: cluster::Settings,
     /// The network settings; `None`: a single agent without connections.
     pub network: Option<Network>,
-    /// The tasks.
-    pub tasks: Vec<TaskSpec>,
-    /// The settings of Terraform.
-    pub terraform: terraform::Settings,
-    /// Whether a new leader runs every task, even if nothing has changed.
-    pub take_over_all: bool,
+    /// Which tasks exist, and when they run.
+    pub tasks: TaskSettings,
+    /// Where and how runs execute.
+    pub runs: RunSettings,
+    /// Notices and traces.
+    pub reporting: Reporting,
+    /// The witness in Consul, which has the third vote of two agents.
+    pub tiebreaker: Option<tiebreaker::Settings>,
+}
+
+/// The API of the agent.
+#[derive(Debug, Clone)]
+pub struct ApiSettings {
+    /// The address of its API.
+    pub addr: SocketAddr,
+    /// The host name of its API for people; may be empty.
+    pub host: String,
+    /// The access rules; `None`: no access control.
+    pub access: Option<access::Rules>,
+    /// Converts the task objects of the API.
+    pub objects: Arc<dyn TaskObjects>,
+}
+
+/// The data on disk.
+#[derive(Debug, Clone)]
+pub struct Storage {
+    /// The directory of its durable state.
+    pub data_dir: PathBuf,
     /// The keys for stored data.
     pub at_rest: at_rest::Source,
+}
+
+/// Which tasks exist, and when they run.
+#[derive(Debug, Clone)]
+pub struct TaskSettings {
+    /// The tasks.
+    pub specs: Vec<TaskSpec>,
+    /// Reads the files again; `None`: there are none.
+    pub reload: Option<Arc<dyn Reload>>,
+    /// The settings of Consul, for the tasks that use it.
+    pub consul: Option<source::consul::Settings>,
+    /// Whether a new leader runs every task, even if nothing has changed.
+    pub take_over_all: bool,
     /// Limit of simultaneous runs.
     pub max_parallel: usize,
+}
+
+/// Where and how runs execute.
+#[derive(Debug, Clone)]
+pub struct RunSettings {
     /// Whether the leader or all members execute runs.
     pub executors: Executors,
     /// The properties of this agent as an executor.
     pub executor: Executor,
+    /// The directory for tasks whose directories have their names.
+    pub working_dir: PathBuf,
     /// Limits for the logs of runs.
-    pub runs: LogBounds,
-    /// Terraform's access to Consul for its state, if needed.
-    pub consul_backend: Option<terraform::ConsulAccess>,
-    /// The receivers of notices.
-    pub notify: Vec<crate::notify::Settings>,
-    /// The collector of traces.
-    pub telemetry: Option<crate::telemetry::Settings>,
-    /// The witness in Consul, which has the third vote of two agents.
-    pub tiebreaker: Option<tiebreaker::Settings>,
-    /// The settings of Consul, for the tasks that use it.
-    pub consul: Option<source::consul::Settings>,
-    /// Converts the task objects of the API.
-    pub objects: Arc<dyn TaskObjects>,
-    /// Reads the files again; `None`: there are none.
-    pub reload: Option<Arc<dyn Reload>>,
+    pub logs: LogBounds,
     /// The path of this program, to start the guardian.
     pub exe: PathBuf,
+    /// The settings of Terraform.
+    pub terraform: terraform::Settings,
+    /// Terraform's access to Consul for its state, if needed.
+    pub consul_backend: Option<terraform::ConsulAccess>,
+    /// The environment variables and secrets of runs.
+    pub environment: RunEnvironment,
+}
+
+/// The environment variables and secrets of runs.
+#[derive(Debug, Clone)]
+pub struct RunEnvironment {
     /// The environment that runs inherit from, as far as they may.
-    pub environment: Vec<(OsString, OsString)>,
+    pub inherited: Vec<(OsString, OsString)>,
     /// Names of variables with the agent's own secrets. A run gets them only if its configuration names them.
     pub own_secrets: BTreeSet<String>,
     /// The global `run_env`.
     pub run_env: RunEnv,
     /// Fills in templates.
     pub secrets: Arc<dyn Secrets>,
+}
+
+/// Notices and traces.
+#[derive(Debug, Clone)]
+pub struct Reporting {
+    /// The receivers of notices.
+    pub notify: Vec<crate::notify::Settings>,
+    /// The collector of traces.
+    pub telemetry: Option<crate::telemetry::Settings>,
 }
 
 /// Time for which a shutdown waits for the successor.

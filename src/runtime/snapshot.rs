@@ -189,8 +189,8 @@ mod tests {
         let seen = see(1, None, MemberState::Suspect);
         assert!(seen[0].until.is_some() && seen[0].end == "no majority");
         let seen = see(2, Some("a2"), MemberState::Down);
-        let story: Vec<_> = seen.iter().map(|it| (it.leader.as_str(), it.epoch.0, it.end.as_str())).collect();
-        assert_eq!(story, [("a1", 1, "a1 is down"), ("a2", 2, "")]);
+        let history: Vec<_> = seen.iter().map(|it| (it.leader.as_str(), it.epoch.0, it.end.as_str())).collect();
+        assert_eq!(history, [("a1", 1, "a1 is down"), ("a2", 2, "")]);
         assert_eq!((seen[1].why.as_str(), seen[1].until), ("a1 is down", None));
         see(2, None, MemberState::Down);
         assert_eq!(see(3, Some("a2"), MemberState::Down)[1].end, "its lease was lost for a while");

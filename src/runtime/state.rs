@@ -8,6 +8,7 @@
 //!
 //! Forwarding and repeating requests: `StateService` and its callers.
 
+mod calls;
 pub mod relay;
 pub mod service;
 
@@ -31,7 +32,7 @@ use crate::state::{
 };
 
 /// The number of locks. Tasks share them by the hash of their name, so that requests with invented names use no memory.
-const TURNS: usize = 64;
+const LOCK_STRIPES: usize = 64;
 
 /// Registers with their keys, sorted.
 pub type Listed = Result<Vec<(String, Vec<u8>)>, Unreadable>;
@@ -97,7 +98,7 @@ pub struct StateHandler<R> {
 impl<R: Registers> StateHandler<R> {
     /// Answers with these registers. In mode `alive` no state is kept, and the answers say why.
     pub fn new(registers: R, mode: LeadershipMode) -> Self {
-        let turns = (0..TURNS).map(|_| Turn::new(())).collect();
+        let turns = (0..LOCK_STRIPES).map(|_| Turn::new(())).collect();
         Self { registers, mode, turns }
     }
 
@@ -118,7 +119,7 @@ impl<R: Registers> StateHandler<R> {
     }
 
     fn turn(&self, task: &str) -> &Turn<()> {
-        &self.turns[usize::from(blake3::hash(task.as_bytes()).as_bytes()[0]) % TURNS]
+        &self.turns[usize::from(blake3::hash(task.as_bytes()).as_bytes()[0]) % LOCK_STRIPES]
     }
 
     /// Answers one request. [`StateAnswer::NoLeader`]: this agent does not lead, or not any more.

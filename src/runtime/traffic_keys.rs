@@ -23,7 +23,7 @@ impl TrafficKeys {
         let own = configured.clone().map(|configured| {
             let stored = stored.and_then(read);
             let (own, told) = OwnKeys::new(configured, stored);
-            told.iter().for_each(tell);
+            told.iter().for_each(log_configured);
             own
         });
         let ring = own.as_ref().map(|own| own.ring().clone());
@@ -102,7 +102,7 @@ pub(super) fn read(value: &[u8]) -> Option<Agreed> {
         .ok()
 }
 
-fn tell(what: &Configured) {
+fn log_configured(what: &Configured) {
     match what {
         Configured::Removed(key) => warn!(
             %key,

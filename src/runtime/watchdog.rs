@@ -10,7 +10,7 @@ use super::request::Request;
 
 /// The longest time in which a healthy agent answers. A busy machine may need long, and the watchdog has its own
 /// timeout.
-const PATIENCE: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// No register has this prefix, so the answer is empty.
 const NO_KEY: &str = "pulse/";
 
@@ -30,6 +30,6 @@ impl Watchdog {
                 && answer.await.is_ok()
                 && self.replica.answers(NO_KEY).await
         };
-        tokio::time::timeout(PATIENCE, both).await.unwrap_or(false)
+        tokio::time::timeout(RESPONSE_TIMEOUT, both).await.unwrap_or(false)
     }
 }

@@ -44,7 +44,7 @@ impl Lock {
 impl Lock {
     /// Checks whether the lock is free, and keeps others from taking it until the result is dropped. `None`: there is
     /// no lock file.
-    pub(super) fn look(data_dir: &Path) -> Result<Option<Self>, OpenError> {
+    pub(super) fn probe(data_dir: &Path) -> Result<Option<Self>, OpenError> {
         let path = data_dir.join(FILE);
         let failed = |source: io::Error| OpenError::Io { path: path.clone(), source };
         let file = match File::open(&path) {

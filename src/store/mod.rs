@@ -177,7 +177,7 @@ impl Store {
     /// Whether [`Self::open`] would take this directory now. Nothing is made or changed.
     pub fn check(data_dir: &Path, id: &MemberId) -> Result<(), OpenError> {
         check_directory(data_dir).map_err(|source| OpenError::Io { path: data_dir.to_owned(), source })?;
-        let _lock = Lock::look(data_dir)?;
+        let _lock = Lock::probe(data_dir)?;
         let path = data_dir.join(FILE);
         if path.try_exists().map_err(|source| OpenError::Io { path: path.clone(), source })? {
             of_agent(&path, id)?;
@@ -187,7 +187,7 @@ impl Store {
 
     /// The id of the agent to which this directory belongs; `None`: there is no data yet. Changes nothing.
     pub fn owner(data_dir: &Path) -> Result<Option<MemberId>, OpenError> {
-        let _lock = Lock::look(data_dir)?;
+        let _lock = Lock::probe(data_dir)?;
         let path = data_dir.join(FILE);
         if !path.try_exists().map_err(|source| OpenError::Io { path: path.clone(), source })? {
             return Ok(None);

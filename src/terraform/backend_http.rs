@@ -64,7 +64,7 @@ pub fn env_for_run(
 /// The end of the name of a file beside a state that was picked up and is not reported yet.
 const UNREPORTED: &str = ".unreported";
 
-/// Most states of one task that are reported at the same time.
+/// Limit of states of one task that are reported at the same time.
 const REPORTED_MAX: usize = 16;
 
 /// A state that a run could not write.

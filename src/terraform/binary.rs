@@ -138,7 +138,7 @@ pub async fn find(settings: &Settings, path_env: &str) -> Result<Binary, BinaryE
         Some(version) => version,
         // 0.12 and older do not know -json. The second call is only for the version in the error.
         None => parse_version(&run_version(&path, &["version"]).await?.stdout)
-            .ok_or_else(|| BinaryError::NoVersion { path: path.clone(), said: said(&output) })?,
+            .ok_or_else(|| BinaryError::NoVersion { path: path.clone(), said: output_excerpt(&output) })?,
     };
     if !version.at_least(OLDEST.0, OLDEST.1) {
         return Err(BinaryError::TooOld { path, version });
@@ -242,7 +242,7 @@ fn parse_version(stdout: &[u8]) -> Option<Version> {
     matches!(name, "Terraform" | "OpenTofu").then(|| version.trim().parse().ok()).flatten()
 }
 
-fn said(output: &Output) -> String {
+fn output_excerpt(output: &Output) -> String {
     let text = if output.stdout.is_empty() { &output.stderr } else { &output.stdout };
     let text: String = String::from_utf8_lossy(text).chars().take(200).collect();
     format!("{} ({})", text.trim().escape_debug(), output.status)

@@ -25,7 +25,7 @@ use crate::task::spec::{TaskSpec, TerraformWork};
 use super::directory::read_regular;
 use super::{Binary, Chosen, Inputs, Settings, workspace};
 
-/// Most files, bytes and levels of directories of local modules that are read.
+/// Limit of files, bytes and levels of directories of local modules that are read.
 const FILES_MAX: usize = 10_000;
 const BYTES_MAX: u64 = 64 * 1024 * 1024;
 const DEPTH_MAX: usize = 32;

@@ -33,16 +33,17 @@ pub mod hcl;
 pub mod initialised;
 pub mod inputs;
 pub mod install;
+pub mod last_backend;
 pub mod literal;
 pub mod module_variables;
 pub mod plan_json;
-pub mod recorded;
 pub mod run;
 pub mod settings;
 pub mod steps;
 pub mod version;
 pub mod workspace;
 
+mod arguments;
 mod diagnostics;
 pub mod directory;
 #[cfg(test)]

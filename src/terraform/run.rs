@@ -18,12 +18,15 @@
 //! The backend `pg` has one lock for the creation of all workspaces. Every step that locks a state takes it for a
 //! moment, and fails if another task has it. Such a step has done nothing and is repeated after [`Action::Wait`].
 //!
-//! If the caller has found the state of the task in an earlier backend ([`super::recorded`]), `state push` stores it
-//! before `validate`. A newer version in the new backend is not replaced: the run continues with that one. With an
+//! If the caller has found the state of the task in an earlier backend ([`super::last_backend`]), `state push` stores
+//! it before `validate`. A newer version in the new backend is not replaced: the run continues with that one. With an
 //! unrelated state there, the run fails, because only people know which one is right.
+
+mod step_output;
 
 use std::time::Duration;
 
+use self::step_output::StepOutput;
 use super::Binary;
 use super::diagnostics::{self, Validation};
 use super::events;
@@ -109,23 +112,42 @@ pub struct Run {
     binary: Binary,
     task: String,
     stage: Stage,
+    setup: Setup,
+    findings: Findings,
+    collisions: Collisions,
+    purpose: RunPurpose,
+    /// A check for drift also asks what a run would change.
+    asks_plan: bool,
+}
+
+/// Decides the steps before `validate`.
+#[derive(Debug, Clone)]
+struct Setup {
     /// `init` ran, or runs, in this run.
     initialises: bool,
     /// The error of `init` after which the missing workspace was made. That is done only once.
     rescued: Option<String>,
-    warnings: Vec<String>,
-    /// How often the lock for new workspaces was taken, and whether the wait for it is still to come.
-    collisions: u32,
-    waits: bool,
-    purpose: RunPurpose,
+    /// The backend has workspaces.
     workspaces: bool,
     /// There is a state from an earlier backend to store.
     pushes: bool,
+}
+
+/// The steps that failed because another task had the lock for new workspaces.
+#[derive(Debug, Clone, Default)]
+struct Collisions {
+    count: u32,
+    /// The wait after the last collision is still to come.
+    waits: bool,
+}
+
+/// The results of the steps, for the caller.
+#[derive(Debug, Clone, Default)]
+struct Findings {
+    warnings: Vec<String>,
     plan: Option<Plan>,
     /// Why the approved plan could not be applied any more.
     stale: Option<String>,
-    /// A check for drift also asks what a run would change.
-    asks_plan: bool,
     /// The result of a check for drift.
     drift: Option<String>,
 }
@@ -138,81 +160,74 @@ impl Run {
             binary,
             task: task.to_owned(),
             stage: Stage::At(first),
-            initialises: init_needed,
-            rescued: None,
-            warnings: Vec::new(),
-            collisions: 0,
-            waits: false,
+            setup: Setup { initialises: init_needed, rescued: None, workspaces: true, pushes: false },
+            findings: Findings::default(),
+            collisions: Collisions::default(),
             purpose: RunPurpose::Apply,
-            workspaces: true,
-            pushes: false,
-            plan: None,
-            stale: None,
             asks_plan: false,
-            drift: None,
         }
     }
 
     /// The same, but it plans and changes nothing. [`Self::plan`] has the result.
     #[must_use]
     pub fn inspecting(self) -> Self {
-        self.aiming(RunPurpose::Plan)
+        self.with_purpose(RunPurpose::Plan)
     }
 
     /// The same, but it stops at its plan, which is then applied or left.
     #[must_use]
     pub fn reviewed(self) -> Self {
-        self.aiming(RunPurpose::Review)
+        self.with_purpose(RunPurpose::Review)
     }
 
     /// The same, but it applies the plan that is in [`super::steps::PLAN_FILE`].
     #[must_use]
     pub fn approved(self) -> Self {
-        self.aiming(RunPurpose::Approved)
+        self.with_purpose(RunPurpose::Approved)
     }
 
     /// The same, but it only looks for drift: whether real resources differ from the state and, with `asks_plan`, from
     /// the configuration. [`Self::drift`] has the result.
     #[must_use]
     pub fn looking_for_drift(mut self, asks_plan: bool) -> Self {
-        self.asks_plan = asks_plan || !self.tells_refresh();
-        self.aiming(RunPurpose::Drift)
+        self.asks_plan = asks_plan || !self.supports_refresh_only();
+        self.with_purpose(RunPurpose::Drift)
     }
 
     /// `plan -refresh-only` came with Terraform 0.15.4. It is used from 1.0 on.
-    fn tells_refresh(&self) -> bool {
+    fn supports_refresh_only(&self) -> bool {
         self.binary.version.at_least(1, 0)
     }
 
     /// The drift that was found, for people; `None`: there is none.
     pub fn drift(&self) -> Option<&str> {
-        self.drift.as_deref()
+        self.findings.drift.as_deref()
     }
 
     /// The same, but it ends when everything is initialised and valid, as for a task that is disabled.
     #[must_use]
     pub fn preparing(self) -> Self {
-        self.aiming(RunPurpose::Prepare)
+        self.with_purpose(RunPurpose::Prepare)
     }
 
     /// The same, for a backend that knows no workspaces ([`super::Chosen::has_workspaces`]).
     #[must_use]
     pub fn without_workspaces(mut self) -> Self {
-        self.workspaces = false;
+        self.setup.workspaces = false;
         self
     }
 
     /// The same, but it first stores the state that is in [`super::steps::EARLIER_FILE`]. It must begin with `init`.
     #[must_use]
     pub fn with_earlier_state(mut self) -> Self {
-        debug_assert!(self.initialises, "the state is stored after `init`");
-        self.pushes = true;
+        debug_assert!(self.setup.initialises, "the state is stored after `init`");
+        self.setup.pushes = true;
         self
     }
 
-    fn aiming(mut self, purpose: RunPurpose) -> Self {
+    fn with_purpose(mut self, purpose: RunPurpose) -> Self {
         self.purpose = purpose;
-        if !self.initialises {
+        if !self.setup.initialises {
             self.stage = self.last();
         }
         self
@@ -234,17 +249,17 @@ impl Run {
 
     /// Why the approved plan could not be applied any more, in Terraform's words. The run then makes a new one.
     pub fn stale(&self) -> Option<&str> {
-        self.stale.as_deref()
+        self.findings.stale.as_deref()
     }
 
     /// The plan of an inspection or of a reviewed run, as soon as it is made.
     pub fn plan(&self) -> Option<&Plan> {
-        self.plan.as_ref()
+        self.findings.plan.as_ref()
     }
 
     /// The stage after the workspace is selected.
     fn selected(&self) -> Stage {
-        Stage::At(if self.pushes { StepKind::StatePush } else { StepKind::Validate })
+        Stage::At(if self.setup.pushes { StepKind::StatePush } else { StepKind::Validate })
     }
 
     /// The stage after everything is prepared.
@@ -254,7 +269,7 @@ impl Run {
             RunPurpose::Prepare => Stage::Over(Ok(())),
             RunPurpose::Review => Stage::At(StepKind::SavePlan),
             RunPurpose::Approved => Stage::At(StepKind::ApplyPlan),
-            RunPurpose::Drift if self.tells_refresh() => Stage::At(StepKind::PlanRefresh),
+            RunPurpose::Drift if self.supports_refresh_only() => Stage::At(StepKind::PlanRefresh),
             RunPurpose::Plan | RunPurpose::Drift => Stage::At(StepKind::Plan),
         }
     }
@@ -262,8 +277,8 @@ impl Run {
     /// The next action. Until [`Self::handle_exit`] is called, it is the same step again.
     #[expect(clippy::should_implement_trait, reason = "no iterator: it alternates with handle_exit and never ends")]
     pub fn next(&mut self) -> Action {
-        if std::mem::take(&mut self.waits) {
-            return Action::Wait(COLLISION_WAIT * self.collisions.min(8));
+        if std::mem::take(&mut self.collisions.waits) {
+            return Action::Wait(COLLISION_WAIT * self.collisions.count.min(8));
         }
         match &self.stage {
             Stage::At(kind) => Action::Exec(steps::step(&self.binary, &self.task, *kind)),
@@ -284,7 +299,7 @@ impl Run {
 
     /// The warnings of `validate` since the last call, for the log.
     pub fn take_warnings(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.warnings)
+        std::mem::take(&mut self.findings.warnings)
     }
 
     /// The step that [`Self::next`] gave has ended. After the end of the run this changes nothing.
@@ -299,161 +314,111 @@ impl Run {
         // Other steps write errors to standard error. Here they are in the events.
         let told = if step.events { events::errors(&printed) } else { String::new() };
         let stderr = told + &String::from_utf8_lossy(stderr);
-        let said = StepOutput { stdout: &printed, stderr: &stderr };
+        let output = StepOutput { stdout: &printed, stderr: &stderr };
         let ended_by_itself = matches!(exit, Exit::Code(_));
         let ok = matches!(exit, Exit::Code(code) if step.ok_exit_codes.contains(&code))
-            || ended_by_itself && step.tolerated.iter().any(|text| said.contains(text));
+            || ended_by_itself && step.tolerated.iter().any(|text| output.contains(text));
         if !ok
             && ended_by_itself
-            && self.collisions < COLLISIONS_MAX
-            && said.collides()
-            && !events::applies(said.stdout)
+            && self.collisions.count < COLLISIONS_MAX
+            && output.collides()
+            && !events::applies(output.stdout)
         {
-            self.collisions += 1;
-            self.waits = true;
+            self.collisions.count += 1;
+            self.collisions.waits = true;
             return;
         }
         self.stage = match kind {
             _ if rescue && ok => Stage::At(StepKind::Init),
             // The reason is the error of `init`, not the failed attempt to make the workspace.
-            _ if rescue => Stage::Over(Err(self.rescued.take().unwrap_or_default())),
-            StepKind::Init if ok && !self.workspaces => self.selected(),
+            _ if rescue => Stage::Over(Err(self.setup.rescued.take().unwrap_or_default())),
+            StepKind::Init if ok && !self.setup.workspaces => self.selected(),
             StepKind::Init if ok => Stage::At(StepKind::WorkspaceNew),
             StepKind::Init
-                if ended_by_itself && self.workspaces && self.rescued.is_none() && said.misses_workspace() =>
+                if ended_by_itself
+                    && self.setup.workspaces
+                    && self.setup.rescued.is_none()
+                    && output.misses_workspace() =>
             {
-                self.rescued = Some(self.failure(kind, exit, &said));
+                self.setup.rescued = Some(self.failure(kind, exit, &output));
                 Stage::Rescue
             }
             StepKind::WorkspaceNew if ok => Stage::At(StepKind::WorkspaceSelect),
             StepKind::WorkspaceSelect if ok => self.selected(),
             StepKind::StatePush if ok => Stage::Pushed(None),
-            StepKind::StatePush if ended_by_itself && said.has_newer_state() => Stage::Pushed(Some(tail(said.stderr))),
-            StepKind::Validate if ended_by_itself => self.validated(exit, &said),
+            StepKind::StatePush if ended_by_itself && output.has_newer_state() => {
+                Stage::Pushed(Some(tail(output.stderr)))
+            }
+            StepKind::Validate if ended_by_itself => self.validated(exit, &output),
             StepKind::PlanRefresh if ok => {
                 if exit == Exit::Code(2) {
-                    self.drift = Some("objects have changed outside of Terraform".to_owned());
+                    self.findings.drift = Some("objects have changed outside of Terraform".to_owned());
                 }
                 if self.asks_plan { Stage::At(StepKind::Plan) } else { Stage::Over(Ok(())) }
             }
             StepKind::Plan if ok && self.purpose == RunPurpose::Drift => {
                 if exit == Exit::Code(2) {
                     let would = printed.lines().find(|line| line.starts_with("Plan: ")).unwrap_or("outputs differ");
-                    let outside = self.drift.take().map_or_else(String::new, |text| format!("{text}; "));
-                    self.drift = Some(format!("{outside}a run would change something: {}", would.trim()));
+                    let outside = self.findings.drift.take().map_or_else(String::new, |text| format!("{text}; "));
+                    self.findings.drift = Some(format!("{outside}a run would change something: {}", would.trim()));
                 }
                 Stage::Over(Ok(()))
             }
             StepKind::Plan if ok => {
-                self.plan = Some(Plan { text: printed.trim().to_owned(), changes: exit == Exit::Code(2) });
+                self.findings.plan = Some(Plan { text: printed.trim().to_owned(), changes: exit == Exit::Code(2) });
                 Stage::Over(Ok(()))
             }
             StepKind::SavePlan if ok => {
                 let changes = exit == Exit::Code(2);
-                self.plan = Some(Plan { text: printed.trim().to_owned(), changes });
+                self.findings.plan = Some(Plan { text: printed.trim().to_owned(), changes });
                 if changes { Stage::At(StepKind::ShowPlan) } else { Stage::Over(Ok(())) }
             }
             StepKind::ShowPlan if ok => Stage::Review,
             StepKind::Apply | StepKind::ApplyPlan if ok => Stage::Over(Ok(())),
             StepKind::Apply | StepKind::ApplyPlan | StepKind::Plan | StepKind::PlanRefresh | StepKind::SavePlan
-                if ended_by_itself && !self.initialises && said.wants_init() =>
+                if ended_by_itself && !self.setup.initialises && output.wants_init() =>
             {
-                self.initialises = true;
+                self.setup.initialises = true;
                 Stage::At(StepKind::Init)
             }
             StepKind::ApplyPlan
                 if ended_by_itself
                     && self.purpose == RunPurpose::Approved
-                    && said.finds_plan_stale()
-                    && !events::applies(said.stdout) =>
+                    && output.finds_plan_stale()
+                    && !events::applies(output.stdout) =>
             {
-                self.stale = Some(tail(said.stderr));
+                self.findings.stale = Some(tail(output.stderr));
                 self.purpose = RunPurpose::Review;
                 Stage::At(StepKind::SavePlan)
             }
-            _ => Stage::Over(Err(self.failure(kind, exit, &said))),
+            _ => Stage::Over(Err(self.failure(kind, exit, &output))),
         };
     }
 
-    fn validated(&mut self, exit: Exit, said: &StepOutput<'_>) -> Stage {
-        match diagnostics::verdict(&self.task, said.stdout) {
+    fn validated(&mut self, exit: Exit, output: &StepOutput<'_>) -> Stage {
+        match diagnostics::verdict(&self.task, output.stdout) {
             Some(Validation::Valid { warnings }) => {
-                self.warnings.extend(warnings);
+                self.findings.warnings.extend(warnings);
                 Stage::Remember
             }
             Some(Validation::Invalid { friendly: Some(text), .. }) => Stage::Over(Err(text)),
             Some(Validation::Invalid { friendly: None, text }) => {
                 Stage::Over(Err(format!("error tf-validate for '{}': {}", self.task, tail(&text))))
             }
-            None => Stage::Over(Err(self.failure(StepKind::Validate, exit, said))),
+            None => Stage::Over(Err(self.failure(StepKind::Validate, exit, output))),
         }
     }
 
-    fn failure(&self, kind: StepKind, exit: Exit, said: &StepOutput<'_>) -> String {
+    fn failure(&self, kind: StepKind, exit: Exit, output: &StepOutput<'_>) -> String {
         let how = match exit {
             Exit::Code(code) => format!("exit status {code}"),
             Exit::Signal(signal) => format!("ended by signal {signal}"),
         };
-        let text = if said.stderr.trim().is_empty() { said.stdout } else { said.stderr };
-        let is_double = kind == StepKind::StatePush && said.has_another_state();
+        let text = if output.stderr.trim().is_empty() { output.stdout } else { output.stderr };
+        let is_double = kind == StepKind::StatePush && output.has_another_state();
         let advice = if is_double { Some(TWO_STATES) } else { diagnostics::advice(text) };
         let text = format!("error tf-{} for '{}': {how}\n\n{}", kind.as_str(), self.task, tail(text));
         advice.map_or_else(|| text.trim_end().to_owned(), |advice| format!("{}\n\n{advice}", text.trim_end()))
-    }
-}
-
-/// What a step printed.
-struct StepOutput<'a> {
-    stdout: &'a str,
-    stderr: &'a str,
-}
-
-impl StepOutput<'_> {
-    fn contains(&self, text: &str) -> bool {
-        self.stderr.contains(text) || self.stdout.contains(text)
-    }
-
-    /// Whether `state push` says that the backend has a newer version of the state.
-    fn has_newer_state(&self) -> bool {
-        let words = self.stderr.split_whitespace().collect::<Vec<_>>().join(" ");
-        words.contains("over newer state")
-    }
-
-    /// Whether it says that the backend has a state which is neither newer nor older: another lineage or the same serial.
-    fn has_another_state(&self) -> bool {
-        let words = self.stderr.split_whitespace().collect::<Vec<_>>().join(" ");
-        words.contains("over unrelated state") || words.contains("cannot overwrite existing state with serial")
-    }
-
-    /// Whether another task has the lock of the backend `pg` for the creation of workspaces.
-    fn collides(&self) -> bool {
-        let words = self.stderr.split_whitespace().collect::<Vec<_>>().join(" ");
-        words.contains("Already locked for workspace creation")
-    }
-
-    /// Whether `init` says that the remembered workspace is not in the backend.
-    fn misses_workspace(&self) -> bool {
-        let words = self.stderr.split_whitespace().collect::<Vec<_>>().join(" ").to_lowercase();
-        // The text must follow the name of a workspace closely, because other things may be missing too.
-        let missing = |after: &str| {
-            let near = after.char_indices().nth(80).map_or(after, |(end, _)| &after[..end]);
-            near.contains("does not exist") || near.contains("doesn't exist")
-        };
-        words.contains("failed to select workspace") || words.split("workspace \"").skip(1).any(missing)
-    }
-
-    /// Whether `apply` says that a stored plan is out of date: the state has changed, or the plan was made by another
-    /// version or with other providers. Nothing was changed then.
-    fn finds_plan_stale(&self) -> bool {
-        let words = self.stderr.split_whitespace().collect::<Vec<_>>().join(" ").to_lowercase();
-        let texts = ["saved plan", "plan file", "planfile", "inconsistent dependency lock file"];
-        texts.iter().any(|text| words.contains(text))
-    }
-
-    /// Every message about a missing or outdated initialisation says which command to run.
-    fn wants_init(&self) -> bool {
-        let words = self.stderr.split_whitespace().collect::<Vec<_>>().join(" ");
-        ["terraform init", "tofu init"].iter().any(|command| words.contains(command))
     }
 }
 

@@ -141,7 +141,7 @@ pub fn step(binary: &Binary, task: &str, kind: StepKind) -> Step {
     let tolerated: &[&str] = if kind == StepKind::WorkspaceNew { &["already exists"] } else { &[] };
     let ok_exit_codes: &[i32] =
         if matches!(kind, StepKind::Plan | StepKind::PlanRefresh | StepKind::SavePlan) { &[0, 2] } else { &[0] };
-    let events = matches!(kind, StepKind::Apply | StepKind::ApplyPlan) && tells_events(binary);
+    let events = matches!(kind, StepKind::Apply | StepKind::ApplyPlan) && supports_json_events(binary);
     let program = std::iter::once(binary.path.clone().into_os_string());
     let argv = program.chain(words.iter().map(OsString::from)).chain(events.then(|| "-json".into()));
     let file: Option<OsString> = match kind {
@@ -155,7 +155,7 @@ pub fn step(binary: &Binary, task: &str, kind: StepKind) -> Step {
 }
 
 /// `apply -json` came with Terraform 0.15.3. It is used from 1.0 on. OpenTofu has always had it.
-fn tells_events(binary: &Binary) -> bool {
+fn supports_json_events(binary: &Binary) -> bool {
     binary.version.at_least(1, 0)
 }
 

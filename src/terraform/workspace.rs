@@ -30,7 +30,7 @@ use super::directory::{Directory, DirectoryError};
 use super::hcl::Body;
 use super::inputs::Inputs;
 use super::literal::LiteralError;
-use super::{Backend, Binary, Settings, recorded};
+use super::{Binary, Settings, last_backend};
 
 /// The oldest Terraform that a workspace accepts. There is no ceiling: see [`super::binary`].
 const REQUIRED_VERSION: &str = ">= 0.13.0";
@@ -123,7 +123,7 @@ pub fn write(
     state: &Chosen,
 ) -> Result<Written, WorkspaceError> {
     let files = files(task, work, inputs, binary, settings, state)?;
-    recorded::resume(dir)?;
+    last_backend::resume(dir)?;
     put(dir, files)
 }
 
@@ -213,11 +213,6 @@ pub fn by_env(
         Some((name, _)) => Err(WorkspaceError::TooLarge(name.trim_start_matches("TF_VAR_").to_owned())),
         None => Ok(values),
     }
-}
-
-/// The text of a file with this backend and nothing else.
-pub(super) fn backend_text(backend: &Backend) -> String {
-    main_tf::only_backend(backend).to_text()
 }
 
 fn header(task: &TaskSpec) -> Body {

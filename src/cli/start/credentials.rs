@@ -4,7 +4,7 @@
 pub(super) fn asked(settings: &crate::config::Settings, http: &crate::http::Settings) -> String {
     let certificates = http.tls.as_ref().is_some_and(|tls| tls.clients.is_some());
     let shows = if certificates { ", clients must show a certificate" } else { "" };
-    match (&settings.access, &http.admin) {
+    match (&settings.api.access, &http.admin) {
         (Some(rules), Some(admin)) => {
             format!(
                 "{shows}; access is controlled, default {:?}, {} for the local administrator",

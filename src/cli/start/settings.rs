@@ -13,7 +13,9 @@ use super::super::providers::{self, AtRun, TemplateClients};
 use super::super::service_manager;
 use crate::cluster::settings::{LeadershipMode, LeaseTiming, Profile, Timing};
 use crate::runtime::at_rest::Source;
-use crate::runtime::settings::{Mode, Network, Reload};
+use crate::runtime::settings::{
+    ApiSettings, Mode, Network, Reload, Reporting, RunEnvironment, RunSettings, Storage, TaskSettings,
+};
 use crate::runtime::tiebreaker;
 use crate::{cluster, config, http, runtime};
 
@@ -23,20 +25,20 @@ pub(super) fn of_http(settings: &config::Settings) -> http::Settings {
     let registration = settings.consul.as_ref().and_then(|consul| consul.registration.as_ref());
     let redirect = ha.is_some_and(|ha| ha.follower_requests == config::FollowerRequests::Redirect);
     http::Settings {
-        addr: settings.http_addr.clone(),
+        addr: settings.api.addr.clone(),
         allowed_hosts: ha.map(|ha| ha.instance_address.clone()).filter(|host| !host.is_empty()).into_iter().collect(),
         follower_requests: if redirect { http::FollowerRequests::Redirect } else { http::FollowerRequests::Forward },
-        tls: settings.http_tls.clone(),
-        limits: settings.http_limits,
+        tls: settings.api.tls.clone(),
+        limits: settings.api.limits,
         audit: None,
-        admin: settings.access.is_some().then(|| settings.data_dir.join(config::ADMIN_SOCKET)),
-        insecure: settings.insecure,
+        admin: settings.api.access.is_some().then(|| settings.data_dir.join(config::ADMIN_SOCKET)),
+        insecure: settings.api.insecure,
         service_name: registration.map_or_else(String::new, |it| it.service_name.clone()),
     }
 }
 
 /// A single agent has no successor that waits, so its lease is longer and survives a busy machine.
-fn alone() -> Timing {
+fn single_agent_timing() -> Timing {
     let lan = Profile::Lan.timing();
     let lease = LeaseTiming { grant: Duration::from_secs(6), renew: Duration::from_millis(1500), ..lan.lease };
     Timing { lease, ..lan }
@@ -67,7 +69,7 @@ pub(super) fn of_runtime(
         expect: 1,
         seeds: Vec::new(),
         mode: LeadershipMode::Quorum,
-        timing: alone(),
+        timing: single_agent_timing(),
         max_voters: 1,
         replace_after: Duration::MAX,
         role: AgentRole::Agent,
@@ -88,33 +90,39 @@ pub(super) fn of_runtime(
     Ok(runtime::Settings {
         mode: Mode::Daemon,
         cluster: settings.cluster.as_ref().map_or_else(single, |ha| ha.cluster.clone()),
-        address: settings.cluster.as_ref().map_or_else(String::new, |ha| ha.instance_address.clone()),
         network,
         // Other agents cannot reach a Unix socket, so they do not get its address.
-        api_addr: settings.http_addr.tcp().unwrap_or(std::net::SocketAddr::from(([127, 0, 0, 1], 0))),
-        access: settings.access,
-        data_dir: settings.data_dir,
-        tasks: settings.tasks,
-        terraform: settings.terraform,
-        consul_backend,
-        consul,
+        api: ApiSettings {
+            addr: settings.api.addr.tcp().unwrap_or(std::net::SocketAddr::from(([127, 0, 0, 1], 0))),
+            host: settings.cluster.as_ref().map_or_else(String::new, |ha| ha.instance_address.clone()),
+            access: settings.api.access,
+            objects: Arc::new(objects),
+        },
+        storage: Storage { data_dir: settings.data_dir, at_rest },
+        tasks: TaskSettings {
+            specs: settings.tasks,
+            reload,
+            consul,
+            take_over_all: settings.cluster.as_ref().is_some_and(|ha| ha.take_over_all),
+            max_parallel: usize::from(settings.runs.max_parallel),
+        },
         tiebreaker,
-        notify: settings.notify,
-        telemetry: settings.telemetry,
-        take_over_all: settings.cluster.as_ref().is_some_and(|ha| ha.take_over_all),
-        at_rest,
-        max_parallel: usize::from(settings.max_parallel),
-        working_dir: settings.working_dir,
-        executors: settings.executors,
-        executor: settings.executor,
-        runs: settings.runs,
-        reload,
-        objects: Arc::new(objects),
+        reporting: Reporting { notify: settings.reporting.notify, telemetry: settings.reporting.telemetry },
+        runs: RunSettings {
+            executors: settings.runs.executors,
+            executor: settings.runs.executor,
+            working_dir: settings.runs.working_dir,
+            logs: settings.runs.logs,
+            exe: std::env::current_exe().unwrap_or_else(|_| PathBuf::from("quorate")),
+            terraform: settings.terraform,
+            consul_backend,
+            environment: RunEnvironment {
+                inherited: env::all().into_iter().filter(|(name, _)| !is_of_service_manager(name)).collect(),
+                own_secrets: settings.env_names.own,
+                run_env: settings.runs.env,
+                secrets: Arc::new(secrets),
+            },
+        },
         id: settings.id,
-        exe: std::env::current_exe().unwrap_or_else(|_| PathBuf::from("quorate")),
-        environment: env::all().into_iter().filter(|(name, _)| !is_of_service_manager(name)).collect(),
-        own_secrets: settings.env_names.own,
-        run_env: settings.run_env,
-        secrets: Arc::new(secrets),
     })
 }

@@ -6,7 +6,7 @@ use super::super::address::Address;
 use super::super::client::Client;
 use super::super::color::clean;
 use super::super::output::{Failure, pretty, say};
-use super::ask::{Approval, indented};
+use super::confirm::{Approval, indented};
 use super::names::{encode, one_name};
 use crate::http::reply::{PlanNow, PlanText};
 
@@ -93,12 +93,12 @@ fn text(plan: &PlanText) -> String {
         clean(made),
         clean(agent),
         clean(trigger),
-        clean(&standing(&plan.plan)),
+        clean(&decision_text(&plan.plan)),
     )
 }
 
 /// The decision as text.
-pub(super) fn standing(plan: &PlanNow) -> String {
+pub(super) fn decision_text(plan: &PlanNow) -> String {
     match &plan.decision {
         None => "waits for approval".to_owned(),
         Some(decision) if decision.approved => format!("approved by {}", decision.by),

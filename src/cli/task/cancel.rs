@@ -15,10 +15,10 @@ use crate::http::reply::{TaskNow, TasksNow};
 use crate::runtime::clock;
 
 /// Interval of the requests for the state of the run.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Extra time after the grace of a run: for SIGKILL, the journal, and a failover.
-const REST: Duration = Duration::from_secs(30);
+const WAIT_AFTER_GRACE: Duration = Duration::from_secs(30);
 
 /// Flags of `task cancel`.
 #[derive(Debug, Args)]
@@ -55,13 +55,13 @@ pub(super) fn cancel(args: &CancelArgs) -> Result<(), Failure> {
         .and_then(|value| client.typed(&value))
         .map_err(|error| Failure::new(format!("unable to cancel '{shown}'\n{error}")))?;
     say(&format!("==> Cancelling '{shown}': {}\n", clean(&cancelled.message)))?;
-    let limit = grace(&cancelled.ends_within).saturating_add(REST);
+    let limit = grace(&cancelled.ends_within).saturating_add(WAIT_AFTER_GRACE);
     let begun = clock::now().mono;
     while clock::now().mono.saturating_sub(begun) < limit {
         if let Some(outcome) = outcome(&client, name, &cancelled.run.id)? {
             return say(&format!("==> '{shown}' cancel complete! {outcome}\n"));
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
     Err(Failure::new(format!(
         "the run of '{shown}' is cancelled, but has not ended yet\n'task show' shows when it has ended"

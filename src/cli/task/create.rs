@@ -13,7 +13,7 @@ use super::super::color::clean;
 use super::super::env::Environment;
 use super::super::exit::Exit;
 use super::super::output::{Failure, complain, pretty, say};
-use super::ask::{Approval, indented};
+use super::confirm::{Approval, indented};
 use crate::config::task_file;
 
 /// Flags of `task create`.

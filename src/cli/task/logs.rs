@@ -14,7 +14,7 @@ use super::{encode, one_name};
 use crate::http::reply::{RunShown, RunText, Runs};
 
 /// The trigger of a drift check.
-const LOOK: &str = "drift-check";
+const DRIFT_TRIGGER: &str = "drift-check";
 /// Number and pauses of the requests for the result of a run whose log is complete.
 const TOLD: (u32, Duration) = (50, Duration::from_millis(200));
 
@@ -67,7 +67,7 @@ pub(super) fn logs(args: &LogsArgs) -> Result<(), Failure> {
         Ok(Err(error)) => Err(Failure::new(format!("cannot write to standard output: {error}"))),
         Ok(Ok(())) if args.follow => went_well(&client, &run),
         Ok(Ok(())) => Ok(()),
-        Err(error) => Err(told(&error, name)),
+        Err(error) => Err(read_failure(&error, name)),
     }
 }
 
@@ -81,7 +81,7 @@ fn whole_id(client: &Client, wanted: &str, name: &str) -> Option<RunShown> {
 /// The log has ended. The result of the run is available a moment later.
 fn went_well(client: &Client, run: &RunShown) -> Result<(), Failure> {
     let is_look =
-        |run: &RunShown| run.state == "ended" && run.outcome.is_none() || run.trigger.as_deref() == Some(LOOK);
+        |run: &RunShown| run.state == "ended" && run.outcome.is_none() || run.trigger.as_deref() == Some(DRIFT_TRIGGER);
     if is_look(run) {
         return Ok(());
     }
@@ -105,13 +105,14 @@ fn verdict(id: &str, outcome: &str) -> Result<(), Failure> {
     }
 }
 
-fn told(error: &ClientError, name: &str) -> Failure {
+fn read_failure(error: &ClientError, name: &str) -> Failure {
     Failure::new(format!("unable to read the log of '{}'\n{error}", clean(name)))
 }
 
 fn runs(client: &Client, name: &str) -> Result<Vec<RunShown>, Failure> {
     let path = format!("/v1/runs?limit=1000&task={}", encode(name));
-    let runs: Runs = client.get(&path).and_then(|value| client.typed(&value)).map_err(|error| told(&error, name))?;
+    let runs: Runs =
+        client.get(&path).and_then(|value| client.typed(&value)).map_err(|error| read_failure(&error, name))?;
     Ok(runs.runs)
 }
 

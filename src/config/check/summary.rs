@@ -96,20 +96,20 @@ impl From<&Settings> for Summary {
         Self {
             id: settings.id.to_string(),
             role: settings.role().as_str(),
-            http_addr: settings.http_addr.to_string(),
-            http_tls: match &settings.http_tls {
+            http_addr: settings.api.addr.to_string(),
+            http_tls: match &settings.api.tls {
                 None => "off",
                 Some(Tls { clients: None, .. }) => "on",
                 Some(_) => "mutual",
             },
-            access: settings.access.as_ref().map_or("write", |rules| rules.default.as_str()),
-            tokens: settings.access.is_some(),
+            access: settings.api.access.as_ref().map_or("write", |rules| rules.default.as_str()),
+            tokens: settings.api.access.is_some(),
             data_dir: settings.data_dir.display().to_string(),
-            working_dir: settings.working_dir.display().to_string(),
+            working_dir: settings.runs.working_dir.display().to_string(),
             cluster: settings.cluster.as_ref().map(ClusterSummary::from),
-            labels: settings.executor.labels.clone(),
-            capacity: settings.executor.capacity,
-            executors: match settings.executors {
+            labels: settings.runs.executor.labels.clone(),
+            capacity: settings.runs.executor.capacity,
+            executors: match settings.runs.executors {
                 Executors::Leader => "leader",
                 Executors::Members => "members",
             },

@@ -46,7 +46,7 @@ use super::diagnostic::{Diagnostic, Problems};
 use super::object_context::ObjectContext;
 use super::raw::RawRoot;
 use super::read::{Spanned, nearest};
-use super::settings::{EnvNames, LogFormat, LogLevel, LogSettings, Settings};
+use super::settings::{ApiSettings, EnvNames, LogFormat, LogLevel, LogSettings, Reporting, RunSettings, Settings};
 
 pub(super) use buffer::api as api_buffer;
 pub(super) use task::one as one_task;
@@ -120,28 +120,34 @@ pub(super) fn settings(raw: &RawRoot, world: &ConfigContext<'_>, problems: &mut 
     let settings = Settings {
         id: id(raw, world, problems)?,
         is_id_given: raw.id.is_some(),
-        http_addr,
-        http_tls,
-        http_limits: limits::limits(raw.limits.as_ref(), problems),
-        audit: audit::audit(raw.audit.as_ref(), world, problems),
-        notify: notify::notify(raw.notify.as_ref(), world, problems),
-        telemetry: telemetry::telemetry(raw.telemetry.as_ref(), world, problems),
-        access,
-        insecure,
+        api: ApiSettings {
+            addr: http_addr,
+            tls: http_tls,
+            limits: limits::limits(raw.limits.as_ref(), problems),
+            access,
+            insecure,
+            audit: audit::audit(raw.audit.as_ref(), world, problems),
+        },
         data_dir,
-        working_dir,
-        log: log(raw, world, problems),
+        reporting: Reporting {
+            log: log(raw, world, problems),
+            notify: notify::notify(raw.notify.as_ref(), world, problems),
+            telemetry: telemetry::telemetry(raw.telemetry.as_ref(), world, problems),
+        },
         cluster,
         tasks,
         terraform,
         consul: asked.then_some(consul),
         vault,
-        max_parallel,
-        executors,
-        executor: executors::executor(raw, max_parallel, problems),
-        runs: runs::runs(raw.runs.as_ref(), problems),
+        runs: RunSettings {
+            working_dir,
+            max_parallel,
+            executors,
+            executor: executors::executor(raw, max_parallel, problems),
+            logs: runs::runs(raw.runs.as_ref(), problems),
+            env: run_options::run_env(raw.run_env.as_ref(), problems).unwrap_or_default(),
+        },
         objects: context,
-        run_env: run_options::run_env(raw.run_env.as_ref(), problems).unwrap_or_default(),
         env_names: EnvNames::default(),
         warnings: Vec::new(),
     };

@@ -9,7 +9,7 @@ use crate::config::diagnostic::{Diagnostic, Problems};
 use crate::config::raw::RawNotify;
 use crate::config::read::{Labelled, Many, Read, Spanned, nearest};
 use crate::config::tree::Entry;
-use crate::notify::{Format, Kind, Settings, Way};
+use crate::notify::{Format, Kind, Settings, Transport};
 
 /// Timeout of a delivery.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -45,7 +45,7 @@ fn one(entry: &Entry, world: &ConfigContext<'_>, problems: &mut Problems) -> Opt
         let diagnostic = Diagnostic::error(format!("{name:?} cannot name a `notify` block"));
         problems.add(diagnostic.at(&entry.key_span, "expected letters, digits, `_`, `-`; at most 64"));
     }
-    let way = match (&raw.webhook, &raw.command) {
+    let transport = match (&raw.webhook, &raw.command) {
         (Some(webhook), None) => webhook_way(&raw, webhook, world, problems)?,
         (None, Some(command)) => {
             let argv: Vec<String> = command.value.iter().map(|word| word.value.clone()).collect();
@@ -53,7 +53,7 @@ fn one(entry: &Entry, world: &ConfigContext<'_>, problems: &mut Problems) -> Opt
                 let diagnostic = Diagnostic::error("`command` of `notify` names no program");
                 problems.add(diagnostic.at(&command.span, "empty").help("for example command = [\"./page-me\"]"));
             }
-            Way::Command(argv)
+            Transport::Command(argv)
         }
         (Some(_), Some(command)) => {
             let diagnostic = Diagnostic::error("a `notify` block has either `webhook` or `command`");
@@ -72,7 +72,7 @@ fn one(entry: &Entry, world: &ConfigContext<'_>, problems: &mut Problems) -> Opt
         let diagnostic = Diagnostic::error("`timeout` of `notify` must be more than zero and at most 5m");
         problems.add(diagnostic.at(&given.span, "the next notice waits for this one"));
     }
-    Some(Settings { name, on: kinds(entry, &raw, problems), way, timeout })
+    Some(Settings { name, on: kinds(entry, &raw, problems), transport, timeout })
 }
 
 /// The kinds of notices. The default is everything that needs attention.
@@ -102,7 +102,7 @@ fn webhook_way(
     webhook: &Spanned<String>,
     world: &ConfigContext<'_>,
     problems: &mut Problems,
-) -> Option<Way> {
+) -> Option<Transport> {
     let url = secret::text(webhook, ("notify", "webhook"), false, world, problems);
     let parsed =
         reqwest::Url::parse(&url).ok().filter(|url| matches!(url.scheme(), "http" | "https") && url.has_host());
@@ -126,5 +126,5 @@ fn webhook_way(
         }
     };
     let ca_cert = raw.ca_cert.as_ref().map(|path| world.path(&path.value));
-    Some(Way::Webhook { url, secret: secret.filter(|secret| !secret.is_empty()), format, ca_cert })
+    Some(Transport::Webhook { url, secret: secret.filter(|secret| !secret.is_empty()), format, ca_cert })
 }

@@ -106,32 +106,32 @@ pub(super) struct TemplateSources {
 pub(super) fn asks(raw: &RawRoot) -> TemplateSources {
     let mut asks = TemplateSources::default();
     let backends = raw.driver.iter().flat_map(|driver| &driver.value.0);
-    backends.for_each(|driver| look(&driver.value, &mut asks));
+    backends.for_each(|driver| scan_value(&driver.value, &mut asks));
     let tasks = raw.task.iter().flat_map(|tasks| &tasks.value.0).map(|task| &task.value);
     let sets = tasks.clone().filter_map(|task| task.run_env.as_ref()).chain(&raw.run_env);
     let texts = tasks.flat_map(|task| &task.variables).chain(sets.filter_map(|env| env.value.set.as_ref()));
-    texts.flat_map(|map| map.value.values()).for_each(|raw| look_at(&raw.value, &raw.span, &mut asks));
+    texts.flat_map(|map| map.value.values()).for_each(|raw| scan_text(&raw.value, &raw.span, &mut asks));
     if let Some(consul) = raw.consul.as_ref().map(|consul| &consul.value) {
         let auth = consul.auth.as_ref().map(|auth| [&auth.value.username, &auth.value.password]);
         let texts = auth.into_iter().flatten().chain([&consul.token]);
-        texts.flatten().for_each(|raw| look_at(&raw.value, &raw.span, &mut asks));
+        texts.flatten().for_each(|raw| scan_text(&raw.value, &raw.span, &mut asks));
     }
     for block in raw.terraform_provider.iter().flat_map(|blocks| &blocks.value.0) {
-        look(&block.value, &mut asks);
+        scan_value(&block.value, &mut asks);
     }
     asks
 }
 
-fn look(value: &Value, asks: &mut TemplateSources) {
+fn scan_value(value: &Value, asks: &mut TemplateSources) {
     match &value.kind {
-        Kind::Text(text) => look_at(text, &value.span, asks),
-        Kind::List(items) => items.iter().for_each(|item| look(item, asks)),
-        Kind::Object(object) => object.entries.iter().for_each(|entry| look(&entry.value, asks)),
+        Kind::Text(text) => scan_text(text, &value.span, asks),
+        Kind::List(items) => items.iter().for_each(|item| scan_value(item, asks)),
+        Kind::Object(object) => object.entries.iter().for_each(|entry| scan_value(&entry.value, asks)),
         Kind::Null | Kind::Bool(_) | Kind::Number(_) => {}
     }
 }
 
-fn look_at(text: &str, span: &Span, asks: &mut TemplateSources) {
+fn scan_text(text: &str, span: &Span, asks: &mut TemplateSources) {
     for after in text.split("{{").skip(1) {
         let words = after.trim_start_matches('-').trim_start();
         if words.starts_with("with secret") {

@@ -6,7 +6,7 @@ use super::choice;
 use crate::cluster::settings::LeadershipMode;
 use crate::config::diagnostic::{Diagnostic, Problems};
 use crate::config::raw::RawRoot;
-use crate::config::settings::Settings;
+use crate::config::settings::{Reporting, Settings};
 use crate::config::span::Span;
 
 const ROLES: [(&str, AgentRole); 2] = [("agent", AgentRole::Agent), ("witness", AgentRole::Witness)];
@@ -43,7 +43,7 @@ pub(super) fn settings(raw: &RawRoot, settings: Settings, problems: &mut Problem
         return settings;
     }
     let at = raw.role.as_ref().map(|given| given.span.clone());
-    alone(&settings, at.as_ref(), problems);
+    refuse_sole_founder(&settings, at.as_ref(), problems);
     let mut unused = Vec::new();
     if !settings.tasks.is_empty() {
         let names: Vec<&str> = settings.tasks.iter().map(|task| task.name.as_str()).collect();
@@ -54,18 +54,19 @@ pub(super) fn settings(raw: &RawRoot, settings: Settings, problems: &mut Problem
     let mut not_used = |there: bool, name: &'static str| unused.extend(there.then_some(name));
     not_used(settings.consul.is_some(), "`consul`");
     not_used(settings.vault.is_some(), "`vault`");
-    not_used(!settings.notify.is_empty(), "`notify`");
+    not_used(!settings.reporting.notify.is_empty(), "`notify`");
     not_used(raw.driver.is_some() || !settings.terraform.providers.is_empty(), "`driver` and providers");
     if !unused.is_empty() {
         let note = Diagnostic::note(format!("a witness has no use for {}: ignored here", unused.join(", ")));
         problems.add(if let Some(at) = &at { note.at(at, "votes, and watches nothing") } else { note });
     }
     let terraform = crate::terraform::Settings::default();
-    Settings { tasks: Vec::new(), consul: None, vault: None, notify: Vec::new(), terraform, ..settings }
+    let reporting = Reporting { notify: Vec::new(), ..settings.reporting };
+    Settings { tasks: Vec::new(), consul: None, vault: None, reporting, terraform, ..settings }
 }
 
 /// Refuses a witness as the only founder, because it never leads.
-fn alone(settings: &Settings, at: Option<&Span>, problems: &mut Problems) {
+fn refuse_sole_founder(settings: &Settings, at: Option<&Span>, problems: &mut Problems) {
     let Some(ha) = &settings.cluster else { return };
     // A missing `expect` may already be reported.
     if ha.cluster.expect > 1 || problems.any_error() {

@@ -12,10 +12,11 @@ fn traced(text: &str, env: &[(&str, &str)]) -> Result<Settings, Report> {
 
 #[test]
 fn traces_are_off_until_the_file_or_the_environment_says_where_to() {
-    assert_eq!(good("").telemetry, None);
-    assert_eq!(good("telemetry { }").telemetry, None);
+    assert_eq!(good("").reporting.telemetry, None);
+    assert_eq!(good("telemetry { }").reporting.telemetry, None);
     let base = ("OTEL_EXPORTER_OTLP_ENDPOINT", "http://c:4318/");
-    let sent_to = |text: &str, env: &[(&str, &str)]| traced(text, env).unwrap().telemetry.map(|it| it.endpoint);
+    let sent_to =
+        |text: &str, env: &[(&str, &str)]| traced(text, env).unwrap().reporting.telemetry.map(|it| it.endpoint);
     assert_eq!(sent_to("", &[base]).unwrap(), "http://c:4318/v1/traces");
     let whole = ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "http://t/in");
     assert_eq!(sent_to("", &[base, whole]).unwrap(), "http://t/in");
@@ -27,7 +28,7 @@ fn traces_are_off_until_the_file_or_the_environment_says_where_to() {
         assert!(sent_to(block, &[off]).is_some(), "the file is for this agent alone");
     }
     let warned = traced("", &[("OTEL_EXPORTER_OTLP_ENDPOINT", "collector")]).unwrap();
-    assert!(warned.telemetry.is_none() && warned.warnings.len() == 1, "{:?}", warned.warnings);
+    assert!(warned.reporting.telemetry.is_none() && warned.warnings.len() == 1, "{:?}", warned.warnings);
 }
 
 #[test]
@@ -39,14 +40,14 @@ fn what_the_file_leaves_open_about_traces_the_environment_says() {
         ("OTEL_EXPORTER_OTLP_TIMEOUT", "2500"),
         ("FW", "s3cret"),
     ];
-    let from_env = traced("", &env).unwrap().telemetry.unwrap();
+    let from_env = traced("", &env).unwrap().reporting.telemetry.unwrap();
     let pair = |key: &str, value: &str| (key.to_owned(), value.to_owned());
     assert_eq!(from_env.headers, [pair("team", "net"), pair("x-key", "a b")]);
     assert_eq!((from_env.service_name.as_str(), from_env.timeout), ("other", Duration::from_millis(2500)));
     assert_eq!(from_env.resource, [pair("deployment.environment.name", "lab")]);
     let text = "telemetry {\n otlp {\n service_name = \"mine\"\n headers = { x-key = \"{{ env \\\"FW\\\" }}\" }\n }\n}";
     let settings = traced(text, &env).unwrap();
-    let mixed = settings.telemetry.unwrap();
+    let mixed = settings.reporting.telemetry.unwrap();
     assert_eq!(mixed.headers, [pair("team", "net"), pair("x-key", "s3cret")]);
     assert_eq!(mixed.service_name, "mine");
     assert!(settings.env_names.own.contains("FW"), "no run sees it");

@@ -8,7 +8,7 @@ use super::token::TokenHash;
 
 /// Longest description, in bytes.
 pub const DESCRIPTION_MAX: usize = 200;
-/// Most patterns of tasks.
+/// Limit of patterns of tasks.
 pub const PATTERNS_MAX: usize = 10;
 
 /// One token.

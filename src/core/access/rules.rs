@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_who_the_book_says() {
+    fn a_token_has_the_identity_of_its_record() {
         let (identity, _) = rules(Anonymous::Deny).admit(&token(3), &tokens(), NOW).unwrap();
         assert_eq!(identity.to_string(), "token root (the first)");
         let (identity, _) = rules(Anonymous::Deny).admit(&token(1), &tokens(), NOW).unwrap();

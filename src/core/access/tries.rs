@@ -15,7 +15,7 @@ const TRIES: usize = 10;
 /// For how long tries count, from the first one on.
 const WINDOW: Duration = Duration::from_mins(1);
 /// Addresses kept: some 150 bytes each.
-const ADDRESSES: usize = 4096;
+const ADDRESSES_MAX: usize = 4096;
 
 /// The tokens of the address are ignored for this long.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,7 +28,7 @@ struct Entry {
 }
 
 /// Good tokens kept of each address.
-const GOOD: usize = 16;
+const VALID_TOKENS_MAX: usize = 16;
 
 /// See the module. `now` is a monotonic clock, `token` a short hash of the token.
 #[derive(Debug, Clone, Default)]
@@ -60,7 +60,7 @@ impl Tries {
         if let Some(good) = self.good.get_mut(&place) {
             good.tokens.retain(|other| *other != token);
         }
-        if !self.failed.contains_key(&place) && self.failed.len() >= ADDRESSES {
+        if !self.failed.contains_key(&place) && self.failed.len() >= ADDRESSES_MAX {
             self.make_room(now);
         }
         let entry = self.failed.entry(place).or_insert_with(|| Entry { since: now, shown: Vec::new() });
@@ -78,7 +78,7 @@ impl Tries {
     pub fn succeeded(&mut self, address: IpAddr, token: u64, now: Duration) {
         let place = network(address);
         if !self.good.contains_key(&place)
-            && self.good.len() >= ADDRESSES
+            && self.good.len() >= ADDRESSES_MAX
             && let Some(oldest) = self.good.iter().min_by_key(|(_, good)| good.since).map(|(place, _)| *place)
         {
             self.good.remove(&oldest);
@@ -86,7 +86,7 @@ impl Tries {
         let good = self.good.entry(place).or_insert_with(|| GoodTokens { since: now, tokens: Vec::new() });
         good.since = now;
         if !good.tokens.contains(&token) {
-            if good.tokens.len() >= GOOD {
+            if good.tokens.len() >= VALID_TOKENS_MAX {
                 good.tokens.remove(0);
             }
             good.tokens.push(token);
@@ -101,7 +101,7 @@ impl Tries {
 
     fn make_room(&mut self, now: Duration) {
         self.failed.retain(|_, entry| now < entry.since + WINDOW);
-        if self.failed.len() >= ADDRESSES
+        if self.failed.len() >= ADDRESSES_MAX
             && let Some(oldest) = self.failed.iter().min_by_key(|(_, entry)| entry.since).map(|(place, _)| *place)
         {
             self.failed.remove(&oldest);
@@ -192,7 +192,7 @@ mod tests {
             tries.succeeded(IpAddr::from(n.to_be_bytes()), 1, at(u64::from(n)));
             tries.succeeded(ip("10.0.0.1"), u64::from(n), at(u64::from(n)));
         }
-        assert_eq!((tries.good.len(), tries.good[&ip("10.0.0.1")].tokens.len()), (ADDRESSES, GOOD));
+        assert_eq!((tries.good.len(), tries.good[&ip("10.0.0.1")].tokens.len()), (ADDRESSES_MAX, VALID_TOKENS_MAX));
     }
 
     #[test]
@@ -201,7 +201,7 @@ mod tests {
         for n in 0..20_000_u32 {
             tries.failed(IpAddr::from(n.to_be_bytes()), 1, at(u64::from(n) / 1000));
         }
-        assert_eq!(tries.len(), ADDRESSES);
+        assert_eq!(tries.len(), ADDRESSES_MAX);
         tries.failed(ip("10.0.0.1"), 1, at(1000));
         assert_eq!(tries.len(), 1);
     }

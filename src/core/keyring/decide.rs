@@ -39,7 +39,7 @@ impl Change {
 
 /// What is known about the keys of a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Standing {
+pub enum MemberKeyState {
     /// It is present and has reported its keys.
     Reported(Report),
     /// It is present and has not reported its keys, for this reason.
@@ -49,7 +49,7 @@ pub enum Standing {
 }
 
 /// All members, the leader included.
-pub type Standings = BTreeMap<MemberId, Standing>;
+pub type MemberKeyStates = BTreeMap<MemberId, MemberKeyState>;
 
 /// The decision about a change.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,7 +75,7 @@ pub enum Refusal {
     /// The key is in use.
     #[error("{0} is the primary key, with which all agents encrypt: `quorate keyring use` another one first")]
     Primary(Fingerprint),
-    /// Some members are not ready for the change. `force` makes it all the same.
+    /// Some members are not ready for the change. `force` makes it anyway.
     #[error("{what}: {}. {then}", .who.join("; "))]
     NotReady {
         /// What is missing.
@@ -99,7 +99,7 @@ pub fn find(ring: &Ring, text: &str) -> Result<Fingerprint, Refusal> {
 }
 
 /// Decides about a change. `force`: allow it also when present members are not ready.
-pub fn decide(now: &Agreed, change: &Change, members: &Standings, force: bool) -> Result<Outcome, Refusal> {
+pub fn decide(now: &Agreed, change: &Change, members: &MemberKeyStates, force: bool) -> Result<Outcome, Refusal> {
     let key = change.key();
     let known = now.ring.contains(key);
     let settled = Outcome { next: None, warnings: Vec::new() };
@@ -152,29 +152,29 @@ pub fn decide(now: &Agreed, change: &Change, members: &Standings, force: bool) -
 
 /// `Err`: some present members are not ready. With `force` they are only returned as warnings.
 fn ready(
-    members: &Standings,
+    members: &MemberKeyStates,
     force: bool,
     what: &'static str,
     then: &'static str,
     fault: impl Fn(&Report) -> Option<String>,
 ) -> Result<Vec<String>, Refusal> {
     let unready = members.iter().filter_map(|(id, standing)| match standing {
-        Standing::Reported(report) => fault(report).map(|why| format!("{id} {why}")),
-        Standing::Silent(why) => Some(format!("{id} does not report its keys ({why})")),
-        Standing::Away => None,
+        MemberKeyState::Reported(report) => fault(report).map(|why| format!("{id} {why}")),
+        MemberKeyState::Silent(why) => Some(format!("{id} does not report its keys ({why})")),
+        MemberKeyState::Away => None,
     });
     let who: Vec<String> = unready.collect();
     if who.is_empty() || force { Ok(who) } else { Err(Refusal::NotReady { what, who, then }) }
 }
 
-fn away(members: &Standings) -> impl Iterator<Item = &MemberId> {
-    members.iter().filter(|(_, standing)| **standing == Standing::Away).map(|(id, _)| id)
+fn away(members: &MemberKeyStates) -> impl Iterator<Item = &MemberId> {
+    members.iter().filter(|(_, standing)| **standing == MemberKeyState::Away).map(|(id, _)| id)
 }
 
-fn old_agents(members: &Standings) -> Vec<String> {
+fn old_agents(members: &MemberKeyStates) -> Vec<String> {
     let silent = members.iter().filter_map(|(id, standing)| match standing {
-        Standing::Silent(why) => Some(format!("{id} does not report its keys ({why})")),
-        Standing::Reported(_) | Standing::Away => None,
+        MemberKeyState::Silent(why) => Some(format!("{id} does not report its keys ({why})")),
+        MemberKeyState::Reported(_) | MemberKeyState::Away => None,
     });
     silent.collect()
 }

@@ -31,7 +31,7 @@ use quorate_proto::seal::{Fingerprint, Ring};
 use serde::{Deserialize, Serialize};
 
 pub use agreed::{Agreed, REGISTER, key_of_text, key_text};
-pub use decide::{Change, Outcome, Refusal, Standing, Standings, decide, find};
+pub use decide::{Change, MemberKeyState, MemberKeyStates, Outcome, Refusal, decide, find};
 pub use own::{Configured, OwnKeys};
 
 /// The report of an agent about its keys. It is sent to other agents and shown to people. It contains no key.

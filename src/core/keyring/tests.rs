@@ -28,15 +28,15 @@ fn id(n: usize) -> MemberId {
     MemberId::new(format!("a{n}")).unwrap()
 }
 
-fn told(keys: &[u8]) -> Standing {
-    Standing::Reported(Report::new(1, &ring(keys)))
+fn told(keys: &[u8]) -> MemberKeyState {
+    MemberKeyState::Reported(Report::new(1, &ring(keys)))
 }
 
-fn members(all: &[Standing]) -> Standings {
+fn members(all: &[MemberKeyState]) -> MemberKeyStates {
     all.iter().cloned().enumerate().map(|(n, standing)| (id(n), standing)).collect()
 }
 
-fn keys_after(now: &Agreed, change: &Change, all: &[Standing], force: bool) -> Option<Vec<Fingerprint>> {
+fn keys_after(now: &Agreed, change: &Change, all: &[MemberKeyState], force: bool) -> Option<Vec<Fingerprint>> {
     let outcome = decide(now, change, &members(all), force).unwrap();
     outcome.next.map(|next| next.ring.fingerprints().collect())
 }
@@ -83,13 +83,13 @@ fn a_rotation_goes_through_its_three_steps() {
 fn a_key_is_used_only_when_everybody_who_is_here_has_it() {
     let now = agreed(1, &[1, 2], &[]);
     let wants = Change::Use(print(2));
-    for lacking in [told(&[1]), Standing::Silent("old".to_owned())] {
+    for lacking in [told(&[1]), MemberKeyState::Silent("old".to_owned())] {
         let all = [told(&[1, 2]), lacking];
         let why = decide(&now, &wants, &members(&all), false).unwrap_err();
         assert!(why.to_string().contains("a1"), "{why}");
         assert!(keys_after(&now, &wants, &all, true).is_some(), "by force");
     }
-    let outcome = decide(&now, &wants, &members(&[told(&[1, 2]), Standing::Away]), false).unwrap();
+    let outcome = decide(&now, &wants, &members(&[told(&[1, 2]), MemberKeyState::Away]), false).unwrap();
     assert!(outcome.next.is_some() && outcome.warnings[0].contains("a1 is away"));
 }
 
@@ -104,7 +104,7 @@ fn a_key_is_removed_only_when_nobody_who_is_here_seals_with_it() {
         decide(&now, &Change::Remove(print(3)), &members(&[]), true),
         Err(Refusal::Unknown(print(3).to_string()))
     );
-    let outcome = decide(&now, &wants, &members(&[told(&[2, 1]), Standing::Away]), false).unwrap();
+    let outcome = decide(&now, &wants, &members(&[told(&[2, 1]), MemberKeyState::Away]), false).unwrap();
     assert!(outcome.warnings[0].contains("a1 is away") && outcome.warnings[0].contains("encrypt_file"));
 }
 
@@ -221,8 +221,10 @@ impl World {
         Self { rng, agents, register, unheard, worst: 0, next_key: 2, changes: [0; 3] }
     }
 
-    fn standings(&self) -> Standings {
-        let standing = |agent: &Agent| if agent.away { Standing::Away } else { Standing::Reported(agent.own.report()) };
+    fn key_states(&self) -> MemberKeyStates {
+        let standing = |agent: &Agent| {
+            if agent.away { MemberKeyState::Away } else { MemberKeyState::Reported(agent.own.report()) }
+        };
         self.agents.iter().enumerate().map(|(n, agent)| (id(n), standing(agent))).collect()
     }
 
@@ -290,7 +292,7 @@ impl World {
             _ if may_remove => Change::Remove(any),
             _ => return,
         };
-        let Ok(Outcome { next: Some(next), .. }) = decide(&now, &change, &self.standings(), false) else { return };
+        let Ok(Outcome { next: Some(next), .. }) = decide(&now, &change, &self.key_states(), false) else { return };
         if kind == 0 {
             self.next_key += 1;
         }

@@ -1,10 +1,11 @@
 //! Chooses the executor of each run. Only the leader decides, from what the members report.
 //!
 //! A task stays on the member that ran it last, because its directory is there. It moves only when that member is gone
-//! or drained, does not match any more, or has been full for longer than [`PATIENCE`]. Other tasks go to the matching
-//! member with free capacity that has the highest rendezvous hash (Thaler and Ravishankar 1996) of both names, so that
-//! few tasks move when members come or go. With `spread` the member with the fewest current runs gets the run. A member
-//! that refuses a run of a task gets no runs of that task for a while, and for twice as long after each further refusal.
+//! or drained, does not match any more, or has been full for longer than [`AFFINITY_WAIT`]. Other tasks go to the
+//! matching member with free capacity that has the highest rendezvous hash (Thaler and Ravishankar 1996) of both names,
+//! so that few tasks move when members come or go. With `spread` the member with the fewest current runs gets the run.
+//! A member that refuses a run of a task gets no runs of that task for a while, and for twice as long after each
+//! further refusal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,9 +16,9 @@ use super::output::RunId;
 use super::run_on::{Executor, RunOn};
 
 /// How long a task waits for the member that ran it last while that one is full.
-pub(super) const PATIENCE: Duration = Duration::from_secs(10);
+pub(super) const AFFINITY_WAIT: Duration = Duration::from_secs(10);
 /// How long a new leader waits for members that are alive to say that they execute runs, before it gives their tasks to others.
-const ARRIVAL: Duration = Duration::from_secs(1);
+const EXECUTORS_WAIT: Duration = Duration::from_secs(1);
 /// How long a member gets no runs of a task after it has refused one: the first time, and at most.
 const REFUSED: (Duration, Duration) = (Duration::from_secs(1), Duration::from_mins(1));
 
@@ -121,7 +122,7 @@ impl Assigner {
     ) {
         self.has_changed = true;
         alive.remove(&self.me);
-        self.arriving = (alive, now.saturating_add(ARRIVAL));
+        self.arriving = (alive, now.saturating_add(EXECUTORS_WAIT));
         self.members.retain(|id, _| *id == self.me);
         // The runs that this agent executes itself have not ended.
         self.runs.retain(|_, member| *member == self.me);
@@ -257,7 +258,7 @@ impl Assigner {
                 return Ok((*id).clone());
             }
             let since = self.waiting.get(task).copied().unwrap_or(now);
-            if now.saturating_sub(since) < PATIENCE {
+            if now.saturating_sub(since) < AFFINITY_WAIT {
                 return Err(NoPlace::Full(format!("{id} ran it last and has no free capacity")));
             }
         }
@@ -273,7 +274,7 @@ impl Assigner {
     /// The next time at which a waiting task may get a member without any event: the task may leave its full member, a
     /// silent member is not waited for any more, or a member that refused may be asked again.
     pub fn poll_timeout(&self, now: Duration) -> Option<Duration> {
-        let full = self.waiting.values().map(|since| since.saturating_add(PATIENCE));
+        let full = self.waiting.values().map(|since| since.saturating_add(AFFINITY_WAIT));
         let arriving = Some(self.arriving.1).filter(|_| !self.arriving.0.is_empty());
         let refused = self.refusals.values().map(|refusal| refusal.until);
         full.chain(arriving).chain(refused).filter(|at| *at > now).min()
@@ -372,8 +373,8 @@ mod tests {
         assert!(
             matches!(three.find("t", &RunOn::default(), NOW), Err(NoPlace::Full(why)) if why.contains("ran it last"))
         );
-        assert_eq!(three.poll_timeout(NOW), Some(NOW + PATIENCE));
-        assert_ne!(three.find("t", &RunOn::default(), NOW + PATIENCE), Ok(home.clone()), "full for too long");
+        assert_eq!(three.poll_timeout(NOW), Some(NOW + AFFINITY_WAIT));
+        assert_ne!(three.find("t", &RunOn::default(), NOW + AFFINITY_WAIT), Ok(home.clone()), "full for too long");
         three.finished(run(2));
         three.drain(&home, true);
         assert_ne!(three.find("t", &RunOn::default(), NOW).unwrap(), home);
@@ -389,12 +390,12 @@ mod tests {
         assert_eq!(three.find("here", &RunOn::default(), NOW), Ok(id("a1")), "its place is here");
         assert!(matches!(three.find("there", &RunOn::default(), NOW), Err(NoPlace::Arriving(_))));
         assert!(matches!(three.find("new", &RunOn::default(), NOW), Err(NoPlace::Arriving(_))));
-        assert_eq!(three.poll_timeout(NOW), Some(NOW + ARRIVAL));
+        assert_eq!(three.poll_timeout(NOW), Some(NOW + EXECUTORS_WAIT));
         assert!(three.handle_members(BTreeMap::from([(id("a3"), executor(8, &[]))])));
         assert_eq!(three.find("there", &RunOn::default(), NOW), Ok(id("a3")));
         assert!(three.find("new", &RunOn::default(), NOW).is_err());
-        assert!(three.find("new", &RunOn::default(), NOW + ARRIVAL).is_ok(), "a2 executes no runs");
-        assert_eq!(three.poll_timeout(NOW + ARRIVAL), None, "nobody waits for it any more");
+        assert!(three.find("new", &RunOn::default(), NOW + EXECUTORS_WAIT).is_ok(), "a2 executes no runs");
+        assert_eq!(three.poll_timeout(NOW + EXECUTORS_WAIT), None, "nobody waits for it any more");
     }
 
     #[test]

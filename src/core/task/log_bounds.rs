@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// Most logs of all tasks together. Each costs every agent two hundred bytes of memory, and each new leader some time.
+/// Limit of logs of all tasks together. Each costs every agent two hundred bytes of memory, and each new leader some
+/// time.
 const ALL_MAX: usize = 10_000;
 
 /// `runs` of the configuration.

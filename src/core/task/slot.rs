@@ -5,8 +5,8 @@
 //! A task starts when it has a pending trigger and nothing prevents it.
 
 mod known_inputs;
+mod report;
 mod requests;
-mod shown;
 mod timetable;
 
 use std::sync::Arc;
@@ -16,8 +16,8 @@ use chrono::{DateTime, Local, TimeDelta, TimeZone};
 use quorate_proto::{Epoch, MemberId};
 
 use self::known_inputs::KnownInputs;
+use self::report::CachedReport;
 use self::requests::Requests;
-use self::shown::CachedReport;
 pub(super) use self::timetable::SET_BACK;
 use self::timetable::Timetable;
 use super::cron::Cron;
@@ -88,23 +88,37 @@ pub(super) struct Run {
     pub(super) trigger: Trigger,
     pub(super) epoch: Epoch,
     pub(super) began: DateTime<Local>,
-    pub(super) attempt: u32,
+    pub(super) attempt: Attempt,
     pub(super) causes: Vec<String>,
-    /// The inputs of its newest attempt.
-    pub(super) basis: Basis,
-    /// The requests that wait for its end.
-    pub(super) tickets: Vec<u64>,
-    /// Who requested it.
-    pub(super) asked_by: Option<String>,
+    pub(super) request: RunRequest,
     /// Inputs that have changed since the run before; `None`: unknown.
     pub(super) changed: Option<Arc<InputChanges>>,
     /// Who cancelled it.
     pub(super) cancelled: Option<String>,
+    pub(super) step: Step,
+}
+
+/// The newest attempt of a run.
+#[derive(Debug, Default)]
+pub(super) struct Attempt {
+    /// The first attempt has the number 0.
+    pub(super) number: u32,
+    /// Its inputs.
+    pub(super) basis: Basis,
     /// When its process ended, while this is being stored on a majority.
     pub(super) ended: Option<DateTime<Local>>,
-    /// The executor of the newest attempt, and the exit code of its last process.
-    pub(super) made: (Option<MemberId>, Option<i32>),
-    pub(super) step: Step,
+    pub(super) executor: Option<MemberId>,
+    /// The exit code of its last process.
+    pub(super) exit_code: Option<i32>,
+}
+
+/// Who has requested a run. It is empty if nobody has.
+#[derive(Debug, Default)]
+pub(super) struct RunRequest {
+    /// The requests that wait for its end.
+    pub(super) tickets: Vec<u64>,
+    /// Who requested it.
+    pub(super) asked_by: Option<String>,
 }
 
 impl Run {
@@ -114,15 +128,15 @@ impl Run {
             id: self.id.0,
             success: error.is_none(),
             start_time: self.began,
-            end_time: self.ended.unwrap_or(at),
+            end_time: self.attempt.ended.unwrap_or(at),
             error,
             epoch: self.epoch.0,
             trigger: self.trigger.as_str().to_owned(),
             cut_short,
-            asked_by: self.asked_by.clone(),
+            asked_by: self.request.asked_by.clone(),
             changed: self.changed.clone(),
-            agent: self.made.0.clone(),
-            exit_code: self.made.1,
+            agent: self.attempt.executor.clone(),
+            exit_code: self.attempt.exit_code,
         }
     }
 }
@@ -149,7 +163,7 @@ pub(super) struct Obstacles {
     pub(super) unplaced: Option<Unplaced>,
 }
 
-/// See the module.
+/// The state of one task.
 #[derive(Debug)]
 pub(super) struct Slot {
     pub(super) spec: Arc<TaskSpec>,
@@ -168,9 +182,9 @@ pub(super) struct Slot {
     pub(super) interrupted: bool,
     pub(super) history: History,
     /// Its history has changed since the last report.
-    pub(super) recorded: bool,
+    pub(super) history_changed: bool,
     /// The last report.
-    shown: Option<CachedReport>,
+    cached_report: Option<CachedReport>,
 }
 
 impl Slot {
@@ -188,8 +202,8 @@ impl Slot {
             home: None,
             interrupted: false,
             history: History::default(),
-            recorded: false,
-            shown: None,
+            history_changed: false,
+            cached_report: None,
         }
     }
 
@@ -218,7 +232,7 @@ impl Slot {
     /// Whether somebody waits for its next or present run. Such a run starts even if nothing has changed, and neither a
     /// guard nor parking prevents it.
     pub(super) fn is_requested(&self) -> bool {
-        !self.requests.tickets.is_empty() || self.run.as_ref().is_some_and(|run| !run.tickets.is_empty())
+        !self.requests.tickets.is_empty() || self.run.as_ref().is_some_and(|run| !run.request.tickets.is_empty())
     }
 
     pub(super) fn is_started(&self) -> bool {
@@ -256,7 +270,7 @@ impl Slot {
     }
 
     /// Handles the timers that have expired. Returns whether anything changed, and the text of a hold that ended.
-    pub(super) fn ripen(&mut self, now: Moment) -> (bool, Option<String>) {
+    pub(super) fn expire_timers(&mut self, now: Moment) -> (bool, Option<String>) {
         let mut changed = false;
         let over = self.obstacles.hold.take_if(|hold| hold.until <= now.mono).map(|hold| hold.text);
         changed |= over.is_some();
@@ -323,7 +337,7 @@ impl Slot {
     }
 
     /// Drops a pending trigger. A run between two attempts ends here, as a failure.
-    pub(super) fn stand_down(&mut self, at: Moment) {
+    pub(super) fn drop_pending(&mut self, at: Moment) {
         self.pending = None;
         self.timetable.clear();
         self.obstacles.guard = None;
@@ -358,7 +372,7 @@ impl Slot {
         let Some(run) = self.run.take() else { return };
         let state = DriftState::after(self.history.kept().drift.as_ref(), looked, run.id.0, at.wall);
         self.history.record_drift(state);
-        self.recorded = true;
+        self.history_changed = true;
     }
 
     /// A tick since the newest event that was missed because there was no leader. Ticks of a disabled task, and of a
@@ -374,9 +388,9 @@ impl Slot {
         let run = self.run.take()?;
         let error = (!success).then(|| failure_text(&run.causes));
         let event = run.event(error.clone(), cut_short, at.wall);
-        self.requests.serve(run.tickets, error.as_deref());
-        self.history.record(event, run.basis);
-        self.recorded = true;
+        self.requests.serve(run.request.tickets, error.as_deref());
+        self.history.record(event, run.attempt.basis);
+        self.history_changed = true;
         self.park(at);
         error
     }
@@ -412,7 +426,7 @@ impl Slot {
             agent: None,
             exit_code: None,
         });
-        self.recorded = true;
+        self.history_changed = true;
     }
 
     /// Parks the task after too many failed runs in a row, for twice as long each time.

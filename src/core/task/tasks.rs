@@ -22,7 +22,7 @@ mod data;
 mod drift;
 mod flow;
 mod holds;
-mod placing;
+mod placement;
 mod reports;
 mod requests;
 
@@ -38,7 +38,7 @@ use serde_json::Value;
 
 pub use self::cancel::Cancelling;
 pub use self::flow::Conclusion;
-pub use self::placing::AdoptedRun;
+pub use self::placement::AdoptedRun;
 use super::assigner::Assigner;
 use super::consul_data::{Data, Query};
 use super::cron::Cron;
@@ -112,11 +112,7 @@ pub struct Tasks {
     slots: Vec<Slot>,
     lease: Option<Epoch>,
     stopping: bool,
-    pub(super) members: Option<Value>,
-    /// The last answer to each query.
-    data: BTreeMap<Query, Arc<Data>>,
-    /// Queries that fail at the moment, and why.
-    faults: BTreeMap<Query, String>,
+    pub(super) sources: Sources,
     outputs: VecDeque<Output>,
     /// Chooses executors; `None`: this agent runs everything.
     assigner: Option<Assigner>,
@@ -124,6 +120,16 @@ pub struct Tasks {
     tickets: u64,
     /// The last reading of the clocks.
     last: Option<Moment>,
+}
+
+/// The newest inputs from the cluster and from Consul.
+#[derive(Debug, Default)]
+pub(super) struct Sources {
+    pub(super) members: Option<Value>,
+    /// The last answer to each query.
+    data: BTreeMap<Query, Arc<Data>>,
+    /// Queries that fail at the moment, and why.
+    faults: BTreeMap<Query, String>,
 }
 
 impl Tasks {
@@ -135,9 +141,7 @@ impl Tasks {
             slots: Vec::new(),
             lease: None,
             stopping: false,
-            members: None,
-            data: BTreeMap::new(),
-            faults: BTreeMap::new(),
+            sources: Sources::default(),
             outputs: VecDeque::new(),
             assigner: None,
             tickets: 0,
@@ -201,7 +205,7 @@ impl Tasks {
             slot.requests.promised = None;
             slot.interrupted = interrupted.contains(slot.name());
             // If the end of a cancelled run was not stored on a majority, this leader adds its event.
-            slot.recorded = slot.history.record_cancelled();
+            slot.history_changed = slot.history.record_cancelled();
         }
     }
 
@@ -214,7 +218,7 @@ impl Tasks {
     pub fn note_fingerprint(&mut self, run: RunId, fingerprint: Option<Fingerprint>) {
         let here = self.slots.iter_mut().filter_map(|slot| slot.run.as_mut()).find(|here| here.id == run);
         if let Some(here) = here {
-            here.basis.fingerprint = fingerprint;
+            here.attempt.basis.fingerprint = fingerprint;
         }
     }
 
@@ -231,8 +235,8 @@ impl Tasks {
     pub fn handle_members(&mut self, members: &[MemberInput], now: Now, wall: DateTime<Local>) {
         let at = Moment { mono: now.mono, wall };
         let rendered = members::render(members);
-        let differs = self.members.as_ref().is_some_and(|before| *before != rendered);
-        let first = self.members.is_none();
+        let differs = self.sources.members.as_ref().is_some_and(|before| *before != rendered);
+        let first = self.sources.members.is_none();
         if differs {
             self.slots.iter_mut().filter(|slot| slot.takes_members()).for_each(|slot| slot.inputs.stale = true);
         }
@@ -242,7 +246,7 @@ impl Tasks {
                 slot.ask(Trigger::Members, slot.spec.buffer, at);
             }
         }
-        self.members = Some(rendered);
+        self.sources.members = Some(rendered);
         self.settle(differs || first, at);
     }
 
@@ -288,7 +292,7 @@ impl Tasks {
                 self.log_at(index, Level::Info, run, text);
             }
             Outcome::Unchanged => {
-                let tickets = self.slots[index].run.take().map(|run| run.tickets).unwrap_or_default();
+                let tickets = self.slots[index].run.take().map(|run| run.request.tickets).unwrap_or_default();
                 self.slots[index].requests.serve(tickets, None);
                 self.slots[index].interrupted = false;
                 self.log_at(
@@ -304,7 +308,7 @@ impl Tasks {
         }
         // A removed task keeps no events, but a request may wait for the end of its run.
         for slot in self.slots.iter_mut().filter(|slot| slot.removed) {
-            tell_served(slot, &mut self.outputs);
+            report_served(slot, &mut self.outputs);
         }
         self.slots.retain(|slot| !slot.removed || slot.is_started());
         self.settle(true, at);
@@ -359,7 +363,7 @@ impl Tasks {
                         slot.enabled = spec.enabled;
                     }
                     if let Some(last) = self.last.filter(|_| !slot.enabled) {
-                        slot.stand_down(last);
+                        slot.drop_pending(last);
                     }
                     slot.set_spec(spec);
                     slot.timetable.set(cron);
@@ -372,7 +376,7 @@ impl Tasks {
         let mut old: Vec<Slot> = old.into_iter().flatten().collect();
         for slot in &mut old {
             slot.requests.refuse("the task is gone");
-            tell_served(slot, &mut self.outputs);
+            report_served(slot, &mut self.outputs);
         }
         for mut slot in old.into_iter().filter(Slot::is_started) {
             slot.forget();
@@ -438,12 +442,12 @@ impl Tasks {
 }
 
 /// Reports the tickets whose run is over. `Recorded` follows, so that answers can wait until the history is stored.
-fn tell_served(slot: &mut Slot, outputs: &mut VecDeque<Output>) {
-    slot.recorded |= !slot.requests.served.is_empty();
+fn report_served(slot: &mut Slot, outputs: &mut VecDeque<Output>) {
+    slot.history_changed |= !slot.requests.served.is_empty();
     for (ticket, error) in slot.requests.served.drain(..) {
         outputs.push_back(Output::Served { ticket, task: slot.spec.name.clone(), error });
     }
-    if std::mem::take(&mut slot.recorded) {
+    if std::mem::take(&mut slot.history_changed) {
         outputs.push_back(Output::Recorded(slot.spec.name.clone()));
     }
 }

@@ -195,7 +195,7 @@ impl World {
     }
 
     fn report(&self, task: &str) -> TaskReport {
-        self.tasks.look().into_iter().find(|report| report.name == task).unwrap()
+        self.tasks.uncached_reports().into_iter().find(|report| report.name == task).unwrap()
     }
 
     fn events(&self, task: &str) -> Vec<RunEvent> {

@@ -7,15 +7,15 @@ use super::assigner::NoPlace;
 pub(super) struct Unplaced {
     pub(super) why: NoPlace,
     /// The reason was logged.
-    pub(super) told: bool,
+    pub(super) is_logged: bool,
 }
 
 impl Unplaced {
     /// The newest reason. It is logged again if it is of another kind.
     pub(super) fn after(before: Option<&Self>, why: NoPlace) -> Self {
         let same = |before: &Self| std::mem::discriminant(&before.why) == std::mem::discriminant(&why);
-        let told = before.is_some_and(|before| before.told && same(before));
-        Self { why, told }
+        let is_logged = before.is_some_and(|before| before.is_logged && same(before));
+        Self { why, is_logged }
     }
 
     /// A text for people.

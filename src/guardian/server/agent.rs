@@ -17,7 +17,7 @@ const OUTPUT_ROOM: usize = 64 * 1024;
 /// Above this the agent's requests are not read either, because it sends requests and never reads the answers.
 const REQUEST_ROOM: usize = 1024 * 1024;
 /// Bytes of one read. Nearly all messages are shorter.
-const PIECE: usize = 4 * 1024;
+const READ_SIZE: usize = 4 * 1024;
 
 /// The connection to the agent.
 #[derive(Debug)]
@@ -80,7 +80,7 @@ impl Agent {
 
     /// Reads the available bytes. Afterwards `is_open()` is false if the agent has closed the connection.
     pub(super) fn fill(&mut self) {
-        let mut piece = [0; PIECE];
+        let mut piece = [0; READ_SIZE];
         while self.wants_read() {
             match read(stdio::stdin().as_fd(), &mut piece) {
                 Ok(0) => self.close(),

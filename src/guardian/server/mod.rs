@@ -7,13 +7,14 @@
 
 mod agent;
 mod authority;
-mod beginning;
 mod output;
 mod phase;
 mod release;
 mod run;
 mod spawn;
+mod startup;
 mod state_relay;
+mod tracker;
 mod wakeups;
 
 use std::collections::BTreeMap;
@@ -34,21 +35,23 @@ use self::phase::{Action, Phase};
 use self::release::DeathNotices;
 use self::run::{Finished, Run};
 use self::state_relay::Relay;
+use self::tracker::Tracker;
 use self::wakeups::Wakeups;
 use super::cgroup::Cgroups;
 use super::message::{Cause, Exit, FromGuardian, OnDeath, RunKey, ToGuardian};
 use super::stderr::say;
-use super::tree::{self, Members, Tree};
+use super::tree::Members;
 use super::{clock, core_dumps, launch, program};
 use crate::cluster::Now;
 
-/// Most runs at once. An agent has tens of tasks with one run each. More is a defect that must not harm the machine.
+/// Limit of runs at once. An agent has tens of tasks with one run each. More is a defect that must not harm the
+/// machine.
 const RUNS_MAX: u32 = 64;
 /// The interval of checks for runs without a cgroup. If a process leaves its session, its parent and its environment
 /// within this time, while several runs are active, its run is not found.
-const LOOK_PERIOD: Duration = Duration::from_secs(1);
+const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// Rounds of killing before the agent and the other runs get their turn.
-const ROUNDS: usize = 8;
+const KILL_ROUNDS: usize = 8;
 /// How long to wait for the death of an agent that closed the socket. An agent that lives sends its own messages.
 const DEATH_WAIT: Duration = Duration::from_secs(2);
 /// The option that switches cgroups off.
@@ -87,21 +90,22 @@ pub fn main() -> ExitCode {
 struct Server {
     agent: Agent,
     agent_process: AgentProcess,
-    gone: Option<Gone>,
-    /// The agent has said that it ends.
-    bye: bool,
+    agent_end: AgentEnd,
     authority: Authority,
     runs: BTreeMap<RunKey, Run>,
     finished: BTreeMap<RunKey, Finished>,
-    tree: Tree,
-    /// When the processes were last read.
-    looked: Now,
-    cgroups: Option<Cgroups>,
-    /// Number of runs with limits so far.
-    limited: u64,
+    tracker: Tracker,
     notices: DeathNotices,
     relay: Relay,
     wakeups: Wakeups,
+}
+
+/// How far the agent has ended.
+#[derive(Default)]
+struct AgentEnd {
+    /// The agent has said that it ends.
+    announced: bool,
+    gone: Option<Gone>,
 }
 
 /// The agent died or closed the connection.
@@ -130,15 +134,11 @@ impl Server {
         Ok(Self {
             agent,
             agent_process,
-            gone: None,
-            bye: false,
+            agent_end: AgentEnd::default(),
             authority: Authority::default(),
             runs: BTreeMap::new(),
             finished: BTreeMap::new(),
-            tree: Tree::new(getpid().as_raw_nonzero().get(), true),
-            looked: clock::now(),
-            cgroups,
-            limited: 0,
+            tracker: Tracker::new(cgroups),
             notices: DeathNotices::default(),
             relay: Relay::default(),
             wakeups,
@@ -147,7 +147,7 @@ impl Server {
 
     fn serve(&mut self) -> io::Result<()> {
         loop {
-            self.tell();
+            self.send_reports();
             let timeout = match self.poll_timeout(clock::now()) {
                 Next::Exit => break,
                 Next::In(timeout) => timeout,
@@ -158,16 +158,16 @@ impl Server {
                 self.handle_message(message, clock::now());
             }
             self.runs.values_mut().for_each(Run::pump);
-            self.tell_of_beginnings();
+            self.report_starts();
             self.handle_time(clock::now());
         }
-        self.say_last_word();
+        self.print_summary();
         Ok(())
     }
 
     /// Prints a summary for people. Nothing depends on this process any more, so it may block.
-    fn say_last_word(&self) {
-        let Some(Gone { stopped, .. }) = self.gone else { return };
+    fn print_summary(&self) {
+        let Some(Gone { stopped, .. }) = self.agent_end.gone else { return };
         if stopped > 0 || self.notices.has_release() {
             let end = if self.agent_process.is_dead() { "died" } else { "closed the connection" };
             let told = self.notices.released();
@@ -237,7 +237,7 @@ impl Server {
             ToGuardian::OnDeath(datagrams) => self.notices.prepare(datagrams),
             ToGuardian::StateRelay(relay) => self.relay.prepare(relay),
             ToGuardian::Bye => {
-                self.bye = true;
+                self.agent_end.announced = true;
                 self.authority.end();
                 if self.runs.is_empty() {
                     // The agent sends these messages itself, or has none.
@@ -256,8 +256,8 @@ impl Server {
 
     /// Checks deadlines, waits for ended processes, and kills what is left of ended runs.
     fn handle_time(&mut self, now: Now) {
-        if (!self.agent.is_open() || self.agent_process.is_dead()) && self.gone.is_none() {
-            self.gone = Some(Gone { since: now, stopped: self.runs.len() });
+        if (!self.agent.is_open() || self.agent_process.is_dead()) && self.agent_end.gone.is_none() {
+            self.agent_end.gone = Some(Gone { since: now, stopped: self.runs.len() });
             self.authority.end();
             self.stop_all(&Cause::AgentGone, None, now);
         }
@@ -270,12 +270,13 @@ impl Server {
             }
         }
         self.reap();
-        let look_due = now.since(self.looked) >= LOOK_PERIOD && self.runs.values().any(|run| run.cgroup.is_none());
-        if !look_due && !self.runs.values().any(|run| run.phase.wants_look(run.has_main(), now)) {
+        let scan_due = now.since(self.tracker.scanned) >= SCAN_INTERVAL
+            && self.runs.values().any(|run| run.cgroups.tracking.is_none());
+        if !scan_due && !self.runs.values().any(|run| run.phase.needs_scan(run.has_main(), now)) {
             return;
         }
-        for _ in 0..ROUNDS {
-            let Ok(members) = self.look() else { return };
+        for _ in 0..KILL_ROUNDS {
+            let Ok(members) = self.tracker.scan(&self.runs, self.relay.pid()) else { return };
             let is_proof = self.reap() != Reaped::Some;
             if !self.advance(&members, is_proof, clock::now()) {
                 return;
@@ -300,7 +301,7 @@ impl Server {
             again |= action == Action::Finish || action == Action::Kill && run.phase.is_urgent(now);
         }
         for key in ended {
-            self.tree.end(&key);
+            self.tracker.tree.end(&key);
             if let Some(run) = self.runs.remove(&key) {
                 self.end(key, run);
             }
@@ -330,28 +331,11 @@ impl Server {
         }
     }
 
-    fn look(&mut self) -> io::Result<Members> {
-        let mut table = tree::table()?;
-        if let Some(pid) = self.relay.pid() {
-            table.remove(&pid);
-        }
-        let mut claimed = BTreeMap::new();
-        for (key, run) in &self.runs {
-            if let Some(cgroup) = run.cgroup.as_ref().filter(|cgroup| !cgroup.holds_guardian()) {
-                claimed.extend(cgroup.pids().into_iter().map(|pid| (pid, key.clone())));
-            }
-        }
-        self.looked = clock::now();
-        let runs = &self.runs;
-        let identify = |pid| tree::run_id(pid).and_then(|id| runs.keys().find(|key| key.id() == id).cloned());
-        Ok(self.tree.observe(&table, &claimed, identify))
-    }
-
     /// Sends output and results until there are none or the socket is full. A full socket wakes the guardian when it
     /// has room.
-    fn tell(&mut self) {
+    fn send_reports(&mut self) {
         loop {
-            self.hand_on();
+            self.queue_reports();
             self.agent.flush();
             let kept = self.runs.values().any(Run::has_output) || !self.finished.is_empty();
             if !kept || !self.agent.has_room() {
@@ -361,7 +345,7 @@ impl Server {
     }
 
     /// Queues output and results for the agent as far as there is room. The end of a run comes after all of its output.
-    fn hand_on(&mut self) {
+    fn queue_reports(&mut self) {
         let open = self.runs.iter_mut().map(|(key, run)| (key, run.outputs()));
         let over = self.finished.iter_mut().map(|(key, run)| (key, run.outputs.as_mut_slice()));
         for (key, outputs) in open.chain(over) {
@@ -386,29 +370,29 @@ impl Server {
 
     /// How long to wait for the next event, or that the guardian can exit.
     fn poll_timeout(&mut self, now: Now) -> Next {
-        if !self.agent.is_open() && self.gone.is_none() {
+        if !self.agent.is_open() && self.agent_end.gone.is_none() {
             // The last write found the connection closed. No other event may come, if the agent ended before its exit
             // could be watched.
             return Next::In(Some(Duration::ZERO));
         }
         if self.runs.is_empty() {
-            if let Some(Gone { since, .. }) = self.gone {
+            if let Some(Gone { since, .. }) = self.agent_end.gone {
                 return self.after_death(since, now);
             }
-            if self.bye && self.finished.is_empty() && !self.agent.wants_write() {
+            if self.agent_end.announced && self.finished.is_empty() && !self.agent.wants_write() {
                 return Next::Exit;
             }
         }
         let died_with_runs = self.agent_process.is_dead() && !self.runs.is_empty();
-        let told = if died_with_runs { self.notices.tell_lease_ended(now) } else { None };
+        let told = if died_with_runs { self.notices.send_lease_ended(now) } else { None };
         let phases = self.runs.values().filter_map(|run| run.phase.poll_timeout(run.has_main(), now));
         let deadlines = self.runs.values().filter(|run| run.phase == Phase::Running).map(|run| run.ends.left(now));
-        let look = self
+        let scan = self
             .runs
             .values()
-            .any(|run| run.cgroup.is_none())
-            .then(|| LOOK_PERIOD.saturating_sub(now.since(self.looked)));
-        Next::In(phases.map(|(after, _why)| after).chain(deadlines).chain(look).chain(told).min())
+            .any(|run| run.cgroups.tracking.is_none())
+            .then(|| SCAN_INTERVAL.saturating_sub(now.since(self.tracker.scanned)));
+        Next::In(phases.map(|(after, _why)| after).chain(deadlines).chain(scan).chain(told).min())
     }
 
     fn after_death(&mut self, since: Now, now: Now) -> Next {
@@ -420,7 +404,7 @@ impl Server {
             let left = DEATH_WAIT.saturating_sub(now.since(since));
             return if left.is_zero() { Next::Exit } else { Next::In(Some(left)) };
         }
-        self.notices.tell_release(now).map_or(Next::Exit, |after| Next::In(Some(after)))
+        self.notices.send_release(now).map_or(Next::Exit, |after| Next::In(Some(after)))
     }
 }
 

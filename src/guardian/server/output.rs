@@ -10,10 +10,10 @@ use crate::guardian::message::Stream;
 
 /// Bytes in one message.
 const CHUNK: usize = 8 * 1024;
-/// Most bytes read in one turn, so that a run that prints without end does not block other work.
-const TURN: usize = 64 * 1024;
+/// Limit of bytes read in one turn, so that a run that prints without end does not block other work.
+const READ_PER_TURN_MAX: usize = 64 * 1024;
 
-/// The reading end and what was not handed on yet.
+/// The reading end and what was not sent to the agent yet.
 #[derive(Debug)]
 pub(super) struct Output {
     pub(super) stream: Stream,
@@ -39,7 +39,7 @@ impl Output {
     pub(super) fn fill(&mut self) {
         let mut piece = [0; CHUNK];
         let mut turn = 0;
-        while let Some(pipe) = self.pipe.as_ref().filter(|_| turn < TURN) {
+        while let Some(pipe) = self.pipe.as_ref().filter(|_| turn < READ_PER_TURN_MAX) {
             match read(pipe, &mut piece) {
                 Ok(count) if count > 0 => {
                     turn += count;
@@ -58,12 +58,12 @@ impl Output {
         self.pipe = None;
     }
 
-    /// Whether everything was handed on.
+    /// Whether everything was sent to the agent.
     pub(super) fn is_empty(&self) -> bool {
         self.kept.is_empty() && self.lost == 0
     }
 
-    /// The next piece to hand on, and how many bytes before it were dropped.
+    /// The next piece to send, and how many bytes before it were dropped.
     pub(super) fn poll_chunk(&mut self) -> Option<(Vec<u8>, u64)> {
         if self.is_empty() {
             return None;

@@ -65,7 +65,7 @@ impl Phase {
     }
 
     /// Whether all processes must be checked now, and not only the main one and the time.
-    pub(super) fn wants_look(&self, main: bool, now: Now) -> bool {
+    pub(super) fn needs_scan(&self, main: bool, now: Now) -> bool {
         match self {
             Self::Running => !main,
             Self::Interrupted { since, grace, .. } => !main || now.since(*since) >= *grace,
@@ -99,25 +99,25 @@ impl Phase {
         }
     }
 
-    /// How long until the next look or decision; `None`: only an event can change something.
+    /// How long until the next scan or decision; `None`: only an event can change something.
     pub(super) fn poll_timeout(&self, main: bool, now: Now) -> Option<(Duration, &'static str)> {
-        /// Between looks at what is left. A look reads all of /proc: about a millisecond.
-        const LOOK: Duration = Duration::from_millis(50);
-        /// Between rounds of killing: at first, and later for processes that hang in the kernel or are
+        /// Interval of scans for remaining processes. A scan reads all of /proc: about a millisecond.
+        const SCAN_INTERVAL: Duration = Duration::from_millis(50);
+        /// Interval of SIGKILL: at first, and later for processes that hang in the kernel or are
         /// another user's.
-        const AGAIN: Duration = Duration::from_millis(5);
-        const PATIENTLY: Duration = Duration::from_millis(250);
+        const KILL_INTERVAL: Duration = Duration::from_millis(5);
+        const SLOW_KILL_INTERVAL: Duration = Duration::from_millis(250);
         match self {
             // This happens only if the check after the end of the main process has failed.
-            Self::Running => (!main).then_some((AGAIN, "main process ended")),
+            Self::Running => (!main).then_some((KILL_INTERVAL, "main process ended")),
             Self::Interrupted { since, grace, .. } if main => {
                 Some((grace.saturating_sub(now.since(*since)), "end of the grace"))
             }
             Self::Interrupted { since, grace, .. } | Self::Leftovers { since, grace, .. } => {
-                Some((grace.saturating_sub(now.since(*since)).min(LOOK), "look at what is left"))
+                Some((grace.saturating_sub(now.since(*since)).min(SCAN_INTERVAL), "look at what is left"))
             }
-            Self::Killing { .. } if self.is_urgent(now) => Some((AGAIN, "kill what is left")),
-            Self::Killing { .. } => Some((PATIENTLY, "kill what could not be killed")),
+            Self::Killing { .. } if self.is_urgent(now) => Some((KILL_INTERVAL, "kill what is left")),
+            Self::Killing { .. } => Some((SLOW_KILL_INTERVAL, "kill what could not be killed")),
         }
     }
 

@@ -34,13 +34,13 @@ impl DeathNotices {
     }
 
     /// Runs are still ending: tells the others not to wait for the lease. Returns the time until this is repeated.
-    pub(super) fn tell_lease_ended(&mut self, now: Now) -> Option<Duration> {
+    pub(super) fn send_lease_ended(&mut self, now: Now) -> Option<Duration> {
         let sending = self.lease_ended.get_or_insert_with(|| Sending::begin(now));
         sending.advance(self.prepared.from, &self.prepared.lease_ended, now)
     }
 
     /// Tells the others that nothing is left of the runs. Returns the time until this is repeated.
-    pub(super) fn tell_release(&mut self, now: Now) -> Option<Duration> {
+    pub(super) fn send_release(&mut self, now: Now) -> Option<Duration> {
         let sending = self.release.get_or_insert_with(|| Sending::begin(now));
         sending.advance(self.prepared.from, &self.prepared.release, now)
     }

@@ -10,17 +10,17 @@ use quorate_proto::Epoch;
 use rustix::io::{Errno, ioctl_fionbio, write};
 use rustix::process::{Signal, getpgrp};
 
-use super::beginning::Beginning;
 use super::output::Output;
 use super::phase::{Phase, Seen};
+use super::startup::Startup;
 use crate::cluster::Now;
-use crate::guardian::bounds::Bounded;
+use crate::guardian::bounds::LimitCgroups;
 use crate::guardian::cgroup::Cgroup;
 use crate::guardian::message::{Cause, Ends, Exit, Order, Stream};
 use crate::guardian::signals;
 use crate::guardian::tree::{self, Proc};
 
-/// A run under way or being stopped.
+/// A run that is active or being stopped.
 #[derive(Debug)]
 pub(super) struct Run {
     /// The id of the main process, which is also the id of its group.
@@ -30,15 +30,29 @@ pub(super) struct Run {
     pub(super) phase: Phase,
     pub(super) epoch: Epoch,
     pub(super) ends: Ends,
-    pub(super) cgroup: Option<Cgroup>,
-    /// The cgroups with its limits.
-    bounded: Option<Bounded>,
+    pub(super) cgroups: RunCgroups,
     /// The start of its program.
-    pub(super) beginning: Beginning,
+    pub(super) startup: Startup,
     grace: Duration,
+    streams: Streams,
+    swept: BTreeSet<(i32, u64)>,
+}
+
+/// The cgroups of a run.
+#[derive(Debug)]
+pub(super) struct RunCgroups {
+    /// The cgroup that contains all its processes.
+    pub(super) tracking: Option<Cgroup>,
+    /// The cgroups with its limits.
+    limits: Option<LimitCgroups>,
+}
+
+/// The standard streams of a run.
+#[derive(Debug)]
+struct Streams {
+    /// The pipe, the whole input, and the number of written bytes.
     stdin: Option<(OwnedFd, Vec<u8>, usize)>,
     outputs: Vec<Output>,
-    swept: BTreeSet<(i32, u64)>,
 }
 
 /// A run without processes. The agent has not read all of its output or its result yet.
@@ -57,9 +71,9 @@ impl Run {
     pub(super) fn new(
         order: Order,
         child: &mut Child,
-        beginning: Beginning,
+        startup: Startup,
         cgroup: Option<Cgroup>,
-        bounded: Option<Bounded>,
+        bounded: Option<LimitCgroups>,
     ) -> io::Result<(Self, Proc)> {
         let pid = i32::try_from(child.id()).map_err(io::Error::other)?;
         let main = tree::proc(pid).ok_or_else(|| io::Error::other("cannot read /proc"))?;
@@ -74,15 +88,16 @@ impl Run {
             phase: Phase::Running,
             epoch: order.epoch,
             ends: order.ends,
-            cgroup,
-            bounded,
-            beginning,
+            cgroups: RunCgroups { tracking: cgroup, limits: bounded },
+            startup,
             grace: order.grace,
-            stdin: Some((stdin, order.stdin, 0)),
-            outputs: vec![
-                Output::new(Stream::Stdout, stdout.into(), order.keep)?,
-                Output::new(Stream::Stderr, stderr.into(), order.keep)?,
-            ],
+            streams: Streams {
+                stdin: Some((stdin, order.stdin, 0)),
+                outputs: vec![
+                    Output::new(Stream::Stdout, stdout.into(), order.keep)?,
+                    Output::new(Stream::Stderr, stderr.into(), order.keep)?,
+                ],
+            },
             swept: BTreeSet::new(),
         };
         Ok((run, main))
@@ -122,7 +137,7 @@ impl Run {
         let leftovers = members.iter().filter(|process| Some(process.pid) != main);
         self.swept.extend(leftovers.map(|process| (process.pid, process.start)));
         if signal == Signal::KILL {
-            if let Some(cgroup) = &self.cgroup {
+            if let Some(cgroup) = &self.cgroups.tracking {
                 cgroup.kill();
             }
             // A group is killed in one step: what forks in it meanwhile is caught too.
@@ -137,11 +152,65 @@ impl Run {
         }
     }
 
-    /// Reads and writes what can be without waiting.
+    /// Reads and writes its streams without blocking.
     pub(super) fn pump(&mut self) {
-        self.outputs.iter_mut().for_each(Output::fill);
+        self.streams.outputs.iter_mut().for_each(Output::fill);
         // Output comes before this check, so a program that has printed something has started.
-        self.beginning.fill();
+        self.startup.fill();
+        self.streams.write_stdin();
+    }
+
+    /// The streams, to send what they hold.
+    pub(super) fn outputs(&mut self) -> &mut [Output] {
+        &mut self.streams.outputs
+    }
+
+    /// Whether something was not sent to the agent yet.
+    pub(super) fn has_output(&self) -> bool {
+        !self.streams.outputs.iter().all(Output::is_empty)
+    }
+
+    /// To poll for reading.
+    pub(super) fn read_fds(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
+        self.streams.outputs.iter().filter_map(Output::fd).chain(self.startup.fd())
+    }
+
+    /// To poll for writing.
+    pub(super) fn write_fd(&self) -> Option<BorrowedFd<'_>> {
+        self.streams.stdin.as_ref().map(|(pipe, _, _)| pipe.as_fd())
+    }
+
+    /// Removes its cgroups and returns its result. Call it when no process is left.
+    pub(super) fn finish(mut self) -> Finished {
+        self.streams.outputs.iter_mut().for_each(Output::finish);
+        // This must be read before the cgroup is removed.
+        let out_of_memory = self.cgroups.limits.as_ref().is_some_and(LimitCgroups::ran_out_of_memory);
+        self.cgroups.remove();
+        Finished {
+            out_of_memory,
+            outputs: self.streams.outputs,
+            // It is finished only after its main process was waited for.
+            exit: self.exit.unwrap_or(Exit::Signal(0)),
+            by: self.phase.cause(),
+            swept: u32::try_from(self.swept.len()).unwrap_or(u32::MAX),
+        }
+    }
+}
+
+impl RunCgroups {
+    fn remove(&self) {
+        if let Some(cgroup) = &self.tracking {
+            cgroup.remove();
+        }
+        if let Some(limits) = &self.limits {
+            limits.remove();
+        }
+    }
+}
+
+impl Streams {
+    /// Writes as much input as the pipe accepts, and closes the pipe after the last byte.
+    fn write_stdin(&mut self) {
         while let Some((pipe, bytes, done)) = &mut self.stdin {
             if *done >= bytes.len() {
                 self.stdin = None;
@@ -154,47 +223,6 @@ impl Run {
                 // The program has closed its input, which is allowed.
                 Err(_) => self.stdin = None,
             }
-        }
-    }
-
-    /// The streams, to hand on what they hold.
-    pub(super) fn outputs(&mut self) -> &mut [Output] {
-        &mut self.outputs
-    }
-
-    /// Whether something was not handed on yet.
-    pub(super) fn has_output(&self) -> bool {
-        !self.outputs.iter().all(Output::is_empty)
-    }
-
-    /// To poll for reading.
-    pub(super) fn read_fds(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
-        self.outputs.iter().filter_map(Output::fd).chain(self.beginning.fd())
-    }
-
-    /// To poll for writing.
-    pub(super) fn write_fd(&self) -> Option<BorrowedFd<'_>> {
-        self.stdin.as_ref().map(|(pipe, _, _)| pipe.as_fd())
-    }
-
-    /// Nothing is left of it.
-    pub(super) fn finish(mut self) -> Finished {
-        self.outputs.iter_mut().for_each(Output::finish);
-        // This must be read before the cgroup is removed.
-        let out_of_memory = self.bounded.as_ref().is_some_and(Bounded::ran_out_of_memory);
-        if let Some(cgroup) = &self.cgroup {
-            cgroup.remove();
-        }
-        if let Some(bounded) = &self.bounded {
-            bounded.remove();
-        }
-        Finished {
-            out_of_memory,
-            outputs: self.outputs,
-            // It is finished only after its main process was waited for.
-            exit: self.exit.unwrap_or(Exit::Signal(0)),
-            by: self.phase.cause(),
-            swept: u32::try_from(self.swept.len()).unwrap_or(u32::MAX),
         }
     }
 }

@@ -1,10 +1,10 @@
 //! Starts a run, if it is allowed.
 
 use super::agent::Agent;
-use super::beginning;
 use super::run::Run;
+use super::startup;
 use super::{RUNS_MAX, Server};
-use crate::guardian::bounds::Bounded;
+use crate::guardian::bounds::LimitCgroups;
 use crate::guardian::cgroup::Cgroup;
 use crate::guardian::clock;
 use crate::guardian::message::{Bounds, FromGuardian, Order, Refusal, RunKey};
@@ -25,8 +25,8 @@ impl Server {
         let bounded = match &order.launch.bounds {
             none if *none == Bounds::default() => None,
             bounds => {
-                self.limited += 1;
-                Some(Bounded::make(bounds, self.limited).map_err(Refusal::System)?)
+                self.tracker.limited += 1;
+                Some(LimitCgroups::make(bounds, self.tracker.limited).map_err(Refusal::System)?)
             }
         };
         let dirs = bounded.as_ref().map(|bounded| bounded.dirs.clone()).unwrap_or_default();
@@ -39,33 +39,33 @@ impl Server {
             if !agent.is_open() || agent_process.is_dead() || lent_is_over || !authority.allows(order.epoch, now) {
                 return Err(Refusal::NoAuthority(order.epoch));
             }
-            beginning::start(&order, &dirs).map_err(|error| Refusal::System(format!("start a process: {error}")))
+            startup::start(&order, &dirs).map_err(|error| Refusal::System(format!("start a process: {error}")))
         };
-        let started = match (&mut self.cgroups, whole) {
+        let started = match (&mut self.tracker.cgroups, whole) {
             // The process enters this cgroup itself before its program begins.
             (_, Some(whole)) => start().map(|child| (child, Some(Cgroup::at(&whole.to_string_lossy())))),
             (Some(cgroups), None) => cgroups.born_inside(start),
             (None, None) => start().map(|child| (child, None)),
         };
-        let ((mut child, beginning), cgroup) = match started {
+        let ((mut child, startup), cgroup) = match started {
             Ok(started) => started,
             Err(refusal) => {
-                bounded.iter().for_each(Bounded::remove);
+                bounded.iter().for_each(LimitCgroups::remove);
                 return Err(refusal);
             }
         };
         if cgroup.as_ref().is_some_and(Cgroup::holds_guardian) {
-            self.cgroups = None;
+            self.tracker.cgroups = None;
         }
         let key = order.run.clone();
         // Lent authority is for one run only.
         let is_lent = order.start_by != order.ends;
-        match Run::new(order, &mut child, beginning, cgroup, bounded) {
+        match Run::new(order, &mut child, startup, cgroup, bounded) {
             Ok((mut run, main)) => {
                 if let Some(ends) = self.authority.ends(run.epoch).filter(|_| !is_lent) {
                     run.ends = ends;
                 }
-                self.tree.begin(&key, main);
+                self.tracker.tree.begin(&key, main);
                 self.runs.insert(key, run);
                 Ok(())
             }
@@ -79,17 +79,17 @@ impl Server {
     }
 
     /// Reports the programs that have started.
-    pub(super) fn tell_of_beginnings(&mut self) {
+    pub(super) fn report_starts(&mut self) {
         for (key, run) in &mut self.runs {
-            tell_if_begun(&mut self.agent, key, run);
+            report_if_started(&mut self.agent, key, run);
         }
     }
 
     /// Nothing is left of this run: stores its end for the agent, or reports why it could not start.
     pub(super) fn end(&mut self, key: RunKey, mut run: Run) {
-        run.beginning.fill();
-        tell_if_begun(&mut self.agent, &key, &mut run);
-        let failure = run.beginning.failure();
+        run.startup.fill();
+        report_if_started(&mut self.agent, &key, &mut run);
+        let failure = run.startup.failure();
         let finished = run.finish();
         match failure {
             Some(why) => self.agent.send(&FromGuardian::Refused { run: key, why: Refusal::System(why) }),
@@ -98,9 +98,9 @@ impl Server {
     }
 }
 
-fn tell_if_begun(agent: &mut Agent, key: &RunKey, run: &mut Run) {
-    if run.beginning.take_begun() {
-        let cgroup = run.cgroup.as_ref().map(|cgroup| cgroup.path().to_string_lossy().into_owned());
+fn report_if_started(agent: &mut Agent, key: &RunKey, run: &mut Run) {
+    if run.startup.take_started() {
+        let cgroup = run.cgroups.tracking.as_ref().map(|cgroup| cgroup.path().to_string_lossy().into_owned());
         agent.send(&FromGuardian::Started { run: key.clone(), pid: run.pid.unsigned_abs(), cgroup });
     }
 }

@@ -63,7 +63,7 @@ impl Source for Events {
             out.chunks.push_back(Bytes::from(format!("id: {next}\n\n")));
         }
         if self.after.replace(next.clone()) == Some(next) {
-            out.rest();
+            out.back_off();
         } else {
             out.pause = limits::STREAM_PAUSE;
         }
@@ -78,7 +78,7 @@ impl Source for Events {
             out.is_over = true;
             return;
         }
-        out.rest();
+        out.back_off();
         if !std::mem::replace(&mut self.is_lost, true) {
             let error: Option<Failure> = serde_json::from_slice(&response.body).ok();
             let at = rfc3339(crate::runtime::clock::utc());

@@ -13,7 +13,7 @@ use crate::runtime::handle::ApiResponse;
 
 /// The parameters of a log stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Wanted {
+struct LogQuery {
     /// As server-sent events.
     events: bool,
     /// Continue to the end of the run.
@@ -22,7 +22,7 @@ struct Wanted {
     offset: u64,
 }
 
-impl Wanted {
+impl LogQuery {
     /// `None`: the client wants a single piece in JSON, or the parameters are invalid.
     fn of(query: &str, accept: &str, last: Option<&str>) -> Option<Self> {
         let mut wanted = Self { events: accept.contains("text/event-stream"), follow: false, offset: 0 };
@@ -46,7 +46,7 @@ impl Wanted {
 #[derive(Debug)]
 pub(super) struct Log {
     path: String,
-    wanted: Wanted,
+    wanted: LogQuery,
     next: u64,
     /// The end of the text at the first request: without `follow`, the stream ends there.
     until: Option<u64>,
@@ -57,7 +57,7 @@ pub(super) struct Log {
 impl Log {
     /// `None`: the client does not want a stream.
     pub(super) fn new(path: &str, query: &str, accept: &str, last: Option<&str>) -> Option<Self> {
-        let wanted = Wanted::of(query, accept, last)?;
+        let wanted = LogQuery::of(query, accept, last)?;
         Some(Self { path: path.to_owned(), wanted, next: wanted.offset, until: None, is_cut: false })
     }
 
@@ -120,7 +120,7 @@ impl Source for Log {
         if piece.over || !self.wanted.follow && (length == 0 || piece.next >= until) {
             self.end(None, out);
         } else if length == 0 {
-            out.rest();
+            out.back_off();
         } else {
             // A full piece may have a successor already. Otherwise wait a moment for new output.
             out.pause = if self.wanted.follow && length < 4096 { limits::STREAM_PAUSE } else { Duration::ZERO };
@@ -153,12 +153,12 @@ mod tests {
 
     #[test]
     fn what_is_wanted_stands_in_the_query_and_the_headers() {
-        let of = |query: &str, accept: &str, last| Wanted::of(query, accept, last);
-        let plain = Wanted { events: false, follow: false, offset: 0 };
+        let of = |query: &str, accept: &str, last| LogQuery::of(query, accept, last);
+        let plain = LogQuery { events: false, follow: false, offset: 0 };
         assert_eq!(of("", "*/*", None), Some(plain));
-        assert_eq!(of("follow&offset=7", "*/*", None), Some(Wanted { follow: true, offset: 7, ..plain }));
+        assert_eq!(of("follow&offset=7", "*/*", None), Some(LogQuery { follow: true, offset: 7, ..plain }));
         assert_eq!(of("follow=false", "", None), Some(plain));
-        let events = Wanted { events: true, follow: true, offset: 9 };
+        let events = LogQuery { events: true, follow: true, offset: 9 };
         assert_eq!(of("follow=true&offset=7", "text/event-stream", Some("9")), Some(events));
         assert_eq!(of("format=json&offset=7", "", None), None);
         assert_eq!(of("offset=x", "", None), None, "it is told so");

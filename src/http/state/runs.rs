@@ -236,7 +236,7 @@ async fn patiently(context: &RunApiContext, call: StateCall, grant: &Grant) -> S
         }
         tokio::select! {
             () = context.shutdown.cancelled() => return StateAnswer::NoLeader(why),
-            () = tokio::time::sleep(limits::PAUSE) => {}
+            () = tokio::time::sleep(limits::RETRY_PAUSE) => {}
         }
     }
 }

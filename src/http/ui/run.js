@@ -31,24 +31,24 @@ export function runsPage(context) {
 }
 
 /** What a log says besides its lines: steps with their times, and what was planned. */
-function Story() {
+function Outline() {
   return { steps: [], plan: null, applied: "" };
 }
 
-function learn(story, line) {
+function learn(outline, line) {
   const text = plain(line);
   const mark = text.match(MARK);
   if (mark) {
     const [, at, said] = mark;
-    const before = story.steps.at(-1);
+    const before = outline.steps.at(-1);
     if (before) before.until = at;
-    story.steps.push({ at, said, until: null });
+    outline.steps.push({ at, said, until: null });
   }
   const plan = text.match(PLAN);
-  if (plan) story.plan = { add: plan[2], change: plan[3], destroy: plan[4], imports: plan[1] };
-  else if (/^No changes\./.test(text)) story.plan = { add: "0", change: "0", destroy: "0" };
+  if (plan) outline.plan = { add: plan[2], change: plan[3], destroy: plan[4], imports: plan[1] };
+  else if (/^No changes\./.test(text)) outline.plan = { add: "0", change: "0", destroy: "0" };
   const applied = text.match(APPLIED);
-  if (applied) [story.applied] = applied;
+  if (applied) [outline.applied] = applied;
 }
 
 function planText(plan) {
@@ -67,7 +67,7 @@ class Log {
     this.rest = "";
     this.open = null;
     this.follow = true;
-    this.story = Story();
+    this.outline = Outline();
     this.lines.onscroll = () => {
       const { scrollHeight, scrollTop, clientHeight } = this.lines;
       this.follow = scrollHeight - scrollTop - clientHeight < 40;
@@ -83,7 +83,7 @@ class Log {
       // What a carriage return would overwrite is not shown.
       const last = line.replace(/\r$/, "");
       made.append(this.line(last.slice(last.lastIndexOf("\r") + 1), this.style));
-      learn(this.story, line);
+      learn(this.outline, line);
     }
     // A line whose end has not come is shown as far as it is.
     this.open = this.rest ? this.line(this.rest, { ...this.style }) : null;
@@ -108,7 +108,7 @@ class Log {
   }
 }
 
-function header(run, story) {
+function header(run, outline) {
   const ended = run.state === "ended";
   return facts([
     ["Task", to(run.task, "tasks", run.task)],
@@ -121,15 +121,15 @@ function header(run, story) {
     ["Epoch", run.epoch === null ? "" : String(run.epoch)],
     ["Agent", run.agent],
     ["Exit code", run.exit_code === null || run.exit_code === undefined ? null : String(run.exit_code)],
-    ["Plan", planText(story.plan)],
-    ["Applied", story.applied],
+    ["Plan", planText(outline.plan)],
+    ["Applied", outline.applied],
     ["Log", run.log ? `${bytes(run.log.bytes)}${run.log.left_out ? `, ${bytes(run.log.left_out)} of them left out` : ""}` : "none is kept"],
   ]);
 }
 
-function steps(story) {
-  if (story.steps.length < 2) return null;
-  const items = story.steps.map((step, index) => h("li", { key: String(index) },
+function steps(outline) {
+  if (outline.steps.length < 2) return null;
+  const items = outline.steps.map((step, index) => h("li", { key: String(index) },
     h("span", { class: "at" }, moment(step.at)), " ", step.said.replace(/^run .* by (\S+), epoch \d+: /, "on $1: "),
     step.until ? h("span", { class: "hint" }, ` ${span(Date.parse(step.until) - Date.parse(step.at))}`) : null));
   return [h("h2", {}, "Steps"), h("ol", { class: "events" }, items)];
@@ -154,10 +154,10 @@ export function runPage(id, context) {
     if (!run) return;
     context.show(
       run.state === "running" ? [h("p", { class: "buttons" }, guarded(why, { onclick: cancel }, "Cancel the run")), because(why)] : null,
-      header(run, log.story),
+      header(run, log.outline),
       run.error ? [h("h2", {}, run.state === "running" ? "Ending" : "Error"), h("pre", { class: "error", tabindex: "0" }, plain(run.error))] : null,
       run.changed === undefined ? null : [h("h2", {}, "Inputs that had changed since the run before"), changedView(run.changed)],
-      steps(log.story),
+      steps(log.outline),
       h("h2", {}, "Log"), slot, log.lines);
   }
 

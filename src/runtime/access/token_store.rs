@@ -230,7 +230,7 @@ impl Authorizer {
         }
         registers.replica.propose(epoch, entries).await?;
         tokens.retain(|_, record| !record.is_expired(now));
-        self.set_book(tokens);
+        self.set_token_table(tokens);
         known.clear();
         Ok(over.len())
     }
@@ -240,7 +240,7 @@ impl Authorizer {
             Some(record) => drop(tokens.insert(accessor.to_owned(), record)),
             None => drop(tokens.remove(accessor)),
         }
-        self.set_book(tokens);
+        self.set_token_table(tokens);
     }
 }
 

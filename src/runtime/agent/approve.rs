@@ -84,7 +84,7 @@ impl Loop {
             // A run that is under way or due makes a new plan, so this plan cannot be approved then.
             self.tasks.check_idle(task).map_err(|error| busy(task, error))?;
             let ticket = self.tasks.trigger_by(task, Some(by.clone()), clock::now(), clock::wall())?;
-            self.requested.add(task, ticket);
+            self.runs.requested.add(task, ticket);
             entries.push(requested_runs::entry(task, ticket, &by));
         }
         info!(task, %plan, by, "{}", if approved { "the plan is approved" } else { "the plan is rejected" });

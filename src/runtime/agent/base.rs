@@ -36,9 +36,9 @@ use crate::task::spec::Executors;
 
 /// Limit of commands that wait for the gossip thread. It handles each in microseconds; when the queue is full, the
 /// sender waits.
-const COMMANDS: usize = 1024;
+const COMMAND_QUEUE: usize = 1024;
 /// Limit of messages and requests on their way to and from other agents.
-const CONTROL: usize = 64;
+const CONTROL_QUEUE: usize = 64;
 
 /// The data from which all other parts are made.
 pub(super) struct Base {
@@ -66,8 +66,8 @@ pub(super) struct FromBase {
     pub(super) runs: mpsc::Receiver<Forwarded>,
 }
 
-/// The disk with its keys, and the port of gossip.
-struct Ground {
+/// The resources on this machine: the store, the keys and the gossip socket.
+struct LocalResources {
     metrics: Arc<Metrics>,
     store: Store,
     opened: Opened,
@@ -95,18 +95,19 @@ struct Links {
 impl Base {
     /// Starts all of it.
     pub(super) async fn start(settings: &Settings, seed: &Seeds) -> Result<(Self, FromBase), StartError> {
-        let ground = Ground::open(settings, seed).await?;
-        let links = Links::open(settings, &ground).await?;
-        start_core(settings, seed, ground, links)
+        let local = LocalResources::open(settings, seed).await?;
+        let links = Links::open(settings, &local).await?;
+        start_core(settings, seed, local, links)
     }
 }
 
-impl Ground {
+impl LocalResources {
     async fn open(settings: &Settings, seed: &Seeds) -> Result<Self, StartError> {
         let metrics = Arc::new(Metrics::new());
         let unix_ms = u64::try_from(clock::utc().timestamp_millis()).unwrap_or(0);
-        let open = Store::open(&settings.data_dir, &settings.id, seed.instance, unix_ms);
-        let (store, opened) = open.map_err(|source| StartError::Store { path: settings.data_dir.clone(), source })?;
+        let open = Store::open(&settings.storage.data_dir, &settings.id, seed.instance, unix_ms);
+        let (store, opened) =
+            open.map_err(|source| StartError::Store { path: settings.storage.data_dir.clone(), source })?;
         let (bind, configured) = match &settings.network {
             Some(network) => (network.bind, network.ring.clone()),
             None => (SocketAddr::from(([127, 0, 0, 1], 0)), None),
@@ -115,14 +116,15 @@ impl Ground {
         let told_ring = stored.map(|(stamp, _)| *stamp);
         let stored = stored.and_then(|(_, value)| value.as_ref().and_then(Value::inline));
         let keys = TrafficKeys::new(configured, stored);
-        let at_rest = AtRest::new(settings.at_rest.clone(), keys.clone(), stored);
+        let at_rest = AtRest::new(settings.storage.at_rest.clone(), keys.clone(), stored);
         let socket = core::bind(bind);
         let socket = socket.map_err(|source| StartError::Bind { addr: bind, what: "gossip (UDP)", source })?;
         let bound = socket.local_addr().unwrap_or(bind);
         metrics.set_gossip(bound);
         let own = advertise(settings, bound).await?;
         info!(
-            member = %settings.id, role = settings.cluster.role.as_str(), gossip = %own, data_dir = %settings.data_dir.display(),
+            member = %settings.id, role = settings.cluster.role.as_str(), gossip = %own,
+            data_dir = %settings.storage.data_dir.display(),
             fresh = opened.fresh, generation = %opened.generation, sealed = keys.ring().is_some(), "agent starts"
         );
         if opened.damaged > 0 {
@@ -132,7 +134,7 @@ impl Ground {
     }
 
     fn identity(&self, settings: &Settings) -> Identity {
-        let api_addr = match settings.api_addr {
+        let api_addr = match settings.api.addr {
             addr if addr.ip().is_unspecified() => SocketAddr::new(self.own.ip(), addr.port()),
             addr => addr,
         };
@@ -143,7 +145,7 @@ impl Ground {
             bump: 0,
             gossip_addr: self.own,
             api_addr,
-            address: settings.address.clone(),
+            address: settings.api.host.clone(),
             versions: Versions::OURS,
             software: software(),
             role: settings.cluster.role,
@@ -152,25 +154,25 @@ impl Ground {
 }
 
 impl Links {
-    async fn open(settings: &Settings, ground: &Ground) -> Result<Self, StartError> {
-        let (commands, command_queue) = mpsc::channel(COMMANDS);
-        let (outgoing, outgoing_queue) = mpsc::channel(CONTROL);
-        let (forwarded, forwarded_queue) = mpsc::channel(CONTROL);
-        let (runs, runs_queue) = mpsc::channel(CONTROL);
+    async fn open(settings: &Settings, local: &LocalResources) -> Result<Self, StartError> {
+        let (commands, command_queue) = mpsc::channel(COMMAND_QUEUE);
+        let (outgoing, outgoing_queue) = mpsc::channel(CONTROL_QUEUE);
+        let (forwarded, forwarded_queue) = mpsc::channel(CONTROL_QUEUE);
+        let (runs, runs_queue) = mpsc::channel(CONTROL_QUEUE);
         let (known, known_addresses) = watch::channel(Arc::default());
-        let control = Control::new(control::Parts {
+        let control = Control::new(control::Dependencies {
             name: settings.cluster.name.clone(),
-            keys: ground.keys.clone(),
-            own: ground.own,
+            keys: local.keys.clone(),
+            own: local.own,
             commands: commands.clone(),
             forwarded,
             runs,
-            blobs: ground.store.blobs().clone(),
+            blobs: local.store.blobs().clone(),
             known: known_addresses,
-            metrics: ground.metrics.clone(),
+            metrics: local.metrics.clone(),
         });
         if settings.network.is_some() {
-            let addr = ground.bound;
+            let addr = local.bound;
             let listener = TcpListener::bind(addr).await;
             let listener = listener.map_err(|source| StartError::Bind { addr, what: "control (TCP)", source })?;
             tokio::spawn(control.clone().accept(listener));
@@ -181,9 +183,14 @@ impl Links {
 }
 
 /// The threads of the disk, and the thread that owns the core.
-fn start_core(settings: &Settings, seed: &Seeds, ground: Ground, links: Links) -> Result<(Base, FromBase), StartError> {
-    let identity = ground.identity(settings);
-    let Ground { metrics, store, opened, keys, at_rest, told_ring, socket, bound, .. } = ground;
+fn start_core(
+    settings: &Settings,
+    seed: &Seeds,
+    local: LocalResources,
+    links: Links,
+) -> Result<(Base, FromBase), StartError> {
+    let identity = local.identity(settings);
+    let LocalResources { metrics, store, opened, keys, at_rest, told_ring, socket, bound, .. } = local;
     let Links { control, commands, command_queue, outgoing, known, forwarded, runs } = links;
     let (failed, failed_queue) = mpsc::unbounded_channel();
     let files = store.blobs().clone();
@@ -206,10 +213,10 @@ fn start_core(settings: &Settings, seed: &Seeds, ground: Ground, links: Links) -
     let replica = Replica::new(commands.clone(), at_rest);
     let (notices, notice_queue) = mpsc::unbounded_channel();
     let (name, ring) = (&settings.cluster.name, keys.ring());
-    let death_notices_sealers = Sealers::new(name, ring.as_ref(), seed.death_notices_sealing);
+    let sealers = Sealers::new(name, ring.as_ref(), seed.death_notices_sealing);
     let core = Core {
         cluster,
-        death_notices: DeathNotices::new(death_notice, death_notices_sealers, settings.executors == Executors::Members),
+        death_notices: DeathNotices::new(death_notice, sealers, settings.runs.executors == Executors::Members),
         network: Network {
             socket,
             encryption: Encryption::new(name, ring, seed.sealing, now.mono),

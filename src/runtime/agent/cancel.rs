@@ -143,7 +143,7 @@ impl Loop {
             watched,
             queued: queued.is_some(),
         };
-        let grace = grace.or_else(|| self.runs.grace(run)).unwrap_or_default();
+        let grace = grace.or_else(|| self.runs.current.grace(run)).unwrap_or_default();
         let report = CancelledReport {
             run: event.id,
             start_time: event.start_time,
@@ -174,7 +174,7 @@ impl Loop {
         reply: Reply<CancelledReport>,
         error: TaskError,
     ) {
-        let tried = self.runs.trial_of(task);
+        let tried = self.runs.current.trial_of(task);
         let Some(run) = tried.filter(|_| matches!(error, TaskError::Idle(..) | TaskError::Unknown(_))) else {
             return drop(reply.send(Err(error.into())));
         };
@@ -186,7 +186,7 @@ impl Loop {
             start_time: clock::wall(),
             trigger: Trigger::Request.as_str().to_owned(),
             by: text,
-            ends_within: Some(grace.or_else(|| self.runs.grace(run)).unwrap_or_default()),
+            ends_within: Some(grace.or_else(|| self.runs.current.grace(run)).unwrap_or_default()),
             queued: None,
         };
         drop(reply.send(Ok(report)));

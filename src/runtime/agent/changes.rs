@@ -145,7 +145,7 @@ impl Loop {
             let write = agent.roster.set_enabled(task, enabled, at)?.noting(what, &by.kept(), at);
             agent.tasks.set_enabled(task, enabled, clock::now(), wall)?;
             agent.roster.apply(write.clone());
-            agent.runs.outdate_trial(task);
+            agent.runs.current.outdate_trial(task);
             Ok((epoch, write))
         };
         match change(self) {
@@ -153,7 +153,7 @@ impl Loop {
             Ok((epoch, write)) => {
                 if run.is_some() {
                     match self.tasks.trigger_by(task, Some(by.kept()), clock::now(), clock::wall()) {
-                        Ok(ticket) => self.requested.wait_for(ticket, reply),
+                        Ok(ticket) => self.runs.requested.wait_for(ticket, reply),
                         Err(error) => drop(reply.send(Err(error.into()))),
                     }
                     self.keep(epoch, &[write], None);
@@ -191,16 +191,16 @@ impl Loop {
     fn try_out(&mut self, epoch: Epoch, spec: TaskSpec, next: Next, run: RunMode, reply: Reply<Option<Plan>>) {
         let task = spec.name.clone();
         let id = RunId(Uuid::new_v4());
-        if self.runs.trial_of(&task).is_some() {
+        if self.runs.current.trial_of(&task).is_some() {
             return drop(reply.send(Err(TaskError::Active(task).into())));
         }
         // A task that was deleted after the death of a leader may still have a run.
-        if self.made_elsewhere(&task).is_some() || !self.former_runs.is_over(&task) {
+        if self.runs_elsewhere(&task).is_some() || !self.runs.former.is_over(&task) {
             return drop(reply.send(Err(TaskError::Active(task).into())));
         }
-        self.runs.begin_trial(&task, id);
+        self.runs.current.begin_trial(&task, id);
         if let Err(error) = self.tasks.hold_back(&task, INSPECTED) {
-            self.runs.end_trial(&task);
+            self.runs.current.end_trial(&task);
             return drop(reply.send(Err(error.into())));
         }
         let (runner, internal) = (self.runner.clone(), self.internal.clone());
@@ -224,7 +224,7 @@ impl Loop {
             Next::Create(_, by) | Next::Enable(by) => Some(by.kept()),
             Next::Answer => None,
         };
-        self.runs.begin(start.run, start.spec.grace);
+        self.runs.current.begin(start.run, start.spec.grace);
         self.settle_interrupted(&task);
         self.publish();
         tokio::spawn(async move {
@@ -257,16 +257,16 @@ impl Loop {
     /// A trial run has ended.
     pub(super) fn tried(&mut self, tried: TrialRun) {
         let TrialRun { epoch, task, run, ran, next, result, reply } = tried;
-        self.runs.end(run);
-        self.runner.interruptions.forget(run);
-        let is_outdated = self.runs.end_trial(&task);
+        self.runs.current.end(run);
+        self.runner.processes.interruptions.forget(run);
+        let is_outdated = self.runs.current.end_trial(&task);
         // Under another epoch, a hold is for a run of the leader before.
         if self.leadership.current == Some(epoch) {
             self.tasks.handle_unfinished_over(&task, clock::now(), clock::wall());
         }
         let led = self.leadership.may_change().is_ok_and(|now| now == epoch);
         if ran.is_none() || result.is_err() || !led {
-            self.runner.logs.discard(run);
+            self.runner.observers.logs.discard(run);
         }
         match (result, next) {
             (Err(error), _) => drop(reply.send(Err(error))),
@@ -278,10 +278,10 @@ impl Loop {
                     Some((event, fingerprint)) => {
                         let event = RunEvent { agent: Some(self.settings.me.clone()), ..event };
                         self.tasks.note_run(&task, event, fingerprint);
-                        self.runner.logs.ended(run, epoch, true);
+                        self.runner.observers.logs.ended(run, epoch, true);
                     }
                     // The task could not be created.
-                    None => self.runner.logs.discard(run),
+                    None => self.runner.observers.logs.discard(run),
                 }
             }
             (Ok(_), Next::Enable(_)) if is_outdated => {
@@ -323,7 +323,7 @@ impl Loop {
             }
             let write = agent.roster.delete(task)?.noting("deleted", &by.kept(), clock::wall().timestamp());
             agent.roster.apply(write.clone());
-            agent.runs.outdate_trial(task);
+            agent.runs.current.outdate_trial(task);
             agent.tasks.replace(agent.roster.tasks());
             agent.watch();
             Ok((epoch, Some(write)))

@@ -27,9 +27,9 @@ pub(super) struct PendingAdoption {
 impl Loop {
     /// Starts a run on another member. A separate task waits for its end.
     pub(super) fn start_delegated(&mut self, start: Start, executor: MemberId) {
-        self.runs.set_delegated(start.run);
+        self.runs.current.set_delegated(start.run);
         let (runner, run, task) = (self.runner.clone(), start.run, start.task.clone());
-        self.runs.wait_for(run, task, async move { runner.carry_out_at(&start, &executor).await });
+        self.runs.current.wait_for(run, task, async move { runner.carry_out_at(&start, &executor).await });
     }
 
     /// Handles an event of the leader's side of delegation.
@@ -45,7 +45,7 @@ impl Loop {
 
     /// A guardian reports that nothing is left of the runs of a process.
     pub(super) fn process_ended(&mut self, id: &MemberId, boot: BootNonce) {
-        self.former_runs.note_ended(id, boot);
+        self.runs.former.note_ended(id, boot);
         self.runner.leader.process_ended(id, boot);
         // This must come before the ends of the runs are reported, because their tasks then run elsewhere at once. A
         // new process of that member may already be here.
@@ -61,16 +61,16 @@ impl Loop {
         let (mut entries, mut adopted) = (Vec::new(), Vec::new());
         for AdoptionRequest { run, reply } in asked {
             let (task, id) = (run.task.clone(), Uuid::from_bytes(run.run));
-            if self.former_runs.adopting.contains(&id) {
+            if self.runs.former.adopting.contains(&id) {
                 continue;
             }
-            let is_waited_for = self.former_runs.waits_for(&task, id, &from.id, from.boot) && self.roster.has(&task);
-            let Some(it) = is_waited_for.then(|| self.former_runs.interrupted.remove(&task)).flatten() else {
+            let is_waited_for = self.runs.former.waits_for(&task, id, &from.id, from.boot) && self.roster.has(&task);
+            let Some(it) = is_waited_for.then(|| self.runs.former.interrupted.remove(&task)).flatten() else {
                 drop(reply.send(Decision::Stops));
                 continue;
             };
             self.tasks.hold_for_adoption(&task, &from.id);
-            self.former_runs.adopting.insert(id);
+            self.runs.former.adopting.insert(id);
             let entered = Entered { epoch, ..it.entered.clone() };
             entries.extend(self.runner.leader.entries(&task, &entered, from.boot));
             adopted.push((AdoptionRequest { run, reply }, it));
@@ -90,7 +90,7 @@ impl Loop {
     pub(super) fn adopted(&mut self, adopting: PendingAdoption) {
         let PendingAdoption { from, runs, epoch, outcome } = adopting;
         for (AdoptionRequest { run, reply }, mut it) in runs {
-            self.former_runs.adopting.remove(&Uuid::from_bytes(run.run));
+            self.runs.former.adopting.remove(&Uuid::from_bytes(run.run));
             if !self.leadership.has_read_for(epoch) {
                 // The next leader finds the run in the journal.
                 continue;
@@ -108,7 +108,7 @@ impl Loop {
     /// The journal has the run under this epoch.
     fn adopt(&mut self, it: &RunQuery, from: &ExecutorProcess, epoch: Epoch, mut before: Interrupted) -> Decision {
         let (run, now) = (RunId(Uuid::from_bytes(it.run)), clock::now());
-        if self.former_runs.ended.contains(&(from.id.clone(), from.boot)) {
+        if self.runs.former.ended.contains(&(from.id.clone(), from.boot)) {
             // The guardian of that process has reported its end meanwhile.
             before.until = now.mono;
             self.wait_again(&it.task, before);
@@ -135,27 +135,27 @@ impl Loop {
             return Decision::Stops;
         }
         info!(task = it.task, %run, member = %from.id, %epoch, "the run of the former leader continues");
-        self.runs.begin(run, it.grace);
-        self.runs.set_delegated(run);
-        self.runner.logs.begin(&it.task, run);
+        self.runs.current.begin(run, it.grace);
+        self.runs.current.set_delegated(run);
+        self.runner.observers.logs.begin(&it.task, run);
         let delegated = DelegatedRun { task: it.task.clone(), run, epoch, executor: from.id.clone(), grace: it.grace };
         let (runner, begun) = (self.runner.clone(), now.mono);
-        self.runs.wait_for(run, it.task.clone(), async move { runner.follow_at(delegated, over, begun).await });
+        self.runs.current.wait_for(run, it.task.clone(), async move { runner.follow_at(delegated, over, begun).await });
         Decision::GoesOn
     }
 
     /// A run of a former leader is not taken over: its task waits until the run is certainly over.
     fn wait_again(&mut self, task: &str, it: Interrupted) {
         self.tasks.hold_until(task, &it.entered.agent, it.until, clock::now(), clock::wall());
-        self.former_runs.interrupted.insert(task.to_owned(), it);
+        self.runs.former.interrupted.insert(task.to_owned(), it);
     }
 
     /// The reason why no run of a task may start on this agent: a run for or by another agent is not over.
-    pub(super) fn made_elsewhere(&self, task: &str) -> Option<String> {
+    pub(super) fn runs_elsewhere(&self, task: &str) -> Option<String> {
         if self.runner.leader.has_task(task) {
             return Some("a run of the task on another member is not over".to_owned());
         }
-        let run = self.runs.executor.leases.of_task(task)?;
+        let run = self.runs.current.executor.leases.of_task(task)?;
         Some(format!("the run {run} of the task, which a former leader delegated to this agent, is not over"))
     }
 }

@@ -112,7 +112,8 @@ impl Loop {
                         let words = queues.death_notice.borrow_and_update().clone();
                         let datagrams = |all: Datagrams| all.into_iter().map(|(to, bytes)| Datagram { to, bytes }).collect();
                         let (lease_ended, release) = (datagrams(words.lease_ended), datagrams(words.release));
-                        self.runner.guardian.on_death(OnDeath { from: self.settings.from, lease_ended, release });
+                        let on_death = OnDeath { from: self.settings.from, lease_ended, release };
+                        self.runner.processes.guardian.on_death(on_death);
                     }
                 }
                 () = queues.shutdown.cancelled(), if !self.shutdown.is_stopping() => self.begin_stop().await,
@@ -121,7 +122,7 @@ impl Loop {
                 Some(told) = queues.delegation.recv() => self.handle_delegation_event(told).await,
                 Some(update) = queues.consul.recv() => self.handle_consul(update),
                 _ = consul.tick(), if self.consul.is_some() => self.check_consul(),
-                _ = progress.tick(), if !self.runs.is_empty() => self.check_progress(),
+                _ = progress.tick(), if !self.runs.current.is_empty() => self.check_progress(),
                 () = tokio::time::sleep(wake) => self.timeout().await,
             }
         }
@@ -132,7 +133,7 @@ impl Loop {
     pub(super) async fn notice(&mut self, notice: Notice) -> Option<String> {
         match notice {
             Notice::Led { lease, journal, keyring, released, leaderships } => {
-                event_log::tell(&Event::LeaseGained(lease));
+                event_log::log(&Event::LeaseGained(lease));
                 // This must come before anything is read or written under this lease.
                 self.learn_keys(keyring);
                 // The core may have noted runs of an earlier leadership.
@@ -145,13 +146,13 @@ impl Loop {
                 self.postpone_hand_back(successor, until).await;
             }
             Notice::Event(event) => {
-                event_log::tell(&event);
+                event_log::log(&event);
                 match event {
                     Event::LeaseExtended(lease) => {
                         let resumes = !self.leadership.has_lease();
                         self.extend(lease);
                         if resumes {
-                            let held_back = self.leadership.held_back.take();
+                            let held_back = self.leadership.recovery.held_back.take();
                             drop(held_back.map(|found| self.internal.send(Internal::Recovered(found))));
                             self.record_late();
                             self.publish();
@@ -203,21 +204,21 @@ impl Loop {
         while let Some(output) = self.tasks.poll_output() {
             match output {
                 task::Output::Start(mut start) => {
-                    self.runs.begin(start.run, start.spec.grace);
+                    self.runs.current.begin(start.run, start.spec.grace);
                     self.settle_interrupted(&start.task);
                     if let Some(executor) = start.executor.take() {
                         self.start_delegated(start, executor);
-                    } else if let Some(why) = self.made_elsewhere(&start.task) {
+                    } else if let Some(why) = self.runs_elsewhere(&start.task) {
                         let carried = RunOutcome::not_begun(start.task, why);
-                        drop(self.runs.finished.send((start.run, carried)));
+                        drop(self.runs.current.finished.send((start.run, carried)));
                     } else {
                         let (runner, run, task) = (self.runner.clone(), start.run, start.task.clone());
-                        self.runs.wait_for(run, task, async move { runner.carry_out(&start).await });
+                        self.runs.current.wait_for(run, task, async move { runner.carry_out(&start).await });
                     }
                     changed = true;
                 }
                 task::Output::Changed => changed = true,
-                task::Output::Served { ticket, task, error } => self.requested.run_ended(ticket, &task, error),
+                task::Output::Served { ticket, task, error } => self.runs.requested.run_ended(ticket, &task, error),
                 task::Output::Recorded(task) => self.record(&task),
                 task::Output::Log(line) => match line.level {
                     // The run itself has already logged its success and its duration.
@@ -232,20 +233,23 @@ impl Loop {
             self.publish();
         }
         let leases = &self.runner.authority.lent;
-        self.runner.traces.close(|run| self.runs.contains(run) || self.tasks.is_open(run) || leases.holds(run));
+        self.runner
+            .observers
+            .traces
+            .close(|run| self.runs.current.contains(run) || self.tasks.is_open(run) || leases.holds(run));
     }
 
     pub(super) fn guardian_notice(&mut self, notice: guardian::Notice) -> Option<String> {
         match &notice {
             guardian::Notice::Ready { cgroups } => info!(cgroups, "the guardian is up"),
             guardian::Notice::Lost { why } => {
-                self.runner.exits.clear();
+                self.runner.processes.exits.clear();
                 self.shutdown.guardian_is_lost = true;
                 return Some(format!("the guardian is gone ({why}): runs cannot be watched any more"));
             }
             guardian::Notice::Output { run, .. } | guardian::Notice::Exited { run, .. } => {
                 let run = run.clone();
-                self.runner.exits.handle(&run, notice);
+                self.runner.processes.exits.handle(&run, notice);
             }
         }
         None

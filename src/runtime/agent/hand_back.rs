@@ -96,7 +96,7 @@ impl Loop {
         if successor.is_some_and(|member| hand_back.is_away(member, clock::now().mono)) {
             return Some("some minutes after it was asked to step down");
         }
-        (!self.runs.none_here()).then_some("when no run is active here")
+        (!self.runs.current.none_here()).then_some("when no run is active here")
     }
 
     /// A lower id is ready, but must wait.

@@ -115,12 +115,12 @@ impl Loop {
             let begun = journal.begun(&task, &entered);
             (task, Interrupted { entered, placed, begun, until: now + wait })
         });
-        self.former_runs.interrupted = open.collect();
+        self.runs.former.interrupted = open.collect();
         for (task, Interrupted { entered, .. }) in
-            self.former_runs.interrupted.iter().filter(|(_, it)| !it.entered.finished)
+            self.runs.former.interrupted.iter().filter(|(_, it)| !it.entered.finished)
         {
             let run = RunId(uuid::Uuid::from_bytes(entered.run));
-            self.runner.traces.interrupted(task, run, &entered.agent, epoch);
+            self.runner.observers.traces.interrupted(task, run, &entered.agent, epoch);
         }
     }
 
@@ -139,7 +139,7 @@ impl Loop {
     fn end_wait(&mut self, by: &MemberId, is_over: impl Fn(&Interrupted) -> bool) {
         let now = clock::now();
         let mut over = Vec::new();
-        for (task, it) in &mut self.former_runs.interrupted {
+        for (task, it) in &mut self.runs.former.interrupted {
             if is_over(it) && it.until > now.mono {
                 it.until = now.mono;
                 over.push((task.clone(), it.entered.epoch));
@@ -153,7 +153,7 @@ impl Loop {
 
     /// The task runs again, so its interrupted run is over.
     pub(super) fn settle_interrupted(&mut self, task: &str) {
-        if let Some(it) = self.former_runs.interrupted.remove(task) {
+        if let Some(it) = self.runs.former.interrupted.remove(task) {
             self.note_cut_off(task, &it);
         }
     }
@@ -166,20 +166,20 @@ impl Loop {
         let is_look = event.trigger == Trigger::DriftCheck.as_str() && !it.entered.finished && self.roster.has(task);
         let only_looked = it.begun.as_ref().is_some_and(|begun| begun.only_looks);
         if only_looked && is_look || !only_looked && self.tasks.note_cut_off(task, event) {
-            self.runner.logs.cut_off(epoch, task, run, &format!("interrupted: {why}"));
+            self.runner.observers.logs.cut_off(epoch, task, run, &format!("interrupted: {why}"));
         }
     }
 
     /// Writes to the journal which interrupted runs are over by now. Tasks that have started again are no longer among
     /// them ([`Loop::drain`]). These entries are sent before the journal entry of any later run.
     pub(super) async fn close_interrupted(&mut self) {
-        if self.former_runs.interrupted.is_empty() {
+        if self.runs.former.interrupted.is_empty() {
             return;
         }
         // Before the records are read, this agent does not know which tasks exist. It would then delete the entry of an
         // existing task.
         let Some(epoch) = self.leadership.epoch() else { return };
-        for (task, it) in self.former_runs.remove_ended() {
+        for (task, it) in self.runs.former.remove_ended() {
             self.note_cut_off(&task, &it);
             let Interrupted { entered, begun, .. } = it;
             if entered.finished {

@@ -22,7 +22,7 @@ use crate::task::{self, SavedHistory, Tasks};
 
 impl Loop {
     /// Reads the registers without blocking this loop.
-    pub(super) fn tell_last_known(&self, reply: oneshot::Sender<Result<LastKnown, String>>) {
+    pub(super) fn answer_last_known(&self, reply: oneshot::Sender<Result<LastKnown, String>>) {
         if self.settings.is_witness {
             // A witness has never read the files of the other agents. Its list would be incomplete and look complete.
             let why = "this agent is a witness: it has no tasks, and only agents with the files know them";
@@ -48,13 +48,13 @@ async fn last_known(
     roster.set_records(records(replica.list(TASK).await?));
     let kept = history::all(replica).await?;
     let since = current.unwrap_or_else(|| newest(&kept).map_or(began, |newest| newest.min(began)));
-    let under_way = under_way(replica.list("run/").await?);
+    let active_runs = active_runs(replica.list("run/").await?);
     let (specs, changed) = (roster.tasks(), super::roster::changed(&roster));
     // No run starts here, so the seed is never used.
     let mut tasks = Tasks::new(specs.clone(), task::Settings::default(), [0; 32]);
     tasks.restore(kept, &BTreeSet::new());
     let reports = tasks.reports(|_| None).into_iter();
-    let reports = reports.map(|report| Arc::new(waiting(Arc::unwrap_or_clone(report), &under_way))).collect();
+    let reports = reports.map(|report| Arc::new(waiting(Arc::unwrap_or_clone(report), &active_runs))).collect();
     let specs = specs.into_iter().map(Arc::new).collect();
     Ok(LastKnown { tasks: TasksSnapshot { tasks: reports, specs, changed, ..TasksSnapshot::default() }, since })
 }
@@ -65,7 +65,7 @@ fn newest(kept: &BTreeMap<String, SavedHistory>) -> Option<DateTime<Utc>> {
 }
 
 /// The last known runs, by task.
-fn under_way(journal: Vec<(String, Vec<u8>)>) -> BTreeMap<String, String> {
+fn active_runs(journal: Vec<(String, Vec<u8>)>) -> BTreeMap<String, String> {
     let entered = journal.into_iter().filter_map(|(key, value)| {
         let entered = codec::decode_frame::<Entered>(&value).ok().filter(|entered| !entered.finished)?;
         Some((key.strip_prefix("run/")?.to_owned(), entered.agent.to_string()))
@@ -74,8 +74,8 @@ fn under_way(journal: Vec<(String, Vec<u8>)>) -> BTreeMap<String, String> {
 }
 
 /// The report of a task while there is no leader. Nothing runs then.
-fn waiting(report: TaskReport, under_way: &BTreeMap<String, String>) -> TaskReport {
-    let activity = match under_way.get(&report.name) {
+fn waiting(report: TaskReport, active_runs: &BTreeMap<String, String>) -> TaskReport {
+    let activity = match active_runs.get(&report.name) {
         Some(agent) => Activity::Waiting(format!("for a leader; a run on {agent} was under way")),
         None if report.enabled => Activity::Waiting("for a leader".to_owned()),
         None => Activity::Idle,

@@ -30,19 +30,32 @@ pub(super) struct LeadershipState {
     since: Duration,
     /// The epoch of the leadership, also while its lease is suspended.
     pub(super) current: Option<Epoch>,
-    /// This agent has read the tasks and events for this leadership. Before that, its data may be old, so it neither
-    /// shows nor changes it.
-    has_read: bool,
-    /// Data that was read while the lease was suspended. It is handled when the lease continues.
-    pub(super) held_back: Option<Box<Recovered>>,
+    pub(super) recovery: Recovery,
     pub(super) hand_over: Option<HandOver>,
     pub(super) hand_back: HandBack,
     /// The callers that asked this agent to step down, each with the expected successor.
     pub(super) stepping_down: Vec<StepDownRequest>,
     /// The epoch of a lost leadership whose runs may still be alive.
     pub(super) lost: Option<Epoch>,
+}
+
+/// How far a new leader is with reading the stored data.
+#[derive(Default)]
+pub(super) struct Recovery {
+    /// This agent has read the tasks and events for this leadership. Before that, its data may be old, so it neither
+    /// shows nor changes it.
+    has_read: bool,
+    /// Data that was read while the lease was suspended. It is handled when the lease continues.
+    pub(super) held_back: Option<Box<Recovered>>,
     /// Why this agent cannot read the stored data. It then never leads again.
     pub(super) unreadable: Option<String>,
+}
+
+impl Recovery {
+    /// The next leadership must read the data again. Unreadable data stays unreadable.
+    fn reset(&mut self) {
+        (self.has_read, self.held_back) = (false, None);
+    }
 }
 
 /// The requested successor, and who gets the answer.
@@ -65,29 +78,27 @@ impl LeadershipState {
             metrics,
             since: began,
             current: None,
-            has_read: false,
-            held_back: None,
+            recovery: Recovery::default(),
             hand_over: None,
             hand_back: HandBack::default(),
             stepping_down: Vec::new(),
             lost: None,
-            unreadable: None,
         }
     }
 
     /// A new leadership begins. Its lease follows with [`Self::set_lease`].
     fn begin(&mut self, epoch: Epoch) {
         self.since = clock::now().mono;
-        (self.current, self.has_read) = (Some(epoch), false);
-        (self.held_back, self.hand_over) = (None, None);
+        (self.current, self.hand_over) = (Some(epoch), None);
+        self.recovery.reset();
     }
 
     /// The leadership is over.
     fn end(&mut self) {
         self.set_lease(None);
         self.hand_back = HandBack::default();
-        (self.current, self.has_read) = (None, false);
-        (self.held_back, self.hand_over) = (None, None);
+        (self.current, self.hand_over) = (None, None);
+        self.recovery.reset();
     }
 
     /// The lease has a new end, or is suspended.
@@ -98,7 +109,7 @@ impl LeadershipState {
 
     /// The stored data has been read.
     pub(super) fn set_read(&mut self) {
-        self.has_read = true;
+        self.recovery.has_read = true;
     }
 
     pub(super) fn has_lease(&self) -> bool {
@@ -117,7 +128,7 @@ impl LeadershipState {
 
     /// Whether this agent has read the stored data for this leadership, and the leadership is not over.
     pub(super) fn has_read_for(&self, epoch: Epoch) -> bool {
-        self.has_read && self.current == Some(epoch)
+        self.recovery.has_read && self.current == Some(epoch)
     }
 
     /// The epoch under which a change may be made.
@@ -140,7 +151,7 @@ impl Loop {
     pub(super) fn lead(&mut self, lease: Lease, journal: &Journal, released: &Released, leaderships: &Leaderships) {
         let now = clock::now().mono;
         let over_for = |epoch| leaderships.over_for(epoch, now);
-        let unfinished = journal::unfinished(journal, released, &self.former_runs.ended, lease.epoch(), over_for);
+        let unfinished = journal::unfinished(journal, released, &self.runs.former.ended, lease.epoch(), over_for);
         for Unfinished { task, wait, text } in &unfinished {
             debug!(task, wait = ?wait, "{text}");
         }
@@ -157,7 +168,7 @@ impl Loop {
         }
         let now = clock::now();
         let tasks = self.roster.tasks().len();
-        self.runner.traces.took_over(
+        self.runner.observers.traces.took_over(
             &self.settings.cluster_name,
             epoch,
             self.leadership.since,
@@ -185,19 +196,19 @@ impl Loop {
 
     pub(super) fn extend(&mut self, lease: Lease) {
         self.leadership.set_lease(Some(lease));
-        self.runner.guardian.deadline(&lease);
+        self.runner.processes.guardian.deadline(&lease);
     }
 
     pub(super) fn lose(&mut self, why: &str) {
         let epoch = self.leadership.current.unwrap_or_default();
         self.leadership.end();
         self.stop_runs_of(epoch, why);
-        self.former_runs.interrupted.clear();
+        self.runs.former.interrupted.clear();
         self.recording.leadership_lost();
         self.runner.leader.clear();
         self.tasks.handle_lease_lost();
         self.unwatch();
-        self.requested.leadership_lost();
+        self.runs.requested.leadership_lost();
         self.publish();
         for (successor, reply) in self.leadership.stepping_down.drain(..) {
             drop(reply.send(Ok(successor)));

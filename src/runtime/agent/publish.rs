@@ -38,7 +38,7 @@ pub(super) struct Published {
 impl Published {
     /// At first, only the members are published.
     pub(super) fn new(settings: &Settings, base: &Base) -> Self {
-        let sealed = settings.network.is_some().then(|| settings.at_rest.seals());
+        let sealed = settings.network.is_some().then(|| settings.storage.at_rest.seals());
         let mut history = ClusterHistory::new(settings.network.is_some(), sealed);
         let first = history.snapshot(&base.views.borrow(), false);
         Self {
@@ -80,7 +80,7 @@ impl Loop {
                 specs: self.published.specs(&self.roster, &self.tasks),
                 differences: self.published.differences.clone(),
                 consul: self.consul.as_ref().and_then(ConsulWatches::report),
-                trials: self.runs.trials().collect(),
+                trials: self.runs.current.trials().collect(),
                 changed: roster::changed(&self.roster),
                 deleted: self.roster.deleted(),
                 plans: self.runner.plans.all(),
@@ -95,14 +95,14 @@ impl Loop {
 
     /// The reports of the tasks, with the progress of their runs.
     fn task_reports(&mut self) -> Vec<Arc<TaskReport>> {
-        self.published.moves = self.runner.progress.moves();
-        let progress = &self.runner.progress;
+        self.published.moves = self.runner.observers.progress.moves();
+        let progress = &self.runner.observers.progress;
         self.tasks.reports(|task| progress.of(task))
     }
 
     /// Publishes the progress of runs, if there is any.
     pub(super) fn check_progress(&mut self) {
-        if self.runner.progress.moves() != self.published.moves {
+        if self.runner.observers.progress.moves() != self.published.moves {
             self.publish();
         }
     }

@@ -33,7 +33,7 @@ impl Loop {
         Health {
             not_ready: not_ready
                 .or_else(|| self.published.disk_full.clone())
-                .or_else(|| self.leadership.unreadable.clone())
+                .or_else(|| self.leadership.recovery.unreadable.clone())
                 .or(founding),
             checks,
         }

@@ -13,7 +13,7 @@ pub(super) struct Recording {
     /// Stores changes of the tasks.
     pub(super) writer: Writer,
     /// Tasks whose newest event is being written. `true`: there is a newer event already.
-    under_way: BTreeMap<String, bool>,
+    in_flight: BTreeMap<String, bool>,
     /// Tasks whose newest event was stored before the end of the run was reported.
     written: BTreeMap<String, Written>,
     /// Tasks with an event that came while the lease was suspended.
@@ -22,12 +22,12 @@ pub(super) struct Recording {
 
 impl Recording {
     pub(super) fn new(writer: Writer) -> Self {
-        Self { writer, under_way: BTreeMap::new(), written: BTreeMap::new(), late: BTreeSet::new() }
+        Self { writer, in_flight: BTreeMap::new(), written: BTreeMap::new(), late: BTreeSet::new() }
     }
 
     /// Whether the newest event of this task is being written.
-    pub(super) fn is_under_way(&self, task: &str) -> bool {
-        self.under_way.contains_key(task)
+    pub(super) fn is_in_flight(&self, task: &str) -> bool {
+        self.in_flight.contains_key(task)
     }
 
     /// The newest event of this task is stored, and the end of its run can be reported.
@@ -53,7 +53,7 @@ impl Loop {
         if self.is_written(task) {
             return;
         }
-        if let Some(newer) = self.recording.under_way.get_mut(task) {
+        if let Some(newer) = self.recording.in_flight.get_mut(task) {
             *newer = true;
             return;
         }
@@ -64,10 +64,10 @@ impl Loop {
         };
         // There is nothing to store: the task is gone, or has never run.
         let Some(kept) = self.tasks.kept(task).filter(|kept| kept.count > 0) else {
-            return self.requested.answer(task, true);
+            return self.runs.requested.answer(task, true);
         };
         let entries = history::entries(task, kept);
-        self.recording.under_way.insert(task.to_owned(), false);
+        self.recording.in_flight.insert(task.to_owned(), false);
         let (replica, internal, task) = (self.cluster.replica.clone(), self.internal.clone(), task.to_owned());
         tokio::spawn(async move {
             // If this is refused or lost, the leadership is over. The next leader reports what a majority has.
@@ -85,10 +85,10 @@ impl Loop {
 
     /// The write of a task's history has ended.
     pub(super) fn kept_on_majority(&mut self, task: &str, is_kept: bool) {
-        if self.recording.under_way.remove(task) == Some(true) {
+        if self.recording.in_flight.remove(task) == Some(true) {
             self.record(task);
         } else {
-            self.requested.answer(task, is_kept);
+            self.runs.requested.answer(task, is_kept);
             if is_kept {
                 self.delete_fulfilled(task);
             }

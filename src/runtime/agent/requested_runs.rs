@@ -129,14 +129,14 @@ impl Loop {
             Ok(asked) => asked,
             Err(error) => return drop(reply.send(Err(error))),
         };
-        self.requested.add(task, ticket);
+        self.runs.requested.add(task, ticket);
         self.recording.writer.write_and_answer(epoch, vec![entry(task, ticket, &by)], reply, ());
     }
 
     /// A majority has the newest event of this task. The stored request is deleted, unless there is another one.
     pub(super) fn delete_fulfilled(&mut self, task: &str) {
         let Some(epoch) = self.leadership.epoch() else { return };
-        if self.requested.take_fulfilled(task) {
+        if self.runs.requested.take_fulfilled(task) {
             self.recording.writer.write(epoch, vec![Entry::new(format!("{ASKED_PREFIX}{task}"), None)], None);
         }
     }

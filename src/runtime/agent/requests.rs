@@ -21,7 +21,7 @@ use crate::runtime::request::Request;
 /// Timeout for a former leader to answer earlier requests: a leader that hands over still reports their results.
 const LAST_ANSWER: Duration = Duration::from_secs(1);
 /// Timeout for the removal from the voters when leaving for good.
-const LEAVE: Duration = Duration::from_secs(15);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The current request to leave for good.
 pub(super) struct Leaving {
@@ -53,7 +53,7 @@ impl Loop {
             Request::Decide { task, plan, approved, by, reply } => self.decide(&task, plan, approved, &by, reply),
             Request::Drain { member, drained, by, reply } => self.drain_member(&member, drained, &by, reply),
             Request::Pulse(reply) => drop(reply.send(())),
-            Request::LastKnown(reply) => self.tell_last_known(reply),
+            Request::LastKnown(reply) => self.answer_last_known(reply),
         }
     }
 
@@ -143,7 +143,7 @@ impl Loop {
             return;
         }
         info!("leaving for good: leadership is handed over, then this agent is removed from the voters");
-        self.shutdown.leaving = Some(Leaving { until: clock::now().mono + LEAVE, reply: Some(reply) });
+        self.shutdown.leaving = Some(Leaving { until: clock::now().mono + LEAVE_TIMEOUT, reply: Some(reply) });
         self.cluster.command(Command::StepDown { why: "this agent leaves".to_owned(), leaving: true }).await;
     }
 
@@ -154,7 +154,7 @@ impl Loop {
         let Some(Leaving { until, reply }) = &mut self.shutdown.leaving else { return };
         if leads {
             // The hand-over waits for runs, and there is no other leader to ask before it ends.
-            *until = clock::now().mono + LEAVE;
+            *until = clock::now().mono + LEAVE_TIMEOUT;
         }
         // In mode `alive` there is no list of voters to be removed from.
         let listed =

@@ -37,7 +37,7 @@ use crate::task::{CancelledRun, SavedHistory};
 /// Register prefix of the records of tasks.
 pub(super) const TASK: &str = "task/";
 /// Timeout for reporting differences to the leader.
-const TELL: Duration = Duration::from_secs(5);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Path on which an agent tells the leader how its files differ. Only over the control connection.
 pub const DIFFERENCES_PATH: &str = "/v1/cluster/files";
 
@@ -134,7 +134,7 @@ impl Loop {
             return;
         }
         if !self.leadership.has_lease() {
-            self.leadership.held_back = Some(Box::new(found));
+            self.leadership.recovery.held_back = Some(Box::new(found));
             return;
         }
         self.leadership.set_read();
@@ -157,10 +157,10 @@ impl Loop {
         // Requested runs start even if nothing has changed, like runs whose end nobody saw.
         found.interrupted.extend(found.asked.keys().cloned());
         self.tasks.restore(found.kept, &found.interrupted);
-        self.requested.clear_open();
+        self.runs.requested.clear_open();
         for (task, (ticket, by)) in found.asked {
             self.tasks.note_promise(&task, ticket, by);
-            self.requested.add(&task, ticket);
+            self.runs.requested.add(&task, ticket);
         }
         self.keep(found.epoch, &writes, None);
         self.published.differences.clear();
@@ -169,7 +169,7 @@ impl Loop {
             self.watch();
             self.prepare_disabled();
         }
-        let unfinished = found.unfinished.into_iter().filter(|it| !self.former_runs.is_over(&it.task)).collect();
+        let unfinished = found.unfinished.into_iter().filter(|it| !self.runs.former.is_over(&it.task)).collect();
         self.take_over(found.epoch, unfinished);
     }
 
@@ -177,10 +177,10 @@ impl Loop {
     /// leader has died.
     pub(super) fn hold_new(&mut self, tasks: &[String]) {
         for task in tasks {
-            if let Some(it) = self.former_runs.interrupted.get(task).filter(|_| !self.former_runs.is_over(task)) {
+            if let Some(it) = self.runs.former.interrupted.get(task).filter(|_| !self.runs.former.is_over(task)) {
                 self.tasks.hold_until(task, &it.entered.agent, it.until, clock::now(), clock::wall());
             }
-            if self.runs.trial_of(task).is_some()
+            if self.runs.current.trial_of(task).is_some()
                 && let Err(error) = self.tasks.hold_back(task, INSPECTED)
             {
                 warn!(task, %error, "its trial run goes on");
@@ -207,11 +207,11 @@ impl Loop {
         let mut entries: Vec<Entry> = writes.iter().map(entry).collect();
         // The events of a deleted task are deleted too.
         for write in writes.iter().filter(|write| write.record.as_ref().is_none_or(|record| record.deleted)) {
-            self.runner.logs.forget(epoch, &write.task);
+            self.runner.observers.logs.forget(epoch, &write.task);
             entries.extend(history::forget(&write.task));
             // The end of a current run is still written to the journal. That entry is deleted afterwards.
             let ends = self.tasks.ending().any(|ending| ending.name == write.task);
-            if !ends && !self.former_runs.interrupted.contains_key(&write.task) {
+            if !ends && !self.runs.former.interrupted.contains_key(&write.task) {
                 entries.extend(journal::forget(&write.task));
             }
         }
@@ -271,7 +271,7 @@ impl Loop {
             return;
         };
         let (difference, writes) = self.roster.reload(tasks, clock::wall().timestamp());
-        tell(&difference);
+        log_reload(&difference);
         self.tasks.replace(self.roster.tasks());
         self.hold_new(&difference.added);
         let changed = difference.added.iter().chain(&difference.changed);
@@ -333,7 +333,7 @@ impl Loop {
                 caller: Caller::member(&me),
             };
             // If the report is lost, the next comparison repeats it.
-            drop(control.ask(leader, request, TELL).await);
+            drop(control.ask(leader, request, REPORT_TIMEOUT).await);
         });
     }
 
@@ -367,7 +367,7 @@ impl Loop {
 /// The caller of a reload, and the changes that need a restart.
 pub(super) type ReloadRequest = (Option<oneshot::Sender<Result<ReloadReport, String>>>, Vec<String>);
 
-fn tell(difference: &Difference) {
+fn log_reload(difference: &Difference) {
     let list = |names: &[String]| names.join(",");
     if difference.is_empty() {
         info!("configuration reloaded: no task changed");

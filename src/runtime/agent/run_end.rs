@@ -47,7 +47,7 @@ impl Loop {
         let epoch = end.as_ref().map(|end| end.epoch);
         let mut ended = EndedRun { run, task, outcome, fingerprint, begun, epoch, is_kept: true, written: None };
         let Some(mut end) = end else { return self.run_ended(ended).await };
-        self.tasks.note_made(run, end.agent.clone(), exit_code);
+        self.tasks.set_executor(run, end.agent.clone(), exit_code);
         let conclusion = self.tasks.conclusion(run, &ended.outcome, fingerprint, clock::wall());
         // After a failed attempt the next leader makes the next attempt. After a drift check it has nothing to do.
         let is_tried_again = matches!(ended.outcome, Outcome::Failure(_)) && conclusion.is_none();
@@ -59,12 +59,12 @@ impl Loop {
             journal::forget(&ended.task)
         };
         // If an older write of the same registers is under way, the events are written after it.
-        if let Some(Conclusion { kept, tickets }) = conclusion.filter(|_| !self.recording.is_under_way(&ended.task)) {
+        if let Some(Conclusion { kept, tickets }) = conclusion.filter(|_| !self.recording.is_in_flight(&ended.task)) {
             entries.extend(history::entries(&ended.task, &kept));
             // The deletion of a request must not overtake the write that stores it. An interrupted run is repeated, so
             // its request stays.
             let is_over = !kept.events.front().is_some_and(RunEvent::is_interrupted);
-            let is_fulfilled = self.requested.is_fulfilled_by(&ended.task, &tickets);
+            let is_fulfilled = self.runs.requested.is_fulfilled_by(&ended.task, &tickets);
             let keeps_promise = is_over && is_fulfilled && self.recording.writer.is_idle();
             if keeps_promise {
                 entries.push(Entry::new(format!("{ASKED_PREFIX}{}", ended.task), None));
@@ -73,7 +73,7 @@ impl Loop {
         }
         let outcome = self.cluster.propose(end.epoch, entries).await;
         let internal = self.internal.clone();
-        let span = self.runner.traces.span(run, "event");
+        let span = self.runner.observers.traces.span(run, "event");
         tokio::spawn(async move {
             let journalled = outcome.await;
             span.end(journalled.as_ref().err().map(ToString::to_string).as_deref());
@@ -91,21 +91,23 @@ impl Loop {
         if let Some(written) = written {
             self.recording.set_written(&task, written);
         }
-        if self.runs.end(run) {
+        if self.runs.current.end(run) {
             self.runner.leader.end_is_kept(run.0, is_kept);
         }
-        self.runner.interruptions.forget(run);
+        self.runner.processes.interruptions.forget(run);
         self.tasks.note_fingerprint(run, fingerprint);
         // A drift check without a difference gets no log. Hundreds of these would displace the useful logs.
         let says_nothing = self.tasks.is_drift_check(run) && outcome == Outcome::Success;
         self.tasks.handle_run_finished(run, outcome, clock::now(), clock::wall());
         // The next attempt adds to the log. A deleted task has no log.
         match epoch {
-            Some(_) if says_nothing => self.runner.logs.discard(run),
-            Some(epoch) if self.roster.has(&task) => self.runner.logs.ended(run, epoch, !self.tasks.is_open(run)),
-            Some(_) => self.runner.logs.discard(run),
+            Some(_) if says_nothing => self.runner.observers.logs.discard(run),
+            Some(epoch) if self.roster.has(&task) => {
+                self.runner.observers.logs.ended(run, epoch, !self.tasks.is_open(run));
+            }
+            Some(_) => self.runner.observers.logs.discard(run),
             None if self.tasks.is_open(run) => {}
-            None => self.runner.logs.close(run),
+            None => self.runner.observers.logs.close(run),
         }
         self.publish();
         self.check_lost().await;
@@ -120,11 +122,11 @@ impl Loop {
         let Some(written) = self.recording.take_written(task) else { return false };
         let is_same =
             |kept: &SavedHistory| kept.count == written.count && kept.events.front() == written.newest.as_ref();
-        if self.recording.is_under_way(task) || !self.tasks.kept(task).is_some_and(is_same) {
+        if self.recording.is_in_flight(task) || !self.tasks.kept(task).is_some_and(is_same) {
             return false;
         }
         if written.keeps_promise {
-            self.requested.take_fulfilled(task);
+            self.runs.requested.take_fulfilled(task);
         }
         self.kept_on_majority(task, true);
         true

@@ -33,14 +33,15 @@ pub(super) struct Services {
 impl Services {
     pub(super) fn start(settings: &Settings, base: &Base, published: &Published) -> Self {
         let (replica, views, control) = (&base.replica, &base.views, &base.control);
-        let authorizer = Arc::new(Authorizer::new(settings.access.clone(), replica.clone(), base.lease.subscribe()));
+        let authorizer =
+            Arc::new(Authorizer::new(settings.api.access.clone(), replica.clone(), base.lease.subscribe()));
         tokio::spawn(authorizer.clone().run(settings.id.clone(), views.clone(), control.clone()));
         base.metrics.read_from(Sources {
-            data_dir: settings.data_dir.clone(),
+            data_dir: settings.storage.data_dir.clone(),
             role: settings.cluster.role,
             tasks: published.tasks.subscribe(),
             health: published.health.subscribe(),
-            tokens: authorizer.watch_book(),
+            tokens: authorizer.watch_token_table(),
         });
         let lease = || base.lease.subscribe();
         let state_service = ClusterState::new(replica.clone(), lease(), views.clone(), control.clone());
@@ -64,12 +65,12 @@ impl Services {
         senders: Vec<Sender>,
     ) -> Handle {
         let (cluster, tasks) = (published.cluster.subscribe(), published.tasks.subscribe());
-        let feed = Arc::new(EventStream::default());
-        tokio::spawn(feed.clone().follow(cluster.clone(), tasks.clone()));
+        let event_stream = Arc::new(EventStream::default());
+        tokio::spawn(event_stream.clone().follow(cluster.clone(), tasks.clone()));
         notices::start(senders, |sender| Notifier {
             sender,
             cluster_name: settings.cluster.name.clone(),
-            events: feed.clone(),
+            events: event_stream.clone(),
             replica: base.replica.clone(),
             lease: base.lease.subscribe(),
             cluster: cluster.clone(),
@@ -86,11 +87,11 @@ impl Services {
             health,
             requests,
             state: Some(self.state_service),
-            feed,
+            event_stream,
             logs: Some(Arc::new(log_reader)),
             keyring: Some(Arc::new(self.keyring)),
             member_health: Some(Arc::new(vitals)),
-            objects: settings.objects.clone(),
+            objects: settings.api.objects.clone(),
             metrics,
             authorizer: self.authorizer,
         }

@@ -64,7 +64,7 @@ impl ShutdownState {
 impl Loop {
     pub(super) async fn begin_hand_over(&mut self) {
         self.tasks.stop_starting();
-        let patience = clock::now().mono + self.runs.longest_grace_here();
+        let patience = clock::now().mono + self.runs.current.longest_grace_here();
         self.leadership.hand_over = Some(HandOver { patience, stopped: false, logs_until: None });
         if self.shutdown.is_stopping() {
             self.stop_runs("this agent stops");
@@ -82,15 +82,17 @@ impl Loop {
     /// Stops the runs of this agent's own leadership. Runs that it executes for another leader continue: that leader
     /// decides about them.
     pub(super) fn stop_runs_of(&self, epoch: Epoch, why: &str) {
-        self.runner.guardian.stop_all_but(self.runs.executor.leases.keys(), epoch, why, None);
+        self.runner.processes.guardian.stop_all_but(self.runs.current.executor.leases.keys(), epoch, why, None);
     }
 
     pub(super) async fn check_hand_over(&mut self) {
         self.check_hand_back().await;
-        let Some(hand_over) = self.leadership.hand_over.as_mut().filter(|_| self.runs.none_here()) else { return };
+        let Some(hand_over) = self.leadership.hand_over.as_mut().filter(|_| self.runs.current.none_here()) else {
+            return;
+        };
         let now = clock::now().mono;
         let until = *hand_over.logs_until.get_or_insert(now + LOGS_WAIT);
-        if now >= until || self.runner.logs.are_written() {
+        if now >= until || self.runner.observers.logs.are_written() {
             self.leadership.hand_over = None;
             self.cluster.command(Command::RunsStopped).await;
         }
@@ -98,7 +100,7 @@ impl Loop {
 
     /// Tells the other agents when no run of a lost epoch is alive, so that the next leader need not wait.
     pub(super) async fn check_lost(&mut self) {
-        if self.runs.none_here()
+        if self.runs.current.none_here()
             && let Some(epoch) = self.leadership.lost.take()
         {
             self.cluster.command(Command::RunsEnded(epoch)).await;
@@ -110,7 +112,7 @@ impl Loop {
         self.shutdown.begin();
         self.publish();
         let why = "this agent stops".to_owned();
-        self.runs.executor.stop(&why);
+        self.runs.current.executor.stop(&why);
         if self.leadership.hand_over.is_some() {
             self.stop_runs(&why);
         }
@@ -124,7 +126,7 @@ impl Loop {
         let now = clock::now().mono;
         let leading = self.leadership.has_lease();
         let Some(stopping) = &mut self.shutdown.stopping else { return };
-        let makes_none = self.runs.executor.leases.is_idle() && self.runs.is_empty();
+        let makes_none = self.runs.current.executor.leases.is_idle() && self.runs.current.is_empty();
         if stopping.said_goodbye || leading || !makes_none {
             return;
         }
@@ -153,11 +155,11 @@ impl Loop {
                 // end.
                 self.cluster.command(Command::Halt).await;
                 self.lose(why);
-                self.runner.guardian.bye().await;
+                self.runner.processes.guardian.bye().await;
             }
-            Ok(()) => self.runner.guardian.bye().await,
+            Ok(()) => self.runner.processes.guardian.bye().await,
         }
-        self.runner.traces.flush().await;
+        self.runner.observers.traces.flush().await;
         result
     }
 
@@ -168,7 +170,7 @@ impl Loop {
         self.lose(why);
         self.cluster.command(Command::EndLease(why.to_owned())).await;
         // This agent is a subreaper too, so it has inherited the processes of the guardian.
-        let guardian = self.runner.guardian.clone();
+        let guardian = self.runner.processes.guardian.clone();
         let swept = tokio::task::spawn_blocking(move || guardian.sweep_orphans()).await;
         let ended = match swept {
             Ok(Ok(0)) => true,

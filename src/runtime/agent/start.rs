@@ -14,7 +14,7 @@ use crate::source::consul::{ConsulError, Update, Watcher};
 use crate::store::OpenError;
 
 /// Timeout for resolving seeds, if the agent's own address depends on them.
-const NAMES: Duration = Duration::from_secs(2);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why an agent did not start. None of its parts runs.
 #[derive(Debug, thiserror::Error)]
@@ -109,7 +109,7 @@ pub(super) async fn advertise(settings: &Settings, bound: SocketAddr) -> Result<
     let mut seeds = Vec::new();
     if bound.ip().is_unspecified() {
         for seed in &settings.cluster.seeds {
-            if let Ok(Ok(found)) = tokio::time::timeout(NAMES, tokio::net::lookup_host(seed)).await {
+            if let Ok(Ok(found)) = tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(seed)).await {
                 seeds.extend(found);
             }
         }

@@ -39,7 +39,7 @@ impl Loop {
         }
         error!("{why}");
         self.cluster.command(Command::EndLease(why.clone())).await;
-        self.leadership.unreadable = Some(why);
+        self.leadership.recovery.unreadable = Some(why);
         self.publish();
         None
     }
@@ -47,7 +47,7 @@ impl Loop {
     /// The view to publish. If this agent cannot lead, it contains the reason.
     pub(super) fn shown_view(&self) -> Arc<View> {
         let view = self.cluster.view();
-        let Some(why) = &self.leadership.unreadable else { return view };
+        let Some(why) = &self.leadership.recovery.unreadable else { return view };
         let mut shown = View::clone(&view);
         if shown.leader.is_none() {
             shown.reason.clone_from(why);

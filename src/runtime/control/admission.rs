@@ -18,7 +18,7 @@ const KNOWN_EACH: usize = 64;
 /// Slots of each other address.
 const STRANGER_EACH: usize = 16;
 /// Slots of all other addresses together.
-const STRANGERS: usize = 64;
+const UNKNOWN_SLOTS: usize = 64;
 /// Connections that another address may open in a second, and the limit of addresses that are counted.
 const STRANGER_RATE: u32 = 32;
 const COUNTED_MAX: usize = 4_096;
@@ -68,7 +68,7 @@ impl Admissions {
         };
         let neighbour = longest(&|guest| guest.addr == addr && guest.is_known == is_known, each);
         let evicted = match neighbour {
-            None if !is_known => longest(&|guest| !guest.is_known, STRANGERS),
+            None if !is_known => longest(&|guest| !guest.is_known, UNKNOWN_SLOTS),
             neighbour => neighbour,
         };
         if let Some(evicted) = evicted {
@@ -127,7 +127,7 @@ mod tests {
         for n in 0..10_000 {
             let _ = admissions.admit(stranger(n), false, NOW);
         }
-        assert_eq!(admissions.waiting.len(), STRANGERS);
+        assert_eq!(admissions.waiting.len(), UNKNOWN_SLOTS);
         let member: IpAddr = [10, 0, 0, 1].into();
         let mut tickets = Vec::new();
         for _ in 0..KNOWN_EACH {
@@ -163,12 +163,12 @@ mod tests {
     #[test]
     fn the_stranger_that_waits_longest_makes_room() {
         let mut admissions = Admissions::default();
-        for n in 0..STRANGERS {
+        for n in 0..UNKNOWN_SLOTS {
             admit(&mut admissions, stranger(u16::try_from(n).unwrap()), false);
         }
         assert_eq!(admit(&mut admissions, stranger(7_000), false).1, Some(0));
         assert_eq!(admit(&mut admissions, stranger(7_001), false).1, Some(1));
-        assert_eq!(admissions.waiting.len(), STRANGERS);
+        assert_eq!(admissions.waiting.len(), UNKNOWN_SLOTS);
     }
 
     #[test]

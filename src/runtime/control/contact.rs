@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::frames::{Frame, Unsigned, next, write};
 use super::inbound::run;
-use super::{CONNECT, Control};
+use super::{CONNECT_TIMEOUT, Control};
 use crate::runtime::api_request::{ApiRequest, ApiResponse};
 
 /// The data that such a process needs. It contains the keys of the cluster.
@@ -50,10 +50,10 @@ impl Contact {
         };
         let mut refused = std::io::ErrorKind::NotFound.into();
         for key in keys {
-            let mut stream = timeout(CONNECT, TcpStream::connect(to)).await??;
+            let mut stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(to)).await??;
             let handshake = Handshake::initiator(&self.cluster, key.as_ref()).map_err(std::io::Error::other)?;
             // An agent that does not have this key closes the connection.
-            let mut channel = match timeout(CONNECT, run(&mut stream, handshake)).await? {
+            let mut channel = match timeout(CONNECT_TIMEOUT, run(&mut stream, handshake)).await? {
                 Ok((channel, _)) => channel,
                 Err(error) => {
                     refused = error;

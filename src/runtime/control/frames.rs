@@ -10,7 +10,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::IDLE;
+use super::IDLE_TIMEOUT;
 use crate::runtime::api_request::{ApiRequest, ApiResponse};
 use crate::runtime::caller::Caller;
 
@@ -43,7 +43,7 @@ pub(super) enum Frame {
 /// path.
 pub(super) const CALLERS_PATH: &str = "/internal/callers";
 /// The timeout of that request.
-pub(super) const CALLERS: Duration = Duration::from_secs(5);
+pub(super) const CALLERS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A request in the form that agents of all versions know.
 #[derive(Debug, Encode, Decode)]
@@ -72,7 +72,7 @@ impl Unsigned {
 pub(super) async fn write(stream: &mut TcpStream, channel: &mut Channel, frame: &Frame) -> std::io::Result<()> {
     let bytes = codec::encode(frame).map_err(std::io::Error::other)?;
     let sealed = channel.seal_frame(&bytes).map_err(std::io::Error::other)?;
-    timeout(IDLE, stream.write_all(&sealed)).await?
+    timeout(IDLE_TIMEOUT, stream.write_all(&sealed)).await?
 }
 
 /// The next frame of the received data; `None`: it is not complete yet.

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::admission::{Admission, Admissions};
-use super::{CONNECT, Control, Frame, Shared};
+use super::{CONNECT_TIMEOUT, Control, Frame, Shared};
 use crate::runtime::clock;
 
 /// Maximum size of the first frame of a connection, which is a hello or a request for contents.
@@ -38,7 +38,7 @@ pub(super) struct InboundSlot {
 
 impl Drop for InboundSlot {
     fn drop(&mut self) {
-        let mut inbound = lock(&self.shared.inbound);
+        let mut inbound = lock(&self.shared.inbound.unproven);
         inbound.gate.leave(self.ticket);
         inbound.waiting.remove(&self.ticket);
     }
@@ -72,8 +72,8 @@ impl Control {
 
     fn admit(&self, peer: SocketAddr) -> Option<InboundSlot> {
         let addr = peer.ip().to_canonical();
-        let is_known = self.shared.known.borrow().contains(&addr);
-        let mut inbound = lock(&self.shared.inbound);
+        let is_known = self.shared.inbound.known.borrow().contains(&addr);
+        let mut inbound = lock(&self.shared.inbound.unproven);
         match inbound.gate.admit(addr, is_known, clock::now().mono) {
             Admission::Refused(why) => {
                 self.shared.metrics.connection_refused(why);
@@ -99,7 +99,7 @@ impl Control {
     ) -> std::io::Result<(Channel, Option<Fingerprint>, Option<Frame>)> {
         let ring = self.shared.keys.ring();
         let handshake = Handshake::responder_of(&self.shared.name, ring.as_ref());
-        let (mut channel, by) = timeout(CONNECT, run(stream, handshake)).await??;
+        let (mut channel, by) = timeout(CONNECT_TIMEOUT, run(stream, handshake)).await??;
         let frame = async {
             let mut buffer = [0; 1024];
             loop {
@@ -113,7 +113,7 @@ impl Control {
                 channel.feed(&buffer[..size]);
             }
         };
-        let first = timeout(CONNECT, frame).await??;
+        let first = timeout(CONNECT_TIMEOUT, frame).await??;
         Ok((channel, by, Some(first)))
     }
 }

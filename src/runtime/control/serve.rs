@@ -10,17 +10,17 @@ use tracing::debug;
 
 use super::frames::{CALLERS_PATH, Frame, next, write};
 use super::inbound::InboundSlot;
-use super::{Control, IDLE, QUEUE};
+use super::{Control, IDLE_TIMEOUT, QUEUE};
 use crate::runtime::api_request::{ApiRequest, ApiResponse, Forwarded};
 use crate::runtime::core::command::Command;
 use crate::runtime::delegation;
-use crate::runtime::silence::end_when_silent;
+use crate::runtime::keepalive::set_keepalive;
 
 impl Control {
     /// Serves a connection until the peer closes it, its key is removed, or it must make room.
     pub(super) async fn serve(&self, mut stream: TcpStream, place: InboundSlot) -> std::io::Result<()> {
         let mut rings = self.shared.keys.watch();
-        end_when_silent(&stream);
+        set_keepalive(&stream);
         let proved = tokio::select! {
             proved = self.prove(&mut stream) => proved,
             () = place.evicted.cancelled() => {
@@ -30,7 +30,7 @@ impl Control {
         let (mut channel, by, mut first) =
             proved.inspect_err(|_| self.shared.metrics.connection_refused("unproven"))?;
         drop(place);
-        let Ok(_room) = self.shared.proven.try_acquire() else {
+        let Ok(_room) = self.shared.inbound.proven.try_acquire() else {
             self.shared.metrics.connection_refused("members");
             return Err(std::io::Error::other("members have too many connections"));
         };
@@ -49,7 +49,7 @@ impl Control {
             tokio::select! {
                 Some(frame) = ready.recv() => write(&mut stream, &mut channel, &frame).await?,
                 Ok(()) = rings.changed() => Self::still_ours(by, &mut rings)?,
-                read = timeout(IDLE, stream.read(&mut buffer)) => {
+                read = timeout(IDLE_TIMEOUT, stream.read(&mut buffer)) => {
                     // Each open request has a sender of its own for the answer.
                     if read.is_err() && answers.strong_count() > 1 {
                         continue;
@@ -69,7 +69,7 @@ impl Control {
             Frame::Hello(addr) => *peer = Some(addr),
             Frame::Message(bytes) => {
                 if let Some(from) = *peer {
-                    drop(self.shared.commands.send(Command::Frame { from, bytes }).await);
+                    drop(self.shared.handlers.commands.send(Command::Frame { from, bytes }).await);
                 }
             }
             Frame::Request(number, request) if request.target == CALLERS_PATH => {
@@ -81,7 +81,7 @@ impl Control {
             Frame::Forward(number, request) => self.pass_on(number, request, answers).await,
             Frame::Remove(id) => {
                 let (reply, answer) = oneshot::channel();
-                drop(self.shared.commands.send(Command::RemoveVoter(id.clone(), reply)).await);
+                drop(self.shared.handlers.commands.send(Command::RemoveVoter(id.clone(), reply)).await);
                 if let Ok(Err(why)) = answer.await {
                     debug!(member = %id, reason = why, "not removed from the voters");
                 }
@@ -96,7 +96,7 @@ impl Control {
     async fn pass_on(&self, number: u64, request: ApiRequest, answers: &mpsc::Sender<Frame>) {
         let (reply, answer) = oneshot::channel();
         let is_of_run = request.target == delegation::PATH;
-        let to = if is_of_run { &self.shared.runs } else { &self.shared.forwarded };
+        let to = if is_of_run { &self.shared.handlers.runs } else { &self.shared.handlers.forwarded };
         if to.send(Forwarded { request, reply }).await.is_err() {
             return;
         }

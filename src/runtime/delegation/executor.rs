@@ -20,16 +20,16 @@ use crate::task::spec;
 use crate::task::{RunId, Start};
 
 /// Timeout for the leader to accept the end of a run. The report is repeated.
-const END: Duration = Duration::from_secs(2);
+const END_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the executor looks for a leader that accepts the end of a run that it may not know. After this time the
 /// leader stops waiting for the run anyway.
-const UNHEARD: Duration = Duration::from_secs(5);
+const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause before the report is repeated.
-const AGAIN: Duration = Duration::from_millis(50);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Interval at which a member without runs reports to the leader.
-const HERE: Duration = Duration::from_secs(1);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which the log of a run is sent to the leader.
-const LOG: Duration = Duration::from_millis(250);
+const LOG_UPLOAD_INTERVAL: Duration = Duration::from_millis(250);
 /// Bytes of a log in one message.
 const LOG_MAX: usize = 256 * 1024;
 
@@ -109,7 +109,7 @@ impl Executor {
                 return;
             }
             Ok(carried) => {
-                self.runner.traces.over(run, &carried.outcome);
+                self.runner.observers.traces.over(run, &carried.outcome);
                 RunEnd {
                     outcome: carried.outcome.into(),
                     fingerprint: carried.fingerprint,
@@ -125,10 +125,10 @@ impl Executor {
                 RunEnd { outcome, fingerprint: None, counts: begun, interrupted: true, exit_code: None }
             }
         };
-        self.runner.traces.close(|other| other != run);
+        self.runner.observers.traces.close(|other| other != run);
         self.report(&task, run, attempt, end).await;
-        self.runner.interruptions.forget(run);
-        self.runner.logs.discard(run);
+        self.runner.processes.interruptions.forget(run);
+        self.runner.observers.logs.discard(run);
         let mut delegated = lock(&self.leases.delegated);
         lock(&self.leases.runs).remove(&run.0);
         delegated.forget(run.0);
@@ -137,9 +137,9 @@ impl Executor {
     /// Stops the process of a failed run, and waits until it has ended.
     async fn stop_now(&self, task: &str, run: RunId, why: &str) {
         let key = RunKey::new(task, run.0);
-        self.runner.guardian.stop(&key, why, None);
-        while self.runner.guardian.running().contains(&key) {
-            tokio::time::sleep(AGAIN).await;
+        self.runner.processes.guardian.stop(&key, why, None);
+        while self.runner.processes.guardian.running().contains(&key) {
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 
@@ -149,7 +149,7 @@ impl Executor {
         let mut unheard = None;
         loop {
             self.send_log(run).await;
-            let answer = self.leases.say(run.0, &call, END).await;
+            let answer = self.leases.send_call(run.0, &call, END_REPORT_TIMEOUT).await;
             let is_stopped = lock(&self.leases.delegated).is_stopped(run.0);
             let now = clock::now().mono;
             match answer {
@@ -158,31 +158,31 @@ impl Executor {
                 // its end.
                 Some(Reply::Refused(_)) if is_stopped || !self.leases.has_begun(run.0) => return,
                 // A single message may have been lost, so this agent gives up only after a while.
-                _ if is_stopped && now.saturating_sub(*unheard.get_or_insert(now)) >= UNHEARD => {
+                _ if is_stopped && now.saturating_sub(*unheard.get_or_insert(now)) >= LEADER_SEARCH_TIMEOUT => {
                     debug!(task, %run, "no leader accepts the end of the run");
                     return;
                 }
-                _ => tokio::time::sleep(AGAIN).await,
+                _ => tokio::time::sleep(RETRY_PAUSE).await,
             }
         }
     }
 
     async fn ship_log(&self, run: RunId) {
         loop {
-            tokio::time::sleep(LOG).await;
+            tokio::time::sleep(LOG_UPLOAD_INTERVAL).await;
             self.send_log(run).await;
         }
     }
 
     /// Sends the new part of a log. A new leader answers that it has nothing, and then gets the whole log.
     async fn send_log(&self, run: RunId) {
-        let Some(live) = self.runner.logs.of(run) else { return };
+        let Some(live) = self.runner.observers.logs.of(run) else { return };
         let mut at = lock(&self.leases.runs).get(&run.0).map_or(0, |it| it.shipped);
         loop {
             let Some((piece, _)) = live.read(at, LOG_MAX) else { return };
             let (next, whole) = (piece.next, piece.whole);
             let call = Call::Log { from: self.leases.from(), run: run.0.into_bytes(), at, next, text: piece.text };
-            let Some(Reply::Have(have)) = self.leases.say(run.0, &call, END).await else { return };
+            let Some(Reply::Have(have)) = self.leases.send_call(run.0, &call, END_REPORT_TIMEOUT).await else { return };
             if let Some(it) = lock(&self.leases.runs).get_mut(&run.0) {
                 it.shipped = have;
             }
@@ -199,7 +199,7 @@ impl Executor {
         self.stopping.store(true, Ordering::Release);
         for key in self.leases.keys() {
             lock(&self.leases.delegated).stop(key.id());
-            self.runner.guardian.stop(&key, why, None);
+            self.runner.processes.guardian.stop(&key, why, None);
         }
         self.leases.changed.notify_waiters();
     }
@@ -210,9 +210,9 @@ impl Executor {
         let mut leader = views.borrow_and_update().leader.clone();
         let mut is_known = true;
         loop {
-            let pause = if self.leases.is_idle() { HERE } else { self.leases.timing.ask };
+            let pause = if self.leases.is_idle() { HEARTBEAT_INTERVAL } else { self.leases.timing.ask };
             // A new leader may not be able to answer yet, so it is asked again soon.
-            let pause = if is_known { pause } else { pause.min(AGAIN) };
+            let pause = if is_known { pause } else { pause.min(RETRY_PAUSE) };
             tokio::select! {
                 () = tokio::time::sleep(pause) => {}
                 () = self.leases.ask.notified() => {}
@@ -263,9 +263,9 @@ impl Executor {
             runs,
         };
         let asked = clock::now();
-        let limit = self.leases.timing.keep.max(HERE);
+        let limit = self.leases.timing.keep.max(HEARTBEAT_INTERVAL);
         let Some(Reply::Authority { epoch, left, keep, runs, undecided }) =
-            self.leases.say_to(leader, &call, limit).await
+            self.leases.call_member(leader, &call, limit).await
         else {
             return false;
         };
@@ -279,7 +279,7 @@ impl Executor {
             let key = RunKey::new(it.task.as_str(), run);
             match verdict {
                 RunDecision::Extended { lease, adopted } => {
-                    self.runner.guardian.lend(&key, &lease);
+                    self.runner.processes.guardian.lend(&key, &lease);
                     if adopted {
                         lock(&self.leases.runs).entry(run).and_modify(|it| it.leader.clone_from(leader));
                         info!(task = it.task, %run, %epoch, %leader, "the run continues under the new leader");
@@ -287,7 +287,7 @@ impl Executor {
                 }
                 RunDecision::Stop => {
                     warn!(task = it.task, %run, %leader, "stopping the run: the leader does not confirm it");
-                    self.runner.guardian.stop(&key, "the leader does not confirm it", None);
+                    self.runner.processes.guardian.stop(&key, "the leader does not confirm it", None);
                 }
             }
         }
@@ -309,7 +309,7 @@ impl Executor {
             grace: it.grace,
             begun: delegated.lease(*run).is_some(),
             tickets: it.tickets.clone(),
-            progress: self.runner.progress.of(&it.task).map(progress_out),
+            progress: self.runner.observers.progress.of(&it.task).map(progress_out),
         });
         asked.collect()
     }

@@ -1,7 +1,7 @@
 //! The leader's side: delegates runs, extends their authority, and receives their results.
 
+mod assignment;
 mod batches;
-mod giving;
 mod records;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -32,9 +32,9 @@ use crate::task::RunId;
 use crate::task::spec::Executor;
 
 /// Interval of the check for runs that are certainly over, and for silent members.
-const LOOK: Duration = Duration::from_millis(200);
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// A member that has asked nothing for so long executes no runs.
-const SILENCE: Duration = Duration::from_secs(5);
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of stored ends. With them the leader can answer again if an executor did not get the first answer.
 const ENDS_MAX: usize = 1024;
 
@@ -125,7 +125,7 @@ impl Table {
 
 /// The parts that the leader's side uses.
 #[derive(Debug)]
-pub(in crate::runtime) struct Parts {
+pub(in crate::runtime) struct Dependencies {
     pub(in crate::runtime) me: MemberId,
     pub(in crate::runtime) lease: watch::Receiver<Option<Lease>>,
     pub(in crate::runtime) views: watch::Receiver<Arc<View>>,
@@ -142,7 +142,7 @@ pub(in crate::runtime) struct Parts {
 /// See the module.
 #[derive(Debug)]
 pub(in crate::runtime) struct Leader {
-    parts: Parts,
+    deps: Dependencies,
     table: Mutex<Table>,
     /// Starts that are being written to the journal.
     starts: Batches,
@@ -150,9 +150,9 @@ pub(in crate::runtime) struct Leader {
 
 impl Leader {
     /// Without any delegated runs.
-    pub(in crate::runtime) fn new(parts: Parts) -> Self {
-        let starts = Batches::new(parts.replica.clone());
-        Self { parts, table: Mutex::default(), starts }
+    pub(in crate::runtime) fn new(deps: Dependencies) -> Self {
+        let starts = Batches::new(deps.replica.clone());
+        Self { deps, table: Mutex::default(), starts }
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
@@ -162,7 +162,7 @@ impl Leader {
 
     /// The live lease of this agent, and its remaining time (D3).
     fn live(&self) -> Option<(Lease, Duration)> {
-        let lease = *self.parts.lease.borrow();
+        let lease = *self.deps.lease.borrow();
         let lease = lease?;
         let left = lease.left(clock::now());
         (!left.is_zero()).then_some((lease, left))
@@ -204,19 +204,19 @@ impl Leader {
             let was = is_up.then(|| table.members.insert(from.id.clone(), (executor.clone(), from.boot, now)));
             if was.is_some_and(|was| was.is_none_or(|(was, boot, _)| was != executor || boot != from.boot)) {
                 info!(member = %from.id, capacity, "a member executes runs");
-                drop(self.parts.events.send(DelegationEvent::Members));
+                drop(self.deps.events.send(DelegationEvent::Members));
             }
             let known = |run: &RunQuery| table.knows(run);
             let (known, unknown): (Vec<RunQuery>, Vec<RunQuery>) = asked.iter().cloned().partition(known);
             for run in &known {
-                self.parts.progress.show(&run.task, run.progress.as_ref());
+                self.deps.progress.show(&run.task, run.progress.as_ref());
             }
             unknown
         };
         let mut undecided = self.adopted(&from, unknown.into_iter().filter(|run| run.begun)).await;
         // The lease is read last, so that the answer has the time that is left now.
         let Some((lease, left)) = self.live() else { return Reply::NotLeading };
-        let keep = self.parts.timing.keep;
+        let keep = self.deps.timing.keep;
         let (lasts, now) = (left + keep, clock::now().mono);
         let mut table = self.table();
         let attempts: Vec<Attempt> =
@@ -238,7 +238,7 @@ impl Leader {
             asked.push(AdoptionRequest { run, reply });
         }
         if !asked.is_empty() {
-            drop(self.parts.events.send(DelegationEvent::Adopt(from.clone(), asked)));
+            drop(self.deps.events.send(DelegationEvent::Adopt(from.clone(), asked)));
         }
         let mut undecided = Vec::new();
         for (run, answer) in answers {
@@ -280,14 +280,14 @@ impl Leader {
             self.never_began(run, "the leader had no lease when the run was about to begin");
             return Reply::NotLeading;
         };
-        let keep = self.parts.timing.keep;
+        let keep = self.deps.timing.keep;
         if !self.table().delegations.entered(run, left + keep, clock::now().mono) {
             self.finish(run, DelegationResult::Gone("it was withdrawn before it began".to_owned()));
             return Reply::Refused("the run is not needed any more".to_owned());
         }
         // The log starts here, because a run that is not needed gets no log.
-        self.parts.logs.begin(&task, RunId(run));
-        self.parts.metrics.run_started(&task);
+        self.deps.logs.begin(&task, RunId(run));
+        self.deps.metrics.run_started(&task);
         Reply::Authority { epoch: lease.epoch(), left, keep, runs: vec![run.into_bytes()], undecided: Vec::new() }
     }
 
@@ -299,7 +299,7 @@ impl Leader {
 
     /// The journal entry of a delegated run.
     pub(in crate::runtime) fn entries(&self, task: &str, entered: &Entered, boot: BootNonce) -> Vec<Entry> {
-        let outlives_ms = u64::try_from(self.parts.timing.outlives.as_millis()).unwrap_or(u64::MAX);
+        let outlives_ms = u64::try_from(self.deps.timing.outlives.as_millis()).unwrap_or(u64::MAX);
         let placed = Placed { run: entered.run, boot, outlives_ms };
         entered.entry(task).into_iter().chain(placed.entry(task)).collect()
     }
@@ -386,7 +386,7 @@ impl Leader {
     /// Checks regularly which runs are certainly over and which members are missing, for ever.
     pub(in crate::runtime) async fn run(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
             if self.live().is_none() {
                 continue;
             }
@@ -422,16 +422,16 @@ impl Leader {
         let now = clock::now().mono;
         let mut table = self.table();
         let before = table.members.len();
-        table.members.retain(|id, (.., asked)| now.saturating_sub(*asked) < SILENCE && up.contains(id));
+        table.members.retain(|id, (.., asked)| now.saturating_sub(*asked) < HEARTBEAT_TIMEOUT && up.contains(id));
         if table.members.len() != before {
-            drop(self.parts.events.send(DelegationEvent::Members));
+            drop(self.deps.events.send(DelegationEvent::Members));
         }
         table.members.iter().map(|(id, (_, boot, _))| (id.clone(), *boot)).collect()
     }
 
     /// The members that are neither down nor left, as far as this agent knows.
     fn up(&self) -> BTreeSet<MemberId> {
-        let view = self.parts.views.borrow();
+        let view = self.deps.views.borrow();
         let up = view.members.iter().filter(|it| matches!(it.state, MemberState::Alive | MemberState::Suspect));
         up.map(|it| it.id.clone()).collect()
     }

@@ -21,9 +21,9 @@ use crate::runtime::plans::Record;
 use crate::task::RunId;
 
 /// Timeout for the leader to write the journal or to store a plan.
-const BEGIN: Duration = Duration::from_secs(10);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between two checks of the authority.
-const AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A run that this agent executes for a leader.
 #[derive(Debug, Clone)]
@@ -130,7 +130,7 @@ impl DelegatedLeases {
                 Some(_) => return Err("no leader has confirmed the run in time".to_owned()),
                 None => return Err("the leader does not confirm this run any more".to_owned()),
             }
-            drop(tokio::time::timeout(AGAIN, changed).await);
+            drop(tokio::time::timeout(POLL_INTERVAL, changed).await);
         }
     }
 
@@ -141,7 +141,7 @@ impl DelegatedLeases {
         let attempt = lock(&self.runs).get(&run.0).map_or(0, |it| it.attempt);
         let call = Call::Begin { from: self.from(), run: run.0.into_bytes(), attempt };
         let answer = tokio::select! {
-            answer = self.say_to_giver(run.0, &call, BEGIN) => answer,
+            answer = self.call_delegator(run.0, &call, WRITE_TIMEOUT) => answer,
             () = self.stopped(run) => return Err("another agent leads now and decides about the task".to_owned()),
         };
         match answer {
@@ -174,19 +174,19 @@ impl DelegatedLeases {
     pub(in crate::runtime) async fn keep_plan(&self, run: RunId, record: &Record) -> Result<(), String> {
         let plan = codec::encode(record).map_err(|error| error.to_string())?;
         let call = Call::KeepPlan { from: self.from(), run: run.0.into_bytes(), plan };
-        done(self.say_while_it_lives(run.0, &call).await)
+        done(self.call_with_retries(run.0, &call).await)
     }
 
     /// The waiting plan has been applied or replaced.
     pub(in crate::runtime) async fn forget_plan(&self, run: RunId) -> Result<(), String> {
         let call = Call::ForgetPlan { from: self.from(), run: run.0.into_bytes() };
-        done(self.say_while_it_lives(run.0, &call).await)
+        done(self.call_with_retries(run.0, &call).await)
     }
 
     /// The approved plan that this run must apply, and who approved it.
     pub(in crate::runtime) async fn approved_plan(&self, run: RunId) -> Result<Option<(Record, String)>, String> {
         let call = Call::ApprovedPlan { from: self.from(), run: run.0.into_bytes() };
-        match self.say_while_it_lives(run.0, &call).await {
+        match self.call_with_retries(run.0, &call).await {
             Some(Reply::Plan(None)) => Ok(None),
             Some(Reply::Plan(Some((record, by)))) => {
                 codec::decode_frame(&record).map(|record| Some((record, by))).map_err(|error| error.to_string())
@@ -209,9 +209,9 @@ impl DelegatedLeases {
 
     /// Repeats the request while no leader knows the run, as long as the run may go on. Meanwhile the next leader takes
     /// the run over.
-    async fn say_while_it_lives(&self, run: Uuid, call: &Call) -> Option<Reply> {
+    async fn call_with_retries(&self, run: Uuid, call: &Call) -> Option<Reply> {
         loop {
-            let answer = self.say(run, call, BEGIN).await;
+            let answer = self.send_call(run, call, WRITE_TIMEOUT).await;
             let may_go_on = {
                 let (delegated, now) = (lock(&self.delegated), clock::now());
                 let until =
@@ -221,23 +221,23 @@ impl DelegatedLeases {
             if !matches!(answer, None | Some(Reply::NotLeading)) || !may_go_on {
                 return answer;
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn say_to_giver(&self, run: Uuid, call: &Call, limit: Duration) -> Option<Reply> {
+    async fn call_delegator(&self, run: Uuid, call: &Call, limit: Duration) -> Option<Reply> {
         let giver = self.giver(run)?;
-        self.say_to(&giver, call, limit).await
+        self.call_member(&giver, call, limit).await
     }
 
     /// Sends a request to the current leader, or to the leader that delegated the run if no leader is known.
-    pub(super) async fn say(&self, run: Uuid, call: &Call, limit: Duration) -> Option<Reply> {
+    pub(super) async fn send_call(&self, run: Uuid, call: &Call, limit: Duration) -> Option<Reply> {
         let leader = self.views.borrow().leader.clone();
         let to = leader.or_else(|| self.giver(run))?;
-        self.say_to(&to, call, limit).await
+        self.call_member(&to, call, limit).await
     }
 
-    pub(super) async fn say_to(&self, to: &MemberId, call: &Call, limit: Duration) -> Option<Reply> {
+    pub(super) async fn call_member(&self, to: &MemberId, call: &Call, limit: Duration) -> Option<Reply> {
         if *to == self.me {
             // Boxed, because the leader's side may send requests to this side again.
             let answer = Box::pin(self.leader.handle(call.clone()));

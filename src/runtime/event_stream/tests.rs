@@ -78,12 +78,12 @@ pub(in crate::runtime) fn tasks(events: &[RunEvent], run: Option<ActiveRun>) -> 
 
 const TWO: &[(&str, MemberState)] = &[("a1", MemberState::Alive), ("a2", MemberState::Alive)];
 
-fn see(feed: &EventStream, cluster: &ClusterSnapshot, tasks: &TasksSnapshot) {
-    feed.observe(cluster, tasks, DateTime::UNIX_EPOCH);
+fn see(stream: &EventStream, cluster: &ClusterSnapshot, tasks: &TasksSnapshot) {
+    stream.observe(cluster, tasks, DateTime::UNIX_EPOCH);
 }
 
-fn told(feed: &EventStream, after: Option<(u64, u64)>) -> Vec<String> {
-    let batch = feed.after(after, 1000).unwrap();
+fn told(stream: &EventStream, after: Option<(u64, u64)>) -> Vec<String> {
+    let batch = stream.after(after, 1000).unwrap();
     assert!(!batch.gap);
     let words = |entry: &Entry| match &entry.happened {
         ClusterEvent::Leads { leader, .. } => format!("{leader} leads"),
@@ -101,26 +101,26 @@ fn told(feed: &EventStream, after: Option<(u64, u64)>) -> Vec<String> {
 
 #[test]
 fn what_happens_is_told_in_order_and_once() {
-    let feed = EventStream::default();
-    assert_eq!(feed.after(None, 9), None);
-    see(&feed, &cluster(7, TWO), &tasks(&[], None));
-    assert_eq!(told(&feed, Some((7, 0))), ["a1 leads"]);
-    see(&feed, &cluster(7, TWO), &tasks(&[], Some(run(1, None))));
-    see(&feed, &cluster(7, TWO), &tasks(&[], Some(run(1, Some("somebody")))));
+    let stream = EventStream::default();
+    assert_eq!(stream.after(None, 9), None);
+    see(&stream, &cluster(7, TWO), &tasks(&[], None));
+    assert_eq!(told(&stream, Some((7, 0))), ["a1 leads"]);
+    see(&stream, &cluster(7, TWO), &tasks(&[], Some(run(1, None))));
+    see(&stream, &cluster(7, TWO), &tasks(&[], Some(run(1, Some("somebody")))));
     let down = [("a1", MemberState::Alive), ("a2", MemberState::Down)];
-    see(&feed, &cluster(7, &down), &tasks(&[event(1, 7)], Some(run(2, None))));
-    see(&feed, &cluster(7, &down[..1]), &tasks(&[event(3, 7), event(2, 7), event(1, 7)], None));
+    see(&stream, &cluster(7, &down), &tasks(&[event(1, 7)], Some(run(2, None))));
+    see(&stream, &cluster(7, &down[..1]), &tasks(&[event(3, 7), event(2, 7), event(1, 7)], None));
     let rest = ["started 1", "cancelled 1", "a2 down", "ended 1", "started 2", "a2 gone", "ended 2", "ended 3"];
-    assert_eq!(told(&feed, Some((7, 1))), rest);
-    assert_eq!(told(&feed, None), Vec::<String>::new());
-    assert_eq!(feed.after(None, 9).unwrap().upto, 9);
-    assert_eq!(feed.after(Some((7, 2)), 2).unwrap().upto, 4);
+    assert_eq!(told(&stream, Some((7, 1))), rest);
+    assert_eq!(told(&stream, None), Vec::<String>::new());
+    assert_eq!(stream.after(None, 9).unwrap().upto, 9);
+    assert_eq!(stream.after(Some((7, 2)), 2).unwrap().upto, 4);
 }
 
 #[test]
 fn a_look_for_drift_has_an_end_as_well() {
-    let feed = EventStream::default();
-    let look = |id: u128| ActiveRun { trigger: "drift-check".to_owned(), ..run(id, None) };
+    let stream = EventStream::default();
+    let check = |id: u128| ActiveRun { trigger: "drift-check".to_owned(), ..run(id, None) };
     let with = |run: Option<ActiveRun>, checked: u64, error: Option<&str>| {
         let mut tasks = tasks(&[], run);
         let checked = (DateTime::UNIX_EPOCH + Duration::from_secs(checked)).into();
@@ -128,15 +128,15 @@ fn a_look_for_drift_has_an_end_as_well() {
         Arc::make_mut(&mut tasks.tasks[0]).drift = Some(drift);
         tasks
     };
-    see(&feed, &cluster(7, TWO), &with(Some(look(1)), 1, None));
-    see(&feed, &cluster(7, TWO), &with(None, 2, None));
-    see(&feed, &cluster(7, TWO), &with(Some(look(3)), 2, None));
-    see(&feed, &cluster(7, TWO), &with(Some(run(4, None)), 3, Some("no provider")));
-    see(&feed, &cluster(7, TWO), &with(Some(look(5)), 3, None));
-    see(&feed, &cluster(7, TWO), &with(None, 3, None));
+    see(&stream, &cluster(7, TWO), &with(Some(check(1)), 1, None));
+    see(&stream, &cluster(7, TWO), &with(None, 2, None));
+    see(&stream, &cluster(7, TWO), &with(Some(check(3)), 2, None));
+    see(&stream, &cluster(7, TWO), &with(Some(run(4, None)), 3, Some("no provider")));
+    see(&stream, &cluster(7, TWO), &with(Some(check(5)), 3, None));
+    see(&stream, &cluster(7, TWO), &with(None, 3, None));
     let rest = ["started 1", "ended 1", "started 3", "ended 3", "started 4", "started 5", "ended 5"];
-    assert_eq!(told(&feed, Some((7, 1))), rest);
-    let entries = feed.after(Some((7, 1)), 99).unwrap().entries;
+    assert_eq!(told(&stream, Some((7, 1))), rest);
+    let entries = stream.after(Some((7, 1)), 99).unwrap().entries;
     let outcomes = entries.iter().filter_map(|entry| match &entry.happened {
         ClusterEvent::Ended { event, .. } => Some(event.outcome()),
         _ => None,
@@ -146,7 +146,7 @@ fn a_look_for_drift_has_an_end_as_well() {
 
 #[test]
 fn what_becomes_of_a_plan_is_told_and_one_that_waits_again_by_a_new_leader() {
-    let feed = EventStream::default();
+    let stream = EventStream::default();
     let decided = |plan: &PlanShown, approved| {
         let decision = Decision { plan: plan.id, approved, by: "b".to_owned(), at: 9 };
         PlanShown { decision: Some(decision), ..plan.clone() }
@@ -156,67 +156,67 @@ fn what_becomes_of_a_plan_is_told_and_one_that_waits_again_by_a_new_leader() {
         ..tasks(&[], None)
     };
     let first = plans::sample(1).shown(None);
-    see(&feed, &cluster(7, TWO), &with(Some(first.clone())));
-    see(&feed, &cluster(7, TWO), &with(Some(first.clone())));
-    see(&feed, &cluster(7, TWO), &with(Some(decided(&first, true))));
-    see(&feed, &cluster(7, TWO), &with(None));
+    see(&stream, &cluster(7, TWO), &with(Some(first.clone())));
+    see(&stream, &cluster(7, TWO), &with(Some(first.clone())));
+    see(&stream, &cluster(7, TWO), &with(Some(decided(&first, true))));
+    see(&stream, &cluster(7, TWO), &with(None));
     let second = plans::sample(2).shown(None);
-    see(&feed, &cluster(7, TWO), &with(Some(decided(&second, false))));
+    see(&stream, &cluster(7, TWO), &with(Some(decided(&second, false))));
     let rest = ["a1 leads", "plan 1 waits", "plan 1 approved", "plan 1 gone", "plan 2 rejected"];
-    assert_eq!(told(&feed, Some((7, 0))), rest);
-    see(&feed, &cluster(9, TWO), &with(Some(plans::sample(3).shown(None))));
-    assert_eq!(told(&feed, Some((7, 44))), ["a1 leads", "plan 3 waits"]);
+    assert_eq!(told(&stream, Some((7, 0))), rest);
+    see(&stream, &cluster(9, TWO), &with(Some(plans::sample(3).shown(None))));
+    assert_eq!(told(&stream, Some((7, 44))), ["a1 leads", "plan 3 waits"]);
 }
 
 #[test]
 fn a_new_leader_tells_the_ends_of_the_epoch_before_again() {
-    let feed = EventStream::default();
-    see(&feed, &cluster(9, TWO), &tasks(&[event(5, 7), event(4, 7), event(1, 3)], Some(run(6, None))));
-    assert_eq!(told(&feed, Some((7, 44))), ["ended 4", "ended 5", "a1 leads", "started 6"]);
-    assert_eq!(told(&feed, Some((9, 2))), ["a1 leads", "started 6"]);
+    let stream = EventStream::default();
+    see(&stream, &cluster(9, TWO), &tasks(&[event(5, 7), event(4, 7), event(1, 3)], Some(run(6, None))));
+    assert_eq!(told(&stream, Some((7, 44))), ["ended 4", "ended 5", "a1 leads", "started 6"]);
+    assert_eq!(told(&stream, Some((9, 2))), ["a1 leads", "started 6"]);
 }
 
 #[test]
 fn a_new_leader_tells_which_members_are_not_well() {
-    let feed = EventStream::default();
+    let stream = EventStream::default();
     let members = [("a1", MemberState::Alive), ("a2", MemberState::Down), ("a3", MemberState::Alive)];
-    see(&feed, &cluster(9, &members), &tasks(&[], None));
-    assert_eq!(told(&feed, Some((8, 3))), ["a1 leads", "a2 down"]);
+    see(&stream, &cluster(9, &members), &tasks(&[], None));
+    assert_eq!(told(&stream, Some((8, 3))), ["a1 leads", "a2 down"]);
 }
 
 #[test]
 fn who_may_have_missed_the_end_of_a_run_is_told_so() {
-    let after = |feed: &EventStream, of: u64, number: u64| feed.after(Some((of, number)), 99).unwrap().gap;
-    let feed = EventStream::default();
-    see(&feed, &cluster(9, TWO), &tasks(&[event(5, 7), event(4, 7)], None));
-    assert!(!after(&feed, 7, 3) && !after(&feed, 8, 1), "all that ended under epoch 7 is here");
-    assert!(after(&feed, 5, 3), "something may have ended between");
-    assert!(after(&feed, 9, 400) && !after(&feed, 9, 1), "no such number was told");
+    let after = |stream: &EventStream, of: u64, number: u64| stream.after(Some((of, number)), 99).unwrap().gap;
+    let stream = EventStream::default();
+    see(&stream, &cluster(9, TWO), &tasks(&[event(5, 7), event(4, 7)], None));
+    assert!(!after(&stream, 7, 3) && !after(&stream, 8, 1), "all that ended under epoch 7 is here");
+    assert!(after(&stream, 5, 3), "something may have ended between");
+    assert!(after(&stream, 9, 400) && !after(&stream, 9, 1), "no such number was told");
     // The report has the maximum number of events, so older ones may be missing.
-    let feed = EventStream::default();
+    let stream = EventStream::default();
     let many: Vec<RunEvent> = (1..=5).rev().map(|run| event(run, 7)).collect();
-    see(&feed, &cluster(9, TWO), &tasks(&many, None));
-    assert!(after(&feed, 7, 3) && !after(&feed, 8, 3));
+    see(&stream, &cluster(9, TWO), &tasks(&many, None));
+    assert!(after(&stream, 7, 3) && !after(&stream, 8, 3));
 }
 
 #[test]
 fn a_lease_that_is_away_for_a_moment_does_not_change_the_numbers() {
-    let feed = EventStream::default();
-    see(&feed, &cluster(7, TWO), &tasks(&[], None));
-    see(&feed, &ClusterSnapshot { leading: false, ..cluster(7, TWO) }, &TasksSnapshot::default());
-    assert_eq!(feed.after(Some((7, 0)), 9), None);
-    see(&feed, &cluster(7, TWO), &tasks(&[event(1, 7)], None));
-    assert_eq!(told(&feed, Some((7, 1))), ["ended 1"]);
+    let stream = EventStream::default();
+    see(&stream, &cluster(7, TWO), &tasks(&[], None));
+    see(&stream, &ClusterSnapshot { leading: false, ..cluster(7, TWO) }, &TasksSnapshot::default());
+    assert_eq!(stream.after(Some((7, 0)), 9), None);
+    see(&stream, &cluster(7, TWO), &tasks(&[event(1, 7)], None));
+    assert_eq!(told(&stream, Some((7, 1))), ["ended 1"]);
 }
 
 #[test]
 fn who_was_away_for_too_long_is_told_so() {
-    let feed = EventStream::default();
-    see(&feed, &cluster(7, TWO), &tasks(&[], None));
+    let stream = EventStream::default();
+    see(&stream, &cluster(7, TWO), &tasks(&[], None));
     for n in 0..2_500 {
-        see(&feed, &cluster(7, TWO), &tasks(&[event(n, 7)], None));
+        see(&stream, &cluster(7, TWO), &tasks(&[event(n, 7)], None));
     }
-    let batch = feed.after(Some((7, 5)), 10).unwrap();
+    let batch = stream.after(Some((7, 5)), 10).unwrap();
     assert!(batch.gap && batch.entries.len() == 10);
-    assert!(!feed.after(Some((7, batch.upto)), 10).unwrap().gap);
+    assert!(!stream.after(Some((7, batch.upto)), 10).unwrap().gap);
 }

@@ -19,7 +19,7 @@ use crate::runtime::core::command::{Command, ProposeError};
 /// Limit of small values in one write.
 const BATCH: usize = 64;
 /// Pause before refused writes are tried again, for example after a full disk.
-const AGAIN: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
 /// The result of encrypting stored values again.
 #[derive(Debug, Default)]
@@ -51,7 +51,7 @@ pub async fn keep_sealed(replica: Replica, epoch: Epoch) {
         for why in &report.refused {
             warn!(reason = why, "a value could not be encrypted as at_rest requires; trying again");
         }
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RETRY_PAUSE).await;
     }
 }
 
@@ -134,7 +134,7 @@ impl Replica {
             Ok(()) => answer.await.unwrap_or(Err(ProposeError::Unknown)),
             Err(_) => Err(ProposeError::NotLeader),
         };
-        drop(sealed.under_way);
+        drop(sealed.in_flight);
         match outcome {
             Ok(()) => report.written += keys.len(),
             Err(ProposeError::Refused(why)) => {

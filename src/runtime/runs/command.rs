@@ -27,7 +27,7 @@ impl Runner {
         // contain secrets.
         let write = move || {
             let written = Directory::open(&dir).and_then(|directory| directory.replace(INPUT, &bytes));
-            written.map_err(|error| error.to_string()).and_then(|_| shared.give())
+            written.map_err(|error| error.to_string()).and_then(|_| shared.chown_directory())
         };
         let written = tokio::task::spawn_blocking(write).await;
         written.map_err(|error| error.to_string()).flatten().map_err(Stopped::Failed)?;
@@ -42,7 +42,7 @@ impl Runner {
 
     pub(super) async fn command(&self, start: &Start, spawn: Box<Spawn>) -> Result<(), Stopped> {
         let program = spawn.argv.first().map(|program| program.to_string_lossy().into_owned()).unwrap_or_default();
-        let span = self.traces.span(start.run, "command");
+        let span = self.observers.traces.span(start.run, "command");
         let mut spawn = spawn;
         join_trace(&mut spawn.env, &span);
         let ended = self.exec(*spawn, start, OutputKind::Text, &mut |_, _, _| {}).await;

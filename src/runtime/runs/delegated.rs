@@ -13,7 +13,7 @@ use crate::runtime::delegation::DelegationResult;
 use crate::task::{Outcome, RunId, Start};
 
 /// Interval at which a cancellation is repeated.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// A run that another member executes: the data that the leader needs.
 #[derive(Debug, Clone)]
@@ -52,18 +52,18 @@ impl Runner {
         begun: Duration,
     ) -> RunOutcome {
         let DelegatedRun { task, run, epoch, executor, grace } = it;
-        let interruption = self.interruptions.of(run);
+        let interruption = self.processes.interruptions.of(run);
         let (over, entered) = loop {
             let stopped = tokio::select! {
                 ended = &mut over => break ended.unwrap_or((DelegationResult::Lost, true)),
-                stopped = interruption.pulled() => stopped,
+                stopped = interruption.triggered() => stopped,
             };
             self.leader.cancel(run.0, stopped.text(), interruption.grace()).await;
-            if let Ok(ended) = tokio::time::timeout(AGAIN, &mut over).await {
+            if let Ok(ended) = tokio::time::timeout(RETRY_PAUSE, &mut over).await {
                 break ended.unwrap_or((DelegationResult::Lost, true));
             }
         };
-        self.progress.show(&task, None);
+        self.observers.progress.show(&task, None);
         let end = |interrupted| {
             entered.then(|| Entered {
                 epoch,

@@ -121,10 +121,10 @@ impl Runner {
         prints: OutputKind,
         told: &mut (dyn FnMut(Stream, &[u8], u64) + Send),
     ) -> Result<ProcessResult, Stopped> {
-        let interruption = self.interruptions.of(start.run);
+        let interruption = self.processes.interruptions.of(start.run);
         interruption.check()?;
         let run = spawn.run.clone();
-        let mut notices = self.exits.wait_for(&run);
+        let mut notices = self.processes.exits.wait_for(&run);
         let lease = self.authority.of(start).await;
         let asked = clock::now();
         let ended = match lease {
@@ -133,7 +133,7 @@ impl Runner {
                     let took = clock::now().mono.saturating_sub(asked.mono);
                     debug!(task = start.task, run = %start.run, pid, ?took, "the guardian has started a process");
                     let mask = self.mask(start.run);
-                    let live = self.logs.of(start.run).filter(|_| prints != OutputKind::Data);
+                    let live = self.observers.logs.of(start.run).filter(|_| prints != OutputKind::Data);
                     let mut recorder = Recorder::new(live, mask.clone(), prints == OutputKind::Events);
                     let told = &mut |stream, bytes: &[u8], lost| {
                         recorder.handle(stream, bytes, lost);
@@ -147,8 +147,8 @@ impl Runner {
             },
             Err(stopped) => Err(stopped),
         };
-        self.exits.forget(&run);
-        self.exits.note_code(start.run, &ended);
+        self.processes.exits.forget(&run);
+        self.processes.exits.note_code(start.run, &ended);
         let ended = ended?;
         if ended.out_of_memory && ended.exit == Exit::Code(0) {
             warn!(
@@ -171,13 +171,15 @@ impl Runner {
         interruption: &Interruption,
     ) -> Result<u32, GuardianError> {
         let run = spawn.run.clone();
-        let begun = self.guardian.spawn(spawn, lease, self.authority.start_margin, asked);
+        let begun = self.processes.guardian.spawn(spawn, lease, self.authority.start_margin, asked);
         tokio::pin!(begun);
         tokio::select! {
             // The start is polled first, so that the guardian knows the run when it is asked to stop it.
             biased;
             begun = &mut begun => return begun,
-            stopped = interruption.pulled() => self.guardian.stop(&run, stopped.text(), interruption.grace()),
+            stopped = interruption.triggered() => {
+                self.processes.guardian.stop(&run, stopped.text(), interruption.grace());
+            }
         }
         begun.await
     }
@@ -195,9 +197,9 @@ impl Runner {
         loop {
             let notice = tokio::select! {
                 notice = notices.recv() => notice,
-                stopped = interruption.pulled(), if cut_short.is_none() => {
+                stopped = interruption.triggered(), if cut_short.is_none() => {
                     // This also stops a process that was starting when its run was cancelled.
-                    self.guardian.stop(run, stopped.text(), interruption.grace());
+                    self.processes.guardian.stop(run, stopped.text(), interruption.grace());
                     cut_short = Some(stopped);
                     continue;
                 }

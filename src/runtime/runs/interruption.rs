@@ -87,7 +87,7 @@ impl Interruption {
     }
 
     /// Waits until the run is cancelled or its timeout is over.
-    pub(super) async fn pulled(&self) -> Stopped {
+    pub(super) async fn triggered(&self) -> Stopped {
         let limit = self.asked().limit;
         let late = async {
             match limit {
@@ -110,21 +110,21 @@ impl Runner {
     /// Ends a run: SIGINT to its current process, then SIGKILL after its grace, or after this one. No further step
     /// starts.
     pub(in crate::runtime) fn cancel(&self, task: &str, run: RunId, by: &str, grace: Option<Duration>) {
-        self.interruptions.of(run).cancel(by, grace);
-        self.guardian.stop(&RunKey::new(task, run.0), by, grace);
+        self.processes.interruptions.of(run).cancel(by, grace);
+        self.processes.guardian.stop(&RunKey::new(task, run.0), by, grace);
     }
 
     /// Does work of the agent for a run. The work is dropped when the run is cancelled or times out.
-    pub(super) async fn leashed<T>(
+    pub(super) async fn interruptible<T>(
         &self,
         start: &Start,
         work: impl Future<Output = Result<T, Stopped>>,
     ) -> Result<T, Stopped> {
-        let interruption = self.interruptions.of(start.run);
+        let interruption = self.processes.interruptions.of(start.run);
         let work = Box::pin(work);
         tokio::select! {
             done = work => done,
-            stopped = interruption.pulled() => Err(stopped),
+            stopped = interruption.triggered() => Err(stopped),
         }
     }
 }
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_leash_says_who_pulled_it_first() {
+    async fn an_interruption_keeps_its_first_cause() {
         let interruptions = Interruptions::default();
         let run = RunId(uuid::Uuid::from_u128(1));
         let interruption = interruptions.of(run);
@@ -143,17 +143,17 @@ mod tests {
         interruptions.of(run).cancel("cancelled by a", None);
         interruptions.of(run).cancel("cancelled by b", Some(Duration::ZERO));
         assert!(matches!(interruption.check(), Err(Stopped::Cancelled(by)) if by == "cancelled by a"));
-        assert!(matches!(interruption.pulled().await, Stopped::Cancelled(by) if by == "cancelled by a"));
+        assert!(matches!(interruption.triggered().await, Stopped::Cancelled(by) if by == "cancelled by a"));
         assert_eq!(interruption.grace(), Some(Duration::ZERO), "the second one was in a hurry");
         interruptions.forget(run);
         assert!(interruptions.of(run).check().is_ok());
     }
 
     #[tokio::test]
-    async fn a_leash_has_an_end() {
+    async fn a_timeout_interrupts() {
         let interruption = Interruption::default();
         interruption.begin(Some(Duration::ZERO));
         assert!(matches!(interruption.check(), Err(Stopped::TimedOut(_))));
-        assert!(matches!(interruption.pulled().await, Stopped::TimedOut(text) if text.contains("`timeout` of 0s")));
+        assert!(matches!(interruption.triggered().await, Stopped::TimedOut(text) if text.contains("`timeout` of 0s")));
     }
 }

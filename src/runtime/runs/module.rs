@@ -9,9 +9,10 @@ use tracing::{debug, warn};
 use super::FinishedRun;
 use super::Runner;
 use super::exec::{OutputKind, ProcessResult, end_span, join_trace};
-use super::moving::Move;
+use super::module_run::{PreparedWorkspace, RunPurpose};
 use super::progress::Listener;
 use super::review::ReviewDecision;
+use super::state_migration::Migration;
 use super::stopped::Stopped;
 use crate::guardian::{Cause, Exit, RunKey, Spawn};
 use crate::journal;
@@ -20,46 +21,14 @@ use crate::task::Start;
 use crate::task::spec::TerraformWork;
 use crate::terraform::{self, Chosen, DefaultBackend, backend, backend_http, initialised, workspace};
 
-/// The purpose of the steps.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum RunPurpose {
-    /// Apply the changes.
-    Apply,
-    /// Only plan the changes.
-    Inspect,
-    /// Check whether the resources still are as the last run made them.
-    Drift,
-    /// Initialise and validate.
-    Prepare,
-}
-
-impl RunPurpose {
-    /// The word for the log.
-    pub(super) fn as_str(self) -> &'static str {
-        match self {
-            Self::Apply => "running",
-            Self::Inspect => "inspecting",
-            Self::Drift => "looking for drift of",
-            Self::Prepare => "preparing",
-        }
-    }
-}
-
-/// A written workspace, and the data for the steps.
-pub(super) struct Ready {
-    pub(super) state: Chosen,
-    /// The cluster keeps the state, and the run has a credential for it.
-    pub(super) kept: bool,
-    pub(super) binary: terraform::Binary,
-    pub(super) env: Vec<(String, String)>,
-    handlers: Vec<terraform::handler::Handler>,
-    pub(super) is_initialised: bool,
-}
-
 impl Runner {
     /// Writes the workspace.
-    pub(super) async fn prepare_module(&self, start: &Start, work: &TerraformWork) -> Result<Ready, Stopped> {
-        let (state, kept) = self.leashed(start, self.backend(start)).await?;
+    pub(super) async fn prepare_module(
+        &self,
+        start: &Start,
+        work: &TerraformWork,
+    ) -> Result<PreparedWorkspace, Stopped> {
+        let (state, kept) = self.interruptible(start, self.backend(start)).await?;
         let ready = self.write_workspace(start, work, state, kept).await;
         if ready.is_err() && kept {
             self.state.credentials.close(start.run.0.into_bytes());
@@ -73,9 +42,9 @@ impl Runner {
         work: &TerraformWork,
         state: Chosen,
         kept: bool,
-    ) -> Result<Ready, Stopped> {
+    ) -> Result<PreparedWorkspace, Stopped> {
         let fail = |error: &dyn std::fmt::Display| Stopped::Failed(error.to_string());
-        let binary = self.leashed(start, self.terraform.binary(&self.environment.own)).await?;
+        let binary = self.interruptible(start, self.terraform.binary(&self.environment.own)).await?;
         let secrets = self.secrets(start).await?;
         let (settings, work) = (secrets.settings.clone(), secrets.work(work));
         let mut state = state;
@@ -89,7 +58,7 @@ impl Runner {
                 let workspace = state.has_workspaces().then_some(spec.name.as_str());
                 workspace::write(&dir, &spec, &work, &inputs, &binary, &settings, &state)
                     .map(|_| initialised::is_initialised(&dir, workspace, &binary))
-                    .map(|is| shared.give().map(|()| is))
+                    .map(|is| shared.chown_directory().map(|()| is))
             };
             let _together = self.terraform.workspaces.read().await;
             tokio::task::spawn_blocking(write).await.map_err(|e| fail(&e))?
@@ -107,24 +76,24 @@ impl Runner {
             self.environment.own.iter().filter_map(|(k, v)| Some((k.to_str()?.to_owned(), v.to_str()?.to_owned())));
         let handlers =
             terraform::handler::for_task(&secrets.settings, work, &own.collect()).map_err(Stopped::Failed)?;
-        Ok(Ready { state, kept, binary, env, handlers, is_initialised })
+        Ok(PreparedWorkspace { state, kept, binary, env, handlers, is_initialised })
     }
 
     /// Runs the steps. An inspection returns its plan.
     pub(super) async fn module(
         &self,
         start: &Start,
-        ready: Ready,
+        ready: PreparedWorkspace,
         purpose: RunPurpose,
     ) -> Result<FinishedRun, Stopped> {
         if ready.kept {
             self.report_unsaved_of_the_past(&start.spec, false).await;
         }
         let outcome = match Box::pin(self.find_state(start, &ready, purpose)).await {
-            Ok(moved) => self.with_state(start, &ready, moved, purpose).await,
+            Ok(migration) => self.with_state(start, &ready, migration, purpose).await,
             Err(stopped) => Err(stopped),
         };
-        self.end_move(start).await;
+        self.end_migration(start).await;
         if ready.kept {
             self.set_aside_state(start).await;
         }
@@ -135,34 +104,39 @@ impl Runner {
     async fn with_state(
         &self,
         start: &Start,
-        ready: &Ready,
-        moved: Move,
+        ready: &PreparedWorkspace,
+        migration: Migration,
         purpose: RunPurpose,
     ) -> Result<FinishedRun, Stopped> {
         let is_reviewed = purpose == RunPurpose::Apply && start.spec.run.review.is_on();
         if !is_reviewed {
-            return self.steps(start, ready, moved, purpose, None).await;
+            return self.steps(start, ready, migration, purpose, None).await;
         }
-        let outcome = Box::pin(self.reviewed_steps(start, ready, moved)).await;
+        let outcome = Box::pin(self.reviewed_steps(start, ready, migration)).await;
         self.remove_plan(start).await;
         outcome
     }
 
     /// Removes the run's access to its state.
-    pub(super) fn close(&self, start: &Start, ready: &Ready) {
+    pub(super) fn close(&self, start: &Start, ready: &PreparedWorkspace) {
         if ready.kept {
             self.state.credentials.close(start.run.0.into_bytes());
         }
     }
 
     /// Runs the steps of a task whose plan is reviewed before it is applied.
-    async fn reviewed_steps(&self, start: &Start, ready: &Ready, moved: Move) -> Result<FinishedRun, Stopped> {
+    async fn reviewed_steps(
+        &self,
+        start: &Start,
+        ready: &PreparedWorkspace,
+        migration: Migration,
+    ) -> Result<FinishedRun, Stopped> {
         // The plan names the earlier backend, and Terraform would write the state there.
-        let approved = if moved.origin.is_some() { None } else { self.approved_plan(start).await? };
+        let approved = if migration.origin.is_some() { None } else { self.approved_plan(start).await? };
         if let Some(record) = &approved {
             self.put_plan(start, record).await?;
         }
-        let outcome = self.steps(start, ready, moved, RunPurpose::Apply, Some(approved.is_some())).await;
+        let outcome = self.steps(start, ready, migration, RunPurpose::Apply, Some(approved.is_some())).await;
         // An older waiting plan is out of date now, unless the effect of this run is unknown.
         match &outcome {
             Ok(FinishedRun { waits: Some(_), .. }) | Err(Stopped::Interrupted(_) | Stopped::Lost(_)) => {}
@@ -175,15 +149,15 @@ impl Runner {
     async fn steps(
         &self,
         start: &Start,
-        ready: &Ready,
-        moved: Move,
+        ready: &PreparedWorkspace,
+        migration: Migration,
         purpose: RunPurpose,
         reviewed: Option<bool>,
     ) -> Result<FinishedRun, Stopped> {
-        let Ready { state, binary, env, handlers, is_initialised, .. } = ready;
+        let PreparedWorkspace { state, binary, env, handlers, is_initialised, .. } = ready;
         let dir = &start.spec.working_dir;
-        let mut steps = terraform::Run::new(binary.clone(), &start.task, !is_initialised || moved.init_needed);
-        if moved.is_pushed {
+        let mut steps = terraform::Run::new(binary.clone(), &start.task, !is_initialised || migration.init_needed);
+        if migration.is_pushed {
             steps = steps.with_earlier_state();
         }
         steps = match purpose {
@@ -195,12 +169,12 @@ impl Runner {
             RunPurpose::Inspect => steps.inspecting(),
             // If the inputs differ from those of the newest run, the differences are no drift.
             RunPurpose::Drift => {
-                let now = self.leashed(start, async { Ok(self.fingerprint(start).await) }).await?;
+                let now = self.interruptible(start, async { Ok(self.fingerprint(start).await) }).await?;
                 steps.looking_for_drift(now.is_some() && now == start.unless)
             }
             RunPurpose::Prepare => steps.preparing(),
         };
-        if !state.has_workspaces() || moved.is_copy {
+        if !state.has_workspaces() || migration.is_copy {
             steps = steps.without_workspaces();
         }
         let (mut json, mut waits) = (Vec::new(), None);
@@ -213,14 +187,14 @@ impl Runner {
                         debug!(task = start.task, %error, "the next run will initialise again");
                     }
                 }
-                terraform::Action::Pushed(refusal) => self.state_pushed(start, moved, refusal).await?,
+                terraform::Action::Pushed(refusal) => self.state_pushed(start, migration, refusal).await?,
                 terraform::Action::Wait(time) => {
                     debug!(task = start.task, "another task creates its workspace");
                     let pause = async {
                         tokio::time::sleep(time).await;
                         Ok(())
                     };
-                    self.leashed(start, pause).await?;
+                    self.interruptible(start, pause).await?;
                 }
                 terraform::Action::Review => {
                     match self.review(start, &ready.env, steps.plan(), std::mem::take(&mut json)).await? {
@@ -251,7 +225,7 @@ impl Runner {
         for handler in handlers.iter().filter(|_| purpose == RunPurpose::Apply && waits.is_none()) {
             self.authority.of(start).await?;
             let call = async { handler.run(&self.terraform.called).await.map_err(Stopped::Failed) };
-            self.leashed(start, call).await?;
+            self.interruptible(start, call).await?;
         }
         for warning in steps.take_warnings() {
             warn!(task = start.task, warning, "terraform warns");
@@ -275,13 +249,13 @@ impl Runner {
         json: &mut Vec<u8>,
     ) -> Result<ProcessResult, Stopped> {
         debug!(task = start.task, step = step.kind.as_str(), "terraform");
-        if let Some(live) = self.logs.of(start.run) {
+        if let Some(live) = self.observers.logs.of(start.run) {
             live.note(step.kind.as_str());
         }
         let (kind, events) = (step.kind, step.events);
         let mut spawn = Spawn::new(RunKey::new(start.task.as_str(), start.run.0), step.argv, dir);
         spawn.env = env.iter().map(|(k, v)| (k.into(), v.into())).collect();
-        let span = self.traces.span(start.run, kind.as_str());
+        let span = self.observers.traces.span(start.run, kind.as_str());
         join_trace(&mut spawn.env, &span);
         spawn.launch = self.secrets(start).await?.launch();
         spawn.grace = start.spec.grace;
@@ -289,13 +263,13 @@ impl Runner {
         // may hang.
         let turn = match kind {
             terraform::StepKind::Init => {
-                self.leashed(start, async { Ok(self.terraform.caches.turn(env).await) }).await?
+                self.interruptible(start, async { Ok(self.terraform.caches.turn(env).await) }).await?
             }
             _ => None,
         };
         let is_data = matches!(kind, terraform::StepKind::ShowPlan | terraform::StepKind::StatePull);
         let listener =
-            Listener::new(&start.task, kind, events, self.terraform.settings.log && !is_data, &self.progress);
+            Listener::new(&start.task, kind, events, self.terraform.settings.log && !is_data, &self.observers.progress);
         let mut listener = listener.hiding(self.mask(start.run));
         let ended = if is_data {
             self.data(start, spawn).await.map(|(ended, printed)| {
@@ -334,7 +308,7 @@ impl Runner {
             let grant = Grant { task: start.task.clone(), token, patience: journal::wait(start.spec.grace) };
             let credential = self.state.credentials.open(grant, secret());
             let relay = self.state.service.relay(&self.state.credentials, address.port());
-            self.guardian.prepare_state_relay(codec::encode(&relay).unwrap_or_default());
+            self.processes.guardian.prepare_state_relay(codec::encode(&relay).unwrap_or_default());
             let (user, password) = (&credential.username, &credential.password);
             let env = backend_http::env_for_run(Vec::new(), address, &start.task, user, password);
             DefaultBackend::Cluster(Chosen { backend: backend_http::backend(), env: BTreeMap::from_iter(env) })

@@ -101,7 +101,7 @@ impl<'a> Listener<'a> {
             self.lines[which].skip();
         }
         let lines = self.lines[which].split(bytes);
-        self.tell(stream, lines);
+        self.handle_lines(stream, lines);
     }
 
     /// When an apply finished its plan, by `Now::mono`.
@@ -113,11 +113,11 @@ impl<'a> Listener<'a> {
     pub(super) fn end(mut self) {
         for (stream, which) in [(Stream::Stdout, 0), (Stream::Stderr, 1)] {
             let rest = self.lines[which].split(b"\n");
-            self.tell(stream, rest);
+            self.handle_lines(stream, rest);
         }
     }
 
-    fn tell(&mut self, stream: Stream, lines: Vec<Vec<u8>>) {
+    fn handle_lines(&mut self, stream: Stream, lines: Vec<Vec<u8>>) {
         let is_events = self.events && stream == Stream::Stdout;
         let mut moved = false;
         for line in lines {

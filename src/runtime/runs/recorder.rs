@@ -53,7 +53,7 @@ impl Recorder {
         raw.extend_from_slice(bytes);
         characters.extend(self.mask.take(raw));
         let text = text(characters);
-        self.tell(&live, stream, &text);
+        self.record(&live, stream, &text);
     }
 
     /// The process has ended, so the rest of the output is written.
@@ -63,15 +63,15 @@ impl Recorder {
             let (raw, mut characters) = std::mem::take(&mut self.streams[usize::from(stream == Stream::Stderr)]);
             characters.extend_from_slice(&self.mask.hide(&raw));
             let text = String::from_utf8_lossy(&characters).into_owned();
-            self.tell(&live, stream, &text);
+            self.record(&live, stream, &text);
         }
         if !self.line.is_empty() {
             let line = std::mem::take(&mut self.line);
-            self.tell_event(&live, &line);
+            self.record_event(&live, &line);
         }
     }
 
-    fn tell(&mut self, live: &Live, stream: Stream, text: &str) {
+    fn record(&mut self, live: &Live, stream: Stream, text: &str) {
         if !self.events || stream == Stream::Stderr {
             live.push(text);
             return;
@@ -80,12 +80,12 @@ impl Recorder {
             self.line.push_str(part);
             if part.ends_with('\n') || self.line.len() > LINE_MAX {
                 let line = std::mem::take(&mut self.line);
-                self.tell_event(live, &line);
+                self.record_event(live, &line);
             }
         }
     }
 
-    fn tell_event(&self, live: &Live, line: &str) {
+    fn record_event(&self, live: &Live, line: &str) {
         let said = events::text(line.trim_end());
         // JSON may encode a secret in another way than the mask expects, so the decoded text is checked too.
         let mut said = self.mask.hide_text(said.trim_end());

@@ -43,7 +43,7 @@ impl Runner {
             plans::approved(&self.plans, &self.replica, &start.task).await
         };
         let Some((record, by)) = found.map_err(Stopped::Failed)? else { return Ok(None) };
-        let now = self.leashed(start, async { Ok(self.fingerprint(start).await) }).await?;
+        let now = self.interruptible(start, async { Ok(self.fingerprint(start).await) }).await?;
         if let (Some(then), Some(now)) = (record.fingerprint, now)
             && then != now
         {
@@ -55,7 +55,7 @@ impl Runner {
         }
         let id = uuid::Uuid::from_bytes(record.run);
         self.note(start, &format!("applying the plan {id}, approved by {by}"));
-        if let Some(live) = self.logs.of(start.run) {
+        if let Some(live) = self.observers.logs.of(start.run) {
             live.push(&format!("{}\n", record.text.trim_end()));
         }
         Ok(Some(record))
@@ -67,7 +67,7 @@ impl Runner {
         let (dir, file) = (start.spec.working_dir.clone(), record.file.clone());
         let put = move || {
             let written = Directory::open(&dir).and_then(|directory| directory.replace(PLAN_FILE, &file));
-            written.map_err(|error| error.to_string()).and_then(|_| secrets.give())
+            written.map_err(|error| error.to_string()).and_then(|_| secrets.chown_directory())
         };
         let put = tokio::task::spawn_blocking(put).await;
         put.map_err(|error| error.to_string()).flatten().map_err(Stopped::Failed)
@@ -134,7 +134,7 @@ impl Runner {
             made: clock::utc().timestamp_micros(),
             trigger: start.trigger.as_str().to_owned(),
             counts: [summary.add, summary.change, summary.destroy, summary.outputs],
-            fingerprint: self.leashed(start, async { Ok(self.fingerprint(start).await) }).await?,
+            fingerprint: self.interruptible(start, async { Ok(self.fingerprint(start).await) }).await?,
             text,
             changes,
             file,
@@ -203,7 +203,7 @@ impl Runner {
         spawn.launch = self.secrets(start).await?.launch();
         spawn.stdin = json;
         spawn.grace = start.spec.grace;
-        let span = self.traces.span(start.run, "policy");
+        let span = self.observers.traces.span(start.run, "policy");
         join_trace(&mut spawn.env, &span);
         let ended = self.exec(spawn, start, OutputKind::Text, &mut |_, _, _| {}).await;
         end_span(span, &ended, &[0]);
@@ -220,7 +220,7 @@ impl Runner {
 
     /// Adds a message of the agent to the log of a run.
     pub(super) fn note(&self, start: &Start, text: &str) {
-        if let Some(live) = self.logs.of(start.run) {
+        if let Some(live) = self.observers.logs.of(start.run) {
             live.note(text);
         }
     }

@@ -75,7 +75,7 @@ impl RunUser {
 
     /// Changes the owner of a task's directory and of everything that the agent has written there. If the agent owns
     /// the parent directory, other users may then pass through it.
-    pub(super) fn give(&self, dir: &Path) -> Result<(), String> {
+    pub(super) fn chown_directory(&self, dir: &Path) -> Result<(), String> {
         let failed = |error: io::Error| format!("{} cannot be given to user {}: {error}", dir.display(), self.name);
         let own = rustix::process::geteuid().as_raw();
         let flags = OFlags::DIRECTORY | OFlags::CLOEXEC | OFlags::RDONLY;
@@ -92,11 +92,11 @@ impl RunUser {
         let handle = rustix::fs::open(dir, flags | OFlags::NOFOLLOW, Mode::empty());
         let handle = handle.map_err(|error| failed(error.into()))?;
         let mut left = ENTRIES_MAX;
-        self.give_all(handle.as_fd(), own, 0, &mut left).map_err(failed)
+        self.chown_all(handle.as_fd(), own, 0, &mut left).map_err(failed)
     }
 
-    fn give_all(&self, dir: std::os::fd::BorrowedFd<'_>, own: u32, depth: usize, left: &mut usize) -> io::Result<()> {
-        self.give_one(dir)?;
+    fn chown_all(&self, dir: std::os::fd::BorrowedFd<'_>, own: u32, depth: usize, left: &mut usize) -> io::Result<()> {
+        self.chown_one(dir)?;
         for entry in rustix::fs::Dir::read_from(dir)? {
             let entry = entry?;
             let name = entry.file_name();
@@ -113,16 +113,16 @@ impl RunUser {
             }
             match rustix::fs::FileType::from_raw_mode(about.st_mode) {
                 rustix::fs::FileType::Directory if depth < DEPTH_MAX => {
-                    self.give_all(inner.as_fd(), own, depth + 1, left)?;
+                    self.chown_all(inner.as_fd(), own, depth + 1, left)?;
                 }
-                rustix::fs::FileType::RegularFile if about.st_nlink == 1 => self.give_one(inner.as_fd())?,
+                rustix::fs::FileType::RegularFile if about.st_nlink == 1 => self.chown_one(inner.as_fd())?,
                 _ => {}
             }
         }
         Ok(())
     }
 
-    fn give_one(&self, file: std::os::fd::BorrowedFd<'_>) -> io::Result<()> {
+    fn chown_one(&self, file: std::os::fd::BorrowedFd<'_>) -> io::Result<()> {
         let (uid, gid) = (rustix::fs::Uid::from_raw(self.user.uid), rustix::fs::Gid::from_raw(self.user.gid));
         Ok(rustix::fs::fchown(file, Some(uid), Some(gid))?)
     }

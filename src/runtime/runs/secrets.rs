@@ -46,8 +46,8 @@ impl RunSecrets {
     }
 
     /// Gives the task's directory to the user of the run. This blocks on the disk.
-    pub(super) fn give(&self) -> Result<(), String> {
-        self.account.as_ref().map_or(Ok(()), |account| account.give(&self.spec.working_dir))
+    pub(super) fn chown_directory(&self) -> Result<(), String> {
+        self.account.as_ref().map_or(Ok(()), |account| account.chown_directory(&self.spec.working_dir))
     }
 
     /// The module with all values. Only for tasks that run a module.
@@ -137,7 +137,7 @@ impl Runner {
         let texts = self.texts(&start.spec);
         let (variables, providers) = (texts.templated_variables(), texts.templated_providers());
         let fill = async { self.environment.fill_in.fill(&texts).await.map_err(Stopped::Failed) };
-        let filled = self.leashed(start, fill).await?;
+        let filled = self.interruptible(start, fill).await?;
         let mut texts = filled.texts;
         texts.quote(&variables);
         let mut spec = TaskSpec::clone(&start.spec);

@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use quorate_proto::MemberId;
 use quorate_proto::bincode_derive::{Decode, Encode};
 
-use super::service::{ASK, answer, request};
+use super::calls::{LEADER_TIMEOUT, answer, request};
 use crate::runtime::control::Contact;
 use crate::state::{Answering, Credentials, Request, StateAnswer, StateCall, StateService};
 
@@ -53,7 +53,7 @@ impl StateRelay {
                 Ok(request) => request,
                 Err(error) => return StateAnswer::Invalid(error.to_string()),
             };
-            let said = match self.contact.ask(*member, request, ASK).await {
+            let said = match self.contact.ask(*member, request, LEADER_TIMEOUT).await {
                 Ok(response) => answer(&response, member),
                 Err(error) => StateAnswer::Unknown(format!("{member} did not answer: {error}")),
             };

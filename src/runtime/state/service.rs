@@ -3,28 +3,24 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_proto::MemberId;
-use quorate_proto::codec::{self, CodecError};
+use quorate_proto::codec;
 use tokio::sync::watch;
 
+pub use super::calls::PATH;
+use super::calls::{LEADER_TIMEOUT, answer, request};
 use super::relay::RelaySettings;
 use super::{LocalRegisters, RunCredentials, StateHandler};
 use crate::cluster::member::MemberState;
 use crate::cluster::view::MemberView;
 use crate::cluster::{Lease, View};
 use crate::runtime::api_request::{ApiRequest, ApiResponse};
-use crate::runtime::caller;
 use crate::runtime::clock;
 use crate::runtime::control::Control;
 use crate::runtime::replica::Replica;
 use crate::state::{Answering, Caller, Leadership, Request, StateAnswer, StateCall, StateService};
 
-/// Path on which an agent asks the leader. Only over the control connection.
-pub const PATH: &str = "/internal/state";
-/// Timeout of the leader, which sends a state of up to 16 MiB to every voter.
-pub(super) const ASK: Duration = Duration::from_secs(30);
 /// Timeout for a member to say whether it leads.
-const FIND: Duration = Duration::from_secs(1);
+const FIND_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Answers requests about the state on one agent, for all its callers.
 #[derive(Debug)]
@@ -73,7 +69,7 @@ impl ClusterState {
         ApiResponse { status: 200, content_type: "application/octet-stream".to_owned(), body }
     }
 
-    async fn anywhere(&self, call: StateCall) -> StateAnswer {
+    async fn handle_or_forward(&self, call: StateCall) -> StateAnswer {
         let own = self.handler.handle(call.clone()).await;
         if !matches!(own, StateAnswer::NoLeader(_)) {
             return own;
@@ -85,7 +81,7 @@ impl ClusterState {
             None => self.find_leader(&call.task, &view).await,
         };
         match found {
-            Some(leader) => self.ask(leader, &call, ASK).await,
+            Some(leader) => self.ask(leader, &call, LEADER_TIMEOUT).await,
             None if view.reason.is_empty() => StateAnswer::NoLeader("leadership is changing".to_owned()),
             None => StateAnswer::NoLeader(view.reason.clone()),
         }
@@ -97,7 +93,7 @@ impl ClusterState {
         let call = StateCall { task: task.to_owned(), caller: Caller::Operator, request: Request::Show };
         let is_here = |it: &&MemberView| matches!(it.state, MemberState::Alive | MemberState::Suspect);
         for member in view.members.iter().filter(|it| it.id != view.observer).filter(is_here) {
-            if matches!(self.ask(member, &call, FIND).await, StateAnswer::Shown(_)) {
+            if matches!(self.ask(member, &call, FIND_LEADER_TIMEOUT).await, StateAnswer::Shown(_)) {
                 return Some(member);
             }
         }
@@ -126,20 +122,8 @@ impl ClusterState {
     }
 }
 
-/// The request of `agent` to the leader.
-pub(super) fn request(call: &StateCall, agent: &MemberId) -> Result<ApiRequest, CodecError> {
-    let (method, target, body) = ("POST".to_owned(), PATH.to_owned(), codec::encode(call)?);
-    Ok(ApiRequest { method, target, body, request_id: String::new(), caller: caller::Caller::member(agent) })
-}
-
-/// Reads the leader's answer.
-pub(super) fn answer(response: &ApiResponse, leader: &impl std::fmt::Display) -> StateAnswer {
-    codec::decode_frame(&response.body)
-        .unwrap_or_else(|error| StateAnswer::Unknown(format!("{leader} sent an answer that cannot be read: {error}")))
-}
-
 impl StateService for ClusterState {
     fn handle(&self, call: StateCall) -> Answering<'_> {
-        Box::pin(self.anywhere(call))
+        Box::pin(self.handle_or_forward(call))
     }
 }

@@ -26,7 +26,7 @@ const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs
 /// Time after which a batch is given up.
 const GIVE_UP: Duration = Duration::from_mins(2);
 /// Timeout of the last batch when the agent stops.
-const LAST: Duration = Duration::from_millis(500);
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The queue of spans.
 #[derive(Debug)]
@@ -70,7 +70,7 @@ impl Queue {
     pub(super) async fn flush(&self) {
         self.closing.cancel();
         let mut closed = self.closed.clone();
-        drop(tokio::time::timeout(LAST, closed.wait_for(|closed| *closed)).await);
+        drop(tokio::time::timeout(FLUSH_TIMEOUT, closed.wait_for(|closed| *closed)).await);
     }
 }
 

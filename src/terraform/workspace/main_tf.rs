@@ -1,23 +1,13 @@
 //! `main.tf`: the terraform block, the providers, the module.
 
-use std::collections::BTreeMap;
-
 use serde_json::{Map, Value};
 
+use super::super::arguments::{backend_body, blocks, by_name};
 use super::super::hcl::{Body, Expr, Reference};
 use super::super::inputs::extra;
 use super::super::{Backend, Provider, Settings};
-use super::names::{Parts, blocks};
-use super::tfvars::sorted;
+use super::names::CheckedTask;
 use crate::task::spec::{TaskSpec, TerraformWork};
-
-/// The blocks that backends have. Everything else is an argument, also an object.
-const BACKEND_BLOCKS: [(&str, &str); 2] = [("kubernetes", "exec"), ("remote", "workspaces")];
-
-/// Whether this value of a backend is written as blocks.
-pub(super) fn is_backend_block(kind: &str, name: &str) -> bool {
-    BACKEND_BLOCKS.contains(&(kind, name))
-}
 
 /// The argument of a provider that is only for the agent.
 const NOT_FOR_THE_PROVIDER: &str = "auto_commit";
@@ -25,7 +15,7 @@ const NOT_FOR_THE_PROVIDER: &str = "auto_commit";
 pub(super) fn body(
     task: &TaskSpec,
     work: &TerraformWork,
-    parts: &Parts<'_>,
+    parts: &CheckedTask<'_>,
     settings: &Settings,
     backend: &Backend,
 ) -> Body {
@@ -41,7 +31,7 @@ pub(super) fn body(
     body
 }
 
-fn terraform(parts: &Parts<'_>, settings: &Settings, backend: &Backend) -> Body {
+fn terraform(parts: &CheckedTask<'_>, settings: &Settings, backend: &Backend) -> Body {
     let mut body = Body::default();
     body.attribute("required_version", Expr::string(super::REQUIRED_VERSION));
     let mut required = Body::default();
@@ -59,36 +49,6 @@ fn terraform(parts: &Parts<'_>, settings: &Settings, backend: &Backend) -> Body 
         body.block("required_providers", &[], required);
     }
     body.block("backend", &[&backend.kind], backend_body(backend));
-    body
-}
-
-/// A file with the backend alone.
-pub(super) fn only_backend(backend: &Backend) -> Body {
-    let (mut body, mut terraform) = (Body::default(), Body::default());
-    terraform.block("backend", &[&backend.kind], backend_body(backend));
-    body.block("terraform", &[], terraform);
-    body
-}
-
-fn backend_body(backend: &Backend) -> Body {
-    let mut body = Body::default();
-    for (name, value) in by_name(&backend.body) {
-        if is_backend_block(&backend.kind, name) {
-            for block in blocks(value).unwrap_or_default() {
-                body.block(name, &[], values(block));
-            }
-        } else {
-            body.attribute(name, sorted(value));
-        }
-    }
-    body
-}
-
-fn values(arguments: &Map<String, Value>) -> Body {
-    let mut body = Body::default();
-    for (name, value) in by_name(arguments) {
-        body.attribute(name, sorted(value));
-    }
     body
 }
 
@@ -127,7 +87,7 @@ fn references(into: &Reference, arguments: &Map<String, Value>) -> Body {
     body
 }
 
-fn module(task: &TaskSpec, work: &TerraformWork, parts: &Parts<'_>) -> Body {
+fn module(task: &TaskSpec, work: &TerraformWork, parts: &CheckedTask<'_>) -> Body {
     let mut body = Body::default();
     let variable = |name: &str| Expr::Reference(Reference::variable(name));
     body.attribute("source", Expr::string(&work.module));
@@ -145,8 +105,4 @@ fn module(task: &TaskSpec, work: &TerraformWork, parts: &Parts<'_>) -> Body {
         body.attribute(name, variable(name));
     }
     body
-}
-
-fn by_name(arguments: &Map<String, Value>) -> BTreeMap<&str, &Value> {
-    arguments.iter().map(|(name, value)| (name.as_str(), value)).collect()
 }

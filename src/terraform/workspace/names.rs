@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 
+use super::super::arguments::{blocks, is_backend_block};
 use super::super::hcl::{DEPTH_MAX, is_identifier};
 use super::super::inputs::agents_own;
 use super::super::{Backend, Provider, Settings, directory, literal};
 use super::WorkspaceError;
-use super::main_tf::is_backend_block;
 use crate::task::spec::{TaskSpec, TerraformWork};
 
 /// Arguments that a module block has of its own: no variable can be passed under such a name.
@@ -17,7 +17,7 @@ const MODULE_ARGUMENTS: [&str; 8] =
 
 /// The checked parts of a task.
 #[derive(Debug)]
-pub(super) struct Parts<'a> {
+pub(super) struct CheckedTask<'a> {
     /// Its providers by name, sorted; `None`: not configured, so an empty block.
     pub(super) providers: Vec<(&'a str, Option<&'a Provider>)>,
     /// Its own variables, sorted.
@@ -29,7 +29,7 @@ pub(super) fn check<'a>(
     work: &'a TerraformWork,
     settings: &'a Settings,
     backend: &Backend,
-) -> Result<Parts<'a>, WorkspaceError> {
+) -> Result<CheckedTask<'a>, WorkspaceError> {
     directory::below("".as_ref(), &task.name)?;
     identifier("backend", &backend.kind)?;
     arguments("backend argument", &backend.body, |name| is_backend_block(&backend.kind, name))?;
@@ -51,7 +51,7 @@ pub(super) fn check<'a>(
             Ok((name.as_str(), value))
         })
         .collect::<Result<_, _>>()?;
-    Ok(Parts { providers, variables })
+    Ok(CheckedTask { providers, variables })
 }
 
 fn providers<'a>(
@@ -118,13 +118,4 @@ fn depth(value: &Value) -> usize {
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => return 0,
     };
     1 + inner.unwrap_or(0)
-}
-
-/// A value that is written as blocks: an object as one, a list of objects as one each.
-pub(super) fn blocks(value: &Value) -> Option<Vec<&Map<String, Value>>> {
-    match value {
-        Value::Object(object) => Some(vec![object]),
-        Value::Array(items) if !items.is_empty() => items.iter().map(Value::as_object).collect(),
-        _ => None,
-    }
 }

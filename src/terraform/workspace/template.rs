@@ -70,7 +70,7 @@ fn keys(query: &KvQuery, rendered: bool) -> String {
     format!("{{{{- with $kv := keyExistsGet {words} }}}}\n{body}{{{{- end }}}}\n")
 }
 
-/// What stands for the body of a query that is watched and not rendered.
+/// The placeholder for the body of a query that is watched and not rendered.
 const EMPTY: &str = "  {{- /* watched, not rendered */ -}}\n";
 
 fn range(with: &str, over: &str, body: &str, rendered: bool) -> String {

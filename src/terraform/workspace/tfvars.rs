@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::super::Provider;
+use super::super::arguments::sorted;
 use super::super::hcl::{Body, Expr};
-use super::names::Parts;
+use super::names::CheckedTask;
 
 /// Values of the providers.
-pub(super) fn providers(parts: &Parts<'_>) -> Body {
+pub(super) fn providers(parts: &CheckedTask<'_>) -> Body {
     let mut body = Body::default();
     let configured = parts.providers.iter().filter_map(|(name, provider)| Some((*name, (*provider)?)));
     let configured = configured.filter(|(_, provider)| !provider.by_env);
@@ -33,7 +34,7 @@ pub(super) fn provider_value(provider: &Provider) -> Expr {
 }
 
 /// Values of the task's own variables.
-pub(super) fn own(parts: &Parts<'_>, sensitive: &BTreeSet<String>) -> Body {
+pub(super) fn own(parts: &CheckedTask<'_>, sensitive: &BTreeSet<String>) -> Body {
     let mut body = Body::default();
     for (name, value) in parts.variables.iter().filter(|(name, _)| !sensitive.contains(*name)) {
         body.attribute(name, sorted(value));
@@ -42,7 +43,7 @@ pub(super) fn own(parts: &Parts<'_>, sensitive: &BTreeSet<String>) -> Body {
 }
 
 /// The values that are written to no file: `TF_VAR_name` with the value as Terraform reads it from the environment.
-pub(super) fn by_env(parts: &Parts<'_>, sensitive: &BTreeSet<String>) -> BTreeMap<String, String> {
+pub(super) fn by_env(parts: &CheckedTask<'_>, sensitive: &BTreeSet<String>) -> BTreeMap<String, String> {
     let own = parts.variables.iter().filter(|(name, _)| sensitive.contains(*name));
     let own = own.map(|(name, value)| match value {
         // A variable of a plain type is read as it stands, every other one as an expression.
@@ -61,16 +62,4 @@ fn expression(value: Expr) -> String {
     body.attribute("v", value);
     let text = body.to_text();
     text.trim().strip_prefix("v = ").unwrap_or(&text).to_owned()
-}
-
-/// A value with its keys in order, so that the same configuration always gives the same bytes.
-pub(super) fn sorted(value: &Value) -> Expr {
-    match value {
-        Value::Array(items) => Expr::List(items.iter().map(sorted).collect()),
-        Value::Object(items) => {
-            let items: BTreeMap<String, Expr> = items.iter().map(|(key, value)| (key.clone(), sorted(value))).collect();
-            Expr::Object(items.into_iter().collect())
-        }
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Expr::from(value),
-    }
 }

@@ -3,15 +3,16 @@
 use std::collections::BTreeSet;
 
 use super::super::Binary;
+use super::super::arguments::sorted;
 use super::super::hcl::{Body, Expr, Type};
 use super::super::inputs::{extra, members_type, services_type};
-use super::names::Parts;
-use super::tfvars::{provider_value, sorted};
+use super::names::CheckedTask;
+use super::tfvars::provider_value;
 use crate::task::run_data::Subject;
 use crate::task::spec::TaskSpec;
 
 /// What the agent renders, then the providers' values.
-pub(super) fn rendered(task: &TaskSpec, parts: &Parts<'_>, binary: &Binary) -> Body {
+pub(super) fn rendered(task: &TaskSpec, parts: &CheckedTask<'_>, binary: &Binary) -> Body {
     let mut body = Body::default();
     body.comment("Service definition protocol v0");
     body.block(
@@ -60,7 +61,7 @@ fn described(text: &str, of: Type) -> Body {
 }
 
 /// The task's own variables.
-pub(super) fn own(parts: &Parts<'_>, sensitive: &BTreeSet<String>, binary: &Binary) -> Body {
+pub(super) fn own(parts: &CheckedTask<'_>, sensitive: &BTreeSet<String>, binary: &Binary) -> Body {
     let mut body = Body::default();
     for (index, (name, value)) in parts.variables.iter().enumerate() {
         let mut variable = Body::default();

@@ -100,10 +100,10 @@ impl Tasks {
     fn watched(&self, spec: &TaskSpec) -> Fingerprint {
         let mut hasher = blake3::Hasher::new();
         for query in spec.condition.queries() {
-            hasher.update(format!("{query}={:?};", self.data.get(&query)).as_bytes());
+            hasher.update(format!("{query}={:?};", self.sources.data.get(&query)).as_bytes());
         }
         if matches!(spec.condition, Condition::Members { .. }) {
-            hasher.update(format!("{:?}", self.members).as_bytes());
+            hasher.update(format!("{:?}", self.sources.members).as_bytes());
         }
         *hasher.finalize().as_bytes()
     }

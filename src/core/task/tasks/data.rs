@@ -25,7 +25,7 @@ impl Tasks {
     /// Other tasks that use it get it at their next start. A first answer only lets tasks start that wait for it.
     pub fn handle_data(&mut self, query: &Query, data: &Arc<Data>, now: Now, wall: DateTime<Local>) {
         let at = Moment { mono: now.mono, wall };
-        let before = self.data.insert(query.clone(), Arc::clone(data));
+        let before = self.sources.data.insert(query.clone(), Arc::clone(data));
         let changed = before.as_ref().filter(|before| *before != data);
         for slot in self.slots.iter_mut().filter(|slot| !slot.removed) {
             let Some(before) = changed else { break };
@@ -45,38 +45,38 @@ impl Tasks {
 
     /// Sets the queries that fail at the moment, and why, for people. Their last answers stay valid.
     pub fn handle_faults(&mut self, faults: BTreeMap<Query, String>) {
-        self.faults = faults;
+        self.sources.faults = faults;
         self.changed();
     }
 
     /// Forgets all answers. Their watches have ended, so the answers would become outdated without notice.
     pub fn forget_data(&mut self) {
-        self.data.clear();
-        self.faults.clear();
+        self.sources.data.clear();
+        self.sources.faults.clear();
     }
 
     /// Drops the answers to queries that are no longer needed.
     pub(super) fn retain_data(&mut self) {
         let asked = self.queries();
-        self.data.retain(|query, _| asked.contains(query));
+        self.sources.data.retain(|query, _| asked.contains(query));
     }
 
     /// The newest inputs of a task with this definition, as far as they are known.
     pub fn inputs_for(&self, spec: &TaskSpec) -> Inputs {
         let data = spec.queries().into_iter().filter_map(|query| {
-            let data = Arc::clone(self.data.get(&query)?);
+            let data = Arc::clone(self.sources.data.get(&query)?);
             Some((query, data))
         });
-        Inputs { members: self.members.clone().filter(|_| spec.takes_members()), data: data.collect() }
+        Inputs { members: self.sources.members.clone().filter(|_| spec.takes_members()), data: data.collect() }
     }
 
     /// The missing inputs of a task, as text.
     pub(super) fn lacks(&self, slot: &Slot) -> Option<String> {
-        if slot.takes_members() && self.members.is_none() {
+        if slot.takes_members() && self.sources.members.is_none() {
             return Some("for the first view of the members".to_owned());
         }
-        let query = slot.inputs.queries.iter().find(|query| !self.data.contains_key(query))?;
-        Some(match self.faults.get(query) {
+        let query = slot.inputs.queries.iter().find(|query| !self.sources.data.contains_key(query))?;
+        Some(match self.sources.faults.get(query) {
             Some(why) => format!("for Consul's first answer about {query}: {why}"),
             None => format!("for Consul's first answer about {query}"),
         })
@@ -88,7 +88,7 @@ impl Tasks {
         if slot.is_requested() || (min_instances.is_none() && max_change_percent.is_none()) {
             return None;
         }
-        let now = instances(&slot.spec, &self.data);
+        let now = instances(&slot.spec, &self.sources.data);
         if let Some(min) = min_instances
             && now.len() < usize::try_from(min).unwrap_or(usize::MAX)
         {

@@ -9,13 +9,13 @@ use rand::rngs::StdRng;
 use rand::{Rng, RngExt};
 
 use super::data::instances;
-use super::{Tasks, tell_served};
+use super::{Tasks, report_served};
 use crate::task::fingerprint::{Fingerprint, MODULE_HASH};
 use crate::task::history::{Basis, SavedHistory, failure_text};
 use crate::task::input_changes::{ChangedKind, RunInputs};
 use crate::task::output::{Level, Outcome, Output, RunId, Start, Trigger};
 use crate::task::report::{CutShort, RunEvent};
-use crate::task::slot::{Moment, PendingTrigger, Run, SET_BACK, Slot, Step};
+use crate::task::slot::{Attempt, Moment, PendingTrigger, Run, RunRequest, SET_BACK, Slot, Step};
 use crate::task::spec::{Buffer, Retry};
 
 /// Pause before an interrupted run starts again under the same lease, so that the cause has time to disappear.
@@ -42,7 +42,7 @@ impl Tasks {
     pub fn note_run(&mut self, task: &str, event: RunEvent, fingerprint: Option<Fingerprint>) {
         if let Some(slot) = self.slots.iter_mut().find(|slot| slot.name() == task && !slot.removed) {
             let compares = slot.spec.guards.max_change_percent.is_some();
-            let instances = compares.then(|| instances(&slot.spec, &self.data));
+            let instances = compares.then(|| instances(&slot.spec, &self.sources.data));
             slot.history.record(event, Basis { fingerprint, instances, run_inputs: None });
             self.outputs.push_back(Output::Recorded(task.to_owned()));
             self.changed();
@@ -63,10 +63,10 @@ impl Tasks {
 
     /// Sets the executor of the newest attempt of a current run, and the exit code of its last process. Call this
     /// before [`Tasks::conclusion`].
-    pub fn note_made(&mut self, run: RunId, agent: MemberId, exit_code: Option<i32>) {
+    pub fn set_executor(&mut self, run: RunId, agent: MemberId, exit_code: Option<i32>) {
         let here = self.slots.iter_mut().filter_map(|slot| slot.run.as_mut()).find(|here| here.id == run);
         if let Some(here) = here {
-            here.made = (Some(agent), exit_code);
+            (here.attempt.executor, here.attempt.exit_code) = (Some(agent), exit_code);
         }
     }
 
@@ -89,8 +89,8 @@ impl Tasks {
         let is_wanted = slot.is_wanted();
         let (before, module) = (slot.history.unchanged_since(), slot.spec.module().map(str::to_owned));
         let here = slot.run.as_mut()?;
-        here.ended = Some(wall);
-        here.basis.fingerprint = fingerprint;
+        here.attempt.ended = Some(wall);
+        here.attempt.basis.fingerprint = fingerprint;
         if let (Some(changed), Some(module), Some(before), Some(now)) = (&here.changed, module, before, fingerprint)
             && before[..MODULE_HASH] != now[..MODULE_HASH]
             && !changed.names.iter().any(|change| change.kind == ChangedKind::Module)
@@ -113,8 +113,8 @@ impl Tasks {
         if slot.removed {
             return None;
         }
-        let kept = slot.history.kept_with(here.event(error, cut_short, wall), here.basis.clone());
-        Some(Conclusion { kept, tickets: here.tickets.clone() })
+        let kept = slot.history.kept_with(here.event(error, cut_short, wall), here.attempt.basis.clone());
+        Some(Conclusion { kept, tickets: here.request.tickets.clone() })
     }
 
     pub(super) fn interrupted(&mut self, index: usize, run: RunId, why: &str, at: Moment) {
@@ -127,11 +127,11 @@ impl Tasks {
         let pause = Some(Buffer { min: INTERRUPTED_PAUSE, max: INTERRUPTED_PAUSE }).filter(|_| !is_gone);
         let trigger = slot.run.take().map_or(Trigger::TakeOver, |run| {
             // A run that never began leaves no event.
-            if run.ended.is_some() {
+            if run.attempt.ended.is_some() {
                 let event = run.event(Some(why.to_owned()), Some(CutShort::Interrupted), at.wall);
-                slot.recorded |= slot.history.record_cut_off(event, run.basis);
+                slot.history_changed |= slot.history.record_cut_off(event, run.attempt.basis);
             }
-            slot.requests.add(run.tickets, run.asked_by);
+            slot.requests.add(run.request.tickets, run.request.asked_by);
             run.trigger
         });
         // It is unknown what the run did. So the task runs again, even if nothing has changed.
@@ -149,9 +149,9 @@ impl Tasks {
         let Some(here) = &mut slot.run else { return };
         here.causes.push(cause.to_owned());
         if is_tried_again(lease, is_wanted, here, retry) {
-            let wait = pause(retry, here.attempt, &mut self.rng);
+            let wait = pause(retry, here.attempt.number, &mut self.rng);
             here.step = Step::Pausing(at.plus(wait));
-            here.attempt += 1;
+            here.attempt.number += 1;
             let text = format!("run failed, tries again in {:.1} s: {cause}", wait.as_secs_f64());
             self.log_at(index, Level::Warn, run, text);
         } else {
@@ -173,7 +173,7 @@ impl Tasks {
             if !leads {
                 continue;
             }
-            let (ripened, over) = slot.ripen(at);
+            let (ripened, over) = slot.expire_timers(at);
             let ticked = slot.timetable.next.take_if(|next| *next <= at.wall);
             changed |= ripened || ticked.is_some();
             if let Some(text) = over {
@@ -185,7 +185,7 @@ impl Tasks {
             }
         }
         if leads {
-            changed |= self.look_at_guards();
+            changed |= self.check_guards();
         }
         if leads && !self.stopping {
             while let Some((index, place)) = self.next_to_start(at) {
@@ -194,7 +194,7 @@ impl Tasks {
                 }
                 changed = true;
             }
-            changed |= self.tell_unplaced();
+            changed |= self.log_unplaced();
         }
         if leads {
             for slot in &mut self.slots {
@@ -204,7 +204,7 @@ impl Tasks {
             }
         }
         for slot in &mut self.slots {
-            tell_served(slot, &mut self.outputs);
+            report_served(slot, &mut self.outputs);
         }
         if changed {
             self.changed();
@@ -229,7 +229,7 @@ impl Tasks {
     }
 
     /// Checks the guards of the tasks that could start. Returns whether the result has changed for one of them.
-    fn look_at_guards(&mut self) -> bool {
+    fn check_guards(&mut self) -> bool {
         let mut changed = false;
         for index in 0..self.slots.len() {
             let slot = &self.slots[index];
@@ -262,37 +262,34 @@ impl Tasks {
             trigger,
             epoch,
             began: at.wall,
-            attempt: 0,
+            attempt: Attempt::default(),
             causes: Vec::new(),
-            basis: Basis::default(),
-            tickets: Vec::new(),
-            asked_by: None,
+            request: RunRequest::default(),
             changed: None,
             cancelled: None,
-            ended: None,
-            made: (None, None),
             step: Step::Started,
         });
-        (run.step, run.ended, run.made) = (Step::Started, None, (None, None));
+        run.step = Step::Started;
         let compares = slot.spec.guards.max_change_percent.is_some();
-        let instances = compares.then(|| instances(&slot.spec, &self.data));
-        run.basis = Basis { fingerprint: None, instances, run_inputs: None };
-        run.tickets.append(&mut slot.requests.tickets);
-        run.asked_by = slot.requests.asked_by.take().or(run.asked_by.take());
+        let instances = compares.then(|| instances(&slot.spec, &self.sources.data));
+        let basis = Basis { fingerprint: None, instances, run_inputs: None };
+        run.attempt = Attempt { number: run.attempt.number, basis, ..Attempt::default() };
+        run.request.tickets.append(&mut slot.requests.tickets);
+        run.request.asked_by = slot.requests.asked_by.take().or(run.request.asked_by.take());
         if trigger != Trigger::DriftCheck {
             slot.inputs.stale = false;
         }
         slot.timetable.next_check = None;
-        let (id, trigger, attempt, tickets) = (run.id, run.trigger, run.attempt, run.tickets.clone());
+        let (id, trigger, attempt, tickets) = (run.id, run.trigger, run.attempt.number, run.request.tickets.clone());
         // A retry follows an attempt that may have done half of its work.
         let first = attempt == 0 && !slot.interrupted && tickets.is_empty();
-        let calm = match trigger {
+        let may_skip = match trigger {
             Trigger::TakeOver => first && !self.settings.take_over_all,
             Trigger::Reload => first,
             Trigger::DriftCheck => true,
             _ => false,
         };
-        let unless = slot.history.unchanged_since().filter(|_| calm);
+        let unless = slot.history.unchanged_since().filter(|_| may_skip);
         let (task, spec) = (slot.name().to_owned(), slot.spec.clone());
         let inputs = self.inputs_for(&spec);
         let executor = self.assign(&task, id, place);
@@ -307,7 +304,7 @@ impl Tasks {
     fn note_inputs(&mut self, index: usize, is_first: bool, now: RunInputs) {
         let slot = &mut self.slots[index];
         if let Some(run) = &mut slot.run {
-            run.basis.run_inputs = Some(Arc::new(now.hashes()));
+            run.attempt.basis.run_inputs = Some(Arc::new(now.hashes()));
             run.changed = slot.inputs.note(now, is_first, slot.history.kept().run_inputs.as_deref()).map(Arc::new);
         }
     }
@@ -315,7 +312,7 @@ impl Tasks {
 
 /// Whether another attempt follows a failed one.
 fn is_tried_again(lease: Option<Epoch>, is_wanted: bool, run: &Run, retry: Retry) -> bool {
-    lease == Some(run.epoch) && is_wanted && run.attempt < retry.retries
+    lease == Some(run.epoch) && is_wanted && run.attempt.number < retry.retries
 }
 
 /// Whether the wall clock went back by more than a repeated hour could explain.

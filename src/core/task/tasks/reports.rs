@@ -38,7 +38,7 @@ impl Tasks {
 
     /// The same reports, all built again.
     #[cfg(test)]
-    pub(in crate::task) fn look(&self) -> Vec<TaskReport> {
+    pub(in crate::task) fn uncached_reports(&self) -> Vec<TaskReport> {
         let activity = |slot: &Slot| slot.activity(|slot| self.waits_for(slot), self.last);
         self.slots.iter().map(|slot| slot.report_with(activity(slot), None)).collect()
     }

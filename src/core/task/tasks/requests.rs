@@ -19,7 +19,7 @@ impl Tasks {
             return Ok(());
         }
         slot.enabled = enabled;
-        slot.stand_down(at);
+        slot.drop_pending(at);
         self.log(Level::Info, task, None, if enabled { "enabled" } else { "disabled" }.to_owned());
         self.settle(true, at);
         Ok(())

@@ -223,10 +223,10 @@ fn unknown_tasks_and_unknown_runs_change_nothing() {
     let mut world = World::calm(vec![command("a")]);
     assert_eq!(world.request("b"), Err(TaskError::Unknown("b".to_owned())));
     assert_eq!(world.enable("b", true), Err(TaskError::Unknown("b".to_owned())));
-    let before = world.tasks.look();
+    let before = world.tasks.uncached_reports();
     world.tasks.handle_run_finished(RunId(uuid::Uuid::nil()), Outcome::Success, world.now(), world.wall);
     world.drain();
-    assert_eq!(world.tasks.look(), before);
+    assert_eq!(world.tasks.uncached_reports(), before);
     assert!(world.logged("not active"));
 }
 
@@ -237,7 +237,8 @@ fn a_new_configuration_keeps_events_and_never_runs_a_task_twice_at_once() {
     let running = world.started();
     world.tasks.replace(vec![command("new"), on_schedule("kept", "* * * * *")]);
     world.drain();
-    let names = |world: &World| world.tasks.look().into_iter().map(|report| report.name).collect::<Vec<_>>();
+    let names =
+        |world: &World| world.tasks.uncached_reports().into_iter().map(|report| report.name).collect::<Vec<_>>();
     assert_eq!(names(&world), ["new", "kept", "removed"], "it is there until its run has ended");
     assert!(world.report("removed").deleted && world.tasks.ending().count() == 1);
     assert_eq!((world.take_starts(), world.tasks.running()), (vec![], 1));

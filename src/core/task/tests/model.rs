@@ -91,9 +91,9 @@ impl Model {
             }
             Step::Members(n) => {
                 let id = n.to_string();
-                let before = self.world.tasks.members.clone();
+                let before = self.world.tasks.sources.members.clone();
                 self.world.tasks.handle_members(&[member(&id)], self.world.now(), self.world.wall);
-                if self.leads && before != self.world.tasks.members {
+                if self.leads && before != self.world.tasks.sources.members {
                     let watchers = ["watch", "buffered"].map(str::to_owned);
                     self.owed.extend(watchers.into_iter().filter(|task| self.enabled.contains(task)));
                 }
@@ -168,7 +168,7 @@ impl Model {
         }
         assert_eq!(self.world.tasks.running(), self.running.len());
         assert!(self.running.len() <= self.world.tasks.settings.max_parallel);
-        let looked = self.world.tasks.look();
+        let looked = self.world.tasks.uncached_reports();
         for report in &looked {
             assert!(report.events.len() <= report::EVENTS_SHOWN);
         }
@@ -209,7 +209,7 @@ proptest! {
             let mut seen = Vec::new();
             for step in &steps {
                 model.apply(step);
-                seen.push(format!("{:?} {:?}", model.running, model.world.tasks.look()));
+                seen.push(format!("{:?} {:?}", model.running, model.world.tasks.uncached_reports()));
             }
             (seen, model.world.logs)
         };

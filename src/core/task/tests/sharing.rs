@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use quorate_proto::MemberId;
 
 use super::*;
-use crate::task::assigner::{Assigner, PATIENCE};
+use crate::task::assigner::{AFFINITY_WAIT, Assigner};
 
 fn id(name: &str) -> MemberId {
     MemberId::new(name).unwrap()
@@ -79,7 +79,7 @@ fn a_full_cluster_leaves_no_timer_behind() {
     world.lead(1);
     assert_eq!(world.starts.len(), 2);
     // `pass` fails if an expired timer remains.
-    world.pass(PATIENCE.as_secs_f64() * 3.0);
+    world.pass(AFFINITY_WAIT.as_secs_f64() * 3.0);
     assert_eq!(world.starts.len(), 2);
 }
 

@@ -16,7 +16,7 @@ impl Leader {
         }
         let Some(wait) = table.waits.get_mut(&run) else { return Reply::Refused("the run is over".to_owned()) };
         if at == wait.log
-            && let Some(live) = self.parts.logs.of(RunId(run))
+            && let Some(live) = self.deps.logs.of(RunId(run))
         {
             live.push(text);
             wait.log = next;
@@ -36,14 +36,14 @@ impl Leader {
             Ok(record) => record,
             Err(error) => return Reply::Refused(error.to_string()),
         };
-        if self.parts.plans.of(&task).is_some_and(|kept| kept.id.into_bytes() == record.run) {
+        if self.deps.plans.of(&task).is_some_and(|kept| kept.id.into_bytes() == record.run) {
             // Only the answer was lost, perhaps that of the former leader. There may already be a decision about the
             // plan.
             return Reply::Done;
         }
-        match self.parts.replica.propose(lease.epoch(), plans::keep(&task, &record)).await {
+        match self.deps.replica.propose(lease.epoch(), plans::keep(&task, &record)).await {
             Ok(()) => {
-                self.parts.plans.set(&task, Some(record.shown(None)));
+                self.deps.plans.set(&task, Some(record.shown(None)));
                 Reply::Done
             }
             Err(error) => Reply::Refused(error.to_string()),
@@ -52,12 +52,12 @@ impl Leader {
 
     pub(super) async fn forget_plan(&self, from: &ExecutorProcess, run: Uuid) -> Reply {
         let (Some((lease, _)), Some(task)) = (self.live(), self.task_of(from, run)) else { return Reply::NotLeading };
-        if self.parts.plans.of(&task).is_none() {
+        if self.deps.plans.of(&task).is_none() {
             return Reply::Done;
         }
-        match self.parts.replica.propose(lease.epoch(), plans::forget(&task)).await {
+        match self.deps.replica.propose(lease.epoch(), plans::forget(&task)).await {
             Ok(()) => {
-                self.parts.plans.set(&task, None);
+                self.deps.plans.set(&task, None);
                 Reply::Done
             }
             Err(error) => Reply::Refused(error.to_string()),
@@ -66,7 +66,7 @@ impl Leader {
 
     pub(super) async fn approved_plan(&self, from: &ExecutorProcess, run: Uuid) -> Reply {
         let Some(task) = self.task_of(from, run) else { return Reply::NotLeading };
-        match plans::approved(&self.parts.plans, &self.parts.replica, &task).await {
+        match plans::approved(&self.deps.plans, &self.deps.replica, &task).await {
             Ok(found) => {
                 Reply::Plan(found.and_then(|(record, by)| codec::encode(&record).ok().map(|record| (record, by))))
             }

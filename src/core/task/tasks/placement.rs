@@ -13,7 +13,7 @@ use crate::task::history::Basis;
 use crate::task::output::{Level, Outcome, RunId, Trigger};
 use crate::task::report::RunEvent;
 use crate::task::run_on::Executor;
-use crate::task::slot::{BufferState, Hold, Moment, PendingTrigger, Run, Slot, Step};
+use crate::task::slot::{Attempt, BufferState, Hold, Moment, PendingTrigger, Run, RunRequest, Slot, Step};
 use crate::task::unplaced::Unplaced;
 
 /// A run of a former leader that goes on under this one.
@@ -110,20 +110,17 @@ impl Tasks {
         slot.requests.tickets = others;
         let is_promised = slot.enabled && !slot.requests.tickets.is_empty();
         let asked_by = if is_promised { slot.requests.asked_by.clone() } else { slot.requests.asked_by.take() };
+        // Its inputs are unknown here. Its guard goes on with the instances of the run before.
+        let basis = Basis { instances: slot.history.applied().cloned(), ..Basis::default() };
         slot.run = Some(Run {
             id: run,
             trigger,
             epoch,
             began,
-            attempt,
+            attempt: Attempt { number: attempt, basis, ..Attempt::default() },
             causes: Vec::new(),
-            // Its inputs are unknown here. Its guard goes on with the instances of the run before.
-            basis: Basis { instances: slot.history.applied().cloned(), ..Basis::default() },
-            tickets: own,
-            asked_by,
+            request: RunRequest { tickets: own, asked_by },
             cancelled: None,
-            ended: None,
-            made: (None, None),
             changed: None,
             step: Step::Started,
         });
@@ -198,14 +195,14 @@ impl Tasks {
     }
 
     /// Logs the tasks that no member can take, each once. Returns whether there were any.
-    pub(super) fn tell_unplaced(&mut self) -> bool {
+    pub(super) fn log_unplaced(&mut self) -> bool {
         let mut news = Vec::new();
         for slot in &mut self.slots {
             if slot.ready().is_none() {
                 slot.obstacles.unplaced = None;
             }
-            if let Some(unplaced) = slot.obstacles.unplaced.as_mut().filter(|unplaced| !unplaced.told) {
-                unplaced.told = true;
+            if let Some(unplaced) = slot.obstacles.unplaced.as_mut().filter(|unplaced| !unplaced.is_logged) {
+                unplaced.is_logged = true;
                 news.push((slot.spec.name.clone(), unplaced.why.clone()));
             }
         }

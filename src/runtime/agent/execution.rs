@@ -19,14 +19,15 @@ use crate::runtime::delegation::{self, DelegatedLeases, DelegationEvent, Executo
 use crate::runtime::logs::{self, LogWriter};
 use crate::runtime::plans::Plans;
 use crate::runtime::runs::{
-    Authority, Environment, Exits, Interruptions, ProgressTable, Runner, SecretsByRun, StateAccess, TerraformTools,
+    Authority, Environment, Exits, Interruptions, Observers, Processes, ProgressTable, Runner, SecretsByRun,
+    StateAccess, TerraformTools,
 };
 use crate::runtime::settings::{Mode, Settings};
 use crate::runtime::traces::Traces;
 use crate::task::spec::Executors;
 
 /// See the module.
-pub(super) struct Making {
+pub(super) struct Execution {
     pub(super) runner: Arc<Runner>,
     pub(super) executor: Arc<Executor>,
     /// Members execute runs, and this agent is one of them.
@@ -34,15 +35,15 @@ pub(super) struct Making {
 }
 
 /// The channels from these parts, and the data that other parts need.
-pub(super) struct FromMaking {
+pub(super) struct FromExecution {
     pub(super) guardian: mpsc::Receiver<guardian::Notice>,
     pub(super) delegation: mpsc::UnboundedReceiver<DelegationEvent>,
     pub(super) log_reader: logs::LogReader,
     /// The address of the listener for runs, when it is ready.
-    pub(super) runs_heard_at: watch::Sender<Option<SocketAddr>>,
+    pub(super) state_listener_addr: watch::Sender<Option<SocketAddr>>,
 }
 
-impl Making {
+impl Execution {
     /// `runs`: the requests of other members about runs.
     pub(super) fn start(
         settings: &Settings,
@@ -51,25 +52,25 @@ impl Making {
         published: &Published,
         services: &Services,
         runs: mpsc::Receiver<Forwarded>,
-    ) -> Result<(Self, FromMaking), StartError> {
+    ) -> Result<(Self, FromExecution), StartError> {
         let (guardian, guardian_notices) = match settings.cluster.role {
-            AgentRole::Agent => Guardian::start(&settings.exe)
-                .map_err(|source| StartError::Guardian { exe: settings.exe.clone(), source })?,
+            AgentRole::Agent => Guardian::start(&settings.runs.exe)
+                .map_err(|source| StartError::Guardian { exe: settings.runs.exe.clone(), source })?,
             AgentRole::Witness => Guardian::none(),
         };
         let name = &settings.cluster.name;
-        let traces = Traces::start(settings.telemetry.as_ref(), &settings.id, name, base.metrics.clone());
+        let traces = Traces::start(settings.reporting.telemetry.as_ref(), &settings.id, name, base.metrics.clone());
         let traces = traces.map_err(StartError::Telemetry)?;
         // Without replicated registers, logs stay on the agent that ran the task. An agent that ends with its runs
         // stores none.
         let keeps_logs = settings.mode == Mode::Daemon && settings.cluster.mode == LeadershipMode::Quorum;
         let kept_by = keeps_logs.then(|| base.replica.clone());
-        let logs = LogWriter::start(settings.runs, kept_by, base.lease.subscribe(), published.tasks.subscribe());
+        let logs = LogWriter::start(settings.runs.logs, kept_by, base.lease.subscribe(), published.tasks.subscribe());
         let log_reader = logs::LogReader::new(logs.clone(), base.replica.clone());
         let timing = DelegationTiming::of(&settings.cluster.timing.lease);
         let (plans, progress) = (Arc::<Plans>::default(), Arc::<ProgressTable>::default());
-        let (told, delegation) = mpsc::unbounded_channel();
-        let leader = Arc::new(delegation::Leader::new(delegation::Parts {
+        let (events, delegation) = mpsc::unbounded_channel();
+        let leader = Arc::new(delegation::Leader::new(delegation::Dependencies {
             me: settings.id.clone(),
             lease: base.lease.subscribe(),
             views: base.views.clone(),
@@ -80,16 +81,15 @@ impl Making {
             plans: plans.clone(),
             progress: progress.clone(),
             metrics: base.metrics.clone(),
-            events: told,
+            events,
         }));
         let (views, control) = (base.views.clone(), base.control.clone());
         let leases =
             Arc::new(DelegatedLeases::new(settings.id.clone(), seed.boot, timing, views, control, leader.clone()));
-        let (runs_heard_at, address) = watch::channel(None);
+        let (state_listener_addr, address) = watch::channel(None);
         let runner = Arc::new(Runner {
             me: settings.id.clone(),
-            guardian,
-            exits: Exits::default(),
+            processes: Processes { guardian, exits: Exits::default(), interruptions: Interruptions::default() },
             authority: Authority {
                 own: base.lease.subscribe(),
                 lent: leases.clone(),
@@ -97,33 +97,29 @@ impl Making {
             },
             replica: base.replica.clone(),
             environment: Environment {
-                own: settings.environment.clone(),
-                own_secrets: settings.own_secrets.clone(),
-                run_env: settings.run_env.clone(),
-                fill_in: settings.secrets.clone(),
+                own: settings.runs.environment.inherited.clone(),
+                own_secrets: settings.runs.environment.own_secrets.clone(),
+                run_env: settings.runs.environment.run_env.clone(),
+                fill_in: settings.runs.environment.secrets.clone(),
                 known: SecretsByRun::default(),
             },
-            terraform: TerraformTools::new(settings.terraform.clone()),
-            metrics: base.metrics.clone(),
-            logs,
+            terraform: TerraformTools::new(settings.runs.terraform.clone()),
+            observers: Observers { metrics: base.metrics.clone(), logs, progress, traces },
             state: state_of_runs(settings, services, address),
             plans,
             leader: leader.clone(),
-            progress,
-            interruptions: Interruptions::default(),
-            traces,
         });
         let executor = Arc::new(Executor {
             leases,
             runner: runner.clone(),
-            own: settings.executor.clone(),
-            working_dir: settings.working_dir.clone(),
+            own: settings.runs.executor.clone(),
+            working_dir: settings.runs.working_dir.clone(),
             stopping: AtomicBool::new(false),
         });
-        let is_shared = settings.executors == Executors::Members && settings.cluster.role != AgentRole::Witness;
+        let is_shared = settings.runs.executors == Executors::Members && settings.cluster.role != AgentRole::Witness;
         delegation::start(is_shared, &executor, &leader, runs);
-        let making = Self { runner, executor, is_shared };
-        Ok((making, FromMaking { guardian: guardian_notices, delegation, log_reader, runs_heard_at }))
+        let execution = Self { runner, executor, is_shared };
+        Ok((execution, FromExecution { guardian: guardian_notices, delegation, log_reader, state_listener_addr }))
     }
 }
 
@@ -138,6 +134,6 @@ fn state_of_runs(
         credentials: services.credentials.clone(),
         address,
         service: services.state_service.clone(),
-        consul: settings.consul_backend.clone(),
+        consul: settings.runs.consul_backend.clone(),
     }
 }

@@ -30,15 +30,15 @@ impl Slot {
             progress,
             home: self.home.clone(),
         };
-        if let Some(shown) = &self.shown
-            && Arc::ptr_eq(&shown.spec, &self.spec)
-            && shown.told == told
-            && shown.report.activity == activity
+        if let Some(cached_report) = &self.cached_report
+            && Arc::ptr_eq(&cached_report.spec, &self.spec)
+            && cached_report.told == told
+            && cached_report.report.activity == activity
         {
-            return Arc::clone(&shown.report);
+            return Arc::clone(&cached_report.report);
         }
         let report = Arc::new(self.report_with(activity, progress));
-        self.shown = Some(CachedReport { spec: Arc::clone(&self.spec), told, report: Arc::clone(&report) });
+        self.cached_report = Some(CachedReport { spec: Arc::clone(&self.spec), told, report: Arc::clone(&report) });
         report
     }
 

@@ -16,9 +16,9 @@ use crate::runtime::runs::begun;
 use crate::task::{Start, Trigger};
 
 /// Timeout for an executor to accept a run. It starts nothing before it has answered.
-const ASSIGN: Duration = Duration::from_secs(5);
+const ASSIGN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for one request to cancel a run. The request is repeated.
-const CANCEL: Duration = Duration::from_secs(1);
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Leader {
     /// Delegates a run to a member. The receiver gets the result, and whether the run is in the journal. `Err`: the
@@ -45,15 +45,15 @@ impl Leader {
         }
         let record = StartRecord::new(start, clock::utc().timestamp_micros());
         let json = serde_json::to_vec(&record).unwrap_or_default();
-        let call = Call::Assign { epoch: record.epoch(), leader: self.parts.me.clone(), start: json };
-        let refused = match self.say(executor, &call, ASSIGN).await {
+        let call = Call::Assign { epoch: record.epoch(), leader: self.deps.me.clone(), start: json };
+        let refused = match self.send_call(executor, &call, ASSIGN_TIMEOUT).await {
             Some(Reply::Done) => return Ok(waits),
             Some(Reply::Refused(why)) => format!("{executor} refuses the run: {why}"),
             Some(_) => format!("{executor} gave an unexpected answer; does it have another version?"),
             None => format!("{executor} does not answer"),
         };
         let (task, member, why) = (start.task.clone(), executor.clone(), refused.clone());
-        drop(self.parts.events.send(DelegationEvent::Refused { task, member, why }));
+        drop(self.deps.events.send(DelegationEvent::Refused { task, member, why }));
         // The run may have begun even so, if only the answer was lost.
         if self.table().delegations.withdraw(run) {
             self.table().waits.remove(&run);
@@ -75,7 +75,7 @@ impl Leader {
         let mut table = self.table();
         let (run, grace) = (Uuid::from_bytes(it.run), it.grace);
         let assignment = assignment(&it.task, run, it.attempt, from.clone(), grace);
-        if !table.delegations.adopt(assignment, left + self.parts.timing.keep, clock::now().mono) {
+        if !table.delegations.adopt(assignment, left + self.deps.timing.keep, clock::now().mono) {
             return None;
         }
         table.waits.insert(run, Waiter { over, entered: true, grace, begun: None, log: 0 });
@@ -94,7 +94,7 @@ impl Leader {
         let Some(executor) = executor else { return };
         let call = Call::Cancel { run: run.into_bytes(), by: by.to_owned(), grace };
         // The request is repeated as long as the run lasts.
-        if self.say(&executor, &call, CANCEL).await.is_none() {
+        if self.send_call(&executor, &call, CANCEL_TIMEOUT).await.is_none() {
             self.withdraw(run, "it was cancelled before it began");
         }
     }
@@ -107,12 +107,12 @@ impl Leader {
         }
     }
 
-    async fn say(&self, to: &MemberId, call: &Call, limit: Duration) -> Option<Reply> {
+    async fn send_call(&self, to: &MemberId, call: &Call, limit: Duration) -> Option<Reply> {
         let address = {
-            let view = self.parts.views.borrow();
+            let view = self.deps.views.borrow();
             view.members.iter().find(|member| member.id == *to).map(|member| member.gossip_addr)
         };
-        let response = self.parts.control.ask(address?, call.request(&self.parts.me), limit).await?;
+        let response = self.deps.control.ask(address?, call.request(&self.deps.me), limit).await?;
         Reply::read(&response)
     }
 }

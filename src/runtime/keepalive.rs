@@ -1,4 +1,4 @@
-//! Notices that the other end of a TCP connection is gone.
+//! TCP keepalive: detects that the other end of a connection is gone.
 
 use std::time::Duration;
 
@@ -6,13 +6,13 @@ use rustix::net::sockopt;
 use tokio::net::TcpStream;
 
 /// How long sent bytes may stay unacknowledged, or the peer's window closed. Then the peer counts as gone.
-const SILENCE: Duration = Duration::from_secs(30);
+const PEER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Lets the kernel close a connection whose peer is gone or does not read.
-pub fn end_when_silent(stream: &TcpStream) {
-    let millis = u32::try_from(SILENCE.as_millis()).unwrap_or(u32::MAX);
+pub fn set_keepalive(stream: &TcpStream) {
+    let millis = u32::try_from(PEER_TIMEOUT.as_millis()).unwrap_or(u32::MAX);
     let outcome = sockopt::set_socket_keepalive(stream, true)
-        .and_then(|()| sockopt::set_tcp_keepidle(stream, SILENCE))
+        .and_then(|()| sockopt::set_tcp_keepidle(stream, PEER_TIMEOUT))
         .and_then(|()| sockopt::set_tcp_user_timeout(stream, millis));
     if let Err(error) = outcome {
         tracing::debug!(%error, "cannot set the timeouts of a connection");

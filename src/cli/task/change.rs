@@ -9,7 +9,7 @@ use super::super::client::Client;
 use super::super::client_error::ClientError;
 use super::super::color::clean;
 use super::super::output::{Failure, say};
-use super::ask::{Approval, indented};
+use super::confirm::{Approval, indented};
 use super::names::{encode, one_name};
 
 /// Flags of commands that do not ask.

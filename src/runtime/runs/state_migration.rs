@@ -8,9 +8,9 @@
 //! | another | no | in the backend of the last `init` in this directory, or already in the new one |
 //!
 //! The found state is stored in the backend of the task, by Terraform if that is not the cluster
-//! ([`crate::terraform::recorded`]). When a run has taken a state out of the cluster, it deletes the current version
-//! there, so that no agent uses the old state later. The older versions stay. A run that changes nothing moves nothing:
-//! it works with a copy in a file.
+//! ([`crate::terraform::last_backend`]). When a run has taken a state out of the cluster, it deletes the current
+//! version there, so that no agent uses the old state later. The older versions stay. A run that changes nothing moves
+//! nothing: it works with a copy in a file.
 //!
 //! If a state was in a cluster and is not found again, the run fails. Creating everything a second time is worse.
 //!
@@ -22,13 +22,13 @@ use quorate_proto::hex;
 use tracing::{info, warn};
 
 use super::Runner;
-use super::module::{Ready, RunPurpose};
+use super::module_run::{PreparedWorkspace, RunPurpose};
 use super::stopped::Stopped;
 use crate::guardian::Exit;
 use crate::state::{Caller, Content, Request, StateAnswer, StateCall, StateService as _, Summary, Token};
 use crate::task::Start;
 use crate::terraform::directory::DirectoryError;
-use crate::terraform::{Backend, Chosen, DefaultBackend, StepKind, backend, backend_http, recorded, steps};
+use crate::terraform::{Backend, Chosen, DefaultBackend, StepKind, backend, backend_http, last_backend, steps};
 
 /// Where a state was found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub(super) enum Origin {
 
 /// What a run must do before it uses the state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Move {
+pub(super) struct Migration {
     pub(super) origin: Option<Origin>,
     /// Terraform stores it after `init`, with [`crate::terraform::Run::with_earlier_state`].
     pub(super) is_pushed: bool,
@@ -55,23 +55,28 @@ pub(super) struct Move {
 
 impl Runner {
     /// Finds the state. Stores it in the cluster, or puts it where `state push` finds it.
-    pub(super) async fn find_state(&self, start: &Start, ready: &Ready, purpose: RunPurpose) -> Result<Move, Stopped> {
+    pub(super) async fn find_state(
+        &self,
+        start: &Start,
+        ready: &PreparedWorkspace,
+        purpose: RunPurpose,
+    ) -> Result<Migration, Stopped> {
         let stored = self.stored_state(start).await?;
         self.unlock_after_kill(start, &stored).await?;
         let dir = start.spec.working_dir.clone();
-        let last = blocking(move || recorded::recorded(&dir)).await?;
+        let last = blocking(move || last_backend::recorded(&dir)).await?;
         let own = &ready.state.backend;
-        let other = last.as_ref().filter(|last| !recorded::is_same(last, own));
+        let other = last.as_ref().filter(|last| !last_backend::is_same(last, own));
         // CTS may have used the directory since.
         let is_initialised = ready.is_initialised && other.is_none_or(|other| other.kind == own.kind);
         let found = match (ready.kept, stored.current.is_some()) {
-            (true, true) if other.is_none() => return Ok(Move::default()),
+            (true, true) if other.is_none() => return Ok(Migration::default()),
             (true, true) => None,
             (false, true) => Some((self.content(start).await?, Origin::Cluster)),
-            (true, false) if is_initialised && !moved_out(&stored) => return Ok(Move::default()),
+            (true, false) if is_initialised && !moved_out(&stored) => return Ok(Migration::default()),
             (true, false) => self.find_for_cluster(start, ready, &stored, other).await?,
-            (false, false) if is_initialised => return Ok(Move::default()),
-            (false, false) if other.is_none() && !moved_out(&stored) => return Ok(Move::default()),
+            (false, false) if is_initialised => return Ok(Migration::default()),
+            (false, false) if other.is_none() && !moved_out(&stored) => return Ok(Migration::default()),
             (false, false) => self.find_for_backend(start, ready, &stored, last.as_ref()).await?,
         };
         let origin = found.as_ref().map(|(_, origin)| *origin);
@@ -94,35 +99,35 @@ impl Runner {
         let is_pushed = found.is_some() && !ready.kept && !is_copy;
         let (dir, backend, run) = (start.spec.working_dir.clone(), own.clone(), run_name(start));
         match found {
-            Some((content, _)) if is_copy => blocking(move || recorded::lend_state(&dir, &content, &run)).await?,
+            Some((content, _)) if is_copy => blocking(move || last_backend::lend_state(&dir, &content, &run)).await?,
             found => {
-                blocking(move || recorded::forget(&dir, &backend, &run)).await?;
+                blocking(move || last_backend::forget(&dir, &backend, &run)).await?;
                 self.store(start, ready, found.map(|(content, _)| content)).await?;
             }
         }
-        self.give(start).await?;
-        Ok(Move { origin, is_pushed, is_copy, init_needed: true })
+        self.chown_directory(start).await?;
+        Ok(Migration { origin, is_pushed, is_copy, init_needed: true })
     }
 
     /// Stores the state in the cluster. For another backend, Terraform does it later.
-    async fn store(&self, start: &Start, ready: &Ready, found: Option<Vec<u8>>) -> Result<(), Stopped> {
+    async fn store(&self, start: &Start, ready: &PreparedWorkspace, found: Option<Vec<u8>>) -> Result<(), Stopped> {
         let dir = start.spec.working_dir.clone();
         match found {
-            Some(content) if !ready.kept => return blocking(move || recorded::put_state(&dir, &content)).await,
+            Some(content) if !ready.kept => return blocking(move || last_backend::put_state(&dir, &content)).await,
             // Terraform would give it another lineage, and then it could not be moved back.
             Some(content) => {
                 self.change_stored(start, |lock| Request::Put { lock_id: Some(lock), content }).await?;
             }
             None => {}
         }
-        blocking(move || recorded::settle(&dir)).await
+        blocking(move || last_backend::settle(&dir)).await
     }
 
     /// The state for a cluster that has none. `other`: the backend of the last `init`, if it was not the cluster.
     async fn find_for_cluster(
         &self,
         start: &Start,
-        ready: &Ready,
+        ready: &PreparedWorkspace,
         stored: &Summary,
         other: Option<&Backend>,
     ) -> Result<Option<(Vec<u8>, Origin)>, Stopped> {
@@ -151,17 +156,17 @@ impl Runner {
     async fn find_for_backend(
         &self,
         start: &Start,
-        ready: &Ready,
+        ready: &PreparedWorkspace,
         stored: &Summary,
         last: Option<&Backend>,
     ) -> Result<Option<(Vec<u8>, Origin)>, Stopped> {
         let of_cluster = backend_http::backend();
-        let is_noted = last.is_some_and(|last| recorded::is_same(last, &ready.state.backend));
+        let is_noted = last.is_some_and(|last| last_backend::is_same(last, &ready.state.backend));
         let other = last.filter(|_| !is_noted);
-        if !moved_out(stored) && other.is_some_and(|other| recorded::is_same(other, &of_cluster)) {
+        if !moved_out(stored) && other.is_some_and(|other| last_backend::is_same(other, &of_cluster)) {
             return Err(unseen(start));
         }
-        if let Some(other) = other.filter(|other| !recorded::is_same(other, &of_cluster)) {
+        if let Some(other) = other.filter(|other| !last_backend::is_same(other, &of_cluster)) {
             match self.pull(start, ready, &self.earlier(other), Origin::Directory).await {
                 // Another agent has moved a newer version out of the cluster.
                 Ok(Some(content)) if is_older(&content, stored) => {}
@@ -170,7 +175,7 @@ impl Runner {
                 Ok(_) if !moved_out(stored) => return Ok(None),
                 Ok(_) => {}
                 // Consul has another address now, and the old one does not answer any more.
-                Err(Stopped::Failed(why)) if recorded::differs_in_access(other, &ready.state.backend) => {
+                Err(Stopped::Failed(why)) if last_backend::differs_in_access(other, &ready.state.backend) => {
                     let here = self.pull(start, ready, &ready.state, Origin::Directory).await?;
                     return if here.is_some_and(|here| has_resources(&here) && !is_older(&here, stored)) {
                         Ok(None)
@@ -198,7 +203,7 @@ impl Runner {
     pub(super) async fn state_pushed(
         &self,
         start: &Start,
-        moved: Move,
+        moved: Migration,
         refusal: Option<String>,
     ) -> Result<(), Stopped> {
         if let Some(why) = refusal {
@@ -210,13 +215,13 @@ impl Runner {
             self.delete_stored(start).await?;
         }
         let dir = start.spec.working_dir.clone();
-        blocking(move || recorded::settle(&dir)).await
+        blocking(move || last_backend::settle(&dir)).await
     }
 
     /// The run is over: removes the file with the state. If the state was not moved, the directory becomes as it was.
-    pub(super) async fn end_move(&self, start: &Start) {
+    pub(super) async fn end_migration(&self, start: &Start) {
         let dir = start.spec.working_dir.clone();
-        if let Err(stopped) = blocking(move || recorded::resume(&dir)).await {
+        if let Err(stopped) = blocking(move || last_backend::resume(&dir)).await {
             let reason = stopped.text();
             warn!(task = start.task, reason, "the files of an unfinished move stay; they may hold secrets");
         }
@@ -275,7 +280,7 @@ impl Runner {
 
     async fn ask_state(&self, start: &Start, caller: Caller, request: Request) -> Result<StateAnswer, Stopped> {
         let call = StateCall { task: start.task.clone(), caller, request };
-        let answer = self.leashed(start, async { Ok(self.state.service.handle(call).await) }).await?;
+        let answer = self.interruptible(start, async { Ok(self.state.service.handle(call).await) }).await?;
         match answer {
             StateAnswer::NoLeader(why) | StateAnswer::Unknown(why) => {
                 Err(Stopped::Interrupted(format!("the state in the cluster cannot be read: {why}")))
@@ -289,13 +294,13 @@ impl Runner {
     async fn pull(
         &self,
         start: &Start,
-        ready: &Ready,
+        ready: &PreparedWorkspace,
         old: &Chosen,
         origin: Origin,
     ) -> Result<Option<Vec<u8>>, Stopped> {
         let (dir, backend, run) = (start.spec.working_dir.clone(), old.backend.clone(), run_name(start));
-        blocking(move || recorded::point_to(&dir, &backend, &run)).await?;
-        self.give(start).await?;
+        blocking(move || last_backend::point_to(&dir, &backend, &run)).await?;
+        self.chown_directory(start).await?;
         let mut env = ready.env.clone();
         env.retain(|(name, _)| {
             !(old.env.contains_key(name) || ready.kept && name.starts_with(backend_http::VARIABLES))
@@ -303,7 +308,7 @@ impl Runner {
         env.extend(old.env.clone());
         if let Err(said) = self.old_step(start, ready, StepKind::Init, &env).await? {
             let dir = start.spec.working_dir.clone();
-            let noted = blocking(move || recorded::recorded(&dir)).await?;
+            let noted = blocking(move || last_backend::recorded(&dir)).await?;
             if origin == Origin::Consul && said.contains("403") && said.contains("ermission denied") {
                 let text =
                     "this agent may not look in Consul for a state that CTS has left: the task begins without one";
@@ -312,7 +317,7 @@ impl Runner {
                 return Ok(None);
             }
             // If the backend is noted, only a module or a provider is missing. The run itself reports that.
-            if !noted.is_some_and(|noted| recorded::is_same(&noted, &old.backend)) {
+            if !noted.is_some_and(|noted| last_backend::is_same(&noted, &old.backend)) {
                 return Err(unreadable(start, old, origin, StepKind::Init, &said));
             }
         }
@@ -331,16 +336,16 @@ impl Runner {
     }
 
     /// Gives the directory to the user of the run.
-    async fn give(&self, start: &Start) -> Result<(), Stopped> {
+    async fn chown_directory(&self, start: &Start) -> Result<(), Stopped> {
         let secrets = self.secrets(start).await?;
-        blocking_text(move || secrets.give()).await
+        blocking_text(move || secrets.chown_directory()).await
     }
 
     /// Runs a step with an earlier backend. The inner error is what it printed.
     async fn old_step(
         &self,
         start: &Start,
-        ready: &Ready,
+        ready: &PreparedWorkspace,
         kind: StepKind,
         env: &[(String, String)],
     ) -> Result<Result<Vec<u8>, String>, Stopped> {

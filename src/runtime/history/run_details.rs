@@ -77,7 +77,7 @@ pub(super) fn add_changes(task: &str, events: &mut VecDeque<RunEvent>, others: &
 /// The executors of runs, and the exit codes of their last processes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
-pub(super) struct StoredMade {
+pub(super) struct StoredExecutors {
     agents: Vec<MemberId>,
     /// The beginning of the run's id, the index of its agent in `agents`, and its exit code.
     pub(super) runs: Vec<([u8; 8], u8, Option<i32>)>,
@@ -89,16 +89,16 @@ fn short(run: uuid::Uuid) -> [u8; 8] {
     short
 }
 
-impl StoredMade {
+impl StoredExecutors {
     /// Those of the newest runs, as many as fit.
     pub(super) fn of(events: &VecDeque<RunEvent>) -> Self {
         /// The size of one run in bytes: its id, an index, an option, and an exit code of at most 255.
-        const RUN: usize = 8 + 1 + 1 + 3;
+        const RUN_SIZE: usize = 8 + 1 + 1 + 3;
         let (mut made, mut size) = (Self::default(), 0);
         for event in events {
             let Some(agent) = &event.agent else { continue };
             let known = made.agents.iter().position(|known| known == agent);
-            size += RUN + if known.is_none() { agent.as_str().len() + 1 } else { 0 };
+            size += RUN_SIZE + if known.is_none() { agent.as_str().len() + 1 } else { 0 };
             let place = known.unwrap_or(made.agents.len());
             let Some(place) = u8::try_from(place).ok().filter(|_| size <= BESIDE_MAX) else { break };
             if known.is_none() {
@@ -111,9 +111,9 @@ impl StoredMade {
 }
 
 /// Adds the executors to the events.
-pub(super) fn add_made(task: &str, events: &mut VecDeque<RunEvent>, others: &BTreeMap<String, Vec<u8>>) {
+pub(super) fn add_executors(task: &str, events: &mut VecDeque<RunEvent>, others: &BTreeMap<String, Vec<u8>>) {
     let Some(bytes) = others.get(&format!("{MADE_PREFIX}{task}")) else { return };
-    let Ok(StoredMade { agents, runs }) = codec::decode_frame(bytes) else { return };
+    let Ok(StoredExecutors { agents, runs }) = codec::decode_frame(bytes) else { return };
     let runs: BTreeMap<[u8; 8], (u8, Option<i32>)> =
         runs.into_iter().map(|(run, by, code)| (run, (by, code))).collect();
     for event in events {
@@ -124,12 +124,12 @@ pub(super) fn add_made(task: &str, events: &mut VecDeque<RunEvent>, others: &BTr
 }
 
 /// A kind and a name, with the hashes of the inputs.
-type Named = (u8, String, Vec<(u32, u32)>);
+type NamedHashes = (u8, String, Vec<(u32, u32)>);
 
 /// [`InputHashes`]: index of the kind in [`ChangedKind::ALL`], name, hashes. `None`: there were too many.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
-pub(super) struct StoredInputHashes(Option<Vec<Named>>);
+pub(super) struct StoredInputHashes(Option<Vec<NamedHashes>>);
 
 impl From<&InputHashes> for StoredInputHashes {
     fn from(run_inputs: &InputHashes) -> Self {

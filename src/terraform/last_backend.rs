@@ -19,10 +19,10 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use super::Backend;
+use super::arguments::backend_text;
 use super::directory::{Directory, DirectoryError};
 use super::initialised;
 use super::steps::EARLIER_FILE;
-use super::workspace::backend_text;
 
 /// Terraform reads files with such a name last, and their backend has priority.
 pub(super) const OVERRIDE_FILE: &str = "quorate_override.tf";

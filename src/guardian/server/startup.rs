@@ -10,31 +10,31 @@ use rustix::io::{Errno, FdFlags, fcntl_setfd, ioctl_fionbio, read};
 use crate::guardian::message::Order;
 
 /// The longest error message that is read. Messages come from a process of ours and are shorter.
-const REASON: usize = 16 * 1024;
+const ERROR_TEXT_MAX: usize = 16 * 1024;
 
 /// The state of a program's start.
 #[derive(Debug)]
-pub(super) struct Beginning {
+pub(super) struct Startup {
     /// The pipe closes when the program starts or its process ends.
     report: Option<OwnedFd>,
     /// The error message, if the start failed.
     why: Vec<u8>,
-    is_told: bool,
+    is_reported: bool,
 }
 
 /// Starts the process that becomes the program of a run. The process runs at once; its program may start later or
 /// never.
-pub(super) fn start(order: &Order, cgroups: &[PathBuf]) -> io::Result<(Child, Beginning)> {
+pub(super) fn start(order: &Order, cgroups: &[PathBuf]) -> io::Result<(Child, Startup)> {
     let (report, writer) = io::pipe()?;
     ioctl_fionbio(&report, true)?;
     // The process has only one thread, so nothing else starts while the descriptor can be inherited.
     fcntl_setfd(&writer, FdFlags::empty())?;
     let mut command = order.command(cgroups, writer.as_raw_fd());
     let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-    Ok((child, Beginning { report: Some(report.into()), why: Vec::new(), is_told: false }))
+    Ok((child, Startup { report: Some(report.into()), why: Vec::new(), is_reported: false }))
 }
 
-impl Beginning {
+impl Startup {
     /// The descriptor to poll, until the result is known.
     pub(super) fn fd(&self) -> Option<BorrowedFd<'_>> {
         self.report.as_ref().map(AsFd::as_fd)
@@ -45,7 +45,9 @@ impl Beginning {
         let mut piece = [0; 1024];
         while let Some(report) = &self.report {
             match read(report, &mut piece) {
-                Ok(count) if count > 0 && self.why.len() < REASON => self.why.extend_from_slice(&piece[..count]),
+                Ok(count) if count > 0 && self.why.len() < ERROR_TEXT_MAX => {
+                    self.why.extend_from_slice(&piece[..count]);
+                }
                 Err(Errno::INTR) => {}
                 Err(Errno::AGAIN) => break,
                 Ok(_) | Err(_) => self.report = None,
@@ -55,9 +57,9 @@ impl Beginning {
 
     /// Whether the program has started; true only once. A process that was killed before its program started counts
     /// too.
-    pub(super) fn take_begun(&mut self) -> bool {
+    pub(super) fn take_started(&mut self) -> bool {
         let has_begun = self.report.is_none() && self.why.is_empty();
-        has_begun && !std::mem::replace(&mut self.is_told, true)
+        has_begun && !std::mem::replace(&mut self.is_reported, true)
     }
 
     /// The reason if the program could not start.

@@ -1,0 +1,46 @@
+//! Keeps track of the processes of runs: with cgroups where possible, and by scans of `/proc`.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use rustix::process::getpid;
+
+use super::run::Run;
+use crate::cluster::Now;
+use crate::guardian::cgroup::Cgroups;
+use crate::guardian::clock;
+use crate::guardian::message::RunKey;
+use crate::guardian::tree::{self, Members, Tree};
+
+/// Knows which processes belong to which run.
+pub(super) struct Tracker {
+    pub(super) tree: Tree,
+    /// When the processes were last read.
+    pub(super) scanned: Now,
+    pub(super) cgroups: Option<Cgroups>,
+    /// Number of runs with limits so far.
+    pub(super) limited: u64,
+}
+
+impl Tracker {
+    pub(super) fn new(cgroups: Option<Cgroups>) -> Self {
+        Self { tree: Tree::new(getpid().as_raw_nonzero().get(), true), scanned: clock::now(), cgroups, limited: 0 }
+    }
+
+    /// Finds the living processes of each run. The process `relay` belongs to no run.
+    pub(super) fn scan(&mut self, runs: &BTreeMap<RunKey, Run>, relay: Option<i32>) -> io::Result<Members> {
+        let mut table = tree::table()?;
+        if let Some(pid) = relay {
+            table.remove(&pid);
+        }
+        let mut claimed = BTreeMap::new();
+        for (key, run) in runs {
+            if let Some(cgroup) = run.cgroups.tracking.as_ref().filter(|cgroup| !cgroup.holds_guardian()) {
+                claimed.extend(cgroup.pids().into_iter().map(|pid| (pid, key.clone())));
+            }
+        }
+        self.scanned = clock::now();
+        let identify = |pid| tree::run_id(pid).and_then(|id| runs.keys().find(|key| key.id() == id).cloned());
+        Ok(self.tree.observe(&table, &claimed, identify))
+    }
+}

@@ -1,0 +1,73 @@
+//! Converts the configured arguments of backends, providers and modules to HCL.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Value};
+
+use super::hcl::{Body, Expr};
+use super::settings::Backend;
+
+/// The blocks that backends have. Everything else is an argument, also an object.
+const BACKEND_BLOCKS: [(&str, &str); 2] = [("kubernetes", "exec"), ("remote", "workspaces")];
+
+/// Whether this value of a backend is written as blocks.
+pub(super) fn is_backend_block(kind: &str, name: &str) -> bool {
+    BACKEND_BLOCKS.contains(&(kind, name))
+}
+
+/// The text of a file with this backend and nothing else.
+pub(super) fn backend_text(backend: &Backend) -> String {
+    let (mut body, mut terraform) = (Body::default(), Body::default());
+    terraform.block("backend", &[&backend.kind], backend_body(backend));
+    body.block("terraform", &[], terraform);
+    body.to_text()
+}
+
+/// The arguments and blocks of a backend.
+pub(super) fn backend_body(backend: &Backend) -> Body {
+    let mut body = Body::default();
+    for (name, value) in by_name(&backend.body) {
+        if is_backend_block(&backend.kind, name) {
+            for block in blocks(value).unwrap_or_default() {
+                body.block(name, &[], values(block));
+            }
+        } else {
+            body.attribute(name, sorted(value));
+        }
+    }
+    body
+}
+
+fn values(arguments: &Map<String, Value>) -> Body {
+    let mut body = Body::default();
+    for (name, value) in by_name(arguments) {
+        body.attribute(name, sorted(value));
+    }
+    body
+}
+
+/// Arguments in the order of their names.
+pub(super) fn by_name(arguments: &Map<String, Value>) -> BTreeMap<&str, &Value> {
+    arguments.iter().map(|(name, value)| (name.as_str(), value)).collect()
+}
+
+/// A value that is written as blocks: an object as one, a list of objects as one each.
+pub(super) fn blocks(value: &Value) -> Option<Vec<&Map<String, Value>>> {
+    match value {
+        Value::Object(object) => Some(vec![object]),
+        Value::Array(items) if !items.is_empty() => items.iter().map(Value::as_object).collect(),
+        _ => None,
+    }
+}
+
+/// A value with its keys in order, so that the same configuration always gives the same bytes.
+pub(super) fn sorted(value: &Value) -> Expr {
+    match value {
+        Value::Array(items) => Expr::List(items.iter().map(sorted).collect()),
+        Value::Object(items) => {
+            let items: BTreeMap<String, Expr> = items.iter().map(|(key, value)| (key.clone(), sorted(value))).collect();
+            Expr::Object(items.into_iter().collect())
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Expr::from(value),
+    }
+}
