@@ -1,4 +1,5 @@
 //! Checks our dependencies against the lists of `deny.toml`: licences, sources, and crates in two versions.
+//! Also looks for unused ones, and checks the oldest supported version of Rust.
 //!
 //! `scripts/deny` runs cargo-deny itself, which also looks for known vulnerabilities. That program takes minutes to
 //! build, so the tests check the rest of its lists by themselves.
@@ -103,4 +104,44 @@ fn no_dependency_takes_any_version() {
         }
     }
     assert!(loose.is_empty(), "{loose:?}");
+}
+
+/// The check of cargo-machete: the sources of a package name each of its dependencies.
+#[test]
+fn every_dependency_is_used() {
+    let mut unused = Vec::new();
+    for package in packages().iter().filter(|package| package["source"].is_null()) {
+        let roots = package["targets"].as_array().unwrap().iter().map(|it| Path::new(it["src_path"].as_str().unwrap()));
+        let dirs: BTreeSet<&Path> = roots.filter_map(Path::parent).collect();
+        let code: String = dirs.into_iter().map(code_below).collect();
+        let ignored = package["metadata"]["cargo-machete"]["ignored"].as_array();
+        for name in package["dependencies"].as_array().unwrap().iter().map(|needed| &needed["name"]) {
+            let path = format!("{}::", name.as_str().unwrap().replace('-', "_"));
+            if !code.contains(&path) && !ignored.is_some_and(|ignored| ignored.contains(name)) {
+                unused.push(format!("{name} in {}", name_of(package)));
+            }
+        }
+    }
+    assert!(unused.is_empty(), "{unused:?}");
+}
+
+/// The text of all sources in a directory, without those of other packages.
+fn code_below(dir: &Path) -> String {
+    let mut code = String::new();
+    for path in std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
+        if path.is_dir() && !path.join("Cargo.toml").exists() {
+            code += &code_below(&path);
+        } else if path.extension().is_some_and(|ending| ending == "rs") {
+            code += &std::fs::read_to_string(path).unwrap();
+        }
+    }
+    code
+}
+
+/// So every build proves that `rust-version` is enough.
+#[test]
+fn the_pinned_toolchain_is_the_oldest_supported_one() {
+    let pinned: toml::Table = toml::from_str(include_str!("../rust-toolchain.toml")).unwrap();
+    let channel = pinned["toolchain"]["channel"].as_str().unwrap();
+    assert_eq!(channel.rsplit_once('.').unwrap().0, env!("CARGO_PKG_RUST_VERSION"));
 }

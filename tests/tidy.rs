@@ -199,6 +199,16 @@ fn the_proofs_of_the_security_page_exist() {
     assert!(wrong.is_empty(), "docs/security.md names tests that do not exist: {wrong:#?}");
 }
 
+#[test]
+fn no_source_has_more_than_500_lines() {
+    let mut files = Vec::new();
+    for dir in ["src", "proto", "tests", "benches"] {
+        sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join(dir), &mut files);
+    }
+    files.retain(|file| fs::read_to_string(file).unwrap().lines().count() > 500);
+    assert!(files.is_empty(), "split these files: {files:#?}");
+}
+
 /// Every source below a folder, tests included.
 fn sources(dir: &Path, files: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(dir).unwrap() {

@@ -205,9 +205,9 @@ impl Drop for Agent {
     }
 }
 
-/// The program that is measured.
-pub(crate) fn binary() -> &'static Path {
-    Path::new(env!("CARGO_BIN_EXE_quorate"))
+/// The program that is measured: the one that `QUORATE` names, or that of this build.
+pub(crate) fn binary() -> PathBuf {
+    std::env::var_os("QUORATE").map_or_else(|| env!("CARGO_BIN_EXE_quorate").into(), PathBuf::from)
 }
 
 /// `quorate keygen`.
