@@ -83,7 +83,7 @@ async fn no_kind_of_change_goes_unnoticed_when_services_are_watched_together() {
     let settings = Settings { watch_connections: 40, ..consul.settings() };
     let mut watcher = TestWatcher::start(&settings, &queries).await;
     watcher.until("first answers", |it| it.last.len() == 41).await;
-    let changes: [(&str, &dyn Fn()); 9] = [
+    let changes: [(&str, &dyn Fn()); 11] = [
         ("output", &|| register("10.0.0.1", "1", plain(), "passing", "ok")),
         ("status", &|| register("10.0.0.1", "1", plain(), "warning", "ok")),
         ("port", &|| register("10.0.0.1", "1", json!({"ID": "i", "Service": "web", "Port": 2}), "warning", "ok")),
@@ -100,6 +100,10 @@ async fn no_kind_of_change_goes_unnoticed_when_services_are_watched_together() {
             let check = json!({"Node": "n", "CheckID": "node", "Status": "warning"});
             consul.put("catalog/register", &json!({"Node": "n", "Address": "10.0.0.2", "Check": check}));
         }),
+        ("instance with the name in another case", &|| {
+            consul.put("catalog/register", &json!({"Node": "m", "Address": "10.0.0.3", "Service": {"Service": "Web"}}));
+        }),
+        ("node removed", &|| consul.deregister("m")),
         ("check removed", &|| consul.put("catalog/deregister", &json!({"Node": "n", "CheckID": "c"}))),
         ("service removed", &|| consul.put("catalog/deregister", &json!({"Node": "n", "ServiceID": "i"}))),
     ];

@@ -33,8 +33,8 @@ pub(super) struct Slot {
     /// The current request.
     pub(super) ticket: Option<u64>,
     pub(super) started: Duration,
-    /// The answer may have changed during the current request, so another one must follow.
-    pub(super) again: bool,
+    /// The answer may have changed during the current request, so another one must follow, this long after its start.
+    pub(super) again: Option<Duration>,
     /// Ask without an index.
     pub(super) is_plain: bool,
     /// The last request was a blocking query.
@@ -62,7 +62,7 @@ impl Slot {
             index: 0,
             ticket: None,
             started: now,
-            again: false,
+            again: None,
             is_plain: false,
             has_waited: false,
             tries: 0,
@@ -107,10 +107,10 @@ impl QuerySchedule {
         }
     }
 
-    /// Makes sure that a request starts after `now`: `pause` after the last one, or when the current one has ended.
+    /// Makes sure that a request starts after `now`, and `pause` after the start of the last one.
     pub(super) fn request(&mut self, endpoint: &Endpoint, slot: &mut Slot, pause: Duration, now: Duration) {
         if slot.ticket.is_some() {
-            slot.again = true;
+            slot.again = Some(slot.again.map_or(pause, |other| other.min(pause)));
             return;
         }
         let due = slot.fresh.map_or(now, |fresh| now.max(fresh + pause));

@@ -305,9 +305,9 @@ impl Watches {
         (slot.ticket, slot.tries, slot.error, slot.refused) = (None, 0, None, None);
         slot.fresh = Some(slot.started);
         let pause = if reply.index == 0 { NO_INDEX_GAP } else { gap };
-        let due = (slot.kind == Kind::Watch || slot.again).then_some(now + pause);
+        let again = slot.again.take().map(|after| (slot.started + after).max(now + pause));
+        let due = if slot.kind == Kind::Watch { Some(now + pause) } else { again };
         self.schedule.set_due(endpoint, slot, due);
-        slot.again = false;
         if is_leaderless || went_back && slot.kind == Kind::Watch {
             self.shaken = Some(now);
         }
@@ -335,7 +335,7 @@ impl Watches {
             self.shaken = Some(now);
         }
         let Some(slot) = self.slots.get_mut(endpoint) else { return };
-        (slot.ticket, slot.index, slot.again) = (None, 0, false);
+        (slot.ticket, slot.index, slot.again) = (None, 0, None);
         self.schedule.set_due(endpoint, slot, Some(now + wait));
         slot.tries = slot.tries.saturating_add(1);
         if slot.error.replace(error.clone()).as_ref() != Some(error) {
@@ -441,7 +441,9 @@ impl Watches {
             all = false;
             let is_asked = slot.ticket.is_some() && (slot.started >= doubt.until || slot.kind == Kind::Read);
             if is_asked {
-                slot.again |= slot.started < doubt.until;
+                if slot.started < doubt.until {
+                    slot.again = Some(Duration::ZERO);
+                }
                 continue;
             }
             if slot.error.is_none() {

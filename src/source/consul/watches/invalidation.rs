@@ -81,7 +81,7 @@ impl Watches {
         let endpoint = Endpoint::NodeDump(scope.clone());
         let Some(slot) = self.slots.get_mut(&endpoint) else { return };
         tracing::debug!(%error, again_in = ?DUMP_RETRY, "no node dump from Consul: reading all services after a change");
-        (slot.ticket, slot.content, slot.again) = (None, None, false);
+        (slot.ticket, slot.content, slot.again) = (None, None, None);
         self.schedule.set_due(&endpoint, slot, Some(now + DUMP_RETRY));
         self.sweep(scope, now);
     }
@@ -133,9 +133,11 @@ impl Watches {
 
     fn read_again(&mut self, scope: &Scope, changed: &BTreeSet<String>, suspects: Suspects, now: Duration) {
         let sweep = times(SWEEP_GAP, self.watched(scope));
+        // Consul ignores the case of a name in a request, and answers with the name as it was registered.
+        let changed: BTreeSet<String> = changed.iter().map(|name| name.to_lowercase()).collect();
         for (endpoint, slot) in self.slots.iter_mut().filter(|(_, slot)| slot.kind == Kind::Read) {
             let Endpoint::Service { scope: own, name, .. } = endpoint else { continue };
-            let is_urgent = changed.contains(name);
+            let is_urgent = !changed.is_empty() && changed.contains(&name.to_lowercase());
             let is_suspect = match suspects {
                 Suspects::None => false,
                 Suspects::NewerThan(index) => slot.index > index || slot.ticket.is_some(),

@@ -131,3 +131,17 @@ fn all_services_are_read_when_the_index_goes_back() {
     site.answer_catalog();
     assert_eq!(site.reads().len(), SERVICES);
 }
+
+#[test]
+fn a_change_during_a_dump_does_not_shorten_the_pause_after_it() {
+    let mut site = Site::new();
+    site.dump.as_mut().unwrap().instances = 100_000;
+    site.change("s7");
+    site.change("s7");
+    site.bench.pass(600_000);
+    let dump = Endpoint::NodeDump(Scope::default());
+    site.index += 1;
+    site.answer_catalog();
+    site.bench.reply(&dump, Ok((site.index, Content::NodeDump(site.dump.clone().unwrap().into()))));
+    assert!(site.bench.watches.slots[&dump].due().unwrap() > site.bench.now + Duration::from_mins(1));
+}
