@@ -71,3 +71,17 @@ fn a_lowest_id_that_gets_no_data_leaves_the_leadership_to_others() {
         }
     }
 }
+
+#[test]
+fn an_active_leader_whose_writes_get_lost_leaves_the_leadership_to_another() {
+    for seed in 0..5 {
+        let scenario = Scenario { faults: &[], work_every: 2 * SECOND, ..Scenario::three() };
+        let mut world = World::new(scenario, Rules::default(), seed, false);
+        world.run_until(10 * SECOND).unwrap();
+        assert_eq!(world.leaders(), [0]);
+        world.scenario.blocked_tcp = [true, false];
+        world.propose(0);
+        world.run_until(135 * SECOND).unwrap();
+        assert!(world.led.iter().any(|(at, _, who)| *at > 10 * SECOND && who.host != 0), "seed {seed}");
+    }
+}

@@ -25,6 +25,8 @@ const UNDER_WAY: u64 = 16;
 
 /// Shortest time without an acknowledgement after which a new leader gives its recovery up.
 const RECOVERY_MIN: Duration = Duration::from_secs(10);
+/// The same for one write of an active leader. It is longer, because giving up interrupts runs.
+const WRITE_MIN: Duration = Duration::from_mins(2);
 
 /// A batch on its way to a majority.
 #[derive(Debug, Clone, Hash)]
@@ -199,9 +201,9 @@ impl Leadership {
         let retry =
             (!leading.renewals.unanswered.is_empty()).then_some((leading.renewals.next_retry, "repeat renewal"));
         let write = leading.writes.pending.values().map(|p| p.next_send).min().map(|at| (at, "repeat write"));
-        let recovery = self.recovery_ends(leading).map(|at| (at, "recovery takes too long"));
+        let stall = self.writes_stall_at(leading).map(|at| (at, "writes take too long"));
         let renew = Some((leading.renewals.next_round, "renew the lease"));
-        earliest([Some((leading.lease.ends_mono(), "lease ends")), renew, retry, write, recovery])
+        earliest([Some((leading.lease.ends_mono(), "lease ends")), renew, retry, write, stall])
     }
 
     /// A majority has granted: recover, then act.
@@ -367,7 +369,7 @@ impl Leadership {
             return self.watch_witnesses();
         }
         self.watch_window(now);
-        self.watch_recovery(now);
+        self.watch_writes(now);
         self.renew(now);
         self.repeat_writes(now);
         self.settle(now);
@@ -376,21 +378,26 @@ impl Leadership {
         self.forget_deleted(now);
     }
 
-    /// When a recovery has taken too long, because no other voter stores anything. `None`: it does not wait for others.
-    fn recovery_ends(&self, leading: &Leading) -> Option<Duration> {
+    /// When the writes have waited too long for the other voters. `None`: nothing waits for them.
+    fn writes_stall_at(&self, leading: &Leading) -> Option<Duration> {
+        let (_, oldest) = leading.writes.pending.first_key_value()?;
         let needs_others = self.voting.mode == LeadershipMode::Quorum && !self.is_tiebreaker_in_use();
-        let waits = !leading.is_active() && needs_others && !leading.voters.quorum.is_single();
-        waits.then(|| leading.recovery.acknowledged_at + RECOVERY_MIN.max(self.timing.grant * 8))
+        let (since, limit) = if leading.is_active() {
+            (oldest.since, WRITE_MIN)
+        } else {
+            (leading.recovery.acknowledged_at, RECOVERY_MIN)
+        };
+        (needs_others && !leading.voters.quorum.is_single()).then(|| since + limit.max(self.timing.grant * 8))
     }
 
-    /// A new leader may get renewals, which are small, but no acknowledgement: for example when a firewall stops TCP. Then
+    /// A leader may get renewals, which are small, but no acknowledgement: for example when a firewall stops TCP. Then
     /// it would lead for ever and start nothing, so it leaves the leadership to others. It releases nothing: its lease runs
     /// out, and the others count that as a failure.
-    fn watch_recovery(&mut self, now: Now) {
+    fn watch_writes(&mut self, now: Now) {
         let Role::Leading(leading) = &self.role else { return };
-        if self.recovery_ends(leading).is_some_and(|at| now.mono >= at) {
-            let why = "no other voter has stored the agreed data, although they renew its lease: do TCP connections to their \
-                       gossip addresses work?";
+        if self.writes_stall_at(leading).is_some_and(|at| now.mono >= at) {
+            let why = "too few voters store its writes, although they renew its lease: do TCP connections to their \
+                       gossip addresses work, and do their disks?";
             self.lose(why, now);
             self.step_back(now);
         }
