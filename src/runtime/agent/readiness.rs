@@ -12,6 +12,9 @@ fn check(name: &'static str, failure: Option<String>, success: impl Into<String>
     Check { name, passed, text: failure.unwrap_or_else(|| success.into()) }
 }
 
+const WAITS_FOR_VOTE: &str =
+    "this agent gets its vote when it has been alive for `settle`; wait before you stop another one";
+
 impl Loop {
     /// The health of this process, with this view of the cluster.
     pub(super) fn health_now(&self, view: &View) -> Health {
@@ -22,11 +25,12 @@ impl Loop {
         };
         let founding = (!view.formed).then(|| view.reason.clone());
         let not_ready = self.shutdown.is_stopping().then(|| "stopping".to_owned());
+        let no_vote = waits_for_vote(view).then(|| WAITS_FOR_VOTE.to_owned());
         let checks = vec![
             majority(view, founding.clone()),
             check("leader", self.no_leader(view), leader(view)),
             check("caught-up", self.behind(view), "this agent has the leader's data"),
-            check("vote", self.waits_for_vote(view), "this agent has its vote, or needs none"),
+            check("vote", no_vote, "this agent has its vote, or needs none"),
             check("disk", self.published.disk_full.clone(), "the disk is writable"),
             check("stopping", stopping, "not stopping"),
         ];
@@ -57,24 +61,6 @@ impl Loop {
         (!view.reason.is_empty()).then(|| view.reason.clone())
     }
 
-    /// Why this agent has no vote yet, although it will get one. Who replaces the data of one agent after the other must wait
-    /// for it: without it, the next loss can stop the cluster for ever.
-    fn waits_for_vote(&self, view: &View) -> Option<String> {
-        if !view.formed || view.mode == LeadershipMode::Alive || view.tiebreaker.is_some() {
-            return None;
-        }
-        let me = view.members.iter().find(|member| member.id == self.settings.me)?;
-        if me.voter || me.role == AgentRole::Witness {
-            return None;
-        }
-        // A voter set has an odd size, or a vote is free. A voter that is not shown has lost its data directory.
-        let shown = view.members.iter().filter(|member| member.voter).count();
-        let is_free = view.voters.is_multiple_of(2) || shown < view.voters;
-        is_free.then(|| {
-            "this agent gets its vote when it has been alive for `settle`; wait before you stop another one".to_owned()
-        })
-    }
-
     /// Why this agent's data is not complete yet.
     fn behind(&self, view: &View) -> Option<String> {
         if self.leadership.has_lease() {
@@ -86,6 +72,21 @@ impl Loop {
     }
 }
 
+/// Whether this agent has no vote yet, although it will get one. An operator who replaces the data of one agent after the
+/// other must wait for it: without it, the next loss can stop the cluster for ever.
+fn waits_for_vote(view: &View) -> bool {
+    let Some(me) = view.members.iter().find(|member| member.id == view.observer) else { return false };
+    if !view.formed || view.mode == LeadershipMode::Alive || me.voter {
+        return false;
+    }
+    // A voter that is not shown has lost its data directory.
+    let shown = || view.members.iter().filter(|member| member.voter);
+    // A complete voter set is a pair with a witness in Consul, or has an odd size.
+    let complete = if view.tiebreaker.is_some() { 2 } else { view.voters | 1 };
+    let witnesses = shown().filter(|member| member.role == AgentRole::Witness).count();
+    shown().count() < complete && (me.role == AgentRole::Agent || witnesses < (complete - 1) / 2)
+}
+
 fn leader(view: &View) -> String {
     view.leader.as_ref().map_or_else(String::new, |leader| format!("{leader} leads with epoch {}", view.epoch))
 }
@@ -94,4 +95,39 @@ fn majority(view: &View, founding: Option<String>) -> Check {
     let count = format!("{} of {} voters alive, {} needed", view.voters_alive, view.voters, view.needed);
     let few = view.mode == LeadershipMode::Quorum && view.voters_alive < view.needed;
     check("majority", founding.or_else(|| few.then(|| format!("no majority: {count}"))), count)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::member::MemberState;
+    use crate::cluster::view::TiebreakerView;
+    use AgentRole::{Agent, Witness};
+
+    /// The view of the first of these members, which alone has no vote, of a set of so many voters.
+    fn view(roles: &[AgentRole], voters: usize) -> View {
+        let view = crate::samples::view(1, &["a", "b", "c", "d"].map(|id| (id, MemberState::Alive))[..roles.len()]);
+        let mut members = view.members.to_vec();
+        members.iter_mut().zip(roles).for_each(|(member, role)| member.role = *role);
+        members[0].voter = false;
+        View { members: members.into(), voters, ..view }
+    }
+
+    #[test]
+    fn a_member_waits_for_a_vote_only_if_it_will_get_one() {
+        // Before and after the removal of its old data directory.
+        for voters in [3, 2] {
+            assert!(waits_for_vote(&view(&[Agent, Agent, Witness], voters)));
+            assert!(waits_for_vote(&view(&[Witness, Agent, Agent], voters)));
+            assert!(!waits_for_vote(&view(&[Witness, Agent, Witness], voters)));
+        }
+        assert!(!waits_for_vote(&view(&[Agent; 4], 3)));
+    }
+
+    #[test]
+    fn with_a_witness_in_consul_only_the_second_agent_waits() {
+        let consul = TiebreakerView { names: Vec::new(), alone: false, leader_needs_me: false, trouble: None };
+        let waits = |roles, voters| waits_for_vote(&View { tiebreaker: Some(consul.clone()), ..view(roles, voters) });
+        assert!(waits(&[Agent; 2], 2) && waits(&[Agent; 2], 1) && !waits(&[Agent; 3], 2));
+    }
 }
