@@ -6,12 +6,15 @@ use super::runner::run;
 use super::scenario::{Fault, MS, SECOND, Scenario};
 use crate::seeds::run_band;
 
+/// The number of seeds to try for each rule.
+const SEEDS: u64 = 3_000;
+
 struct Mutation {
     rule: Rule,
     scenario: Scenario,
     breaks: &'static [&'static str],
-    /// The number of seeds to try.
-    within: u64,
+    /// The first seed to try. For a rare failure it is one that showed it, which saves time until the core changes.
+    from: u64,
 }
 
 const RESTARTS: &[(Fault, u32)] = &[
@@ -61,15 +64,15 @@ fn unwritten() -> Scenario {
 }
 
 fn all() -> Vec<Mutation> {
-    let mutation = |rule, scenario, breaks| Mutation { rule, scenario, breaks, within: 3_000 };
+    let mutation = |rule, scenario, breaks| Mutation { rule, scenario, breaks, from: 1 };
     vec![
         mutation(Rule::PromiseIsDurable, restarts(), &["I2", "I1"]),
         mutation(Rule::WriteIsDurable, restarts(), &["I4", "I5", "I8", "linearizable"]),
         mutation(Rule::StaleEpochIsRefused, splits(), &["I4", "I5", "I8", "linearizable"]),
         mutation(Rule::MergeOverQuorum, splits(), &["I4", "I5", "I8", "linearizable"]),
-        mutation(Rule::WriteBack, unwritten(), &["I4", "I5", "I8", "linearizable"]),
+        Mutation { from: 420, ..mutation(Rule::WriteBack, unwritten(), &["I4", "I5", "I8", "linearizable"]) },
         mutation(Rule::Majority, splits(), &["I1", "I3", "I4", "I6", "I7"]),
-        mutation(Rule::QuietPeriod, restarts(), &["I6"]),
+        Mutation { from: 571, ..mutation(Rule::QuietPeriod, restarts(), &["I6"]) },
         mutation(Rule::CountFromSending, splits(), &["I6"]),
     ]
 }
@@ -82,9 +85,9 @@ pub(super) fn scenarios() -> Vec<Scenario> {
 #[test]
 fn every_rule_that_is_taken_away_is_missed() {
     let mut unnoticed = Vec::new();
-    for Mutation { rule, scenario, breaks, within } in all() {
+    for Mutation { rule, scenario, breaks, from } in all() {
         let run_without = |seed| run(&scenario, Rules::without(rule), seed, false);
-        let band = run_band(scenario.name, 1..within + 1, run_without, |v| breaks.contains(&v.invariant));
+        let band = run_band(scenario.name, from..from + SEEDS, run_without, |v| breaks.contains(&v.invariant));
         let Some(found) = band.failures.iter().find(|f| breaks.contains(&f.violation.invariant)) else {
             println!("without {rule:?}: nothing in {} runs of {}", band.runs, scenario.name);
             unnoticed.push(rule);
