@@ -52,10 +52,11 @@ pub(super) fn run(args: &ReadyArgs) -> Result<(), Failure> {
     loop {
         let is_last = until.is_none_or(|until| clock::now().mono >= until);
         if args.json {
-            let (is_ready, body) = client.get_whether("/readyz")?;
-            if is_ready || is_last {
-                say(&pretty(&body))?;
-                return if is_ready { Ok(()) } else { Err(Failure::new("")) };
+            match client.get_whether("/readyz") {
+                Ok((true, body)) => return say(&pretty(&body)),
+                Ok((false, body)) if is_last => return say(&pretty(&body)).and(Err(Failure::new(""))),
+                Err(error) if is_last => return Err(error.into()),
+                Ok(_) | Err(_) => {}
             }
         } else {
             match ask(&client, args.live) {

@@ -258,9 +258,11 @@ impl Control {
         write(&mut stream, &mut channel, &Frame::Hello(self.shared.own)).await?;
         let mut buffer = vec![0; 16 * 1024];
         let mut is_used = true;
+        // A caller that was cancelled has left its entry behind.
+        let is_awaited = async || waiting.lock().await.values().any(|reply| !reply.is_closed());
         loop {
             // Nothing more is sent on this connection. It ends after the last answer.
-            if !is_used && waiting.lock().await.is_empty() {
+            if !is_used && !is_awaited().await {
                 return Ok(());
             }
             tokio::select! {
@@ -274,7 +276,7 @@ impl Control {
                     self.retire(to, by).await;
                 }
                 read = timeout(IDLE_TIMEOUT, stream.read(&mut buffer)) => {
-                    if read.is_err() && !waiting.lock().await.is_empty() {
+                    if read.is_err() && is_awaited().await {
                         continue;
                     }
                     let size = read??;

@@ -52,21 +52,16 @@ pub fn for_task(
 }
 
 fn of(provider: &Provider, env: &BTreeMap<String, String>) -> Result<Option<Handler>, String> {
-    let flag = |name: &str| match provider.args.get(name) {
-        Some(Value::Bool(value)) => *value,
-        Some(Value::String(text)) => text == "true",
-        _ => false,
-    };
     match provider.name.as_str() {
         "panos" => {
             let panos = Panos::new(&provider.args, env)?;
-            Ok(flag("auto_commit").then(|| Handler::Panos(Box::new(panos))))
+            Ok(provider.flag("auto_commit").then(|| Handler::Panos(Box::new(panos))))
         }
         "fake-sync" => match provider.args.get("name").and_then(Value::as_str) {
             Some(name) if !name.is_empty() => Ok(Some(Handler::Fake {
                 name: name.to_owned(),
-                fails: flag("err"),
-                succeeds_first: flag("success_first"),
+                fails: provider.flag("err"),
+                succeeds_first: provider.flag("success_first"),
             })),
             _ => Err("provider \"fake-sync\": `name` is missing".to_owned()),
         },

@@ -68,6 +68,11 @@ pub struct Provider {
 }
 
 impl Provider {
+    /// Whether this argument is `true` or `"true"`.
+    pub fn flag(&self, name: &str) -> bool {
+        self.args.get(name).is_some_and(|value| *value == true || *value == "true")
+    }
+
     /// What a task's `providers` list calls it: `name` or `name.alias`.
     pub fn id(&self) -> String {
         match &self.alias {

@@ -30,7 +30,7 @@ pub(super) fn providers(raw: &RawRoot, problems: &mut Problems) -> Vec<Provider>
 /// A provider with `auto_commit` can have only one task, as in CTS: a commit would include half of the changes of
 /// another one.
 pub(super) fn auto_commit(terraform: &Settings, tasks: &[TaskSpec], problems: &mut Problems) {
-    let commits = |provider: &&Provider| matches!(provider.args.get("auto_commit"), Some(Json::Bool(true)));
+    let commits = |provider: &&Provider| provider.flag("auto_commit");
     for id in terraform.providers.iter().filter(commits).map(Provider::id) {
         let uses = |task: &&TaskSpec| matches!(&task.work, Work::Terraform(work) if work.providers.contains(&id));
         let users: Vec<&str> = tasks.iter().filter(uses).map(|task| task.name.as_str()).collect();

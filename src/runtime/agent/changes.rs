@@ -260,10 +260,7 @@ impl Loop {
         self.runs.current.end(run);
         self.runner.processes.interruptions.forget(run);
         let is_outdated = self.runs.current.end_trial(&task);
-        // Under another epoch, a hold is for a run of the leader before.
-        if self.leadership.current == Some(epoch) {
-            self.tasks.handle_unfinished_over(&task, clock::now(), clock::wall());
-        }
+        self.tasks.end_hold(&task, INSPECTED, clock::now(), clock::wall());
         let led = self.leadership.may_change().is_ok_and(|now| now == epoch);
         if ran.is_none() || result.is_err() || !led {
             self.runner.observers.logs.discard(run);

@@ -82,7 +82,7 @@ fn waits_for_vote(view: &View) -> bool {
     // A voter that is not shown has lost its data directory.
     let shown = || view.members.iter().filter(|member| member.voter);
     // A complete voter set is a pair with a witness in Consul, or has an odd size.
-    let complete = if view.tiebreaker.is_some() { 2 } else { view.voters | 1 };
+    let complete = if view.tiebreaker.is_some() && view.voters <= 2 { 2 } else { view.voters | 1 };
     let witnesses = shown().filter(|member| member.role == AgentRole::Witness).count();
     shown().count() < complete && (me.role == AgentRole::Agent || witnesses < (complete - 1) / 2)
 }

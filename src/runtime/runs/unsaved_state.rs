@@ -105,6 +105,8 @@ async fn send_report(service: &dyn StateService, errored: &Errored, report: &Sta
     let (task, path) = (&report.task, errored.path.display().to_string());
     if !matches!(answer, StateAnswer::Done) {
         warn!(task, path, ?answer, "the unsaved state could not be reported to the cluster");
+        // The next start of this agent reports it again.
+        return true;
     }
     let errored = errored.clone();
     match tokio::task::spawn_blocking(move || errored.reported()).await {

@@ -16,7 +16,15 @@ impl Tasks {
         self.settle(held.is_some(), at);
     }
 
-    /// Prevents a task from starting during a trial run, until [`Tasks::handle_unfinished_over`]. For a task that does
+    /// Ends the hold that [`Tasks::hold_back`] made with this reason, and no other.
+    pub fn end_hold(&mut self, task: &str, why: &str, now: Now, wall: DateTime<Local>) {
+        let hold = self.slots.iter().find(|slot| slot.name() == task).and_then(|slot| slot.obstacles.hold.as_ref());
+        if hold.is_some_and(|hold| hold.text == why) {
+            self.handle_unfinished_over(task, now, wall);
+        }
+    }
+
+    /// Prevents a task from starting during a trial run, until [`Tasks::end_hold`]. For a task that does
     /// not exist (yet) this does nothing.
     pub fn hold_back(&mut self, task: &str, why: &str) -> Result<(), TaskError> {
         self.lease.ok_or(TaskError::NotLeading)?;
