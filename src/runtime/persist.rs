@@ -7,7 +7,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::mpsc;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use quorate_proto::{Generation, MemberId};
@@ -21,6 +21,8 @@ use crate::cluster::durable::Change;
 
 /// Interval of the check for free space while the disk is full.
 const ROOM_PERIOD: Duration = Duration::from_millis(500);
+/// The same while nothing is written, so that `/readyz` reports a full disk before a change fails.
+const IDLE_CHECK_PERIOD: Duration = Duration::from_secs(3);
 /// The state "full" ends when there is room for this many more bytes.
 const HYSTERESIS: usize = 2 * 1024 * 1024;
 
@@ -78,7 +80,7 @@ pub fn start(
     let (sender, jobs) = mpsc::channel();
     let work = move || {
         let mut later = None;
-        while let Some(job) = next(&jobs, &mut later) {
+        while let Some(job) = next(&jobs, &mut later, || store.check_room(0).is_err_and(|it| it.is_disk_full())) {
             let begun = clock::now().mono;
             let mut full = false;
             let done = loop {
@@ -136,10 +138,17 @@ pub fn start(
 
 /// The next job. Waiting transactions directly behind a transaction are added to it. `later` keeps the job that comes
 /// after them.
-fn next(jobs: &mpsc::Receiver<Job>, later: &mut Option<Job>) -> Option<Job> {
+fn next(jobs: &mpsc::Receiver<Job>, later: &mut Option<Job>, is_full: impl Fn() -> bool) -> Option<Job> {
     let mut job = match later.take() {
         Some(job) => job,
-        None => jobs.recv().ok()?,
+        None => loop {
+            match jobs.recv_timeout(IDLE_CHECK_PERIOD) {
+                Ok(job) => break job,
+                Err(RecvTimeoutError::Timeout) if is_full() => break Job::Room(0),
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return None,
+            }
+        },
     };
     if let Job::Persist(tickets, transactions) = &mut job {
         while tickets.len() < TOGETHER_MAX {
@@ -167,6 +176,12 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_full_disk_is_noticed_without_a_write() {
+        let (_sender, jobs) = mpsc::channel();
+        assert!(matches!(next(&jobs, &mut None, || true), Some(Job::Room(0))));
+    }
+
+    #[test]
     fn transactions_that_wait_go_together_and_nothing_changes_places() {
         let (sender, jobs) = mpsc::channel();
         let store = Store(sender);
@@ -177,7 +192,7 @@ mod tests {
         store.persist(Ticket(4), Vec::new());
         drop(store);
         let (mut later, mut seen) = (None, Vec::new());
-        while let Some(job) = next(&jobs, &mut later) {
+        while let Some(job) = next(&jobs, &mut later, || false) {
             seen.push(match job {
                 Job::Persist(tickets, transactions) => {
                     assert_eq!(tickets.len(), transactions.len());
