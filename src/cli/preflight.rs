@@ -16,7 +16,7 @@ use crate::runtime::{StartError, check};
 use crate::source::{consul, vault};
 use crate::task::spec::{TaskSpec, Work};
 use crate::telemetry;
-use crate::terraform::dynamic::{self, DynamicError, Lookup, RunTexts, Texts as _};
+use crate::terraform::dynamic::{self, Lookup, RunTexts, Texts};
 use crate::terraform::{handler, module_variables, workspace};
 
 /// The resources that a start will use.
@@ -76,11 +76,12 @@ pub(super) fn start_problems(
             is_met_again: false,
         }));
     }
-    add(asked.map(drop).map_err(|error: DynamicError| StartProblem {
-        text: error.to_string(),
-        exit: Some(Exit::Error),
-        is_met_again: false,
-    }));
+    // The start fills in these templates.
+    let mut errors = Vec::from_iter(asked.err().map(|error| error.to_string()));
+    errors.extend(template_errors(settings.terraform.clone(), env));
+    for text in errors {
+        add(Err(StartProblem { text, exit: Some(Exit::Error), is_met_again: false }));
+    }
     for task in &settings.tasks {
         // This finds only what can be checked without a server.
         for why in secrets_missing(task, settings, env).into_iter().chain(module_variables::mismatches(task)) {
@@ -122,7 +123,11 @@ fn secrets_missing(task: &TaskSpec, settings: &Settings, env: &BTreeMap<String, 
         Work::Command { .. } => BTreeMap::new(),
     };
     let set = task.run.env.clone().unwrap_or_default().under(&settings.runs.env).set;
-    let mut texts = RunTexts { task: task.name.clone(), variables, set, ..RunTexts::default() };
+    template_errors(RunTexts { task: task.name.clone(), variables, set, ..RunTexts::default() }, env)
+}
+
+/// The errors of those templates that need no server.
+fn template_errors(mut texts: impl Texts, env: &BTreeMap<String, String>) -> Vec<String> {
     let mut found = Vec::new();
     let looked = texts.each(&mut |place, text| {
         let one = (place.clone(), text.clone());

@@ -176,7 +176,7 @@ async fn serve(settings: config::Settings, objects: Objects, reload: Files, mana
     let (settings, asked) = match providers::fetched(settings, &env::texts()).await {
         Ok(fetched) => fetched,
         Err(error) => {
-            tracing::error!("{}", chain(&error));
+            tracing::error!("{error}");
             return Exit::Error;
         }
     };
@@ -398,7 +398,7 @@ async fn sequence(mut settings: config::Settings, objects: Objects, mode: Mode) 
     (settings, asked) = match providers::fetched(settings, &env::texts()).await {
         Ok(fetched) => fetched,
         Err(error) => {
-            tracing::error!("{}", chain(&error));
+            tracing::error!("{error}");
             return Exit::Error;
         }
     };

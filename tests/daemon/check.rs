@@ -73,6 +73,8 @@ fn every_obstacle_of_a_start_is_one_of_the_check() {
             11,
             "terraform_provider \"fw\"",
         ),
+        ("terraform_provider \"fw\" {\n  key = file(\"nope\")\n}\n".to_owned(), 11, "file \"nope\": cannot be read"),
+        (consul("token = file(\"nope\")"), 15, "file \"nope\": cannot be read"),
         ("insecure = true\nhttp_addr = \"192.0.2.1:8558\"\n".to_owned(), 15, "listen for HTTP on 192.0.2.1:8558"),
         ("http_addr = \"unix://none/api.sock\"\n".to_owned(), 15, "there is no directory"),
         ("http_addr = \"unix://taken.sock\"\n".to_owned(), 15, "a file exists there that is not a socket"),
