@@ -11,6 +11,8 @@ use crate::tls::TlsProblem;
 
 /// Largest answer that is read.
 const ANSWER_MAX: usize = 1024 * 1024;
+/// The answer of a server in Go to plain HTTP on its TLS port.
+const PLAIN_TO_TLS: &[u8] = b"Client sent an HTTP request to an HTTPS server";
 /// Tries of one request while Vault is away, and the wait between them. Sealed and standby nodes come back within
 /// seconds.
 const TRIES: u32 = 3;
@@ -192,7 +194,13 @@ impl Client {
         if !status.is_success() {
             let errors = answer.as_ref().and_then(|answer| answer["errors"].as_array());
             let errors = errors.into_iter().flatten().filter_map(Value::as_str).collect::<Vec<_>>().join("; ");
-            let why = if errors.is_empty() { "it does not say why".to_owned() } else { errors };
+            let why = if body.starts_with(PLAIN_TO_TLS) {
+                TlsProblem::ServerNeedsTls.to_string()
+            } else if errors.is_empty() {
+                "it does not say why".to_owned()
+            } else {
+                errors
+            };
             return Err(VaultError::Refused { status: status.as_u16(), path: path.to_owned(), why });
         }
         answer.ok_or(VaultError::Answer { path: path.to_owned(), why: "it is not JSON" })

@@ -56,6 +56,8 @@ async fn refusals_say_why_and_no_token() {
     assert!(matches!(client.read("kv/none").await, Err(VaultError::Absent(_))));
     assert!(matches!(client.read("kv/deleted").await, Err(VaultError::Absent(_))));
     assert!(matches!(client.read("kv/odd").await, Err(VaultError::Answer { .. })));
+    let error = client.read("kv/tls").await.unwrap_err().to_string();
+    assert!(error.contains("an HTTP request to an HTTPS server"), "{error}");
     let error = client.read("kv/huge").await.unwrap_err().to_string();
     assert!(error.contains("longer than 1 MiB"), "{error}");
 }
@@ -178,6 +180,7 @@ fn answer(line: &str, headers: &str, again: bool) -> (&'static str, String) {
             ok(json!({"data": {"data": {"token": "t"}, "metadata": {}}}))
         }
         "/v1/kv/deleted" => ok(json!({"data": {"data": null}})),
+        "/v1/kv/tls" => ("400 Bad Request", "Client sent an HTTP request to an HTTPS server.\n".to_owned()),
         "/v1/kv/odd" => ok(json!([])),
         "/v1/kv/huge" => ("200 OK", "x".repeat(ANSWER_MAX + 1)),
         "/v1/kv/sealed" if again => ok(json!({"data": {"x": 1}})),
