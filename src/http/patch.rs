@@ -33,6 +33,9 @@ pub(super) async fn patch(handle: &Handle, call: &Call<'_>, tasks: &TasksSnapsho
     if !tasks.tasks.iter().any(|task| task.name == name) {
         return call.error(StatusCode::NOT_FOUND, Shape::WithId, &unknown_task(&name));
     }
+    if serde_json::from_slice::<Value>(call.body).is_ok_and(|body| !body["enabled"].is_boolean()) {
+        tracing::warn!(task = %name, "'enabled' of a request is not a boolean and is read as {enabled}; write true or false");
+    }
     let by = call.caller.clone();
     let set = |reply| Request::SetEnabled { by, task: name.to_string(), enabled, run, reply };
     match ask_for_change(handle, set).await {

@@ -143,6 +143,7 @@ fn a_task_is_disabled_while_it_runs() {
         let (status, text) = agent.call("PATCH", &format!("/v1/tasks/busy{query}"), Some(body));
         (status, serde_json::from_str::<Value>(&text).unwrap())
     };
+    assert_eq!(patch("?run=now", "{\"enabled\": true}").0, 409, "it does not wait for the run that hangs");
     let (status, body) = patch("", "{\"enabled\": false}");
     assert_eq!((status, &body["active_run"]["trigger"]), (200, &json!("take-over")));
     let task = agent.get("/v1/cluster/tasks")["tasks"][0].clone();

@@ -132,6 +132,10 @@ impl Loop {
                 self.try_out(epoch, TaskSpec { enabled, ..spec }, Next::Enable(by.clone()), run, reply);
             }
             RunMode::Later => self.switch(task, enabled, None, by, reply),
+            // The answer would wait for a run that may hang.
+            RunMode::Now if enabled && self.tasks.is_running(task) => {
+                drop(reply.send(Err(TaskError::Active(task.to_owned()).into())));
+            }
             RunMode::Now => self.switch(task, enabled, enabled.then_some(()), by, reply),
         }
     }

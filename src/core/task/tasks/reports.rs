@@ -31,6 +31,11 @@ impl Tasks {
         if slot.enabled { Ok(()) } else { Err(TaskError::Disabled(task.to_owned())) }
     }
 
+    /// Whether this task has an active run.
+    pub fn is_running(&self, task: &str) -> bool {
+        self.slots.iter().any(|slot| slot.name() == task && slot.run.is_some())
+    }
+
     /// Whether this run is not over: it has a process, or another attempt follows.
     pub fn is_open(&self, run: RunId) -> bool {
         self.slots.iter().any(|slot| slot.run.as_ref().is_some_and(|here| here.id == run))
