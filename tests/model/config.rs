@@ -146,9 +146,7 @@ impl Config {
             instant_disk: false,
             max_epoch: 2,
             carries: |_| true,
-            // The simulator tests old copies of data directories. Here the memory of each process would multiply the
-            // states.
-            rules: Rules::without(Rule::OldCopies),
+            rules: modelled_rules(),
             bare: false,
             retries: false,
             bug: DriverBug::None,
@@ -171,16 +169,15 @@ impl Config {
     }
 
     pub(crate) fn without(mut self, rule: Rule) -> Self {
-        self.rules =
-            if self.bare { Rules::without(rule).and_without(Rule::PreClaimFirst) } else { Rules::without(rule) };
-        self.rules = self.rules.and_without(Rule::OldCopies);
+        let rules = modelled_rules().and_without(rule);
+        self.rules = if self.bare { rules.and_without(Rule::PreClaimFirst) } else { rules };
         self
     }
 
     /// See `bare`.
     pub(crate) fn bare(mut self) -> Self {
         self.bare = true;
-        self.rules = Rules::without(Rule::PreClaimFirst).and_without(Rule::OldCopies);
+        self.rules = modelled_rules().and_without(Rule::PreClaimFirst);
         self
     }
 
@@ -252,4 +249,10 @@ pub(crate) fn agent_at(addr: SocketAddr) -> Option<usize> {
         SocketAddr::V4(v4) => usize::from(v4.ip().octets()[3]).checked_sub(1),
         SocketAddr::V6(_) => None,
     }
+}
+
+/// All rules but two, which the simulator tests. The memory of old copies would multiply the states. Skipping a silent
+/// leader is the same as the advice that it is down, and the models explore both: with that advice and without it.
+fn modelled_rules() -> Rules {
+    Rules::without(Rule::OldCopies).and_without(Rule::SkipSilentLeader)
 }

@@ -48,6 +48,8 @@ pub enum Rule {
     AllFounders,
     /// Section 10: an old copy of a data directory is refused, and so are two processes of one.
     OldCopies,
+    /// Nobody waits for a leader that stopped renewing, whatever gossip says of it. This is for speed, not for safety.
+    SkipSilentLeader,
     /// R22: registers with stamps up to the horizon count as deleted, even if an agent still has them.
     BelowIsDeleted,
     /// R22: all registers with values are written again above a horizon before the horizon is written.
@@ -86,8 +88,9 @@ const BATCH_BYTES: usize = 256 * 1024;
 /// The rules in force.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Rules {
+    /// One bit for each rule.
     #[cfg(feature = "testing")]
-    removed: [Option<Rule>; 3],
+    removed: u64,
     /// Small numbers in place of the usual ones: few deletions are kept, and batches have one key each.
     #[cfg(feature = "testing")]
     small: bool,
@@ -100,18 +103,14 @@ impl Rules {
     /// All rules except one. Only in builds for the simulator.
     #[cfg(feature = "testing")]
     pub fn without(rule: Rule) -> Self {
-        Self { removed: [Some(rule), None, None], ..Self::default() }
+        Self::default().and_without(rule)
     }
 
-    /// Removes one more rule, three at most. The model checker leaves out rules that only multiply its states.
+    /// Removes one more rule. The model checker leaves out rules that only multiply its states.
     #[cfg(feature = "testing")]
     #[must_use]
     pub fn and_without(self, rule: Rule) -> Self {
-        let mut removed = self.removed;
-        if let Some(free) = removed.iter_mut().find(|slot| slot.is_none()) {
-            *free = Some(rule);
-        }
-        Self { removed, ..self }
+        Self { removed: self.removed | (1 << rule as u32), ..self }
     }
 
     /// Deletions are forgotten after a few, and a recovery takes many batches.
@@ -160,7 +159,7 @@ impl Rules {
     /// Whether the rule is in force: `true` in every build that users get.
     pub(crate) fn keep(self, rule: Rule) -> bool {
         #[cfg(feature = "testing")]
-        return !self.removed.contains(&Some(rule));
+        return self.removed & (1 << rule as u32) == 0;
         #[cfg(not(feature = "testing"))]
         {
             let _: (Self, Rule) = (self, rule);

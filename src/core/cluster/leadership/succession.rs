@@ -8,7 +8,7 @@ use quorate_proto::{BootNonce, Epoch, Generation, MemberId};
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-use super::{Leadership, Peer, Role, is_here};
+use super::{Leadership, Peer, Role, Rule, is_here};
 use crate::cluster::Now;
 use crate::cluster::member::MemberState;
 use crate::cluster::settings::LeadershipMode;
@@ -131,7 +131,7 @@ impl Leadership {
         if !self.is_formed() || !self.is_voter() || self.succession.retired || self.disk.is_full() || !may_lead {
             return None;
         }
-        let silent = self.silent_leader();
+        let silent = self.silent_leader().filter(|_| self.keeps(Rule::SkipSilentLeader));
         let mut line = self.candidates().into_iter().filter(|id| Some(*id) != silent);
         let Some(rank) = line.position(|id| *id == self.me.id) else {
             return self.succession.withdrawn.get(&self.me.id).and_then(|w| w.until);
