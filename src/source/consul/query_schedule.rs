@@ -1,6 +1,6 @@
-//! The order of requests: watches first, then the question for Consul's leader, then data that has certainly changed,
-//! then data that may have changed, recently changed data first. Finding the next request does not look at those that
-//! are not due.
+//! The order of requests: watches first, then the question for Consul's leader, the node dump, data that has certainly
+//! changed, and data that may have changed, recently changed data first. Finding the next request does not look at
+//! those that are not due.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,6 +15,7 @@ use super::request::Endpoint;
 pub(super) enum Class {
     Watch,
     Leader,
+    Dump,
     Urgent,
     Recent,
     Sweep,
@@ -22,7 +23,7 @@ pub(super) enum Class {
 
 impl Class {
     /// The classes that share the few connections for reads, by priority.
-    pub(super) const READS: [Self; 4] = [Self::Leader, Self::Urgent, Self::Recent, Self::Sweep];
+    pub(super) const READS: [Self; 5] = [Self::Leader, Self::Dump, Self::Urgent, Self::Recent, Self::Sweep];
 }
 
 /// The state of one endpoint.
@@ -88,6 +89,7 @@ impl Slot {
         match self.kind {
             Kind::Watch => Class::Watch,
             Kind::Read if *endpoint == Endpoint::Leader => Class::Leader,
+            Kind::Read if matches!(endpoint, Endpoint::NodeDump(_)) => Class::Dump,
             Kind::Read => self.rank,
         }
     }

@@ -104,7 +104,6 @@ impl Watches {
         let is_usable = dump.instances <= self.watched(scope) * DUMP_INSTANCES_MAX;
         let pause = if is_usable { times(DUMP_GAP, dump.instances) } else { DUMP_RETRY };
         let Some(slot) = self.slots.get_mut(&endpoint) else { return false };
-        self.schedule.set_rank(&endpoint, slot, Class::Urgent);
         self.schedule.request(&endpoint, slot, pause, now);
         is_usable
     }

@@ -233,7 +233,21 @@ fn without_a_leader_nothing_is_believed_to_be_gone() {
     assert_eq!(bench.news(), []);
 }
 
-/// Answers all open requests: sentinels with `index`, services by `content`.
+/// Lets time pass, and answers the reads that are repeated because they began before the answer to the node dump.
+fn finish_reads(bench: &mut Bench, index: u64) {
+    bench.pass(2000);
+    while let Some(read) = bench.out.keys().find(|it| matches!(it, Endpoint::Service { .. })).cloned() {
+        bench.reply(&read, Ok((index, instances(&["a"]))));
+    }
+    bench.pass(2000);
+}
+
+/// Without the node dump, services that may have changed are all read.
+fn refuse_dump(bench: &mut Bench) {
+    bench.reply(&Endpoint::NodeDump(Scope::default()), Err(ConsulError::Response { status: 404, body: String::new() }));
+}
+
+/// Answers all open requests: sentinels with `index`, services by `content`. Refuses the node dump.
 fn answer_all(bench: &mut Bench, index: u64, catalog: &Content, health: &Content, content: impl Fn(&str) -> Content) {
     while let Some(endpoint) = bench.out.keys().find(|it| !matches!(it, Endpoint::Leader)).cloned() {
         let answer = match &endpoint {
@@ -241,6 +255,10 @@ fn answer_all(bench: &mut Bench, index: u64, catalog: &Content, health: &Content
             Endpoint::Checks(_) => health.clone(),
             Endpoint::Nodes(_) => Content::Nodes,
             Endpoint::Service { name, .. } => content(name),
+            Endpoint::NodeDump(_) => {
+                refuse_dump(bench);
+                continue;
+            }
             other => panic!("{other:?}"),
         };
         bench.reply(&endpoint, Ok((index, answer)));
@@ -263,13 +281,14 @@ fn many_services_need_few_requests_at_a_time_and_what_moves_is_read() {
         };
         bench.reply(sentinel, Ok((10, answer)));
     }
+    refuse_dump(&mut bench);
     let mut most = 0;
     while let Some(read) = bench.out.keys().find(|it| matches!(it, Endpoint::Service { .. })).cloned() {
         most = most.max(bench.out.len());
         bench.reply(&read, Ok((10, instances(&["a"]))));
     }
     assert_eq!((bench.news().len(), most), (500, 3));
-    bench.pass(2000);
+    finish_reads(&mut bench, 10);
     assert_eq!(bench.out.len(), 3);
     assert!(bench.out.values().all(|(_, index)| *index == Some(10)), "all three wait");
     bench.reply(&Endpoint::Checks(Scope::default()), Ok((11, checks(&[("s007", 2)]))));
@@ -298,6 +317,7 @@ fn what_is_known_by_its_index_is_not_read_again_unless_consul_has_failed() {
     let all: Vec<String> = (0..50).map(|n| format!("s{n:02}")).collect();
     let catalog = names(&all.iter().map(String::as_str).collect::<Vec<_>>());
     answer_all(&mut bench, 10, &catalog, &checks(&[]), |_| instances(&["a"]));
+    finish_reads(&mut bench, 10);
     let watched = Endpoint::Catalog { scope: Scope::default(), node_meta: BTreeMap::new() };
     let sweep = |bench: &mut Bench, index: u64, changed: &str| {
         bench.pass(2000);
@@ -350,7 +370,7 @@ fn with_a_connection_for_each_service_a_change_costs_one_request() {
     all.push("s99");
     bench.reply(&catalog, Ok((7, names(&all))));
     answer_all(&mut bench, 7, &names(&all), &checks(&[]), |_| instances(&["a"]));
-    bench.pass(2000);
+    finish_reads(&mut bench, 7);
     let waiting: Vec<_> = bench.out.keys().filter(|it| !matches!(it, Endpoint::Service { .. })).collect();
     assert_eq!((waiting.len(), bench.out.len()), (3, 3), "{:?}", bench.out);
 }
