@@ -17,6 +17,8 @@ use crate::cluster::settings::LeadershipMode;
 const ROUNDS_MAX: usize = 64;
 /// How many times a pre-claim is sent to the voters before it is given up.
 const ASKED: u32 = 4;
+/// A refusal gives the rest of a lease rounded down to this.
+const REMAINING_STEP: Duration = Duration::from_millis(1);
 
 /// When each round was sent, newest last.
 #[derive(Debug, Clone, Default, Hash)]
@@ -412,6 +414,15 @@ impl Leadership {
         let is_away = reason == RefuseReason::Disk || reason == RefuseReason::Quiet && long;
         if is_away && self.is_tiebreaker_in_use() {
             return; // The witness in Consul decides.
+        }
+        // The lease of a dead leader ends a moment later on some voters. They are asked again as soon as it has.
+        if let Role::PreClaiming(p) = &mut self.role
+            && p.epoch == epoch
+            && reason == RefuseReason::LeaseRuns
+            && remaining < self.timing.retry.min(self.timing.renew)
+        {
+            p.next_send = p.next_send.min(now.mono + surely_over(remaining + REMAINING_STEP));
+            return;
         }
         let quorum = self.quorum();
         let refusals = match &mut self.role {

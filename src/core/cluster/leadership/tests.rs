@@ -172,6 +172,17 @@ fn the_next_agent_leads_when_the_lease_ends_without_waiting_for_gossip() {
 }
 
 #[test]
+fn a_voter_whose_lease_ends_a_moment_later_is_asked_again_then() {
+    let mut others = led().split_off(1);
+    let (grant, moment) = (settings().timing.lease.grant, Duration::from_millis(3));
+    others[1].1.acceptor.extend(grant, at(moment).mono);
+    for (after, expected) in [(grant, 0), (grant + moment * 2, 1)] {
+        others[0].1.handle_timeout(at(after));
+        assert_eq!(leaders(&talk(&mut others, at(after))).len(), expected, "after {after:?}");
+    }
+}
+
+#[test]
 fn agents_that_were_paused_themselves_wait_for_the_old_leader() {
     assert!(leaders_after_silence(Duration::from_millis(500)).is_empty());
 }
