@@ -181,19 +181,38 @@ pub fn read_regular(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     regular(rustix::fs::CWD, path, OFlags::empty(), bytes_max)
 }
 
+/// Opens such a file, for a caller that reads it in pieces. Its limit is the length of the file.
+pub fn open_regular(path: &Path, bytes_max: u64) -> io::Result<io::Take<File>> {
+    let (file, length) = open_at(rustix::fs::CWD, path, OFlags::empty())?;
+    check_length(length, bytes_max)?;
+    Ok(file.take(length))
+}
+
 fn regular(parent: impl AsFd, name: &Path, more: OFlags, bytes_max: u64) -> io::Result<Vec<u8>> {
+    let (file, _) = open_at(parent, name, more)?;
+    let mut content = Vec::new();
+    file.take(bytes_max.saturating_add(1)).read_to_end(&mut content)?;
+    check_length(content.len() as u64, bytes_max)?;
+    Ok(content)
+}
+
+/// A regular file and its length.
+fn open_at(parent: impl AsFd, name: &Path, more: OFlags) -> io::Result<(File, u64)> {
     // A pipe without a writer would never open.
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC | more;
     let file = File::from(rustix::fs::openat(parent, name, flags, Mode::empty())?);
-    if !file.metadata()?.is_file() {
+    let about = file.metadata()?;
+    if !about.is_file() {
         return Err(io::Error::other("it is not a regular file"));
     }
-    let mut content = Vec::new();
-    file.take(bytes_max.saturating_add(1)).read_to_end(&mut content)?;
-    if content.len() as u64 > bytes_max {
+    Ok((file, about.len()))
+}
+
+fn check_length(length: u64, bytes_max: u64) -> io::Result<()> {
+    if length > bytes_max {
         return Err(io::Error::other(format!("it is larger than the limit of {bytes_max} bytes")));
     }
-    Ok(content)
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! One hash of everything that a run depends on. If it is the same as in the last successful run, a take-over does not
 //! run the task.
 
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 use tracing::debug;
@@ -9,7 +10,7 @@ use tracing::debug;
 use super::Runner;
 use crate::task::spec::{TerraformWork, Work};
 use crate::task::{Fingerprint, MODULE_HASH, Start};
-use crate::terraform::directory::read_regular;
+use crate::terraform::directory::open_regular;
 use crate::terraform::{self, Chosen, DefaultBackend, backend, backend_http, workspace};
 
 /// Programs up to this size are hashed. With a larger program the fingerprint is unknown.
@@ -46,12 +47,9 @@ impl Runner {
             add(value.as_bytes());
         }
         let program = argv.first().map(PathBuf::from).filter(|program| program.components().count() > 1);
-        if let Some(program) = program {
-            let read =
-                move || read_regular(&program, PROGRAM_MAX).map_err(|error| format!("{}: {error}", program.display()));
-            add(&tokio::task::spawn_blocking(read).await.map_err(|error| error.to_string()).flatten()?);
-        }
-        Ok(*hasher.finalize().as_bytes())
+        let Some(program) = program else { return Ok(*hasher.finalize().as_bytes()) };
+        let hash = move || with_program(hasher, &program).map_err(|error| format!("{}: {error}", program.display()));
+        tokio::task::spawn_blocking(hash).await.map_err(|error| error.to_string())?
     }
 
     async fn of_module(&self, start: &Start, work: &TerraformWork) -> Result<Fingerprint, String> {
@@ -78,6 +76,15 @@ impl Runner {
         let hash = move || terraform::fingerprint::fingerprint(&spec, &work, &inputs, &binary, &settings, &state);
         tokio::task::spawn_blocking(hash).await.map_err(|error| error.to_string())?
     }
+}
+
+/// Adds the content of a program. The run waits for this, and reading a large one into memory takes longer than hashing it.
+fn with_program(mut hasher: blake3::Hasher, program: &Path) -> io::Result<Fingerprint> {
+    let file = open_regular(program, PROGRAM_MAX)?;
+    hasher.update(&file.limit().to_le_bytes());
+    // BLAKE3 is fastest with large pieces.
+    io::copy(&mut io::BufReader::with_capacity(1 << 18, file), &mut hasher)?;
+    Ok(*hasher.finalize().as_bytes())
 }
 
 /// Adds the data that only triggers the task. A change of it needs a run, even if no input of the task has changed.
