@@ -73,6 +73,8 @@ const OLD_SEEDS: &[(&str, u64)] = &[
     ("founding-twice", 11),
     // Only one grantor knew a newer set, and the other voters of that set were never asked (healing).
     ("founding-twice", 1_795_419_576_000_214),
+    // Learners whose grants are a quarter of the leader's never covered its window, and got no vote (healing).
+    ("mixed", 15_222_184_858_939),
 ];
 
 #[test]

@@ -5,6 +5,7 @@ use std::time::Duration;
 use quorate_proto::message::{Body, Process, Round};
 
 use super::claim::Rounds;
+use super::lead::Leading;
 use super::quorum::Quorum;
 use super::{Leadership, Lease, Role, Rule, holder_length};
 use crate::cluster::Now;
@@ -52,6 +53,7 @@ impl Leadership {
         if !first && (!again || leading.renewals.unanswered.is_empty()) {
             return;
         }
+        let length = self.shortest_window(leading, now);
         if self.voting.mode == LeadershipMode::Alive {
             let quorum = self.quorum();
             if let Role::Leading(leading) = &mut self.role {
@@ -66,7 +68,7 @@ impl Leadership {
             leading.renewals.round = round;
             leading.renewals.rounds.sent(round, now);
             // Voters may grant shorter leases than this agent would: R = D / 4 counts from the granted length.
-            leading.renewals.next_round = now.mono + renew.min(leading.lease.length() / 4);
+            leading.renewals.next_round = now.mono + renew.min(length / 4);
             // Only voters are asked again. The answer of a learner does not extend the lease.
             leading.renewals.unanswered.clear();
             leading.renewals.unanswered.extend(leading.voters.quorum.ids().filter(|id| **id != self.me.id).cloned());
@@ -119,7 +121,7 @@ impl Leadership {
     pub(super) fn extend_window(&mut self, now: Now) {
         let Role::Leading(leading) = &self.role else { return };
         // A new voter that stops answering must not end the leadership, so the change waits at most half a window.
-        let patient = leading.lease.left(now) * 2 > leading.lease.length();
+        let patient = leading.lease.left(now) * 2 > self.shortest_window(leading, now);
         let quorum = leading.voters.next_quorum.as_ref().filter(|_| patient).unwrap_or(&leading.voters.quorum);
         let Some(Window { left, lease }) = self.window_of(quorum, now) else { return };
         let Role::Leading(leading) = &mut self.role else { return };
@@ -131,6 +133,15 @@ impl Leadership {
         if leading.is_active() {
             self.event(Event::LeaseExtended(lease));
         }
+    }
+
+    /// The length of the present window, or of the one after the waiting change of voters if that is shorter. New voters
+    /// with much shorter grants cover the window only when it has run down to their length.
+    fn shortest_window(&self, leading: &Leading, now: Now) -> Duration {
+        let next = leading.voters.next_quorum.as_ref().and_then(|quorum| self.window_of(quorum, now));
+        // Nobody could keep a window that is shorter than two retries.
+        let next = next.map(|window| window.lease.length()).filter(|length| *length >= self.timing.retry * 2);
+        leading.lease.length().min(next.unwrap_or(Duration::MAX))
     }
 
     /// The window that this quorum has granted with its answers so far.
