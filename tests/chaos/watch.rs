@@ -8,8 +8,10 @@ use std::time::{Duration, Instant};
 use crate::faults::Fault;
 use crate::harness::http::Door;
 
-/// Pause between two looks at all agents.
-const LOOK: Duration = Duration::from_millis(40);
+/// Pause between two polls of all agents.
+const POLL: Duration = Duration::from_millis(40);
+/// A longer time without a leader is printed with the time of day, so that it can be found in the logs.
+const NOTABLE: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
 pub(crate) struct Watch {
@@ -44,7 +46,11 @@ impl Gaps {
     fn look(&mut self, leader: Option<usize>, now: Instant) {
         if let Some(since) = self.majority_since {
             let from = self.led_at.map_or(since, |led| led.max(since));
-            self.longest = self.longest.max(now.saturating_duration_since(from));
+            let gap = now.saturating_duration_since(from);
+            self.longest = self.longest.max(gap);
+            if leader.is_some() && gap > NOTABLE {
+                println!("chaos: no leader for {gap:.1?}, until {}", chrono::Utc::now().format("%T%.3fZ"));
+            }
         }
         if let Some(leader) = leader {
             self.led_at = Some(now);
@@ -64,7 +70,7 @@ impl Watch {
                     answer.is_some_and(|answer| answer.status == 200)
                 });
                 shared.lock().expect("the watch").look(leader, Instant::now());
-                std::thread::sleep(LOOK);
+                std::thread::sleep(POLL);
             }
         });
         Self { gaps, stop, thread }
