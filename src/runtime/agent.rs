@@ -45,7 +45,7 @@ use self::cluster_link::ClusterLink;
 use self::consul::ConsulWatches;
 use self::current_runs::CurrentRuns;
 use self::delegated_runs::PendingAdoption;
-use self::event_loop::Queues;
+use self::event_loop::{Queues, Signals};
 use self::execution::Execution;
 use self::interrupted::FormerRuns;
 use self::leading::LeadershipState;
@@ -119,11 +119,10 @@ impl Agent {
             requests: request_queue,
             finished: finished_queue,
             internal: internal_queue,
-            hang_up,
+            signals: Signals { hang_up, shutdown: shutdown.clone() },
             failed: from_base.failed,
             guardian: from_execution.guardian,
             death_notice: from_base.death_notice,
-            shutdown: shutdown.clone(),
             consul: consul_queue,
             delegation: from_execution.delegation,
         };
@@ -191,12 +190,7 @@ struct Loop {
     shutdown: ShutdownState,
     /// Decides when tasks run.
     tasks: Tasks,
-    /// Which tasks exist.
-    roster: Roster,
-    /// `None`: no Consul is configured.
-    consul: Option<ConsulWatches>,
-    /// Executes runs.
-    runner: Arc<Runner>,
+    sources: TaskSources,
     runs: Runs,
     recording: Recording,
     published: Published,
@@ -204,8 +198,18 @@ struct Loop {
     internal: mpsc::UnboundedSender<Internal>,
 }
 
+/// Where the definitions of the tasks and their data come from.
+struct TaskSources {
+    /// Which tasks exist.
+    roster: Roster,
+    /// `None`: no Consul is configured.
+    consul: Option<ConsulWatches>,
+}
+
 /// The runs that the loop follows: its own, those of former leaders, and those that callers have requested.
 struct Runs {
+    /// Executes runs.
+    runner: Arc<Runner>,
     current: CurrentRuns,
     former: FormerRuns,
     requested: RequestedRuns,
@@ -258,10 +262,9 @@ fn assemble(
         leadership: LeadershipState::new(base.lease.clone(), base.metrics.clone(), base.began),
         shutdown: ShutdownState::default(),
         tasks,
-        roster: Roster::new(settings.tasks.specs, BTreeMap::new()),
-        consul: resources.consul,
-        runner: execution.runner,
+        sources: TaskSources { roster: Roster::new(settings.tasks.specs, BTreeMap::new()), consul: resources.consul },
         runs: Runs {
+            runner: execution.runner,
             current: CurrentRuns::new(resources.finished, execution.executor),
             former: FormerRuns::default(),
             requested: RequestedRuns::default(),

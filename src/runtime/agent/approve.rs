@@ -22,7 +22,7 @@ impl Loop {
         if self.leadership.epoch().is_none() {
             return drop(reply.send(Err(ChangeError::NotLeading)));
         }
-        if !self.roster.has(task) {
+        if !self.sources.roster.has(task) {
             return drop(reply.send(Err(ChangeError::Unknown(task.to_owned()))));
         }
         let (replica, task) = (self.cluster.replica.clone(), task.to_owned());
@@ -41,7 +41,7 @@ impl Loop {
     /// The inputs of a run that would start now.
     pub(super) fn inputs_now(&self, task: &str) -> Result<InputsNow, ChangeError> {
         self.leadership.epoch().ok_or(ChangeError::NotLeading)?;
-        let spec = self.roster.tasks().into_iter().find(|spec| spec.name == task);
+        let spec = self.sources.roster.tasks().into_iter().find(|spec| spec.name == task);
         let spec = spec.ok_or_else(|| ChangeError::Unknown(task.to_owned()))?;
         let inputs = self.tasks.inputs_for(&spec);
         let missing = spec.queries().into_iter().filter(|query| !inputs.data.contains_key(query));
@@ -72,10 +72,10 @@ impl Loop {
         by: &Caller,
     ) -> Result<(Vec<Entry>, PlanShown), ChangeError> {
         self.leadership.may_change()?;
-        if !self.roster.has(task) {
+        if !self.sources.roster.has(task) {
             return Err(ChangeError::Unknown(task.to_owned()));
         }
-        let shown = self.runner.plans.of(task).ok_or_else(|| none(task))?;
+        let shown = self.runs.runner.plans.of(task).ok_or_else(|| none(task))?;
         may_decide(task, &shown, plan)?;
         let by = by.kept();
         let decision = Decision { plan, approved, by: by.clone(), at: clock::wall().timestamp() };
@@ -89,7 +89,7 @@ impl Loop {
         }
         info!(task, %plan, by, "{}", if approved { "the plan is approved" } else { "the plan is rejected" });
         let decided = PlanShown { decision: Some(decision), ..PlanShown::clone(&shown) };
-        self.runner.plans.set(task, Some(decided.clone()));
+        self.runs.runner.plans.set(task, Some(decided.clone()));
         Ok((entries, decided))
     }
 }

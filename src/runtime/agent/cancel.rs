@@ -129,7 +129,7 @@ impl Loop {
         info!(task, run = %event.id, by = %by, force, "the run is cancelled");
         let run = RunId(event.id);
         if started {
-            self.runner.cancel(task, run, &text, grace);
+            self.runs.runner.cancel(task, run, &text, grace);
         }
         let record = Record {
             run: event.id,
@@ -180,7 +180,7 @@ impl Loop {
         };
         let text = format!("cancelled by {by}");
         info!(task, %run, by = %by, "the trial run is cancelled");
-        self.runner.cancel(task, run, &text, grace);
+        self.runs.runner.cancel(task, run, &text, grace);
         let report = CancelledReport {
             run: run.0,
             start_time: clock::wall(),

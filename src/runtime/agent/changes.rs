@@ -116,7 +116,7 @@ impl Loop {
         reply: Reply<Option<Plan>>,
     ) {
         let checked = self.leadership.may_change().and_then(|epoch| {
-            let spec = self.roster.tasks().into_iter().find(|spec| spec.name == task);
+            let spec = self.sources.roster.tasks().into_iter().find(|spec| spec.name == task);
             let spec = spec.ok_or_else(|| ChangeError::Unknown(task.to_owned()))?;
             Ok((epoch, spec))
         });
@@ -146,9 +146,9 @@ impl Loop {
             let epoch = agent.leadership.may_change()?;
             let wall = clock::wall();
             let (what, at) = (if enabled { "enabled" } else { "disabled" }, wall.timestamp());
-            let write = agent.roster.set_enabled(task, enabled, at)?.noting(what, &by.kept(), at);
+            let write = agent.sources.roster.set_enabled(task, enabled, at)?.noting(what, &by.kept(), at);
             agent.tasks.set_enabled(task, enabled, clock::now(), wall)?;
-            agent.roster.apply(write.clone());
+            agent.sources.roster.apply(write.clone());
             agent.runs.current.outdate_trial(task);
             Ok((epoch, write))
         };
@@ -174,7 +174,7 @@ impl Loop {
             if self.tasks.ending().any(|ending| ending.name == spec.name) {
                 return Err(ChangeError::Exists(spec.name.clone()));
             }
-            self.roster.create(spec.clone(), clock::wall().timestamp())?;
+            self.sources.roster.create(spec.clone(), clock::wall().timestamp())?;
             Ok(epoch)
         });
         let epoch = match checked {
@@ -199,7 +199,7 @@ impl Loop {
             return drop(reply.send(Err(TaskError::Active(task).into())));
         }
         // A task that was deleted after the death of a leader may still have a run.
-        if self.runs_elsewhere(&task).is_some() || !self.runs.former.is_over(&task) {
+        if self.runs.runs_elsewhere(&task).is_some() || !self.runs.former.is_over(&task) {
             return drop(reply.send(Err(TaskError::Active(task).into())));
         }
         self.runs.current.begin_trial(&task, id);
@@ -207,9 +207,9 @@ impl Loop {
             self.runs.current.end_trial(&task);
             return drop(reply.send(Err(error.into())));
         }
-        let (runner, internal) = (self.runner.clone(), self.internal.clone());
+        let (runner, internal) = (self.runs.runner.clone(), self.internal.clone());
         let inputs = self.tasks.inputs_for(&spec);
-        let consul = self.consul.as_ref().map(ConsulWatches::client);
+        let consul = self.sources.consul.as_ref().map(ConsulWatches::client);
         let enabled = spec.enabled;
         let mut start = Start {
             task: task.clone(),
@@ -262,12 +262,12 @@ impl Loop {
     pub(super) fn tried(&mut self, tried: TrialRun) {
         let TrialRun { epoch, task, run, ran, next, result, reply } = tried;
         self.runs.current.end(run);
-        self.runner.processes.interruptions.forget(run);
+        self.runs.runner.processes.interruptions.forget(run);
         let is_outdated = self.runs.current.end_trial(&task);
         self.tasks.end_hold(&task, INSPECTED, clock::now(), clock::wall());
         let led = self.leadership.may_change().is_ok_and(|now| now == epoch);
         if ran.is_none() || result.is_err() || !led {
-            self.runner.observers.logs.discard(run);
+            self.runs.runner.observers.logs.discard(run);
         }
         match (result, next) {
             (Err(error), _) => drop(reply.send(Err(error))),
@@ -275,14 +275,14 @@ impl Loop {
             (Ok(_), _) if !led => drop(reply.send(Err(ChangeError::NotLeading))),
             (Ok(_), Next::Create(spec, by)) => {
                 self.add(*spec, &by, reply, None);
-                match ran.filter(|_| self.roster.has(&task)) {
+                match ran.filter(|_| self.sources.roster.has(&task)) {
                     Some((event, fingerprint)) => {
                         let event = RunEvent { agent: Some(self.settings.me.clone()), ..event };
                         self.tasks.note_run(&task, event, fingerprint);
-                        self.runner.observers.logs.ended(run, epoch, true);
+                        self.runs.runner.observers.logs.ended(run, epoch, true);
                     }
                     // The task could not be created.
-                    None => self.runner.observers.logs.discard(run),
+                    None => self.runs.runner.observers.logs.discard(run),
                 }
             }
             (Ok(_), Next::Enable(_)) if is_outdated => {
@@ -299,9 +299,9 @@ impl Loop {
         let change = |agent: &mut Self| -> Result<(Epoch, Write), ChangeError> {
             let epoch = agent.leadership.may_change()?;
             let at = clock::wall().timestamp();
-            let write = agent.roster.create(spec, at)?.noting("created", &by.kept(), at);
-            agent.roster.apply(write.clone());
-            agent.tasks.replace(agent.roster.tasks());
+            let write = agent.sources.roster.create(spec, at)?.noting("created", &by.kept(), at);
+            agent.sources.roster.apply(write.clone());
+            agent.tasks.replace(agent.sources.roster.tasks());
             agent.hold_new(std::slice::from_ref(&write.task));
             agent.watch();
             Ok((epoch, write))
@@ -322,10 +322,10 @@ impl Loop {
             if agent.tasks.ending().any(|ending| ending.name == task) {
                 return Ok((epoch, None));
             }
-            let write = agent.roster.delete(task)?.noting("deleted", &by.kept(), clock::wall().timestamp());
-            agent.roster.apply(write.clone());
+            let write = agent.sources.roster.delete(task)?.noting("deleted", &by.kept(), clock::wall().timestamp());
+            agent.sources.roster.apply(write.clone());
             agent.runs.current.outdate_trial(task);
-            agent.tasks.replace(agent.roster.tasks());
+            agent.tasks.replace(agent.sources.roster.tasks());
             agent.watch();
             Ok((epoch, Some(write)))
         };

@@ -40,7 +40,7 @@ impl Loop {
     /// Watches exactly the queries of the tasks. To be called after every change of the tasks.
     pub(super) fn watch(&mut self) {
         let queries = self.tasks.queries();
-        if let Some(consul) = self.consul.as_mut().filter(|consul| consul.asked != queries) {
+        if let Some(consul) = self.sources.consul.as_mut().filter(|consul| consul.asked != queries) {
             consul.watcher.set_queries(queries.clone());
             consul.asked = queries;
         }
@@ -49,7 +49,7 @@ impl Loop {
     /// Ends all watches, because another agent leads. The known data is forgotten, as it would become outdated.
     pub(super) fn unwatch(&mut self) {
         self.tasks.forget_data();
-        if let Some(consul) = &mut self.consul {
+        if let Some(consul) = &mut self.sources.consul {
             consul.watcher.set_queries(BTreeSet::new());
             consul.asked.clear();
         }
@@ -58,7 +58,7 @@ impl Loop {
     /// Handles an answer or an error of a watch.
     pub(super) fn handle_consul(&mut self, update: Update) {
         // This answer is from a watch that has ended. A new watch asks again.
-        if !self.consul.as_ref().is_some_and(|consul| consul.asked.contains(&update.query)) {
+        if !self.sources.consul.as_ref().is_some_and(|consul| consul.asked.contains(&update.query)) {
             return;
         }
         match update.data {
@@ -72,7 +72,7 @@ impl Loop {
 
     /// Reports new errors of Consul, and their end.
     pub(super) fn check_consul(&mut self) {
-        let Some(consul) = &mut self.consul else { return };
+        let Some(consul) = &mut self.sources.consul else { return };
         if consul.asked.is_empty() {
             return;
         }

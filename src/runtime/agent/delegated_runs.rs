@@ -6,7 +6,7 @@ use tracing::info;
 use uuid::Uuid;
 
 use super::interrupted::Interrupted;
-use super::{Internal, Loop};
+use super::{Internal, Loop, Runs};
 use crate::journal::Entered;
 use crate::runtime::clock;
 use crate::runtime::core::command::ProposeError;
@@ -24,19 +24,30 @@ pub(super) struct PendingAdoption {
     outcome: Result<(), ProposeError>,
 }
 
-impl Loop {
+impl Runs {
     /// Starts a run on another member. A separate task waits for its end.
     pub(super) fn start_delegated(&mut self, start: Start, executor: MemberId) {
-        self.runs.current.set_delegated(start.run);
+        self.current.set_delegated(start.run);
         let (runner, run, task) = (self.runner.clone(), start.run, start.task.clone());
-        self.runs.current.wait_for(run, task, async move { runner.carry_out_at(&start, &executor).await });
+        self.current.wait_for(run, task, async move { runner.carry_out_at(&start, &executor).await });
     }
 
+    /// The reason why no run of a task may start on this agent: a run for or by another agent is not over.
+    pub(super) fn runs_elsewhere(&self, task: &str) -> Option<String> {
+        if self.runner.leader.has_task(task) {
+            return Some("a run of the task on another member is not over".to_owned());
+        }
+        let run = self.current.executor.leases.of_task(task)?;
+        Some(format!("the run {run} of the task, which a former leader delegated to this agent, is not over"))
+    }
+}
+
+impl Loop {
     /// Handles an event of the leader's side of delegation.
     pub(super) async fn handle_delegation_event(&mut self, told: DelegationEvent) {
         let (now, wall) = (clock::now(), clock::wall());
         match told {
-            DelegationEvent::Members => self.tasks.handle_executors(self.runner.leader.members(), now, wall),
+            DelegationEvent::Members => self.tasks.handle_executors(self.runs.runner.leader.members(), now, wall),
             DelegationEvent::Refused { task, member, why } => self.tasks.handle_refusal(&task, &member, why, now, wall),
             DelegationEvent::Adopt(from, asked) => self.begin_adoptions(from, asked).await,
         }
@@ -46,10 +57,10 @@ impl Loop {
     /// A guardian reports that nothing is left of the runs of a process.
     pub(super) fn process_ended(&mut self, id: &MemberId, boot: BootNonce) {
         self.runs.former.note_ended(id, boot);
-        self.runner.leader.process_ended(id, boot);
+        self.runs.runner.leader.process_ended(id, boot);
         // This must come before the ends of the runs are reported, because their tasks then run elsewhere at once. A
         // new process of that member may already be here.
-        self.tasks.handle_executors(self.runner.leader.members(), clock::now(), clock::wall());
+        self.tasks.handle_executors(self.runs.runner.leader.members(), clock::now(), clock::wall());
         self.placed_over(id, boot);
     }
 
@@ -64,7 +75,8 @@ impl Loop {
             if self.runs.former.adopting.contains(&id) {
                 continue;
             }
-            let is_waited_for = self.runs.former.waits_for(&task, id, &from.id, from.boot) && self.roster.has(&task);
+            let is_waited_for =
+                self.runs.former.waits_for(&task, id, &from.id, from.boot) && self.sources.roster.has(&task);
             let Some(it) = is_waited_for.then(|| self.runs.former.interrupted.remove(&task)).flatten() else {
                 drop(reply.send(Decision::Stops));
                 continue;
@@ -72,7 +84,7 @@ impl Loop {
             self.tasks.hold_for_adoption(&task, &from.id);
             self.runs.former.adopting.insert(id);
             let entered = Entered { epoch, ..it.entered.clone() };
-            entries.extend(self.runner.leader.entries(&task, &entered, from.boot));
+            entries.extend(self.runs.runner.leader.entries(&task, &entered, from.boot));
             adopted.push((AdoptionRequest { run, reply }, it));
         }
         if adopted.is_empty() {
@@ -125,21 +137,21 @@ impl Loop {
         };
         // Until this question is answered, the run has no authority of this leader, so the earlier wait is still
         // correct.
-        let Some(over) = self.runner.leader.adopt(it, from) else {
+        let Some(over) = self.runs.runner.leader.adopt(it, from) else {
             self.wait_again(&it.task, before);
             return Decision::Later;
         };
         if !self.tasks.adopt(adopted, epoch, now, clock::wall()) {
-            self.runner.leader.not_adopted(run.0);
+            self.runs.runner.leader.not_adopted(run.0);
             self.wait_again(&it.task, before);
             return Decision::Stops;
         }
         info!(task = it.task, %run, member = %from.id, %epoch, "the run of the former leader continues");
         self.runs.current.begin(run, it.grace);
         self.runs.current.set_delegated(run);
-        self.runner.observers.logs.begin(&it.task, run);
+        self.runs.runner.observers.logs.begin(&it.task, run);
         let delegated = DelegatedRun { task: it.task.clone(), run, epoch, executor: from.id.clone(), grace: it.grace };
-        let (runner, begun) = (self.runner.clone(), now.mono);
+        let (runner, begun) = (self.runs.runner.clone(), now.mono);
         self.runs.current.wait_for(run, it.task.clone(), async move { runner.follow_at(delegated, over, begun).await });
         Decision::GoesOn
     }
@@ -148,14 +160,5 @@ impl Loop {
     fn wait_again(&mut self, task: &str, it: Interrupted) {
         self.tasks.hold_until(task, &it.entered.agent, it.until, clock::now(), clock::wall());
         self.runs.former.interrupted.insert(task.to_owned(), it);
-    }
-
-    /// The reason why no run of a task may start on this agent: a run for or by another agent is not over.
-    pub(super) fn runs_elsewhere(&self, task: &str) -> Option<String> {
-        if self.runner.leader.has_task(task) {
-            return Some("a run of the task on another member is not over".to_owned());
-        }
-        let run = self.runs.current.executor.leases.of_task(task)?;
-        Some(format!("the run {run} of the task, which a former leader delegated to this agent, is not over"))
     }
 }

@@ -36,13 +36,18 @@ pub(super) struct Queues {
     pub(super) requests: mpsc::Receiver<Request>,
     pub(super) finished: mpsc::UnboundedReceiver<(RunId, RunOutcome)>,
     pub(super) internal: mpsc::UnboundedReceiver<Internal>,
-    pub(super) hang_up: mpsc::Receiver<()>,
+    pub(super) signals: Signals,
     pub(super) failed: mpsc::UnboundedReceiver<String>,
     pub(super) guardian: mpsc::Receiver<guardian::Notice>,
     pub(super) death_notice: watch::Receiver<DeathNotice>,
-    pub(super) shutdown: CancellationToken,
     pub(super) consul: mpsc::UnboundedReceiver<Update>,
     pub(super) delegation: mpsc::UnboundedReceiver<DelegationEvent>,
+}
+
+/// The signals of the process: read the configuration again, and stop.
+pub(super) struct Signals {
+    pub(super) hang_up: mpsc::Receiver<()>,
+    pub(super) shutdown: CancellationToken,
 }
 
 impl Loop {
@@ -91,7 +96,7 @@ impl Loop {
                     Internal::Sequence(Ok(())) => self.begin_stop().await,
                     Internal::Sequence(Err(why)) => return self.end(Err(why)).await,
                 },
-                Some(()) = queues.hang_up.recv() => self.begin_reload(None),
+                Some(()) = queues.signals.hang_up.recv() => self.begin_reload(None),
                 Some(request) = queues.requests.recv() => self.request(request).await,
                 failed = queues.failed.recv() => match failed {
                     Some(why) => return self.end(Err(why)).await,
@@ -113,15 +118,15 @@ impl Loop {
                         let datagrams = |all: Datagrams| all.into_iter().map(|(to, bytes)| Datagram { to, bytes }).collect();
                         let (lease_ended, release) = (datagrams(words.lease_ended), datagrams(words.release));
                         let on_death = OnDeath { from: self.settings.from, lease_ended, release };
-                        self.runner.processes.guardian.on_death(on_death);
+                        self.runs.runner.processes.guardian.on_death(on_death);
                     }
                 }
-                () = queues.shutdown.cancelled(), if !self.shutdown.is_stopping() => self.begin_stop().await,
+                () = queues.signals.shutdown.cancelled(), if !self.shutdown.is_stopping() => self.begin_stop().await,
                 _ = address_book.tick() => self.cluster.remember_addresses(&self.settings.me),
                 _ = files.tick() => self.check_files(),
                 Some(told) = queues.delegation.recv() => self.handle_delegation_event(told).await,
                 Some(update) = queues.consul.recv() => self.handle_consul(update),
-                _ = consul.tick(), if self.consul.is_some() => self.check_consul(),
+                _ = consul.tick(), if self.sources.consul.is_some() => self.check_consul(),
                 _ = progress.tick(), if !self.runs.current.is_empty() => self.check_progress(),
                 () = tokio::time::sleep(wake) => self.timeout().await,
             }
@@ -207,12 +212,12 @@ impl Loop {
                     self.runs.current.begin(start.run, start.spec.grace);
                     self.settle_interrupted(&start.task);
                     if let Some(executor) = start.executor.take() {
-                        self.start_delegated(start, executor);
-                    } else if let Some(why) = self.runs_elsewhere(&start.task) {
+                        self.runs.start_delegated(start, executor);
+                    } else if let Some(why) = self.runs.runs_elsewhere(&start.task) {
                         let carried = RunOutcome::not_begun(start.task, why);
                         drop(self.runs.current.finished.send((start.run, carried)));
                     } else {
-                        let (runner, run, task) = (self.runner.clone(), start.run, start.task.clone());
+                        let (runner, run, task) = (self.runs.runner.clone(), start.run, start.task.clone());
                         self.runs.current.wait_for(run, task, async move { runner.carry_out(&start).await });
                     }
                     changed = true;
@@ -232,8 +237,9 @@ impl Loop {
         if changed {
             self.publish();
         }
-        let leases = &self.runner.authority.lent;
-        self.runner
+        let leases = &self.runs.runner.authority.lent;
+        self.runs
+            .runner
             .observers
             .traces
             .close(|run| self.runs.current.contains(run) || self.tasks.is_open(run) || leases.holds(run));
@@ -243,13 +249,13 @@ impl Loop {
         match &notice {
             guardian::Notice::Ready { cgroups } => info!(cgroups, "the guardian is up"),
             guardian::Notice::Lost { why } => {
-                self.runner.processes.exits.clear();
+                self.runs.runner.processes.exits.clear();
                 self.shutdown.guardian_is_lost = true;
                 return Some(format!("the guardian is gone ({why}): runs cannot be watched any more"));
             }
             guardian::Notice::Output { run, .. } | guardian::Notice::Exited { run, .. } => {
                 let run = run.clone();
-                self.runner.processes.exits.handle(&run, notice);
+                self.runs.runner.processes.exits.handle(&run, notice);
             }
         }
         None

@@ -120,7 +120,7 @@ impl Loop {
             self.runs.former.interrupted.iter().filter(|(_, it)| !it.entered.finished)
         {
             let run = RunId(uuid::Uuid::from_bytes(entered.run));
-            self.runner.observers.traces.interrupted(task, run, &entered.agent, epoch);
+            self.runs.runner.observers.traces.interrupted(task, run, &entered.agent, epoch);
         }
     }
 
@@ -163,10 +163,11 @@ impl Loop {
         let (run, why) = (RunId(event.id), event.error.clone().unwrap_or_default());
         // A run that changes nothing causes no event. Of these runs only drift checks have a log, which gets its end
         // too.
-        let is_look = event.trigger == Trigger::DriftCheck.as_str() && !it.entered.finished && self.roster.has(task);
+        let is_look =
+            event.trigger == Trigger::DriftCheck.as_str() && !it.entered.finished && self.sources.roster.has(task);
         let only_looked = it.begun.as_ref().is_some_and(|begun| begun.only_looks);
         if only_looked && is_look || !only_looked && self.tasks.note_cut_off(task, event) {
-            self.runner.observers.logs.cut_off(epoch, task, run, &format!("interrupted: {why}"));
+            self.runs.runner.observers.logs.cut_off(epoch, task, run, &format!("interrupted: {why}"));
         }
     }
 
@@ -187,8 +188,11 @@ impl Loop {
             }
             let interrupted = !begun.is_some_and(|begun| begun.only_looks);
             let closed = Entered { finished: true, interrupted, ..entered };
-            let entries =
-                if self.roster.has(&task) { closed.entry(&task).into_iter().collect() } else { journal::forget(&task) };
+            let entries = if self.sources.roster.has(&task) {
+                closed.entry(&task).into_iter().collect()
+            } else {
+                journal::forget(&task)
+            };
             // If this is refused or lost, the next leader finds the run again.
             drop(self.cluster.propose(epoch, entries).await);
         }

@@ -29,7 +29,7 @@ impl Loop {
             drop(reply.send(Err(why.to_owned())));
             return;
         }
-        let (replica, roster) = (self.cluster.replica.clone(), self.roster.clone());
+        let (replica, roster) = (self.cluster.replica.clone(), self.sources.roster.clone());
         let (current, began) = self.published.history.current_until();
         tokio::spawn(async move {
             let known = last_known(&replica, roster, current, began).await;

@@ -167,8 +167,8 @@ impl Loop {
             return self.publish();
         }
         let now = clock::now();
-        let tasks = self.roster.tasks().len();
-        self.runner.observers.traces.took_over(
+        let tasks = self.sources.roster.tasks().len();
+        self.runs.runner.observers.traces.took_over(
             &self.settings.cluster_name,
             epoch,
             self.leadership.since,
@@ -196,7 +196,7 @@ impl Loop {
 
     pub(super) fn extend(&mut self, lease: Lease) {
         self.leadership.set_lease(Some(lease));
-        self.runner.processes.guardian.deadline(&lease);
+        self.runs.runner.processes.guardian.deadline(&lease);
     }
 
     pub(super) fn lose(&mut self, why: &str) {
@@ -205,7 +205,7 @@ impl Loop {
         self.stop_runs_of(epoch, why);
         self.runs.former.interrupted.clear();
         self.recording.leadership_lost();
-        self.runner.leader.clear();
+        self.runs.runner.leader.clear();
         self.tasks.handle_lease_lost();
         self.unwatch();
         self.runs.requested.leadership_lost();

@@ -77,13 +77,13 @@ impl Loop {
             TasksSnapshot {
                 leading,
                 tasks: self.task_reports(),
-                specs: self.published.specs(&self.roster, &self.tasks),
+                specs: self.published.specs(&self.sources.roster, &self.tasks),
                 differences: self.published.differences.clone(),
-                consul: self.consul.as_ref().and_then(ConsulWatches::report),
+                consul: self.sources.consul.as_ref().and_then(ConsulWatches::report),
                 trials: self.runs.current.trials().collect(),
-                changed: roster::changed(&self.roster),
-                deleted: self.roster.deleted(),
-                plans: self.runner.plans.all(),
+                changed: roster::changed(&self.sources.roster),
+                deleted: self.sources.roster.deleted(),
+                plans: self.runs.runner.plans.all(),
                 executors: drain::shown(self.tasks.assigner()),
             }
         } else {
@@ -95,14 +95,14 @@ impl Loop {
 
     /// The reports of the tasks, with the progress of their runs.
     fn task_reports(&mut self) -> Vec<Arc<TaskReport>> {
-        self.published.moves = self.runner.observers.progress.moves();
-        let progress = &self.runner.observers.progress;
+        self.published.moves = self.runs.runner.observers.progress.moves();
+        let progress = &self.runs.runner.observers.progress;
         self.tasks.reports(|task| progress.of(task))
     }
 
     /// Publishes the progress of runs, if there is any.
     pub(super) fn check_progress(&mut self) {
-        if self.runner.observers.progress.moves() != self.published.moves {
+        if self.runs.runner.observers.progress.moves() != self.published.moves {
             self.publish();
         }
     }

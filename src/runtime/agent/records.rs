@@ -94,7 +94,7 @@ impl Loop {
             }
         }
         // The task was deleted during this write. So the data that arrived after the deletion is deleted too.
-        if let Some(epoch) = self.leadership.epoch().filter(|_| !self.roster.has(task)) {
+        if let Some(epoch) = self.leadership.epoch().filter(|_| !self.sources.roster.has(task)) {
             self.recording.writer.write(epoch, history::forget(task), None);
         }
         self.publish();

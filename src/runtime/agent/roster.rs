@@ -139,15 +139,15 @@ impl Loop {
         }
         self.leadership.set_read();
         self.note_stepped_down(found.epoch, found.stepped_down.take());
-        self.roster.set_records(found.records);
-        self.runner.plans.restore(found.plans);
+        self.sources.roster.set_records(found.records);
+        self.runs.runner.plans.restore(found.plans);
         let (homes, drained) = found.delegation;
-        let writes = self.roster.adopt(clock::wall().timestamp());
-        for (task, record) in self.roster.records() {
+        let writes = self.sources.roster.adopt(clock::wall().timestamp());
+        for (task, record) in self.sources.roster.records() {
             found.kept.entry(task.clone()).or_default().due_since = record.due_since();
         }
-        self.tasks.begin_with(self.roster.tasks());
-        let here = self.runner.leader.members();
+        self.tasks.begin_with(self.sources.roster.tasks());
+        let here = self.runs.runner.leader.members();
         self.tasks.begin_delegation(homes, drained, self.cluster.alive(), here, clock::now());
         for (task, run) in found.cancelled {
             // The run was cancelled, so it is not repeated as an interrupted run.
@@ -190,7 +190,7 @@ impl Loop {
 
     /// Writes the directories of disabled tasks, off this loop.
     fn prepare_disabled(&self) {
-        let (runner, tasks) = (self.runner.clone(), self.roster.tasks());
+        let (runner, tasks) = (self.runs.runner.clone(), self.sources.roster.tasks());
         if tasks.iter().any(|task| !task.enabled) {
             tokio::spawn(async move { runner.prepare_disabled(tasks).await });
         }
@@ -207,7 +207,7 @@ impl Loop {
         let mut entries: Vec<Entry> = writes.iter().map(entry).collect();
         // The events of a deleted task are deleted too.
         for write in writes.iter().filter(|write| write.record.as_ref().is_none_or(|record| record.deleted)) {
-            self.runner.observers.logs.forget(epoch, &write.task);
+            self.runs.runner.observers.logs.forget(epoch, &write.task);
             entries.extend(history::forget(&write.task));
             // The end of a current run is still written to the journal. That entry is deleted afterwards.
             let ends = self.tasks.ending().any(|ending| ending.name == write.task);
@@ -265,14 +265,14 @@ impl Loop {
             return;
         }
         let Ok(epoch) = self.leadership.may_change() else {
-            self.roster.set_files(tasks);
+            self.sources.roster.set_files(tasks);
             info!("configuration reloaded; the tasks come from the leader's files");
             self.compare_files(Some((reply, needs_restart)));
             return;
         };
-        let (difference, writes) = self.roster.reload(tasks, clock::wall().timestamp());
+        let (difference, writes) = self.sources.roster.reload(tasks, clock::wall().timestamp());
         log_reload(&difference);
-        self.tasks.replace(self.roster.tasks());
+        self.tasks.replace(self.sources.roster.tasks());
         self.hold_new(&difference.added);
         let changed = difference.added.iter().chain(&difference.changed);
         self.tasks.handle_reload(changed, clock::now(), clock::wall());
@@ -299,7 +299,7 @@ impl Loop {
         let leader = leader.map(|leader| leader.gossip_addr);
         let (replica, control, me) =
             (self.cluster.replica.clone(), self.cluster.control.clone(), self.settings.me.clone());
-        let mut roster = self.roster.clone();
+        let mut roster = self.sources.roster.clone();
         tokio::spawn(async move {
             let kept = match replica.list(TASK).await {
                 Ok(kept) => kept,

@@ -53,7 +53,7 @@ impl Loop {
         let is_tried_again = matches!(ended.outcome, Outcome::Failure(_)) && conclusion.is_none();
         end.interrupted = (end.interrupted || is_tried_again) && !self.tasks.is_drift_check(run);
         // Nothing is stored of a deleted task. A missing entry in the journal means the same as a finished one.
-        let mut entries: Vec<Entry> = if self.roster.has(&ended.task) {
+        let mut entries: Vec<Entry> = if self.sources.roster.has(&ended.task) {
             end.entry(&ended.task).into_iter().collect()
         } else {
             journal::forget(&ended.task)
@@ -73,7 +73,7 @@ impl Loop {
         }
         let outcome = self.cluster.propose(end.epoch, entries).await;
         let internal = self.internal.clone();
-        let span = self.runner.observers.traces.span(run, "event");
+        let span = self.runs.runner.observers.traces.span(run, "event");
         tokio::spawn(async move {
             let journalled = outcome.await;
             span.end(journalled.as_ref().err().map(ToString::to_string).as_deref());
@@ -87,27 +87,27 @@ impl Loop {
     /// The end of the run is stored, so it can be reported.
     pub(super) async fn run_ended(&mut self, ended: EndedRun) {
         let EndedRun { run, task, outcome, fingerprint, begun, epoch, is_kept, written } = ended;
-        self.runner.report_end(&task, run, begun, &outcome);
+        self.runs.runner.report_end(&task, run, begun, &outcome);
         if let Some(written) = written {
             self.recording.set_written(&task, written);
         }
         if self.runs.current.end(run) {
-            self.runner.leader.end_is_kept(run.0, is_kept);
+            self.runs.runner.leader.end_is_kept(run.0, is_kept);
         }
-        self.runner.processes.interruptions.forget(run);
+        self.runs.runner.processes.interruptions.forget(run);
         self.tasks.note_fingerprint(run, fingerprint);
         // A drift check without a difference gets no log. Hundreds of these would displace the useful logs.
         let says_nothing = self.tasks.is_drift_check(run) && outcome == Outcome::Success;
         self.tasks.handle_run_finished(run, outcome, clock::now(), clock::wall());
         // The next attempt adds to the log. A deleted task has no log.
         match epoch {
-            Some(_) if says_nothing => self.runner.observers.logs.discard(run),
-            Some(epoch) if self.roster.has(&task) => {
-                self.runner.observers.logs.ended(run, epoch, !self.tasks.is_open(run));
+            Some(_) if says_nothing => self.runs.runner.observers.logs.discard(run),
+            Some(epoch) if self.sources.roster.has(&task) => {
+                self.runs.runner.observers.logs.ended(run, epoch, !self.tasks.is_open(run));
             }
-            Some(_) => self.runner.observers.logs.discard(run),
+            Some(_) => self.runs.runner.observers.logs.discard(run),
             None if self.tasks.is_open(run) => {}
-            None => self.runner.observers.logs.close(run),
+            None => self.runs.runner.observers.logs.close(run),
         }
         self.publish();
         self.check_lost().await;

@@ -27,7 +27,7 @@ impl Loop {
             Mode::Inspect(names) => names.is_empty() || names.contains(name),
             Mode::Daemon | Mode::Once => true,
         };
-        let starts = self.roster.tasks().into_iter().filter(|spec| chosen(&spec.name)).map(|spec| Start {
+        let starts = self.sources.roster.tasks().into_iter().filter(|spec| chosen(&spec.name)).map(|spec| Start {
             task: spec.name.clone(),
             run: RunId(Uuid::new_v4()),
             epoch,
@@ -41,8 +41,8 @@ impl Loop {
             tickets: Vec::new(),
         });
         let starts: Vec<Start> = starts.collect();
-        let (runner, internal) = (self.runner.clone(), self.internal.clone());
-        let consul = self.consul.as_ref().map(ConsulWatches::client);
+        let (runner, internal) = (self.runs.runner.clone(), self.internal.clone());
+        let consul = self.sources.consul.as_ref().map(ConsulWatches::client);
         tokio::spawn(async move {
             let outcome = through(starts, once, &runner, consul.as_ref()).await;
             drop(internal.send(Internal::Sequence(outcome)));

@@ -82,7 +82,7 @@ impl Loop {
     /// Stops the runs of this agent's own leadership. Runs that it executes for another leader continue: that leader
     /// decides about them.
     pub(super) fn stop_runs_of(&self, epoch: Epoch, why: &str) {
-        self.runner.processes.guardian.stop_all_but(self.runs.current.executor.leases.keys(), epoch, why, None);
+        self.runs.runner.processes.guardian.stop_all_but(self.runs.current.executor.leases.keys(), epoch, why, None);
     }
 
     pub(super) async fn check_hand_over(&mut self) {
@@ -92,7 +92,7 @@ impl Loop {
         };
         let now = clock::now().mono;
         let until = *hand_over.logs_until.get_or_insert(now + LOGS_WAIT);
-        if now >= until || self.runner.observers.logs.are_written() {
+        if now >= until || self.runs.runner.observers.logs.are_written() {
             self.leadership.hand_over = None;
             self.cluster.command(Command::RunsStopped).await;
         }
@@ -155,11 +155,11 @@ impl Loop {
                 // end.
                 self.cluster.command(Command::Halt).await;
                 self.lose(why);
-                self.runner.processes.guardian.bye().await;
+                self.runs.runner.processes.guardian.bye().await;
             }
-            Ok(()) => self.runner.processes.guardian.bye().await,
+            Ok(()) => self.runs.runner.processes.guardian.bye().await,
         }
-        self.runner.observers.traces.flush().await;
+        self.runs.runner.observers.traces.flush().await;
         result
     }
 
@@ -170,7 +170,7 @@ impl Loop {
         self.lose(why);
         self.cluster.command(Command::EndLease(why.to_owned())).await;
         // This agent is a subreaper too, so it has inherited the processes of the guardian.
-        let guardian = self.runner.processes.guardian.clone();
+        let guardian = self.runs.runner.processes.guardian.clone();
         let swept = tokio::task::spawn_blocking(move || guardian.sweep_orphans()).await;
         let ended = match swept {
             Ok(Ok(0)) => true,
