@@ -13,7 +13,7 @@ use quorate::http::{self, FollowerRequests, Limits, Server, Settings};
 use quorate::runtime::access::Authorizer;
 use quorate::runtime::handle::{
     ApiRequest, ApiResponse, Caller, ChangeError, Check, ClusterSnapshot, Forwarded, Handle, Health, Request,
-    TaskObjects, TasksSnapshot,
+    Snapshots, TaskObjects, TasksSnapshot,
 };
 use quorate::runtime::metrics::Metrics;
 use quorate::task::TaskSpec;
@@ -197,9 +197,7 @@ fn handle(snapshot: ClusterSnapshot, authorizer: Authorizer) -> (Handle, Ends) {
     let (event_stream, logs, keyring, state) = (Arc::default(), None, None, None);
     let vitals = None;
     let handle = Handle {
-        cluster,
-        tasks,
-        health,
+        snapshots: Snapshots { cluster, tasks, health },
         requests,
         state,
         event_stream,

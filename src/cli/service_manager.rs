@@ -74,7 +74,7 @@ impl ServiceManager {
     /// Reports the leader. With a watchdog, it also reports regularly that the agent works. Ends with the process.
     pub(super) async fn keep_notified(self, handle: Handle, watchdog: Watchdog) {
         if self.told.is_some() {
-            tokio::join!(self.notify_leader(handle.cluster.clone()), self.watchdog(&handle, &watchdog));
+            tokio::join!(self.notify_leader(handle.snapshots.cluster.clone()), self.watchdog(&handle, &watchdog));
         }
     }
 

@@ -82,7 +82,7 @@ async fn end(handle: &Handle, call: &Call<'_>, name: &str) -> Result<Option<Valu
         Ok(Err(error)) => return Err(refused_change(handle, call, &error, RunMode::Later)),
         Err(silence) => return Err(call.error(silence.status(), Shape::WithId, silence.text())),
     };
-    let mut tasks = handle.tasks.clone();
+    let mut tasks = handle.snapshots.tasks.clone();
     let over = tasks.wait_for(|tasks| {
         let mut runs = tasks.tasks.iter().filter_map(|task| task.run.as_ref());
         !runs.any(|run| run.id == report.run) && !tasks.trials.contains(&report.run)

@@ -24,12 +24,8 @@ pub use super::tasks_snapshot::{ConsulFault, ConsulReport, ExecutorShown, TasksS
 /// The access of the API and the command line to the agent. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Handle {
-    /// The current view of the cluster.
-    pub cluster: watch::Receiver<Arc<ClusterSnapshot>>,
-    /// The current tasks.
-    pub tasks: watch::Receiver<Arc<TasksSnapshot>>,
-    /// The current health of this process.
-    pub health: watch::Receiver<Health>,
+    /// The current state of the agent.
+    pub snapshots: Snapshots,
     /// The requests to the agent. The queue is bounded, so the API waits when it is full.
     pub requests: mpsc::Sender<Request>,
     /// The Terraform state that the cluster keeps; `None`: it keeps none.
@@ -50,15 +46,26 @@ pub struct Handle {
     pub authorizer: Arc<Authorizer>,
 }
 
+/// The state that the agent publishes. Each receiver has the newest value.
+#[derive(Debug, Clone)]
+pub struct Snapshots {
+    /// The current view of the cluster.
+    pub cluster: watch::Receiver<Arc<ClusterSnapshot>>,
+    /// The current tasks.
+    pub tasks: watch::Receiver<Arc<TasksSnapshot>>,
+    /// The current health of this process.
+    pub health: watch::Receiver<Health>,
+}
+
 impl Handle {
     /// The cluster now.
     pub fn cluster(&self) -> Arc<ClusterSnapshot> {
-        self.cluster.borrow().clone()
+        self.snapshots.cluster.borrow().clone()
     }
 
     /// The cluster as soon as its index is higher than `index`, or after `wait`.
     pub async fn cluster_after(&self, index: u64, wait: Duration) -> Arc<ClusterSnapshot> {
-        let mut watch = self.cluster.clone();
+        let mut watch = self.snapshots.cluster.clone();
         let passed = watch.wait_for(|snapshot| snapshot.view.index > index);
         match tokio::time::timeout(wait, passed).await {
             Ok(Ok(snapshot)) => snapshot.clone(),
@@ -68,18 +75,18 @@ impl Handle {
 
     /// Waits until this agent leads or has a leader, but not longer than `wait`. False: it has ended.
     pub async fn wait_for_leader(&self, wait: Duration) -> bool {
-        let mut watch = self.cluster.clone();
+        let mut watch = self.snapshots.cluster.clone();
         let led = watch.wait_for(|snapshot| snapshot.view.leader.is_some());
         !matches!(tokio::time::timeout(wait, led).await, Ok(Err(_)))
     }
 
     /// The tasks now, as this agent knows them.
     pub fn tasks(&self) -> Arc<TasksSnapshot> {
-        self.tasks.borrow().clone()
+        self.snapshots.tasks.borrow().clone()
     }
 
     /// This process now.
     pub fn health(&self) -> Health {
-        self.health.borrow().clone()
+        self.snapshots.health.borrow().clone()
     }
 }

@@ -9,7 +9,7 @@ use super::publish::Published;
 use crate::notify::Sender;
 use crate::runtime::access::Authorizer;
 use crate::runtime::event_stream::EventStream;
-use crate::runtime::handle::Handle;
+use crate::runtime::handle::{Handle, Snapshots};
 use crate::runtime::keyring::KeyringService;
 use crate::runtime::logs::LogReader;
 use crate::runtime::member_health::MemberHealthService;
@@ -82,9 +82,7 @@ impl Services {
         let (views, control, replica) = (base.views.clone(), base.control.clone(), base.replica.clone());
         let vitals = MemberHealthService::new(views, health.clone(), metrics.clone(), control, replica);
         Handle {
-            cluster,
-            tasks,
-            health,
+            snapshots: Snapshots { cluster, tasks, health },
             requests,
             state: Some(self.state_service),
             event_stream,
