@@ -93,17 +93,17 @@ impl Leadership {
     /// These contents are now completely on disk.
     pub fn handle_blob(&mut self, hash: BlobHash, now: Now) {
         self.acceptor.durable.blobs.insert(hash);
-        self.blobs.wanted.remove(&hash);
-        self.blobs.loose.insert(hash, now.mono);
+        self.storage.blobs.wanted.remove(&hash);
+        self.storage.blobs.loose.insert(hash, now.mono);
         let names = |put: &Put| put.value.as_ref().and_then(Value::blob).is_some_and(|(named, _)| named == hash);
         let ready: Vec<(Epoch, Seq)> =
-            self.blobs.writes.iter().filter(|(_, w)| w.entries.iter().any(names)).map(|(at, _)| *at).collect();
+            self.storage.blobs.writes.iter().filter(|(_, w)| w.entries.iter().any(names)).map(|(at, _)| *at).collect();
         for at in ready {
-            if let Some(HeldWrite { addr, from, entries }) = self.blobs.writes.remove(&at) {
+            if let Some(HeldWrite { addr, from, entries }) = self.storage.blobs.writes.remove(&at) {
                 self.handle_write(addr, &from, at.0, at.1, &entries, now);
             }
         }
-        if let Some(held) = self.blobs.values.take() {
+        if let Some(held) = self.storage.blobs.values.take() {
             self.take_values(held, now);
         }
         if matches!(self.role, Role::Claiming(_)) {
@@ -115,15 +115,21 @@ impl Leadership {
     /// A request for contents to this address failed. `gone`: the member there does not have them.
     pub fn handle_blob_failed(&mut self, hash: BlobHash, from: SocketAddr, gone: bool, now: Now) {
         let named = |r: &Register| r.value.as_ref().and_then(Value::blob).is_some_and(|(named, _)| named == hash);
-        if gone && self.blobs.values.as_ref().is_some_and(|held| held.addr == from && held.registers.iter().any(named))
+        if gone
+            && self
+                .storage
+                .blobs
+                .values
+                .as_ref()
+                .is_some_and(|held| held.addr == from && held.registers.iter().any(named))
         {
             // The leader has replaced that value since. The new one is pulled at its next renewal.
-            self.blobs.values = None;
+            self.storage.blobs.values = None;
         }
         let around = self.sources(hash).len();
-        if let Some(wanted) = self.blobs.wanted.get_mut(&hash) {
+        if let Some(wanted) = self.storage.blobs.wanted.get_mut(&hash) {
             wanted.tries += 1;
-            let pause = if around == 0 || wanted.tries % around == 0 { ASK_AGAIN } else { self.timing.retry };
+            let pause = if around == 0 || wanted.tries % around == 0 { ASK_AGAIN } else { self.settings.timing.retry };
             wanted.next = now.mono + pause;
         }
         self.advance(now);
@@ -164,11 +170,11 @@ impl Leadership {
         missing: Vec<(BlobHash, u32)>,
         now: Now,
     ) {
-        if self.blobs.writes.len() >= HELD_MAX && !self.blobs.writes.contains_key(&at) {
+        if self.storage.blobs.writes.len() >= HELD_MAX && !self.storage.blobs.writes.contains_key(&at) {
             return;
         }
         let held = HeldWrite { addr, from: from.clone(), entries: entries.to_vec() };
-        self.blobs.writes.insert(at, held);
+        self.storage.blobs.writes.insert(at, held);
         self.want(missing, &[addr], now);
     }
 
@@ -188,7 +194,7 @@ impl Leadership {
         self.persist(changes, after, now);
         if !waiting.is_empty() {
             let missing = waiting.iter().filter_map(|r| r.value.as_ref()?.blob()).collect();
-            self.blobs.values = Some(HeldValues { registers: waiting, ..values });
+            self.storage.blobs.values = Some(HeldValues { registers: waiting, ..values });
             self.want(missing, &[addr], now);
         } else if !complete {
             let from = from.clone();
@@ -203,7 +209,7 @@ impl Leadership {
                 continue; // No agent writes such a large value.
             }
             let fresh = Wanted { len, from: BTreeSet::new(), tries: 0, next: now.mono };
-            let wanted = self.blobs.wanted.entry(hash).or_insert(fresh);
+            let wanted = self.storage.blobs.wanted.entry(hash).or_insert(fresh);
             wanted.from.extend(from);
         }
         self.ask(now);
@@ -211,17 +217,17 @@ impl Leadership {
 
     /// The members that may have these contents. Those that named them come first.
     fn sources(&self, hash: BlobHash) -> Vec<SocketAddr> {
-        let named = self.blobs.wanted.get(&hash).map(|w| w.from.clone()).unwrap_or_default();
+        let named = self.storage.blobs.wanted.get(&hash).map(|w| w.from.clone()).unwrap_or_default();
         let others = self.reachable().into_iter().filter(|addr| !named.contains(addr));
         named.iter().copied().chain(others).collect()
     }
 
     fn ask(&mut self, now: Now) {
         let due: Vec<BlobHash> =
-            self.blobs.wanted.iter().filter(|(_, w)| now.mono >= w.next).map(|(hash, _)| *hash).collect();
+            self.storage.blobs.wanted.iter().filter(|(_, w)| now.mono >= w.next).map(|(hash, _)| *hash).collect();
         for hash in due {
             let sources = self.sources(hash);
-            let Some(wanted) = self.blobs.wanted.get_mut(&hash) else { continue };
+            let Some(wanted) = self.storage.blobs.wanted.get_mut(&hash) else { continue };
             wanted.next = now.mono + ASK_AGAIN;
             if let Some(from) = sources.get(wanted.tries % sources.len().max(1)).copied() {
                 let len = wanted.len;
@@ -232,31 +238,31 @@ impl Leadership {
 
     pub(super) fn advance_blobs(&mut self, now: Now) {
         for hash in self.acceptor.take_replaced() {
-            self.blobs.loose.insert(hash, now.mono);
+            self.storage.blobs.loose.insert(hash, now.mono);
         }
-        let due = self.blobs.poll_timeout().is_some_and(|(at, _)| at <= now.mono);
+        let due = self.storage.blobs.poll_timeout().is_some_and(|(at, _)| at <= now.mono);
         if !due {
             return;
         }
         let promised = self.acceptor.promised();
-        self.blobs.writes.retain(|(epoch, _), _| *epoch >= promised);
-        self.blobs.values.take_if(|held| held.epoch < promised);
+        self.storage.blobs.writes.retain(|(epoch, _), _| *epoch >= promised);
+        self.storage.blobs.values.take_if(|held| held.epoch < promised);
         let kept = registers::blobs(self.acceptor.registers());
         let (kept, busy) = (kept.into_iter().map(|(hash, _)| hash).collect::<BTreeSet<_>>(), self.named_on_the_way());
-        self.blobs.wanted.retain(|hash, _| busy.contains(hash) || kept.contains(hash));
+        self.storage.blobs.wanted.retain(|hash, _| busy.contains(hash) || kept.contains(hash));
         self.drop_loose(&kept, &busy, now);
         self.ask(now);
     }
 
     /// Contents that are not named by a register here yet, but by a held or pending write or by a claim.
     fn named_on_the_way(&self) -> BTreeSet<BlobHash> {
-        let held = self.blobs.writes.values().flat_map(|w| &w.entries);
+        let held = self.storage.blobs.writes.values().flat_map(|w| &w.entries);
         let pending = match &self.role {
             Role::Leading(leading) => leading.pending_puts(),
             Role::Follower | Role::PreClaiming(_) | Role::Claiming(_) => Vec::new(),
         };
         let puts = held.chain(pending).filter_map(|put| put.value.as_ref()?.blob());
-        let values = self.blobs.values.iter().flat_map(|held| &held.registers);
+        let values = self.storage.blobs.values.iter().flat_map(|held| &held.registers);
         let values = values.filter_map(|register| register.value.as_ref()?.blob());
         let claimed = match &self.role {
             Role::Claiming(claiming) => registers::blobs(&claiming.merged),
@@ -267,10 +273,10 @@ impl Leadership {
 
     fn drop_loose(&mut self, kept: &BTreeSet<BlobHash>, busy: &BTreeSet<BlobHash>, now: Now) {
         // The change that replaced them must be on disk first. Until then a restart would need them.
-        let oldest = self.disk.oldest();
+        let oldest = self.storage.disk.oldest();
         let due = |since: Duration| now.mono >= since + KEEP && oldest.is_none_or(|asked| asked > since);
         let mut dropped = Vec::new();
-        for (hash, since) in &mut self.blobs.loose {
+        for (hash, since) in &mut self.storage.blobs.loose {
             if kept.contains(hash) {
                 dropped.push((*hash, false));
             } else if busy.contains(hash) || !due(*since) {
@@ -283,7 +289,7 @@ impl Leadership {
             }
         }
         for (hash, gone) in dropped {
-            self.blobs.loose.remove(&hash);
+            self.storage.blobs.loose.remove(&hash);
             if gone && self.acceptor.durable.blobs.remove(&hash) {
                 self.output(Output::DropBlob { hash });
             }

@@ -112,7 +112,7 @@ impl Leadership {
             Role::PreClaiming(p) => Some((p.next_send.min(p.until), "repeat pre-claim")),
             Role::Claiming(c) => c.started.map(|_| (c.next_send, "repeat claim")),
             Role::Leading(_) => None,
-            Role::Follower if self.succession.leaderless_since.is_none() => {
+            Role::Follower if self.election.succession.leaderless_since.is_none() => {
                 Some((self.acceptor.lease_until(), "the granted lease ends"))
             }
             Role::Follower => self.earliest_attempt().map(|at| (at, "try to claim")),
@@ -130,13 +130,13 @@ impl Leadership {
                 if now.mono >= p.until {
                     self.fail("a majority of the voters did not answer", Duration::ZERO, now);
                 } else if now.mono >= p.next_send {
-                    p.next_send = now.mono + self.timing.retry;
+                    p.next_send = now.mono + self.settings.timing.retry;
                     self.send_pre_claim();
                 }
             }
             Role::Claiming(c) => {
                 let Some(started) = c.started else { return };
-                if now.since(started) >= holder_length(self.timing.grant, self.rules) {
+                if now.since(started) >= holder_length(self.settings.timing.grant, self.settings.rules) {
                     let is_granted = c.answers.len() > 1 && c.answers.values().any(|answer| !answer.merged);
                     let why = if !self.claim_lacks().is_empty() {
                         "large values of other voters did not arrive in time"
@@ -162,9 +162,9 @@ impl Leadership {
     fn begin_claim(&mut self, now: Now) {
         let epoch = self.acceptor.highest().next();
         let me = self.me.clone();
-        self.succession.is_removed = false;
+        self.election.succession.is_removed = false;
         if let Err(refusal) = self.acceptor.would_promise(epoch, &me, now.mono) {
-            self.succession.backoff_until = now.mono + refusal.remaining.max(self.timing.retry);
+            self.election.succession.backoff_until = now.mono + refusal.remaining.max(self.settings.timing.retry);
             if refusal.reason == RefuseReason::Jump {
                 let text = format!(
                     "this data directory has promised epoch {}, and no higher epoch is possible: it is damaged or \
@@ -178,14 +178,14 @@ impl Leadership {
         let why = self.why_claim();
         let quorum = self.quorum();
         let yes = BTreeSet::from([me.id.clone()]);
-        if quorum.is_met_by(&yes) || !self.rules.keep(Rule::PreClaimFirst) {
+        if quorum.is_met_by(&yes) || !self.settings.rules.keep(Rule::PreClaimFirst) {
             self.event(Event::Claiming { epoch, why });
             self.claim(epoch, now);
             return;
         }
         let round = self.outputs.next_round();
-        let until = now.mono + self.timing.retry * ASKED;
-        let next_send = now.mono + self.timing.retry;
+        let until = now.mono + self.settings.timing.retry * ASKED;
+        let next_send = now.mono + self.settings.timing.retry;
         let (no, told) = (BTreeMap::new(), BTreeSet::new());
         self.role = Role::PreClaiming(PreClaiming { epoch, round, why, until, next_send, yes, no, told });
         self.send_pre_claim();
@@ -225,10 +225,10 @@ impl Leadership {
     /// R4: promises the epoch to this agent. The claim is sent when the promise is on disk.
     pub(super) fn claim(&mut self, epoch: Epoch, now: Now) {
         let me = self.me.clone();
-        match self.acceptor.promise(epoch, &me, self.timing.grant, now.mono) {
+        match self.acceptor.promise(epoch, &me, self.settings.timing.grant, now.mono) {
             Ok((_, changes)) => {
                 let mut merged = self.acceptor.registers().clone();
-                registers::bury(&mut merged, self.rules);
+                registers::bury(&mut merged, self.settings.rules);
                 self.role = Role::Claiming(Claiming {
                     epoch,
                     rounds: Rounds::default(),
@@ -252,11 +252,11 @@ impl Leadership {
         }
         c.started = Some(now);
         // The own vote counts from now, so the lease that this agent grants itself must do so too.
-        self.acceptor.extend(self.timing.grant, now.mono);
+        self.acceptor.extend(self.settings.timing.grant, now.mono);
         let addr = SocketAddr::from(([0, 0, 0, 0], 0));
         let own = Answer {
             sent: now,
-            lease: self.timing.grant,
+            lease: self.settings.timing.grant,
             merged: true,
             voters,
             instance: self.me.instance,
@@ -270,10 +270,10 @@ impl Leadership {
 
     fn send_claim(&mut self, now: Now) {
         let round = self.outputs.next_round();
-        let lease_ms = millis(self.timing.grant);
+        let lease_ms = millis(self.settings.timing.grant);
         let targets = self.voter_addrs(&self.electorate());
         let Role::Claiming(c) = &mut self.role else { return };
-        c.next_send = now.mono + self.timing.retry;
+        c.next_send = now.mono + self.settings.timing.retry;
         c.rounds.sent(round, now);
         let (epoch, answers) = (c.epoch, c.answers.clone());
         let behind = answers.values().any(|answer| !answer.merged);
@@ -301,8 +301,8 @@ impl Leadership {
         index: [u8; 16],
         now: Now,
     ) {
-        let counts_from_sending = self.rules.keep(Rule::CountFromSending);
-        let over_quorum = self.rules.keep(Rule::MergeOverQuorum);
+        let counts_from_sending = self.settings.rules.keep(Rule::CountFromSending);
+        let over_quorum = self.settings.rules.keep(Rule::MergeOverQuorum);
         let Role::Claiming(c) = &mut self.role else { return };
         let Some(mut sent) = c.rounds.when(round).filter(|_| c.epoch == epoch) else { return };
         if !counts_from_sending {
@@ -336,7 +336,7 @@ impl Leadership {
         complete: bool,
         now: Now,
     ) {
-        let (round, rules) = (self.outputs.next_round(), self.rules);
+        let (round, rules) = (self.outputs.next_round(), self.settings.rules);
         let Role::Claiming(c) = &mut self.role else { return };
         if c.epoch != epoch {
             return;
@@ -364,20 +364,21 @@ impl Leadership {
                 c.answers.iter().filter(|(id, _)| **id != self.me.id).map(|(_, a)| a.addr).collect();
             self.want(missing, &from, now);
         }
-        let mode = self.voting.mode;
+        let mode = self.settings.voting.mode;
         let own = self.acceptor.voters().cloned();
-        let highest_set = self.rules.keep(Rule::HighestVoterSet);
+        let highest_set = self.settings.rules.keep(Rule::HighestVoterSet);
         let Role::Claiming(c) = &self.role else { return };
         let quorum = match mode {
             LeadershipMode::Alive => self.quorum(),
             LeadershipMode::Quorum => {
-                let newest = || registers::voters(&c.merged, self.rules).map(|(stamp, voters, _)| (stamp, voters));
+                let newest =
+                    || registers::voters(&c.merged, self.settings.rules).map(|(stamp, voters, _)| (stamp, voters));
                 let known = if highest_set { newest() } else { own };
                 let Some((stamp, voters)) = known else { return };
                 // A voter knows a newer set, and its registers are on the way. One that has sent all of them knows
                 // none. After half a grant this answer counts as lost. That is as safe as a lost message: if the newer set
                 // was committed, every majority has a voter that knows it.
-                let is_early = c.started.is_some_and(|started| now.since(started) < self.timing.grant / 2);
+                let is_early = c.started.is_some_and(|started| now.since(started) < self.settings.timing.grant / 2);
                 let waits = highest_set && is_early && !self.tiebreaker.is_alone();
                 if waits && c.answers.values().any(|a| a.voters > stamp && !a.merged) {
                     return;
@@ -394,7 +395,7 @@ impl Leadership {
             return; // Contents come before leadership (R8): a leader has complete values.
         }
         if !quorum.contains(&self.me.id, self.me.instance) {
-            self.fail("this agent is no longer a voter", self.timing.grant, now);
+            self.fail("this agent is no longer a voter", self.settings.timing.grant, now);
             return;
         }
         self.become_leader(&quorum, now);
@@ -410,7 +411,11 @@ impl Leadership {
         now: Now,
     ) {
         // A voter whose quiet period lasts so long restarts again and again.
-        let long = self.succession.leaderless_since.is_some_and(|since| now.mono >= since + self.timing.grant * 3);
+        let long = self
+            .election
+            .succession
+            .leaderless_since
+            .is_some_and(|since| now.mono >= since + self.settings.timing.grant * 3);
         let is_away = reason == RefuseReason::Disk || reason == RefuseReason::Quiet && long;
         if is_away && self.is_tiebreaker_in_use() {
             return; // The witness in Consul decides.
@@ -419,7 +424,7 @@ impl Leadership {
         if let Role::PreClaiming(p) = &mut self.role
             && p.epoch == epoch
             && reason == RefuseReason::LeaseRuns
-            && remaining < self.timing.retry.min(self.timing.renew)
+            && remaining < self.settings.timing.retry.min(self.settings.timing.renew)
         {
             p.next_send = p.next_send.min(now.mono + surely_over(remaining + REMAINING_STEP));
             return;
@@ -431,7 +436,7 @@ impl Leadership {
             Role::PreClaiming(_) | Role::Claiming(_) | Role::Follower | Role::Leading(_) => return,
         };
         refusals.insert(from.id.clone(), remaining);
-        self.succession.is_removed |= reason == RefuseReason::NotAVoter;
+        self.election.succession.is_removed |= reason == RefuseReason::NotAVoter;
         let refused = refusals.clone();
         let others: BTreeSet<MemberId> =
             quorum.voters().iter().filter(|v| !refused.contains_key(&v.id)).map(|v| v.id.clone()).collect();
@@ -465,13 +470,13 @@ impl Leadership {
         self.role = Role::Follower;
         self.back_off(surely_over(wait), now);
         // A voter has a voter set without this agent. Its claims would keep others from leading, and they may be able to.
-        if std::mem::take(&mut self.succession.is_removed) {
+        if std::mem::take(&mut self.election.succession.is_removed) {
             self.step_back(now);
         }
         if claimed {
             self.drop_claim(epoch, sent, now);
         }
-        if self.succession.note_failure(why) || claimed {
+        if self.election.succession.note_failure(why) || claimed {
             self.event(Event::ClaimFailed { epoch, why: why.to_owned() });
         }
     }

@@ -13,7 +13,7 @@ const CLOCK_SAMPLE: Duration = Duration::from_mins(1);
 impl Leadership {
     /// Compares how fast a follower's clock and ours run (protocol-safety 10).
     pub(super) fn compare_clocks(&mut self, from: &Process, theirs: u64, now: Now) {
-        let rtt = self.timing.retry;
+        let rtt = self.settings.timing.retry;
         let Role::Leading(leading) = &mut self.role else { return };
         let Some(follower) = leading.followers.get_mut(&from.id) else { return };
         let Some((ours_then, theirs_then)) = follower.clock else {

@@ -31,7 +31,7 @@ impl Leadership {
         if *rival >= self.me.id || epoch < given_up {
             return;
         }
-        if self.rules.keep(Rule::GivenUpIsOver) {
+        if self.settings.rules.keep(Rule::GivenUpIsOver) {
             self.role = Role::Follower;
         }
         let me = self.me.clone();
@@ -51,8 +51,8 @@ impl Leadership {
             Role::Follower => true,
             Role::Claiming(_) | Role::Leading(_) => false,
         };
-        if *rival < self.me.id && competes && self.succession.went_first < epoch {
-            self.succession.went_first = epoch;
+        if *rival < self.me.id && competes && self.election.succession.went_first < epoch {
+            self.election.succession.went_first = epoch;
             self.role = Role::Follower;
             self.hold_back_for(rival.clone(), now);
         }
@@ -83,7 +83,7 @@ impl Leadership {
         }
         let why = format!("{} also claimed this epoch and gave up; this agent claims the next one now", from.id);
         self.fail(&why, std::time::Duration::ZERO, now);
-        self.succession.backoff_until = now.mono;
+        self.election.succession.backoff_until = now.mono;
         true
     }
 }

@@ -75,7 +75,7 @@ impl Disk {
 impl Leadership {
     /// The disk is full; `why` is for people. Writes that are under way wait.
     pub fn handle_disk_full(&mut self, why: &str, now: Now) {
-        if self.disk.full.replace(why.to_owned()).is_some() {
+        if self.storage.disk.full.replace(why.to_owned()).is_some() {
             return;
         }
         self.outputs.alarms.insert(ALARM.to_owned(), why.to_owned());
@@ -83,7 +83,7 @@ impl Leadership {
         match self.role {
             // Runs can end in order: their results only need the disks of the others.
             Role::Leading(_) => self.begin_hand_over("its disk is full", now),
-            Role::PreClaiming(_) | Role::Claiming(_) => self.fail("the disk is full", self.timing.grant, now),
+            Role::PreClaiming(_) | Role::Claiming(_) => self.fail("the disk is full", self.settings.timing.grant, now),
             Role::Follower => {}
         }
         self.advance(now);
@@ -91,10 +91,10 @@ impl Leadership {
 
     /// The disk has free space again, and the writes that waited are on disk.
     pub fn handle_disk_ok(&mut self, now: Now) {
-        if self.disk.full.take().is_some() {
+        if self.storage.disk.full.take().is_some() {
             self.clear_alarm(ALARM);
             self.event(Event::DiskOk);
-            for write in self.disk.waiting.values_mut() {
+            for write in self.storage.disk.waiting.values_mut() {
                 write.since = now.mono; // The disk was full, it did not hang.
             }
         }
@@ -103,14 +103,14 @@ impl Leadership {
 
     /// Why nothing can be written, while the disk is full.
     pub fn disk_full(&self) -> Option<&str> {
-        self.disk.full.as_deref()
+        self.storage.disk.full.as_deref()
     }
 
     pub(super) fn poll_disk_timeout(&self) -> Option<(Duration, &'static str)> {
-        if !matches!(self.role, Role::Leading(_)) || self.disk.is_full() {
+        if !matches!(self.role, Role::Leading(_)) || self.storage.disk.is_full() {
             return None;
         }
-        self.disk.oldest().map(|since| (since + self.timing.grant, "disk does not answer"))
+        self.storage.disk.oldest().map(|since| (since + self.settings.timing.grant, "disk does not answer"))
     }
 
     /// A disk that hangs longer than a lease cannot hold a leader (protocol-safety 10). While it is full, the reason is

@@ -25,21 +25,15 @@ impl Hash for Leadership {
             acceptor,
             founding,
             tiebreaker,
-            blobs,
-            peers,
-            processes,
-            leader,
-            succession,
-            releases,
-            disk,
+            storage,
+            members,
+            election,
             outputs,
             // The same in every machine of a model.
-            voting: _,
-            timing: _,
-            rules: _,
+            settings: _,
         } = self;
-        (me, role, acceptor, founding, tiebreaker, blobs).hash(state);
-        (peers, processes, leader, succession, releases, disk, outputs).hash(state);
+        (me, role, acceptor, founding, tiebreaker).hash(state);
+        (storage, members, election, outputs).hash(state);
     }
 }
 

@@ -84,7 +84,7 @@ impl Leadership {
 
     fn forget_next(&mut self, now: Now) -> bool {
         let Role::Leading(leading) = &self.role else { return false };
-        if !leading.is_active() || leading.hand_over.is_some() || self.disk.is_full() {
+        if !leading.is_active() || leading.hand_over.is_some() || self.storage.disk.is_full() {
             return false;
         }
         let Some(forgetting) = leading.writes.forgetting.clone() else { return self.begin_to_forget() };
@@ -122,11 +122,14 @@ impl Leadership {
     /// Begins to forget, if there are enough deletions and every voter could still lead afterwards.
     fn begin_to_forget(&mut self) -> bool {
         let keys = self.acceptor.deleted();
-        if keys < self.rules.forget_above() || self.voting.mode == LeadershipMode::Alive || !self.rules.knows_horizon()
+        if keys < self.settings.rules.forget_above()
+            || self.settings.voting.mode == LeadershipMode::Alive
+            || !self.settings.rules.knows_horizon()
         {
             return false;
         }
-        let knows = |id: &MemberId| self.me.id == *id || self.peers.get(id).is_some_and(|peer| peer.has_horizon);
+        let knows =
+            |id: &MemberId| self.me.id == *id || self.members.peers.get(id).is_some_and(|peer| peer.has_horizon);
         let begun = self.acceptor.horizon() != Horizon::default();
         if !begun && !self.voters().iter().all(|voter| knows(&voter.id)) {
             return false;
@@ -158,7 +161,8 @@ impl Leadership {
                 continue;
             }
             let size = registers::weight(key, value.as_ref());
-            if !entries.is_empty() && (bytes + size > self.rules.batch_bytes() || entries.len() == BATCH_KEYS) {
+            if !entries.is_empty() && (bytes + size > self.settings.rules.batch_bytes() || entries.len() == BATCH_KEYS)
+            {
                 break;
             }
             bytes += size;

@@ -155,7 +155,7 @@ impl Leadership {
         if self.is_formed() {
             return;
         }
-        if self.voting.mode == LeadershipMode::Alive {
+        if self.settings.voting.mode == LeadershipMode::Alive {
             // There are no voters. The id of the cluster depends on its name alone.
             let mut id = [0; 16];
             id.copy_from_slice(&blake3::hash(format!("alive:{}", self.founding.name).as_bytes()).as_bytes()[..16]);
@@ -231,7 +231,9 @@ impl Leadership {
                 Some((id, instance)) => {
                     founders.insert((*id).clone(), *instance);
                 }
-                None if self.rules.keep(Rule::SeedsInProposal) => odd.push(format!("the seed {seed} is not here yet")),
+                None if self.settings.rules.keep(Rule::SeedsInProposal) => {
+                    odd.push(format!("the seed {seed} is not here yet"));
+                }
                 None => {}
             }
         }
@@ -273,7 +275,7 @@ impl Leadership {
     }
 
     pub(super) fn handle_found(&mut self, addr: SocketAddr, from: &Process, found: Found, now: Now) {
-        if found.name != self.founding.name || self.voting.mode == LeadershipMode::Alive {
+        if found.name != self.founding.name || self.settings.voting.mode == LeadershipMode::Alive {
             return;
         }
         if let Some(proposal) = self.founding.record.formed.clone() {
@@ -305,7 +307,7 @@ impl Leadership {
         let accepted = |v: &&Voter| self.founding.accepted.by.contains(&v.id);
         let count = proposal.founders.iter().filter(accepted).count();
         let all = proposal.founders.len();
-        let enough = if self.rules.keep(Rule::AllFounders) { all } else { all / 2 + 1 };
+        let enough = if self.settings.rules.keep(Rule::AllFounders) { all } else { all / 2 + 1 };
         if count >= enough {
             self.form(proposal, now);
         }
@@ -357,8 +359,8 @@ impl Leadership {
         self.acceptor.apply(&changes);
         let voters = voters.0.into_iter().map(|v| v.id).collect();
         self.event(Event::Formed { voters });
-        self.succession.backoff_until = now.mono;
-        self.succession.leaderless_since = Some(now.mono);
+        self.election.succession.backoff_until = now.mono;
+        self.election.succession.leaderless_since = Some(now.mono);
         self.persist(changes, vec![AfterPersist::Formed], now);
     }
 
@@ -387,7 +389,7 @@ impl Leadership {
             return None;
         }
         let mut others = self.outputs.alarms.keys().filter_map(|key| key.strip_prefix(OTHER_CLUSTER));
-        let other = others.find(|id| MemberId::new(*id).is_ok_and(|id| self.peers.has(&id)))?;
+        let other = others.find(|id| MemberId::new(*id).is_ok_and(|id| self.members.peers.has(&id)))?;
         Some(format!(
             "this agent and {other} were started with data of different clusters, so each leads its own and runs the tasks; \
              stop one of them, delete its data directory and start it again: it then joins the other"
@@ -396,6 +398,6 @@ impl Leadership {
 
     /// Whether this member is here in the own view. Used for explanations.
     pub(super) fn sees(&self, id: &MemberId) -> bool {
-        *id == self.me.id || self.peers.has(id)
+        *id == self.me.id || self.members.peers.has(id)
     }
 }

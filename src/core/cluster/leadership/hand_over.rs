@@ -30,20 +30,20 @@ impl Leadership {
     /// Hands leadership to a lower id that has been alive for long enough and has caught up, unless runs are active.
     pub(super) fn settle(&mut self, now: Now) {
         let Role::Leading(leading) = &self.role else { return };
-        let is_lowest = self.peers.iter().next().is_none_or(|(lowest, _)| *lowest >= self.me.id);
+        let is_lowest = self.members.peers.iter().next().is_none_or(|(lowest, _)| *lowest >= self.me.id);
         if is_lowest || !leading.is_settled() || leading.has_runs || !self.may_leave_it_to_another() {
             return;
         }
         // Only the lowest id: any other would have to hand over again.
         let lowest = self.candidates().first().copied().filter(|id| **id < self.me.id).cloned();
         let ready = lowest.filter(|id| {
-            let Some(peer) = self.peers.get(id) else { return false };
+            let Some(peer) = self.members.peers.get(id) else { return false };
             let since = peer.alive_since.max(leading.since);
             peer.state == MemberState::Alive
                 && leading.followers.get(id).is_none_or(|f| !f.clock_differs)
                 && now.mono >= since + self.settle_time(id, now)
-                && (self.voting.mode == LeadershipMode::Alive
-                    || leading.is_caught_up(id, peer.instance, self.timing.grant, now))
+                && (self.settings.voting.mode == LeadershipMode::Alive
+                    || leading.is_caught_up(id, peer.instance, self.settings.timing.grant, now))
         });
         if let Some(id) = ready {
             let why = format!("{id} has the lower id, has been alive for long enough and has caught up");
@@ -63,9 +63,9 @@ impl Leadership {
 
     /// `settle`, doubled for each recent failure of the member after the first one.
     pub(super) fn settle_time(&self, id: &MemberId, now: Now) -> Duration {
-        let falls = self.peers.failures(id).filter(|at| **at + FLAP_MEMORY > now.mono).count();
+        let falls = self.members.peers.failures(id).filter(|at| **at + FLAP_MEMORY > now.mono).count();
         let doublings = u32::try_from(falls.saturating_sub(1)).unwrap_or(u32::MAX).min(16);
-        (self.timing.settle * (1 << doublings)).min(SETTLE_MAX.max(self.timing.settle))
+        (self.settings.timing.settle * (1 << doublings)).min(SETTLE_MAX.max(self.settings.timing.settle))
     }
 
     /// Hands the leadership to the next candidate. Runs that do not end in time are interrupted.
@@ -92,14 +92,14 @@ impl Leadership {
     pub(super) fn finish_hand_over(&mut self, now: Now) {
         let Role::Leading(leading) = &mut self.role else { return };
         let Some(HandOver { successor, .. }) = leading.hand_over.take() else { return };
-        let successor = successor.filter(|id| self.peers.has(id));
+        let successor = successor.filter(|id| self.members.peers.has(id));
         let epoch = leading.epoch;
         self.lose("it was handed over", now);
-        self.releases.lost = None;
-        let retired = self.succession.retired;
+        self.election.releases.lost = None;
+        let retired = self.election.succession.retired;
         if !retired {
             let me = self.me.clone();
-            self.withdraw(&me, Some(now.mono + self.timing.settle));
+            self.withdraw(&me, Some(now.mono + self.settings.timing.settle));
         }
         self.send_release_of(epoch, successor, retired, now);
     }

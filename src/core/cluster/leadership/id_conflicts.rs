@@ -22,7 +22,7 @@ impl Leadership {
     /// Gossip has heard two live agents with one id, each with its data directory and address. Returns false if neither
     /// of them is a voter: then nothing says which one is right.
     pub fn handle_id_conflict(&mut self, id: &MemberId, both: [(Instance, SocketAddr); 2], now: Now) -> bool {
-        if self.voting.mode == LeadershipMode::Alive {
+        if self.settings.voting.mode == LeadershipMode::Alive {
             return false;
         }
         let is_one = |voter: &&Voter| voter.id == *id && both.iter().any(|(instance, _)| *instance == voter.instance);
@@ -88,15 +88,15 @@ impl Leadership {
     /// stranger was first heard, both are alive, and the stranger is told to stop. Otherwise the stranger is the voter
     /// itself after it lost its disk, now a learner.
     pub(super) fn note_stranger(&mut self, addr: SocketAddr, from: &Process, now: Now) {
-        if self.voting.mode == LeadershipMode::Alive || !matches!(self.role, Role::Leading(_)) {
+        if self.settings.voting.mode == LeadershipMode::Alive || !matches!(self.role, Role::Leading(_)) {
             return;
         }
         let Some(voter) = self.voters().iter().find(|v| v.id == from.id).cloned() else { return };
         // Not at once: packets that the voter sent before it lost its disk may still be under way.
-        let echo = self.timing.grant * 3;
+        let echo = self.settings.timing.grant * 3;
         if voter.instance == from.instance {
-            self.processes.note_voter(&from.id, echo, now.mono);
-        } else if self.processes.note_stranger(from, echo, now.mono) {
+            self.members.processes.note_voter(&from.id, echo, now.mono);
+        } else if self.members.processes.note_stranger(from, echo, now.mono) {
             self.tell_to_stop(&voter, from.instance, addr, now);
         }
     }

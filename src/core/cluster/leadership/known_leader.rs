@@ -44,26 +44,26 @@ impl Leadership {
                 holder.filter(|id| *id != self.me.id)
             }
         };
-        if leader == self.leader.id {
+        if leader == self.election.leader.id {
             return;
         }
-        let gap = leader.as_ref().and(self.leader.last_end).map(|end| now.mono.saturating_sub(end));
+        let gap = leader.as_ref().and(self.election.leader.last_end).map(|end| now.mono.saturating_sub(end));
         if leader.is_none() {
-            self.leader.last_end = Some(now.mono);
+            self.election.leader.last_end = Some(now.mono);
         }
         if let Some(leader) = &leader {
-            self.releases.forget_reason_of(leader);
-            self.succession.note_leader();
+            self.election.releases.forget_reason_of(leader);
+            self.election.succession.note_leader();
         }
-        self.leader.id.clone_from(&leader);
+        self.election.leader.id.clone_from(&leader);
         self.event(Event::LeaderChanged { leader, epoch: self.acceptor.highest(), gap });
     }
 
     /// An agent leads under this epoch. In mode `alive` this says nothing about other leaders. An impossibly high epoch
     /// is ignored.
     pub(super) fn note_leadership(&mut self, epoch: Epoch, now: Now) {
-        if self.voting.mode == LeadershipMode::Quorum && epoch <= self.acceptor.highest() {
-            self.leader.leaderships.hear(epoch, now.mono);
+        if self.settings.voting.mode == LeadershipMode::Quorum && epoch <= self.acceptor.highest() {
+            self.election.leader.leaderships.hear(epoch, now.mono);
         }
     }
 
@@ -71,7 +71,7 @@ impl Leadership {
     pub fn reason(&self, now: Now) -> String {
         if let Some(text) = self.founding.reason() {
             text
-        } else if self.leader.id.is_some() {
+        } else if self.election.leader.id.is_some() {
             self.explain_split().unwrap_or_default()
         } else {
             self.explain_no_leader(now)
@@ -93,7 +93,7 @@ impl Leadership {
                 self.explain_tiebreaker()
             );
         }
-        if let Some(why) = &self.disk.full {
+        if let Some(why) = &self.storage.disk.full {
             return why.clone();
         }
         if self.acceptor.quiet_until() > now.mono {

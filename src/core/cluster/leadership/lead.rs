@@ -209,7 +209,7 @@ impl Leadership {
     /// A majority has granted: recover, then act.
     pub(super) fn become_leader(&mut self, quorum: &Quorum, now: Now) {
         let Role::Claiming(claiming) = std::mem::replace(&mut self.role, Role::Follower) else { return };
-        let (epoch, rules, answers) = (claiming.epoch, self.rules, &claiming.answers);
+        let (epoch, rules, answers) = (claiming.epoch, self.settings.rules, &claiming.answers);
         let reached = quorum.reached_by(|voter| {
             let answer = answers.get(&voter.id).filter(|a| a.instance == voter.instance)?;
             Some(Window::new(Lease::new(epoch, answer.sent, holder_length(answer.lease, rules)), now))
@@ -220,7 +220,7 @@ impl Leadership {
             self.fail("the grants came after the lease was over", Duration::ZERO, now);
             return;
         }
-        let batches = if self.rules.keep(Rule::MergeOverQuorum) {
+        let batches = if self.settings.rules.keep(Rule::MergeOverQuorum) {
             registers::batches(&claiming.merged, rules.batch_bytes())
         } else {
             registers::batches(self.acceptor.registers(), rules.batch_bytes())
@@ -263,7 +263,7 @@ impl Leadership {
         for entries in batches {
             self.write_batch(&entries, None, now);
         }
-        if !self.rules.keep(Rule::WriteBack) {
+        if !self.settings.rules.keep(Rule::WriteBack) {
             self.activate(now);
         }
     }
@@ -274,7 +274,7 @@ impl Leadership {
         let Role::Leading(leading) = &mut self.role else { return };
         let (epoch, seq) = (leading.epoch, leading.writes.last.next());
         leading.writes.last = seq;
-        let (since, next_send) = (now.mono, now.mono + self.timing.retry);
+        let (since, next_send) = (now.mono, now.mono + self.settings.timing.retry);
         let pending = Pending { entries: entries.to_vec(), acks: BTreeSet::new(), id, since, next_send };
         leading.writes.pending.insert(seq, pending);
         match self.acceptor.write(epoch, seq, entries, &me) {
@@ -289,7 +289,7 @@ impl Leadership {
     /// The voters and learners, which get writes and renewals.
     pub(super) fn everyone(&self) -> Vec<(MemberId, SocketAddr)> {
         let here = |(id, peer): &(&MemberId, &Peer)| **id != self.me.id && peer.state != MemberState::Left;
-        self.peers.iter().filter(here).map(|(id, peer)| (id.clone(), peer.addr)).collect()
+        self.members.peers.iter().filter(here).map(|(id, peer)| (id.clone(), peer.addr)).collect()
     }
 
     pub(super) fn handle_own_ack(&mut self, epoch: Epoch, seq: Seq, now: Now) {
@@ -381,13 +381,13 @@ impl Leadership {
     /// When the writes have waited too long for the other voters. `None`: nothing waits for them.
     fn writes_stall_at(&self, leading: &Leading) -> Option<Duration> {
         let (_, oldest) = leading.writes.pending.first_key_value()?;
-        let needs_others = self.voting.mode == LeadershipMode::Quorum && !self.is_tiebreaker_in_use();
+        let needs_others = self.settings.voting.mode == LeadershipMode::Quorum && !self.is_tiebreaker_in_use();
         let (since, limit) = if leading.is_active() {
             (oldest.since, WRITE_MIN)
         } else {
             (leading.recovery.acknowledged_at, RECOVERY_MIN)
         };
-        (needs_others && !leading.voters.quorum.is_single()).then(|| since + limit.max(self.timing.grant * 8))
+        (needs_others && !leading.voters.quorum.is_single()).then(|| since + limit.max(self.settings.timing.grant * 8))
     }
 
     /// A leader may get renewals, which are small, but no acknowledgement: for example when a firewall stops TCP. Then
@@ -409,7 +409,7 @@ impl Leadership {
             return;
         }
         let everyone = self.everyone();
-        let retry = self.timing.retry;
+        let retry = self.settings.timing.retry;
         let Role::Leading(leading) = &mut self.role else { return };
         let epoch = leading.epoch;
         let mut again = Vec::new();
@@ -457,7 +457,7 @@ impl Leadership {
         }
         self.back_off(Duration::ZERO, now);
         if leading.is_active() {
-            self.releases.lost = Some(leading.epoch);
+            self.election.releases.lost = Some(leading.epoch);
             self.event(Event::LeaseLost { epoch: leading.epoch, why: why.to_owned() });
         } else {
             self.event(Event::ClaimFailed { epoch: leading.epoch, why: why.to_owned() });

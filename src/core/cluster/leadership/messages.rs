@@ -41,7 +41,7 @@ impl Leadership {
             return;
         }
         // Late messages of an earlier process say nothing about its successor.
-        if !self.processes.is_past(&header.from) {
+        if !self.members.processes.is_past(&header.from) {
             self.note_process(&header.from);
             self.note_stranger(addr, &header.from, now);
         }
@@ -87,7 +87,8 @@ impl Leadership {
             }
             Body::Refuse { epoch, promised, holder, remaining_ms, reason, .. } => {
                 // Asking again too early does no harm, but believing any number would.
-                let remaining = Duration::from_millis(u64::from(remaining_ms)).min(self.timing.grant * WAIT_MAX);
+                let remaining =
+                    Duration::from_millis(u64::from(remaining_ms)).min(self.settings.timing.grant * WAIT_MAX);
                 self.acceptor.hear(promised);
                 let waits = matches!(reason, RefuseReason::LeaseRuns | RefuseReason::Quiet);
                 let passed_on = waits && self.pass_release_on(addr, from, promised);
@@ -123,7 +124,7 @@ impl Leadership {
 
     /// Whether a claim of this sender is worth considering: it is a voter here, or knows a newer voter set (R7).
     fn may_claim(&self, header: &Header) -> bool {
-        self.voting.mode == LeadershipMode::Alive
+        self.settings.voting.mode == LeadershipMode::Alive
             || header.voters > self.acceptor.voters_stamp()
             || self.voters().iter().any(|v| v.id == header.from.id && v.instance == header.from.instance)
     }
@@ -140,7 +141,7 @@ impl Leadership {
     }
 
     fn judge(&self, header: &Header, epoch: Epoch, now: Now) -> Result<(), Refusal> {
-        if self.disk.is_full() {
+        if self.storage.disk.is_full() {
             return Err(Refusal { reason: RefuseReason::Disk, remaining: Duration::ZERO });
         }
         if !self.may_claim(header) {
@@ -209,7 +210,7 @@ impl Leadership {
     }
 
     fn handle_renew(&mut self, addr: SocketAddr, from: &Process, epoch: Epoch, round: Round, committed: Seq, now: Now) {
-        if self.voting.mode == LeadershipMode::Alive && self.contend(addr, from, epoch, now) {
+        if self.settings.voting.mode == LeadershipMode::Alive && self.contend(addr, from, epoch, now) {
             return;
         }
         self.acceptor.hear(epoch);
@@ -217,7 +218,7 @@ impl Leadership {
         let stale = epoch < self.acceptor.promised();
         if self.acceptor.is_bound_to(epoch, from) {
             self.decide_together();
-            let lease_ms = millis(self.acceptor.extend(self.timing.grant, now.mono));
+            let lease_ms = millis(self.acceptor.extend(self.settings.timing.grant, now.mono));
             let clock_ms = u64::try_from(now.mono.as_millis()).unwrap_or(u64::MAX);
             let applied = self.acceptor.applied();
             self.send(addr, Body::Renewed { epoch, round, lease_ms, clock_ms, applied });
@@ -240,12 +241,16 @@ impl Leadership {
         committed: Seq,
         now: Now,
     ) {
-        let asked = |p: &Pulling| p.epoch == epoch && now.mono < p.at + self.timing.retry * PULL_RETRIES;
-        if self.leader.pulling.as_ref().is_some_and(asked) || self.blobs.holds_values_of(epoch) || self.disk.is_full() {
+        let asked = |p: &Pulling| p.epoch == epoch && now.mono < p.at + self.settings.timing.retry * PULL_RETRIES;
+        if self.election.leader.pulling.as_ref().is_some_and(asked)
+            || self.storage.blobs.holds_values_of(epoch)
+            || self.storage.disk.is_full()
+        {
             return;
         }
         let round = self.outputs.next_round();
-        self.leader.pulling = Some(Pulling { from: from.clone(), epoch, round, upto: committed, at: now.mono });
+        self.election.leader.pulling =
+            Some(Pulling { from: from.clone(), epoch, round, upto: committed, at: now.mono });
         let have = registers::index(self.acceptor.registers());
         self.send(addr, Body::Pull { epoch, round, have });
     }
@@ -276,8 +281,8 @@ impl Leadership {
         }
         // Other values are late answers to a claim. They come from a voter, not from a leader.
         let asked = |p: &mut Pulling| p.epoch == epoch && p.round == round && p.from == *from;
-        let Some(Pulling { upto, .. }) = self.leader.pulling.take_if(asked) else { return };
-        if !self.disk.is_full() {
+        let Some(Pulling { upto, .. }) = self.election.leader.pulling.take_if(asked) else { return };
+        if !self.storage.disk.is_full() {
             self.take_values(HeldValues { addr, from: from.clone(), epoch, upto, complete, registers }, now);
         }
     }
@@ -291,12 +296,12 @@ impl Leadership {
         entries: &[Put],
         now: Now,
     ) {
-        if self.voting.mode == LeadershipMode::Alive && self.contend(addr, from, epoch, now) {
+        if self.settings.voting.mode == LeadershipMode::Alive && self.contend(addr, from, epoch, now) {
             return;
         }
         self.acceptor.hear(epoch);
         self.note_leadership(epoch, now);
-        if self.disk.is_full() {
+        if self.storage.disk.is_full() {
             return; // Neither stored nor refused: the leader repeats it, or this member catches up.
         }
         let missing = self.lacks(Stamp { epoch, seq }, entries);
@@ -364,7 +369,7 @@ impl Leadership {
             if epoch >= mine {
                 self.acceptor.hear(epoch);
                 self.lose(&format!("{} led under epoch {epoch} meanwhile: a higher one is needed", from.id), now);
-                self.succession.backoff_until = now.mono;
+                self.election.succession.backoff_until = now.mono;
             } else {
                 let refusal = Refusal { reason: RefuseReason::Promised, remaining: Duration::ZERO };
                 self.refuse(addr, epoch, Round(0), refusal);
@@ -383,6 +388,6 @@ impl Leadership {
     }
 
     pub(super) fn keeps(&self, rule: Rule) -> bool {
-        self.rules.keep(rule)
+        self.settings.rules.keep(rule)
     }
 }

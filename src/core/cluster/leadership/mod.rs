@@ -125,21 +125,48 @@ enum AfterPersist {
 #[cfg_attr(feature = "testing", derive(Clone))]
 pub struct Leadership {
     me: Process,
-    voting: Voting,
-    timing: LeaseTiming,
-    rules: Rules,
+    settings: LeadershipSettings,
     role: Role,
     acceptor: Acceptor,
     founding: FoundingMachine,
     tiebreaker: Tiebreaker,
-    blobs: Blobs,
+    storage: Storage,
+    members: Members,
+    election: Election,
+    outputs: Outputs,
+}
+
+/// The settings that this machine uses.
+#[derive(Debug, Clone)]
+struct LeadershipSettings {
+    voting: Voting,
+    timing: LeaseTiming,
+    rules: Rules,
+}
+
+/// The other members and their processes.
+#[derive(Debug)]
+#[cfg_attr(feature = "testing", derive(Clone, Hash))]
+struct Members {
     peers: Peers,
     processes: Processes,
+}
+
+/// Who leads, who may lead next, and which epochs are released.
+#[derive(Debug)]
+#[cfg_attr(feature = "testing", derive(Clone, Hash))]
+struct Election {
     leader: KnownLeader,
     succession: Succession,
     releases: Releases,
+}
+
+/// What waits for large values and for the own disk.
+#[derive(Debug)]
+#[cfg_attr(feature = "testing", derive(Clone, Hash))]
+struct Storage {
+    blobs: Blobs,
     disk: Disk,
-    outputs: Outputs,
 }
 
 impl Leadership {
@@ -153,20 +180,22 @@ impl Leadership {
         let disk = Disk::new(durable.commits);
         let mut machine = Self {
             me,
-            voting: Voting::new(settings),
-            timing: settings.timing.lease.clone(),
-            rules,
+            settings: LeadershipSettings {
+                voting: Voting::new(settings),
+                timing: settings.timing.lease.clone(),
+                rules,
+            },
             role: Role::Follower,
             acceptor: Acceptor::new(durable, settings.timing.lease.grant, rules, now.mono).of(settings.role),
             founding,
             tiebreaker: Tiebreaker::new(settings),
-            blobs: Blobs::default(),
-            peers: Peers::default(),
-            processes: Processes::default(),
-            leader: KnownLeader::default(),
-            succession: Succession::new(rng, now),
-            releases: Releases::default(),
-            disk,
+            storage: Storage { blobs: Blobs::default(), disk },
+            members: Members { peers: Peers::default(), processes: Processes::default() },
+            election: Election {
+                leader: KnownLeader::default(),
+                succession: Succession::new(rng, now),
+                releases: Releases::default(),
+            },
             outputs: Outputs::new(last_round),
         };
         machine.begin_founding(now);
@@ -179,7 +208,7 @@ impl Leadership {
     /// Replaces the members by those that membership knows now.
     pub fn handle_members(&mut self, peers: BTreeMap<MemberId, Peer>, now: Now) {
         self.note_voters(now);
-        self.peers.replace(peers, now.mono);
+        self.members.peers.replace(peers, now.mono);
         self.forget_withdrawals_of_the_past();
         self.note_voters(now);
         self.advance(now);
@@ -187,7 +216,7 @@ impl Leadership {
 
     /// The changes of this ticket are on disk.
     pub fn handle_persisted(&mut self, ticket: Ticket, now: Now) {
-        for after in self.disk.finish(ticket) {
+        for after in self.storage.disk.finish(ticket) {
             self.handle_after(after, now);
         }
         self.advance(now);
@@ -220,7 +249,7 @@ impl Leadership {
 
     /// Hands the leadership to the next candidate, if this agent leads. With `leaving`, it never claims again.
     pub fn step_down(&mut self, why: &str, leaving: bool, now: Now) {
-        self.succession.retired |= leaving;
+        self.election.succession.retired |= leaving;
         if leaving && !matches!(self.role, Role::Leading(_)) {
             // Releases an unfinished claim, if there is one. Never the epoch of the present leader, nor an earlier one
             // of this agent whose runs may still be ending (R16).
@@ -244,8 +273,9 @@ impl Leadership {
     /// The runs of an epoch that this agent has lost have ended, so the present leader need not wait for them (R16).
     pub fn runs_ended(&mut self, epoch: Epoch, now: Now) {
         let leads = matches!(&self.role, Role::Leading(leading) if leading.epoch() >= epoch);
-        if !leads && epoch > Epoch(0) && epoch <= self.acceptor.highest() && self.releases.lost == Some(epoch) {
-            self.releases.lost = None;
+        if !leads && epoch > Epoch(0) && epoch <= self.acceptor.highest() && self.election.releases.lost == Some(epoch)
+        {
+            self.election.releases.lost = None;
             self.send_release_of(epoch, self.successor(), false, now);
         }
         self.advance(now);
@@ -274,9 +304,9 @@ impl Leadership {
             self.founding.poll_timeout(),
             self.poll_claim_timeout(),
             self.poll_lead_timeout(),
-            self.releases.poll_timeout(),
+            self.election.releases.poll_timeout(),
             self.poll_follow_timeout(),
-            self.blobs.poll_timeout(),
+            self.storage.blobs.poll_timeout(),
             self.poll_tiebreaker_timeout(),
             self.poll_disk_timeout(),
             self.outputs.poll_alarm_timeout(),
@@ -284,7 +314,7 @@ impl Leadership {
     }
 
     fn poll_follow_timeout(&self) -> Option<(Duration, &'static str)> {
-        self.leader.id.as_ref()?;
+        self.election.leader.id.as_ref()?;
         (!matches!(self.role, Role::Leading(_))).then(|| (self.acceptor.lease_until(), "lease of the leader ends"))
     }
 

@@ -93,7 +93,7 @@ impl Leadership {
             self.refuse_jump(addr, epoch, round);
         }
         let from = header.from.id.clone();
-        let text = self.processes.note_odd(&from, now.mono).then(|| {
+        let text = self.members.processes.note_odd(&from, now.mono).then(|| {
             format!(
                 "{from} ({addr}) sent an impossible number ({number}): the message is ignored and does no harm. If \
                  this continues, that agent's data directory is damaged or belongs to another cluster: stop the agent, \

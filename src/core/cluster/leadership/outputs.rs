@@ -117,7 +117,7 @@ impl Leadership {
         }
         if changes.is_empty() {
             // There is nothing new to store, but the changes that are repeated may not be on disk yet.
-            if let Some(newest) = self.disk.after_newest() {
+            if let Some(newest) = self.storage.disk.after_newest() {
                 newest.extend(after);
             } else {
                 for after in after {
@@ -126,13 +126,13 @@ impl Leadership {
             }
             return;
         }
-        let ticket = self.disk.request(after, now);
+        let ticket = self.storage.disk.request(after, now);
         self.output(Output::Persist { ticket, changes });
     }
 
     /// R2 and R4: every step waits, unless the simulator has removed the rule.
     pub(super) fn must_wait(&self, after: &AfterPersist) -> bool {
-        self.rules.keep(match after {
+        self.settings.rules.keep(match after {
             AfterPersist::Promised(_) | AfterPersist::Grant { .. } => Rule::PromiseIsDurable,
             AfterPersist::Claim(_) => Rule::OwnPromiseFirst,
             AfterPersist::Ack { .. } | AfterPersist::OwnAck { .. } | AfterPersist::CaughtUp { .. } => {
@@ -173,7 +173,7 @@ impl Leadership {
             cluster: self.acceptor.durable.cluster,
             from: self.me.clone(),
             voters: self.acceptor.voters_stamp(),
-            commits: self.disk.commits,
+            commits: self.storage.disk.commits,
         }
     }
 

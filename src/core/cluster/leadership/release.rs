@@ -131,7 +131,7 @@ impl Leadership {
     /// Gives the lease up while runs may still be ending. This process never leads again. The others need not wait for
     /// the lease. `runs_ended` follows when nothing runs.
     pub fn end_lease(&mut self, why: &str, now: Now) {
-        self.succession.retired = true;
+        self.election.succession.retired = true;
         match &self.role {
             Role::Leading(leading) => {
                 let (epoch, holder) = (leading.epoch(), self.me.clone());
@@ -148,7 +148,7 @@ impl Leadership {
 
     pub(super) fn send_release_of(&mut self, epoch: Epoch, successor: Option<MemberId>, leaving: bool, now: Now) {
         let holder = self.me.clone();
-        self.releases.note(epoch, &holder.id);
+        self.election.releases.note(epoch, &holder.id);
         self.acceptor.release(epoch, &holder, now.mono);
         if leaving {
             self.withdraw(&holder, None);
@@ -169,20 +169,20 @@ impl Leadership {
     }
 
     fn begin_releasing(&mut self, body: Body, now: Now) {
-        self.releases.sending = Some(Releasing { body, next: now.mono, left: RELEASES });
+        self.election.releases.sending = Some(Releasing { body, next: now.mono, left: RELEASES });
         self.repeat_release(now);
     }
 
     pub(super) fn repeat_release(&mut self, now: Now) {
-        let Some(releasing) = &mut self.releases.sending else { return };
+        let Some(releasing) = &mut self.election.releases.sending else { return };
         if now.mono < releasing.next {
             return;
         }
         releasing.left -= 1;
-        releasing.next = now.mono + self.timing.retry;
+        releasing.next = now.mono + self.settings.timing.retry;
         let body = releasing.body.clone();
         if releasing.left == 0 {
-            self.releases.sending = None;
+            self.election.releases.sending = None;
         }
         for addr in self.reachable() {
             self.send(addr, body.clone());
@@ -202,7 +202,7 @@ impl Leadership {
             return;
         }
         let leads = matches!(&self.role, Role::Leading(leading) if leading.is_active());
-        if self.releases.note(epoch, &holder.id) && leads {
+        if self.election.releases.note(epoch, &holder.id) && leads {
             self.event(Event::Released { epoch, by: holder.id.clone() });
         }
         let how = match (leaving, &successor) {
@@ -210,7 +210,7 @@ impl Leadership {
             (true, Some(_)) => "it was stopped and handed over",
             (false, _) => "it handed over",
         };
-        if leaving && !self.processes.is_past(holder) {
+        if leaving && !self.members.processes.is_past(holder) {
             self.withdraw(holder, None);
         }
         let body = Body::Release { epoch, holder: holder.clone(), successor: successor.clone(), leaving };
@@ -219,10 +219,10 @@ impl Leadership {
         }
         if let Some(successor) = successor {
             if !leaving {
-                self.withdraw(holder, Some(now.mono + self.timing.settle));
+                self.withdraw(holder, Some(now.mono + self.settings.timing.settle));
             }
             if successor == self.me.id {
-                self.succession.backoff_until = now.mono;
+                self.election.succession.backoff_until = now.mono;
             }
             self.hold_back_for(successor, now);
         }
@@ -233,7 +233,7 @@ impl Leadership {
         if holder.id != self.me.id {
             let body = Body::LeaseEnded { epoch, holder: holder.clone(), dead };
             let how = if dead { PROCESS_ENDED } else { "it gave its lease up" };
-            if !self.processes.is_past(holder) {
+            if !self.members.processes.is_past(holder) {
                 self.withdraw(holder, None);
             }
             self.end_lease_of(epoch, holder, body, how, now);
@@ -245,10 +245,10 @@ impl Leadership {
         if !self.acceptor.release(epoch, holder, now.mono) {
             return false;
         }
-        self.releases.heard = Some(said);
-        self.releases.last = Some((holder.id.clone(), how));
-        let known = !self.processes.is_past(holder);
-        if how == PROCESS_ENDED && known && self.processes.is_newest(holder) {
+        self.election.releases.heard = Some(said);
+        self.election.releases.last = Some((holder.id.clone(), how));
+        let known = !self.members.processes.is_past(holder);
+        if how == PROCESS_ENDED && known && self.members.processes.is_newest(holder) {
             self.event(Event::ProcessEnded { id: holder.id.clone() });
         }
         true
@@ -257,7 +257,7 @@ impl Leadership {
     /// A voter refuses because it has missed a release that this agent knows. This agent passes the release on, once in
     /// a pre-claim, and asks again at once. The datagrams of a guardian do not reach all voters at the same moment.
     pub(super) fn pass_release_on(&mut self, addr: SocketAddr, from: &Process, promised: Epoch) -> bool {
-        let Some(known) = self.releases.that_ended(promised).cloned() else { return false };
+        let Some(known) = self.election.releases.that_ended(promised).cloned() else { return false };
         let Role::PreClaiming(asking) = &mut self.role else { return false };
         if !asking.told.insert(from.id.clone()) {
             return false;

@@ -54,7 +54,7 @@ impl Leadership {
             return;
         }
         let length = self.shortest_window(leading, now);
-        if self.voting.mode == LeadershipMode::Alive {
+        if self.settings.voting.mode == LeadershipMode::Alive {
             let quorum = self.quorum();
             if let Role::Leading(leading) = &mut self.role {
                 leading.voters.quorum = quorum;
@@ -62,7 +62,7 @@ impl Leadership {
         }
         let mut receivers = self.everyone();
         let round = if first { self.outputs.next_round() } else { Round(0) };
-        let (renew, retry) = (self.timing.renew, self.timing.retry);
+        let (renew, retry) = (self.settings.timing.renew, self.settings.timing.retry);
         let Role::Leading(leading) = &mut self.role else { return };
         if first {
             leading.renewals.round = round;
@@ -80,7 +80,7 @@ impl Leadership {
             receivers.retain(|(id, _)| leading.renewals.unanswered.contains(id));
         }
         // This agent is a grantor as well, and extends its own grant with each round.
-        self.acceptor.extend(self.timing.grant, now.mono);
+        self.acceptor.extend(self.settings.timing.grant, now.mono);
         for (_, addr) in receivers {
             self.send(addr, body.clone());
         }
@@ -90,7 +90,8 @@ impl Leadership {
     pub(super) fn handle_renewed(&mut self, from: &Process, body: &Body, now: Now) {
         let Body::Renewed { epoch, round, lease_ms, clock_ms, applied } = *body else { return };
         self.note_follower(from, now);
-        let (counts_from_sending, retry) = (self.rules.keep(Rule::CountFromSending), self.timing.retry);
+        let (counts_from_sending, retry) =
+            (self.settings.rules.keep(Rule::CountFromSending), self.settings.timing.retry);
         let Role::Leading(leading) = &mut self.role else { return };
         if leading.epoch != epoch {
             return;
@@ -140,21 +141,23 @@ impl Leadership {
     fn shortest_window(&self, leading: &Leading, now: Now) -> Duration {
         let next = leading.voters.next_quorum.as_ref().and_then(|quorum| self.window_of(quorum, now));
         // Nobody could keep a window that is shorter than two retries.
-        let next = next.map(|window| window.lease.length()).filter(|length| *length >= self.timing.retry * 2);
+        let next = next.map(|window| window.lease.length()).filter(|length| *length >= self.settings.timing.retry * 2);
         leading.lease.length().min(next.unwrap_or(Duration::MAX))
     }
 
     /// The window that this quorum has granted with its answers so far.
     pub(super) fn window_of(&self, quorum: &Quorum, now: Now) -> Option<Window> {
         let Role::Leading(leading) = &self.role else { return None };
-        let own = leading.renewals.rounds.newest().map(|sent| (sent, self.timing.grant));
+        let own = leading.renewals.rounds.newest().map(|sent| (sent, self.settings.timing.grant));
         quorum.reached_by(|voter| {
             let answered = if voter.id == self.me.id {
                 own
             } else {
                 leading.followers.get(&voter.id).filter(|f| f.instance == voter.instance).and_then(|f| f.answered)
             };
-            answered.map(|(sent, d)| Window::new(Lease::new(leading.epoch, sent, holder_length(d, self.rules)), now))
+            answered.map(|(sent, d)| {
+                Window::new(Lease::new(leading.epoch, sent, holder_length(d, self.settings.rules)), now)
+            })
         })
     }
 

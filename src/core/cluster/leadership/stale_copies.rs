@@ -150,11 +150,16 @@ impl Directory {
 impl Leadership {
     /// Whether the sender is the only process on the newest copy of its data directory. If not, it is told to stop.
     pub(super) fn is_on_newest_copy(&mut self, addr: SocketAddr, header: &Header, body: &Body, now: Now) -> bool {
-        if !self.rules.keep(Rule::OldCopies) {
+        if !self.settings.rules.keep(Rule::OldCopies) {
             return true;
         }
         let Process { ref id, instance, boot } = header.from;
-        let verdict = self.processes.directories.judge(header, is_death_notice(body), self.timing.grant, now.mono);
+        let verdict = self.members.processes.directories.judge(
+            header,
+            is_death_notice(body),
+            self.settings.timing.grant,
+            now.mono,
+        );
         let (known, text) = match verdict {
             SenderStatus::Fine => {
                 self.clear_alarm_about(ALARM, id);
@@ -198,7 +203,7 @@ impl Leadership {
         now: Now,
     ) {
         let meant = instance == self.me.instance && boot == self.me.boot;
-        let started = self.disk.commits.started;
+        let started = self.storage.disk.commits.started;
         if !meant || (known != 0 && known < started) {
             return;
         }

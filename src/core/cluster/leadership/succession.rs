@@ -96,11 +96,11 @@ impl Leadership {
     /// Voters that may lead now, lowest id first (the Omega rule), without witnesses. Those that recently gave the
     /// leadership up count only when there is no other candidate.
     pub(super) fn candidates(&self) -> Vec<&MemberId> {
-        let willing = self.candidates_but(|id| self.succession.withdrawn.contains_key(id));
+        let willing = self.candidates_but(|id| self.election.succession.withdrawn.contains_key(id));
         if !willing.is_empty() {
             return willing;
         }
-        self.candidates_but(|id| self.succession.withdrawn.get(id).is_some_and(|w| w.until.is_none()))
+        self.candidates_but(|id| self.election.succession.withdrawn.get(id).is_some_and(|w| w.until.is_none()))
     }
 
     fn candidates_but(&self, excluded: impl Fn(&MemberId) -> bool) -> Vec<&MemberId> {
@@ -112,7 +112,7 @@ impl Leadership {
             if *id == self.me.id {
                 return true;
             }
-            match self.peers.get(id).map(|p| p.state) {
+            match self.members.peers.get(id).map(|p| p.state) {
                 Some(MemberState::Alive) => true,
                 // Its lease has ended here and it does not answer probes. No need to wait until it is declared down.
                 Some(MemberState::Suspect) => last_holder != Some(id),
@@ -128,26 +128,32 @@ impl Leadership {
     /// When this agent may claim, if nothing else happens. `None`: not before something changes.
     pub(super) fn earliest_attempt(&self) -> Option<Duration> {
         let may_lead = self.may_ever_lead(&self.me.id);
-        if !self.is_formed() || !self.is_voter() || self.succession.retired || self.disk.is_full() || !may_lead {
+        if !self.is_formed()
+            || !self.is_voter()
+            || self.election.succession.retired
+            || self.storage.disk.is_full()
+            || !may_lead
+        {
             return None;
         }
         let silent = self.silent_leader().filter(|_| self.keeps(Rule::SkipSilentLeader));
         let mut line = self.candidates().into_iter().filter(|id| Some(*id) != silent);
         let Some(rank) = line.position(|id| *id == self.me.id) else {
-            return self.succession.withdrawn.get(&self.me.id).and_then(|w| w.until);
+            return self.election.succession.withdrawn.get(&self.me.id).and_then(|w| w.until);
         };
-        let base = self.acceptor.lease_until().max(self.acceptor.quiet_until()).max(self.succession.backoff_until);
+        let base =
+            self.acceptor.lease_until().max(self.acceptor.quiet_until()).max(self.election.succession.backoff_until);
         // A live member may not reach a majority. If the lowest id does not succeed, the next one tries after a while.
         let patience = if rank == 0 {
             Duration::ZERO
-        } else if self.voting.mode == LeadershipMode::Alive {
+        } else if self.settings.voting.mode == LeadershipMode::Alive {
             return None;
         } else {
-            let since = self.succession.leaderless_since.unwrap_or(base);
+            let since = self.election.succession.leaderless_since.unwrap_or(base);
             let turn = u32::try_from(rank).unwrap_or(u32::MAX);
-            (since + self.timing.grant * 2 * turn).saturating_sub(base)
+            (since + self.settings.timing.grant * 2 * turn).saturating_sub(base)
         };
-        let hold = match &self.succession.named {
+        let hold = match &self.election.succession.named {
             Some((id, _)) if *id == self.me.id => return Some(base),
             Some((_, until)) => *until,
             None => Duration::ZERO,
@@ -157,14 +163,14 @@ impl Leadership {
 
     /// Why a new leader was needed, for people.
     pub(super) fn why_claim(&self) -> String {
-        if self.succession.is_named(&self.me.id) {
+        if self.election.succession.is_named(&self.me.id) {
             return "leadership was handed to it".to_owned();
         }
         let Some(last) = self.acceptor.holder().filter(|p| p.id != self.me.id) else {
             return "no agent leads and it is the lowest id alive".to_owned();
         };
-        match self.peers.get(&last.id).map(|p| p.state) {
-            Some(state) if is_here(state) && self.succession.withdrawn.contains_key(&last.id) => {
+        match self.members.peers.get(&last.id).map(|p| p.state) {
+            Some(state) if is_here(state) && self.election.succession.withdrawn.contains_key(&last.id) => {
                 format!("{} gave leadership up and this is the lowest id alive", last.id)
             }
             Some(MemberState::Alive) => format!("the leader {} did not renew its lease", last.id),
@@ -178,9 +184,9 @@ impl Leadership {
     fn silent_leader(&self) -> Option<&MemberId> {
         let (id, ended) = (&self.acceptor.holder()?.id, self.acceptor.lease_until());
         // An agent that noticed the end late was paused itself, perhaps together with the leader.
-        let was_running = self.succession.leaderless_since? < ended + self.timing.retry;
-        let has_returned = self.peers.get(id)?.alive_since + self.timing.grant > ended;
-        let has_expired = self.voting.mode == LeadershipMode::Quorum && !self.acceptor.is_ended();
+        let was_running = self.election.succession.leaderless_since? < ended + self.settings.timing.retry;
+        let has_returned = self.members.peers.get(id)?.alive_since + self.settings.timing.grant > ended;
+        let has_expired = self.settings.voting.mode == LeadershipMode::Quorum && !self.acceptor.is_ended();
         (has_expired && was_running && !has_returned && *id != self.me.id).then_some(id)
     }
 
@@ -190,9 +196,9 @@ impl Leadership {
 
     /// Notes the process of a message. A member that gave the leadership up is a candidate again as another process.
     pub(super) fn note_process(&mut self, from: &Process) {
-        self.processes.note(from);
-        if self.succession.withdrawn.get(&from.id).is_some_and(|w| w.boot != from.boot) {
-            self.succession.withdrawn.remove(&from.id);
+        self.members.processes.note(from);
+        if self.election.succession.withdrawn.get(&from.id).is_some_and(|w| w.boot != from.boot) {
+            self.election.succession.withdrawn.remove(&from.id);
         }
         // A removal is only for the process that asked. A member that comes back is a learner like any other.
         if let Role::Leading(leading) = &mut self.role
@@ -204,15 +210,18 @@ impl Leadership {
 
     /// This member is no candidate until `until`, or until it returns as another process.
     pub(super) fn withdraw(&mut self, holder: &Process, until: Option<Duration>) {
-        let generation = self.peers.get(&holder.id).map(|peer| peer.generation).unwrap_or_default();
-        self.succession.withdrawn.insert(holder.id.clone(), Withdrawal { boot: holder.boot, generation, until });
+        let generation = self.members.peers.get(&holder.id).map(|peer| peer.generation).unwrap_or_default();
+        self.election
+            .succession
+            .withdrawn
+            .insert(holder.id.clone(), Withdrawal { boot: holder.boot, generation, until });
     }
 
     /// Members that came back as another process are candidates again. Membership knows of them before they send a
     /// control message, and it tells all members the same.
     pub(super) fn forget_withdrawals_of_the_past(&mut self) {
-        let peers = &self.peers;
-        self.succession.withdrawn.retain(|id, withdrawal| {
+        let peers = &self.members.peers;
+        self.election.succession.withdrawn.retain(|id, withdrawal| {
             let newer = |peer: &Peer| peer.state == MemberState::Alive && peer.generation > withdrawal.generation;
             !peers.get(id).is_some_and(newer)
         });
@@ -220,42 +229,42 @@ impl Leadership {
 
     /// Another agent is about to claim. This agent waits for it, for longer than a claim takes.
     pub(super) fn hold_back_for(&mut self, who: MemberId, now: Now) {
-        self.succession.named = Some((who, now.mono + self.timing.renew * 2));
+        self.election.succession.named = Some((who, now.mono + self.settings.timing.renew * 2));
     }
 
     /// Notes when a lease ends, and which members failed as leaders although they are alive: their disk may be slow. Like
     /// those that die often, they wait longer for the leadership.
     pub(super) fn watch_lease(&mut self, now: Now) {
         let runs = self.acceptor.lease_until() > now.mono;
-        let ran_out = !runs && self.succession.leaderless_since.is_none() && !self.acceptor.is_ended();
+        let ran_out = !runs && self.election.succession.leaderless_since.is_none() && !self.acceptor.is_ended();
         let holder = self.acceptor.holder().filter(|_| ran_out).map(|holder| holder.id.clone());
-        let late = self.succession.watch(runs, now.mono);
+        let late = self.election.succession.watch(runs, now.mono);
         for id in [holder, late].into_iter().flatten() {
-            if self.peers.get(&id).is_some_and(|peer| peer.state == MemberState::Alive) {
-                self.peers.note_failure(&id, now.mono);
+            if self.members.peers.get(&id).is_some_and(|peer| peer.state == MemberState::Alive) {
+                self.members.peers.note_failure(&id, now.mono);
             }
         }
     }
 
     /// Leaves the leadership to others for a while. In mode `alive` no other agent would lead then.
     pub(super) fn step_back(&mut self, now: Now) {
-        if self.voting.mode == LeadershipMode::Quorum {
+        if self.settings.voting.mode == LeadershipMode::Quorum {
             let me = self.me.clone();
-            let pause = self.timing.settle.max(self.timing.grant * 4);
+            let pause = self.settings.timing.settle.max(self.settings.timing.grant * 4);
             self.withdraw(&me, Some(now.mono + pause));
         }
     }
 
     /// The next leader, if this agent has left the leadership to others.
     pub(super) fn successor(&self) -> Option<MemberId> {
-        self.succession.withdrawn.get(&self.me.id)?;
+        self.election.succession.withdrawn.get(&self.me.id)?;
         self.first_in_line().filter(|id| *id != self.me.id)
     }
 
     /// This agent does not claim for `wait` and a random part of a renewal interval, so that two claimants do not
     /// collide for ever.
     pub(super) fn back_off(&mut self, wait: Duration, now: Now) {
-        let jitter = self.timing.renew.mul_f64(self.succession.rng.random_range(0.0..1.0));
-        self.succession.backoff_until = now.mono + wait + jitter;
+        let jitter = self.settings.timing.renew.mul_f64(self.election.succession.rng.random_range(0.0..1.0));
+        self.election.succession.backoff_until = now.mono + wait + jitter;
     }
 }

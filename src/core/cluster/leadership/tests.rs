@@ -361,11 +361,11 @@ fn a_leader_whose_disk_hangs_lets_another_agent_lead() {
     assert!(leader.lease(now).is_some());
     let entry = Put { key: "k".to_owned(), value: Some(Value::Inline(vec![1])) };
     assert!(leader.propose(&[entry], now).is_some());
-    let later = at(Duration::from_millis(500) + leader.timing.grant);
+    let later = at(Duration::from_millis(500) + leader.settings.timing.grant);
     leader.handle_timeout(later);
     assert!(leader.lease(later).is_none());
     assert_eq!(leader.first_in_line(), Some(id("a2")));
-    let settled = at(later.mono + leader.timing.settle);
+    let settled = at(later.mono + leader.settings.timing.settle);
     leader.handle_timeout(settled);
     assert_eq!(leader.first_in_line(), Some(id("a1")), "it may try again");
 }

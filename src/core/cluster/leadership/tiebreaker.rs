@@ -152,7 +152,7 @@ impl Leadership {
                     Purpose::Take => {
                         // A first time is normal. After that, the reads may come from an old cache.
                         let before = self.tiebreaker.refused.replace(now.mono);
-                        if before.is_some_and(|at| now.mono < at + self.timing.renew * 2) {
+                        if before.is_some_and(|at| now.mono < at + self.settings.timing.renew * 2) {
                             self.fail_to_ask(purpose, "its reads are older than its changes".to_owned(), now);
                         }
                     }
@@ -196,7 +196,7 @@ impl Leadership {
 
     /// Does everything that may be due after a change or a timeout.
     pub(super) fn advance_tiebreaker(&mut self, now: Now) {
-        if self.voting.mode != LeadershipMode::Quorum || !self.is_formed() {
+        if self.settings.voting.mode != LeadershipMode::Quorum || !self.is_formed() {
             return;
         }
         self.agree_on_use(now);
@@ -217,7 +217,7 @@ impl Leadership {
         let Some((purpose, request)) = next else { return };
         let id = self.tiebreaker.next_id;
         self.tiebreaker.next_id += 1;
-        self.tiebreaker.asked = Some(Asked { id, purpose, until: now.mono + self.timing.grant * ANSWER });
+        self.tiebreaker.asked = Some(Asked { id, purpose, until: now.mono + self.settings.timing.grant * ANSWER });
         self.output(Output::Ask { id, request });
     }
 
@@ -227,7 +227,7 @@ impl Leadership {
             return None;
         }
         let again = known.as_ref().map(|known| known.at + self.refresh());
-        let retry = failed.as_ref().map(|failed| failed.at + self.timing.grant * ANSWER);
+        let retry = failed.as_ref().map(|failed| failed.at + self.settings.timing.grant * ANSWER);
         let next = asked.as_ref().map(|asked| asked.until).or(again.max(retry))?;
         Some((next, "ask the witness"))
     }
@@ -236,7 +236,8 @@ impl Leadership {
     fn agree_on_use(&mut self, now: Now) {
         let Role::Leading(leading) = &self.role else { return };
         // An older voter does not know the special rules for changing the voters.
-        let knows = |v: &Voter| v.id == self.me.id || self.peers.get(&v.id).is_some_and(|peer| peer.has_tiebreaker);
+        let knows =
+            |v: &Voter| v.id == self.me.id || self.members.peers.get(&v.id).is_some_and(|peer| peer.has_tiebreaker);
         let used = self.is_tiebreaker_in_use();
         let fits = self.voters().len() <= 2 && (used || self.voters().iter().all(knows));
         let wanted = self.tiebreaker.configured && fits;
@@ -266,7 +267,7 @@ impl Leadership {
 
     fn next_request(&self, now: Now) -> Option<(Purpose, Request)> {
         let aim = self.aim(now);
-        let (urgent, calm) = (self.timing.renew, self.timing.grant * ANSWER);
+        let (urgent, calm) = (self.settings.timing.renew, self.settings.timing.grant * ANSWER);
         let pause = if aim == Some(Purpose::Take) { urgent } else { calm };
         if self.tiebreaker.failed.as_ref().is_some_and(|failed| now.mono < failed.at + pause) {
             return None;
@@ -288,10 +289,10 @@ impl Leadership {
     /// will change soon, and a voter that knows the newest index can take it with a single request.
     fn refresh(&self) -> Duration {
         let rests = !self.is_tiebreaker_in_use() || self.names_all();
-        if self.succession.retired && self.leader_needs_me() {
-            return self.timing.renew; // This agent stops as soon as the register names its successor.
+        if self.election.succession.retired && self.leader_needs_me() {
+            return self.settings.timing.renew; // This agent stops as soon as the register names its successor.
         }
-        self.timing.grant * if rests { REFRESH } else { ANSWER }
+        self.settings.timing.grant * if rests { REFRESH } else { ANSWER }
     }
 
     fn names_all(&self) -> bool {
@@ -304,7 +305,9 @@ impl Leadership {
     /// Whether the other agent leads and the register does not name it yet, so that it cannot continue alone.
     fn leader_needs_me(&self) -> bool {
         let generation = self.generation();
-        let Some(leader) = self.leader.id.as_ref().filter(|leader| **leader != self.me.id) else { return false };
+        let Some(leader) = self.election.leader.id.as_ref().filter(|leader| **leader != self.me.id) else {
+            return false;
+        };
         let named = self.tiebreaker.known.as_ref().is_some_and(|known| {
             matches!(&known.found, Found::Record(record) if Some(record.generation) == generation
                 && record.members.iter().any(|voter| voter.id == *leader))
@@ -329,7 +332,7 @@ impl Leadership {
     /// The change that the register needs now; `None`: no change.
     fn aim(&self, now: Now) -> Option<Purpose> {
         let voters = self.voters();
-        if !self.is_tiebreaker_in_use() || voters.len() > 2 || !self.is_voter() || self.disk.is_full() {
+        if !self.is_tiebreaker_in_use() || voters.len() > 2 || !self.is_voter() || self.storage.disk.is_full() {
             return None;
         }
         if self.tiebreaker.alone && self.keeps(Rule::AloneEnds) {
@@ -337,7 +340,7 @@ impl Leadership {
         }
         let take = match &self.role {
             Role::Leading(leading) => {
-                let silent = voters.len() == 2 && leading.lacks_the_other(self.timing.grant, now);
+                let silent = voters.len() == 2 && leading.lacks_the_other(self.settings.timing.grant, now);
                 // A register that this agent may not take must name it first.
                 let may = self.tiebreaker.known.as_ref().is_none_or(|known| self.may_take(&known.found));
                 silent || may && leading.is_settled() && self.wanted_pair(now).is_some()
@@ -345,9 +348,12 @@ impl Leadership {
             // K2: the voter of this agent would promise itself that epoch.
             Role::PreClaiming(asking) => {
                 let may = self.acceptor.would_promise(asking.epoch, &self.me, now.mono).is_ok();
-                may && (asking.is_unanswered(self.timing.retry, now) || asking.no.is_empty() && self.is_alone_here())
+                may && (asking.is_unanswered(self.settings.timing.retry, now)
+                    || asking.no.is_empty() && self.is_alone_here())
             }
-            Role::Claiming(claiming) => claiming.is_unanswered(self.timing.retry, self.timing.grant, now),
+            Role::Claiming(claiming) => {
+                claiming.is_unanswered(self.settings.timing.retry, self.settings.timing.grant, now)
+            }
             Role::Follower => !self.keeps(Rule::TakeWaits) && !self.tiebreaker.alone,
         };
         if take {
@@ -359,7 +365,8 @@ impl Leadership {
     /// Whether membership says that the other voter is not alive, so that nobody waits for its answer. This only
     /// decides when to ask; safety does not depend on it.
     fn is_alone_here(&self) -> bool {
-        let away = |voter: &Voter| self.peers.get(&voter.id).is_none_or(|peer| peer.state != MemberState::Alive);
+        let away =
+            |voter: &Voter| self.members.peers.get(&voter.id).is_none_or(|peer| peer.state != MemberState::Alive);
         self.voters().iter().all(|voter| voter.id == self.me.id || away(voter))
     }
 
@@ -390,7 +397,7 @@ impl Leadership {
 
     fn has_everything(&self, voter: &Voter, now: Now) -> bool {
         let Role::Leading(leading) = &self.role else { return false };
-        leading.is_caught_up(&voter.id, voter.instance, self.timing.grant, now) || !self.keeps(Rule::CopyFirst)
+        leading.is_caught_up(&voter.id, voter.instance, self.settings.timing.grant, now) || !self.keeps(Rule::CopyFirst)
     }
 
     /// K4 and K5: a leader that is alone decides together with the other voter again, as soon as this causes no delay.
@@ -402,7 +409,8 @@ impl Leadership {
         let voters = Voters(self.voters().to_vec());
         let Some(other) = voters.0.iter().find(|voter| voter.id != self.me.id) else { return };
         // Under load the other voter is always a few writes behind. From now on these writes wait for it.
-        let ready = leading.is_nearly_caught_up(other, self.timing.grant, now) && self.wanted_pair(now).is_none();
+        let ready =
+            leading.is_nearly_caught_up(other, self.settings.timing.grant, now) && self.wanted_pair(now).is_none();
         let both = Quorum::majority(&voters);
         let covered = self.is_window_covered_by(&both, now) || !self.keeps(Rule::WindowFirst);
         let Role::Leading(leading) = &mut self.role else { return };
@@ -411,7 +419,7 @@ impl Leadership {
             return; // The next renewals extend the coverage.
         }
         leading.set_next_quorum(None);
-        if self.rules.keep(Rule::AloneEnds) {
+        if self.settings.rules.keep(Rule::AloneEnds) {
             leading.set_quorum(both);
             self.tiebreaker.alone = false;
             let other = other.id.clone();
@@ -440,11 +448,11 @@ impl Leadership {
                 // The register says that this agent has every acknowledged write (K3). What has come from the other one
                 // may be only a part.
                 claiming.merged = self.acceptor.registers().clone();
-                registers::bury(&mut claiming.merged, self.rules);
+                registers::bury(&mut claiming.merged, self.settings.rules);
                 claiming.answers.retain(|id, _| *id == self.me.id);
                 self.check_won(now);
             }
-            Role::Follower => self.succession.backoff_until = now.mono,
+            Role::Follower => self.election.succession.backoff_until = now.mono,
         }
     }
 

@@ -22,22 +22,22 @@ impl Leadership {
 
     /// The known releases: each epoch with the agent that released it and has no runs of it left.
     pub fn released(&self) -> &Released {
-        &self.releases.known
+        &self.election.releases.known
     }
 
     /// The known leaderships, with the time when this agent first heard of them.
     pub fn leaderships(&self) -> &Leaderships {
-        &self.leader.leaderships
+        &self.election.leader.leaderships
     }
 
     /// The member that released a lease last, and how its leadership ended. For people.
     pub fn last_release(&self) -> Option<&(MemberId, &'static str)> {
-        self.releases.last.as_ref()
+        self.election.releases.last.as_ref()
     }
 
     /// The holder of a live lease, as far as this agent knows.
     pub fn leader(&self) -> Option<&MemberId> {
-        self.leader.id.as_ref()
+        self.election.leader.id.as_ref()
     }
 
     /// Highest epoch seen.
@@ -47,7 +47,7 @@ impl Leadership {
 
     /// The voters as this agent knows them.
     pub fn voters(&self) -> Cow<'_, [Voter]> {
-        match self.voting.mode {
+        match self.settings.voting.mode {
             LeadershipMode::Quorum => {
                 self.acceptor.voters().map_or(Cow::default(), |(_, voters)| Cow::Borrowed(voters.0.as_slice()))
             }

@@ -54,7 +54,7 @@ impl Leadership {
 
     /// Makes one step towards the best voter set for the present members, if all earlier writes are committed.
     pub(super) fn change_voters(&mut self, now: Now) {
-        if self.voting.mode == LeadershipMode::Alive {
+        if self.settings.voting.mode == LeadershipMode::Alive {
             return;
         }
         let Role::Leading(leading) = &self.role else { return };
@@ -111,7 +111,7 @@ impl Leadership {
             pair.sort();
             return Some(Voters(pair));
         };
-        let replaced = self.is_replaced(other, now) && !leading.hears(other, self.timing.grant * 2, now);
+        let replaced = self.is_replaced(other, now) && !leading.hears(other, self.settings.timing.grant * 2, now);
         let leaves = leading.voters.leavers.contains_key(&other.id);
         let goes = replaced || leaves || ready.is_some() && self.is_dead(other, now);
         goes.then(|| Voters(vec![me.clone()]))
@@ -122,12 +122,13 @@ impl Leadership {
     /// restarts. So the voter keeps its vote as long as any voter that does not answer.
     fn is_replaced(&self, voter: &Voter, now: Now) -> bool {
         let replaced = |peer: &Peer| peer.state == MemberState::Alive && peer.instance != voter.instance;
-        self.peers.get(&voter.id).is_some_and(replaced) && (self.peers.is_succeeded(voter) || self.is_dead(voter, now))
+        self.members.peers.get(&voter.id).is_some_and(replaced)
+            && (self.members.peers.is_succeeded(voter) || self.is_dead(voter, now))
     }
 
     /// R18: the change is committed by both majorities; from now on the new set alone decides.
     pub(super) fn handle_committed_change(&mut self, _seq: Seq) {
-        let quorum = match (&self.role, self.voting.mode) {
+        let quorum = match (&self.role, self.settings.voting.mode) {
             (Role::Leading(leading), LeadershipMode::Quorum) if leading.has_nothing_pending() => self.quorum(),
             _ => return,
         };
@@ -138,7 +139,7 @@ impl Leadership {
 
     fn is_ready(&self, voter: &Voter, now: Now) -> bool {
         let Role::Leading(leading) = &self.role else { return false };
-        leading.is_caught_up(&voter.id, voter.instance, self.timing.grant, now)
+        leading.is_caught_up(&voter.id, voter.instance, self.settings.timing.grant, now)
     }
 
     fn wanted_voters(&self, old: &Voters, now: Now) -> Option<Voters> {
@@ -147,7 +148,7 @@ impl Leadership {
         let votes = |(id, peer): (&MemberId, &Peer)| {
             old.0.iter().any(|voter| voter.id == *id && voter.instance == peer.instance)
         };
-        if old.0.len() % 2 == 1 && leading.voters.leavers.is_empty() && self.peers.iter().all(votes) {
+        if old.0.len() % 2 == 1 && leading.voters.leavers.is_empty() && self.members.peers.iter().all(votes) {
             return None;
         }
         let with = |voter: Voter| {
@@ -159,7 +160,10 @@ impl Leadership {
         let without = |id: &MemberId| Voters(old.0.iter().filter(|v| v.id != *id).cloned().collect());
         // A known id with a new instance: its disk was lost. The old instance is gone for ever.
         for voter in &old.0 {
-            if self.is_replaced(voter, now) && old.0.len() > 1 && !leading.hears(voter, self.timing.grant * 2, now) {
+            if self.is_replaced(voter, now)
+                && old.0.len() > 1
+                && !leading.hears(voter, self.settings.timing.grant * 2, now)
+            {
                 return Some(without(&voter.id));
             }
         }
@@ -187,15 +191,16 @@ impl Leadership {
 
     fn learners_ready(&self, old: &Voters, now: Now) -> Vec<Voter> {
         let Role::Leading(leading) = &self.role else { return Vec::new() };
-        let stable = self.timing.settle;
+        let stable = self.settings.timing.settle;
         // Once there is a horizon, an agent that knows none could never lead (R22).
         let any = self.acceptor.horizon() == Horizon::default();
-        self.peers
+        self.members
+            .peers
             .iter()
             .filter(|(id, p)| {
                 p.state == MemberState::Alive
                     && !old.0.iter().any(|voter| voter.id == **id)
-                    && !self.succession.withdrawn.contains_key(id)
+                    && !self.election.succession.withdrawn.contains_key(id)
                     && !leading.voters.leavers.contains_key(id)
             })
             .filter(|(_, p)| now.mono >= p.alive_since + stable && (any || p.has_horizon))
@@ -206,12 +211,15 @@ impl Leadership {
 
     /// Notes since when each missing voter is away, also if this process has never seen it.
     pub(super) fn note_voters(&mut self, now: Now) {
-        if let (LeadershipMode::Quorum, Some((_, voters))) = (self.voting.mode, self.acceptor.voters()) {
-            self.peers.note_voters(&voters.0, &self.me.id, now.mono);
+        if let (LeadershipMode::Quorum, Some((_, voters))) = (self.settings.voting.mode, self.acceptor.voters()) {
+            self.members.peers.note_voters(&voters.0, &self.me.id, now.mono);
         }
     }
 
     fn is_dead(&self, voter: &Voter, now: Now) -> bool {
-        self.peers.absent_since(&voter.id).is_some_and(|since| now.mono >= since + self.voting.replace_after)
+        self.members
+            .peers
+            .absent_since(&voter.id)
+            .is_some_and(|since| now.mono >= since + self.settings.voting.replace_after)
     }
 }

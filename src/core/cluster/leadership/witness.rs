@@ -42,7 +42,11 @@ const ALARM: &str = "witnesses";
 impl Leadership {
     /// The role of this member. One that was never seen counts as an agent.
     fn role_of(&self, id: &MemberId) -> AgentRole {
-        if *id == self.me.id { self.voting.role } else { self.peers.get(id).map_or(AgentRole::Agent, |peer| peer.role) }
+        if *id == self.me.id {
+            self.settings.voting.role
+        } else {
+            self.members.peers.get(id).map_or(AgentRole::Agent, |peer| peer.role)
+        }
     }
 
     fn is_witness(&self, id: &MemberId) -> bool {
@@ -51,14 +55,14 @@ impl Leadership {
 
     /// Whether this member can ever lead.
     pub(super) fn may_ever_lead(&self, id: &MemberId) -> bool {
-        !self.is_witness(id) || !self.rules.keep(Rule::WitnessNeverLeads)
+        !self.is_witness(id) || !self.settings.rules.keep(Rule::WitnessNeverLeads)
     }
 
     /// The largest size of a voter set that grows by these learners, before it is made odd. At most `max_voters`, and
     /// so few witnesses that every majority has a voter that can lead.
     pub(super) fn reach(&self, old: &Voters, learners: &[Voter]) -> usize {
         let agents = old.0.iter().chain(learners).filter(|voter| !self.is_witness(&voter.id)).count();
-        (old.0.len() + learners.len()).min(self.voting.max_voters).min((2 * agents).saturating_sub(1))
+        (old.0.len() + learners.len()).min(self.settings.voting.max_voters).min((2 * agents).saturating_sub(1))
     }
 
     /// A voter whose place an agent may take, because there are more witnesses than a set of `target` voters may have.
@@ -104,12 +108,12 @@ impl Leadership {
     /// A witness refuses to found a cluster of witnesses, because nobody could ever lead it. An agent need not check,
     /// because it is a founder itself. All founders must accept, so the refusal of a witness is enough.
     pub(super) fn check_founders(&self, founders: &[Voter]) -> Result<(), String> {
-        let leads = |voter: &Voter| self.peers.get(&voter.id).is_some_and(|peer| peer.role == AgentRole::Agent);
+        let leads = |voter: &Voter| self.members.peers.get(&voter.id).is_some_and(|peer| peer.role == AgentRole::Agent);
         if !self.is_witness(&self.me.id) || founders.iter().any(leads) {
             return Ok(());
         }
         let unknown: Vec<&Voter> =
-            founders.iter().filter(|v| v.id != self.me.id && self.peers.get(&v.id).is_none()).collect();
+            founders.iter().filter(|v| v.id != self.me.id && self.members.peers.get(&v.id).is_none()).collect();
         if unknown.is_empty() {
             return Err(format!(
                 "founding: all {} founders are witnesses ({}), and a witness never leads; start at least one of them without \

@@ -69,7 +69,7 @@ impl Leadership {
         };
         // Short problems are not reported: the leader may be about to write the register.
         let since = *self.tiebreaker.odd_since.get_or_insert(now.mono);
-        if now.mono >= since + self.timing.grant * ANSWER {
+        if now.mono >= since + self.settings.timing.grant * ANSWER {
             let text = format!("the witness in Consul {wrong}; until then the loss of one agent stops all tasks");
             self.alarm(ALARM, text);
         }
@@ -77,7 +77,7 @@ impl Leadership {
 
     /// The other agent uses the register, but this one is not configured for it.
     pub(super) fn tell_of_missing_block(&mut self) {
-        let follows = matches!(self.role, Role::Follower) && self.leader.id.is_some() && self.is_voter();
+        let follows = matches!(self.role, Role::Follower) && self.election.leader.id.is_some() && self.is_voter();
         if !self.is_tiebreaker_in_use() {
             self.clear_alarm(ALARM);
         } else if follows {
