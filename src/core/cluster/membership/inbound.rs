@@ -62,10 +62,10 @@ impl Membership {
     fn check_sender(&mut self, from: SocketAddr, parsed: &Parsed, now: Duration) -> bool {
         let own = self.swim.identity().clone();
         let (Some(src), Some(ours)) = (parsed.header.src.identity(), own.identity()) else { return false };
-        self.join_addresses.handle_answer(from, &src.id);
+        self.maintenance.join_addresses.handle_answer(from, &src.id);
         if parsed.header.src.key() == own.key() {
             self.stats.count("from_ourselves");
-            let alarm = self.conflicts.handle_own_id(ours, src, now);
+            let alarm = self.identities.conflicts.handle_own_id(ours, src, now);
             self.outputs.extend(alarm.map(Output::Event));
             if src.instance == ours.instance {
                 self.consider_later_life(src.generation, src.bump, now);
@@ -85,8 +85,8 @@ impl Membership {
             return false;
         }
         let Some((peer, member)) = self.table.get(&src.id) else { return self.make_room(0, now) };
-        let claim = self.owners.judge(src, member);
-        let alarm = self.conflicts.handle_packet(src, &member.identity, claim == Claim::Refused, now);
+        let claim = self.identities.owners.judge(src, member);
+        let alarm = self.identities.conflicts.handle_packet(src, &member.identity, claim == Claim::Refused, now);
         // The old data directory is gone. Its generations cannot be compared with those of the new one.
         let obsolete = member.identity.instance != src.instance && !table::is_active(member.state);
         let obsolete = (obsolete || claim == Claim::Returned).then(|| peer.clone());
@@ -133,7 +133,7 @@ impl Membership {
     /// Whether a record is about an agent with the id of a voter that answers.
     fn is_refused(&self, peer: &Peer) -> bool {
         let Some(heard) = peer.identity() else { return true };
-        self.table.get(&heard.id).is_some_and(|(_, known)| self.owners.judge(heard, known) == Claim::Refused)
+        self.table.get(&heard.id).is_some_and(|(_, known)| self.identities.owners.judge(heard, known) == Claim::Refused)
     }
 
     fn knows(&self, peer: &Peer) -> bool {
@@ -152,22 +152,22 @@ impl Membership {
     fn consider_later_life(&mut self, generation: Generation, bump: u32, now: Duration) {
         let Some(own) = self.swim.identity().identity() else { return };
         let (ours, our_bump, own) = (own.generation, own.bump, own.clone());
-        if !self.rules.keep(Rule::Adopt) {
+        if !self.settings.rules.keep(Rule::Adopt) {
             return;
         }
         if generation > ours {
-            if let Some(next) = self.renewals.adopt(generation, now) {
+            if let Some(next) = self.identities.renewals.adopt(generation, now) {
                 self.outputs.push_back(Output::AdoptGeneration(next));
             }
-            if self.renewals.is_contested() {
+            if self.identities.renewals.is_contested() {
                 let other = Identity { generation, ..own.clone() };
-                let alarm = self.conflicts.alarm(&own, &other, now);
+                let alarm = self.identities.conflicts.alarm(&own, &other, now);
                 self.outputs.extend(alarm.map(Output::Event));
             }
         } else if generation == ours && (our_bump.saturating_add(1)..BUMP_BELIEVED).contains(&bump) {
-            self.rounds.bump_known = self.rounds.bump_known.max(bump);
+            self.maintenance.rounds.bump_known = self.maintenance.rounds.bump_known.max(bump);
             if !self.timers.is_set(MaintenanceTimer::Renew) {
-                let at = self.renewals.schedule(self.rules.keep(Rule::Backoff), now);
+                let at = self.identities.renewals.schedule(self.settings.rules.keep(Rule::Backoff), now);
                 self.timers.set(MaintenanceTimer::Renew, at);
             }
         }

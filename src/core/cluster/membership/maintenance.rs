@@ -9,8 +9,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use foca::{Header, Message, State};
+use rand::RngExt;
+use rand::rngs::StdRng;
 
 use super::codec::{Codec, LEFT};
+use super::join_addresses::JoinAddresses;
 use super::peer::Peer;
 use super::rules::Rule;
 use super::table::{REMEMBERED, is_active};
@@ -45,6 +48,35 @@ const SUSPECTS_TOLD: usize = 16;
 /// In a large cluster about this many members inform a suspect at a time, besides those that suspect it themselves.
 const BUDDIES: u32 = 10;
 
+/// The state of the periodic work: its progress, the addresses to try, and its random choices.
+pub(super) struct Maintenance {
+    pub(super) rounds: Rounds,
+    pub(super) join_addresses: JoinAddresses,
+    pub(super) rng: StdRng,
+}
+
+impl Maintenance {
+    pub(super) fn new(rng: StdRng) -> Self {
+        Self { rounds: Rounds::default(), join_addresses: JoinAddresses::default(), rng }
+    }
+
+    /// Keeps `count` of them, at random.
+    fn choose<T: Clone>(&mut self, from: &mut Vec<T>, count: usize) {
+        let (chosen, _) = rand::seq::SliceRandom::partial_shuffle(from.as_mut_slice(), &mut self.rng, count);
+        *from = chosen.to_vec();
+    }
+
+    /// A duration between `from` and `to`.
+    fn between(&mut self, from: Duration, to: Duration) -> Duration {
+        from + to.saturating_sub(from).mul_f64(f64::from(self.rng.random_range(0..1024_u16)) / 1024.0)
+    }
+
+    /// A tenth more or less, so that agents started together do not stay in step.
+    fn jittered(&mut self, period: Duration) -> Duration {
+        self.between(period.mul_f64(0.9), period.mul_f64(1.1))
+    }
+}
+
 /// The progress of each repeated duty.
 #[derive(Debug, Default)]
 pub(super) struct Rounds {
@@ -78,14 +110,14 @@ impl Membership {
         self.enter(Phase::Active);
         self.health.restart(now);
         self.timers.cancel(MaintenanceTimer::Rejoin);
-        self.timers.set(MaintenanceTimer::Watch, now + self.timing.probe_period);
-        if self.rules.keep(Rule::Burst) {
-            self.rounds.burst_quiet = 0;
-            self.rounds.burst_best = 0;
+        self.timers.set(MaintenanceTimer::Watch, now + self.settings.timing.probe_period);
+        if self.settings.rules.keep(Rule::Burst) {
+            self.maintenance.rounds.burst_quiet = 0;
+            self.maintenance.rounds.burst_best = 0;
             self.timers.set(MaintenanceTimer::Burst, now + BURST.0);
         }
-        if self.rules.keep(Rule::Reseed) {
-            let at = now + self.jittered(self.timing.reseed_period);
+        if self.settings.rules.keep(Rule::Reseed) {
+            let at = now + self.maintenance.jittered(self.settings.timing.reseed_period);
             self.timers.set(MaintenanceTimer::Reseed, at);
         }
     }
@@ -105,7 +137,7 @@ impl Membership {
         self.enter(Phase::Defunct);
         self.timers.cancel(MaintenanceTimer::Rejoin);
         if !self.timers.is_set(MaintenanceTimer::Renew) {
-            let at = self.renewals.schedule(self.rules.keep(Rule::Backoff), now);
+            let at = self.identities.renewals.schedule(self.settings.rules.keep(Rule::Backoff), now);
             self.timers.set(MaintenanceTimer::Renew, at);
         }
     }
@@ -120,19 +152,22 @@ impl Membership {
 
     /// R3: starts the next round now. The rounds after it are quick again.
     pub(super) fn rejoin_soon(&mut self, now: Duration) {
-        if self.phase == Phase::Alone && self.rules.keep(Rule::Rejoin) {
-            self.rounds.rejoin_wait = REJOIN_FIRST;
+        if self.phase == Phase::Alone && self.settings.rules.keep(Rule::Rejoin) {
+            self.maintenance.rounds.rejoin_wait = REJOIN_FIRST;
             self.timers.set(MaintenanceTimer::Rejoin, now);
-        } else if self.phase == Phase::Active && self.rules.keep(Rule::Reseed) {
+        } else if self.phase == Phase::Active && self.settings.rules.keep(Rule::Reseed) {
             self.timers.set(MaintenanceTimer::Reseed, now);
         }
     }
 
     fn rejoin(&mut self, now: Duration) {
         let own_addr = self.swim.identity().destination();
-        let seeds = self.join_addresses.missing_seeds(&own_addr.into_iter().collect(), |id| Some(id) == self.own_id());
+        let seeds = self
+            .maintenance
+            .join_addresses
+            .missing_seeds(&own_addr.into_iter().collect(), |id| Some(id) == self.own_id());
         let (alive, gone): (Vec<_>, Vec<_>) = self.table.others().partition(|(_, member)| is_active(member.state));
-        let book = self.join_addresses.missing_book(|id| self.table.get(id).is_some());
+        let book = self.maintenance.join_addresses.missing_book(|id| self.table.get(id).is_some());
         let groups = [
             seeds.into_iter().map(Peer::Address).collect::<Vec<_>>(),
             alive.into_iter().map(|(peer, _)| peer.clone()).collect(),
@@ -141,14 +176,14 @@ impl Membership {
         ];
         for (nth, mut group) in groups.into_iter().enumerate() {
             if nth > 0 {
-                self.choose(&mut group, REJOIN_REMEMBERED);
+                self.maintenance.choose(&mut group, REJOIN_REMEMBERED);
             }
             self.announce(group, now);
         }
         if self.phase == Phase::Alone {
-            let slow = self.between(REJOIN_SLOW.0, REJOIN_SLOW.1);
-            let wait = self.rounds.rejoin_wait.min(slow);
-            self.rounds.rejoin_wait = (self.rounds.rejoin_wait * 2).min(REJOIN_SLOW.1);
+            let slow = self.maintenance.between(REJOIN_SLOW.0, REJOIN_SLOW.1);
+            let wait = self.maintenance.rounds.rejoin_wait.min(slow);
+            self.maintenance.rounds.rejoin_wait = (self.maintenance.rounds.rejoin_wait * 2).min(REJOIN_SLOW.1);
             self.timers.set(MaintenanceTimer::Rejoin, now + wait);
         }
     }
@@ -158,37 +193,47 @@ impl Membership {
     fn reseed(&mut self, now: Duration) {
         let present = self.table.present_addresses();
         let is_present = |id: &_| self.table.is_present(id);
-        let mut targets: Vec<_> =
-            self.join_addresses.missing_seeds(&present, is_present).into_iter().map(Peer::Address).collect();
+        let mut targets: Vec<_> = self
+            .maintenance
+            .join_addresses
+            .missing_seeds(&present, is_present)
+            .into_iter()
+            .map(Peer::Address)
+            .collect();
         let covered: BTreeSet<SocketAddr> = targets.iter().filter_map(Peer::destination).collect();
         // The announce names the remembered generation of its receiver, so the receiver learns of it (R8).
         let gone = self.table.others().filter(|(_, member)| is_worth_a_try(member.state)).map(|(peer, _)| peer.clone());
-        let book = self.join_addresses.missing_book(|id| self.table.get(id).is_some()).into_iter().map(Peer::Address);
+        let book = self
+            .maintenance
+            .join_addresses
+            .missing_book(|id| self.table.get(id).is_some())
+            .into_iter()
+            .map(Peer::Address);
         let others: Vec<_> =
             gone.chain(book).filter(|peer| peer.destination().is_some_and(|addr| !covered.contains(&addr))).collect();
         if !others.is_empty() {
-            let start = self.rounds.turn % others.len();
+            let start = self.maintenance.rounds.turn % others.len();
             targets.extend(others.iter().cycle().skip(start).take(RESEED_REMEMBERED.min(others.len())).cloned());
-            self.rounds.turn = start + RESEED_REMEMBERED;
+            self.maintenance.rounds.turn = start + RESEED_REMEMBERED;
         }
         self.announce(targets, now);
-        let at = now + self.jittered(self.timing.reseed_period);
+        let at = now + self.maintenance.jittered(self.settings.timing.reseed_period);
         self.timers.set(MaintenanceTimer::Reseed, at);
     }
 
     /// R5: one Feed names about twenty members, so the agent asks until no more new members appear.
     fn burst(&mut self, now: Duration) {
         let members = self.swim.foca.num_members();
-        if members > self.rounds.burst_best {
-            self.rounds.burst_best = members;
-            self.rounds.burst_quiet = 0;
+        if members > self.maintenance.rounds.burst_best {
+            self.maintenance.rounds.burst_best = members;
+            self.maintenance.rounds.burst_quiet = 0;
         } else {
-            self.rounds.burst_quiet += 1;
+            self.maintenance.rounds.burst_quiet += 1;
         }
-        if self.rounds.burst_quiet < BURST_QUIET {
+        if self.maintenance.rounds.burst_quiet < BURST_QUIET {
             let targets = self.active(BURST_TARGETS);
             self.announce(targets, now);
-            let at = now + self.between(BURST.0, BURST.1);
+            let at = now + self.maintenance.between(BURST.0, BURST.1);
             self.timers.set(MaintenanceTimer::Burst, at);
         }
     }
@@ -196,8 +241,8 @@ impl Membership {
     /// R7: the wait is over; come back under a new bump.
     fn renew(&mut self, now: Duration) {
         let Some((generation, bump)) = self.identity().map(|own| (own.generation, own.bump)) else { return };
-        let bump = bump.max(self.rounds.bump_known).saturating_add(1);
-        self.rounds.bump_known = 0;
+        let bump = bump.max(self.maintenance.rounds.bump_known).saturating_add(1);
+        self.maintenance.rounds.bump_known = 0;
         self.stats.renewals += 1;
         self.outputs.push_back(Output::Event(Event::Renewed { bump }));
         let next = self.swim.identity().at(generation, bump);
@@ -206,14 +251,14 @@ impl Membership {
 
     /// R9. The record says "left" instead of "down", and members pass it on like that.
     fn say_goodbye(&mut self, now: Duration) {
-        let rounds = if self.rules.keep(Rule::LeaveRepeats) { LEAVE_ROUNDS } else { 1 };
-        if self.rounds.leave >= rounds {
+        let rounds = if self.settings.rules.keep(Rule::LeaveRepeats) { LEAVE_ROUNDS } else { 1 };
+        if self.maintenance.rounds.leave >= rounds {
             self.enter(Phase::Left);
             self.timers.clear();
             self.outputs.push_back(Output::Left);
             return;
         }
-        self.rounds.leave += 1;
+        self.maintenance.rounds.leave += 1;
         let gone = foca::Member::new(self.swim.identity().clone(), LEFT, State::Down);
         for peer in self.active(LEAVE_TARGETS) {
             self.gossip_one(peer, &gone);
@@ -223,7 +268,7 @@ impl Membership {
 
     /// R11: informs suspects. Gossip does not prefer them, but only they can refute a suspicion.
     fn tell_suspects(&mut self, now: Duration) {
-        if !self.rules.keep(Rule::Buddy) || self.phase != Phase::Active {
+        if !self.settings.rules.keep(Rule::Buddy) || self.phase != Phase::Active {
             return;
         }
         let mut suspects: Vec<_> =
@@ -231,20 +276,20 @@ impl Membership {
         if suspects.is_empty() {
             return;
         }
-        self.choose(&mut suspects, SUSPECTS_TOLD);
+        self.maintenance.choose(&mut suspects, SUSPECTS_TOLD);
         let members = u32::try_from(self.swim.scaled_for).unwrap_or(u32::MAX);
         for suspect in suspects {
-            let ours = self.rounds.accused.contains(&suspect.id().key());
-            if ours || members <= BUDDIES || rand::RngExt::random_range(&mut self.rng, 0..members) < BUDDIES {
+            let ours = self.maintenance.rounds.accused.contains(&suspect.id().key());
+            if ours || members <= BUDDIES || self.maintenance.rng.random_range(0..members) < BUDDIES {
                 self.gossip_one(suspect.id().clone(), &suspect);
             }
         }
-        self.timers.set(MaintenanceTimer::Buddy, now + self.timing.buddy_period);
+        self.timers.set(MaintenanceTimer::Buddy, now + self.settings.timing.buddy_period);
     }
 
     /// R12: starts probing again. An error while a probe is prepared loses the timer of the next one.
     fn watch(&mut self, now: Duration) {
-        if self.health.silence(now) > self.probe_gap_max() && self.rules.keep(Rule::Watchdog) {
+        if self.health.silence(now) > self.probe_gap_max() && self.settings.rules.keep(Rule::Watchdog) {
             let members: Vec<_> = self.swim.foca.iter_membership_state().cloned().collect();
             self.restart_swim();
             self.timers.clear_swim();
@@ -257,13 +302,14 @@ impl Membership {
 
     /// The longest time without a probe that is no fault.
     fn probe_gap_max(&self) -> Duration {
-        self.health.stretch(self.timing.probe_period) * 3
+        self.health.stretch(self.settings.timing.probe_period) * 3
     }
 
     /// Schedules the check of R12. Each probe postpones it, so it never wakes a healthy agent.
     pub(super) fn schedule_watch(&mut self, now: Duration) {
         if self.phase == Phase::Active {
-            let rest = self.probe_gap_max().saturating_sub(self.health.silence(now)).max(self.timing.probe_period);
+            let rest =
+                self.probe_gap_max().saturating_sub(self.health.silence(now)).max(self.settings.timing.probe_period);
             self.timers.set(MaintenanceTimer::Watch, now + rest);
         }
     }
@@ -311,19 +357,8 @@ impl Membership {
     /// Up to `count` random members that are present.
     fn active(&mut self, count: usize) -> Vec<Peer> {
         let mut all: Vec<_> = self.swim.foca.iter_members().map(|member| member.id().clone()).collect();
-        self.choose(&mut all, count);
+        self.maintenance.choose(&mut all, count);
         all
-    }
-
-    /// Keeps `count` of them, at random.
-    fn choose<T: Clone>(&mut self, from: &mut Vec<T>, count: usize) {
-        let (chosen, _) = rand::seq::SliceRandom::partial_shuffle(from.as_mut_slice(), &mut self.rng, count);
-        *from = chosen.to_vec();
-    }
-
-    /// A tenth more or less, so that agents started together do not stay in step.
-    fn jittered(&mut self, period: Duration) -> Duration {
-        self.between(period.mul_f64(0.9), period.mul_f64(1.1))
     }
 }
 

@@ -70,13 +70,13 @@ use std::time::Duration;
 use foca::Timer;
 use quorate_proto::message::Voter;
 use quorate_proto::{Generation, Identity, MemberId};
+use rand::SeedableRng;
 use rand::rngs::StdRng;
-use rand::{RngExt, SeedableRng};
 
 use self::effects::Effects;
 use self::health::Health;
 use self::id_conflicts::IdConflicts;
-use self::join_addresses::JoinAddresses;
+use self::maintenance::Maintenance;
 use self::owners::Owners;
 use self::peer::Peer;
 use self::renewals::Renewals;
@@ -99,20 +99,28 @@ pub use self::table::MEMBERS_MAX;
 /// The membership machine.
 pub struct Membership {
     swim: Swim,
-    rng: StdRng,
-    timing: GossipTiming,
-    rules: Rules,
+    settings: MembershipSettings,
     timers: Timers,
     outputs: VecDeque<Output>,
     table: Table,
-    join_addresses: JoinAddresses,
     health: Health,
+    identities: Identities,
+    stats: Stats,
+    phase: Phase,
+    maintenance: Maintenance,
+}
+
+/// The settings that this machine uses.
+struct MembershipSettings {
+    timing: GossipTiming,
+    rules: Rules,
+}
+
+/// Which process has which id: renewals of the own identity, conflicts, and the ids of voters.
+struct Identities {
     renewals: Renewals,
     conflicts: IdConflicts,
     owners: Owners,
-    stats: Stats,
-    phase: Phase,
-    rounds: maintenance::Rounds,
 }
 
 impl std::fmt::Debug for Membership {
@@ -164,20 +172,19 @@ impl Membership {
         timers.set(MaintenanceTimer::Forget, now.mono + maintenance::FORGET_PERIOD);
         Self {
             swim,
-            rng,
-            timing: timing.clone(),
-            rules,
+            settings: MembershipSettings { timing: timing.clone(), rules },
             timers,
             outputs: VecDeque::new(),
             table: Table::new(&own, &identity, now.mono),
-            join_addresses: JoinAddresses::default(),
             health: Health::default(),
-            renewals: Renewals::default(),
-            conflicts: IdConflicts::new(now.mono),
-            owners: Owners::default(),
+            identities: Identities {
+                renewals: Renewals::default(),
+                conflicts: IdConflicts::new(now.mono),
+                owners: Owners::default(),
+            },
             stats: Stats { members: [1, 0, 0, 0], standing: Phase::Alone.as_str(), ..Stats::default() },
             phase: Phase::Alone,
-            rounds: maintenance::Rounds::default(),
+            maintenance: Maintenance::new(rng),
         }
     }
 
@@ -196,25 +203,25 @@ impl Membership {
     /// Replaces the addresses of the configured seeds. The own address may be among them. Call this whenever the names
     /// were resolved again. Addresses that are not in the new list are no longer tried.
     pub fn handle_seeds(&mut self, seeds: Vec<SocketAddr>, now: Now) {
-        if self.join_addresses.handle_seeds(seeds) {
+        if self.maintenance.join_addresses.handle_seeds(seeds) {
             self.rejoin_soon(now.mono);
         }
     }
 
     /// Members remembered from before the last restart. They are tried like seeds while they are missing.
     pub fn handle_address_book(&mut self, peers: Vec<(MemberId, SocketAddr)>, now: Now) {
-        if self.join_addresses.handle_book(peers) {
+        if self.maintenance.join_addresses.handle_book(peers) {
             self.rejoin_soon(now.mono);
         }
     }
 
     /// The generation asked for by [`Output::AdoptGeneration`] is durable. One that is not higher is ignored.
     pub fn handle_generation(&mut self, generation: Generation, now: Now) {
-        self.renewals.handle_generation();
+        self.identities.renewals.handle_generation();
         let ours = self.swim.identity().identity().map_or(Generation(u64::MAX), |own| own.generation);
         if generation > ours && !self.is_leaving() {
             self.stats.adoptions += 1;
-            self.rounds.bump_known = 0;
+            self.maintenance.rounds.bump_known = 0;
             self.become_again(self.swim.identity().at(generation, 0), now.mono);
         }
     }
@@ -235,7 +242,7 @@ impl Membership {
 
     /// Replaces the voters. Each keeps its id against other data directories, as long as it answers.
     pub fn handle_voters(&mut self, voters: &[Voter]) {
-        self.owners.set(voters);
+        self.identities.owners.set(voters);
     }
 
     /// Leaves: sends the leave four times, 50 ms apart, then outputs [`Output::Left`]. Ignores packets from now on.
@@ -243,7 +250,7 @@ impl Membership {
         if !self.is_leaving() {
             self.enter(Phase::Leaving);
             self.timers.clear();
-            self.rounds.leave = 0;
+            self.maintenance.rounds.leave = 0;
             self.run(MaintenanceTimer::Leave, now.mono);
         }
     }
@@ -287,7 +294,7 @@ impl Membership {
     #[cfg(feature = "testing")]
     #[doc(hidden)]
     pub fn take_away(&mut self, rule: Rule) {
-        self.rules.take_away(rule);
+        self.settings.rules.take_away(rule);
         self.restart_swim();
     }
 
@@ -326,12 +333,7 @@ impl Membership {
 
     /// Replaces foca by a new instance that knows no other member.
     fn restart_swim(&mut self) {
-        let config = scale::config(&self.timing, self.swim.scaled_for, &self.rules);
-        self.swim.restart(config, &mut self.rng);
-    }
-
-    /// A duration between `from` and `to`.
-    fn between(&mut self, from: Duration, to: Duration) -> Duration {
-        from + to.saturating_sub(from).mul_f64(f64::from(self.rng.random_range(0..1024_u16)) / 1024.0)
+        let config = scale::config(&self.settings.timing, self.swim.scaled_for, &self.settings.rules);
+        self.swim.restart(config, &mut self.maintenance.rng);
     }
 }

@@ -18,7 +18,10 @@ impl Membership {
         let late = self.timers.next().map_or(Duration::ZERO, |(at, _)| now.saturating_sub(at));
         self.stats.late_last = late;
         self.stats.late_max = self.stats.late_max.max(late);
-        if late > self.timing.probe_rtt && self.phase == Phase::Active && self.rules.keep(Rule::Lateness) {
+        if late > self.settings.timing.probe_rtt
+            && self.phase == Phase::Active
+            && self.settings.rules.keep(Rule::Lateness)
+        {
             self.timers.postpone_verdicts(late, now.saturating_sub(late));
             self.health.handle_lateness(late);
             self.outputs.push_back(Output::Event(Event::Late { by: late }));
@@ -33,7 +36,7 @@ impl Membership {
             let stands = self.swim.foca.iter_members().any(|member| {
                 member.state() == State::Suspect && member.incarnation() == *incarnation && member.id() == member_id
             });
-            if !stands && self.rules.keep(Rule::StaleTimer) {
+            if !stands && self.settings.rules.keep(Rule::StaleTimer) {
                 self.stats.stale_timers += 1;
                 return;
             }
@@ -61,7 +64,7 @@ impl Membership {
         self.stats.backlog = self.swim.foca.updates_backlog();
         if self.stats.backlog > 0 {
             // Updates that come together share the first packets.
-            self.timers.wake_gossip(self.timing.gossip_period / 10, now);
+            self.timers.wake_gossip(self.settings.timing.gossip_period / 10, now);
         }
         self.stats.health = self.health.score();
     }
@@ -84,7 +87,7 @@ impl Membership {
             FocaEvent::ProbeFailed(peer) => {
                 self.stats.suspicions += 1;
                 self.health.handle_failure();
-                self.rounds.accused.insert(peer.key());
+                self.maintenance.rounds.accused.insert(peer.key());
             }
             FocaEvent::Sent(incarnation) => {
                 if incarnation > self.swim.incarnation {
@@ -109,7 +112,7 @@ impl Membership {
         self.outputs.extend(events.into_iter().map(Output::Event));
         self.stats.members = self.table.counts();
         if self.stats.members[1] == 0 {
-            self.rounds.accused.clear();
+            self.maintenance.rounds.accused.clear();
         } else if self.phase == Phase::Active && !self.timers.is_set(MaintenanceTimer::Buddy) {
             self.timers.set(MaintenanceTimer::Buddy, now);
         }
@@ -121,7 +124,9 @@ impl Membership {
         let members = self.swim.foca.num_members() + 1;
         if members != self.swim.scaled_for {
             self.swim.scaled_for = members;
-            if let Err(error) = self.swim.foca.set_config(scale::config(&self.timing, members, &self.rules)) {
+            if let Err(error) =
+                self.swim.foca.set_config(scale::config(&self.settings.timing, members, &self.settings.rules))
+            {
                 self.stats.count_foca(&error);
             }
         }
