@@ -166,21 +166,51 @@ pub(super) struct Obstacles {
 /// The state of one task.
 #[derive(Debug)]
 pub(super) struct Slot {
-    pub(super) spec: Arc<TaskSpec>,
-    pub(super) enabled: bool,
-    /// No longer configured; stays until its process has ended.
-    pub(super) removed: bool,
+    pub(super) definition: Definition,
     pub(super) timetable: Timetable,
     pub(super) inputs: KnownInputs,
     pub(super) requests: Requests,
     pub(super) pending: Option<PendingTrigger>,
     pub(super) obstacles: Obstacles,
     pub(super) run: Option<Run>,
+    pub(super) last_run: LastRun,
+    pub(super) history: History,
+    pub(super) reporting: Reporting,
+}
+
+/// What a task is, and whether it shall run.
+#[derive(Debug)]
+pub(super) struct Definition {
+    pub(super) spec: Arc<TaskSpec>,
+    pub(super) enabled: bool,
+    /// No longer configured; stays until its process has ended.
+    pub(super) removed: bool,
+}
+
+impl Definition {
+    /// Whether it uses or watches the members.
+    pub(super) fn takes_members(&self) -> bool {
+        self.spec.takes_members()
+    }
+
+    /// Whether it shall run when something triggers it.
+    pub(super) fn is_wanted(&self) -> bool {
+        self.enabled && !self.removed
+    }
+}
+
+/// What the newest run of a task means for the next one.
+#[derive(Debug, Default)]
+pub(super) struct LastRun {
     /// The member that runs it or ran it last, with delegation.
     pub(super) home: Option<MemberId>,
     /// A run of it was interrupted, and it is unknown what it did. So the task runs again, even if nothing has changed.
     pub(super) interrupted: bool,
-    pub(super) history: History,
+}
+
+/// What was reported about a task, and what is still to report.
+#[derive(Debug, Default)]
+pub(super) struct Reporting {
     /// Its history has changed since the last report.
     pub(super) history_changed: bool,
     /// The last report.
@@ -190,43 +220,29 @@ pub(super) struct Slot {
 impl Slot {
     pub(super) fn new(spec: TaskSpec, cron: Option<Cron>) -> Self {
         Self {
-            enabled: spec.enabled,
-            removed: false,
             timetable: Timetable::new(cron),
             inputs: KnownInputs::new(spec.queries()),
-            spec: Arc::new(spec),
+            definition: Definition { enabled: spec.enabled, removed: false, spec: Arc::new(spec) },
             requests: Requests::default(),
             pending: None,
             obstacles: Obstacles::default(),
             run: None,
-            home: None,
-            interrupted: false,
+            last_run: LastRun::default(),
             history: History::default(),
-            history_changed: false,
-            cached_report: None,
+            reporting: Reporting::default(),
         }
     }
 
     pub(super) fn name(&self) -> &str {
-        &self.spec.name
+        &self.definition.spec.name
     }
 
     /// Sets the definition of the task.
     pub(super) fn set_spec(&mut self, spec: TaskSpec) {
-        if *self.spec != spec {
+        if *self.definition.spec != spec {
             self.inputs.queries = spec.queries();
-            self.spec = spec.into();
+            self.definition.spec = spec.into();
         }
-    }
-
-    /// Whether it uses or watches the members.
-    pub(super) fn takes_members(&self) -> bool {
-        self.spec.takes_members()
-    }
-
-    /// Whether it shall run when something triggers it.
-    pub(super) fn is_wanted(&self) -> bool {
-        self.enabled && !self.removed
     }
 
     /// Whether somebody waits for its next or present run. Such a run starts even if nothing has changed, and neither a
@@ -300,7 +316,7 @@ impl Slot {
     /// Since when it could start, if it can.
     pub(super) fn ready(&self) -> Option<Duration> {
         let parked = self.obstacles.parked.is_some() && !self.is_requested();
-        if !self.is_wanted() || self.obstacles.hold.is_some() || parked {
+        if !self.definition.is_wanted() || self.obstacles.hold.is_some() || parked {
             return None;
         }
         match (&self.run, &self.pending) {
@@ -357,12 +373,12 @@ impl Slot {
     }
 
     fn is_idle(&self) -> bool {
-        self.is_wanted() && self.obstacles.hold.is_none() && self.pending.is_none() && self.run.is_none()
+        self.definition.is_wanted() && self.obstacles.hold.is_none() && self.pending.is_none() && self.run.is_none()
     }
 
     /// When the next drift check is due. If the clock was set back, this is at most one interval from now.
     fn drift_due(&self, at: Moment) -> Option<Duration> {
-        let every = self.spec.run.drift?.every;
+        let every = self.definition.spec.run.drift?.every;
         let since = (at.wall - self.history.drift_basis()?).to_std().unwrap_or_default();
         Some(at.mono.saturating_add(every.saturating_sub(since)))
     }
@@ -372,7 +388,7 @@ impl Slot {
         let Some(run) = self.run.take() else { return };
         let state = DriftState::after(self.history.kept().drift.as_ref(), looked, run.id.0, at.wall);
         self.history.record_drift(state);
-        self.history_changed = true;
+        self.reporting.history_changed = true;
     }
 
     /// A tick since the newest event that was missed because there was no leader. Ticks of a disabled task, and of a
@@ -390,7 +406,7 @@ impl Slot {
         let event = run.event(error.clone(), cut_short, at.wall);
         self.requests.serve(run.request.tickets, error.as_deref());
         self.history.record(event, run.attempt.basis);
-        self.history_changed = true;
+        self.reporting.history_changed = true;
         self.park(at);
         error
     }
@@ -398,8 +414,8 @@ impl Slot {
     /// Whether a tick has something to do. A module with data from Consul does not run if none of its inputs has changed
     /// (`reference/cts.md` 1.6). A command runs at every tick.
     pub(super) fn has_news(&self) -> bool {
-        let always = self.spec.runs_only_on_schedule() || self.inputs.queries.is_empty();
-        always || self.inputs.stale || self.interrupted || !self.history.is_well()
+        let always = self.definition.spec.runs_only_on_schedule() || self.inputs.queries.is_empty();
+        always || self.inputs.stale || self.last_run.interrupted || !self.history.is_well()
     }
 
     /// Continues the schedule of a former leader, whose clock may be ahead: no tick comes twice.
@@ -426,12 +442,12 @@ impl Slot {
             agent: None,
             exit_code: None,
         });
-        self.history_changed = true;
+        self.reporting.history_changed = true;
     }
 
     /// Parks the task after too many failed runs in a row, for twice as long each time.
     fn park(&mut self, at: Moment) {
-        let (failures, park) = (self.history.failures(), self.spec.park);
+        let (failures, park) = (self.history.failures(), self.definition.spec.park);
         let park = park.filter(|park| failures >= park.after.max(1));
         self.obstacles.parked = park.map(|park| {
             let doublings = (failures - park.after.max(1)).min(16);

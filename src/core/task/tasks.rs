@@ -172,14 +172,14 @@ impl Tasks {
         for index in 0..self.slots.len() {
             let slot = &mut self.slots[index];
             let promised = slot.requests.promised.take();
-            if !slot.is_wanted() {
+            if !slot.definition.is_wanted() {
                 slot.requests.serve(promised.map(|(ticket, _)| ticket), Some("the task is disabled"));
                 continue;
             }
             slot.continue_schedule(at.wall);
             let missed = slot.missed_tick(at.wall);
-            let is_due = missed.is_some() || slot.interrupted || promised.is_some();
-            if slot.spec.runs_only_on_schedule() && !is_due {
+            let is_due = missed.is_some() || slot.last_run.interrupted || promised.is_some();
+            if slot.definition.spec.runs_only_on_schedule() && !is_due {
                 continue;
             }
             if let Some((ticket, by)) = promised {
@@ -203,15 +203,15 @@ impl Tasks {
             slot.history.restore(kept.remove(slot.name()).unwrap_or_default());
             slot.inputs.stale = true;
             slot.requests.promised = None;
-            slot.interrupted = interrupted.contains(slot.name());
+            slot.last_run.interrupted = interrupted.contains(slot.name());
             // If the end of a cancelled run was not stored on a majority, this leader adds its event.
-            slot.history_changed = slot.history.record_cancelled();
+            slot.reporting.history_changed = slot.history.record_cancelled();
         }
     }
 
     /// The history of a task, to be stored for the next leader; `None`: there is no such task.
     pub fn kept(&self, task: &str) -> Option<&SavedHistory> {
-        self.slots.iter().find(|slot| slot.name() == task && !slot.removed).map(|slot| slot.history.kept())
+        self.slots.iter().find(|slot| slot.name() == task && !slot.definition.removed).map(|slot| slot.history.kept())
     }
 
     /// Sets the fingerprint of the current attempt of a run, if the runtime knows it.
@@ -238,12 +238,17 @@ impl Tasks {
         let differs = self.sources.members.as_ref().is_some_and(|before| *before != rendered);
         let first = self.sources.members.is_none();
         if differs {
-            self.slots.iter_mut().filter(|slot| slot.takes_members()).for_each(|slot| slot.inputs.stale = true);
+            self.slots
+                .iter_mut()
+                .filter(|slot| slot.definition.takes_members())
+                .for_each(|slot| slot.inputs.stale = true);
         }
         if differs && self.lease.is_some() {
-            let watches = |slot: &&mut Slot| matches!(slot.spec.condition, Condition::Members { .. }) && slot.enabled;
+            let watches = |slot: &&mut Slot| {
+                matches!(slot.definition.spec.condition, Condition::Members { .. }) && slot.definition.enabled
+            };
             for slot in self.slots.iter_mut().filter(watches) {
-                slot.ask(Trigger::Members, slot.spec.buffer, at);
+                slot.ask(Trigger::Members, slot.definition.spec.buffer, at);
             }
         }
         self.sources.members = Some(rendered);
@@ -283,18 +288,18 @@ impl Tasks {
             outcome if self.slots[index].is_checking() => self.checked(index, run, outcome, at),
             Outcome::Success | Outcome::Drifted(_) => {
                 self.slots[index].conclude(true, None, at);
-                self.slots[index].interrupted = false;
+                self.slots[index].last_run.interrupted = false;
                 self.log_at(index, Level::Info, run, "run succeeded".to_owned());
             }
             Outcome::Planned(text) => {
                 self.slots[index].conclude(true, Some(CutShort::Planned), at);
-                self.slots[index].interrupted = false;
+                self.slots[index].last_run.interrupted = false;
                 self.log_at(index, Level::Info, run, text);
             }
             Outcome::Unchanged => {
                 let tickets = self.slots[index].run.take().map(|run| run.request.tickets).unwrap_or_default();
                 self.slots[index].requests.serve(tickets, None);
-                self.slots[index].interrupted = false;
+                self.slots[index].last_run.interrupted = false;
                 self.log_at(
                     index,
                     Level::Info,
@@ -307,10 +312,10 @@ impl Tasks {
             Outcome::TimedOut(text) => self.cut_short(index, run, CutShort::TimedOut, &text, at),
         }
         // A removed task keeps no events, but a request may wait for the end of its run.
-        for slot in self.slots.iter_mut().filter(|slot| slot.removed) {
+        for slot in self.slots.iter_mut().filter(|slot| slot.definition.removed) {
             report_served(slot, &mut self.outputs);
         }
-        self.slots.retain(|slot| !slot.removed || slot.is_started());
+        self.slots.retain(|slot| !slot.definition.removed || slot.is_started());
         self.settle(true, at);
     }
 
@@ -331,7 +336,7 @@ impl Tasks {
     pub fn begin_with(&mut self, specs: Vec<TaskSpec>) {
         for spec in &specs {
             if let Some(slot) = self.slots.iter_mut().find(|slot| slot.name() == spec.name) {
-                slot.enabled = spec.enabled;
+                slot.definition.enabled = spec.enabled;
             }
         }
         self.replace(specs);
@@ -355,19 +360,19 @@ impl Tasks {
             let slot = match before {
                 None => Slot::new(spec, cron),
                 Some(mut slot) => {
-                    if slot.removed {
+                    if slot.definition.removed {
                         // This is another task with the same name. It inherits only the process that has not ended.
                         slot.history = History::default();
                     }
-                    if slot.removed || slot.spec.enabled != spec.enabled {
-                        slot.enabled = spec.enabled;
+                    if slot.definition.removed || slot.definition.spec.enabled != spec.enabled {
+                        slot.definition.enabled = spec.enabled;
                     }
-                    if let Some(last) = self.last.filter(|_| !slot.enabled) {
+                    if let Some(last) = self.last.filter(|_| !slot.definition.enabled) {
                         slot.drop_pending(last);
                     }
                     slot.set_spec(spec);
                     slot.timetable.set(cron);
-                    slot.removed = false;
+                    slot.definition.removed = false;
                     slot
                 }
             };
@@ -380,7 +385,7 @@ impl Tasks {
         }
         for mut slot in old.into_iter().filter(Slot::is_started) {
             slot.forget();
-            slot.removed = true;
+            slot.definition.removed = true;
             self.slots.push(slot);
         }
         self.retain_data();
@@ -399,7 +404,7 @@ impl Tasks {
 
     /// Removed tasks whose process has not ended yet.
     pub fn ending(&self) -> impl Iterator<Item = &Arc<TaskSpec>> {
-        self.slots.iter().filter(|slot| slot.removed).map(|slot| &slot.spec)
+        self.slots.iter().filter(|slot| slot.definition.removed).map(|slot| &slot.definition.spec)
     }
 
     /// The number of current processes.
@@ -408,7 +413,7 @@ impl Tasks {
     }
 
     fn index(&self, task: &str) -> Result<usize, TaskError> {
-        let found = self.slots.iter().position(|slot| slot.name() == task && !slot.removed);
+        let found = self.slots.iter().position(|slot| slot.name() == task && !slot.definition.removed);
         found.ok_or_else(|| TaskError::Unknown(task.to_owned()))
     }
 
@@ -443,11 +448,11 @@ impl Tasks {
 
 /// Reports the tickets whose run is over. `Recorded` follows, so that answers can wait until the history is stored.
 fn report_served(slot: &mut Slot, outputs: &mut VecDeque<Output>) {
-    slot.history_changed |= !slot.requests.served.is_empty();
+    slot.reporting.history_changed |= !slot.requests.served.is_empty();
     for (ticket, error) in slot.requests.served.drain(..) {
-        outputs.push_back(Output::Served { ticket, task: slot.spec.name.clone(), error });
+        outputs.push_back(Output::Served { ticket, task: slot.definition.spec.name.clone(), error });
     }
-    if std::mem::take(&mut slot.history_changed) {
-        outputs.push_back(Output::Recorded(slot.spec.name.clone()));
+    if std::mem::take(&mut slot.reporting.history_changed) {
+        outputs.push_back(Output::Recorded(slot.definition.spec.name.clone()));
     }
 }

@@ -24,32 +24,33 @@ impl Slot {
         let run = self.run.as_ref().map(|run| (run.id, run.cancelled.clone()));
         let told = ReportInputs {
             revision: self.history.revision(),
-            flags: (self.enabled, self.removed),
+            flags: (self.definition.enabled, self.definition.removed),
             next: self.timetable.next,
             run,
             progress,
-            home: self.home.clone(),
+            home: self.last_run.home.clone(),
         };
-        if let Some(cached_report) = &self.cached_report
-            && Arc::ptr_eq(&cached_report.spec, &self.spec)
+        if let Some(cached_report) = &self.reporting.cached_report
+            && Arc::ptr_eq(&cached_report.spec, &self.definition.spec)
             && cached_report.told == told
             && cached_report.report.activity == activity
         {
             return Arc::clone(&cached_report.report);
         }
         let report = Arc::new(self.report_with(activity, progress));
-        self.cached_report = Some(CachedReport { spec: Arc::clone(&self.spec), told, report: Arc::clone(&report) });
+        self.reporting.cached_report =
+            Some(CachedReport { spec: Arc::clone(&self.definition.spec), told, report: Arc::clone(&report) });
         report
     }
 
     pub(in crate::task) fn report_with(&self, activity: Activity, progress: Option<Progress>) -> TaskReport {
-        let (source, providers) = match &self.spec.work {
+        let (source, providers) = match &self.definition.spec.work {
             Work::Command { argv } => (argv.join(" "), Vec::new()),
             Work::Terraform(work) => (work.module.clone(), work.providers.clone()),
         };
         TaskReport {
-            name: self.spec.name.clone(),
-            enabled: self.enabled,
+            name: self.definition.spec.name.clone(),
+            enabled: self.definition.enabled,
             status: self.history.status(),
             events: self.history.events(),
             activity,
@@ -57,19 +58,19 @@ impl Slot {
             providers,
             next_run: self.timetable.next,
             progress,
-            deleted: self.removed,
+            deleted: self.definition.removed,
             run: self.run.as_ref().map(|run| ActiveRun {
                 id: run.id.0,
                 start_time: run.began,
                 trigger: run.trigger.as_str().to_owned(),
                 cancelled_by: run.cancelled.clone(),
                 changed: run.changed.clone(),
-                agent: self.home.clone(),
+                agent: self.last_run.home.clone(),
             }),
-            grace: self.spec.grace,
-            timeout: self.spec.timeout,
+            grace: self.definition.spec.grace,
+            timeout: self.definition.spec.timeout,
             drift: self.history.kept().drift.clone(),
-            agent: self.home.clone(),
+            agent: self.last_run.home.clone(),
             unplaced: self.obstacles.unplaced.as_ref().filter(|unplaced| unplaced.is_for_good()).map(Unplaced::text),
         }
     }

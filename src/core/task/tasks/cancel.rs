@@ -42,10 +42,10 @@ impl Tasks {
         self.lease.ok_or(TaskError::NotLeading)?;
         let index = self.slots.iter().position(|slot| slot.name() == task);
         let index = index.ok_or_else(|| TaskError::Unknown(task.to_owned()))?;
-        let watched = self.watched(&self.slots[index].spec);
+        let watched = self.watched(&self.slots[index].definition.spec);
         let slot = &mut self.slots[index];
         let before = slot.history.newest().map(|event| event.id);
-        let pending = slot.pending.as_ref().filter(|_| slot.is_wanted()).map(|pending| pending.trigger);
+        let pending = slot.pending.as_ref().filter(|_| slot.definition.is_wanted()).map(|pending| pending.trigger);
         let Some(run) = &mut slot.run else {
             return Err(TaskError::Idle(task.to_owned(), self.why_idle(index)));
         };
@@ -57,7 +57,7 @@ impl Tasks {
             promised: !slot.requests.tickets.is_empty(),
             before,
             watched,
-            deleted: slot.removed,
+            deleted: slot.definition.removed,
         };
         if !cancelling.started {
             let id = run.id;
@@ -85,8 +85,8 @@ impl Tasks {
         let pending =
             slot.pending.as_ref().filter(|pending| slot.run.is_none() && pending.trigger == Trigger::TakeOver);
         let Some(cancelled) = slot.history.cancelled().filter(|_| pending.is_some()) else { return false };
-        let wanted = slot.is_requested() || slot.interrupted || cancelled.queued;
-        if wanted || cancelled.watched != self.watched(&slot.spec) {
+        let wanted = slot.is_requested() || slot.last_run.interrupted || cancelled.queued;
+        if wanted || cancelled.watched != self.watched(&slot.definition.spec) {
             return false;
         }
         let by = cancelled.event.error.clone().unwrap_or_default();

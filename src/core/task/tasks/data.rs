@@ -17,7 +17,7 @@ impl Tasks {
     /// All queries to Consul that the tasks need, each once. Also those of disabled tasks, so that they can start at
     /// once.
     pub fn queries(&self) -> BTreeSet<Query> {
-        let slots = self.slots.iter().filter(|slot| !slot.removed);
+        let slots = self.slots.iter().filter(|slot| !slot.definition.removed);
         slots.flat_map(|slot| slot.inputs.queries.iter().cloned()).collect()
     }
 
@@ -27,17 +27,17 @@ impl Tasks {
         let at = Moment { mono: now.mono, wall };
         let before = self.sources.data.insert(query.clone(), Arc::clone(data));
         let changed = before.as_ref().filter(|before| *before != data);
-        for slot in self.slots.iter_mut().filter(|slot| !slot.removed) {
+        for slot in self.slots.iter_mut().filter(|slot| !slot.definition.removed) {
             let Some(before) = changed else { break };
             if !slot.inputs.queries.contains(query) {
                 continue;
             }
             slot.inputs.stale = true;
-            if slot.enabled
+            if slot.definition.enabled
                 && self.lease.is_some()
-                && let Some(trigger) = concerns(&slot.spec.condition, query, before, data)
+                && let Some(trigger) = concerns(&slot.definition.spec.condition, query, before, data)
             {
-                slot.ask(trigger, slot.spec.buffer.or_else(|| follow(&slot.spec)), at);
+                slot.ask(trigger, slot.definition.spec.buffer.or_else(|| follow(&slot.definition.spec)), at);
             }
         }
         self.settle(before.is_none() || changed.is_some(), at);
@@ -72,7 +72,7 @@ impl Tasks {
 
     /// The missing inputs of a task, as text.
     pub(super) fn lacks(&self, slot: &Slot) -> Option<String> {
-        if slot.takes_members() && self.sources.members.is_none() {
+        if slot.definition.takes_members() && self.sources.members.is_none() {
             return Some("for the first view of the members".to_owned());
         }
         let query = slot.inputs.queries.iter().find(|query| !self.sources.data.contains_key(query))?;
@@ -84,11 +84,11 @@ impl Tasks {
 
     /// Why the guards of a task prevent its start. They do not apply to a run that an operator requests.
     pub(super) fn guarded(&self, slot: &Slot) -> Option<String> {
-        let Guards { min_instances, max_change_percent } = slot.spec.guards;
+        let Guards { min_instances, max_change_percent } = slot.definition.spec.guards;
         if slot.is_requested() || (min_instances.is_none() && max_change_percent.is_none()) {
             return None;
         }
-        let now = instances(&slot.spec, &self.sources.data);
+        let now = instances(&slot.definition.spec, &self.sources.data);
         if let Some(min) = min_instances
             && now.len() < usize::try_from(min).unwrap_or(usize::MAX)
         {

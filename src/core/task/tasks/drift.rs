@@ -27,8 +27,8 @@ impl Tasks {
                 let level = if knew { Level::Info } else { Level::Warn };
                 let said = format!("drift: {text}");
                 slot.conclude_check(Ok(Some(text)), at);
-                let corrects = slot.spec.run.drift.is_some_and(|drift| drift.corrects);
-                if leads && slot.is_wanted() && corrects {
+                let corrects = slot.definition.spec.run.drift.is_some_and(|drift| drift.corrects);
+                if leads && slot.definition.is_wanted() && corrects {
                     slot.ask(Trigger::Drift, None, at);
                 }
                 (level, said)

@@ -40,9 +40,9 @@ impl Tasks {
 
     /// Adds a successful run that this machine did not start: the trial run of a new task.
     pub fn note_run(&mut self, task: &str, event: RunEvent, fingerprint: Option<Fingerprint>) {
-        if let Some(slot) = self.slots.iter_mut().find(|slot| slot.name() == task && !slot.removed) {
-            let compares = slot.spec.guards.max_change_percent.is_some();
-            let instances = compares.then(|| instances(&slot.spec, &self.sources.data));
+        if let Some(slot) = self.slots.iter_mut().find(|slot| slot.name() == task && !slot.definition.removed) {
+            let compares = slot.definition.spec.guards.max_change_percent.is_some();
+            let instances = compares.then(|| instances(&slot.definition.spec, &self.sources.data));
             slot.history.record(event, Basis { fingerprint, instances, run_inputs: None });
             self.outputs.push_back(Output::Recorded(task.to_owned()));
             self.changed();
@@ -52,7 +52,7 @@ impl Tasks {
     /// A run of a former leader is over, and nobody saw its end. Adds it to the events of its task. Returns whether it
     /// is new.
     pub fn note_cut_off(&mut self, task: &str, event: RunEvent) -> bool {
-        let slot = self.slots.iter_mut().find(|slot| slot.name() == task && !slot.removed);
+        let slot = self.slots.iter_mut().find(|slot| slot.name() == task && !slot.definition.removed);
         let is_news = slot.is_some_and(|slot| slot.history.record_cut_off(event, Basis::default()));
         if is_news {
             self.outputs.push_back(Output::Recorded(task.to_owned()));
@@ -86,8 +86,8 @@ impl Tasks {
         if slot.is_checking() && !matches!(outcome, Outcome::Cancelled(_)) {
             return None;
         }
-        let is_wanted = slot.is_wanted();
-        let (before, module) = (slot.history.unchanged_since(), slot.spec.module().map(str::to_owned));
+        let is_wanted = slot.definition.is_wanted();
+        let (before, module) = (slot.history.unchanged_since(), slot.definition.spec.module().map(str::to_owned));
         let here = slot.run.as_mut()?;
         here.attempt.ended = Some(wall);
         here.attempt.basis.fingerprint = fingerprint;
@@ -100,7 +100,7 @@ impl Tasks {
         let (error, cut_short) = match outcome {
             Outcome::Success => (None, None),
             Outcome::Planned(_) => (None, Some(CutShort::Planned)),
-            Outcome::Failure(_) if is_tried_again(lease, is_wanted, here, slot.spec.retry) => return None,
+            Outcome::Failure(_) if is_tried_again(lease, is_wanted, here, slot.definition.spec.retry) => return None,
             Outcome::Failure(cause) => {
                 let causes: Vec<String> = here.causes.iter().cloned().chain([cause]).collect();
                 (Some(failure_text(&causes)), None)
@@ -110,7 +110,7 @@ impl Tasks {
             Outcome::Interrupted(why) => (Some(failure_text(&[why])), Some(CutShort::Interrupted)),
             Outcome::Unchanged | Outcome::Drifted(_) => return None,
         };
-        if slot.removed {
+        if slot.definition.removed {
             return None;
         }
         let kept = slot.history.kept_with(here.event(error, cut_short, wall), here.attempt.basis.clone());
@@ -121,7 +121,7 @@ impl Tasks {
         let leads = self.lease.is_some();
         let slot = &mut self.slots[index];
         // There is no pause if the executor is gone or refuses the run, because another member takes it.
-        let is_gone = self.assigner.as_ref().zip(slot.home.as_ref()).is_some_and(|(assigner, home)| {
+        let is_gone = self.assigner.as_ref().zip(slot.last_run.home.as_ref()).is_some_and(|(assigner, home)| {
             !assigner.is_here(home) || assigner.refusal(slot.name(), home, at.mono).is_some()
         });
         let pause = Some(Buffer { min: INTERRUPTED_PAUSE, max: INTERRUPTED_PAUSE }).filter(|_| !is_gone);
@@ -129,14 +129,14 @@ impl Tasks {
             // A run that never began leaves no event.
             if run.attempt.ended.is_some() {
                 let event = run.event(Some(why.to_owned()), Some(CutShort::Interrupted), at.wall);
-                slot.history_changed |= slot.history.record_cut_off(event, run.attempt.basis);
+                slot.reporting.history_changed |= slot.history.record_cut_off(event, run.attempt.basis);
             }
             slot.requests.add(run.request.tickets, run.request.asked_by);
             run.trigger
         });
         // It is unknown what the run did. So the task runs again, even if nothing has changed.
-        slot.interrupted = true;
-        if leads && slot.is_wanted() && slot.pending.is_none() {
+        slot.last_run.interrupted = true;
+        if leads && slot.definition.is_wanted() && slot.pending.is_none() {
             slot.ask(trigger, pause, at);
         }
         self.log_at(index, Level::Warn, run, format!("run interrupted: {why}"));
@@ -145,7 +145,7 @@ impl Tasks {
     pub(super) fn failed(&mut self, index: usize, run: RunId, cause: &str, at: Moment) {
         let lease = self.lease;
         let slot = &mut self.slots[index];
-        let (retry, is_wanted) = (slot.spec.retry, slot.is_wanted());
+        let (retry, is_wanted) = (slot.definition.spec.retry, slot.definition.is_wanted());
         let Some(here) = &mut slot.run else { return };
         here.causes.push(cause.to_owned());
         if is_tried_again(lease, is_wanted, here, retry) {
@@ -270,8 +270,8 @@ impl Tasks {
             step: Step::Started,
         });
         run.step = Step::Started;
-        let compares = slot.spec.guards.max_change_percent.is_some();
-        let instances = compares.then(|| instances(&slot.spec, &self.sources.data));
+        let compares = slot.definition.spec.guards.max_change_percent.is_some();
+        let instances = compares.then(|| instances(&slot.definition.spec, &self.sources.data));
         let basis = Basis { fingerprint: None, instances, run_inputs: None };
         run.attempt = Attempt { number: run.attempt.number, basis, ..Attempt::default() };
         run.request.tickets.append(&mut slot.requests.tickets);
@@ -282,7 +282,7 @@ impl Tasks {
         slot.timetable.next_check = None;
         let (id, trigger, attempt, tickets) = (run.id, run.trigger, run.attempt.number, run.request.tickets.clone());
         // A retry follows an attempt that may have done half of its work.
-        let first = attempt == 0 && !slot.interrupted && tickets.is_empty();
+        let first = attempt == 0 && !slot.last_run.interrupted && tickets.is_empty();
         let may_skip = match trigger {
             Trigger::TakeOver => first && !self.settings.take_over_all,
             Trigger::Reload => first,
@@ -290,7 +290,7 @@ impl Tasks {
             _ => false,
         };
         let unless = slot.history.unchanged_since().filter(|_| may_skip);
-        let (task, spec) = (slot.name().to_owned(), slot.spec.clone());
+        let (task, spec) = (slot.name().to_owned(), slot.definition.spec.clone());
         let inputs = self.inputs_for(&spec);
         let executor = self.assign(&task, id, place);
         if trigger != Trigger::DriftCheck {

@@ -59,7 +59,7 @@ impl Tasks {
     ) {
         let Some(assigner) = &mut self.assigner else { return };
         for slot in &mut self.slots {
-            slot.home = homes.get(slot.name()).cloned();
+            slot.last_run.home = homes.get(slot.name()).cloned();
         }
         assigner.begin(homes, drained, alive, now.mono);
         assigner.handle_members(here);
@@ -108,7 +108,7 @@ impl Tasks {
         slot.obstacles.hold = None;
         let (own, others) = std::mem::take(&mut slot.requests.tickets).into_iter().partition(|it| tickets.contains(it));
         slot.requests.tickets = others;
-        let is_promised = slot.enabled && !slot.requests.tickets.is_empty();
+        let is_promised = slot.definition.enabled && !slot.requests.tickets.is_empty();
         let asked_by = if is_promised { slot.requests.asked_by.clone() } else { slot.requests.asked_by.take() };
         // Its inputs are unknown here. Its guard goes on with the instances of the run before.
         let basis = Basis { instances: slot.history.applied().cloned(), ..Basis::default() };
@@ -131,7 +131,7 @@ impl Tasks {
                 buffer_state: BufferState::Due(at.mono),
             });
         }
-        slot.home = Some(executor.clone());
+        slot.last_run.home = Some(executor.clone());
         let text = format!("continues on {executor} under epoch {epoch}");
         self.log(Level::Info, &task, Some(run), text);
         if let Some(assigner) = &mut self.assigner {
@@ -182,7 +182,7 @@ impl Tasks {
             if is_full && slot.obstacles.unplaced.as_ref().is_some_and(Unplaced::waits_for_room) {
                 continue;
             }
-            match assigner.find(&slot.spec.name, &slot.spec.run.run_on, at.mono) {
+            match assigner.find(&slot.definition.spec.name, &slot.definition.spec.run.run_on, at.mono) {
                 Ok(place) => {
                     slot.obstacles.unplaced = None;
                     return Some((index, Some(place)));
@@ -203,7 +203,7 @@ impl Tasks {
             }
             if let Some(unplaced) = slot.obstacles.unplaced.as_mut().filter(|unplaced| !unplaced.is_logged) {
                 unplaced.is_logged = true;
-                news.push((slot.spec.name.clone(), unplaced.why.clone()));
+                news.push((slot.definition.spec.name.clone(), unplaced.why.clone()));
             }
         }
         let is_news = !news.is_empty();
@@ -219,7 +219,7 @@ impl Tasks {
         let (assigner, place) = (self.assigner.as_mut()?, place?);
         assigner.assign(task, run, place.clone());
         if let Some(slot) = self.slots.iter_mut().find(|slot| slot.name() == task) {
-            slot.home = Some(place.clone());
+            slot.last_run.home = Some(place.clone());
         }
         Some(place).filter(|place| place != assigner.me())
     }

@@ -28,7 +28,7 @@ impl Tasks {
         if slot.run.is_some() || slot.pending.is_some() || slot.obstacles.hold.is_some() {
             return Err(TaskError::Active(task.to_owned()));
         }
-        if slot.enabled { Ok(()) } else { Err(TaskError::Disabled(task.to_owned())) }
+        if slot.definition.enabled { Ok(()) } else { Err(TaskError::Disabled(task.to_owned())) }
     }
 
     /// Whether this task has an active run.

@@ -15,10 +15,10 @@ impl Tasks {
         self.lease.ok_or(TaskError::NotLeading)?;
         let index = self.index(task)?;
         let slot = &mut self.slots[index];
-        if slot.enabled == enabled {
+        if slot.definition.enabled == enabled {
             return Ok(());
         }
-        slot.enabled = enabled;
+        slot.definition.enabled = enabled;
         slot.drop_pending(at);
         self.log(Level::Info, task, None, if enabled { "enabled" } else { "disabled" }.to_owned());
         self.settle(true, at);
@@ -47,7 +47,7 @@ impl Tasks {
         }
         let index = self.index(task)?;
         let slot = &mut self.slots[index];
-        if !slot.enabled {
+        if !slot.definition.enabled {
             return Err(TaskError::Disabled(task.to_owned()));
         }
         self.tickets += 1;
@@ -70,8 +70,8 @@ impl Tasks {
             return;
         }
         for task in tasks {
-            let slot = self.slots.iter_mut().find(|slot| slot.name() == *task && slot.is_wanted());
-            let slot = slot.filter(|slot| !slot.spec.runs_only_on_schedule());
+            let slot = self.slots.iter_mut().find(|slot| slot.name() == *task && slot.definition.is_wanted());
+            let slot = slot.filter(|slot| !slot.definition.spec.runs_only_on_schedule());
             if let Some(slot) = slot {
                 slot.ask(Trigger::Reload, None, at);
             }
