@@ -30,7 +30,18 @@ impl Class {
 #[derive(Debug)]
 pub(super) struct Slot {
     pub(super) kind: Kind,
-    pub(super) index: u64,
+    pub(super) answer: LastAnswer,
+    pub(super) request: RequestState,
+    pub(super) failures: Failures,
+    /// When to ask next; `None`: not before the endpoint is marked. Only a [`QuerySchedule`] sets it.
+    due: Option<Duration>,
+    /// The priority of a read.
+    rank: Class,
+}
+
+/// The newest request to an endpoint, and how to send the next one.
+#[derive(Debug)]
+pub(super) struct RequestState {
     /// The current request.
     pub(super) ticket: Option<u64>,
     pub(super) started: Duration,
@@ -40,19 +51,33 @@ pub(super) struct Slot {
     pub(super) is_plain: bool,
     /// The last request was a blocking query.
     pub(super) has_waited: bool,
-    pub(super) tries: u32,
-    /// When Consul refused the connection for the first time since the last answer.
-    pub(super) refused: Option<Duration>,
-    pub(super) error: Option<ConsulError>,
+}
+
+impl RequestState {
+    /// Notes the start of a request.
+    pub(super) fn start(&mut self, ticket: u64, is_blocking: bool, now: Duration) {
+        (self.ticket, self.started, self.is_plain, self.has_waited) = (Some(ticket), now, false, is_blocking);
+    }
+}
+
+/// The last answer of an endpoint.
+#[derive(Debug)]
+pub(super) struct LastAnswer {
+    pub(super) index: u64,
     pub(super) content: Option<Content>,
     /// The start of the last request that was answered.
     pub(super) fresh: Option<Duration>,
     /// When the answer last changed.
     pub(super) changed: Option<Duration>,
-    /// When to ask next; `None`: not before the endpoint is marked. Only a [`QuerySchedule`] sets it.
-    due: Option<Duration>,
-    /// The priority of a read.
-    rank: Class,
+}
+
+/// The failures of an endpoint since its last answer.
+#[derive(Debug, Default)]
+pub(super) struct Failures {
+    pub(super) tries: u32,
+    /// When Consul refused the connection for the first time since the last answer.
+    pub(super) refused: Option<Duration>,
+    pub(super) error: Option<ConsulError>,
 }
 
 impl Slot {
@@ -60,19 +85,10 @@ impl Slot {
     pub(super) fn new(kind: Kind, content: Option<Content>, now: Duration) -> Self {
         Self {
             kind,
-            index: 0,
-            ticket: None,
-            started: now,
-            again: None,
-            is_plain: false,
-            has_waited: false,
-            tries: 0,
-            refused: None,
-            error: None,
             rank: if content.is_none() { Class::Urgent } else { Class::Sweep },
-            content,
-            fresh: None,
-            changed: None,
+            answer: LastAnswer { index: 0, content, fresh: None, changed: None },
+            request: RequestState { ticket: None, started: now, again: None, is_plain: false, has_waited: false },
+            failures: Failures::default(),
             due: None,
         }
     }
@@ -111,12 +127,12 @@ impl QuerySchedule {
 
     /// Makes sure that a request starts after `now`, and `pause` after the start of the last one.
     pub(super) fn request(&mut self, endpoint: &Endpoint, slot: &mut Slot, pause: Duration, now: Duration) {
-        if slot.ticket.is_some() {
-            slot.again = Some(slot.again.map_or(pause, |other| other.min(pause)));
+        if slot.request.ticket.is_some() {
+            slot.request.again = Some(slot.request.again.map_or(pause, |other| other.min(pause)));
             return;
         }
-        let due = slot.fresh.map_or(now, |fresh| now.max(fresh + pause));
-        let due = slot.due.filter(|_| slot.error.is_none()).map_or(due, |earlier| earlier.min(due));
+        let due = slot.answer.fresh.map_or(now, |fresh| now.max(fresh + pause));
+        let due = slot.due.filter(|_| slot.failures.error.is_none()).map_or(due, |earlier| earlier.min(due));
         self.set_due(endpoint, slot, Some(due));
     }
 

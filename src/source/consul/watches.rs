@@ -29,7 +29,7 @@ use super::answer::Content;
 use super::client::Reply;
 use super::error::ConsulError;
 use super::plan::{self, Compiled, Kind};
-use super::query_schedule::{Class, QuerySchedule, Slot};
+use super::query_schedule::{Class, Failures, QuerySchedule, Slot};
 use super::request::{Blocking, Endpoint, Scope};
 use crate::task::consul_data::{Data, Query};
 
@@ -178,16 +178,20 @@ impl Watches {
             let Some(slot) = self.slots.get_mut(&endpoint) else { continue };
             let ticket = self.next;
             self.next += 1;
-            let is_blocking = slot.kind == Kind::Watch && !slot.is_plain && slot.index > 0;
-            let wait = if slot.has_waited { WAIT } else { WAIT_FIRST };
-            let blocking = is_blocking.then_some(Blocking { index: slot.index, wait });
+            let is_blocking = slot.kind == Kind::Watch && !slot.request.is_plain && slot.answer.index > 0;
+            let wait = if slot.request.has_waited { WAIT } else { WAIT_FIRST };
+            let blocking = is_blocking.then_some(Blocking { index: slot.answer.index, wait });
             let is_calm = self.shaken.is_none_or(|shaken| now.saturating_sub(shaken) >= SHAKEN);
-            let knows = slot.content.is_some() && slot.index > 0 && slot.tries == 0 && !slot.is_plain && is_calm;
+            let knows = slot.answer.content.is_some()
+                && slot.answer.index > 0
+                && slot.failures.tries == 0
+                && !slot.request.is_plain
+                && is_calm;
             let is_service = matches!(endpoint, Endpoint::Service { .. });
-            let known = (slot.kind == Kind::Read && is_service && knows).then_some(slot.index);
+            let known = (slot.kind == Kind::Read && is_service && knows).then_some(slot.answer.index);
             self.schedule.set_due(&endpoint, slot, None);
             self.schedule.set_rank(&endpoint, slot, Class::Sweep);
-            (slot.ticket, slot.started, slot.is_plain, slot.has_waited) = (Some(ticket), now, false, is_blocking);
+            slot.request.start(ticket, is_blocking, now);
             self.tickets.insert(ticket, (endpoint.clone(), slot.kind));
             self.outputs.push_back(Output::Ask { ticket, endpoint, blocking, known });
         }
@@ -217,7 +221,7 @@ impl Watches {
     /// The errors of the queries, and the number of queries without a first answer.
     pub(super) fn faults(&self) -> (BTreeMap<Query, ConsulError>, usize) {
         let failing: Vec<_> =
-            self.slots.iter().filter_map(|(endpoint, slot)| Some((endpoint, slot.error.as_ref()?))).collect();
+            self.slots.iter().filter_map(|(endpoint, slot)| Some((endpoint, slot.failures.error.as_ref()?))).collect();
         let mut faults = BTreeMap::new();
         for query in self.queries.compiled.keys().filter(|_| !failing.is_empty()) {
             let why = failing.iter().find(|(endpoint, _)| self.depends(query, endpoint));
@@ -236,7 +240,7 @@ impl Watches {
     }
 
     fn content(&self, endpoint: &Endpoint) -> Option<&Content> {
-        self.slots.get(endpoint).and_then(|slot| slot.content.as_ref())
+        self.slots.get(endpoint).and_then(|slot| slot.answer.content.as_ref())
     }
 
     fn replan(&mut self, now: Duration) {
@@ -253,7 +257,7 @@ impl Watches {
             if self.slots.get(&endpoint).is_some_and(|slot| slot.kind == kind) {
                 continue;
             }
-            let content = self.remove(&endpoint).and_then(|slot| slot.content);
+            let content = self.remove(&endpoint).and_then(|slot| slot.answer.content);
             let due = (endpoint != Endpoint::Leader).then_some(now);
             let mut slot = Slot::new(kind, content, now);
             self.schedule.set_due(&endpoint, &mut slot, due);
@@ -274,12 +278,12 @@ impl Watches {
         self.cancel(endpoint);
         let slot = self.slots.remove(endpoint)?;
         self.schedule.remove(endpoint, &slot);
-        self.queries.faults_moved |= slot.error.is_some();
+        self.queries.faults_moved |= slot.failures.error.is_some();
         Some(slot)
     }
 
     fn cancel(&mut self, endpoint: &Endpoint) {
-        if let Some(ticket) = self.slots.get_mut(endpoint).and_then(|slot| slot.ticket.take()) {
+        if let Some(ticket) = self.slots.get_mut(endpoint).and_then(|slot| slot.request.ticket.take()) {
             self.tickets.remove(&ticket);
             self.outputs.push_back(Output::Cancel(ticket));
         }
@@ -289,23 +293,23 @@ impl Watches {
         let gap = self.spread(GAP, 5);
         self.limit.handle_answer(now);
         let Some(slot) = self.slots.get_mut(endpoint) else { return };
-        let is_recovered = slot.tries > 0;
-        let went_back = reply.index < slot.index;
-        let index = slot.index;
-        let old = slot.content.clone();
+        let is_recovered = slot.failures.tries > 0;
+        let went_back = reply.index < slot.answer.index;
+        let index = slot.answer.index;
+        let old = slot.answer.content.clone();
         let new = reply.content.clone().or_else(|| old.clone());
         let has_changed = old != new;
         if has_changed && old.is_some() {
-            slot.changed = Some(now);
+            slot.answer.changed = Some(now);
         }
         let is_leaderless = new == Some(Content::Leader(false));
-        slot.content = new;
-        self.queries.faults_moved |= slot.error.is_some();
-        slot.index = if went_back { 0 } else { reply.index };
-        (slot.ticket, slot.tries, slot.error, slot.refused) = (None, 0, None, None);
-        slot.fresh = Some(slot.started);
+        slot.answer.content = new;
+        self.queries.faults_moved |= slot.failures.error.is_some();
+        slot.answer.index = if went_back { 0 } else { reply.index };
+        (slot.request.ticket, slot.failures) = (None, Failures::default());
+        slot.answer.fresh = Some(slot.request.started);
         let pause = if reply.index == 0 { NO_INDEX_GAP } else { gap };
-        let again = slot.again.take().map(|after| (slot.started + after).max(now + pause));
+        let again = slot.request.again.take().map(|after| (slot.request.started + after).max(now + pause));
         let due = if slot.kind == Kind::Watch { Some(now + pause) } else { again };
         self.schedule.set_due(endpoint, slot, due);
         if is_leaderless || went_back && slot.kind == Kind::Watch {
@@ -328,17 +332,17 @@ impl Watches {
         if let Endpoint::NodeDump(scope) = endpoint {
             return self.handle_dump_failure(scope, error, now);
         }
-        let Some(tries) = self.slots.get(endpoint).map(|slot| slot.tries) else { return };
+        let Some(tries) = self.slots.get(endpoint).map(|slot| slot.failures.tries) else { return };
         let doubled = BACKOFF.saturating_mul(1 << tries.min(6)).min(BACKOFF_MAX);
         let wait = self.spread(if error.is_lasting() { BACKOFF_MAX } else { doubled }, 2);
         if !error.is_lasting() {
             self.shaken = Some(now);
         }
         let Some(slot) = self.slots.get_mut(endpoint) else { return };
-        (slot.ticket, slot.index, slot.again) = (None, 0, None);
+        (slot.request.ticket, slot.answer.index, slot.request.again) = (None, 0, None);
         self.schedule.set_due(endpoint, slot, Some(now + wait));
-        slot.tries = slot.tries.saturating_add(1);
-        if slot.error.replace(error.clone()).as_ref() != Some(error) {
+        slot.failures.tries = slot.failures.tries.saturating_add(1);
+        if slot.failures.error.replace(error.clone()).as_ref() != Some(error) {
             self.queries.faults_moved = true;
             let told: Vec<_> = self.queries.compiled.keys().filter(|it| self.depends(it, endpoint)).cloned().collect();
             for query in told {
@@ -354,8 +358,8 @@ impl Watches {
     fn hasten(&mut self, endpoint: &Endpoint, now: Duration) {
         let datacenter = endpoint.scope().datacenter;
         for (other, slot) in &mut self.slots {
-            let is_waiting = slot.error.as_ref().is_some_and(|error| !error.is_lasting());
-            if is_waiting && slot.ticket.is_none() && other.scope().datacenter == datacenter {
+            let is_waiting = slot.failures.error.as_ref().is_some_and(|error| !error.is_lasting());
+            if is_waiting && slot.request.ticket.is_none() && other.scope().datacenter == datacenter {
                 let due = slot.due().map(|due| due.min(now + GAP));
                 self.schedule.set_due(other, slot, due);
             }
@@ -434,24 +438,28 @@ impl Watches {
         let mut all = true;
         for endpoint in basis.iter().chain([&Endpoint::Leader]) {
             let Some(slot) = self.slots.get_mut(endpoint) else { continue };
-            let is_leaderless = slot.content == Some(Content::Leader(false));
-            if slot.fresh.is_some_and(|fresh| fresh >= doubt.until) && slot.error.is_none() && !is_leaderless {
+            let is_leaderless = slot.answer.content == Some(Content::Leader(false));
+            if slot.answer.fresh.is_some_and(|fresh| fresh >= doubt.until)
+                && slot.failures.error.is_none()
+                && !is_leaderless
+            {
                 continue;
             }
             all = false;
-            let is_asked = slot.ticket.is_some() && (slot.started >= doubt.until || slot.kind == Kind::Read);
+            let is_asked =
+                slot.request.ticket.is_some() && (slot.request.started >= doubt.until || slot.kind == Kind::Read);
             if is_asked {
-                if slot.started < doubt.until {
-                    slot.again = Some(Duration::ZERO);
+                if slot.request.started < doubt.until {
+                    slot.request.again = Some(Duration::ZERO);
                 }
                 continue;
             }
-            if slot.error.is_none() {
+            if slot.failures.error.is_none() {
                 let soon = doubt.until.min(now + SETTLE);
                 let due = slot.due().filter(|_| slot.kind == Kind::Read).map_or(soon, |due| due.min(soon));
                 self.schedule.set_due(endpoint, slot, Some(due));
             }
-            slot.is_plain = true;
+            slot.request.is_plain = true;
             self.cancel(endpoint);
         }
         all

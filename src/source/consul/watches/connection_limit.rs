@@ -73,9 +73,9 @@ impl Watches {
     /// costs only requests.
     pub(super) fn handle_refusal(&mut self, refused: &Endpoint, now: Duration) {
         let Some(slot) = self.slots.get_mut(refused) else { return };
-        let first = *slot.refused.get_or_insert(now);
+        let first = *slot.failures.refused.get_or_insert(now);
         let Some(answered) = self.limit.answered.filter(|answered| first < *answered) else { return };
-        if slot.started < answered {
+        if slot.request.started < answered {
             // The next request shows whether it is a limit. After a long outage it would be a minute away.
             let due = slot.due().map(|due| due.min(now + BACKOFF));
             self.schedule.set_due(refused, slot, due);

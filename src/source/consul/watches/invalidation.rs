@@ -55,10 +55,10 @@ impl Watches {
             return;
         };
         let Some(Previous { content, index }) = previous else { return self.start_over(&scope, now) };
-        if index == slot.index {
+        if index == slot.answer.index {
             return;
         }
-        let (changed, suspects, is_explained) = match (&content, &slot.content) {
+        let (changed, suspects, is_explained) = match (&content, &slot.answer.content) {
             (Content::Checks(old), Some(Content::Checks(new))) => {
                 let changed = differing(old, new);
                 let is_of_node = changed.contains("");
@@ -81,7 +81,7 @@ impl Watches {
         let endpoint = Endpoint::NodeDump(scope.clone());
         let Some(slot) = self.slots.get_mut(&endpoint) else { return };
         tracing::debug!(%error, again_in = ?DUMP_RETRY, "no node dump from Consul: reading all services after a change");
-        (slot.ticket, slot.content, slot.again) = (None, None, None);
+        (slot.request.ticket, slot.answer.content, slot.request.again) = (None, None, None);
         self.schedule.set_due(&endpoint, slot, Some(now + DUMP_RETRY));
         self.sweep(scope, now);
     }
@@ -91,7 +91,7 @@ impl Watches {
         let endpoint = Endpoint::NodeDump(scope.clone());
         self.cancel(&endpoint);
         if let Some(slot) = self.slots.get_mut(&endpoint) {
-            slot.content = None;
+            slot.answer.content = None;
             self.schedule.request(&endpoint, slot, GAP, now);
         }
         self.sweep(scope, now);
@@ -139,13 +139,13 @@ impl Watches {
             let is_urgent = !changed.is_empty() && changed.contains(&name.to_lowercase());
             let is_suspect = match suspects {
                 Suspects::None => false,
-                Suspects::NewerThan(index) => slot.index > index || slot.ticket.is_some(),
+                Suspects::NewerThan(index) => slot.answer.index > index || slot.request.ticket.is_some(),
                 Suspects::All => true,
             };
             if !(is_urgent || is_suspect) || own != scope {
                 continue;
             }
-            let is_recent = slot.changed.is_some_and(|changed| now.saturating_sub(changed) < RECENT);
+            let is_recent = slot.answer.changed.is_some_and(|changed| now.saturating_sub(changed) < RECENT);
             if is_urgent {
                 self.schedule.set_rank(endpoint, slot, Class::Urgent);
             } else if is_recent && !slot.is_urgent() {
