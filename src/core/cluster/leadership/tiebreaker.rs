@@ -39,20 +39,23 @@
 //! How the register is read and written. More than two voters: they need no register. A register that goes back in
 //! time, for example a restored snapshot of Consul: that is not tolerated.
 
+mod state;
 mod status;
 
 use std::time::Duration;
 
-use quorate_proto::message::{Put, Round, Value, Voter, Voters};
+use quorate_proto::message::{Put, Value, Voter, Voters};
 use quorate_proto::{Stamp, codec};
 
+pub(super) use self::state::Tiebreaker;
+use self::state::{Asked, Failure, Known, Purpose};
 use super::quorum::Quorum;
 use super::registers::TIEBREAKER_KEY;
 use super::{Leadership, Output, Role, Rule, registers};
 use crate::cluster::Now;
 use crate::cluster::member::MemberState;
 use crate::cluster::output::Event;
-use crate::cluster::settings::{LeadershipMode, Settings};
+use crate::cluster::settings::LeadershipMode;
 use crate::cluster::tiebreaker::{Answer, Found, Record, Request};
 
 /// Timeout of a request, as a multiple of the length of a grant.
@@ -60,77 +63,6 @@ const ANSWER: u32 = 2;
 /// Interval between two reads when nothing else is to be done, as a multiple of the length of a grant. So people learn
 /// of problems with Consul before they need it.
 const REFRESH: u32 = 16;
-
-/// See the module.
-#[derive(Debug, Clone, Hash)]
-pub(super) struct Tiebreaker {
-    /// This agent can ask the register.
-    configured: bool,
-    /// This agent is a majority of two by itself (K4).
-    alone: bool,
-    known: Option<Known>,
-    asked: Option<Asked>,
-    next_id: u64,
-    failed: Option<Failure>,
-    /// When this agent last failed to take the register, because its read was old.
-    refused: Option<Duration>,
-    /// Since when the register has unexpected contents.
-    odd_since: Option<Duration>,
-    /// The generation that this agent has agreed on and for which it has not created a record yet.
-    unused: Option<Stamp>,
-}
-
-/// The newest read.
-#[derive(Debug, Clone, Hash)]
-struct Known {
-    index: u64,
-    found: Found,
-    at: Duration,
-    /// Rounds up to this one were sent before the answer to the read.
-    round: Round,
-}
-
-#[derive(Debug, Clone, Hash)]
-struct Asked {
-    id: u64,
-    purpose: Purpose,
-    until: Duration,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-enum Purpose {
-    Read,
-    /// Change the register so that it names only this agent.
-    Take,
-    /// Change the register so that it names every voter.
-    Name,
-}
-
-#[derive(Debug, Clone, Hash)]
-struct Failure {
-    at: Duration,
-    why: String,
-}
-
-impl Tiebreaker {
-    pub(super) fn new(settings: &Settings) -> Self {
-        Self {
-            configured: settings.tiebreaker && settings.mode == LeadershipMode::Quorum,
-            alone: false,
-            known: None,
-            asked: None,
-            next_id: 0,
-            failed: None,
-            refused: None,
-            odd_since: None,
-            unused: None,
-        }
-    }
-
-    pub(super) fn is_alone(&self) -> bool {
-        self.alone
-    }
-}
 
 impl Leadership {
     // Inputs.

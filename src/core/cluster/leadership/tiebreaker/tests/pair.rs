@@ -10,6 +10,7 @@ use super::super::*;
 use crate::cluster::durable::Durable;
 use crate::cluster::leadership::Rules;
 use crate::cluster::member::MemberState;
+use crate::cluster::settings::Settings;
 
 /// Voters a1 and a2, and a register in a Consul that may be unreachable. Disks are instant.
 pub(super) struct Pair {
