@@ -54,7 +54,7 @@ pub(super) fn start_problems(
             StartProblem::error(format!("the directory of the tasks, {}, cannot be used: {error}", dir.display()))
         }));
     }
-    if let Some(consul) = &settings.consul {
+    if let Some(consul) = &settings.sources.consul {
         add(consul::Client::check(consul).map_err(|error| StartProblem::of(&StartError::Consul(error))));
     }
     for block in &settings.reporting.notify {
@@ -66,8 +66,8 @@ pub(super) fn start_problems(
         let exporter = telemetry::Exporter::new(telemetry, Vec::new());
         add(exporter.map(drop).map_err(|why| StartProblem::of(&StartError::Telemetry(why))));
     }
-    let asked = dynamic::lookups(&settings.terraform, settings.vault.is_some());
-    if let Some(vault) = &settings.vault {
+    let asked = dynamic::lookups(&settings.terraform, settings.sources.vault.is_some());
+    if let Some(vault) = &settings.sources.vault {
         let needed = asked.as_ref().is_ok_and(|all| all.keys().any(|it| matches!(it, Lookup::Secret(_))));
         add(vault::Client::check(vault).map_err(|error| StartProblem {
             text: error.to_string(),

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use futures_util::future::BoxFuture;
 use serde_json::Value;
 
-use crate::config::Settings;
+use crate::config::{Settings, Sources};
 use crate::runtime::settings::Secrets;
 use crate::source::{consul, vault};
 use crate::terraform::dynamic::{
@@ -52,12 +52,12 @@ impl KnownKeys {
 
 impl TemplateClients {
     /// Connects to the Vault and the Consul of the configuration.
-    pub(super) async fn of(settings: &Settings) -> Self {
-        let vault = match &settings.vault {
+    pub(super) async fn of(sources: &Sources) -> Self {
+        let vault = match &sources.vault {
             Some(vault) => Some(vault::Client::connect(vault).await.map(Arc::new).map_err(|error| error.to_string())),
             None => None,
         };
-        let consul = match &settings.consul {
+        let consul = match &sources.consul {
             Some(consul) => Some(consul::Client::new(consul).await.map_err(|error| error.to_string())),
             None => None,
         };
@@ -106,7 +106,7 @@ pub(super) struct AtRun {
 impl AtRun {
     /// `env` and `asked` are the environment and the clients of the agent's start.
     pub(super) fn new(settings: &Settings, env: BTreeMap<String, String>, asked: TemplateClients) -> Self {
-        Self { vault: settings.vault.clone(), env, asked }
+        Self { vault: settings.sources.vault.clone(), env, asked }
     }
 
     /// The clients of the agent's start. Vault gets a new client if its token is in a file, which may have changed, or
@@ -171,19 +171,19 @@ pub(super) async fn fetched(
     mut settings: Settings,
     env: &BTreeMap<String, String>,
 ) -> Result<(Settings, TemplateClients), DynamicError> {
-    if let Some(consul) = &settings.consul {
+    if let Some(consul) = &settings.sources.consul {
         let credentials = Credentials(consul.clone());
-        if !lookups(&credentials, settings.vault.is_some())?.is_empty() {
-            let vault_alone = TemplateClients::of(&Settings { consul: None, ..settings.clone() }).await;
-            settings.consul = Some(vault_alone.fill(&credentials, env).await?.texts.0);
+        if !lookups(&credentials, settings.sources.vault.is_some())?.is_empty() {
+            let vault_alone = TemplateClients::of(&Sources { consul: None, ..settings.sources.clone() }).await;
+            settings.sources.consul = Some(vault_alone.fill(&credentials, env).await?.texts.0);
             // Keep the client of Vault, because a wrapping token can be used only once.
-            let mut asked = TemplateClients::of(&Settings { vault: None, ..settings.clone() }).await;
+            let mut asked = TemplateClients::of(&Sources { vault: None, ..settings.sources.clone() }).await;
             asked.vault = vault_alone.vault;
             asked.fill(&settings.terraform, env).await?;
             return Ok((settings, asked));
         }
     }
-    let asked = TemplateClients::of(&settings).await;
+    let asked = TemplateClients::of(&settings.sources).await;
     asked.fill(&settings.terraform, env).await?;
     Ok((settings, asked))
 }
@@ -197,7 +197,7 @@ async fn key(client: Option<Result<consul::Client, String>>, path: &str) -> Resu
 
 /// How Terraform reaches the Consul of the configuration.
 pub(super) fn consul_access(settings: &Settings) -> Option<ConsulAccess> {
-    let consul = settings.consul.as_ref()?;
+    let consul = settings.sources.consul.as_ref()?;
     let tls = consul.tls.as_ref().map(|tls| ConsulTls {
         insecure: !tls.verify,
         ca_cert: tls.ca_cert.clone(),

@@ -39,7 +39,7 @@ pub(super) async fn register(
     is_tls: bool,
     seed: u64,
 ) -> Result<Option<Registered>, ConsulError> {
-    let Some(consul) = &settings.consul else { return Ok(None) };
+    let Some(consul) = &settings.sources.consul else { return Ok(None) };
     let Some(registration) = consul.registration.clone() else { return Ok(None) };
     let registrar = Registrar {
         client: Client::new(consul).await?,

@@ -12,7 +12,7 @@ use super::env::Environment;
 use super::objects::Objects;
 use super::output::{Failure, pretty, say};
 use super::service_manager::ServiceManager;
-use crate::config::{self, ObjectContext, Overrides, Settings};
+use crate::config::{self, Overrides, Settings};
 use crate::http::reply::Reloaded as Body;
 use crate::runtime::settings::{Reload, Reloaded};
 
@@ -93,20 +93,23 @@ impl Files {
     fn read(&self, world: &Environment) -> Result<Reloaded, String> {
         let mut settings = config::load(&self.paths, &self.overrides, &world.env, &world.hostname, &world.cwd)
             .map_err(|report| report.render(false, WIDTH))?;
-        if !settings.is_id_given {
+        if !settings.metadata.is_id_given {
             settings.id = self.running.id.clone(); // A restart would keep it too.
         }
         let tasks = settings.tasks.clone();
-        self.objects.set_buffer(settings.objects.buffer);
+        self.objects.set_buffer(settings.api.objects.buffer);
         Ok(Reloaded { tasks, needs_restart: changed(&self.running, &without_tasks(settings)) })
     }
 }
 
 /// The settings that a reload does not change: those of tasks are missing, and the global buffer period, which is a
 /// default of tasks.
-fn without_tasks(settings: Settings) -> Settings {
-    let objects = ObjectContext { buffer: None, ..settings.objects };
-    Settings { tasks: Vec::new(), warnings: Vec::new(), is_id_given: false, objects, ..settings }
+fn without_tasks(mut settings: Settings) -> Settings {
+    settings.tasks = Vec::new();
+    settings.api.objects.buffer = None;
+    settings.metadata.warnings = Vec::new();
+    settings.metadata.is_id_given = false;
+    settings
 }
 
 /// Which settings a restart would change, in the words of the configuration.
@@ -126,8 +129,8 @@ fn changed(running: &Settings, now: &Settings) -> Vec<String> {
         ("working_dir", running.runs.working_dir != now.runs.working_dir),
         ("log_level", running.reporting.log != now.reporting.log),
         ("high_availability", running.cluster != now.cluster),
-        ("consul", running.consul != now.consul),
-        ("vault", running.vault != now.vault),
+        ("consul", running.sources.consul != now.sources.consul),
+        ("vault", running.sources.vault != now.sources.vault),
         ("run_env", running.runs.env != now.runs.env),
         ("max_parallel", running.runs.max_parallel != now.runs.max_parallel),
         ("executors", running.runs.executors != now.runs.executors),
@@ -135,7 +138,10 @@ fn changed(running: &Settings, now: &Settings) -> Vec<String> {
         ("capacity", running.runs.executor.capacity != now.runs.executor.capacity),
         ("runs", running.runs.logs != now.runs.logs),
         ("driver or terraform_provider", running.terraform != now.terraform),
-        ("protection of the environment variables that templates read", running.env_names != now.env_names),
+        (
+            "protection of the environment variables that templates read",
+            running.metadata.env_names != now.metadata.env_names,
+        ),
     ];
     let named: Vec<String> =
         differs.iter().filter(|(_, differs)| *differs).map(|(name, _)| (*name).to_owned()).collect();
@@ -159,7 +165,7 @@ mod tests {
         std::fs::write(&path, before).unwrap();
         let (paths, overrides) = (vec![path.clone()], Overrides::default());
         let running = config::load(&paths, &overrides, &Environment::read().env, "host", dir.path()).unwrap();
-        let objects = Objects::new(running.objects.clone(), true);
+        let objects = Objects::new(running.api.objects.clone(), true);
         let files = Files::new(paths, overrides, &running, ServiceManager::default(), objects.clone());
         std::fs::write(&path, after).unwrap();
         let world = Environment { hostname: "host".to_owned(), cwd: dir.path().to_owned(), ..Environment::read() };

@@ -95,7 +95,8 @@ pub fn run(args: &StartArgs) -> ExitCode {
             }
         };
     // This restarts the program, so it happens before other threads start and before anything is opened.
-    let mut names: BTreeSet<String> = settings.env_names.own.union(&settings.env_names.of_runs).cloned().collect();
+    let mut names: BTreeSet<String> =
+        settings.metadata.env_names.own.union(&settings.metadata.env_names.of_runs).cloned().collect();
     names.extend(service_manager::VARIABLES.map(str::to_owned));
     let hidden = env::hide(&names);
     runtime::fail_stop::on_panic();
@@ -106,7 +107,7 @@ pub fn run(args: &StartArgs) -> ExitCode {
     if let Err(error) = dumps {
         tracing::warn!(%error, "cannot disable core dumps of this process, and they would contain the keys of the cluster");
     }
-    for warning in &settings.warnings {
+    for warning in &settings.metadata.warnings {
         warn(warning);
     }
     let mode = args.mode();
@@ -123,7 +124,7 @@ pub fn run(args: &StartArgs) -> ExitCode {
         drop(guards);
         return exit.into();
     }
-    let objects = Objects::new(settings.objects.clone(), settings.consul.is_some());
+    let objects = Objects::new(settings.api.objects.clone(), settings.sources.consul.is_some());
     let manager = ServiceManager::find();
     let reload =
         Files::new(args.config.files.clone(), args.config.overrides(), &settings, manager.clone(), objects.clone());
@@ -380,7 +381,7 @@ fn refused(mode: &Mode, settings: &config::Settings) -> Option<String> {
 
 /// Runs or inspects the tasks once, without the API and without a registration. Removes its temporary data at the end.
 async fn sequence(mut settings: config::Settings, objects: Objects, mode: Mode) -> Exit {
-    if let Some(consul) = &settings.consul {
+    if let Some(consul) = &settings.sources.consul {
         let answers = match consul::Client::new(consul).await {
             Ok(client) => consul::watcher::wait_for_leader(&client).await,
             Err(error) => Err(error),

@@ -8,7 +8,7 @@ use crate::runtime::check;
 /// Uses the stored id if none is configured. Returns a text for the operator if it is not the default. A directory that
 /// cannot be read changes nothing here, because the agent opens it next and reports the error.
 pub(super) fn keep(settings: &mut Settings) -> Option<String> {
-    if settings.is_id_given {
+    if settings.metadata.is_id_given {
         return None;
     }
     let stored = check::stored_id(&settings.data_dir).filter(|stored| *stored != settings.id)?;

@@ -79,7 +79,7 @@ impl Check {
     /// From the result of [`super::load`].
     pub fn new(loaded: &Result<Settings, Report>) -> Self {
         let (settings, rendered) = match loaded {
-            Ok(settings) => (Some(settings.clone()), settings.warnings.clone()),
+            Ok(settings) => (Some(settings.clone()), settings.metadata.warnings.clone()),
             Err(report) => (None, report.diagnostics.clone()),
         };
         Self {

@@ -24,8 +24,8 @@ fn errors(text: &str) -> String {
 
 #[test]
 fn consul_is_there_when_something_asks_it() {
-    assert_eq!(with("", &[]).consul, None);
-    assert_eq!(with(&task(""), &[("CONSUL_HTTP_ADDR", "x:1")]).consul, None);
+    assert_eq!(with("", &[]).sources.consul, None);
+    assert_eq!(with(&task(""), &[("CONSUL_HTTP_ADDR", "x:1")]).sources.consul, None);
     for text in [
         "consul {}".to_owned(),
         task("condition \"consul-kv\" { path = \"a\" }"),
@@ -34,7 +34,7 @@ fn consul_is_there_when_something_asks_it() {
         "driver \"terraform\" { backend \"consul\" {} }".to_owned(),
         "terraform_provider \"a\" { p = { q = [\"{{ key \\\"x\\\" }}\"] } }".to_owned(),
     ] {
-        assert_eq!(with(&text, &[]).consul.expect("asked").address, "localhost:8500", "{text}");
+        assert_eq!(with(&text, &[]).sources.consul.expect("asked").address, "localhost:8500", "{text}");
     }
 }
 
@@ -48,7 +48,7 @@ fn the_environment_fills_in_what_the_block_leaves_out() {
         ("CONSUL_CACERT", "ca.pem"),
         ("CONSUL_NAMESPACE", "ns"),
     ];
-    let consul = with("consul {}", &env).consul.expect("a block");
+    let consul = with("consul {}", &env).sources.consul.expect("a block");
     assert_eq!((consul.address.as_str(), consul.token.as_str()), ("https://env:8501", "t1"));
     assert_eq!(consul.auth, Some(("me".to_owned(), "pa:ss".to_owned())));
     assert_eq!(consul.namespace, "ns");
@@ -57,7 +57,7 @@ fn the_environment_fills_in_what_the_block_leaves_out() {
     let text = "consul { address = \"own:1\" token = \"own\" kv_path = \"q/\" auth { username = \"u\" }
         tls { verify = false } transport { max_idle_conns = 3 dial_timeout = \"1s\" } watch_connections = 600
         service_registration { service_name = \"cts\" default_check { enabled = false } } }";
-    let consul = with(text, &env).consul.expect("a block");
+    let consul = with(text, &env).sources.consul.expect("a block");
     assert_eq!((consul.address.as_str(), consul.token.as_str(), consul.kv_path.as_str()), ("own:1", "own", "q/"));
     assert_eq!(consul.auth, Some(("u".to_owned(), String::new())));
     assert!(!consul.tls.expect("a field is set").verify);
@@ -67,21 +67,21 @@ fn the_environment_fills_in_what_the_block_leaves_out() {
     let registration = consul.registration.expect("on");
     assert_eq!((registration.service_name.as_str(), registration.default_check), ("cts", false));
 
-    let plain = with("consul {}", &[("CONSUL_CACERT", "ca.pem")]).consul.expect("a block");
+    let plain = with("consul {}", &[("CONSUL_CACERT", "ca.pem")]).sources.consul.expect("a block");
     assert_eq!(plain.tls, None, "an authority of the environment alone does not turn TLS on");
     let off = with("consul { tls { enabled = false ca_cert = \"x\" } service_registration { enabled = false } }", &[]);
-    let off = off.consul.expect("a block");
+    let off = off.sources.consul.expect("a block");
     assert_eq!((off.tls, off.registration), (None, None));
     assert!(!format!("{:?}", with(text, &env)).contains("\"own\""), "the token is never shown");
 }
 
 #[test]
 fn vault_is_there_when_its_address_is_known() {
-    assert_eq!(with("vault {}", &[]).vault, None);
+    assert_eq!(with("vault {}", &[]).sources.vault, None);
     let env = [("VAULT_ADDR", "https://v:8200"), ("VAULT_TOKEN", "vt"), ("VAULT_SKIP_VERIFY", "true")];
-    let vault = with("", &env).vault.expect("by the environment");
+    let vault = with("", &env).sources.vault.expect("by the environment");
     assert_eq!((vault.address.as_str(), vault.token.as_str(), vault.tls.verify), ("https://v:8200", "vt", false));
-    assert_eq!(with("vault { enabled = false }", &env).vault, None);
+    assert_eq!(with("vault { enabled = false }", &env).sources.vault, None);
     assert!(errors("vault { enabled = true }").contains("has no `address`"));
     assert!(
         errors("vault { address = \"http://v\" vault_agent_token_file = \"/no/such\" }").contains("cannot be read")
@@ -104,8 +104,8 @@ fn conditions_and_inputs_ask_what_they_say() {
     let kv = KvQuery { path: "fw/mode".to_owned(), recurse: true, namespace: "ns".to_owned(), ..KvQuery::default() };
     assert_eq!(task_.inputs, [ModuleInput::ConsulKv(kv.clone())]);
     assert_eq!(task_.queries(), [Query::Services(query.clone()), Query::Kv(kv)]);
-    let old = settings.warnings.iter().filter(|warning| warning.message.contains("is the old name of"));
-    assert_eq!(old.count(), 1, "{:?}", settings.warnings);
+    let old = settings.metadata.warnings.iter().filter(|warning| warning.message.contains("is the old name of"));
+    assert_eq!(old.count(), 1, "{:?}", settings.metadata.warnings);
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn a_filter_that_consul_cannot_parse_is_a_warning() {
     let block = "service { name = \"web\" filter = \"x\" }";
     for text in [condition, format!("{}{block}", task("services = [\"web\"]"))] {
         let warned = |warning: &Diagnostic| warning.message.contains("Consul will refuse this `filter`");
-        assert_eq!(with(&text, &[]).warnings.iter().filter(|it| warned(it)).count(), 1, "{text}");
+        assert_eq!(with(&text, &[]).metadata.warnings.iter().filter(|it| warned(it)).count(), 1, "{text}");
     }
 }
 
@@ -164,7 +164,7 @@ fn an_empty_text_counts_as_not_given() {
     let consul =
         "consul { tls { ca_cert = \"\" server_name = \"\" } auth { username = \"\" } }\nsyslog { name = \"\" }";
     let settings = with(consul, &[]);
-    let consul = settings.consul.expect("there is a block");
+    let consul = settings.sources.consul.expect("there is a block");
     assert_eq!((consul.tls, consul.auth), (None, None));
     assert!(settings.reporting.log.syslog.is_none());
     let old = with("task {\n name = \"t\"\n module = \"\"\n source = \"registry/fw\"\n}\n", &[]);

@@ -80,7 +80,7 @@ fn state(raw: &RawRoot, settings: &Settings, found: &mut Vec<Diagnostic>) {
     }
     let driver = raw.driver.as_ref().map(|driver| &driver.key);
     // In a cluster, another diagnostic says where the state is.
-    if settings.cluster.is_none() && settings.consul.is_none() {
+    if settings.cluster.is_none() && settings.sources.consul.is_none() {
         let message = "no backend is named and no Consul is configured, so Terraform's state is in files of the task's \
                        directory: CTS keeps it in the Consul at localhost:8500";
         found.push(different(driver, message, "consul {} at the top level is as in CTS"));
@@ -89,10 +89,10 @@ fn state(raw: &RawRoot, settings: &Settings, found: &mut Vec<Diagnostic>) {
 
 fn consul(raw: &RawRoot, settings: &Settings, found: &mut Vec<Diagnostic>) {
     let place = raw.consul.as_ref().map(|consul| &consul.key);
-    if settings.consul.is_none() && !modules(settings) {
+    if settings.sources.consul.is_none() && !modules(settings) {
         return;
     }
-    if settings.consul.is_none() {
+    if settings.sources.consul.is_none() {
         let message = "nothing asks Consul, so it is not used and the agent is not registered there: CTS needs a Consul to \
                        start";
         found.push(different(None, message, "consul {} at the top level is as in CTS"));

@@ -14,7 +14,7 @@ fn shared(top: &str, task: &str) -> String {
 }
 
 fn warnings(text: &str) -> Vec<String> {
-    good(text).warnings.iter().map(ToString::to_string).collect()
+    good(text).metadata.warnings.iter().map(ToString::to_string).collect()
 }
 
 #[test]
@@ -32,7 +32,7 @@ fn members_share_runs_by_labels_capacity_and_what_tasks_ask_for() {
         "run_on { labels = { site = \"fra\" } ids = [\"a1\", \"a2\"] spread = true }",
     );
     let settings = good(&text);
-    assert_eq!(settings.warnings, Vec::new());
+    assert_eq!(settings.metadata.warnings, Vec::new());
     assert_eq!((settings.runs.executors, settings.runs.executor.capacity), (Executors::Members, 4));
     assert_eq!(settings.runs.executor.labels, labels);
     let expected = RunOn {

@@ -47,7 +47,8 @@ pub use object_context::ObjectContext;
 pub use overrides::Overrides;
 pub use settings::{
     ADMIN_SOCKET, ApiSettings, AtRest, CLUSTER_NAME, ClusterKey, DATA_DIR, EnvNames, FollowerRequests, GOSSIP_PORT,
-    HTTP_ADDR, HTTP_PORT, HighAvailability, LogFormat, LogLevel, LogSettings, Reporting, RunSettings, Settings, Syslog,
+    HTTP_ADDR, HTTP_PORT, HighAvailability, LogFormat, LogLevel, LogSettings, Metadata, Reporting, RunSettings,
+    Settings, Sources, Syslog,
 };
 pub use task_file::task_file;
 
@@ -153,7 +154,10 @@ fn resolve(
     let settings = if whole { resolve::settings(&raw, world, &mut problems) } else { None };
     let failed = problems.any_error();
     let loaded = match settings {
-        Some(settings) if !failed => Ok(Settings { warnings: problems.into_sorted(), env_names, ..settings }),
+        Some(settings) if !failed => {
+            let metadata = Metadata { warnings: problems.into_sorted(), env_names, ..settings.metadata };
+            Ok(Settings { metadata, ..settings })
+        }
         _ => Err(Report { diagnostics: problems.into_sorted() }),
     };
     (loaded, raw)

@@ -13,7 +13,7 @@ fn cluster(expect: u16, more: &str) -> String {
 }
 
 fn said(settings: &Settings) -> Vec<(Severity, String)> {
-    settings.warnings.iter().map(|it| (it.severity, it.message.clone())).collect()
+    settings.metadata.warnings.iter().map(|it| (it.severity, it.message.clone())).collect()
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn what_a_witness_has_no_use_for_is_ignored_and_named() {
         + "role = \"witness\"\ntask {\n name = \"a\"\n command = [\"x\"]\n}\ntask {\n name = \"b\"\n command = [\"x\"]\n}\n\
            consul { address = \"localhost:8500\" }\nnotify \"ops\" { command = [\"x\"] }\n";
     let settings = good(&shared);
-    assert!(settings.tasks.is_empty() && settings.consul.is_none() && settings.reporting.notify.is_empty());
+    assert!(settings.tasks.is_empty() && settings.sources.consul.is_none() && settings.reporting.notify.is_empty());
     let said = said(&settings);
     assert!(
         said.contains(&(Severity::Warning, "a witness runs no tasks: a, b are ignored here".to_owned())),
@@ -59,7 +59,7 @@ fn what_a_witness_has_no_use_for_is_ignored_and_named() {
 fn two_founders_are_advised_a_witness() {
     let advice = |expect| {
         let settings = good(&cluster(expect, ""));
-        settings.warnings.iter().filter_map(|it| it.help.clone()).collect::<Vec<_>>().join("\n")
+        settings.metadata.warnings.iter().filter_map(|it| it.help.clone()).collect::<Vec<_>>().join("\n")
     };
     assert!(advice(2).contains("role = \"witness\""), "{}", advice(2));
     assert!(!advice(3).contains("witness") && !advice(4).contains("witness"));

@@ -34,8 +34,8 @@ pub const HTTP_ADDR: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST
 pub struct Settings {
     /// The id of this agent.
     pub id: MemberId,
-    /// Whether the id is configured. Otherwise it is "cts-" and the host name.
-    pub is_id_given: bool,
+    /// Facts about the text of the configuration.
+    pub metadata: Metadata,
     /// The listener of the API, its access control and its audit trail.
     pub api: ApiSettings,
     /// The directory for votes and replicated data; absolute.
@@ -50,14 +50,26 @@ pub struct Settings {
     pub tasks: Vec<task::spec::TaskSpec>,
     /// The driver and its providers.
     pub terraform: terraform::Settings,
+    /// The servers from which tasks get data and secrets.
+    pub sources: Sources,
+}
+
+/// The servers from which tasks get data and secrets.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Sources {
     /// Consul, when there is a block for it or something configured asks it.
     pub consul: Option<consul::Settings>,
     /// Vault, when an address is known.
     pub vault: Option<vault::Settings>,
+}
+
+/// Facts about the text of the configuration.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Metadata {
+    /// Whether the id is configured. Otherwise it is "cts-" and the host name.
+    pub is_id_given: bool,
     /// Environment variables that are treated as secrets.
     pub env_names: EnvNames,
-    /// The settings with which task objects of the API are read.
-    pub objects: ObjectContext,
     /// Warnings and notes; none of them stops the agent.
     pub warnings: Vec<Diagnostic>,
 }
@@ -77,6 +89,8 @@ pub struct ApiSettings {
     pub insecure: bool,
     /// `None`: there is no audit trail.
     pub audit: Option<audit::Settings>,
+    /// The settings with which task objects of the API are read.
+    pub objects: ObjectContext,
 }
 
 /// The log, notices and traces.

@@ -34,13 +34,13 @@ fn task(inner: &str) -> String {
 }
 
 fn without_warnings(settings: Settings) -> Settings {
-    Settings { warnings: Vec::new(), ..settings }
+    Settings { metadata: Metadata { warnings: Vec::new(), ..settings.metadata }, ..settings }
 }
 
 #[test]
 fn the_documented_default_is_the_default() {
     let documented = good(DEFAULT);
-    assert_eq!(documented.warnings, Vec::new());
+    assert_eq!(documented.metadata.warnings, Vec::new());
     assert_eq!(documented, good("# nothing"));
 }
 
@@ -52,7 +52,7 @@ fn secrets_of_notices_come_from_elsewhere_and_are_the_agents_own() {
         panic!("a webhook")
     };
     assert_eq!((url.as_str(), secret.as_deref()), ("https://x/s3cret", Some("s3cret")));
-    assert!(settings.env_names.own.contains("FW"), "no run sees it");
+    assert!(settings.metadata.env_names.own.contains("FW"), "no run sees it");
     assert!(!format!("{:?}", settings.reporting.notify).contains("s3cret"));
 }
 
@@ -454,7 +454,7 @@ fn what_has_no_effect_yet_is_said() {
         ),
         ("buffer_period { min = 5 }".to_owned(), "test.hcl:1:23: warning: `min` has no unit: 5 means 5 nanoseconds"),
     ] {
-        let found: Vec<_> = good(&text).warnings.iter().map(ToString::to_string).collect();
+        let found: Vec<_> = good(&text).metadata.warnings.iter().map(ToString::to_string).collect();
         assert_eq!(found, [expected], "{text}");
     }
 }

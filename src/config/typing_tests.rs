@@ -14,6 +14,7 @@ fn at(name: &str, text: &str) -> Result<Settings, Report> {
 fn said(name: &str, text: &str) -> Vec<String> {
     at(name, text)
         .unwrap_or_else(|report| panic!("{text}: {report}"))
+        .metadata
         .warnings
         .iter()
         .map(ToString::to_string)
@@ -69,7 +70,7 @@ fn a_value_of_another_type_is_taken_and_said() {
     }
     let settings = good("port = 1\nport = [\"8600\"]\nid = 12\nbuffer_period { min = [5] }");
     assert_eq!((settings.api.addr.to_string(), settings.id.as_str()), ("127.0.0.1:8600".to_owned(), "12"));
-    assert_eq!(settings.objects.buffer.unwrap().min, Duration::from_nanos(5));
+    assert_eq!(settings.api.objects.buffer.unwrap().min, Duration::from_nanos(5));
     // Values of the right type cause no warning.
     assert_eq!(said("test.hcl", "port = 8600\nbuffer_period { enabled = true min = \"5s\" }"), [""; 0]);
 }
@@ -91,8 +92,11 @@ fn a_key_that_comes_again_counts_last_in_json_whatever_it_holds() {
     let text = r#"{"port": 1, "port": "2", "buffer_period": {"min": "1s", "max": "9s"}, "buffer_period": {"min": "2s"},
         "consul": [{"address": "a:1"}]}"#;
     let settings = at("test.json", text).unwrap();
-    assert_eq!((settings.api.addr.tcp().unwrap().port(), settings.consul.unwrap().address.as_str()), (2, "a:1"));
-    let buffer = settings.objects.buffer.unwrap();
+    assert_eq!(
+        (settings.api.addr.tcp().unwrap().port(), settings.sources.consul.unwrap().address.as_str()),
+        (2, "a:1")
+    );
+    let buffer = settings.api.objects.buffer.unwrap();
     assert_eq!((buffer.min, buffer.max), (Duration::from_secs(2), Duration::from_secs(8)));
     let found = said("test.json", text);
     assert_eq!(

@@ -18,8 +18,8 @@ fn two_agents_may_have_a_witness_in_consul() {
     assert_eq!(path(&cluster("witness \"consul\" {}", "expect = 2")), Some("quorate/edge/witness".to_owned()));
     assert_eq!(path(&cluster("", "expect = 2")), None);
     let settings = good(&named);
-    assert!(settings.consul.is_some() && settings.cluster.unwrap().cluster.tiebreaker);
-    assert_eq!(good(&named).warnings, Vec::new(), "two founders need no advice then");
+    assert!(settings.sources.consul.is_some() && settings.cluster.unwrap().cluster.tiebreaker);
+    assert_eq!(good(&named).metadata.warnings, Vec::new(), "two founders need no advice then");
     let rendered = Check::new(&over(&named, &Overrides::default())).render(false, 100);
     assert!(
         rendered.contains("witness in Consul: a/b") && rendered.contains("the loss of 1 of both agents"),

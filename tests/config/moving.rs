@@ -86,7 +86,7 @@ fn what_is_enterprise_only_is_said_clearly() {
 1 error in the configuration"#,
     );
     let licence = text("a.hcl", "license {\n  path = \"x\"\n  auto_retrieval {\n    enabled = true\n  }\n}").unwrap();
-    assert_eq!(licence.warnings[0].to_string(), "a.hcl:1:1: note: no licence is needed");
+    assert_eq!(licence.metadata.warnings[0].to_string(), "a.hcl:1:1: note: no licence is needed");
     let cloud = "task { name = \"t\" module = \"m/x\" condition \"members\" {} terraform_version = \"1.5.0\" }";
     let said = text("a.hcl", cloud).expect_err("refused").to_string();
     assert!(said.contains("terraform_version"), "{said}");
@@ -95,7 +95,7 @@ fn what_is_enterprise_only_is_said_clearly() {
         "high_availability { cluster { name = \"x\" storage \"consul\" { parent_path = \"cts\" } gossip {} } }";
     let settings = text("a.hcl", storage).unwrap();
     assert_eq!(settings.cluster.unwrap().cluster.name, "x");
-    assert!(settings.warnings.iter().any(|it| it.message.contains("state is replicated by the agents")));
+    assert!(settings.metadata.warnings.iter().any(|it| it.message.contains("state is replicated by the agents")));
 }
 
 #[test]

@@ -22,7 +22,7 @@ use crate::{cluster, config, http, runtime};
 /// Settings of the API.
 pub(super) fn of_http(settings: &config::Settings) -> http::Settings {
     let ha = settings.cluster.as_ref();
-    let registration = settings.consul.as_ref().and_then(|consul| consul.registration.as_ref());
+    let registration = settings.sources.consul.as_ref().and_then(|consul| consul.registration.as_ref());
     let redirect = ha.is_some_and(|ha| ha.follower_requests == config::FollowerRequests::Redirect);
     http::Settings {
         addr: settings.api.addr.clone(),
@@ -79,7 +79,7 @@ pub(super) fn of_runtime(
     let network = settings.cluster.as_ref().map(|ha| Network { bind: ha.bind, advertise: ha.advertise, ring });
     let consul_backend = providers::consul_access(&settings);
     let secrets = AtRun::new(&settings, env::texts(), asked);
-    let consul = settings.consul.clone();
+    let consul = settings.sources.consul.clone();
     let path = settings.cluster.as_ref().and_then(|ha| ha.witness.clone());
     let tiebreaker = consul.clone().zip(path).map(|(consul, path)| tiebreaker::Settings { consul, path });
     let at_rest = settings.cluster.as_ref().and_then(|ha| ha.at_rest.as_ref());
@@ -118,7 +118,7 @@ pub(super) fn of_runtime(
             consul_backend,
             environment: RunEnvironment {
                 inherited: env::all().into_iter().filter(|(name, _)| !is_of_service_manager(name)).collect(),
-                own_secrets: settings.env_names.own,
+                own_secrets: settings.metadata.env_names.own,
                 run_env: settings.runs.env,
                 secrets: Arc::new(secrets),
             },

@@ -46,7 +46,9 @@ use super::diagnostic::{Diagnostic, Problems};
 use super::object_context::ObjectContext;
 use super::raw::RawRoot;
 use super::read::{Spanned, nearest};
-use super::settings::{ApiSettings, EnvNames, LogFormat, LogLevel, LogSettings, Reporting, RunSettings, Settings};
+use super::settings::{
+    ApiSettings, EnvNames, LogFormat, LogLevel, LogSettings, Metadata, Reporting, RunSettings, Settings, Sources,
+};
 
 pub(super) use buffer::api as api_buffer;
 pub(super) use task::one as one_task;
@@ -119,7 +121,7 @@ pub(super) fn settings(raw: &RawRoot, world: &ConfigContext<'_>, problems: &mut 
     let asked = raw.consul.is_some() || asks.consul || backend || queries || witness;
     let settings = Settings {
         id: id(raw, world, problems)?,
-        is_id_given: raw.id.is_some(),
+        metadata: Metadata { is_id_given: raw.id.is_some(), env_names: EnvNames::default(), warnings: Vec::new() },
         api: ApiSettings {
             addr: http_addr,
             tls: http_tls,
@@ -127,6 +129,7 @@ pub(super) fn settings(raw: &RawRoot, world: &ConfigContext<'_>, problems: &mut 
             access,
             insecure,
             audit: audit::audit(raw.audit.as_ref(), world, problems),
+            objects: context,
         },
         data_dir,
         reporting: Reporting {
@@ -137,8 +140,7 @@ pub(super) fn settings(raw: &RawRoot, world: &ConfigContext<'_>, problems: &mut 
         cluster,
         tasks,
         terraform,
-        consul: asked.then_some(consul),
-        vault,
+        sources: Sources { consul: asked.then_some(consul), vault },
         runs: RunSettings {
             working_dir,
             max_parallel,
@@ -147,9 +149,6 @@ pub(super) fn settings(raw: &RawRoot, world: &ConfigContext<'_>, problems: &mut 
             logs: runs::runs(raw.runs.as_ref(), problems),
             env: run_options::run_env(raw.run_env.as_ref(), problems).unwrap_or_default(),
         },
-        objects: context,
-        env_names: EnvNames::default(),
-        warnings: Vec::new(),
     };
     Some(role::settings(raw, settings, problems))
 }

@@ -6,7 +6,7 @@ use super::choice;
 use crate::cluster::settings::LeadershipMode;
 use crate::config::diagnostic::{Diagnostic, Problems};
 use crate::config::raw::RawRoot;
-use crate::config::settings::{Reporting, Settings};
+use crate::config::settings::{Reporting, Settings, Sources};
 use crate::config::span::Span;
 
 const ROLES: [(&str, AgentRole); 2] = [("agent", AgentRole::Agent), ("witness", AgentRole::Witness)];
@@ -52,8 +52,8 @@ pub(super) fn settings(raw: &RawRoot, settings: Settings, problems: &mut Problem
         problems.add(warning.help("leave them in if this file is shared by all agents; the others run them"));
     }
     let mut not_used = |there: bool, name: &'static str| unused.extend(there.then_some(name));
-    not_used(settings.consul.is_some(), "`consul`");
-    not_used(settings.vault.is_some(), "`vault`");
+    not_used(settings.sources.consul.is_some(), "`consul`");
+    not_used(settings.sources.vault.is_some(), "`vault`");
     not_used(!settings.reporting.notify.is_empty(), "`notify`");
     not_used(raw.driver.is_some() || !settings.terraform.providers.is_empty(), "`driver` and providers");
     if !unused.is_empty() {
@@ -62,7 +62,7 @@ pub(super) fn settings(raw: &RawRoot, settings: Settings, problems: &mut Problem
     }
     let terraform = crate::terraform::Settings::default();
     let reporting = Reporting { notify: Vec::new(), ..settings.reporting };
-    Settings { tasks: Vec::new(), consul: None, vault: None, reporting, terraform, ..settings }
+    Settings { tasks: Vec::new(), sources: Sources::default(), reporting, terraform, ..settings }
 }
 
 /// Refuses a witness as the only founder, because it never leads.

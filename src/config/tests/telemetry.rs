@@ -28,7 +28,11 @@ fn traces_are_off_until_the_file_or_the_environment_says_where_to() {
         assert!(sent_to(block, &[off]).is_some(), "the file is for this agent alone");
     }
     let warned = traced("", &[("OTEL_EXPORTER_OTLP_ENDPOINT", "collector")]).unwrap();
-    assert!(warned.reporting.telemetry.is_none() && warned.warnings.len() == 1, "{:?}", warned.warnings);
+    assert!(
+        warned.reporting.telemetry.is_none() && warned.metadata.warnings.len() == 1,
+        "{:?}",
+        warned.metadata.warnings
+    );
 }
 
 #[test]
@@ -50,7 +54,7 @@ fn what_the_file_leaves_open_about_traces_the_environment_says() {
     let mixed = settings.reporting.telemetry.unwrap();
     assert_eq!(mixed.headers, [pair("team", "net"), pair("x-key", "s3cret")]);
     assert_eq!(mixed.service_name, "mine");
-    assert!(settings.env_names.own.contains("FW"), "no run sees it");
+    assert!(settings.metadata.env_names.own.contains("FW"), "no run sees it");
     assert!(!format!("{mixed:?}").contains("s3cret"));
 }
 
