@@ -17,12 +17,12 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use crate::guardian::core_dumps;
 
 /// Name of the memory file with the secret variables, and the beginning of its name in `/proc/self/fd`.
-const MEMORY: &str = "quorate-environment";
-const MEMORY_LINK: &str = "/memfd:quorate-environment";
+const MEMFD_NAME: &str = "quorate-environment";
+const MEMFD_LINK: &str = "/memfd:quorate-environment";
 /// Variables whose names end like this are secrets, even if the configuration does not use them.
-const ENDS: [&str; 8] = ["TOKEN", "SECRET", "PASSWORD", "PASSWD", "_KEY", "_AUTH", "CREDENTIALS", "_PASS"];
+const SECRET_SUFFIXES: [&str; 8] = ["TOKEN", "SECRET", "PASSWORD", "PASSWD", "_KEY", "_AUTH", "CREDENTIALS", "_PASS"];
 /// Variables whose names begin like this are secrets too: Terraform's tokens for registries.
-const BEGINS: &str = "TF_TOKEN_";
+const SECRET_PREFIX: &str = "TF_TOKEN_";
 
 /// The variables that were removed from the environment of this process.
 static TAKEN: OnceLock<Vec<(OsString, OsString)>> = OnceLock::new();
@@ -72,7 +72,7 @@ impl Environment {
 /// Reads the variables that [`hide`] removed from the environment. Call it first.
 pub(super) fn take_over() {
     let input = std::fs::read_link("/proc/self/fd/0").unwrap_or_default();
-    if !input.to_string_lossy().starts_with(MEMORY_LINK) {
+    if !input.to_string_lossy().starts_with(MEMFD_LINK) {
         return;
     }
     let mut bytes = Vec::new();
@@ -96,7 +96,7 @@ pub(super) fn hide(named: &BTreeSet<String>) -> io::Result<()> {
     if secrets.is_empty() {
         return Ok(());
     }
-    let mut memory = std::fs::File::from(memfd_create(MEMORY, MemfdFlags::CLOEXEC)?);
+    let mut memory = std::fs::File::from(memfd_create(MEMFD_NAME, MemfdFlags::CLOEXEC)?);
     memory.write_all(&text(&secrets))?;
     io::Seek::rewind(&mut memory)?;
     let exe = std::env::current_exe()?;
@@ -110,7 +110,7 @@ pub(super) fn hide(named: &BTreeSet<String>) -> io::Result<()> {
 
 fn is_secret(name: &str, named: &BTreeSet<String>) -> bool {
     let upper = name.to_ascii_uppercase();
-    named.contains(name) || ENDS.iter().any(|end| upper.ends_with(end)) || upper.starts_with(BEGINS)
+    named.contains(name) || SECRET_SUFFIXES.iter().any(|end| upper.ends_with(end)) || upper.starts_with(SECRET_PREFIX)
 }
 
 /// Each variable as `NAME=value` with a NUL at the end. Names and values cannot contain a NUL.

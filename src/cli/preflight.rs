@@ -111,9 +111,9 @@ fn cannot_run(task: &TaskSpec, why: &str) -> StartProblem {
 /// The directories in which the programs of a task are searched.
 fn path_of(task: &TaskSpec, settings: &Settings, env: &BTreeMap<String, String>) -> String {
     /// The search path of a process without the variable `PATH`.
-    const USUAL: &str = "/bin:/usr/bin";
+    const DEFAULT_PATH: &str = "/bin:/usr/bin";
     let set = task.run.env.clone().unwrap_or_default().under(&settings.runs.env).set;
-    set.get("PATH").or_else(|| env.get("PATH")).map_or(USUAL, String::as_str).to_owned()
+    set.get("PATH").or_else(|| env.get("PATH")).map_or(DEFAULT_PATH, String::as_str).to_owned()
 }
 
 /// Files and environment variables that templates of the task need and that do not exist.

@@ -11,7 +11,7 @@ pub(super) const WIDTH: usize = 100;
 const GAP: &str = "  ";
 
 /// No column is made narrower than this.
-const NARROWEST: usize = 6;
+const COLUMN_WIDTH_MIN: usize = 6;
 
 /// A piece of a row.
 #[derive(Debug, Clone)]
@@ -88,7 +88,7 @@ impl Table {
         let room = WIDTH.saturating_sub(GAP.len() * columns.saturating_sub(1));
         while widths.iter().sum::<usize>() > room {
             match widths.iter_mut().max() {
-                Some(widest) if *widest > NARROWEST => *widest -= 1,
+                Some(widest) if *widest > COLUMN_WIDTH_MIN => *widest -= 1,
                 _ => break,
             }
         }

@@ -9,10 +9,10 @@ use super::client_error::ClientError;
 use super::output::{Failure, on_terminal, say};
 
 /// Pause between requests while the agent does not answer.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Moves the cursor to the top left corner and clears the screen from there.
-const HOME: &str = "\x1b[H\x1b[J";
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 
 /// A report, and the index with which the next request waits for a change.
 pub(super) struct RenderedReport {
@@ -46,13 +46,13 @@ pub(super) fn watch(
         };
         // On a terminal, print it even without changes, because the ages in it grow.
         if in_place {
-            say(&format!("{HOME}{text}"))?;
+            say(&format!("{CLEAR_SCREEN}{text}"))?;
         } else if key != last {
             say(&text)?;
             last = key;
         }
         if pause {
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(RETRY_PAUSE);
         }
     }
 }

@@ -112,8 +112,8 @@ impl Check {
         let boxed = self.rendered.iter().filter(|diagnostic| !diagnostic.is_deprecated);
         let mut out: String = boxed.map(|diagnostic| diagnostic.render(colour, width) + "\n").collect();
         let old = self.diagnostics.iter().filter(|finding| finding.deprecated).collect();
-        list(&mut out, "deprecated in CTS, still read", NOWHERE, old, width);
-        list(&mut out, "different from CTS", NOWHERE, self.differences.iter().collect(), width);
+        list(&mut out, "deprecated in CTS, still read", NO_LOCATION, old, width);
+        list(&mut out, "different from CTS", NO_LOCATION, self.differences.iter().collect(), width);
         list(&mut out, "on this machine", "", self.machine.iter().collect(), width);
         let count = |severity| self.diagnostics.iter().filter(|finding| finding.severity == severity).count();
         let plural = |n: usize, word: &str| format!("{n} {word}{}", if n == 1 { "" } else { "s" });
@@ -147,7 +147,7 @@ impl Check {
 }
 
 /// Shown as the place of a finding that has no file.
-const NOWHERE: &str = "(not configured)";
+const NO_LOCATION: &str = "(not configured)";
 
 /// A list with one paragraph per finding: its place, the message and the help. A finding without a place shows
 /// `unplaced` or, if that is empty, its severity.

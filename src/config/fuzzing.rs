@@ -14,14 +14,14 @@ use super::{Overrides, load_text};
 use crate::terraform::settings;
 
 /// A directory that does not exist, so that no input can read a file.
-const NOWHERE: &str = "/nonexistent/quorate";
+const MISSING_DIR: &str = "/nonexistent/quorate";
 
 /// Reads a configuration. The first byte says whether the rest is JSON or HCL.
 pub fn configuration(bytes: &[u8]) -> bool {
     let Some((&first, rest)) = bytes.split_first() else { return false };
     let Ok(text) = std::str::from_utf8(rest) else { return false };
     let name = if first == b'j' { "fuzz.json" } else { "fuzz.hcl" };
-    let loaded = load_text(name, text, &Overrides::default(), &BTreeMap::new(), "host", Path::new(NOWHERE));
+    let loaded = load_text(name, text, &Overrides::default(), &BTreeMap::new(), "host", Path::new(MISSING_DIR));
     match loaded {
         Ok(_) => true,
         Err(report) => {
@@ -36,8 +36,8 @@ pub fn configuration(bytes: &[u8]) -> bool {
 pub fn task_object(bytes: &[u8]) -> bool {
     let context = ObjectContext {
         buffer: None,
-        working_dir: NOWHERE.into(),
-        cwd: NOWHERE.into(),
+        working_dir: MISSING_DIR.into(),
+        cwd: MISSING_DIR.into(),
         in_cluster: true,
         terraform: settings::Settings::default(),
     };

@@ -11,7 +11,7 @@ use super::tree::{Kind, Object, Value};
 use crate::terraform::dynamic::{is_template, variables};
 
 /// Keys with the agent's own secrets. Templates in them are filled in when the agent starts. `*` is any label.
-const OWN: [&[&str]; 8] = [
+const AGENT_SECRET_KEYS: [&[&str]; 8] = [
     &["consul", "token"],
     &["consul", "auth", "username"],
     &["consul", "auth", "password"],
@@ -22,7 +22,7 @@ const OWN: [&[&str]; 8] = [
     &["telemetry", "otlp", "headers", "*"],
 ];
 /// Blocks in which every text may be a template, filled in when a run starts. `task` checks its own texts.
-const AT_RUN: [&[&str]; 4] =
+const RUN_TEMPLATE_KEYS: [&[&str]; 4] =
     [&["terraform_provider"], &["driver", "terraform", "backend"], &["run_env", "set"], &["task"]];
 
 /// Refuses templates where they are not allowed. Adds the variables of the others to `names`.
@@ -53,9 +53,9 @@ fn text_at(text: &str, of: &Value, path: &[&str], names: &mut EnvNames, problems
             && path.iter().zip(with.iter()).all(|(is, should)| *should == "*" || is.eq_ignore_ascii_case(should))
     };
     let taken: BTreeSet<String> = variables(text).into_iter().collect();
-    if OWN.iter().any(|own| begins(own) && own.len() == path.len()) {
+    if AGENT_SECRET_KEYS.iter().any(|own| begins(own) && own.len() == path.len()) {
         names.own.extend(taken);
-    } else if AT_RUN.iter().any(begins) {
+    } else if RUN_TEMPLATE_KEYS.iter().any(begins) {
         names.of_runs.extend(taken);
     } else {
         let message = "a template has no meaning here";

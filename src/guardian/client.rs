@@ -32,7 +32,7 @@ use crate::cluster::Lease;
 use crate::cluster::Now;
 
 /// Notices that wait to be received.
-const NOTICES: usize = 256;
+const NOTICE_QUEUE: usize = 256;
 /// How many of them are never used for output, so that the ends of runs have room. The guardian takes 64 runs.
 const RESERVED: usize = 128;
 /// Requests that wait for a guardian that does not read. It never stops reading, so more mean that it is stuck.
@@ -233,7 +233,7 @@ impl Guardian {
             ended: watch::Sender::new(false),
         });
         let (reader, writer) = UnixStream::from_std(ours)?.into_split();
-        let (notices, receiver) = mpsc::channel(NOTICES);
+        let (notices, receiver) = mpsc::channel(NOTICE_QUEUE);
         tokio::spawn(write_requests(writer, Arc::clone(&shared)));
         tokio::spawn(Listener { shared: Arc::clone(&shared), notices, dropped: BTreeMap::new() }.listen(reader, child));
         let open = Open { shared: Arc::clone(&shared), _silent: None };

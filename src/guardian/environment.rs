@@ -19,7 +19,7 @@ pub(super) const EPOCH: &str = "QUORATE_EPOCH";
 const TOKEN: &str = "QUORATE_TOKEN";
 
 /// These always pass. Variables for proxies are common in upper and lower case.
-const ALWAYS: &[&str] = &[
+const INHERITED_VARIABLES: &[&str] = &[
     "PATH",
     "HOME",
     "USER",
@@ -56,7 +56,11 @@ pub fn run_env<S: AsRef<str>>(
         let passes = if is_own {
             names.iter().any(|exact| exact.as_ref() == name)
         } else {
-            all || ALWAYS.iter().copied().chain(names.iter().map(AsRef::as_ref)).any(|pattern| matches(pattern, name))
+            all || INHERITED_VARIABLES
+                .iter()
+                .copied()
+                .chain(names.iter().map(AsRef::as_ref))
+                .any(|pattern| matches(pattern, name))
         };
         passes && ![RUN_ID, TASK, EPOCH].contains(&name)
     };

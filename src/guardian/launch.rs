@@ -36,7 +36,7 @@ const CGROUP: &str = "--cgroup";
 const USER: &str = "--user";
 const NO_NEW_PRIVS: &str = "--no-new-privs";
 /// Stands before the name of each variable of the run. No program uses such names.
-const CARRIED: &[u8] = b"RUN:";
+const VARIABLE_PREFIX: &[u8] = b"RUN:";
 /// The exit code of a shell for a program that it cannot run.
 const FAILED: u8 = 126;
 
@@ -63,7 +63,7 @@ pub(super) fn words(launch: &Launch, directory: &Path, cgroups: &[PathBuf], repo
 
 /// The name under which a variable of the run is passed to this process.
 pub(super) fn carried(name: &[u8]) -> OsString {
-    OsString::from_vec([CARRIED, name].concat())
+    OsString::from_vec([VARIABLE_PREFIX, name].concat())
 }
 
 /// The variables of the run, from the environment of this process. The guardian's three variables keep their names, and
@@ -72,7 +72,7 @@ fn environment(given: impl IntoIterator<Item = (OsString, OsString)>) -> Vec<(Os
     let (marks, others): (Vec<_>, Vec<_>) =
         given.into_iter().partition(|(name, _)| [RUN_ID, TASK, EPOCH].iter().any(|mark| name == mark));
     let own = |(name, value): (OsString, OsString)| {
-        let name = name.as_bytes().strip_prefix(CARRIED)?;
+        let name = name.as_bytes().strip_prefix(VARIABLE_PREFIX)?;
         Some((OsStr::from_bytes(name).to_owned(), value))
     };
     others.into_iter().filter_map(own).chain(marks).collect()

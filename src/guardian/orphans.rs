@@ -24,8 +24,8 @@ use super::tree::{self, Members, Proc, Table, Tree};
 
 /// Time limit for killing. It takes one round, or a few if a process forks without end. A process that lasts longer
 /// hangs in the kernel.
-const LIMIT: Duration = Duration::from_secs(10);
-const PAUSE: Duration = Duration::from_millis(5);
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// What the agent knows of a run that its guardian started, or was asked to start.
 #[derive(Debug, Clone)]
@@ -81,11 +81,11 @@ pub(super) fn sweep(runs: &BTreeMap<RunKey, KnownRun>) -> io::Result<usize> {
             kill(known, &table, root, left);
             killed.extend(left.iter().map(|process| (process.pid, process.start)));
         }
-        if elapsed >= longest + LIMIT {
+        if elapsed >= longest + KILL_TIMEOUT {
             return Err(io::Error::other(format!("{left} processes of runs cannot be killed")));
         }
         reap(&inherited);
-        thread::sleep(PAUSE);
+        thread::sleep(POLL_INTERVAL);
     }
     for cgroup in runs.values().filter_map(cgroup) {
         cgroup.remove();

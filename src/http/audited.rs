@@ -24,7 +24,7 @@ use crate::runtime::handle::{ApiRequest, ApiResponse, Caller, Handle, LastKnown,
 /// Refusals because of the caller, its address or the number of its requests. They are recorded even for reads.
 const REFUSALS: [u16; 3] = [401, 403, 429];
 /// Answers whose text comes from this program. Other texts may contain data of a client or output of a program.
-const OWN_WORDS: [u16; 8] = [401, 403, 404, 409, 423, 429, 503, 504];
+const SAFE_TEXT_STATUSES: [u16; 8] = [401, 403, 404, 409, 423, 429, 503, 504];
 
 /// What a request would change.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -163,7 +163,7 @@ impl Draft {
         line.status = Some(answer.status);
         let outcome = Outcome::of(answer.status);
         line.outcome = Some(outcome);
-        line.error = OWN_WORDS.contains(&answer.status).then(|| message(&answer.body)).flatten();
+        line.error = SAFE_TEXT_STATUSES.contains(&answer.status).then(|| message(&answer.body)).flatten();
         if outcome == Outcome::Success {
             line.after = inner.after.take();
             add_from_response(line, &answer.body);

@@ -77,7 +77,7 @@ async fn identify(
         }
         let cluster = context.handle.cluster();
         if is_new && cluster.high_availability && !cluster.leading {
-            tokio::time::sleep(limits::TOKEN_PATIENCE).await;
+            tokio::time::sleep(limits::UNKNOWN_TOKEN_TIMEOUT).await;
         }
     }
     let outcome = authorizer.admit(&caller.identity);

@@ -88,7 +88,7 @@ async fn end(handle: &Handle, call: &Call<'_>, name: &str) -> Result<Option<Valu
         !runs.any(|run| run.id == report.run) && !tasks.trials.contains(&report.run)
     });
     // A run that has not ended by then is reported as still active.
-    drop(tokio::time::timeout(limits::END_OF_RUN, over).await);
+    drop(tokio::time::timeout(limits::RUN_END_TIMEOUT, over).await);
     Ok(Some(shown(&report, call.request_id)["run"].clone()))
 }
 

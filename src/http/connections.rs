@@ -136,7 +136,7 @@ impl Entry {
         }
         let (limit, ended) = match self.phase {
             // The server itself answers 408 to a slow first request. It does not see the others, which are closed here.
-            Phase::New | Phase::Head => (limits::REQUEST_HEAD + limits::CLOSE_MARGIN, CloseReason::SlowHead),
+            Phase::New | Phase::Head => (limits::REQUEST_HEAD_TIMEOUT + limits::CLOSE_MARGIN, CloseReason::SlowHead),
             Phase::Resting => (limits::KEEP_ALIVE + limits::CLOSE_MARGIN, CloseReason::Idle),
             Phase::Reading | Phase::Changing => return None,
         };

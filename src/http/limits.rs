@@ -52,7 +52,7 @@ pub(super) const LOG_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) const KEEP_ALIVE: Duration = Duration::from_mins(1);
 
 /// Timeout for the head of a request, so that slow clients do not keep their connections for long.
-pub(super) const REQUEST_HEAD: Duration = Duration::from_secs(5);
+pub(super) const REQUEST_HEAD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The limits of a body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,7 +76,7 @@ pub(super) const PATIENCE_MAX: Duration = Duration::from_mins(10);
 pub(super) const PATIENCE_MIN: Duration = Duration::from_secs(2);
 
 /// Time for one try, if more is not left anyway. A large state on slow disks takes seconds.
-pub(super) const STATE_ANSWER: Duration = Duration::from_secs(15);
+pub(super) const STATE_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Pause between two tries.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -98,10 +98,10 @@ pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// How long a request that ends a run waits for that end. It is less than [`COMMAND_TIMEOUT`], so that there is time
 /// for the answer.
-pub(super) const END_OF_RUN: Duration = Duration::from_secs(40);
+pub(super) const RUN_END_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// How long a follower waits for an unknown token, which may be new and still on its way.
-pub(super) const TOKEN_PATIENCE: Duration = Duration::from_millis(500);
+pub(super) const UNKNOWN_TOKEN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Timeout of a read, both from the leader and from this agent's own data.
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -111,7 +111,7 @@ pub(super) const STREAM_PAUSE: Duration = Duration::from_millis(100);
 pub(super) const STREAM_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Time for which a log stream waits for a new leader.
-pub(super) const LOG_PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const LOG_LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Interval of the signs of life in a stream of events, which keep proxies from closing it.
 pub(super) const STREAM_KEEPALIVE: Duration = Duration::from_secs(15);

@@ -69,7 +69,7 @@ where
     let draining = shutdown.clone();
     let service = HttpService::build()
         .keep_alive(limits::KEEP_ALIVE)
-        .client_request_timeout(limits::REQUEST_HEAD)
+        .client_request_timeout(limits::REQUEST_HEAD_TIMEOUT)
         .client_disconnect_timeout(limits::DISCONNECT_TIMEOUT)
         .graceful_shutdown_signal(move || draining.clone().cancelled_owned())
         .on_connect_ext(|connection: &Watched, data| {

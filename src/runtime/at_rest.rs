@@ -229,7 +229,7 @@ impl AtRest {
 }
 
 /// The number of bytes that [`AtRest::check`] and [`AtRest::is_stale`] need.
-pub const LOOKED_AT: usize = START;
+pub const HEADER_SIZE: usize = START;
 
 #[cfg(test)]
 mod tests {
@@ -301,7 +301,7 @@ mod tests {
         let unreadable = other.open("task/a", old.clone()).unwrap_err();
         assert_eq!(unreadable, Unreadable { key: "task/a".to_owned(), why: OpenError::NoKey(id(1)) });
         assert!(unreadable.to_string().contains("it is not lost"), "{unreadable}");
-        assert_eq!(other.check("task/a", &old[..LOOKED_AT]), Err(unreadable));
+        assert_eq!(other.check("task/a", &old[..HEADER_SIZE]), Err(unreadable));
         assert_eq!(other.check("run/a", &old), Ok(()));
     }
 

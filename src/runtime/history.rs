@@ -1,10 +1,10 @@
 //! The stored history of a task: its events, and the inputs of its last successful run.
 //!
-//! `history/<task>` has the newest events, at most [`RECENT`], and is written after every run. Older events are in
-//! blocks of [`RECENT`] each, `history-<n>/<task>`, which are written once; the oldest block is replaced by the next
-//! one. All fit into their registers, so a run costs one write. For tasks whose guards compare instances,
-//! `applied/<task>` has the hashed names of the instances. `made/<task>` has the executors of the runs and their exit
-//! codes.
+//! `history/<task>` has the newest events, at most [`EVENTS_PER_BLOCK`], and is written after every run. Older events
+//! are in blocks of [`EVENTS_PER_BLOCK`] each, `history-<n>/<task>`, which are written once; the oldest block is
+//! replaced by the next one. All fit into their registers, so a run costs one write. For tasks whose guards compare
+//! instances, `applied/<task>` has the hashed names of the instances. `made/<task>` has the executors of the runs and
+//! their exit codes.
 
 mod run_details;
 
@@ -48,9 +48,9 @@ pub(super) const MADE_PREFIX: &str = "made/";
 pub(super) const FED_PREFIX: &str = "fed/";
 /// The separator between the trigger of a run and the person who requested it. Agents that do not know it show both as
 /// one text.
-const BY: &str = " by ";
+const REQUESTER_SEPARATOR: &str = " by ";
 /// The largest number of events in the newest register, and the number in a block.
-const RECENT: u64 = 30;
+const EVENTS_PER_BLOCK: u64 = 30;
 /// The number of stored blocks.
 const BLOCKS: u64 = 3;
 
@@ -115,7 +115,7 @@ impl From<&RunEvent> for Stored {
             epoch: event.epoch,
             trigger: match &event.asked_by {
                 None => event.trigger.clone(),
-                Some(by) => format!("{}{BY}{by}", event.trigger),
+                Some(by) => format!("{}{REQUESTER_SEPARATOR}{by}", event.trigger),
             },
             error: event.error.clone(),
         }
@@ -124,7 +124,7 @@ impl From<&RunEvent> for Stored {
 
 impl From<Stored> for RunEvent {
     fn from(stored: Stored) -> Self {
-        let (trigger, asked_by) = match stored.trigger.split_once(BY) {
+        let (trigger, asked_by) = match stored.trigger.split_once(REQUESTER_SEPARATOR) {
             None => (stored.trigger, None),
             Some((trigger, by)) => (trigger.to_owned(), Some(by.to_owned())),
         };
@@ -162,7 +162,7 @@ fn block_key(number: u64, task: &str) -> String {
 /// The registers to write for a new newest event. The number of events in the newest register depends only on the total
 /// number of events, so a new leader starts a block at the same event.
 pub(super) fn entries(task: &str, kept: &SavedHistory) -> Vec<Entry> {
-    let recent = usize::try_from((kept.count - 1) % RECENT + 1).unwrap_or(1);
+    let recent = usize::try_from((kept.count - 1) % EVENTS_PER_BLOCK + 1).unwrap_or(1);
     let stored = |events: &mut dyn Iterator<Item = &RunEvent>| events.map(Stored::from).collect::<Vec<_>>();
     let newest = Newest {
         count: kept.count,
@@ -171,8 +171,8 @@ pub(super) fn entries(task: &str, kept: &SavedHistory) -> Vec<Entry> {
     };
     let mut entries = vec![Entry { key: format!("{PREFIX}{task}"), value: codec::encode(&newest).ok() }];
     if recent == 1 && kept.events.len() > 1 {
-        let number = ((kept.count - 1) / RECENT).saturating_sub(1);
-        let size = usize::try_from(RECENT).unwrap_or(usize::MAX);
+        let number = ((kept.count - 1) / EVENTS_PER_BLOCK).saturating_sub(1);
+        let size = usize::try_from(EVENTS_PER_BLOCK).unwrap_or(usize::MAX);
         let block = Block { number, events: stored(&mut kept.events.iter().skip(1).take(size)) };
         entries.push(Entry { key: block_key(number, task), value: codec::encode(&block).ok() });
     }
@@ -249,7 +249,7 @@ pub(super) fn forget(task: &str) -> Vec<Entry> {
 pub(super) fn read(task: &str, newest: &[u8], others: &BTreeMap<String, Vec<u8>>) -> SavedHistory {
     let Ok(newest) = codec::decode_frame::<Newest>(newest) else { return SavedHistory::default() };
     let mut events: VecDeque<RunEvent> = newest.events.into_iter().map(RunEvent::from).collect();
-    let last = newest.count.saturating_sub(1) / RECENT;
+    let last = newest.count.saturating_sub(1) / EVENTS_PER_BLOCK;
     for number in (last.saturating_sub(BLOCKS)..last).rev() {
         let block = others.get(&block_key(number, task)).and_then(|bytes| codec::decode_frame::<Block>(bytes).ok());
         let Some(block) = block.filter(|block| block.number == number) else { break };

@@ -40,9 +40,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Limit of events that are read at once.
 const BATCH: usize = 100;
 /// The first and the longest pause between two attempts.
-const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_mins(1));
+const BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_mins(1));
 /// Time after which delivery of a notice is given up.
-const GIVE_UP: Duration = Duration::from_hours(1);
+const DELIVERY_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// The senders, one for each `notify` block. An agent that ends with its runs has none. `Err`: the block that cannot
 /// work, and why.
@@ -239,7 +239,7 @@ impl Notifier {
 
     /// Tries to deliver a notice until that succeeds or takes too long. `false`: the leadership has ended first.
     async fn deliver(&self, lease: Lease, notice: &Notice) -> bool {
-        let (name, begun, mut pause) = (&self.sender.settings().name, clock::now().mono, PAUSE.0);
+        let (name, begun, mut pause) = (&self.sender.settings().name, clock::now().mono, BACKOFF.0);
         loop {
             let why = match self.sender.deliver(notice, clock::utc().timestamp()).await {
                 Ok(()) => {
@@ -255,7 +255,7 @@ impl Notifier {
                 warn!(notify = name, notice = notice.id, reason = why, "giving up a notice: the receiver refuses it");
                 return true;
             }
-            if clock::now().mono.saturating_sub(begun) >= GIVE_UP {
+            if clock::now().mono.saturating_sub(begun) >= DELIVERY_TIMEOUT {
                 warn!(
                     notify = name,
                     notice = notice.id,
@@ -266,7 +266,7 @@ impl Notifier {
             }
             warn!(notify = name, notice = notice.id, reason = why, "a notice could not be delivered; trying again");
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(PAUSE.1);
+            pause = (pause * 2).min(BACKOFF.1);
             if !self.leads(lease) {
                 return false;
             }

@@ -20,14 +20,14 @@ use crate::cluster::Ticket;
 use crate::cluster::durable::Change;
 
 /// Interval of the check for free space while the disk is full.
-const ROOM_PERIOD: Duration = Duration::from_millis(500);
+const FULL_CHECK_PERIOD: Duration = Duration::from_millis(500);
 /// The same while nothing is written, so that `/readyz` reports a full disk before a change fails.
 const IDLE_CHECK_PERIOD: Duration = Duration::from_secs(3);
 /// The state "full" ends when there is room for this many more bytes.
 const HYSTERESIS: usize = 2 * 1024 * 1024;
 
 /// Limit of transactions that are written together.
-const TOGETHER_MAX: usize = 64;
+const BATCH_MAX: usize = 64;
 
 /// Sends jobs to the thread. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -102,12 +102,12 @@ pub fn start(
                         full = true;
                         // This waits for more space than is needed, so that the disk is not full again at once.
                         while store.check_room(HYSTERESIS).is_err() {
-                            std::thread::sleep(ROOM_PERIOD);
+                            std::thread::sleep(FULL_CHECK_PERIOD);
                             if commands.is_closed() {
                                 return;
                             }
                         }
-                        std::thread::sleep(ROOM_PERIOD);
+                        std::thread::sleep(FULL_CHECK_PERIOD);
                     }
                     done => break done,
                 }
@@ -151,7 +151,7 @@ fn next(jobs: &mpsc::Receiver<Job>, later: &mut Option<Job>, is_full: impl Fn() 
         },
     };
     if let Job::Persist(tickets, transactions) = &mut job {
-        while tickets.len() < TOGETHER_MAX {
+        while tickets.len() < BATCH_MAX {
             match jobs.try_recv() {
                 Ok(Job::Persist(ticket, changes)) => {
                     tickets.extend(ticket);

@@ -17,7 +17,7 @@ use quorate_proto::message::{Entry, Value};
 use quorate_proto::{Epoch, Stamp};
 use tokio::sync::{mpsc, oneshot};
 
-use super::at_rest::{AtRest, LOOKED_AT, Unreadable};
+use super::at_rest::{AtRest, HEADER_SIZE, Unreadable};
 use super::core::command::{Command, ProposeError, Reading};
 use crate::store;
 
@@ -97,7 +97,7 @@ impl Replica {
     /// Checks that there is a key for the value of a register, if it has one. The value is not decrypted.
     pub async fn check(&self, key: &str) -> Result<(), Unreadable> {
         let wanted = key.to_owned();
-        let found = self.load(key, LOOKED_AT, move |found| found == wanted, start).await;
+        let found = self.load(key, HEADER_SIZE, move |found| found == wanted, start).await;
         found.iter().try_for_each(|(key, _, start)| self.at_rest.check(key, start))
     }
 
@@ -179,7 +179,7 @@ fn whole(_: &str, value: Value, files: &store::Blobs) -> io::Result<Vec<u8>> {
 fn start(_: &str, value: Value, files: &store::Blobs) -> io::Result<Vec<u8>> {
     match value {
         Value::Inline(bytes) => Ok(bytes),
-        Value::Blob { hash, .. } => files.start(hash, LOOKED_AT),
+        Value::Blob { hash, .. } => files.start(hash, HEADER_SIZE),
     }
 }
 

@@ -20,7 +20,7 @@ use tokio::process::Command;
 use super::Settings;
 use super::env::WITHHELD;
 use super::install::{RELEASES, RELEASES_VARIABLE};
-use super::version::{OLDEST, Version};
+use super::version::{VERSION_MIN, Version};
 
 /// How long `version` may take. It takes tens of milliseconds; a cold disk under load takes seconds.
 pub const VERSION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -116,7 +116,7 @@ pub enum BinaryError {
     /// Install a newer one.
     #[error(
         "{} is version {version}, but at least {}.{} is needed: install a newer one",
-        .path.display(), OLDEST.0, OLDEST.1
+        .path.display(), VERSION_MIN.0, VERSION_MIN.1
     )]
     TooOld {
         /// The program.
@@ -140,7 +140,7 @@ pub async fn find(settings: &Settings, path_env: &str) -> Result<Binary, BinaryE
         None => parse_version(&run_version(&path, &["version"]).await?.stdout)
             .ok_or_else(|| BinaryError::NoVersion { path: path.clone(), said: output_excerpt(&output) })?,
     };
-    if !version.at_least(OLDEST.0, OLDEST.1) {
+    if !version.at_least(VERSION_MIN.0, VERSION_MIN.1) {
         return Err(BinaryError::TooOld { path, version });
     }
     Ok(Binary { kind: kind(&path), path, version })

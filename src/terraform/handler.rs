@@ -18,7 +18,7 @@ use panos::Panos;
 
 /// How often the commit is tried again, and the first wait, which then doubles.
 const RETRIES: u32 = 4;
-const WAIT: Duration = Duration::from_secs(1);
+const FIRST_RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// What to do after a task's apply.
 #[derive(Debug)]
@@ -73,7 +73,7 @@ impl Handler {
     /// Runs the handler. The error is for people, and makes the run fail.
     pub async fn run(&self, called: &Called) -> Result<(), String> {
         match self {
-            Self::Panos(panos) => panos.commit(RETRIES, WAIT).await,
+            Self::Panos(panos) => panos.commit(RETRIES, FIRST_RETRY_PAUSE).await,
             Self::Fake { name, fails, succeeds_first } => {
                 let first = called.0.lock().is_ok_and(|mut names| names.insert(name.clone()));
                 if *fails && !(first && *succeeds_first) { Err(format!("error {name}")) } else { Ok(()) }

@@ -17,7 +17,7 @@ use super::Binary;
 use super::directory::{Directory, DirectoryError};
 
 /// The directory with the results of `init`.
-const INSIDE: &str = ".terraform";
+const DATA_DIR: &str = ".terraform";
 
 /// The file with the hash. It is in that directory, so both are removed together.
 pub(super) const FILE: &str = "quorate-initialised";
@@ -29,7 +29,7 @@ const FILES_MAX: usize = 10_000;
 /// Whether `init` and what follows it can be skipped. `task` is the workspace that must be selected; `None` for a
 /// backend without workspaces. Reads the disk.
 pub fn is_initialised(dir: &Path, task: Option<&str>, binary: &Binary) -> bool {
-    let Ok(inside) = Directory::existing(dir).and_then(|directory| directory.inside(INSIDE)) else { return false };
+    let Ok(inside) = Directory::existing(dir).and_then(|directory| directory.inside(DATA_DIR)) else { return false };
     let workspace = inside.read("environment", FILE_MAX).unwrap_or_default();
     let remembered = inside.read(FILE, FILE_MAX).unwrap_or_default();
     let selected = task.is_none_or(|task| workspace.trim_ascii() == task.as_bytes());
@@ -40,7 +40,7 @@ pub fn is_initialised(dir: &Path, task: Option<&str>, binary: &Binary) -> bool {
 pub fn remember(dir: &Path, binary: &Binary) -> Result<(), DirectoryError> {
     let failed = |source| DirectoryError::Io { what: "read the modules of", path: dir.to_owned(), source };
     let now = fingerprint(dir, binary).map_err(failed)?;
-    let inside = Directory::existing(dir).and_then(|directory| directory.inside(INSIDE)).map_err(failed)?;
+    let inside = Directory::existing(dir).and_then(|directory| directory.inside(DATA_DIR)).map_err(failed)?;
     inside.replace(FILE, now.as_bytes()).map(|_| ())
 }
 
@@ -66,7 +66,7 @@ fn fingerprint(dir: &Path, binary: &Binary) -> io::Result<String> {
     add(binary.version.to_string().as_bytes());
     let directory = Directory::existing(dir)?;
     add(&directory.read_configuration(".terraform.lock.hcl", FILE_MAX).or_else(absent)?);
-    let tree = directory.inside(INSIDE)?.inside("modules")?.read("modules.json", FILE_MAX)?;
+    let tree = directory.inside(DATA_DIR)?.inside("modules")?.read("modules.json", FILE_MAX)?;
     add(&tree);
     let tree: Modules = serde_json::from_slice(&tree)?;
     let mut count = 0;
@@ -149,7 +149,7 @@ mod tests {
     fn a_pipe_or_a_link_that_the_user_of_the_run_puts_there_is_not_read() {
         let root = tempfile::tempdir().unwrap();
         let (dir, module) = initialised(root.path());
-        for file in ["environment", FILE, "modules/modules.json"].map(|name| dir.join(INSIDE).join(name)) {
+        for file in ["environment", FILE, "modules/modules.json"].map(|name| dir.join(DATA_DIR).join(name)) {
             let (kept, name) = (root.path().join("kept"), file.display());
             fs::rename(&file, &kept).unwrap();
             std::os::unix::fs::symlink(&kept, &file).unwrap();
@@ -161,8 +161,8 @@ mod tests {
         check_pipe(&dir, &dir.join(".terraform.lock.hcl"));
         check_pipe(&dir, &module.join("more.tf"));
         assert!(is_initialised(&dir, Some("edge"), &binary(11)));
-        fs::rename(dir.join(INSIDE), root.path().join("inside")).unwrap();
-        std::os::unix::fs::symlink(root.path().join("inside"), dir.join(INSIDE)).unwrap();
+        fs::rename(dir.join(DATA_DIR), root.path().join("inside")).unwrap();
+        std::os::unix::fs::symlink(root.path().join("inside"), dir.join(DATA_DIR)).unwrap();
         assert!(!is_initialised(&dir, Some("edge"), &binary(11)) && remember(&dir, &binary(11)).is_err());
     }
 

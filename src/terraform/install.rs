@@ -16,7 +16,7 @@ use quorate_proto::hex;
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 
-use super::version::{OLDEST, Version};
+use super::version::{VERSION_MIN, Version};
 use crate::tls;
 
 /// Where releases come from, unless a mirror is named.
@@ -141,7 +141,7 @@ async fn newest(http: &reqwest::Client, base: &str) -> Result<Version, InstallEr
     let wrong = |why: String| InstallError::Content { url: url.clone(), why };
     let index: Index = serde_json::from_slice(&index).map_err(|error| wrong(error.to_string()))?;
     let releases = index.versions.keys().filter(|name| !name.contains(['-', '+'])).filter_map(|name| name.parse().ok());
-    let newest = releases.filter(|version: &Version| version.at_least(OLDEST.0, OLDEST.1)).max();
+    let newest = releases.filter(|version: &Version| version.at_least(VERSION_MIN.0, VERSION_MIN.1)).max();
     newest.ok_or_else(|| wrong("it lists no release".to_owned()))
 }
 

@@ -28,21 +28,21 @@ use super::steps::EARLIER_FILE;
 pub(super) const OVERRIDE_FILE: &str = "quorate_override.tf";
 
 /// The directory with the results of `init`, its note about the backend, and the selected workspace.
-const INSIDE: &str = ".terraform";
-const NOTE: &str = "terraform.tfstate";
-const SELECTED: &str = "environment";
+const DATA_DIR: &str = ".terraform";
+const BACKEND_FILE: &str = "terraform.tfstate";
+const WORKSPACE_FILE: &str = "environment";
 
 /// The states of the backend `local`, if it has no other path.
 const LOCAL: [&str; 2] = ["terraform.tfstate.d", "terraform.tfstate"];
 
 /// Largest note that is read; it has a few hundred bytes.
-const NOTE_MAX: u64 = 1 << 20;
+const FILE_MAX: u64 = 1 << 20;
 
 /// The arguments of the backend `consul` that say how it is reached.
 const ACCESS: [&str; 5] = ["address", "scheme", "ca_file", "cert_file", "key_file"];
 
 /// What a run notes before it changes the notes of Terraform: how the directory was.
-const MOVING: &str = "quorate-moving.json";
+const MIGRATION_FILE: &str = "quorate-moving.json";
 
 #[derive(Deserialize)]
 struct Moving {
@@ -61,9 +61,9 @@ pub fn recorded(dir: &Path) -> Result<Option<Backend>, DirectoryError> {
 }
 
 fn noted(directory: &Directory) -> Result<Option<Backend>, DirectoryError> {
-    let Ok(inside) = directory.inside(INSIDE) else { return Ok(None) };
-    let Some(note) = read(&inside, NOTE)? else { return Ok(None) };
-    let note: Value = serde_json::from_slice(&note).map_err(|error| damaged(&inside, NOTE, &error))?;
+    let Ok(inside) = directory.inside(DATA_DIR) else { return Ok(None) };
+    let Some(note) = read(&inside, BACKEND_FILE)? else { return Ok(None) };
+    let note: Value = serde_json::from_slice(&note).map_err(|error| damaged(&inside, BACKEND_FILE, &error))?;
     let backend = || {
         let backend = note.get("backend")?;
         let body = match set(backend.get("config")?) {
@@ -118,9 +118,9 @@ pub fn point_to(dir: &Path, backend: &Backend, run: &str) -> Result<(), Director
     // With another note, `init` would have to open that backend, and would copy all that is in it.
     if !noted(&directory)?.is_some_and(|noted| is_same(&noted, backend)) {
         clear(&directory, &backend.kind, run)?;
-    } else if let Ok(inside) = directory.inside(INSIDE) {
+    } else if let Ok(inside) = directory.inside(DATA_DIR) {
         // `init` would fail if that workspace is not there any more.
-        inside.remove(SELECTED)?;
+        inside.remove(WORKSPACE_FILE)?;
         inside.remove(initialised::FILE)?;
     }
     directory.replace(OVERRIDE_FILE, backend_text(backend).as_bytes()).map(|_| ())
@@ -135,14 +135,14 @@ pub fn forget(dir: &Path, backend: &Backend, run: &str) -> Result<(), DirectoryE
 }
 
 fn clear(directory: &Directory, kind: &str, run: &str) -> Result<(), DirectoryError> {
-    let inside = Directory::open(&directory.path().join(INSIDE))?;
+    let inside = Directory::open(&directory.path().join(DATA_DIR))?;
     // The first one counts: it says how the directory was before the run.
-    if read(&inside, MOVING)?.is_none() {
-        let note = read(&inside, NOTE)?.map(|note| String::from_utf8_lossy(&note).into_owned());
+    if read(&inside, MIGRATION_FILE)?.is_none() {
+        let note = read(&inside, BACKEND_FILE)?.map(|note| String::from_utf8_lossy(&note).into_owned());
         let moving = serde_json::json!({"run": run, "note": note}).to_string();
-        inside.replace(MOVING, moving.as_bytes())?;
+        inside.replace(MIGRATION_FILE, moving.as_bytes())?;
     }
-    for name in [NOTE, SELECTED, initialised::FILE] {
+    for name in [BACKEND_FILE, WORKSPACE_FILE, initialised::FILE] {
         inside.remove(name)?;
     }
     let files = if kind == "local" { &[][..] } else { &LOCAL };
@@ -155,8 +155,8 @@ fn clear(directory: &Directory, kind: &str, run: &str) -> Result<(), DirectoryEr
 /// The new backend has the state, or there was none: [`resume`] has nothing to undo any more.
 pub fn settle(dir: &Path) -> Result<(), DirectoryError> {
     let directory = Directory::open(dir)?;
-    if let Ok(inside) = directory.inside(INSIDE) {
-        inside.remove(MOVING)?;
+    if let Ok(inside) = directory.inside(DATA_DIR) {
+        inside.remove(MIGRATION_FILE)?;
     }
     Ok(())
 }
@@ -168,21 +168,21 @@ pub fn resume(dir: &Path) -> Result<(), DirectoryError> {
     for name in [OVERRIDE_FILE, EARLIER_FILE] {
         directory.remove(name)?;
     }
-    let Ok(inside) = directory.inside(INSIDE) else { return Ok(()) };
-    let Some(moving) = read(&inside, MOVING)? else { return Ok(()) };
-    let moving: Moving = serde_json::from_slice(&moving).map_err(|error| damaged(&inside, MOVING, &error))?;
+    let Ok(inside) = directory.inside(DATA_DIR) else { return Ok(()) };
+    let Some(moving) = read(&inside, MIGRATION_FILE)? else { return Ok(()) };
+    let moving: Moving = serde_json::from_slice(&moving).map_err(|error| damaged(&inside, MIGRATION_FILE, &error))?;
     let names = directory.names().and_then(Iterator::collect::<io::Result<Vec<_>>>);
     let names = names.map_err(|source| DirectoryError::Io { what: "read", path: dir.to_owned(), source })?;
     for name in LOCAL.iter().filter(|name| !names.iter().any(|known| known == **name)) {
         rename(&directory, &aside(&moving.run, name), name)?;
     }
-    for name in [NOTE, SELECTED, initialised::FILE] {
+    for name in [BACKEND_FILE, WORKSPACE_FILE, initialised::FILE] {
         inside.remove(name)?;
     }
     if let Some(note) = moving.note {
-        inside.replace(NOTE, note.as_bytes())?;
+        inside.replace(BACKEND_FILE, note.as_bytes())?;
     }
-    inside.remove(MOVING).map(|_| ())
+    inside.remove(MIGRATION_FILE).map(|_| ())
 }
 
 fn aside(run: &str, name: &str) -> String {
@@ -200,7 +200,7 @@ fn rename(directory: &Directory, from: &str, to: &str) -> Result<(), DirectoryEr
 
 /// `None`: there is no such file.
 fn read(directory: &Directory, name: &str) -> Result<Option<Vec<u8>>, DirectoryError> {
-    match directory.read(name, NOTE_MAX) {
+    match directory.read(name, FILE_MAX) {
         Ok(content) => Ok(Some(content)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(source) => Err(DirectoryError::Io { what: "read", path: directory.path().join(name), source }),
@@ -248,7 +248,7 @@ mod tests {
         assert_eq!(recorded(dir).unwrap(), None);
         fs::create_dir(dir.join("terraform.tfstate.d")).unwrap();
         assert_eq!(recorded(dir).unwrap().unwrap(), backend("local", &json!({})));
-        fs::create_dir(dir.join(INSIDE)).unwrap();
+        fs::create_dir(dir.join(DATA_DIR)).unwrap();
         let note = json!({"version": 3, "backend": {"type": "consul", "hash": 1,
             "config": {"address": "a:1", "gzip": true, "lock": null, "path": "p", "x": [], "y": {"z": null}}}});
         fs::write(dir.join(".terraform/terraform.tfstate"), note.to_string()).unwrap();
@@ -272,7 +272,7 @@ mod tests {
             names
         };
         fs::create_dir_all(dir.join("terraform.tfstate.d/edge")).unwrap();
-        fs::create_dir(dir.join(INSIDE)).unwrap();
+        fs::create_dir(dir.join(DATA_DIR)).unwrap();
         let note = r#"{"backend": {"type": "http", "config": {"address": null}}}"#;
         let written =
             [(".terraform/terraform.tfstate", note), (".terraform/environment", "x"), ("terraform.tfstate", "x")];
@@ -282,11 +282,11 @@ mod tests {
         for round in ["07", "08"] {
             point_to(dir, &backend("s3", &json!({"bucket": "b"})), round).unwrap();
             assert!(fs::read_to_string(dir.join(OVERRIDE_FILE)).unwrap().contains("bucket = \"b\""));
-            assert_eq!(names(&dir.join(INSIDE)), [MOVING], "`init` does not open the backend of the note");
+            assert_eq!(names(&dir.join(DATA_DIR)), [MIGRATION_FILE], "`init` does not open the backend of the note");
             fs::write(dir.join(".terraform/terraform.tfstate"), "the note of s3").unwrap();
             forget(dir, &backend("consul", &json!({})), round).unwrap();
             put_state(dir, b"secret").unwrap();
-            assert_eq!(names(&dir.join(INSIDE)), [MOVING]);
+            assert_eq!(names(&dir.join(DATA_DIR)), [MIGRATION_FILE]);
             let aside = ["terraform.tfstate", "terraform.tfstate.d"].map(|name| format!("earlier-{round}-{name}"));
             assert_eq!(names(dir), [".terraform", &aside[0], &aside[1], EARLIER_FILE]);
             // The run fails here, or its agent is killed.
@@ -299,16 +299,16 @@ mod tests {
         assert!(dir.join("terraform.tfstate.d/edge").exists(), "the new backend has the same files");
         settle(dir).unwrap();
         resume(dir).unwrap();
-        assert!(names(&dir.join(INSIDE)).is_empty(), "what was moved is not looked for any more");
+        assert!(names(&dir.join(DATA_DIR)).is_empty(), "what was moved is not looked for any more");
     }
 
     #[test]
     fn a_damaged_note_is_no_new_directory() {
         let root = tempfile::tempdir().unwrap();
-        fs::create_dir(root.path().join(INSIDE)).unwrap();
+        fs::create_dir(root.path().join(DATA_DIR)).unwrap();
         fs::write(root.path().join(".terraform/terraform.tfstate"), "").unwrap();
         assert!(recorded(root.path()).unwrap_err().to_string().contains("damaged"));
-        fs::write(root.path().join(".terraform").join(MOVING), "").unwrap();
+        fs::write(root.path().join(".terraform").join(MIGRATION_FILE), "").unwrap();
         assert!(resume(root.path()).unwrap_err().to_string().contains("damaged"));
     }
 

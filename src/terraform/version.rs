@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 /// The oldest version whose commands and language we use, as (major, minor).
-pub const OLDEST: (u32, u32) = (0, 13);
+pub const VERSION_MIN: (u32, u32) = (0, 13);
 
 /// `major.minor.patch`. Anything after it (`-rc1`) is kept for people and ignored in comparisons.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

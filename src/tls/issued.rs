@@ -16,7 +16,7 @@ use x509_parser::x509::X509Version;
 use super::pinned::{self, Purpose};
 
 /// The largest number of certificates between that of the other side and the authority, as in `webpki`.
-const BETWEEN_MAX: usize = 6;
+const INTERMEDIATES_MAX: usize = 6;
 
 /// The data for finding a chain.
 pub(super) struct Issuers<'a> {
@@ -60,7 +60,7 @@ impl Issuers<'_> {
         if free.any(|root| self.has_signed(&root.subject_public_key_info, certificate)) {
             return true;
         }
-        below < BETWEEN_MAX
+        below < INTERMEDIATES_MAX
             && self.between.iter().any(|between| {
                 let Ok((_, above)) = X509Certificate::from_der(between) else { return false };
                 above.subject().as_raw() == parsed.issuer().as_raw()

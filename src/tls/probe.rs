@@ -16,7 +16,7 @@ use super::Client;
 use super::error_text::{self, TlsProblem};
 
 /// Time limit for each step. A server that accepts the client sends nothing, so the probe then takes this long.
-const LIMIT: Duration = Duration::from_secs(3);
+const STEP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A server that can be probed.
 #[derive(Clone)]
@@ -74,10 +74,10 @@ impl Probe {
         let connection = ClientConnection::new(Arc::clone(&self.config), name).map_err(io::Error::other)?;
         let mut refused = io::Error::from(io::ErrorKind::NotFound);
         for address in (self.host.as_str(), self.port).to_socket_addrs()? {
-            match TcpStream::connect_timeout(&address, LIMIT) {
+            match TcpStream::connect_timeout(&address, STEP_TIMEOUT) {
                 Ok(socket) => {
-                    socket.set_read_timeout(Some(LIMIT))?;
-                    socket.set_write_timeout(Some(LIMIT))?;
+                    socket.set_read_timeout(Some(STEP_TIMEOUT))?;
+                    socket.set_write_timeout(Some(STEP_TIMEOUT))?;
                     let mut stream = StreamOwned::new(connection, socket);
                     while stream.conn.is_handshaking() {
                         stream.conn.complete_io(&mut stream.sock)?;

@@ -16,7 +16,7 @@ use crate::http::reply::{RunShown, RunText, Runs};
 /// The trigger of a drift check.
 const DRIFT_TRIGGER: &str = "drift-check";
 /// Number and pauses of the requests for the result of a run whose log is complete.
-const TOLD: (u32, Duration) = (50, Duration::from_millis(200));
+const RESULT_RETRIES: (u32, Duration) = (50, Duration::from_millis(200));
 
 /// Flags of `task logs`.
 #[derive(Debug, Args)]
@@ -86,13 +86,13 @@ fn went_well(client: &Client, run: &RunShown) -> Result<(), Failure> {
         return Ok(());
     }
     let mut last = None;
-    for _ in 0..TOLD.0 {
+    for _ in 0..RESULT_RETRIES.0 {
         last = client.get(&format!("/v1/runs/{}", encode(&run.id))).ok();
         let known: Option<RunText> = last.as_ref().and_then(|value| client.typed(value).ok());
         if let Some(outcome) = known.and_then(|known| known.run.outcome) {
             return verdict(&run.id, &outcome);
         }
-        std::thread::sleep(TOLD.1);
+        std::thread::sleep(RESULT_RETRIES.1);
     }
     let why = if last.is_some() { "its result is unknown" } else { "no agent has its data any more" };
     Err(Failure::new(format!("the log of run {} has ended\n{why}", clean(&run.id))))

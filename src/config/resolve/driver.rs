@@ -17,7 +17,7 @@ use crate::terraform::{Backend, RequiredProvider, Settings};
 /// The backends of CTS, and Terraform's standard backend `http`.
 const BACKENDS: [&str; 10] = ["azurerm", "consul", "cos", "gcs", "http", "kubernetes", "local", "manta", "pg", "s3"];
 /// The oldest supported Terraform. CTS also has a newest one; this program does not.
-const OLDEST: (u32, u32, u32) = (0, 13, 0);
+const VERSION_MIN: (u32, u32, u32) = (0, 13, 0);
 
 /// The driver, without the providers.
 pub(super) fn terraform(raw: &RawRoot, world: &ConfigContext<'_>, problems: &mut Problems) -> Settings {
@@ -96,7 +96,7 @@ fn check_version(version: &Spanned<String>, problems: &mut Problems) {
                 .at(&version.span, "expected x.y.z")
                 .help("provide the exact Terraform version to install, for example \"1.9.8\""),
         ),
-        Some(three) if three < OLDEST => problems.add(
+        Some(three) if three < VERSION_MIN => problems.add(
             Diagnostic::error(format!("Terraform {text} is not supported")).at(&version.span, "supported: >= 0.13.0"),
         ),
         Some(_) => {}

@@ -19,7 +19,7 @@ const MEMORY_MIN: u64 = 8 << 20;
 /// Shortest interval of drift checks. More frequent ones would keep providers busy.
 const DRIFT_MIN: Duration = Duration::from_secs(10);
 /// Variables that the agent sets for every run.
-const OURS: [&str; 4] = ["QUORATE_RUN_ID", "QUORATE_TASK", "QUORATE_EPOCH", "QUORATE_INPUT"];
+const RESERVED_VARIABLES: [&str; 4] = ["QUORATE_RUN_ID", "QUORATE_TASK", "QUORATE_EPOCH", "QUORATE_INPUT"];
 
 /// The options of a task; `work` is what it runs.
 pub(super) fn task(task: &RawTask, work: &Work, problems: &mut Problems) -> RunOptions {
@@ -127,7 +127,7 @@ pub(super) fn run_env(raw: Option<&Spanned<RawRunEnv>>, problems: &mut Problems)
     let set = raw.set.iter().flat_map(|set| &set.value);
     for (name, value) in set.clone() {
         let plain = !name.is_empty() && !name.contains(['=', '\0']) && !name.contains(char::is_whitespace);
-        if OURS.contains(&name.as_str()) {
+        if RESERVED_VARIABLES.contains(&name.as_str()) {
             let message = format!("{name} is set by the agent itself");
             problems.add(Diagnostic::error(message).at(&value.key, "not to be set").help("remove it"));
         } else if !plain || value.value.contains('\0') {

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 /// Agents that start together find each other sooner.
-const PATIENCE: Duration = Duration::from_secs(10);
+const CONTACT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// See the module.
 #[derive(Debug)]
@@ -19,7 +19,7 @@ pub(super) struct Contact {
 
 impl Contact {
     pub(super) fn new(now: Duration) -> Self {
-        Self { patient_until: now + PATIENCE, is_made: false, has_refused: false, told: None }
+        Self { patient_until: now + CONTACT_TIMEOUT, is_made: false, has_refused: false, told: None }
     }
 
     /// Another agent was understood.
@@ -60,12 +60,15 @@ mod tests {
     #[test]
     fn silence_is_explained_after_a_while_and_once() {
         let mut contact = Contact::new(Duration::ZERO);
-        assert_eq!(contact.news(PATIENCE / 2), None);
-        assert!(contact.news(PATIENCE).is_some_and(|text| text.contains("UDP is open")));
-        assert_eq!(contact.news(PATIENCE * 2), None);
+        assert_eq!(contact.news(CONTACT_TIMEOUT / 2), None);
+        assert!(contact.news(CONTACT_TIMEOUT).is_some_and(|text| text.contains("UDP is open")));
+        assert_eq!(contact.news(CONTACT_TIMEOUT * 2), None);
         contact.refuse();
-        assert!(contact.news(PATIENCE * 2).is_some_and(|text| text.contains("cannot decrypt")), "now it is certain");
+        assert!(
+            contact.news(CONTACT_TIMEOUT * 2).is_some_and(|text| text.contains("cannot decrypt")),
+            "now it is certain"
+        );
         contact.make();
-        assert_eq!((contact.news(PATIENCE * 3), contact.advice(PATIENCE * 3)), (None, None));
+        assert_eq!((contact.news(CONTACT_TIMEOUT * 3), contact.advice(CONTACT_TIMEOUT * 3)), (None, None));
     }
 }

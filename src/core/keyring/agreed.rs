@@ -13,7 +13,7 @@ pub const REGISTER: &str = "keyring";
 /// The value is padded to this many bytes. A datagram holds less, so keys are only sent over control connections.
 /// Nobody can compute the session keys of those afterwards, not even with the group key. It still needs no file of its
 /// own.
-const PADDED: usize = 1_600;
+const PADDED_SIZE: usize = 1_600;
 
 /// How many fingerprints of removed keys are kept.
 const REMOVED_MAX: usize = 48;
@@ -60,7 +60,7 @@ impl Agreed {
             padding: String::new(),
         };
         let bare = serde_json::to_vec(&text).map_or(0, |bytes| bytes.len());
-        text.padding = " ".repeat(PADDED.saturating_sub(bare));
+        text.padding = " ".repeat(PADDED_SIZE.saturating_sub(bare));
         serde_json::to_vec(&text).unwrap_or_default()
     }
 

@@ -20,7 +20,7 @@ pub(super) const AFFINITY_WAIT: Duration = Duration::from_secs(10);
 /// How long a new leader waits for members that are alive to say that they execute runs, before it gives their tasks to others.
 const EXECUTORS_WAIT: Duration = Duration::from_secs(1);
 /// How long a member gets no runs of a task after it has refused one: the first time, and at most.
-const REFUSED: (Duration, Duration) = (Duration::from_secs(1), Duration::from_mins(1));
+const REFUSAL_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_mins(1));
 
 /// Why a task has no executor now, for people.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -153,7 +153,8 @@ impl Assigner {
     /// A member refuses a run of this task; the reason is for people.
     pub fn refused(&mut self, task: &str, member: &MemberId, why: String, now: Duration) {
         let key = (task.to_owned(), member.clone());
-        let pause = self.refusals.get(&key).map_or(REFUSED.0, |before| (before.pause * 2).min(REFUSED.1));
+        let pause =
+            self.refusals.get(&key).map_or(REFUSAL_BACKOFF.0, |before| (before.pause * 2).min(REFUSAL_BACKOFF.1));
         self.refusals.insert(key, Refusal { why, until: now.saturating_add(pause), pause });
     }
 
@@ -443,10 +444,10 @@ mod tests {
         assert_eq!(two.find("u", &RunOn::default(), NOW), shared(4, &["a2"]).find("u", &RunOn::default(), NOW));
         let only = RunOn { ids: [first.to_string()].into(), ..RunOn::default() };
         assert_eq!(two.find("t", &only, NOW), Err(NoPlace::Refused(why.to_owned())));
-        assert_eq!(two.poll_timeout(NOW), Some(NOW + REFUSED.0));
-        assert_eq!(two.find("t", &only, NOW + REFUSED.0), Ok(first.clone()));
-        two.refused("t", &first, why.to_owned(), NOW + REFUSED.0);
-        assert!(two.find("t", &only, NOW + REFUSED.0 * 2).is_err(), "longer each time");
+        assert_eq!(two.poll_timeout(NOW), Some(NOW + REFUSAL_BACKOFF.0));
+        assert_eq!(two.find("t", &only, NOW + REFUSAL_BACKOFF.0), Ok(first.clone()));
+        two.refused("t", &first, why.to_owned(), NOW + REFUSAL_BACKOFF.0);
+        assert!(two.find("t", &only, NOW + REFUSAL_BACKOFF.0 * 2).is_err(), "longer each time");
         two.assign("t", run(1), first.clone());
         two.taken("t", run(1));
         assert!(two.refusal("t", &first, NOW).is_none());

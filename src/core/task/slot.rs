@@ -18,7 +18,7 @@ use quorate_proto::{Epoch, MemberId};
 use self::known_inputs::KnownInputs;
 use self::report::CachedReport;
 use self::requests::Requests;
-pub(super) use self::timetable::SET_BACK;
+pub(super) use self::timetable::CLOCK_STEP_MAX;
 use self::timetable::Timetable;
 use super::cron::Cron;
 use super::drift::DriftState;
@@ -422,7 +422,7 @@ impl Slot {
     pub(super) fn continue_schedule(&mut self, now: DateTime<Local>) {
         let ticked = |event: &&RunEvent| event.trigger == Trigger::Schedule.as_str();
         let last = self.history.kept().events.iter().find(ticked).map(|event| event.start_time);
-        let is_ahead = |last: &DateTime<Local>| *last > now && *last - now <= SET_BACK;
+        let is_ahead = |last: &DateTime<Local>| *last > now && *last - now <= CLOCK_STEP_MAX;
         self.timetable.last_tick = self.timetable.last_tick.max(last.filter(is_ahead));
     }
 

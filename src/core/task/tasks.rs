@@ -12,10 +12,10 @@
 //!
 //! # Steps of the wall clock
 //!
-//! Each moment of a schedule comes once. The clock is checked every [`RECHECK`], so after a step forward over such a
-//! moment the task runs once, late by at most that. After a step back, past moments do not come again, and the task
-//! waits for the next new one. Only a step back of more than three hours counts as the correction of a wrong clock, and
-//! the schedule starts again from the corrected time.
+//! Each moment of a schedule comes once. The clock is checked every [`CLOCK_CHECK_INTERVAL`], so after a step forward
+//! over such a moment the task runs once, late by at most that. After a step back, past moments do not come again, and
+//! the task waits for the next new one. Only a step back of more than three hours counts as the correction of a wrong
+//! clock, and the schedule starts again from the corrected time.
 
 mod cancel;
 mod data;
@@ -52,7 +52,7 @@ use super::spec::{Condition, TaskSpec};
 use crate::cluster::Now;
 
 /// How often the wall clock is checked while a schedule waits. Timers do not notice when somebody sets it.
-const RECHECK: Duration = Duration::from_secs(30);
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Settings of this module.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -266,7 +266,11 @@ impl Tasks {
         let last = self.last?;
         let ticks = self.slots.iter().filter_map(|slot| slot.timetable.next).map(|next| {
             let wait = (next - last.wall).to_std().unwrap_or_default();
-            if wait > RECHECK { (RECHECK, "look at the wall clock") } else { (wait, "schedule") }
+            if wait > CLOCK_CHECK_INTERVAL {
+                (CLOCK_CHECK_INTERVAL, "look at the wall clock")
+            } else {
+                (wait, "schedule")
+            }
         });
         let ticks = ticks.map(|(wait, why)| (last.mono.saturating_add(wait), why));
         let place = self.assigner.as_ref().and_then(|it| it.poll_timeout(last.mono));

@@ -13,9 +13,9 @@ use rustix::stdio;
 use crate::guardian::frames::{Frames, frame};
 
 /// Output is queued only while fewer bytes than this wait. So a slow agent loses output and costs no memory.
-const OUTPUT_ROOM: usize = 64 * 1024;
+const OUTPUT_BACKLOG_MAX: usize = 64 * 1024;
 /// Above this the agent's requests are not read either, because it sends requests and never reads the answers.
-const REQUEST_ROOM: usize = 1024 * 1024;
+const BACKLOG_MAX: usize = 1024 * 1024;
 /// Bytes of one read. Nearly all messages are shorter.
 const READ_SIZE: usize = 4 * 1024;
 
@@ -41,7 +41,7 @@ impl Agent {
 
     /// Whether to read now.
     pub(super) fn wants_read(&self) -> bool {
-        self.open && self.outgoing.len() < REQUEST_ROOM
+        self.open && self.outgoing.len() < BACKLOG_MAX
     }
 
     /// Whether something waits to be written.
@@ -51,7 +51,7 @@ impl Agent {
 
     /// Whether output may be queued.
     pub(super) fn has_room(&self) -> bool {
-        self.outgoing.len() < OUTPUT_ROOM
+        self.outgoing.len() < OUTPUT_BACKLOG_MAX
     }
 
     /// Queues a message. It is dropped if the connection is closed.

@@ -132,7 +132,7 @@ impl Source for Log {
         match response.status {
             // There is no leader, or a new one. The next leader has the stored part of the log, or at least writes how
             // the run ended.
-            404 | 500.. if silent < limits::LOG_PATIENCE => out.pause = limits::STREAM_PAUSE_MAX,
+            404 | 500.. if silent < limits::LOG_LEADER_TIMEOUT => out.pause = limits::STREAM_PAUSE_MAX,
             500.. => self.end(Some("there is no leader to provide the rest"), out),
             404 => {
                 self.end(Some("the agent that executed the run is lost, and its part of the log was not stored"), out);

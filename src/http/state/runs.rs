@@ -222,7 +222,8 @@ async fn patiently(context: &RunApiContext, call: StateCall, grant: &Grant) -> S
     let gives_up = context.unanswered_since(grant) + patience;
     loop {
         let left = gives_up.saturating_sub(clock::now().mono);
-        let answer = tokio::time::timeout(left.max(limits::STATE_ANSWER), context.service.handle(call.clone())).await;
+        let answer =
+            tokio::time::timeout(left.max(limits::STATE_ATTEMPT_TIMEOUT), context.service.handle(call.clone())).await;
         let why = match answer {
             Ok(StateAnswer::NoLeader(why) | StateAnswer::Unknown(why)) => why,
             Ok(answer) => {

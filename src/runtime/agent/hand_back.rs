@@ -18,7 +18,7 @@ use crate::runtime::replica::Replica;
 
 /// Time for which a member that was asked to step down does not get the leadership back. If the leader fails, it leads at
 /// once. `cli/leave.rs` and `docs/` name this time.
-const STEPPED_DOWN: Duration = Duration::from_mins(10);
+const STEP_DOWN_COOLDOWN: Duration = Duration::from_mins(10);
 /// The register with the last request to step down.
 const REGISTER: &str = "stepped-down";
 
@@ -34,7 +34,7 @@ impl SteppedDown {
     /// For how long the member does not get the leadership back. The clocks of the machines may differ.
     fn left(&self, now: DateTime<Local>) -> Duration {
         let passed = u64::try_from(now.timestamp() - self.at).unwrap_or_default();
-        STEPPED_DOWN.saturating_sub(Duration::from_secs(passed))
+        STEP_DOWN_COOLDOWN.saturating_sub(Duration::from_secs(passed))
     }
 }
 

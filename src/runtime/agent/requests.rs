@@ -19,7 +19,7 @@ use crate::runtime::core::command::Command;
 use crate::runtime::request::Request;
 
 /// Timeout for a former leader to answer earlier requests: a leader that hands over still reports their results.
-const LAST_ANSWER: Duration = Duration::from_secs(1);
+const FORMER_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for the removal from the voters when leaving for good.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -103,7 +103,7 @@ impl Loop {
                 let leads = |view: &Arc<View>| view.members.iter().any(|m| m.leader && m.id == leader.id);
                 // When this agent stops, its connection to the leader ends.
                 drop(views.wait_for(|view| !leads(view)).await);
-                tokio::time::sleep(LAST_ANSWER).await;
+                tokio::time::sleep(FORMER_LEADER_TIMEOUT).await;
             };
             let answer = tokio::select! {
                 answer = control.forward(leader.gossip_addr, request, must) => answer,

@@ -22,7 +22,7 @@ const LOGS_WAIT: Duration = Duration::from_secs(2);
 /// Interval at which an agent that leaves for good checks whether it is removed from the voters.
 const LEAVE_PERIOD: Duration = Duration::from_millis(50);
 /// Time for which the gossip thread continues, to repeat its last messages.
-const RELEASE_IS_SENT: Duration = Duration::from_millis(250);
+const GOSSIP_LINGER: Duration = Duration::from_millis(250);
 
 /// The end of this agent.
 #[derive(Default)]
@@ -193,7 +193,7 @@ impl Loop {
         if ended {
             self.cluster.command(Command::NothingRuns).await;
         }
-        tokio::time::sleep(RELEASE_IS_SENT).await;
+        tokio::time::sleep(GOSSIP_LINGER).await;
         self.cluster.command(Command::Halt).await;
     }
 }

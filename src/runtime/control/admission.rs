@@ -14,13 +14,13 @@ use std::time::Duration;
 use quorate_proto::network;
 
 /// Slots of each address of a member or seed. Many agents may share a host.
-const KNOWN_EACH: usize = 64;
+const SLOTS_PER_KNOWN: usize = 64;
 /// Slots of each other address.
-const STRANGER_EACH: usize = 16;
+const SLOTS_PER_UNKNOWN: usize = 16;
 /// Slots of all other addresses together.
 const UNKNOWN_SLOTS: usize = 64;
 /// Connections that another address may open in a second, and the limit of addresses that are counted.
-const STRANGER_RATE: u32 = 32;
+const UNKNOWN_RATE: u32 = 32;
 const COUNTED_MAX: usize = 4_096;
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -57,7 +57,7 @@ impl Admissions {
     /// Decides about a new connection. `is_known`: the address is that of a member or seed. `now`: monotonic.
     pub(super) fn admit(&mut self, addr: IpAddr, is_known: bool, now: Duration) -> Admission {
         let addr = if is_known { addr } else { network(addr) };
-        let each = if is_known { KNOWN_EACH } else { STRANGER_EACH };
+        let each = if is_known { SLOTS_PER_KNOWN } else { SLOTS_PER_UNKNOWN };
         if !is_known && !self.count(addr, now) {
             return Admission::Refused("rate");
         }
@@ -99,7 +99,7 @@ impl Admissions {
             (*since, *count) = (now, 0);
         }
         *count += 1;
-        *count <= STRANGER_RATE
+        *count <= UNKNOWN_RATE
     }
 }
 
@@ -130,7 +130,7 @@ mod tests {
         assert_eq!(admissions.waiting.len(), UNKNOWN_SLOTS);
         let member: IpAddr = [10, 0, 0, 1].into();
         let mut tickets = Vec::new();
-        for _ in 0..KNOWN_EACH {
+        for _ in 0..SLOTS_PER_KNOWN {
             let (Some(ticket), None) = admit(&mut admissions, member, true) else { panic!("no place of its own") };
             tickets.push(ticket);
         }
@@ -149,7 +149,7 @@ mod tests {
     fn one_address_has_few_places_and_gets_them_back() {
         let mut admissions = Admissions::default();
         let tickets: Vec<_> =
-            (0..STRANGER_EACH).map(|_| admit(&mut admissions, stranger(1), false).0.unwrap()).collect();
+            (0..SLOTS_PER_UNKNOWN).map(|_| admit(&mut admissions, stranger(1), false).0.unwrap()).collect();
         assert_eq!(
             admit(&mut admissions, stranger(1), false).1,
             Some(tickets[0]),

@@ -7,7 +7,7 @@ use quorate_proto::seal::{Fingerprint, Opened, Opener, Refused, Ring, SealError,
 
 /// Interval at which the opener gets new tries for senders whose datagrams do not tell their key, see
 /// [`quorate_proto::seal::Opener::refill`].
-const REFILL: Duration = Duration::from_millis(100);
+const REFILL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// See the module.
 pub struct Encryption {
@@ -60,7 +60,7 @@ impl Encryption {
 
     /// Gives the opener new tries if it is time.
     pub(super) fn refill(&mut self, now: Duration) {
-        if now >= self.refilled + REFILL {
+        if now >= self.refilled + REFILL_INTERVAL {
             self.refilled = now;
             self.opener.refill();
         }

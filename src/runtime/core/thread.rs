@@ -12,7 +12,7 @@ use crate::runtime::clock;
 /// The requested size of the receive buffer. A pause of a second with 50 members must not lose packets.
 const RECEIVE_BUFFER: usize = 1 << 21;
 /// If the wall clock advances this much more than the boot clock between two wake-ups, the machine was frozen or moved.
-const FROZEN: Duration = Duration::from_millis(500);
+const FREEZE_THRESHOLD: Duration = Duration::from_millis(500);
 
 /// Detects that the machine stood still: the wall clock then jumps ahead of the boot clock (protocol-safety 10).
 pub(super) struct Drift {
@@ -30,7 +30,7 @@ impl Drift {
         let wall_passed = (wall - self.wall).to_std().unwrap_or_default();
         let boot_passed = boot.saturating_sub(self.boot);
         (self.wall, self.boot) = (wall, boot);
-        wall_passed > boot_passed + FROZEN
+        wall_passed > boot_passed + FREEZE_THRESHOLD
     }
 }
 

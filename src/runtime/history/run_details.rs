@@ -13,7 +13,7 @@ use crate::task::report::RunEvent;
 use crate::task::{ChangedKind, InputChange, InputChanges, InputHashes, SavedHistory};
 
 /// The largest size of one of these registers in bytes, before encryption. The newest runs come first.
-const BESIDE_MAX: usize = 1536;
+const REGISTER_SIZE_MAX: usize = 1536;
 
 /// The changed inputs of one run.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -56,7 +56,7 @@ pub(super) fn changed_entry(task: &str, kept: &SavedHistory) -> Option<Entry> {
     let (mut fit, mut size) = (Vec::new(), 0);
     for stored in kept.events.iter().filter_map(StoredChanges::of) {
         size += codec::encode(&stored).map_or(usize::MAX, |bytes| bytes.len());
-        if size > BESIDE_MAX {
+        if size > REGISTER_SIZE_MAX {
             break;
         }
         fit.push(stored);
@@ -100,7 +100,7 @@ impl StoredExecutors {
             let known = made.agents.iter().position(|known| known == agent);
             size += RUN_SIZE + if known.is_none() { agent.as_str().len() + 1 } else { 0 };
             let place = known.unwrap_or(made.agents.len());
-            let Some(place) = u8::try_from(place).ok().filter(|_| size <= BESIDE_MAX) else { break };
+            let Some(place) = u8::try_from(place).ok().filter(|_| size <= REGISTER_SIZE_MAX) else { break };
             if known.is_none() {
                 made.agents.push(agent.clone());
             }
@@ -139,7 +139,7 @@ impl From<&InputHashes> for StoredInputHashes {
             Some((u8::try_from(number(*kind)?).ok()?, name.clone(), of))
         });
         let stored = Self(run_inputs.things.is_some().then(|| stored.collect()));
-        let fits = codec::encode(&stored).is_ok_and(|bytes| bytes.len() <= BESIDE_MAX);
+        let fits = codec::encode(&stored).is_ok_and(|bytes| bytes.len() <= REGISTER_SIZE_MAX);
         if fits { stored } else { Self(None) }
     }
 }

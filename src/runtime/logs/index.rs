@@ -16,7 +16,7 @@ pub(super) struct StoredLog {
     /// The beginning of the run's id.
     run: [u8; 8],
     pub(super) slot: u32,
-    /// The end of the run, in seconds since 1970; [`NOT_YET`]: the run was not over when this was written.
+    /// The end of the run, in seconds since 1970; [`NOT_ENDED`]: the run was not over when this was written.
     at: i64,
     /// The length of the text in bytes.
     pub(super) len: u64,
@@ -32,12 +32,12 @@ pub(super) struct Index {
 }
 
 /// The end of a run that is not over yet, or whose end nobody has seen. Its log never counts as too old.
-const NOT_YET: i64 = i64::MAX;
+const NOT_ENDED: i64 = i64::MAX;
 
 impl StoredLog {
     /// Whether the log is not complete. The leader will then complete it.
     pub(super) fn is_open(&self) -> bool {
-        self.at == NOT_YET
+        self.at == NOT_ENDED
     }
 }
 
@@ -91,7 +91,7 @@ impl Index {
     /// Marks the log of a run that is not over.
     pub(super) fn leave_open(&mut self, run: [u8; 16]) {
         if let Some(kept) = self.kept.iter_mut().find(|kept| kept.run == short(run)) {
-            kept.at = NOT_YET;
+            kept.at = NOT_ENDED;
         }
     }
 

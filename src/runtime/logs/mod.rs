@@ -36,7 +36,7 @@ const INDEX_PREFIX: &str = "logs/";
 /// Register prefix of the logs themselves.
 const LOG_PREFIX: &str = "log/";
 /// Minimum time between two writes of a current run's log: if it has grown by a quarter, and if it has grown by less.
-const GROWN: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
+const WRITE_INTERVALS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
 /// Limit of logs that wait to be written. Each may have `max_size`.
 const WAITING_MAX: usize = 64;
 
@@ -237,7 +237,7 @@ impl Logs {
             let is_due = !state.over
                 && state.pending == 0
                 && before.map_or(len > 0, |before| {
-                    let pause = if len / 5 * 4 >= before.len { GROWN.0 } else { GROWN.1 };
+                    let pause = if len / 5 * 4 >= before.len { WRITE_INTERVALS.0 } else { WRITE_INTERVALS.1 };
                     len > before.len && now.saturating_sub(before.at) >= pause
                 });
             if is_due {

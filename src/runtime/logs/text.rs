@@ -20,7 +20,7 @@ const BLOCK_MIN: usize = 512;
 const BLOCKS: usize = 8;
 /// A value up to this size stays in the register itself. This costs memory on every agent, and each take-over a little
 /// time.
-const SMALL: usize = 256;
+const INLINE_THRESHOLD: usize = 256;
 /// A value above this size is in a file.
 const INLINE_MAX: usize = quorate_proto::message::INLINE_MAX;
 
@@ -187,7 +187,7 @@ impl Text {
         let blocks = whole.head.into_iter().chain(whole.tail).collect();
         let mut stored = Stored { run, len: self.len, blocks, pad: Vec::new() };
         let bytes = codec::encode(&stored).unwrap_or_default();
-        if bytes.len() <= SMALL || bytes.len() > INLINE_MAX {
+        if bytes.len() <= INLINE_THRESHOLD || bytes.len() > INLINE_MAX {
             return bytes;
         }
         stored.pad = vec![0; INLINE_MAX];
@@ -320,9 +320,9 @@ mod tests {
     #[test]
     fn a_value_is_small_or_has_a_file_of_its_own() {
         let mut text = Text::new(MAX);
-        assert!(text.encode([1; 16]).len() <= SMALL);
+        assert!(text.encode([1; 16]).len() <= INLINE_THRESHOLD);
         text.push("ok\n");
-        assert!(text.encode([1; 16]).len() <= SMALL);
+        assert!(text.encode([1; 16]).len() <= INLINE_THRESHOLD);
         text.push(&noise(600));
         assert!(text.encode([1; 16]).len() > INLINE_MAX);
         assert_eq!(whole(&Text::decode(&text.encode([1; 16]), [1; 16]).unwrap(), 99), whole(&text, 99));

@@ -24,13 +24,13 @@ use crate::runtime::tasks_snapshot::TasksSnapshot;
 use crate::task::{LogBounds as Bounds, RunId};
 
 /// Limit of logs in one batch. With `max_size` each, the batch is in memory twice.
-const TOGETHER: usize = 16;
+const BATCH_MAX: usize = 16;
 /// Interval of the check whether logs of current runs have grown.
-const GROW: Duration = Duration::from_secs(1);
+const GROWTH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval of the check for old logs.
-const PRUNE: Duration = Duration::from_mins(10);
+const PRUNE_INTERVAL: Duration = Duration::from_mins(10);
 /// Limit of registers that are deleted in one batch by that check.
-const PRUNED_TOGETHER: usize = 500;
+const PRUNE_BATCH_MAX: usize = 500;
 
 /// See the module.
 pub(in crate::runtime) struct LogWriter {
@@ -67,8 +67,8 @@ impl LogWriter {
     }
 
     async fn run(self, mut queue: mpsc::UnboundedReceiver<Job>) {
-        let mut prune = tokio::time::interval(PRUNE);
-        let mut grow = tokio::time::interval(GROW);
+        let mut prune = tokio::time::interval(PRUNE_INTERVAL);
+        let mut grow = tokio::time::interval(GROWTH_CHECK_INTERVAL);
         grow.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let has_open = self.logs.has_open();
@@ -92,7 +92,7 @@ impl LogWriter {
                 }
             };
             let mut jobs = vec![first];
-            while jobs.len() < TOGETHER {
+            while jobs.len() < BATCH_MAX {
                 let Ok(job) = queue.try_recv() else { break };
                 jobs.push(job);
             }
@@ -112,7 +112,7 @@ impl LogWriter {
         let at = clock::utc().timestamp();
         let grown = self.logs.growing(epoch, clock::now().mono).into_iter();
         let jobs: Vec<Job> = grown.map(|live| Job::Keep { epoch, live, at, is_over: false }).collect();
-        for jobs in jobs.chunks(TOGETHER) {
+        for jobs in jobs.chunks(BATCH_MAX) {
             self.write(epoch, jobs.iter()).await;
             debug!(runs = jobs.len(), "the output of active runs has been stored");
         }
@@ -219,7 +219,7 @@ impl LogWriter {
             let Some(task) = key.strip_prefix(INDEX_PREFIX) else { continue };
             let mut index = Index::decode(Some(&value));
             let free = index.prune(bounds, now);
-            if free.is_empty() || batch.entries.len() > PRUNED_TOGETHER {
+            if free.is_empty() || batch.entries.len() > PRUNE_BATCH_MAX {
                 // The next check deletes the rest.
                 continue;
             }

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use tracing::{error, info, warn};
 
 use super::{Replica, start, whole};
-use crate::runtime::at_rest::LOOKED_AT;
+use crate::runtime::at_rest::HEADER_SIZE;
 use crate::runtime::core::command::{Command, ProposeError};
 
 /// Limit of small values in one write.
@@ -99,12 +99,12 @@ impl Replica {
 
     /// The keys of the registers whose values are encrypted with this key.
     pub async fn sealed_by(&self, id: KeyId) -> Vec<String> {
-        let all = self.load("", LOOKED_AT, |_| true, start).await.into_iter();
+        let all = self.load("", HEADER_SIZE, |_| true, start).await.into_iter();
         all.filter(|(_, _, start)| KeyId::of_envelope(start) == Some(id)).map(|(key, ..)| key).collect()
     }
 
     async fn stale(&self) -> Vec<String> {
-        let all = self.load("", LOOKED_AT, |_| true, start).await.into_iter();
+        let all = self.load("", HEADER_SIZE, |_| true, start).await.into_iter();
         all.filter(|(key, _, start)| self.at_rest.is_stale(key, start)).map(|(key, ..)| key).collect()
     }
 

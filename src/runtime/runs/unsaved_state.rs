@@ -16,7 +16,7 @@ use crate::task::spec::{TaskSpec, Work};
 use crate::terraform::backend_http::{self, Errored};
 
 /// How often a report is repeated while no leader answers.
-const PAUSE: Duration = Duration::from_secs(5);
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 impl Runner {
     /// Reports the unsaved state of a run that has just ended. Without a leader, this goes on in the background.
@@ -92,7 +92,7 @@ impl Runner {
 
 async fn report_until_answered(service: &dyn StateService, errored: &Errored, report: &StateCall) {
     while !send_report(service, errored, report).await {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_PAUSE).await;
     }
 }
 

@@ -1,8 +1,8 @@
 //! Sends spans to the collector: a limited queue, and one task that empties it.
 //!
-//! While the collector does not answer, a batch is repeated until [`GIVE_UP`]. Meanwhile the queue fills; further spans
-//! are dropped and counted (`quorate_trace_spans_total{outcome="dropped"}`). There is one warning until the collector
-//! answers again.
+//! While the collector does not answer, a batch is repeated until [`DELIVERY_TIMEOUT`]. Meanwhile the queue fills;
+//! further spans are dropped and counted (`quorate_trace_spans_total{outcome="dropped"}`). There is one warning until
+//! the collector answers again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,9 +22,9 @@ const BATCH: usize = 512;
 /// Waiting time for more spans, so that those of a run are sent together.
 const LINGER: Duration = Duration::from_secs(1);
 /// The first and the longest pause between two attempts.
-const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+const BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
 /// Time after which a batch is given up.
-const GIVE_UP: Duration = Duration::from_mins(2);
+const DELIVERY_TIMEOUT: Duration = Duration::from_mins(2);
 /// Timeout of the last batch when the agent stops.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -112,7 +112,7 @@ impl Delivery {
     /// Tries to deliver a batch until that succeeds or takes too long.
     async fn deliver(&mut self, batch: Vec<SpanRecord>) {
         let count = batch.len() as u64;
-        let (begun, mut pause) = (clock::now().mono, PAUSE.0);
+        let (begun, mut pause) = (clock::now().mono, BACKOFF.0);
         let why = loop {
             let (why, wait) = match self.exporter.send(batch.clone()).await {
                 Ok(refused) => return self.taken(count, refused),
@@ -120,7 +120,7 @@ impl Delivery {
                 Err(SendError::Later(why, wait)) => (why, wait),
             };
             self.away(&why);
-            let is_over = clock::now().mono.saturating_sub(begun) >= GIVE_UP;
+            let is_over = clock::now().mono.saturating_sub(begun) >= DELIVERY_TIMEOUT;
             if is_over || self.closing.is_cancelled() {
                 break why;
             }
@@ -128,7 +128,7 @@ impl Delivery {
                 () = tokio::time::sleep(wait.unwrap_or(pause)) => {}
                 () = self.closing.cancelled() => {}
             }
-            pause = (pause * 2).min(PAUSE.1);
+            pause = (pause * 2).min(BACKOFF.1);
         };
         self.away(&why);
         self.metrics.trace_spans(Spans::Dropped, count);

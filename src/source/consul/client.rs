@@ -23,7 +23,7 @@ const ERROR_MAX: usize = 4 * 1024;
 /// Consul answers a blocking query after 30 s plus up to a sixteenth of it; one that takes much longer is lost.
 const BLOCKING_MAX: Duration = Duration::from_mins(1);
 /// Longest time for an answer that does not wait for a change.
-const PLAIN_MAX: Duration = Duration::from_secs(30);
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An answer and its index.
 #[derive(Debug, Clone)]
@@ -100,7 +100,7 @@ impl Client {
         if !parameters.is_empty() {
             url.query_pairs_mut().extend_pairs(parameters);
         }
-        let timeout = if blocking.is_some() { BLOCKING_MAX } else { PLAIN_MAX };
+        let timeout = if blocking.is_some() { BLOCKING_MAX } else { READ_TIMEOUT };
         let request = self.request(Method::GET, url).timeout(timeout);
         let response = self.send(request).await?;
         self.has_answered.store(true, Ordering::Relaxed);
@@ -135,7 +135,7 @@ impl Client {
         if !parameters.is_empty() {
             url.query_pairs_mut().extend_pairs(parameters);
         }
-        let mut request = self.request(Method::PUT, url).timeout(PLAIN_MAX);
+        let mut request = self.request(Method::PUT, url).timeout(READ_TIMEOUT);
         if let Some(body) = body {
             request = request.json(body);
         }

@@ -34,9 +34,9 @@ use super::request::{Blocking, Endpoint, Scope};
 use crate::task::consul_data::{Data, Query};
 
 /// The shortest time between two requests to one endpoint. Up to a fifth is added at random.
-const GAP: Duration = Duration::from_millis(100);
+const INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// The interval of requests when answers have no index. Without one, Consul cannot wait for a change.
-const NO_INDEX_GAP: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long Consul waits for a change before it answers. CTS uses Consul's default of 5 min. But if Consul restarts
 /// without its data between two requests, its index is lower than ours, and it would keep us waiting all that time.
 const WAIT: Duration = Duration::from_secs(30);
@@ -48,10 +48,11 @@ const READS_MAX: usize = 3;
 /// The first wait after a failure. It doubles up to `BACKOFF_MAX`. Up to half of it is added at random.
 const BACKOFF: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_mins(1);
-/// How long an empty answer is held back: normally, and if Consul failed or its index went back within `SHAKEN`.
+/// How long an empty answer is held back: normally, and if Consul failed or its index went back within
+/// `UNSTABLE_WINDOW`.
 const SETTLE: Duration = Duration::from_millis(500);
-const SETTLE_SHAKEN: Duration = Duration::from_secs(5);
-const SHAKEN: Duration = Duration::from_secs(30);
+const SETTLE_UNSTABLE: Duration = Duration::from_secs(5);
+const UNSTABLE_WINDOW: Duration = Duration::from_secs(30);
 
 /// What the driver is to do.
 #[derive(Debug)]
@@ -181,7 +182,7 @@ impl Watches {
             let is_blocking = slot.kind == Kind::Watch && !slot.request.is_plain && slot.answer.index > 0;
             let wait = if slot.request.has_waited { WAIT } else { WAIT_FIRST };
             let blocking = is_blocking.then_some(Blocking { index: slot.answer.index, wait });
-            let is_calm = self.shaken.is_none_or(|shaken| now.saturating_sub(shaken) >= SHAKEN);
+            let is_calm = self.shaken.is_none_or(|shaken| now.saturating_sub(shaken) >= UNSTABLE_WINDOW);
             let knows = slot.answer.content.is_some()
                 && slot.answer.index > 0
                 && slot.failures.tries == 0
@@ -290,7 +291,7 @@ impl Watches {
     }
 
     fn handle_answer(&mut self, endpoint: &Endpoint, reply: &Reply, now: Duration) {
-        let gap = self.spread(GAP, 5);
+        let gap = self.spread(INTERVAL_MIN, 5);
         self.limit.handle_answer(now);
         let Some(slot) = self.slots.get_mut(endpoint) else { return };
         let is_recovered = slot.failures.tries > 0;
@@ -308,7 +309,7 @@ impl Watches {
         slot.answer.index = if went_back { 0 } else { reply.index };
         (slot.request.ticket, slot.failures) = (None, Failures::default());
         slot.answer.fresh = Some(slot.request.started);
-        let pause = if reply.index == 0 { NO_INDEX_GAP } else { gap };
+        let pause = if reply.index == 0 { POLL_INTERVAL } else { gap };
         let again = slot.request.again.take().map(|after| (slot.request.started + after).max(now + pause));
         let due = if slot.kind == Kind::Watch { Some(now + pause) } else { again };
         self.schedule.set_due(endpoint, slot, due);
@@ -360,7 +361,7 @@ impl Watches {
         for (other, slot) in &mut self.slots {
             let is_waiting = slot.failures.error.as_ref().is_some_and(|error| !error.is_lasting());
             if is_waiting && slot.request.ticket.is_none() && other.scope().datacenter == datacenter {
-                let due = slot.due().map(|due| due.min(now + GAP));
+                let due = slot.due().map(|due| due.min(now + INTERVAL_MIN));
                 self.schedule.set_due(other, slot, due);
             }
         }
@@ -411,8 +412,8 @@ impl Watches {
         if vanished {
             let kept = topic.doubt.filter(|doubt| shaken.is_none_or(|shaken| shaken <= doubt.since));
             let doubt = kept.unwrap_or_else(|| {
-                let was_shaken = shaken.is_some_and(|shaken| now.saturating_sub(shaken) < SHAKEN);
-                Doubt { since: now, until: now + if was_shaken { SETTLE_SHAKEN } else { SETTLE } }
+                let was_shaken = shaken.is_some_and(|shaken| now.saturating_sub(shaken) < UNSTABLE_WINDOW);
+                Doubt { since: now, until: now + if was_shaken { SETTLE_UNSTABLE } else { SETTLE } }
             });
             topic.doubt = Some(doubt);
             self.queries.doubted.insert(query.clone());

@@ -16,7 +16,7 @@ const PLAIN_TO_TLS: &[u8] = b"Client sent an HTTP request to an HTTPS server";
 /// Tries of one request while Vault is away, and the wait between them. Sealed and standby nodes come back within
 /// seconds.
 const TRIES: u32 = 3;
-const WAIT: Duration = Duration::from_millis(300);
+const RETRY_PAUSE: Duration = Duration::from_millis(300);
 
 /// Why Vault gave no secret. These texts never contain a token.
 #[derive(Debug, thiserror::Error)]
@@ -153,7 +153,7 @@ impl Client {
             tried += 1;
             match self.once(method.clone(), url.clone(), path).await {
                 Err(VaultError::Unreachable { .. } | VaultError::Refused { status: 500.., .. }) if tried < TRIES => {
-                    tokio::time::sleep(WAIT).await;
+                    tokio::time::sleep(RETRY_PAUSE).await;
                 }
                 result => return result,
             }

@@ -16,7 +16,7 @@ const COMMENT: &str = "Consul-Terraform-Sync Commit";
 /// Code of "there is nothing to commit" for administrators with a role of their own.
 const NOTHING_TO_COMMIT: &str = "13";
 /// How often a job is asked about, and for how long at most: a commit on a large device takes minutes.
-const POLL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const POLLS_MAX: u32 = 1800;
 const ANSWER_MAX: usize = 1024 * 1024;
 
@@ -111,9 +111,9 @@ impl Panos {
                     }
                 };
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        Err(format!("job {job} is not done after {} seconds", POLL.as_secs() * u64::from(POLLS_MAX)))
+        Err(format!("job {job} is not done after {} seconds", POLL_INTERVAL.as_secs() * u64::from(POLLS_MAX)))
     }
 
     async fn ask(&self, http: &reqwest::Client, form: &[(&str, &str)]) -> Result<Answer, String> {

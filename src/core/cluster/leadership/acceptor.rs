@@ -17,7 +17,7 @@ use crate::cluster::durable::{Change, Durable, Promise};
 /// there.
 const JUMP_MAX: u64 = 1 << 32;
 /// Epochs in messages raise the next own claim to at most this much above the newest promise: others accept it.
-const HEARSAY_MAX: u64 = 1 << 20;
+const OBSERVED_JUMP_MAX: u64 = 1 << 20;
 /// No epoch may come near the end of the number (protocol-safety 10).
 const EPOCH_MAX: u64 = 1 << 63;
 
@@ -129,7 +129,7 @@ impl Acceptor {
     /// Notes an epoch from a message, unless it is too high to be believed.
     pub(crate) fn hear(&mut self, epoch: Epoch) {
         if self.is_believable(epoch) {
-            let most = Epoch(self.promised().0.saturating_add(HEARSAY_MAX));
+            let most = Epoch(self.promised().0.saturating_add(OBSERVED_JUMP_MAX));
             self.heard = self.heard.max(epoch.min(most));
         }
     }

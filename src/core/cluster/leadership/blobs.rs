@@ -25,9 +25,9 @@ use crate::cluster::Now;
 use crate::cluster::clock::earliest;
 
 /// How long contents that nothing names are kept.
-const KEEP: Duration = Duration::from_secs(30);
+const UNUSED_TTL: Duration = Duration::from_secs(30);
 /// After this time contents are requested again, from another member. A driver that still receives them ignores that.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Most writes held at once. Further ones are dropped: the leader repeats them, or this member catches up later.
 const HELD_MAX: usize = 256;
 
@@ -77,7 +77,7 @@ impl Blobs {
             return None;
         }
         let wanted = self.wanted.values().map(|w| w.next).min().map(|at| (at, "ask for contents again"));
-        let loose = self.loose.values().min().map(|since| (*since + KEEP, "drop contents that nothing names"));
+        let loose = self.loose.values().min().map(|since| (*since + UNUSED_TTL, "drop contents that nothing names"));
         earliest([wanted, loose])
     }
 
@@ -129,7 +129,8 @@ impl Leadership {
         let around = self.sources(hash).len();
         if let Some(wanted) = self.storage.blobs.wanted.get_mut(&hash) {
             wanted.tries += 1;
-            let pause = if around == 0 || wanted.tries % around == 0 { ASK_AGAIN } else { self.settings.timing.retry };
+            let pause =
+                if around == 0 || wanted.tries % around == 0 { FETCH_TIMEOUT } else { self.settings.timing.retry };
             wanted.next = now.mono + pause;
         }
         self.advance(now);
@@ -228,7 +229,7 @@ impl Leadership {
         for hash in due {
             let sources = self.sources(hash);
             let Some(wanted) = self.storage.blobs.wanted.get_mut(&hash) else { continue };
-            wanted.next = now.mono + ASK_AGAIN;
+            wanted.next = now.mono + FETCH_TIMEOUT;
             if let Some(from) = sources.get(wanted.tries % sources.len().max(1)).copied() {
                 let len = wanted.len;
                 self.output(Output::Fetch { hash, len, from });
@@ -274,14 +275,14 @@ impl Leadership {
     fn drop_loose(&mut self, kept: &BTreeSet<BlobHash>, busy: &BTreeSet<BlobHash>, now: Now) {
         // The change that replaced them must be on disk first. Until then a restart would need them.
         let oldest = self.storage.disk.oldest();
-        let due = |since: Duration| now.mono >= since + KEEP && oldest.is_none_or(|asked| asked > since);
+        let due = |since: Duration| now.mono >= since + UNUSED_TTL && oldest.is_none_or(|asked| asked > since);
         let mut dropped = Vec::new();
         for (hash, since) in &mut self.storage.blobs.loose {
             if kept.contains(hash) {
                 dropped.push((*hash, false));
             } else if busy.contains(hash) || !due(*since) {
                 // Checked again later, not at once.
-                if now.mono >= *since + KEEP {
+                if now.mono >= *since + UNUSED_TTL {
                     *since = now.mono;
                 }
             } else {

@@ -16,7 +16,7 @@ use crate::cluster::settings::LeadershipMode;
 /// How many rounds are remembered to recognise their answers.
 const ROUNDS_MAX: usize = 64;
 /// How many times a pre-claim is sent to the voters before it is given up.
-const ASKED: u32 = 4;
+const PRE_CLAIM_ATTEMPTS: u32 = 4;
 /// A refusal gives the rest of a lease rounded down to this.
 const REMAINING_STEP: Duration = Duration::from_millis(1);
 
@@ -58,7 +58,7 @@ pub(super) struct PreClaiming {
 impl PreClaiming {
     /// Whether no voter has answered within the usual time of an answer.
     pub(super) fn is_unanswered(&self, retry: Duration, now: Now) -> bool {
-        self.no.is_empty() && self.yes.len() == 1 && now.mono + retry * (ASKED - 1) >= self.until
+        self.no.is_empty() && self.yes.len() == 1 && now.mono + retry * (PRE_CLAIM_ATTEMPTS - 1) >= self.until
     }
 }
 
@@ -184,7 +184,7 @@ impl Leadership {
             return;
         }
         let round = self.outputs.next_round();
-        let until = now.mono + self.settings.timing.retry * ASKED;
+        let until = now.mono + self.settings.timing.retry * PRE_CLAIM_ATTEMPTS;
         let next_send = now.mono + self.settings.timing.retry;
         let (no, told) = (BTreeMap::new(), BTreeSet::new());
         self.role = Role::PreClaiming(PreClaiming { epoch, round, why, until, next_send, yes, no, told });

@@ -21,7 +21,7 @@ use crate::cluster::settings::{LeadershipMode, Settings};
 /// How often a fresh agent sends its founding settings.
 const FOUND_PERIOD: Duration = Duration::from_millis(300);
 /// How long the settings that a fresh agent sent are believed.
-const FOUND_MEMORY: Duration = Duration::from_secs(3);
+const FOUND_TTL: Duration = Duration::from_secs(3);
 /// How long the founders may take to accept before an operator is told what to do (F5).
 const STUCK_AFTER: Duration = Duration::from_secs(30);
 
@@ -169,7 +169,7 @@ impl Leadership {
 
     pub(super) fn advance_founding(&mut self, now: Now) {
         let Some(at) = self.founding.next_send else { return };
-        self.founding.fresh.retain(|_, fresh| now.mono < fresh.seen_at + FOUND_MEMORY);
+        self.founding.fresh.retain(|_, fresh| now.mono < fresh.seen_at + FOUND_TTL);
         if self.founding.record.accepted.is_none() {
             match self.candidate_proposal() {
                 Ok(proposal) => self.accept(proposal, now),

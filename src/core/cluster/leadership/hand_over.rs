@@ -17,7 +17,7 @@ use crate::cluster::settings::LeadershipMode;
 const SETTLE_MAX: Duration = Duration::from_mins(5);
 
 /// Failures older than this do not count as flapping.
-const FLAP_MEMORY: Duration = Duration::from_mins(10);
+const FLAP_WINDOW: Duration = Duration::from_mins(10);
 
 #[derive(Debug, Clone, Hash)]
 pub(super) struct HandOver {
@@ -63,7 +63,7 @@ impl Leadership {
 
     /// `settle`, doubled for each recent failure of the member after the first one.
     pub(super) fn settle_time(&self, id: &MemberId, now: Now) -> Duration {
-        let falls = self.members.peers.failures(id).filter(|at| **at + FLAP_MEMORY > now.mono).count();
+        let falls = self.members.peers.failures(id).filter(|at| **at + FLAP_WINDOW > now.mono).count();
         let doublings = u32::try_from(falls.saturating_sub(1)).unwrap_or(u32::MAX).min(16);
         (self.settings.timing.settle * (1 << doublings)).min(SETTLE_MAX.max(self.settings.timing.settle))
     }

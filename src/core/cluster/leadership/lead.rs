@@ -21,7 +21,7 @@ use crate::cluster::output::{Event, WriteId};
 use crate::cluster::settings::LeadershipMode;
 
 /// The largest number of unanswered batches to a member that follows without a gap.
-const UNDER_WAY: u64 = 16;
+const IN_FLIGHT_MAX: u64 = 16;
 
 /// Shortest time without an acknowledgement after which a new leader gives its recovery up.
 const RECOVERY_MIN: Duration = Duration::from_secs(10);
@@ -158,7 +158,7 @@ impl Leading {
 
     /// Whether this voter answers now, and lacks at most the batches that may be on their way.
     pub(super) fn is_nearly_caught_up(&self, voter: &Voter, within: Duration, now: Now) -> bool {
-        let near = |f: &Follower| f.applied.0 + UNDER_WAY >= self.writes.committed.0;
+        let near = |f: &Follower| f.applied.0 + IN_FLIGHT_MAX >= self.writes.committed.0;
         self.hears(voter, within, now) && self.followers.get(&voter.id).is_some_and(near)
     }
 

@@ -56,7 +56,7 @@ pub enum Output {
 }
 
 /// How long an alarm about another agent is shown after its last cause. Clocks are compared once a minute.
-const PASSING: Duration = Duration::from_mins(2);
+const ALARM_TTL: Duration = Duration::from_mins(2);
 
 /// What leaves the machine: outputs, alarms, and the numbers of messages and writes.
 #[derive(Debug, Clone, Default)]
@@ -202,7 +202,7 @@ impl Leadership {
 
     /// An alarm about another agent, which may be gone without a word. Every further message of that agent repeats it.
     pub(super) fn passing_alarm(&mut self, key: &str, text: String, now: Now) {
-        self.outputs.ends.insert(key.to_owned(), now.mono + PASSING);
+        self.outputs.ends.insert(key.to_owned(), now.mono + ALARM_TTL);
         self.alarm(key, text);
     }
 

@@ -11,7 +11,7 @@ use super::stale_copies::Directories;
 /// Members that are remembered; membership bounds them as well.
 const MEMBERS_MAX: usize = 1_024;
 /// The shortest time between two reports about impossible numbers of one member.
-const TELL: Duration = Duration::from_mins(1);
+const REPORT_INTERVAL: Duration = Duration::from_mins(1);
 
 /// See the module.
 #[derive(Debug, Clone, Default)]
@@ -75,7 +75,7 @@ impl Processes {
 
     /// Notes an impossible number of this member. Returns whether to report it now.
     pub(super) fn note_odd(&mut self, from: &MemberId, now: Duration) -> bool {
-        let told = self.odd.get(from).is_some_and(|at| now < *at + TELL);
+        let told = self.odd.get(from).is_some_and(|at| now < *at + REPORT_INTERVAL);
         if !told && (self.odd.len() < MEMBERS_MAX || self.odd.contains_key(from)) {
             self.odd.insert(from.clone(), now);
         }

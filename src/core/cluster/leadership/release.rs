@@ -16,7 +16,7 @@ use crate::cluster::Now;
 use crate::cluster::output::Event;
 
 /// How many times a release is sent. It is not acknowledged, since the other side may be gone.
-const RELEASES: u8 = 3;
+const RELEASE_TRANSMISSIONS: u8 = 3;
 /// Released epochs that are remembered.
 const RELEASED_MAX: usize = 64;
 
@@ -169,7 +169,7 @@ impl Leadership {
     }
 
     fn begin_releasing(&mut self, body: Body, now: Now) {
-        self.election.releases.sending = Some(Releasing { body, next: now.mono, left: RELEASES });
+        self.election.releases.sending = Some(Releasing { body, next: now.mono, left: RELEASE_TRANSMISSIONS });
         self.repeat_release(now);
     }
 

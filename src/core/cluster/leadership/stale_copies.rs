@@ -31,9 +31,9 @@ const DIRECTORIES_MAX: usize = 1_024;
 /// Earlier processes of one directory that are remembered, to tell late messages from old copies.
 const PAST_MAX: usize = 16;
 /// After this many lease lengths, no message of an ended process is under way any more.
-const ECHO: u32 = 3;
+const MESSAGE_LIFETIME_LEASES: u32 = 3;
 /// A second process that was not heard for this many lease lengths is gone.
-const GONE: u32 = 10;
+const SILENCE_TIMEOUT_LEASES: u32 = 10;
 
 /// What is known about each data directory.
 #[derive(Debug, Clone, Default)]
@@ -97,7 +97,7 @@ impl Directories {
             }
             return SenderStatus::Fine;
         };
-        known.rival.take_if(|rival| now > rival.last + grant * GONE);
+        known.rival.take_if(|rival| now > rival.last + grant * SILENCE_TIMEOUT_LEASES);
         if known.boot == *boot {
             known.commits = known.commits.max(header.commits.now);
             return match known.rival.as_ref().is_some_and(|r| r.alive) {
@@ -124,19 +124,19 @@ impl Directories {
             return SenderStatus::Unknown;
         }
         // Shortly after a process was heard for the first time, this may be a message of its predecessor.
-        SenderStatus::OldCopy { known: known.commits, told: now >= known.since + grant * ECHO }
+        SenderStatus::OldCopy { known: known.commits, told: now >= known.since + grant * MESSAGE_LIFETIME_LEASES }
     }
 }
 
 impl Directory {
     fn hear_past(&mut self, boot: BootNonce, grant: Duration, now: Duration) -> SenderStatus {
-        if now < self.since + grant * ECHO {
+        if now < self.since + grant * MESSAGE_LIFETIME_LEASES {
             return SenderStatus::Late;
         }
         match &mut self.rival {
             Some(rival) if rival.boot == boot => {
                 rival.last = now;
-                rival.alive |= now >= rival.first + grant * ECHO;
+                rival.alive |= now >= rival.first + grant * MESSAGE_LIFETIME_LEASES;
                 if rival.alive { SenderStatus::Twin } else { SenderStatus::Late }
             }
             Some(_) | None => {

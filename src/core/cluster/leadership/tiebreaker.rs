@@ -59,10 +59,10 @@ use crate::cluster::settings::LeadershipMode;
 use crate::cluster::tiebreaker::{Answer, Found, Record, Request};
 
 /// Timeout of a request, as a multiple of the length of a grant.
-const ANSWER: u32 = 2;
+const REQUEST_TIMEOUT_GRANTS: u32 = 2;
 /// Interval between two reads when nothing else is to be done, as a multiple of the length of a grant. So people learn
 /// of problems with Consul before they need it.
-const REFRESH: u32 = 16;
+const REFRESH_INTERVAL_GRANTS: u32 = 16;
 
 impl Leadership {
     // Inputs.
@@ -149,7 +149,8 @@ impl Leadership {
         let Some((purpose, request)) = next else { return };
         let id = self.tiebreaker.next_id;
         self.tiebreaker.next_id += 1;
-        self.tiebreaker.asked = Some(Asked { id, purpose, until: now.mono + self.settings.timing.grant * ANSWER });
+        self.tiebreaker.asked =
+            Some(Asked { id, purpose, until: now.mono + self.settings.timing.grant * REQUEST_TIMEOUT_GRANTS });
         self.output(Output::Ask { id, request });
     }
 
@@ -159,7 +160,7 @@ impl Leadership {
             return None;
         }
         let again = known.as_ref().map(|known| known.at + self.refresh());
-        let retry = failed.as_ref().map(|failed| failed.at + self.settings.timing.grant * ANSWER);
+        let retry = failed.as_ref().map(|failed| failed.at + self.settings.timing.grant * REQUEST_TIMEOUT_GRANTS);
         let next = asked.as_ref().map(|asked| asked.until).or(again.max(retry))?;
         Some((next, "ask the witness"))
     }
@@ -199,7 +200,7 @@ impl Leadership {
 
     fn next_request(&self, now: Now) -> Option<(Purpose, Request)> {
         let aim = self.aim(now);
-        let (urgent, calm) = (self.settings.timing.renew, self.settings.timing.grant * ANSWER);
+        let (urgent, calm) = (self.settings.timing.renew, self.settings.timing.grant * REQUEST_TIMEOUT_GRANTS);
         let pause = if aim == Some(Purpose::Take) { urgent } else { calm };
         if self.tiebreaker.failed.as_ref().is_some_and(|failed| now.mono < failed.at + pause) {
             return None;
@@ -224,7 +225,7 @@ impl Leadership {
         if self.election.succession.retired && self.leader_needs_me() {
             return self.settings.timing.renew; // This agent stops as soon as the register names its successor.
         }
-        self.settings.timing.grant * if rests { REFRESH } else { ANSWER }
+        self.settings.timing.grant * if rests { REFRESH_INTERVAL_GRANTS } else { REQUEST_TIMEOUT_GRANTS }
     }
 
     fn names_all(&self) -> bool {

@@ -30,7 +30,7 @@ const BROADCAST: u8 = 9;
 const TURN_UNDEAD: u8 = 10;
 
 pub(super) const KIND_MASK: u8 = 0x0f;
-pub(super) const TO_WHOEVER: u8 = 1 << 4;
+pub(super) const TO_ANY: u8 = 1 << 4;
 const DST_BUMP: u8 = 1 << 5;
 const INCARNATION: u8 = 1 << 6;
 /// The sender is named by a tag: `short_acks` puts its identity in its place before anything is read here.
@@ -64,7 +64,7 @@ impl Codec {
         let flag = |set: bool, flag: u8| if set { flag } else { 0 };
         out.push(
             kind(&header.message)
-                | flag(whoever, TO_WHOEVER)
+                | flag(whoever, TO_ANY)
                 | flag(dst.is_some_and(|dst| dst.bump != 0), DST_BUMP)
                 | flag(header.src_incarnation != 0, INCARNATION),
         );
@@ -97,13 +97,13 @@ impl Codec {
     pub(super) fn read_header(&self, reader: &mut Reader<'_>) -> Result<Header<Peer>, BytesError> {
         let first = reader.byte()?;
         let (kind, has) = (first & KIND_MASK, |flag: u8| first & flag != 0);
-        let strange = has(BY_TAG) || (has(TO_WHOEVER) && (has(DST_BUMP) || kind != ANNOUNCE));
+        let strange = has(BY_TAG) || (has(TO_ANY) && (has(DST_BUMP) || kind != ANNOUNCE));
         if strange {
             return Err(BytesError::Field("kind"));
         }
         let src = Peer::new(reader.identity()?);
         let src_incarnation = read_incarnation(reader, has(INCARNATION))?;
-        let dst = if has(TO_WHOEVER) {
+        let dst = if has(TO_ANY) {
             self.own.clone()
         } else {
             let tag = reader.array()?;

@@ -8,8 +8,8 @@
 
 use std::time::Duration;
 
-const WORST: u8 = 8;
-const WORST_BY_HEARSAY: u8 = 2;
+const SCORE_MAX: u8 = 8;
+const INDIRECT_SCORE_MAX: u8 = 2;
 
 /// The score and the data that it depends on.
 #[derive(Debug, Default)]
@@ -43,7 +43,7 @@ impl Health {
     /// The running probe failed.
     pub(super) fn handle_failure(&mut self) {
         if self.failed_before {
-            self.worsen(WORST_BY_HEARSAY);
+            self.worsen(INDIRECT_SCORE_MAX);
         }
         self.failed_before = true;
         self.probing = false;
@@ -51,12 +51,12 @@ impl Health {
 
     /// Another member suspected this agent.
     pub(super) fn handle_refutation(&mut self) {
-        self.worsen(WORST_BY_HEARSAY);
+        self.worsen(INDIRECT_SCORE_MAX);
     }
 
     /// This agent did not run for a while.
     pub(super) fn handle_lateness(&mut self, by: Duration) {
-        self.worsen(WORST);
+        self.worsen(SCORE_MAX);
         self.probing = false;
         self.last_probe += by;
     }

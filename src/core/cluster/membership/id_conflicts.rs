@@ -17,9 +17,9 @@ use quorate_proto::{Generation, Identity, Instance, MemberId};
 use super::Event;
 
 /// How long a packet of a process that ended may still be under way.
-const ECHO: Duration = Duration::from_millis(500);
+const PACKET_LIFETIME: Duration = Duration::from_millis(500);
 /// An alarm about one name is repeated no sooner than this.
-const QUIET: Duration = Duration::from_secs(10);
+const ALARM_INTERVAL: Duration = Duration::from_secs(10);
 /// Names watched at once; a bound on memory.
 const WATCHED_MAX: usize = 64;
 
@@ -60,7 +60,7 @@ impl IdConflicts {
         let (loser, winner) = (process(heard), process(known));
         if loser == winner {
             if let Some(watch) = self.watched.get_mut(&heard.id).filter(|watch| watch.winner == winner) {
-                watch.winner_heard_after |= now.saturating_sub(watch.loser_heard) >= ECHO;
+                watch.winner_heard_after |= now.saturating_sub(watch.loser_heard) >= PACKET_LIFETIME;
             }
             return None;
         }
@@ -86,7 +86,7 @@ impl IdConflicts {
 
     /// Handles a packet of another process that uses the own id.
     pub(super) fn handle_own_id(&mut self, own: &Identity, other: &Identity, now: Duration) -> Option<Event> {
-        let may_be_echo = now.saturating_sub(self.started) < ECHO;
+        let may_be_echo = now.saturating_sub(self.started) < PACKET_LIFETIME;
         if process(own) == process(other) || may_be_echo { None } else { self.alarm(own, other, now) }
     }
 
@@ -96,7 +96,7 @@ impl IdConflicts {
             return None;
         }
         self.quiet_until.retain(|_, until| now < *until);
-        self.quiet_until.insert(one.id.clone(), now + QUIET);
+        self.quiet_until.insert(one.id.clone(), now + ALARM_INTERVAL);
         let id = one.id.clone();
         Some(if one.instance == other.instance {
             Event::Twin {

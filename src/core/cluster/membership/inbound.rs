@@ -15,7 +15,7 @@ use quorate_proto::{Generation, Identity};
 use super::owners::Claim;
 use super::packet_filter::Parsed;
 use super::peer::Peer;
-use super::renewals::BUMP_BELIEVED;
+use super::renewals::BUMP_MAX;
 use super::rules::Rule;
 use super::timers::MaintenanceTimer;
 use super::{Membership, Output, PACKET_MAX, Phase, short_acks, table};
@@ -164,7 +164,7 @@ impl Membership {
                 let alarm = self.identities.conflicts.alarm(&own, &other, now);
                 self.outputs.extend(alarm.map(Output::Event));
             }
-        } else if generation == ours && (our_bump.saturating_add(1)..BUMP_BELIEVED).contains(&bump) {
+        } else if generation == ours && (our_bump.saturating_add(1)..BUMP_MAX).contains(&bump) {
             self.maintenance.rounds.bump_known = self.maintenance.rounds.bump_known.max(bump);
             if !self.timers.is_set(MaintenanceTimer::Renew) {
                 let at = self.identities.renewals.schedule(self.settings.rules.keep(Rule::Backoff), now);

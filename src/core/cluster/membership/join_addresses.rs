@@ -11,7 +11,7 @@ use quorate_proto::MemberId;
 /// More seeds than this are not kept: each is announced to in every round.
 const SEEDS_MAX: usize = 64;
 /// More remembered members than this are not kept.
-const BOOK_MAX: usize = 1_024;
+const ADDRESS_BOOK_MAX: usize = 1_024;
 
 /// The addresses that are known besides those of the members.
 #[derive(Debug, Default)]
@@ -34,7 +34,7 @@ impl JoinAddresses {
     /// Adds remembered members. True when there was room for one.
     pub(super) fn handle_book(&mut self, peers: Vec<(MemberId, SocketAddr)>) -> bool {
         for (id, addr) in peers {
-            if self.book.len() < BOOK_MAX || self.book.contains_key(&id) {
+            if self.book.len() < ADDRESS_BOOK_MAX || self.book.contains_key(&id) {
                 self.book.insert(id, addr);
             }
         }

@@ -16,7 +16,7 @@ use super::codec::{Codec, LEFT};
 use super::join_addresses::JoinAddresses;
 use super::peer::Peer;
 use super::rules::Rule;
-use super::table::{REMEMBERED, is_active};
+use super::table::{GONE_MEMBER_TTL, is_active};
 use super::timers::MaintenanceTimer;
 use super::{Event, Membership, Output, Phase};
 use crate::cluster::member::MemberState;
@@ -35,16 +35,16 @@ const REJOIN_SLOW: (Duration, Duration) = (ms(500), ms(1_000));
 const REJOIN_REMEMBERED: usize = 2;
 /// Missing members tried in each round, besides all missing seeds. The rounds take turns.
 const RESEED_REMEMBERED: usize = 8;
-const BURST: (Duration, Duration) = (ms(100), ms(200));
+const BURST_INTERVAL: (Duration, Duration) = (ms(100), ms(200));
 const BURST_TARGETS: usize = 3;
 /// The join burst ends after this many rounds without a new member.
-const BURST_QUIET: u8 = 8;
+const BURST_IDLE_ROUNDS: u8 = 8;
 const LEAVE_ROUNDS: u8 = 4;
 const LEAVE_PERIOD: Duration = ms(50);
 /// How many members get the leave in each round. They pass it on.
 const LEAVE_TARGETS: usize = 8;
 /// Suspects informed in each round. If there are more at once, the fault is not theirs.
-const SUSPECTS_TOLD: usize = 16;
+const SUSPECTS_PER_ROUND: usize = 16;
 /// In a large cluster about this many members inform a suspect at a time, besides those that suspect it themselves.
 const BUDDIES: u32 = 10;
 
@@ -114,7 +114,7 @@ impl Membership {
         if self.settings.rules.keep(Rule::Burst) {
             self.maintenance.rounds.burst_quiet = 0;
             self.maintenance.rounds.burst_best = 0;
-            self.timers.set(MaintenanceTimer::Burst, now + BURST.0);
+            self.timers.set(MaintenanceTimer::Burst, now + BURST_INTERVAL.0);
         }
         if self.settings.rules.keep(Rule::Reseed) {
             let at = now + self.maintenance.jittered(self.settings.timing.reseed_period);
@@ -230,10 +230,10 @@ impl Membership {
         } else {
             self.maintenance.rounds.burst_quiet += 1;
         }
-        if self.maintenance.rounds.burst_quiet < BURST_QUIET {
+        if self.maintenance.rounds.burst_quiet < BURST_IDLE_ROUNDS {
             let targets = self.active(BURST_TARGETS);
             self.announce(targets, now);
-            let at = now + self.maintenance.between(BURST.0, BURST.1);
+            let at = now + self.maintenance.between(BURST_INTERVAL.0, BURST_INTERVAL.1);
             self.timers.set(MaintenanceTimer::Burst, at);
         }
     }
@@ -276,7 +276,7 @@ impl Membership {
         if suspects.is_empty() {
             return;
         }
-        self.maintenance.choose(&mut suspects, SUSPECTS_TOLD);
+        self.maintenance.choose(&mut suspects, SUSPECTS_PER_ROUND);
         let members = u32::try_from(self.swim.scaled_for).unwrap_or(u32::MAX);
         for suspect in suspects {
             let ours = self.maintenance.rounds.accused.contains(&suspect.id().key());
@@ -315,7 +315,7 @@ impl Membership {
     }
 
     fn forget_the_gone(&mut self, now: Duration) {
-        if let Some(deadline) = now.checked_sub(REMEMBERED) {
+        if let Some(deadline) = now.checked_sub(GONE_MEMBER_TTL) {
             for peer in self.table.gone_before(deadline) {
                 self.forget(peer, now);
             }

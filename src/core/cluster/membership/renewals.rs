@@ -13,16 +13,16 @@ use quorate_proto::Generation;
 /// highest number it could not refute any more, and that number means "left".
 pub(super) const INCARNATION_LIMIT: Incarnation = 60_000;
 
-const FIRST: Duration = Duration::from_millis(100);
-const LONGEST: Duration = Duration::from_secs(5);
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// After this long without a repetition, waits start small again.
-const CALM: Duration = Duration::from_mins(1);
+const BACKOFF_RESET_AFTER: Duration = Duration::from_mins(1);
 /// More adoptions than this without a calm minute mean that another process uses the same id and data.
 const ADOPTIONS_ALLOWED: u32 = 3;
 /// A bump beyond this is not believed either.
-pub(super) const BUMP_BELIEVED: u32 = u32::MAX / 2;
+pub(super) const BUMP_MAX: u32 = u32::MAX / 2;
 /// A generation beyond this is not believed. No clock gives such a number, and too few could follow it.
-const GENERATION_BELIEVED: u64 = super::bytes::GENERATION_LIMIT / 2;
+const GENERATION_MAX: u64 = super::bytes::GENERATION_LIMIT / 2;
 
 /// Waits that grow while something keeps happening.
 #[derive(Debug, Default)]
@@ -34,13 +34,13 @@ struct Backoff {
 impl Backoff {
     /// Returns the time of the next repetition, and notes it as done at that time.
     fn next(&mut self, now: Duration) -> Duration {
-        self.wait = if self.is_calm(now) { FIRST } else { (self.wait * 2).clamp(FIRST, LONGEST) };
+        self.wait = if self.is_calm(now) { BACKOFF_MIN } else { (self.wait * 2).clamp(BACKOFF_MIN, BACKOFF_MAX) };
         self.last = Some(now + self.wait);
         now + self.wait
     }
 
     fn is_calm(&self, now: Duration) -> bool {
-        self.last.is_none_or(|last| now.saturating_sub(last) > CALM)
+        self.last.is_none_or(|last| now.saturating_sub(last) > BACKOFF_RESET_AFTER)
     }
 
     fn is_waiting(&self, now: Duration) -> bool {
@@ -66,7 +66,7 @@ impl Renewals {
 
     /// Others remember the generation `theirs` of this agent. Returns the generation to adopt, if it is time for that.
     pub(super) fn adopt(&mut self, theirs: Generation, now: Duration) -> Option<Generation> {
-        if self.adopting.is_some() || self.adopted.is_waiting(now) || theirs.0 >= GENERATION_BELIEVED {
+        if self.adopting.is_some() || self.adopted.is_waiting(now) || theirs.0 >= GENERATION_MAX {
             return None;
         }
         self.adoptions = if self.adopted.is_calm(now) { 1 } else { self.adoptions + 1 };
@@ -105,8 +105,8 @@ mod tests {
             now = at;
         }
         assert_eq!(waits, [100, 200, 400, 800, 1600, 3200, 5000, 5000]);
-        now += CALM + ms(1);
-        assert_eq!(renewals.schedule(true, now), now + FIRST);
+        now += BACKOFF_RESET_AFTER + ms(1);
+        assert_eq!(renewals.schedule(true, now), now + BACKOFF_MIN);
     }
 
     #[test]

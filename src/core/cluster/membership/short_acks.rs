@@ -9,7 +9,7 @@ use std::borrow::Cow;
 use quorate_proto::{Generation, Identity};
 
 use super::bytes::{Reader, put_generation, put_identity};
-use super::codec::{ACK, BY_TAG, KIND_MASK, TO_WHOEVER};
+use super::codec::{ACK, BY_TAG, KIND_MASK, TO_ANY};
 use super::peer::{Peer, Tag};
 
 /// The packet as it is sent to this member: short when it is an Ack and the member understands it.
@@ -21,7 +21,7 @@ pub(super) fn shorten<'a>(to: &Peer, packet: &'a [u8]) -> Cow<'a, [u8]> {
 
 fn short_ack(packet: &[u8]) -> Option<Vec<u8>> {
     let (&first, rest) = packet.split_first()?;
-    if first & (KIND_MASK | TO_WHOEVER) != ACK {
+    if first & (KIND_MASK | TO_ANY) != ACK {
         return None;
     }
     let mut reader = Reader::new(rest);
@@ -43,7 +43,7 @@ fn short_ack(packet: &[u8]) -> Option<Vec<u8>> {
 /// The packet in full. `find` knows the members; `None` when the sender is not among them.
 pub(super) fn expand(packet: &[u8], find: impl FnOnce(Tag, Generation) -> Option<Identity>) -> Option<Cow<'_, [u8]>> {
     let Some((&first, rest)) = packet.split_first() else { return Some(Cow::Borrowed(packet)) };
-    if first & (KIND_MASK | TO_WHOEVER | BY_TAG) != ACK | BY_TAG {
+    if first & (KIND_MASK | TO_ANY | BY_TAG) != ACK | BY_TAG {
         return Some(Cow::Borrowed(packet));
     }
     let mut reader = Reader::new(rest);

@@ -8,7 +8,7 @@ use super::Moment;
 use crate::task::cron::Cron;
 
 /// A step back of the wall clock beyond this is a correction, not a repeated hour (as in Vixie's cron).
-pub(in crate::task) const SET_BACK: TimeDelta = TimeDelta::hours(3);
+pub(in crate::task) const CLOCK_STEP_MAX: TimeDelta = TimeDelta::hours(3);
 
 /// The next times at which a task runs by itself. They are known only while it is idle.
 #[derive(Debug)]

@@ -114,12 +114,12 @@ impl Tasks {
 /// A new service appears in two answers on two connections: in that of the catalog and in that about its instances. The
 /// run that the first answer triggers should have the second one too. CTS sleeps a second before each answer of the
 /// catalog. This time is longer than the shortest time between two answers of a query.
-const INPUTS_FOLLOW: Duration = Duration::from_millis(500);
+const INPUTS_DELAY: Duration = Duration::from_millis(500);
 
 /// Time for which a task without a buffer period waits for related data.
 fn follow(spec: &TaskSpec) -> Option<Buffer> {
     let waits = matches!(spec.condition, Condition::CatalogServices { .. }) && spec.queries().len() > 1;
-    waits.then_some(Buffer { min: INPUTS_FOLLOW, max: INPUTS_FOLLOW })
+    waits.then_some(Buffer { min: INPUTS_DELAY, max: INPUTS_DELAY })
 }
 
 /// Whether this change makes tasks with this condition run (`reference/cts.md` 1.6).

@@ -15,7 +15,7 @@ use crate::task::history::{Basis, SavedHistory, failure_text};
 use crate::task::input_changes::{ChangedKind, RunInputs};
 use crate::task::output::{Level, Outcome, Output, RunId, Start, Trigger};
 use crate::task::report::{CutShort, RunEvent};
-use crate::task::slot::{Attempt, Moment, PendingTrigger, Run, RunRequest, SET_BACK, Slot, Step};
+use crate::task::slot::{Attempt, CLOCK_STEP_MAX, Moment, PendingTrigger, Run, RunRequest, Slot, Step};
 use crate::task::spec::{Buffer, Retry};
 
 /// Pause before an interrupted run starts again under the same lease, so that the cause has time to disappear.
@@ -317,7 +317,7 @@ fn is_tried_again(lease: Option<Epoch>, is_wanted: bool, run: &Run, retry: Retry
 
 /// Whether the wall clock went back by more than a repeated hour could explain.
 fn is_set_back(last: Moment, at: Moment) -> bool {
-    last.plus(at.mono.saturating_sub(last.mono)).wall - at.wall > SET_BACK
+    last.plus(at.mono.saturating_sub(last.mono)).wall - at.wall > CLOCK_STEP_MAX
 }
 
 /// CTS's back-off before retry `n`, from 0: a doubling step plus up to half of it at random, never above the cap.

@@ -15,7 +15,7 @@ const PAUSE: Duration = Duration::from_mins(10);
 const PAUSE_MAX: Duration = Duration::from_hours(4);
 /// So many services are still watched one by one: together they would need as many connections, for three watches and
 /// the reads.
-const FEW: usize = 3 + READS_MAX;
+const SINGLE_WATCHES_MAX: usize = 3 + READS_MAX;
 
 /// How many services are watched one by one, see [`plan::endpoints`].
 #[derive(Debug)]
@@ -37,7 +37,7 @@ impl ConnectionLimit {
     }
 
     pub(super) fn single_max(&self) -> usize {
-        if self.until.is_some() { self.configured.min(FEW) } else { self.configured }
+        if self.until.is_some() { self.configured.min(SINGLE_WATCHES_MAX) } else { self.configured }
     }
 
     pub(super) fn handle_answer(&mut self, now: Duration) {
@@ -96,7 +96,7 @@ impl Watches {
 
     /// Whether watching services together takes fewer connections than now.
     fn can_save_connections(&self) -> bool {
-        let together = plan::endpoints(&self.queries.compiled, FEW, |endpoint| self.content(endpoint));
+        let together = plan::endpoints(&self.queries.compiled, SINGLE_WATCHES_MAX, |endpoint| self.content(endpoint));
         let needed = together.values().filter(|kind| **kind == Kind::Watch).count();
         needed < self.slots.values().filter(|slot| slot.kind == Kind::Watch).count()
     }

@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{GAP, Watches};
+use super::{INTERVAL_MIN, Watches};
 use crate::source::consul::answer::{Content, differing};
 use crate::source::consul::error::ConsulError;
 use crate::source::consul::node_dump::NodeDump;
@@ -18,12 +18,13 @@ use crate::source::consul::query_schedule::Class;
 use crate::source::consul::request::{Endpoint, Scope};
 
 /// A service that only *may* have changed is read again after this time for each watched service in its scope, at least
-/// after `GAP`. So the number of reads per second is limited, however many services there are.
-const SWEEP_GAP: Duration = Duration::from_millis(1);
+/// after `INTERVAL_MIN`. So the number of reads per second is limited, however many services there are.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(1);
 /// A service that has changed within this time is read before others that may have: it is the most likely one.
-const RECENT: Duration = Duration::from_mins(10);
-/// The time between two node dumps for each instance in them, at least `GAP`. Consul needs about a quarter of it.
-const DUMP_GAP: Duration = Duration::from_micros(40);
+const RECENT_WINDOW: Duration = Duration::from_mins(10);
+/// The time between two node dumps for each instance in them, at least `INTERVAL_MIN`. Consul needs about a quarter of
+/// it.
+const DUMP_INTERVAL: Duration = Duration::from_micros(40);
 /// A node dump with more instances than this for each watched service costs Consul more than a sweep.
 const DUMP_INSTANCES_MAX: usize = 50;
 /// A node dump that failed or was too large is tried again after this time.
@@ -92,7 +93,7 @@ impl Watches {
         self.cancel(&endpoint);
         if let Some(slot) = self.slots.get_mut(&endpoint) {
             slot.answer.content = None;
-            self.schedule.request(&endpoint, slot, GAP, now);
+            self.schedule.request(&endpoint, slot, INTERVAL_MIN, now);
         }
         self.sweep(scope, now);
     }
@@ -102,7 +103,7 @@ impl Watches {
         let endpoint = Endpoint::NodeDump(scope.clone());
         let Some(Content::NodeDump(dump)) = self.content(&endpoint) else { return false };
         let is_usable = dump.instances <= self.watched(scope) * DUMP_INSTANCES_MAX;
-        let pause = if is_usable { times(DUMP_GAP, dump.instances) } else { DUMP_RETRY };
+        let pause = if is_usable { times(DUMP_INTERVAL, dump.instances) } else { DUMP_RETRY };
         let Some(slot) = self.slots.get_mut(&endpoint) else { return false };
         self.schedule.request(&endpoint, slot, pause, now);
         is_usable
@@ -131,7 +132,7 @@ impl Watches {
     }
 
     fn read_again(&mut self, scope: &Scope, changed: &BTreeSet<String>, suspects: Suspects, now: Duration) {
-        let sweep = times(SWEEP_GAP, self.watched(scope));
+        let sweep = times(SWEEP_INTERVAL, self.watched(scope));
         // Consul ignores the case of a name in a request, and answers with the name as it was registered.
         let changed: BTreeSet<String> = changed.iter().map(|name| name.to_lowercase()).collect();
         for (endpoint, slot) in self.slots.iter_mut().filter(|(_, slot)| slot.kind == Kind::Read) {
@@ -145,18 +146,18 @@ impl Watches {
             if !(is_urgent || is_suspect) || own != scope {
                 continue;
             }
-            let is_recent = slot.answer.changed.is_some_and(|changed| now.saturating_sub(changed) < RECENT);
+            let is_recent = slot.answer.changed.is_some_and(|changed| now.saturating_sub(changed) < RECENT_WINDOW);
             if is_urgent {
                 self.schedule.set_rank(endpoint, slot, Class::Urgent);
             } else if is_recent && !slot.is_urgent() {
                 self.schedule.set_rank(endpoint, slot, Class::Recent);
             }
-            self.schedule.request(endpoint, slot, if is_urgent { GAP } else { sweep }, now);
+            self.schedule.request(endpoint, slot, if is_urgent { INTERVAL_MIN } else { sweep }, now);
         }
     }
 }
 
-/// `count` times `each`, at least `GAP`.
+/// `count` times `each`, at least `INTERVAL_MIN`.
 fn times(each: Duration, count: usize) -> Duration {
-    each.saturating_mul(u32::try_from(count).unwrap_or(u32::MAX)).max(GAP)
+    each.saturating_mul(u32::try_from(count).unwrap_or(u32::MAX)).max(INTERVAL_MIN)
 }

@@ -136,7 +136,7 @@ fn hearsay_moves_the_next_claim_only_so_far_that_the_others_believe_it() {
     for _ in 0..100 {
         voter.hear(Epoch(voter.highest().0 + JUMP_MAX / 2));
     }
-    assert_eq!(voter.highest(), Epoch(7 + HEARSAY_MAX));
+    assert_eq!(voter.highest(), Epoch(7 + OBSERVED_JUMP_MAX));
 }
 
 #[test]

@@ -2,15 +2,15 @@
 
 use quorate_proto::MemberId;
 
-use super::{ANSWER, Found, Leadership, Role, Tiebreaker};
+use super::{Found, Leadership, REQUEST_TIMEOUT_GRANTS, Role, Tiebreaker};
 use crate::cluster::Now;
 use crate::cluster::view::TiebreakerView;
 
 /// Key of the alarm.
 const ALARM: &str = "tiebreaker";
 /// What the agents do about a register that does not count, and what to check if that lasts.
-const ANEW: &str = "a leader that both agents elect creates it again; if this continues, check that both agents use \
-                    the same key in the same Consul";
+const RECOVERY_HINT: &str = "a leader that both agents elect creates it again; if this continues, check that both \
+                    agents use the same key in the same Consul";
 
 impl Leadership {
     /// The contents of the register, as far as this agent knows.
@@ -57,9 +57,9 @@ impl Leadership {
             (None, Some(Found::Record(record))) if Some(record.cluster) != self.acceptor.durable.cluster => {
                 Some(format!("belongs to the cluster {}: name another path, or delete it", record.cluster))
             }
-            (None, Some(Found::Nothing)) if self.is_tiebreaker_in_use() => Some(format!("is missing: {ANEW}")),
+            (None, Some(Found::Nothing)) if self.is_tiebreaker_in_use() => Some(format!("is missing: {RECOVERY_HINT}")),
             (None, Some(Found::Record(record))) if self.generation().is_some_and(|ours| ours != record.generation) => {
-                Some(format!("is out of date: {ANEW}"))
+                Some(format!("is out of date: {RECOVERY_HINT}"))
             }
             (None, Some(Found::Nothing | Found::Record(_)) | None) => None,
         };
@@ -69,7 +69,7 @@ impl Leadership {
         };
         // Short problems are not reported: the leader may be about to write the register.
         let since = *self.tiebreaker.odd_since.get_or_insert(now.mono);
-        if now.mono >= since + self.settings.timing.grant * ANSWER {
+        if now.mono >= since + self.settings.timing.grant * REQUEST_TIMEOUT_GRANTS {
             let text = format!("the witness in Consul {wrong}; until then the loss of one agent stops all tasks");
             self.alarm(ALARM, text);
         }

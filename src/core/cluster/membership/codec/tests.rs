@@ -169,7 +169,7 @@ proptest! {
             let at = at % bytes.len();
             bytes[at] = value;
         }
-        if let Ok(header) = decoded(&own, &bytes) && header.dst != Peer::Stranger && bytes[0] & TO_WHOEVER == 0 {
+        if let Ok(header) = decoded(&own, &bytes) && header.dst != Peer::Stranger && bytes[0] & TO_ANY == 0 {
             prop_assert_eq!(encoded(&header), bytes);
         }
     }
