@@ -77,10 +77,12 @@ impl Execution {
             control: base.control.clone(),
             replica: base.replica.clone(),
             timing,
-            logs: logs.clone(),
+            observers: delegation::Observers {
+                logs: logs.clone(),
+                progress: progress.clone(),
+                metrics: base.metrics.clone(),
+            },
             plans: plans.clone(),
-            progress: progress.clone(),
-            metrics: base.metrics.clone(),
             events,
         }));
         let (views, control) = (base.views.clone(), base.control.clone());

@@ -132,11 +132,17 @@ pub(in crate::runtime) struct Dependencies {
     pub(in crate::runtime) control: Control,
     pub(in crate::runtime) replica: Replica,
     pub(in crate::runtime) timing: DelegationTiming,
-    pub(in crate::runtime) logs: Arc<Logs>,
+    pub(in crate::runtime) observers: Observers,
     pub(in crate::runtime) plans: Arc<Plans>,
+    pub(in crate::runtime) events: mpsc::UnboundedSender<DelegationEvent>,
+}
+
+/// The parts that show delegated runs to people.
+#[derive(Debug)]
+pub(in crate::runtime) struct Observers {
+    pub(in crate::runtime) logs: Arc<Logs>,
     pub(in crate::runtime) progress: Arc<ProgressTable>,
     pub(in crate::runtime) metrics: Arc<Metrics>,
-    pub(in crate::runtime) events: mpsc::UnboundedSender<DelegationEvent>,
 }
 
 /// See the module.
@@ -209,7 +215,7 @@ impl Leader {
             let known = |run: &RunQuery| table.knows(run);
             let (known, unknown): (Vec<RunQuery>, Vec<RunQuery>) = asked.iter().cloned().partition(known);
             for run in &known {
-                self.deps.progress.show(&run.task, run.progress.as_ref());
+                self.deps.observers.progress.show(&run.task, run.progress.as_ref());
             }
             unknown
         };
@@ -286,8 +292,8 @@ impl Leader {
             return Reply::Refused("the run is not needed any more".to_owned());
         }
         // The log starts here, because a run that is not needed gets no log.
-        self.deps.logs.begin(&task, RunId(run));
-        self.deps.metrics.run_started(&task);
+        self.deps.observers.logs.begin(&task, RunId(run));
+        self.deps.observers.metrics.run_started(&task);
         Reply::Authority { epoch: lease.epoch(), left, keep, runs: vec![run.into_bytes()], undecided: Vec::new() }
     }
 

@@ -20,7 +20,9 @@ pub(super) use self::calls::PATH;
 use self::calls::{Call, Reply};
 pub(super) use self::calls::{ExecutorProcess, RunQuery};
 pub(super) use self::executor::Executor;
-pub(super) use self::leader::{AdoptionRequest, Decision, DelegationEvent, DelegationResult, Dependencies, Leader};
+pub(super) use self::leader::{
+    AdoptionRequest, Decision, DelegationEvent, DelegationResult, Dependencies, Leader, Observers,
+};
 pub(super) use self::leases::DelegatedLeases;
 use super::api_request::Forwarded;
 

@@ -16,7 +16,7 @@ impl Leader {
         }
         let Some(wait) = table.waits.get_mut(&run) else { return Reply::Refused("the run is over".to_owned()) };
         if at == wait.log
-            && let Some(live) = self.deps.logs.of(RunId(run))
+            && let Some(live) = self.deps.observers.logs.of(RunId(run))
         {
             live.push(text);
             wait.log = next;
