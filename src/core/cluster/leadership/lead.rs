@@ -12,7 +12,7 @@ use super::claim::Rounds;
 use super::forgetting::Forgetting;
 use super::hand_over::HandOver;
 use super::quorum::Quorum;
-use super::renewal::Window;
+use super::window::Window;
 use super::{AfterPersist, Leadership, Lease, Peer, Role, Rule, holder_length, registers};
 use crate::cluster::Now;
 use crate::cluster::clock::earliest;

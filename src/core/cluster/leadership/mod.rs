@@ -52,6 +52,7 @@ mod succession;
 pub mod tiebreaker;
 mod views;
 mod voters;
+mod window;
 mod witness;
 
 use std::collections::BTreeMap;

@@ -7,35 +7,11 @@ use quorate_proto::message::{Body, Process, Round};
 use super::claim::Rounds;
 use super::lead::Leading;
 use super::quorum::Quorum;
+use super::window::Window;
 use super::{Leadership, Lease, Role, Rule, holder_length};
 use crate::cluster::Now;
 use crate::cluster::output::Event;
 use crate::cluster::settings::LeadershipMode;
-
-/// The window that the grant of one voter gives. Ordered by its rest, on the clock that advanced further (R14).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Window {
-    left: Duration,
-    pub(super) lease: Lease,
-}
-
-impl Window {
-    pub(super) fn new(lease: Lease, now: Now) -> Self {
-        Self { left: lease.left(now), lease }
-    }
-}
-
-impl PartialOrd for Window {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for Window {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        self.left.cmp(&other.left)
-    }
-}
 
 impl Leadership {
     /// R10: when the window is over, so is the leadership.
