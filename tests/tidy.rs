@@ -91,6 +91,26 @@ const IMPURE: &[&str] = &[
     "std::env",
 ];
 
+/// Files with plain records, and the names of those that may have any number of fields. They mirror an external format
+/// or carry data between modules; none holds the state of a component.
+const RECORDS: &[(&str, &[&str])] = &[
+    ("src/audit/line.rs", &["Line"]),
+    ("src/cli/config_args.rs", &["ConfigArgs"]),
+    ("src/config/check/summary.rs", &["Summary", "ClusterSummary"]),
+    ("src/config/overrides.rs", &["Overrides"]),
+    ("src/core/cluster/membership/stats.rs", &["Stats"]),
+    ("src/core/cluster/view.rs", &["MemberView", "View"]),
+    ("src/core/task/consul_data.rs", &["Instance"]),
+    ("src/core/task/output.rs", &["Start"]),
+    ("src/core/task/report.rs", &["RunEvent", "TaskReport"]),
+    ("src/core/task/spec.rs", &["TaskSpec"]),
+    ("src/guardian/message.rs", &["Order"]),
+    ("src/http/reply.rs", &["Cluster", "Member", "Details", "TaskNow", "RunNow"]),
+    ("src/http/reply/runs.rs", &["RunShown", "EventShown"]),
+    ("src/notify/body.rs", &["Json"]),
+    ("src/runtime/delegation/start.rs", &["StartRecord"]),
+];
+
 #[test]
 fn modules_use_only_lower_layers() {
     let mut wrong = Vec::new();
@@ -207,6 +227,36 @@ fn no_source_has_more_than_500_lines() {
     }
     files.retain(|file| fs::read_to_string(file).unwrap().lines().count() > 500);
     assert!(files.is_empty(), "split these files: {files:#?}");
+}
+
+#[test]
+fn only_plain_records_have_more_than_10_fields() {
+    let mut large = structs_of("src");
+    large.retain(|(file, _, fields)| *fields > 10 && !file.iter().any(|part| part == "tests"));
+    for (file, names) in RECORDS {
+        for name in *names {
+            let found = large.iter().position(|(path, other, _)| path == Path::new(file) && other == name);
+            large.remove(found.unwrap_or_else(|| panic!("{file} has no large struct {name}: remove it from RECORDS")));
+        }
+    }
+    assert!(large.is_empty(), "group the fields of these structs, or add plain records to RECORDS: {large:?}");
+}
+
+/// The top-level structs with named fields below a folder: file, name, number of fields. Relies on rustfmt's layout.
+fn structs_of(dir: &str) -> Vec<(PathBuf, String, usize)> {
+    let is_in_name = |c: char| c.is_alphanumeric() || c == '_';
+    let is_field = |text: &str| text.strip_prefix("    ").is_some_and(|rest| rest.starts_with(is_in_name));
+    let mut structs = Vec::new();
+    let mut lines = lines_of(dir).into_iter();
+    while let Some((file, _, text)) = lines.next() {
+        let Some((before, rest)) = text.split_once("struct ") else { continue };
+        if (before.is_empty() || before.starts_with("pub")) && rest.ends_with('{') {
+            let name = rest.chars().take_while(|c| is_in_name(*c)).collect();
+            let body = lines.by_ref().take_while(|(_, _, text)| text != "}");
+            structs.push((file, name, body.filter(|(_, _, text)| is_field(text)).count()));
+        }
+    }
+    structs
 }
 
 /// Every source below a folder, tests included.
