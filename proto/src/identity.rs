@@ -24,7 +24,7 @@ pub struct Versions {
 
 impl Versions {
     /// The versions of this build.
-    pub const OURS: Self = Self { min: 1, max: 4 };
+    pub const OURS: Self = Self { min: 1, max: 5 };
 
     /// Whether a member understands the short forms: [`crate::message::Renewal`] and an Ack that names its sender by a
     /// tag.
@@ -40,6 +40,11 @@ impl Versions {
     /// Whether a member knows the special rules for changing voters while a witness in Consul has a vote.
     pub const fn has_tiebreaker(self) -> bool {
         self.max >= 4
+    }
+
+    /// Whether a member understands a Ping that names its sender by a tag.
+    pub const fn has_short_pings(self) -> bool {
+        self.max >= 5
     }
 }
 

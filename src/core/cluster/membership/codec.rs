@@ -1,6 +1,6 @@
 //! Encodes and decodes SWIM packets: headers and member records (`proto/WIRE.md`, "SWIM packets").
 //!
-//! A packet has the full identity of its sender, which may be new to the receiver (except in `short_acks`). The
+//! A packet has the full identity of its sender, which may be new to the receiver (except in `short_probes`). The
 //! receiver is a tag of eight bytes with the generation and bump that the sender remembers. So a Ping has about 60
 //! bytes, and it reaches a member also at another address than the advertised one. A member also learns here that
 //! others remember a later generation of it (rule R8).
@@ -17,7 +17,7 @@ use super::peer::Peer;
 /// The incarnation of a Down record that says "left".
 pub(super) const LEFT: Incarnation = Incarnation::MAX;
 
-const PING: u8 = 0;
+pub(super) const PING: u8 = 0;
 pub(super) const ACK: u8 = 1;
 const PING_REQ: u8 = 2;
 const INDIRECT_PING: u8 = 3;
@@ -33,7 +33,7 @@ pub(super) const KIND_MASK: u8 = 0x0f;
 pub(super) const TO_ANY: u8 = 1 << 4;
 const DST_BUMP: u8 = 1 << 5;
 const INCARNATION: u8 = 1 << 6;
-/// The sender is named by a tag: `short_acks` puts its identity in its place before anything is read here.
+/// The sender is named by a tag: `short_probes` puts its identity in its place before anything is read here.
 pub(super) const BY_TAG: u8 = 1 << 7;
 
 const STATE_MASK: u8 = 0x03;

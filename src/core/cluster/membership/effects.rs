@@ -9,7 +9,7 @@ use std::time::Duration;
 use foca::{BroadcastHandler, Incarnation, Message, Notification, Runtime, Timer};
 
 use super::peer::Peer;
-use super::short_acks::shorten;
+use super::short_probes::ShortProbes;
 
 /// Events of foca itself. The states of members are read from its table instead.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,6 +34,8 @@ pub(super) struct Effects {
     pub(super) notes: Vec<FocaEvent>,
     pub(super) timers: Vec<(Timer<Peer>, Duration)>,
     pub(super) sends: Vec<(SocketAddr, Vec<u8>)>,
+    /// Shortens the packets in `sends`.
+    pub(super) short_probes: ShortProbes,
 }
 
 impl Runtime<Peer> for Effects {
@@ -49,8 +51,8 @@ impl Runtime<Peer> for Effects {
                 }
                 self.notes.push(FocaEvent::Sent(header.src_incarnation));
             }
+            Notification::MemberDown(member) => self.short_probes.forget(member),
             Notification::MemberUp(_)
-            | Notification::MemberDown(_)
             | Notification::Rename(..)
             | Notification::Rejoin(_)
             | Notification::DataReceived(_) => {}
@@ -59,7 +61,7 @@ impl Runtime<Peer> for Effects {
 
     fn send_to(&mut self, to: Peer, data: &[u8]) {
         if let Some(addr) = to.destination() {
-            self.sends.push((addr, shorten(&to, data).into_owned()));
+            self.sends.push((addr, self.short_probes.shorten(&to, data).into_owned()));
         }
     }
 

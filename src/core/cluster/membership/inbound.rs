@@ -18,7 +18,7 @@ use super::peer::Peer;
 use super::renewals::BUMP_MAX;
 use super::rules::Rule;
 use super::timers::MaintenanceTimer;
-use super::{Membership, Output, PACKET_MAX, Phase, short_acks, table};
+use super::{Membership, Output, PACKET_MAX, Phase, short_probes, table};
 use crate::cluster::Now;
 
 impl Membership {
@@ -35,7 +35,7 @@ impl Membership {
             self.stats.count("too_big");
             return None;
         }
-        let Some(payload) = short_acks::expand(payload, |tag, generation| self.table.named(tag, generation)) else {
+        let Some(payload) = short_probes::expand(payload, |tag, generation| self.table.named(tag, generation)) else {
             self.stats.count("unknown_sender");
             return None;
         };
@@ -53,6 +53,7 @@ impl Membership {
                 && let Some(timer) = self.timers.take_indirect_probe(&parsed.header.src)
             {
                 self.fire(timer, now.mono);
+                self.swim.effects.short_probes.handle_ack(&parsed.header.src, &parsed.header.dst);
             }
         }
         parsed.header.src.identity().map(|identity| identity.gossip_addr)

@@ -52,7 +52,7 @@ mod renewals;
 mod rules;
 mod scale;
 mod settle;
-mod short_acks;
+mod short_probes;
 mod stats;
 mod swim;
 mod table;

@@ -1,0 +1,167 @@
+//! Short forms of Ping and Ack: a tag and a generation name the sender, like the receiver.
+//!
+//! The receiver must know the rest of the identity. The receiver of an Ack does, because it has sent the Ping. The
+//! receiver of a Ping does if it has answered the Ping before. So a member that cannot read a short Ping gets the next one
+//! in full, and the indirect probe prevents a suspicion meanwhile.
+//!
+//! The short form is made from the packet that foca wrote, and is expanded to that packet for foca, so that foca's limits
+//! apply to the full form.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use quorate_proto::{Generation, Identity};
+
+use super::bytes::{Reader, put_generation, put_identity};
+use super::codec::{ACK, BY_TAG, KIND_MASK, PING, TO_ANY};
+use super::peer::{Peer, Tag};
+
+/// Decides which packets are sent in their short form.
+#[derive(Debug, Default)]
+pub(super) struct ShortProbes {
+    /// The members that have answered their last Ping, by [`Peer::key`], with the generation of this agent in the answer.
+    answered: BTreeMap<u128, (Peer, Generation)>,
+}
+
+impl ShortProbes {
+    /// `from` has answered a Ping. `to` is this agent, as that member knows it.
+    pub(super) fn handle_ack(&mut self, from: &Peer, to: &Peer) {
+        if let Some(own) = to.identity() {
+            self.answered.insert(from.key(), (from.clone(), own.generation));
+        }
+    }
+
+    /// This member gets no more Pings.
+    pub(super) fn forget(&mut self, member: &Peer) {
+        self.answered.remove(&member.key());
+    }
+
+    /// The packet as it is sent to this member.
+    pub(super) fn shorten<'a>(&mut self, to: &Peer, packet: &'a [u8]) -> Cow<'a, [u8]> {
+        self.short_form(to, packet).map_or(Cow::Borrowed(packet), Cow::Owned)
+    }
+
+    fn short_form(&mut self, to: &Peer, packet: &[u8]) -> Option<Vec<u8>> {
+        let versions = to.identity()?.versions;
+        match packet.first()? & (KIND_MASK | TO_ANY) {
+            ACK if versions.has_short_forms() => by_tag(packet, |_| true),
+            PING if versions.has_short_pings() => {
+                let (_, known) = self.answered.remove(&to.key()).filter(|(member, _)| member == to)?;
+                by_tag(packet, |generation| generation == known)
+            }
+            _ => None,
+        }
+    }
+}
+
+/// The packet with a tag in the place of its sender, if the receiver knows that generation.
+fn by_tag(packet: &[u8], is_known: impl FnOnce(Generation) -> bool) -> Option<Vec<u8>> {
+    let (&first, rest) = packet.split_first()?;
+    let mut reader = Reader::new(rest);
+    let sender = reader.identity().ok()?;
+    // The short form has no place for a bump, which is rare.
+    if sender.bump != 0 || !is_known(sender.generation) {
+        return None;
+    }
+    let rest = &rest[rest.len() - reader.left()..];
+    let mut short = Vec::with_capacity(packet.len());
+    short.push(first | BY_TAG);
+    let generation = sender.generation;
+    short.extend_from_slice(&Peer::new(sender).tag()?);
+    put_generation(&mut short, generation).ok()?;
+    short.extend_from_slice(rest);
+    Some(short)
+}
+
+/// The packet in full. `find` knows the members; `None` when the sender is not among them.
+pub(super) fn expand(packet: &[u8], find: impl FnOnce(Tag, Generation) -> Option<Identity>) -> Option<Cow<'_, [u8]>> {
+    let Some((&first, rest)) = packet.split_first() else { return Some(Cow::Borrowed(packet)) };
+    if first & BY_TAG == 0 || !matches!(first & (KIND_MASK | TO_ANY), PING | ACK) {
+        return Some(Cow::Borrowed(packet));
+    }
+    let mut reader = Reader::new(rest);
+    let (tag, generation) = (reader.array().ok()?, reader.generation().ok()?);
+    let sender = find(tag, generation)?;
+    let mut full = Vec::with_capacity(packet.len() + 64);
+    full.push(first & !BY_TAG);
+    put_identity(&mut full, &sender).ok()?;
+    full.extend_from_slice(&rest[rest.len() - reader.left()..]);
+    Some(Cow::Owned(full))
+}
+
+#[cfg(test)]
+mod tests {
+    use foca::{Header, Message};
+    use quorate_proto::identity::Versions;
+
+    use super::super::codec::Codec;
+    use super::super::testing::identity;
+    use super::*;
+
+    fn packet(sender: &Identity, to: &Peer, message: Message<Peer>) -> Vec<u8> {
+        let (src, dst) = (Peer::new(sender.clone()), to.clone());
+        let mut out = Vec::new();
+        Codec::put_header(&Header { src, src_incarnation: 9, dst, message }, &mut out).unwrap();
+        out.extend_from_slice(&[0, 0]);
+        out
+    }
+
+    fn known(sender: &Identity) -> impl Fn(Tag, Generation) -> Option<Identity> {
+        let sender = sender.clone();
+        move |tag, generation| {
+            let known = Peer::new(sender.clone()).tag() == Some(tag) && sender.generation == generation;
+            known.then(|| sender.clone())
+        }
+    }
+
+    #[test]
+    fn an_ack_travels_short_and_comes_back_whole() {
+        let (sender, to) = (identity("a", 5), Peer::new(identity("b", 6)));
+        let full = packet(&sender, &to, Message::Ack(7));
+        let short = ShortProbes::default().shorten(&to, &full);
+        assert!(short.len() + 20 < full.len(), "{} of {}", short.len(), full.len());
+        assert_eq!(expand(&short, known(&sender)).as_deref(), Some(&full[..]));
+        assert_eq!(expand(&short, known(&identity("a", 4))), None, "another life");
+        assert_eq!(expand(&short, known(&identity("c", 5))), None, "another member");
+        for length in 1..15 {
+            assert_eq!(expand(&short[..length], known(&sender)), None, "cut off after {length}");
+        }
+    }
+
+    #[test]
+    fn a_ping_is_short_only_after_an_answer_between_the_same_processes() {
+        let (sender, to) = (identity("a", 5), Peer::new(identity("b", 6)));
+        let (own, mut probes) = (Peer::new(sender.clone()), ShortProbes::default());
+        let full = packet(&sender, &to, Message::Ping(7));
+        probes.handle_ack(&to, &own);
+        let short = probes.shorten(&to, &full);
+        assert!(short.len() + 20 < full.len(), "{} of {}", short.len(), full.len());
+        assert_eq!(expand(&short, known(&sender)).as_deref(), Some(&full[..]));
+        assert_eq!(probes.shorten(&to, &full), full, "the short one got no answer");
+        probes.handle_ack(&Peer::new(identity("b", 5)), &own);
+        assert_eq!(probes.shorten(&to, &full), full, "the receiver has restarted");
+        probes.handle_ack(&to, &Peer::new(identity("a", 4)));
+        assert_eq!(probes.shorten(&to, &full), full, "the sender has a new generation");
+        let old = Peer::new(Identity { versions: Versions { min: 1, max: 4 }, ..identity("b", 6) });
+        probes.handle_ack(&old, &own);
+        assert_eq!(probes.shorten(&old, &full), full, "the receiver is too old");
+    }
+
+    #[test]
+    fn everything_else_travels_in_full() {
+        let (sender, to) = (identity("a", 5), Peer::new(identity("b", 6)));
+        let old = Peer::new(Identity { versions: Versions { min: 1, max: 1 }, ..identity("b", 6) });
+        let renewed = Identity { bump: 1, ..sender.clone() };
+        for (sender, to, message) in [
+            (&sender, &to, Message::Ping(7)),
+            (&sender, &to, Message::Gossip),
+            (&sender, &to, Message::IndirectAck { target: to.clone(), probe_number: 7 }),
+            (&sender, &old, Message::Ack(7)),
+            (&renewed, &to, Message::Ack(7)),
+        ] {
+            let full = packet(sender, to, message);
+            assert_eq!(ShortProbes::default().shorten(to, &full), full);
+            assert_eq!(expand(&full, known(sender)).as_deref(), Some(&full[..]));
+        }
+    }
+}
