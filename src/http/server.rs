@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -66,30 +66,32 @@ where
     S::InitError: fmt::Debug,
     B: MessageBody + 'static,
 {
-    let draining = shutdown.clone();
-    let service = HttpService::build()
-        .keep_alive(limits::KEEP_ALIVE)
-        .client_request_timeout(limits::REQUEST_HEAD_TIMEOUT)
-        .client_disconnect_timeout(limits::DISCONNECT_TIMEOUT)
-        .graceful_shutdown_signal(move || draining.clone().cancelled_owned())
-        .on_connect_ext(|connection: &Watched, data| {
-            data.insert(connection.place().clone());
-            data.insert(caller::PeerCredential::on(connection.stream()));
-        })
-        .h1(map_config(app(), |()| AppConfig::default()));
-    let service = service.new_service(()).await.map_err(|()| io::Error::other("the HTTP service does not start"))?;
-    let (service, connections) = (Rc::new(service), Rc::new(Connections::new(listening.limits, metrics)));
-    let connect = move |stream: Watched, peer: Option<SocketAddr>| {
-        let service = Rc::clone(&service);
-        async move {
-            // There is no need to ask whether the application is ready, because it always is.
-            if let Err(error) = service.call((stream, peer)).await {
-                tracing::debug!(%error, "a connection ended");
-            }
+    // A service of actix has a timer that wakes this thread twice a second. So it exists only while connections use it.
+    let mut shared = Weak::new();
+    let service = async || {
+        if let Some(service) = shared.upgrade() {
+            return Ok(service);
         }
+        let draining = shutdown.clone();
+        let factory = HttpService::build()
+            .keep_alive(limits::KEEP_ALIVE)
+            .client_request_timeout(limits::REQUEST_HEAD_TIMEOUT)
+            .client_disconnect_timeout(limits::DISCONNECT_TIMEOUT)
+            .graceful_shutdown_signal(move || draining.clone().cancelled_owned())
+            .on_connect_ext(|connection: &Watched, data| {
+                data.insert(connection.place().clone());
+                data.insert(caller::PeerCredential::on(connection.stream()));
+            })
+            .h1(map_config(app(), |()| AppConfig::default()));
+        let service =
+            factory.new_service(()).await.map_err(|()| io::Error::other("the HTTP service does not start"))?;
+        let service = Rc::new(service);
+        shared = Rc::downgrade(&service);
+        Ok(service)
     };
+    let connections = Rc::new(Connections::new(listening.limits, metrics));
     tokio::select! {
-        outcome = accept(listening, Rc::clone(&connections), connect) => outcome?,
+        outcome = accept(listening, Rc::clone(&connections), service) => outcome?,
         () = sweep(&connections) => {}
         () = shutdown.cancelled() => {}
     }
@@ -224,13 +226,13 @@ impl Drop for ConnectionSlot {
 }
 
 /// Accepts connections at an address for ever.
-async fn accept<F>(
+async fn accept<S>(
     listening: Listening,
     connections: Rc<Connections>,
-    connect: impl Fn(Watched, Option<SocketAddr>) -> F + Clone + 'static,
+    mut service: impl AsyncFnMut() -> io::Result<Rc<S>>,
 ) -> io::Result<()>
 where
-    F: Future<Output = ()> + 'static,
+    S: Service<(Watched, Option<SocketAddr>), Error: fmt::Display> + 'static,
 {
     let tls = listening.tls.map(|tls| TlsAcceptor::from(Arc::new(tls)));
     let listener = Accepting::new(listening.listener)?;
@@ -247,12 +249,14 @@ where
             turn_away(&stream, tls.is_some());
             continue;
         };
-        let (tls, connect) = (tls.clone(), connect.clone());
+        let (tls, service) = (tls.clone(), service().await?);
         actix_web::rt::spawn(async move {
             let end = held.end.clone();
             let work = async {
-                if let Some(stream) = greet(stream, tls).await {
-                    connect(Watched::new(stream, place), peer).await;
+                let Some(stream) = greet(stream, tls).await else { return };
+                // There is no need to ask whether the application is ready, because it always is.
+                if let Err(error) = service.call((Watched::new(stream, place), peer)).await {
+                    tracing::debug!(%error, "a connection ended");
                 }
             };
             // This drops the connection's work at any point.
