@@ -136,19 +136,27 @@ impl Roster {
 
     /// All tasks, with the enabled flags that apply: those of the files in their order, then those of the API by age.
     pub fn tasks(&self) -> Vec<TaskSpec> {
-        let task = |(spec, record): (&TaskSpec, Option<&Record>)| {
-            let enabled = record.map_or(spec.enabled, |record| record.enabled_of(spec));
-            TaskSpec { enabled, ..spec.clone() }
-        };
-        self.there().into_iter().map(task).collect()
+        self.there().into_iter().map(with_enabled_flag).collect()
+    }
+
+    /// One of [`Self::tasks`].
+    pub fn task(&self, name: &str) -> Option<TaskSpec> {
+        self.find(name).map(with_enabled_flag)
     }
 
     /// Whether there is a task of this name.
     pub fn has(&self, name: &str) -> bool {
-        match self.records.get(name) {
-            Some(record) if matches!(record.origin, Origin::Api { .. }) => true,
-            Some(record) if record.hides() => false,
-            _ => self.files.iter().any(|spec| spec.name == name),
+        self.find(name).is_some()
+    }
+
+    /// A task as it is defined, with its record.
+    fn find(&self, name: &str) -> Option<(&TaskSpec, Option<&Record>)> {
+        let record = self.records.get(name);
+        let file = self.files.iter().find(|spec| spec.name == name).filter(|_| !record.is_some_and(Record::hides));
+        match (file, record.map(|record| &record.origin)) {
+            (Some(spec), _) => Some((spec, record)),
+            (None, Some(Origin::Api { spec, .. })) => Some((spec, record)),
+            (None, _) => None,
         }
     }
 
@@ -248,7 +256,8 @@ impl Roster {
     /// since 1970.
     pub fn create(&self, spec: TaskSpec, at: i64) -> Result<Write, RosterError> {
         let name = spec.name.clone();
-        if self.there().iter().any(|(task, _)| task.name.eq_ignore_ascii_case(&name)) {
+        let mut known = self.files.iter().map(|spec| &spec.name).chain(self.records.keys());
+        if known.any(|other| other.eq_ignore_ascii_case(&name) && self.has(other)) {
             return Err(RosterError::Exists(name));
         }
         let shadow = self.files.iter().find(|file| file.name == name).map(hash);
@@ -323,4 +332,10 @@ impl Roster {
         self.apply(write.clone());
         writes.push(write);
     }
+}
+
+/// A task with the enabled flag that applies.
+fn with_enabled_flag((spec, record): (&TaskSpec, Option<&Record>)) -> TaskSpec {
+    let enabled = record.map_or(spec.enabled, |record| record.enabled_of(spec));
+    TaskSpec { enabled, ..spec.clone() }
 }

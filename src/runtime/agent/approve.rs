@@ -41,8 +41,7 @@ impl Loop {
     /// The inputs of a run that would start now.
     pub(super) fn inputs_now(&self, task: &str) -> Result<InputsNow, ChangeError> {
         self.leadership.epoch().ok_or(ChangeError::NotLeading)?;
-        let spec = self.sources.roster.tasks().into_iter().find(|spec| spec.name == task);
-        let spec = spec.ok_or_else(|| ChangeError::Unknown(task.to_owned()))?;
+        let spec = self.sources.roster.task(task).ok_or_else(|| ChangeError::Unknown(task.to_owned()))?;
         let inputs = self.tasks.inputs_for(&spec);
         let missing = spec.queries().into_iter().filter(|query| !inputs.data.contains_key(query));
         Ok(InputsNow { missing: missing.map(|query| query.to_string()).collect(), inputs: inputs.document(&spec) })

@@ -116,8 +116,7 @@ impl Loop {
         reply: Reply<Option<Plan>>,
     ) {
         let checked = self.leadership.may_change().and_then(|epoch| {
-            let spec = self.sources.roster.tasks().into_iter().find(|spec| spec.name == task);
-            let spec = spec.ok_or_else(|| ChangeError::Unknown(task.to_owned()))?;
+            let spec = self.sources.roster.task(task).ok_or_else(|| ChangeError::Unknown(task.to_owned()))?;
             Ok((epoch, spec))
         });
         let (epoch, spec) = match checked {
