@@ -188,13 +188,14 @@ impl History {
         self.kept.events.iter().take(EVENTS_SHOWN).cloned().collect()
     }
 
-    /// CTS's rule, without interrupted runs, because CTS has none.
+    /// CTS's rule, without interrupted runs, because CTS has none. A cancelled run is an error, but only failures make
+    /// a task critical.
     pub(super) fn status(&self) -> Status {
         let mut events = self.kept.events.iter().filter(|event| !event.is_interrupted()).take(EVENTS_SHOWN);
         match events.next() {
             None => Status::Unknown,
             Some(newest) if newest.success => Status::Successful,
-            Some(_) if events.any(|event| !event.success) => Status::Critical,
+            Some(newest) if events.chain([newest]).filter(|event| event.is_failure()).count() > 1 => Status::Critical,
             Some(_) => Status::Errored,
         }
     }
@@ -244,6 +245,20 @@ mod tests {
         // The old failure has fallen out of the last five.
         check(&[false, true, true, true, true, false], Status::Errored);
         check(&[true, false, true, true, true, false], Status::Critical);
+    }
+
+    #[test]
+    fn cancelled_runs_do_not_make_a_task_critical() {
+        let mut history = History::default();
+        let cancelled = || RunEvent { cut_short: Some(crate::task::report::CutShort::Cancelled), ..event(false) };
+        for event in [cancelled(), cancelled(), event(false)] {
+            history.record(event, Basis::default());
+            assert_eq!(history.status(), Status::Errored);
+        }
+        for event in [event(false), cancelled()] {
+            history.record(event, Basis::default());
+            assert_eq!(history.status(), Status::Critical);
+        }
     }
 
     #[test]
