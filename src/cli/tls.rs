@@ -37,7 +37,7 @@ pub(super) fn explain(trouble: TlsProblem) -> String {
         TlsProblem::ServerNeedsTls => "\nwrite https:// in the address (-http-addr)",
         TlsProblem::UnknownAuthority => "\nname the authority with -ca-cert or -ca-path",
         TlsProblem::ClientCertificateRequired => "\nshow one with -client-cert and -client-key",
-        TlsProblem::Purpose | TlsProblem::Refused => "",
+        TlsProblem::Purpose | TlsProblem::Expired | TlsProblem::Refused => "",
     };
     format!("{trouble}{help}")
 }

@@ -17,6 +17,8 @@ pub enum TlsProblem {
     UnknownAuthority,
     /// The server's certificate is not made for servers.
     Purpose,
+    /// The server's certificate is not valid at this time.
+    Expired,
     /// The server requires a client certificate.
     ClientCertificateRequired,
     /// The server does not trust the client's certificate.
@@ -30,6 +32,9 @@ impl fmt::Display for TlsProblem {
             Self::ServerNeedsTls => "the client sent an HTTP request to an HTTPS server",
             Self::UnknownAuthority => "certificate signed by unknown authority",
             Self::Purpose => "the certificate of the server is not made for a server (its key usage)",
+            Self::Expired => {
+                "certificate has expired or is not yet valid: check its dates and the clock of this machine"
+            }
             Self::ClientCertificateRequired => "the server refuses the connection: certificate required",
             Self::Refused => "the server does not trust the client's certificate: bad certificate",
         })
@@ -44,6 +49,12 @@ pub fn trouble(error: &(dyn Error + 'static), shown: bool) -> Option<TlsProblem>
         rustls::Error::InvalidCertificate(
             CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. },
         ) => Some(TlsProblem::Purpose),
+        rustls::Error::InvalidCertificate(
+            CertificateError::Expired
+            | CertificateError::ExpiredContext { .. }
+            | CertificateError::NotValidYet
+            | CertificateError::NotValidYetContext { .. },
+        ) => Some(TlsProblem::Expired),
         rustls::Error::AlertReceived(alert) => match alert {
             AlertDescription::CertificateRequired => Some(TlsProblem::ClientCertificateRequired),
             // Older servers have no special alert for this.

@@ -128,12 +128,13 @@ fn its_name_its_times_and_its_use_are_checked_all_the_same() {
     let dir = dir.path();
     let refused = |own: Own, words: &str| {
         own.write(dir, "server");
-        let error = meet(dir, &trusting(dir, "server"), "server", None).unwrap_err().to_string();
+        let error = meet(dir, &trusting(dir, "server"), "server", None).unwrap_err();
+        let error = format!("{error}: {:?}", super::explain(&error));
         assert!(error.contains(words), "{words}: {error}");
     };
     refused(Own { names: &["elsewhere.example"], ..Own::default() }, "not valid for name \"localhost\"");
-    refused(Own { years: (2000, 2001), ..Own::default() }, "Expired");
-    refused(Own { years: (3000, 3001), ..Own::default() }, "NotValidYet");
+    refused(Own { years: (2000, 2001), ..Own::default() }, "has expired");
+    refused(Own { years: (3000, 3001), ..Own::default() }, "is not yet valid");
     refused(Own { usages: vec![KeyUsagePurpose::KeyCertSign], ..Own::default() }, "InvalidPurpose");
     refused(Own { purposes: vec![ExtendedKeyUsagePurpose::ClientAuth], ..Own::default() }, "InvalidPurpose");
     let both = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
@@ -197,11 +198,12 @@ fn what_a_trusted_authority_has_issued_may_be_an_authority_itself() {
 
     let refused = |own: Own, by: &Authority, words: &str| {
         issue(dir, "server", own, by, "");
-        let error = meet(dir, &trusting, "server", None).unwrap_err().to_string();
+        let error = meet(dir, &trusting, "server", None).unwrap_err();
+        let error = format!("{error}: {:?}", super::explain(&error));
         assert!(error.contains(words), "{words}: {error}");
     };
     refused(Own { names: &["elsewhere.example"], ..Own::default() }, &known, "not valid for name \"localhost\"");
-    refused(Own { years: (2000, 2001), ..Own::default() }, &known, "Expired");
+    refused(Own { years: (2000, 2001), ..Own::default() }, &known, "has expired");
     refused(Own { purposes: vec![ExtendedKeyUsagePurpose::ClientAuth], ..Own::default() }, &known, "InvalidPurpose");
     // The same name, but another key.
     refused(Own::default(), &authority(dir, "other"), "UnknownIssuer");
