@@ -1,12 +1,19 @@
 //! The keys with which this agent encrypts and decrypts the traffic between agents.
 
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use quorate_proto::seal::{Key, Ring};
 use tokio::sync::watch;
 use tracing::{error, info, warn};
 
-use crate::keyring::{Agreed, Configured, OwnKeys, Report};
+use crate::keyring::{Agreed, Configured, FirstSeen, OwnKeys, Report};
+
+/// The file in the data directory with [`FirstSeen`]. It is not in the database, so that older versions can still open that.
+const FIRST_SEEN_FILE: &str = "key-fingerprints.json";
 
 /// The keys of this agent. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -19,10 +26,20 @@ pub struct TrafficKeys {
 
 impl TrafficKeys {
     /// At start: the keys of the configuration, and the value of the register in the store.
+    pub fn open(configured: Option<Ring>, stored: Option<&[u8]>, data_dir: &Path) -> Self {
+        let stored = stored.and_then(read);
+        let first_seen = configured.as_ref().map(|ring| note_start(data_dir, ring, stored.as_ref()));
+        Self::choose(configured, stored, &first_seen.unwrap_or_default())
+    }
+
+    /// The same without a data directory.
     pub fn new(configured: Option<Ring>, stored: Option<&[u8]>) -> Self {
+        Self::choose(configured, stored.and_then(read), &FirstSeen::default())
+    }
+
+    fn choose(configured: Option<Ring>, stored: Option<Agreed>, first_seen: &FirstSeen) -> Self {
         let own = configured.clone().map(|configured| {
-            let stored = stored.and_then(read);
-            let (own, told) = OwnKeys::new(configured, stored);
+            let (own, told) = OwnKeys::new(configured, stored, first_seen);
             told.iter().for_each(log_configured);
             own
         });
@@ -92,6 +109,28 @@ impl TrafficKeys {
     }
 }
 
+/// Reads since when this agent has had the configured keys, and stores that for new ones.
+fn note_start(data_dir: &Path, configured: &Ring, stored: Option<&Agreed>) -> FirstSeen {
+    let path = data_dir.join(FIRST_SEEN_FILE);
+    let before: FirstSeen =
+        fs::read(&path).ok().and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default();
+    let now = before.after_start(configured, stored);
+    let store = || -> io::Result<()> {
+        let draft = path.with_extension("new");
+        let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&draft)?;
+        file.write_all(&serde_json::to_vec(&now)?)?;
+        file.sync_data()?;
+        fs::rename(draft, &path)?;
+        File::open(data_dir)?.sync_all()
+    };
+    if now != before
+        && let Err(error) = store()
+    {
+        warn!(path = %path.display(), %error, "this file cannot be written; update encrypt_file after each change of the key");
+    }
+    now
+}
+
 /// Reads the register of the keys; logs an error if it cannot be read.
 pub(super) fn read(value: &[u8]) -> Option<Agreed> {
     let agreed = Agreed::decode(value);
@@ -124,5 +163,21 @@ fn log_configured(what: &Configured) {
         Configured::NotPrimary(key) => {
             info!(%key, "the first key of the configuration only decrypts: the cluster encrypts with another key");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restart_does_not_revive_a_key_that_the_register_has_forgotten() {
+        let dir = tempfile::tempdir().unwrap();
+        let ring = |byte| Ring::of(Key::from_bytes(&[byte; 32]).unwrap());
+        let start = |configured, stored| TrafficKeys::open(Some(ring(configured)), stored, dir.path()).ring();
+        let later = Agreed { revision: 500, ring: ring(2), removed: Vec::new() }.encode();
+        assert_eq!(start(1, None), Some(ring(1)));
+        assert_eq!(start(1, Some(&later)), Some(ring(2)));
+        assert_eq!(start(3, Some(&later)), Some(ring(3)), "the operator has changed the file");
     }
 }

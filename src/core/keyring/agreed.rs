@@ -81,6 +81,11 @@ impl Agreed {
         replaced
     }
 
+    /// Whether more keys may have been removed than `removed` names. Each removal takes a revision.
+    pub(super) fn may_have_forgotten(&self) -> bool {
+        self.revision >= REMOVED_MAX as u64
+    }
+
     /// The next state.
     pub(super) fn next(&self, ring: Ring, removed: Option<Fingerprint>) -> Self {
         let mut all: Vec<_> = self.removed.iter().copied().filter(|print| !ring.contains(*print)).collect();

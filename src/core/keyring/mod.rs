@@ -22,6 +22,7 @@
 
 mod agreed;
 mod decide;
+mod first_seen;
 mod own;
 
 #[cfg(test)]
@@ -32,6 +33,7 @@ use serde::{Deserialize, Serialize};
 
 pub use agreed::{Agreed, REGISTER, key_of_text, key_text};
 pub use decide::{Change, MemberKeyState, MemberKeyStates, Outcome, Refusal, decide, find};
+pub use first_seen::FirstSeen;
 pub use own::{Configured, OwnKeys};
 
 /// The report of an agent about its keys. It is sent to other agents and shown to people. It contains no key.

@@ -2,7 +2,7 @@
 
 use quorate_proto::seal::{Fingerprint, Key, RING_MAX, Ring};
 
-use super::{Agreed, Report};
+use super::{Agreed, FirstSeen, Report};
 
 /// See the module.
 #[derive(Debug, Clone)]
@@ -34,11 +34,11 @@ pub enum Configured {
 impl OwnKeys {
     /// Chooses the keys at the start. `configured`: those of the configuration; `stored`: the agreed ones, as stored
     /// here.
-    pub fn new(configured: Ring, stored: Option<Agreed>) -> (Self, Vec<Configured>) {
+    pub fn new(configured: Ring, stored: Option<Agreed>, first_seen: &FirstSeen) -> (Self, Vec<Configured>) {
         let Some(agreed) = stored else {
             return (Self { ring: configured, agreed: None, is_overridden: false }, Vec::new());
         };
-        let is_foreign = |print| !agreed.ring.contains(print) && !agreed.removed.contains(&print);
+        let is_foreign = |print| !agreed.ring.contains(print) && !first_seen.is_removed(print, &agreed);
         if configured.fingerprints().all(is_foreign) {
             let told = vec![Configured::Instead(configured.primary())];
             return (Self { ring: configured, agreed: Some(agreed), is_overridden: true }, told);
@@ -49,7 +49,7 @@ impl OwnKeys {
             if agreed.ring.contains(print) {
                 let is_first = print == configured.primary() && print != agreed.ring.primary();
                 told.extend(is_first.then_some(Configured::NotPrimary(print)));
-            } else if agreed.removed.contains(&print) {
+            } else if first_seen.is_removed(print, &agreed) {
                 told.push(Configured::Removed(print));
             } else if keys.len() >= RING_MAX {
                 told.push(Configured::NoRoom(print));

@@ -58,6 +58,23 @@ fn the_register_is_read_back_and_never_fits_a_datagram() {
 }
 
 #[test]
+fn a_removed_key_of_the_configuration_stays_removed_after_any_number_of_rotations() {
+    let mut first_seen = FirstSeen::default().after_start(&ring(&[1]), None);
+    let mut now = Agreed::first(ring(&[1]));
+    for new in 2..200 {
+        now = now.next(ring(&[new]), Some(print(new - 1)));
+        first_seen = first_seen.after_start(&ring(&[1]), Some(&now));
+        let (own, notes) = OwnKeys::new(ring(&[1]), Some(now.clone()), &first_seen);
+        assert_eq!((own.ring(), &notes[..]), (&now.ring, &[Configured::Removed(print(1))][..]), "rotation {new}");
+    }
+    // A key that an operator has just put into the file applies, also after one more restart.
+    for _ in 0..2 {
+        first_seen = first_seen.after_start(&ring(&[250]), Some(&now));
+        assert_eq!(OwnKeys::new(ring(&[250]), Some(now.clone()), &first_seen).0.ring(), &ring(&[250]));
+    }
+}
+
+#[test]
 fn a_rotation_goes_through_its_three_steps() {
     let now = agreed(0, &[1], &[]);
     let old = [told(&[1]), told(&[1])];
@@ -126,7 +143,7 @@ fn a_key_is_found_by_the_beginning_of_its_fingerprint() {
 
 #[test]
 fn an_agent_begins_with_its_configuration_until_something_is_agreed() {
-    let (mut own, notes) = OwnKeys::new(ring(&[1, 2]), None);
+    let (mut own, notes) = OwnKeys::new(ring(&[1, 2]), None, &FirstSeen::default());
     assert_eq!((own.ring(), notes), (&ring(&[1, 2]), vec![]));
     assert!(own.apply(agreed(1, &[1, 3], &[])));
     assert_eq!(own.ring(), &ring(&[1, 3]));
@@ -136,12 +153,12 @@ fn an_agent_begins_with_its_configuration_until_something_is_agreed() {
 
 #[test]
 fn what_was_agreed_counts_more_than_the_configuration() {
-    let (own, notes) = OwnKeys::new(ring(&[1]), Some(agreed(3, &[2], &[1])));
+    let (own, notes) = OwnKeys::new(ring(&[1]), Some(agreed(3, &[2], &[1])), &FirstSeen::default());
     assert_eq!((own.ring(), notes), (&ring(&[2]), vec![Configured::Removed(print(1))]));
-    let (own, notes) = OwnKeys::new(ring(&[1]), Some(agreed(2, &[2, 1], &[])));
+    let (own, notes) = OwnKeys::new(ring(&[1]), Some(agreed(2, &[2, 1], &[])), &FirstSeen::default());
     assert_eq!((own.ring(), notes), (&ring(&[2, 1]), vec![Configured::NotPrimary(print(1))]));
     // It missed a rotation and the operator gave it the new key beside the old one.
-    let (mut own, notes) = OwnKeys::new(ring(&[2, 1]), Some(agreed(1, &[1], &[])));
+    let (mut own, notes) = OwnKeys::new(ring(&[2, 1]), Some(agreed(1, &[1], &[])), &FirstSeen::default());
     assert_eq!((own.ring(), notes), (&ring(&[1, 2]), vec![Configured::Added(print(2))]));
     assert!(!own.apply(agreed(1, &[1], &[])), "what it knew already takes nothing away");
     assert!(own.apply(agreed(3, &[2], &[1])));
@@ -150,7 +167,7 @@ fn what_was_agreed_counts_more_than_the_configuration() {
 
 #[test]
 fn a_file_with_nothing_but_new_keys_counts_until_something_else_is_agreed() {
-    let (mut own, notes) = OwnKeys::new(ring(&[7]), Some(agreed(5, &[2, 1], &[])));
+    let (mut own, notes) = OwnKeys::new(ring(&[7]), Some(agreed(5, &[2, 1], &[])), &FirstSeen::default());
     assert_eq!((own.ring(), notes), (&ring(&[7]), vec![Configured::Instead(print(7))]));
     assert!(!own.apply(agreed(5, &[2, 1], &[])), "the register as it was brings nothing back");
     assert_eq!(own.ring(), &ring(&[7]));
@@ -161,7 +178,7 @@ fn a_file_with_nothing_but_new_keys_counts_until_something_else_is_agreed() {
     assert_eq!((next.revision, next.ring.clone()), (6, ring(&[7, 8])));
     assert!(own.apply(next.clone()));
     assert_eq!(own.base(Some(next.clone())), next);
-    assert_eq!(OwnKeys::new(ring(&[3]), None).0.base(None), Agreed::first(ring(&[3])));
+    assert_eq!(OwnKeys::new(ring(&[3]), None, &FirstSeen::default()).0.base(None), Agreed::first(ring(&[3])));
 }
 
 // A cluster that changes its key again and again while datagrams are lost and members are away.
@@ -214,7 +231,7 @@ struct World {
 
 impl World {
     fn new(seed: u64) -> Self {
-        let own = || OwnKeys::new(ring(&[1]), None).0;
+        let own = || OwnKeys::new(ring(&[1]), None, &FirstSeen::default()).0;
         let agents = (0..AGENTS).map(|n| Agent::new(n, 0, own(), 0)).collect();
         let register = vec![agreed(0, &[1], &[])];
         let (unheard, rng) = (BTreeMap::new(), StdRng::seed_from_u64(seed));
@@ -275,7 +292,7 @@ impl World {
         if self.rng.random_bool(0.5) {
             let (seen, starts) = (self.agents[n].seen, self.agents[n].starts + 1);
             let stored = (seen > 0).then(|| self.register[seen].clone());
-            self.agents[n] = Agent::new(n, starts, OwnKeys::new(ring(&[1]), stored).0, seen);
+            self.agents[n] = Agent::new(n, starts, OwnKeys::new(ring(&[1]), stored, &FirstSeen::default()).0, seen);
         }
     }
 
@@ -355,7 +372,8 @@ fn who_missed_the_removal_is_a_stranger_until_it_has_a_key_of_the_ring() {
     let stuck = |world: &World, pair| world.unheard.get(&pair).copied().unwrap_or_default() > 50;
     assert!(stuck(&world, (0, 1)) && stuck(&world, (1, 0)));
     // The operator puts the current key in its file. Its stored keys are from before the rotation.
-    world.agents[0] = Agent::new(0, 9, OwnKeys::new(ring(&[2]), Some(agreed(0, &[1], &[]))).0, 0);
+    world.agents[0] =
+        Agent::new(0, 9, OwnKeys::new(ring(&[2]), Some(agreed(0, &[1], &[])), &FirstSeen::default()).0, 0);
     for _ in 0..20 {
         world.send(0, 1);
         world.send(1, 0);

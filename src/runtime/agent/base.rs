@@ -115,7 +115,7 @@ impl LocalResources {
         let stored = opened.durable.registers.get(crate::keyring::REGISTER);
         let told_ring = stored.map(|(stamp, _)| *stamp);
         let stored = stored.and_then(|(_, value)| value.as_ref().and_then(Value::inline));
-        let keys = TrafficKeys::new(configured, stored);
+        let keys = TrafficKeys::open(configured, stored, &settings.storage.data_dir);
         let at_rest = AtRest::new(settings.storage.at_rest.clone(), keys.clone(), stored);
         let socket = core::bind(bind);
         let socket = socket.map_err(|source| StartError::Bind { addr: bind, what: "gossip (UDP)", source })?;
