@@ -23,6 +23,8 @@ use crate::watch::{self, Watch};
 const HOSTS: usize = 5;
 /// A repaired cluster must have a leader within this time, also on a busy machine.
 const HEALED: Duration = Duration::from_mins(1);
+/// An agent must know a leader at the end of one of so many rounds in a row.
+const ROUNDS_APART_MAX: u32 = 8;
 /// Each run replaces the resource, so each run has something to lose.
 const MODULE: &str = r#"
 variable "services" {}
@@ -57,6 +59,7 @@ pub(crate) fn run(options: &Options) -> Vec<String> {
     let mut kinds: BTreeMap<&'static str, u64> = BTreeMap::new();
     let mut failures = Vec::new();
     let mut rounds = 0;
+    let mut rounds_apart = [0; HOSTS];
     while begun.elapsed() < options.length && failures.is_empty() {
         rounds += 1;
         let early = begun.elapsed() < options.length / 3;
@@ -91,6 +94,7 @@ pub(crate) fn run(options: &Options) -> Vec<String> {
         watch.faults(&[], HOSTS);
         let calm = Duration::from_millis(rng.random_range(500..2_500));
         std::thread::sleep(calm);
+        failures.extend(left_out(&site, &mut rounds_apart));
         let connected = if watch::majority_is_connected(&now, HOSTS) { hold + calm } else { calm };
         let mut record = judge.record();
         failures.extend(record.overlaps.iter().take(3).map(|text| format!("overlap: {text}")));
@@ -158,6 +162,15 @@ fn without_leader(site: &Site) -> Option<String> {
         std::thread::sleep(Duration::from_millis(20));
     }
     None
+}
+
+/// Counts for each agent the rounds in a row at whose end it knew no leader. Returns an error if one does not come back.
+fn left_out(site: &Site, rounds_apart: &mut [u32; HOSTS]) -> Option<String> {
+    for (host, rounds) in rounds_apart.iter_mut().enumerate() {
+        *rounds = if site.view(host).is_some_and(|view| view.leader.is_some()) { 0 } else { *rounds + 1 };
+    }
+    let host = rounds_apart.iter().position(|rounds| *rounds >= ROUNDS_APART_MAX)?;
+    Some(format!("{} has known no leader after {ROUNDS_APART_MAX} rounds in a row", site[host].id))
 }
 
 /// After the last fault: one leader, all alive, and every task runs to its end.
