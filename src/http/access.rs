@@ -126,7 +126,9 @@ pub(super) fn visible<'a>(tasks: &'a TasksSnapshot, grants: &Grants) -> Cow<'a, 
         executors: tasks.executors.clone(),
         plans: tasks.plans.iter().filter(|(task, _)| sees(task)).map(|(t, plan)| (t.clone(), plan.clone())).collect(),
         deleted: tasks.deleted.iter().filter(|task| sees(task)).cloned().collect(),
-        changed: tasks.changed.iter().filter(|(task, _)| sees(task)).map(|(t, by)| (t.clone(), by.clone())).collect(),
+        changed: Arc::new(
+            tasks.changed.iter().filter(|(task, _)| sees(task)).map(|(t, by)| (t.clone(), by.clone())).collect(),
+        ),
     })
 }
 

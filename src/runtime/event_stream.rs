@@ -4,6 +4,7 @@
 //! the known results of runs of the epoch before, and with members that are not alive. So clients can get these events
 //! twice, but miss none.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -153,7 +154,7 @@ struct Ring {
     was_cut: bool,
     entries: VecDeque<Entry>,
     members: BTreeMap<MemberId, (MemberState, bool)>,
-    tasks: BTreeMap<String, Arc<TaskReport>>,
+    tasks: Vec<Arc<TaskReport>>,
     plans: BTreeMap<String, Arc<PlanShown>>,
 }
 
@@ -267,7 +268,7 @@ impl Ring {
                 self.push(ClusterEvent::Started { task: task.name.clone(), run: run.clone() }, now);
             }
         }
-        self.tasks = by_name(tasks);
+        self.tasks.clone_from(&tasks.tasks);
         // Waiting plans are reported again, so that nobody misses a plan to decide about.
         self.see_plans(tasks, now);
     }
@@ -302,9 +303,12 @@ impl Ring {
     }
 
     fn see_tasks(&mut self, tasks: &TasksSnapshot, now: DateTime<Utc>) {
-        let before = std::mem::replace(&mut self.tasks, by_name(tasks));
-        for task in &tasks.tasks {
-            let old = before.get(&task.name);
+        let before = std::mem::replace(&mut self.tasks, tasks.tasks.clone());
+        // Tasks rarely change their places.
+        let by_name = LazyCell::new(|| before.iter().map(|task| (&task.name, task)).collect::<BTreeMap<_, _>>());
+        for (place, task) in tasks.tasks.iter().enumerate() {
+            let in_place = before.get(place).filter(|old| Arc::ptr_eq(old, task) || old.name == task.name);
+            let old = in_place.or_else(|| by_name.get(&task.name).copied());
             // The report of an unchanged task is the same object.
             if old.is_some_and(|old| Arc::ptr_eq(old, task)) {
                 continue;
@@ -374,10 +378,6 @@ fn drift_check_ended(
 
 fn members(cluster: &ClusterSnapshot) -> BTreeMap<MemberId, (MemberState, bool)> {
     cluster.view.members.iter().map(|member| (member.id.clone(), (member.state, member.voter))).collect()
-}
-
-fn by_name(tasks: &TasksSnapshot) -> BTreeMap<String, Arc<TaskReport>> {
-    tasks.tasks.iter().map(|task| (task.name.clone(), task.clone())).collect()
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@
 
 mod cancel;
 mod data;
+mod definitions;
 mod drift;
 mod flow;
 mod holds;
@@ -41,9 +42,8 @@ pub use self::flow::Conclusion;
 pub use self::placement::AdoptedRun;
 use super::assigner::Assigner;
 use super::consul_data::{Data, Query};
-use super::cron::Cron;
 use super::fingerprint::Fingerprint;
-use super::history::{History, SavedHistory};
+use super::history::SavedHistory;
 use super::members::{self, MemberInput};
 use super::output::{Level, Log, Outcome, Output, RunId, Trigger};
 use super::report::CutShort;
@@ -335,80 +335,9 @@ impl Tasks {
         self.settle(true, Moment { mono: now.mono, wall });
     }
 
-    /// Sets the tasks as the cluster has stored them, for an agent that is about to lead. Their `enabled` flags replace
-    /// those of this agent, because another leader may have changed them.
-    pub fn begin_with(&mut self, specs: Vec<TaskSpec>) {
-        for spec in &specs {
-            if let Some(slot) = self.slots.iter_mut().find(|slot| slot.name() == spec.name) {
-                slot.definition.enabled = spec.enabled;
-            }
-        }
-        self.replace(specs);
-    }
-
-    /// Takes over a new configuration. A task with a known name keeps its events and its run. Its new settings apply
-    /// from its next start, but `enabled` only if it has changed in the configuration. A new task waits for its first
-    /// trigger. A removed task starts nothing more and disappears when its process has ended.
-    pub fn replace(&mut self, specs: Vec<TaskSpec>) {
-        let mut old: Vec<Option<Slot>> = std::mem::take(&mut self.slots).into_iter().map(Some).collect();
-        let named = |(place, slot): (usize, &Option<Slot>)| Some((slot.as_ref()?.name().to_owned(), place));
-        let places: BTreeMap<String, usize> = old.iter().enumerate().rev().filter_map(named).collect();
-        let mut names = BTreeSet::new();
-        for spec in specs {
-            if !names.insert(spec.name.clone()) {
-                self.log(Level::Error, &spec.name, None, "is configured twice, the second is ignored".to_owned());
-                continue;
-            }
-            let cron = self.cron_of(&spec);
-            let before = places.get(&spec.name).and_then(|place| old.get_mut(*place)?.take());
-            let slot = match before {
-                None => Slot::new(spec, cron),
-                Some(mut slot) => {
-                    if slot.definition.removed {
-                        // This is another task with the same name. It inherits only the process that has not ended.
-                        slot.history = History::default();
-                    }
-                    if slot.definition.removed || slot.definition.spec.enabled != spec.enabled {
-                        slot.definition.enabled = spec.enabled;
-                    }
-                    if let Some(last) = self.last.filter(|_| !slot.definition.enabled) {
-                        slot.drop_pending(last);
-                    }
-                    slot.set_spec(spec);
-                    slot.timetable.set(cron);
-                    slot.definition.removed = false;
-                    slot
-                }
-            };
-            self.slots.push(slot);
-        }
-        let mut old: Vec<Slot> = old.into_iter().flatten().collect();
-        for slot in &mut old {
-            slot.requests.refuse("the task is gone");
-            report_served(slot, &mut self.outputs);
-        }
-        for mut slot in old.into_iter().filter(Slot::is_started) {
-            slot.forget();
-            slot.definition.removed = true;
-            self.slots.push(slot);
-        }
-        self.retain_data();
-        if let Some(assigner) = &mut self.assigner {
-            assigner.forget(|task| self.slots.iter().any(|slot| slot.name() == task));
-        }
-        if let Some(last) = self.last {
-            self.settle(true, last);
-        }
-    }
-
     /// The next output.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
-    }
-
-    /// Removed tasks whose process has not ended yet.
-    pub fn ending(&self) -> impl Iterator<Item = &Arc<TaskSpec>> {
-        self.slots.iter().filter(|slot| slot.definition.removed).map(|slot| &slot.definition.spec)
     }
 
     /// The number of current processes.
@@ -419,17 +348,6 @@ impl Tasks {
     fn index(&self, task: &str) -> Result<usize, TaskError> {
         let found = self.slots.iter().position(|slot| slot.name() == task && !slot.definition.removed);
         found.ok_or_else(|| TaskError::Unknown(task.to_owned()))
-    }
-
-    fn cron_of(&mut self, spec: &TaskSpec) -> Option<Cron> {
-        let Condition::Schedule { cron } = &spec.condition else { return None };
-        match Cron::parse(cron) {
-            Ok(cron) => Some(cron),
-            Err(error) => {
-                self.log(Level::Error, &spec.name, None, format!("has an invalid schedule: {error}"));
-                None
-            }
-        }
     }
 
     fn changed(&mut self) {

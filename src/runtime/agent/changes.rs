@@ -298,9 +298,9 @@ impl Loop {
         let change = |agent: &mut Self| -> Result<(Epoch, Write), ChangeError> {
             let epoch = agent.leadership.may_change()?;
             let at = clock::wall().timestamp();
-            let write = agent.sources.roster.create(spec, at)?.noting("created", &by.kept(), at);
+            let write = agent.sources.roster.create(spec.clone(), at)?.noting("created", &by.kept(), at);
             agent.sources.roster.apply(write.clone());
-            agent.tasks.replace(agent.sources.roster.tasks());
+            agent.tasks.add(spec);
             agent.hold_new(std::slice::from_ref(&write.task));
             agent.watch();
             Ok((epoch, write))
@@ -324,7 +324,7 @@ impl Loop {
             let write = agent.sources.roster.delete(task)?.noting("deleted", &by.kept(), clock::wall().timestamp());
             agent.sources.roster.apply(write.clone());
             agent.runs.current.outdate_trial(task);
-            agent.tasks.replace(agent.sources.roster.tasks());
+            agent.tasks.remove(task);
             agent.watch();
             Ok((epoch, Some(write)))
         };

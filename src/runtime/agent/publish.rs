@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use super::base::Base;
 use super::consul::ConsulWatches;
 use super::{Loop, drain, roster};
-use crate::roster::{Differs, Roster};
+use crate::roster::{Changed, Differs, Roster};
 use crate::runtime::health::Health;
 use crate::runtime::metrics::Metrics;
 use crate::runtime::settings::Settings;
@@ -31,8 +31,25 @@ pub(super) struct Published {
     pub(super) disk_full: Option<String>,
     /// The last published progress of runs.
     moves: u64,
-    /// The last published specs of the tasks, with the version of the roster.
-    specs: (Option<u64>, Vec<Arc<TaskSpec>>),
+    definitions: Definitions,
+}
+
+/// What changes only with the roster. Runs publish much more often.
+#[derive(Default)]
+struct Definitions {
+    /// The version of the roster.
+    version: Option<u64>,
+    specs: Vec<Arc<TaskSpec>>,
+    changed: Arc<BTreeMap<String, Changed>>,
+}
+
+impl Definitions {
+    fn update(&mut self, roster: &Roster, tasks: &Tasks) {
+        let version = Some(roster.version());
+        if self.version != version {
+            *self = Self { version, specs: tasks.specs().collect(), changed: roster::changed(roster) };
+        }
+    }
 }
 
 impl Published {
@@ -50,17 +67,8 @@ impl Published {
             differences: BTreeMap::new(),
             disk_full: None,
             moves: 0,
-            specs: (None, Vec::new()),
+            definitions: Definitions::default(),
         }
-    }
-
-    /// The specs of the tasks, including deleted tasks whose last run has not ended.
-    fn specs(&mut self, roster: &Roster, tasks: &Tasks) -> Vec<Arc<TaskSpec>> {
-        let version = Some(roster.version());
-        if self.specs.0 != version {
-            self.specs = (version, roster.tasks().into_iter().map(Arc::new).collect());
-        }
-        self.specs.1.iter().chain(tasks.ending()).cloned().collect()
     }
 }
 
@@ -74,14 +82,15 @@ impl Loop {
         // A single agent also shows its tasks before it leads, as CTS does, and while its lease is suspended. There is
         // no other agent that could show them.
         let snapshot = if leading || !self.settings.clustered {
+            self.published.definitions.update(&self.sources.roster, &self.tasks);
             TasksSnapshot {
                 leading,
                 tasks: self.task_reports(),
-                specs: self.published.specs(&self.sources.roster, &self.tasks),
+                specs: self.published.definitions.specs.iter().chain(self.tasks.ending()).cloned().collect(),
                 differences: self.published.differences.clone(),
                 consul: self.sources.consul.as_ref().and_then(ConsulWatches::report),
                 trials: self.runs.current.trials().collect(),
-                changed: roster::changed(&self.sources.roster),
+                changed: self.published.definitions.changed.clone(),
                 deleted: self.sources.roster.deleted(),
                 plans: self.runs.runner.plans.all(),
                 executors: drain::shown(self.tasks.assigner()),

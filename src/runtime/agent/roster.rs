@@ -5,6 +5,7 @@
 //! that, the next leader reads the stored data.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_proto::message::Entry;
@@ -385,7 +386,7 @@ fn log_reload(difference: &Difference) {
 }
 
 /// The last change of each task at run time.
-pub(super) fn changed(roster: &Roster) -> BTreeMap<String, Changed> {
+pub(super) fn changed(roster: &Roster) -> Arc<BTreeMap<String, Changed>> {
     let records = roster.records().iter();
-    records.filter_map(|(task, record)| Some((task.clone(), record.changed.clone()?))).collect()
+    Arc::new(records.filter_map(|(task, record)| Some((task.clone(), record.changed.clone()?))).collect())
 }

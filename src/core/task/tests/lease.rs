@@ -274,6 +274,25 @@ fn a_task_configured_off_by_a_new_configuration_stops_trying() {
 }
 
 #[test]
+fn single_tasks_are_added_and_removed_while_others_run() {
+    let mut world = World::calm(vec![command("a"), command("b")]);
+    let specs = |world: &World| world.tasks.specs().map(|it| format!("{} {}", it.name, it.enabled)).collect::<Vec<_>>();
+    world.request("a").unwrap();
+    let running = world.started();
+    world.enable("b", false).unwrap();
+    world.tasks.remove("a");
+    world.tasks.add(command("c"));
+    assert_eq!(specs(&world), ["b false", "c true"]);
+    assert_eq!(world.tasks.uncached_reports().last().unwrap().name, "a", "it is there until its run has ended");
+    world.tasks.add(command("a"));
+    world.request("a").unwrap();
+    assert_eq!(world.take_starts(), [""; 0], "the new task waits for the run of the old one");
+    world.finish(&running, Outcome::Success);
+    assert_eq!(world.take_starts(), ["a request 0"]);
+    assert_eq!(specs(&world), ["b false", "c true", "a true"]);
+}
+
+#[test]
 fn an_interrupted_run_that_had_begun_is_an_event_and_runs_again() {
     let mut world = World::new(vec![command("a")]);
     world.lead(1);
