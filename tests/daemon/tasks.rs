@@ -23,6 +23,20 @@ const NEVER: &str = "0 0 1 1 *";
 const EVERY_SECOND: &str = "* * * * * * *";
 
 #[test]
+fn the_api_refuses_a_second_task_for_a_provider_that_commits() {
+    let place = place();
+    let agent = place.start(
+        "terraform_provider \"fw\" { auto_commit = true }\n\
+         task {\n name = \"first\"\n enabled = false\n module = \"./module\"\n providers = [\"fw\"]\n condition \"members\" {}\n}\n",
+    );
+    agent.ready();
+    let condition = json!({"schedule": {"cron": NEVER}});
+    let task = json!({"task": {"name": "second", "module": "./module", "providers": ["fw"], "condition": condition}});
+    let (status, answer) = agent.post("/v1/tasks", &task.to_string());
+    assert!(status == 400 && answer.to_string().contains("task 'first' does"), "{status} {answer}");
+}
+
+#[test]
 fn status_endpoints_tell_of_good_bad_and_disabled_tasks() {
     let place = place();
     let task = |name: &str, module: &str, more: &str| {

@@ -174,6 +174,7 @@ impl Loop {
                 return Err(ChangeError::Exists(spec.name.clone()));
             }
             self.sources.roster.create(spec.clone(), clock::wall().timestamp())?;
+            self.check_auto_commit(&spec)?;
             Ok(epoch)
         });
         let epoch = match checked {
@@ -188,6 +189,25 @@ impl Loop {
         } else {
             self.add(spec, &by, reply, None);
         }
+    }
+
+    /// Refuses a second task for a provider with `auto_commit`, as the configuration does: a commit would include half of
+    /// the changes of the other task.
+    fn check_auto_commit(&self, spec: &TaskSpec) -> Result<(), ChangeError> {
+        let Work::Terraform(work) = &spec.work else { return Ok(()) };
+        let settings = &self.runs.runner.terraform.settings;
+        for id in work.providers.iter().filter(|id| settings.provider(id).is_some_and(|it| it.flag("auto_commit"))) {
+            let uses =
+                |task: &Arc<TaskSpec>| matches!(&task.work, Work::Terraform(work) if work.providers.contains(id));
+            if let Some(other) = self.tasks.specs().chain(self.tasks.ending().cloned()).find(uses) {
+                return Err(ChangeError::Invalid(format!(
+                    "provider {id:?} has `auto_commit`, so only one task may use it, and task '{}' does: give each task \
+                     a provider of its own, with an `alias`",
+                    other.name
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Starts a trial run of a task that does not exist yet, or whose other runs wait meanwhile.
@@ -299,6 +319,7 @@ impl Loop {
             let epoch = agent.leadership.may_change()?;
             let at = clock::wall().timestamp();
             let write = agent.sources.roster.create(spec.clone(), at)?.noting("created", &by.kept(), at);
+            agent.check_auto_commit(&spec)?;
             agent.sources.roster.apply(write.clone());
             agent.tasks.add(spec);
             agent.hold_new(std::slice::from_ref(&write.task));
