@@ -53,6 +53,7 @@ fn once_runs_every_task_once_in_order_scheduled_ones_too_and_leaves_nothing() {
     assert_eq!(code, 0, "{log}");
     assert_eq!(ran(dir.path()), ["z", "yearly", "a"]);
     assert!(log.contains("all tasks completed once") && log.contains("graceful shutdown"), "{log}");
+    assert!(!log.contains("no leader is known"), "{log}");
     assert!(!dir.path().join("quorate-data").exists(), "a daemon's directory is not touched");
 }
 

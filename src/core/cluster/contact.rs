@@ -22,7 +22,7 @@ impl Contact {
         Self { patient_until: now + CONTACT_TIMEOUT, is_made: false, has_refused: false, told: None }
     }
 
-    /// Another agent was understood.
+    /// Another agent was understood, or none is needed.
     pub(super) fn make(&mut self) {
         self.is_made = true;
     }

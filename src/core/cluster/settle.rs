@@ -37,10 +37,10 @@ impl Cluster {
         if self.settings.mode == settings::LeadershipMode::Quorum {
             self.membership.handle_voters(&self.leadership.voters());
         }
-        if self.membership.members().nth(1).is_some() {
+        let is_single = self.settings.expect == 1 && self.settings.seeds.is_empty();
+        if is_single || self.membership.members().nth(1).is_some() {
             self.contact.make();
         }
-        // A single agent needs no other one, and so has no reason to be without a leader.
         let reason = self.leadership.reason(now);
         if !reason.is_empty()
             && let Some(advice) = self.contact.news(now.mono)

@@ -150,6 +150,9 @@ impl Loop {
             {
                 self.postpone_hand_back(successor, until).await;
             }
+            // A single agent that stops has no successor, so this is no reason for a warning.
+            Notice::Event(Event::LeaderChanged { leader: None, .. })
+                if self.shutdown.is_stopping() && !self.settings.clustered => {}
             Notice::Event(event) => {
                 event_log::log(&event);
                 match event {
