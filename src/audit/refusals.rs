@@ -14,6 +14,8 @@ const LINES_PER_ADDRESS: u32 = 60;
 const WINDOW: Duration = Duration::from_mins(1);
 /// Addresses kept; the rest share the lines of one.
 const ADDRESSES_MAX: usize = 1_024;
+/// A full table is searched for old entries at most this often, so that each request of a flood stays cheap.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy)]
 struct Entry {
@@ -24,7 +26,10 @@ struct Entry {
 
 /// See the module. `None` stands for what has no address.
 #[derive(Debug, Default)]
-pub(super) struct Refusals(BTreeMap<Option<IpAddr>, Entry>);
+pub(super) struct Refusals {
+    entries: BTreeMap<Option<IpAddr>, Entry>,
+    next_sweep: Duration,
+}
 
 /// How a refusal is recorded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,13 +44,16 @@ impl Refusals {
     pub(super) fn note(&mut self, client: Option<IpAddr>, now: Duration) -> LogDecision {
         let mut client = client.map(network);
         let is_over = |entry: &Entry| now.saturating_sub(entry.since) >= WINDOW;
-        if !self.0.contains_key(&client) && self.0.len() >= ADDRESSES_MAX {
-            self.0.retain(|_, entry| !is_over(entry) || entry.unwritten > 0);
-            if self.0.len() >= ADDRESSES_MAX {
+        if !self.entries.contains_key(&client) && self.entries.len() >= ADDRESSES_MAX {
+            if now >= self.next_sweep {
+                self.next_sweep = now + SWEEP_INTERVAL;
+                self.entries.retain(|_, entry| !is_over(entry) || entry.unwritten > 0);
+            }
+            if self.entries.len() >= ADDRESSES_MAX {
                 client = None;
             }
         }
-        let entry = self.0.entry(client).or_insert(Entry { since: now, lines: 0, unwritten: 0 });
+        let entry = self.entries.entry(client).or_insert(Entry { since: now, lines: 0, unwritten: 0 });
         if is_over(entry) {
             (entry.since, entry.lines) = (now, 0);
         }
@@ -90,6 +98,11 @@ mod tests {
             matches!(refusals.note(client, at(1)), LogDecision::Line(_))
         });
         assert_eq!(lines.count(), ADDRESSES_MAX + LINES_PER_ADDRESS as usize);
-        assert!(refusals.0.len() <= ADDRESSES_MAX + 1);
+        assert!(refusals.entries.len() <= ADDRESSES_MAX + 1);
+        assert_eq!(
+            refusals.note(Some(IpAddr::from([10, 0, 0, 1])), at(61)),
+            LogDecision::Line(0),
+            "there is room again"
+        );
     }
 }
