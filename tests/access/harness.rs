@@ -15,14 +15,14 @@ use super::ports::free_port;
 pub(crate) mod client;
 
 /// Longer than anything here takes on a busy machine.
-const PATIENCE: Duration = Duration::from_mins(2);
+const TIMEOUT: Duration = Duration::from_mins(2);
 
 #[track_caller]
 pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let begun = Instant::now();
     while !holds() {
-        assert!(begun.elapsed() < PATIENCE, "waited {PATIENCE:?} in vain: {what}");
-        std::thread::sleep(Duration::from_millis(20));
+        assert!(begun.elapsed() < TIMEOUT, "waited {TIMEOUT:?} in vain: {what}");
+        crate::polling::pause(begun);
     }
 }
 
@@ -203,7 +203,7 @@ pub(crate) fn send(
     let bearer = token.map(|token| format!("Bearer {token}"));
     let headers: Vec<_> = bearer.iter().map(|bearer| ("authorization", bearer.as_str())).collect();
     let url = format!("http://{addr}{path}");
-    let (status, _, text) = client::send(method, &url, &headers, body.map(str::to_owned), PATIENCE)?;
+    let (status, _, text) = client::send(method, &url, &headers, body.map(str::to_owned), TIMEOUT)?;
     Some((status, serde_json::from_str(&text).unwrap_or(Value::String(text))))
 }
 

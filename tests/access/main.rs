@@ -11,6 +11,8 @@ mod cluster;
 mod events;
 mod harness;
 mod logs;
+#[path = "../polling/mod.rs"]
+mod polling;
 #[path = "../ports/mod.rs"]
 mod ports;
 mod single;

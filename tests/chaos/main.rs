@@ -18,6 +18,8 @@ mod harness;
 mod judge;
 mod keys;
 mod options;
+#[path = "../polling/mod.rs"]
+mod polling;
 mod report;
 mod watch;
 mod worker;

@@ -28,6 +28,8 @@ mod module;
 mod notify;
 mod partition;
 mod places;
+#[path = "../polling/mod.rs"]
+mod polling;
 mod replication;
 mod requests;
 mod state;

@@ -22,6 +22,8 @@ mod catalog;
 mod failover;
 mod kv;
 mod moving;
+#[path = "../polling/mod.rs"]
+mod polling;
 mod process;
 mod registration;
 mod schedule;

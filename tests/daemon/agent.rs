@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use super::client;
 
 /// Longer than anything here takes on a busy machine.
-const PATIENCE: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A directory to start agents in.
 #[derive(Debug)]
@@ -87,8 +87,8 @@ pub(crate) fn eventually<T>(mut probe: impl FnMut() -> Option<T>) -> T {
         if let Some(found) = probe() {
             return found;
         }
-        assert!(started.elapsed() < PATIENCE, "waited for {PATIENCE:?}");
-        std::thread::sleep(Duration::from_millis(50));
+        assert!(started.elapsed() < TIMEOUT, "waited for {TIMEOUT:?}");
+        crate::polling::pause(started);
     }
 }
 
@@ -114,7 +114,7 @@ impl Agent {
                 return line.to_owned();
             }
             let ended = self.child.try_wait().unwrap();
-            assert!(ended.is_none() && started.elapsed() < PATIENCE, "{ended:?} without {words:?}:\n{log}");
+            assert!(ended.is_none() && started.elapsed() < TIMEOUT, "{ended:?} without {words:?}:\n{log}");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
@@ -134,7 +134,7 @@ impl Agent {
 
     pub(crate) fn call(&self, method: &str, path: &str, body: Option<&str>) -> (u16, String) {
         let url = format!("http://{}{path}", self.addr);
-        let answer = client::send(method, &url, &[], body.map(str::to_owned), PATIENCE);
+        let answer = client::send(method, &url, &[], body.map(str::to_owned), TIMEOUT);
         let (status, _, body) = answer.unwrap_or_else(|| panic!("no answer to {method} {url}"));
         (status, body)
     }

@@ -13,6 +13,8 @@ mod commands;
 mod commands_tls;
 mod input;
 mod large;
+#[path = "../polling/mod.rs"]
+mod polling;
 #[path = "../ports/mod.rs"]
 mod ports;
 mod process;

@@ -14,14 +14,14 @@ use super::ports::free_port;
 mod client;
 
 /// Longer than anything here takes on a busy machine.
-const PATIENCE: Duration = Duration::from_mins(2);
+const TIMEOUT: Duration = Duration::from_mins(2);
 
 #[track_caller]
 pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let begun = Instant::now();
     while !holds() {
-        assert!(begun.elapsed() < PATIENCE, "waited {PATIENCE:?} in vain: {what}");
-        std::thread::sleep(Duration::from_millis(20));
+        assert!(begun.elapsed() < TIMEOUT, "waited {TIMEOUT:?} in vain: {what}");
+        crate::polling::pause(begun);
     }
 }
 
@@ -75,7 +75,7 @@ impl Agent {
 
     pub(crate) fn metrics(&self) -> String {
         let (status, _, body) =
-            client::send("GET", &format!("http://{}/metrics", self.addr), &[], None, PATIENCE).unwrap();
+            client::send("GET", &format!("http://{}/metrics", self.addr), &[], None, TIMEOUT).unwrap();
         assert_eq!(status, 200, "{body}");
         body
     }

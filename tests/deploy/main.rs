@@ -5,6 +5,8 @@
 mod agent;
 mod files;
 mod operations;
+#[path = "../polling/mod.rs"]
+mod polling;
 #[path = "../ports/mod.rs"]
 mod ports;
 mod promtool;

@@ -14,5 +14,7 @@ mod flood;
 mod harness;
 mod missed;
 mod plain;
+#[path = "../polling/mod.rs"]
+mod polling;
 mod rotation;
 mod support;

@@ -15,6 +15,8 @@ mod environment;
 #[expect(dead_code, unused_imports, reason = "shared with other tests")]
 #[path = "../cluster/harness/mod.rs"]
 mod harness;
+#[path = "../polling/mod.rs"]
+mod polling;
 mod search;
 mod users;
 mod values;

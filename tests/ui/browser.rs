@@ -14,7 +14,7 @@ use crate::harness::{client, eventually};
 use crate::ports::free_port;
 
 /// Longer than a browser takes to start on a busy machine.
-const PATIENCE: Duration = Duration::from_mins(2);
+const TIMEOUT: Duration = Duration::from_mins(2);
 /// The Enter key.
 pub(crate) const ENTER: &str = "\u{e007}";
 pub(crate) const TAB: &str = "\u{e004}";
@@ -74,7 +74,7 @@ impl Browser {
     /// The value of an answer. Returns `None` if there is no answer.
     fn try_send(&self, method: &str, path: &str, body: Option<Value>) -> Option<Value> {
         let body = body.map(|body| body.to_string());
-        let (_, _, text) = client::send(method, &format!("{}{path}", self.base), &[], body, PATIENCE)?;
+        let (_, _, text) = client::send(method, &format!("{}{path}", self.base), &[], body, TIMEOUT)?;
         let answer: Value = serde_json::from_str(&text).ok()?;
         Some(answer["value"].clone())
     }

@@ -12,6 +12,8 @@ mod delegation;
 mod harness;
 mod live;
 mod pages;
+#[path = "../polling/mod.rs"]
+mod polling;
 #[path = "../ports/mod.rs"]
 mod ports;
 mod prefix;

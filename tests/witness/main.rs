@@ -13,6 +13,8 @@ mod cluster;
 mod consul;
 mod losses;
 mod partition;
+#[path = "../polling/mod.rs"]
+mod polling;
 
 use std::time::Duration;
 

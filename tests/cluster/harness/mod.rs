@@ -1,6 +1,6 @@
 //! A cluster of real agents for tests and benchmarks: [`Site`] is the cluster, [`Agent`] one of its processes.
 //!
-//! A benchmark includes it with `#[path = "../tests/cluster/harness/mod.rs"] mod harness;`.
+//! Other test programs include it by its path, together with `tests/polling`.
 
 pub(crate) mod agent;
 #[path = "../../client/mod.rs"]

@@ -4,8 +4,6 @@ use std::time::{Duration, Instant};
 
 /// Long, because the machine may be busy. No test waits this long when it passes.
 pub(crate) const LIMIT: Duration = Duration::from_secs(30);
-/// Pause between two looks.
-const LOOK: Duration = Duration::from_millis(15);
 
 /// Waits until a condition holds; panics after [`LIMIT`].
 pub(crate) fn eventually(what: &str, condition: impl FnMut() -> bool) -> Duration {
@@ -17,7 +15,7 @@ pub(crate) fn within(limit: Duration, what: &str, mut condition: impl FnMut() ->
     let begun = Instant::now();
     while !condition() {
         assert!(begun.elapsed() < limit, "not within {limit:?}: {what}");
-        std::thread::sleep(LOOK);
+        crate::polling::pause(begun);
     }
     begun.elapsed()
 }

@@ -13,8 +13,6 @@ pub(crate) use consul::Consul;
 
 /// Longer than anything here takes on a busy machine; no test that passes waits this long.
 pub(crate) const LIMIT: Duration = Duration::from_secs(90);
-/// Between two looks.
-const LOOK: Duration = Duration::from_millis(20);
 
 /// Waits until there is something.
 #[track_caller]
@@ -25,7 +23,7 @@ pub(crate) fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> 
             return found;
         }
         assert!(begun.elapsed() < LIMIT, "not within {LIMIT:?}: {what}");
-        std::thread::sleep(LOOK);
+        crate::polling::pause(begun);
     }
 }
 

@@ -31,7 +31,7 @@ use crate::leadership::stats::Stats;
 use crate::net::{Arrival, Link, Net};
 
 /// How often liveness is looked at.
-const LOOK: Real = 100 * MS;
+const CHECK_INTERVAL: Real = 100 * MS;
 
 /// Something that will happen, besides datagrams and wake-ups.
 #[derive(Debug, Clone)]
@@ -385,7 +385,7 @@ impl World {
 
     /// Checks whether an agent leads that could, and how long there was none.
     fn look(&mut self) {
-        self.after(LOOK, Happening::Look);
+        self.after(CHECK_INTERVAL, Happening::Look);
         let real = self.real();
         let bits =
             |set: &dyn Fn(usize) -> bool| (0..self.hosts.len()).filter(|i| set(*i)).fold(0_u8, |all, i| all | (1 << i));

@@ -6,7 +6,7 @@ use super::{Broken, Checker};
 use crate::leadership::facts::Fact;
 
 /// Up to this many in a row are not yet a storm.
-const PATIENCE: u32 = 8;
+const IN_A_ROW_MAX: u32 = 8;
 
 /// How often in a row, per process.
 #[derive(Default)]
@@ -22,7 +22,7 @@ impl Checker for Timers {
             Fact::Spins { life, reason } => {
                 let spins = self.0.entry(*life).or_default();
                 *spins += 1;
-                if *spins > PATIENCE {
+                if *spins > IN_A_ROW_MAX {
                     return Err(("timers", format!("process {life} wants to be woken without end to {reason:?}")));
                 }
                 Ok(())
@@ -40,12 +40,12 @@ mod tests {
     #[test]
     fn a_storm_is_found() {
         let spin = Fact::Spins { life: 1, reason: "a reason" };
-        let mut history = vec![spin.clone(); PATIENCE as usize];
+        let mut history = vec![spin.clone(); IN_A_ROW_MAX as usize];
         assert_eq!(finds(&mut Timers::default(), &history), None);
         history.push(Fact::Sleeps { life: 1 });
         history.push(spin.clone());
         assert_eq!(finds(&mut Timers::default(), &history), None);
-        let storm = vec![spin; PATIENCE as usize + 1];
+        let storm = vec![spin; IN_A_ROW_MAX as usize + 1];
         assert_eq!(finds(&mut Timers::default(), &storm), Some("timers"));
     }
 }
