@@ -138,6 +138,24 @@ fn code_below(dir: &Path) -> String {
     code
 }
 
+/// `scripts/test` compiles the dependencies only once, for the tests. So a release must not lack a feature that they have.
+#[test]
+fn tests_add_no_feature_to_a_dependency_of_the_agent() {
+    let features = |edges: &str| -> BTreeSet<String> {
+        let output = Command::new(env!("CARGO"))
+            .args(["tree", "--locked", "--offline", "--workspace", "--depth", "1", "--prefix", "none", "--no-dedupe"])
+            .args(["--edges", edges, "--format", "{p} {f}"])
+            .current_dir(env!("CARGO_MANIFEST_DIR"))
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let lines = std::str::from_utf8(&output.stdout).unwrap().lines();
+        lines.filter(|line| !line.starts_with("quorate")).map(str::to_owned).collect()
+    };
+    let differing = &features("normal") - &features("normal,dev");
+    assert!(differing.is_empty(), "the tests build these with more features; name those in Cargo.toml: {differing:?}");
+}
+
 /// So every build proves that `rust-version` is enough.
 #[test]
 fn the_pinned_toolchain_is_the_oldest_supported_one() {
