@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use crate::failover_arguments::Arguments;
-use crate::rounds::{Strike, once};
+use crate::rounds::{Fault, once};
 use crate::support::report::{Report, Summary, round};
 use crate::support::site::Site;
 use crate::support::wait::sleep;
@@ -44,7 +44,7 @@ pub(crate) fn run(arguments: &Arguments, report: &mut Report) {
     println!("  {:<8} {:>8} {:>8}   {:>16} {:>20}", "", "", "", "nobody noticed", "no other took over");
     for (profile, floor) in PROFILES {
         let mut site = Site::found(NODES, profile);
-        let times: Vec<Duration> = (0..rounds).map(|_| once(&mut site, Strike::Host)).collect();
+        let times: Vec<Duration> = (0..rounds).map(|_| once(&mut site, Fault::Host)).collect();
         let Summary { median, worst, .. } = Summary::of(&times);
         let mut tried = Vec::new();
         let (mut unnoticed, mut tolerated) = (Duration::ZERO, Duration::ZERO);

@@ -42,10 +42,10 @@ pub(crate) fn run(arguments: &Arguments, report: &mut Report) {
 fn watch(arguments: &Arguments, report: &mut Report, sites: &[(String, &Site)]) {
     const COUNTERS: [&str; 3] = ["suspicions_total", "refutations_total", "identity_renewals_total"];
     let count = |site: &Site| COUNTERS.map(|name| site.counter(name));
-    let before: Vec<_> = sites.iter().map(|(_, site)| (site.marks().len(), count(site))).collect();
+    let before: Vec<_> = sites.iter().map(|(_, site)| (site.run_starts().len(), count(site))).collect();
     sleep(Duration::from_secs_f64(arguments.minutes * 60.0));
-    for ((name, site), (marks, counters)) in sites.iter().zip(before) {
-        let leaders = site.marks().len() - marks;
+    for ((name, site), (run_starts, counters)) in sites.iter().zip(before) {
+        let leaders = site.run_starts().len() - run_starts;
         let mut after = count(site);
         after.iter_mut().zip(counters).for_each(|(after, before)| *after -= before);
         let [suspicions, refutations, renewals] = after;

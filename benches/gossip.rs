@@ -13,13 +13,13 @@ use clap::Args;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::program::{Program, SEEDS, Word, api, gossip, name, number, seeds};
+use crate::program::{LogEvent, Program, SEEDS, api, gossip, name, number, seeds};
 use crate::serf::Serf;
 use crate::support::agent::{Agent, Shape, new_key};
-use crate::support::marks::now;
 use crate::support::net::Island;
 use crate::support::process;
 use crate::support::report::{Report, Summary, load, round, with};
+use crate::support::run_starts::now;
 use crate::support::wait::{random, sleep, until};
 
 /// Cold start, detection and traffic of many agents on the loopback, side by side with Serf
@@ -162,7 +162,7 @@ fn one(program: &mut dyn Program, nodes: usize, island: Option<&Island>, idle: O
     }
     let mut seen = BTreeSet::new();
     let mut last = begun;
-    let listen = |wanted: Word, seen: &mut BTreeSet<(usize, usize)>, last: &mut Duration, program: &dyn Program| {
+    let listen = |wanted: LogEvent, seen: &mut BTreeSet<(usize, usize)>, last: &mut Duration, program: &dyn Program| {
         for (number, at, line) in drain(&heard) {
             let said = program.parse(&line).filter(|(word, of)| *word == wanted && *of != number);
             if let Some((_, of)) = said
@@ -173,7 +173,7 @@ fn one(program: &mut dyn Program, nodes: usize, island: Option<&Island>, idle: O
         }
     };
     until("every agent lists every other", Duration::from_millis(20), || {
-        listen(Word::Alive, &mut seen, &mut last, program);
+        listen(LogEvent::Alive, &mut seen, &mut last, program);
         seen.len() == nodes * (nodes - 1)
     });
     figures.full_view.push(last - begun);
@@ -182,7 +182,7 @@ fn one(program: &mut dyn Program, nodes: usize, island: Option<&Island>, idle: O
         watch(program, nodes, island, seconds, figures);
     }
     sleep(random(Duration::from_secs(1)));
-    listen(Word::Down, &mut BTreeSet::new(), &mut last, program);
+    listen(LogEvent::Down, &mut BTreeSet::new(), &mut last, program);
     // With N = 3 this is a founder, otherwise another agent.
     let victim = nodes - 1;
     let pids = program.pids(victim);
@@ -190,7 +190,7 @@ fn one(program: &mut dyn Program, nodes: usize, island: Option<&Island>, idle: O
     pids.into_iter().rev().for_each(|pid| process::signal(pid, Signal::KILL));
     let mut seen = BTreeSet::new();
     until("all see the death", Duration::from_millis(20), || {
-        listen(Word::Down, &mut seen, &mut last, program);
+        listen(LogEvent::Down, &mut seen, &mut last, program);
         seen.iter().filter(|(_, of)| *of == victim).count() == nodes - 1
     });
     figures.all_down.push(last - struck);
@@ -259,8 +259,8 @@ impl Program for Quorate {
         self.agents[number].pids()
     }
 
-    fn parse(&self, line: &str) -> Option<(Word, usize)> {
-        let word = [("member is alive", Word::Alive), ("member is down", Word::Down)];
+    fn parse(&self, line: &str) -> Option<(LogEvent, usize)> {
+        let word = [("member is alive", LogEvent::Alive), ("member is down", LogEvent::Down)];
         let (_, word) = word.into_iter().find(|(text, _)| line.contains(text))?;
         let (_, rest) = line.split_once("member=")?;
         Some((word, number(rest.split_whitespace().next()?)?))

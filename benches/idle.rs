@@ -6,9 +6,9 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::failover_arguments::Arguments;
-use crate::support::marks::now;
 use crate::support::process;
 use crate::support::report::{Report, round};
+use crate::support::run_starts::now;
 use crate::support::site::Site;
 use crate::support::wait::sleep;
 

@@ -14,8 +14,8 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use crate::support::agent::{self, Agent, Shape};
-use crate::support::marks::{self, now};
 use crate::support::report::{Report, Summary, load, round, with};
+use crate::support::run_starts::{self, now};
 use crate::support::wait::{random, sleep, until};
 
 /// The project's aim for the time after the end of a process.
@@ -34,8 +34,8 @@ pub(crate) struct Arguments {
     #[arg(long, value_delimiter = ',', default_values_t = [3, 5, 7])]
     nodes: Vec<usize>,
     /// How the leader is struck
-    #[arg(long, value_delimiter = ',', default_values_t = [Strike::Kill], value_enum)]
-    strikes: Vec<Strike>,
+    #[arg(long, value_delimiter = ',', default_values_t = [Fault::Kill], value_enum)]
+    strikes: Vec<Fault>,
     /// Whether a run is in flight at the strike
     #[arg(long, value_delimiter = ',', default_values_t = [false, true])]
     run: Vec<bool>,
@@ -57,7 +57,7 @@ pub(crate) struct Arguments {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Strike {
+enum Fault {
     /// SIGKILL of the agent, as the OOM killer does it: its guardian lives
     Kill,
     /// SIGABRT of the agent, as a panic ends it
@@ -68,7 +68,7 @@ enum Strike {
     Host,
 }
 
-impl std::fmt::Display for Strike {
+impl std::fmt::Display for Fault {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let value = self.to_possible_value();
         f.write_str(value.as_ref().map_or("", |value| value.get_name()))
@@ -76,9 +76,9 @@ impl std::fmt::Display for Strike {
 }
 
 /// One cluster and how it is struck.
-struct Course {
+struct Scenario {
     nodes: usize,
-    strike: Strike,
+    strike: Fault,
     run: bool,
     port: u16,
 }
@@ -101,7 +101,7 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
     for &strike in &arguments.strikes {
         for &nodes in &arguments.nodes {
             for &run in &arguments.run {
-                courses.push(Course { nodes, strike, run, port });
+                courses.push(Scenario { nodes, strike, run, port });
                 port += PORTS * 2;
             }
         }
@@ -111,11 +111,13 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
     println!("  strike     N   run   median      p99    worst   slow   claims given up, failed");
     let mut report = Report::default();
     std::thread::scope(|scope| {
-        let running: Vec<_> = courses.iter().map(|course| scope.spawn(|| measure(course, arguments))).collect();
-        for (course, running) in courses.iter().zip(running) {
+        let running: Vec<_> = courses.iter().map(|scenario| scope.spawn(|| measure(scenario, arguments))).collect();
+        for (scenario, running) in courses.iter().zip(running) {
             match running.join() {
-                Ok(outcome) => print(course, &outcome, arguments, &mut report),
-                Err(_) => println!("  {:<8} {:>3}: ended early, see above", course.strike.to_string(), course.nodes),
+                Ok(outcome) => print(scenario, &outcome, arguments, &mut report),
+                Err(_) => {
+                    println!("  {:<8} {:>3}: ended early, see above", scenario.strike.to_string(), scenario.nodes)
+                }
             }
         }
     });
@@ -123,12 +125,12 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn print(course: &Course, outcome: &Outcome, arguments: &Arguments, report: &mut Report) {
+fn print(scenario: &Scenario, outcome: &Outcome, arguments: &Arguments, report: &mut Report) {
     let summary = Summary::of(&outcome.times);
     let Summary { median, p99, worst, .. } = summary;
     let Outcome { contentions, failed_claims, slow, .. } = outcome;
-    let (strike, run) = (course.strike.to_string(), if course.run { "yes" } else { "no" });
-    let (nodes, slow_count) = (course.nodes, slow.len());
+    let (strike, run) = (scenario.strike.to_string(), if scenario.run { "yes" } else { "no" });
+    let (nodes, slow_count) = (scenario.nodes, slow.len());
     println!(
         "  {strike:<8} {nodes:>3} {run:>5} {median:>8.3} {p99:>8.3} {worst:>8.3} {slow_count:>6}   {contentions}, {failed_claims}"
     );
@@ -137,16 +139,16 @@ fn print(course: &Course, outcome: &Outcome, arguments: &Arguments, report: &mut
     }
     let all: Vec<f64> = outcome.times.iter().map(|time| round(time.as_secs_f64())).collect();
     let line = json!({
-        "strike": strike, "nodes": nodes, "run": course.run, "profile": arguments.profile, "slow": slow_count,
+        "strike": strike, "nodes": nodes, "run": scenario.run, "profile": arguments.profile, "slow": slow_count,
         "claims_given_up": contentions, "claims_failed": failed_claims, "all_s": all,
     });
     report.add("kills", &with(line, &summary.json()));
 }
 
-fn measure(course: &Course, arguments: &Arguments) -> Outcome {
+fn measure(scenario: &Scenario, arguments: &Arguments) -> Outcome {
     let dir = tempfile::Builder::new().prefix("quorate-kills-").tempdir().expect("make a directory");
     let record = dir.path().join("marks");
-    let mut agents = found(course, arguments, dir.path(), &record);
+    let mut agents = found(scenario, arguments, dir.path(), &record);
     let mut outcome = Outcome::default();
     for number in 0..arguments.rounds {
         let leader = calm(&agents, &record);
@@ -154,16 +156,16 @@ fn measure(course: &Course, arguments: &Arguments) -> Outcome {
         sleep(Duration::from_secs_f64(arguments.from) + random(spread));
         // The leadership may have returned to a lower id meanwhile.
         let leader = if calm(&agents, &record) == leader { leader } else { calm(&agents, &record) };
-        once(course, number, leader, &mut agents, &record, &mut outcome);
+        once(scenario, number, leader, &mut agents, &record, &mut outcome);
     }
     outcome
 }
 
-fn found(course: &Course, arguments: &Arguments, dir: &Path, record: &Path) -> Vec<Agent> {
+fn found(scenario: &Scenario, arguments: &Arguments, dir: &Path, record: &Path) -> Vec<Agent> {
     let exe = std::env::current_exe().expect("this program");
     let words = [exe, PathBuf::from("mark"), record.to_owned()];
     let at = |number: usize, of: u16| {
-        let port = course.port + of + u16::try_from(number).expect("few agents");
+        let port = scenario.port + of + u16::try_from(number).expect("few agents");
         std::net::SocketAddr::from(([127, 0, 0, 1], port))
     };
     // This task never ends by itself.
@@ -171,14 +173,14 @@ fn found(course: &Course, arguments: &Arguments, dir: &Path, record: &Path) -> V
     let shape = Shape {
         profile: arguments.profile.clone(),
         settle: "10s".to_owned(),
-        expect: course.nodes,
-        join: (0..course.nodes).map(|number| at(number, PORTS).to_string()).collect(),
+        expect: scenario.nodes,
+        join: (0..scenario.nodes).map(|number| at(number, PORTS).to_string()).collect(),
         key: agent::new_key(),
         command: words.iter().map(|word| word.display().to_string()).collect(),
-        blocks: if course.run { hangs.to_owned() } else { String::new() },
+        blocks: if scenario.run { hangs.to_owned() } else { String::new() },
     };
     let agent = |number| Agent::new(format!("a{}", number + 1), dir, at(number, PORTS), at(number, 0), None);
-    let mut agents: Vec<Agent> = (0..course.nodes).map(agent).collect();
+    let mut agents: Vec<Agent> = (0..scenario.nodes).map(agent).collect();
     for agent in &mut agents {
         agent.configure(&shape);
         agent.start();
@@ -200,26 +202,26 @@ fn calm(agents: &[Agent], record: &Path) -> usize {
                 && view.members.iter().filter(|member| member.healthy).count() == agents.len()
         };
         leader = agents.iter().position(|agent| Some(&agent.id) == first.leader.as_ref());
-        views.iter().all(one) && marks::read(record).iter().any(|mark| mark.epoch == first.epoch)
+        views.iter().all(one) && run_starts::read(record).iter().any(|mark| mark.epoch == first.epoch)
     });
     leader.expect("the wait has ended")
 }
 
-fn once(course: &Course, number: usize, leader: usize, agents: &mut [Agent], record: &Path, outcome: &mut Outcome) {
-    let before = marks::read(record).iter().map(|mark| mark.epoch).max().unwrap_or_default();
+fn once(scenario: &Scenario, number: usize, leader: usize, agents: &mut [Agent], record: &Path, outcome: &mut Outcome) {
+    let before = run_starts::read(record).iter().map(|mark| mark.epoch).max().unwrap_or_default();
     let logs: Vec<u64> = agents.iter().map(Agent::log_length).collect();
     let id = agents[leader].id.clone();
     agents[leader].pids();
     let struck = now();
-    match course.strike {
-        Strike::Kill => agents[leader].signal(Signal::KILL),
-        Strike::Abort => agents[leader].signal(Signal::ABORT),
-        Strike::Guardian => agents[leader].signal_guardian(Signal::KILL),
-        Strike::Host => agents[leader].die(),
+    match scenario.strike {
+        Fault::Kill => agents[leader].signal(Signal::KILL),
+        Fault::Abort => agents[leader].signal(Signal::ABORT),
+        Fault::Guardian => agents[leader].signal_guardian(Signal::KILL),
+        Fault::Host => agents[leader].die(),
     }
     let mut next = None;
     until("the next leader runs its task", Duration::from_millis(2), || {
-        next = marks::read(record).into_iter().find(|mark| mark.epoch > before && mark.agent != id);
+        next = run_starts::read(record).into_iter().find(|mark| mark.epoch > before && mark.agent != id);
         next.is_some()
     });
     let took = next.map_or(Duration::ZERO, |mark| mark.at.saturating_sub(struck));
@@ -233,7 +235,7 @@ fn once(course: &Course, number: usize, leader: usize, agents: &mut [Agent], rec
             writeln!(report, "      {}: {line}", agent.id).expect("text");
         }
     }
-    let limit = if course.strike == Strike::Host { SLOW_HOST } else { SLOW };
+    let limit = if scenario.strike == Fault::Host { SLOW_HOST } else { SLOW };
     if took > limit {
         let seconds = took.as_secs_f64();
         outcome.slow.push(format!("    round {number}, {id} struck: {seconds:.3} s\n{report}"));

@@ -6,7 +6,7 @@
 //!
 //! The benchmarks start the release build with configuration files and use its API. Times come from `CLOCK_MONOTONIC`,
 //! which all processes of a machine share. The benchmark notes the time of a strike, and the run of the next leader
-//! notes its own start ([`support::marks`]).
+//! notes its own start ([`support::run_starts`]).
 #![expect(clippy::print_stdout, reason = "tables are what a benchmark is for")]
 #![expect(clippy::cast_precision_loss, reason = "counters far below 2^52")]
 #![expect(clippy::unchecked_time_subtraction, reason = "later times of one clock minus earlier ones")]
@@ -34,11 +34,11 @@ mod support;
 #[command(name = "bench")]
 struct Arguments {
     #[command(subcommand)]
-    what: What,
+    what: Benchmark,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum Benchmark {
     /// What it costs the leader to give runs to members
     Assign(assign::Arguments),
     Failover(failover_arguments::Arguments),
@@ -53,7 +53,7 @@ fn main() -> ExitCode {
         Some("mark") => {
             #[expect(clippy::disallowed_methods, reason = "this is the task; the agent tells it the epoch so")]
             let epoch = std::env::var("QUORATE_EPOCH").unwrap_or_default();
-            return match support::marks::leave(&words[2..], &epoch) {
+            return match support::run_starts::leave(&words[2..], &epoch) {
                 Ok(()) => ExitCode::SUCCESS,
                 Err(error) => {
                     eprintln!("leave a mark: {error}");
@@ -65,14 +65,14 @@ fn main() -> ExitCode {
         _ => {}
     }
     let arguments = Arguments::parse_from(words);
-    support::wait::heed_signals();
+    support::wait::install_signal_handlers();
     match arguments.what {
-        What::Assign(arguments) => {
+        Benchmark::Assign(arguments) => {
             assign::run(&arguments);
             ExitCode::SUCCESS
         }
-        What::Failover(arguments) => failover::run(&arguments),
-        What::Gossip(arguments) => gossip::run(&arguments),
-        What::Kills(arguments) => kills::run(&arguments),
+        Benchmark::Failover(arguments) => failover::run(&arguments),
+        Benchmark::Gossip(arguments) => gossip::run(&arguments),
+        Benchmark::Kills(arguments) => kills::run(&arguments),
     }
 }

@@ -10,7 +10,7 @@ const FIRST_PORT: u16 = 20_000;
 
 /// The event in a line of an agent's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Word {
+pub(crate) enum LogEvent {
     Alive,
     Down,
 }
@@ -24,7 +24,7 @@ pub(crate) trait Program {
     /// Its processes.
     fn pids(&mut self, number: usize) -> Vec<u32>;
     /// The event in a line of its log, and the number of the member that it is about.
-    fn parse(&self, line: &str) -> Option<(Word, usize)>;
+    fn parse(&self, line: &str) -> Option<(LogEvent, usize)>;
     /// Ends all processes and deletes their data.
     fn clear(&mut self);
 }

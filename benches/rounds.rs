@@ -14,7 +14,7 @@ use crate::support::site::Site;
 
 /// How the leader is struck.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Strike {
+pub(crate) enum Fault {
     /// SIGKILL of the agent. Its guardian lives on and reports that no run is left.
     Kill,
     /// SIGKILL of both, as when a host dies. The other agents get no message.
@@ -25,7 +25,7 @@ pub(crate) enum Strike {
     Cut,
 }
 
-impl Strike {
+impl Fault {
     const ALL: [Self; 4] = [Self::Kill, Self::Host, Self::Cut, Self::Term];
 
     fn name(self) -> &'static str {
@@ -66,7 +66,7 @@ pub(crate) fn run(arguments: &Arguments, report: &mut Report) {
     println!("  {:<30} {:>3} {:>8} {:>8} {:>8}   aim: median, p99", "strike", "N", "median", "p99", "worst");
     for &nodes in &arguments.nodes {
         let mut site = Site::found(nodes, &arguments.profile);
-        for strike in Strike::ALL {
+        for strike in Fault::ALL {
             let times: Vec<Duration> = (0..arguments.rounds).map(|_| once(&mut site, strike)).collect();
             let summary = Summary::of(&times);
             let Summary { median, p99, worst, .. } = summary;
@@ -90,18 +90,18 @@ pub(crate) fn run(arguments: &Arguments, report: &mut Report) {
 }
 
 /// One strike. Afterwards all agents run again.
-pub(crate) fn once(site: &mut Site, strike: Strike) -> Duration {
+pub(crate) fn once(site: &mut Site, strike: Fault) -> Duration {
     let mut struck = 0;
     let took = site.fail_over(|site, leader| {
         struck = leader;
         match strike {
-            Strike::Kill => site[leader].signal(Signal::KILL),
-            Strike::Host => site[leader].die(),
-            Strike::Term => site[leader].signal(Signal::TERM),
-            Strike::Cut => site.net.cut(leader),
+            Fault::Kill => site[leader].signal(Signal::KILL),
+            Fault::Host => site[leader].die(),
+            Fault::Term => site[leader].signal(Signal::TERM),
+            Fault::Cut => site.net.cut(leader),
         }
     });
-    if strike == Strike::Cut {
+    if strike == Fault::Cut {
         site.net.heal(struck);
     } else {
         site.revive(struck);

@@ -4,7 +4,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use crate::program::{Program, Word, api, end, gossip, name, number, seeds};
+use crate::program::{LogEvent, Program, api, end, gossip, name, number, seeds};
 use crate::support::net::inside;
 
 /// The program and the agents that run.
@@ -102,9 +102,9 @@ impl Program for Serf {
         self.agents.get(number).map(Child::id).into_iter().collect()
     }
 
-    fn parse(&self, line: &str) -> Option<(Word, usize)> {
-        let words = [("EventMemberJoin: ", Word::Alive), ("EventMemberFailed: ", Word::Down)];
-        let find = |(text, word): (&str, Word)| Some((line.split_once(text)?.1, word));
+    fn parse(&self, line: &str) -> Option<(LogEvent, usize)> {
+        let words = [("EventMemberJoin: ", LogEvent::Alive), ("EventMemberFailed: ", LogEvent::Down)];
+        let find = |(text, word): (&str, LogEvent)| Some((line.split_once(text)?.1, word));
         let (rest, word) = words.into_iter().find_map(find)?;
         Some((word, number(rest.split_whitespace().next()?)?))
     }

@@ -178,11 +178,11 @@ fn what_scripts_test_may_leave_out_is_there() {
         let (module, test) = pattern.split_once("::").unwrap_or((pattern, pattern));
         let files = [dir.with_extension("rs"), dir.join("main.rs"), dir.join(format!("{module}.rs"))];
         let text: String = files.iter().filter_map(|file| fs::read_to_string(file).ok()).collect();
-        let is_there = match pattern {
+        let exists = match pattern {
             "*" => !text.is_empty(),
             _ => text.contains(&format!("fn {test}(")) || text.contains(&format!("mod {test};")),
         };
-        if !known || !is_there {
+        if !known || !exists {
             wrong.push(line.to_owned());
         }
     }

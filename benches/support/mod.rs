@@ -3,9 +3,9 @@
 pub(crate) mod agent;
 #[path = "../../tests/client/mod.rs"]
 pub(crate) mod client;
-pub(crate) mod marks;
 pub(crate) mod net;
 pub(crate) mod process;
 pub(crate) mod report;
+pub(crate) mod run_starts;
 pub(crate) mod site;
 pub(crate) mod wait;

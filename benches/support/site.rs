@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::agent::{self, Agent, Shape};
-use super::marks::{self, Mark, now};
 use super::net::Net;
+use super::run_starts::{self, RunStart, now};
 use super::wait::{random, until};
 
 /// Agents `a1`, `a2`, .. as number 0, 1, .. The agents are dropped first, then their hosts, then their files.
@@ -20,7 +20,7 @@ pub(crate) struct Site {
 
 /// The leader on which all agents agree while all of them are alive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Calm {
+pub(crate) struct StableCluster {
     /// The number of the leader.
     pub(crate) leader: usize,
     pub(crate) epoch: u64,
@@ -76,16 +76,16 @@ impl Site {
     }
 
     /// Every run of the task so far: one for each leadership.
-    pub(crate) fn marks(&self) -> Vec<Mark> {
-        marks::read(&record(self.dir.path()))
+    pub(crate) fn run_starts(&self) -> Vec<RunStart> {
+        run_starts::read(&record(self.dir.path()))
     }
 
     /// Waits until all agents see each other as alive and follow one leader, which has run its task.
-    pub(crate) fn calm(&self) -> Calm {
+    pub(crate) fn calm(&self) -> StableCluster {
         let mut found = None;
         let mut look = || {
             found = self.look();
-            found.is_some_and(|calm| self.marks().iter().any(|mark| mark.epoch == calm.epoch))
+            found.is_some_and(|calm| self.run_starts().iter().any(|mark| mark.epoch == calm.epoch))
         };
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             until("all agents are alive and follow one leader", Duration::from_millis(50), &mut look);
@@ -99,7 +99,7 @@ impl Site {
         found.expect("the wait has ended")
     }
 
-    fn look(&self) -> Option<Calm> {
+    fn look(&self) -> Option<StableCluster> {
         let views: Option<Vec<_>> = self.agents.iter().map(Agent::view).collect();
         let views = views?;
         let first = views.first()?;
@@ -111,7 +111,7 @@ impl Site {
                 && view.members.iter().filter(|member| member.healthy).count() == self.agents.len()
         };
         let leader = self.agents.iter().position(|agent| Some(&agent.id) == first.leader.as_ref())?;
-        views.iter().all(full).then_some(Calm { leader, epoch: first.epoch })
+        views.iter().all(full).then_some(StableCluster { leader, epoch: first.epoch })
     }
 
     /// Strikes the leader at a random moment. Returns the time until the first run of the next leader began.
@@ -124,7 +124,7 @@ impl Site {
         let id = self[before.leader].id.clone();
         let mut next = None;
         until("the next leader runs its task", Duration::from_millis(2), || {
-            next = self.marks().into_iter().find(|mark| mark.epoch > before.epoch && mark.agent != id);
+            next = self.run_starts().into_iter().find(|mark| mark.epoch > before.epoch && mark.agent != id);
             next.is_some()
         });
         next.map_or(Duration::ZERO, |mark| mark.at.saturating_sub(struck))

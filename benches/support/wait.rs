@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use super::marks::now;
+use super::run_starts::now;
 
 /// Longest wait for a condition. It is enough for a busy machine.
 const LIMIT: Duration = Duration::from_mins(1);
@@ -12,7 +12,7 @@ const LIMIT: Duration = Duration::from_mins(1);
 static INTERRUPTED: OnceLock<Arc<AtomicBool>> = OnceLock::new();
 
 /// After this call, ^C ends the next wait and everything that was started is removed.
-pub(crate) fn heed_signals() {
+pub(crate) fn install_signal_handlers() {
     let flag = INTERRUPTED.get_or_init(Arc::default);
     for signal in [signal_hook::consts::SIGINT, signal_hook::consts::SIGTERM] {
         signal_hook::flag::register(signal, flag.clone()).expect("catch a signal");

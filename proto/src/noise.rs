@@ -147,7 +147,7 @@ impl Handshake {
         };
         let mut this = Self::with(cluster_name, secret, initiator, key.map(Fingerprint::of));
         if initiator {
-            this.speak()?;
+            this.write_handshake()?;
         }
         Ok(this)
     }
@@ -171,7 +171,7 @@ impl Handshake {
         let message = self.input.split_to(size);
         self.hear(&message[HELLO..])?;
         self.heard = true;
-        if self.initiator { Ok(()) } else { self.speak() }
+        if self.initiator { Ok(()) } else { self.write_handshake() }
     }
 
     /// What to write now, if anything.
@@ -249,7 +249,7 @@ impl Handshake {
         Ok(())
     }
 
-    fn speak(&mut self) -> Result<(), HandshakeError> {
+    fn write_handshake(&mut self) -> Result<(), HandshakeError> {
         let mut message = vec![MAGIC[0], MAGIC[1], VERSION, self.mode()];
         match &mut self.secret {
             Secret::One(state) => {

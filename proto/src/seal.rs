@@ -343,7 +343,7 @@ impl Opener {
         header: &[u8; HEADER],
         rest: &[u8],
     ) -> Result<(Vec<u8>, Secret), Refused> {
-        if rest.len() <= self.groups[0].foot() {
+        if rest.len() <= self.groups[0].trailer_len() {
             return Err(Refused::TooShort);
         }
         let hinted = |group: &Group| group.hint(session).is_none_or(|hint| hint == session[HINT]);

@@ -10,7 +10,7 @@ const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Writes lines until nobody can send any more.
 pub(super) fn run(mut sinks: Vec<Box<dyn Sink>>, jobs: &Receiver<Job>, told: impl Fn(Written)) {
-    let mut trouble = UnreportedLosses::default();
+    let mut losses = UnreportedLosses::default();
     while let Ok(job) = jobs.recv() {
         match job {
             Job::Write(line, reply) => {
@@ -24,7 +24,7 @@ pub(super) fn run(mut sinks: Vec<Box<dyn Sink>>, jobs: &Receiver<Job>, told: imp
                 let why = failed.join(", ");
                 let is_lost = failed.len() == sinks.len();
                 if !failed.is_empty() {
-                    trouble.log_failure(&why, is_lost);
+                    losses.log_failure(&why, is_lost);
                 }
                 told(if is_lost { Written::Lost } else { Written::Yes });
                 // This fails if the sender does not wait for the result.

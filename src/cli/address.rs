@@ -7,7 +7,7 @@ use clap::Args;
 
 use super::client_error::ClientError;
 use super::env;
-use super::output::complain;
+use super::output::print_stderr;
 use super::tls::Trust;
 use super::token_source::Token;
 
@@ -50,7 +50,7 @@ impl Address {
         let given = given.or_else(|| env::read("QUORATE_HTTP_ADDR")).or_else(|| env::read("CTS_ADDRESS"));
         let url = given.unwrap_or_else(|| DEFAULT.to_owned());
         let Some(port) = self.port else { return Ok(url) };
-        complain("==> Warning: the -port option is deprecated, use -http-addr instead");
+        print_stderr("==> Warning: the -port option is deprecated, use -http-addr instead");
         with_port(&url, port)
             .ok_or_else(|| ClientError::Setting(format!("-port {port} does not match the address {url}")))
     }

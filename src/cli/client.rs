@@ -35,7 +35,7 @@ pub(super) struct Client {
     /// Whether the client presents a certificate.
     has_client_certificate: bool,
     token: Option<Token>,
-    patience: Option<Duration>,
+    request_timeout: Option<Duration>,
 }
 
 impl Client {
@@ -45,11 +45,11 @@ impl Client {
     }
 
     /// The same without a timeout, for requests that run Terraform.
-    pub(super) fn patient(address: &Address) -> Result<Self, ClientError> {
+    pub(super) fn without_timeout(address: &Address) -> Result<Self, ClientError> {
         Self::with(address, None)
     }
 
-    fn with(address: &Address, patience: Option<Duration>) -> Result<Self, ClientError> {
+    fn with(address: &Address, request_timeout: Option<Duration>) -> Result<Self, ClientError> {
         let place = Endpoint::of(&address.url()?)?;
         let setting = |why: &dyn std::fmt::Display| ClientError::Setting(why.to_string());
         // Without TLS, the certificate files are not read.
@@ -74,7 +74,16 @@ impl Client {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| setting(&error))?;
         let token = address.token()?;
-        Ok(Self { shown: place.shown, base: place.base, http, runtime, probe, has_client_certificate, token, patience })
+        Ok(Self {
+            shown: place.shown,
+            base: place.base,
+            http,
+            runtime,
+            probe,
+            has_client_certificate,
+            token,
+            request_timeout,
+        })
     }
 
     pub(super) fn get(&self, path: &str) -> Result<Value, ClientError> {
@@ -151,8 +160,8 @@ impl Client {
 
     fn request(&self, method: Method, path: &str) -> RequestBuilder {
         let request = self.plain(method, path);
-        match self.patience {
-            Some(patience) => request.timeout(patience),
+        match self.request_timeout {
+            Some(request_timeout) => request.timeout(request_timeout),
             None => request,
         }
     }
@@ -213,14 +222,14 @@ impl Client {
     fn unreachable(&self, error: &reqwest::Error) -> ClientError {
         let shown = self.shown.clone();
         let hung_up = !error.is_connect() && !error.is_timeout();
-        let trouble = match (tls::trouble(error, self.has_client_certificate), &self.probe) {
+        let tls_problem = match (tls::tls_problem(error, self.has_client_certificate), &self.probe) {
             (None, Some(probe)) if hung_up => probe.reason(),
             // A server that does not speak HTTP may speak TLS. If it does, that is the reason.
             (None, None) if hung_up && self.speaks_tls() => Some(TlsProblem::ServerNeedsTls),
-            (trouble, _) => trouble,
+            (tls_problem, _) => tls_problem,
         };
-        if let Some(trouble) = trouble {
-            return ClientError::Tls(shown, trouble);
+        if let Some(tls_problem) = tls_problem {
+            return ClientError::Tls(shown, tls_problem);
         }
         match io_kind(error) {
             Some(ErrorKind::ConnectionRefused) => ClientError::Refused(shown),

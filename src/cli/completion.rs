@@ -3,7 +3,7 @@
 use clap::Args;
 use clap_complete::Shell;
 
-use super::output::{Failure, say};
+use super::output::{Failure, print_stdout};
 use super::program::Program;
 
 /// Flags of `completion`.
@@ -17,5 +17,5 @@ pub(super) struct CompletionArgs {
 pub(super) fn run(args: &CompletionArgs, command: &mut clap::Command, program: Program) -> Result<(), Failure> {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, command, program.name(), &mut script);
-    say(&String::from_utf8_lossy(&script))
+    print_stdout(&String::from_utf8_lossy(&script))
 }

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use super::config_args::ConfigArgs;
 use super::env::Environment;
 use super::exit::Exit;
-use super::output::{Failure, say};
+use super::output::{Failure, print_stdout};
 use super::preflight::{self, StartResources};
 use super::start_problem::StartProblem;
 use super::stored_id;
@@ -39,7 +39,7 @@ pub(super) fn run(command: ConfigCommand) -> ExitCode {
     let ConfigCommand::Check(args) = command;
     if args.config.files.is_empty() {
         let failure = Failure::with(Exit::Missing, "no config file provided");
-        failure.complain();
+        failure.print_stderr();
         return failure.exit.into();
     }
     let world = Environment::read();
@@ -58,14 +58,14 @@ pub(super) fn run(command: ConfigCommand) -> ExitCode {
     check.terraform = check.settings.as_ref().and_then(|settings| program(settings, &world));
     let missing = check.terraform.as_ref().is_some_and(|program| program.needed && !program.found);
     let said = if args.json {
-        say(&format!("{}\n", serde_json::to_string_pretty(&check).unwrap_or_default()))
+        print_stdout(&format!("{}\n", serde_json::to_string_pretty(&check).unwrap_or_default()))
     } else {
         let terminal = std::io::IsTerminal::is_terminal(&std::io::stdout());
-        say(&check.render(terminal, WIDTH))
+        print_stdout(&check.render(terminal, WIDTH))
     };
     match said {
         Err(failure) => {
-            failure.complain();
+            failure.print_stderr();
             failure.exit.into()
         }
         Ok(()) if check.ok && missing => Exit::Driver.into(),

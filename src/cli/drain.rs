@@ -9,7 +9,7 @@ use serde_json::json;
 use super::address::Address;
 use super::client::Client;
 use super::color::clean;
-use super::output::{Failure, pretty, say};
+use super::output::{Failure, pretty, print_stdout};
 use crate::http::reply::{Cluster, DrainWanted, Drained, Executors};
 use crate::runtime::clock;
 use crate::task::duration;
@@ -54,7 +54,7 @@ pub(super) fn run(args: &DrainArgs) -> Result<(), Failure> {
     let value = client.put_bytes("/v1/cluster/drain", body.to_string().as_bytes());
     let value = value.map_err(|error| failed(error.to_string()))?;
     let done: Drained = client.typed(&value)?;
-    say(&if args.json { pretty(&value) } else { text(&done) })?;
+    print_stdout(&if args.json { pretty(&value) } else { text(&done) })?;
     match args.wait {
         Some(wait) if done.running > 0 => until_idle(&client, &done.member, wait, args.json),
         _ => Ok(()),
@@ -86,7 +86,7 @@ fn until_idle(client: &Client, member: &str, wait: Duration, quiet: bool) -> Res
         };
         if matches!(running, Ok(0)) {
             let member = clean(member);
-            return if quiet { Ok(()) } else { say(&format!("==> no run is active on {member} any more\n")) };
+            return if quiet { Ok(()) } else { print_stdout(&format!("==> no run is active on {member} any more\n")) };
         }
         if clock::now().mono >= until {
             let why = match running {

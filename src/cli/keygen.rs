@@ -5,11 +5,11 @@ use base64::engine::general_purpose::STANDARD;
 use rand::TryRng as _;
 use rand::rngs::SysRng;
 
-use super::output::{Failure, say};
+use super::output::{Failure, print_stdout};
 
 /// Prints a new key.
 pub(super) fn run() -> Result<(), Failure> {
-    say(&format!("{}\n", key()?))
+    print_stdout(&format!("{}\n", key()?))
 }
 
 /// 32 bytes of the operating system's randomness in base64.

@@ -14,7 +14,7 @@ use super::client::Client;
 use super::color::{Color, Style, clean};
 use super::keygen;
 use super::list_args::ListArgs;
-use super::output::{Failure, pretty, say};
+use super::output::{Failure, pretty, print_stdout};
 use super::table::{Table, cell, plain};
 use crate::http::reply::{Keyring, KeyringChanged, KeyringMember};
 use crate::keyring::{key_of_text, key_text};
@@ -91,10 +91,10 @@ fn list(args: &ListArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
     let value = client.get("/v1/keyring").map_err(|error| Failure::new(format!("unable to list the keys\n{error}")))?;
     if args.json {
-        return say(&pretty(&value));
+        return print_stdout(&pretty(&value));
     }
     let keyring: Keyring = client.typed(&value)?;
-    say(&render(&keyring, Color::detect()))
+    print_stdout(&render(&keyring, Color::detect()))
 }
 
 fn install(args: &InstallArgs) -> Result<(), Failure> {
@@ -116,9 +116,9 @@ fn install(args: &InstallArgs) -> Result<(), Failure> {
     })?;
     print_change(&client, &value, args.json, "can decrypt with the key", "is already installed")?;
     match made {
-        Some(made) if !args.json => {
-            say(&format!("    {made}; put it in every agent's encrypt_file once it is in use (quorate keyring use)\n"))
-        }
+        Some(made) if !args.json => print_stdout(&format!(
+            "    {made}; put it in every agent's encrypt_file once it is in use (quorate keyring use)\n"
+        )),
         _ => Ok(()),
     }
 }
@@ -138,7 +138,7 @@ fn change(args: &NamedArgs, what: &str, failed: &str, done: &str, already: &str)
 
 fn print_change(client: &Client, value: &Value, as_json: bool, done: &str, already: &str) -> Result<(), Failure> {
     let changed: KeyringChanged = client.typed(value)?;
-    say(&if as_json { pretty(value) } else { outcome(&changed, done, already) })
+    print_stdout(&if as_json { pretty(value) } else { outcome(&changed, done, already) })
 }
 
 fn outcome(changed: &KeyringChanged, done: &str, already: &str) -> String {

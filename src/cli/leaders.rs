@@ -7,7 +7,7 @@ use serde_json::json;
 use super::address::Address;
 use super::client::Client;
 use super::color::{Color, Style};
-use super::output::{Failure, pretty, say};
+use super::output::{Failure, pretty, print_stdout};
 use super::table::{Table, cell, plain};
 use super::time;
 use crate::http::reply::{Cluster, LeadershipShown};
@@ -33,10 +33,10 @@ pub(super) fn run(args: &LeadersArgs) -> Result<(), Failure> {
         cluster.details.map_or_else(Default::default, |details| (details.leaderships, details.leaderships_kept));
     leaders.reverse();
     if args.json {
-        return say(&pretty(&json!({"leaderships": leaders, "leaderships_kept": stored})));
+        return print_stdout(&pretty(&json!({"leaderships": leaders, "leaderships_kept": stored})));
     }
     let seen = if stored { "" } else { "Only what this agent has seen since it started:\n\n" };
-    say(&format!("{seen}{}", render(&leaders, clock::wall().fixed_offset(), Color::detect())))
+    print_stdout(&format!("{seen}{}", render(&leaders, clock::wall().fixed_offset(), Color::detect())))
 }
 
 /// The newest first.

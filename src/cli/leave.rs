@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::address::Address;
 use super::client::Client;
 use super::color::clean;
-use super::output::{Failure, pretty, say};
+use super::output::{Failure, pretty, print_stdout};
 use super::task::Approval;
 use crate::http::reply::{Cluster, Left, SteppedDown};
 
@@ -39,7 +39,11 @@ pub(super) fn run_leave(args: &LeaveArgs) -> Result<(), Failure> {
     }
     let value = asked(client.post("/v1/cluster/leave"), "unable to leave")?;
     let left: Left = client.typed(&value)?;
-    say(&if args.json { pretty(&value) } else { format!("==> {} has left the cluster and stops\n", clean(&left.left)) })
+    print_stdout(&if args.json {
+        pretty(&value)
+    } else {
+        format!("==> {} has left the cluster and stops\n", clean(&left.left))
+    })
 }
 
 /// Asks for confirmation, with the name of the agent, because the address may be that of another one.
@@ -58,7 +62,7 @@ pub(super) fn run_step_down(args: &StepDownArgs) -> Result<(), Failure> {
     let value = asked(client.post("/v1/cluster/step-down"), "unable to step down")?;
     let down: SteppedDown = client.typed(&value)?;
     let former = clean(&down.former);
-    say(&match down.successor {
+    print_stdout(&match down.successor {
         _ if args.json => pretty(&value),
         Some(successor) => {
             let next = clean(&successor);

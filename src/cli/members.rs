@@ -7,7 +7,7 @@ use super::address::Address;
 use super::client::Client;
 use super::client_error::ClientError;
 use super::color::{Color, Style, state_style};
-use super::output::{Failure, pretty, say};
+use super::output::{Failure, pretty, print_stdout};
 use super::table::{Table, cell, plain, yes};
 use super::watch::{RenderedReport, watch};
 use super::{status, time};
@@ -33,7 +33,7 @@ pub(super) fn run(args: &MembersArgs) -> Result<(), Failure> {
     if args.watch {
         return watch(!args.json, |index| fetch(&client, args, color, index));
     }
-    say(&fetch(&client, args, color, None)?.text)
+    print_stdout(&fetch(&client, args, color, None)?.text)
 }
 
 fn fetch(client: &Client, args: &MembersArgs, color: Color, index: Option<u64>) -> Result<RenderedReport, ClientError> {

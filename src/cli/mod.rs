@@ -130,13 +130,13 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let program = Program::of(given.first().map_or_else(|| OsStr::new(""), OsString::as_os_str));
     let args = argv::normalise(given.clone());
     if args.len() <= 1 {
-        output::complain(&program.named(&help()));
+        output::print_stderr(&program.named(&help()));
         return Exit::Missing.into();
     }
     match program.old_form(&given, &args) {
-        Some(OldForm::Deprecated(text)) => output::complain(&text),
+        Some(OldForm::Deprecated(text)) => output::print_stderr(&text),
         Some(OldForm::Refused(text)) => {
-            output::complain(&text);
+            output::print_stderr(&text);
             return Exit::Flags.into();
         }
         None => {}
@@ -165,14 +165,14 @@ fn dispatch(command: Command, program: Program) -> ExitCode {
         Command::Token(command) => token::run(command),
         Command::Keygen => keygen::run(),
         Command::Keyring(command) => keyring::run(command),
-        Command::Version => output::say(&program.version()),
+        Command::Version => output::print_stdout(&program.version()),
         Command::Completion(args) => completion::run(&args, &mut Cli::command(), program),
         Command::Manual(args) => manual::run(&args, Cli::command()),
     };
     match outcome {
         Ok(()) => Exit::Ok.into(),
         Err(failure) => {
-            failure.complain();
+            failure.print_stderr();
             failure.exit.into()
         }
     }
@@ -187,26 +187,28 @@ fn help() -> String {
 fn refuse(error: &clap::Error, first: Option<&str>, program: Program) -> Exit {
     let text = program.named(&error.render().to_string());
     match error.kind() {
-        ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => match output::say(&with_defaults(&text, first)) {
-            Ok(()) => Exit::Ok,
-            Err(failure) => failure.exit,
-        },
+        ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
+            match output::print_stdout(&with_defaults(&text, first)) {
+                Ok(()) => Exit::Ok,
+                Err(failure) => failure.exit,
+            }
+        }
         ErrorKind::InvalidSubcommand => {
             let mut cli = Cli::command();
             cli.build();
             let group = first.and_then(|name| cli.find_subcommand_mut(name));
             let known = group.map_or_else(help, |group| group.render_help().to_string());
-            output::complain(&format!("{}\n\n{}", text.lines().next().unwrap_or_default(), program.named(&known)));
+            output::print_stderr(&format!("{}\n\n{}", text.lines().next().unwrap_or_default(), program.named(&known)));
             Exit::UnknownCommand
         }
         ErrorKind::MissingRequiredArgument
         | ErrorKind::MissingSubcommand
         | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
-            output::complain(&text);
+            output::print_stderr(&text);
             Exit::Missing
         }
         _ => {
-            output::complain(&format!("==> Error: unsupported arguments in flags\n{text}"));
+            output::print_stderr(&format!("==> Error: unsupported arguments in flags\n{text}"));
             Exit::Flags
         }
     }

@@ -30,9 +30,9 @@ impl Failure {
     }
 
     /// Prints it on standard error: first line after `==> `, the others indented, as CTS does.
-    pub(super) fn complain(&self) {
+    pub(super) fn print_stderr(&self) {
         if !self.text.is_empty() {
-            complain(&framed(&self.text));
+            print_stderr(&framed(&self.text));
         }
     }
 }
@@ -48,7 +48,7 @@ fn framed(text: &str) -> String {
 }
 
 /// Prints on standard output. If the reader has closed the pipe, the command ends without a message.
-pub(super) fn say(text: &str) -> Result<(), Failure> {
+pub(super) fn print_stdout(text: &str) -> Result<(), Failure> {
     let mut stdout = std::io::stdout().lock();
     match stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()) {
         Ok(()) => Ok(()),
@@ -58,7 +58,7 @@ pub(super) fn say(text: &str) -> Result<(), Failure> {
 }
 
 /// Prints on standard error. Errors of this are ignored.
-pub(super) fn complain(text: &str) {
+pub(super) fn print_stderr(text: &str) {
     let end = if text.ends_with('\n') { "" } else { "\n" };
     drop(write!(std::io::stderr().lock(), "{text}{end}"));
 }

@@ -34,7 +34,7 @@ impl KnownKeys {
 
     /// Handles keys that are missing and would be empty. If this agent has read such a key before, somebody has deleted
     /// it, and a run with an empty password would do harm: that is an error. Others are empty as in CTS, with a warning.
-    fn judge(&self, missing: &[(TextLocation, String)]) -> Result<(), DynamicError> {
+    fn check_missing(&self, missing: &[(TextLocation, String)]) -> Result<(), DynamicError> {
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         for (place, path) in missing {
             if known.contains(path) {
@@ -90,7 +90,7 @@ impl TemplateClients {
             }
         };
         let filled = fill(texts, env, self.vault.is_some(), fetch).await?;
-        self.keys.judge(&filled.missing)?;
+        self.keys.check_missing(&filled.missing)?;
         Ok(filled)
     }
 }
@@ -224,9 +224,9 @@ mod tests {
         let place =
             TextLocation { block: "terraform_provider \"fw\"".to_owned(), key: "pass".to_owned(), is_strict: false };
         let (keys, missing) = (KnownKeys::default(), [(place, "fw/pass".to_owned())]);
-        assert_eq!(keys.judge(&missing), Ok(()), "as in CTS");
+        assert_eq!(keys.check_missing(&missing), Ok(()), "as in CTS");
         keys.clone().note("fw/pass");
-        let error = keys.judge(&missing).unwrap_err().to_string();
+        let error = keys.check_missing(&missing).unwrap_err().to_string();
         assert!(
             error.starts_with("terraform_provider \"fw\", `pass`: key \"fw/pass\" was deleted from Consul"),
             "{error}"

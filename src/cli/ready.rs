@@ -8,7 +8,7 @@ use serde::Deserialize;
 use super::address::Address;
 use super::client::Client;
 use super::color::clean;
-use super::output::{Failure, pretty, say};
+use super::output::{Failure, pretty, print_stdout};
 use crate::runtime::clock;
 use crate::task::duration;
 
@@ -53,14 +53,14 @@ pub(super) fn run(args: &ReadyArgs) -> Result<(), Failure> {
         let is_last = until.is_none_or(|until| clock::now().mono >= until);
         if args.json {
             match client.get_whether("/readyz") {
-                Ok((true, body)) => return say(&pretty(&body)),
-                Ok((false, body)) if is_last => return say(&pretty(&body)).and(Err(Failure::new(""))),
+                Ok((true, body)) => return print_stdout(&pretty(&body)),
+                Ok((false, body)) if is_last => return print_stdout(&pretty(&body)).and(Err(Failure::new(""))),
                 Err(error) if is_last => return Err(error.into()),
                 Ok(_) | Err(_) => {}
             }
         } else {
             match ask(&client, args.live) {
-                Ok(said) => return say(said),
+                Ok(said) => return print_stdout(said),
                 Err(failure) if is_last => return Err(failure),
                 Err(_) => {}
             }

@@ -10,7 +10,7 @@ use super::color::clean;
 use super::config::WIDTH;
 use super::env::Environment;
 use super::objects::Objects;
-use super::output::{Failure, pretty, say};
+use super::output::{Failure, pretty, print_stdout};
 use super::service_manager::ServiceManager;
 use crate::config::{self, Overrides, Settings};
 use crate::http::reply::Reloaded as Body;
@@ -31,7 +31,7 @@ pub(super) fn run(args: &ReloadArgs) -> Result<(), Failure> {
     let value = client.post("/v1/cluster/reload");
     let value = value.map_err(|error| Failure::new(format!("unable to reload\n{error}")))?;
     let body: Body = client.typed(&value)?;
-    say(&if args.json { pretty(&value) } else { text(&body) })
+    print_stdout(&if args.json { pretty(&value) } else { text(&body) })
 }
 
 fn text(body: &Body) -> String {

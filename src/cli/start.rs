@@ -20,7 +20,7 @@ use super::config_args::ConfigArgs;
 use super::env::{self, Environment};
 use super::exit::Exit;
 use super::objects::Objects;
-use super::output::{Failure, complain};
+use super::output::{Failure, print_stderr};
 use super::preflight::{self, StartResources};
 use super::providers;
 use super::registration;
@@ -79,7 +79,7 @@ pub fn run(args: &StartArgs) -> ExitCode {
     let dumps = core_dumps::forbid(None);
     for (flag, given) in [("-reset-storage", &args.reset_storage), ("-client-type", &args.client_type)] {
         if given.is_some() {
-            complain(&format!("==> Warning: {flag} has no effect: it is only for CTS"));
+            print_stderr(&format!("==> Warning: {flag} has no effect: it is only for CTS"));
         }
     }
     env::take_over();
@@ -89,7 +89,7 @@ pub fn run(args: &StartArgs) -> ExitCode {
             Ok(settings) => settings,
             Err(report) => {
                 let colour = std::io::IsTerminal::is_terminal(&std::io::stderr());
-                complain(&report.render(colour, super::config::WIDTH));
+                print_stderr(&report.render(colour, super::config::WIDTH));
                 let none = args.config.files.is_empty();
                 return if none { Exit::Missing } else { Exit::Config }.into();
             }
@@ -112,7 +112,7 @@ pub fn run(args: &StartArgs) -> ExitCode {
     }
     let mode = args.mode();
     if let Some(why) = refused(&mode, &settings) {
-        Failure::new(why).complain();
+        Failure::new(why).print_stderr();
         return Exit::Config.into();
     }
     if mode == Mode::Daemon

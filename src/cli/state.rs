@@ -11,7 +11,7 @@ use super::address::Address;
 use super::client::Client;
 use super::color::{Color, Style, clean};
 use super::list_args::ListArgs;
-use super::output::{Failure, pretty, say};
+use super::output::{Failure, pretty, print_stdout};
 use super::table::{Table, cell, plain};
 use super::task::encode;
 use super::time;
@@ -129,20 +129,20 @@ fn list(args: &ListArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
     let value = client.get("/v1/cluster/state")?;
     if args.json {
-        return say(&pretty(&value));
+        return print_stdout(&pretty(&value));
     }
     let states: States = client.typed(&value)?;
-    say(&render_list(&states.states, clock::wall().fixed_offset(), Color::detect()))
+    print_stdout(&render_list(&states.states, clock::wall().fixed_offset(), Color::detect()))
 }
 
 fn history(args: &HistoryArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
     let value = client.get(&format!("{}/history", path(&args.task)))?;
     if args.json {
-        return say(&pretty(&value));
+        return print_stdout(&pretty(&value));
     }
     let state: TaskState = client.typed(&value)?;
-    say(&render_history(&state.state, clock::wall().fixed_offset(), Color::detect()))
+    print_stdout(&render_history(&state.state, clock::wall().fixed_offset(), Color::detect()))
 }
 
 fn pull(args: &PullArgs) -> Result<(), Failure> {
@@ -154,7 +154,7 @@ fn pull(args: &PullArgs) -> Result<(), Failure> {
         .map_err(|error| Failure::new(format!("unable to pull the state of '{task}'\n{error}")))?;
     let text = String::from_utf8(content)
         .map_err(|_| Failure::new(format!("unable to pull the state of '{task}'\nthe agent's answer is not text")))?;
-    say(&text)
+    print_stdout(&text)
 }
 
 fn push(args: &PushArgs) -> Result<(), Failure> {
@@ -164,7 +164,7 @@ fn push(args: &PushArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
     let query = if args.force { "?force=true" } else { "" };
     client.put_bytes(&format!("{}{query}", path(&args.task)), &content).map_err(|error| failed(error.to_string()))?;
-    say(&format!("==> the state of '{task}' is pushed\n"))
+    print_stdout(&format!("==> the state of '{task}' is pushed\n"))
 }
 
 /// Reads the file; fails if it is too large.
@@ -185,7 +185,7 @@ fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     client
         .post(&format!("{}/restore?version={version}", path(&args.task)))
         .map_err(|error| Failure::new(format!("unable to restore the state of '{task}'\n{error}")))?;
-    say(&format!("==> version {version} of the state of '{task}' is the current one again\n"))
+    print_stdout(&format!("==> version {version} of the state of '{task}' is the current one again\n"))
 }
 
 fn dismiss(args: &DismissArgs) -> Result<(), Failure> {
@@ -194,7 +194,7 @@ fn dismiss(args: &DismissArgs) -> Result<(), Failure> {
     client.post(&format!("{}/dismiss", path(&args.task))).map_err(|error| {
         Failure::new(format!("unable to dismiss the note about unsaved states of '{task}'\n{error}"))
     })?;
-    say(&format!("==> the note about unsaved states of '{task}' is removed; the files stay where they are\n"))
+    print_stdout(&format!("==> the note about unsaved states of '{task}' is removed; the files stay where they are\n"))
 }
 
 fn render_list(states: &[Summary], now: DateTime<FixedOffset>, color: Color) -> String {

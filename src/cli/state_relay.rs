@@ -10,19 +10,19 @@ use tokio_util::sync::CancellationToken;
 use crate::guardian::core_dumps;
 use crate::http;
 use crate::runtime::state::RunCredentials;
-use crate::runtime::state::relay::{RelaySettings, StateRelay, say};
+use crate::runtime::state::relay::{RelaySettings, StateRelay, print_stderr};
 
 /// Serves the runs until standard input is closed. Its first bytes are the length of the settings and the settings.
 pub fn main() -> ExitCode {
     // The settings contain the keys of the cluster.
     if let Err(error) = core_dumps::forbid(None) {
-        say(format_args!("cannot disable core dumps: {error}"));
+        print_stderr(format_args!("cannot disable core dumps: {error}"));
     }
     let mut input = io::stdin().lock();
     let settings = match read_settings(&mut input) {
         Ok(settings) => settings,
         Err(error) => {
-            say(format_args!(
+            print_stderr(format_args!(
                 "{error} (this command is not for people: a guardian starts it for runs of its dead agent)"
             ));
             return ExitCode::from(2);
@@ -31,7 +31,7 @@ pub fn main() -> ExitCode {
     let relay = Arc::new(StateRelay::new(&settings));
     let credentials = RunCredentials::restore(settings.agent, settings.credentials);
     if let Err(error) = http::state::serve_runs(settings.port, relay, credentials, CancellationToken::new()) {
-        say(format_args!("runs of the dead agent cannot save their Terraform state: {error}"));
+        print_stderr(format_args!("runs of the dead agent cannot save their Terraform state: {error}"));
         return ExitCode::FAILURE;
     }
     // The guardian closes it when no run is left.

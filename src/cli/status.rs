@@ -17,7 +17,7 @@ use super::address::Address;
 use super::client::Client;
 use super::client_error::ClientError;
 use super::color::{Color, Style, clean, state_style};
-use super::output::{Failure, pretty, say};
+use super::output::{Failure, pretty, print_stdout};
 use super::stale;
 use super::table::{Cell, Table, WIDTH, cell, plain, wrap, yes};
 use super::time;
@@ -54,7 +54,7 @@ pub(super) fn run(args: &StatusArgs) -> Result<(), Failure> {
     if args.watch {
         return watch(!args.json, |index| fetch(&client, args, color, index));
     }
-    say(&fetch(&client, args, color, None)?.text)
+    print_stdout(&fetch(&client, args, color, None)?.text)
 }
 
 fn fetch(client: &Client, args: &StatusArgs, color: Color, index: Option<u64>) -> Result<RenderedReport, ClientError> {

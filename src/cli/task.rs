@@ -19,7 +19,7 @@ use super::address::Address;
 use super::client::Client;
 use super::color::{Color, Style, clean};
 use super::list_args::ListArgs;
-use super::output::{Failure, pretty, say};
+use super::output::{Failure, pretty, print_stdout};
 use super::program::Program;
 use super::stale;
 use super::status::{activity, ended, run_took, status_style};
@@ -117,11 +117,11 @@ fn list(args: &ListArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
     let value = client.get("/v1/cluster/tasks")?;
     if args.json {
-        return say(&pretty(&value));
+        return print_stdout(&pretty(&value));
     }
     let tasks: TasksNow = client.typed(&value)?;
     let now = clock::wall().fixed_offset();
-    say(&(stale_head(&tasks, now) + &render_list(&tasks.tasks, now, Color::detect())))
+    print_stdout(&(stale_head(&tasks, now) + &render_list(&tasks.tasks, now, Color::detect())))
 }
 
 fn show(args: &ShowArgs) -> Result<(), Failure> {
@@ -140,13 +140,13 @@ fn show(args: &ShowArgs) -> Result<(), Failure> {
             task.insert("inputs".to_owned(), fed["inputs"].clone());
             task.insert("inputs_missing".to_owned(), fed["missing"].clone());
         }
-        return say(&pretty(&task));
+        return print_stdout(&pretty(&task));
     }
     let (now, color) = (clock::wall().fixed_offset(), Color::detect());
     let changes = inputs::changes(&client, name);
     let mut text = stale_head(&tasks, now) + &render_one(&tasks.tasks[position], &changes, now, color);
     text.extend(fed.map(|(_, fed)| inputs::render(&fed, color)));
-    say(&text)
+    print_stdout(&text)
 }
 
 /// The task as the API has it; with `stale_since` when no leader has answered.

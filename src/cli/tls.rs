@@ -31,13 +31,13 @@ impl Trust {
 }
 
 /// The reason of a TLS error, and the flag that fixes it.
-pub(super) fn explain(trouble: TlsProblem) -> String {
-    let help = match trouble {
+pub(super) fn explain(tls_problem: TlsProblem) -> String {
+    let help = match tls_problem {
         TlsProblem::ServerIsPlain => "\nwrite http:// in the address (-http-addr), or give the agent a `tls` block",
         TlsProblem::ServerNeedsTls => "\nwrite https:// in the address (-http-addr)",
         TlsProblem::UnknownAuthority => "\nname the authority with -ca-cert or -ca-path",
         TlsProblem::ClientCertificateRequired => "\nshow one with -client-cert and -client-key",
         TlsProblem::Purpose | TlsProblem::Expired | TlsProblem::Refused => "",
     };
-    format!("{trouble}{help}")
+    format!("{tls_problem}{help}")
 }

@@ -16,7 +16,7 @@ use super::color::{Color, Style, clean, clean_lines};
 use super::env::Environment;
 use super::exit::Exit;
 use super::list_args::ListArgs;
-use super::output::{Failure, complain, pretty, say};
+use super::output::{Failure, pretty, print_stderr, print_stdout};
 use super::table::{Table, cell, plain};
 use super::task::encode;
 use super::time;
@@ -198,26 +198,26 @@ fn rotate(args: &RotateArgs) -> Result<(), Failure> {
 /// Prints the secret on standard output and the rest on standard error.
 fn print_created(client: &Client, value: &Value, json: bool, what: &str) -> Result<(), Failure> {
     if json {
-        return say(&pretty(value));
+        return print_stdout(&pretty(value));
     }
     let TokenMade { token, secret, .. } = client.typed(value)?;
     let expires = token.expires.as_ref().map_or_else(|| "never expires".to_owned(), |at| format!("expires {at}"));
     let tasks = if token.tasks.is_empty() { "all".to_owned() } else { token.tasks.join(", ") };
-    complain(&clean_lines(&format!(
+    print_stderr(&clean_lines(&format!(
         "==> {what} is below. It is shown this once: keep it safe.\n    accessor {}, role {}, tasks {tasks}, {expires}\n",
         token.accessor, token.role
     )));
-    say(&format!("{}\n", clean(&secret)))
+    print_stdout(&format!("{}\n", clean(&secret)))
 }
 
 fn list(args: &ListArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
     let value = client.get("/v1/tokens").map_err(|error| failed("list the tokens", &error))?;
     if args.json {
-        return say(&pretty(&value));
+        return print_stdout(&pretty(&value));
     }
     let tokens: Tokens = client.typed(&value)?;
-    say(&render_list(&tokens.tokens, clock::wall().fixed_offset(), Color::detect()))
+    print_stdout(&render_list(&tokens.tokens, clock::wall().fixed_offset(), Color::detect()))
 }
 
 fn show(args: &ShowArgs) -> Result<(), Failure> {
@@ -226,13 +226,13 @@ fn show(args: &ShowArgs) -> Result<(), Failure> {
     let Some(accessor) = &args.accessor else {
         let value = client.get("/v1/tokens/self").map_err(|error| failed("show your own rights", &error))?;
         let who: TokenSelf = client.typed(&value)?;
-        return say(&if args.json { pretty(&value) } else { render_self(&who) });
+        return print_stdout(&if args.json { pretty(&value) } else { render_self(&who) });
     };
     let what = format!("show the token {}", clean(accessor));
     let value = client.get(&format!("/v1/tokens/{}", encode(accessor)));
     let value = value.map_err(|error| failed(&what, &error))?;
     let text: TokenText = client.typed(&value)?;
-    say(&if args.json { pretty(&value) } else { render(&text.token, now) })
+    print_stdout(&if args.json { pretty(&value) } else { render(&text.token, now) })
 }
 
 fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
@@ -242,7 +242,7 @@ fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
         client
             .delete(&format!("/v1/tokens/{}", encode(accessor)))
             .map_err(|error| failed(&format!("revoke the token {shown}"), &error))?;
-        say(&format!("==> the token {shown} is revoked\n"))?;
+        print_stdout(&format!("==> the token {shown} is revoked\n"))?;
     }
     Ok(())
 }

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::client_error::ClientError;
-use super::output::{Failure, on_terminal, say};
+use super::output::{Failure, on_terminal, print_stdout};
 
 /// Pause between requests while the agent does not answer.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -31,7 +31,7 @@ pub(super) fn watch(
     let mut index = None;
     let mut last = String::new();
     if in_place {
-        say("\x1b[2J")?;
+        print_stdout("\x1b[2J")?;
     }
     loop {
         let (text, key, pause) = match fetch(index) {
@@ -46,9 +46,9 @@ pub(super) fn watch(
         };
         // On a terminal, print it even without changes, because the ages in it grow.
         if in_place {
-            say(&format!("{CLEAR_SCREEN}{text}"))?;
+            print_stdout(&format!("{CLEAR_SCREEN}{text}"))?;
         } else if key != last {
-            say(&text)?;
+            print_stdout(&text)?;
             last = key;
         }
         if pause {

@@ -82,11 +82,11 @@ impl Overrides {
 }
 
 /// A flag and its value: whether it belongs to `gossip`, its key, and the positions of flag and value.
-type Word = (bool, &'static str, (usize, usize), (usize, usize));
+type FlagSpan = (bool, &'static str, (usize, usize), (usize, usize));
 
 struct Line {
     text: String,
-    words: Vec<Word>,
+    words: Vec<FlagSpan>,
 }
 
 impl Line {

@@ -12,7 +12,7 @@ fn cluster(expect: u16, more: &str) -> String {
     )
 }
 
-fn said(settings: &Settings) -> Vec<(Severity, String)> {
+fn diagnostics_of(settings: &Settings) -> Vec<(Severity, String)> {
     settings.metadata.warnings.iter().map(|it| (it.severity, it.message.clone())).collect()
 }
 
@@ -22,7 +22,7 @@ fn an_agent_is_one_that_leads_unless_its_file_or_the_command_line_says_otherwise
     assert_eq!(good(&cluster(3, "")).role(), AgentRole::Agent);
     assert_eq!(good(&(cluster(3, "") + "role = \"agent\"")).role(), AgentRole::Agent);
     let witness = good(&(cluster(3, "") + "role = \"witness\""));
-    assert_eq!((witness.role(), said(&witness)), (AgentRole::Witness, Vec::new()));
+    assert_eq!((witness.role(), diagnostics_of(&witness)), (AgentRole::Witness, Vec::new()));
     let overrides = Overrides { role: Some("witness".to_owned()), ..Overrides::default() };
     assert_eq!(over(&cluster(3, ""), &overrides).unwrap().role(), AgentRole::Witness);
 }
@@ -46,13 +46,13 @@ fn what_a_witness_has_no_use_for_is_ignored_and_named() {
            consul { address = \"localhost:8500\" }\nnotify \"ops\" { command = [\"x\"] }\n";
     let settings = good(&shared);
     assert!(settings.tasks.is_empty() && settings.sources.consul.is_none() && settings.reporting.notify.is_empty());
-    let said = said(&settings);
+    let diagnostics_of = diagnostics_of(&settings);
     assert!(
-        said.contains(&(Severity::Warning, "a witness runs no tasks: a, b are ignored here".to_owned())),
-        "{said:?}"
+        diagnostics_of.contains(&(Severity::Warning, "a witness runs no tasks: a, b are ignored here".to_owned())),
+        "{diagnostics_of:?}"
     );
     let unused = "a witness has no use for `consul`, `notify`: ignored here".to_owned();
-    assert!(said.contains(&(Severity::Note, unused)), "{said:?}");
+    assert!(diagnostics_of.contains(&(Severity::Note, unused)), "{diagnostics_of:?}");
 }
 
 #[test]

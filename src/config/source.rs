@@ -22,7 +22,7 @@ pub(super) fn collect(paths: &[PathBuf], cwd: &Path, problems: &mut Problems) ->
             Err(error) => problems.add(unreadable(path, &error)),
             Ok(meta) if meta.is_dir() => directory(path, &place, &mut files, problems),
             Ok(meta) if meta.is_file() => files.extend(file(path, &place, problems)),
-            Ok(_) => problems.add(strange(path)),
+            Ok(_) => problems.add(unknown_file_type(path)),
         }
     }
     files
@@ -42,7 +42,7 @@ fn directory(path: &Path, place: &Path, files: &mut Vec<Arc<SourceFile>>, proble
                     Ok(meta) if meta.is_file() => files.extend(file(&path, &place, problems)),
                     // Files with other extensions are ignored, whatever their type.
                     _ if format(&path).is_none() => {}
-                    Ok(_) => problems.add(strange(&path)),
+                    Ok(_) => problems.add(unknown_file_type(&path)),
                     Err(error) => problems.add(unreadable(&path, &error)),
                 }
             }
@@ -91,7 +91,7 @@ pub(super) fn text(path: &Path, place: &Path, problems: &mut Problems) -> Option
     }
 }
 
-fn strange(path: &Path) -> Diagnostic {
+fn unknown_file_type(path: &Path) -> Diagnostic {
     Diagnostic::error(format!("unknown filetype: {} is neither a file nor a directory", path.display()))
         .help("give a regular file that ends in .hcl or .json, or a directory of such files")
 }

@@ -120,7 +120,7 @@ fn deprecated(task: &RawTask) -> Result<(), String> {
         ("min_instances", task.min_instances.is_some()),
         ("max_change_percent", task.max_change_percent.is_some()),
     ];
-    let named: Vec<&str> = files_only.iter().filter(|(_, there)| *there).map(|(name, _)| *name).collect();
+    let named: Vec<&str> = files_only.iter().filter(|(_, is_set)| *is_set).map(|(name, _)| *name).collect();
     if named.is_empty() {
         return Ok(());
     }

@@ -61,7 +61,10 @@ impl Cgroups {
     }
 
     /// Calls `spawn`: what it starts is in a cgroup of its own, if one can be made.
-    pub(super) fn born_inside<T, E>(&mut self, spawn: impl FnOnce() -> Result<T, E>) -> Result<(T, Option<Cgroup>), E> {
+    pub(super) fn spawn_inside<T, E>(
+        &mut self,
+        spawn: impl FnOnce() -> Result<T, E>,
+    ) -> Result<(T, Option<Cgroup>), E> {
         if self.next.is_none() {
             // The last attempt failed. The reason may be gone.
             drop(self.move_on());

@@ -25,7 +25,7 @@ use rustix::thread::{set_no_new_privs, set_thread_groups, set_thread_res_gid, se
 use super::core_dumps;
 use super::environment::{EPOCH, RUN_ID, TASK};
 use super::message::{Launch, User};
-use super::stderr::say;
+use super::stderr::print_stderr;
 
 /// The option of `guardian` that does this.
 pub(super) const LAUNCH: &str = "--launch";
@@ -87,7 +87,7 @@ pub(super) fn main(words: impl Iterator<Item = OsString>) -> ExitCode {
         Err(why) => why,
     };
     if report.is_none_or(|report| write_report(&report, &why).is_err()) {
-        say(&why);
+        print_stderr(&why);
     }
     ExitCode::from(FAILED)
 }

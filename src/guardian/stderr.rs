@@ -3,6 +3,6 @@
 use std::io::{self, Write as _};
 
 /// Writes to standard error. Errors are ignored.
-pub(super) fn say(text: &str) {
+pub(super) fn print_stderr(text: &str) {
     drop(writeln!(io::stderr(), "quorate guardian: {text}"));
 }

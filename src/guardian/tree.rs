@@ -283,9 +283,9 @@ mod tests {
     fn a_zombie_is_not_alive_but_a_cgroup_claims_whatever_its_parent() {
         let zombie = Proc { zombie: true, ..process(101, 100, 100, ROOT) };
         assert_eq!(scan(&mut two(), &[process(100, ROOT, 100, ROOT), zombie]), (vec![100], vec![]));
-        let stranger = process(400, 1, 400, 400);
-        let members = two().observe(&table_of(&[stranger]), &BTreeMap::from([(400, run(1))]), |_| None);
-        assert_eq!(members[&run(1)], [stranger]);
+        let unrelated = process(400, 1, 400, 400);
+        let members = two().observe(&table_of(&[unrelated]), &BTreeMap::from([(400, run(1))]), |_| None);
+        assert_eq!(members[&run(1)], [unrelated]);
     }
 
     #[test]

@@ -116,7 +116,7 @@ fn details(context: &ApiContext, snapshot: &ClusterSnapshot) -> Details {
 
 fn witness(of: &TiebreakerView) -> WitnessShown {
     let names = of.names.iter().map(ToString::to_string).collect();
-    WitnessShown { names, alone: of.alone, error: of.trouble.clone() }
+    WitnessShown { names, alone: of.alone, error: of.last_error.clone() }
 }
 
 /// Replaces when and why the leader leads by what the leader itself has stored. This agent may have heard of it later,

@@ -49,10 +49,10 @@ fn redirect(call: &Call<'_>, cluster: &ClusterSnapshot) -> ApiResponse {
 }
 
 /// The result of a request to the leader.
-type Asked = Result<Result<ApiResponse, ForwardError>, NoAnswer>;
+type ForwardResult = Result<Result<ApiResponse, ForwardError>, NoAnswer>;
 
 /// Sends the request to the leader once.
-async fn ask(handle: &Handle, request: &ApiRequest) -> Asked {
+async fn ask(handle: &Handle, request: &ApiRequest) -> ForwardResult {
     let (reply, answer) = oneshot::channel();
     let ask = async {
         let message = Request::Forward(request.clone(), reply);
@@ -74,7 +74,7 @@ fn may_repeat(request: &ApiRequest) -> bool {
 }
 
 /// Sends the request to the next leader, which can be this agent.
-async fn ask_next(handle: &Handle, request: &ApiRequest) -> Asked {
+async fn ask_next(handle: &Handle, request: &ApiRequest) -> ForwardResult {
     loop {
         if handle.cluster().leading {
             return Ok(Ok(tasks::answer(handle, request.clone()).await));

@@ -70,10 +70,10 @@ pub(super) const BODY: Body = Body { bytes: 1 << 20, within: Duration::from_secs
 pub(super) const STATE_BODY: Body = Body { bytes: crate::state::CONTENT_MAX, within: Duration::from_mins(1) };
 
 /// Longest time for which a request of a run is repeated while there is no leader, whatever its grant allows.
-pub(super) const PATIENCE_MAX: Duration = Duration::from_mins(10);
+pub(super) const RETRY_WINDOW_MAX: Duration = Duration::from_mins(10);
 
 /// Shortest time for which it is repeated. A change of the leader takes about a second.
-pub(super) const PATIENCE_MIN: Duration = Duration::from_secs(2);
+pub(super) const RETRY_WINDOW_MIN: Duration = Duration::from_secs(2);
 
 /// Time for one try, if more is not left anyway. A large state on slow disks takes seconds.
 pub(super) const STATE_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);

@@ -246,14 +246,14 @@ where
             }
         };
         let Some((place, held)) = connections.admit(client) else {
-            turn_away(&stream, tls.is_some());
+            refuse_connection(&stream, tls.is_some());
             continue;
         };
         let (tls, service) = (tls.clone(), service().await?);
         actix_web::rt::spawn(async move {
             let end = held.end.clone();
             let work = async {
-                let Some(stream) = greet(stream, tls).await else { return };
+                let Some(stream) = prepare_connection(stream, tls).await else { return };
                 // There is no need to ask whether the application is ready, because it always is.
                 if let Err(error) = service.call((Watched::new(stream, place), peer)).await {
                     tracing::debug!(%error, "a connection ended");
@@ -304,7 +304,7 @@ impl Accepting {
 }
 
 /// Sends the reason for the refusal, if that is possible without waiting.
-fn turn_away(stream: &Stream, sealed: bool) {
+fn refuse_connection(stream: &Stream, sealed: bool) {
     const BODY: &str = "{\"error\":{\"message\":\"too many connections\"}}";
     if sealed {
         return;
@@ -322,7 +322,7 @@ fn turn_away(stream: &Stream, sealed: bool) {
 }
 
 /// Prepares a new connection. `None`: the handshake failed. The sweep ends a handshake that takes too long.
-async fn greet(stream: Stream, tls: Option<TlsAcceptor>) -> Option<Stream> {
+async fn prepare_connection(stream: Stream, tls: Option<TlsAcceptor>) -> Option<Stream> {
     match (stream, tls) {
         (Stream::Plain(stream), tls) => {
             prepare(&stream);

@@ -72,8 +72,8 @@ pub(super) fn answer(request: &HttpRequest) -> Option<HttpResponse> {
     }
     let name = match request.path() {
         // Programs get the answer of the API.
-        "/" if wants_page(request) => return Some(lead_there()),
-        PATH => return Some(lead_there()),
+        "/" if wants_page(request) => return Some(redirect_to_page()),
+        PATH => return Some(redirect_to_page()),
         path => path.strip_prefix(PATH)?.strip_prefix('/')?,
     };
     let index = FILES.iter().position(|file| file.name == name || name.is_empty() && file.name == FILES[0].name)?;
@@ -97,7 +97,7 @@ fn wants_page(request: &HttpRequest) -> bool {
 }
 
 /// A redirection to the page. It works from `/` and from `/ui`, behind any path prefix of a proxy.
-fn lead_there() -> HttpResponse {
+fn redirect_to_page() -> HttpResponse {
     let mut builder = head(StatusCode::FOUND);
     builder.insert_header((header::LOCATION, "ui/")).insert_header((header::VARY, "Accept"));
     builder.finish()

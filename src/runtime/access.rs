@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use quorate_proto::Stamp;
-use tokio::sync::{Mutex as Turn, watch};
+use tokio::sync::{Mutex as AsyncMutex, watch};
 use tokio::time::MissedTickBehavior;
 use tracing::{debug, info, warn};
 
@@ -62,7 +62,7 @@ struct Registers {
     replica: Replica,
     lease: watch::Receiver<Option<Lease>>,
     /// Locked to read or change the whole copy. It holds the stamps of the tokens that are in the copy.
-    turn: Turn<Vec<(String, Stamp)>>,
+    known_stamps: AsyncMutex<Vec<(String, Stamp)>>,
 }
 
 impl Authorizer {
@@ -73,7 +73,7 @@ impl Authorizer {
 
     /// With these rules, over these registers. [`Self::run`] reads the tokens; before that, none is known.
     pub fn new(rules: Option<Rules>, replica: Replica, lease: watch::Receiver<Option<Lease>>) -> Self {
-        Self::with(rules, Some(Registers { replica, lease, turn: Turn::default() }))
+        Self::with(rules, Some(Registers { replica, lease, known_stamps: AsyncMutex::default() }))
     }
 
     /// With these rules and these tokens, for tests of the API.
@@ -176,7 +176,7 @@ impl Authorizer {
     }
 
     async fn reload_if_changed(&self, registers: &Registers) {
-        let mut known = registers.turn.lock().await;
+        let mut known = registers.known_stamps.lock().await;
         let index = registers.replica.index(TOKEN).await;
         let stamps: Vec<(String, Stamp)> = index.into_iter().map(|entry| (entry.key, entry.stamp)).collect();
         if *known == stamps {

@@ -118,7 +118,7 @@ struct Shared {
     cluster: TrafficKeys,
     now: Mutex<Now>,
     /// Held by the task that encrypts old values with the newest key.
-    turn: tokio::sync::Mutex<()>,
+    reseal_lock: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug)]
@@ -134,7 +134,8 @@ impl AtRest {
     /// `cluster`: the keys of the cluster; `stored`: their register on this disk.
     pub fn new(source: Source, cluster: TrafficKeys, stored: Option<&[u8]>) -> Self {
         let now = Mutex::new(Now { keys: Arc::new(Keys::new(&[], false)), revision: 0, past: Vec::new() });
-        let all = Self { shared: Arc::new(Shared { source, cluster, now, turn: tokio::sync::Mutex::default() }) };
+        let all =
+            Self { shared: Arc::new(Shared { source, cluster, now, reseal_lock: tokio::sync::Mutex::default() }) };
         all.learn(stored.and_then(|value| Agreed::decode(value).ok()), true);
         all
     }
@@ -215,8 +216,8 @@ impl AtRest {
     }
 
     /// Locks the work of encrypting old values again.
-    pub(super) async fn turn(&self) -> tokio::sync::MutexGuard<'_, ()> {
-        self.shared.turn.lock().await
+    pub(super) async fn reseal_lock(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.shared.reseal_lock.lock().await
     }
 
     fn keys(&self) -> Arc<Keys> {

@@ -177,7 +177,7 @@ impl Work {
     /// Reports a full disk to the thread of the store, which alone watches the free space.
     fn full(&self, error: &StoreError) {
         let needed = if let StoreError::Full { needed, .. } = error { *needed / 2 } else { 0 };
-        self.disk.wait_for_room(usize::try_from(needed).unwrap_or(usize::MAX));
+        self.disk.wait_for_space(usize::try_from(needed).unwrap_or(usize::MAX));
     }
 }
 

@@ -80,7 +80,7 @@ pub async fn run(
                     Err(Failed::Store(error)) => {
                         debug!(%hash, %from, %error, "contents not stored");
                         if error.is_disk_full() {
-                            disk.wait_for_room(usize::try_from(fetch.len).unwrap_or(usize::MAX));
+                            disk.wait_for_space(usize::try_from(fetch.len).unwrap_or(usize::MAX));
                         }
                         false
                     }

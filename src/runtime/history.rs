@@ -257,9 +257,9 @@ pub(super) fn read(task: &str, newest: &[u8], others: &BTreeMap<String, Vec<u8>>
     }
     let old =
         others.get(&format!("{OLD_PREFIX}{task}")).and_then(|bytes| codec::decode_frame::<Vec<Stored>>(bytes).ok());
-    let there: BTreeSet<uuid::Uuid> = events.iter().map(|event| event.id).collect();
+    let known_ids: BTreeSet<uuid::Uuid> = events.iter().map(|event| event.id).collect();
     let old = old.unwrap_or_default().into_iter().map(RunEvent::from);
-    events.extend(old.filter(|event| !there.contains(&event.id)));
+    events.extend(old.filter(|event| !known_ids.contains(&event.id)));
     events.truncate(EVENTS_MAX);
     add_changes(task, &mut events, others);
     add_executors(task, &mut events, others);

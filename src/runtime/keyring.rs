@@ -288,11 +288,11 @@ impl KeyringService {
 
 /// Waits for a limited time until no stored value is encrypted with a key that is to be removed. This also applies with
 /// `force`, because nobody could read such a value again.
-async fn wait_until_unused(replica: &Replica, key: &Key, epoch: Epoch, patience: Duration) -> Result<(), KeyringError> {
+async fn wait_until_unused(replica: &Replica, key: &Key, epoch: Epoch, max_wait: Duration) -> Result<(), KeyringError> {
     let id = KeyId::of(&of_cluster_key(key.bytes()));
     let begun = clock::now().mono;
     loop {
-        let left = patience.saturating_sub(clock::now().mono.saturating_sub(begun));
+        let left = max_wait.saturating_sub(clock::now().mono.saturating_sub(begun));
         let resealing = replica.clone();
         // This task continues when the time is over.
         let resealing = tokio::spawn(async move { resealing.reseal(epoch).await });
@@ -302,7 +302,7 @@ async fn wait_until_unused(replica: &Replica, key: &Key, epoch: Epoch, patience:
             sealed.push("a write under way".to_owned());
         }
         let Some(first) = sealed.first().cloned() else { return Ok(()) };
-        if clock::now().mono.saturating_sub(begun) >= patience {
+        if clock::now().mono.saturating_sub(begun) >= max_wait {
             return Err(KeyringError::StillSeals { key: Fingerprint::of(key), count: sealed.len(), first });
         }
         tokio::time::sleep(POLL_INTERVAL).await;

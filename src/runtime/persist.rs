@@ -40,7 +40,7 @@ enum Job {
     Adopt(Generation),
     AddressBook(Vec<(MemberId, SocketAddr)>),
     /// Another part could not write this number of bytes, because the disk is full.
-    Room(usize),
+    CheckSpace(usize),
 }
 
 impl Store {
@@ -60,8 +60,8 @@ impl Store {
     }
 
     /// Another part could not write this number of bytes. The disk counts as full until there is room for them.
-    pub fn wait_for_room(&self, bytes: usize) {
-        self.send(Job::Room(bytes));
+    pub fn wait_for_space(&self, bytes: usize) {
+        self.send(Job::CheckSpace(bytes));
     }
 
     fn send(&self, job: Job) {
@@ -80,7 +80,7 @@ pub fn start(
     let (sender, jobs) = mpsc::channel();
     let work = move || {
         let mut later = None;
-        while let Some(job) = next(&jobs, &mut later, || store.check_room(0).is_err_and(|it| it.is_disk_full())) {
+        while let Some(job) = next(&jobs, &mut later, || store.check_free_space(0).is_err_and(|it| it.is_disk_full())) {
             let begun = clock::now().mono;
             let mut full = false;
             let done = loop {
@@ -92,7 +92,7 @@ pub fn start(
                         store.adopt_generation(*generation).map(|()| vec![Command::Generation(*generation)])
                     }
                     Job::AddressBook(peers) => store.put_address_book(peers).map(|()| Vec::new()),
-                    Job::Room(bytes) => store.check_room(*bytes).map(|()| Vec::new()),
+                    Job::CheckSpace(bytes) => store.check_free_space(*bytes).map(|()| Vec::new()),
                 };
                 match done {
                     Err(error) if error.is_disk_full() => {
@@ -101,7 +101,7 @@ pub fn start(
                         }
                         full = true;
                         // This waits for more space than is needed, so that the disk is not full again at once.
-                        while store.check_room(HYSTERESIS).is_err() {
+                        while store.check_free_space(HYSTERESIS).is_err() {
                             std::thread::sleep(FULL_CHECK_PERIOD);
                             if commands.is_closed() {
                                 return;
@@ -144,7 +144,7 @@ fn next(jobs: &mpsc::Receiver<Job>, later: &mut Option<Job>, is_full: impl Fn() 
         None => loop {
             match jobs.recv_timeout(IDLE_CHECK_PERIOD) {
                 Ok(job) => break job,
-                Err(RecvTimeoutError::Timeout) if is_full() => break Job::Room(0),
+                Err(RecvTimeoutError::Timeout) if is_full() => break Job::CheckSpace(0),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return None,
             }
@@ -178,7 +178,7 @@ mod tests {
     #[test]
     fn a_full_disk_is_noticed_without_a_write() {
         let (_sender, jobs) = mpsc::channel();
-        assert!(matches!(next(&jobs, &mut None, || true), Some(Job::Room(0))));
+        assert!(matches!(next(&jobs, &mut None, || true), Some(Job::CheckSpace(0))));
     }
 
     #[test]

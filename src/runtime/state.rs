@@ -18,7 +18,7 @@ use futures_util::future::BoxFuture;
 use quorate_proto::codec::{self, CodecError};
 use quorate_proto::message::Entry;
 use quorate_proto::{Epoch, MemberId};
-use tokio::sync::Mutex as Turn;
+use tokio::sync::Mutex as AsyncMutex;
 
 use super::at_rest::Unreadable;
 use super::clock;
@@ -92,13 +92,13 @@ impl<F: Fn() -> Option<Leadership> + Send + Sync> Registers for LocalRegisters<F
 pub struct StateHandler<R> {
     registers: R,
     mode: LeadershipMode,
-    turns: Vec<Turn<()>>,
+    turns: Vec<AsyncMutex<()>>,
 }
 
 impl<R: Registers> StateHandler<R> {
     /// Answers with these registers. In mode `alive` no state is kept, and the answers say why.
     pub fn new(registers: R, mode: LeadershipMode) -> Self {
-        let turns = (0..LOCK_STRIPES).map(|_| Turn::new(())).collect();
+        let turns = (0..LOCK_STRIPES).map(|_| AsyncMutex::new(())).collect();
         Self { registers, mode, turns }
     }
 
@@ -109,7 +109,7 @@ impl<R: Registers> StateHandler<R> {
             return Ok(());
         }
         let unreadable = |why: Unreadable| cannot_read(task, &why);
-        let _turn = self.turn(task).lock().await;
+        let _guard = self.task_lock(task).lock().await;
         let index = self.registers.get(&index_key(task)).await.map_err(unreadable)?;
         let document = Document::decode(index.as_deref()).map_err(|error| cannot_decode(task, &error))?;
         match document.version(None) {
@@ -118,7 +118,7 @@ impl<R: Registers> StateHandler<R> {
         }
     }
 
-    fn turn(&self, task: &str) -> &Turn<()> {
+    fn task_lock(&self, task: &str) -> &AsyncMutex<()> {
         &self.turns[usize::from(blake3::hash(task.as_bytes()).as_bytes()[0]) % LOCK_STRIPES]
     }
 
@@ -143,7 +143,7 @@ impl<R: Registers> StateHandler<R> {
 
     /// Decides about a request. Returns the answer, and whether it required a write.
     async fn decide(&self, call: StateCall, leadership: &Leadership) -> Result<(StateAnswer, bool), StateAnswer> {
-        let _turn = self.turn(&call.task).lock().await;
+        let _guard = self.task_lock(&call.task).lock().await;
         let task = call.task.clone();
         let read = async |key: &str| {
             let unreadable = |why| StateAnswer::Broken(cannot_read(&task, &why));

@@ -159,7 +159,7 @@ fn log_configured(what: &Configured) {
             "the configuration has only keys that the cluster had not agreed on when this agent stopped. The agent \
              uses them, and not the keys agreed on before"
         ),
-        Configured::NoRoom(key) => warn!(%key, "a key of the configuration is not used: the ring is full"),
+        Configured::RingFull(key) => warn!(%key, "a key of the configuration is not used: the ring is full"),
         Configured::NotPrimary(key) => {
             info!(%key, "the first key of the configuration only decrypts: the cluster encrypts with another key");
         }

@@ -52,8 +52,8 @@ pub(super) struct Http {
 impl Http {
     /// The TLS problem behind an error. If the error does not show it and `may_ask` is set, the server is probed.
     pub(super) async fn reason(&self, error: &reqwest::Error, may_ask: bool) -> Option<TlsProblem> {
-        if let Some(trouble) = tls::trouble(error, self.has_client_certificate) {
-            return Some(trouble);
+        if let Some(tls_problem) = tls::tls_problem(error, self.has_client_certificate) {
+            return Some(tls_problem);
         }
         let hung_up = !error.is_connect() && !error.is_timeout();
         let (probe, uses_tls) = (self.probe.clone().filter(|_| hung_up && may_ask)?, self.uses_tls);

@@ -117,7 +117,7 @@ impl Blobs {
     /// Stores contents; nothing is written when they are there already.
     pub fn put(&self, contents: &[u8]) -> Result<BlobHash, StoreError> {
         let hash = BlobHash::of(contents);
-        if fs::metadata(self.path(hash)).is_ok_and(|there| there.len() == contents.len() as u64) {
+        if fs::metadata(self.path(hash)).is_ok_and(|existing| existing.len() == contents.len() as u64) {
             return Ok(hash);
         }
         let len = u32::try_from(contents.len()).unwrap_or(u32::MAX);

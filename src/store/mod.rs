@@ -201,21 +201,21 @@ impl Store {
     }
 
     /// Whether there is room for `bytes` more and for the reserve; `Err` says how much is missing.
-    pub fn check_room(&self, bytes: usize) -> Result<(), StoreError> {
+    pub fn check_free_space(&self, bytes: usize) -> Result<(), StoreError> {
         free_space::check(&self.path, bytes)
     }
 
     /// Makes all changes durable, or none. `Err` with `is_disk_full`: try the same changes again when there is room,
     /// before anything else. After any other error it is unknown whether they are durable: stop the process.
     pub fn commit(&mut self, changes: &[Change]) -> Result<(), StoreError> {
-        self.put_with_room(changes.iter().cloned().map(Record::from).collect(), 1)
+        self.put_if_space(changes.iter().cloned().map(Record::from).collect(), 1)
     }
 
     /// As [`Self::commit`], for several waiting transactions: one write and one fsync for all of them, in their order.
     /// Each counts as one commit.
     pub fn commit_together(&mut self, transactions: &[Vec<Change>]) -> Result<(), StoreError> {
         let records = transactions.iter().flatten().cloned().map(Record::from).collect();
-        self.put_with_room(records, transactions.len() as u64)
+        self.put_if_space(records, transactions.len() as u64)
     }
 
     /// Raises the stored generation, when peers remember a higher one than ours (gossip R8). A lower one changes
@@ -224,7 +224,7 @@ impl Store {
         if generation <= self.generation {
             return Ok(());
         }
-        self.put_with_room(vec![Record::Generation(generation)], 1)?;
+        self.put_if_space(vec![Record::Generation(generation)], 1)?;
         self.generation = generation;
         Ok(())
     }
@@ -241,7 +241,7 @@ impl Store {
         if peers == self.peers {
             return Ok(());
         }
-        self.put_with_room(vec![Record::Peers(peers.to_vec())], 1)?;
+        self.put_if_space(vec![Record::Peers(peers.to_vec())], 1)?;
         self.peers = peers.to_vec();
         Ok(())
     }
@@ -251,7 +251,7 @@ impl Store {
         &self.peers
     }
 
-    fn put_with_room(&mut self, records: Vec<Record>, transactions: u64) -> Result<(), StoreError> {
+    fn put_if_space(&mut self, records: Vec<Record>, transactions: u64) -> Result<(), StoreError> {
         let mut bytes = 0;
         for record in &records {
             bytes += record.encode(&record.key())?.len();

@@ -56,9 +56,9 @@ impl Overlay {
     fn original(&self, page: u64, visible: u64) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; usize::try_from(PAGE).map_err(io::Error::other)?];
         let start = page * PAGE;
-        let there = visible.saturating_sub(start).min(PAGE);
-        let there = usize::try_from(there).map_err(io::Error::other)?;
-        self.file.read_exact_at(&mut bytes[..there], start)?;
+        let in_file = visible.saturating_sub(start).min(PAGE);
+        let in_file = usize::try_from(in_file).map_err(io::Error::other)?;
+        self.file.read_exact_at(&mut bytes[..in_file], start)?;
         Ok(bytes)
     }
 }

@@ -21,7 +21,7 @@ pub struct Caches(Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>);
 
 impl Caches {
     /// Waits until an `init` with this environment may run. Its turn ends when the result is dropped. `None`: no cache.
-    pub async fn turn(&self, env: &[(String, String)]) -> Option<OwnedMutexGuard<()>> {
+    pub async fn init_lock(&self, env: &[(String, String)]) -> Option<OwnedMutexGuard<()>> {
         let (_, directory) = env.iter().find(|(name, value)| name == VARIABLE && !value.is_empty())?;
         let lock = {
             let mut caches = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -42,12 +42,12 @@ mod tests {
         let env = |directory: &str| vec![(VARIABLE.to_owned(), directory.to_owned())];
         let caches = Caches::default();
         let (a, b) = (env("/a"), env("/b"));
-        let first = caches.turn(&a).await;
+        let first = caches.init_lock(&a).await;
         assert!(first.is_some());
-        assert!(caches.turn(&a).now_or_never().is_none(), "the second waits");
-        assert!(caches.turn(&b).now_or_never().flatten().is_some(), "another directory does not");
+        assert!(caches.init_lock(&a).now_or_never().is_none(), "the second waits");
+        assert!(caches.init_lock(&b).now_or_never().flatten().is_some(), "another directory does not");
         drop(first);
-        assert!(caches.turn(&a).now_or_never().flatten().is_some());
-        assert!(caches.turn(&[]).await.is_none());
+        assert!(caches.init_lock(&a).now_or_never().flatten().is_some());
+        assert!(caches.init_lock(&[]).await.is_none());
     }
 }

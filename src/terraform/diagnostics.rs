@@ -16,7 +16,7 @@ pub(super) enum Validation {
     /// The files are not valid.
     Invalid {
         /// The known mistakes in plain words, when there are any.
-        friendly: Option<String>,
+        plain_message: Option<String>,
         /// All diagnostics as text.
         text: String,
     },
@@ -60,9 +60,9 @@ pub(super) fn verdict(task: &str, stdout: &str) -> Option<Validation> {
     if answer.valid {
         return Some(Validation::Valid { warnings: of("warning").map(text).collect() });
     }
-    let friendly: Vec<String> = of("error").filter_map(|found| missing_variable(task, found)).collect();
-    let friendly = (!friendly.is_empty()).then(|| friendly.join("\n"));
-    Some(Validation::Invalid { friendly, text: of("error").map(text).collect::<Vec<_>>().join("\n") })
+    let plain_message: Vec<String> = of("error").filter_map(|found| missing_variable(task, found)).collect();
+    let plain_message = (!plain_message.is_empty()).then(|| plain_message.join("\n"));
+    Some(Validation::Invalid { plain_message, text: of("error").map(text).collect::<Vec<_>>().join("\n") })
 }
 
 fn text(found: &Diagnostic) -> String {
@@ -116,19 +116,19 @@ mod tests {
             ("consul_kv", "variable \"consul_kv\" { type = any }; or do not pass it: remove the module_input"),
             ("members", "remove the module_input"),
         ] {
-            let friendly =
-                friendly("Unsupported argument", &format!("An argument named \\\"{name}\\\" is not expected."));
-            let friendly = friendly.expect(name);
+            let plain_message =
+                plain_message("Unsupported argument", &format!("An argument named \\\"{name}\\\" is not expected."));
+            let plain_message = plain_message.expect(name);
             let start = format!("module for task \"edge\" is missing the \"{name}\" variable");
-            assert!(friendly.starts_with(&start) && friendly.contains(hint), "{friendly}");
+            assert!(plain_message.starts_with(&start) && plain_message.contains(hint), "{plain_message}");
         }
     }
 
     #[test]
     fn other_mistakes_keep_terraforms_words() {
-        assert_eq!(friendly("Unsupported argument", "An argument named \\\"zone\\\" is not expected."), None);
-        assert_eq!(friendly("Unsupported argument", "Something else"), None);
-        assert_eq!(friendly("Missing required argument", "The argument \\\"services\\\" is required"), None);
+        assert_eq!(plain_message("Unsupported argument", "An argument named \\\"zone\\\" is not expected."), None);
+        assert_eq!(plain_message("Unsupported argument", "Something else"), None);
+        assert_eq!(plain_message("Missing required argument", "The argument \\\"services\\\" is required"), None);
     }
 
     #[test]
@@ -142,17 +142,17 @@ mod tests {
     fn places_are_told_and_notices_before_the_answer_are_skipped() {
         let answer = "Notice\n{\"valid\": false, \"diagnostics\": [{\"severity\": \"error\", \"summary\": \"Bad\", \
                       \"range\": {\"filename\": \"main.tf\", \"start\": {\"line\": 3}}}, {\"severity\": \"warning\"}]}";
-        let expected = Validation::Invalid { friendly: None, text: "Bad (on main.tf line 3)".to_owned() };
+        let expected = Validation::Invalid { plain_message: None, text: "Bad (on main.tf line 3)".to_owned() };
         assert_eq!(verdict("edge", answer), Some(expected));
     }
 
-    fn friendly(summary: &str, detail: &str) -> Option<String> {
+    fn plain_message(summary: &str, detail: &str) -> Option<String> {
         let answer = format!(
             "{{\"valid\": false, \"diagnostics\": [{{\"severity\": \"error\", \"summary\": \"{summary}\", \
              \"detail\": \"{detail}\"}}]}}"
         );
         match verdict("edge", &answer) {
-            Some(Validation::Invalid { friendly, .. }) => friendly,
+            Some(Validation::Invalid { plain_message, .. }) => plain_message,
             other => panic!("{other:?}"),
         }
     }

@@ -401,8 +401,8 @@ impl Run {
                 self.findings.warnings.extend(warnings);
                 Stage::Remember
             }
-            Some(Validation::Invalid { friendly: Some(text), .. }) => Stage::Over(Err(text)),
-            Some(Validation::Invalid { friendly: None, text }) => {
+            Some(Validation::Invalid { plain_message: Some(text), .. }) => Stage::Over(Err(text)),
+            Some(Validation::Invalid { plain_message: None, text }) => {
                 Stage::Over(Err(format!("error tf-validate for '{}': {}", self.task, tail(&text))))
             }
             None => Stage::Over(Err(self.failure(StepKind::Validate, exit, output))),

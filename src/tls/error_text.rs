@@ -42,7 +42,7 @@ impl fmt::Display for TlsProblem {
 }
 
 /// The TLS problem behind an error, if there is one. `shown`: the client has sent a certificate.
-pub fn trouble(error: &(dyn Error + 'static), shown: bool) -> Option<TlsProblem> {
+pub fn tls_problem(error: &(dyn Error + 'static), shown: bool) -> Option<TlsProblem> {
     match cause(error)? {
         rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => Some(TlsProblem::ServerIsPlain),
         rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) => Some(TlsProblem::UnknownAuthority),
@@ -75,7 +75,7 @@ pub fn trouble(error: &(dyn Error + 'static), shown: bool) -> Option<TlsProblem>
 
 /// A clear text for a TLS error; `None`: it is another error, or its own text is clear.
 pub fn explain(error: &(dyn Error + 'static)) -> Option<String> {
-    trouble(error, true).map(|trouble| trouble.to_string())
+    tls_problem(error, true).map(|tls_problem| tls_problem.to_string())
 }
 
 /// The causes of an error, without the text of the error itself. That text has the address of the request, and the path

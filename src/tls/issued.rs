@@ -39,14 +39,14 @@ impl Issuers<'_> {
         if !is_understood(&parsed) {
             return Err(CertificateError::UnhandledCriticalExtension.into());
         }
-        if self.vouch_for(certificate, &parsed, purpose, now, 0) {
+        if self.verify_issued(certificate, &parsed, purpose, now, 0) {
             Ok(())
         } else {
             Err(CertificateError::UnknownIssuer.into())
         }
     }
 
-    fn vouch_for(
+    fn verify_issued(
         &self,
         certificate: &[u8],
         parsed: &X509Certificate<'_>,
@@ -68,7 +68,7 @@ impl Issuers<'_> {
                     && pinned::is_valid_at(&above, now).is_ok()
                     && pinned::is_meant_for(&above, purpose)
                     && value(above.public_key().raw).is_some_and(|(key, _)| self.has_signed(key, certificate))
-                    && self.vouch_for(between, &above, purpose, now, below + 1)
+                    && self.verify_issued(between, &above, purpose, now, below + 1)
             })
     }
 

@@ -25,7 +25,7 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, InconsistentKeys, RootCertStore};
 
-pub use self::error_text::{TlsProblem, causes, explain, trouble};
+pub use self::error_text::{TlsProblem, causes, explain, tls_problem};
 pub use self::files::{FILE_MAX, FileError, certificates, private_key};
 pub use self::names::{names, not_after};
 pub use self::probe::Probe;

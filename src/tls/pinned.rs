@@ -50,7 +50,7 @@ pub(super) fn is_meant_for(certificate: &X509Certificate<'_>, purpose: Purpose) 
 }
 
 /// Whether the certificate names itself as its issuer.
-pub(super) fn vouches_for_itself(certificate: &CertificateDer<'_>) -> bool {
+pub(super) fn is_self_issued(certificate: &CertificateDer<'_>) -> bool {
     X509Certificate::from_der(certificate.as_ref())
         .is_ok_and(|(_, certificate)| certificate.issuer().as_raw() == certificate.subject().as_raw())
 }

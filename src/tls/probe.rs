@@ -53,13 +53,16 @@ impl Probe {
     /// Why the server refuses the connection; `None`: it does not, or is unreachable. Blocks for a few seconds at most.
     pub fn reason(&self) -> Option<TlsProblem> {
         let error = self.read().err()?;
-        error_text::trouble(&error, self.shown)
+        error_text::tls_problem(&error, self.shown)
     }
 
     /// Whether the server uses TLS, even if it refuses us.
     pub fn speaks_tls(&self) -> bool {
         self.handshake().map_or_else(
-            |error| error_text::trouble(&error, self.shown).is_some_and(|trouble| trouble != TlsProblem::ServerIsPlain),
+            |error| {
+                error_text::tls_problem(&error, self.shown)
+                    .is_some_and(|tls_problem| tls_problem != TlsProblem::ServerIsPlain)
+            },
             |_| true,
         )
     }

@@ -48,11 +48,11 @@ impl Own {
 }
 
 /// Connects a client to a server and returns the client's error, if there is one.
-fn meet(dir: &Path, client: &Client, server: &str, clients: Option<&str>) -> Result<(), std::io::Error> {
-    meet_by(rustls::ALL_VERSIONS, dir, client, server, clients)
+fn try_handshake(dir: &Path, client: &Client, server: &str, clients: Option<&str>) -> Result<(), std::io::Error> {
+    try_handshake_with(rustls::ALL_VERSIONS, dir, client, server, clients)
 }
 
-fn meet_by(
+fn try_handshake_with(
     versions: &[&'static rustls::SupportedProtocolVersion],
     dir: &Path,
     client: &Client,
@@ -105,21 +105,21 @@ fn a_certificate_that_is_trusted_by_itself_may_be_an_authority() {
     Own::default().write(dir, "server");
     Own::default().write(dir, "client");
     Own::default().write(dir, "stranger");
-    meet(dir, &trusting(dir, "server"), "server", None).unwrap();
+    try_handshake(dir, &trusting(dir, "server"), "server", None).unwrap();
     let directory = Client { authorities: Some(Authorities::Directory(dir.to_owned())), ..Client::default() };
     std::fs::remove_file(dir.join("stranger.pem")).unwrap();
-    meet(dir, &directory, "server", None).unwrap();
-    meet(dir, &showing(dir, trusting(dir, "server"), "client"), "server", Some("client")).unwrap();
+    try_handshake(dir, &directory, "server", None).unwrap();
+    try_handshake(dir, &showing(dir, trusting(dir, "server"), "client"), "server", Some("client")).unwrap();
 
     // The same name and another key.
     Own::default().write(dir, "stranger");
-    let error = meet(dir, &trusting(dir, "stranger"), "server", None).unwrap_err();
-    assert_eq!(trouble(&error, false), Some(TlsProblem::UnknownAuthority), "{error}");
+    let error = try_handshake(dir, &trusting(dir, "stranger"), "server", None).unwrap_err();
+    assert_eq!(tls_problem(&error, false), Some(TlsProblem::UnknownAuthority), "{error}");
     assert_eq!(causes(&error), "certificate signed by unknown authority");
     let client = showing(dir, trusting(dir, "server"), "stranger");
-    let error = meet(dir, &client, "server", Some("client")).unwrap_err();
-    assert_eq!(trouble(&error, true), Some(TlsProblem::Refused), "{error}");
-    meet(dir, &Client { verify: false, ..Client::default() }, "server", None).unwrap();
+    let error = try_handshake(dir, &client, "server", Some("client")).unwrap_err();
+    assert_eq!(tls_problem(&error, true), Some(TlsProblem::Refused), "{error}");
+    try_handshake(dir, &Client { verify: false, ..Client::default() }, "server", None).unwrap();
 }
 
 #[test]
@@ -128,7 +128,7 @@ fn its_name_its_times_and_its_use_are_checked_all_the_same() {
     let dir = dir.path();
     let refused = |own: Own, words: &str| {
         own.write(dir, "server");
-        let error = meet(dir, &trusting(dir, "server"), "server", None).unwrap_err();
+        let error = try_handshake(dir, &trusting(dir, "server"), "server", None).unwrap_err();
         let error = format!("{error}: {:?}", super::explain(&error));
         assert!(error.contains(words), "{words}: {error}");
     };
@@ -140,14 +140,14 @@ fn its_name_its_times_and_its_use_are_checked_all_the_same() {
     let both = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
     let purposes = vec![ExtendedKeyUsagePurpose::ServerAuth];
     Own { usages: both, purposes, ..Own::default() }.write(dir, "server");
-    meet(dir, &trusting(dir, "server"), "server", None).unwrap();
+    try_handshake(dir, &trusting(dir, "server"), "server", None).unwrap();
 
     // The same for the certificate of a client.
     Own { purposes: vec![ExtendedKeyUsagePurpose::ServerAuth], ..Own::default() }.write(dir, "client");
     let client = showing(dir, trusting(dir, "server"), "client");
-    assert!(meet(dir, &client, "server", Some("client")).is_err());
+    assert!(try_handshake(dir, &client, "server", Some("client")).is_err());
     Own { purposes: vec![ExtendedKeyUsagePurpose::ClientAuth], ..Own::default() }.write(dir, "client");
-    meet(dir, &client, "server", Some("client")).unwrap();
+    try_handshake(dir, &client, "server", Some("client")).unwrap();
 }
 
 type Authority = CertifiedIssuer<'static, KeyPair>;
@@ -186,19 +186,22 @@ fn what_a_trusted_authority_has_issued_may_be_an_authority_itself() {
     let trusting = trusting(dir, "known");
     issue(dir, "server", Own::default(), &known, "");
     issue(dir, "client", Own::default(), &known, "");
-    meet(dir, &trusting, "server", None).unwrap();
-    meet(dir, &showing(dir, trusting.clone(), "client"), "server", Some("known")).unwrap();
+    try_handshake(dir, &trusting, "server", None).unwrap();
+    try_handshake(dir, &showing(dir, trusting.clone(), "client"), "server", Some("known")).unwrap();
     // With one intermediate certificate.
     let own = Own { names: &[], ..Own::default() };
     let between = CertifiedIssuer::signed_by(params("between", own), KeyPair::generate().unwrap(), &known).unwrap();
     issue(dir, "server", Own::default(), &between, &between.pem());
-    meet(dir, &trusting, "server", None).unwrap();
+    try_handshake(dir, &trusting, "server", None).unwrap();
     issue(dir, "server", Own::default(), &between, "");
-    assert_eq!(trouble(&meet(dir, &trusting, "server", None).unwrap_err(), false), Some(TlsProblem::UnknownAuthority));
+    assert_eq!(
+        tls_problem(&try_handshake(dir, &trusting, "server", None).unwrap_err(), false),
+        Some(TlsProblem::UnknownAuthority)
+    );
 
     let refused = |own: Own, by: &Authority, words: &str| {
         issue(dir, "server", own, by, "");
-        let error = meet(dir, &trusting, "server", None).unwrap_err();
+        let error = try_handshake(dir, &trusting, "server", None).unwrap_err();
         let error = format!("{error}: {:?}", super::explain(&error));
         assert!(error.contains(words), "{words}: {error}");
     };
@@ -244,11 +247,11 @@ fn clients_may_show_a_certificate_without_extensions() {
     let client = showing(dir, trusting(dir, "server"), "client");
     for version in rustls::ALL_VERSIONS {
         issue_old(dir, "client", &known);
-        meet_by(&[*version], dir, &client, "server", Some("known")).unwrap();
+        try_handshake_with(&[*version], dir, &client, "server", Some("known")).unwrap();
         // Another authority with the same name.
         issue_old(dir, "client", &authority(dir, "other"));
-        let error = meet_by(&[*version], dir, &client, "server", Some("known")).unwrap_err();
-        assert_eq!(trouble(&error, true), Some(TlsProblem::Refused), "{error}");
+        let error = try_handshake_with(&[*version], dir, &client, "server", Some("known")).unwrap_err();
+        assert_eq!(tls_problem(&error, true), Some(TlsProblem::Refused), "{error}");
     }
     // A key that does not belong to the certificate.
     Own::default().write(dir, "other");

@@ -41,13 +41,13 @@ fn is_one_of(exact: &BTreeSet<[u8; 32]>, certificate: &CertificateDer<'_>) -> bo
 
 /// Reports an unknown issuer in two more cases: an authority with the right name and another key, and a self-signed
 /// certificate, where `webpki` reports first that it is an authority.
-fn stranger(error: Error, certificate: &CertificateDer<'_>) -> Error {
-    let is_stranger = match &error {
+fn prefer_unknown_issuer(error: Error, certificate: &CertificateDer<'_>) -> Error {
+    let is_unknown_issuer = match &error {
         Error::InvalidCertificate(CertificateError::BadSignature) => true,
-        Error::InvalidCertificate(CertificateError::Other(_)) => pinned::vouches_for_itself(certificate),
+        Error::InvalidCertificate(CertificateError::Other(_)) => pinned::is_self_issued(certificate),
         _ => false,
     };
-    if is_stranger { CertificateError::UnknownIssuer.into() } else { error }
+    if is_unknown_issuer { CertificateError::UnknownIssuer.into() } else { error }
 }
 
 /// Checks servers.
@@ -144,7 +144,7 @@ impl ServerCertVerifier for Servers {
             return Ok(ServerCertVerified::assertion());
         }
         let outcome = webpki.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
-        outcome.map_err(|error| stranger(error, end_entity))
+        outcome.map_err(|error| prefer_unknown_issuer(error, end_entity))
     }
 
     fn verify_tls12_signature(
@@ -217,7 +217,9 @@ impl ClientCertVerifier for Clients {
             issuers.check(end_entity, Purpose::Client, now)?;
             return Ok(ClientCertVerified::assertion());
         }
-        self.webpki.verify_client_cert(end_entity, intermediates, now).map_err(|error| stranger(error, end_entity))
+        self.webpki
+            .verify_client_cert(end_entity, intermediates, now)
+            .map_err(|error| prefer_unknown_issuer(error, end_entity))
     }
 
     fn verify_tls12_signature(

@@ -162,9 +162,9 @@ fn a_revoked_a_rotated_and_an_expired_token_are_worth_nothing_anywhere() {
     }
     // Unknown and revoked tokens get the same message.
     let message = |token: &str| text(&site.call(0, "GET", "/v1/status", Some(token)).1["error"]["message"]);
-    let stranger = quorate::access::Secret::new([0x5a; 32]).reveal();
-    assert_eq!(message(&revoked), message(&stranger));
-    assert_eq!(message(&brief), message(&stranger));
+    let unknown_token = quorate::access::Secret::new([0x5a; 32]).reveal();
+    assert_eq!(message(&revoked), message(&unknown_token));
+    assert_eq!(message(&brief), message(&unknown_token));
     let output = site.quorate(0, Some(&root), &["token", "revoke", &accessor]);
     assert!(stderr(&output).contains("there is no token with the accessor"), "{}", stderr(&output));
 }

@@ -14,7 +14,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
-use crate::harness::http::Door;
+use crate::harness::http::ApiClient;
 use crate::harness::{client, net};
 
 /// What is known of one task.
@@ -29,7 +29,7 @@ enum Known {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Made {
+struct CreatedTask {
     exists: Known,
     disabled: Known,
 }
@@ -37,7 +37,7 @@ struct Made {
 /// What the clients did and found.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
-    made: BTreeMap<String, Made>,
+    made: BTreeMap<String, CreatedTask>,
     pub(crate) acknowledged: u64,
     pub(crate) unknown: u64,
     pub(crate) refused: u64,
@@ -48,7 +48,7 @@ pub(crate) struct Ledger {
 impl Ledger {
     /// Compares the tasks that the leader shows with the changes that were acknowledged before it was asked. Skips
     /// names that a client has changed, or tried to change, meanwhile.
-    fn check(&mut self, before: &BTreeMap<String, Made>, shown: &BTreeMap<String, bool>) {
+    fn check(&mut self, before: &BTreeMap<String, CreatedTask>, shown: &BTreeMap<String, bool>) {
         self.reads += 1;
         for (name, made) in before.iter().filter(|(name, made)| self.made.get(*name) == Some(*made)) {
             match (made.exists, shown.get(name)) {
@@ -65,29 +65,29 @@ impl Ledger {
 
 #[derive(Debug)]
 pub(crate) struct Clients {
-    doors: Vec<Door>,
+    api_clients: Vec<ApiClient>,
     ledger: Arc<Mutex<Ledger>>,
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl Clients {
-    pub(crate) fn start(doors: Vec<Door>, count: usize, seed: u64) -> Self {
+    pub(crate) fn start(api_clients: Vec<ApiClient>, count: usize, seed: u64) -> Self {
         let (ledger, stop) = (Arc::new(Mutex::new(Ledger::default())), Arc::new(AtomicBool::new(false)));
         let threads = (0..count).map(|client| {
-            let (doors, ledger, stop) = (doors.clone(), ledger.clone(), stop.clone());
+            let (api_clients, ledger, stop) = (api_clients.clone(), ledger.clone(), stop.clone());
             let mut rng = StdRng::seed_from_u64(seed.wrapping_add(client as u64));
             std::thread::spawn(move || {
                 let mut number = 0;
                 while !stop.load(Ordering::Relaxed) {
-                    let door = &doors[rng.random_range(0..doors.len())];
-                    step(door, &ledger, &mut rng, client, &mut number);
+                    let api_client = &api_clients[rng.random_range(0..api_clients.len())];
+                    step(api_client, &ledger, &mut rng, client, &mut number);
                     std::thread::sleep(Duration::from_millis(rng.random_range(50..250)));
                 }
             })
         });
         let threads = threads.collect();
-        Self { doors, ledger, stop, threads }
+        Self { api_clients, ledger, stop, threads }
     }
 
     /// Stops the clients. Then compares every agent's answer with the acknowledged changes; the cluster must be healed.
@@ -96,9 +96,9 @@ impl Clients {
         for thread in self.threads {
             thread.join().expect("a client");
         }
-        for door in &self.doors {
+        for api_client in &self.api_clients {
             let before = self.ledger.lock().expect("the ledger").made.clone();
-            let shown = read(door).expect("a healed cluster answers on every agent");
+            let shown = read(api_client).expect("a healed cluster answers on every agent");
             self.ledger.lock().expect("the ledger").check(&before, &shown);
         }
         std::mem::take(&mut self.ledger.lock().expect("the ledger"))
@@ -106,13 +106,13 @@ impl Clients {
 }
 
 /// Does one random operation of a client.
-fn step(door: &Door, ledger: &Mutex<Ledger>, rng: &mut StdRng, client: usize, number: &mut u64) {
+fn step(api_client: &ApiClient, ledger: &Mutex<Ledger>, rng: &mut StdRng, client: usize, number: &mut u64) {
     let own = format!("made-{client}-");
     let before = ledger.lock().expect("the ledger").made.clone();
-    let mine: Vec<(&String, &Made)> =
+    let mine: Vec<(&String, &CreatedTask)> =
         before.iter().filter(|(name, made)| name.starts_with(&own) && made.exists == Known::Yes).collect();
     let chosen = (!mine.is_empty()).then(|| mine[rng.random_range(0..mine.len())].0.clone());
-    let note = |name: &str, made: Made| {
+    let note = |name: &str, made: CreatedTask| {
         ledger.lock().expect("the ledger").made.insert(name.to_owned(), made);
     };
     match (rng.random_range(0..10), chosen) {
@@ -121,29 +121,29 @@ fn step(door: &Door, ledger: &Mutex<Ledger>, rng: &mut StdRng, client: usize, nu
             *number += 1;
             let task = json!({"task": {"name": name, "command": ["true"], "enabled": true,
                 "condition": {"schedule": {"cron": "0 0 1 1 *"}}}});
-            note(&name, Made { exists: Known::Maybe, disabled: Known::Maybe });
-            let outcome = call(door, "POST", "/v1/tasks", Some(&task));
-            if count(ledger, &format!("POST {name} at {}", door.addr), outcome.as_ref()) {
-                note(&name, Made { exists: Known::Yes, disabled: Known::Maybe });
+            note(&name, CreatedTask { exists: Known::Maybe, disabled: Known::Maybe });
+            let outcome = call(api_client, "POST", "/v1/tasks", Some(&task));
+            if count(ledger, &format!("POST {name} at {}", api_client.addr), outcome.as_ref()) {
+                note(&name, CreatedTask { exists: Known::Yes, disabled: Known::Maybe });
             }
         }
         (3..=5, Some(name)) => {
             let made = before[&name].clone();
-            let outcome = call(door, "PATCH", &format!("/v1/tasks/{name}"), Some(&json!({"enabled": false})));
-            if count(ledger, &format!("PATCH {name} at {}", door.addr), outcome.as_ref()) {
-                note(&name, Made { disabled: Known::Yes, ..made });
+            let outcome = call(api_client, "PATCH", &format!("/v1/tasks/{name}"), Some(&json!({"enabled": false})));
+            if count(ledger, &format!("PATCH {name} at {}", api_client.addr), outcome.as_ref()) {
+                note(&name, CreatedTask { disabled: Known::Yes, ..made });
             }
         }
         (6, Some(name)) => {
             let made = before[&name].clone();
-            note(&name, Made { exists: Known::Maybe, ..made.clone() });
-            let outcome = call(door, "DELETE", &format!("/v1/tasks/{name}"), None);
-            if count(ledger, &format!("DELETE {name} at {}", door.addr), outcome.as_ref()) {
-                note(&name, Made { exists: Known::No, ..made });
+            note(&name, CreatedTask { exists: Known::Maybe, ..made.clone() });
+            let outcome = call(api_client, "DELETE", &format!("/v1/tasks/{name}"), None);
+            if count(ledger, &format!("DELETE {name} at {}", api_client.addr), outcome.as_ref()) {
+                note(&name, CreatedTask { exists: Known::No, ..made });
             }
         }
         _ => {
-            if let Some(shown) = read(door) {
+            if let Some(shown) = read(api_client) {
                 ledger.lock().expect("the ledger").check(&before, &shown);
             }
         }
@@ -163,8 +163,8 @@ fn count(ledger: &Mutex<Ledger>, asked: &str, outcome: Option<&(u16, Value)>) ->
 }
 
 /// Returns the tasks that the leader shows, name to enabled, without deleted tasks that wait for the end of their run.
-fn read(door: &Door) -> Option<BTreeMap<String, bool>> {
-    let (status, body) = call(door, "GET", "/v1/cluster/tasks", None)?;
+fn read(api_client: &ApiClient) -> Option<BTreeMap<String, bool>> {
+    let (status, body) = call(api_client, "GET", "/v1/cluster/tasks", None)?;
     // An agent's own copy may be old.
     let body = (status == 200 && body.get("stale_since").is_none()).then_some(body)?;
     let is_deleted = |task: &&Value| task["activity"]["why"].as_str().is_some_and(|why| why.starts_with("deleted"));
@@ -172,13 +172,13 @@ fn read(door: &Door) -> Option<BTreeMap<String, bool>> {
     Some(tasks.map(|task| (task["name"].as_str().unwrap_or_default().to_owned(), task["enabled"] == true)).collect())
 }
 
-fn call(door: &Door, method: &str, path: &str, body: Option<&Value>) -> Option<(u16, Value)> {
-    let url = format!("http://{}{path}", door.addr);
+fn call(api_client: &ApiClient, method: &str, path: &str, body: Option<&Value>) -> Option<(u16, Value)> {
+    let url = format!("http://{}{path}", api_client.addr);
     let ask = || {
         let (status, _, text) = client::send(method, &url, &[], body.map(Value::to_string), Duration::from_secs(6))?;
         Some((status, serde_json::from_str(&text).unwrap_or(Value::String(text))))
     };
-    match &door.namespace {
+    match &api_client.namespace {
         Some(namespace) => net::inside(namespace, ask),
         None => ask(),
     }
@@ -187,7 +187,7 @@ fn call(door: &Door, method: &str, path: &str, body: Option<&Value>) -> Option<(
 /// Proves that the ledger finds errors.
 pub(crate) fn prove() {
     let found = |exists, disabled, shown: Option<bool>| {
-        let before = BTreeMap::from([("m".to_owned(), Made { exists, disabled })]);
+        let before = BTreeMap::from([("m".to_owned(), CreatedTask { exists, disabled })]);
         let mut ledger = Ledger { made: before.clone(), ..Ledger::default() };
         ledger.check(&before, &shown.map(|enabled| ("m".to_owned(), enabled)).into_iter().collect());
         ledger.lost.len()

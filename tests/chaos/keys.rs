@@ -15,7 +15,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::json;
 
-use crate::harness::http::Door;
+use crate::harness::http::ApiClient;
 use crate::harness::wait::within;
 
 /// The acknowledged steps by name, and the number of steps that were refused or not answered.
@@ -29,41 +29,41 @@ pub(crate) struct Steps {
 
 #[derive(Debug)]
 pub(crate) struct Operator {
-    doors: Vec<Door>,
+    api_clients: Vec<ApiClient>,
     stop: Arc<AtomicBool>,
     thread: JoinHandle<Steps>,
 }
 
 impl Operator {
-    pub(crate) fn start(doors: Vec<Door>, seed: u64) -> Self {
+    pub(crate) fn start(api_clients: Vec<ApiClient>, seed: u64) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
-        let (asked, stopped) = (doors.clone(), stop.clone());
+        let (asked, stopped) = (api_clients.clone(), stop.clone());
         let thread = std::thread::spawn(move || {
             let (mut rng, mut steps) = (StdRng::seed_from_u64(seed ^ 0x6b_6579), Steps::default());
             while !stopped.load(Ordering::Relaxed) {
-                let door = &asked[rng.random_range(0..asked.len())];
-                step(door, asked.len(), &mut rng, &mut steps);
+                let api_client = &asked[rng.random_range(0..asked.len())];
+                step(api_client, asked.len(), &mut rng, &mut steps);
                 std::thread::sleep(Duration::from_millis(rng.random_range(200..900)));
             }
             steps
         });
-        Self { doors, stop, thread }
+        Self { api_clients, stop, thread }
     }
 
     /// Stops the operator in a healed cluster, and continues the rotation until all agents have and use a single key.
     pub(crate) fn end(self, limit: Duration) -> Steps {
         self.stop.store(true, Ordering::Relaxed);
         let mut steps = self.thread.join().expect("the operator");
-        let (mut rng, count) = (StdRng::seed_from_u64(0), self.doors.len());
+        let (mut rng, count) = (StdRng::seed_from_u64(0), self.api_clients.len());
         let mut turn = 0;
         within(limit, "one key is left and every agent seals with it", || {
-            let listed = list(&self.doors[turn % count]);
+            let listed = list(&self.api_clients[turn % count]);
             turn += 1;
             let Some(listed) = listed else { return false };
             let one = listed.keys.len() == 1 && listed.keys[0].primary_on.len() == count;
             if !one {
-                let door = &self.doors[turn % count];
-                step(door, count, &mut rng, &mut steps);
+                let api_client = &self.api_clients[turn % count];
+                step(api_client, count, &mut rng, &mut steps);
             }
             one
         });
@@ -71,15 +71,15 @@ impl Operator {
     }
 }
 
-fn list(door: &Door) -> Option<Keyring> {
-    Some(door.ask("GET", "/v1/keyring", Duration::from_secs(6))?)
+fn list(api_client: &ApiClient) -> Option<Keyring> {
+    Some(api_client.ask("GET", "/v1/keyring", Duration::from_secs(6))?)
         .filter(|answer| answer.status == 200)
         .map(|it| it.json())
 }
 
 /// Takes the next step of a rotation, according to the key list of this agent.
-fn step(door: &Door, members: usize, rng: &mut StdRng, steps: &mut Steps) {
-    let Some(listed) = list(door) else { return };
+fn step(api_client: &ApiClient, members: usize, rng: &mut StdRng, steps: &mut Steps) {
+    let Some(listed) = list(api_client) else { return };
     let all = |ids: &[String]| ids.len() == members;
     let primary = listed.keys.iter().find(|key| all(&key.primary_on));
     let (name, body) = match (primary, &listed.keys[..]) {
@@ -99,13 +99,15 @@ fn step(door: &Door, members: usize, rng: &mut StdRng, steps: &mut Steps) {
     if name == "remove" && listed.members.iter().any(|member| member.unknown.is_some()) {
         return;
     }
-    match door.send("POST", &format!("/v1/keyring/{name}"), Some(&body)) {
+    match api_client.send("POST", &format!("/v1/keyring/{name}"), Some(&body)) {
         Some(answer) if answer.status == 200 => {
             let changed: KeyringChanged = answer.json();
             *steps.done.entry(name).or_default() += u64::from(changed.changed);
         }
         Some(answer) if [404, 409, 500, 503, 504].contains(&answer.status) => steps.refused += 1,
-        Some(answer) => steps.odd.push(format!("keyring {name} at {}: {} {}", door.addr, answer.status, answer.body)),
+        Some(answer) => {
+            steps.odd.push(format!("keyring {name} at {}: {} {}", api_client.addr, answer.status, answer.body))
+        }
         None => steps.refused += 1,
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! `scripts/chaos --minutes 30 --seed N` runs it for long; `cargo test --test chaos` for a short time. Each agent has a
 //! network namespace and a data directory on a small file system of its own. Tasks of several kinds report to the judge
-//! ([`judge`]). Clients change tasks all the time ([`clients`]), and an operator rotates the key of the traffic
+//! ([`recorder`]). Clients change tasks all the time ([`clients`]), and an operator rotates the key of the traffic
 //! ([`keys`]). At first there is one fault at a time, later several. At the end all faults are repaired and everything
 //! must be well: no overlap, no acknowledged change lost, one leader for all, no process left.
 //!
@@ -15,11 +15,11 @@ mod faults;
 #[path = "../cluster/harness/mod.rs"]
 #[expect(dead_code, unused_imports, reason = "made for the tests of clusters; this one needs a part of it")]
 mod harness;
-mod judge;
 mod keys;
 mod options;
 #[path = "../polling/mod.rs"]
 mod polling;
+mod recorder;
 mod report;
 mod watch;
 mod worker;
@@ -49,7 +49,7 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    judge::prove();
+    recorder::prove();
     clients::prove();
     watch::prove();
     println!(

@@ -5,9 +5,9 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use crate::clients::Ledger;
-use crate::judge::Record;
 use crate::keys::Steps;
 use crate::options::Options;
+use crate::recorder::Record;
 use crate::watch::Gaps;
 
 pub(crate) struct Report<'a> {
@@ -24,7 +24,7 @@ pub(crate) struct Report<'a> {
 
 impl Report<'_> {
     /// Prints the report. Returns all errors, also when too little has happened to prove anything.
-    pub(crate) fn tell(&self, record: &Record) -> Vec<String> {
+    pub(crate) fn print(&self, record: &Record) -> Vec<String> {
         println!("{}", self.text(record));
         let mut failures: Vec<String> = record.overlaps.iter().map(|text| format!("overlap: {text}")).collect();
         if let Some(ledger) = &self.ledger {

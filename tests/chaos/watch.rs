@@ -6,7 +6,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crate::faults::Fault;
-use crate::harness::http::Door;
+use crate::harness::http::ApiClient;
 
 /// Pause between two polls of all agents.
 const POLL: Duration = Duration::from_millis(40);
@@ -60,13 +60,13 @@ impl Gaps {
 }
 
 impl Watch {
-    pub(crate) fn start(doors: Vec<Door>) -> Self {
+    pub(crate) fn start(api_clients: Vec<ApiClient>) -> Self {
         let (gaps, stop) = (Arc::new(Mutex::new(Gaps::default())), Arc::new(AtomicBool::new(false)));
         let (shared, stopped) = (gaps.clone(), stop.clone());
         let thread = std::thread::spawn(move || {
             while !stopped.load(Ordering::Relaxed) {
-                let leader = doors.iter().position(|door| {
-                    let answer = door.ask("GET", "/leader", Duration::from_millis(300));
+                let leader = api_clients.iter().position(|api_client| {
+                    let answer = api_client.ask("GET", "/leader", Duration::from_millis(300));
                     answer.is_some_and(|answer| answer.status == 200)
                 });
                 shared.lock().expect("the watch").look(leader, Instant::now());

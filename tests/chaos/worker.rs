@@ -19,23 +19,23 @@ pub(crate) fn work(args: &[String]) -> ExitCode {
     let Ok(stream) = UnixStream::connect(socket) else { return ExitCode::from(3) };
     let Ok(mut say) = stream.try_clone() else { return ExitCode::from(3) };
     let mut answers = BufReader::new(stream);
-    let mut tell = |what: &str| {
+    let mut print = |what: &str| {
         let mut answer = String::new();
         say.write_all(format!("{task} {epoch} {run} {agent} {what}\n").as_bytes()).is_ok()
             && answers.read_line(&mut answer).is_ok()
             && answer == "ok\n"
     };
     let until = Instant::now() + Duration::from_millis(milliseconds.parse().unwrap_or(0));
-    if !tell("start") {
+    if !print("start") {
         return ExitCode::from(4);
     }
     while Instant::now() < until {
         std::thread::sleep(BEAT);
-        if !tell("beat") {
+        if !print("beat") {
             return ExitCode::from(4);
         }
     }
-    if tell("end") { ExitCode::SUCCESS } else { ExitCode::from(4) }
+    if print("end") { ExitCode::SUCCESS } else { ExitCode::from(4) }
 }
 
 /// The agent in whose directory this runs.

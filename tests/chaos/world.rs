@@ -14,9 +14,9 @@ use crate::clients::Clients;
 use crate::faults::{self, Disk, Fault};
 use crate::harness::Site;
 use crate::harness::wait::within;
-use crate::judge::{self, Judge};
 use crate::keys::Operator;
 use crate::options::Options;
+use crate::recorder::{self, Recorder};
 use crate::report::Report;
 use crate::watch::{self, Watch};
 
@@ -45,15 +45,15 @@ const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1";
 pub(crate) fn run(options: &Options) -> Vec<String> {
     let mut rng = StdRng::seed_from_u64(options.seed);
     let mut site = Site::on_hosts(HOSTS, "lan", "3200ms", Vec::new());
-    let judge = Judge::start(site.path());
+    let recorder = Recorder::start(site.path());
     let clocks = Path::new(FAKETIME).exists();
     if !clocks {
         println!("chaos: no clock jumps, libfaketime is not installed ({FAKETIME})");
     }
-    let disks = found(&mut site, options, &judge, clocks);
-    let doors = || (0..HOSTS).map(|host| site[host].door()).collect::<Vec<_>>();
-    let (watch, clients) = (Watch::start(doors()), Clients::start(doors(), 3, options.seed));
-    let operator = Operator::start(doors(), options.seed);
+    let disks = found(&mut site, options, &recorder, clocks);
+    let api_clients = || (0..HOSTS).map(|host| site[host].api_client()).collect::<Vec<_>>();
+    let (watch, clients) = (Watch::start(api_clients()), Clients::start(api_clients(), 3, options.seed));
+    let operator = Operator::start(api_clients(), options.seed);
     watch.faults(&[], HOSTS);
     let begun = Instant::now();
     let mut kinds: BTreeMap<&'static str, u64> = BTreeMap::new();
@@ -68,7 +68,7 @@ pub(crate) fn run(options: &Options) -> Vec<String> {
         // Some faults last until every run of an agent that is cut off must have ended.
         let is_long = rng.random_range(0..6) == 0;
         let hold = Duration::from_millis(rng.random_range(1_500..6_000));
-        let hold = if is_long { hold + judge::AUTHORITY } else { hold };
+        let hold = if is_long { hold + recorder::AUTHORITY } else { hold };
         let names: Vec<String> = now.iter().map(ToString::to_string).collect();
         println!(
             "chaos: {:>6.1} s: {}, for {:.1} s",
@@ -82,11 +82,11 @@ pub(crate) fn run(options: &Options) -> Vec<String> {
             inject(&mut site, &disks, fault);
         }
         let cut_off = watch::cut_off(&now, HOSTS).into_iter().map(|host| site[host].id.clone());
-        judge.record().cut_off(cut_off, Instant::now());
+        recorder.record().cut_off(cut_off, Instant::now());
         std::thread::sleep(hold);
-        judge.record().cut_off([], Instant::now());
+        recorder.record().cut_off([], Instant::now());
         for fault in &now {
-            mend(&mut site, &disks, fault);
+            undo_fault(&mut site, &disks, fault);
         }
         failures.extend(revive(&mut site, &now));
         site.net.as_ref().expect("hosts").heal();
@@ -96,20 +96,20 @@ pub(crate) fn run(options: &Options) -> Vec<String> {
         std::thread::sleep(calm);
         failures.extend(left_out(&site, &mut rounds_apart));
         let connected = if watch::majority_is_connected(&now, HOSTS) { hold + calm } else { calm };
-        let mut record = judge.record();
+        let mut record = recorder.record();
         failures.extend(record.overlaps.iter().take(3).map(|text| format!("overlap: {text}")));
         failures.extend(record.beyond.iter().take(3).map(|text| format!("a run beyond its authority: {text}")));
         failures.extend(record.forgotten(&["tick", "long", "fenced", "net"], connected));
     }
     if failures.is_empty() {
-        rest(&site, &judge);
+        rest(&site, &recorder);
     }
     let gaps = watch.end();
     let healthy = failures.is_empty();
     let ledger = if healthy { Some(clients.end()) } else { None };
     let rotations = if healthy { Some(operator.end(HEALED)) } else { None };
     let length = begun.elapsed();
-    failures.extend(Report { options, length, rounds, kinds, gaps, ledger, rotations }.tell(&judge.record()));
+    failures.extend(Report { options, length, rounds, kinds, gaps, ledger, rotations }.print(&recorder.record()));
     if failures.is_empty() {
         site.end();
     } else {
@@ -123,13 +123,13 @@ pub(crate) fn run(options: &Options) -> Vec<String> {
 }
 
 /// Starts all agents, each with a small disk of its own, and waits until one leads.
-fn found(site: &mut Site, options: &Options, judge: &Judge, clocks: bool) -> Vec<Disk> {
+fn found(site: &mut Site, options: &Options, recorder: &Recorder, clocks: bool) -> Vec<Disk> {
     if options.shared {
         site.shape.in_cluster = String::from("executors = \"members\"");
     }
     let disks: Vec<Disk> = (0..HOSTS).map(|host| Disk::mount(&site[host].data())).collect();
     for host in 0..HOSTS {
-        configure(site, host, judge, clocks, host + options.witnesses >= HOSTS);
+        configure(site, host, recorder, clocks, host + options.witnesses >= HOSTS);
         site[host].start();
     }
     for host in 0..HOSTS {
@@ -174,7 +174,7 @@ fn left_out(site: &Site, rounds_apart: &mut [u32; HOSTS]) -> Option<String> {
 }
 
 /// After the last fault: one leader, all alive, and every task runs to its end.
-fn rest(site: &Site, judge: &Judge) {
+fn rest(site: &Site, recorder: &Recorder) {
     // Any agent may lead. After so many failures the lowest id gets the leadership only when it has been alive for up
     // to five minutes.
     within(HEALED, "one agent leads and all say so", || {
@@ -185,7 +185,7 @@ fn rest(site: &Site, judge: &Judge) {
     for host in 0..HOSTS {
         site.wait_view(host, "all are alive", |view| view.members.iter().all(|member| member.state == "alive"));
     }
-    settle(judge);
+    settle(recorder);
 }
 
 fn site_leader(site: &Site) -> Option<usize> {
@@ -193,9 +193,9 @@ fn site_leader(site: &Site) -> Option<usize> {
 }
 
 /// Writes the configuration. The tasks report to the judge, one of them through Terraform.
-fn configure(site: &mut Site, host: usize, judge: &Judge, clocks: bool, is_witness: bool) {
+fn configure(site: &mut Site, host: usize, recorder: &Recorder, clocks: bool, is_witness: bool) {
     let program = std::env::current_exe().expect("this program").display().to_string();
-    let socket = judge.socket.display().to_string();
+    let socket = recorder.socket.display().to_string();
     let id = site[host].id.clone();
     let mut text = String::new();
     let task = |text: &mut String, name: &str, ms: u32, condition: &str| {
@@ -250,14 +250,14 @@ fn inject(site: &mut Site, disks: &[Disk], fault: &Fault) {
             let both = matches!(fault, Fault::Split(_));
             for a in group {
                 for b in (0..HOSTS).filter(|b| !group.contains(b)) {
-                    net.deafen(b, *a);
+                    net.drop_incoming(b, *a);
                     if both {
-                        net.deafen(*a, b);
+                        net.drop_incoming(*a, b);
                     }
                 }
             }
         }
-        Fault::OneWay { deaf, to } => net.deafen(*deaf, *to),
+        Fault::OneWay { deaf, to } => net.drop_incoming(*deaf, *to),
         Fault::Loss(percent) => {
             for host in 0..HOSTS {
                 let rule = format!("ip saddr 10.77.0.0/24 numgen random mod 100 < {percent} drop");
@@ -304,7 +304,7 @@ fn power_cut(site: &mut Site, host: usize, namespace: &str) {
     site[host].wait_end();
 }
 
-fn mend(site: &mut Site, disks: &[Disk], fault: &Fault) {
+fn undo_fault(site: &mut Site, disks: &[Disk], fault: &Fault) {
     let net = site.net.as_ref().expect("hosts");
     match fault {
         Fault::Split(_) | Fault::Mute(_) | Fault::OneWay { .. } => net.heal(),
@@ -342,8 +342,8 @@ fn revive(site: &mut Site, faults: &[Fault]) -> Vec<String> {
 }
 
 /// After all faults, every task must run to its end once more.
-fn settle(judge: &Judge) {
-    let ended = |task: &str| judge.record().ended.get(task).copied().unwrap_or(0);
+fn settle(recorder: &Recorder) {
+    let ended = |task: &str| recorder.record().ended.get(task).copied().unwrap_or(0);
     for task in ["tick", "fenced", "long", "net"] {
         let before = ended(task);
         within(HEALED, &format!("{task} runs to its end after all faults"), || ended(task) > before);

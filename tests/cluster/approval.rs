@@ -88,7 +88,7 @@ impl Net {
     }
 
     /// Waits until there is no plan and the task is idle. Returns the outcome of its newest run.
-    fn rests(&self, agent: usize) -> String {
+    fn wait_idle(&self, agent: usize) -> String {
         let mut outcome = String::new();
         eventually("nothing waits", || {
             let Some(task) = self.task(agent) else { return false };
@@ -118,7 +118,7 @@ fn a_plan_outlives_its_leader_and_what_is_applied_is_that_plan() {
     let (status, text) = net.decide(2, "approve", &plan);
     assert_eq!(status, 202, "{text}");
     net.eventually_made(&["made one"]);
-    assert_eq!(net.rests(1), "success");
+    assert_eq!(net.wait_idle(1), "success");
     let (status, text) = net.decide(2, "approve", &plan);
     assert!(status == 409 && text.contains("no plan of task 'net' waits"), "{text}");
     assert_eq!(net.site[2].get("/v1/tasks/net/plan").unwrap().status, 404);
@@ -129,7 +129,7 @@ fn a_plan_outlives_its_leader_and_what_is_applied_is_that_plan() {
     net.site[1].kill();
     net.site.start(0);
     net.site.wait_leader(0, &[0, 2]);
-    assert_eq!(net.rests(0), "success");
+    assert_eq!(net.wait_idle(0), "success");
     assert_eq!(net.made(), ["made one"]);
     net.site.end();
 }
@@ -149,7 +149,7 @@ fn a_plan_that_another_member_made_outlives_the_leader() {
     assert_eq!(net.waits(2, &[]), plan, "the same plan waits");
     assert_eq!(net.decide(2, "approve", &plan).0, 202);
     net.eventually_made(&["made one"]);
-    assert_eq!(net.rests(1), "success");
+    assert_eq!(net.wait_idle(1), "success");
     net.site.end();
 }
 
@@ -162,7 +162,7 @@ fn an_approval_that_was_acknowledged_holds_though_the_leader_dies_at_once() {
     net.site.wait_leader(1, &[1, 2]);
     eventually("it is applied", || !net.made().is_empty());
     // The plan is gone, whichever leader has applied it.
-    net.rests(1);
+    net.wait_idle(1);
     // If the kill has interrupted the run after its effect and before Terraform could store it, the next leader applies
     // the plan again.
     let events = net.task(1).unwrap()["events"].clone();
@@ -186,7 +186,7 @@ fn a_plan_of_what_has_changed_since_is_not_applied() {
     assert_eq!(net.made(), [""; 0]);
     assert_eq!(net.decide(2, "approve", &second).0, 202);
     eventually("both are made", || net.made().len() == 2);
-    assert_eq!(net.rests(0), "success");
+    assert_eq!(net.wait_idle(0), "success");
 
     // The state has changed since the plan, so Terraform itself refuses it.
     net.write(&["one", "two", "three"]);
@@ -240,7 +240,7 @@ fn a_rejected_plan_is_not_made_again_until_something_asks_for_it() {
 fn only_what_destroys_waits_when_the_task_says_so() {
     let net = Net::found("approval = \"destroy\"", &["one", "two"]);
     eventually("both are made without a word", || net.made().len() == 2);
-    assert_eq!(net.rests(0), "success");
+    assert_eq!(net.wait_idle(0), "success");
     net.write(&["one"]);
     assert_eq!(net.site[1].send("POST", "/v1/tasks/net/run", None).unwrap().status, 202);
     let plan = net.waits(0, &[]);
@@ -248,13 +248,13 @@ fn only_what_destroys_waits_when_the_task_says_so() {
     // The configuration goes back: a later run finds nothing to approve, and the plan is gone.
     net.write(&["one", "two"]);
     assert_eq!(net.site[1].send("POST", "/v1/tasks/net/run", None).unwrap().status, 202);
-    assert_eq!(net.rests(0), "success");
+    assert_eq!(net.wait_idle(0), "success");
     assert_eq!(net.decide(1, "approve", &plan).0, 409);
     net.write(&["one"]);
     assert_eq!(net.site[1].send("POST", "/v1/tasks/net/run", None).unwrap().status, 202);
     let plan = net.waits(0, &[&plan]);
     assert_eq!(net.decide(1, "approve", &plan).0, 202);
-    assert_eq!(net.rests(0), "success");
+    assert_eq!(net.wait_idle(0), "success");
     let pulled = net.site.command(1, &["state", "pull", "net"]);
     let state = String::from_utf8_lossy(&pulled.stdout).into_owned();
     assert!(state.contains("\"one\"") && !state.contains("\"two\""), "{state}");
@@ -280,7 +280,7 @@ fn a_policy_that_refuses_is_heard_and_one_that_agrees_lets_the_plan_pass() {
     net.write(&["one"]);
     assert_eq!(net.site[1].send("POST", "/v1/tasks/net/run", None).unwrap().status, 202);
     net.eventually_made(&["made one"]);
-    assert_eq!(net.rests(0), "success");
+    assert_eq!(net.wait_idle(0), "success");
     // The input of the policy is in no log.
     let run = net.task(0).unwrap()["events"][0]["id"].as_str().unwrap().to_owned();
     let log = net.site[0].get(&format!("/v1/runs/{run}/log")).unwrap().body;

@@ -6,14 +6,14 @@ use serde_json::{Value, json};
 use crate::harness::{Site, Task, eventually};
 
 /// Waits until the run of an agent has its grandchild. From then on it does not end at once.
-fn wait_stubborn(site: &Site, agent: &str) {
+fn wait_slow_to_stop(site: &Site, agent: &str) {
     eventually("the run has its grandchild", || {
         site.resource.lines().iter().any(|line| line.agent == agent && line.what == "orphan")
     });
 }
 
-fn stubborn(name: &'static str, grace: &'static str) -> Task {
-    Task { stubborn: true, grace, ..Task::long(name) }
+fn slow_to_stop(name: &'static str, grace: &'static str) -> Task {
+    Task { slow_to_stop: true, grace, ..Task::long(name) }
 }
 
 /// Waits until this agent reports the newest run as cancelled. Returns the error.
@@ -57,9 +57,9 @@ fn a_run_is_cancelled_through_a_follower() {
 
 #[test]
 fn a_cancel_that_was_acknowledged_holds_though_the_leader_dies_at_once() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![stubborn("long", "1s"), Task::once("one")]);
+    let mut site = Site::new(3, "lan", "3200ms", vec![slow_to_stop("long", "1s"), Task::once("one")]);
     site.found();
-    wait_stubborn(&site, "a1");
+    wait_slow_to_stop(&site, "a1");
     assert_eq!(site[1].send("POST", "/v1/tasks/long/cancel", None).unwrap().status, 202);
     site[0].kill();
     site.wait_leader(1, &[1, 2]);
@@ -79,9 +79,9 @@ fn a_cancel_that_was_acknowledged_holds_though_the_leader_dies_at_once() {
 
 #[test]
 fn what_was_promised_behind_a_cancelled_run_is_made_by_the_next_leader() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![stubborn("long", "1s")]);
+    let mut site = Site::new(3, "lan", "3200ms", vec![slow_to_stop("long", "1s")]);
     site.found();
-    wait_stubborn(&site, "a1");
+    wait_slow_to_stop(&site, "a1");
     assert_eq!(site[2].send("POST", "/v1/tasks/long/run", None).unwrap().status, 202);
     let answer = site[1].send("POST", "/v1/tasks/long/cancel", None).unwrap();
     assert_eq!(answer.json::<Value>()["queued"], json!({"trigger": "request"}));
@@ -95,9 +95,9 @@ fn what_was_promised_behind_a_cancelled_run_is_made_by_the_next_leader() {
 
 #[test]
 fn an_agent_that_stops_says_so_until_its_run_has_ended() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![stubborn("long", "4s")]);
+    let mut site = Site::new(3, "lan", "3200ms", vec![slow_to_stop("long", "4s")]);
     site.found();
-    wait_stubborn(&site, "a1");
+    wait_slow_to_stop(&site, "a1");
     assert_eq!(site[0].get("/readyz").unwrap().status, 200);
     site[0].signal(Signal::TERM);
     let mut answer = None;

@@ -194,10 +194,10 @@ fn runs_once_more(site: &Site, task: &str) {
 #[test]
 fn a_member_that_was_restarted_while_its_old_runs_were_ending_gets_runs_again() {
     // The guardian of the old process sends its message long after the new process has started.
-    let stubborn = "\ntask {\n name = \"deaf\"\n command = [\"bash\", \"-c\", \"trap '' INT TERM; echo up; sleep 600; sleep 600\"]\n \
+    let slow_to_stop = "\ntask {\n name = \"deaf\"\n command = [\"bash\", \"-c\", \"trap '' INT TERM; echo up; sleep 600; sleep 600\"]\n \
                     grace = \"3s\"\n run_on { ids = [\"a3\"] }\n}\n";
     let short = Shared { name: "short", milliseconds: 100, ids: &["a3"] };
-    let mut site = shared_at(Site::new(3, "lan", "3200ms", Vec::new()), &[short], stubborn);
+    let mut site = shared_at(Site::new(3, "lan", "3200ms", Vec::new()), &[short], slow_to_stop);
     assert_eq!(begun(&site, "short", 0), "a3");
     eventually("the deaf one is under way", || now(&site, 0, "deaf").is_some_and(|it| it.activity.state == "running"));
     site[2].kill();

@@ -61,7 +61,7 @@ fn a_leader_whose_disk_is_full_hands_over_and_takes_part_again_when_there_is_roo
     let ballast = data.join("ballast");
     std::fs::write(&ballast, vec![0; 18 << 20]).unwrap();
     site.wait_leader(1, &[1, 2]);
-    let not_ready = |site: &Site| site[0].door().get("/readyz").is_some_and(|answer| answer.status == 503);
+    let not_ready = |site: &Site| site[0].api_client().get("/readyz").is_some_and(|answer| answer.status == 503);
     eventually("/readyz says no", || not_ready(&site));
     let reasons = site[0].get("/readyz").unwrap().json::<serde_json::Value>()["reasons"].clone();
     let disk = reasons.as_array().unwrap().iter().find(|it| it["check"] == "disk");

@@ -12,7 +12,7 @@ use crate::harness::{Site, Task, eventually};
 fn a_killed_leader_is_followed_by_the_next_and_gets_leadership_back_by_hand_over() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("one"), Task::once("two"), Task::ticking("tick")]);
     site.found();
-    site.wait_all_told(0);
+    site.wait_all_informed(0);
     let killed = now();
     site[0].kill();
     site.wait_leader(1, &[1, 2]);
@@ -39,7 +39,7 @@ fn a_killed_leader_is_followed_by_the_next_and_gets_leadership_back_by_hand_over
 fn without_a_last_word_of_the_guardian_the_failure_is_detected() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("one"), Task::ticking("tick")]);
     site.found();
-    site.wait_all_told(0);
+    site.wait_all_informed(0);
     let killed = now();
     site[0].kill_with_guardian();
     site.wait_leader(1, &[1, 2]);
@@ -52,7 +52,7 @@ fn without_a_last_word_of_the_guardian_the_failure_is_detected() {
 
 #[test]
 fn an_agent_that_loses_its_guardian_ends_and_its_run_is_waited_for() {
-    let long = Task { stubborn: true, ..Task::long("long") };
+    let long = Task { slow_to_stop: true, ..Task::long("long") };
     let mut site = Site::new(3, "lan", "3200ms", vec![long]);
     site.found();
     wait_orphan(&site, "a1");
@@ -94,7 +94,7 @@ fn a_leader_that_is_killed_again_and_again_is_followed_by_its_release_every_time
         }
         // A voter that has just restarted waits until all leases from before have ended.
         eventually("the agent that came back takes part", || {
-            site[leader].door().get("/readyz").is_some_and(|answer| answer.status == 200)
+            site[leader].api_client().get("/readyz").is_some_and(|answer| answer.status == 200)
         });
         leader = next;
     }
@@ -123,7 +123,7 @@ fn a_panic_of_any_thread_ends_the_process() {
 
 #[test]
 fn a_leader_asked_to_stop_interrupts_its_run_and_hands_over() {
-    let long = Task { stubborn: true, ..Task::long("long") };
+    let long = Task { slow_to_stop: true, ..Task::long("long") };
     let mut site = Site::new(3, "lan", "3200ms", vec![long, Task::once("one")]);
     site.found();
     wait_orphan(&site, "a1");
@@ -147,7 +147,7 @@ fn a_leader_asked_to_stop_interrupts_its_run_and_hands_over() {
 
 #[test]
 fn a_leader_that_stands_still_is_deposed_and_its_run_is_gone_before_it_wakes() {
-    let long = Task { stubborn: true, ..Task::long("long") };
+    let long = Task { slow_to_stop: true, ..Task::long("long") };
     let mut site = Site::new(3, "lan", "3200ms", vec![long, Task::ticking("tick")]);
     site.found();
     wait_orphan(&site, "a1");

@@ -27,7 +27,7 @@ mod interrupted;
 mod module;
 mod notify;
 mod partition;
-mod places;
+mod placement;
 #[path = "../polling/mod.rs"]
 mod polling;
 mod replication;

@@ -7,8 +7,8 @@ use crate::harness::{Site, Task, eventually};
 fn a_leader_cut_off_both_ways_stops_and_the_others_elect() {
     cut("both ways", |site| {
         for other in [1, 2] {
-            site.net.as_ref().unwrap().deafen(0, other);
-            site.net.as_ref().unwrap().deafen(other, 0);
+            site.net.as_ref().unwrap().drop_incoming(0, other);
+            site.net.as_ref().unwrap().drop_incoming(other, 0);
         }
     });
 }
@@ -17,7 +17,7 @@ fn a_leader_cut_off_both_ways_stops_and_the_others_elect() {
 fn a_leader_that_can_send_but_not_hear_stops_and_the_others_elect() {
     cut("the leader is deaf", |site| {
         for other in [1, 2] {
-            site.net.as_ref().unwrap().deafen(0, other);
+            site.net.as_ref().unwrap().drop_incoming(0, other);
         }
     });
 }
@@ -26,7 +26,7 @@ fn a_leader_that_can_send_but_not_hear_stops_and_the_others_elect() {
 fn a_leader_that_can_hear_but_not_send_stops_and_the_others_elect() {
     cut("the leader is mute", |site| {
         for other in [1, 2] {
-            site.net.as_ref().unwrap().deafen(other, 0);
+            site.net.as_ref().unwrap().drop_incoming(other, 0);
         }
     });
 }

@@ -16,7 +16,7 @@ fn names(site: &Site, number: usize) -> Vec<String> {
 fn flags_and_deletions_made_on_a_follower_are_there_on_the_next_leader() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick"), Task::once("flag"), Task::once("gone")]);
     site.found();
-    site.wait_all_told(0);
+    site.wait_all_informed(0);
     assert_eq!(site[2].send("PATCH", "/v1/tasks/flag", Some(&json!({"enabled": false}))).unwrap().status, 200);
     assert_eq!(site[1].send("DELETE", "/v1/tasks/gone", None).unwrap().status, 202);
     site[0].kill();
@@ -36,7 +36,7 @@ fn flags_and_deletions_made_on_a_follower_are_there_on_the_next_leader() {
 fn everything_is_there_after_all_agents_were_killed_at_once() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick"), Task::once("flag")]);
     site.found();
-    site.wait_all_told(0);
+    site.wait_all_informed(0);
     assert_eq!(site[0].send("PATCH", "/v1/tasks/flag", Some(&json!({"enabled": false}))).unwrap().status, 200);
     let before = events(&site, 0, "flag");
     assert!(!before.is_empty());

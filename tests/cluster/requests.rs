@@ -13,7 +13,7 @@ fn followers_forward_and_an_operator_moves_leadership() {
     site.found();
     let leads: Vec<u16> = (0..3).map(|n| site[n].get("/leader").unwrap().status).collect();
     assert_eq!(leads, [200, 503, 503]);
-    site.wait_all_told(0);
+    site.wait_all_informed(0);
     let told = site[0].tasks().unwrap();
     assert_eq!(told.len(), 2);
     let runs = site.resource.runs();
@@ -47,7 +47,7 @@ fn followers_forward_and_an_operator_moves_leadership() {
 fn a_change_on_its_way_to_a_leader_that_falls_silent_is_made_by_the_next() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("one")]);
     site.found();
-    site.wait_all_told(0);
+    site.wait_all_informed(0);
     site[0].signal(Signal::STOP);
     let begun = Instant::now();
     let body = serde_json::json!({"enabled": false});
@@ -64,10 +64,10 @@ fn a_change_on_its_way_to_a_leader_that_falls_silent_is_made_by_the_next() {
 fn a_long_poll_answers_at_a_failover() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("one")]);
     site.found();
-    let door = site[2].door();
+    let api_client = site[2].api_client();
     let poll = move |index: u64| -> Cluster {
         let path = format!("/status/cluster?index={index}&wait=10s");
-        door.ask("GET", &path, Duration::from_secs(20)).unwrap().json()
+        api_client.ask("GET", &path, Duration::from_secs(20)).unwrap().json()
     };
     let index = site.view(2).unwrap().index;
     let poller = std::thread::spawn(move || {

@@ -10,7 +10,7 @@ use crate::harness::{Mode, Site, Task, eventually};
 fn a_leader_without_a_majority_stops_says_why_and_leads_again_when_one_returns() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("one"), Task::ticking("tick")]);
     site.found();
-    site.wait_all_told(0);
+    site.wait_all_informed(0);
     site[1].kill();
     site[2].kill();
     let stopped = eventually("the survivor stops leading", || !site[0].leads());

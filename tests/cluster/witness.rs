@@ -54,7 +54,7 @@ fn text_of(site: &Site, number: usize, words: &[&str]) -> String {
 #[test]
 fn two_agents_and_a_witness_survive_the_loss_of_any_one() {
     let mut site = found("3200ms", vec![Task::once("one"), Task::ticking("tick")]);
-    site.wait_all_told(0);
+    site.wait_all_informed(0);
     for number in 0..3 {
         let view = site.view(number).unwrap();
         assert_eq!([role(&view, "a1"), role(&view, "a2"), role(&view, "a3")], ["", "", "witness"], "{view:?}");
@@ -95,7 +95,7 @@ fn two_agents_and_a_witness_survive_the_loss_of_any_one() {
 #[test]
 fn what_only_the_witness_has_of_the_dead_leader_is_found_by_the_other_agent() {
     let mut site = found("3200ms", vec![Task::once("one"), Task::once("two")]);
-    site.wait_all_told(0);
+    site.wait_all_informed(0);
     site[1].kill();
     // Only a1 and the witness store these changes. A definition is small, but a plan or a log is a file of its own.
     assert_eq!(site[0].send("PATCH", "/v1/tasks/two", Some(&json!({"enabled": false}))).unwrap().status, 200);
@@ -153,7 +153,7 @@ fn a_second_loss_stops_the_tasks_and_says_why() {
 #[test]
 fn a_witness_answers_as_a_follower_and_is_named() {
     let mut site = found("3200ms", vec![Task::once("one"), Task::once("two")]);
-    site.wait_all_told(0);
+    site.wait_all_informed(0);
     eventually("it knows the leader's tasks", || site[W].tasks().is_some_and(|tasks| tasks.len() == 2));
     assert_eq!(site[W].send("PATCH", "/v1/tasks/two", Some(&json!({"enabled": false}))).unwrap().status, 200);
     assert!(!site[0].tasks().unwrap()["two"].enabled);
@@ -282,7 +282,7 @@ fn take_over(site: &mut Site, leader: usize, with_guardian: bool) -> Duration {
     site.start(leader);
     site.wait_view(next, "all are alive", all_vote);
     eventually("the agent that came back takes part", || {
-        site[leader].door().get("/readyz").is_some_and(|answer| answer.status == 200)
+        site[leader].api_client().get("/readyz").is_some_and(|answer| answer.status == 200)
     });
     gap
 }

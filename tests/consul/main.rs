@@ -5,10 +5,10 @@
 
 mod agent;
 mod many;
+mod outages;
 #[path = "../ports/mod.rs"]
 mod ports;
 mod queries;
-mod trouble;
 mod watcher;
 
 use quorate::source::consul::{Registrar, settings::Registration};

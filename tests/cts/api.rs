@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use crate::harness::{Consul, Place, task, until};
+use crate::harness::{Consul, Sandbox, task, until};
 
 const API: &str = "condition \"services\" {\n names = [\"api\"]\n }";
 
@@ -16,9 +16,9 @@ fn object(name: &str, module: &str) -> Value {
 fn status_of_good_failing_and_disabled_tasks() {
     let consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
-    let place = Place::new(&consul);
+    let sandbox = Sandbox::new(&consul);
     let retries = "policy {\n retries = 0\n }";
-    let agent = place.ready(&format!(
+    let agent = sandbox.ready(&format!(
         "{}{}{}",
         task("good", "addresses", API),
         task("bad", "failing", &format!("{API}\n {retries}")),
@@ -69,44 +69,44 @@ fn enable_inspect_run_and_disable() {
     let consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
     consul.register("api", "api-2", "10.0.0.2");
-    let place = Place::new(&consul);
-    let agent = place.ready(&task("edge", "addresses", &format!("{API}\n enabled = false")));
+    let sandbox = Sandbox::new(&consul);
+    let agent = sandbox.ready(&task("edge", "addresses", &format!("{API}\n enabled = false")));
     assert_eq!((agent.status("edge"), agent.events("edge").len()), ("unknown".to_owned(), 0));
     // The task's directory is prepared, so that users can inspect it. Nothing has run there, and it contains no data.
     until("its directory is prepared", || {
         ["main.tf", "variables.tf", "terraform.tfvars.tmpl", "providers.auto.tfvars"]
             .iter()
-            .all(|file| place.of("edge", file).exists())
+            .all(|file| sandbox.of("edge", file).exists())
     });
-    let main = std::fs::read_to_string(place.of("edge", "main.tf")).unwrap();
+    let main = std::fs::read_to_string(sandbox.of("edge", "main.tf")).unwrap();
     assert!(main.contains("backend \"consul\"") && main.contains("module \"edge\""), "{main}");
-    assert!(!place.of("edge", "terraform.tfvars").exists() && !place.of("edge", ".terraform").exists());
+    assert!(!sandbox.of("edge", "terraform.tfvars").exists() && !sandbox.of("edge", ".terraform").exists());
     let (status, body) = agent.enable("edge", true, "?run=inspect");
     assert_eq!(status, 200, "{body}");
     assert_eq!(body["inspect"]["changes_present"], true);
     let plan = body["inspect"]["plan"].as_str().unwrap();
     assert!(plan.contains("Plan: 2 to add, 0 to change, 0 to destroy."), "{plan}");
-    assert!(place.resources("edge").is_empty() && agent.events("edge").is_empty());
+    assert!(sandbox.resources("edge").is_empty() && agent.events("edge").is_empty());
     assert_eq!(agent.get("tasks/edge")["task"]["enabled"], false, "inspecting restores it");
 
     assert_eq!(agent.enable("edge", true, "?run=now"), (200, json!({})));
-    assert_eq!(place.resources("edge"), ["api-1", "api-2"]);
+    assert_eq!(sandbox.resources("edge"), ["api-1", "api-2"]);
     assert_eq!(agent.events("edge").len(), 1);
     assert_eq!(agent.enable("edge", false, ""), (200, json!({})));
-    assert_eq!(place.resources("edge").len(), 2, "resources stay");
-    let mark = agent.mark("edge");
+    assert_eq!(sandbox.resources("edge").len(), 2, "resources stay");
+    let checkpoint = agent.checkpoint("edge");
     consul.register("api", "api-3", "10.0.0.3");
     // If the disabled task ran, its run would come before the run of `other`.
     assert_eq!(agent.create(&object("other", "addresses"), "?run=now").0, 201);
     consul.register("api", "api-4", "10.0.0.4");
-    agent.mark("other").wait(1);
-    assert_eq!((mark.events().len(), place.resources("edge").len()), (0, 2), "a disabled task does not run");
+    agent.checkpoint("other").wait(1);
+    assert_eq!((checkpoint.events().len(), sandbox.resources("edge").len()), (0, 2), "a disabled task does not run");
 
     assert_eq!(agent.enable("edge", true, "?run=now").0, 200);
-    assert_eq!(place.resources("edge").len(), 4);
-    mark.wait(1);
+    assert_eq!(sandbox.resources("edge").len(), 4);
+    checkpoint.wait(1);
     consul.deregister("api-4");
-    mark.wait(2);
+    checkpoint.wait(2);
     let (status, body) = agent.enable("nobody", true, "");
     assert!(status == 404 && body["request_id"].is_string(), "{status} {body}");
 }
@@ -116,8 +116,8 @@ fn create_get_and_delete() {
     let consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
     consul.register("api", "api-2", "10.0.0.2");
-    let place = Place::new(&consul);
-    let agent = place.ready(&task("first", "addresses", API));
+    let sandbox = Sandbox::new(&consul);
+    let agent = sandbox.ready(&task("first", "addresses", API));
 
     let (status, body) = agent.create(&object("planned", "addresses"), "?run=inspect");
     assert_eq!(status, 200, "{body}");
@@ -130,15 +130,15 @@ fn create_get_and_delete() {
     assert_eq!(status, 201, "{body}");
     assert!(body["request_id"].is_string() && body["task"]["enabled"] == true, "{body}");
     assert_eq!((agent.status("second"), agent.events("second").len()), ("unknown".to_owned(), 0));
-    assert!(place.resources("second").is_empty(), "not applied");
-    let mark = agent.mark("second");
+    assert!(sandbox.resources("second").is_empty(), "not applied");
+    let checkpoint = agent.checkpoint("second");
     consul.register("api", "api-3", "10.0.0.3");
-    mark.wait(1);
-    assert_eq!(place.resources("second"), ["api-1", "api-2", "api-3"]);
+    checkpoint.wait(1);
+    assert_eq!(sandbox.resources("second"), ["api-1", "api-2", "api-3"]);
 
     let (status, body) = agent.create(&object("third", "addresses"), "?run=now");
     assert_eq!(status, 201, "{body}");
-    assert_eq!((agent.events("third").len(), place.resources("third").len()), (1, 3));
+    assert_eq!((agent.events("third").len(), sandbox.resources("third").len()), (1, 3));
     let (status, body) = agent.create(&object("third", "addresses"), "");
     let text = body["error"]["message"].as_str().unwrap();
     assert!(status == 400 && text.contains("task with name third already exists"), "{status} {body}");
@@ -164,29 +164,29 @@ fn create_get_and_delete() {
     assert_eq!(agent.call("DELETE", "tasks/third", None).0, 404);
     assert_eq!(agent.call("GET", "status/tasks/third", None).0, 404);
     consul.register("api", "api-4", "10.0.0.4");
-    mark.wait(2);
+    checkpoint.wait(2);
     consul.deregister("api-4");
-    mark.wait(3);
-    assert_eq!(place.resources("third"), ["api-1", "api-2", "api-3"], "what it made stays, and changes no longer");
+    checkpoint.wait(3);
+    assert_eq!(sandbox.resources("third"), ["api-1", "api-2", "api-3"], "what it made stays, and changes no longer");
     // The new task has one event, and changes trigger it.
     assert_eq!(agent.create(&object("third", "addresses"), "?run=now").0, 201);
-    let again = agent.mark("third");
+    let again = agent.checkpoint("third");
     assert_eq!(agent.events("third").len(), 1);
     consul.deregister("api-3");
     again.wait(1);
-    assert_eq!(place.resources("third"), ["api-1", "api-2"]);
+    assert_eq!(sandbox.resources("third"), ["api-1", "api-2"]);
 }
 
 #[test]
 fn a_busy_task_is_deleted_after_its_run() {
     let consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
-    let place = Place::new(&consul);
-    let agent = place.serve(&task("slow", "slow", API));
-    until("the run is in its middle", || place.path().join("begun").exists());
+    let sandbox = Sandbox::new(&consul);
+    let agent = sandbox.serve(&task("slow", "slow", API));
+    until("the run is in its middle", || sandbox.path().join("begun").exists());
     let progress = || agent.get("cluster/tasks")["tasks"][0]["activity"]["progress"].clone();
     until("it is told how far it is", || progress() == json!({"step": "apply", "done": 1, "total": 2}));
-    until("the log has it too", || place.log().contains("Plan: 2 to add"));
+    until("the log has it too", || sandbox.log().contains("Plan: 2 to add"));
     for _ in 0..2 {
         assert_eq!(agent.call("DELETE", "tasks/slow", None).0, 202, "marked, also when it is already");
     }
@@ -196,23 +196,23 @@ fn a_busy_task_is_deleted_after_its_run() {
         (agent.call("GET", "tasks/slow", None).0, agent.get("status/tasks/slow")["slow"]["enabled"].clone()),
         (200, json!(true))
     );
-    fs::write(place.path().join("go"), "").unwrap();
+    fs::write(sandbox.path().join("go"), "").unwrap();
     until("it is gone", || agent.call("GET", "status/tasks/slow", None).0 == 404);
-    until("the run went to its end", || place.log().contains("Apply complete!"));
-    assert_eq!(place.resources("slow"), ["api-1"]);
+    until("the run went to its end", || sandbox.log().contains("Apply complete!"));
+    assert_eq!(sandbox.resources("slow"), ["api-1"]);
     // Nothing is left of the deleted task that could run.
     assert_eq!(agent.create(&object("other", "addresses"), "?run=now").0, 201);
-    let other = agent.mark("other");
+    let other = agent.checkpoint("other");
     consul.register("api", "api-2", "10.0.0.2");
     other.wait(1);
-    assert_eq!(place.resources("slow"), ["api-1"]);
+    assert_eq!(sandbox.resources("slow"), ["api-1"]);
 }
 
 #[test]
 fn bodies_that_do_not_match_the_schema() {
     let consul = Consul::start();
-    let place = Place::new(&consul);
-    let agent = place.serve("");
+    let sandbox = Sandbox::new(&consul);
+    let agent = sandbox.serve("");
     let mut wrong = object("a", "addresses");
     wrong["version"] = json!(1);
     let mut unknown = object("a", "addresses");

@@ -2,17 +2,17 @@
 
 use serde_json::json;
 
-use crate::harness::{Consul, Place, task};
+use crate::harness::{Consul, Sandbox, task};
 
 #[test]
 fn the_first_and_the_last_instance_of_a_matching_service() {
     let consul = Consul::start();
-    let place = Place::new(&consul);
+    let sandbox = Sandbox::new(&consul);
     let api = "condition \"catalog-services\" {\n regexp = \"^api$\"\n }\n module_input \"services\" {\n names = [\"db\"]\n }";
     let plain = "condition \"catalog-services\" {\n regexp = \"^(api|web)\"\n use_as_module_input = false\n }";
-    let agent = place.ready(&format!("{}{}", task("api", "with-catalog", api), task("plain", "addresses", plain)));
-    assert!(place.tfvars("api").contains("catalog_services = {\n}"), "{}", place.tfvars("api"));
-    let (api, plain) = (agent.mark("api"), agent.mark("plain"));
+    let agent = sandbox.ready(&format!("{}{}", task("api", "with-catalog", api), task("plain", "addresses", plain)));
+    assert!(sandbox.tfvars("api").contains("catalog_services = {\n}"), "{}", sandbox.tfvars("api"));
+    let (api, plain) = (agent.checkpoint("api"), agent.checkpoint("plain"));
     consul.register("api", "api-1", "10.0.0.1");
     api.wait(1);
     plain.wait(1);
@@ -28,20 +28,20 @@ fn the_first_and_the_last_instance_of_a_matching_service() {
     consul.deregister("api-1");
     api.wait(2);
     plain.wait(3);
-    assert_eq!(place.resources("api"), ["db-1"], "the input came along");
+    assert_eq!(sandbox.resources("api"), ["db-1"], "the input came along");
     consul.register_as(&json!({"Name": "api", "ID": "api-1", "Address": "10.0.0.1", "Port": 8080, "Tags": ["blue"]}));
     api.wait(3);
     plain.wait(4);
-    assert!(place.tfvars("api").contains("\"api\" = [\"blue\"]"), "{}", place.tfvars("api"));
-    assert!(!place.tfvars("plain").contains("catalog_services"), "{}", place.tfvars("plain"));
+    assert!(sandbox.tfvars("api").contains("\"api\" = [\"blue\"]"), "{}", sandbox.tfvars("api"));
+    assert!(!sandbox.tfvars("plain").contains("catalog_services"), "{}", sandbox.tfvars("plain"));
 }
 
 /// Create, inspect and run do not wait for a service that is not there.
 #[test]
 fn nothing_matches() {
     let consul = Consul::start();
-    let place = Place::new(&consul);
-    let agent = place.serve("");
+    let sandbox = Sandbox::new(&consul);
+    let agent = sandbox.serve("");
     let object = |name: &str| {
         json!({"name": name, "module": "./modules/with-catalog",
                "condition": {"catalog_services": {"regexp": "^nobody$", "use_as_module_input": true}},
@@ -54,8 +54,8 @@ fn nothing_matches() {
     assert_eq!(agent.events("now").len(), 1);
     let (status, body) = agent.create(&object("later"), "");
     assert_eq!(status, 201, "{body}");
-    let mark = agent.mark("later");
+    let checkpoint = agent.checkpoint("later");
     consul.register("nobody", "n-1", "10.0.0.1");
-    mark.wait(1);
-    assert_eq!(place.resources("later"), ["n-1"]);
+    checkpoint.wait(1);
+    assert_eq!(sandbox.resources("later"), ["n-1"]);
 }

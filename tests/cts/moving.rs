@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use crate::harness::{Agent, Consul, Place, until};
+use crate::harness::{Agent, Consul, Sandbox, until};
 
 /// The tasks of `examples/cts`.
 const TASKS: [&str; 3] = ["edge-backends", "edge-settings", "nightly"];
@@ -20,21 +20,21 @@ fn a_configuration_of_cts_with_its_state() {
     consul
         .register_as(&serde_json::json!({"Name": "api", "ID": "api-2", "Address": "10.0.0.3", "Port": 80, "Tags": []}));
     consul.put_key("edge/settings/mode", "strict \"and\" ${quoted}");
-    let place = Place::new(&consul);
-    copy(&Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/cts"), place.path());
-    let config = fs::read_to_string(place.path().join("config.hcl")).unwrap();
-    let config = config.replace("localhost:8500", &consul.address()).replace("8558", &place.port.to_string());
+    let sandbox = Sandbox::new(&consul);
+    copy(&Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/cts"), sandbox.path());
+    let config = fs::read_to_string(sandbox.path().join("config.hcl")).unwrap();
+    let config = config.replace("localhost:8500", &consul.address()).replace("8558", &sandbox.port.to_string());
     // Shorter buffer periods make the test faster.
     let config = config.replace("\"10s\"", "\"100ms\"").replace("min     = \"5s\"", "min = \"100ms\"");
-    fs::write(place.path().join("config.hcl"), config).unwrap();
+    fs::write(sandbox.path().join("config.hcl"), config).unwrap();
     for (task, inputs) in [("edge-backends", BACKENDS), ("edge-settings", SETTINGS), ("nightly", SETTINGS)] {
-        as_cts_left_it(&place, &consul, task, inputs);
+        as_cts_left_it(&sandbox, &consul, task, inputs);
     }
     let states = TASKS.map(|task| format!("consul-terraform-sync/terraform-env:{task}"));
     assert_eq!(consul.keys("consul-terraform-sync/"), states);
-    let made = made(&place);
+    let made = made(&sandbox);
 
-    let checked = place.command(&["config", "check", "-config-file", "config.hcl"]).output().unwrap();
+    let checked = sandbox.command(&["config", "check", "-config-file", "config.hcl"]).output().unwrap();
     let said = String::from_utf8_lossy(&checked.stdout);
     assert!(checked.status.success() && said.contains("is good, with 6 warnings"), "{said}");
     for old in
@@ -43,31 +43,31 @@ fn a_configuration_of_cts_with_its_state() {
         assert!(said.contains(old), "{old}: {said}");
     }
 
-    let (code, log) = run(&place.command(&["start", "-config-file=config.hcl", "-inspect"]).output().unwrap());
+    let (code, log) = run(&sandbox.command(&["start", "-config-file=config.hcl", "-inspect"]).output().unwrap());
     assert_eq!(code, 0, "{log}");
     assert_eq!(log.matches("No changes.").count(), TASKS.len(), "{log}");
 
-    let agent = place.spawn();
+    let agent = sandbox.spawn();
     agent.wait_up(TASKS.len());
     agent.wait_ready();
     assert!(TASKS.iter().all(|task| agent.status(task) == "successful"));
-    assert_eq!(self::made(&place), made, "nothing is made again");
+    assert_eq!(self::made(&sandbox), made, "nothing is made again");
     assert_eq!(consul.keys("consul-terraform-sync/"), states, "the state is where it was");
-    follows(&place, &consul, &agent);
+    follows(&sandbox, &consul, &agent);
 }
 
 /// The tasks follow changes as with CTS.
-fn follows(place: &Place, consul: &Consul, agent: &Agent<'_>) {
-    let mark = agent.mark("edge-backends");
+fn follows(sandbox: &Sandbox, consul: &Consul, agent: &Agent<'_>) {
+    let checkpoint = agent.checkpoint("edge-backends");
     consul.register("web", "web-2", "10.0.0.4");
-    mark.wait(1);
-    let backends = fs::read_to_string(place.of("edge-backends", "backends.cfg")).unwrap();
+    checkpoint.wait(1);
+    let backends = fs::read_to_string(sandbox.of("edge-backends", "backends.cfg")).unwrap();
     assert!(backends.starts_with("listen 0.0.0.0:443 maxconn 100\n"), "{backends}");
     assert!(backends.contains("server api-api-1 10.0.0.2:80 # dmz\n"), "{backends}");
     assert!(backends.contains("server web-web-2 10.0.0.4:8080 # any\n") && !backends.contains("api-2"), "{backends}");
     consul.put_key("edge/settings/mode", "calm");
     until("the setting is there", || {
-        let settings = fs::read_to_string(place.of("edge-settings", "settings.json"));
+        let settings = fs::read_to_string(sandbox.of("edge-settings", "settings.json"));
         settings.is_ok_and(|text| text == "{\"mode\":\"calm\"}")
     });
 }
@@ -82,11 +82,11 @@ const SETTINGS: &str = "\
 
 /// What CTS has made: a directory whose root module has a backend, a module of the task's name and the services, and
 /// state in the workspace of the task's name (`reference/cts.md` 3.2, 3.7).
-fn as_cts_left_it(place: &Place, consul: &Consul, task: &str, inputs: &str) {
-    let dir = place.of(task, "");
+fn as_cts_left_it(sandbox: &Sandbox, consul: &Consul, task: &str, inputs: &str) {
+    let dir = sandbox.of(task, "");
     fs::create_dir_all(&dir).unwrap();
     let module = if task == "edge-backends" { "backends" } else { "settings" };
-    let source = place.path().join("modules").join(module);
+    let source = sandbox.path().join("modules").join(module);
     let text = format!(
         "terraform {{\n  backend \"consul\" {{\n    address = \"{}\"\n    gzip = true\n    path = \
          \"consul-terraform-sync/terraform\"\n  }}\n}}\n\nmodule \"{task}\" {{\n  source = \"{}\"\n  services = \
@@ -124,9 +124,9 @@ fn run(output: &Output) -> (i32, String) {
 }
 
 /// When the modules wrote their files.
-fn made(place: &Place) -> Vec<(PathBuf, std::time::SystemTime)> {
+fn made(sandbox: &Sandbox) -> Vec<(PathBuf, std::time::SystemTime)> {
     let files = [("edge-backends", "backends.cfg"), ("edge-settings", "settings.json"), ("nightly", "settings.json")];
-    let paths = files.map(|(task, file)| place.of(task, file));
+    let paths = files.map(|(task, file)| sandbox.of(task, file));
     paths.into_iter().map(|path| (path.clone(), fs::metadata(&path).unwrap().modified().unwrap())).collect()
 }
 

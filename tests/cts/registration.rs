@@ -3,28 +3,28 @@
 use serde_json::json;
 
 use crate::cluster::Site;
-use crate::harness::{Consul, Place, task, until};
+use crate::harness::{Consul, Sandbox, task, until};
 
 const API: &str = "condition \"services\" {\n names = [\"api\"]\n }";
 
 #[test]
 fn defaults_and_the_goodbye() {
     let consul = Consul::start();
-    let mut place = Place::new(&consul);
-    place.driver.push_str("id = \"cts-01\"\n");
-    let agent = place.serve("");
+    let mut sandbox = Sandbox::new(&consul);
+    sandbox.driver.push_str("id = \"cts-01\"\n");
+    let agent = sandbox.serve("");
     until("it is registered", || consul.get("agent/services").get("cts-01").is_some());
     let service = &consul.get("agent/services")["cts-01"];
     assert_eq!((&service["Service"], &service["Tags"]), (&json!("consul-terraform-sync"), &json!(["cts"])));
-    assert_eq!((&service["Port"], &service["Address"]), (&json!(place.port), &json!("")));
+    assert_eq!((&service["Port"], &service["Address"]), (&json!(sandbox.port), &json!("")));
     let check = || consul.get("agent/checks")["cts-01-health"].clone();
     assert_eq!((&check()["Name"], &check()["Type"]), (&json!("CTS Health Status"), &json!("http")));
     assert_eq!(check()["Notes"], "Check created by Consul-Terraform-Sync");
     until("the check passes", || check()["Status"] == "passing");
     let output = check()["Output"].to_string();
-    assert!(output.contains(&format!("http://localhost:{}/v1/health", place.port)), "{output}");
+    assert!(output.contains(&format!("http://localhost:{}/v1/health", sandbox.port)), "{output}");
     assert!(agent.interrupt().success());
-    assert!(place.log().contains("graceful shutdown"));
+    assert!(sandbox.log().contains("graceful shutdown"));
     assert_eq!(consul.get("agent/services"), json!({}), "a clean stop takes it away");
 }
 
@@ -32,9 +32,9 @@ fn defaults_and_the_goodbye() {
 #[test]
 fn made_again_when_consul_has_lost_it() {
     let mut consul = Consul::start();
-    let mut place = Place::new(&consul);
-    place.driver.push_str("id = \"cts-03\"\n");
-    let agent = place.serve("");
+    let mut sandbox = Sandbox::new(&consul);
+    sandbox.driver.push_str("id = \"cts-03\"\n");
+    let agent = sandbox.serve("");
     let is_known = |consul: &Consul| consul.get("agent/services").get("cts-03").is_some();
     until("it is registered", || is_known(&consul));
     consul.stop();
@@ -50,28 +50,28 @@ fn made_again_when_consul_has_lost_it() {
 #[test]
 fn configured() {
     let consul = Consul::start();
-    let mut place = Place::new(&consul);
-    place.driver.push_str("id = \"cts-02\"\n");
-    place.more = format!(
+    let mut sandbox = Sandbox::new(&consul);
+    sandbox.driver.push_str("id = \"cts-02\"\n");
+    sandbox.more = format!(
         "service_registration {{\n service_name = \"edge\"\n address = \"127.0.0.1\"\n default_check {{\n address = \
          \"http://127.0.0.1:{}\"\n }}\n }}",
-        place.port
+        sandbox.port
     );
-    let _agent = place.serve("");
+    let _agent = sandbox.serve("");
     until("the check passes", || consul.get("agent/checks")["cts-02-health"]["Status"] == "passing");
     let service = &consul.get("agent/services")["cts-02"];
     assert_eq!((&service["Service"], &service["Address"]), (&json!("edge"), &json!("127.0.0.1")));
     let output = consul.get("agent/checks")["cts-02-health"]["Output"].to_string();
-    assert!(output.contains(&format!("http://127.0.0.1:{}/v1/health", place.port)), "{output}");
+    assert!(output.contains(&format!("http://127.0.0.1:{}/v1/health", sandbox.port)), "{output}");
 }
 
 #[test]
 fn switched_off() {
     let consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
-    let mut place = Place::new(&consul);
-    "service_registration {\n enabled = false\n }".clone_into(&mut place.more);
-    let agent = place.ready(&task("edge", "addresses", API));
+    let mut sandbox = Sandbox::new(&consul);
+    "service_registration {\n enabled = false\n }".clone_into(&mut sandbox.more);
+    let agent = sandbox.ready(&task("edge", "addresses", API));
     assert_eq!(consul.get("agent/services").as_object().unwrap().keys().collect::<Vec<_>>(), ["api-1"]);
     assert!(agent.interrupt().success());
 }
@@ -88,15 +88,15 @@ fn refused_by_consul() {
                  key_prefix \"consul-terraform-sync/\" { policy = \"write\" } session_prefix \"\" { policy = \"write\" }";
     consul.put("acl/policy", &json!({"Name": "tasks", "Rules": rules}));
     let token = consul.put("acl/token", &json!({"Policies": [{"Name": "tasks"}]}));
-    let mut place = Place::new(&consul);
-    place.more = format!("token = {}", token["SecretID"]);
-    let agent = place.ready(&task("edge", "addresses", API));
-    until("it says so", || place.log().contains("without registering itself as a service with Consul"));
-    assert!(place.log().contains("service:write"), "{}", place.log());
-    assert_eq!(place.resources("edge"), ["api-1"]);
-    let mark = agent.mark("edge");
+    let mut sandbox = Sandbox::new(&consul);
+    sandbox.more = format!("token = {}", token["SecretID"]);
+    let agent = sandbox.ready(&task("edge", "addresses", API));
+    until("it says so", || sandbox.log().contains("without registering itself as a service with Consul"));
+    assert!(sandbox.log().contains("service:write"), "{}", sandbox.log());
+    assert_eq!(sandbox.resources("edge"), ["api-1"]);
+    let checkpoint = agent.checkpoint("edge");
     consul.register("api", "api-2", "10.0.0.2");
-    mark.wait(1);
+    checkpoint.wait(1);
 }
 
 /// The id of the service is that of the agent, so both agents mean the same registration.

@@ -3,7 +3,7 @@
 use chrono::{DateTime, Timelike as _};
 use serde_json::{Value, json};
 
-use crate::harness::{Agent, Consul, Place, task, until};
+use crate::harness::{Agent, Consul, Sandbox, task, until};
 
 const EVERY_THREE_SECONDS: &str = "condition \"schedule\" {\n cron = \"*/3 * * * * * *\"\n }";
 
@@ -12,25 +12,25 @@ fn the_clock_alone_runs_it_and_data_comes_along() {
     let consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
     consul.put_key("mode", "one");
-    let place = Place::new(&consul);
+    let sandbox = Sandbox::new(&consul);
     let inputs =
         "module_input \"services\" {\n names = [\"api\"]\n }\n module_input \"consul-kv\" {\n path = \"mode\"\n }";
-    let agent = place.ready(&format!(
+    let agent = sandbox.ready(&format!(
         "{}{}{}",
         task("ticks", "with-kv", &format!("{EVERY_THREE_SECONDS}\n {inputs}")),
         // The deprecated list is an input here.
         task("listed", "addresses", &format!("{EVERY_THREE_SECONDS}\n services = [\"api\"]")),
         task("dynamic", "addresses", "condition \"services\" {\n names = [\"api\"]\n }"),
     ));
-    let dynamic = agent.mark("dynamic");
+    let dynamic = agent.checkpoint("dynamic");
     wait_ticks(&agent, "ticks", 1);
     // The file is written at a tick only, but the dynamic task runs at once.
     consul.put_key("mode", "two");
     consul.register("api", "api-2", "10.0.0.2");
     dynamic.wait(1);
     until("the next ticks took the data along", || {
-        ["ticks", "listed"].iter().all(|task| place.resources(task) == ["api-1", "api-2"])
-            && place.tfvars("ticks").contains("\"mode\" = \"two\"")
+        ["ticks", "listed"].iter().all(|task| sandbox.resources(task) == ["api-1", "api-2"])
+            && sandbox.tfvars("ticks").contains("\"mode\" = \"two\"")
     });
     // Ticks without changes create events too.
     wait_ticks(&agent, "ticks", 2);
@@ -46,8 +46,8 @@ fn the_clock_alone_runs_it_and_data_comes_along() {
 
 /// Waits for this many more events.
 fn wait_ticks(agent: &Agent<'_>, task: &str, count: usize) {
-    let mark = agent.mark(task);
-    until("the next tick", || mark.events().len() >= count);
+    let checkpoint = agent.checkpoint(task);
+    until("the next tick", || checkpoint.events().len() >= count);
 }
 
 fn second(event: &Value) -> u32 {
@@ -57,8 +57,8 @@ fn second(event: &Value) -> u32 {
 #[test]
 fn made_and_deleted_at_run_time() {
     let consul = Consul::start();
-    let place = Place::new(&consul);
-    let agent = place.serve("");
+    let sandbox = Sandbox::new(&consul);
+    let agent = sandbox.serve("");
     let object = json!({"name": "ticks", "module": "./modules/addresses", "condition": {"schedule": {"cron": "*/2 * * * * * *"}}});
     // An inspection, like a cancelled create command, schedules nothing.
     assert_eq!(agent.create(&object, "?run=inspect").0, 200);
@@ -67,7 +67,7 @@ fn made_and_deleted_at_run_time() {
     assert_eq!(status, 201, "{body}");
     wait_ticks(&agent, "ticks", 2);
     agent.delete("ticks");
-    let runs = || place.log().matches("task_name=ticks").count();
+    let runs = || sandbox.log().matches("task_name=ticks").count();
     let before = runs();
     // The ticks of another task show that time passes.
     let other = json!({"name": "other", "module": "./modules/addresses", "condition": {"schedule": {"cron": "*/2 * * * * * *"}}});

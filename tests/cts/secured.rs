@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::{Value, json};
 
 use crate::certificates::{Use, authority, issue, own};
-use crate::harness::{Consul, Place, free_port, task, until};
+use crate::harness::{Consul, Sandbox, free_port, task, until};
 
 const API: &str = "condition \"services\" {\n names = [\"api\"]\n }";
 /// The permissions that a daemon with these tasks needs (`docs/moving-from-cts.md`).
@@ -56,15 +56,15 @@ impl Secured {
     }
 
     /// A configuration that reaches it, with this authority and more.
-    fn place(&self, authority: &str, more: &str) -> Place {
-        let mut place = Place::new(&self.consul);
-        place.consul = format!("localhost:{}", self.https);
+    fn sandbox(&self, authority: &str, more: &str) -> Sandbox {
+        let mut sandbox = Sandbox::new(&self.consul);
+        sandbox.consul = format!("localhost:{}", self.https);
         let file = |name: &str| json!(self.dir.path().join(name));
-        place.more = format!(
+        sandbox.more = format!(
             "token = \"{SECRET}\"\n  tls {{\n    enabled = true\n    ca_cert = {}\n{more}  }}",
             file(authority)
         );
-        place
+        sandbox
     }
 
     fn identity(&self) -> String {
@@ -78,21 +78,21 @@ fn all_goes_by_mutual_tls_and_a_token_with_few_rights() {
     let secured = Secured::start();
     let consul = &secured.consul;
     consul.register("api", "api-1", "10.0.0.1");
-    let mut place = secured.place("ca.pem", &secured.identity());
-    place.driver.push_str("id = \"cts-01\"\n");
-    let agent = place.ready(&task("edge", "addresses", API));
-    assert_eq!((agent.status("edge"), place.resources("edge")), ("successful".to_owned(), vec!["api-1".to_owned()]));
+    let mut sandbox = secured.sandbox("ca.pem", &secured.identity());
+    sandbox.driver.push_str("id = \"cts-01\"\n");
+    let agent = sandbox.ready(&task("edge", "addresses", API));
+    assert_eq!((agent.status("edge"), sandbox.resources("edge")), ("successful".to_owned(), vec!["api-1".to_owned()]));
     assert_eq!(consul.keys("consul-terraform-sync/"), ["consul-terraform-sync/terraform-env:edge"]);
     until("it is registered", || consul.get("agent/services").get("cts-01").is_some());
-    let mark = agent.mark("edge");
+    let checkpoint = agent.checkpoint("edge");
     consul.register("api", "api-2", "10.0.0.2");
-    mark.wait(1);
+    checkpoint.wait(1);
 
     // Secrets are passed in the environment, not in a file, and are not logged.
-    let files =
-        ["main.tf", "terraform.tfvars", "variables.tf"].map(|file| fs::read_to_string(place.of("edge", file)).unwrap());
+    let files = ["main.tf", "terraform.tfvars", "variables.tf"]
+        .map(|file| fs::read_to_string(sandbox.of("edge", file)).unwrap());
     assert!(files[0].contains("scheme") && files[0].contains("ca_file"), "{}", files[0]);
-    assert!(files.iter().all(|text| !text.contains(SECRET)) && !place.log().contains(SECRET));
+    assert!(files.iter().all(|text| !text.contains(SECRET)) && !sandbox.log().contains(SECRET));
 
     // Without the token Consul only returns errors, so nothing is applied. With it the missed change is applied.
     let accessor = consul
@@ -106,10 +106,10 @@ fn all_goes_by_mutual_tls_and_a_token_with_few_rights() {
     consul.delete(&format!("acl/token/{}", accessor.as_str().unwrap()));
     consul.register("api", "api-3", "10.0.0.3");
     until("it says so", || agent.get("cluster/tasks")["consul"]["faults"].to_string().contains("ACL not found"));
-    assert_eq!((mark.events().len(), place.resources("edge").len()), (1, 2));
+    assert_eq!((checkpoint.events().len(), sandbox.resources("edge").len()), (1, 2));
     secured.grant();
-    mark.wait(2);
-    assert_eq!(place.resources("edge"), ["api-1", "api-2", "api-3"]);
+    checkpoint.wait(2);
+    assert_eq!(sandbox.resources("edge"), ["api-1", "api-2", "api-3"]);
     until("the status is calm again", || agent.get("cluster/tasks")["consul"]["faults"] == json!([]));
     assert!(agent.interrupt().success());
     assert!(consul.get("agent/services").get("cts-01").is_none(), "a clean stop takes it away");
@@ -124,11 +124,11 @@ fn a_consul_whose_certificate_is_trusted_by_itself_is_taken() {
     let (cert, key) = (file("server.pem"), file("server.key"));
     let consul = Consul::start_with(&format!("ports {{ https = {https} }} cert_file = {cert} key_file = {key}"), None);
     consul.register("api", "api-1", "10.0.0.1");
-    let mut place = Place::new(&consul);
-    place.consul = format!("localhost:{https}");
-    place.more = format!("tls {{\n    enabled = true\n    ca_cert = {cert}\n  }}");
-    let (code, log) = place.start(&task("edge", "addresses", API), &["-once"]);
-    assert_eq!((code, place.resources("edge")), (0, vec!["api-1".to_owned()]), "{log}");
+    let mut sandbox = Sandbox::new(&consul);
+    sandbox.consul = format!("localhost:{https}");
+    sandbox.more = format!("tls {{\n    enabled = true\n    ca_cert = {cert}\n  }}");
+    let (code, log) = sandbox.start(&task("edge", "addresses", API), &["-once"]);
+    assert_eq!((code, sandbox.resources("edge")), (0, vec!["api-1".to_owned()]), "{log}");
 }
 
 #[test]
@@ -137,20 +137,20 @@ fn a_consul_on_a_socket_serves_all_that_one_on_a_port_does() {
     let socket = format!("unix://{}", dir.path().join("consul.sock").display());
     let consul = Consul::start_with(&format!("addresses {{ http = \"127.0.0.1 {socket}\" }}"), None);
     consul.register("api", "api-1", "10.0.0.1");
-    let mut place = Place::new(&consul);
-    place.consul.clone_from(&socket);
-    place.driver.push_str("id = \"cts-01\"\n");
-    let agent = place.ready(&task("edge", "addresses", API));
-    assert_eq!((agent.status("edge"), place.resources("edge")), ("successful".to_owned(), vec!["api-1".to_owned()]));
+    let mut sandbox = Sandbox::new(&consul);
+    sandbox.consul.clone_from(&socket);
+    sandbox.driver.push_str("id = \"cts-01\"\n");
+    let agent = sandbox.ready(&task("edge", "addresses", API));
+    assert_eq!((agent.status("edge"), sandbox.resources("edge")), ("successful".to_owned(), vec!["api-1".to_owned()]));
     // Terraform's own state uses the same address, in the form that CTS writes.
-    let main = fs::read_to_string(place.of("edge", "main.tf")).unwrap();
+    let main = fs::read_to_string(sandbox.of("edge", "main.tf")).unwrap();
     assert!(main.contains(&format!("address = {socket:?}")), "{main}");
     assert_eq!(consul.keys("consul-terraform-sync/"), ["consul-terraform-sync/terraform-env:edge"]);
     until("it is registered", || consul.get("agent/services").get("cts-01").is_some());
-    let mark = agent.mark("edge");
+    let checkpoint = agent.checkpoint("edge");
     consul.register("api", "api-2", "10.0.0.2");
-    mark.wait(1);
-    assert_eq!(place.resources("edge"), ["api-1", "api-2"]);
+    checkpoint.wait(1);
+    assert_eq!(sandbox.resources("edge"), ["api-1", "api-2"]);
     assert!(agent.interrupt().success());
     assert!(consul.get("agent/services").get("cts-01").is_none(), "a clean stop takes it away");
 }
@@ -164,14 +164,14 @@ fn what_keeps_it_out_is_said() {
         ("ca.pem", false, "certificate required; no client certificate is configured"),
     ] {
         let identity = if identity { secured.identity() } else { String::new() };
-        let place = secured.place(authority, &identity);
-        let (code, log) = place.start(&tasks, &["-once"]);
+        let sandbox = secured.sandbox(authority, &identity);
+        let (code, log) = sandbox.start(&tasks, &["-once"]);
         assert_eq!(code, 15, "{log}");
         assert!(log.contains(words), "{words}: {log}");
     }
     // A daemon stays, and reports the same error.
-    let place = secured.place("other.pem", &secured.identity());
-    let agent = place.serve(&tasks);
+    let sandbox = secured.sandbox("other.pem", &secured.identity());
+    let agent = sandbox.serve(&tasks);
     until("the status says so", || {
         agent.get("cluster/tasks")["consul"]["faults"].to_string().contains("signed by unknown authority")
     });

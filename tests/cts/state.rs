@@ -4,32 +4,32 @@
 use std::fs;
 use std::path::Path;
 
-use crate::harness::{Consul, Place, eventually, free_port, task, until};
+use crate::harness::{Consul, Sandbox, eventually, free_port, task, until};
 
 /// What CTS and single agents use.
 const KEY: &str = "consul-terraform-sync/terraform-env:edge";
 
 /// How often the resources of the task were created.
-fn made(place: &Place) -> usize {
-    fs::read_to_string(place.path().join("counted")).unwrap_or_default().lines().count()
+fn made(sandbox: &Sandbox) -> usize {
+    fs::read_to_string(sandbox.path().join("counted")).unwrap_or_default().lines().count()
 }
 
-fn directory(place: &Place) -> std::path::PathBuf {
-    place.path().join("sync-tasks")
+fn directory(sandbox: &Sandbox) -> std::path::PathBuf {
+    sandbox.path().join("sync-tasks")
 }
 
 /// Starts the agent, lets the task run, and checks that this is successful and creates nothing. Returns the number of the
 /// state's current version in the cluster, if it is there.
 #[track_caller]
-fn runs(place: &Place, tasks: &str, what: &str) -> Option<u64> {
-    let agent = place.ready(tasks);
-    let mark = agent.mark("edge");
+fn runs(sandbox: &Sandbox, tasks: &str, what: &str) -> Option<u64> {
+    let agent = sandbox.ready(tasks);
+    let checkpoint = agent.checkpoint("edge");
     until("the run is accepted", || agent.call("POST", "tasks/edge/run", None).0 == 202);
     let is_idle = || agent.get("cluster/tasks")["tasks"][0]["activity"]["state"] == "idle";
-    until(what, || !mark.events().is_empty() && is_idle());
-    let events = mark.events();
+    until(what, || !checkpoint.events().is_empty() && is_idle());
+    let events = checkpoint.events();
     assert!(events.iter().all(|event| event["success"] == true), "{what}: {events:#?}");
-    assert_eq!(made(place), 1, "{what}: created once");
+    assert_eq!(made(sandbox), 1, "{what}: created once");
     let stored = agent.get("cluster/state/edge/history")["state"]["current"].as_u64();
     assert!(agent.interrupt().success(), "{what}");
     stored
@@ -37,8 +37,8 @@ fn runs(place: &Place, tasks: &str, what: &str) -> Option<u64> {
 
 /// Starts the agent, waits until a run fails, and returns its error.
 #[track_caller]
-fn fails(place: &Place, tasks: &str) -> String {
-    let agent = place.serve(tasks);
+fn fails(sandbox: &Sandbox, tasks: &str) -> String {
+    let agent = sandbox.serve(tasks);
     let newest = || agent.events("edge").first().cloned().filter(|event| event["success"] == false);
     let event = eventually("a run fails", newest);
     assert!(agent.interrupt().success());
@@ -63,85 +63,87 @@ fn in_consul(path: &str, more: &str) -> String {
 fn a_task_without_a_state_runs_after_a_failed_first_run() {
     let consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
-    let place = Place::new(&consul);
-    fails(&place, &cluster(&task("edge", "no-services", SERVICES)));
-    let note = fs::read_to_string(directory(&place).join("edge/.terraform/terraform.tfstate")).unwrap();
+    let sandbox = Sandbox::new(&consul);
+    fails(&sandbox, &cluster(&task("edge", "no-services", SERVICES)));
+    let note = fs::read_to_string(directory(&sandbox).join("edge/.terraform/terraform.tfstate")).unwrap();
     assert!(note.contains("\"http\""), "{note}");
-    assert!(runs(&place, &cluster(&task("edge", "counted", SERVICES)), "the next run looks in Consul again").is_some());
+    assert!(
+        runs(&sandbox, &cluster(&task("edge", "counted", SERVICES)), "the next run looks in Consul again").is_some()
+    );
 }
 
 #[test]
 fn the_state_follows_the_configuration_from_every_directory() {
     let consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
-    let mut place = Place::new(&consul);
+    let mut sandbox = Sandbox::new(&consul);
     let single = task("edge", "counted", SERVICES);
     let broken = cluster(&task("edge", "no-services", SERVICES));
     let disabled = cluster(&task("edge", "counted", &format!("enabled = false\n {SERVICES}")));
     let cluster = cluster(&single);
-    assert_eq!(runs(&place, &single, "a single agent keeps the state where CTS does"), None);
+    assert_eq!(runs(&sandbox, &single, "a single agent keeps the state where CTS does"), None);
     assert_eq!(consul.keys("consul-terraform-sync/"), [KEY]);
 
     // The first leader has a new directory.
-    let (of_cts, dir) = (place.path().join("of-cts"), directory(&place));
+    let (of_cts, dir) = (sandbox.path().join("of-cts"), directory(&sandbox));
     fs::rename(&dir, &of_cts).unwrap();
-    fs::remove_dir_all(place.path().join("quorate-data")).unwrap();
-    let agent = place.ready(&disabled);
+    fs::remove_dir_all(sandbox.path().join("quorate-data")).unwrap();
+    let agent = sandbox.ready(&disabled);
     let (code, plan) = agent.enable("edge", true, "?run=inspect");
     assert!(code == 200 && plan.to_string().contains("No changes."), "{plan}");
     let (_, stored) = agent.call("GET", "cluster/state/edge/history", None);
     assert!(!stored.to_string().contains("serial"), "an inspection stores nothing in the cluster: {stored}");
     assert!(agent.interrupt().success());
     drop(agent);
-    fs::remove_dir_all(place.path().join("quorate-data")).unwrap();
-    assert_eq!(runs(&place, &cluster, "a cluster takes over the state of CTS"), Some(1));
+    fs::remove_dir_all(sandbox.path().join("quorate-data")).unwrap();
+    assert_eq!(runs(&sandbox, &cluster, "a cluster takes over the state of CTS"), Some(1));
 
     // The next leader has the directory of CTS.
     replace(&dir, &of_cts);
-    assert_eq!(runs(&place, &cluster, "the directory of CTS does not count any more"), Some(1));
+    assert_eq!(runs(&sandbox, &cluster, "the directory of CTS does not count any more"), Some(1));
 
     // Out of the cluster and in again, each time on an agent with a new directory or an old one.
-    let (code, log) = place.start(&single, &["-once"]);
+    let (code, log) = sandbox.start(&single, &["-once"]);
     assert!(code != 0 && log.contains("quorate state pull edge"), "without the data of the cluster: {log}");
-    assert_eq!(runs(&place, &cluster, "the state is still in the cluster"), Some(1));
-    assert_eq!(runs(&place, &single, "a single agent takes the state back to Consul"), None);
+    assert_eq!(runs(&sandbox, &cluster, "the state is still in the cluster"), Some(1));
+    assert_eq!(runs(&sandbox, &single, "a single agent takes the state back to Consul"), None);
     fs::remove_dir_all(&dir).unwrap();
-    assert_eq!(runs(&place, &cluster, "a cluster takes the state from Consul again"), Some(2));
+    assert_eq!(runs(&sandbox, &cluster, "a cluster takes the state from Consul again"), Some(2));
     fs::remove_dir_all(&dir).unwrap();
-    place.driver = in_consul("other", "");
-    assert_eq!(runs(&place, &cluster, "a backend is configured, and the directory is new"), None);
+    sandbox.driver = in_consul("other", "");
+    assert_eq!(runs(&sandbox, &cluster, "a backend is configured, and the directory is new"), None);
     assert_eq!(consul.keys("other"), ["other-env:edge"]);
     fs::remove_dir_all(&dir).unwrap();
-    runs(&place, &cluster, "another agent finds it there");
+    runs(&sandbox, &cluster, "another agent finds it there");
 
     // A directory whose backend was another one does not replace the newer state.
     replace(&dir, &of_cts);
-    runs(&place, &cluster, "the directory of CTS does not replace the state in another backend");
+    runs(&sandbox, &cluster, "the directory of CTS does not replace the state in another backend");
 
     // The next backend does not work at first. The state stays where it is, and is found there later.
-    place.driver = in_consul("third", "address = \"127.0.0.1:1\"");
-    fails(&place, &cluster);
-    place.driver = in_consul("third", "");
-    runs(&place, &cluster, "the state is moved after a failed move");
+    sandbox.driver = in_consul("third", "address = \"127.0.0.1:1\"");
+    fails(&sandbox, &cluster);
+    sandbox.driver = in_consul("third", "");
+    runs(&sandbox, &cluster, "the state is moved after a failed move");
     assert_eq!(consul.keys("third"), ["third-env:edge"]);
 
     // Back and forth. Terraform does not copy the states of other tasks.
     let foreign = r#"{"version": 4, "terraform_version": "1.0.0", "serial": 1, "lineage": "f",
                       "outputs": {"a": {"value": "1", "type": "string"}}, "resources": []}"#;
     consul.put_key("other-env:foreign", foreign);
-    place.driver = in_consul("other", "");
-    fails(&place, &broken);
-    place.driver = in_consul("third", "");
-    runs(&place, &cluster, "a configuration returns");
+    sandbox.driver = in_consul("other", "");
+    fails(&sandbox, &broken);
+    sandbox.driver = in_consul("third", "");
+    runs(&sandbox, &cluster, "a configuration returns");
     assert_eq!(consul.keys("third"), ["third-env:edge"]);
 
     // The state is at a path that a new directory does not know. It is not created again.
     fs::remove_dir_all(&dir).unwrap();
     consul.delete_key(KEY);
-    place.driver.clear();
-    let error = fails(&place, &cluster);
+    sandbox.driver.clear();
+    let error = fails(&sandbox, &cluster);
     assert!(error.contains("quorate state restore edge -version"), "{error}");
-    assert_eq!(made(&place), 1);
+    assert_eq!(made(&sandbox), 1);
 }
 
 fn replace(dir: &Path, by: &Path) {

@@ -16,9 +16,9 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A directory to start agents in.
 #[derive(Debug)]
-pub(crate) struct Place(TempDir);
+pub(crate) struct Sandbox(TempDir);
 
-impl Place {
+impl Sandbox {
     pub(crate) fn new() -> Self {
         Self(tempfile::tempdir().unwrap())
     }

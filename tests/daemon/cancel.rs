@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::agent::{Agent, Place, eventually};
+use super::agent::{Agent, Sandbox, eventually};
 
 /// Writes its process id and then runs for ever. Tests put their trap for SIGINT in front.
 const HANG: &str = "echo $$ > pid; while :; do sleep 0.05; done";
@@ -12,8 +12,10 @@ fn task(name: &str, script: &str, more: &str) -> String {
 }
 
 /// Waits until the run has begun, and returns its process id.
-fn pid(place: &Place) -> String {
-    eventually(|| std::fs::read_to_string(place.path("pid")).ok().filter(|text| text.ends_with('\n'))).trim().to_owned()
+fn pid(sandbox: &Sandbox) -> String {
+    eventually(|| std::fs::read_to_string(sandbox.path("pid")).ok().filter(|text| text.ends_with('\n')))
+        .trim()
+        .to_owned()
 }
 
 fn is_alive(pid: &str) -> bool {
@@ -26,21 +28,21 @@ fn cancel(agent: &Agent, task: &str, query: &str) -> Value {
     body
 }
 
-fn command(place: &Place, agent: &Agent, words: &[&str]) -> (bool, String) {
+fn command(sandbox: &Sandbox, agent: &Agent, words: &[&str]) -> (bool, String) {
     let address = format!("http://{}", agent.addr);
     let (name, flags) = words.split_last().unwrap();
     let args: Vec<&str> = flags.iter().copied().chain(["-http-addr", address.as_str(), *name]).collect();
-    let output = place.run(&args);
+    let output = sandbox.run(&args);
     let text = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
     (output.status.success(), text)
 }
 
 #[test]
 fn a_command_that_ignores_the_interrupt_is_killed_after_its_grace() {
-    let place = Place::new();
-    let agent = place.start(&task("hang", &format!("trap '' INT; {HANG}"), "grace = \"1s\""));
-    let pid = pid(&place);
-    let (well, text) = command(&place, &agent, &["task", "cancel", "hang"]);
+    let sandbox = Sandbox::new();
+    let agent = sandbox.start(&task("hang", &format!("trap '' INT; {HANG}"), "grace = \"1s\""));
+    let pid = pid(&sandbox);
+    let (well, text) = command(&sandbox, &agent, &["task", "cancel", "hang"]);
     assert!(well && text.contains("'hang' cancel complete! The run ended: cancelled by 127.0.0.1:"), "{text}");
     assert!(text.contains("no other run is queued"), "{text}");
     assert!(!is_alive(&pid));
@@ -50,14 +52,14 @@ fn a_command_that_ignores_the_interrupt_is_killed_after_its_grace() {
         event["success"] == false && error.starts_with("cancelled by ") && error.ends_with("through a1"),
         "{event}"
     );
-    let (well, text) = command(&place, &agent, &["task", "show", "hang"]);
+    let (well, text) = command(&sandbox, &agent, &["task", "show", "hang"]);
     assert!(well && text.contains("  cancelled\n") && text.contains("10m, then SIGINT and 1s until SIGKILL"), "{text}");
     assert_eq!(agent.get("/v1/cluster/tasks")["tasks"][0]["events"][0]["outcome"], "cancelled");
     // Nothing runs any more, not even another attempt, although three are configured.
     let (status, body) = agent.post("/v1/tasks/hang/cancel", "");
     assert_eq!(status, 409, "{body}");
     assert!(body["error"]["message"].as_str().unwrap().contains("there is nothing to cancel"), "{body}");
-    let (well, text) = command(&place, &agent, &["task", "cancel", "hang"]);
+    let (well, text) = command(&sandbox, &agent, &["task", "cancel", "hang"]);
     assert!(!well && text.contains("409"), "{text}");
     assert_eq!(agent.post("/v1/tasks/none/cancel", "").0, 404);
     assert_eq!(agent.events("hang").len(), 1);
@@ -67,15 +69,15 @@ fn a_command_that_ignores_the_interrupt_is_killed_after_its_grace() {
 #[test]
 fn a_command_whose_program_does_not_begin_can_be_cancelled() {
     const HOLD: &str = "$SIG{IO} = 'IGNORE'; open(F, '<', 'held') or die; fcntl(F, 1024, 1) or die $!; sleep 100";
-    let place = Place::new();
-    let program = place.file("held", "#!/bin/sh\n: > ran\n");
+    let sandbox = Sandbox::new();
+    let program = sandbox.file("held", "#!/bin/sh\n: > ran\n");
     std::fs::set_permissions(&program, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
     let mut holder = std::process::Command::new("perl");
-    let mut holder = holder.args(["-e", HOLD]).current_dir(place.path("")).spawn().unwrap();
+    let mut holder = holder.args(["-e", HOLD]).current_dir(sandbox.path("")).spawn().unwrap();
     eventually(|| {
         std::fs::read_to_string("/proc/locks").unwrap().contains(&format!(" {} ", holder.id())).then_some(())
     });
-    let agent = place.start(&task("held", "", "").replace("\"sh\", \"-c\", \"\"", &format!("{program:?}")));
+    let agent = sandbox.start(&task("held", "", "").replace("\"sh\", \"-c\", \"\"", &format!("{program:?}")));
     // Waits for the process that is about to execute the program.
     eventually(|| {
         let words = std::fs::read_dir("/proc").unwrap().flatten();
@@ -85,47 +87,47 @@ fn a_command_whose_program_does_not_begin_can_be_cancelled() {
     cancel(&agent, "held", "");
     assert_eq!(agent.event("held")["success"], false);
     assert_eq!(agent.get("/v1/cluster/tasks")["tasks"][0]["events"][0]["outcome"], "cancelled");
-    assert!(!place.path("ran").exists());
+    assert!(!sandbox.path("ran").exists());
     holder.kill().unwrap();
     holder.wait().unwrap();
 }
 
 #[test]
 fn a_command_that_cleans_up_has_the_time_to_and_one_in_a_hurry_has_not() {
-    let place = Place::new();
+    let sandbox = Sandbox::new();
     let script = format!("trap 'sleep 0.3; echo clean > clean; exit 0' INT; {HANG}");
-    let agent = place.start(&task("tidy", &script, "grace = \"1h\""));
-    pid(&place);
+    let agent = sandbox.start(&task("tidy", &script, "grace = \"1h\""));
+    pid(&sandbox);
     let body = cancel(&agent, "tidy", "");
     assert_eq!((&body["ends_within"], &body["queued"]), (&json!("1h"), &Value::Null));
     assert!(agent.event("tidy")["error"]["message"].as_str().unwrap().starts_with("cancelled by "));
-    assert_eq!(std::fs::read_to_string(place.path("clean")).unwrap(), "clean\n");
+    assert_eq!(std::fs::read_to_string(sandbox.path("clean")).unwrap(), "clean\n");
     // The second run ignores everything, and has an hour of grace.
-    std::fs::remove_file(place.path("pid")).unwrap();
+    std::fs::remove_file(sandbox.path("pid")).unwrap();
     let (status, answer) = agent.post(
         "/v1/tasks",
         &json!({"task": {
-        "name": "deaf", "command": ["sh", "-c", format!("trap '' INT TERM; cd {:?}; {HANG}", place.path("."))],
+        "name": "deaf", "command": ["sh", "-c", format!("trap '' INT TERM; cd {:?}; {HANG}", sandbox.path("."))],
         "condition": {"schedule": {"cron": "0 0 1 1 *"}}}})
         .to_string(),
     );
     assert_eq!(status, 201, "{answer}");
     assert_eq!(agent.post("/v1/tasks/deaf/run", "").0, 202);
-    let deaf = pid(&place);
+    let deaf = pid(&sandbox);
     cancel(&agent, "deaf", "");
     let running = |agent: &Agent| agent.get("/v1/cluster/tasks")["tasks"][1]["activity"].clone();
     assert!(running(&agent)["why"].as_str().unwrap().contains("it ends within its grace"), "{}", running(&agent));
-    let (well, text) = command(&place, &agent, &["task", "cancel", "-force", "deaf"]);
+    let (well, text) = command(&sandbox, &agent, &["task", "cancel", "-force", "deaf"]);
     assert!(well && text.contains("sent SIGKILL"), "{text}");
     assert!(!is_alive(&deaf));
 }
 
 #[test]
 fn what_is_queued_behind_a_cancelled_run_runs() {
-    let place = Place::new();
+    let sandbox = Sandbox::new();
     let script = format!("echo run >> runs; test $(wc -l < runs) -lt 2 || exit 0; {HANG}");
-    let agent = place.start(&task("twice", &script, ""));
-    pid(&place);
+    let agent = sandbox.start(&task("twice", &script, ""));
+    pid(&sandbox);
     assert_eq!(agent.post("/v1/tasks/twice/run", "").0, 202);
     let body = cancel(&agent, "twice", "");
     assert_eq!(body["queued"], json!({"trigger": "request"}));
@@ -136,9 +138,9 @@ fn what_is_queued_behind_a_cancelled_run_runs() {
 
 #[test]
 fn a_task_is_disabled_while_it_runs() {
-    let place = Place::new();
-    let agent = place.start(&task("busy", HANG, ""));
-    let pid = pid(&place);
+    let sandbox = Sandbox::new();
+    let agent = sandbox.start(&task("busy", HANG, ""));
+    let pid = pid(&sandbox);
     let patch = |query: &str, body: &str| {
         let (status, text) = agent.call("PATCH", &format!("/v1/tasks/busy{query}"), Some(body));
         (status, serde_json::from_str::<Value>(&text).unwrap())
@@ -149,7 +151,7 @@ fn a_task_is_disabled_while_it_runs() {
     let task = agent.get("/v1/cluster/tasks")["tasks"][0].clone();
     assert_eq!((&task["enabled"], &task["activity"]["state"]), (&json!(false), &json!("running")));
     assert!(is_alive(&pid));
-    let (well, text) = command(&place, &agent, &["task", "disable", "busy"]);
+    let (well, text) = command(&sandbox, &agent, &["task", "disable", "busy"]);
     assert!(well && text.contains("'busy' disable complete!") && text.contains("A run is still active"), "{text}");
     let (status, body) = patch("?cancel=true", "{\"enabled\": false}");
     assert_eq!((status, body.get("active_run")), (200, None), "answered when the run has ended: {body}");
@@ -162,9 +164,9 @@ fn a_task_is_disabled_while_it_runs() {
 #[test]
 fn a_task_is_deleted_while_it_runs() {
     for cancels in [false, true] {
-        let place = Place::new();
-        let agent = place.start(&(task("gone", HANG, "") + &task("other", "true", "")));
-        let pid = pid(&place);
+        let sandbox = Sandbox::new();
+        let agent = sandbox.start(&(task("gone", HANG, "") + &task("other", "true", "")));
+        let pid = pid(&sandbox);
         let query = if cancels { "?cancel=true" } else { "" };
         let (status, text) = agent.call("DELETE", &format!("/v1/tasks/gone{query}"), None);
         let body: Value = serde_json::from_str(&text).unwrap();
@@ -182,13 +184,13 @@ fn a_task_is_deleted_while_it_runs() {
 
 #[test]
 fn a_run_that_takes_longer_than_its_timeout_is_ended_and_not_tried_again() {
-    let place = Place::new();
-    let agent = place.start(&task("late", HANG, "timeout = \"700ms\""));
+    let sandbox = Sandbox::new();
+    let agent = sandbox.start(&task("late", HANG, "timeout = \"700ms\""));
     let event = agent.event("late");
     let error = event["error"]["message"].as_str().unwrap();
     assert!(error.contains("timed out: it took longer than its `timeout` of 700ms"), "{error}");
-    assert!(!is_alive(&pid(&place)));
-    let (well, text) = command(&place, &agent, &["task", "show", "late"]);
+    assert!(!is_alive(&pid(&sandbox)));
+    let (well, text) = command(&sandbox, &agent, &["task", "show", "late"]);
     assert!(well && text.contains("  timed out\n") && text.contains("700ms, then SIGINT"), "{text}");
     let now = &agent.get("/v1/cluster/tasks")["tasks"][0];
     assert_eq!((&now["activity"]["state"], &now["events"][0]["outcome"]), (&json!("idle"), &json!("timed-out")));
@@ -206,21 +208,21 @@ resource "terraform_data" "slow" {
 
 #[test]
 fn terraform_writes_its_state_and_gives_its_lock_back_when_its_run_is_cancelled() {
-    let place = Place::new();
-    place.file("module/main.tf", MODULE);
-    let go = place.path("go");
-    let agent = place.start(&format!(
+    let sandbox = Sandbox::new();
+    sandbox.file("module/main.tf", MODULE);
+    let go = sandbox.path("go");
+    let agent = sandbox.start(&format!(
         "task {{\n  name = \"net\"\n  module = \"./module\"\n  variables = {{ go = \"\\\"{}\\\"\" }}\n  condition \"schedule\" {{ \
          cron = \"0 0 1 1 *\" }}\n}}\n",
         go.display()
     ));
-    let begun = place.path("go.begun");
+    let begun = sandbox.path("go.begun");
     eventually(|| begun.exists().then_some(()));
     let body = cancel(&agent, "net", "");
     assert_eq!(body["ends_within"], "30s");
     let event = agent.event("net");
     assert!(event["error"]["message"].as_str().unwrap().starts_with("cancelled by "), "{event}");
-    let dir = place.path("sync-tasks/net/terraform.tfstate.d/net");
+    let dir = sandbox.path("sync-tasks/net/terraform.tfstate.d/net");
     let state = std::fs::read_to_string(dir.join("terraform.tfstate")).unwrap();
     let state: Value = serde_json::from_str(&state).unwrap();
     let names: Vec<&str> = state["resources"].as_array().unwrap().iter().filter_map(|it| it["name"].as_str()).collect();
@@ -235,16 +237,16 @@ fn terraform_writes_its_state_and_gives_its_lock_back_when_its_run_is_cancelled(
 
 #[test]
 fn what_is_made_by_the_api_can_be_cancelled_and_a_busy_task_answers_409() {
-    let place = Place::new();
-    place.file("module/main.tf", MODULE);
-    let agent = place.start("");
+    let sandbox = Sandbox::new();
+    sandbox.file("module/main.tf", MODULE);
+    let agent = sandbox.start("");
     agent.ready();
-    let go = format!("{:?}", place.path("go").display().to_string());
-    let body = json!({"task": {"name": "new", "module": place.path("module"), "variables": {"go": go},
+    let go = format!("{:?}", sandbox.path("go").display().to_string());
+    let body = json!({"task": {"name": "new", "module": sandbox.path("module"), "variables": {"go": go},
         "condition": {"schedule": {"cron": "0 0 1 1 *"}}}});
     std::thread::scope(|scope| {
         let maker = scope.spawn(|| agent.post("/v1/tasks?run=now", &body.to_string()));
-        eventually(|| place.path("go.begun").exists().then_some(()));
+        eventually(|| sandbox.path("go.begun").exists().then_some(()));
         let (status, second) = agent.post("/v1/tasks?run=now", &body.to_string());
         assert_eq!(status, 409, "{second}");
         assert!(second["error"]["message"].as_str().unwrap().contains("is active"), "{second}");

@@ -2,20 +2,20 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
-use super::agent::Place;
+use super::agent::Sandbox;
 
 const MODULE: &str =
     "task {\n  name = \"net\"\n  module = \"./module\"\n  condition \"schedule\" { cron = \"@daily\" }\n}\n";
 
 #[test]
 fn terraform_is_looked_for() {
-    let place = Place::new();
-    place.file("module/main.tf", "variable \"services\" {}\n");
-    place.file("bin/terraform", "#!/bin/sh\necho '{\"terraform_version\":\"1.9.8\"}'\n");
-    place.file("old/terraform", "#!/bin/sh\necho '{\"terraform_version\":\"0.12.31\"}'\n");
-    place.file("none/README", "");
+    let sandbox = Sandbox::new();
+    sandbox.file("module/main.tf", "variable \"services\" {}\n");
+    sandbox.file("bin/terraform", "#!/bin/sh\necho '{\"terraform_version\":\"1.9.8\"}'\n");
+    sandbox.file("old/terraform", "#!/bin/sh\necho '{\"terraform_version\":\"0.12.31\"}'\n");
+    sandbox.file("none/README", "");
     for program in ["bin/terraform", "old/terraform"] {
-        std::fs::set_permissions(place.path(program), std::fs::Permissions::from_mode(0o755)).unwrap();
+        std::fs::set_permissions(sandbox.path(program), std::fs::Permissions::from_mode(0o755)).unwrap();
     }
     let command = MODULE.replace("module = \"./module\"", "command = [\"true\"]");
     for (tasks, path, code, expected) in [
@@ -25,10 +25,10 @@ fn terraform_is_looked_for() {
         (command.as_str(), "none", 0, "driver   no usable Terraform or OpenTofu here, and no task needs one"),
         ("prt = 1\n", "bin", 15, "did you mean `port`?"),
     ] {
-        place.file("a.hcl", tasks);
+        sandbox.file("a.hcl", tasks);
         let said = |json: &[&str]| {
-            let mut command = place.command(&["config", "check", "-config-file", "a.hcl"]);
-            let out = command.args(json).env("PATH", place.path(path)).output().unwrap();
+            let mut command = sandbox.command(&["config", "check", "-config-file", "a.hcl"]);
+            let out = command.args(json).env("PATH", sandbox.path(path)).output().unwrap();
             assert_eq!(out.status.code(), Some(code), "{path} {tasks} {out:?}");
             String::from_utf8(out.stdout).unwrap()
         };
@@ -38,16 +38,16 @@ fn terraform_is_looked_for() {
         assert_eq!(json["terraform"]["found"].as_bool(), (code != 15).then_some(path == "bin"), "{json}");
     }
     // The check changes nothing.
-    assert_eq!(place.names(), ["a.hcl", "bin", "module", "none", "old"]);
+    assert_eq!(sandbox.names(), ["a.hcl", "bin", "module", "none", "old"]);
 }
 
 /// The check finds everything that prevents a start, uses the same messages as the start, and changes nothing.
 #[test]
 fn every_obstacle_of_a_start_is_one_of_the_check() {
-    let place = super::tls::place();
-    place.file("file", "a file, no directory\n");
-    place.file("taken.sock", "a file, no socket\n");
-    place.file("bad/quorate.redb", "this is no store\n");
+    let sandbox = super::tls::sandbox();
+    sandbox.file("file", "a file, no directory\n");
+    sandbox.file("taken.sock", "a file, no socket\n");
+    sandbox.file("bad/quorate.redb", "this is no store\n");
     let consul = |inner: &str| format!("consul {{\n  {inner}\n}}\n");
     let secret =
         "terraform_provider \"fw\" {\n  password = \"{{ with secret \\\"kv/fw\\\" }}{{ .Data.p }}{{ end }}\"\n}\n";
@@ -55,7 +55,7 @@ fn every_obstacle_of_a_start_is_one_of_the_check() {
         format!("high_availability {{\n cluster {{\n  gossip {{\n   encrypt = \"none\"\n   {inner}\n  }}\n }}\n}}\n")
     };
     // This start makes `owned` the data directory of agent `a1`.
-    place.start("data_dir = \"owned\"\n").stop();
+    sandbox.start("data_dir = \"owned\"\n").stop();
     for (config, code, words) in [
         (consul("address = \"ftp://c:8500\""), 15, "the scheme \"ftp\" is unknown"),
         (consul("address = \"unix://\""), 15, "the path of the socket is missing"),
@@ -87,18 +87,18 @@ fn every_obstacle_of_a_start_is_one_of_the_check() {
         let address = if config.contains("http_addr") { "" } else { "http_addr = \"127.0.0.1:0\"\n" };
         let id = if config.contains("id = ") { "" } else { "id = \"a1\"\n" };
         let data = if config.contains("data_dir") { "" } else { "data_dir = \"fresh\"\n" };
-        place.file("agent.hcl", format!("{id}{address}{data}{config}"));
-        place.file("module/main.tf", "variable \"services\" {}\n");
-        let before = place.names();
+        sandbox.file("agent.hcl", format!("{id}{address}{data}{config}"));
+        sandbox.file("module/main.tf", "variable \"services\" {}\n");
+        let before = sandbox.names();
         let said = |command: &[&str]| {
-            let out = place.run(&[command, &["-config-file", "agent.hcl"]].concat());
+            let out = sandbox.run(&[command, &["-config-file", "agent.hcl"]].concat());
             let said = String::from_utf8_lossy(&out.stdout) + String::from_utf8_lossy(&out.stderr);
             let words: Vec<&str> = said.split_whitespace().collect();
             (out.status.code(), words.join(" "))
         };
         let (check, text) = said(&["config", "check"]);
         assert!(check == Some(15) && text.contains(words), "check: {config}\n{words}\n{text}");
-        assert_eq!(place.names(), before, "a check makes nothing");
+        assert_eq!(sandbox.names(), before, "a check makes nothing");
         let (start, text) = said(&["start"]);
         assert!(start == Some(code) && text.contains(words), "start: {config}\n{words}\n{text}");
     }
@@ -106,11 +106,11 @@ fn every_obstacle_of_a_start_is_one_of_the_check() {
 
 #[test]
 fn the_flags_of_a_start_count_in_a_check() {
-    let place = Place::new();
-    place.file("a.hcl", "id = \"a1\"\nhttp_addr = \"127.0.0.1:0\"\n");
-    place.file("file", "a file, no directory\n");
+    let sandbox = Sandbox::new();
+    sandbox.file("a.hcl", "id = \"a1\"\nhttp_addr = \"127.0.0.1:0\"\n");
+    sandbox.file("file", "a file, no directory\n");
     let check = |flags: &[&str]| {
-        let out = place.run(&[&["config", "check", "-config-file", "a.hcl"], flags].concat());
+        let out = sandbox.run(&[&["config", "check", "-config-file", "a.hcl"], flags].concat());
         (out.status.code(), String::from_utf8_lossy(&out.stdout).into_owned())
     };
     assert_eq!(check(&[]).0, Some(0));
@@ -121,8 +121,8 @@ fn the_flags_of_a_start_count_in_a_check() {
 
 #[test]
 fn what_keeps_a_task_from_running_is_told() {
-    let place = Place::new();
-    place.file("file", "a file, no directory\n");
+    let sandbox = Sandbox::new();
+    sandbox.file("file", "a file, no directory\n");
     let task = |name: &str, more: &str| {
         format!("task {{\n  name = \"{name}\"\n  {more}\n  condition \"schedule\" {{ cron = \"@daily\" }}\n}}\n")
     };
@@ -133,8 +133,8 @@ fn what_keeps_a_task_from_running_is_told() {
         task("place", "command = [\"true\"]\n  working_dir = \"file/place\""),
         task("user", "command = [\"true\"]\n  run_as = \"quorate-nobody\""),
     ];
-    place.file("a.hcl", format!("id = \"a1\"\nhttp_addr = \"127.0.0.1:0\"\n{}", tasks.concat()));
-    let out = place.run(&["config", "check", "-json", "-config-file", "a.hcl"]);
+    sandbox.file("a.hcl", format!("id = \"a1\"\nhttp_addr = \"127.0.0.1:0\"\n{}", tasks.concat()));
+    let out = sandbox.run(&["config", "check", "-json", "-config-file", "a.hcl"]);
     assert!(out.status.success(), "the other tasks run: {out:?}");
     let said = String::from_utf8_lossy(&out.stdout);
     for words in [
@@ -151,11 +151,11 @@ fn what_keeps_a_task_from_running_is_told() {
 /// The runs of such a task fail. Whether Terraform is installed does not matter here.
 #[test]
 fn a_module_without_the_variable_that_it_will_get_is_told() {
-    let place = Place::new();
-    place.file("module/main.tf", "output \"x\" {\n  value = 1\n}\n");
-    place.file("a.hcl", format!("id = \"a1\"\nhttp_addr = \"127.0.0.1:0\"\n{MODULE}"));
+    let sandbox = Sandbox::new();
+    sandbox.file("module/main.tf", "output \"x\" {\n  value = 1\n}\n");
+    sandbox.file("a.hcl", format!("id = \"a1\"\nhttp_addr = \"127.0.0.1:0\"\n{MODULE}"));
     let said = || {
-        let out = place.run(&["config", "check", "-config-file", "a.hcl"]);
+        let out = sandbox.run(&["config", "check", "-config-file", "a.hcl"]);
         String::from_utf8_lossy(&out.stdout).split_whitespace().collect::<Vec<_>>().join(" ")
     };
     let bare = said();
@@ -164,16 +164,16 @@ fn a_module_without_the_variable_that_it_will_get_is_told() {
         "{bare}"
     );
     assert!(bare.contains("The configuration is good, with 1 warning."), "{bare}");
-    place.file("module/variables.tf", "variable \"services\" { type = any }\n");
+    sandbox.file("module/variables.tf", "variable \"services\" { type = any }\n");
     assert!(said().contains("The configuration is good."), "{}", said());
 }
 
 #[test]
 fn a_running_agent_is_no_obstacle_to_its_check() {
-    let place = Place::new();
-    let agent = place.start("data_dir = \"data\"\n");
-    place.file("same.hcl", format!("id = \"a1\"\nhttp_addr = \"{}\"\ndata_dir = \"data\"\n", agent.addr));
-    let out = place.run(&["config", "check", "-config-file", "same.hcl"]);
+    let sandbox = Sandbox::new();
+    let agent = sandbox.start("data_dir = \"data\"\n");
+    sandbox.file("same.hcl", format!("id = \"a1\"\nhttp_addr = \"{}\"\ndata_dir = \"data\"\n", agent.addr));
+    let out = sandbox.run(&["config", "check", "-config-file", "same.hcl"]);
     let said = String::from_utf8_lossy(&out.stdout);
     assert!(out.status.success(), "{said}");
     assert!(said.contains("on this machine\n  note\n") && said.contains("is in use by"), "{said}");
@@ -183,15 +183,15 @@ fn a_running_agent_is_no_obstacle_to_its_check() {
 
 #[test]
 fn without_a_configured_id_an_agent_keeps_the_one_of_its_data() {
-    let place = Place::new();
-    let agent = place.start("");
+    let sandbox = Sandbox::new();
+    let agent = sandbox.start("");
     agent.ready();
     assert!(agent.stop().success());
-    place.file("agent.hcl", "http_addr = \"127.0.0.1:0\"\n");
-    let check = place.run(&["config", "check", "-config-file", "agent.hcl"]);
+    sandbox.file("agent.hcl", "http_addr = \"127.0.0.1:0\"\n");
+    let check = sandbox.run(&["config", "check", "-config-file", "agent.hcl"]);
     let said = String::from_utf8_lossy(&check.stdout);
     assert!(check.status.success() && said.contains("agent    a1,") && said.contains("keeps the id"), "{said}");
-    let mut agent = place.begin(&["start", "-config-file", "agent.hcl"]);
+    let mut agent = sandbox.begin(&["start", "-config-file", "agent.hcl"]);
     agent.ready();
     assert_eq!(agent.get("/v1/cluster")["observed_by"], "a1");
     agent.logged("this agent keeps the id of its data directory, a1");

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::agent::{Agent, Place, eventually};
+use super::agent::{Agent, Sandbox, eventually};
 
 /// Writes a file at each change of `text`.
 const MODULE: &str = r#"variable "services" {}
@@ -26,12 +26,12 @@ const EVERY_SECOND: &str = "* * * * * * *";
 
 #[test]
 fn wrong_use_and_refusals_have_their_texts_and_codes() {
-    let place = place();
-    let agent = place.start("");
+    let sandbox = sandbox();
+    let agent = sandbox.start("");
     agent.ready();
     for command in ["enable", "disable", "delete"] {
         let check = |args: &[&str], expected: i32, words: &[&str]| {
-            let out = cli(&place, &agent, &[&["task", command], args].concat(), "yes\n");
+            let out = cli(&sandbox, &agent, &[&["task", command], args].concat(), "yes\n");
             assert_eq!(out.status.code(), Some(expected), "{command} {args:?}: {out:?}");
             let said = stderr(&out);
             assert!(words.iter().all(|part| said.contains(part)), "{command} {args:?}: {said}");
@@ -43,7 +43,7 @@ fn wrong_use_and_refusals_have_their_texts_and_codes() {
         let refused = if command == "delete" { "404 Not Found: a task with name" } else { "returned 404 status code" };
         check(&["none"], 11, &[refused, "none"]);
     }
-    let out = cli(&place, &agent, &["task", "create"], "yes\n");
+    let out = cli(&sandbox, &agent, &["task", "create"], "yes\n");
     assert_eq!(out.status.code(), Some(13), "{out:?}");
     let words = "no task file provided\n    For additional help try 'quorate task create --help'";
     assert!(stderr(&out).contains(words), "{out:?}");
@@ -52,57 +52,57 @@ fn wrong_use_and_refusals_have_their_texts_and_codes() {
 
 #[test]
 fn a_task_is_enabled_with_a_yes_without_being_asked_or_not_at_all() {
-    let place = place();
+    let sandbox = sandbox();
     let tasks: String =
-        ["asked", "told", "left"].iter().map(|name| task(&place, name, NEVER, "enabled = false")).collect();
-    let agent = place.start(&tasks);
+        ["asked", "told", "left"].iter().map(|name| task(&sandbox, name, NEVER, "enabled = false")).collect();
+    let agent = sandbox.start(&tasks);
     agent.ready();
 
-    let no = cli(&place, &agent, &["task", "enable", "left"], "no\n");
+    let no = cli(&sandbox, &agent, &["task", "enable", "left"], "no\n");
     assert_eq!(no.status.code(), Some(0), "{no:?}");
     assert!(stdout(&no).contains("Plan: 1 to add, 0 to change, 0 to destroy."), "{no:?}");
     assert!(stdout(&no).ends_with("==> Cancelled enabling task 'left'\n"), "{no:?}");
-    assert!(!made(&place, "left").exists() && !enabled(&agent, "left"));
+    assert!(!made(&sandbox, "left").exists() && !enabled(&agent, "left"));
 
-    let yes = cli(&place, &agent, &["task", "enable", "asked"], "yes\n");
+    let yes = cli(&sandbox, &agent, &["task", "enable", "asked"], "yes\n");
     let question = "Do you want to perform these actions for 'asked'?";
     assert!(stdout(&yes).contains(question) && stdout(&yes).ends_with("==> 'asked' enable complete!\n"), "{yes:?}");
-    assert!(made(&place, "asked").exists() && enabled(&agent, "asked"), "{yes:?}");
+    assert!(made(&sandbox, "asked").exists() && enabled(&agent, "asked"), "{yes:?}");
 
-    let told = cli(&place, &agent, &["task", "enable", "-auto-approve", "told"], "");
+    let told = cli(&sandbox, &agent, &["task", "enable", "-auto-approve", "told"], "");
     assert!(told.status.success() && !stdout(&told).contains("Do you want"), "{told:?}");
-    assert!(made(&place, "told").exists() && enabled(&agent, "told"), "{told:?}");
+    assert!(made(&sandbox, "told").exists() && enabled(&agent, "told"), "{told:?}");
 
     // Without changes there is no question and no run.
     let events = agent.events("told").len();
-    let again = cli(&place, &agent, &["task", "enable", "told"], "");
+    let again = cli(&sandbox, &agent, &["task", "enable", "told"], "");
     assert!(again.status.success() && stdout(&again).contains("No changes."), "{again:?}");
     assert_eq!(agent.events("told").len(), events);
 }
 
 #[test]
 fn a_disabled_task_rests_until_it_is_enabled_again() {
-    let place = place();
-    let agent = place.start(&task(&place, "clock", EVERY_SECOND, ""));
+    let sandbox = sandbox();
+    let agent = sandbox.start(&task(&sandbox, "clock", EVERY_SECOND, ""));
     eventually(|| (agent.events("clock").len() > 1).then_some(()));
-    let out = cli(&place, &agent, &["task", "disable", "clock"], "");
+    let out = cli(&sandbox, &agent, &["task", "disable", "clock"], "");
     assert_eq!((out.status.code(), stdout(&out).as_str()), (Some(0), "==> 'clock' disable complete!\n"));
-    assert!(!enabled(&agent, "clock") && made(&place, "clock").exists());
+    assert!(!enabled(&agent, "clock") && made(&sandbox, "clock").exists());
     let newest = quiet(&agent, "clock");
     std::thread::sleep(Duration::from_millis(2500));
     assert_eq!(agent.event("clock")["id"], newest, "no run after it was disabled");
-    let out = cli(&place, &agent, &["task", "enable", "clock"], "");
+    let out = cli(&sandbox, &agent, &["task", "enable", "clock"], "");
     assert!(out.status.success() && enabled(&agent, "clock"), "{out:?}");
     eventually(|| (agent.event("clock")["id"] != newest).then_some(()));
 }
 
 #[test]
 fn a_task_is_created_from_a_file_after_a_yes() {
-    let place = place();
-    let agent = place.start("");
+    let sandbox = sandbox();
+    let agent = sandbox.start("");
     agent.ready();
-    place.file("asked.hcl", task(&place, "asked", NEVER, ""));
-    let no = cli(&place, &agent, &["task", "create", "-task-file=asked.hcl"], "no\n");
+    sandbox.file("asked.hcl", task(&sandbox, "asked", NEVER, ""));
+    let no = cli(&sandbox, &agent, &["task", "create", "-task-file=asked.hcl"], "no\n");
     assert_eq!(no.status.code(), Some(0), "{no:?}");
     for part in [
         "    Request ID: '",
@@ -115,13 +115,13 @@ fn a_task_is_created_from_a_file_after_a_yes() {
     ] {
         assert!(stdout(&no).contains(part), "{part}\n{}", stdout(&no));
     }
-    assert!(agent.call("GET", "/v1/tasks/asked", None).0 == 404 && !made(&place, "asked").exists());
+    assert!(agent.call("GET", "/v1/tasks/asked", None).0 == 404 && !made(&sandbox, "asked").exists());
 
-    let yes = cli(&place, &agent, &["task", "create", "-task-file=asked.hcl"], "yes\n");
+    let yes = cli(&sandbox, &agent, &["task", "create", "-task-file=asked.hcl"], "yes\n");
     assert!(yes.status.success() && stdout(&yes).contains("==> Task 'asked' created\n    Request ID: '"), "{yes:?}");
-    assert!(made(&place, "asked").exists() && agent.events("asked").len() == 1);
+    assert!(made(&sandbox, "asked").exists() && agent.events("asked").len() == 1);
 
-    let exists = cli(&place, &agent, &["task", "create", "-task-file", "asked.hcl"], "yes\n");
+    let exists = cli(&sandbox, &agent, &["task", "create", "-task-file", "asked.hcl"], "yes\n");
     assert_eq!(exists.status.code(), Some(11));
     let said = stderr(&exists);
     assert!(said.starts_with("==> Error: unable to generate plan for 'asked'\n    400 Bad Request: "), "{said}");
@@ -131,24 +131,24 @@ fn a_task_is_created_from_a_file_after_a_yes() {
 
 #[test]
 fn variables_of_a_created_task_are_files_of_the_client() {
-    let place = place();
-    let agent = place.start("");
+    let sandbox = sandbox();
+    let agent = sandbox.start("");
     agent.ready();
     // These files are with the client, not with the agent.
-    let out = made(&place, "filed");
-    place.file("client/one.tfvars", format!("out = \"{}\"\ntext = \"first\"\n", out.display()));
-    place.file("client/two.tfvars", "text = \"second\"\n");
-    let module = place.path("module");
+    let out = made(&sandbox, "filed");
+    sandbox.file("client/one.tfvars", format!("out = \"{}\"\ntext = \"first\"\n", out.display()));
+    sandbox.file("client/two.tfvars", "text = \"second\"\n");
+    let module = sandbox.path("module");
     let text = format!(
         "task {{\n  name = \"filed\"\n  module = \"{}\"\n  variable_files = [\"one.tfvars\", \"two.tfvars\"]\n  condition \
          \"schedule\" {{ cron = \"{NEVER}\" }}\n}}\n",
         module.display()
     );
-    place.file("client/task.hcl", text);
+    sandbox.file("client/task.hcl", text);
     let command = &["task", "create", "-auto-approve", "-task-file=task.hcl"];
     let address = format!("http://{}", agent.addr);
-    let mut command = place.command(command);
-    let created = command.current_dir(place.path("client")).env("CTS_ADDRESS", address).stdin(Stdio::null());
+    let mut command = sandbox.command(command);
+    let created = command.current_dir(sandbox.path("client")).env("CTS_ADDRESS", address).stdin(Stdio::null());
     let created = created.output().unwrap();
     assert!(created.status.success() && !stdout(&created).contains("Do you want"), "{created:?}");
     assert_eq!(std::fs::read_to_string(out).unwrap(), "second\n");
@@ -157,19 +157,19 @@ fn variables_of_a_created_task_are_files_of_the_client() {
 
 #[test]
 fn files_that_are_no_single_task_of_today_are_refused() {
-    let place = place();
-    let one = task(&place, "one", NEVER, "");
+    let sandbox = sandbox();
+    let one = task(&sandbox, "one", NEVER, "");
     for (text, words) in [
-        (one.clone() + &task(&place, "two", NEVER, ""), "cannot contain more than 1 task, contains 2 tasks"),
+        (one.clone() + &task(&sandbox, "two", NEVER, ""), "cannot contain more than 1 task, contains 2 tasks"),
         ("log_level = \"INFO\"\n".to_owned(), "does not contain a task"),
         (
-            task(&place, "old", NEVER, "services = [\"web\"]"),
+            task(&sandbox, "old", NEVER, "services = [\"web\"]"),
             "the 'services' field in the task block is no longer supported",
         ),
     ] {
-        place.file("task.hcl", &text);
+        sandbox.file("task.hcl", &text);
         // Refused before an agent is asked.
-        let out = place.run(&["task", "create", "-http-addr=http://127.0.0.1:1", "-task-file=task.hcl"]);
+        let out = sandbox.run(&["task", "create", "-http-addr=http://127.0.0.1:1", "-task-file=task.hcl"]);
         assert_eq!(out.status.code(), Some(15), "{out:?}");
         assert!(stderr(&out).contains(words), "{}", stderr(&out));
     }
@@ -177,41 +177,41 @@ fn files_that_are_no_single_task_of_today_are_refused() {
 
 #[test]
 fn a_task_is_deleted_after_a_yes() {
-    let place = place();
-    let agent = place.start(&(task(&place, "asked", NEVER, "") + &task(&place, "told", NEVER, "")));
+    let sandbox = sandbox();
+    let agent = sandbox.start(&(task(&sandbox, "asked", NEVER, "") + &task(&sandbox, "told", NEVER, "")));
     agent.event("asked");
     agent.event("told");
-    let no = cli(&place, &agent, &["task", "delete", "asked"], "\n");
+    let no = cli(&sandbox, &agent, &["task", "delete", "asked"], "\n");
     assert!(no.status.success() && stdout(&no).ends_with("==> Cancelled deleting task 'asked'\n"), "{no:?}");
     assert_eq!(agent.call("GET", "/v1/tasks/asked", None).0, 200);
     let marked = "has been marked for deletion and will be deleted when not running.\n";
-    let yes = cli(&place, &agent, &["task", "delete", "asked"], "yes\n");
+    let yes = cli(&sandbox, &agent, &["task", "delete", "asked"], "yes\n");
     assert!(stdout(&yes).contains("Do you want to delete 'asked'?") && stdout(&yes).contains(marked), "{yes:?}");
-    let told = cli(&place, &agent, &["task", "delete", "-auto-approve", "told"], "");
+    let told = cli(&sandbox, &agent, &["task", "delete", "-auto-approve", "told"], "");
     let files = "    The configuration files still define it. It stays deleted";
     assert!(stdout(&told).starts_with(&format!("==> Task 'told' {marked}{files}")), "{told:?}");
-    let status = stdout(&cli(&place, &agent, &["status"], ""));
+    let status = stdout(&cli(&sandbox, &agent, &["status"], ""));
     assert!(status.contains("Deleted  asked, told: in the leader's files"), "{status}");
-    place.file("told.hcl", task(&place, "told", NEVER, ""));
-    let again = cli(&place, &agent, &["task", "create", "-auto-approve", "-task-file=told.hcl"], "");
+    sandbox.file("told.hcl", task(&sandbox, "told", NEVER, ""));
+    let again = cli(&sandbox, &agent, &["task", "create", "-auto-approve", "-task-file=told.hcl"], "");
     assert!(again.status.success(), "{again:?}");
-    assert!(stdout(&cli(&place, &agent, &["status"], "")).contains("Deleted  asked: "), "it is back");
-    assert!(cli(&place, &agent, &["task", "delete", "-auto-approve", "told"], "").status.success());
+    assert!(stdout(&cli(&sandbox, &agent, &["status"], "")).contains("Deleted  asked: "), "it is back");
+    assert!(cli(&sandbox, &agent, &["task", "delete", "-auto-approve", "told"], "").status.success());
     eventually(|| (agent.get("/v1/tasks")["tasks"] == json!([])).then_some(()));
-    assert!(made(&place, "asked").exists(), "what it made stays");
+    assert!(made(&sandbox, "asked").exists(), "what it made stays");
 }
 
 #[test]
 fn a_name_is_used_again_and_each_creation_is_one_event() {
-    let place = place();
-    let agent = place.start("");
+    let sandbox = sandbox();
+    let agent = sandbox.start("");
     agent.ready();
-    place.file("task.hcl", task(&place, "again", NEVER, ""));
+    sandbox.file("task.hcl", task(&sandbox, "again", NEVER, ""));
     for _ in 0..2 {
-        let created = cli(&place, &agent, &["task", "create", "-auto-approve", "-task-file=task.hcl"], "");
+        let created = cli(&sandbox, &agent, &["task", "create", "-auto-approve", "-task-file=task.hcl"], "");
         assert!(created.status.success(), "{created:?}");
         assert_eq!(agent.events("again").len(), 1);
-        let deleted = cli(&place, &agent, &["task", "delete", "-auto-approve", "again"], "");
+        let deleted = cli(&sandbox, &agent, &["task", "delete", "-auto-approve", "again"], "");
         assert!(deleted.status.success(), "{deleted:?}");
         eventually(|| (agent.call("GET", "/v1/tasks/again", None).0 == 404).then_some(()));
     }
@@ -219,12 +219,12 @@ fn a_name_is_used_again_and_each_creation_is_one_event() {
 
 #[test]
 fn a_creation_that_fails_leaves_nothing_behind() {
-    let place = place();
-    let agent = place.start("");
+    let sandbox = sandbox();
+    let agent = sandbox.start("");
     agent.ready();
-    place.file("bad.hcl", task(&place, "bad", NEVER, "").replace("module\"\n", "broken\"\n"));
+    sandbox.file("bad.hcl", task(&sandbox, "bad", NEVER, "").replace("module\"\n", "broken\"\n"));
     let create =
-        |file: &str| cli(&place, &agent, &["task", "create", "-auto-approve", &format!("-task-file={file}")], "");
+        |file: &str| cli(&sandbox, &agent, &["task", "create", "-auto-approve", &format!("-task-file={file}")], "");
     let failed = create("bad.hcl");
     assert_eq!(failed.status.code(), Some(11), "{failed:?}");
     let said = stderr(&failed);
@@ -232,24 +232,24 @@ fn a_creation_that_fails_leaves_nothing_behind() {
     assert!(said.contains("see logs for more details (Request ID: "), "{said}");
     assert_eq!(agent.call("GET", "/v1/tasks/bad", None).0, 404);
     assert!(!stdout(&failed).contains("Task 'bad' created"));
-    place.file("good.hcl", task(&place, "bad", NEVER, ""));
+    sandbox.file("good.hcl", task(&sandbox, "bad", NEVER, ""));
     let good = create("good.hcl");
-    assert!(good.status.success() && made(&place, "bad").exists(), "{good:?}");
+    assert!(good.status.success() && made(&sandbox, "bad").exists(), "{good:?}");
 }
 
 #[test]
 fn a_timetable_begins_with_the_creation_and_ends_with_the_deletion() {
-    let place = place();
-    let agent = place.start("");
+    let sandbox = sandbox();
+    let agent = sandbox.start("");
     agent.ready();
-    place.file("task.hcl", task(&place, "clock", EVERY_SECOND, ""));
-    let create = |answer: &str| cli(&place, &agent, &["task", "create", "-task-file=task.hcl"], answer);
+    sandbox.file("task.hcl", task(&sandbox, "clock", EVERY_SECOND, ""));
+    let create = |answer: &str| cli(&sandbox, &agent, &["task", "create", "-task-file=task.hcl"], answer);
     assert!(stdout(&create("no\n")).ends_with("==> Cancelled creating task 'clock'\n"));
     std::thread::sleep(Duration::from_millis(2200));
     assert!(!agent.log().contains("running task task=\"clock\""), "a cancelled creation schedules nothing");
     assert!(create("yes\n").status.success());
     eventually(|| (agent.events("clock").len() > 2).then_some(()));
-    assert!(cli(&place, &agent, &["task", "delete", "-auto-approve", "clock"], "").status.success());
+    assert!(cli(&sandbox, &agent, &["task", "delete", "-auto-approve", "clock"], "").status.success());
     eventually(|| (agent.call("GET", "/v1/tasks/clock", None).0 == 404).then_some(()));
     let runs = || agent.log().matches("running task task=\"clock\"").count();
     let seen = runs();
@@ -259,39 +259,39 @@ fn a_timetable_begins_with_the_creation_and_ends_with_the_deletion() {
 
 #[test]
 fn a_task_runs_when_it_is_asked_to_and_is_listed_and_shown() {
-    let place = place();
-    let agent = place.start(&task(&place, "net", NEVER, ""));
+    let sandbox = sandbox();
+    let agent = sandbox.start(&task(&sandbox, "net", NEVER, ""));
     let first = agent.event("net")["id"].clone();
-    let out = cli(&place, &agent, &["task", "run", "net"], "");
+    let out = cli(&sandbox, &agent, &["task", "run", "net"], "");
     assert!(out.status.success(), "{out:?}");
     eventually(|| (agent.event("net")["id"] != first).then_some(()));
-    let list = cli(&place, &agent, &["task", "list", "-json"], "");
+    let list = cli(&sandbox, &agent, &["task", "list", "-json"], "");
     let list: Value = serde_json::from_slice(&list.stdout).unwrap();
     assert_eq!(list["tasks"][0]["name"], "net");
-    let show = cli(&place, &agent, &["task", "show", "-json", "net"], "");
+    let show = cli(&sandbox, &agent, &["task", "show", "-json", "net"], "");
     let show: Value = serde_json::from_slice(&show.stdout).unwrap();
     assert!(show["events"].as_array().unwrap().len() > 1, "{show}");
 }
 
-fn place() -> Place {
-    let place = Place::new();
-    place.file("module/main.tf", MODULE);
-    place.file("broken/main.tf", BROKEN);
-    place
+fn sandbox() -> Sandbox {
+    let sandbox = Sandbox::new();
+    sandbox.file("module/main.tf", MODULE);
+    sandbox.file("broken/main.tf", BROKEN);
+    sandbox
 }
 
 /// A task block; its module writes the file of [`made`].
-fn task(place: &Place, name: &str, cron: &str, more: &str) -> String {
+fn task(sandbox: &Sandbox, name: &str, cron: &str, more: &str) -> String {
     format!(
         "task {{\n  name = \"{name}\"\n  module = \"{}\"\n  variables = {{ out = \"\\\"{}\\\"\" }}\n  {more}\n  condition \
          \"schedule\" {{ cron = \"{cron}\" }}\n}}\n",
-        place.path("module").display(),
-        made(place, name).display()
+        sandbox.path("module").display(),
+        made(sandbox, name).display()
     )
 }
 
-fn made(place: &Place, name: &str) -> PathBuf {
-    place.path(&format!("{name}.made"))
+fn made(sandbox: &Sandbox, name: &str) -> PathBuf {
+    sandbox.path(&format!("{name}.made"))
 }
 
 fn enabled(agent: &Agent, name: &str) -> bool {
@@ -299,8 +299,8 @@ fn enabled(agent: &Agent, name: &str) -> bool {
 }
 
 /// A command for this agent, with this on standard input.
-fn cli(place: &Place, agent: &Agent, args: &[&str], input: &str) -> Output {
-    let mut command = place.command(args);
+fn cli(sandbox: &Sandbox, agent: &Agent, args: &[&str], input: &str) -> Output {
+    let mut command = sandbox.command(args);
     command.env("CTS_ADDRESS", format!("http://{}", agent.addr)).env_remove("QUORATE_HTTP_ADDR");
     let command = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();

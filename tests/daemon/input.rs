@@ -3,20 +3,20 @@
 
 use serde_json::{Value, json};
 
-use super::agent::Place;
+use super::agent::Sandbox;
 
 const GOOD: &str = "variable \"services\" {}\nresource \"terraform_data\" \"x\" { input = var.services }\n";
 const NEVER: &str = "condition \"schedule\" { cron = \"0 0 1 1 *\" }";
 
 #[test]
 fn a_task_that_cannot_run_says_why_and_the_others_run() {
-    let place = place();
+    let sandbox = sandbox();
     let task = |name: &str, module: &str, more: &str| {
         format!(
             "task {{\n  name = \"{name}\"\n  module = \"./{module}\"\n  policy {{ retries = 0 }}\n  {more}\n  {NEVER}\n}}\n"
         )
     };
-    let mut agent = place.start(&format!(
+    let mut agent = sandbox.start(&format!(
         "{}{}{}{}terraform_provider \"nope\" {{\n  a = 1\n}}\ndriver \"terraform\" {{\n  required_providers {{\n    nope = \
          {{ source = \"localhost:1/acme/nope\" version = \"1.0.0\" }}\n  }}\n}}\n",
         task("good", "good", ""),
@@ -34,22 +34,22 @@ fn a_task_that_cannot_run_says_why_and_the_others_run() {
     assert_eq!(agent.event("good")["success"], true);
     let text = failed("gone");
     assert!(text.contains("error tf-init for 'gone'") && text.contains("no such file or directory"), "{text}");
-    assert!(text.contains(place.path("gone").to_str().unwrap()), "{text}");
+    assert!(text.contains(sandbox.path("gone").to_str().unwrap()), "{text}");
     let text = failed("mute");
     assert!(text.contains("module for task \"mute\" is missing the \"services\" variable"), "{text}");
     let text = failed("provider");
     assert!(text.contains("error tf-init for 'provider'") && text.contains("acme/nope"), "{text}");
-    let state = |name: &str| place.path(&format!("sync-tasks/{name}/terraform.tfstate.d/{name}/terraform.tfstate"));
+    let state = |name: &str| sandbox.path(&format!("sync-tasks/{name}/terraform.tfstate.d/{name}/terraform.tfstate"));
     assert!(state("good").exists());
     assert!(!state("mute").exists() && !state("provider").exists(), "nothing was applied");
 }
 
 #[test]
 fn a_bad_task_object_is_refused_and_nothing_is_added() {
-    let place = place();
-    let agent = place.start("");
+    let sandbox = sandbox();
+    let agent = sandbox.start("");
     agent.ready();
-    let module = |name: &str| place.path(name).display().to_string();
+    let module = |name: &str| sandbox.path(name).display().to_string();
     let good = json!({"name": "x", "module": module("good"), "condition": {"schedule": {"cron": "0 0 1 1 *"}}});
     let with = |changes: Value| {
         let mut task = good.clone();
@@ -101,19 +101,19 @@ fn a_configuration_that_is_wrong_starts_nothing() {
         "high_availability { cluster { gossip {} } }\ndriver \"terraform\" { backend \"local\" {} }",
         "port = ",
     ] {
-        let place = Place::new();
-        place.file("agent.hcl", config);
-        let out = place.run(&["start", "-config-file", "agent.hcl"]);
+        let sandbox = Sandbox::new();
+        sandbox.file("agent.hcl", config);
+        let out = sandbox.run(&["start", "-config-file", "agent.hcl"]);
         let said = String::from_utf8(out.stderr).unwrap();
         assert_eq!(out.status.code(), Some(15), "{config}\n{said}");
         assert!(said.contains("[agent.hcl:"), "{said}");
-        assert_eq!(place.names(), ["agent.hcl"], "{config}");
+        assert_eq!(sandbox.names(), ["agent.hcl"], "{config}");
     }
 }
 
-fn place() -> Place {
-    let place = Place::new();
-    place.file("good/main.tf", GOOD);
-    place.file("mute/main.tf", "resource \"terraform_data\" \"x\" {}\n");
-    place
+fn sandbox() -> Sandbox {
+    let sandbox = Sandbox::new();
+    sandbox.file("good/main.tf", GOOD);
+    sandbox.file("mute/main.tf", "resource \"terraform_data\" \"x\" {}\n");
+    sandbox
 }

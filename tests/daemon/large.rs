@@ -9,7 +9,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use sha2::Digest as _;
 
-use super::agent::Place;
+use super::agent::Sandbox;
 
 const SIZE: usize = 5 << 20;
 
@@ -30,10 +30,10 @@ fn a_value_of_five_mebibytes_reaches_the_module_as_it_is() {
     // Terraform needs minutes for megabytes of escapes, so only the two ends have them.
     let value = [piece, &"x".repeat(SIZE), piece].concat();
     let addr = consul(value.clone());
-    let place = Place::new();
-    place.file("module/main.tf", MODULE);
-    let out = place.path("out");
-    let agent = place.start(&format!(
+    let sandbox = Sandbox::new();
+    sandbox.file("module/main.tf", MODULE);
+    let out = sandbox.path("out");
+    let agent = sandbox.start(&format!(
         "consul {{\n  address = \"{addr}\"\n  service_registration {{ enabled = false }}\n}}\ntask {{\n  name = \"big\"\n  \
          module = \"./module\"\n  variables = {{ out = \"\\\"{}\\\"\" }}\n  condition \"consul-kv\" {{ path = \"big\" \
          }}\n}}\ndriver \"terraform\" {{\n  backend \"local\" {{}}\n}}\n",

@@ -5,7 +5,7 @@ use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::os::unix::net::UnixStream;
 use std::process::{Child, Stdio};
 
-use super::agent::{Place, eventually};
+use super::agent::{Sandbox, eventually};
 
 const TASK: &str =
     "task {\n  name = \"there\"\n  command = [\"true\"]\n  condition \"schedule\" { cron = \"0 0 1 1 *\" }\n}\n";
@@ -21,12 +21,12 @@ impl Drop for Running {
     }
 }
 
-fn begin(place: &Place) -> Running {
-    let log = std::fs::File::create(place.path("log")).unwrap();
-    let mut command = place.command(&["start", "-config-file", "agent.hcl"]);
+fn begin(sandbox: &Sandbox) -> Running {
+    let log = std::fs::File::create(sandbox.path("log")).unwrap();
+    let mut command = sandbox.command(&["start", "-config-file", "agent.hcl"]);
     let mut running = Running(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap());
     eventually(|| {
-        let log = std::fs::read_to_string(place.path("log")).unwrap();
+        let log = std::fs::read_to_string(sandbox.path("log")).unwrap();
         assert!(running.0.try_wait().unwrap().is_none(), "{log}");
         log.contains("the HTTP API listens").then_some(())
     });
@@ -35,20 +35,20 @@ fn begin(place: &Place) -> Running {
 
 #[test]
 fn commands_find_an_agent_by_its_socket() {
-    let place = Place::new();
-    place.file("agent.hcl", format!("id = \"a1\"\nhttp_addr = \"unix://api.sock\"\n{TASK}"));
-    let socket = place.path("api.sock");
+    let sandbox = Sandbox::new();
+    sandbox.file("agent.hcl", format!("id = \"a1\"\nhttp_addr = \"unix://api.sock\"\n{TASK}"));
+    let socket = sandbox.path("api.sock");
     let address = format!("unix://{}", socket.display());
-    let mut running = begin(&place);
+    let mut running = begin(&sandbox);
     let meta = socket.metadata().unwrap();
     assert!(meta.file_type().is_socket() && meta.permissions().mode() & 0o777 == 0o600, "{meta:?}");
 
     let flag = format!("-http-addr={address}");
-    eventually(|| place.run(&["task", "disable", &flag, "there"]).status.success().then_some(()));
-    let out = place.run(&["task", "list", &flag]);
+    eventually(|| sandbox.run(&["task", "disable", &flag, "there"]).status.success().then_some(()));
+    let out = sandbox.run(&["task", "list", &flag]);
     assert!(out.status.success() && String::from_utf8_lossy(&out.stdout).contains("there"), "{out:?}");
     for (name, args) in [("CTS_ADDRESS", &["status"][..]), ("QUORATE_HTTP_ADDR", &["members"])] {
-        let out = place.command(args).env(name, &address).output().unwrap();
+        let out = sandbox.command(args).env(name, &address).output().unwrap();
         assert!(out.status.success() && String::from_utf8_lossy(&out.stdout).contains("a1"), "{out:?}");
     }
     // Any client that supports Unix sockets works, with any host name.
@@ -59,43 +59,43 @@ fn commands_find_an_agent_by_its_socket() {
     assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
 
     // A second agent does not take the socket away.
-    place.file("second.hcl", format!("id = \"a2\"\ndata_dir = \"second\"\nhttp_addr = \"{address}\"\n"));
-    let out = place.run(&["start", "-config-file", "second.hcl"]);
+    sandbox.file("second.hcl", format!("id = \"a2\"\ndata_dir = \"second\"\nhttp_addr = \"{address}\"\n"));
+    let out = sandbox.run(&["start", "-config-file", "second.hcl"]);
     let said = String::from_utf8_lossy(&out.stderr);
     assert!(out.status.code() == Some(15) && said.contains("another process listens on it"), "{said}");
-    assert!(place.run(&["task", "list", &flag]).status.success());
+    assert!(sandbox.run(&["task", "list", &flag]).status.success());
 
     // A killed agent leaves its socket behind, and the next one replaces it.
     running.0.kill().unwrap();
     running.0.wait().unwrap();
     assert!(socket.exists());
-    let out = place.run(&["task", "list", &flag]);
+    let out = sandbox.run(&["task", "list", &flag]);
     let said = String::from_utf8_lossy(&out.stderr);
     assert!(out.status.code() == Some(11) && said.contains(&format!("no agent answers at {address}")), "{said}");
-    let mut again = begin(&place);
-    eventually(|| place.run(&["task", "list", &flag]).status.success().then_some(()));
+    let mut again = begin(&sandbox);
+    eventually(|| sandbox.run(&["task", "list", &flag]).status.success().then_some(()));
 
     // An agent that stops removes its socket.
     let pid = rustix::process::Pid::from_child(&again.0);
     rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
     assert!(again.0.wait().unwrap().success());
     assert!(!socket.exists());
-    let said = place.run(&["task", "list", &flag]);
+    let said = sandbox.run(&["task", "list", &flag]);
     assert!(String::from_utf8_lossy(&said.stderr).contains("No such file or directory"), "{said:?}");
 }
 
 #[test]
 fn what_is_wrong_with_a_socket_is_said_by_check_and_start() {
-    let place = super::tls::place();
+    let sandbox = super::tls::sandbox();
     let tls = "tls {\n  cert = \"server.pem\"\n  key = \"server.key\"\n}\n";
     for (config, words) in [
         (format!("http_addr = \"unix:///run/x.sock\"\n{tls}"), "a Unix socket speaks plain HTTP"),
         ("http_addr = \"unix://\"\n".to_owned(), "`http_addr` names no socket"),
         (format!("http_addr = \"unix:///{}\"\n", "x".repeat(120)), "the system allows 107"),
     ] {
-        place.file("agent.hcl", &config);
+        sandbox.file("agent.hcl", &config);
         for command in [&["start"][..], &["config", "check"]] {
-            let out = place.run(&[command, &["-config-file", "agent.hcl"]].concat());
+            let out = sandbox.run(&[command, &["-config-file", "agent.hcl"]].concat());
             let said = String::from_utf8_lossy(&out.stdout) + String::from_utf8_lossy(&out.stderr);
             assert!(out.status.code() == Some(15) && said.contains(words), "{config}: {said}");
         }

@@ -4,15 +4,15 @@ use std::os::unix::net::UnixDatagram;
 use std::sync::mpsc;
 use std::time::Duration;
 
-use super::agent::Place;
+use super::agent::Sandbox;
 
 const BLOCK: &str = "syslog {\n  name = \"edge-cts\"\n  facility = \"LOCAL3\"\n  path = \"syslog\"\n}\n";
 
 #[test]
 fn every_line_of_the_log_is_copied() {
-    let place = Place::new();
-    let receiver = receiver(&place);
-    let agent = place.start(BLOCK);
+    let sandbox = Sandbox::new();
+    let receiver = receiver(&sandbox);
+    let agent = sandbox.start(BLOCK);
     // LOCAL3 is 19: 19 * 8 and 6 for information.
     let form = r"^<158>[A-Z][a-z]{2} [ 123]\d \d\d:\d\d:\d\d edge-cts\[\d+\]: \[INFO\] quorate version=";
     let first = receive(&receiver);
@@ -25,18 +25,18 @@ fn every_line_of_the_log_is_copied() {
 
 #[test]
 fn a_syslog_that_is_away_is_said_once_and_found_again() {
-    let place = Place::new();
-    let mut agent = place.start(BLOCK);
+    let sandbox = Sandbox::new();
+    let mut agent = sandbox.start(BLOCK);
     let line = agent.logged("syslog does not answer");
     assert!(line.contains("No such file"), "{line}");
-    let receiver = receiver(&place);
+    let receiver = receiver(&sandbox);
     agent.stop();
     while !receive(&receiver).contains("] graceful shutdown") {}
 }
 
 /// Reads all the time, as a syslog does: its socket holds few messages.
-fn receiver(place: &Place) -> mpsc::Receiver<String> {
-    let socket = UnixDatagram::bind(place.path("syslog")).unwrap();
+fn receiver(sandbox: &Sandbox) -> mpsc::Receiver<String> {
+    let socket = UnixDatagram::bind(sandbox.path("syslog")).unwrap();
     let (sender, receiver) = mpsc::channel();
     std::thread::spawn(move || {
         let mut read = vec![0; 16 << 10];

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::agent::{Agent, Place, eventually};
+use super::agent::{Agent, Sandbox, eventually};
 
 /// Writes a file, and has a second resource for plans to count.
 const MODULE: &str = r#"variable "services" {}
@@ -24,8 +24,8 @@ const EVERY_SECOND: &str = "* * * * * * *";
 
 #[test]
 fn the_api_refuses_a_second_task_for_a_provider_that_commits() {
-    let place = place();
-    let agent = place.start(
+    let sandbox = sandbox();
+    let agent = sandbox.start(
         "terraform_provider \"fw\" { auto_commit = true }\n\
          task {\n name = \"first\"\n enabled = false\n module = \"./module\"\n providers = [\"fw\"]\n condition \"members\" {}\n}\n",
     );
@@ -38,20 +38,20 @@ fn the_api_refuses_a_second_task_for_a_provider_that_commits() {
 
 #[test]
 fn status_endpoints_tell_of_good_bad_and_disabled_tasks() {
-    let place = place();
+    let sandbox = sandbox();
     let task = |name: &str, module: &str, more: &str| {
         format!(
             "task {{\n  name = \"{name}\"\n  module = \"./{module}\"\n  policy {{ retries = 0 }}\n  {more}\n  condition \
              \"schedule\" {{ cron = \"{NEVER}\" }}\n}}\n"
         )
     };
-    let out = format!("variables = {{ out = \"\\\"{}\\\"\" }}", place.path("made").display());
+    let out = format!("variables = {{ out = \"\\\"{}\\\"\" }}", sandbox.path("made").display());
     let config =
         task("fine", "module", &out) + &task("broken", "broken", "") + &task("off", "module", "enabled = false");
-    let agent = place.start(&config);
+    let agent = sandbox.start(&config);
     let (fine, broken) = (agent.event("fine"), agent.event("broken"));
     assert_eq!((&fine["success"], &fine["error"], &fine["task_name"]), (&json!(true), &Value::Null, &json!("fine")));
-    assert_eq!(fine["config"]["source"], json!(place.path("module")));
+    assert_eq!(fine["config"]["source"], json!(sandbox.path("module")));
     assert_eq!(broken["success"], false);
     assert!(broken["error"]["message"].as_str().unwrap().contains("error tf-apply for 'broken'"), "{broken}");
     assert_eq!(
@@ -79,9 +79,9 @@ fn status_endpoints_tell_of_good_bad_and_disabled_tasks() {
 
 #[test]
 fn a_task_is_enabled_inspected_run_and_disabled() {
-    let place = place();
-    let out = place.path("made");
-    let agent = place.start(&format!(
+    let sandbox = sandbox();
+    let out = sandbox.path("made");
+    let agent = sandbox.start(&format!(
         "task {{\n  name = \"flag\"\n  enabled = false\n  module = \"./module\"\n  variables = {{ out = \"\\\"{}\\\"\" }}\n  \
          condition \"schedule\" {{ cron = \"{EVERY_SECOND}\" }}\n}}\n",
         out.display()
@@ -116,12 +116,12 @@ fn a_task_is_enabled_inspected_run_and_disabled() {
 
 #[test]
 fn a_task_that_was_disabled_is_not_enabled_by_what_was_asked_before() {
-    let place = place();
-    let (begun, go) = (place.path("begun"), place.path("go"));
+    let sandbox = sandbox();
+    let (begun, go) = (sandbox.path("begun"), sandbox.path("go"));
     let path = std::env::var_os("PATH").unwrap();
     let real = std::env::split_paths(&path).map(|dir| dir.join("terraform")).find(|file| file.is_file()).unwrap();
     // Every call of Terraform waits, except `version`.
-    let slow = place.file(
+    let slow = sandbox.file(
         "bin/terraform",
         format!(
             "#!/bin/sh\n[ \"$1\" = version ] || {{ : > {}; while [ ! -e {} ]; do sleep 0.05; done; }}\nexec {} \"$@\"\n",
@@ -131,7 +131,7 @@ fn a_task_that_was_disabled_is_not_enabled_by_what_was_asked_before() {
         ),
     );
     std::fs::set_permissions(slow, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
-    let agent = place.start(&format!(
+    let agent = sandbox.start(&format!(
         "driver \"terraform\" {{ path = \"bin\" }}\ntask {{\n  name = \"flag\"\n  enabled = false\n  module = \"./empty\"\n  \
          condition \"schedule\" {{ cron = \"{NEVER}\" }}\n}}\n"
     ));
@@ -152,11 +152,11 @@ fn a_task_that_was_disabled_is_not_enabled_by_what_was_asked_before() {
 
 #[test]
 fn a_task_is_created_triggered_and_deleted_and_its_name_used_again() {
-    let place = place();
-    let agent = place.start("");
+    let sandbox = sandbox();
+    let agent = sandbox.start("");
     agent.ready();
     assert_eq!(agent.get("/v1/tasks")["tasks"], json!([]));
-    let (out, body) = object(&place, "more", EVERY_SECOND, 0);
+    let (out, body) = object(&sandbox, "more", EVERY_SECOND, 0);
     for round in 0..2 {
         let (status, answer) = agent.post("/v1/tasks", &body.to_string());
         assert_eq!((status, &answer["task"]["name"]), (201, &json!("more")), "{answer}");
@@ -177,7 +177,7 @@ fn a_task_is_created_triggered_and_deleted_and_its_name_used_again() {
         std::thread::sleep(Duration::from_millis(2200));
         assert!(!out.exists() && !agent.log().lines().last().unwrap().contains("running task"), "it runs no more");
         // With the state, the next round would not create the resource again.
-        std::fs::remove_dir_all(place.path("sync-tasks/more")).unwrap();
+        std::fs::remove_dir_all(sandbox.path("sync-tasks/more")).unwrap();
     }
 }
 
@@ -188,9 +188,9 @@ fn a_run_by_hand_costs_three_durable_writes_at_most_and_its_log_another_one() {
 }
 
 fn costs(runs: &str, most: u32) {
-    let place = place();
+    let sandbox = sandbox();
     let task = "task {\n  name = \"hand\"\n  command = [\"true\"]\n}\n";
-    let agent = place.start(&format!("{runs}{task}"));
+    let agent = sandbox.start(&format!("{runs}{task}"));
     let first = agent.event("hand")["id"].clone();
     let writes = || {
         let (_, text) = agent.call("GET", "/metrics", None);
@@ -220,10 +220,10 @@ fn costs(runs: &str, most: u32) {
 
 #[test]
 fn a_task_that_runs_is_deleted_when_it_has_run() {
-    let place = place();
-    let agent = place.start("");
+    let sandbox = sandbox();
+    let agent = sandbox.start("");
     agent.ready();
-    let (out, body) = object(&place, "slow", EVERY_SECOND, 4);
+    let (out, body) = object(&sandbox, "slow", EVERY_SECOND, 4);
     assert_eq!(agent.post("/v1/tasks", &body.to_string()).0, 201);
     eventually(|| agent.log().contains("running task task=\"slow\"").then_some(()));
     assert_eq!(agent.call("DELETE", "/v1/tasks/slow", None).0, 202);
@@ -234,10 +234,10 @@ fn a_task_that_runs_is_deleted_when_it_has_run() {
 
 #[test]
 fn a_task_created_with_run_now_has_run_or_is_not_there() {
-    let place = place();
-    let agent = place.start("");
+    let sandbox = sandbox();
+    let agent = sandbox.start("");
     agent.ready();
-    let (out, body) = object(&place, "now", NEVER, 0);
+    let (out, body) = object(&sandbox, "now", NEVER, 0);
     let (status, answer) = agent.post("/v1/tasks?run=now", &body.to_string());
     assert_eq!(status, 201, "{answer}");
     assert!(out.exists());
@@ -246,23 +246,23 @@ fn a_task_created_with_run_now_has_run_or_is_not_there() {
 
     let mut bad = body.clone();
     bad["task"]["name"] = json!("bad");
-    bad["task"]["module"] = json!(place.path("broken"));
+    bad["task"]["module"] = json!(sandbox.path("broken"));
     bad["task"].as_object_mut().unwrap().remove("variables");
     let (status, answer) = agent.post("/v1/tasks?run=now", &bad.to_string());
     assert_eq!(status, 500, "{answer}");
     assert!(answer["error"]["message"].as_str().unwrap().contains("error tf-apply for 'bad'"), "{answer}");
     assert_eq!(agent.call("GET", "/v1/tasks/bad", None).0, 404);
     // The name is free.
-    bad["task"]["module"] = json!(place.path("empty"));
+    bad["task"]["module"] = json!(sandbox.path("empty"));
     assert_eq!(agent.post("/v1/tasks?run=now", &bad.to_string()).0, 201);
 }
 
 #[test]
 fn a_task_is_inspected_without_being_made() {
-    let place = place();
-    let agent = place.start("");
+    let sandbox = sandbox();
+    let agent = sandbox.start("");
     agent.ready();
-    let (out, body) = object(&place, "dry", NEVER, 0);
+    let (out, body) = object(&sandbox, "dry", NEVER, 0);
     let (status, answer) = agent.post("/v1/tasks?run=inspect", &body.to_string());
     assert_eq!((status, &answer["run"]["changes_present"]), (200, &json!(true)), "{answer}");
     let plan = answer["run"]["plan"].as_str().unwrap();
@@ -272,19 +272,19 @@ fn a_task_is_inspected_without_being_made() {
     assert!(!out.exists());
 }
 
-fn place() -> Place {
-    let place = Place::new();
-    place.file("module/main.tf", MODULE);
-    place.file("broken/main.tf", BROKEN);
-    place.file("empty/main.tf", "variable \"services\" {}\n");
-    place
+fn sandbox() -> Sandbox {
+    let sandbox = Sandbox::new();
+    sandbox.file("module/main.tf", MODULE);
+    sandbox.file("broken/main.tf", BROKEN);
+    sandbox.file("empty/main.tf", "variable \"services\" {}\n");
+    sandbox
 }
 
 /// A request for a task, and the file that it makes.
-fn object(place: &Place, name: &str, cron: &str, pause: u8) -> (PathBuf, Value) {
-    let out = place.path(&format!("{name}.made"));
+fn object(sandbox: &Sandbox, name: &str, cron: &str, pause: u8) -> (PathBuf, Value) {
+    let out = sandbox.path(&format!("{name}.made"));
     let task = json!({
-        "name": name, "module": place.path("module"), "condition": {"schedule": {"cron": cron}},
+        "name": name, "module": sandbox.path("module"), "condition": {"schedule": {"cron": cron}},
         "variables": {"out": format!("{:?}", out.display().to_string()), "pause": pause.to_string()},
     });
     (out, json!({"task": task}))
@@ -301,16 +301,16 @@ fn quiet(agent: &Agent, name: &str) -> Value {
 
 #[test]
 fn a_task_file_is_typed_as_weakly_as_a_configuration_and_stray_arguments_are_ignored() {
-    let place = Place::new();
-    let agent = place.start("");
+    let sandbox = Sandbox::new();
+    let agent = sandbox.start("");
     agent.ready();
     let address = format!("-http-addr=http://{}", agent.addr);
-    place.file(
+    sandbox.file(
         "task.hcl",
         "task {\n  name = [\"made\"]\n  enabled = \"true\"\n  description = 7\n  description = 8\n  command = [\"true\"]\n  \
          condition \"schedule\" { cron = [\"0 0 1 1 *\"] }\n}\n",
     );
-    let out = place.run(&["task", "create", &address, "-auto-approve", "-task-file=task.hcl", "stray", "more"]);
+    let out = sandbox.run(&["task", "create", &address, "-auto-approve", "-task-file=task.hcl", "stray", "more"]);
     let said = String::from_utf8_lossy(&out.stderr);
     assert!(out.status.success(), "{out:?}");
     for words in [

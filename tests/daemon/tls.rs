@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use reqwest::{Certificate, Client, Identity};
 
-use super::agent::{Place, eventually};
+use super::agent::{Sandbox, eventually};
 use super::certificates::{Use, authority, issue};
 use super::ports::free_port;
 
@@ -14,11 +14,11 @@ const SERVER_ONLY: &str = "tls {\n  cert = \"server.pem\"\n  key = \"server.key\
 
 #[test]
 fn the_api_speaks_tls_and_nothing_else() {
-    let place = place();
-    let agent = place.start(SERVER_ONLY);
+    let sandbox = sandbox();
+    let agent = sandbox.start(SERVER_ONLY);
     assert!(agent.log().contains("tls=true"), "{}", agent.log());
-    assert_eq!(get(agent.addr, "/v1/health", Some("ca.pem"), None, &place), Ok((200, "{}".to_owned())));
-    let unknown = get(agent.addr, "/v1/health", Some("other.pem"), None, &place).unwrap_err();
+    assert_eq!(get(agent.addr, "/v1/health", Some("ca.pem"), None, &sandbox), Ok((200, "{}".to_owned())));
+    let unknown = get(agent.addr, "/v1/health", Some("other.pem"), None, &sandbox).unwrap_err();
     assert!(unknown.contains("UnknownIssuer"), "{unknown}");
 
     // A request over plain HTTP does not succeed.
@@ -33,11 +33,11 @@ fn the_api_speaks_tls_and_nothing_else() {
 #[test]
 fn clients_show_a_certificate_of_the_authority() {
     for authority in ["ca_cert = \"ca.pem\"", "ca_path = \"authorities\""] {
-        let place = place();
-        let agent = place.start(&format!(
+        let sandbox = sandbox();
+        let agent = sandbox.start(&format!(
             "tls {{\n  cert = \"server.pem\"\n  key = \"server.key\"\n  verify_incoming = true\n  {authority}\n}}\n"
         ));
-        let ask = |identity| get(agent.addr, "/v1/status", Some("ca.pem"), identity, &place);
+        let ask = |identity| get(agent.addr, "/v1/status", Some("ca.pem"), identity, &sandbox);
         assert_eq!(ask(Some("client")).unwrap().0, 200, "{authority}");
         let without = ask(None).unwrap_err();
         assert!(without.to_lowercase().contains("certificaterequired"), "{authority}: {without}");
@@ -47,16 +47,16 @@ fn clients_show_a_certificate_of_the_authority() {
 
 #[test]
 fn a_renewed_certificate_is_shown_without_a_restart() {
-    let place = place();
-    let mut agent = place.start(SERVER_ONLY);
-    let trusting = |ca: &str| get(agent.addr, "/livez", Some(ca), None, &place).is_ok();
+    let sandbox = sandbox();
+    let mut agent = sandbox.start(SERVER_ONLY);
+    let trusting = |ca: &str| get(agent.addr, "/livez", Some(ca), None, &sandbox).is_ok();
     assert!(trusting("ca.pem") && !trusting("other.pem"));
     // Tools replace one file after the other. In between the agent uses the old pair.
-    std::fs::copy(place.path("renewed.key"), place.path("server.key")).unwrap();
+    std::fs::copy(sandbox.path("renewed.key"), sandbox.path("server.key")).unwrap();
     assert!(trusting("ca.pem"));
-    std::fs::copy(place.path("renewed.pem"), place.path("server.pem")).unwrap();
+    std::fs::copy(sandbox.path("renewed.pem"), sandbox.path("server.pem")).unwrap();
     assert!(trusting("other.pem") && !trusting("ca.pem"));
-    std::fs::remove_file(place.path("server.pem")).unwrap();
+    std::fs::remove_file(sandbox.path("server.pem")).unwrap();
     assert!(trusting("other.pem"), "a file that is away changes nothing");
     agent.logged("the API has a new certificate");
     agent.logged("the API keeps its old certificate: the key in ");
@@ -66,7 +66,7 @@ fn a_renewed_certificate_is_shown_without_a_restart() {
 fn a_follower_asks_the_leader_whatever_its_own_api_speaks() {
     let ports = [(); 3].map(|()| free_port());
     let join = ports.iter().map(|port| format!("\"127.0.0.1:{port}\"")).collect::<Vec<_>>().join(", ");
-    let places: Vec<Place> = ports.iter().map(|_| place()).collect();
+    let places: Vec<Sandbox> = ports.iter().map(|_| sandbox()).collect();
     let agents: Vec<_> = (0..3)
         .map(|i| {
             // The last one speaks plain HTTP.
@@ -93,11 +93,11 @@ fn a_follower_asks_the_leader_whatever_its_own_api_speaks() {
 
 #[test]
 fn resting_handshakes_do_not_delay_the_others() {
-    let place = place();
-    let agent = place.start(SERVER_ONLY);
+    let sandbox = sandbox();
+    let agent = sandbox.start(SERVER_ONLY);
     let resting: Vec<TcpStream> = (0..300).map(|_| TcpStream::connect(agent.addr).unwrap()).collect();
     let started = Instant::now();
-    assert_eq!(get(agent.addr, "/livez", Some("ca.pem"), None, &place).unwrap().0, 200);
+    assert_eq!(get(agent.addr, "/livez", Some("ca.pem"), None, &sandbox).unwrap().0, 200);
     // An idle connection has five seconds for its handshake.
     assert!(started.elapsed() < Duration::from_secs(4), "took {:?}", started.elapsed());
     drop(resting);
@@ -126,12 +126,12 @@ fn what_is_wrong_with_a_certificate_is_said_with_its_place() {
         ),
         (both("  verify_incoming = true\n  ca_path = \"none\"\n"), "none: No such file", "agent.hcl:5:13"),
     ] {
-        let place = place();
-        place.file("agent.hcl", &config);
-        let before = place.names();
+        let sandbox = sandbox();
+        sandbox.file("agent.hcl", &config);
+        let before = sandbox.names();
         for command in [&["start", "-config-file", "agent.hcl"][..], &["config", "check", "-config-file", "agent.hcl"]]
         {
-            let out = place.run(command);
+            let out = sandbox.run(command);
             let said = String::from_utf8_lossy(&out.stdout) + String::from_utf8_lossy(&out.stderr);
             // Long lines are wrapped.
             let said: Vec<&str> = said.split_whitespace().filter(|word| *word != "│").collect();
@@ -139,13 +139,13 @@ fn what_is_wrong_with_a_certificate_is_said_with_its_place() {
             assert_eq!(out.status.code(), Some(15), "{config}\n{said}");
             assert!(said.contains(expected) && said.contains(at), "{config}\n{said}");
         }
-        assert_eq!(place.names(), before, "nothing was made");
+        assert_eq!(sandbox.names(), before, "nothing was made");
     }
 }
 
 #[test]
 fn a_certificate_without_effect_is_a_warning() {
-    let place = place();
+    let sandbox = sandbox();
     let ca_without_verify = "tls {\n cert = \"server.pem\"\n key = \"server.key\"\n ca_cert = \"ca.pem\"\n}\n";
     let two = "tls {\n cert = \"server.pem\"\n key = \"server.key\"\n verify_incoming = true\n ca_cert = \"ca.pem\"\n \
                ca_path = \"none\"\n}\n";
@@ -155,30 +155,30 @@ fn a_certificate_without_effect_is_a_warning() {
         ("tls {\n enabled = false\n cert = \"none\"\n}\n", "API on http://"),
         (SERVER_ONLY, "API on https://"),
     ] {
-        place.file("agent.hcl", config);
-        let out = place.run(&["config", "check", "-config-file", "agent.hcl"]);
+        sandbox.file("agent.hcl", config);
+        let out = sandbox.run(&["config", "check", "-config-file", "agent.hcl"]);
         let said = String::from_utf8_lossy(&out.stdout);
         assert!(out.status.success() && said.contains(expected), "{said}");
     }
 }
 
 /// A directory with the files of an authority (`ca`), its server and client, and those of a stranger.
-pub(crate) fn place() -> Place {
-    let place = Place::new();
+pub(crate) fn sandbox() -> Sandbox {
+    let sandbox = Sandbox::new();
     let ca = authority("the authority");
     let other = authority("another authority");
-    place.file("ca.pem", ca.pem());
-    place.file("authorities/ca.pem", ca.pem());
-    place.file("authorities/README", "not a certificate\n");
-    place.file("other.pem", other.pem());
-    let dir = &place.path("");
+    sandbox.file("ca.pem", ca.pem());
+    sandbox.file("authorities/ca.pem", ca.pem());
+    sandbox.file("authorities/README", "not a certificate\n");
+    sandbox.file("other.pem", other.pem());
+    let dir = &sandbox.path("");
     issue(dir, &ca, "server", Use::Server);
     issue(dir, &ca, "client", Use::Client);
     issue(dir, &other, "stranger", Use::Client);
     issue(dir, &other, "renewed", Use::Server);
-    place.file("junk.pem", "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n");
-    place.file("sealed.key", "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n");
-    place
+    sandbox.file("junk.pem", "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n");
+    sandbox.file("sealed.key", "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n");
+    sandbox
 }
 
 /// Sends a request as a client that trusts this authority and shows this certificate.
@@ -187,10 +187,10 @@ fn get(
     path: &str,
     authority: Option<&str>,
     identity: Option<&str>,
-    place: &Place,
+    sandbox: &Sandbox,
 ) -> Result<(u16, String), String> {
     drop(rustls::crypto::ring::default_provider().install_default());
-    let read = |name: &str| std::fs::read(place.path(name)).unwrap();
+    let read = |name: &str| std::fs::read(sandbox.path(name)).unwrap();
     let mut builder = Client::builder().timeout(Duration::from_secs(30)).no_proxy();
     if let Some(name) = authority {
         builder = builder.tls_certs_only([Certificate::from_pem(&read(name)).unwrap()]);

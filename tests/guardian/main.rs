@@ -2,7 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
 
 mod agents;
-mod beginnings;
 mod runs;
+mod slow_start;
 mod stops;
 mod support;

@@ -21,7 +21,7 @@ pub(crate) const OPERATE_WEB: u8 = 2;
 const ADMIN: u8 = 3;
 const READ_DB: u8 = 4;
 pub(crate) const OPERATE_DB: u8 = 5;
-const STRANGER: u8 = 9;
+const UNKNOWN_TOKEN: u8 = 9;
 
 fn record(byte: u8, role: Role, tasks: &[&str]) -> Record {
     Record {
@@ -91,7 +91,7 @@ fn every_operation_of_the_document_demands_a_permission() {
         assert_eq!(anonymous.status, 401, "{method} {path}: {}", anonymous.text());
         assert_eq!(anonymous.header("www-authenticate"), Some("Bearer realm=\"quorate\""), "{method} {path}");
         assert!(message(&anonymous).starts_with("this needs the role "), "{method} {path}");
-        let stranger = with(agent.addr, &method, &path, &bearer(STRANGER), "");
+        let stranger = with(agent.addr, &method, &path, &bearer(UNKNOWN_TOKEN), "");
         assert_eq!(stranger.status, 401, "{method} {path}");
         assert!(message(&stranger).starts_with("the token is unknown"), "{method} {path}");
         if method != "GET" {
@@ -138,7 +138,7 @@ fn a_token_comes_in_either_header_and_a_wrong_one_is_refused_whatever_anybody_ma
         assert_eq!(get(&agent, "/v1/status", "").status, if default == Anonymous::Deny { 401 } else { 200 });
         let patched = with(agent.addr, "DELETE", "/v1/tokens/00000000000a", "", "");
         assert_eq!(patched.status, 401);
-        assert_eq!(get(&agent, "/v1/status", &bearer(STRANGER)).status, 401);
+        assert_eq!(get(&agent, "/v1/status", &bearer(UNKNOWN_TOKEN)).status, 401);
         let mistyped = get(&agent, "/v1/status", "Authorization: Bearer qrt_0123\r\n");
         assert_eq!(mistyped.status, 401);
         assert_eq!(message(&mistyped), "the token is refused: its checksum is wrong, so it is mistyped or incomplete");
@@ -155,7 +155,7 @@ fn paths_that_are_left_open_ask_nobody() {
     {
         assert_eq!(get(&agent, path, "").status, status, "{path}");
     }
-    assert_eq!(get(&agent, "/livez", &bearer(STRANGER)).status, 200);
+    assert_eq!(get(&agent, "/livez", &bearer(UNKNOWN_TOKEN)).status, 200);
     assert_eq!(with(agent.addr, "POST", "/livez", "", "").status, 401);
 }
 
@@ -233,7 +233,7 @@ fn who_guesses_is_not_listened_to_and_others_are() {
 fn one_wrong_token_over_and_over_locks_nobody_out() {
     let agent = guarded(Anonymous::Deny);
     for _ in 0..30 {
-        assert_eq!(get(&agent, "/v1/status", &bearer(STRANGER)).status, 401);
+        assert_eq!(get(&agent, "/v1/status", &bearer(UNKNOWN_TOKEN)).status, 401);
     }
     assert_eq!(get(&agent, "/v1/status", &bearer(READ)).status, 200);
 }
@@ -256,7 +256,7 @@ fn the_leader_looks_at_the_evidence_of_a_request_that_was_passed_on() {
         Identity::Token(TokenIdentity { hash, accessor: "00000000000c".to_owned(), description: String::new() })
     };
     assert_eq!(ask("GET", "/v1/status", Identity::Anonymous).status, 401);
-    assert_eq!(ask("GET", "/v1/status", token(STRANGER)).status, 401);
+    assert_eq!(ask("GET", "/v1/status", token(UNKNOWN_TOKEN)).status, 401);
     assert_eq!(ask("GET", "/v1/status", Identity::Member).status, 403);
     assert_eq!(ask("GET", "/v1/status", token(READ)).status, 200);
     assert_eq!(ask("POST", "/v1/tasks/web/run", token(READ)).status, 403);
@@ -292,7 +292,7 @@ fn a_follower_asks_the_leader_about_a_token_that_it_does_not_know_and_counts_the
 
 #[test]
 fn a_copy_of_an_agent_without_a_leader_is_shown_to_who_may_see_it() {
-    for (token, shows) in [(READ, true), (READ_DB, false), (STRANGER, false)] {
+    for (token, shows) in [(READ, true), (READ_DB, false), (UNKNOWN_TOKEN, false)] {
         let mut agent = Agent::guarded(follower(), FollowerRequests::Forward, authorizer(Anonymous::Deny, &[]));
         let addr = agent.addr;
         let client = std::thread::spawn(move || with(addr, "GET", "/v1/status/tasks", &bearer(token), ""));
@@ -300,14 +300,14 @@ fn a_copy_of_an_agent_without_a_leader_is_shown_to_who_may_see_it() {
         let none = ForwardError::NoLeader { why: "away".to_owned(), retry_after: Duration::from_secs(1) };
         reply.send(Err(none)).unwrap();
         // When an agent does not know a token, it asks its leader first.
-        if token != STRANGER {
+        if token != UNKNOWN_TOKEN {
             let Request::LastKnown(reply) = agent.asked() else { panic!("the copy is asked for") };
             let known = quorate::runtime::handle::TasksSnapshot { tasks: tasks(), ..Default::default() };
             drop(reply.send(Ok(LastKnown { tasks: known, since: at("2026-11-23T04:00:00Z") })));
         }
         let answer = client.join().unwrap();
         assert_eq!(answer.status == 200 && answer.text().contains("web"), shows, "{token}: {}", answer.text());
-        assert_eq!(answer.status, if token == STRANGER { 503 } else { 200 }, "{token}");
+        assert_eq!(answer.status, if token == UNKNOWN_TOKEN { 503 } else { 200 }, "{token}");
     }
 }
 
@@ -315,7 +315,7 @@ fn a_copy_of_an_agent_without_a_leader_is_shown_to_who_may_see_it() {
 fn grants_of_an_open_agent_are_everything() {
     assert!(Grants::everything().see_all());
     let agent = Agent::leading();
-    let who = get(&agent, "/v1/tokens/self", &bearer(STRANGER));
+    let who = get(&agent, "/v1/tokens/self", &bearer(UNKNOWN_TOKEN));
     assert_eq!((who.status, who.json()["access"].clone()), (200, json!(false)));
     let refused = with(agent.addr, "POST", "/v1/tokens", "", "{\"role\":\"admin\"}");
     assert_eq!(refused.status, 409);

@@ -21,7 +21,7 @@ fn setting(name: &str) -> Option<u64> {
 }
 
 /// The datagrams that strangers send, by kind.
-struct Strange {
+struct HostileDatagrams {
     noise: Vec<Vec<u8>>,
     wrong_key: Vec<Vec<u8>>,
     /// Valid datagrams, sent once before, so that all later ones are repetitions.
@@ -29,7 +29,7 @@ struct Strange {
     damaged: Vec<Vec<u8>>,
 }
 
-impl Strange {
+impl HostileDatagrams {
     fn new(name: &str, key: &str) -> Self {
         let mut rng = StdRng::seed_from_u64(7);
         let key = Key::from_bytes(&STANDARD.decode(key).unwrap()).unwrap();
@@ -61,11 +61,11 @@ impl Strange {
 #[test]
 fn a_flood_of_strange_datagrams_does_not_cost_the_leader_its_lease() {
     let site = founded();
-    let strange = Strange::new(&site.shape.name, site.shape.key.as_ref().unwrap());
+    let hostile = HostileDatagrams::new(&site.shape.name, site.shape.key.as_ref().unwrap());
     let (seconds, rate) = (setting("QUORATE_FLOOD_SECONDS").unwrap_or(SECONDS), setting("QUORATE_FLOOD_RATE"));
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     socket.connect(site[0].gossip).unwrap();
-    for true_one in &strange.replayed {
+    for true_one in &hostile.replayed {
         socket.send(true_one).unwrap();
         std::thread::sleep(Duration::from_micros(200));
     }
@@ -73,7 +73,7 @@ fn a_flood_of_strange_datagrams_does_not_cost_the_leader_its_lease() {
     let dropped =
         || reasons.map(|reason| metric(&site, 0, &format!("quorate_packets_dropped_total{{reason=\"{reason}\"}}")));
     let (before, begun) = (dropped(), Instant::now());
-    let kinds = [&strange.noise, &strange.wrong_key, &strange.replayed, &strange.damaged];
+    let kinds = [&hostile.noise, &hostile.wrong_key, &hostile.replayed, &hostile.damaged];
     let (mut sent, mut failed) = (0_u64, 0_u64);
     while begun.elapsed() < Duration::from_secs(seconds) {
         for _ in 0..BATCH {

@@ -7,12 +7,12 @@
 #![expect(clippy::disallowed_methods, reason = "tests measure on the real clocks and read their own settings")]
 #![expect(clippy::print_stdout, reason = "what was measured is printed for reading")]
 
-mod door;
+mod control_port;
 mod flood;
 #[path = "../cluster/harness/mod.rs"]
 #[expect(dead_code, unused_imports, reason = "made for the tests of clusters; this one needs a part of it")]
 mod harness;
-mod missed;
+mod missed_rotation;
 mod plain;
 #[path = "../polling/mod.rs"]
 mod polling;

@@ -19,7 +19,7 @@ fn a_key_is_changed_while_a_task_ticks_and_nobody_notices() {
     assert_eq!(listed.keys.len(), 1);
     assert_eq!((&listed.keys[0].fingerprint, listed.keys[0].primary_on.len()), (&new, 3));
     println!("{}", keyring(&site, 0, &["list"]).unwrap());
-    site.wait_all_told(0);
+    site.wait_all_informed(0);
     crate::harness::eventually("the task goes on", || site.resource.runs().len() > before + 3);
     undisturbed(&site);
 

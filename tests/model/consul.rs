@@ -10,7 +10,7 @@ use crate::input::hash64;
 
 /// A request of one process.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Asked {
+pub(crate) struct PendingRequest {
     pub(crate) boot: u8,
     pub(crate) id: u64,
     pub(crate) request: Request,
@@ -23,7 +23,7 @@ pub(crate) struct Consul {
     /// For each Consul, the index of the last change and the record.
     held: [(u64, Option<Record>); 2],
     /// Requests that are not executed yet, each with its agent.
-    pub(crate) asked: Vec<(usize, Asked)>,
+    pub(crate) asked: Vec<(usize, PendingRequest)>,
     /// Answers that have not arrived yet: agent, process, request and answer.
     pub(crate) answers: Vec<(usize, u8, u64, Answer)>,
 }
@@ -41,7 +41,7 @@ impl Consul {
     #[must_use]
     pub(crate) fn serve(&self, number: usize) -> Self {
         let mut after = self.clone();
-        let (agent, Asked { boot, id, request }) = after.asked.remove(number);
+        let (agent, PendingRequest { boot, id, request }) = after.asked.remove(number);
         let (now, held) = &mut after.held[self.place(agent)];
         let answer = match request {
             Request::Read => {
@@ -65,7 +65,7 @@ impl Consul {
     /// Adds the new requests of an agent. Answers to its older requests, or to a process that is gone, do not arrive
     /// any more.
     #[must_use]
-    pub(crate) fn with(&self, agent: usize, asked: &[Asked]) -> Self {
+    pub(crate) fn with(&self, agent: usize, asked: &[PendingRequest]) -> Self {
         let mut after = self.clone();
         after.answers.retain(|(of, ..)| *of != agent);
         // A read whose answer cannot arrive changes nothing.

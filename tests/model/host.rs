@@ -21,7 +21,7 @@ use quorate_proto::message::{
 use quorate_proto::{BootNonce, ClusterId, Epoch, Generation, Seq, Stamp, codec};
 
 use crate::config::{Clocks, Config, FAST, SLOW, address, agent_at, instance, member, seed_name};
-use crate::consul::Asked;
+use crate::consul::PendingRequest;
 use crate::guard::{Guard, fence};
 use crate::input::{Envelope, Fact, Input, Step, hash64};
 
@@ -76,7 +76,7 @@ pub(crate) struct Host {
 pub(crate) struct Outcome {
     pub(crate) sent: Vec<Arc<Envelope>>,
     pub(crate) facts: Vec<Fact>,
-    pub(crate) asked: Vec<Asked>,
+    pub(crate) asked: Vec<PendingRequest>,
 }
 
 impl Host {
@@ -306,7 +306,7 @@ impl Host {
                     Output::Event(event) => self.event(config, &event, outcome),
                     // No value of a model is large.
                     Output::Fetch { .. } | Output::DropBlob { .. } => {}
-                    Output::Ask { id, request } => outcome.asked.push(Asked { boot: self.boot, id, request }),
+                    Output::Ask { id, request } => outcome.asked.push(PendingRequest { boot: self.boot, id, request }),
                 }
             }
             if !config.instant_disk || self.pending.is_empty() {
@@ -437,9 +437,9 @@ impl Host {
         let changes: Vec<&Vec<Change>> = self.pending.iter().map(|(_, changes)| changes).collect();
         let writes: Vec<&Write> = self.writes.values().collect();
         let driver = (writes, self.active, self.handing_over, self.ended, self.asleep, self.wait_until, &self.guards);
-        let ghosts = (self.answered, &self.granted);
+        let history_variables = (self.answered, &self.granted);
         let place = (self.id, self.clock, self.step, self.instance, self.boot, self.sees, &self.instances);
-        hash64(&(&self.machine, &self.disk, changes, place, driver, ghosts))
+        hash64(&(&self.machine, &self.disk, changes, place, driver, history_variables))
     }
 }
 

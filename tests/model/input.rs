@@ -8,7 +8,7 @@ use quorate_core::cluster::tiebreaker::Answer;
 use quorate_proto::message::{Message, Voters};
 use quorate_proto::{ClusterId, Epoch, Instance, Stamp};
 
-use crate::consul::Asked;
+use crate::consul::PendingRequest;
 use crate::host::Host;
 
 pub(crate) fn hash64<T: Hash + ?Sized>(value: &T) -> u64 {
@@ -134,5 +134,5 @@ pub(crate) struct Step {
     pub(crate) sent: Vec<Arc<Envelope>>,
     pub(crate) facts: Vec<Fact>,
     /// Of the register outside.
-    pub(crate) asked: Vec<Asked>,
+    pub(crate) asked: Vec<PendingRequest>,
 }

@@ -71,7 +71,7 @@ impl Invariants {
             }
             Fact::Acknowledged { value } => {
                 let Some(origin) = self.origins.get(value).copied() else { return };
-                self.owe(origin.epoch, origin, true);
+                self.require_value(origin.epoch, origin, true);
             }
             Fact::Active { epoch, value } => {
                 let has = value.and_then(|value| self.origins.get(&value).copied());
@@ -83,7 +83,7 @@ impl Invariants {
                 self.active.insert(*epoch, has);
                 // The leader serves its value at once.
                 if let Some(origin) = has {
-                    self.owe(*epoch, origin, false);
+                    self.require_value(*epoch, origin, false);
                 }
             }
             Fact::VotersSent { stamp, voters } => self.note_voters(*stamp, voters, &on_disk()),
@@ -101,7 +101,7 @@ impl Invariants {
         }
     }
 
-    fn owe(&mut self, under: Epoch, origin: Stamp, acknowledged: bool) {
+    fn require_value(&mut self, under: Epoch, origin: Stamp, acknowledged: bool) {
         self.owed.insert((under, origin, acknowledged));
         // An old leader may acknowledge a write late. Then every leader since must already have had the value.
         let lacks = |(epoch, has): (&Epoch, &Option<Stamp>)| *epoch > under && has.is_none_or(|has| has < origin);

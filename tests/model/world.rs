@@ -77,7 +77,7 @@ impl std::fmt::Debug for Action {
             Self::Serve(number) => write!(f, "Consul does request {number}"),
             Self::One(agent, Input::Message(envelope), _) => {
                 let from = crate::config::agent_at(envelope.from).map_or(0, |from| from + 1);
-                write!(f, "n{} gets from n{from}: {:?}", agent + 1, Brief(&envelope.message.body))
+                write!(f, "n{} gets from n{from}: {:?}", agent + 1, BodySummary(&envelope.message.body))
             }
             Self::One(agent, input, _) => write!(f, "n{} {input:?}", agent + 1),
         }
@@ -85,9 +85,9 @@ impl std::fmt::Debug for Action {
 }
 
 /// A message in a trace.
-struct Brief<'a>(&'a Body);
+struct BodySummary<'a>(&'a Body);
 
-impl std::fmt::Debug for Brief<'_> {
+impl std::fmt::Debug for BodySummary<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let text = format!("{:?}", self.0);
         let short: String = text.chars().take(110).collect();

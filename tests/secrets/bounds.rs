@@ -1,6 +1,6 @@
 //! Limits of memory, CPU and processes, by cgroups of either version. Needs root, and controllers that may be used.
 
-use super::agent::Place;
+use super::agent::Sandbox;
 
 fn task(name: &str, script: &str, limits: &str) -> String {
     format!(
@@ -10,7 +10,7 @@ fn task(name: &str, script: &str, limits: &str) -> String {
 
 #[test]
 fn a_run_that_needs_more_memory_is_killed_and_told_and_others_have_their_bounds() {
-    let place = Place::new();
+    let sandbox = Sandbox::new();
     let hungry = "echo eats; head -c 300m /dev/zero | tail -c 299m > /dev/null; exit 9";
     let cpu = "grep -E 'cpu' /proc/self/cgroup >&2; cat /proc/self/cgroup >&2; \
                for f in /sys/fs/cgroup/cpu*/$(grep -E ':cpu[:,]' /proc/self/cgroup | cut -d: -f3)/cpu.cfs_quota_us \
@@ -22,7 +22,7 @@ fn a_run_that_needs_more_memory_is_killed_and_told_and_others_have_their_bounds(
         task("many", many, "pids = 8"),
         task("small", "exit 0", "memory = \"64MiB\" cpu = 1 pids = 20"),
     ];
-    let agent = place.start(&tasks.concat());
+    let agent = sandbox.start(&tasks.concat());
     agent.ready();
     let error = |name: &str| agent.event(name)["error"]["message"].as_str().unwrap_or_default().to_owned();
     assert_eq!(agent.event("small")["success"], true, "{}", error("small"));
@@ -38,15 +38,15 @@ fn a_run_that_needs_more_memory_is_killed_and_told_and_others_have_their_bounds(
 
 #[test]
 fn limits_that_are_no_limits_are_refused_by_the_configuration() {
-    let place = Place::new();
+    let sandbox = Sandbox::new();
     for (limits, why) in [
         ("memory = \"1MiB\"", "`memory` must be at least 8 MiB"),
         ("memory = \"much\"", "`memory` must be an amount of memory"),
         ("cpu = \"0%\"", "`cpu` must be a share of one core"),
         ("pids = 0", "`pids` must be 1 or more"),
     ] {
-        place.file("bad.hcl", task("x", "true", limits));
-        let said = place.run(&["config", "check", "-config-file", "bad.hcl"]);
+        sandbox.file("bad.hcl", task("x", "true", limits));
+        let said = sandbox.run(&["config", "check", "-config-file", "bad.hcl"]);
         let said = String::from_utf8_lossy(&said.stdout).into_owned() + &String::from_utf8_lossy(&said.stderr);
         assert!(said.contains(why), "{limits}: {said}");
     }

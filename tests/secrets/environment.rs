@@ -1,6 +1,6 @@
 //! What runs see of the environment, and what is left of the agent's own.
 
-use super::agent::Place;
+use super::agent::Sandbox;
 use super::harness::ports::free_port;
 use super::harness::processes;
 
@@ -9,8 +9,8 @@ const SCHEDULE: &str = "condition \"schedule\" { cron = \"0 0 1 1 *\" }";
 const KEY: &str = "q83vEjRWeJCrze8SNFZ4kKvN7xI0VniQq83vEjRWeJA=";
 
 /// The variables that a run has written down.
-fn seen(place: &Place, name: &str) -> Vec<String> {
-    let text = std::fs::read_to_string(place.path(name)).unwrap();
+fn seen(sandbox: &Sandbox, name: &str) -> Vec<String> {
+    let text = std::fs::read_to_string(sandbox.path(name)).unwrap();
     let mut names: Vec<String> =
         text.lines().filter_map(|line| line.split_once('=')).map(|(name, _)| name.to_owned()).collect();
     names.sort();
@@ -19,8 +19,8 @@ fn seen(place: &Place, name: &str) -> Vec<String> {
 
 #[test]
 fn a_command_sees_what_is_listed_and_a_module_everything_but_what_is_the_agents_own() {
-    let place = Place::new();
-    place.file(
+    let sandbox = Sandbox::new();
+    sandbox.file(
         "module/main.tf",
         r#"variable "services" {}
 variable "out" {}
@@ -29,7 +29,7 @@ resource "terraform_data" "x" {
 }
 "#,
     );
-    let out = |name: &str| place.path(name).display().to_string();
+    let out = |name: &str| sandbox.path(name).display().to_string();
     let command = |name: &str, more: &str| {
         let command = format!("[\"sh\", \"-c\", \"env > {}\"]", out(name));
         format!("task {{\n  name = \"{name}\"\n  command = {command}\n  {more}\n}}\n")
@@ -50,7 +50,7 @@ resource "terraform_data" "x" {
                    = env(\"GOSSIP\")\n    }\n  }\n}\n";
     // Both UDP and TCP.
     let cluster = cluster.replace("PORT", &free_port().to_string());
-    place.file(
+    sandbox.file(
         "agent.hcl",
         format!(
             "id = \"a1\"\nhttp_addr = \"127.0.0.1:0\"\nrun_env {{ names = [\"EVERY\"] }}\n{cluster}{}",
@@ -66,13 +66,13 @@ resource "terraform_data" "x" {
         ("EVERY", "yes"),
         ("OTHER", "thing"),
     ];
-    let agent = place.begin_with(&["start", "-config-file", "agent.hcl"], &env);
+    let agent = sandbox.begin_with(&["start", "-config-file", "agent.hcl"], &env);
     agent.ready();
     for task in ["plain", "more", "whole", "pattern", "net", "small"] {
         assert_eq!(agent.event(task)["success"], true, "{task}: {}", agent.log());
     }
     let has = |task: &str, names: &[&str], lacks: &[&str]| {
-        let seen = seen(&place, task);
+        let seen = seen(&sandbox, task);
         for name in names {
             assert!(seen.iter().any(|found| found == name), "{task} lacks {name}: {seen:?}");
         }

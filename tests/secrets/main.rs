@@ -8,7 +8,7 @@
 #[expect(dead_code, reason = "shared with other tests")]
 #[path = "../daemon/agent.rs"]
 mod agent;
-mod asking;
+mod agent_ext;
 mod at_rest;
 mod bounds;
 mod environment;

@@ -2,24 +2,24 @@
 
 use std::os::unix::fs::MetadataExt as _;
 
-use super::agent::Place;
+use super::agent::Sandbox;
 
 const SCHEDULE: &str = "condition \"schedule\" { cron = \"0 0 1 1 *\" }";
 /// A user that every machine has.
 const USER: &str = "nobody";
 
-fn place() -> Place {
+fn sandbox() -> Sandbox {
     use std::os::unix::fs::PermissionsExt as _;
-    let place = Place::new();
+    let sandbox = Sandbox::new();
     // Other users must reach their files below it.
-    std::fs::set_permissions(place.path(""), std::fs::Permissions::from_mode(0o755)).unwrap();
-    place
+    std::fs::set_permissions(sandbox.path(""), std::fs::Permissions::from_mode(0o755)).unwrap();
+    sandbox
 }
 
 #[test]
 fn a_command_has_the_ids_of_its_user_and_no_others() {
-    let place = place();
-    let agent = place.start(&format!(
+    let sandbox = sandbox();
+    let agent = sandbox.start(&format!(
         "task {{\n  name = \"who\"\n  command = [\"sh\", \"-c\", \"id; grep -E '^(Uid|Gid|Groups|NoNewPrivs):' /proc/self/status; env; cat \
          $QUORATE_INPUT >/dev/null && echo read; exit 7\"]\n  run_as = \"{USER}\"\n  no_new_privs = true\n  policy {{ retries = 0 \
          }}\n}}\ntask {{\n  name = \"lost\"\n  command = [\"true\"]\n  run_as = \"no-such-user\"\n  policy {{ \
@@ -47,8 +47,8 @@ fn a_command_has_the_ids_of_its_user_and_no_others() {
 
 #[test]
 fn terraform_runs_as_its_user_in_a_directory_of_theirs_also_when_that_was_the_agents_before() {
-    let place = place();
-    place.file(
+    let sandbox = sandbox();
+    sandbox.file(
         "module/main.tf",
         "variable \"services\" {}\nresource \"terraform_data\" \"x\" {\n  triggers_replace = [timestamp()]\n  provisioner \
          \"local-exec\" { command = \"id -u > uid\" }\n}\n",
@@ -56,29 +56,29 @@ fn terraform_runs_as_its_user_in_a_directory_of_theirs_also_when_that_was_the_ag
     let config =
         |more: &str| format!("task {{\n  name = \"net\"\n  module = \"./module\"\n  {more}\n  {SCHEDULE}\n}}\n");
     for (more, uid) in [("", "0"), ("run_as = \"nobody\"", "65534"), ("run_as = \"1:1\"\n  no_new_privs = true", "1")] {
-        let agent = place.start(&config(more));
+        let agent = sandbox.start(&config(more));
         agent.ready();
         let first = agent.event("net");
         assert_eq!(first["success"], true, "{more}: {first}");
-        let ran = agent.run_now(&place, "net");
+        let ran = agent.run_now(&sandbox, "net");
         assert_eq!(ran["success"], true, "{more}: {ran}");
-        let found = std::fs::read_to_string(place.path("sync-tasks/net/uid")).unwrap();
+        let found = std::fs::read_to_string(sandbox.path("sync-tasks/net/uid")).unwrap();
         assert_eq!(found.trim(), uid);
-        let dir = std::fs::metadata(place.path("sync-tasks/net")).unwrap();
+        let dir = std::fs::metadata(sandbox.path("sync-tasks/net")).unwrap();
         assert_eq!(dir.uid().to_string(), uid, "the directory is theirs");
         assert!(agent.stop().success());
-        std::fs::remove_file(place.path("sync-tasks/net/uid")).unwrap();
+        std::fs::remove_file(sandbox.path("sync-tasks/net/uid")).unwrap();
         // When the user of a task changes, the operator removes the files of the previous user.
         if uid == "65534" {
-            std::fs::remove_dir_all(place.path("sync-tasks/net")).unwrap();
+            std::fs::remove_dir_all(sandbox.path("sync-tasks/net")).unwrap();
         }
     }
 }
 
 #[test]
 fn what_the_user_puts_in_place_of_the_input_leads_the_agent_nowhere_and_does_not_hold_it_up() {
-    let place = place();
-    let victim = place.file("victim", "precious");
+    let sandbox = sandbox();
+    let victim = sandbox.file("victim", "precious");
     std::fs::set_permissions(&victim, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
     let names = "input.json input.json.new .input.json.new";
     let task = |name: &str, put: &str| {
@@ -90,14 +90,14 @@ fn what_the_user_puts_in_place_of_the_input_leads_the_agent_nowhere_and_does_not
         )
     };
     let link = format!("ln -s {}", victim.display());
-    let agent = place.start(&[task("link", &link), task("pipe", "mkfifo")].concat());
+    let agent = sandbox.start(&[task("link", &link), task("pipe", "mkfifo")].concat());
     agent.ready();
     for name in ["link", "pipe"] {
         let first = agent.event(name);
         assert_eq!(first["success"], true, "{first}");
-        let dir = place.path("sync-tasks").join(name);
+        let dir = sandbox.path("sync-tasks").join(name);
         assert!(!std::fs::symlink_metadata(dir.join("input.json.new")).unwrap().is_file(), "{name} has put it there");
-        let again = agent.run_now(&place, name);
+        let again = agent.run_now(&sandbox, name);
         assert_eq!(again["success"], true, "{again}");
     }
     assert_eq!(std::fs::read_to_string(&victim).unwrap(), "precious");

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use serde_json::json;
 
-use super::agent::Place;
+use super::agent::Sandbox;
 use super::search::files_with;
 use super::vault::Vault;
 
@@ -43,13 +43,13 @@ fn proves(out: &Path, texts: &[&str]) -> bool {
 
 #[test]
 fn a_value_is_in_the_run_and_nowhere_else_and_the_next_run_takes_the_next_one() {
-    let place = Place::new();
+    let sandbox = Sandbox::new();
     let vault = Vault::new(VAULT_TOKEN, FROM_VAULT);
-    place.file("module/main.tf", MODULE);
-    let file = place.file("secret", format!("{FROM_FILE}\n"));
-    place.file("vault-token", VAULT_TOKEN);
-    let out = place.path("out");
-    place.file(
+    sandbox.file("module/main.tf", MODULE);
+    let file = sandbox.file("secret", format!("{FROM_FILE}\n"));
+    sandbox.file("vault-token", VAULT_TOKEN);
+    let out = sandbox.path("out");
+    sandbox.file(
         "agent.hcl",
         format!(
             r#"id = "a1"
@@ -76,7 +76,7 @@ task {{
             out.display()
         ),
     );
-    let agent = place.begin_with(&["start", "-config-file", "agent.hcl"], &[("RUN_SECRET", FROM_ENV)]);
+    let agent = sandbox.begin_with(&["start", "-config-file", "agent.hcl"], &[("RUN_SECRET", FROM_ENV)]);
     agent.ready();
     assert_eq!(agent.event("net")["success"], true, "{}", agent.log());
     assert!(proves(&out, &[FROM_FILE, FROM_ENV, FROM_VAULT]), "the module was given other values");
@@ -84,7 +84,7 @@ task {{
     let changed = "file-Zz9yX8";
     std::fs::write(&file, changed).unwrap();
     vault.change("vault-Jj6hG5");
-    assert_eq!(agent.run_now(&place, "net")["success"], true, "{}", agent.log());
+    assert_eq!(agent.run_now(&sandbox, "net")["success"], true, "{}", agent.log());
     assert!(proves(&out, &[changed, FROM_ENV, "vault-Jj6hG5"]));
 
     let shown = [
@@ -100,9 +100,9 @@ task {{
             assert!(!text.contains(secret), "{secret} is shown:\n{text}");
         }
         assert!(!environ.contains(secret), "{secret} is in the environment of the agent");
-        let mut found = files_with(&place.path(""), secret);
+        let mut found = files_with(&sandbox.path(""), secret);
         // The operator has put the secrets into these files.
-        found.retain(|path| !["secret", "vault-token"].iter().any(|name| *path == place.path(name)));
+        found.retain(|path| !["secret", "vault-token"].iter().any(|name| *path == sandbox.path(name)));
         assert_eq!(found, Vec::<std::path::PathBuf>::new(), "{secret}");
     }
     assert_eq!(agent.get("/v1/tasks/net")["task"]["variables"]["a"], r#"{{ file "secret" }}"#);
@@ -111,8 +111,8 @@ task {{
 
 #[test]
 fn what_cannot_be_read_fails_the_run_with_its_place_and_a_later_run_finds_it() {
-    let place = Place::new();
-    let agent = place.start(
+    let sandbox = Sandbox::new();
+    let agent = sandbox.start(
         r#"task {
   name      = "cmd"
   command   = ["sh", "-c", "echo said $DB >&2; test \"$DB\" = right-Pw1"]
@@ -122,23 +122,23 @@ fn what_cannot_be_read_fails_the_run_with_its_place_and_a_later_run_finds_it() {
 "#,
     );
     agent.ready();
-    let checked = place.run(&["config", "check", "-config-file", "agent.hcl"]);
+    let checked = sandbox.run(&["config", "check", "-config-file", "agent.hcl"]);
     let checked = String::from_utf8_lossy(&checked.stdout).into_owned();
     assert!(checked.contains("task \"cmd\" cannot run") && checked.contains("file \"missing\""), "{checked}");
     let error = agent.event("cmd")["error"]["message"].to_string();
     for part in ["task \\\"cmd\\\"", "run_env.set.DB", "file \\\"missing\\\"", "No such file or directory"] {
         assert!(error.contains(part), "{part}: {error}");
     }
-    place.file("missing", "wrong-Pw0\n");
-    let error = agent.run_now(&place, "cmd")["error"]["message"].to_string();
+    sandbox.file("missing", "wrong-Pw0\n");
+    let error = agent.run_now(&sandbox, "cmd")["error"]["message"].to_string();
     assert!(error.contains("said (sensitive value)") && !error.contains("wrong-Pw0"), "{error}");
-    place.file("missing", "right-Pw1\n");
-    let ran = agent.run_now(&place, "cmd");
+    sandbox.file("missing", "right-Pw1\n");
+    let ran = agent.run_now(&sandbox, "cmd");
     assert_eq!(ran["success"], true, "{ran}");
     for secret in ["wrong-Pw0", "right-Pw1"] {
-        let found = files_with(&place.path(""), secret);
+        let found = files_with(&sandbox.path(""), secret);
         assert!(
-            found.iter().all(|path| *path == place.path("missing") || *path == place.path("agent.hcl")),
+            found.iter().all(|path| *path == sandbox.path("missing") || *path == sandbox.path("agent.hcl")),
             "{found:?}"
         );
         assert!(!agent.log().contains(secret));
@@ -148,9 +148,9 @@ fn what_cannot_be_read_fails_the_run_with_its_place_and_a_later_run_finds_it() {
 
 #[test]
 fn a_sensitive_variable_is_shown_to_nobody() {
-    let place = Place::new();
-    place.file("module/main.tf", MODULE);
-    let out = place.path("out");
+    let sandbox = Sandbox::new();
+    sandbox.file("module/main.tf", MODULE);
+    let out = sandbox.path("out");
     let config = format!(
         r#"task {{
   name      = "net"
@@ -162,7 +162,7 @@ fn a_sensitive_variable_is_shown_to_nobody() {
 "#,
         out.display()
     );
-    let agent = place.start(&config);
+    let agent = sandbox.start(&config);
     agent.ready();
     assert_eq!(agent.event("net")["success"], true, "{}", agent.log());
     assert!(proves(&out, &["top-Hq2w", "top-Er4t", "open"]));
@@ -176,12 +176,12 @@ fn a_sensitive_variable_is_shown_to_nobody() {
         .to_string(),
     );
     assert_eq!(status, 400, "what was hidden is no value: {answer}");
-    let found = files_with(&place.path(""), "top-Hq2w");
-    assert_eq!(found, [place.path("agent.hcl")], "only where the operator wrote it");
-    let declared = std::fs::read_to_string(place.path("sync-tasks/net/variables.module.tf")).unwrap();
+    let found = files_with(&sandbox.path(""), "top-Hq2w");
+    assert_eq!(found, [sandbox.path("agent.hcl")], "only where the operator wrote it");
+    let declared = std::fs::read_to_string(sandbox.path("sync-tasks/net/variables.module.tf")).unwrap();
     assert_eq!(declared.matches("sensitive = true").count(), 2, "{declared}");
-    place.file("bad.hcl", config.replace("\"a\", \"b\"]", "\"a\", \"bb\"]"));
-    let said = place.run(&["config", "check", "-config-file", "bad.hcl"]);
+    sandbox.file("bad.hcl", config.replace("\"a\", \"b\"]", "\"a\", \"bb\"]"));
+    let said = sandbox.run(&["config", "check", "-config-file", "bad.hcl"]);
     let said = String::from_utf8_lossy(&said.stdout).into_owned() + &String::from_utf8_lossy(&said.stderr);
     assert!(said.contains("the task has no variable \"bb\"") && !said.contains("top-Hq2w"), "{said}");
     assert!(agent.stop().success());

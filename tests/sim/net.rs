@@ -62,11 +62,11 @@ pub(crate) struct Counts {
 }
 
 /// Time, class (datagrams before wake-ups), age.
-type Place = (Duration, u8, u64);
+type QueueKey = (Duration, u8, u64);
 
 pub(crate) struct Net {
     now: Duration,
-    queue: BTreeMap<Place, Queued>,
+    queue: BTreeMap<QueueKey, Queued>,
     count: u64,
     rng: StdRng,
     link: Link,

@@ -154,8 +154,9 @@ fn a_deposed_run_keeps_its_state_aside_and_a_person_pushes_it() {
     assert!(shown.text.contains(&format!("quorate state push edge {file}")), "{}", shown.text);
 
     let before = cluster.current();
-    let push =
-        |force: bool| people(&cluster, "PUT", &format!("/v1/cluster/state/edge?force={force}"), &errored.content);
+    let push = |force: bool| {
+        operator_request(&cluster, "PUT", &format!("/v1/cluster/state/edge?force={force}"), &errored.content)
+    };
     let (status, body) = push(true);
     assert_eq!(status, 409, "a run is in flight");
     assert!(String::from_utf8_lossy(&body).contains("in flight"));
@@ -275,24 +276,25 @@ fn people_list_pull_push_and_restore() {
     let cluster = Cluster::new(LeadershipMode::Quorum);
     let state = |serial: u64| format!(r#"{{"version":4,"serial":{serial},"lineage":"l"}}"#).into_bytes();
     for serial in 1..=3 {
-        assert_eq!(people(&cluster, "PUT", "/v1/cluster/state/edge", &state(serial)).0, 200);
+        assert_eq!(operator_request(&cluster, "PUT", "/v1/cluster/state/edge", &state(serial)).0, 200);
     }
-    let (status, body) = people(&cluster, "PUT", "/v1/cluster/state/edge", &state(2));
+    let (status, body) = operator_request(&cluster, "PUT", "/v1/cluster/state/edge", &state(2));
     assert_eq!(status, 409);
     assert!(String::from_utf8_lossy(&body).contains("an older serial"), "{}", String::from_utf8_lossy(&body));
-    assert_eq!(people(&cluster, "GET", "/v1/cluster/state/edge?version=2", b""), (200, state(2)));
-    assert_eq!(people(&cluster, "POST", "/v1/cluster/state/edge/restore?version=1", b"").0, 200);
-    assert_eq!(people(&cluster, "GET", "/v1/cluster/state/edge", b""), (200, state(1)));
-    let list: serde_json::Value = serde_json::from_slice(&people(&cluster, "GET", "/v1/cluster/state", b"").1).unwrap();
+    assert_eq!(operator_request(&cluster, "GET", "/v1/cluster/state/edge?version=2", b""), (200, state(2)));
+    assert_eq!(operator_request(&cluster, "POST", "/v1/cluster/state/edge/restore?version=1", b"").0, 200);
+    assert_eq!(operator_request(&cluster, "GET", "/v1/cluster/state/edge", b""), (200, state(1)));
+    let list: serde_json::Value =
+        serde_json::from_slice(&operator_request(&cluster, "GET", "/v1/cluster/state", b"").1).unwrap();
     let one = &list["states"][0];
     assert_eq!((one["task"].as_str(), one["current"].as_u64()), (Some("edge"), Some(4)));
     assert_eq!(one["versions"].as_array().unwrap().len(), 4);
-    assert_eq!(people(&cluster, "GET", "/v1/cluster/state/none", b"").0, 404);
+    assert_eq!(operator_request(&cluster, "GET", "/v1/cluster/state/none", b"").0, 404);
     cluster.lose_leader();
-    assert_eq!(people(&cluster, "GET", "/v1/cluster/state", b"").0, 503);
+    assert_eq!(operator_request(&cluster, "GET", "/v1/cluster/state", b"").0, 503);
 }
 
-fn people(cluster: &Cluster, method: &str, target: &str, body: &[u8]) -> (u16, Vec<u8>) {
+fn operator_request(cluster: &Cluster, method: &str, target: &str, body: &[u8]) -> (u16, Vec<u8>) {
     let request = ApiRequest {
         method: method.to_owned(),
         target: target.to_owned(),

@@ -107,7 +107,7 @@ fn take_over(site: &mut Site, leader: usize, with_guardian: bool) -> Duration {
     site.start(leader);
     wait_names(site, next, &["a1", "a2"]);
     eventually("the agent that came back takes part", || {
-        site[leader].door().get("/readyz").is_some_and(|answer| answer.status == 200)
+        site[leader].api_client().get("/readyz").is_some_and(|answer| answer.status == 200)
     });
     gap
 }

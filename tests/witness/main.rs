@@ -31,7 +31,7 @@ fn found(site: &mut Site, consul: &Consul) {
         consul.address()
     );
     site.found();
-    site.wait_all_told(0);
+    site.wait_all_informed(0);
     wait_names(site, 0, &["a1", "a2"]);
 }
 

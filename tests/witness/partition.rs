@@ -18,8 +18,8 @@ fn site() -> (Site, Consul) {
 /// Neither hears the other.
 fn cut(site: &Site, one: usize, other: usize) {
     let net = site.net.as_ref().unwrap();
-    net.deafen(one, other);
-    net.deafen(other, one);
+    net.drop_incoming(one, other);
+    net.drop_incoming(other, one);
 }
 
 fn heal(site: &Site, wrote: usize, enabled: bool) {

@@ -84,7 +84,7 @@ impl Group {
     }
 
     /// Number of bytes after the text.
-    pub(super) fn foot(&self) -> usize {
+    pub(super) fn trailer_len(&self) -> usize {
         if self.key.is_some() { TAG } else { CHECK }
     }
 
@@ -149,18 +149,18 @@ impl Secret {
 
     /// Verifies and decrypts `rest`; gives kind and body.
     pub(super) fn open(&self, header: &[u8; HEADER], rest: &[u8]) -> Result<Vec<u8>, Refused> {
-        let foot = match self {
+        let trailer_len = match self {
             Self::Sealed { .. } => TAG,
             Self::Plain { .. } => CHECK,
         };
-        let length = rest.len().checked_sub(foot).filter(|&length| length > 0).ok_or(Refused::TooShort)?;
-        let (text, foot) = rest.split_at(length);
+        let length = rest.len().checked_sub(trailer_len).filter(|&length| length > 0).ok_or(Refused::TooShort)?;
+        let (text, trailer_len) = rest.split_at(length);
         match self {
             Self::Sealed { cipher, name_hash, .. } => {
                 let (nonce, aad) = nonce_and_aad(header, name_hash);
                 let mut plain = text.to_vec();
                 cipher
-                    .decrypt_in_place_detached(&nonce, &aad, &mut plain, Tag::from_slice(foot))
+                    .decrypt_in_place_detached(&nonce, &aad, &mut plain, Tag::from_slice(trailer_len))
                     .map_err(|_| Refused::BadSeal)?;
                 Ok(plain)
             }
@@ -168,7 +168,7 @@ impl Secret {
                 let mut hasher = blake3::Hasher::new_keyed(check);
                 hasher.update(header).update(text);
                 let value = hasher.finalize();
-                if value.as_bytes()[..CHECK] == *foot { Ok(text.to_vec()) } else { Err(Refused::BadSeal) }
+                if value.as_bytes()[..CHECK] == *trailer_len { Ok(text.to_vec()) } else { Err(Refused::BadSeal) }
             }
         }
     }

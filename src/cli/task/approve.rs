@@ -5,7 +5,7 @@ use clap::Args;
 use super::super::address::Address;
 use super::super::client::Client;
 use super::super::color::clean;
-use super::super::output::{Failure, pretty, say};
+use super::super::output::{Failure, pretty, print_stdout};
 use super::confirm::{Approval, indented};
 use super::names::{encode, one_name};
 use crate::http::reply::{PlanNow, PlanText};
@@ -43,9 +43,9 @@ pub(super) fn plan(args: &PlanArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
     let value = client.get(&format!("/v1/tasks/{}/plan", encode(name)))?;
     if args.json {
-        return say(&pretty(&value));
+        return print_stdout(&pretty(&value));
     }
-    say(&text(&client.typed(&value)?))
+    print_stdout(&text(&client.typed(&value)?))
 }
 
 pub(super) fn approve(args: &DecideArgs) -> Result<(), Failure> {
@@ -68,16 +68,16 @@ fn decide(args: &DecideArgs, what: &str, doing: &str) -> Result<(), Failure> {
     if let Some(wanted) = args.plan.as_ref().filter(|wanted| *wanted != id) {
         return Err(failed(format!("the waiting plan is {}, not {}", clean(id), clean(wanted))));
     }
-    say(&text(&plan))?;
+    print_stdout(&text(&plan))?;
     if !args.approval.given(&format!("\n==> Do you want to {what} this plan of '{shown}'?"), doing, name)? {
         return Ok(());
     }
     client.post(&format!("{path}/{what}?plan={}", encode(id))).map_err(|error| failed(error.to_string()))?;
     match what {
-        "approve" => {
-            say(&format!("==> The plan of '{shown}' is approved and is applied now: quorate task logs {shown}\n"))
-        }
-        _ => say(&format!("==> The plan of '{shown}' is rejected: nothing is changed\n")),
+        "approve" => print_stdout(&format!(
+            "==> The plan of '{shown}' is approved and is applied now: quorate task logs {shown}\n"
+        )),
+        _ => print_stdout(&format!("==> The plan of '{shown}' is rejected: nothing is changed\n")),
     }
 }
 

@@ -9,7 +9,7 @@ use super::super::address::Address;
 use super::super::client::Client;
 use super::super::client_error::ClientError;
 use super::super::color::clean;
-use super::super::output::{Failure, say};
+use super::super::output::{Failure, print_stdout};
 use super::names::{encode, one_name};
 use crate::http::reply::{TaskNow, TasksNow};
 use crate::runtime::clock;
@@ -54,12 +54,12 @@ pub(super) fn cancel(args: &CancelArgs) -> Result<(), Failure> {
     let cancelled: Cancelled = answer
         .and_then(|value| client.typed(&value))
         .map_err(|error| Failure::new(format!("unable to cancel '{shown}'\n{error}")))?;
-    say(&format!("==> Cancelling '{shown}': {}\n", clean(&cancelled.message)))?;
+    print_stdout(&format!("==> Cancelling '{shown}': {}\n", clean(&cancelled.message)))?;
     let limit = grace(&cancelled.ends_within).saturating_add(WAIT_AFTER_GRACE);
     let begun = clock::now().mono;
     while clock::now().mono.saturating_sub(begun) < limit {
         if let Some(outcome) = outcome(&client, name, &cancelled.run.id)? {
-            return say(&format!("==> '{shown}' cancel complete! {outcome}\n"));
+            return print_stdout(&format!("==> '{shown}' cancel complete! {outcome}\n"));
         }
         std::thread::sleep(POLL_INTERVAL);
     }

@@ -8,7 +8,7 @@ use super::super::address::Address;
 use super::super::client::Client;
 use super::super::client_error::ClientError;
 use super::super::color::clean;
-use super::super::output::{Failure, say};
+use super::super::output::{Failure, print_stdout};
 use super::confirm::{Approval, indented};
 use super::names::{encode, one_name};
 
@@ -77,15 +77,15 @@ struct Inspection {
 /// Shows the plan, asks, and runs it; without changes, neither asks nor runs.
 pub(super) fn enable(args: &ApproveArgs) -> Result<(), Failure> {
     let name = one_name(&args.names, "enable")?;
-    let client = Client::patient(&args.address)?;
+    let client = Client::without_timeout(&args.address)?;
     let path = format!("/v1/tasks/{}", encode(name));
     let shown = clean(name);
     let failed = |what: &str, error: &ClientError| Failure::new(format!("unable to {what} '{shown}'\n{error}"));
     let patch = |run: &str| client.patch(&format!("{path}{run}"), &json!({"enabled": true}));
-    say(&format!("==> Inspecting what enabling '{shown}' would change...\n\n"))?;
+    print_stdout(&format!("==> Inspecting what enabling '{shown}' would change...\n\n"))?;
     let inspected = patch("?run=inspect").and_then(|value| client.typed::<Inspected>(&value));
     let Inspection { changes_present, plan } = inspected.map_err(|error| failed("generate plan for", &error))?.inspect;
-    say(&format!("{}\n", indented(&plan)))?;
+    print_stdout(&format!("{}\n", indented(&plan)))?;
     if changes_present {
         let question = format!(
             "==> Enabling the task will perform the actions described above.\n    Do you want to perform these actions \
@@ -95,12 +95,12 @@ pub(super) fn enable(args: &ApproveArgs) -> Result<(), Failure> {
         if !args.approval.given(&question, "enabling", name)? {
             return Ok(());
         }
-        say(&format!("==> Enabling and running '{shown}'...\n\n"))?;
+        print_stdout(&format!("==> Enabling and running '{shown}'...\n\n"))?;
         patch("?run=now").map_err(|error| failed("enable and run", &error))?;
     } else {
         patch("").map_err(|error| failed("enable", &error))?;
     }
-    say(&format!("==> '{shown}' enable complete!\n"))
+    print_stdout(&format!("==> '{shown}' enable complete!\n"))
 }
 
 pub(super) fn disable(args: &DisableArgs) -> Result<(), Failure> {
@@ -110,7 +110,7 @@ pub(super) fn disable(args: &DisableArgs) -> Result<(), Failure> {
     let answer = client
         .patch(&format!("/v1/tasks/{}{}", encode(name), query(args.cancel)), &json!({"enabled": false}))
         .map_err(|error| Failure::new(format!("unable to disable '{shown}'\n{error}")))?;
-    say(&format!("==> '{shown}' disable complete!\n{}", runs(&answer, name)))
+    print_stdout(&format!("==> '{shown}' disable complete!\n{}", runs(&answer, name)))
 }
 
 fn query(cancel: bool) -> &'static str {
@@ -150,7 +150,7 @@ pub(super) fn delete(args: &DeleteArgs) -> Result<(), Failure> {
     } else {
         ""
     };
-    say(&format!(
+    print_stdout(&format!(
         "==> Task '{shown}' has been marked for deletion and will be deleted when not running.\n{runs}{in_files}"
     ))
 }
@@ -162,5 +162,5 @@ pub(super) fn run(args: &NameArgs) -> Result<(), Failure> {
     client
         .post(&format!("/v1/tasks/{}/run", encode(name)))
         .map_err(|error| Failure::new(format!("unable to run '{shown}'\n{error}")))?;
-    say(&format!("==> Task '{shown}' runs as soon as it is free ('task show' shows the result).\n"))
+    print_stdout(&format!("==> Task '{shown}' runs as soon as it is free ('task show' shows the result).\n"))
 }

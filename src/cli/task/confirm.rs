@@ -3,7 +3,7 @@
 use std::io::BufRead as _;
 
 use super::super::color::{clean, clean_lines};
-use super::super::output::{Failure, say};
+use super::super::output::{Failure, print_stdout};
 
 /// The flag that answers beforehand.
 #[derive(Debug, Clone, clap::Args)]
@@ -32,14 +32,14 @@ impl Approval {
         if self.auto_approve {
             return Ok(true);
         }
-        say(&format!("{question}\n    Only 'yes' approves, anything else cancels.\n\n    Enter a value: "))?;
+        print_stdout(&format!("{question}\n    Only 'yes' approves, anything else cancels.\n\n    Enter a value: "))?;
         let answer = answer(&mut std::io::stdin().lock());
-        say("\n")?;
+        print_stdout("\n")?;
         let answer = answer.map_err(|why| Failure::new(format!("nobody approved {action}\n{why}")))?;
         if answer == "yes" {
             return Ok(true);
         }
-        say(&format!("==> Cancelled {cancelled}\n"))?;
+        print_stdout(&format!("==> Cancelled {cancelled}\n"))?;
         Ok(false)
     }
 }

@@ -12,7 +12,7 @@ use super::super::client_error::ClientError;
 use super::super::color::clean;
 use super::super::env::Environment;
 use super::super::exit::Exit;
-use super::super::output::{Failure, complain, pretty, say};
+use super::super::output::{Failure, pretty, print_stderr, print_stdout};
 use super::confirm::{Approval, indented};
 use crate::config::task_file;
 
@@ -57,25 +57,25 @@ pub(super) fn create(args: &CreateArgs) -> Result<(), Failure> {
     };
     if !args.stray.is_empty() {
         let stray = clean(&args.stray.join(", "));
-        complain(&format!("==> Warning: this command takes no arguments, these are ignored: {stray}"));
+        print_stderr(&format!("==> Warning: this command takes no arguments, these are ignored: {stray}"));
     }
     let (task, odd) = task_file(file, &Environment::read().cwd)
         .map_err(|why| Failure::with(Exit::Config, format!("unable to read task file\n{why}")))?;
     for finding in odd {
         let help = finding.help.as_ref().map(|help| format!(" ({help})")).unwrap_or_default();
-        complain(&format!("==> {finding}{help}"));
+        print_stderr(&format!("==> {finding}{help}"));
     }
     let name = task.get("name").and_then(Value::as_str).unwrap_or_default().to_owned();
     let shown = clean(&name);
     let request = json!({"task": &task});
-    let client = Client::patient(&args.address)?;
+    let client = Client::without_timeout(&args.address)?;
     let failed =
         |what: &str, error: &ClientError| Failure::new(format!("unable to {what} '{shown}'\n{}", error.with_reason()));
-    say(&format!("==> Inspecting what creating task '{shown}' would change...\n\n"))?;
+    print_stdout(&format!("==> Inspecting what creating task '{shown}' would change...\n\n"))?;
     let answer = client.post_json("/v1/tasks?run=inspect", &request);
     let inspected: Inspected =
         answer.and_then(|value| client.typed(&value)).map_err(|error| failed("generate plan for", &error))?;
-    say(&format!(
+    print_stdout(&format!(
         "    Request ID: '{}'\n    Request Payload:\n{}\n    Plan:\n{}\n",
         clean(&inspected.request_id),
         indented(&pretty(&request)),
@@ -90,7 +90,7 @@ pub(super) fn create(args: &CreateArgs) -> Result<(), Failure> {
         return Ok(());
     }
     let runs = task.get("enabled").and_then(Value::as_bool).unwrap_or(true);
-    say(&if runs {
+    print_stdout(&if runs {
         format!(
             "==> Creating and running task '{shown}'...\n    This takes as long as its run. Ending this command does not \
              end the run.\n\n"
@@ -100,5 +100,5 @@ pub(super) fn create(args: &CreateArgs) -> Result<(), Failure> {
     })?;
     let answer = client.post_json("/v1/tasks?run=now", &request);
     let created: Created = answer.and_then(|value| client.typed(&value)).map_err(|error| failed("create", &error))?;
-    say(&format!("==> Task '{shown}' created\n    Request ID: '{}'\n", clean(&created.request_id)))
+    print_stdout(&format!("==> Task '{shown}' created\n    Request ID: '{}'\n", clean(&created.request_id)))
 }

@@ -9,7 +9,7 @@ use super::super::address::Address;
 use super::super::client::Client;
 use super::super::client_error::ClientError;
 use super::super::color::{clean, clean_shown};
-use super::super::output::{Failure, on_terminal, pretty, say};
+use super::super::output::{Failure, on_terminal, pretty, print_stdout};
 use super::{encode, one_name};
 use crate::http::reply::{RunShown, RunText, Runs};
 
@@ -45,7 +45,7 @@ pub(super) fn logs(args: &LogsArgs) -> Result<(), Failure> {
         None => choose(&runs(&client, name)?, args.run.as_deref(), name)?,
     };
     if args.json {
-        return say(&pretty(&client.get(&format!("/v1/runs/{}", encode(&run.id)))?));
+        return print_stdout(&pretty(&client.get(&format!("/v1/runs/{}", encode(&run.id)))?));
     }
     let follow = if args.follow { "?follow=true" } else { "" };
     let path = format!("/v1/runs/{}/log{follow}", encode(&run.id));

@@ -51,7 +51,7 @@ pub(super) fn settings(raw: &RawRoot, settings: Settings, problems: &mut Problem
         let warning = if let Some(at) = &at { warning.at(at, "votes, and runs nothing") } else { warning };
         problems.add(warning.help("leave them in if this file is shared by all agents; the others run them"));
     }
-    let mut not_used = |there: bool, name: &'static str| unused.extend(there.then_some(name));
+    let mut not_used = |is_set: bool, name: &'static str| unused.extend(is_set.then_some(name));
     not_used(settings.sources.consul.is_some(), "`consul`");
     not_used(settings.sources.vault.is_some(), "`vault`");
     not_used(!settings.reporting.notify.is_empty(), "`notify`");

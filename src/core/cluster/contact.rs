@@ -11,7 +11,7 @@ const CONTACT_TIMEOUT: Duration = Duration::from_secs(10);
 /// See the module.
 #[derive(Debug)]
 pub(super) struct Contact {
-    patient_until: Duration,
+    report_after: Duration,
     is_made: bool,
     has_refused: bool,
     told: Option<&'static str>,
@@ -19,7 +19,7 @@ pub(super) struct Contact {
 
 impl Contact {
     pub(super) fn new(now: Duration) -> Self {
-        Self { patient_until: now + CONTACT_TIMEOUT, is_made: false, has_refused: false, told: None }
+        Self { report_after: now + CONTACT_TIMEOUT, is_made: false, has_refused: false, told: None }
     }
 
     /// Another agent was understood, or none is needed.
@@ -34,7 +34,7 @@ impl Contact {
 
     /// What to check now, if nobody has answered.
     pub(super) fn advice(&self, now: Duration) -> Option<&'static str> {
-        if self.is_made || now < self.patient_until {
+        if self.is_made || now < self.report_after {
             return None;
         }
         Some(if self.has_refused {

@@ -154,5 +154,5 @@ pub struct TiebreakerView {
     /// The other agent leads, and the register does not name it yet: without this agent it would stop.
     pub leader_needs_me: bool,
     /// The reason why the register does not answer.
-    pub trouble: Option<String>,
+    pub last_error: Option<String>,
 }

@@ -26,7 +26,7 @@ pub enum Configured {
     /// change it.
     Instead(Fingerprint),
     /// There is no room for it in the ring.
-    NoRoom(Fingerprint),
+    RingFull(Fingerprint),
     /// It is the first key of the configuration, but the cluster seals with another one.
     NotPrimary(Fingerprint),
 }
@@ -52,7 +52,7 @@ impl OwnKeys {
             } else if first_seen.is_removed(print, &agreed) {
                 told.push(Configured::Removed(print));
             } else if keys.len() >= RING_MAX {
-                told.push(Configured::NoRoom(print));
+                told.push(Configured::RingFull(print));
             } else {
                 told.push(Configured::Added(print));
                 keys.push(key.clone());

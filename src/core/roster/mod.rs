@@ -136,7 +136,7 @@ impl Roster {
 
     /// All tasks, with the enabled flags that apply: those of the files in their order, then those of the API by age.
     pub fn tasks(&self) -> Vec<TaskSpec> {
-        self.there().into_iter().map(with_enabled_flag).collect()
+        self.defined_tasks().into_iter().map(with_enabled_flag).collect()
     }
 
     /// One of [`Self::tasks`].
@@ -166,10 +166,10 @@ impl Roster {
     }
 
     /// Every task as it is defined, with its record.
-    fn there(&self) -> Vec<(&TaskSpec, Option<&Record>)> {
+    fn defined_tasks(&self) -> Vec<(&TaskSpec, Option<&Record>)> {
         let files = self.files.iter().map(|spec| (spec, self.records.get(&spec.name)));
-        let mut there: Vec<_> = files.filter(|(_, record)| !record.is_some_and(Record::hides)).collect();
-        let names: BTreeSet<&str> = there.iter().map(|(spec, _)| spec.name.as_str()).collect();
+        let mut defined_tasks: Vec<_> = files.filter(|(_, record)| !record.is_some_and(Record::hides)).collect();
+        let names: BTreeSet<&str> = defined_tasks.iter().map(|(spec, _)| spec.name.as_str()).collect();
         let mut made = Vec::new();
         for (name, record) in &self.records {
             if let Origin::Api { order, spec, .. } = &record.origin
@@ -179,8 +179,8 @@ impl Roster {
             }
         }
         made.sort_by(|a, b| (a.0, &a.1.0.name).cmp(&(b.0, &b.1.0.name)));
-        there.extend(made.into_iter().map(|(_, task)| task));
-        there
+        defined_tasks.extend(made.into_iter().map(|(_, task)| task));
+        defined_tasks
     }
 
     /// This agent leads now. Returns the records that must be written so that they agree with its files. Records of

@@ -144,8 +144,8 @@ fn files_that_differ_are_named_and_the_leaders_count() {
 #[test]
 fn another_working_directory_by_name_is_the_same_definition() {
     let here = task("a", "1");
-    let there = TaskSpec { working_dir: "/elsewhere/a".into(), ..here.clone() };
-    assert_eq!(hash(&here), hash(&there));
+    let defined_tasks = TaskSpec { working_dir: "/elsewhere/a".into(), ..here.clone() };
+    assert_eq!(hash(&here), hash(&defined_tasks));
     assert_ne!(hash(&here), hash(&TaskSpec { working_dir: "/elsewhere/x".into(), ..here }));
 }
 

@@ -37,7 +37,7 @@ pub struct Grant {
     /// The token of the run.
     pub token: Token,
     /// How long its requests are repeated while there is no leader. W of protocol-safety 7 is enough.
-    pub patience: Duration,
+    pub retry_window: Duration,
 }
 
 /// Why a request has no grant.
@@ -102,7 +102,7 @@ mod tests {
         let grant = Grant {
             task: "fw".to_owned(),
             token: Token { epoch: Epoch(6), run: [7; 16] },
-            patience: Duration::from_secs(1),
+            retry_window: Duration::from_secs(1),
         };
         let mine = credentials.open(grant.clone(), [9; 16]);
         assert_eq!(mine.password.len(), 32);

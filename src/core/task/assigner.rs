@@ -24,7 +24,7 @@ const REFUSAL_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration:
 
 /// Why a task has no executor now, for people.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NoPlace {
+pub enum NoExecutor {
     /// No member that matches is present.
     #[error("waits for a member that may run it ({0}): none is here")]
     NoMember(String),
@@ -42,7 +42,7 @@ pub enum NoPlace {
     Arriving(MemberId),
 }
 
-impl NoPlace {
+impl NoExecutor {
     /// Whether no member would take the task even with free capacity.
     pub fn is_for_good(&self) -> bool {
         matches!(self, Self::NoMember(_) | Self::Drained(_) | Self::Refused(_))
@@ -221,10 +221,10 @@ impl Assigner {
     }
 
     /// The member on which a task would run now. Changes only since when the task waits for its full home.
-    pub fn find(&mut self, task: &str, run_on: &RunOn, now: Duration) -> Result<MemberId, NoPlace> {
+    pub fn find(&mut self, task: &str, run_on: &RunOn, now: Duration) -> Result<MemberId, NoExecutor> {
         let found = self.choose(task, run_on, now);
         match (&found, self.homes.get(task)) {
-            (Err(NoPlace::Full(_)), Some(_)) => {
+            (Err(NoExecutor::Full(_)), Some(_)) => {
                 self.waiting.entry(task.to_owned()).or_insert(now);
             }
             (_, _) => {
@@ -234,42 +234,42 @@ impl Assigner {
         found
     }
 
-    fn choose(&self, task: &str, run_on: &RunOn, now: Duration) -> Result<MemberId, NoPlace> {
+    fn choose(&self, task: &str, run_on: &RunOn, now: Duration) -> Result<MemberId, NoExecutor> {
         let matching = self.members.iter().filter(|(id, it)| run_on.allows(id, &it.executor.labels));
         let matching: Vec<(&MemberId, &Candidate)> = matching.collect();
         let open: Vec<(&MemberId, &Candidate)> = matching.iter().copied().filter(|(_, it)| !it.drained).collect();
         let willing = open.iter().copied().filter(|(id, _)| self.refusal(task, id, now).is_none());
         let willing: Vec<(&MemberId, &Candidate)> = willing.collect();
-        let has_room = |id: &MemberId, it: &Candidate| self.running(id) < it.executor.capacity;
+        let has_capacity = |id: &MemberId, it: &Candidate| self.running(id) < it.executor.capacity;
         let home = self.homes.get(task).and_then(|home| willing.iter().find(|(id, _)| *id == home));
-        let at_home = home.is_some_and(|(id, it)| !run_on.spread && has_room(id, it));
+        let at_home = home.is_some_and(|(id, it)| !run_on.spread && has_capacity(id, it));
         // A task whose home is present need not wait for other members.
         if let (Some(member), false) = (self.arriving.0.first().filter(|_| now < self.arriving.1), at_home) {
-            return Err(NoPlace::Arriving(member.clone()));
+            return Err(NoExecutor::Arriving(member.clone()));
         }
         if open.is_empty() {
             let pending = run_on.to_string();
-            return Err(if matching.is_empty() { NoPlace::NoMember(pending) } else { NoPlace::Drained(pending) });
+            return Err(if matching.is_empty() { NoExecutor::NoMember(pending) } else { NoExecutor::Drained(pending) });
         }
         if let (true, Some((id, _))) = (willing.is_empty(), open.first()) {
-            return Err(NoPlace::Refused(self.refusal(task, id, now).unwrap_or_default().to_owned()));
+            return Err(NoExecutor::Refused(self.refusal(task, id, now).unwrap_or_default().to_owned()));
         }
         if let Some((id, candidate)) = home.filter(|_| !run_on.spread) {
-            if has_room(id, candidate) {
+            if has_capacity(id, candidate) {
                 return Ok((*id).clone());
             }
             let since = self.waiting.get(task).copied().unwrap_or(now);
             if now.saturating_sub(since) < AFFINITY_WAIT {
-                return Err(NoPlace::Full(format!("{id} ran it last and has no free capacity")));
+                return Err(NoExecutor::Full(format!("{id} ran it last and has no free capacity")));
             }
         }
-        let free = willing.iter().filter(|(id, it)| has_room(id, it));
+        let free = willing.iter().filter(|(id, it)| has_capacity(id, it));
         let best = free.max_by_key(|(id, _)| {
             let fewest = if run_on.spread { usize::MAX - self.running(id) } else { 0 };
             (fewest, score(task, id), std::cmp::Reverse(*id))
         });
         best.map(|(id, _)| (*id).clone())
-            .ok_or_else(|| NoPlace::Full("no member that may run it has free capacity".to_owned()))
+            .ok_or_else(|| NoExecutor::Full("no member that may run it has free capacity".to_owned()))
     }
 
     /// The next time at which a waiting task may get a member without any event: the task may leave its full member, a
@@ -301,10 +301,10 @@ impl Assigner {
     }
 
     /// Forgets the tasks that no longer exist.
-    pub fn forget(&mut self, is_there: impl Fn(&str) -> bool) {
-        self.homes.retain(|task, _| is_there(task));
-        self.waiting.retain(|task, _| is_there(task));
-        self.refusals.retain(|(task, _), _| is_there(task));
+    pub fn forget(&mut self, exists: impl Fn(&str) -> bool) {
+        self.homes.retain(|task, _| exists(task));
+        self.waiting.retain(|task, _| exists(task));
+        self.refusals.retain(|(task, _), _| exists(task));
     }
 }
 
@@ -372,7 +372,7 @@ mod tests {
         assert_eq!(three.find("t", &RunOn::default(), NOW), Ok(home.clone()), "warm beats the hash");
         three.assign("u", run(2), home.clone());
         assert!(
-            matches!(three.find("t", &RunOn::default(), NOW), Err(NoPlace::Full(why)) if why.contains("ran it last"))
+            matches!(three.find("t", &RunOn::default(), NOW), Err(NoExecutor::Full(why)) if why.contains("ran it last"))
         );
         assert_eq!(three.poll_timeout(NOW), Some(NOW + AFFINITY_WAIT));
         assert_ne!(three.find("t", &RunOn::default(), NOW + AFFINITY_WAIT), Ok(home.clone()), "full for too long");
@@ -389,8 +389,8 @@ mod tests {
         let homes = BTreeMap::from([("here".to_owned(), id("a1")), ("there".to_owned(), id("a3"))]);
         three.begin(homes, BTreeSet::new(), ["a1", "a2", "a3"].map(id).into(), NOW);
         assert_eq!(three.find("here", &RunOn::default(), NOW), Ok(id("a1")), "its place is here");
-        assert!(matches!(three.find("there", &RunOn::default(), NOW), Err(NoPlace::Arriving(_))));
-        assert!(matches!(three.find("new", &RunOn::default(), NOW), Err(NoPlace::Arriving(_))));
+        assert!(matches!(three.find("there", &RunOn::default(), NOW), Err(NoExecutor::Arriving(_))));
+        assert!(matches!(three.find("new", &RunOn::default(), NOW), Err(NoExecutor::Arriving(_))));
         assert_eq!(three.poll_timeout(NOW), Some(NOW + EXECUTORS_WAIT));
         assert!(three.handle_members(BTreeMap::from([(id("a3"), executor(8, &[]))])));
         assert_eq!(three.find("there", &RunOn::default(), NOW), Ok(id("a3")));
@@ -407,7 +407,7 @@ mod tests {
         let fra = RunOn { labels: BTreeMap::from([("site".to_owned(), "fra".to_owned())]), ..RunOn::default() };
         assert_eq!(three.find("t", &fra, NOW), Ok(id("a3")));
         three.drain(&id("a3"), true);
-        assert_eq!(three.find("t", &fra, NOW), Err(NoPlace::Drained("labels site=fra".to_owned())));
+        assert_eq!(three.find("t", &fra, NOW), Err(NoExecutor::Drained("labels site=fra".to_owned())));
         three.handle_members(BTreeMap::new());
         let why = three.find("t", &fra, NOW).unwrap_err();
         assert_eq!(why.to_string(), "waits for a member that may run it (labels site=fra): none is here");
@@ -415,7 +415,7 @@ mod tests {
         three.handle_members(others);
         assert_eq!(
             three.find("t", &fra, NOW),
-            Err(NoPlace::Drained("labels site=fra".to_owned())),
+            Err(NoExecutor::Drained("labels site=fra".to_owned())),
             "it is drained still"
         );
     }
@@ -443,7 +443,7 @@ mod tests {
         assert_ne!(second, first);
         assert_eq!(two.find("u", &RunOn::default(), NOW), shared(4, &["a2"]).find("u", &RunOn::default(), NOW));
         let only = RunOn { ids: [first.to_string()].into(), ..RunOn::default() };
-        assert_eq!(two.find("t", &only, NOW), Err(NoPlace::Refused(why.to_owned())));
+        assert_eq!(two.find("t", &only, NOW), Err(NoExecutor::Refused(why.to_owned())));
         assert_eq!(two.poll_timeout(NOW), Some(NOW + REFUSAL_BACKOFF.0));
         assert_eq!(two.find("t", &only, NOW + REFUSAL_BACKOFF.0), Ok(first.clone()));
         two.refused("t", &first, why.to_owned(), NOW + REFUSAL_BACKOFF.0);
@@ -460,7 +460,7 @@ mod tests {
             let place = two.find(task, &RunOn::default(), NOW).unwrap();
             two.assign(task, run(n as u128), place);
         }
-        assert!(matches!(two.find("v", &RunOn::default(), NOW), Err(NoPlace::Full(_))));
+        assert!(matches!(two.find("v", &RunOn::default(), NOW), Err(NoExecutor::Full(_))));
         two.finished(run(0));
         assert!(two.find("v", &RunOn::default(), NOW).is_ok());
     }

@@ -110,7 +110,7 @@ impl Cron {
 
     /// The first time of the schedule after `after`, in the same time zone. `None`: there is none.
     pub fn next_after<Tz: TimeZone>(&self, after: &DateTime<Tz>) -> Option<DateTime<Tz>> {
-        if self.calendar.every_hour() { self.next_of_rhythm(after) } else { self.next_of_hours(after) }
+        if self.calendar.every_hour() { self.next_in_real_time(after) } else { self.next_of_hours(after) }
     }
 
     /// For schedules that name hours: each local time once, at its first pass or right after the gap that skipped it.
@@ -132,7 +132,7 @@ impl Cron {
     }
 
     /// For schedules with every hour: they follow real time.
-    fn next_of_rhythm<Tz: TimeZone>(&self, after: &DateTime<Tz>) -> Option<DateTime<Tz>> {
+    fn next_in_real_time<Tz: TimeZone>(&self, after: &DateTime<Tz>) -> Option<DateTime<Tz>> {
         let zone = after.timezone();
         let here = after.naive_local();
         let mut from = second_after(here)?;

@@ -38,7 +38,7 @@ mod tasks;
 mod tests;
 mod unplaced;
 
-pub use assigner::{Assigner, NoPlace};
+pub use assigner::{Assigner, NoExecutor};
 pub use consul_data::{Data, Query};
 pub use cron::{Cron, CronError};
 pub use fingerprint::{Fingerprint, MODULE_HASH};

@@ -281,7 +281,7 @@ impl Tasks {
     /// A process that a [`Output::Start`] asked for has ended, or could not be started. Once per `Start`.
     pub fn handle_run_finished(&mut self, run: RunId, outcome: Outcome, now: Now, wall: DateTime<Local>) {
         let at = Moment { mono: now.mono, wall };
-        self.vacate(run, &outcome);
+        self.release_capacity(run, &outcome);
         let is_it = |slot: &Slot| slot.is_started() && slot.run.as_ref().is_some_and(|here| here.id == run);
         let Some(index) = self.slots.iter().position(is_it) else {
             self.log(Level::Warn, "", Some(run), "the end of a run that is not active was reported".to_owned());

@@ -50,7 +50,7 @@ impl Agent {
     }
 
     /// Whether output may be queued.
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         self.outgoing.len() < OUTPUT_BACKLOG_MAX
     }
 

@@ -39,7 +39,7 @@ use self::tracker::Tracker;
 use self::wakeups::Wakeups;
 use super::cgroup::Cgroups;
 use super::message::{Cause, Exit, FromGuardian, OnDeath, RunKey, ToGuardian};
-use super::stderr::say;
+use super::stderr::print_stderr;
 use super::tree::Members;
 use super::{clock, core_dumps, launch, program};
 use crate::cluster::Now;
@@ -75,13 +75,13 @@ pub fn main() -> ExitCode {
     let of_runs = option.as_deref().filter(|option| *option == CORE_LIMIT).and_then(|_| options.next());
     let of_runs = of_runs.and_then(|word| core_dumps::parse(word.to_str()?));
     if let Err(error) = core_dumps::forbid(of_runs) {
-        say(&format!("cannot disable its core dumps: {error}"));
+        print_stderr(&format!("cannot disable its core dumps: {error}"));
     }
     let cgroups = option.into_iter().chain(options).all(|option| option != NO_CGROUPS);
     match Server::new(cgroups).and_then(|mut server| server.serve()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            say(&format!("{error} (this command is not for people: the agent starts its guardian itself)"));
+            print_stderr(&format!("{error} (this command is not for people: the agent starts its guardian itself)"));
             ExitCode::from(2)
         }
     }
@@ -171,7 +171,7 @@ impl Server {
         if stopped > 0 || self.notices.has_release() {
             let end = if self.agent_process.is_dead() { "died" } else { "closed the connection" };
             let told = self.notices.released();
-            say(&format!("the agent {end}; runs stopped completely: {stopped}; agents notified: {told}"));
+            print_stderr(&format!("the agent {end}; runs stopped completely: {stopped}; agents notified: {told}"));
         }
     }
 
@@ -338,7 +338,7 @@ impl Server {
             self.queue_reports();
             self.agent.flush();
             let kept = self.runs.values().any(Run::has_output) || !self.finished.is_empty();
-            if !kept || !self.agent.has_room() {
+            if !kept || !self.agent.has_capacity() {
                 return;
             }
         }
@@ -350,13 +350,13 @@ impl Server {
         let over = self.finished.iter_mut().map(|(key, run)| (key, run.outputs.as_mut_slice()));
         for (key, outputs) in open.chain(over) {
             for output in outputs {
-                while let Some((bytes, lost)) = self.agent.has_room().then(|| output.poll_chunk()).flatten() {
+                while let Some((bytes, lost)) = self.agent.has_capacity().then(|| output.poll_chunk()).flatten() {
                     let run = key.clone();
                     self.agent.send(&FromGuardian::Output { run, stream: output.stream, bytes, lost });
                 }
             }
         }
-        if self.agent.has_room() {
+        if self.agent.has_capacity() {
             for (run, ended) in std::mem::take(&mut self.finished) {
                 if ended.outputs.iter().all(output::Output::is_empty) || !self.agent.is_open() {
                     let Finished { exit, by, swept, out_of_memory, .. } = ended;

@@ -44,7 +44,7 @@ impl Server {
         let started = match (&mut self.tracker.cgroups, whole) {
             // The process enters this cgroup itself before its program begins.
             (_, Some(whole)) => start().map(|child| (child, Some(Cgroup::at(&whole.to_string_lossy())))),
-            (Some(cgroups), None) => cgroups.born_inside(start),
+            (Some(cgroups), None) => cgroups.spawn_inside(start),
             (None, None) => start().map(|child| (child, None)),
         };
         let ((mut child, startup), cgroup) = match started {

@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 
 use crate::guardian::launch::LAUNCH;
 use crate::guardian::message::StateRelay;
-use crate::guardian::stderr::say;
+use crate::guardian::stderr::print_stderr;
 
 /// The subcommand of the agent's program.
 const SUBCOMMAND: &str = "state-relay";
@@ -32,7 +32,7 @@ impl Relay {
         let Some(relay) = self.prepared.take() else { return };
         match start(&relay) {
             Ok(process) => self.process = Some(process),
-            Err(error) => say(&format!("runs cannot save their Terraform state: start the relay: {error}")),
+            Err(error) => print_stderr(&format!("runs cannot save their Terraform state: start the relay: {error}")),
         }
     }
 

@@ -148,7 +148,7 @@ async fn respond(request: HttpRequest, payload: web::Payload, context: web::Data
                 let call = StateCall { task, caller, request: asked };
                 // Reads of runs are protected like changes, because Terraform would fail if one was ended.
                 busy.iter().for_each(Busy::changes);
-                write(patiently(&context, call, &grant).await)
+                write(call_with_retries(&context, call, &grant).await)
             }
         },
     };
@@ -217,9 +217,9 @@ async fn ask(request: &HttpRequest, payload: web::Payload) -> Result<Request, (S
 ///
 /// Without a leader the run is interrupted, and killed after its `grace`. So after half of that time all its requests are
 /// refused with 409, which Terraform does not repeat. It then has time to write the state to a file.
-async fn patiently(context: &RunApiContext, call: StateCall, grant: &Grant) -> StateAnswer {
-    let patience = (grant.patience.min(limits::PATIENCE_MAX) / 2).max(limits::PATIENCE_MIN);
-    let gives_up = context.unanswered_since(grant) + patience;
+async fn call_with_retries(context: &RunApiContext, call: StateCall, grant: &Grant) -> StateAnswer {
+    let retry_window = (grant.retry_window.min(limits::RETRY_WINDOW_MAX) / 2).max(limits::RETRY_WINDOW_MIN);
+    let gives_up = context.unanswered_since(grant) + retry_window;
     loop {
         let left = gives_up.saturating_sub(clock::now().mono);
         let answer =

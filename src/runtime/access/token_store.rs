@@ -154,7 +154,7 @@ impl Authorizer {
         };
         record.check().map_err(|error| TokenStoreError::Invalid(error.to_string()))?;
         let (registers, epoch) = self.may_change()?;
-        let mut known = registers.turn.lock().await;
+        let mut known = registers.known_stamps.lock().await;
         for key in &once {
             let Some(done) = registers.replica.get(key).await? else { continue };
             return Err(TokenStoreError::Conflict(done_before(&done)));
@@ -180,7 +180,7 @@ impl Authorizer {
     /// Deletes a token.
     pub async fn revoke(&self, accessor: &str, by: &Caller) -> Result<(), TokenStoreError> {
         let (registers, epoch) = self.may_change()?;
-        let mut known = registers.turn.lock().await;
+        let mut known = registers.known_stamps.lock().await;
         let tokens = records(registers.replica.list(TOKEN).await?);
         if !tokens.contains_key(accessor) {
             return Err(TokenStoreError::Unknown(accessor.to_owned()));
@@ -196,7 +196,7 @@ impl Authorizer {
     /// Gives a token a new secret. The old one becomes invalid.
     pub async fn rotate(&self, accessor: &str, by: &Caller) -> Result<CreatedToken, TokenStoreError> {
         let (registers, epoch) = self.may_change()?;
-        let mut known = registers.turn.lock().await;
+        let mut known = registers.known_stamps.lock().await;
         let tokens = records(registers.replica.list(TOKEN).await?);
         let old = tokens.get(accessor).filter(|record| !record.is_expired(now()));
         let old = old.ok_or_else(|| TokenStoreError::Unknown(accessor.to_owned()))?;
@@ -212,7 +212,7 @@ impl Authorizer {
     /// Deletes expired tokens and stores uses. Returns the number of deleted tokens.
     pub(super) async fn write_sweep(&self, used: BTreeMap<String, i64>) -> Result<usize, TokenStoreError> {
         let (registers, epoch) = self.may_change()?;
-        let mut known = registers.turn.lock().await;
+        let mut known = registers.known_stamps.lock().await;
         let mut tokens = records(registers.replica.list(TOKEN).await?);
         let now = now();
         let mut entries = Vec::new();

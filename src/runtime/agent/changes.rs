@@ -148,7 +148,7 @@ impl Loop {
             let write = agent.sources.roster.set_enabled(task, enabled, at)?.noting(what, &by.kept(), at);
             agent.tasks.set_enabled(task, enabled, clock::now(), wall)?;
             agent.sources.roster.apply(write.clone());
-            agent.runs.current.outdate_trial(task);
+            agent.runs.current.invalidate_trial(task);
             Ok((epoch, write))
         };
         match change(self) {
@@ -344,7 +344,7 @@ impl Loop {
             }
             let write = agent.sources.roster.delete(task)?.noting("deleted", &by.kept(), clock::wall().timestamp());
             agent.sources.roster.apply(write.clone());
-            agent.runs.current.outdate_trial(task);
+            agent.runs.current.invalidate_trial(task);
             agent.tasks.remove(task);
             agent.watch();
             Ok((epoch, Some(write)))

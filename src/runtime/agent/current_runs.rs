@@ -109,7 +109,7 @@ impl CurrentRuns {
     }
 
     /// The task was changed, so its trial run must not change it any more.
-    pub(super) fn outdate_trial(&mut self, task: &str) {
+    pub(super) fn invalidate_trial(&mut self, task: &str) {
         if let Some(trial) = self.trials.get_mut(&task.to_ascii_lowercase()) {
             trial.is_outdated = true;
         }

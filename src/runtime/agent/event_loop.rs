@@ -271,14 +271,14 @@ impl Loop {
         let tasks = self.tasks.poll_timeout().map(|(at, _)| at);
         let shutdown = self.shutdown.check_period(self.leadership.waits_for_logs()).map(|period| now + period);
         let hand_back = self.leadership.hand_back.poll_timeout(now);
-        let all = [tasks, self.leadership.patience(), hand_back, shutdown, Some(now + Duration::from_mins(1))];
+        let all = [tasks, self.leadership.stop_runs_at(), hand_back, shutdown, Some(now + Duration::from_mins(1))];
         all.into_iter().flatten().min().unwrap_or(now)
     }
 
     pub(super) async fn timeout(&mut self) {
         let now = clock::now();
         self.tasks.handle_timeout(now, clock::wall());
-        if self.leadership.patience().is_some_and(|end| now.mono >= end) {
+        if self.leadership.stop_runs_at().is_some_and(|end| now.mono >= end) {
             self.stop_runs("leadership is handed over");
         }
         self.check_hand_over().await;

@@ -64,7 +64,7 @@ type StepDownRequest = (Option<MemberId>, oneshot::Sender<Result<Option<MemberId
 /// The hand-over under way.
 pub(super) struct HandOver {
     /// When runs that have not ended are stopped.
-    pub(super) patience: Duration,
+    pub(super) stop_runs_at: Duration,
     pub(super) stopped: bool,
     /// No run is left. Until this time the leadership is kept to store the logs of the last ones.
     pub(super) logs_until: Option<Duration>,
@@ -137,8 +137,8 @@ impl LeadershipState {
     }
 
     /// When a hand-over stops the runs that have not ended.
-    pub(super) fn patience(&self) -> Option<Duration> {
-        self.hand_over.as_ref().filter(|it| !it.stopped).map(|it| it.patience)
+    pub(super) fn stop_runs_at(&self) -> Option<Duration> {
+        self.hand_over.as_ref().filter(|it| !it.stopped).map(|it| it.stop_runs_at)
     }
 
     /// Whether a hand-over waits only for the logs of its runs.

@@ -64,8 +64,8 @@ impl ShutdownState {
 impl Loop {
     pub(super) async fn begin_hand_over(&mut self) {
         self.tasks.stop_starting();
-        let patience = clock::now().mono + self.runs.current.longest_grace_here();
-        self.leadership.hand_over = Some(HandOver { patience, stopped: false, logs_until: None });
+        let stop_runs_at = clock::now().mono + self.runs.current.longest_grace_here();
+        self.leadership.hand_over = Some(HandOver { stop_runs_at, stopped: false, logs_until: None });
         if self.shutdown.is_stopping() {
             self.stop_runs("this agent stops");
         }

@@ -109,7 +109,7 @@ mod tests {
 
     const NOW: Duration = Duration::from_secs(100);
 
-    fn stranger(n: u16) -> IpAddr {
+    fn unknown_address(n: u16) -> IpAddr {
         let [high, low] = n.to_be_bytes();
         [198, 51, high, low].into()
     }
@@ -125,7 +125,7 @@ mod tests {
     fn strangers_from_anywhere_take_no_place_of_members() {
         let mut admissions = Admissions::default();
         for n in 0..10_000 {
-            let _ = admissions.admit(stranger(n), false, NOW);
+            let _ = admissions.admit(unknown_address(n), false, NOW);
         }
         assert_eq!(admissions.waiting.len(), UNKNOWN_SLOTS);
         let member: IpAddr = [10, 0, 0, 1].into();
@@ -149,25 +149,25 @@ mod tests {
     fn one_address_has_few_places_and_gets_them_back() {
         let mut admissions = Admissions::default();
         let tickets: Vec<_> =
-            (0..SLOTS_PER_UNKNOWN).map(|_| admit(&mut admissions, stranger(1), false).0.unwrap()).collect();
+            (0..SLOTS_PER_UNKNOWN).map(|_| admit(&mut admissions, unknown_address(1), false).0.unwrap()).collect();
         assert_eq!(
-            admit(&mut admissions, stranger(1), false).1,
+            admit(&mut admissions, unknown_address(1), false).1,
             Some(tickets[0]),
             "who shares the address has a chance"
         );
-        assert_eq!(admit(&mut admissions, stranger(2), false).1, None);
+        assert_eq!(admit(&mut admissions, unknown_address(2), false).1, None);
         admissions.leave(tickets[3]);
-        assert_eq!(admit(&mut admissions, stranger(1), false).1, None);
+        assert_eq!(admit(&mut admissions, unknown_address(1), false).1, None);
     }
 
     #[test]
     fn the_stranger_that_waits_longest_makes_room() {
         let mut admissions = Admissions::default();
         for n in 0..UNKNOWN_SLOTS {
-            admit(&mut admissions, stranger(u16::try_from(n).unwrap()), false);
+            admit(&mut admissions, unknown_address(u16::try_from(n).unwrap()), false);
         }
-        assert_eq!(admit(&mut admissions, stranger(7_000), false).1, Some(0));
-        assert_eq!(admit(&mut admissions, stranger(7_001), false).1, Some(1));
+        assert_eq!(admit(&mut admissions, unknown_address(7_000), false).1, Some(0));
+        assert_eq!(admit(&mut admissions, unknown_address(7_001), false).1, Some(1));
         assert_eq!(admissions.waiting.len(), UNKNOWN_SLOTS);
     }
 
@@ -175,7 +175,7 @@ mod tests {
     fn an_address_begins_so_many_in_a_second() {
         let mut admissions = Admissions::default();
         let mut tries = |now| {
-            let all = (0..100).filter(|_| match admissions.admit(stranger(1), false, now) {
+            let all = (0..100).filter(|_| match admissions.admit(unknown_address(1), false, now) {
                 Admission::Admitted { ticket, .. } => {
                     admissions.leave(ticket);
                     true

@@ -68,12 +68,12 @@ struct State {
     /// Whether the text ends with a complete line.
     at_line: bool,
     /// The part that was written during the run.
-    grown: Option<Grown>,
+    grown: Option<GrowingLog>,
 }
 
 /// See [`Logs::growing`].
 #[derive(Debug, Clone, Copy)]
-struct Grown {
+struct GrowingLog {
     epoch: Epoch,
     /// The length of the text in bytes.
     len: u64,
@@ -241,7 +241,7 @@ impl Logs {
                     len > before.len && now.saturating_sub(before.at) >= pause
                 });
             if is_due {
-                state.grown = Some(Grown { epoch, len, at: now });
+                state.grown = Some(GrowingLog { epoch, len, at: now });
                 state.pending += 1;
             }
             is_due
@@ -274,7 +274,7 @@ impl Logs {
     pub(super) fn discard(&self, run: RunId) {
         let Some(live) = self.lives().remove(&run) else { return };
         let grown = live.state().grown;
-        if let Some(Grown { epoch, .. }) = grown {
+        if let Some(GrowingLog { epoch, .. }) = grown {
             self.ask(Job::Drop { epoch, task: live.task.clone(), run });
         }
     }

@@ -62,7 +62,7 @@ impl Replica {
         if self.at_rest.is_off() {
             return report;
         }
-        let _turn = self.at_rest.turn().await;
+        let _guard = self.at_rest.reseal_lock().await;
         let mut left = BTreeSet::new();
         loop {
             let mut stale = self.stale().await;

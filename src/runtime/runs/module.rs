@@ -261,9 +261,9 @@ impl Runner {
         spawn.grace = start.spec.grace;
         // Tasks with the same cache initialise one after the other. This wait ends with the run, because the other task
         // may hang.
-        let turn = match kind {
+        let init_lock = match kind {
             terraform::StepKind::Init => {
-                self.interruptible(start, async { Ok(self.terraform.caches.turn(env).await) }).await?
+                self.interruptible(start, async { Ok(self.terraform.caches.init_lock(env).await) }).await?
             }
             _ => None,
         };
@@ -287,7 +287,7 @@ impl Runner {
         end_span(span, &ended, if kind.as_str() == "plan" { &[0, 2] } else { &[0] });
         let ended = ended?;
         listener.end();
-        drop(turn);
+        drop(init_lock);
         if ended.by == Cause::Itself { Ok(ended) } else { Err(Stopped::Interrupted(ended.by.to_string())) }
     }
 
@@ -305,7 +305,7 @@ impl Runner {
                 return Err(Stopped::Interrupted("the listener for Terraform state is gone".to_owned()));
             };
             let token = Token { epoch: start.epoch, run: start.run.0.into_bytes() };
-            let grant = Grant { task: start.task.clone(), token, patience: journal::wait(start.spec.grace) };
+            let grant = Grant { task: start.task.clone(), token, retry_window: journal::wait(start.spec.grace) };
             let credential = self.state.credentials.open(grant, secret());
             let relay = self.state.service.relay(&self.state.credentials, address.port());
             self.processes.guardian.prepare_state_relay(codec::encode(&relay).unwrap_or_default());

@@ -61,7 +61,7 @@ impl StateRelay {
                 StateAnswer::NoLeader(_) | StateAnswer::Unknown(_) => last = said,
                 _ => {
                     if matches!((&call.request, &said), (Request::Put { .. }, StateAnswer::Done)) {
-                        say(format_args!(
+                        print_stderr(format_args!(
                             "{member} has stored the state of task {:?} after the death of {}",
                             call.task, self.agent
                         ));
@@ -81,6 +81,6 @@ impl StateService for StateRelay {
 }
 
 /// Writes a message for people to standard error. The relay has no log.
-pub fn say(text: fmt::Arguments<'_>) {
+pub fn print_stderr(text: fmt::Arguments<'_>) {
     drop(writeln!(std::io::stderr(), "quorate state-relay: {text}"));
 }

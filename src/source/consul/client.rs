@@ -146,7 +146,7 @@ impl Client {
     }
 
     /// The namespace and partition of keys.
-    pub(super) fn place_of_keys(&self) -> impl Iterator<Item = (&'static str, &str)> {
+    pub(super) fn key_scope(&self) -> impl Iterator<Item = (&'static str, &str)> {
         let place = [("ns", self.namespace.as_str()), ("partition", self.partition.as_str())];
         place.into_iter().filter(|(_, name)| !name.is_empty())
     }
@@ -198,11 +198,11 @@ impl Client {
     }
 
     fn unreachable(&self, error: &reqwest::Error) -> ConsulError {
-        self.unreachable_for(error, crate::tls::trouble(error, !self.http.lacks_client_certificate()))
+        self.unreachable_for(error, crate::tls::tls_problem(error, !self.http.lacks_client_certificate()))
     }
 
     fn unreachable_for(&self, error: &reqwest::Error, reason: Option<TlsProblem>) -> ConsulError {
-        let mut why = reason.map_or_else(|| causes(error), |trouble| trouble.to_string());
+        let mut why = reason.map_or_else(|| causes(error), |tls_problem| tls_problem.to_string());
         if self.http.lacks_client_certificate() && reason == Some(TlsProblem::ClientCertificateRequired) {
             why.push_str("; no client certificate is configured (`cert` and `key` in the `tls` block)");
         }
@@ -214,10 +214,10 @@ impl Client {
 /// connection too, so that [`reqwest::Error::is_connect`] does not tell.
 fn is_closed(error: &reqwest::Error) -> bool {
     let mut causes = std::iter::successors(error.source(), |&cause| cause.source());
-    let is_nobody_there = causes.any(|cause| {
+    let is_unreachable = causes.any(|cause| {
         cause.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
     });
-    !error.is_timeout() && !is_nobody_there
+    !error.is_timeout() && !is_unreachable
 }
 
 fn refused(error: HttpError, settings: &Settings) -> ConsulError {

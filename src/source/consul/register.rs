@@ -33,7 +33,7 @@ impl Client {
     pub async fn read_key(&self, path: &str, within: Duration) -> Result<Option<Held>, ConsulError> {
         let endpoint = of(path);
         let mut url = self.url(&endpoint.path());
-        url.query_pairs_mut().append_pair("consistent", "").extend_pairs(self.place_of_keys());
+        url.query_pairs_mut().append_pair("consistent", "").extend_pairs(self.key_scope());
         let response = self.send(self.request(Method::GET, url).timeout(within)).await?;
         let status = response.status();
         let body = self.body(response, &endpoint).await?;
@@ -57,7 +57,7 @@ impl Client {
     ) -> Result<bool, ConsulError> {
         let endpoint = of(path);
         let mut url = self.url(&endpoint.path());
-        url.query_pairs_mut().append_pair("cas", &index.to_string()).extend_pairs(self.place_of_keys());
+        url.query_pairs_mut().append_pair("cas", &index.to_string()).extend_pairs(self.key_scope());
         let response = self.send(self.request(Method::PUT, url).timeout(within).body(value)).await?;
         let status = response.status();
         let body = self.body(response, &endpoint).await?;

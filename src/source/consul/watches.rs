@@ -69,11 +69,11 @@ pub(super) enum Output {
 #[derive(Debug, Default)]
 struct Topic {
     published: Option<Arc<Data>>,
-    doubt: Option<Doubt>,
+    doubt: Option<ConfirmationPeriod>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Doubt {
+struct ConfirmationPeriod {
     since: Duration,
     until: Duration,
 }
@@ -202,8 +202,8 @@ impl Watches {
     pub(super) fn poll_timeout(&self) -> Option<Duration> {
         let watch = self.schedule.of(Class::Watch).next().map(|(due, _)| due);
         let mut guards = Guards::of(self);
-        let has_room = self.reads_out() < READS_MAX;
-        let reads = Class::READS.into_iter().filter(|_| has_room).filter_map(|class| {
+        let has_capacity = self.reads_out() < READS_MAX;
+        let reads = Class::READS.into_iter().filter(|_| has_capacity).filter_map(|class| {
             let first = self.schedule.of(class).find(|(_, endpoint)| guards.allow(endpoint));
             first.map(|(due, _)| due)
         });
@@ -317,7 +317,7 @@ impl Watches {
             self.shaken = Some(now);
         }
         if is_recovered {
-            self.hasten(endpoint, now);
+            self.reset_backoff(endpoint, now);
         }
         let previous = old.filter(|_| !is_recovered && !went_back).map(|content| Previous { content, index });
         self.invalidate(endpoint, previous, now);
@@ -356,7 +356,7 @@ impl Watches {
     }
 
     /// One endpoint answers again after a failure, so the others of its datacenter need not wait any longer.
-    fn hasten(&mut self, endpoint: &Endpoint, now: Duration) {
+    fn reset_backoff(&mut self, endpoint: &Endpoint, now: Duration) {
         let datacenter = endpoint.scope().datacenter;
         for (other, slot) in &mut self.slots {
             let is_waiting = slot.failures.error.as_ref().is_some_and(|error| !error.is_lasting());
@@ -413,7 +413,7 @@ impl Watches {
             let kept = topic.doubt.filter(|doubt| shaken.is_none_or(|shaken| shaken <= doubt.since));
             let doubt = kept.unwrap_or_else(|| {
                 let was_shaken = shaken.is_some_and(|shaken| now.saturating_sub(shaken) < UNSTABLE_WINDOW);
-                Doubt { since: now, until: now + if was_shaken { SETTLE_UNSTABLE } else { SETTLE } }
+                ConfirmationPeriod { since: now, until: now + if was_shaken { SETTLE_UNSTABLE } else { SETTLE } }
             });
             topic.doubt = Some(doubt);
             self.queries.doubted.insert(query.clone());
@@ -435,7 +435,7 @@ impl Watches {
     }
 
     /// Whether all endpoints have answered again since the end of the pause. If not, plans the missing requests.
-    fn is_confirmed(&mut self, basis: &[Endpoint], doubt: Doubt, now: Duration) -> bool {
+    fn is_confirmed(&mut self, basis: &[Endpoint], doubt: ConfirmationPeriod, now: Duration) -> bool {
         let mut all = true;
         for endpoint in basis.iter().chain([&Endpoint::Leader]) {
             let Some(slot) = self.slots.get_mut(endpoint) else { continue };

@@ -163,7 +163,7 @@ impl Client {
     async fn once(&self, method: Method, url: Url, path: &str) -> Result<Value, VaultError> {
         let unreachable = |error: &reqwest::Error, reason: Option<TlsProblem>| VaultError::Unreachable {
             address: self.address.clone(),
-            why: reason.map_or_else(|| causes(error), |trouble| trouble.to_string()),
+            why: reason.map_or_else(|| causes(error), |tls_problem| tls_problem.to_string()),
         };
         let mut request = self.http.client.request(method.clone(), url).header("X-Vault-Request", "true");
         if !self.token.is_empty() {

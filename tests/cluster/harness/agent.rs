@@ -8,35 +8,35 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 
 use rustix::process::Signal;
 
-use super::http::Door;
+use super::http::ApiClient;
 use super::net;
 use super::processes::{self, Process};
 use super::wait::eventually;
 
-/// See the module. Derefs to the [`Door`] to its API.
+/// See the module. Derefs to the [`ApiClient`] to its API.
 #[derive(Debug)]
 pub(crate) struct Agent {
     pub(crate) id: String,
     pub(crate) dir: PathBuf,
     pub(crate) gossip: SocketAddr,
     pub(crate) env: Vec<(String, String)>,
-    door: Door,
+    api_client: ApiClient,
     child: Option<Child>,
     /// All guardians that this agent has had. They must not outlive the test.
     guardians: Vec<Process>,
 }
 
 impl Deref for Agent {
-    type Target = Door;
-    fn deref(&self) -> &Door {
-        &self.door
+    type Target = ApiClient;
+    fn deref(&self) -> &ApiClient {
+        &self.api_client
     }
 }
 
 impl Agent {
-    pub(crate) fn new(id: &str, dir: PathBuf, gossip: SocketAddr, door: Door) -> Self {
+    pub(crate) fn new(id: &str, dir: PathBuf, gossip: SocketAddr, api_client: ApiClient) -> Self {
         std::fs::create_dir_all(&dir).expect("make the agent's directory");
-        Self { id: id.to_owned(), dir, gossip, env: Vec::new(), door, child: None, guardians: Vec::new() }
+        Self { id: id.to_owned(), dir, gossip, env: Vec::new(), api_client, child: None, guardians: Vec::new() }
     }
 
     pub(crate) fn config(&self) -> PathBuf {
@@ -62,8 +62,8 @@ impl Agent {
     }
 
     /// The way to its API, for other threads.
-    pub(crate) fn door(&self) -> Door {
-        self.door.clone()
+    pub(crate) fn api_client(&self) -> ApiClient {
+        self.api_client.clone()
     }
 
     /// `quorate start -config-file ..`, logging to its file.
@@ -75,7 +75,7 @@ impl Agent {
         command.envs(self.env.iter().map(|(name, value)| (name, value)));
         command.stdin(Stdio::null()).stdout(log.try_clone().expect("a second handle")).stderr(log);
         let mut spawn = || command.spawn().expect("start an agent");
-        self.child = Some(match &self.door.namespace {
+        self.child = Some(match &self.api_client.namespace {
             None => spawn(),
             Some(namespace) => net::inside(namespace, spawn),
         });
@@ -83,10 +83,10 @@ impl Agent {
 
     /// Waits until its API answers and its guardian is known.
     pub(crate) fn wait_up(&mut self) {
-        let (door, id) = (self.door(), self.id.clone());
+        let (api_client, id) = (self.api_client(), self.id.clone());
         eventually(&format!("the API of {id} answers"), || {
             assert!(self.is_running(), "{id} ended: {}", tail(&self.log(), 20));
-            door.get("/livez").is_some()
+            api_client.get("/livez").is_some()
         });
         self.find_guardian();
     }

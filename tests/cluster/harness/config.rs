@@ -35,7 +35,7 @@ pub(crate) struct Task {
     pub(crate) name: &'static str,
     pub(crate) milliseconds: u64,
     /// Whether the run has a grandchild that leaves the session and ignores SIGINT and SIGTERM.
-    pub(crate) stubborn: bool,
+    pub(crate) slow_to_stop: bool,
     pub(crate) grace: &'static str,
     /// Seven fields; with `None` the task runs when a leader begins.
     pub(crate) cron: Option<&'static str>,
@@ -44,7 +44,7 @@ pub(crate) struct Task {
 impl Task {
     /// Runs once for every leader, and ends quickly.
     pub(crate) fn once(name: &'static str) -> Self {
-        Self { name, milliseconds: 100, stubborn: false, grace: "1s", cron: None }
+        Self { name, milliseconds: 100, slow_to_stop: false, grace: "1s", cron: None }
     }
 
     /// Runs every second.
@@ -59,7 +59,7 @@ impl Task {
 }
 
 /// Directory and addresses of one agent.
-pub(crate) struct Place<'a> {
+pub(crate) struct AgentLocation<'a> {
     pub(crate) id: &'a str,
     pub(crate) dir: &'a Path,
     pub(crate) http: SocketAddr,
@@ -68,8 +68,8 @@ pub(crate) struct Place<'a> {
 }
 
 impl Shape {
-    pub(crate) fn render(&self, place: &Place<'_>, resource: &Resource) -> String {
-        let Place { id, dir, http, gossip, join } = place;
+    pub(crate) fn render(&self, location: &AgentLocation<'_>, resource: &Resource) -> String {
+        let AgentLocation { id, dir, http, gossip, join } = location;
         let mode = match self.mode {
             Mode::Quorum => "quorum",
             Mode::Alive => "alive",
@@ -107,7 +107,7 @@ high_availability {{
         for task in &self.tasks {
             let mut command = vec![resource.work.display().to_string(), resource.record.display().to_string()];
             command.extend([(*id).to_owned(), task.milliseconds.to_string()]);
-            command.extend(task.stubborn.then(|| "stubborn".to_owned()));
+            command.extend(task.slow_to_stop.then(|| "stubborn".to_owned()));
             let condition =
                 task.cron.map_or(String::new(), |cron| format!("condition \"schedule\" {{ cron = \"{cron}\" }}"));
             write!(

@@ -9,7 +9,7 @@ use super::{client, net};
 
 /// Access to an agent's API. It is cheap to clone, for other threads.
 #[derive(Debug, Clone)]
-pub(crate) struct Door {
+pub(crate) struct ApiClient {
     pub(crate) addr: SocketAddr,
     /// The network namespace to ask from.
     pub(crate) namespace: Option<String>,
@@ -30,7 +30,7 @@ impl Answer {
     }
 }
 
-impl Door {
+impl ApiClient {
     /// Returns `None` if there was no answer.
     pub(crate) fn get(&self, path: &str) -> Option<Answer> {
         self.ask("GET", path, Duration::from_secs(5))

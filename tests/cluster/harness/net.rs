@@ -63,7 +63,7 @@ impl Net {
     }
 
     /// From now on `host` receives nothing from `from`.
-    pub(crate) fn deafen(&self, host: usize, from: usize) {
+    pub(crate) fn drop_incoming(&self, host: usize, from: usize) {
         nft(&self.host(host), &format!("add element inet chaos cut {{ {} }}", Self::ip(from)));
     }
 

@@ -12,8 +12,8 @@ use quorate::http::reply::Cluster;
 use rustix::process::Signal;
 
 use super::agent::{self, Agent, tail};
-use super::config::{Mode, Place, Shape, Task};
-use super::http::Door;
+use super::config::{AgentLocation, Mode, Shape, Task};
+use super::http::ApiClient;
 use super::net::Net;
 use super::ports::free_port;
 use super::processes;
@@ -95,18 +95,18 @@ impl Site {
     /// Adds an agent with this id in this directory. Returns its number.
     pub(crate) fn add_as(&mut self, id: &str, dir: &str) -> usize {
         let number = self.agents.len();
-        let (gossip, door) = match &self.net {
+        let (gossip, api_client) = match &self.net {
             None => {
                 let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
-                (SocketAddr::from((Ipv4Addr::LOCALHOST, free_port())), Door { addr, namespace: None })
+                (SocketAddr::from((Ipv4Addr::LOCALHOST, free_port())), ApiClient { addr, namespace: None })
             }
             Some(net) => {
                 let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, 8558));
-                (Net::gossip(number), Door { addr, namespace: Some(net.host(number)) })
+                (Net::gossip(number), ApiClient { addr, namespace: Some(net.host(number)) })
             }
         };
         let dir = self.dir.path().join(dir);
-        self.agents.push(Agent::new(id, dir, gossip, door));
+        self.agents.push(Agent::new(id, dir, gossip, api_client));
         number
     }
 
@@ -122,8 +122,8 @@ impl Site {
     /// Writes the file of one agent, which differs from the others.
     pub(crate) fn configure_as(&self, number: usize, shape: &Shape) {
         let Agent { id, dir, gossip, .. } = &self.agents[number];
-        let place = Place { id, dir, http: self.agents[number].addr, gossip: *gossip, join: &self.join };
-        std::fs::write(self.agents[number].config(), shape.render(&place, &self.resource)).expect("write the file");
+        let location = AgentLocation { id, dir, http: self.agents[number].addr, gossip: *gossip, join: &self.join };
+        std::fs::write(self.agents[number].config(), shape.render(&location, &self.resource)).expect("write the file");
     }
 
     /// Writes the file and starts one agent, and waits until it answers.
@@ -178,7 +178,7 @@ impl Site {
 
     /// Waits until the leader reports that every task has succeeded. Runs that it starts later are not part of its
     /// take-over.
-    pub(crate) fn wait_all_told(&self, leader: usize) {
+    pub(crate) fn wait_all_informed(&self, leader: usize) {
         let id = &self.agents[leader].id;
         eventually(&format!("{id} tells that every task went well"), || {
             self.agents[leader].tasks().is_some_and(|tasks| tasks.values().all(|task| task.status == "successful"))
@@ -257,7 +257,11 @@ impl Drop for Site {
         let left = self.clear_away();
         if std::thread::panicking() {
             for agent in &self.agents {
-                eprintln!("---- the end of the log of {}\n{}", agent.id, tail(&story(&agent.log()), TAIL));
+                eprintln!(
+                    "---- the end of the log of {}\n{}",
+                    agent.id,
+                    tail(&log_without_successes(&agent.log()), TAIL)
+                );
             }
             let record = std::fs::read_to_string(&self.resource.record).unwrap_or_default();
             eprintln!("---- the end of the record\n{}", tail(&record, 20));
@@ -267,7 +271,7 @@ impl Drop for Site {
 }
 
 /// A log without the lines of successful runs.
-fn story(log: &str) -> String {
+fn log_without_successes(log: &str) -> String {
     let routine = ["running task", "task completed", "run succeeded"];
     let lines = log.lines().filter(|line| !routine.iter().any(|words| line.contains(words)));
     lines.collect::<Vec<_>>().join("\n")
@@ -286,7 +290,8 @@ pub(crate) struct LeaderWatch {
 
 impl LeaderWatch {
     pub(crate) fn start(site: &Site, among: &[usize]) -> Self {
-        let doors: Vec<(String, Door)> = among.iter().map(|n| (site[*n].id.clone(), site[*n].door())).collect();
+        let api_clients: Vec<(String, ApiClient)> =
+            among.iter().map(|n| (site[*n].id.clone(), site[*n].api_client())).collect();
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = stop.clone();
         let watch = move || {
@@ -294,7 +299,7 @@ impl LeaderWatch {
             loop {
                 // All agents are asked once more after the request to stop, so that nothing before it is missed.
                 let is_last = stopped.load(Ordering::Relaxed);
-                let leaders = doors.iter().filter(|(_, door)| door.leads());
+                let leaders = api_clients.iter().filter(|(_, api_client)| api_client.leads());
                 seen.extend(leaders.map(|(id, _)| (Instant::now(), id.clone())));
                 if is_last {
                     return seen;

@@ -12,7 +12,7 @@ use super::{client, eventually, free_port, modules, until};
 
 /// A process directory: modules and the address of a Consul.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct Sandbox {
     dir: tempfile::TempDir,
     /// `host:port`.
     pub(crate) consul: String,
@@ -22,7 +22,7 @@ pub(crate) struct Place {
     pub(crate) port: u16,
 }
 
-impl Place {
+impl Sandbox {
     pub(crate) fn new(consul: &Consul) -> Self {
         let dir = tempfile::tempdir().unwrap();
         modules::write(dir.path());
@@ -93,7 +93,7 @@ impl Place {
     pub(crate) fn spawn(&self) -> Agent<'_> {
         let log = fs::OpenOptions::new().create(true).append(true).open(self.path().join("log")).unwrap();
         let child = self.command(&["start", "-config-file=config.hcl"]).stdout(Stdio::null()).stderr(log).spawn();
-        Agent { place: self, child: std::cell::RefCell::new(child.unwrap()) }
+        Agent { sandbox: self, child: std::cell::RefCell::new(child.unwrap()) }
     }
 
     /// Runs to the end: exit code and log.
@@ -111,7 +111,7 @@ impl Place {
 
 #[derive(Debug)]
 pub(crate) struct Agent<'a> {
-    pub(crate) place: &'a Place,
+    pub(crate) sandbox: &'a Sandbox,
     child: std::cell::RefCell<Child>,
 }
 
@@ -119,7 +119,7 @@ impl Drop for Agent<'_> {
     fn drop(&mut self) {
         let child = self.child.get_mut();
         if std::thread::panicking() {
-            let log = self.place.log();
+            let log = self.sandbox.log();
             let lines: Vec<_> = log.lines().collect();
             eprintln!("---- the end of the log\n{}", lines[lines.len().saturating_sub(60)..].join("\n"));
         }
@@ -132,14 +132,14 @@ impl Agent<'_> {
     #[track_caller]
     fn assert_runs(&self) {
         let ended = self.child.borrow_mut().try_wait().unwrap();
-        assert!(ended.is_none(), "the daemon ended ({ended:?}):\n{}", self.place.log());
+        assert!(ended.is_none(), "the daemon ended ({ended:?}):\n{}", self.sandbox.log());
     }
 
     /// Waits until it leads and shows this many tasks. Before, it shows none (O2 of `docs/cts-scenarios.md`).
     pub(crate) fn wait_up(&self, tasks: usize) {
         until("the daemon leads", || {
             self.assert_runs();
-            let leads = ask("GET", &format!("http://127.0.0.1:{}/leader", self.place.port), None);
+            let leads = ask("GET", &format!("http://127.0.0.1:{}/leader", self.sandbox.port), None);
             leads.is_some_and(|(status, _)| status == 200)
                 && self.get("status/tasks").as_object().is_some_and(|it| it.len() == tasks)
         });
@@ -159,7 +159,7 @@ impl Agent<'_> {
 
     /// Of a path below `/v1/`.
     pub(crate) fn url(&self, path: &str) -> String {
-        format!("http://127.0.0.1:{}/v1/{path}", self.place.port)
+        format!("http://127.0.0.1:{}/v1/{path}", self.sandbox.port)
     }
 
     /// Status and body.
@@ -212,21 +212,21 @@ impl Agent<'_> {
     }
 
     /// Starts to count events from here.
-    pub(crate) fn mark(&self, task: &str) -> Mark<'_> {
+    pub(crate) fn checkpoint(&self, task: &str) -> Checkpoint<'_> {
         let last = self.events(task).first().map(|event| event["id"].clone());
-        Mark { agent: self, task: task.to_owned(), last }
+        Checkpoint { agent: self, task: task.to_owned(), last }
     }
 }
 
 /// A moment in the life of a task.
 #[derive(Debug)]
-pub(crate) struct Mark<'a> {
+pub(crate) struct Checkpoint<'a> {
     agent: &'a Agent<'a>,
     task: String,
     last: Option<Value>,
 }
 
-impl Mark<'_> {
+impl Checkpoint<'_> {
     /// Events since then, newest first.
     pub(crate) fn events(&self) -> Vec<Value> {
         let events = self.agent.events(&self.task);

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 pub(crate) use crate::cluster::client;
 pub(crate) use crate::cluster::ports::free_port;
-pub(crate) use agent::{Agent, Place};
+pub(crate) use agent::{Agent, Sandbox};
 pub(crate) use consul::Consul;
 
 /// Longer than anything here takes on a busy machine; no test that passes waits this long.

@@ -11,7 +11,7 @@ use quorate_core::cluster::output::WriteId;
 use super::host::{Input, Purpose};
 use super::registers;
 use super::scenario::MS;
-use super::world::{Happening, World};
+use super::world::{SimEvent, World};
 use crate::history::{self, Answer, Call, Object, Op};
 use crate::leadership::facts::Fact;
 
@@ -65,12 +65,12 @@ impl Clients {
 
 impl World {
     pub(super) fn ask(&mut self, client: u8) {
-        let next = self.dice.around(self.scenario.ask_every * 3);
-        self.after(next, Happening::Ask { client });
+        let next = self.rng.around(self.scenario.ask_every * 3);
+        self.after(next, SimEvent::Ask { client });
         if !self.has_quorum() {
             return; // No majority, so no promise about what is read (protocol-safety 10).
         }
-        let key = self.dice.index(KEYS.len());
+        let key = self.rng.index(KEYS.len());
         // The last places of a history are reserved for the reads after the faults.
         if self.clients.lengths[key] + 4 >= history::LONGEST {
             return self.stats.count("histories full");
@@ -79,11 +79,11 @@ impl World {
         // Mostly an agent that says that it leads. There may be two.
         let real = self.real();
         let leaders: Vec<usize> = (0..self.hosts.len()).filter(|h| self.hosts[*h].open(real).is_some()).collect();
-        let any = self.dice.index(self.hosts.len());
+        let any = self.rng.index(self.hosts.len());
         let host =
-            if leaders.is_empty() || self.dice.percent(10) { any } else { leaders[self.dice.index(leaders.len())] };
+            if leaders.is_empty() || self.rng.percent(10) { any } else { leaders[self.rng.index(leaders.len())] };
         let call = self.call(key, op);
-        let travel = self.dice.range(100, 2 * MS);
+        let travel = self.rng.range(100, 2 * MS);
         self.later(host, travel, Input::Call(call));
     }
 
@@ -97,11 +97,11 @@ impl World {
     fn any_op(&mut self, client: u8, key: usize) -> Op {
         let value = self.clients.calls.len() as u64 + 1;
         let serial = self.clients.serials[key];
-        match (key < 2, self.dice.index(10)) {
+        match (key < 2, self.rng.index(10)) {
             (_, 0..=2) => Op::Read,
             (true, 3..=5) => Op::Create(value),
             (true, 6 | 7) => Op::Change(value),
-            (true, 8) => Op::Enable(self.dice.percent(50)),
+            (true, 8) => Op::Enable(self.rng.percent(50)),
             (true, _) => Op::Delete,
             (false, 3 | 4) => Op::Lock(client),
             (false, 5) => Op::Unlock(client),
@@ -162,10 +162,10 @@ impl World {
     }
 
     fn reply(&mut self, call: usize, answer: Answer) {
-        if self.dice.percent(2) {
+        if self.rng.percent(2) {
             return self.stats.count("answers lost");
         }
-        let at = self.real() + self.dice.range(50, 1_500);
+        let at = self.real() + self.rng.range(50, 1_500);
         let asked = &mut self.clients.calls[call];
         asked.answered = Some((at, answer));
         if let (Answer::Is(object), key) = (answer, asked.key) {
@@ -197,7 +197,7 @@ impl World {
         for (key, calls) in histories {
             self.stats.count("histories");
             let result = history::check(&calls);
-            self.judge(result.map_err(|text| ("linearizable", format!("{key}: {text}"))));
+            self.record_check(result.map_err(|text| ("linearizable", format!("{key}: {text}"))));
         }
     }
 }

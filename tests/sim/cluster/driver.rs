@@ -18,9 +18,9 @@ use quorate_proto::{BootNonce, Epoch, Generation, Identity, Stamp, codec};
 use super::host::{Guardian, Input, Process, SOCKET};
 use super::registers;
 use super::scenario::{MS, SECOND};
-use super::world::{Happening, World, address, host_of};
+use super::world::{SimEvent, World, address, host_of};
 use crate::leadership::clock::Flow;
-use crate::leadership::facts::{Fact, Who};
+use crate::leadership::facts::{Fact, ProcessId};
 
 /// How often names are resolved anew.
 const SEEDS_EVERY: u64 = 5 * SECOND;
@@ -58,7 +58,7 @@ impl World {
         let now = machine.now(real);
         let seeds = (0..self.scenario.founders).map(|i| format!("n{}:8559", i + 1)).collect();
         let settings = self.scenario.settings(host, seeds);
-        let seed = self.dice.seed32();
+        let seed = self.rng.seed32();
         let cluster = Cluster::new(settings, durable, identity, BootNonce(nonce), self.rules, seed, now);
         self.hosts[host].process = Some(Process {
             cluster,
@@ -72,7 +72,7 @@ impl World {
             wake_at: None,
             fatal: false,
             last_notice: real,
-            in_hand: BTreeMap::new(),
+            active_runs: BTreeMap::new(),
             waits: BTreeMap::new(),
             hand_over: false,
             waits_for_runs: false,
@@ -102,7 +102,7 @@ impl World {
         let Some(process) = self.hosts[host].process.take() else { return false };
         self.trace(|| format!("n{} is killed", host + 1));
         let pending = self.hosts[host].disk.pending.len();
-        let kept = self.hosts[host].disk.crash(&mut self.dice);
+        let kept = self.hosts[host].disk.crash(&mut self.rng);
         self.stats.add("un-synced writes lost", u64::from(!kept && pending > 0));
         if kept {
             self.stats.count("un-synced writes kept");
@@ -170,7 +170,7 @@ impl World {
             Input::Notice(notice) => self.notice(host, notice),
             Input::RunEnded(run) => self.run_ended(host, run),
             Input::Look => self.look_for_work(host),
-            Input::Patience => self.patience(host),
+            Input::HandOverTimeout => self.handle_hand_over_timeout(host),
             Input::Call(call) => self.answer(host, call),
         }
     }
@@ -179,7 +179,7 @@ impl World {
     pub(super) fn later(&mut self, host: usize, delay: u64, input: Input) {
         if let Some(process) = &self.hosts[host].process {
             let life = process.life;
-            self.after(delay, Happening::Input { host, life, input });
+            self.after(delay, SimEvent::Input { host, life, input });
         }
     }
 
@@ -230,14 +230,14 @@ impl World {
             let Some(process) = &mut self.hosts[host].process else { return };
             let Some(output) = process.cluster.poll_output() else { break };
             self.fact(&Fact::Output { life });
-            self.obey(host, output);
+            self.handle_output(host, output);
         }
         let Some(process) = &mut self.hosts[host].process else { return };
         let epoch = process.cluster.view().epoch;
         if let Some(generation) = process.cluster.adopt() {
             self.stats.count("generations adopted");
-            let delay = self.dice.range(200, self.scenario.fsync);
-            self.after(delay, Happening::GenerationDone { host, life, generation });
+            let delay = self.rng.range(200, self.scenario.fsync);
+            self.after(delay, SimEvent::GenerationDone { host, life, generation });
         }
         self.fact(&Fact::Knows { life, epoch });
         self.renew_death_notice(host);
@@ -245,8 +245,8 @@ impl World {
         if process.cluster.has_left() {
             self.stats.count("goodbyes");
             self.kill(host);
-            let back = self.dice.around(1_500 * MS);
-            self.after(back, Happening::Start { host });
+            let back = self.rng.around(1_500 * MS);
+            self.after(back, SimEvent::Start { host });
             return;
         }
         self.schedule_wake(host);
@@ -266,7 +266,7 @@ impl World {
         }
     }
 
-    fn obey(&mut self, host: usize, output: Output) {
+    fn handle_output(&mut self, host: usize, output: Output) {
         let Some(who) = self.hosts[host].who(host) else { return };
         match output {
             Output::Transmit { to, plain } => self.transmit(host, who, to, plain),
@@ -277,7 +277,7 @@ impl World {
         }
     }
 
-    fn transmit(&mut self, host: usize, who: Who, to: SocketAddr, plain: Vec<u8>) {
+    fn transmit(&mut self, host: usize, who: ProcessId, to: SocketAddr, plain: Vec<u8>) {
         if plain[0] == KIND_RENEWAL {
             let renewal: Renewal = codec::decode_datagram(&plain[1..]).unwrap();
             self.trace(|| format!("n{} -> {to}: {renewal:?}", host + 1));
@@ -292,11 +292,11 @@ impl World {
                 self.seen(host, who, &message);
             }
             let data = matches!(message.body, Body::Write { .. } | Body::Values { .. });
-            if data && !self.stopped_faults && self.dice.percent(self.scenario.write_loss) {
+            if data && !self.stopped_faults && self.rng.percent(self.scenario.write_loss) {
                 return;
             }
         }
-        if self.corrupt > 0 && self.dice.percent(self.corrupt) {
+        if self.corrupt > 0 && self.rng.percent(self.corrupt) {
             // The receiver cannot decrypt it.
             self.stats.count("corrupted messages");
             return;
@@ -304,15 +304,15 @@ impl World {
         let Some(target) = host_of(to).filter(|t| *t < self.hosts.len()) else { return };
         if plain.len() > PLAIN_MAX {
             self.stats.count("frames");
-            let delay = self.dice.range(MS, 15 * MS);
-            self.after(delay, Happening::Frame { from: host, to: target, bytes: plain[1..].to_vec() });
+            let delay = self.rng.range(MS, 15 * MS);
+            self.after(delay, SimEvent::Frame { from: host, to: target, bytes: plain[1..].to_vec() });
             return;
         }
         self.net.send(address(host), to, plain);
     }
 
     /// Shows the checkers a message that is sent.
-    fn seen(&mut self, host: usize, who: Who, message: &Message) {
+    fn seen(&mut self, host: usize, who: ProcessId, message: &Message) {
         match &message.body {
             Body::Write { epoch, seq, entries } => {
                 let stamp = Stamp { epoch: *epoch, seq: *seq };
@@ -344,7 +344,7 @@ impl World {
         self.fact(&Fact::VotersSent { stamp, voters: &voters, on_disk: &on_disk });
     }
 
-    fn leads(&mut self, host: usize, who: Who, epoch: Epoch) {
+    fn leads(&mut self, host: usize, who: ProcessId, epoch: Epoch) {
         self.fact(&Fact::Leads { epoch, who });
         let Some(process) = &mut self.hosts[host].process else { return };
         if process.leads == Some(epoch) {
@@ -353,20 +353,20 @@ impl World {
         process.leads = Some(epoch);
         // A majority has granted the new epoch, so no agent may act under an older one.
         let mut open = self.open_windows(host);
-        if !self.is_excused(host) {
+        if !self.is_exempt(host) {
             open.push((epoch, who));
         }
         self.fact(&Fact::Windows { open: &open });
     }
 
-    fn persist(&mut self, host: usize, who: Who, ticket: Ticket, changes: Vec<Change>) {
-        let delay = self.dice.range(200, self.scenario.fsync);
+    fn persist(&mut self, host: usize, who: ProcessId, ticket: Ticket, changes: Vec<Change>) {
+        let delay = self.rng.range(200, self.scenario.fsync);
         let real = self.real();
         let disk = &mut self.hosts[host].disk;
         let done = real.max(disk.busy_until) + delay;
         disk.busy_until = done;
         disk.pending.push_back((ticket, changes));
-        self.at(done, Happening::DiskDone { host, life: who.life, ticket });
+        self.at(done, SimEvent::DiskDone { host, life: who.life, ticket });
     }
 
     pub(super) fn disk_done(&mut self, host: usize, life: u32, ticket: Ticket) {

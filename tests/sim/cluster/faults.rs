@@ -5,7 +5,7 @@ use quorate_core::cluster::Cluster;
 use super::host::{GRACE, Input};
 use super::registers;
 use super::scenario::{Fault, SECOND};
-use super::world::{Happening, World, address, usual};
+use super::world::{SimEvent, World, address, usual};
 use crate::leadership::clock::{CALM_DRIFT, Flow, Real};
 use crate::net::Link;
 
@@ -14,14 +14,14 @@ impl World {
         if self.stopped_faults || self.real() >= self.scenario.until {
             return;
         }
-        let next = self.dice.around(self.scenario.every);
-        self.after(next, Happening::NextFault);
+        let next = self.rng.around(self.scenario.every);
+        self.after(next, SimEvent::NextFault);
         let total: u32 = self.scenario.faults.iter().map(|(_, weight)| weight).sum();
-        let mut drawn = u32::try_from(self.dice.range(0, u64::from(total))).unwrap_or(0);
+        let mut drawn = u32::try_from(self.rng.range(0, u64::from(total))).unwrap_or(0);
         for (fault, weight) in self.scenario.faults {
             if drawn < *weight {
                 self.trace(|| format!("fault {fault:?}"));
-                if self.harm(*fault) {
+                if self.inject_fault(*fault) {
                     self.stats.count(fault.name());
                 }
                 return;
@@ -33,13 +33,13 @@ impl World {
     /// A random duration that fits the timing of the run.
     fn some_time(&mut self) -> Real {
         let grant = self.scenario.grant();
-        let mean = [grant / 6, grant, grant * 3][self.dice.index(3)];
-        self.dice.around(mean).min(grant * 8)
+        let mean = [grant / 6, grant, grant * 3][self.rng.index(3)];
+        self.rng.around(mean).min(grant * 8)
     }
 
     /// Causes a fault. Returns whether it had any effect.
-    fn harm(&mut self, fault: Fault) -> bool {
-        let any = self.dice.index(self.hosts.len());
+    fn inject_fault(&mut self, fault: Fault) -> bool {
+        let any = self.rng.index(self.hosts.len());
         let real = self.real();
         let leader = (0..self.hosts.len()).find(|h| self.hosts[*h].open(real).is_some()).unwrap_or(any);
         match fault {
@@ -50,20 +50,20 @@ impl World {
             Fault::ColdStart => (0..self.hosts.len()).filter(|h| self.power_off_for_a_while(*h)).count() > 0,
             Fault::LoseDisk => self.lose_disk(any),
             Fault::Partition => {
-                let sides: Vec<bool> = self.hosts.iter().map(|_| self.dice.percent(50)).collect();
+                let sides: Vec<bool> = self.hosts.iter().map(|_| self.rng.percent(50)).collect();
                 self.cut_where(|from, to| sides[from] != sides[to])
             }
             Fault::IsolateLeader => {
-                let (inward, outward) = [(true, true), (true, false), (false, true)][self.dice.index(3)];
+                let (inward, outward) = [(true, true), (true, false), (false, true)][self.rng.index(3)];
                 self.cut_where(|from, to| (from == leader && outward) || (to == leader && inward))
             }
             Fault::OneWay => {
-                let other = (any + 1 + self.dice.index(self.hosts.len() - 1)) % self.hosts.len();
+                let other = (any + 1 + self.rng.index(self.hosts.len() - 1)) % self.hosts.len();
                 self.cut_where(|from, to| (from, to) == (any, other))
             }
             Fault::Tangle => {
                 let size = self.hosts.len();
-                let cut: Vec<bool> = (0..size * size).map(|_| self.dice.percent(35)).collect();
+                let cut: Vec<bool> = (0..size * size).map(|_| self.rng.percent(35)).collect();
                 self.cut_where(|from, to| cut[from * size + to])
             }
             Fault::Storm => {
@@ -72,7 +72,7 @@ impl World {
                 self.net.set_link(link);
                 self.corrupt = 5;
                 let length = self.some_time();
-                self.after(length, Happening::HealWeather);
+                self.after(length, SimEvent::HealWeather);
                 true
             }
             Fault::Stop => self.pause(any, Flow::Runs),
@@ -120,7 +120,7 @@ impl World {
         let Some(life) = self.hosts[host].process.as_ref().map(|p| p.life) else { return };
         let gone = 4 * SECOND + self.some_time();
         let back = self.some_time();
-        self.after(gone, Happening::Gone { host, life, back });
+        self.after(gone, SimEvent::Gone { host, life, back });
     }
 
     fn kill_for_a_while(&mut self, host: usize) -> bool {
@@ -128,7 +128,7 @@ impl World {
             return false;
         }
         let back = self.some_time();
-        self.after(back, Happening::Start { host });
+        self.after(back, SimEvent::Start { host });
         true
     }
 
@@ -137,7 +137,7 @@ impl World {
             return false;
         }
         let back = self.some_time();
-        self.after(back, Happening::Start { host });
+        self.after(back, SimEvent::Start { host });
         true
     }
 
@@ -174,7 +174,7 @@ impl World {
             }
         }
         let length = self.some_time();
-        self.after(length, Happening::HealLinks);
+        self.after(length, SimEvent::HealLinks);
         any
     }
 
@@ -196,7 +196,7 @@ impl World {
         if flow == Flow::Frozen {
             machine.excused_until = real + length + 2 * grant;
         }
-        self.after(length, Happening::Resume { host, pause });
+        self.after(length, SimEvent::Resume { host, pause });
         true
     }
 
@@ -211,10 +211,10 @@ impl World {
         (machine.paused, machine.still) = (false, false);
         machine.clock.set_flow(Flow::Runs, real);
         // The driver may notice that the wall clock went on while the machine was frozen.
-        if was_still && self.dice.percent(50) {
+        if was_still && self.rng.percent(50) {
             self.with(host, Cluster::distrust_clock);
         }
-        if self.dice.percent(50) {
+        if self.rng.percent(50) {
             self.with(host, Cluster::handle_timeout);
         }
         loop {
@@ -238,7 +238,7 @@ impl World {
     }
 
     fn jump(&mut self, host: usize) -> bool {
-        let by = i64::try_from(self.dice.range(0, 7_200_000)).unwrap() - 3_600_000;
+        let by = i64::try_from(self.rng.range(0, 7_200_000)).unwrap() - 3_600_000;
         self.hosts[host].wall_offset += by;
         let up = self.hosts[host].is_up();
         // Only a jump forward looks like a machine that stood still.
@@ -274,7 +274,7 @@ impl World {
         self.net.set_link(Link { loss: 0.0, ..link });
         for host in 0..self.hosts.len() {
             // An agent whose clock seems wrong does not get the leadership, so the clocks must be nearly right now.
-            let rate = 1.0 + CALM_DRIFT * self.dice.signed_unit();
+            let rate = 1.0 + CALM_DRIFT * self.rng.signed_unit();
             let real = self.real();
             self.hosts[host].clock.set_rate(rate, real);
             self.look_at_clock(host);

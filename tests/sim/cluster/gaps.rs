@@ -14,7 +14,7 @@ pub(super) struct Gaps {
 
 /// The state of the world at one look.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Sight<'a> {
+pub(super) struct Observation<'a> {
     pub(super) led: bool,
     /// Hosts that are voters, those whose agents can lead, and those that are well.
     pub(super) voters: u8,
@@ -28,18 +28,18 @@ pub(super) struct Sight<'a> {
 
 impl Gaps {
     /// Returns the current gap; zero if somebody leads or nobody could lead.
-    pub(super) fn look(&mut self, sight: Sight<'_>, now: Real) -> Real {
-        let same = |i: usize| self.lives.get(i) == sight.lives.get(i);
-        let went_on = (0..sight.lives.len()).filter(|i| same(*i)).fold(0_u8, |all, i| all | (1 << i));
-        let core = if sight.led { 0 } else { largest(sight, self.core & went_on) };
+    pub(super) fn look(&mut self, observation: Observation<'_>, now: Real) -> Real {
+        let same = |i: usize| self.lives.get(i) == observation.lives.get(i);
+        let went_on = (0..observation.lives.len()).filter(|i| same(*i)).fold(0_u8, |all, i| all | (1 << i));
+        let core = if observation.led { 0 } else { largest(observation, self.core & went_on) };
         if core == 0 {
-            let fresh = if sight.led { 0 } else { largest(sight, u8::MAX) };
+            let fresh = if observation.led { 0 } else { largest(observation, u8::MAX) };
             (self.since, self.core) = (now, fresh);
         } else {
             self.core = core;
         }
         self.lives.clear();
-        self.lives.extend_from_slice(sight.lives);
+        self.lives.extend_from_slice(observation.lives);
         let gap = now - self.since;
         self.longest = self.longest.max(gap);
         gap
@@ -47,12 +47,13 @@ impl Gaps {
 }
 
 /// The largest majority of voters within `among` whose members are well and reach each other; empty if there is none.
-fn largest(sight: Sight<'_>, among: u8) -> u8 {
-    let from = among & sight.voters & sight.well;
+fn largest(observation: Observation<'_>, among: u8) -> u8 {
+    let from = among & observation.voters & observation.well;
     let whole = |set: &u8| {
-        let leads = *set & sight.able != 0;
-        let inside = leads && *set & from == *set && set.count_ones() * 2 > sight.voters.count_ones();
-        inside && (0..sight.reach.len()).filter(|i| set & (1 << i) != 0).all(|i| sight.reach[i] & set == *set)
+        let leads = *set & observation.able != 0;
+        let inside = leads && *set & from == *set && set.count_ones() * 2 > observation.voters.count_ones();
+        inside
+            && (0..observation.reach.len()).filter(|i| set & (1 << i) != 0).all(|i| observation.reach[i] & set == *set)
     };
     (1..=from).filter(whole).max_by_key(|set| set.count_ones()).unwrap_or(0)
 }
@@ -63,18 +64,18 @@ mod tests {
 
     const ALL: [u8; 3] = [7, 7, 7];
 
-    fn sight<'a>(led: bool, well: u8, reach: &'a [u8], lives: &'a [u32]) -> Sight<'a> {
-        Sight { led, voters: 7, able: 7, well, reach, lives }
+    fn observation<'a>(led: bool, well: u8, reach: &'a [u8], lives: &'a [u32]) -> Observation<'a> {
+        Observation { led, voters: 7, able: 7, well, reach, lives }
     }
 
     #[test]
     fn a_gap_with_a_majority_that_could_lead_is_measured() {
         let mut gaps = Gaps::default();
         let lives = [1, 2, 3];
-        assert_eq!(gaps.look(sight(true, 7, &ALL, &lives), 10), 0);
-        assert_eq!(gaps.look(sight(false, 7, &ALL, &lives), 20), 0);
-        assert_eq!(gaps.look(sight(false, 6, &ALL, &lives), 90), 70, "two of three go on");
-        assert_eq!(gaps.look(sight(false, 2, &ALL, &lives), 95), 0, "one of three cannot");
+        assert_eq!(gaps.look(observation(true, 7, &ALL, &lives), 10), 0);
+        assert_eq!(gaps.look(observation(false, 7, &ALL, &lives), 20), 0);
+        assert_eq!(gaps.look(observation(false, 6, &ALL, &lives), 90), 70, "two of three go on");
+        assert_eq!(gaps.look(observation(false, 2, &ALL, &lives), 95), 0, "one of three cannot");
         assert_eq!(gaps.longest, 70);
     }
 
@@ -82,7 +83,7 @@ mod tests {
     fn witnesses_alone_cannot_lead() {
         let mut gaps = Gaps::default();
         let lives = [1, 2, 3];
-        let look = |able| Sight { able, ..sight(false, 6, &ALL, &lives) };
+        let look = |able| Observation { able, ..observation(false, 6, &ALL, &lives) };
         gaps.look(look(1), 10);
         assert_eq!(gaps.look(look(1), 90), 0, "the only one that leads is away");
         gaps.look(look(2), 100);
@@ -92,8 +93,8 @@ mod tests {
     #[test]
     fn what_restarts_or_is_cut_off_does_not_count() {
         let mut gaps = Gaps::default();
-        gaps.look(sight(false, 3, &ALL, &[1, 2, 3]), 10);
-        assert_eq!(gaps.look(sight(false, 3, &ALL, &[1, 4, 3]), 50), 0, "another process");
-        assert_eq!(gaps.look(sight(false, 3, &[1, 2, 4], &[1, 4, 3]), 60), 0, "out of sight");
+        gaps.look(observation(false, 3, &ALL, &[1, 2, 3]), 10);
+        assert_eq!(gaps.look(observation(false, 3, &ALL, &[1, 4, 3]), 50), 0, "another process");
+        assert_eq!(gaps.look(observation(false, 3, &[1, 2, 4], &[1, 4, 3]), 60), 0, "out of sight");
     }
 }

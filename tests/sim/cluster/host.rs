@@ -11,7 +11,7 @@ use quorate_proto::{Epoch, Generation, MemberId};
 
 use crate::leadership::clock::{HostClock, Real};
 use crate::leadership::disk::Disk;
-use crate::leadership::facts::Who;
+use crate::leadership::facts::ProcessId;
 
 /// Datagrams that a stopped agent's socket holds.
 pub(super) const SOCKET: usize = 300;
@@ -46,7 +46,7 @@ pub(super) enum Input {
     RunEnded(RunNumber),
     /// The loop looks for a task to run, and whether it may stop.
     Look,
-    Patience,
+    HandOverTimeout,
     Call(usize),
 }
 
@@ -67,7 +67,7 @@ pub(super) enum Notice {
 
 /// A run that the agent's loop handles, from its first entry in the journal to its last one.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct InHand {
+pub(super) struct ActiveRun {
     pub(super) task: usize,
     pub(super) epoch: Epoch,
 }
@@ -94,7 +94,7 @@ pub(super) struct Process {
     pub(super) fatal: bool,
     /// When the last notice arrives. Notices do not overtake each other.
     pub(super) last_notice: Real,
-    pub(super) in_hand: BTreeMap<RunNumber, InHand>,
+    pub(super) active_runs: BTreeMap<RunNumber, ActiveRun>,
     /// Tasks that wait for runs of a former leader (monotonic clock).
     pub(super) waits: BTreeMap<usize, Duration>,
     pub(super) hand_over: bool,
@@ -151,8 +151,8 @@ impl Host {
         self.clock.now(real)
     }
 
-    pub(super) fn who(&self, host: usize) -> Option<Who> {
-        self.process.as_ref().map(|p| Who { host, disk: self.disk.number, life: p.life })
+    pub(super) fn who(&self, host: usize) -> Option<ProcessId> {
+        self.process.as_ref().map(|p| ProcessId { host, disk: self.disk.number, life: p.life })
     }
 
     pub(super) fn is_up(&self) -> bool {

@@ -8,7 +8,7 @@ use quorate_proto::Instance;
 
 use super::registers;
 use super::scenario::{MS, SECOND, Scenario};
-use super::world::{Happening, World, member};
+use super::world::{SimEvent, World, member};
 use crate::leadership::clock::Real;
 use crate::leadership::disk::Disk;
 
@@ -39,7 +39,7 @@ fn restart(copied: usize, away: Real, seed: u64) {
     let before = voters(&world, 0);
     assert!(!before.contains(&ITS_INSTANCE));
     assert!(world.kill(copied));
-    world.after(away, Happening::Start { host: copied });
+    world.after(away, SimEvent::Start { host: copied });
     world.run_until(world.real() + away + SECOND).unwrap();
     let lives: Vec<_> = (0..VOTERS).map(|host| world.hosts[host].process.as_ref().map(|it| it.life)).collect();
     assert!(lives.iter().all(Option::is_some), "seed {seed}: {lives:?}");

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use quorate_proto::Epoch;
 
 use super::host::RunNumber;
-use crate::leadership::facts::Who;
+use crate::leadership::facts::ProcessId;
 
 /// The broken invariant, and a description.
 pub(super) type Broken = (&'static str, String);
@@ -13,7 +13,7 @@ pub(super) type Broken = (&'static str, String);
 /// Runs that are alive, as a resource outside would see them.
 #[derive(Debug, Default)]
 pub(super) struct Overlaps {
-    alive: BTreeMap<RunNumber, (usize, Epoch, Who)>,
+    alive: BTreeMap<RunNumber, (usize, Epoch, ProcessId)>,
     /// Number of overlaps that were excused because a machine was frozen.
     pub(super) excused: u64,
 }
@@ -25,7 +25,7 @@ impl Overlaps {
         run: RunNumber,
         task: usize,
         epoch: Epoch,
-        who: Who,
+        who: ProcessId,
         excused: impl Fn(usize) -> bool,
     ) -> Result<(), Broken> {
         let mut result = Ok(());
@@ -80,8 +80,8 @@ impl Journal {
 mod tests {
     use super::*;
 
-    const A: Who = Who { host: 0, disk: 1, life: 1 };
-    const B: Who = Who { host: 1, disk: 2, life: 2 };
+    const A: ProcessId = ProcessId { host: 0, disk: 1, life: 1 };
+    const B: ProcessId = ProcessId { host: 1, disk: 2, life: 2 };
 
     #[test]
     fn two_runs_of_one_task_are_found() {

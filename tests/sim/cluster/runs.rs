@@ -6,9 +6,9 @@ use quorate_core::journal::Entered;
 use quorate_proto::Epoch;
 use quorate_proto::message::Put;
 
-use super::host::{GRACE, InHand, Input, Notice, Purpose, Run, RunNumber, Stopping};
+use super::host::{ActiveRun, GRACE, Input, Notice, Purpose, Run, RunNumber, Stopping};
 use super::scenario::{MS, SECOND};
-use super::world::{Happening, World, address, micros};
+use super::world::{SimEvent, World, address, micros};
 use crate::leadership::facts::Fact;
 
 /// How many tasks there are.
@@ -41,7 +41,7 @@ impl World {
                 self.stop_all(host, life);
                 self.check_stop(host);
             }
-            Notice::HandOver { after_runs: true } if !process.in_hand.is_empty() => {
+            Notice::HandOver { after_runs: true } if !process.active_runs.is_empty() => {
                 self.stats.count("hand-overs after runs");
                 process.waits_for_runs = true;
                 self.with(host, |cluster, now| cluster.handle_active_runs(true, now));
@@ -52,7 +52,7 @@ impl World {
                 if stopping {
                     self.stop_all(host, life);
                 } else {
-                    self.later(host, GRACE, Input::Patience);
+                    self.later(host, GRACE, Input::HandOverTimeout);
                 }
                 self.check_hand_over(host);
             }
@@ -70,15 +70,15 @@ impl World {
         let Some(process) = &mut self.hosts[host].process else { return };
         if !process.looking {
             process.looking = true;
-            let first = self.dice.range(0, every);
+            let first = self.rng.range(0, every);
             self.later(host, first, Input::Look);
         }
     }
 
     /// Looks for a task to run, and whether the agent may stop.
     pub(super) fn look_for_work(&mut self, host: usize) {
-        let next = self.dice.around(self.scenario.run_every);
-        let task = self.dice.index(TASKS);
+        let next = self.rng.around(self.scenario.run_every);
+        let task = self.rng.index(TASKS);
         let margin = self.scenario.profile.timing().lease.start_margin;
         let now = self.hosts[host].now(self.real());
         let Some(process) = &mut self.hosts[host].process else { return };
@@ -92,12 +92,12 @@ impl World {
             return self.check_stop(host);
         }
         let Some(process) = &mut self.hosts[host].process else { return };
-        let free = !process.hand_over && process.in_hand.values().all(|held| held.task != task);
+        let free = !process.hand_over && process.active_runs.values().all(|held| held.task != task);
         let waits = process.waits.get(&task).is_some_and(|until| *until > now.mono);
         let Some(lease) = process.lease.filter(|lease| free && !waits && lease.is_live(margin, now)) else { return };
         self.runs += 1;
         let run = self.runs;
-        process.in_hand.insert(run, InHand { task, epoch: lease.epoch() });
+        process.active_runs.insert(run, ActiveRun { task, epoch: lease.epoch() });
         if !self.enter(host, run, false) {
             self.over(host, run);
         }
@@ -108,7 +108,7 @@ impl World {
         let now = self.hosts[host].now(self.real());
         let agent = self.hosts[host].id.clone();
         let Some(process) = &mut self.hosts[host].process else { return false };
-        let Some(held) = process.in_hand.get(&run).copied() else { return false };
+        let Some(held) = process.active_runs.get(&run).copied() else { return false };
         if process.cluster.lease(now).is_none_or(|lease| lease.epoch() != held.epoch) {
             return false;
         }
@@ -132,7 +132,7 @@ impl World {
         let Some(who) = self.hosts[host].who(host) else { return };
         let machine = &mut self.hosts[host];
         let Some(process) = &mut machine.process else { return };
-        let Some(held) = process.in_hand.get(&run).copied() else { return };
+        let Some(held) = process.active_runs.get(&run).copied() else { return };
         let lease = process.lease.filter(|l| l.epoch() == held.epoch && l.is_live(margin, now));
         let guardian = machine.guardians.iter_mut().find(|g| g.life == who.life);
         let (Some(lease), Some(guardian)) = (lease, guardian.filter(|g| g.deadline > now.boot)) else {
@@ -144,32 +144,32 @@ impl World {
         };
         guardian.runs.insert(run, Run { epoch: held.epoch, stopped: false });
         self.stats.count("runs");
-        let excused = self.is_excused(host);
+        let excused = self.is_exempt(host);
         let live = lease.is_live(std::time::Duration::ZERO, now);
         if self.has_quorum() {
             self.fact(&Fact::Effect { epoch: held.epoch, who, live, excused });
             let hosts = &self.hosts;
             let pardon = |h: usize| hosts[h].still || hosts[h].runs_excused_until > real;
             let begun = self.overlaps.begin(run, held.task, held.epoch, who, pardon);
-            self.judge(begun);
+            self.record_check(begun);
             self.effect(held.epoch);
         }
-        let length = if self.dice.percent(15) { 3 * SECOND } else { 150 * MS };
-        let ends = self.dice.around(length);
-        self.after(ends, Happening::RunEnds { host, run });
+        let length = if self.rng.percent(15) { 3 * SECOND } else { 150 * MS };
+        let ends = self.rng.around(length);
+        self.after(ends, SimEvent::RunEnds { host, run });
     }
 
     /// Something on its way to the resource outside that compares epochs.
     fn effect(&mut self, token: Epoch) {
-        let delay = if self.dice.percent(10) { 2 * SECOND } else { 10 * MS };
-        let arrival = self.dice.range(0, delay);
-        self.after(arrival, Happening::Effect { token });
+        let delay = if self.rng.percent(10) { 2 * SECOND } else { 10 * MS };
+        let arrival = self.rng.range(0, delay);
+        self.after(arrival, SimEvent::Effect { token });
     }
 
     /// The child is gone.
     pub(super) fn run_ends(&mut self, host: usize, run: RunNumber) {
         if self.hosts[host].still {
-            return self.after(10 * MS, Happening::RunEnds { host, run });
+            return self.after(10 * MS, SimEvent::RunEnds { host, run });
         }
         let Some(at) = self.hosts[host].guardians.iter().position(|g| g.runs.contains_key(&run)) else { return };
         let guardian = &mut self.hosts[host].guardians[at];
@@ -180,8 +180,8 @@ impl World {
             self.effect(ended.epoch);
         }
         if self.lives_on(host, life) {
-            let delay = self.dice.range(0, MS);
-            self.after(delay, Happening::Input { host, life, input: Input::RunEnded(run) });
+            let delay = self.rng.range(0, MS);
+            self.after(delay, SimEvent::Input { host, life, input: Input::RunEnded(run) });
         }
         self.release_for_the_dead(host, life);
     }
@@ -195,14 +195,14 @@ impl World {
     /// The loop has finished with a run.
     fn over(&mut self, host: usize, run: RunNumber) {
         let Some(process) = &mut self.hosts[host].process else { return };
-        process.in_hand.remove(&run);
+        process.active_runs.remove(&run);
         self.check_hand_over(host);
         self.check_stop(host);
     }
 
     fn check_hand_over(&mut self, host: usize) {
         let Some(process) = &mut self.hosts[host].process else { return };
-        if !process.in_hand.is_empty() {
+        if !process.active_runs.is_empty() {
             return;
         }
         if std::mem::take(&mut process.waits_for_runs) {
@@ -214,7 +214,7 @@ impl World {
         }
     }
 
-    pub(super) fn patience(&mut self, host: usize) {
+    pub(super) fn handle_hand_over_timeout(&mut self, host: usize) {
         let Some(process) = &self.hosts[host].process else { return };
         if process.hand_over {
             let life = process.life;
@@ -243,7 +243,7 @@ impl World {
         let machine = &mut self.hosts[host];
         let Some(process) = &mut machine.process else { return };
         let Some(stopping) = &mut process.stopping else { return };
-        if stopping.said_goodbye || process.lease.is_some() || !process.in_hand.is_empty() {
+        if stopping.said_goodbye || process.lease.is_some() || !process.active_runs.is_empty() {
             return;
         }
         let until = *stopping.until.get_or_insert(real + SUCCESSOR_WAIT);
@@ -264,7 +264,7 @@ impl World {
         guardian.deadline = lease.ends_boot();
         if !guardian.watching {
             guardian.watching = true;
-            self.after(0, Happening::Deadline { host, life });
+            self.after(0, SimEvent::Deadline { host, life });
         }
     }
 
@@ -274,12 +274,12 @@ impl World {
         let now = machine.now(real);
         let Some(guardian) = machine.guardians.iter_mut().find(|g| g.life == life) else { return };
         if machine.still {
-            return self.after(5 * MS, Happening::Deadline { host, life });
+            return self.after(5 * MS, SimEvent::Deadline { host, life });
         }
         if now.boot < guardian.deadline {
             // If this is too early for a slow clock, the guardian looks again.
             let left = micros(guardian.deadline.saturating_sub(now.boot));
-            return self.after(left + 500, Happening::Deadline { host, life });
+            return self.after(left + 500, SimEvent::Deadline { host, life });
         }
         guardian.watching = false;
         if !guardian.runs.is_empty() {
@@ -298,9 +298,9 @@ impl World {
         }
         for run in told {
             self.stats.count("runs stopped");
-            let stubborn = self.dice.percent(30);
-            let ends = if stubborn { GRACE + 20 * MS } else { self.dice.range(0, GRACE) };
-            self.after(ends, Happening::RunEnds { host, run });
+            let slow_to_stop = self.rng.percent(30);
+            let ends = if slow_to_stop { GRACE + 20 * MS } else { self.rng.range(0, GRACE) };
+            self.after(ends, SimEvent::RunEnds { host, run });
         }
     }
 

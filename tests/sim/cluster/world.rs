@@ -15,7 +15,7 @@ use quorate_proto::message::Voter;
 use quorate_proto::{Epoch, Generation, Instance, MemberId, Stamp};
 
 use super::clients::Clients;
-use super::gaps::{Gaps, Sight};
+use super::gaps::{Gaps, Observation};
 use super::host::{Host, Input, RunNumber};
 use super::overlaps::{Broken, Journal, Overlaps};
 use super::registers;
@@ -23,10 +23,10 @@ use super::scenario::{MS, SECOND, Scenario};
 use crate::event_queue::EventQueue;
 use crate::leadership::checkers::Checkers;
 use crate::leadership::clock::{HostClock, Real};
-use crate::leadership::dice::Dice;
 use crate::leadership::disk::Disk;
-use crate::leadership::facts::{Fact, Violation, Who};
+use crate::leadership::facts::{Fact, ProcessId, Violation};
 use crate::leadership::resource::Resources;
+use crate::leadership::rng::Rng;
 use crate::leadership::stats::Stats;
 use crate::net::{Arrival, Link, Net};
 
@@ -35,7 +35,7 @@ const CHECK_INTERVAL: Real = 100 * MS;
 
 /// Something that will happen, besides datagrams and wake-ups.
 #[derive(Debug, Clone)]
-pub(super) enum Happening {
+pub(super) enum SimEvent {
     /// An input reaches the process with this number.
     Input {
         host: usize,
@@ -97,7 +97,7 @@ pub(super) struct World {
     pub(super) scenario: Scenario,
     pub(super) rules: Rules,
     pub(super) net: Net,
-    pub(super) dice: Dice,
+    pub(super) rng: Rng,
     pub(super) hosts: Vec<Host>,
     pub(super) clients: Clients,
     pub(super) resources: Resources,
@@ -106,7 +106,7 @@ pub(super) struct World {
     pub(super) gaps: Gaps,
     pub(super) stats: Stats,
     pub(super) checkers: Checkers,
-    queue: EventQueue<Happening>,
+    queue: EventQueue<SimEvent>,
     pub(super) lives: u32,
     disks: u32,
     pub(super) runs: RunNumber,
@@ -116,7 +116,7 @@ pub(super) struct World {
     pub(super) sent_voters: BTreeSet<Stamp>,
     pub(super) lost: BTreeMap<Voter, Stamp>,
     /// When a process began to lead, newest last.
-    pub(super) led: Vec<(Real, Epoch, Who)>,
+    pub(super) led: Vec<(Real, Epoch, ProcessId)>,
     pub(super) stopped_faults: bool,
     pub(super) tracing: bool,
     broken: Option<Violation>,
@@ -153,7 +153,7 @@ impl World {
         let mut world = Self {
             rules,
             net: Net::new(seed, link).untraced(),
-            dice: Dice::new(seed),
+            rng: Rng::new(seed),
             hosts: Vec::new(),
             clients: Clients::default(),
             resources: Resources::default(),
@@ -180,20 +180,20 @@ impl World {
         for host in 0..world.scenario.agents {
             world.add_host(host);
         }
-        world.at(0, Happening::Look);
+        world.at(0, SimEvent::Look);
         for client in 0..3 {
-            world.at(SECOND / 2, Happening::Ask { client });
+            world.at(SECOND / 2, SimEvent::Ask { client });
         }
         if !world.scenario.faults.is_empty() {
-            let first = world.scenario.from + world.dice.around(world.scenario.every);
-            world.at(first, Happening::NextFault);
+            let first = world.scenario.from + world.rng.around(world.scenario.every);
+            world.at(first, SimEvent::NextFault);
         }
         world
     }
 
     fn add_host(&mut self, host: usize) {
         let rate = self.any_rate();
-        let origin = Duration::from_millis(self.dice.range(0, 5_000_000));
+        let origin = Duration::from_millis(self.rng.range(0, 5_000_000));
         let disk = self.new_disk(host);
         self.hosts.push(Host {
             id: member(host),
@@ -212,12 +212,12 @@ impl World {
             returns: true,
         });
         let late = if host < self.scenario.founders { 0 } else { self.scenario.from };
-        let at = late + self.dice.range(0, 200 * MS);
-        self.at(at, Happening::Start { host });
+        let at = late + self.rng.range(0, 200 * MS);
+        self.at(at, SimEvent::Start { host });
     }
 
     pub(super) fn any_rate(&mut self) -> f64 {
-        1.0 + self.scenario.drift * self.dice.signed_unit()
+        1.0 + self.scenario.drift * self.rng.signed_unit()
     }
 
     pub(super) fn new_disk(&mut self, host: usize) -> Disk {
@@ -238,11 +238,11 @@ impl World {
         }
     }
 
-    pub(super) fn at(&mut self, at: Real, what: Happening) {
+    pub(super) fn at(&mut self, at: Real, what: SimEvent) {
         self.queue.push(at.max(self.real()), what);
     }
 
-    pub(super) fn after(&mut self, delay: Real, what: Happening) {
+    pub(super) fn after(&mut self, delay: Real, what: SimEvent) {
         self.at(self.real() + delay, what);
     }
 
@@ -255,7 +255,7 @@ impl World {
     }
 
     /// Records the result of a checker.
-    pub(super) fn judge(&mut self, result: Result<(), Broken>) {
+    pub(super) fn record_check(&mut self, result: Result<(), Broken>) {
         if let (Err((invariant, text)), None) = (result, &self.broken) {
             self.broken = Some(Violation { invariant, text, at: self.real() });
         }
@@ -297,53 +297,53 @@ impl World {
         }
     }
 
-    fn happen(&mut self, what: Happening) {
+    fn happen(&mut self, what: SimEvent) {
         match what {
-            Happening::Input { host, life, input } => {
+            SimEvent::Input { host, life, input } => {
                 if self.lives_on(host, life) {
                     self.input(host, input);
                 }
             }
-            Happening::Frame { from, to, bytes } => {
+            SimEvent::Frame { from, to, bytes } => {
                 let open = !self.cuts.contains(&(from, to)) && !self.cuts.contains(&(to, from));
                 if open {
                     self.input(to, Input::Frame(address(from), bytes));
                 }
             }
-            Happening::DiskDone { host, life, ticket } => self.disk_done(host, life, ticket),
-            Happening::GenerationDone { host, life, generation } => {
+            SimEvent::DiskDone { host, life, ticket } => self.disk_done(host, life, ticket),
+            SimEvent::GenerationDone { host, life, generation } => {
                 if self.lives_on(host, life) {
                     self.hosts[host].generation = generation;
                     self.input(host, Input::Generation(generation));
                 }
             }
-            Happening::RunEnds { host, run } => self.run_ends(host, run),
-            Happening::Deadline { host, life } => self.deadline(host, life),
-            Happening::Effect { token } => {
+            SimEvent::RunEnds { host, run } => self.run_ends(host, run),
+            SimEvent::Deadline { host, life } => self.deadline(host, life),
+            SimEvent::Effect { token } => {
                 if self.resources.fenced(token) {
                     self.fact(&Fact::Accepted { token });
                 }
             }
-            Happening::Ask { client } => self.ask(client),
-            Happening::Look => self.look(),
-            Happening::Start { host } => self.start(host),
-            Happening::Gone { host, life, back } => {
+            SimEvent::Ask { client } => self.ask(client),
+            SimEvent::Look => self.look(),
+            SimEvent::Start { host } => self.start(host),
+            SimEvent::Gone { host, life, back } => {
                 if self.lives_on(host, life) {
                     self.kill(host);
-                    self.after(back, Happening::Start { host });
+                    self.after(back, SimEvent::Start { host });
                 }
             }
-            Happening::Resume { host, pause } => self.resume(host, pause),
-            Happening::HealLinks => {
+            SimEvent::Resume { host, pause } => self.resume(host, pause),
+            SimEvent::HealLinks => {
                 self.cuts.clear();
                 self.net.heal();
             }
-            Happening::HealWeather => {
+            SimEvent::HealWeather => {
                 self.corrupt = 0;
                 let link = usual(&self.scenario);
                 self.net.set_link(link);
             }
-            Happening::NextFault => self.next_fault(),
+            SimEvent::NextFault => self.next_fault(),
         }
     }
 
@@ -361,14 +361,14 @@ impl World {
         self.scenario.mode == LeadershipMode::Quorum
     }
 
-    pub(super) fn is_excused(&self, host: usize) -> bool {
+    pub(super) fn is_exempt(&self, host: usize) -> bool {
         self.scenario.excuse_windows || self.hosts[host].excused_until > self.real()
     }
 
-    pub(super) fn open_windows(&self, except: usize) -> Vec<(Epoch, Who)> {
+    pub(super) fn open_windows(&self, except: usize) -> Vec<(Epoch, ProcessId)> {
         let open = |(i, host): (usize, &Host)| {
             let lease = host.open(self.real())?;
-            (i != except && !self.is_excused(i)).then_some((lease.epoch(), host.who(i)?))
+            (i != except && !self.is_exempt(i)).then_some((lease.epoch(), host.who(i)?))
         };
         self.hosts.iter().enumerate().filter_map(open).collect()
     }
@@ -385,7 +385,7 @@ impl World {
 
     /// Checks whether an agent leads that could, and how long there was none.
     fn look(&mut self) {
-        self.after(CHECK_INTERVAL, Happening::Look);
+        self.after(CHECK_INTERVAL, SimEvent::Look);
         let real = self.real();
         let bits =
             |set: &dyn Fn(usize) -> bool| (0..self.hosts.len()).filter(|i| set(*i)).fold(0_u8, |all, i| all | (1 << i));
@@ -407,12 +407,12 @@ impl World {
         let size = u32::try_from(voters.0.len()).unwrap();
         let enough = (voting & well).count_ones() * 2 > size;
         let able = self.scenario.able();
-        let sight = Sight { led: led || !enough, voters: voting, able, well, reach: &reach, lives: &lives };
-        let gap = self.gaps.look(sight, real);
+        let observation = Observation { led: led || !enough, voters: voting, able, well, reach: &reach, lives: &lives };
+        let gap = self.gaps.look(observation, real);
         let bound = self.longest_gap();
         if gap > bound && self.has_quorum() {
             let text = format!("nobody leads for {gap} us, though a majority could");
-            self.judge(Err(("liveness", text)));
+            self.record_check(Err(("liveness", text)));
         }
     }
 

@@ -64,7 +64,7 @@ fn an_agent_with_no_seeds_finds_members_of_its_earlier_life() {
     let mut world = World::formed(1, 3, Link::LAN);
     world.seeds.clear();
     world.kill(2);
-    world.run_until("it is down", secs(5), |world| world.all_say(2, quorate_core::cluster::member::MemberState::Down));
+    world.run_until("it is down", secs(5), |world| world.all_see(2, quorate_core::cluster::member::MemberState::Down));
     let moved = Identity { gossip_addr: addr(7), ..identity(2, 2_000) };
     for number in 0..2 {
         world.act(addr(number), |membership, now| membership.handle_seeds(Vec::new(), now));

@@ -48,7 +48,7 @@ fn a_death_is_known_to_all_within_p_plus_s_plus_4p() {
             world.run_for(ms(1_000 + 37 * seed));
             world.kill(count - 1);
             let limit = timing.probe_period + timing.suspect_to_down + timing.probe_period * 4;
-            world.run_until("all say down", limit, |world| world.all_say(count - 1, MemberState::Down));
+            world.run_until("all say down", limit, |world| world.all_see(count - 1, MemberState::Down));
             assert_eq!(world.count(|event| *event == Event::Down { id: id(count - 1) }), count - 1);
             assert_eq!(world.false_downs, []);
         }
@@ -71,7 +71,7 @@ fn every_profile_is_sure_and_as_fast_as_it_promises() {
             world.run_for(secs(10));
             world.kill(2);
             let limit = timing.probe_period * 5 + timing.suspect_to_down;
-            world.run_until(&format!("{profile}: all say down"), limit, |world| world.all_say(2, MemberState::Down));
+            world.run_until(&format!("{profile}: all say down"), limit, |world| world.all_see(2, MemberState::Down));
         }
     }
 }
@@ -83,7 +83,7 @@ fn a_process_known_to_have_ended_is_down_at_once_everywhere() {
     world.act(super::world::addr(0), |membership, now| {
         membership.handle_gone(&id(4), quorate_proto::Generation(1_000), now);
     });
-    world.run_until("all say down", ms(600), |world| world.all_say(4, MemberState::Down));
+    world.run_until("all say down", ms(600), |world| world.all_see(4, MemberState::Down));
     assert_eq!(world.count(|event| matches!(event, Event::Suspect { .. })), 0);
 }
 

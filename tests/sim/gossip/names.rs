@@ -11,7 +11,7 @@ fn is_conflict(event: &Event) -> bool {
     matches!(event, Event::Conflict { id: name, .. } if *name == id(2))
 }
 
-fn is_twin(event: &Event) -> bool {
+fn is_duplicate_agent(event: &Event) -> bool {
     matches!(event, Event::Twin { id: name, .. } if *name == id(2))
 }
 
@@ -38,7 +38,7 @@ fn a_copied_data_directory_raises_an_alarm_and_no_storm() {
     let mut world = World::formed(1, 3, Link::LAN);
     world.start(Identity { gossip_addr: addr(5), ..identity(2, 2_000) });
     world.run_for(secs(60));
-    assert!(world.count(is_twin) > 0);
+    assert!(world.count(is_duplicate_agent) > 0);
     let before = world.net.counts.sent;
     world.run_for(secs(60));
     assert!(world.net.counts.sent - before < 60 * 60, "no storm: {}", world.net.counts.sent - before);

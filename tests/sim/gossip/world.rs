@@ -181,7 +181,7 @@ impl World {
     }
 
     /// Whether all running agents but the one it is about see a member so.
-    pub(super) fn all_say(&self, about: usize, state: MemberState) -> bool {
+    pub(super) fn all_see(&self, about: usize, state: MemberState) -> bool {
         self.agents
             .iter()
             .filter(|(host, _)| **host != addr(about))

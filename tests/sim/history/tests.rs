@@ -3,7 +3,7 @@
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 
 use super::{Answer, Call, LONGEST, Object, Op, check};
-use crate::leadership::dice::Dice;
+use crate::leadership::rng::Rng;
 
 fn call(op: Op, asked: u64, answered: u64, answer: Answer) -> Call {
     Call { op, asked, answered: Some((answered, answer)) }
@@ -121,34 +121,34 @@ fn by_stateright(history: &[Call]) -> bool {
     tester.is_consistent()
 }
 
-fn any_op(dice: &mut Dice, value: u64) -> Op {
-    let holder = u8::try_from(dice.range(0, 2)).unwrap();
-    match dice.index(9) {
+fn any_op(rng: &mut Rng, value: u64) -> Op {
+    let holder = u8::try_from(rng.range(0, 2)).unwrap();
+    match rng.index(9) {
         0..=2 => Op::Read,
         3 => Op::Create(value),
         4 => Op::Change(value),
         5 => Op::Delete,
         6 => Op::Lock(holder),
         7 => Op::Unlock(holder),
-        _ => Op::Store { holder, serial: u32::try_from(dice.range(0, 2)).unwrap(), value },
+        _ => Op::Store { holder, serial: u32::try_from(rng.range(0, 2)).unwrap(), value },
     }
 }
 
 /// Overlapping calls of an object that behaves correctly, except that some answers come from another moment.
-fn any_history(dice: &mut Dice) -> Vec<Call> {
+fn any_history(rng: &mut Rng) -> Vec<Call> {
     let mut object = Object::default();
     let mut history = Vec::new();
     let mut before = object;
-    let broken = dice.percent(50);
-    for value in 1..=dice.range(2, 7) {
-        let op = any_op(dice, value);
-        let stale = broken && dice.percent(60);
+    let broken = rng.percent(50);
+    for value in 1..=rng.range(2, 7) {
+        let op = any_op(rng, value);
+        let stale = broken && rng.percent(60);
         let (answer, after) = op.apply(if stale { before } else { object });
         before = object;
         let happened = value * 100;
-        let (asked, answered) = (happened - dice.range(1, 120).min(happened), happened + dice.range(1, 120));
-        let never = dice.percent(15);
-        if !(never && dice.percent(50)) {
+        let (asked, answered) = (happened - rng.range(1, 120).min(happened), happened + rng.range(1, 120));
+        let never = rng.percent(15);
+        if !(never && rng.percent(50)) {
             object = after;
         }
         // All moments are different, so that every checker sees the same order.
@@ -163,7 +163,7 @@ fn any_history(dice: &mut Dice) -> Vec<Call> {
 fn another_implementation_comes_to_the_same_verdicts() {
     let (mut fine, mut broken) = (0, 0);
     for seed in 0..4_000 {
-        let history = any_history(&mut Dice::new(seed));
+        let history = any_history(&mut Rng::new(seed));
         let ours = check(&history).is_ok();
         assert_eq!(ours, by_stateright(&history), "seed {seed}: {history:#?}");
         if ours { fine += 1 } else { broken += 1 }
@@ -174,14 +174,14 @@ fn another_implementation_comes_to_the_same_verdicts() {
 
 #[test]
 fn a_long_history_with_many_unknown_outcomes_is_checked_in_time() {
-    let mut dice = Dice::new(1);
+    let mut rng = Rng::new(1);
     let mut history = vec![call(Op::Create(1), 0, 1, Answer::Done)];
     let mut value = 1;
     for i in 1..LONGEST as u64 {
         let at = i * 10;
         if i % 16 == 0 {
             history.push(unknown(Op::Change(1_000 + i), at));
-        } else if dice.percent(50) {
+        } else if rng.percent(50) {
             value = i + 1;
             history.push(call(Op::Change(value), at, at + 9, Answer::Done));
         } else {

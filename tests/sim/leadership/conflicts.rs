@@ -5,7 +5,7 @@ use quorate_proto::message::{Body, Commits, Header, Message, Process, Round};
 use quorate_proto::{BootNonce, Instance, Stamp};
 
 use super::scenario::{MS, SECOND, Scenario};
-use super::world::{Happening, World};
+use super::world::{SimEvent, World};
 
 /// Runs a quiet cluster in which a stranger with a follower's name talks to the leader for five seconds.
 fn told_to_stop(follower_is_dead: bool) -> u64 {
@@ -25,7 +25,7 @@ fn told_to_stop(follower_is_dead: bool) -> u64 {
     let message = Message { header, body };
     for n in 0..25 {
         let (from, message) = (world.hosts[follower].addr, Box::new(message.clone()));
-        world.after(n * 200 * MS, Happening::Arrives { to: leader, from, message });
+        world.after(n * 200 * MS, SimEvent::Arrives { to: leader, from, message });
     }
     world.run_until(15 * SECOND).unwrap();
     world.stats.get("conflicts told")
@@ -53,7 +53,7 @@ fn put_back(rest: bool) -> (u64, u64) {
     if rest {
         world.hosts[follower].disk.durable = copy;
     }
-    world.after(SECOND, Happening::Start { host: follower });
+    world.after(SECOND, SimEvent::Start { host: follower });
     world.run_until(25 * SECOND).unwrap();
     (world.stats.get("old copies told"), world.stats.get("processes told to stop"))
 }

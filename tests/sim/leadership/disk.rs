@@ -10,7 +10,7 @@ use quorate_core::cluster::durable::Change;
 use quorate_core::cluster::output::Ticket;
 use quorate_proto::message::Value;
 
-use super::dice::Dice;
+use super::rng::Rng;
 
 #[derive(Debug)]
 pub(crate) struct Disk {
@@ -58,8 +58,8 @@ impl Disk {
     }
 
     /// The process is gone: some of the pending writes are on the disk, the rest is lost. True when some were kept.
-    pub(crate) fn crash(&mut self, dice: &mut Dice) -> bool {
-        let kept = if dice.percent(50) && !self.full { dice.index(self.pending.len() + 1) } else { 0 };
+    pub(crate) fn crash(&mut self, rng: &mut Rng) -> bool {
+        let kept = if rng.percent(50) && !self.full { rng.index(self.pending.len() + 1) } else { 0 };
         for _ in 0..kept {
             self.complete();
         }

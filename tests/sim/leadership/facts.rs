@@ -10,13 +10,13 @@ use super::clock::Real;
 
 /// One process of one data directory on one host; both numbers are unique in a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Who {
+pub(crate) struct ProcessId {
     pub(crate) host: usize,
     pub(crate) disk: u32,
     pub(crate) life: u32,
 }
 
-impl std::fmt::Display for Who {
+impl std::fmt::Display for ProcessId {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "n{} (disk {}, process {})", self.host + 1, self.disk, self.life)
     }
@@ -28,11 +28,11 @@ pub(crate) type Value = u64;
 #[derive(Debug, Clone)]
 pub(crate) enum Fact<'a> {
     /// A process did what only the leader of an epoch does: sent a write or renewal, or was told that it leads.
-    Leads { epoch: Epoch, who: Who },
+    Leads { epoch: Epoch, who: ProcessId },
     /// A process that is a witness asks for an epoch, or leads one.
-    WitnessClaims { epoch: Epoch, who: Who },
+    WitnessClaims { epoch: Epoch, who: ProcessId },
     /// A process gave its claim of an epoch up.
-    GivesUp { epoch: Epoch, who: Who },
+    GivesUp { epoch: Epoch, who: ProcessId },
     /// A voter's grant or acknowledgement left.
     Answered { disk: u32, epoch: Epoch },
     /// What a disk holds after a transaction, or when a process starts from it.
@@ -52,9 +52,9 @@ pub(crate) enum Fact<'a> {
     /// An active leader has a register that names contents; whether they are on its disk.
     Contents { key: &'a str, epoch: Epoch, here: bool },
     /// Whose act window is open at this moment.
-    Windows { open: &'a [(Epoch, Who)] },
+    Windows { open: &'a [(Epoch, ProcessId)] },
     /// Something outside was changed by a holder of this epoch. `live`: the lease that it checked was live.
-    Effect { epoch: Epoch, who: Who, live: bool, excused: bool },
+    Effect { epoch: Epoch, who: ProcessId, live: bool, excused: bool },
     /// The fenced resource accepted this token.
     Accepted { token: Epoch },
     /// The first time a leader sends a voter set: what every disk held at this moment.

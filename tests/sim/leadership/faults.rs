@@ -3,19 +3,19 @@
 use quorate_proto::message::{VOTERS_KEY, Value, decode_voters};
 
 use super::clock::{Flow, Real};
-use super::network::Weather;
+use super::network::LinkQuality;
 use super::scenario::{Advice, Fault, MS, SECOND};
-use super::world::{Happening, Healing, World};
+use super::world::{Healing, SimEvent, World};
 
 impl World {
     pub(crate) fn next_fault(&mut self) {
         if self.stopped_faults || self.real >= self.scenario.until {
             return;
         }
-        let next = self.dice.around(self.scenario.every);
-        self.after(next, Happening::NextFault);
+        let next = self.rng.around(self.scenario.every);
+        self.after(next, SimEvent::NextFault);
         let total: u32 = self.scenario.faults.iter().map(|(_, weight)| weight).sum();
-        let mut drawn = u32::try_from(self.dice.range(0, u64::from(total))).unwrap_or(0);
+        let mut drawn = u32::try_from(self.rng.range(0, u64::from(total))).unwrap_or(0);
         for (fault, weight) in self.scenario.faults {
             if drawn < *weight {
                 self.inject(*fault);
@@ -37,20 +37,20 @@ impl World {
     }
 
     fn downtime(&mut self) -> Real {
-        let mean = [100 * MS, 900 * MS, 3 * SECOND, 10 * SECOND][self.dice.index(4)];
-        self.dice.around(mean).min(20 * SECOND)
+        let mean = [100 * MS, 900 * MS, 3 * SECOND, 10 * SECOND][self.rng.index(4)];
+        self.rng.around(mean).min(20 * SECOND)
     }
 
     pub(crate) fn inject(&mut self, fault: Fault) {
         self.trace(|| format!("fault {fault:?}"));
-        if self.harm(fault) {
+        if self.inject_fault(fault) {
             self.stats.count(fault.name());
         }
     }
 
     /// Causes a fault. Returns whether it had any effect.
-    fn harm(&mut self, fault: Fault) -> bool {
-        let any = self.dice.index(self.hosts.len());
+    fn inject_fault(&mut self, fault: Fault) -> bool {
+        let any = self.rng.index(self.hosts.len());
         let leader = self.leading_host().unwrap_or(any);
         match fault {
             Fault::Crash => self.crash_for_a_while(any),
@@ -67,14 +67,14 @@ impl World {
             Fault::Partition => self.partition(),
             Fault::IsolateLeader => self.isolate(leader),
             Fault::OneWay => {
-                let other = (any + 1 + self.dice.index(self.hosts.len() - 1)) % self.hosts.len();
+                let other = (any + 1 + self.rng.index(self.hosts.len() - 1)) % self.hosts.len();
                 self.network.set_cut(any, other, true);
                 self.heal_links()
             }
             Fault::Tangle => {
                 for from in 0..self.hosts.len() {
                     for to in 0..self.hosts.len() {
-                        if from != to && self.dice.percent(35) {
+                        if from != to && self.rng.percent(35) {
                             self.network.set_cut(from, to, true);
                         }
                     }
@@ -82,9 +82,9 @@ impl World {
                 self.heal_links()
             }
             Fault::Storm => {
-                self.network.weather = Weather::STORM;
-                let length = self.dice.around(3 * SECOND);
-                self.after(length, Happening::Heal { what: Healing::Weather });
+                self.network.link_quality = LinkQuality::STORM;
+                let length = self.rng.around(3 * SECOND);
+                self.after(length, SimEvent::Heal { what: Healing::LinkQuality });
                 true
             }
             Fault::Pause => self.pause_for_a_while(any, Flow::Runs),
@@ -92,16 +92,16 @@ impl World {
             Fault::FreezeLeader => self.pause_for_a_while(leader, Flow::Frozen),
             Fault::Suspend => self.pause_for_a_while(leader, Flow::Suspended),
             Fault::SlowDisk => {
-                let until = self.real + self.dice.around(1_500 * MS);
+                let until = self.real + self.rng.around(1_500 * MS);
                 let disk = &mut self.hosts[any].disk;
                 disk.busy_until = disk.busy_until.max(until);
                 true
             }
             Fault::FullDisk => {
-                let host = if self.dice.percent(40) { leader } else { any };
-                let length = self.dice.around(4 * SECOND);
+                let host = if self.rng.percent(40) { leader } else { any };
+                let length = self.rng.around(4 * SECOND);
                 let filled = !std::mem::replace(&mut self.hosts[host].disk.full, true);
-                self.after(length, Happening::Room { host });
+                self.after(length, SimEvent::SpaceFreed { host });
                 filled
             }
             Fault::Drift => self.drift(any),
@@ -117,21 +117,21 @@ impl World {
             Fault::CrashInRemoval => {
                 let removes = self.remove_voter(any);
                 if let Some(life) = self.hosts[leader].running.as_ref().filter(|_| removes).map(|r| r.life) {
-                    let (gone, back) = (self.dice.range(0, 20 * MS), self.downtime());
-                    self.after(gone, Happening::Stop { host: leader, life, back });
+                    let (gone, back) = (self.rng.range(0, 20 * MS), self.downtime());
+                    self.after(gone, SimEvent::Stop { host: leader, life, back });
                 }
                 removes
             }
             Fault::Duel => {
                 self.advice = Advice::Alone;
-                let length = self.dice.around(500 * MS);
-                self.after(length, Happening::Heal { what: Healing::Advice });
+                let length = self.rng.around(500 * MS);
+                self.after(length, SimEvent::Heal { what: Healing::Advice });
                 self.crash_for_a_while(leader)
             }
             Fault::Advice => {
-                self.advice = [Advice::Erratic, Advice::Lying][self.dice.index(2)];
-                let length = self.dice.around(4 * SECOND);
-                self.after(length, Happening::Heal { what: Healing::Advice });
+                self.advice = [Advice::Erratic, Advice::Lying][self.rng.index(2)];
+                let length = self.rng.around(4 * SECOND);
+                self.after(length, SimEvent::Heal { what: Healing::Advice });
                 true
             }
         }
@@ -154,7 +154,7 @@ impl World {
         let crashed = self.crash(host);
         if crashed {
             let back = self.downtime();
-            self.after(back, Happening::Start { host });
+            self.after(back, SimEvent::Start { host });
         }
         crashed
     }
@@ -166,7 +166,7 @@ impl World {
         }
         let Some(words) = words else { return false };
         // While runs are still ending, the guardian sends only the first message. Nothing here waits for the second.
-        let message = if self.dice.percent(50) { words.lease_ended } else { words.release };
+        let message = if self.rng.percent(50) { words.lease_ended } else { words.release };
         for to in words.to {
             self.post(host, to, message.clone());
         }
@@ -197,7 +197,7 @@ impl World {
     }
 
     fn partition(&mut self) -> bool {
-        let sides: Vec<bool> = self.hosts.iter().map(|_| self.dice.percent(50)).collect();
+        let sides: Vec<bool> = self.hosts.iter().map(|_| self.rng.percent(50)).collect();
         for (from, one) in sides.iter().enumerate() {
             for (to, other) in sides.iter().enumerate() {
                 if one != other {
@@ -209,7 +209,7 @@ impl World {
     }
 
     fn isolate(&mut self, host: usize) -> bool {
-        let (inward, outward) = [(true, true), (true, false), (false, true)][self.dice.index(3)];
+        let (inward, outward) = [(true, true), (true, false), (false, true)][self.rng.index(3)];
         for other in (0..self.hosts.len()).filter(|o| *o != host) {
             self.network.set_cut(other, host, inward);
             self.network.set_cut(host, other, outward);
@@ -223,22 +223,22 @@ impl World {
             self.network.set_cut(other, leader, true);
             self.network.set_cut(leader, other, true);
             if self.crash(other) {
-                let back = self.dice.range(10 * MS, 300 * MS);
-                self.after(back, Happening::Start { host: other });
+                let back = self.rng.range(10 * MS, 300 * MS);
+                self.after(back, SimEvent::Start { host: other });
             }
         }
         self.heal_links()
     }
 
     fn heal_links(&mut self) -> bool {
-        let length = self.dice.around(3 * SECOND);
-        self.after(length, Happening::Heal { what: Healing::Links });
+        let length = self.rng.around(3 * SECOND);
+        self.after(length, SimEvent::Heal { what: Healing::Links });
         true
     }
 
     fn pause_for_a_while(&mut self, host: usize, flow: Flow) -> bool {
-        let mean = [300 * MS, SECOND, 3 * SECOND][self.dice.index(3)];
-        let length = self.dice.around(mean);
+        let mean = [300 * MS, SECOND, 3 * SECOND][self.rng.index(3)];
+        let length = self.rng.around(mean);
         self.pause(host, flow, length)
     }
 
@@ -248,10 +248,10 @@ impl World {
         }
         self.with(host, |machine, now| machine.step_down("leaving", true, now));
         // The process ends a little later, however far it has got, and is started again.
-        let gone = self.dice.around(800 * MS);
+        let gone = self.rng.around(800 * MS);
         let Some(life) = self.hosts[host].running.as_ref().map(|r| r.life) else { return true };
         let back = self.downtime();
-        self.after(gone, Happening::Stop { host, life, back });
+        self.after(gone, SimEvent::Stop { host, life, back });
         true
     }
 
@@ -267,9 +267,9 @@ impl World {
         // The removed member stops, and may come back later.
         let life = self.hosts[host].running.as_ref().map(|r| r.life);
         if let (true, Some(life)) = (accepted, life) {
-            let gone = self.dice.around(SECOND);
+            let gone = self.rng.around(SECOND);
             let back = self.downtime();
-            self.after(gone, Happening::Stop { host, life, back });
+            self.after(gone, SimEvent::Stop { host, life, back });
         }
         accepted
     }
@@ -277,7 +277,7 @@ impl World {
     pub(crate) fn heal(&mut self, what: Healing) {
         match what {
             Healing::Links => self.network.heal(),
-            Healing::Weather => self.network.weather = Weather::USUAL,
+            Healing::LinkQuality => self.network.link_quality = LinkQuality::USUAL,
             Healing::Advice => self.advice = self.scenario.advice,
         }
         self.trace(|| format!("healed: {what:?}"));

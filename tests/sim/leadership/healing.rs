@@ -10,7 +10,7 @@ use quorate_proto::message::{VOTERS_KEY, Value, Voter, decode_voters};
 
 use super::clock::{CALM_DRIFT, Flow, Real};
 use super::facts::Violation;
-use super::network::Weather;
+use super::network::LinkQuality;
 use super::node::Host;
 use super::scenario::{Advice, SECOND};
 use super::world::{GRANT, World};
@@ -26,18 +26,18 @@ impl World {
     pub(crate) fn end_faults(&mut self) {
         self.stopped_faults = true;
         self.network.heal();
-        self.network.weather = Weather::FINE;
+        self.network.link_quality = LinkQuality::FINE;
         self.advice = Advice::Accurate;
         self.scenario.first_fsync.take_if(|fsync| Duration::from_micros(*fsync) >= GRANT);
         let real = self.real;
         for host in 0..self.hosts.len() {
             self.make_room(host);
-            let rate = 1.0 + CALM_DRIFT * self.dice.signed_unit();
+            let rate = 1.0 + CALM_DRIFT * self.rng.signed_unit();
             let node = &mut self.hosts[host];
             let was_paused = node.paused;
             if was_paused {
                 let pause = node.pause;
-                self.after(0, super::world::Happening::Resume { host, pause });
+                self.after(0, super::world::SimEvent::Resume { host, pause });
             }
             let node = &mut self.hosts[host];
             node.clock.set_rate(rate, real);

@@ -3,22 +3,22 @@
 use quorate_proto::message::{Body, Message};
 use quorate_proto::{Epoch, Seq};
 
-use super::dice::Dice;
+use super::rng::Rng;
 
 /// Puts one huge number into a message.
-pub(crate) fn exaggerate(message: &mut Message, dice: &mut Dice) {
-    let huge = [u64::MAX, u64::MAX - 1, 1 << 63, 1 << 62, 1 << 50][dice.index(5)];
+pub(crate) fn inject_huge_number(message: &mut Message, rng: &mut Rng) {
+    let huge = [u64::MAX, u64::MAX - 1, 1 << 63, 1 << 62, 1 << 50][rng.index(5)];
     let header = &mut message.header;
-    match dice.index(5) {
+    match rng.index(5) {
         0 => header.voters.epoch = Epoch(huge),
         1 => header.voters.seq = Seq(huge),
         2 => header.commits.now = huge,
-        _ => exaggerate_body(&mut message.body, huge, dice),
+        _ => inject_into_body(&mut message.body, huge, rng),
     }
 }
 
-fn exaggerate_body(body: &mut Body, huge: u64, dice: &mut Dice) {
-    let first = dice.percent(50);
+fn inject_into_body(body: &mut Body, huge: u64, rng: &mut Rng) {
+    let first = rng.percent(50);
     match body {
         Body::PreClaim { epoch, .. }
         | Body::PreGrant { epoch, .. }
@@ -48,7 +48,7 @@ fn exaggerate_body(body: &mut Body, huge: u64, dice: &mut Dice) {
         }
         Body::Renewed { applied, clock_ms, lease_ms, .. } => {
             *clock_ms = huge;
-            match dice.index(3) {
+            match rng.index(3) {
                 0 => *applied = Seq(huge),
                 1 => *lease_ms = u32::MAX,
                 _ => {}

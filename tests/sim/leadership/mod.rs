@@ -7,7 +7,6 @@
 pub(crate) mod checkers;
 pub(crate) mod clock;
 mod conflicts;
-pub(crate) mod dice;
 pub(crate) mod disk;
 pub(crate) mod facts;
 mod faults;
@@ -19,6 +18,7 @@ mod network;
 mod node;
 mod oracle;
 pub(crate) mod resource;
+pub(crate) mod rng;
 mod runner;
 mod scenario;
 pub(crate) mod stats;

@@ -172,7 +172,7 @@ fn all() -> Vec<Mutation> {
         mutation(Rule::BelowIsDeleted, forgetting(), &["I4", "I5"], 4_000),
         mutation(Rule::RewriteFirst, forgetting(), &["I4", "I5"], 1_000),
         mutation(Rule::HorizonWithVoters, forgetting_mixed(), &["I4", "I5"], 4_000),
-        mutation(Rule::NumbersAreScreened, Scenario::hostile(), &["healing", "I4", "I5", "I6", "I10", "panic"], 1_000),
+        mutation(Rule::NumbersAreChecked, Scenario::hostile(), &["healing", "I4", "I5", "I6", "I10", "panic"], 1_000),
         mutation(Rule::SeedsInProposal, founding(3, "seeds"), &["I11"], 1_000),
         mutation(Rule::AllFounders, Scenario::few_seeds(), &["I11"], 1_000),
         mutation(Rule::WitnessNeverLeads, witness(), &["witness"], 1_000),

@@ -1,11 +1,11 @@
 //! The network between agents. Each direction of each pair can fail on its own.
 
 use super::clock::Real;
-use super::dice::Dice;
+use super::rng::Rng;
 
 /// The quality of all links.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Weather {
+pub(crate) struct LinkQuality {
     /// Lost, in percent.
     pub(crate) loss: u32,
     /// Sent twice, in percent.
@@ -18,7 +18,7 @@ pub(crate) struct Weather {
     pub(crate) straggle: u64,
 }
 
-impl Weather {
+impl LinkQuality {
     pub(crate) const FINE: Self = Self { loss: 0, duplicates: 0, stragglers: 0, delay: 1_500, straggle: 0 };
     pub(crate) const USUAL: Self = Self { loss: 1, duplicates: 2, stragglers: 1, delay: 3_000, straggle: 400_000 };
     pub(crate) const STORM: Self =
@@ -29,7 +29,7 @@ impl Weather {
 pub(crate) struct Network {
     size: usize,
     cut: Vec<bool>,
-    pub(crate) weather: Weather,
+    pub(crate) link_quality: LinkQuality,
     pub(crate) sent: u64,
     pub(crate) lost: u64,
     pub(crate) duplicated: u64,
@@ -41,7 +41,7 @@ impl Network {
         Self {
             size,
             cut: vec![false; size * size],
-            weather: Weather::USUAL,
+            link_quality: LinkQuality::USUAL,
             sent: 0,
             lost: 0,
             duplicated: 0,
@@ -62,25 +62,25 @@ impl Network {
     }
 
     /// When the copies of a message arrive: none, one or two times.
-    pub(crate) fn arrivals(&mut self, from: usize, to: usize, now: Real, dice: &mut Dice) -> [Option<Real>; 2] {
+    pub(crate) fn arrivals(&mut self, from: usize, to: usize, now: Real, rng: &mut Rng) -> [Option<Real>; 2] {
         if self.is_cut(from, to) {
             self.cut_off += 1;
             return [None, None];
         }
-        if dice.percent(self.weather.loss) {
+        if rng.percent(self.link_quality.loss) {
             self.lost += 1;
             return [None, None];
         }
-        let first = Some(now + self.delay(dice));
-        let second = dice.percent(self.weather.duplicates).then(|| now + self.delay(dice));
+        let first = Some(now + self.delay(rng));
+        let second = rng.percent(self.link_quality.duplicates).then(|| now + self.delay(rng));
         self.duplicated += u64::from(second.is_some());
         [first, second]
     }
 
-    fn delay(&self, dice: &mut Dice) -> u64 {
-        if dice.percent(self.weather.stragglers) {
-            return dice.range(self.weather.delay, self.weather.straggle);
+    fn delay(&self, rng: &mut Rng) -> u64 {
+        if rng.percent(self.link_quality.stragglers) {
+            return rng.range(self.link_quality.delay, self.link_quality.straggle);
         }
-        dice.range(100, self.weather.delay)
+        rng.range(100, self.link_quality.delay)
     }
 }

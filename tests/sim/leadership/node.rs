@@ -14,7 +14,7 @@ use quorate_proto::{BlobHash, Epoch, Instance, MemberId};
 
 use super::clock::{HostClock, Real};
 use super::disk::Disk;
-use super::facts::{Value, Who};
+use super::facts::{ProcessId, Value};
 
 /// An input of a process. Inputs are held back while the process is paused.
 #[derive(Debug, Clone)]
@@ -83,8 +83,8 @@ impl Host {
     }
 
     /// The process on it, if there is one, whether paused or not.
-    pub(crate) fn who(&self, host: usize) -> Option<Who> {
-        self.running.as_ref().map(|r| Who { host, disk: self.disk.number, life: r.life })
+    pub(crate) fn who(&self, host: usize) -> Option<ProcessId> {
+        self.running.as_ref().map(|r| ProcessId { host, disk: self.disk.number, life: r.life })
     }
 
     pub(crate) fn is_up(&self) -> bool {

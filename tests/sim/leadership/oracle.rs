@@ -10,8 +10,8 @@ use quorate_proto::identity::AgentRole;
 use quorate_proto::{Generation, Instance, MemberId};
 
 use super::clock::Real;
-use super::dice::Dice;
 use super::node::{Contact, Host};
+use super::rng::Rng;
 use super::scenario::{Advice, MS};
 
 /// The time between two updates of the advice.
@@ -78,7 +78,7 @@ pub(crate) fn advise(
     advice: Advice,
     before: &BTreeMap<MemberId, Peer>,
     real: Real,
-    dice: &mut Dice,
+    rng: &mut Rng,
 ) -> Option<BTreeMap<MemberId, Peer>> {
     if advice == Advice::Accurate && accurate(me, hosts, real).eq(before.iter().map(|(id, peer)| (id, *peer))) {
         return None;
@@ -89,46 +89,46 @@ pub(crate) fn advise(
         Advice::Erratic => {
             // A wrong state stays wrong for a while.
             for (id, peer) in &mut peers {
-                let wrong = before.get(id).is_some_and(|b| b.state != peer.state && dice.percent(80));
+                let wrong = before.get(id).is_some_and(|b| b.state != peer.state && rng.percent(80));
                 if wrong && let Some(had) = before.get(id) {
                     peer.state = had.state;
-                } else if dice.percent(3) {
-                    peer.state = any_state(dice);
+                } else if rng.percent(3) {
+                    peer.state = any_state(rng);
                 }
             }
         }
         Advice::Alone => peers.values_mut().for_each(|peer| peer.state = MemberState::Down),
         Advice::Lying => {
-            if !dice.percent(20) {
+            if !rng.percent(20) {
                 return None;
             }
-            peers = lie(me, hosts, real, dice);
+            peers = random_view(me, hosts, real, rng);
         }
     }
     (peers != *before).then_some(peers)
 }
 
-fn any_state(dice: &mut Dice) -> MemberState {
-    [MemberState::Alive, MemberState::Suspect, MemberState::Down, MemberState::Left][dice.index(4)]
+fn any_state(rng: &mut Rng) -> MemberState {
+    [MemberState::Alive, MemberState::Suspect, MemberState::Down, MemberState::Left][rng.index(4)]
 }
 
-fn lie(me: usize, hosts: &[Host], real: Real, dice: &mut Dice) -> BTreeMap<MemberId, Peer> {
+fn random_view(me: usize, hosts: &[Host], real: Real, rng: &mut Rng) -> BTreeMap<MemberId, Peer> {
     let mut peers = BTreeMap::new();
     for (i, other) in hosts.iter().enumerate() {
-        if i == me || dice.percent(10) {
+        if i == me || rng.percent(10) {
             continue;
         }
-        let instance = match dice.index(10) {
-            0 => Instance([u8::try_from(dice.range(0, 255)).unwrap_or(0); 16]),
-            1 => hosts[dice.index(hosts.len())].disk.durable.instance,
+        let instance = match rng.index(10) {
+            0 => Instance([u8::try_from(rng.range(0, 255)).unwrap_or(0); 16]),
+            1 => hosts[rng.index(hosts.len())].disk.durable.instance,
             _ => other.disk.durable.instance,
         };
-        let addr: SocketAddr = if dice.percent(8) { hosts[dice.index(hosts.len())].addr } else { other.addr };
+        let addr: SocketAddr = if rng.percent(8) { hosts[rng.index(hosts.len())].addr } else { other.addr };
         let local = hosts[me].now(real).mono;
-        let alive_since = local.mul_f64(dice.signed_unit().abs());
-        let generation = Generation(dice.range(0, 9));
+        let alive_since = local.mul_f64(rng.signed_unit().abs());
+        let generation = Generation(rng.range(0, 9));
         // Only scenarios with witnesses have wrong roles, so the others keep their random numbers.
-        let wrong = hosts.iter().any(|host| host.role == AgentRole::Witness) && dice.percent(20);
+        let wrong = hosts.iter().any(|host| host.role == AgentRole::Witness) && rng.percent(20);
         let role = match (other.role, wrong) {
             (AgentRole::Agent, true) => AgentRole::Witness,
             (AgentRole::Witness, true) => AgentRole::Agent,
@@ -140,7 +140,7 @@ fn lie(me: usize, hosts: &[Host], real: Real, dice: &mut Dice) -> BTreeMap<Membe
                 instance,
                 addr,
                 generation,
-                state: any_state(dice),
+                state: any_state(rng),
                 alive_since,
                 has_horizon: true,
                 has_tiebreaker: true,

@@ -5,7 +5,7 @@
 use quorate_core::cluster::leadership::Rules;
 
 use super::clock::Real;
-use super::network::Weather;
+use super::network::LinkQuality;
 use super::scenario::{MS, SECOND, Scenario};
 use super::world::World;
 
@@ -27,9 +27,9 @@ fn leaderless(end: End, seeds: u64) -> Vec<Real> {
 fn once(end: End, seed: u64) -> Real {
     let quiet = Scenario { faults: &[], ..Scenario::three() };
     let mut world = World::new(quiet, Rules::default(), seed, false);
-    world.network.weather = Weather::FINE;
+    world.network.link_quality = LinkQuality::FINE;
     // The moment within the renewal interval is random.
-    let when = 9 * SECOND + world.dice.range(0, SECOND);
+    let when = 9 * SECOND + world.rng.range(0, SECOND);
     world.run_until(when).unwrap();
     let leader = world.leading_host().unwrap();
     let words = world.hosts[leader].running.as_ref().and_then(|r| r.machine.death_notice());

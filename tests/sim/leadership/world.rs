@@ -5,8 +5,8 @@
 mod agents;
 mod contents;
 mod processes;
+mod transport;
 mod views;
-mod wires;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -20,12 +20,12 @@ use quorate_proto::{BlobHash, Epoch, Instance, MemberId, Stamp};
 
 use super::checkers::Checkers;
 use super::clock::{HostClock, Real};
-use super::dice::Dice;
 use super::disk::Disk;
-use super::facts::{Fact, Value, Violation, Who};
+use super::facts::{Fact, ProcessId, Value, Violation};
 use super::network::Network;
 use super::node::{Contact, Host, Input};
 use super::resource::Resources;
+use super::rng::Rng;
 use super::scenario::{Advice, MS, Scenario};
 use super::stats::Stats;
 use crate::event_queue::EventQueue;
@@ -36,7 +36,7 @@ pub(crate) const GRANT: Duration = Duration::from_millis(1_050);
 const MARGIN: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone)]
-pub(crate) enum Happening {
+pub(crate) enum SimEvent {
     Arrives {
         to: usize,
         from: SocketAddr,
@@ -115,10 +115,10 @@ pub(crate) enum Happening {
         life: u32,
         hash: BlobHash,
     },
-    Room {
+    SpaceFreed {
         host: usize,
     },
-    RoomTold {
+    SpaceReported {
         host: usize,
         life: u32,
     },
@@ -128,7 +128,7 @@ pub(crate) enum Happening {
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Healing {
     Links,
-    Weather,
+    LinkQuality,
     Advice,
 }
 
@@ -136,14 +136,14 @@ pub(crate) struct World {
     pub(crate) scenario: Scenario,
     pub(crate) rules: Rules,
     pub(crate) real: Real,
-    pub(crate) dice: Dice,
+    pub(crate) rng: Rng,
     pub(crate) hosts: Vec<Host>,
     pub(crate) network: Network,
     pub(crate) advice: Advice,
     pub(crate) stats: Stats,
     pub(crate) resources: Resources,
     checkers: Checkers,
-    queue: EventQueue<Happening>,
+    queue: EventQueue<SimEvent>,
     lives: u32,
     disks: u32,
     values: u64,
@@ -152,7 +152,7 @@ pub(crate) struct World {
     /// Lost disks, and the stamp of the voter set that each held.
     pub(crate) lost: BTreeMap<Voter, Stamp>,
     /// When a process became an active leader, newest last.
-    pub(crate) led: Vec<(Real, Epoch, Who)>,
+    pub(crate) led: Vec<(Real, Epoch, ProcessId)>,
     pub(crate) stopped_faults: bool,
     trace: bool,
     broken: Option<Violation>,
@@ -178,7 +178,7 @@ impl World {
         let mut world = Self {
             rules,
             real: 0,
-            dice: Dice::new(seed),
+            rng: Rng::new(seed),
             hosts: Vec::new(),
             network: Network::new(scenario.agents),
             advice: scenario.advice,
@@ -200,7 +200,7 @@ impl World {
         };
         for host in 0..world.scenario.agents {
             let rate = world.any_rate();
-            let origin = Duration::from_millis(world.dice.range(0, 5_000_000));
+            let origin = Duration::from_millis(world.rng.range(0, 5_000_000));
             let disk = world.new_disk(host);
             world.hosts.push(Host {
                 id: member(host),
@@ -215,19 +215,19 @@ impl World {
                 contacts: vec![Contact::default(); world.scenario.agents],
             });
             let late = world.scenario.late.filter(|(first, _)| host >= *first).map_or(0, |(_, after)| after);
-            let at = late + world.dice.range(0, 1_500 * MS);
-            world.at(at, Happening::Start { host });
+            let at = late + world.rng.range(0, 1_500 * MS);
+            world.at(at, SimEvent::Start { host });
         }
-        world.at(0, Happening::Look);
+        world.at(0, SimEvent::Look);
         if !world.scenario.faults.is_empty() {
-            let first = world.scenario.from + world.dice.around(world.scenario.every);
-            world.at(first, Happening::NextFault);
+            let first = world.scenario.from + world.rng.around(world.scenario.every);
+            world.at(first, SimEvent::NextFault);
         }
         world
     }
 
     pub(crate) fn any_rate(&mut self) -> f64 {
-        let unit = self.dice.signed_unit();
+        let unit = self.rng.signed_unit();
         1.0 + self.scenario.drift * if self.scenario.extreme_drift { unit.signum() } else { unit }
     }
 
@@ -246,11 +246,11 @@ impl World {
         }
     }
 
-    pub(crate) fn at(&mut self, at: Real, what: Happening) {
+    pub(crate) fn at(&mut self, at: Real, what: SimEvent) {
         self.queue.push(at, what);
     }
 
-    pub(crate) fn after(&mut self, delay: Real, what: Happening) {
+    pub(crate) fn after(&mut self, delay: Real, what: SimEvent) {
         self.at(self.real + delay, what);
     }
 
@@ -279,43 +279,43 @@ impl World {
         }
     }
 
-    fn happen(&mut self, what: Happening) {
+    fn happen(&mut self, what: SimEvent) {
         match what {
-            Happening::Arrives { to, from, message } => self.input(to, Input::Message(from, message)),
-            Happening::Wake { host, life } => self.wake(host, life),
-            Happening::DiskDone { host, life, ticket } => self.disk_done(host, life, ticket),
-            Happening::Work { host, life } => self.work(host, life),
-            Happening::RunsStopped { host, life } => {
+            SimEvent::Arrives { to, from, message } => self.input(to, Input::Message(from, message)),
+            SimEvent::Wake { host, life } => self.wake(host, life),
+            SimEvent::DiskDone { host, life, ticket } => self.disk_done(host, life, ticket),
+            SimEvent::Work { host, life } => self.work(host, life),
+            SimEvent::RunsStopped { host, life } => {
                 if self.lives_on(host, life) {
                     self.input(host, Input::RunsStopped);
                 }
             }
-            Happening::RunsEnded { host, life, epoch } => {
+            SimEvent::RunsEnded { host, life, epoch } => {
                 if self.lives_on(host, life) {
                     self.input(host, Input::RunsEnded(epoch));
                 }
             }
-            Happening::Effect { token } => {
+            SimEvent::Effect { token } => {
                 if self.resources.fenced(token) {
                     self.fact(&Fact::Accepted { token });
                 }
             }
-            Happening::Look => self.look(),
-            Happening::Start { host } => self.start(host),
-            Happening::Stop { host, life, back } => {
+            SimEvent::Look => self.look(),
+            SimEvent::Start { host } => self.start(host),
+            SimEvent::Stop { host, life, back } => {
                 if self.lives_on(host, life) && self.crash(host) {
-                    self.after(back, Happening::Start { host });
+                    self.after(back, SimEvent::Start { host });
                 }
             }
-            Happening::Resume { host, pause } => self.resume(host, pause),
-            Happening::Heal { what } => self.heal(what),
-            Happening::NextFault => self.next_fault(),
-            Happening::Stored { host, life, key, value } => self.stored(host, life, &key, value),
-            Happening::Asked { by, life, host, hash } => self.asked(by, life, host, hash),
-            Happening::Answered { host, life, by, hash, found } => self.answered(host, life, by, hash, found),
-            Happening::Kept { host, life, hash } => self.kept(host, life, hash),
-            Happening::Room { host } => self.make_room(host),
-            Happening::RoomTold { host, life } => {
+            SimEvent::Resume { host, pause } => self.resume(host, pause),
+            SimEvent::Heal { what } => self.heal(what),
+            SimEvent::NextFault => self.next_fault(),
+            SimEvent::Stored { host, life, key, value } => self.stored(host, life, &key, value),
+            SimEvent::Asked { by, life, host, hash } => self.asked(by, life, host, hash),
+            SimEvent::Answered { host, life, by, hash, found } => self.answered(host, life, by, hash, found),
+            SimEvent::Kept { host, life, hash } => self.kept(host, life, hash),
+            SimEvent::SpaceFreed { host } => self.make_room(host),
+            SimEvent::SpaceReported { host, life } => {
                 if self.lives_on(host, life) {
                     self.input(host, Input::DiskOk);
                 }

@@ -128,7 +128,7 @@ impl Acceptor {
 
     /// Notes an epoch from a message, unless it is too high to be believed.
     pub(crate) fn hear(&mut self, epoch: Epoch) {
-        if self.is_believable(epoch) {
+        if self.is_plausible(epoch) {
             let most = Epoch(self.promised().0.saturating_add(OBSERVED_JUMP_MAX));
             self.heard = self.heard.max(epoch.min(most));
         }
@@ -258,7 +258,7 @@ impl Acceptor {
 
     /// Whether a correct member can have reached this epoch. A new data directory without a promise and a voter set has
     /// nothing to compare it with, so it believes the leader of the cluster that it joins.
-    pub(crate) fn is_believable(&self, epoch: Epoch) -> bool {
+    pub(crate) fn is_plausible(&self, epoch: Epoch) -> bool {
         let is_new = self.durable.promised.is_none() && self.summary.voters.is_none();
         epoch.0 < EPOCH_MAX && (is_new || epoch.0 <= self.promised().0.saturating_add(JUMP_MAX))
     }
@@ -266,7 +266,7 @@ impl Acceptor {
     /// R1 and R12: would `epoch` be promised to `claimant` now? Changes nothing.
     pub(crate) fn would_promise(&self, epoch: Epoch, claimant: &Process, now: Duration) -> Result<(), Refusal> {
         let refuse = |reason, until: Duration| Err(Refusal { reason, remaining: until.saturating_sub(now) });
-        if !self.is_believable(epoch) {
+        if !self.is_plausible(epoch) {
             return refuse(RefuseReason::Jump, now);
         }
         let same = self.holder().is_some_and(|holder| self.is_same(holder, claimant));
@@ -419,7 +419,7 @@ impl Acceptor {
     /// with it.
     fn follow(&mut self, epoch: Epoch, leader: &Process) -> Result<Vec<Change>, Refusal> {
         let refuse = |reason| Err(Refusal { reason, remaining: Duration::ZERO });
-        if !self.is_believable(epoch) {
+        if !self.is_plausible(epoch) {
             return refuse(RefuseReason::Jump);
         }
         if epoch == self.promised() && self.holder() == Some(leader) {

@@ -100,8 +100,8 @@ impl Claiming {
     /// Whether no other voter has answered within the usual time of an answer, or none has sent its registers within
     /// half a grant. Registers are larger than the answer and may take another way.
     pub(super) fn is_unanswered(&self, retry: Duration, grant: Duration, now: Now) -> bool {
-        let patience = if self.answers.len() == 1 { retry } else { grant / 2 };
-        let long = self.started.is_some_and(|started| now.since(started) >= patience);
+        let max_wait = if self.answers.len() == 1 { retry } else { grant / 2 };
+        let long = self.started.is_some_and(|started| now.since(started) >= max_wait);
         long && self.refused.is_empty() && self.answers.values().filter(|answer| answer.merged).count() == 1
     }
 }
@@ -228,7 +228,7 @@ impl Leadership {
         match self.acceptor.promise(epoch, &me, self.settings.timing.grant, now.mono) {
             Ok((_, changes)) => {
                 let mut merged = self.acceptor.registers().clone();
-                registers::bury(&mut merged, self.settings.rules);
+                registers::delete_below_horizon(&mut merged, self.settings.rules);
                 self.role = Role::Claiming(Claiming {
                     epoch,
                     rounds: Rounds::default(),
@@ -342,7 +342,7 @@ impl Leadership {
             return;
         }
         registers::merge(&mut c.merged, values);
-        registers::bury(&mut c.merged, rules);
+        registers::delete_below_horizon(&mut c.merged, rules);
         if let Some(answer) = c.answers.get_mut(&from.id)
             && answer.instance == from.instance
         {

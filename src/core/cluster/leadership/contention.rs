@@ -25,10 +25,10 @@ use crate::cluster::output::Event;
 
 impl Leadership {
     /// A voter with a lower id claims `epoch`. This agent gives up its own claim, unless that has a higher epoch.
-    pub(super) fn give_way_to(&mut self, rival: &MemberId, epoch: Epoch, now: Now) {
+    pub(super) fn give_way_to(&mut self, competitor: &MemberId, epoch: Epoch, now: Now) {
         let Role::Claiming(claiming) = &self.role else { return };
         let (given_up, sent) = (claiming.epoch, claiming.is_sent());
-        if *rival >= self.me.id || epoch < given_up {
+        if *competitor >= self.me.id || epoch < given_up {
             return;
         }
         if self.settings.rules.keep(Rule::GivenUpIsOver) {
@@ -38,23 +38,23 @@ impl Leadership {
         let changes = self.acceptor.give_up(given_up, &me);
         self.persist(changes, vec![self.promised()], now);
         self.drop_claim(given_up, sent, now);
-        self.hold_back_for(rival.clone(), now);
-        let why = format!("{rival} also claims it and has the lower id: this agent gave up its claim");
+        self.hold_back_for(competitor.clone(), now);
+        let why = format!("{competitor} also claims it and has the lower id: this agent gave up its claim");
         self.event(Event::ClaimGivenUp { epoch: given_up, why });
     }
 
     /// A lower id asks for an epoch that would be granted. This agent does not compete with it, but only once for each
     /// epoch: a member that can send but gets no answers must not hold others back for ever.
-    pub(super) fn let_go_first(&mut self, rival: &MemberId, epoch: Epoch, now: Now) {
+    pub(super) fn let_go_first(&mut self, competitor: &MemberId, epoch: Epoch, now: Now) {
         let competes = match &self.role {
             Role::PreClaiming(asking) => asking.epoch <= epoch,
             Role::Follower => true,
             Role::Claiming(_) | Role::Leading(_) => false,
         };
-        if *rival < self.me.id && competes && self.election.succession.went_first < epoch {
+        if *competitor < self.me.id && competes && self.election.succession.went_first < epoch {
             self.election.succession.went_first = epoch;
             self.role = Role::Follower;
-            self.hold_back_for(rival.clone(), now);
+            self.hold_back_for(competitor.clone(), now);
         }
     }
 

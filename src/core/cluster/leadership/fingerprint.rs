@@ -106,14 +106,14 @@ impl Hash for Outputs {
 impl Hash for Processes {
     fn hash<H: Hasher>(&self, state: &mut H) {
         let Self {
-            strangers,
+            other_instances,
             // The models leave `Rule::OldCopies` out, so nothing reads this field.
             directories: _,
             // For events; no decision of this machine reads them.
             newest: _,
             odd: _,
         } = self;
-        strangers.hash(state);
+        other_instances.hash(state);
     }
 }
 

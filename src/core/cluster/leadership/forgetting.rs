@@ -7,7 +7,7 @@
 //!    a value and a stamp up to H again, under newer stamps, batch by batch. It waits until all of this, and all up to H, is
 //!    committed. Now every register with a value has a stamp above H on a majority.
 //! 2. It writes `upto = H`. From here on, every register with a stamp up to H is old or deleted. A store accepts no
-//!    such register any more, and a claimant that merges stores counts it as deleted ([`super::registers::bury`]).
+//!    such register any more, and a claimant that merges stores counts it as deleted ([`super::registers::delete_below_horizon`]).
 //! 3. When that is committed, it writes `forgotten = H`. A store that accepts this removes its registers with stamps up
 //!    to H in the same transaction.
 //!

@@ -42,7 +42,7 @@ pub(super) struct Found {
 }
 
 #[derive(Debug, Clone, Hash)]
-struct Fresh {
+struct FoundingPeer {
     instance: Instance,
     /// The address that its message came from. Addresses from gossip must not decide who is a seed.
     addr: SocketAddr,
@@ -60,7 +60,7 @@ pub(super) struct FoundingMachine {
     seeds: Seeds,
     record: Founding,
     accepted: Acceptances,
-    fresh: BTreeMap<MemberId, Fresh>,
+    fresh: BTreeMap<MemberId, FoundingPeer>,
     next_send: Option<Duration>,
     waits_for: String,
     asked_at: Option<Duration>,
@@ -287,7 +287,7 @@ impl Leadership {
             self.founding.accepted.by.extend(found.acceptances);
             self.founding.accepted.by.insert(from.id.clone());
         }
-        let fresh = Fresh {
+        let fresh = FoundingPeer {
             instance: from.instance,
             addr,
             expect: found.expect,

@@ -87,7 +87,7 @@ impl Leadership {
     /// Handles a stranger: an agent with a voter's name and another instance. If the voter is heard long *after* the
     /// stranger was first heard, both are alive, and the stranger is told to stop. Otherwise the stranger is the voter
     /// itself after it lost its disk, now a learner.
-    pub(super) fn note_stranger(&mut self, addr: SocketAddr, from: &Process, now: Now) {
+    pub(super) fn note_other_instance(&mut self, addr: SocketAddr, from: &Process, now: Now) {
         if self.settings.voting.mode == LeadershipMode::Alive || !matches!(self.role, Role::Leading(_)) {
             return;
         }
@@ -96,7 +96,7 @@ impl Leadership {
         let echo = self.settings.timing.grant * 3;
         if voter.instance == from.instance {
             self.members.processes.note_voter(&from.id, echo, now.mono);
-        } else if self.members.processes.note_stranger(from, echo, now.mono) {
+        } else if self.members.processes.note_other_instance(from, echo, now.mono) {
             self.tell_to_stop(&voter, from.instance, addr, now);
         }
     }

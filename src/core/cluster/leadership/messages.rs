@@ -34,7 +34,7 @@ impl Leadership {
         if !self.is_of_our_cluster(addr, &header, &body, now) {
             return;
         }
-        if !self.are_numbers_sound(addr, &header, &body, now) {
+        if !self.are_numbers_plausible(addr, &header, &body, now) {
             return;
         }
         if !self.is_on_newest_copy(addr, &header, &body, now) {
@@ -43,7 +43,7 @@ impl Leadership {
         // Late messages of an earlier process say nothing about its successor.
         if !self.members.processes.is_past(&header.from) {
             self.note_process(&header.from);
-            self.note_stranger(addr, &header.from, now);
+            self.note_other_instance(addr, &header.from, now);
         }
         self.dispatch(addr, &header, body, now);
         self.advance(now);
@@ -130,7 +130,7 @@ impl Leadership {
     }
 
     fn handle_pre_claim(&mut self, addr: SocketAddr, header: &Header, epoch: Epoch, round: Round, now: Now) {
-        let verdict = self.judge(header, epoch, now);
+        let verdict = self.check_claimant(header, epoch, now);
         match verdict {
             Ok(()) => {
                 self.let_go_first(&header.from.id, epoch, now);
@@ -140,7 +140,7 @@ impl Leadership {
         }
     }
 
-    fn judge(&self, header: &Header, epoch: Epoch, now: Now) -> Result<(), Refusal> {
+    fn check_claimant(&self, header: &Header, epoch: Epoch, now: Now) -> Result<(), Refusal> {
         if self.storage.disk.is_full() {
             return Err(Refusal { reason: RefuseReason::Disk, remaining: Duration::ZERO });
         }
@@ -162,7 +162,7 @@ impl Leadership {
         if self.may_claim(header) {
             self.give_way_to(&header.from.id, epoch, now);
         }
-        if let Err(refusal) = self.judge(header, epoch, now) {
+        if let Err(refusal) = self.check_claimant(header, epoch, now) {
             self.refuse(addr, epoch, round, refusal);
             return;
         }

@@ -34,7 +34,7 @@ fn odd_number(
     body: &Body,
     written: Option<(Epoch, Seq)>,
 ) -> Option<&'static str> {
-    let sound = |epoch: Epoch| acceptor.is_believable(epoch);
+    let sound = |epoch: Epoch| acceptor.is_plausible(epoch);
     let counts = |seq: Seq| seq.0 < COUNT_MAX;
     let stamped = |stamp: Stamp| sound(stamp.epoch) && counts(stamp.seq);
     if !stamped(header.voters) {
@@ -79,13 +79,13 @@ fn long(lease_ms: u32) -> Option<&'static str> {
 
 impl Leadership {
     /// Whether every number in a message is possible. If not, this is counted and reported.
-    pub(super) fn are_numbers_sound(&mut self, addr: SocketAddr, header: &Header, body: &Body, now: Now) -> bool {
+    pub(super) fn are_numbers_plausible(&mut self, addr: SocketAddr, header: &Header, body: &Body, now: Now) -> bool {
         let written = match &self.role {
             Role::Leading(leading) => Some((leading.epoch, leading.writes.last)),
             Role::Follower | Role::PreClaiming(_) | Role::Claiming(_) => None,
         };
         let Some(number) = odd_number(&self.acceptor, header, body, written) else { return true };
-        if !self.keeps(Rule::NumbersAreScreened) {
+        if !self.keeps(Rule::NumbersAreChecked) {
             return true;
         }
         // A correct claimant must learn why it gets no grants.
@@ -122,7 +122,7 @@ mod tests {
         Process { id: MemberId::new(name).unwrap(), instance: Instance([1; 16]), boot: BootNonce([1; 16]) }
     }
 
-    fn judge(change: impl Fn(&mut Header), body: &Body) -> Option<&'static str> {
+    fn refused_field(change: impl Fn(&mut Header), body: &Body) -> Option<&'static str> {
         let mut durable = Durable::fresh(MemberId::new("me").unwrap(), Instance([9; 16]));
         durable.promised = Some(Promise { epoch: Epoch(9), holder: process("a"), lease: Duration::ZERO });
         let acceptor = Acceptor::new(durable, Duration::from_secs(1), Rules::default(), Duration::ZERO);
@@ -167,20 +167,20 @@ mod tests {
             (register(nine, Seq(FAR)), "stamp"),
         ];
         for (body, number) in cases {
-            assert_eq!(judge(|_| {}, &body), Some(number), "{body:?}");
+            assert_eq!(refused_field(|_| {}, &body), Some(number), "{body:?}");
         }
         for sound in [renewed(nine, Seq(5), 1_000), register(nine, Seq(3)), Body::PreClaim { epoch: Epoch(10), round }]
         {
-            assert_eq!(judge(|_| {}, &sound), None, "{sound:?}");
+            assert_eq!(refused_field(|_| {}, &sound), None, "{sound:?}");
         }
     }
 
     #[test]
     fn the_numbers_of_a_header_are_looked_at() {
         let body = Body::PreClaim { epoch: Epoch(10), round: Round(1) };
-        assert_eq!(judge(|header| header.voters.epoch = Epoch(FAR), &body), Some("voters"));
-        assert_eq!(judge(|header| header.voters.seq = Seq(FAR), &body), Some("voters"));
-        assert_eq!(judge(|header| header.commits.now = FAR, &body), Some("commits"));
-        assert_eq!(judge(|header| header.commits.now = 2, &body), Some("commits"));
+        assert_eq!(refused_field(|header| header.voters.epoch = Epoch(FAR), &body), Some("voters"));
+        assert_eq!(refused_field(|header| header.voters.seq = Seq(FAR), &body), Some("voters"));
+        assert_eq!(refused_field(|header| header.commits.now = FAR, &body), Some("commits"));
+        assert_eq!(refused_field(|header| header.commits.now = 2, &body), Some("commits"));
     }
 }

@@ -20,14 +20,14 @@ pub(super) struct Processes {
     /// The newest process of each member that sent a message to this agent.
     pub(super) newest: BTreeMap<MemberId, BootNonce>,
     /// Instances that use a voter's name without being it.
-    pub(super) strangers: BTreeMap<MemberId, Stranger>,
+    pub(super) other_instances: BTreeMap<MemberId, OtherInstance>,
     /// When impossible numbers of each member were last reported.
     pub(super) odd: BTreeMap<MemberId, Duration>,
 }
 
 /// An agent with a voter's name and another instance.
 #[derive(Debug, Clone, Hash)]
-pub(super) struct Stranger {
+pub(super) struct OtherInstance {
     instance: Instance,
     /// Since when it is known.
     since: Duration,
@@ -55,21 +55,21 @@ impl Processes {
 
     /// Notes that a voter itself was heard. If a stranger has used its name for `echo`, both are alive.
     pub(super) fn note_voter(&mut self, id: &MemberId, echo: Duration, now: Duration) {
-        if let Some(stranger) = self.strangers.get_mut(id)
-            && now >= stranger.since + echo
+        if let Some(other_instance) = self.other_instances.get_mut(id)
+            && now >= other_instance.since + echo
         {
-            stranger.voter_heard = Some(now);
+            other_instance.voter_heard = Some(now);
         }
     }
 
     /// Notes a stranger. Returns whether the voter with its name is alive too.
-    pub(super) fn note_stranger(&mut self, from: &Process, echo: Duration, now: Duration) -> bool {
-        if let Some(known) = self.strangers.get(&from.id).filter(|known| known.instance == from.instance) {
+    pub(super) fn note_other_instance(&mut self, from: &Process, echo: Duration, now: Duration) -> bool {
+        if let Some(known) = self.other_instances.get(&from.id).filter(|known| known.instance == from.instance) {
             // The voter may have lost its disk since, and the stranger may be meant to take its place.
             return known.voter_heard.is_some_and(|heard| now < heard + echo);
         }
-        let stranger = Stranger { instance: from.instance, since: now, voter_heard: None };
-        self.strangers.insert(from.id.clone(), stranger);
+        let other_instance = OtherInstance { instance: from.instance, since: now, voter_heard: None };
+        self.other_instances.insert(from.id.clone(), other_instance);
         false
     }
 

@@ -133,7 +133,7 @@ pub(crate) fn voters(registers: &Registers, rules: Rules) -> Option<(Stamp, Vote
 }
 
 /// R22: marks merged registers as deleted if their stamps are not above the newest horizon of the merged stores.
-pub(crate) fn bury(merged: &mut Registers, rules: Rules) {
+pub(crate) fn delete_below_horizon(merged: &mut Registers, rules: Rules) {
     let horizon = voters(merged, rules).map_or(Stamp::default(), |(_, _, horizon)| horizon.upto);
     if horizon == Stamp::default() || !rules.knows_horizon() || !rules.keep(Rule::BelowIsDeleted) {
         return;

@@ -98,8 +98,8 @@ impl Leadership {
     pub(super) fn extend_window(&mut self, now: Now) {
         let Role::Leading(leading) = &self.role else { return };
         // A new voter that stops answering must not end the leadership, so the change waits at most half a window.
-        let patient = leading.lease.left(now) * 2 > self.shortest_window(leading, now);
-        let quorum = leading.voters.next_quorum.as_ref().filter(|_| patient).unwrap_or(&leading.voters.quorum);
+        let can_wait = leading.lease.left(now) * 2 > self.shortest_window(leading, now);
+        let quorum = leading.voters.next_quorum.as_ref().filter(|_| can_wait).unwrap_or(&leading.voters.quorum);
         let Some(Window { left, lease }) = self.window_of(quorum, now) else { return };
         let Role::Leading(leading) = &mut self.role else { return };
         if left <= leading.lease.left(now) || !leading.lease.is_live(Duration::ZERO, now) {

@@ -57,7 +57,7 @@ pub enum Rule {
     /// R22: deletions are forgotten when the horizon is on a majority, not before.
     HorizonFirst,
     /// R5: numbers that no correct member can reach are refused.
-    NumbersAreScreened,
+    NumbersAreChecked,
     /// R22: an agent that knows no horizon cannot read a register of voters with one, and does not lead.
     HorizonWithVoters,
     /// A witness never leads, and no agent waits for it to do so.

@@ -46,7 +46,7 @@ struct Directory {
     /// The highest number of transactions that it sent.
     commits: u64,
     past: VecDeque<BootNonce>,
-    rival: Option<OtherProcess>,
+    competitor: Option<OtherProcess>,
 }
 
 /// An earlier process that is still heard.
@@ -86,21 +86,21 @@ impl Directories {
         directory.is_some_and(|directory| directory.past.contains(&process.boot))
     }
 
-    fn judge(&mut self, header: &Header, is_death_notice: bool, grant: Duration, now: Duration) -> SenderStatus {
+    fn classify(&mut self, header: &Header, is_death_notice: bool, grant: Duration, now: Duration) -> SenderStatus {
         let Process { id, instance, boot } = &header.from;
         let full = self.0.len() >= DIRECTORIES_MAX;
         let Some(known) = self.0.get_mut(&(id.clone(), *instance)) else {
             if !full {
                 let commits = header.commits.now;
-                let fresh = Directory { boot: *boot, since: now, commits, past: VecDeque::new(), rival: None };
+                let fresh = Directory { boot: *boot, since: now, commits, past: VecDeque::new(), competitor: None };
                 self.0.insert((id.clone(), *instance), fresh);
             }
             return SenderStatus::Fine;
         };
-        known.rival.take_if(|rival| now > rival.last + grant * SILENCE_TIMEOUT_LEASES);
+        known.competitor.take_if(|competitor| now > competitor.last + grant * SILENCE_TIMEOUT_LEASES);
         if known.boot == *boot {
             known.commits = known.commits.max(header.commits.now);
-            return match known.rival.as_ref().is_some_and(|r| r.alive) {
+            return match known.competitor.as_ref().is_some_and(|r| r.alive) {
                 true if is_death_notice => SenderStatus::Unknown,
                 true => SenderStatus::Twin,
                 false => SenderStatus::Fine,
@@ -117,7 +117,7 @@ impl Directories {
             known.boot = *boot;
             known.since = now;
             known.commits = header.commits.now;
-            known.rival = None;
+            known.competitor = None;
             return SenderStatus::Fine;
         }
         if is_death_notice {
@@ -133,14 +133,14 @@ impl Directory {
         if now < self.since + grant * MESSAGE_LIFETIME_LEASES {
             return SenderStatus::Late;
         }
-        match &mut self.rival {
-            Some(rival) if rival.boot == boot => {
-                rival.last = now;
-                rival.alive |= now >= rival.first + grant * MESSAGE_LIFETIME_LEASES;
-                if rival.alive { SenderStatus::Twin } else { SenderStatus::Late }
+        match &mut self.competitor {
+            Some(competitor) if competitor.boot == boot => {
+                competitor.last = now;
+                competitor.alive |= now >= competitor.first + grant * MESSAGE_LIFETIME_LEASES;
+                if competitor.alive { SenderStatus::Twin } else { SenderStatus::Late }
             }
             Some(_) | None => {
-                self.rival = Some(OtherProcess { boot, first: now, last: now, alive: false });
+                self.competitor = Some(OtherProcess { boot, first: now, last: now, alive: false });
                 SenderStatus::Late
             }
         }
@@ -154,7 +154,7 @@ impl Leadership {
             return true;
         }
         let Process { ref id, instance, boot } = header.from;
-        let verdict = self.members.processes.directories.judge(
+        let verdict = self.members.processes.directories.classify(
             header,
             is_death_notice(body),
             self.settings.timing.grant,
@@ -244,14 +244,14 @@ mod tests {
     #[test]
     fn a_restart_is_above_all_that_was_told_and_an_old_copy_is_not() {
         let mut known = Directories::default();
-        assert_eq!(known.judge(&header(1, 10, 10), false, D, D), SenderStatus::Fine);
-        assert_eq!(known.judge(&header(1, 10, 14), false, D, D), SenderStatus::Fine);
+        assert_eq!(known.classify(&header(1, 10, 10), false, D, D), SenderStatus::Fine);
+        assert_eq!(known.classify(&header(1, 10, 14), false, D, D), SenderStatus::Fine);
         let copy = header(2, 14, 20);
-        assert_eq!(known.judge(&copy, false, D, D * 2), SenderStatus::OldCopy { known: 14, told: false });
-        assert_eq!(known.judge(&copy, false, D, D * 9), SenderStatus::OldCopy { known: 14, told: true });
-        assert_eq!(known.judge(&header(3, 15, 15), false, D, D * 9), SenderStatus::Fine);
+        assert_eq!(known.classify(&copy, false, D, D * 2), SenderStatus::OldCopy { known: 14, told: false });
+        assert_eq!(known.classify(&copy, false, D, D * 9), SenderStatus::OldCopy { known: 14, told: true });
+        assert_eq!(known.classify(&header(3, 15, 15), false, D, D * 9), SenderStatus::Fine);
         assert_eq!(
-            known.judge(&copy, false, D, D * 20),
+            known.classify(&copy, false, D, D * 20),
             SenderStatus::OldCopy { known: 15, told: true },
             "whatever it writes"
         );
@@ -260,43 +260,46 @@ mod tests {
     #[test]
     fn late_messages_of_an_ended_process_do_no_harm() {
         let mut known = Directories::default();
-        known.judge(&header(1, 10, 12), false, D, D);
-        known.judge(&header(2, 13, 13), false, D, D * 2);
+        known.classify(&header(1, 10, 12), false, D, D);
+        known.classify(&header(2, 13, 13), false, D, D * 2);
         for at in [2, 4, 6] {
-            assert_eq!(known.judge(&header(1, 10, 12), false, D, D * at), SenderStatus::Late, "after {at} s");
+            assert_eq!(known.classify(&header(1, 10, 12), false, D, D * at), SenderStatus::Late, "after {at} s");
         }
-        assert_eq!(known.judge(&header(2, 13, 14), false, D, D * 7), SenderStatus::Fine);
+        assert_eq!(known.classify(&header(2, 13, 14), false, D, D * 7), SenderStatus::Fine);
     }
 
     #[test]
     fn what_a_guardian_says_for_a_dead_process_is_no_sign_of_life_however_late_it_comes() {
         let mut known = Directories::default();
-        known.judge(&header(1, 10, 12), false, D, D);
-        known.judge(&header(2, 13, 13), false, D, D * 2);
+        known.classify(&header(1, 10, 12), false, D, D);
+        known.classify(&header(2, 13, 13), false, D, D * 2);
         for at in 9..30 {
-            assert_eq!(known.judge(&header(1, 10, 12), true, D, D * at), SenderStatus::Late, "after {at} s");
-            assert_eq!(known.judge(&header(2, 13, 14), false, D, D * at), SenderStatus::Fine, "after {at} s");
+            assert_eq!(known.classify(&header(1, 10, 12), true, D, D * at), SenderStatus::Late, "after {at} s");
+            assert_eq!(known.classify(&header(2, 13, 14), false, D, D * at), SenderStatus::Fine, "after {at} s");
         }
         // An agent that never heard the dead process itself cannot recognise a copy either.
         let mut known = Directories::default();
-        known.judge(&header(2, 13, 13), false, D, D);
-        assert_eq!(known.judge(&header(1, 10, 12), true, D, D * 9), SenderStatus::Unknown);
-        assert_eq!(known.judge(&header(2, 13, 14), false, D, D * 9), SenderStatus::Fine);
+        known.classify(&header(2, 13, 13), false, D, D);
+        assert_eq!(known.classify(&header(1, 10, 12), true, D, D * 9), SenderStatus::Unknown);
+        assert_eq!(known.classify(&header(2, 13, 14), false, D, D * 9), SenderStatus::Fine);
     }
 
     #[test]
     fn two_live_processes_of_one_directory_count_no_more_until_one_is_gone() {
         let mut known = Directories::default();
-        known.judge(&header(1, 10, 12), false, D, D);
-        known.judge(&header(2, 13, 13), false, D, D * 2);
+        known.classify(&header(1, 10, 12), false, D, D);
+        known.classify(&header(2, 13, 13), false, D, D * 2);
         let verdicts = |known: &mut Directories, from: u32, to: u32| {
             let one = |at| {
-                (known.judge(&header(1, 10, 12), false, D, D * at), known.judge(&header(2, 13, 13), false, D, D * at))
+                (
+                    known.classify(&header(1, 10, 12), false, D, D * at),
+                    known.classify(&header(2, 13, 13), false, D, D * at),
+                )
             };
             (from..to).map(one).last()
         };
         assert_eq!(verdicts(&mut known, 3, 12), Some((SenderStatus::Twin, SenderStatus::Twin)));
-        assert_eq!(known.judge(&header(2, 13, 13), true, D, D * 12), SenderStatus::Unknown);
-        assert_eq!(known.judge(&header(2, 13, 13), false, D, D * 30), SenderStatus::Fine);
+        assert_eq!(known.classify(&header(2, 13, 13), true, D, D * 12), SenderStatus::Unknown);
+        assert_eq!(known.classify(&header(2, 13, 13), false, D, D * 30), SenderStatus::Fine);
     }
 }

@@ -144,7 +144,7 @@ impl Leadership {
         let base =
             self.acceptor.lease_until().max(self.acceptor.quiet_until()).max(self.election.succession.backoff_until);
         // A live member may not reach a majority. If the lowest id does not succeed, the next one tries after a while.
-        let patience = if rank == 0 {
+        let max_wait = if rank == 0 {
             Duration::ZERO
         } else if self.settings.voting.mode == LeadershipMode::Alive {
             return None;
@@ -158,7 +158,7 @@ impl Leadership {
             Some((_, until)) => *until,
             None => Duration::ZERO,
         };
-        Some((base + patience).max(hold))
+        Some((base + max_wait).max(hold))
     }
 
     /// Why a new leader was needed, for people.

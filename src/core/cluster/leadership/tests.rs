@@ -78,7 +78,7 @@ pub(super) fn peers(states: &[(u8, MemberState)]) -> BTreeMap<MemberId, Peer> {
 }
 
 /// Delivers messages between machines until none is left. Disks are instant and nothing is lost. Returns the events.
-pub(super) fn talk(machines: &mut [(u8, Leadership)], now: Now) -> Vec<(u8, Event)> {
+pub(super) fn deliver_messages(machines: &mut [(u8, Leadership)], now: Now) -> Vec<(u8, Event)> {
     let mut events = Vec::new();
     loop {
         let mut sent = Vec::new();
@@ -110,7 +110,7 @@ fn led() -> Vec<(u8, Leadership)> {
         let others: Vec<_> = (1..=3).filter(|other| other != number).map(|other| (other, MemberState::Alive)).collect();
         machine.handle_members(peers(&others), at(Duration::ZERO));
     }
-    let events = talk(&mut three, at(Duration::ZERO));
+    let events = deliver_messages(&mut three, at(Duration::ZERO));
     assert_eq!(leaders(&events).len(), 1, "{events:?}");
     three
 }
@@ -119,7 +119,7 @@ fn write_all(machines: &mut [(u8, Leadership)], names: std::ops::Range<u64>, val
     let entry = |name| Put { key: format!("task/{name}"), value: value.map(|bytes| Value::Inline(bytes.to_vec())) };
     let entries: Vec<Put> = names.map(entry).collect();
     assert!(machines[0].1.propose(&entries, at(Duration::ZERO)).is_some());
-    let events = talk(machines, at(Duration::ZERO));
+    let events = deliver_messages(machines, at(Duration::ZERO));
     assert!(events.iter().any(|(_, event)| matches!(event, Event::Committed(_))), "{events:?}");
 }
 
@@ -131,7 +131,7 @@ fn single(number: u8) -> Durable {
     let machine = Leadership::new(&alone, durable, me.boot, Rules::default(), [number; 32], at(Duration::ZERO));
     let mut machines = [(number, machine)];
     machines[0].1.handle_timeout(at(Duration::ZERO));
-    talk(&mut machines, at(Duration::ZERO));
+    deliver_messages(&mut machines, at(Duration::ZERO));
     assert!(machines[0].1.is_formed());
     machines[0].1.durable().clone()
 }
@@ -151,7 +151,7 @@ fn grown(kept: &[u8]) -> Vec<(u8, Leadership)> {
                 (1..=3).filter(|other| other != number).map(|other| (other, MemberState::Alive)).collect();
             machine.handle_members(peers(&others), now);
         }
-        talk(&mut three, now);
+        deliver_messages(&mut three, now);
     }
     three
 }
@@ -163,7 +163,7 @@ fn leaders_after_silence(late: Duration) -> Vec<u8> {
     for (_, machine) in &mut others {
         machine.handle_timeout(now);
     }
-    leaders(&talk(&mut others, now)).iter().map(|(who, _)| *who).collect()
+    leaders(&deliver_messages(&mut others, now)).iter().map(|(who, _)| *who).collect()
 }
 
 #[test]
@@ -178,7 +178,7 @@ fn a_voter_whose_lease_ends_a_moment_later_is_asked_again_then() {
     others[1].1.acceptor.extend(grant, at(moment).mono);
     for (after, expected) in [(grant, 0), (grant + moment * 2, 1)] {
         others[0].1.handle_timeout(at(after));
-        assert_eq!(leaders(&talk(&mut others, at(after))).len(), expected, "after {after:?}");
+        assert_eq!(leaders(&deliver_messages(&mut others, at(after))).len(), expected, "after {after:?}");
     }
 }
 
@@ -236,7 +236,7 @@ fn nothing_is_forgotten_while_a_voter_knows_no_horizon() {
     assert_eq!(three[0].1.deleted_keys(), 6_000);
     let upgraded = peers(&[(2, MemberState::Alive), (3, MemberState::Alive)]);
     three[0].1.handle_members(upgraded, at(Duration::ZERO));
-    talk(&mut three, at(Duration::ZERO));
+    deliver_messages(&mut three, at(Duration::ZERO));
     assert!(three.iter().all(|(_, machine)| machine.deleted_keys() == 0));
 }
 
@@ -260,7 +260,7 @@ fn a_voter_with_a_promise_from_the_far_future_ends_no_leadership() {
         );
     }
     assert!(three[0].1.lease(at(Duration::ZERO)).is_some(), "it leads on");
-    let events = talk(&mut three, at(Duration::ZERO));
+    let events = deliver_messages(&mut three, at(Duration::ZERO));
     let odd = events.iter().filter_map(|(_, event)| match event {
         Event::Odd { number, text, .. } => Some((*number, text.is_some())),
         _ => None,
@@ -294,7 +294,7 @@ fn of_two_claims_of_one_epoch_the_higher_id_gives_its_own_up_and_the_lower_one_l
     for (_, machine) in &mut both {
         machine.claim(Epoch(1), at(Duration::ZERO));
     }
-    let events = talk(&mut both, at(Duration::ZERO));
+    let events = deliver_messages(&mut both, at(Duration::ZERO));
     let given_up =
         |(number, event): &(u8, Event)| matches!(event, Event::ClaimGivenUp { epoch: Epoch(1), .. }).then_some(*number);
     assert_eq!(events.iter().filter_map(given_up).collect::<Vec<_>>(), [2], "{events:?}");
@@ -309,7 +309,7 @@ fn a_claim_is_not_given_up_for_a_higher_id_nor_once_it_is_won() {
     both[0].1.handle_members(peers(&[(2, MemberState::Alive), (3, MemberState::Down)]), at(Duration::ZERO));
     both[1].1.handle_members(peers(&[(1, MemberState::Alive), (3, MemberState::Down)]), at(Duration::ZERO));
     both[1].1.claim(Epoch(1), at(Duration::ZERO));
-    let events = talk(&mut both, at(Duration::ZERO));
+    let events = deliver_messages(&mut both, at(Duration::ZERO));
     assert_eq!(leaders(&events), [(2, Epoch(1))], "{events:?}");
     let claim = Body::Claim { epoch: Epoch(1), lease_ms: 1_000, round: Round(1) };
     let header = both[0].1.header();
@@ -331,7 +331,7 @@ fn a_voter_that_missed_a_release_is_told_by_the_claimant_and_asked_again_at_once
     let header = Header { from: dead.clone(), ..both[0].1.header() };
     let body = Body::LeaseEnded { epoch: Epoch(4), holder: dead, dead: true };
     both[0].1.handle_message(address(3), Message { header, body }, later);
-    let events = talk(&mut both, later);
+    let events = deliver_messages(&mut both, later);
     assert_eq!(leaders(&events), [(1, Epoch(5))], "{events:?}");
 }
 
@@ -378,7 +378,7 @@ fn pass(machines: &mut [(u8, Leadership)], from: Duration, length: Duration) -> 
         for (_, machine) in machines.iter_mut() {
             machine.handle_timeout(at(after));
         }
-        events.extend(talk(machines, at(after)));
+        events.extend(deliver_messages(machines, at(after)));
     }
     events
 }
@@ -404,7 +404,7 @@ fn led_by_the_second() -> Vec<(u8, Leadership)> {
             }
         }
         if !returned {
-            assert_eq!(leaders(&talk(&mut three[1..], at(Duration::ZERO))), [(2, Epoch(1))]);
+            assert_eq!(leaders(&deliver_messages(&mut three[1..], at(Duration::ZERO))), [(2, Epoch(1))]);
         }
     }
     three
@@ -420,9 +420,9 @@ fn a_lower_id_waits_until_the_leader_has_no_run() {
     assert!(events.iter().all(|(_, event)| !matches!(event, Event::HandOver { .. } | Event::LeaseLost { .. })));
     assert!(three[1].1.lease(at(second * 75)).is_some(), "a2 leads on");
     three[1].1.handle_active_runs(false, at(second * 75));
-    assert_eq!(hand_overs(&talk(&mut three, at(second * 75))), [true]);
+    assert_eq!(hand_overs(&deliver_messages(&mut three, at(second * 75))), [true]);
     three[1].1.runs_stopped(at(second * 75));
-    assert_eq!(leaders(&talk(&mut three, at(second * 75))), [(1, Epoch(2))]);
+    assert_eq!(leaders(&deliver_messages(&mut three, at(second * 75))), [(1, Epoch(2))]);
 }
 
 #[test]
@@ -433,7 +433,7 @@ fn a_leader_that_is_asked_to_step_down_does_not_wait_for_the_end_of_its_runs() {
     // The request overtakes the answer to the hand-over for the lower id.
     three[1].1.step_down("asked to", false, now);
     three[1].1.handle_active_runs(true, now);
-    assert_eq!(hand_overs(&talk(&mut three, now)), [false]);
+    assert_eq!(hand_overs(&deliver_messages(&mut three, now)), [false]);
     three[1].1.runs_stopped(now);
-    assert_eq!(leaders(&talk(&mut three, now)), [(1, Epoch(2))]);
+    assert_eq!(leaders(&deliver_messages(&mut three, now)), [(1, Epoch(2))]);
 }

@@ -48,7 +48,7 @@ use quorate_proto::message::{Put, Value, Voter, Voters};
 use quorate_proto::{Stamp, codec};
 
 pub(super) use self::state::Tiebreaker;
-use self::state::{Asked, Failure, Known, Purpose};
+use self::state::{Failure, Known, PendingRequest, Purpose};
 use super::quorum::Quorum;
 use super::registers::TIEBREAKER_KEY;
 use super::{Leadership, Output, Role, Rule, registers};
@@ -69,7 +69,9 @@ impl Leadership {
 
     /// Handles the answer to the request with this number.
     pub fn handle_tiebreaker(&mut self, id: u64, answer: Answer, now: Now) {
-        let Some(Asked { purpose, .. }) = self.tiebreaker.asked.take_if(|asked| asked.id == id) else { return };
+        let Some(PendingRequest { purpose, .. }) = self.tiebreaker.asked.take_if(|asked| asked.id == id) else {
+            return;
+        };
         match answer {
             Answer::Read { index, found } => {
                 self.tiebreaker.failed = None;
@@ -78,7 +80,7 @@ impl Leadership {
             }
             Answer::Swapped(done) => {
                 self.tiebreaker.failed = None;
-                self.read_anew();
+                self.read_again();
                 match purpose {
                     Purpose::Take if done => self.decide_alone(now),
                     Purpose::Take => {
@@ -95,13 +97,13 @@ impl Leadership {
             }
             Answer::Failed(why) => self.fail_to_ask(purpose, why, now),
         }
-        self.tell_of_tiebreaker(now);
+        self.report_tiebreaker(now);
         self.advance(now);
     }
 
     fn fail_to_ask(&mut self, purpose: Purpose, why: String, now: Now) {
         if purpose != Purpose::Read {
-            self.read_anew(); // The change may have been made (K1).
+            self.read_again(); // The change may have been made (K1).
         }
         if purpose == Purpose::Take && !self.keeps(Rule::OutcomeIsKnown) {
             self.decide_alone(now);
@@ -110,7 +112,7 @@ impl Leadership {
     }
 
     /// The register has changed, or may have changed.
-    fn read_anew(&mut self) {
+    fn read_again(&mut self) {
         (self.tiebreaker.known, self.tiebreaker.unused) = (None, None);
     }
 
@@ -133,12 +135,12 @@ impl Leadership {
         }
         self.agree_on_use(now);
         if !self.tiebreaker.configured {
-            return self.tell_of_missing_block();
+            return self.report_missing_block();
         }
         self.require_both_again(now);
-        if let Some(Asked { purpose, .. }) = self.tiebreaker.asked.take_if(|asked| now.mono >= asked.until) {
+        if let Some(PendingRequest { purpose, .. }) = self.tiebreaker.asked.take_if(|asked| now.mono >= asked.until) {
             self.fail_to_ask(purpose, "it did not answer in time".to_owned(), now);
-            self.tell_of_tiebreaker(now);
+            self.report_tiebreaker(now);
         }
         let next = self.next_request(now);
         // A read under way does not delay a leader whose window is about to end.
@@ -150,7 +152,7 @@ impl Leadership {
         let id = self.tiebreaker.next_id;
         self.tiebreaker.next_id += 1;
         self.tiebreaker.asked =
-            Some(Asked { id, purpose, until: now.mono + self.settings.timing.grant * REQUEST_TIMEOUT_GRANTS });
+            Some(PendingRequest { id, purpose, until: now.mono + self.settings.timing.grant * REQUEST_TIMEOUT_GRANTS });
         self.output(Output::Ask { id, request });
     }
 
@@ -381,7 +383,7 @@ impl Leadership {
                 // The register says that this agent has every acknowledged write (K3). What has come from the other one
                 // may be only a part.
                 claiming.merged = self.acceptor.registers().clone();
-                registers::bury(&mut claiming.merged, self.settings.rules);
+                registers::delete_below_horizon(&mut claiming.merged, self.settings.rules);
                 claiming.answers.retain(|id, _| *id == self.me.id);
                 self.check_won(now);
             }
@@ -411,7 +413,7 @@ impl Leadership {
         }
         self.tiebreaker.alone = false;
         if self.tiebreaker.asked.take_if(|asked| asked.purpose != Purpose::Read).is_some() {
-            self.read_anew();
+            self.read_again();
         }
     }
 

@@ -109,7 +109,7 @@ impl Codec {
             let tag = reader.array()?;
             let generation = reader.generation()?;
             let bump = reader.nonzero(has(DST_BUMP), "bump")?;
-            if self.own.tag() == Some(tag) { self.own.at(generation, bump) } else { Peer::Stranger }
+            if self.own.tag() == Some(tag) { self.own.at(generation, bump) } else { Peer::OtherReceiver }
         };
         let message = read_message(kind, reader)?;
         Ok(Header { src, src_incarnation, dst, message })

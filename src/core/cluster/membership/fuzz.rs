@@ -92,7 +92,7 @@ fn check_canonical(codec: &Codec, bytes: &[u8]) -> bool {
         let put = Codec::put_member(&record.member, &mut again);
         assert!(put.is_ok() && bytes.windows(again.len()).any(|window| window == again), "a record has one encoding");
     }
-    if !matches!(parsed.header.dst, Peer::Stranger) && parsed.header.message != foca::Message::Announce {
+    if !matches!(parsed.header.dst, Peer::OtherReceiver) && parsed.header.message != foca::Message::Announce {
         let mut again = Vec::new();
         let put = Codec::put_header(&parsed.header, &mut again);
         assert!(put.is_ok() && bytes.starts_with(&again), "a header has one encoding");

@@ -73,7 +73,7 @@ impl Membership {
             }
             return false;
         }
-        if parsed.header.dst == Peer::Stranger {
+        if parsed.header.dst == Peer::OtherReceiver {
             self.stats.count("not_for_us");
             return false;
         }
@@ -86,7 +86,7 @@ impl Membership {
             return false;
         }
         let Some((peer, member)) = self.table.get(&src.id) else { return self.make_room(0, now) };
-        let claim = self.identities.owners.judge(src, member);
+        let claim = self.identities.owners.classify(src, member);
         let alarm = self.identities.conflicts.handle_packet(src, &member.identity, claim == Claim::Refused, now);
         // The old data directory is gone. Its generations cannot be compared with those of the new one.
         let obsolete = member.identity.instance != src.instance && !table::is_active(member.state);
@@ -134,7 +134,9 @@ impl Membership {
     /// Whether a record is about an agent with the id of a voter that answers.
     fn is_refused(&self, peer: &Peer) -> bool {
         let Some(heard) = peer.identity() else { return true };
-        self.table.get(&heard.id).is_some_and(|(_, known)| self.identities.owners.judge(heard, known) == Claim::Refused)
+        self.table
+            .get(&heard.id)
+            .is_some_and(|(_, known)| self.identities.owners.classify(heard, known) == Claim::Refused)
     }
 
     fn knows(&self, peer: &Peer) -> bool {
@@ -176,13 +178,13 @@ impl Membership {
 
     /// Makes room for one new member besides `admitted` others, if necessary by forgetting the one gone longest.
     fn make_room(&mut self, admitted: usize, now: Duration) -> bool {
-        if self.table.has_room(admitted) {
+        if self.table.has_capacity(admitted) {
             return true;
         }
         match self.table.longest_gone() {
             Some(peer) => self.forget(peer, now),
             None => self.stats.count("table_full"),
         }
-        self.table.has_room(admitted)
+        self.table.has_capacity(admitted)
     }
 }

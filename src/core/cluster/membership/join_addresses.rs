@@ -32,7 +32,7 @@ impl JoinAddresses {
     }
 
     /// Adds remembered members. True when there was room for one.
-    pub(super) fn handle_book(&mut self, peers: Vec<(MemberId, SocketAddr)>) -> bool {
+    pub(super) fn handle_address_book(&mut self, peers: Vec<(MemberId, SocketAddr)>) -> bool {
         for (id, addr) in peers {
             if self.book.len() < ADDRESS_BOOK_MAX || self.book.contains_key(&id) {
                 self.book.insert(id, addr);

@@ -99,8 +99,8 @@ impl Membership {
             MaintenanceTimer::Reseed => self.reseed(now),
             MaintenanceTimer::Burst => self.burst(now),
             MaintenanceTimer::Renew => self.renew(now),
-            MaintenanceTimer::Leave => self.say_goodbye(now),
-            MaintenanceTimer::Buddy => self.tell_suspects(now),
+            MaintenanceTimer::Leave => self.announce_leave(now),
+            MaintenanceTimer::Buddy => self.notify_suspects(now),
             MaintenanceTimer::Watch => self.watch(now),
             MaintenanceTimer::Forget => self.forget_the_gone(now),
         }
@@ -171,7 +171,7 @@ impl Membership {
         let groups = [
             seeds.into_iter().map(Peer::Address).collect::<Vec<_>>(),
             alive.into_iter().map(|(peer, _)| peer.clone()).collect(),
-            gone.into_iter().filter(|(_, member)| is_worth_a_try(member.state)).map(|(peer, _)| peer.clone()).collect(),
+            gone.into_iter().filter(|(_, member)| may_return(member.state)).map(|(peer, _)| peer.clone()).collect(),
             book.into_iter().map(Peer::Address).collect(),
         ];
         for (nth, mut group) in groups.into_iter().enumerate() {
@@ -202,7 +202,7 @@ impl Membership {
             .collect();
         let covered: BTreeSet<SocketAddr> = targets.iter().filter_map(Peer::destination).collect();
         // The announce names the remembered generation of its receiver, so the receiver learns of it (R8).
-        let gone = self.table.others().filter(|(_, member)| is_worth_a_try(member.state)).map(|(peer, _)| peer.clone());
+        let gone = self.table.others().filter(|(_, member)| may_return(member.state)).map(|(peer, _)| peer.clone());
         let book = self
             .maintenance
             .join_addresses
@@ -250,7 +250,7 @@ impl Membership {
     }
 
     /// R9. The record says "left" instead of "down", and members pass it on like that.
-    fn say_goodbye(&mut self, now: Duration) {
+    fn announce_leave(&mut self, now: Duration) {
         let rounds = if self.settings.rules.keep(Rule::LeaveRepeats) { LEAVE_ROUNDS } else { 1 };
         if self.maintenance.rounds.leave >= rounds {
             self.enter(Phase::Left);
@@ -267,7 +267,7 @@ impl Membership {
     }
 
     /// R11: informs suspects. Gossip does not prefer them, but only they can refute a suspicion.
-    fn tell_suspects(&mut self, now: Duration) {
+    fn notify_suspects(&mut self, now: Duration) {
         if !self.settings.rules.keep(Rule::Buddy) || self.phase != Phase::Active {
             return;
         }
@@ -363,6 +363,6 @@ impl Membership {
 }
 
 /// Members that left are not looked for.
-fn is_worth_a_try(state: MemberState) -> bool {
+fn may_return(state: MemberState) -> bool {
     state == MemberState::Down
 }

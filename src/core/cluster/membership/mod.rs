@@ -210,7 +210,7 @@ impl Membership {
 
     /// Members remembered from before the last restart. They are tried like seeds while they are missing.
     pub fn handle_address_book(&mut self, peers: Vec<(MemberId, SocketAddr)>, now: Now) {
-        if self.maintenance.join_addresses.handle_book(peers) {
+        if self.maintenance.join_addresses.handle_address_book(peers) {
             self.rejoin_soon(now.mono);
         }
     }

@@ -40,7 +40,7 @@ impl Owners {
         }
     }
 
-    pub(super) fn judge(&self, heard: &Identity, known: &Member) -> Claim {
+    pub(super) fn classify(&self, heard: &Identity, known: &Member) -> Claim {
         let Some(owner) = self.0.get(&heard.id) else { return Claim::Usual };
         let other = &known.identity;
         // One address has one process at a time. So the earlier one has ended, and its disk is lost.

@@ -23,7 +23,7 @@ pub(super) enum Peer {
     /// Any member that answers there: the receiver of an Announce to a seed.
     Address(SocketAddr),
     /// A receiver other than this agent.
-    Stranger,
+    OtherReceiver,
 }
 
 /// An identity with its hashes.
@@ -45,7 +45,7 @@ impl Peer {
     pub(super) fn identity(&self) -> Option<&Identity> {
         match self {
             Self::Known(known) => Some(&known.identity),
-            Self::Address(_) | Self::Stranger => None,
+            Self::Address(_) | Self::OtherReceiver => None,
         }
     }
 
@@ -53,14 +53,14 @@ impl Peer {
     pub(super) fn key(&self) -> u128 {
         match self {
             Self::Known(known) => known.key,
-            Self::Address(_) | Self::Stranger => 0,
+            Self::Address(_) | Self::OtherReceiver => 0,
         }
     }
 
     pub(super) fn tag(&self) -> Option<Tag> {
         match self {
             Self::Known(known) => Some(known.tag),
-            Self::Address(_) | Self::Stranger => None,
+            Self::Address(_) | Self::OtherReceiver => None,
         }
     }
 
@@ -69,7 +69,7 @@ impl Peer {
         match self {
             Self::Known(known) => Some(known.identity.gossip_addr),
             Self::Address(addr) => Some(*addr),
-            Self::Stranger => None,
+            Self::OtherReceiver => None,
         }
     }
 
@@ -80,7 +80,7 @@ impl Peer {
                 let identity = Identity { generation, bump, ..known.identity.clone() };
                 Self::Known(Arc::new(HashedIdentity { key: known.key, tag: known.tag, identity }))
             }
-            Self::Known(_) | Self::Address(_) | Self::Stranger => self.clone(),
+            Self::Known(_) | Self::Address(_) | Self::OtherReceiver => self.clone(),
         }
     }
 }

@@ -91,7 +91,7 @@ impl Table {
     }
 
     /// Whether one more fits beside those known and `admitted` others.
-    pub(super) fn has_room(&self, admitted: usize) -> bool {
+    pub(super) fn has_capacity(&self, admitted: usize) -> bool {
         self.entries.len() + admitted < MEMBERS_MAX
     }
 

@@ -149,8 +149,9 @@ fn probing_that_stopped_is_started_again() {
 #[test]
 fn a_full_table_takes_nobody_in_unless_somebody_is_gone() {
     let mut agent = agent(&["b", "z"]);
-    let strangers: Vec<_> = (0..1_100).map(|n| foca::Member::alive(Peer::new(identity(&format!("s{n}"), 1)))).collect();
-    for some in strangers.chunks(10) {
+    let unknown_members: Vec<_> =
+        (0..1_100).map(|n| foca::Member::alive(Peer::new(identity(&format!("s{n}"), 1)))).collect();
+    for some in unknown_members.chunks(10) {
         hear(&mut agent, "b", Message::Gossip, some, at(1));
     }
     assert_eq!(agent.members().count(), MEMBERS_MAX);

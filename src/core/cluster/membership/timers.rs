@@ -210,7 +210,7 @@ mod tests {
     fn an_indirect_probe_comes_before_the_probe_of_the_same_moment() {
         let mut timers = Timers::default();
         timers.submit(Timer::ProbeRandomMember(0), ms(20), ms(0));
-        timers.submit(Timer::SendIndirectProbe { probed_id: Peer::Stranger, token: 0 }, ms(10), ms(10));
+        timers.submit(Timer::SendIndirectProbe { probed_id: Peer::OtherReceiver, token: 0 }, ms(10), ms(10));
         timers.set(MaintenanceTimer::Watch, ms(20));
         assert_eq!(timers.next(), Some((ms(20), "indirect probe")));
         assert!(timers.pop(ms(19)).is_none());
@@ -234,7 +234,7 @@ mod tests {
     #[test]
     fn only_verdicts_that_waited_are_postponed() {
         let mut timers = Timers::default();
-        let suspicion = || Timer::ChangeSuspectToDown { member_id: Peer::Stranger, incarnation: 0, token: 0 };
+        let suspicion = || Timer::ChangeSuspectToDown { member_id: Peer::OtherReceiver, incarnation: 0, token: 0 };
         timers.submit(suspicion(), ms(100), ms(0));
         timers.submit(Timer::PeriodicGossip(0), ms(100), ms(0));
         timers.submit(suspicion(), ms(100), ms(900));

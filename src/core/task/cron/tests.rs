@@ -133,7 +133,7 @@ fn a_rhythm_keeps_its_pace_when_clocks_change() {
     assert_eq!(found, ["2026-03-29 01:30:00 +01:00", "2026-03-29 03:30:00 +02:00", "2026-03-29 04:30:00 +02:00"]);
     for (year, month, day) in [(2026, 10, 24), (2026, 3, 28)] {
         let cron = Cron::parse("*/10 * * * * * *").unwrap();
-        let mut at = Utc.with_ymd_and_hms(year, month, day, 23, 0, 0).unwrap().with_timezone(&Middle);
+        let mut at = Utc.with_ymd_and_hms(year, month, day, 23, 0, 0).unwrap().with_timezone(&CentralEurope);
         for _ in 0..(4 * 360) {
             let next = cron.next_after(&at).unwrap();
             assert_eq!((next - at).num_seconds(), 10, "before {next:?}");
@@ -162,7 +162,7 @@ proptest! {
         start in 1_767_225_600_i64..1_800_000_000,
     ) {
         let cron = Cron::parse(&text).unwrap();
-        let start = DateTime::from_timestamp(start, 500).unwrap().with_timezone(&Middle);
+        let start = DateTime::from_timestamp(start, 500).unwrap().with_timezone(&CentralEurope);
         let next = cron.next_after(&start).unwrap();
         prop_assert!(next > start);
         // Asked again from just before its own answer, it gives the same answer.
@@ -192,7 +192,7 @@ fn refuse(text: &str, expected: &str, span: Option<&Range<usize>>) {
 fn in_zone(text: &str, from: (i32, u32, u32, u32), count: usize) -> Vec<String> {
     let cron = Cron::parse(text).unwrap();
     let (year, month, day, hour) = from;
-    let start = Utc.with_ymd_and_hms(year, month, day, hour, 0, 0).unwrap().with_timezone(&Middle);
+    let start = Utc.with_ymd_and_hms(year, month, day, hour, 0, 0).unwrap().with_timezone(&CentralEurope);
     std::iter::successors(cron.next_after(&start), |at| cron.next_after(at))
         .take(count)
         .map(|at| format!("{} {}", at.naive_local(), at.offset()))
@@ -201,13 +201,13 @@ fn in_zone(text: &str, from: (i32, u32, u32, u32), count: usize) -> Vec<String> 
 
 /// A zone with the rules of central Europe in 2026: +01:00, and +02:00 from 29 March to 25 October, 01:00 UTC each.
 #[derive(Debug, Clone)]
-struct Middle;
+struct CentralEurope;
 
 fn hours_east(hours: i32) -> FixedOffset {
     FixedOffset::east_opt(hours * 3600).unwrap()
 }
 
-impl TimeZone for Middle {
+impl TimeZone for CentralEurope {
     type Offset = FixedOffset;
 
     fn from_offset(_: &FixedOffset) -> Self {

@@ -82,7 +82,7 @@ impl Tasks {
     }
 
     /// A run is over: its member has free capacity again.
-    pub(super) fn vacate(&mut self, run: RunId, outcome: &Outcome) {
+    pub(super) fn release_capacity(&mut self, run: RunId, outcome: &Outcome) {
         let Some(assigner) = &mut self.assigner else { return };
         let slot = self.slots.iter().find(|slot| slot.run.as_ref().is_some_and(|here| here.id == run));
         if let Some(slot) = slot.filter(|_| !matches!(outcome, Outcome::Interrupted(_))) {
@@ -179,7 +179,7 @@ impl Tasks {
         let is_full = assigner.is_full();
         for (_, index) in ready {
             let slot = &mut self.slots[index];
-            if is_full && slot.obstacles.unplaced.as_ref().is_some_and(Unplaced::waits_for_room) {
+            if is_full && slot.obstacles.unplaced.as_ref().is_some_and(Unplaced::waits_for_capacity) {
                 continue;
             }
             match assigner.find(&slot.definition.spec.name, &slot.definition.spec.run.run_on, at.mono) {

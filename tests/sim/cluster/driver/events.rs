@@ -9,11 +9,11 @@ use quorate_proto::identity::AgentRole;
 use super::super::host::{Input, Notice, Purpose};
 use super::super::registers;
 use super::super::scenario::{MS, SECOND};
-use super::super::world::{Happening, World, micros};
-use crate::leadership::facts::{Fact, Who};
+use super::super::world::{SimEvent, World, micros};
+use crate::leadership::facts::{Fact, ProcessId};
 
 impl World {
-    pub(super) fn event(&mut self, host: usize, who: Who, event: &Event) {
+    pub(super) fn event(&mut self, host: usize, who: ProcessId, event: &Event) {
         self.trace(|| format!("n{} {event:?}", host + 1));
         let real = self.real();
         let now = self.hosts[host].now(real);
@@ -35,7 +35,7 @@ impl World {
                 let journal = registers::journal(&registers);
                 let found = self.journal.found(lease.epoch(), &registers::newest_runs(&journal));
                 if self.has_quorum() {
-                    self.judge(found);
+                    self.record_check(found);
                 }
                 let journal = journal::Journal { runs: journal, ..journal::Journal::default() };
                 let ended = journal::EndedProcesses::new();
@@ -104,12 +104,12 @@ impl World {
 
     /// Sends a notice to the agent's loop, where it arrives later and in order.
     pub(super) fn pass_on(&mut self, host: usize, notice: Notice) {
-        let (real, delay) = (self.real(), self.dice.range(0, MS));
+        let (real, delay) = (self.real(), self.rng.range(0, MS));
         let Some(process) = &mut self.hosts[host].process else { return };
         let at = (real + delay).max(process.last_notice);
         process.last_notice = at;
         let life = process.life;
-        self.at(at, Happening::Input { host, life, input: Input::Notice(notice) });
+        self.at(at, SimEvent::Input { host, life, input: Input::Notice(notice) });
     }
 
     pub(super) fn check_lease(&mut self, left: Duration) {
@@ -118,7 +118,7 @@ impl World {
     }
 
     /// The core demands a stop. The driver obeys at once, and the agent is started again later.
-    pub(super) fn fatal(&mut self, host: usize, who: Who) {
+    pub(super) fn fatal(&mut self, host: usize, who: ProcessId) {
         self.stats.count("processes told to stop");
         self.fact(&Fact::Fatal { life: who.life });
         while self.hosts[host].process.as_mut().is_some_and(|p| p.cluster.poll_output().is_some()) {
@@ -129,15 +129,15 @@ impl World {
             guardian.words = None;
         }
         self.kill(host);
-        let back = self.dice.range(SECOND, 3 * SECOND);
-        self.after(back, Happening::Start { host });
+        let back = self.rng.range(SECOND, 3 * SECOND);
+        self.after(back, SimEvent::Start { host });
     }
 
     pub(super) fn committed(&mut self, host: usize, key: &str, purpose: &Purpose) {
         self.stats.count("writes acknowledged");
         match purpose {
             Purpose::Started(run) => {
-                let held = self.hosts[host].process.as_ref().and_then(|p| p.in_hand.get(run).copied());
+                let held = self.hosts[host].process.as_ref().and_then(|p| p.active_runs.get(run).copied());
                 if let Some(held) = held {
                     self.journal.acknowledged(held.task, held.epoch, *run);
                 }

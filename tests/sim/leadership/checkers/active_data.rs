@@ -17,12 +17,12 @@ use super::{Broken, Checker};
 use crate::leadership::facts::{Fact, Value};
 
 /// The obligations: every leader above this epoch must have at least this origin.
-type Owed = BTreeMap<String, BTreeMap<Epoch, (Stamp, &'static str)>>;
+type RequiredValues = BTreeMap<String, BTreeMap<Epoch, (Stamp, &'static str)>>;
 
 #[derive(Default)]
 pub(crate) struct ActiveData {
     origins: BTreeMap<Value, Stamp>,
-    owed: Owed,
+    owed: RequiredValues,
     /// When each key was deleted.
     deleted: BTreeMap<String, BTreeSet<Stamp>>,
     /// What each leader had when it became active.
@@ -82,7 +82,13 @@ impl ActiveData {
         }
     }
 
-    fn owe(&mut self, key: &str, value: Value, under: Option<Epoch>, invariant: &'static str) -> Result<(), Broken> {
+    fn require_value(
+        &mut self,
+        key: &str,
+        value: Value,
+        under: Option<Epoch>,
+        invariant: &'static str,
+    ) -> Result<(), Broken> {
         let Some(origin) = self.origins.get(&value).copied() else { return Ok(()) };
         let under = under.unwrap_or(origin.epoch);
         let owed = self.owed.entry(key.to_owned()).or_default();
@@ -118,8 +124,8 @@ impl Checker for ActiveData {
                 self.deleted.entry((*key).to_owned()).or_default().insert(*stamp);
                 Ok(())
             }
-            Fact::Acknowledged { key, value } => self.owe(key, *value, None, "I4"),
-            Fact::Served { key, value, epoch } => self.owe(key, *value, Some(*epoch), "I5"),
+            Fact::Acknowledged { key, value } => self.require_value(key, *value, None, "I4"),
+            Fact::Served { key, value, epoch } => self.require_value(key, *value, Some(*epoch), "I5"),
             Fact::Active { epoch, registers } => {
                 let has = self.origins_of(registers);
                 self.compare(*epoch, &has)?;

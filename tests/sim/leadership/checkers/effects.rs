@@ -4,11 +4,11 @@
 use quorate_proto::Epoch;
 
 use super::{Broken, Checker};
-use crate::leadership::facts::{Fact, Who};
+use crate::leadership::facts::{Fact, ProcessId};
 
 /// The newest epoch that had an effect.
 #[derive(Default)]
-pub(crate) struct Effects(Option<(Epoch, Who)>);
+pub(crate) struct Effects(Option<(Epoch, ProcessId)>);
 
 impl Checker for Effects {
     fn check(&mut self, fact: &Fact<'_>) -> Result<(), Broken> {
@@ -36,7 +36,7 @@ mod tests {
 
     #[test]
     fn an_effect_of_a_lapsed_or_older_epoch_is_found() {
-        let who = Who { host: 0, disk: 0, life: 0 };
+        let who = ProcessId { host: 0, disk: 0, life: 0 };
         let fact = |epoch, live, excused| Fact::Effect { epoch: Epoch(epoch), who, live, excused };
         assert_eq!(finds(&mut Effects::default(), &[fact(1, true, false), fact(2, true, false)]), None);
         assert_eq!(finds(&mut Effects::default(), &[fact(1, false, false)]), Some("I7"));

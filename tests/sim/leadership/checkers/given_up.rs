@@ -30,11 +30,11 @@ impl Checker for GivenUp {
 mod tests {
     use super::super::finds;
     use super::*;
-    use crate::leadership::facts::Who;
+    use crate::leadership::facts::ProcessId;
 
     #[test]
     fn a_leader_of_a_claim_that_it_gave_up_is_found() {
-        let who = |life| Who { host: 0, disk: 1, life };
+        let who = |life| ProcessId { host: 0, disk: 1, life };
         let leads = |epoch, life| Fact::Leads { epoch: Epoch(epoch), who: who(life) };
         let gives_up = Fact::GivesUp { epoch: Epoch(3), who: who(7) };
         assert_eq!(finds(&mut GivenUp::default(), &[gives_up.clone(), leads(4, 7), leads(3, 8)]), None);

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use quorate_proto::Epoch;
 
 use super::{Broken, Checker};
-use crate::leadership::facts::{Fact, Who};
+use crate::leadership::facts::{Fact, ProcessId};
 
 /// Who acts under which epoch.
 #[derive(Default)]
-pub(crate) struct OneActor(BTreeMap<Epoch, Who>);
+pub(crate) struct OneActor(BTreeMap<Epoch, ProcessId>);
 
 impl Checker for OneActor {
     fn check(&mut self, fact: &Fact<'_>) -> Result<(), Broken> {
@@ -29,7 +29,7 @@ mod tests {
 
     #[test]
     fn two_processes_of_one_agent_under_one_epoch_are_found() {
-        let who = |life| Who { host: 0, disk: 1, life };
+        let who = |life| ProcessId { host: 0, disk: 1, life };
         let fact = |epoch, life| Fact::Leads { epoch: Epoch(epoch), who: who(life) };
         assert_eq!(finds(&mut OneActor::default(), &[fact(1, 1), fact(1, 1), fact(2, 2)]), None);
         assert_eq!(finds(&mut OneActor::default(), &[fact(1, 1), fact(2, 2), fact(1, 2)]), Some("I1"));

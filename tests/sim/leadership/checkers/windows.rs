@@ -27,13 +27,13 @@ impl Checker for Windows {
 mod tests {
     use super::super::finds;
     use super::*;
-    use crate::leadership::facts::Who;
+    use crate::leadership::facts::ProcessId;
     use quorate_proto::Epoch;
 
     #[test]
     fn two_open_windows_are_found() {
-        let one = (Epoch(1), Who { host: 0, disk: 0, life: 0 });
-        let two = (Epoch(2), Who { host: 1, disk: 1, life: 1 });
+        let one = (Epoch(1), ProcessId { host: 0, disk: 0, life: 0 });
+        let two = (Epoch(2), ProcessId { host: 1, disk: 1, life: 1 });
         assert_eq!(finds(&mut Windows, &[Fact::Windows { open: &[] }, Fact::Windows { open: &[one] }]), None);
         assert_eq!(finds(&mut Windows, &[Fact::Windows { open: &[one, two] }]), Some("I6"));
     }

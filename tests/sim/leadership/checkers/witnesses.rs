@@ -23,11 +23,11 @@ mod tests {
 
     use super::super::finds;
     use super::*;
-    use crate::leadership::facts::Who;
+    use crate::leadership::facts::ProcessId;
 
     #[test]
     fn a_witness_that_claims_is_found() {
-        let who = Who { host: 1, disk: 1, life: 1 };
+        let who = ProcessId { host: 1, disk: 1, life: 1 };
         let leads = Fact::Leads { epoch: Epoch(1), who };
         assert_eq!(finds(&mut Witnesses, &[leads.clone(), leads.clone()]), None);
         assert_eq!(finds(&mut Witnesses, &[leads, Fact::WitnessClaims { epoch: Epoch(2), who }]), Some("witness"));

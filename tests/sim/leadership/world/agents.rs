@@ -9,14 +9,14 @@ use quorate_proto::Epoch;
 use quorate_proto::identity::AgentRole;
 use quorate_proto::message::{Entry, Put};
 
-use super::{GRANT, Happening, MARGIN, World};
+use super::{GRANT, MARGIN, SimEvent, World};
 use crate::leadership::checkers::value_of;
 use crate::leadership::clock::Real;
-use crate::leadership::facts::{Fact, Value, Who};
+use crate::leadership::facts::{Fact, ProcessId, Value};
 use crate::leadership::scenario::{MS, SECOND};
 
 impl World {
-    pub(super) fn event(&mut self, host: usize, who: Who, event: &Event) {
+    pub(super) fn event(&mut self, host: usize, who: ProcessId, event: &Event) {
         self.trace(|| format!("n{} {event:?}", host + 1));
         let now = self.hosts[host].now(self.real);
         match event {
@@ -32,8 +32,8 @@ impl World {
                 self.fact(&Fact::Active { epoch: lease.epoch(), registers: &registers });
                 self.look_at_contents(host, lease.epoch());
                 self.serve(host, lease.epoch());
-                let first = self.dice.range(0, self.scenario.work_every);
-                self.after(first, Happening::Work { host, life: who.life });
+                let first = self.rng.range(0, self.scenario.work_every);
+                self.after(first, SimEvent::Work { host, life: who.life });
             }
             Event::LeaseExtended(lease) => {
                 let lease = *lease;
@@ -48,12 +48,12 @@ impl World {
                     running.lease = None;
                 }
                 let delay = self.time_to_end_runs();
-                self.after(delay, Happening::RunsEnded { host, life: who.life, epoch: *epoch });
+                self.after(delay, SimEvent::RunsEnded { host, life: who.life, epoch: *epoch });
             }
             Event::HandOver { .. } => {
                 self.stats.count("hand-overs");
                 let delay = self.time_to_end_runs();
-                self.after(delay, Happening::RunsStopped { host, life: who.life });
+                self.after(delay, SimEvent::RunsStopped { host, life: who.life });
             }
             Event::Committed(id) => {
                 let write = self.hosts[host].running.as_mut().and_then(|r| r.writes.remove(id));
@@ -72,12 +72,12 @@ impl World {
                 self.stats.count("processes told to stop");
                 self.fact(&Fact::Fatal { life: who.life });
                 // The driver obeys a little later.
-                let restart = self.dice.range(SECOND, 3 * SECOND);
+                let restart = self.rng.range(SECOND, 3 * SECOND);
                 while self.hosts[host].running.as_mut().is_some_and(|r| r.machine.poll_output().is_some()) {
                     self.fact(&Fact::Output { life: who.life });
                 }
                 self.crash(host);
-                self.after(restart, Happening::Start { host });
+                self.after(restart, SimEvent::Start { host });
             }
             Event::Odd { .. } => self.stats.count("odd numbers refused"),
             Event::Forgot { .. } => self.stats.count("deletions forgotten"),
@@ -108,31 +108,31 @@ impl World {
     pub(super) fn work(&mut self, host: usize, life: u32) {
         if !self.lives_on(host, life) || self.hosts[host].paused {
             if self.lives_on(host, life) {
-                self.after(20 * MS, Happening::Work { host, life });
+                self.after(20 * MS, SimEvent::Work { host, life });
             }
             return;
         }
         let now = self.hosts[host].now(self.real);
         let Some(who) = self.hosts[host].who(host) else { return };
         let Some(lease) = self.hosts[host].running.as_ref().and_then(|r| r.lease) else { return };
-        let next = self.dice.around(self.scenario.work_every);
-        self.after(next, Happening::Work { host, life });
+        let next = self.rng.around(self.scenario.work_every);
+        self.after(next, SimEvent::Work { host, life });
         if !lease.is_live(MARGIN.min(GRANT / 3), now) {
             return;
         }
         let epoch = lease.epoch();
-        match self.dice.index(4) {
+        match self.rng.index(4) {
             0 | 1 => self.propose(host),
             2 => {
-                let excused = self.is_excused(host) || self.scenario.excuse_windows;
+                let excused = self.is_exempt(host) || self.scenario.excuse_windows;
                 self.stats.count("effects");
                 self.fact(&Fact::Effect { epoch, who, live: lease.is_live(Duration::ZERO, now), excused });
                 if self.resources.unfenced(epoch, self.real) {
                     self.stats.count("unfenced effects overtaken");
                 }
-                let delay = if self.dice.percent(10) { 3 * SECOND } else { 10 * MS };
-                let arrival = self.dice.range(0, delay);
-                self.after(arrival, Happening::Effect { token: epoch });
+                let delay = if self.rng.percent(10) { 3 * SECOND } else { 10 * MS };
+                let arrival = self.rng.range(0, delay);
+                self.after(arrival, SimEvent::Effect { token: epoch });
             }
             _ => {
                 self.look_at_contents(host, epoch);
@@ -142,13 +142,13 @@ impl World {
     }
 
     pub(crate) fn propose(&mut self, host: usize) {
-        let key = format!("k{}", self.dice.index(self.scenario.keys));
+        let key = format!("k{}", self.rng.index(self.scenario.keys));
         self.values += 1;
         let value = self.values;
-        if self.scenario.deletes > 0 && self.dice.percent(self.scenario.deletes) {
+        if self.scenario.deletes > 0 && self.rng.percent(self.scenario.deletes) {
             return self.write(host, &Entry::new(key, None), value);
         }
-        if self.scenario.large > 0 && self.dice.percent(self.scenario.large) {
+        if self.scenario.large > 0 && self.rng.percent(self.scenario.large) {
             return self.store_contents(host, key, value);
         }
         self.write(host, &Entry::new(key, Some(value.to_le_bytes().to_vec())), value);
@@ -182,8 +182,8 @@ impl World {
     }
 
     fn time_to_end_runs(&mut self) -> Real {
-        let mean = if self.dice.percent(10) { 2 * SECOND } else { 50 * MS };
-        self.dice.around(mean)
+        let mean = if self.rng.percent(10) { 2 * SECOND } else { 50 * MS };
+        self.rng.around(mean)
     }
 
     /// Returns all agreed values to a client, except keys with a write of this leader under way.

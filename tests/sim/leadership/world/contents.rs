@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use quorate_proto::message::{Put, Value};
 use quorate_proto::{BlobHash, Epoch};
 
-use super::{Happening, World, host_of};
+use super::{SimEvent, World, host_of};
 use crate::leadership::checkers::hash_of;
 use crate::leadership::facts::{self, Fact};
 use crate::leadership::node::Input;
@@ -19,13 +19,13 @@ impl World {
     /// First the contents go to the own disk.
     pub(super) fn store_contents(&mut self, host: usize, key: String, value: facts::Value) {
         let Some(life) = self.hosts[host].running.as_ref().map(|r| r.life) else { return };
-        let delay = self.dice.range(200, self.scenario.fsync * 3);
-        self.after(delay, Happening::Stored { host, life, key, value });
+        let delay = self.rng.range(200, self.scenario.fsync * 3);
+        self.after(delay, SimEvent::Stored { host, life, key, value });
     }
 
     /// Then their name is proposed, even if the agent does not lead any more.
     pub(super) fn stored(&mut self, host: usize, life: u32, key: &str, value: facts::Value) {
-        if !self.lives_on(host, life) || self.hosts[host].paused || self.waits_for_room(host) {
+        if !self.lives_on(host, life) || self.hosts[host].paused || self.waits_for_space(host) {
             return;
         }
         let hash = hash_of(value);
@@ -39,9 +39,9 @@ impl World {
     pub(super) fn fetch(&mut self, host: usize, life: u32, hash: BlobHash, from: SocketAddr) {
         self.stats.count("contents asked for");
         let Some(target) = host_of(from).filter(|t| *t < self.hosts.len()) else { return };
-        let [first, _] = self.network.arrivals(host, target, self.real, &mut self.dice);
+        let [first, _] = self.network.arrivals(host, target, self.real, &mut self.rng);
         if let Some(at) = first {
-            self.at(at, Happening::Asked { by: host, life, host: target, hash });
+            self.at(at, SimEvent::Asked { by: host, life, host: target, hash });
         }
     }
 
@@ -50,12 +50,12 @@ impl World {
             return;
         }
         let found = self.hosts[host].disk.durable.blobs.contains(&hash);
-        let [first, _] = self.network.arrivals(host, by, self.real, &mut self.dice);
+        let [first, _] = self.network.arrivals(host, by, self.real, &mut self.rng);
         let from = self.hosts[host].addr;
         if let Some(at) = first {
             // Contents take their time.
-            let long = if found { self.dice.around(30 * MS) } else { 0 };
-            self.at(at + long, Happening::Answered { host: by, life, by: from, hash, found });
+            let long = if found { self.rng.around(30 * MS) } else { 0 };
+            self.at(at + long, SimEvent::Answered { host: by, life, by: from, hash, found });
         }
     }
 
@@ -67,13 +67,13 @@ impl World {
             self.stats.count("contents not found");
             return self.input(host, Input::BlobGone(hash, by));
         }
-        let delay = self.dice.range(200, self.scenario.fsync * 3);
-        self.after(delay, Happening::Kept { host, life, hash });
+        let delay = self.rng.range(200, self.scenario.fsync * 3);
+        self.after(delay, SimEvent::Kept { host, life, hash });
     }
 
     /// The contents are durable from now on. An earlier crash has lost them.
     pub(super) fn kept(&mut self, host: usize, life: u32, hash: BlobHash) {
-        if !self.lives_on(host, life) || self.waits_for_room(host) {
+        if !self.lives_on(host, life) || self.waits_for_space(host) {
             return;
         }
         self.stats.count("contents received");
@@ -100,7 +100,7 @@ impl World {
     }
 
     /// Whether the disk is full. The process notices it when it wants to write.
-    pub(super) fn waits_for_room(&mut self, host: usize) -> bool {
+    pub(super) fn waits_for_space(&mut self, host: usize) -> bool {
         let disk = &mut self.hosts[host].disk;
         if disk.full && !std::mem::replace(&mut disk.told, true) {
             self.stats.count("processes with a full disk");
@@ -120,12 +120,12 @@ impl World {
         let Some(life) = self.hosts[host].running.as_ref().map(|r| r.life) else { return };
         let mut done = self.real.max(self.hosts[host].disk.busy_until);
         for ticket in waiting {
-            done += self.dice.range(200, self.scenario.fsync);
-            self.at(done, Happening::DiskDone { host, life, ticket });
+            done += self.rng.range(200, self.scenario.fsync);
+            self.at(done, SimEvent::DiskDone { host, life, ticket });
         }
         self.hosts[host].disk.busy_until = done;
         if told {
-            self.at(done + 1, Happening::RoomTold { host, life });
+            self.at(done + 1, SimEvent::SpaceReported { host, life });
         }
     }
 }

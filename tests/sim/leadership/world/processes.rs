@@ -7,7 +7,7 @@ use quorate_core::cluster::leadership::{Leadership, Output, Rules};
 use quorate_proto::message::{VOTERS_KEY, Voter};
 use quorate_proto::{BootNonce, Epoch, Stamp};
 
-use super::{GRANT, Happening, World, address};
+use super::{GRANT, SimEvent, World, address};
 use crate::leadership::clock::{Flow, Real};
 use crate::leadership::facts::Fact;
 use crate::leadership::node::{Contact, Input, Running};
@@ -25,7 +25,7 @@ impl World {
         nonce[15] = 2;
         let seeds: BTreeMap<String, Vec<SocketAddr>> =
             (0..self.scenario.seeds).map(|i| (format!("n{}:8559", i + 1), vec![address(i)])).collect();
-        let grant = match (self.scenario.mixed_grants, self.dice.index(3)) {
+        let grant = match (self.scenario.mixed_grants, self.rng.index(3)) {
             (true, 0) => GRANT / 2,
             (true, 1) => GRANT * 2,
             _ => GRANT,
@@ -34,7 +34,7 @@ impl World {
         let durable = self.hosts[host].disk.open();
         let promised = durable.promised.as_ref().map_or(Epoch(0), |p| p.epoch);
         let now = self.hosts[host].now(self.real);
-        let seed = self.dice.seed32();
+        let seed = self.rng.seed32();
         let machine = Leadership::new(&settings, durable, BootNonce(nonce), self.rules_of(host), seed, now);
         self.hosts[host].contacts.fill(Contact::default());
         self.hosts[host].running = Some(Running {
@@ -65,7 +65,7 @@ impl World {
             return false;
         }
         self.trace(|| format!("n{} crashes", host + 1));
-        if self.hosts[host].disk.crash(&mut self.dice) {
+        if self.hosts[host].disk.crash(&mut self.rng) {
             self.stats.count("writes kept by a crash");
             self.read_disk(host);
         }
@@ -101,7 +101,7 @@ impl World {
         if flow == Flow::Frozen {
             node.excused_until = real + length + 3 * SECOND;
         }
-        self.after(length, Happening::Resume { host, pause });
+        self.after(length, SimEvent::Resume { host, pause });
         true
     }
 
@@ -115,23 +115,23 @@ impl World {
         self.hosts[host].clock.set_flow(Flow::Runs, real);
         let Some(life) = self.hosts[host].running.as_ref().map(|r| r.life) else { return };
         // First the work in hand is done, then the timers and the queue, in random order.
-        if self.dice.percent(50) {
+        if self.rng.percent(50) {
             self.work(host, life);
         }
-        let timers_first = self.dice.percent(50);
+        let timers_first = self.rng.percent(50);
         if timers_first {
-            self.poke(host);
+            self.poll_timers(host);
         }
         loop {
             let Some(running) = &mut self.hosts[host].running else { return };
             let Some(input) = running.held.pop_front() else { break };
             self.input(host, input);
         }
-        self.poke(host);
+        self.poll_timers(host);
     }
 
     /// The process looks at its timers, due or not.
-    pub(super) fn poke(&mut self, host: usize) {
+    pub(super) fn poll_timers(&mut self, host: usize) {
         self.with(host, Leadership::handle_timeout);
     }
 
@@ -191,7 +191,7 @@ impl World {
         if running.wake_at.is_none_or(|had| at < had || had < self.real) {
             running.wake_at = Some(at);
             let life = running.life;
-            self.at(at, Happening::Wake { host, life });
+            self.at(at, SimEvent::Wake { host, life });
         }
     }
 
@@ -208,7 +208,7 @@ impl World {
             let Some(running) = &mut self.hosts[host].running else { return };
             let Some(output) = running.machine.poll_output() else { break };
             self.fact(&Fact::Output { life });
-            self.obey(host, output);
+            self.handle_output(host, output);
         }
         let Some(running) = &mut self.hosts[host].running else { return };
         running.timeout = running.machine.poll_timeout();
@@ -217,7 +217,7 @@ impl World {
         self.schedule_wake(host);
     }
 
-    pub(super) fn obey(&mut self, host: usize, output: Output) {
+    pub(super) fn handle_output(&mut self, host: usize, output: Output) {
         let Some(who) = self.hosts[host].who(host) else { return };
         match output {
             Output::Send { to, message } => self.send(host, who, to, message),

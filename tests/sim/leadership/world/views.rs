@@ -4,22 +4,22 @@ use std::time::Duration;
 
 use quorate_proto::Epoch;
 
-use super::{Happening, World};
-use crate::leadership::facts::{Fact, Who};
+use super::{SimEvent, World};
+use crate::leadership::facts::{Fact, ProcessId};
 use crate::leadership::node::Host;
 use crate::leadership::oracle;
 
 impl World {
-    pub(crate) fn is_excused(&self, host: usize) -> bool {
+    pub(crate) fn is_exempt(&self, host: usize) -> bool {
         self.scenario.excuse_windows || self.hosts[host].excused_until > self.real
     }
 
     /// The holders of a live lease now, without `except`.
-    pub(super) fn open_windows(&self, except: usize) -> Vec<(Epoch, Who)> {
+    pub(super) fn open_windows(&self, except: usize) -> Vec<(Epoch, ProcessId)> {
         let mut open = Vec::new();
         for (i, host) in self.hosts.iter().enumerate() {
             let Some(lease) = host.running.as_ref().and_then(|r| r.lease) else { continue };
-            if i != except && lease.is_live(Duration::ZERO, host.now(self.real)) && !self.is_excused(i) {
+            if i != except && lease.is_live(Duration::ZERO, host.now(self.real)) && !self.is_exempt(i) {
                 open.extend(host.who(i).map(|who| (lease.epoch(), who)));
             }
         }
@@ -44,7 +44,7 @@ impl World {
     }
 
     pub(super) fn look(&mut self) {
-        self.after(oracle::PERIOD, Happening::Look);
+        self.after(oracle::PERIOD, SimEvent::Look);
         for me in 0..self.hosts.len() {
             if !self.hosts[me].is_up() {
                 continue;
@@ -61,7 +61,7 @@ impl World {
                 self.hosts[me].contacts[other] = contact;
             }
             let Some(running) = &self.hosts[me].running else { continue };
-            let peers = oracle::advise(me, &self.hosts, self.advice, &running.peers, self.real, &mut self.dice);
+            let peers = oracle::advise(me, &self.hosts, self.advice, &running.peers, self.real, &mut self.rng);
             let Some(peers) = peers else { continue };
             if let Some(running) = &mut self.hosts[me].running {
                 running.peers.clone_from(&peers);

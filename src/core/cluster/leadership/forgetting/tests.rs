@@ -48,7 +48,7 @@ fn merged(one: &Acceptor, other: &Acceptor) -> Registers {
         value: value.clone(),
     };
     registers::merge(&mut merged, theirs.map(register).collect());
-    registers::bury(&mut merged, Rules::default());
+    registers::delete_below_horizon(&mut merged, Rules::default());
     merged
 }
 

@@ -16,7 +16,7 @@ pub(in crate::cluster::leadership) struct Tiebreaker {
     /// This agent is a majority of two by itself (K4).
     pub(super) alone: bool,
     pub(super) known: Option<Known>,
-    pub(super) asked: Option<Asked>,
+    pub(super) asked: Option<PendingRequest>,
     pub(super) next_id: u64,
     pub(super) failed: Option<Failure>,
     /// When this agent last failed to take the register, because its read was old.
@@ -38,7 +38,7 @@ pub(super) struct Known {
 }
 
 #[derive(Debug, Clone, Hash)]
-pub(super) struct Asked {
+pub(super) struct PendingRequest {
     pub(super) id: u64,
     pub(super) purpose: Purpose,
     pub(super) until: Duration,

@@ -20,9 +20,9 @@ impl Leadership {
             Some(Found::Record(record)) => record.members.iter().map(|voter| voter.id.clone()).collect(),
             Some(Found::Nothing | Found::Unreadable(_)) | None => Vec::new(),
         };
-        let trouble = failed.as_ref().map(|failed| failed.why.clone());
+        let last_error = failed.as_ref().map(|failed| failed.why.clone());
         let leader_needs_me = self.leader_needs_me();
-        configured.then_some(TiebreakerView { names, alone: *alone, leader_needs_me, trouble })
+        configured.then_some(TiebreakerView { names, alone: *alone, leader_needs_me, last_error })
     }
 
     /// The reason why this agent cannot lead without the other one.
@@ -48,7 +48,7 @@ impl Leadership {
     }
 
     /// Raises an alarm while the register would not let one agent continue after the loss of the other.
-    pub(super) fn tell_of_tiebreaker(&mut self, now: Now) {
+    pub(super) fn report_tiebreaker(&mut self, now: Now) {
         let wrong = match (&self.tiebreaker.failed, self.tiebreaker.known.as_ref().map(|known| &known.found)) {
             (Some(failed), _) => Some(format!("does not answer ({})", failed.why)),
             (None, Some(Found::Unreadable(why))) => {
@@ -76,7 +76,7 @@ impl Leadership {
     }
 
     /// The other agent uses the register, but this one is not configured for it.
-    pub(super) fn tell_of_missing_block(&mut self) {
+    pub(super) fn report_missing_block(&mut self) {
         let follows = matches!(self.role, Role::Follower) && self.election.leader.id.is_some() && self.is_voter();
         if !self.is_tiebreaker_in_use() {
             self.clear_alarm(ALARM);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_proto::{BootNonce, Instance};
 
-use super::super::tests::{at, id, leaders, machine, machine_of, peers, process, settings, talk};
+use super::super::tests::{at, deliver_messages, id, leaders, machine, machine_of, peers, process, settings};
 use super::*;
 use crate::cluster::durable::Durable;
 use crate::cluster::leadership::{Peer, Role, Rules, Settings};
@@ -43,7 +43,7 @@ fn the_lowest_id_alive_that_is_no_witness_leads() {
     let mut three = two_and_a_witness(Rules::default());
     let line: Vec<_> = three.iter().map(|(_, machine)| machine.first_in_line()).collect();
     assert_eq!(line, [Some(id("a2")), Some(id("a2")), Some(id("a2"))], "all see the same");
-    let events = talk(&mut three, at(Duration::ZERO));
+    let events = deliver_messages(&mut three, at(Duration::ZERO));
     assert_eq!(leaders(&events).iter().map(|(who, _)| *who).collect::<Vec<_>>(), [2], "{events:?}");
 }
 
@@ -68,21 +68,21 @@ fn a_witness_does_not_claim_whoever_is_gone_and_says_why() {
 #[test]
 fn a_leader_hands_over_to_the_other_agent_and_never_to_the_witness() {
     let mut three = two_and_a_witness(Rules::default());
-    talk(&mut three, at(Duration::ZERO));
+    deliver_messages(&mut three, at(Duration::ZERO));
     three[1].1.step_down("asked to", false, at(Duration::ZERO));
-    let events = talk(&mut three, at(Duration::ZERO));
+    let events = deliver_messages(&mut three, at(Duration::ZERO));
     let to = events.iter().find_map(|(_, event)| match event {
         Event::HandOver { successor, .. } => Some(successor.clone()),
         _ => None,
     });
     assert_eq!(to, Some(Some(id("a3"))));
     three[1].1.runs_stopped(at(Duration::ZERO));
-    let events = talk(&mut three, at(Duration::ZERO));
+    let events = deliver_messages(&mut three, at(Duration::ZERO));
     assert_eq!(leaders(&events).first().map(|(who, _)| *who), Some(3), "{events:?}");
     // With the other agent gone there is nobody to hand over to.
     three[2].1.handle_members(seen(&[(1, Alive), (2, Down)], &[1]), at(Duration::ZERO));
     three[2].1.step_down("asked to", false, at(Duration::ZERO));
-    let events = talk(&mut three, at(Duration::ZERO));
+    let events = deliver_messages(&mut three, at(Duration::ZERO));
     assert!(events.iter().any(|(_, event)| matches!(event, Event::HandOver { successor: None, .. })), "{events:?}");
 }
 
@@ -178,7 +178,7 @@ fn a_witness_too_many_gives_its_place_to_an_agent() {
 #[test]
 fn too_few_who_can_lead_are_an_alarm_while_it_lasts() {
     let mut three = two_and_a_witness(Rules::default());
-    talk(&mut three, at(Duration::ZERO));
+    deliver_messages(&mut three, at(Duration::ZERO));
     assert_eq!(three[1].1.alarms().count(), 0);
     three[1].1.handle_members(seen(&[(1, Alive), (3, Alive)], &[1, 3]), at(Duration::ZERO));
     let alarms: Vec<_> = three[1].1.alarms().cloned().collect();
@@ -196,7 +196,7 @@ fn too_few_who_can_lead_are_an_alarm_while_it_lasts() {
 #[test]
 fn the_last_voter_that_can_lead_is_not_removed() {
     let mut three = two_and_a_witness(Rules::default());
-    talk(&mut three, at(Duration::ZERO));
+    deliver_messages(&mut three, at(Duration::ZERO));
     three[1].1.handle_members(seen(&[(1, Alive), (3, Alive)], &[1, 3]), at(Duration::ZERO));
     let refused = three[1].1.remove_voter(&id("a2"), at(Duration::ZERO));
     assert!(refused.unwrap_err().starts_with("the last voter that can lead cannot leave"));

@@ -109,9 +109,9 @@ fn a_seed_that_is_known_by_address_only_reads_its_own_name() {
 #[test]
 fn a_packet_for_another_member_or_data_directory_is_for_a_stranger() {
     let bytes = encoded(&header(&Peer::new(cts(2)), Message::Ping(1)));
-    assert_eq!(decoded(&Peer::new(cts(3)), &bytes).unwrap().dst, Peer::Stranger);
+    assert_eq!(decoded(&Peer::new(cts(3)), &bytes).unwrap().dst, Peer::OtherReceiver);
     let other = Peer::new(Identity { instance: Instance([1; 16]), ..cts(2) });
-    assert_eq!(decoded(&other, &bytes).unwrap().dst, Peer::Stranger);
+    assert_eq!(decoded(&other, &bytes).unwrap().dst, Peer::OtherReceiver);
 }
 
 #[test]
@@ -169,7 +169,7 @@ proptest! {
             let at = at % bytes.len();
             bytes[at] = value;
         }
-        if let Ok(header) = decoded(&own, &bytes) && header.dst != Peer::Stranger && bytes[0] & TO_ANY == 0 {
+        if let Ok(header) = decoded(&own, &bytes) && header.dst != Peer::OtherReceiver && bytes[0] & TO_ANY == 0 {
             prop_assert_eq!(encoded(&header), bytes);
         }
     }

@@ -132,13 +132,13 @@ impl Pair {
             self.millis += 10;
             let now = self.now();
             self.machines.values_mut().for_each(|machine| machine.handle_timeout(now));
-            while self.talk() {}
+            while self.deliver_messages() {}
             let leading = self.machines.values().filter(|machine| machine.lease(now).is_some()).count();
             assert!(leading < 2, "two leaders after {} ms", self.millis);
         }
     }
 
-    pub(super) fn talk(&mut self) -> bool {
+    pub(super) fn deliver_messages(&mut self) -> bool {
         let now = self.now();
         let (mut sent, mut busy) = (Vec::new(), false);
         for (number, machine) in &mut self.machines {

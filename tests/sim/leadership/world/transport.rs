@@ -7,13 +7,13 @@ use quorate_core::cluster::output::Ticket;
 use quorate_proto::message::{Body, Message, Put, VOTERS_KEY, Value, Voter, decode_voters};
 use quorate_proto::{Epoch, Stamp};
 
-use super::{Happening, World, host_of};
-use crate::leadership::facts::{Fact, Who};
+use super::{SimEvent, World, host_of};
+use crate::leadership::facts::{Fact, ProcessId};
 use crate::leadership::hostile;
 use crate::leadership::node::Input;
 
 impl World {
-    pub(super) fn send(&mut self, host: usize, who: Who, to: SocketAddr, message: Message) {
+    pub(super) fn send(&mut self, host: usize, who: ProcessId, to: SocketAddr, message: Message) {
         self.trace(|| format!("n{} -> {to}: {:?}", host + 1, message.body));
         match &message.body {
             Body::Write { epoch, seq, entries } => {
@@ -50,26 +50,26 @@ impl World {
             Body::Values { .. } => self.scenario.values_loss,
             _ => 0,
         };
-        if loss > 0 && !self.stopped_faults && self.dice.percent(loss) {
+        if loss > 0 && !self.stopped_faults && self.rng.percent(loss) {
             return;
         }
         let mut message = message;
         let hostile = self.scenario.hostile > 0 && host + 1 == self.hosts.len() && !self.stopped_faults;
-        if hostile && self.dice.percent(self.scenario.hostile) {
-            hostile::exaggerate(&mut message, &mut self.dice);
+        if hostile && self.rng.percent(self.scenario.hostile) {
+            hostile::inject_huge_number(&mut message, &mut self.rng);
         }
-        let arrivals = self.network.arrivals(host, target, self.real, &mut self.dice);
+        let arrivals = self.network.arrivals(host, target, self.real, &mut self.rng);
         let from = self.hosts[host].addr;
         let [first, second] = arrivals;
         if let Some(at) = second {
-            self.at(at, Happening::Arrives { to: target, from, message: Box::new(message.clone()) });
+            self.at(at, SimEvent::Arrives { to: target, from, message: Box::new(message.clone()) });
         }
         if let Some(at) = first {
-            self.at(at, Happening::Arrives { to: target, from, message: Box::new(message) });
+            self.at(at, SimEvent::Arrives { to: target, from, message: Box::new(message) });
         }
     }
 
-    pub(super) fn leads(&mut self, host: usize, who: Who, epoch: Epoch) {
+    pub(super) fn leads(&mut self, host: usize, who: ProcessId, epoch: Epoch) {
         self.fact(&Fact::Leads { epoch, who });
         let Some(running) = &mut self.hosts[host].running else { return };
         if running.leads == Some(epoch) {
@@ -79,7 +79,7 @@ impl World {
         self.stats.count("elections");
         // A majority has granted the new epoch, so no agent may act under an older one.
         let mut open = self.open_windows(host);
-        if !self.is_excused(host) {
+        if !self.is_exempt(host) {
             open.push((epoch, who));
         }
         self.fact(&Fact::Windows { open: &open });
@@ -97,22 +97,22 @@ impl World {
         self.fact(&Fact::VotersSent { stamp, voters: &voters, on_disk: &on_disk });
     }
 
-    pub(super) fn persist(&mut self, host: usize, who: Who, ticket: Ticket, changes: Vec<Change>) {
+    pub(super) fn persist(&mut self, host: usize, who: ProcessId, ticket: Ticket, changes: Vec<Change>) {
         self.trace(|| format!("n{} stores {ticket:?} {changes:?}", host + 1));
         let slowest = self.scenario.first_fsync.filter(|_| host == 0).unwrap_or(self.scenario.fsync);
-        let delay = self.dice.range(200, slowest);
+        let delay = self.rng.range(200, slowest);
         let disk = &mut self.hosts[host].disk;
         let done = self.real.max(disk.busy_until) + delay;
         disk.busy_until = done;
         disk.pending.push_back((ticket, changes));
-        self.at(done, Happening::DiskDone { host, life: who.life, ticket });
+        self.at(done, SimEvent::DiskDone { host, life: who.life, ticket });
     }
 
     pub(super) fn disk_done(&mut self, host: usize, life: u32, ticket: Ticket) {
         if !self.lives_on(host, life) {
             return;
         }
-        if self.waits_for_room(host) || self.hosts[host].disk.pending.front().is_none_or(|(next, _)| *next != ticket) {
+        if self.waits_for_space(host) || self.hosts[host].disk.pending.front().is_none_or(|(next, _)| *next != ticket) {
             return; // It is scheduled again when there is room.
         }
         self.hosts[host].disk.complete();

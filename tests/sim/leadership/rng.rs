@@ -2,9 +2,9 @@
 //! (as long as the schedule of its scenario is not changed).
 
 #[derive(Debug, Clone)]
-pub(crate) struct Dice([u64; 4]);
+pub(crate) struct Rng([u64; 4]);
 
-impl Dice {
+impl Rng {
     pub(crate) fn new(seed: u64) -> Self {
         let mut state = seed;
         let mut mix = || {

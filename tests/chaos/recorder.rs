@@ -109,12 +109,12 @@ impl Record {
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct Judge {
+pub(crate) struct Recorder {
     pub(crate) socket: PathBuf,
     record: Arc<Mutex<Record>>,
 }
 
-impl Judge {
+impl Recorder {
     pub(crate) fn start(dir: &Path) -> Self {
         let socket = dir.join("judge");
         let listener = UnixListener::bind(&socket).expect("bind the judge's socket");
@@ -147,19 +147,19 @@ fn serve(stream: UnixStream, record: &Mutex<Record>) {
 
 /// Proves that the judge reports broken histories and accepts good ones.
 pub(crate) fn prove() {
-    let judge = |lines: &[&str]| {
+    let recorder = |lines: &[&str]| {
         let mut record = Record::default();
         for line in lines {
             record.take(line, Instant::now());
         }
         (record.overlaps.len(), record.refused)
     };
-    assert_eq!(judge(&["t 1 r1 a start", "t 1 r1 a end", "t 2 r2 b start", "u 1 r9 a start"]), (0, 0));
-    assert_eq!(judge(&["t 1 r1 a start", "t 2 r2 b start", "t 1 r1 a beat"]), (1, 0), "an overlap");
-    assert_eq!(judge(&["t 2 r1 a start", "t 1 r2 b start"]), (1, 0), "a falling epoch");
-    assert_eq!(judge(&["t 1 r1 a start", "t 1 r2 a start", "t 1 r1 a end"]), (1, 0), "two of one epoch");
-    assert_eq!(judge(&["fenced 2 r1 a start", "fenced 1 r2 b start"]), (0, 1), "the fence refuses");
-    assert_eq!(judge(&["nonsense"]).0, 1);
+    assert_eq!(recorder(&["t 1 r1 a start", "t 1 r1 a end", "t 2 r2 b start", "u 1 r9 a start"]), (0, 0));
+    assert_eq!(recorder(&["t 1 r1 a start", "t 2 r2 b start", "t 1 r1 a beat"]), (1, 0), "an overlap");
+    assert_eq!(recorder(&["t 2 r1 a start", "t 1 r2 b start"]), (1, 0), "a falling epoch");
+    assert_eq!(recorder(&["t 1 r1 a start", "t 1 r2 a start", "t 1 r1 a end"]), (1, 0), "two of one epoch");
+    assert_eq!(recorder(&["fenced 2 r1 a start", "fenced 1 r2 b start"]), (0, 1), "the fence refuses");
+    assert_eq!(recorder(&["nonsense"]).0, 1);
     let (mut record, now, second) = (Record::default(), Instant::now(), Duration::from_secs(1));
     record.cut_off(["a".to_owned()], now);
     record.take("t 1 r1 a beat", now + AUTHORITY);

@@ -8,7 +8,7 @@ use rustix::time::{ClockId, clock_gettime};
 
 /// One run of the task.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Mark {
+pub(crate) struct RunStart {
     /// When it began, on `CLOCK_MONOTONIC`.
     pub(crate) at: Duration,
     /// The epoch.
@@ -33,13 +33,13 @@ pub(crate) fn leave(words: &[String], epoch: &str) -> std::io::Result<()> {
 }
 
 /// All marks so far, in the order in which they were written. An incomplete last line is ignored.
-pub(crate) fn read(file: &Path) -> Vec<Mark> {
+pub(crate) fn read(file: &Path) -> Vec<RunStart> {
     let text = std::fs::read_to_string(file).unwrap_or_default();
     let complete = text.rfind('\n').map_or("", |end| &text[..end]);
     let parse = |line: &str| {
         let mut fields = line.split(' ');
         let at = Duration::from_nanos(fields.next()?.parse().ok()?);
-        Some(Mark { at, epoch: fields.next()?.parse().ok()?, agent: fields.next()?.to_owned() })
+        Some(RunStart { at, epoch: fields.next()?.parse().ok()?, agent: fields.next()?.to_owned() })
     };
     complete.lines().filter_map(parse).collect()
 }

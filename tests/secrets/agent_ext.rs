@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::agent::{Agent, Place, eventually};
+use super::agent::{Agent, Sandbox, eventually};
 
 impl Agent {
     /// Of its process.
@@ -12,9 +12,9 @@ impl Agent {
 
     /// Asks for a run and waits for its event.
     #[track_caller]
-    pub(crate) fn run_now(&self, place: &Place, name: &str) -> Value {
+    pub(crate) fn run_now(&self, sandbox: &Sandbox, name: &str) -> Value {
         let before = self.event(name)["id"].clone();
-        let asked = place.run(&["task", "run", &format!("-http-addr=http://{}", self.addr), name]);
+        let asked = sandbox.run(&["task", "run", &format!("-http-addr=http://{}", self.addr), name]);
         assert!(asked.status.success(), "{asked:?}");
         eventually(|| Some(self.event(name)).filter(|event| event["id"] != before))
     }
