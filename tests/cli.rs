@@ -69,7 +69,7 @@ fn status_without_a_leader_is_still_a_screen() {
 }
 
 #[test]
-fn json_is_what_the_agent_said() {
+fn json_output_is_the_answer_of_the_agent() {
     let agent = Agent::start(answers);
     let out = agent.run(&["members", "-json"]);
     assert_eq!(serde_json::from_slice::<Value>(&out.stdout).unwrap(), cluster(1, "alive"));
@@ -215,7 +215,7 @@ fn a_task_is_disabled_deleted_and_run() {
 }
 
 #[test]
-fn a_refusal_is_told_in_the_words_of_cts() {
+fn a_refusal_is_reported_in_the_words_of_cts() {
     let refusal = json!({"error": {"message": "a task with name 'x' does not exist"}, "request_id": "r-1"});
     let agent = Agent::start(move |_| (404, refusal.clone()));
     for (args, what, reason) in [
@@ -286,7 +286,7 @@ fn a_step_down_that_did_not_happen_is_no_success() {
 }
 
 #[test]
-fn a_silent_address_is_said_clearly() {
+fn a_silent_address_is_reported_clearly() {
     let free = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let out = quorate(&["status", &format!("-http-addr={free}")]).output().unwrap();
     assert_eq!(code(&out), 11);
@@ -294,7 +294,7 @@ fn a_silent_address_is_said_clearly() {
 }
 
 #[test]
-fn what_is_no_agent_is_said_clearly() {
+fn a_server_that_is_not_an_agent_is_reported_clearly() {
     let agent = Agent::start(|_| (200, json!(["something", "else"])));
     let out = agent.run(&["members"]);
     assert_eq!(code(&out), 11);

@@ -144,7 +144,7 @@ fn a_bad_duration_says_how_they_look() {
 }
 
 #[test]
-fn a_module_and_a_command_are_one_too_many() {
+fn a_task_with_a_module_and_a_command_is_refused() {
     check(
         &[(
             "a.hcl",

@@ -28,47 +28,47 @@ const TARGETS: &[Target] = &[
 ];
 
 #[test]
-fn control_messages_hold_against_changed_bytes() {
+fn control_messages_withstand_changed_bytes() {
     run("control_message");
 }
 
 #[test]
-fn control_connections_hold_against_changed_bytes() {
+fn control_connections_withstand_changed_bytes() {
     run("control_stream");
 }
 
 #[test]
-fn datagrams_hold_against_changed_bytes() {
+fn datagrams_withstand_changed_bytes() {
     run("datagram");
 }
 
 #[test]
-fn stored_records_hold_against_changed_bytes() {
+fn stored_records_withstand_changed_bytes() {
     run("stored_record");
 }
 
 #[test]
-fn a_member_holds_against_changed_swim_packets() {
+fn a_member_withstands_changed_swim_packets() {
     run("swim_packet");
 }
 
 #[test]
-fn configurations_hold_against_changed_bytes() {
+fn configurations_withstand_changed_bytes() {
     run("configuration");
 }
 
 #[test]
-fn http_requests_hold_against_changed_bytes() {
+fn http_requests_withstand_changed_bytes() {
     run("http_request");
 }
 
 #[test]
-fn tasks_of_the_api_hold_against_changed_bytes() {
+fn tasks_of_the_api_withstand_changed_bytes() {
     run("task_object");
 }
 
 #[test]
-fn tokens_hold_against_changed_bytes() {
+fn tokens_withstand_changed_bytes() {
     run("token");
 }
 

@@ -112,7 +112,7 @@ fn without_terraform_the_exit_code_is_that_of_cts_and_the_process_directory_may_
 }
 
 #[test]
-fn a_cluster_is_not_for_once() {
+fn once_refuses_a_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let gossip = "id = \"a\"\nhigh_availability {\n cluster {\n name = \"edge\"\n gossip {\n bind = \"127.0.0.1:0\"\n \
                   join = [\"127.0.0.1:1\"]\n expect = 1\n }\n }\n}\n";

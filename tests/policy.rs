@@ -37,7 +37,7 @@ fn the_tests_of_the_example_pass() {
 }
 
 #[test]
-fn a_plan_that_takes_away_what_is_protected_is_denied() {
+fn a_plan_that_destroys_a_protected_resource_is_denied() {
     let denied = |actions: &str| {
         let mut engine = engine(&[RULES]);
         let change = format!(

@@ -163,7 +163,7 @@ fn only_the_codec_names_bincode_in_code() {
 }
 
 #[test]
-fn what_scripts_test_may_leave_out_is_there() {
+fn the_tests_that_may_be_skipped_exist() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let needs = fs::read_to_string(root.join("tests/needs.txt")).unwrap();
     let script = fs::read_to_string(root.join("scripts/test")).unwrap();

@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_changed_or_moved_is_refused() {
+    fn a_changed_or_moved_envelope_is_refused() {
         let keys = Keys::new(&[[1; 32]], true);
         let sealed = keys.seal("a", VALUE.to_vec());
         assert_eq!(keys.open("b", sealed.clone()), Err(OpenError::Broken));
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_values_pass_and_who_does_not_seal_leaves_them_so() {
+    fn plain_values_pass_and_stay_plain_when_sealing_is_off() {
         let off = Keys::new(&[[1; 32]], false);
         assert_eq!(off.seal("a", VALUE.to_vec()), VALUE);
         assert_eq!(off.open("a", VALUE.to_vec()).unwrap(), VALUE);

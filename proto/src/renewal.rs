@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_else_has_a_short_form() {
+    fn only_renewals_have_a_short_form() {
         assert_eq!(Renewal::of(&message(Body::PreClaim { epoch: Epoch(7), round: Round(1) })), None);
     }
 }

@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_its_owners_and_rotated_by_size() {
+    fn a_file_is_private_and_rotated_by_size() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("trail");
         let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).unwrap_or_default();
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_there_is_appended_to_and_without_old_ones_begun_anew() {
+    fn an_existing_file_is_appended_to_and_restarted_if_no_old_files_are_kept() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("trail");
         std::fs::write(&path, "before\n").unwrap();
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_gone_is_begun_anew_and_old_ones_stay() {
+    fn a_file_that_is_gone_is_begun_again_and_old_ones_stay() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("trail");
         let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).unwrap_or_default();
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_written_is_said() {
+    fn a_write_error_is_reported() {
         let full = settings(Path::new("/dev/full"), Some(10), 1);
         LogFile::check(&full).unwrap();
         let mut file = LogFile::open(full).unwrap();

@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_client_makes_up_stays_in_its_line() {
+    fn client_input_cannot_break_out_of_its_line() {
         let task = Some(format!("a\n{{\"stage\":\"done\"}}\u{7}{}", "x".repeat(9000)));
         let line = Line { task, error: Some("e\r\n".repeat(9000)), ..Line::sample() }.text();
         assert!(!line.contains(['\n', '\r', '\u{7}']) && line.len() < 4096, "{line}");

@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_has_so_many_lines_a_minute_and_the_next_tells_of_the_rest() {
+    fn lines_per_address_are_rate_limited_and_the_next_line_counts_the_dropped_ones() {
         let mut refusals = Refusals::default();
         let client = Some(IpAddr::from([10, 0, 0, 1]));
         for _ in 0..LINES_PER_ADDRESS {

@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn half_an_identity_and_a_strange_switch_are_refused() {
+    fn an_incomplete_identity_and_an_invalid_switch_are_refused() {
         let none = |_: &str| None;
         let cert = Address { client_cert: Some("c".into()), ..Address::default() };
         assert!(cert.trust_with(&none).unwrap_err().to_string().contains("without -client-key"));

@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn help_is_a_word_too() {
+    fn help_works_as_a_subcommand() {
         check(&["help"], &["--help"]);
         check(&["help", "start"], &["start", "--help"]);
         check(&["help", "task", "list"], &["task", "list", "--help"]);

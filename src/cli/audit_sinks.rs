@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_a_message_and_one_that_nobody_takes_is_an_error() {
+    fn a_line_is_one_message_and_a_missing_receiver_is_an_error() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
         let receiver = UnixDatagram::bind(&path).unwrap();

@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn what_programs_print_keeps_its_colours_and_nothing_else() {
+    fn program_output_keeps_only_its_colour_sequences() {
         let said = "\x1b[1;31mred\x1b[0m\tx\r\n\x1b[2J\x1b]0;title\x07\x1b[";
         assert_eq!(clean_shown(said), "\x1b[1;31mred\x1b[0m\tx \n [2J ]0;title  [");
     }

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_api_takes_what_the_others_leave_or_a_half() {
+    fn the_api_gets_the_remaining_descriptors_or_half_of_all() {
         let fits = |descriptors| {
             let limits = fitting(http::Limits { connections: 768, per_client: 200 }, descriptors);
             (limits.connections, limits.per_client)

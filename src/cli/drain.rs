@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_still_runs_is_said() {
+    fn remaining_runs_are_reported() {
         let done = |drained, running| Drained { member: "a2".to_owned(), drained, running, request_id: String::new() };
         assert_eq!(text(&done(false, 0)), "==> a2 takes runs again\n");
         assert_eq!(text(&done(true, 0)), "==> a2 takes no new runs; no run is active there\n");

@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_hidden_comes_back_byte_by_byte() {
+    fn hidden_variables_are_restored_byte_for_byte() {
         let pair = |name: &[u8], value: &[u8]| (OsString::from_vec(name.into()), OsString::from_vec(value.into()));
         let all = vec![pair(b"A_TOKEN", b"a=b\nc"), pair(b"EMPTY_KEY", b""), pair(b"ODD_SECRET", b"\xff\xfe")];
         assert_eq!(parse(&text(&all)), all);
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn names_tell_secrets_and_the_configuration_names_more() {
+    fn secrets_are_recognised_by_name_or_by_configuration() {
         let named = BTreeSet::from(["GOSSIP".to_owned()]);
         for name in
             ["VAULT_TOKEN", "AWS_SECRET_ACCESS_KEY", "db_password", "CONSUL_HTTP_AUTH", "GOSSIP", "TF_TOKEN_x_io"]

@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn the_list_says_who_has_what() {
+    fn the_list_shows_the_keys_of_each_member() {
         let ids = |ids: &[&str]| ids.iter().map(|id| (*id).to_owned()).collect::<Vec<_>>();
         let key = |print: &str, primary: &[&str], installed: &[&str]| KeyringKey {
             fingerprint: print.to_owned(),
@@ -251,7 +251,7 @@ a3: keys not known: it is down
     }
 
     #[test]
-    fn an_outcome_names_who_is_late() {
+    fn an_outcome_names_the_late_members() {
         let changed = |changed, waiting: &[&str]| KeyringChanged {
             fingerprint: "00aa".to_owned(),
             changed,

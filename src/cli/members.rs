@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_is_as_it_is() {
+    fn the_table_has_the_expected_text() {
         let (cluster, now) = status::samples::sample();
         let expected = "\
 ID      STATE  VOTER  LEADER  GOSSIP ADDRESS  API ADDRESS    VERSION  SINCE

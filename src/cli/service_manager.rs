@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_watchdog_of_another_process_is_none() {
+    fn a_watchdog_of_another_process_is_ignored() {
         let text = |text: &str| Some(text.to_owned());
         assert_eq!(watchdog_period(text("3000000"), text("7"), 7), Some(Duration::from_secs(3)));
         assert_eq!(watchdog_period(text("3000000"), None, 7), Some(Duration::from_secs(3)));
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn both_kinds_of_sockets_are_told() {
+    fn both_kinds_of_sockets_are_notified() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("notify");
         let abstract_name = format!("quorate-notify-test-{}", std::process::id());

@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn the_list_is_as_it_is() {
+    fn the_list_has_the_expected_text() {
         let (_, now) = sample();
         let empty = Summary { task: "db".to_owned(), current: None, versions: vec![], lock: None, errored: vec![] };
         let expected = "\
@@ -335,7 +335,7 @@ db    -       -                                     -         -         0       
     }
 
     #[test]
-    fn the_history_says_who_wrote_what() {
+    fn the_history_shows_the_writer_of_each_version() {
         let (_, now) = sample();
         let text = render_history(&state(), now, NO_COLOUR);
         let lines: Vec<&str> = text.lines().collect();
@@ -347,7 +347,7 @@ db    -       -                                     -         -         0       
     }
 
     #[test]
-    fn sizes_are_for_people() {
+    fn sizes_are_human_readable() {
         for (bytes, text) in [(0, "0 B"), (1023, "1023 B"), (1536, "1.5 KiB"), (10_485_760, "10.0 MiB")] {
             assert_eq!(size(bytes), text);
         }

@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn the_widest_column_gives_way() {
+    fn the_widest_column_shrinks() {
         let mut table = Table::new(&["A", "B"]);
         table.row(vec![plain("x".repeat(300)), plain("short")]);
         let text = table.render(NO_COLOUR);

@@ -312,7 +312,7 @@ mod tests {
     const NO_COLOUR: Color = Color { enabled: false };
 
     #[test]
-    fn the_list_is_as_it_is() {
+    fn the_list_has_the_expected_text() {
         let (_, now) = sample();
         let expected = "\
 TASK  ENABLED  STATUS      LAST RUN              NOW                     SOURCE
@@ -326,7 +326,7 @@ dns   yes      unknown     never                 running for 12s         ./dns
     }
 
     #[test]
-    fn where_a_task_runs_and_what_it_waits_for_is_shown_where_members_share_the_runs() {
+    fn a_delegated_task_shows_its_executor_and_its_reason_to_wait() {
         let (_, now) = sample();
         let mut tasks = sample_tasks().tasks;
         tasks[0].agent = Some("cts-02".to_owned());

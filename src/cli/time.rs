@@ -52,14 +52,14 @@ mod tests {
     }
 
     #[test]
-    fn short_work_is_told_finer() {
+    fn short_durations_have_a_finer_unit() {
         for (millis, text) in [(0, "0ms"), (999, "999ms"), (1549, "1.5s"), (59_999, "59.9s"), (61_000, "1m1s")] {
             assert_eq!(took(TimeDelta::milliseconds(millis)), text);
         }
     }
 
     #[test]
-    fn moments_say_what_is_not_obvious() {
+    fn timestamps_omit_obvious_parts() {
         let now = DateTime::parse_from_rfc3339("2026-11-23T04:03:12+01:00").unwrap();
         let check = |text: &str, expected: &str| assert_eq!(moment(parse(text, &now).unwrap(), now), expected);
         check("2026-11-23T03:00:01.5Z", "04:00:01");

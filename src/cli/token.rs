@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn who_i_am_is_said_with_what_i_may_do() {
+    fn the_own_identity_is_shown_with_its_permissions() {
         let mut who = TokenSelf {
             kind: "anonymous".to_owned(),
             name: "anonymous".to_owned(),

@@ -23,7 +23,7 @@ fn errors(text: &str) -> String {
 }
 
 #[test]
-fn consul_is_there_when_something_asks_it() {
+fn consul_is_configured_when_something_uses_it() {
     assert_eq!(with("", &[]).sources.consul, None);
     assert_eq!(with(&task(""), &[("CONSUL_HTTP_ADDR", "x:1")]).sources.consul, None);
     for text in [
@@ -76,7 +76,7 @@ fn the_environment_fills_in_what_the_block_leaves_out() {
 }
 
 #[test]
-fn vault_is_there_when_its_address_is_known() {
+fn vault_is_configured_when_its_address_is_known() {
     assert_eq!(with("vault {}", &[]).sources.vault, None);
     let env = [("VAULT_ADDR", "https://v:8200"), ("VAULT_TOKEN", "vt"), ("VAULT_SKIP_VERIFY", "true")];
     let vault = with("", &env).sources.vault.expect("by the environment");
@@ -89,7 +89,7 @@ fn vault_is_there_when_its_address_is_known() {
 }
 
 #[test]
-fn conditions_and_inputs_ask_what_they_say() {
+fn conditions_and_inputs_resolve_to_their_queries() {
     let text = task(
         "condition \"services\" { regexp = \"^web\" datacenter = \"dc2\" filter = \"f\" source_includes_var = false }
          module_input \"consul-kv\" { path = \"/fw/mode\" recurse = true namespace = \"ns\" }",

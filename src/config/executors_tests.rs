@@ -18,7 +18,7 @@ fn warnings(text: &str) -> Vec<String> {
 }
 
 #[test]
-fn nothing_said_is_the_leader_alone() {
+fn only_the_leader_executes_runs_by_default() {
     let settings = good("max_parallel = 3");
     assert_eq!((settings.runs.executors, settings.runs.executor.capacity), (Executors::Leader, 3));
     assert!(settings.runs.executor.labels.is_empty());
@@ -47,7 +47,7 @@ fn members_share_runs_by_labels_capacity_and_what_tasks_ask_for() {
 }
 
 #[test]
-fn json_says_the_same() {
+fn json_gives_the_same_settings() {
     let text = r#"{"labels": {"site": "fra"}, "capacity": 2,
         "high_availability": {"cluster": {"executors": "members", "gossip": {}}},
         "task": {"name": "t", "command": ["true"], "run_on": {"labels": {"site": "fra"}, "ids": ["a1"]}}}"#;
@@ -68,7 +68,7 @@ fn capacity_is_what_the_guardian_takes() {
 }
 
 #[test]
-fn what_no_member_can_fulfil_is_refused() {
+fn a_requirement_that_no_member_can_meet_is_refused() {
     for (task, why) in [
         ("run_on { labels = {} }", "`labels` of `run_on` is empty"),
         ("run_on { ids = [] }", "`ids` of `run_on` is empty"),
@@ -90,7 +90,7 @@ fn what_no_member_can_fulfil_is_refused() {
 }
 
 #[test]
-fn who_makes_runs_is_one_of_two_words_and_needs_a_majority() {
+fn the_executor_mode_has_two_values_and_needs_a_majority() {
     let cluster = |inner: &str| format!("high_availability {{ cluster {{ {inner} }} }}");
     let found = bad(&cluster("executors = \"member\" gossip {}"));
     assert!(found[0].contains("`executors` has no \"member\""), "{found:?}");
@@ -101,7 +101,7 @@ fn who_makes_runs_is_one_of_two_words_and_needs_a_majority() {
 }
 
 #[test]
-fn what_has_no_effect_is_said() {
+fn settings_without_effect_are_reported() {
     let text = "capacity = 2\nlabels = { a = \"b\" }\ntask {\n name = \"t\"\n command = [\"true\"]\n run_on { spread = true }\n}";
     let found = warnings(text);
     for name in ["capacity", "labels", "run_on"] {

@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_say_where_and_what() {
+    fn errors_have_a_location_and_a_reason() {
         for (text, expected) in [
             ("a", "test.hcl:1:1: error: expected `=` or `{` after `a`, found the end of the file"),
             ("a\nb = 1", "test.hcl:1:1: error: expected `=` or `{` after `a`, found `b`"),

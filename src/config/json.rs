@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn values_keep_their_places() {
+    fn values_keep_their_locations() {
         let object = tree("{\"a\": {\"b\": [1, \"x\\\"\", null]},\n \"c\": -1.5e3}").expect("good");
         let json = Value { span: object.entries[0].key_span.clone(), kind: Kind::Object(object.clone()) }.to_json();
         assert_eq!(json.to_string(), r#"{"a":{"b":[1,"x\"",null]},"c":-1500.0}"#);

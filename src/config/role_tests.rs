@@ -40,7 +40,7 @@ fn a_witness_needs_others_and_their_votes() {
 }
 
 #[test]
-fn what_a_witness_has_no_use_for_is_ignored_and_named() {
+fn a_witness_ignores_and_reports_unused_settings() {
     let shared = cluster(3, "")
         + "role = \"witness\"\ntask {\n name = \"a\"\n command = [\"x\"]\n}\ntask {\n name = \"b\"\n command = [\"x\"]\n}\n\
            consul { address = \"localhost:8500\" }\nnotify \"ops\" { command = [\"x\"] }\n";

@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_api_cannot_take_is_refused() {
+    fn settings_that_the_api_does_not_support_are_refused() {
         let task = |inner: &str| format!("task {{\n name = \"t\"\n module = \"m/x\"\n {inner}\n}}\n");
         for (text, why) in [
             ("port = 1".to_owned(), "does not contain a task"),

@@ -63,7 +63,7 @@ fn the_documented_cluster_is_the_default_cluster() {
 }
 
 #[test]
-fn nothing_configured_is_a_single_agent_on_loopback() {
+fn an_empty_configuration_gives_a_single_agent_on_loopback() {
     let settings = good("# nothing");
     assert_eq!(settings.id.as_str(), "cts-host");
     assert_eq!(settings.api.addr, HTTP_ADDR.into());
@@ -207,7 +207,7 @@ fn the_command_line_wins_over_the_file() {
 }
 
 #[test]
-fn probe_and_suspicion_carry_the_lease_with_them() {
+fn the_lease_follows_the_probe_and_suspicion_settings() {
     let settings = good(&gossip("timing { suspect_to_down = \"1s\" probe_period = \"300ms\" }"));
     let timing = settings.cluster.expect("a cluster").cluster.timing;
     assert_eq!(timing.lease.grant, Duration::from_millis(1_040), "four fifths, as in the profile");
@@ -272,7 +272,7 @@ fn assert_named(cases: &[(String, &str)]) {
 }
 
 #[test]
-fn what_is_wrong_with_a_cluster_is_named() {
+fn cluster_errors_are_reported() {
     assert_named(&[
         (gossip("bind = \"0.0.0.0\""), "`bind` 0.0.0.0:8559 can be reached by others, and there is no key"),
         (gossip("expect = 1 join = [\"10.0.0.1\"]"), "10.0.0.1:8559 cannot be reached from 127.0.0.1:8559"),
@@ -306,7 +306,7 @@ fn what_is_wrong_with_a_cluster_is_named() {
 }
 
 #[test]
-fn what_is_wrong_with_a_task_is_named() {
+fn task_errors_are_reported() {
     assert_named(&[
         (task("command = [\"a\"]\n policy { cap = \"1s\" base = \"2s\" }"), "`cap` (1s) is below `base` (2s)"),
         (
@@ -363,7 +363,7 @@ fn what_is_wrong_with_a_task_is_named() {
 }
 
 #[test]
-fn what_is_wrong_elsewhere_is_named() {
+fn errors_in_other_blocks_are_reported() {
     assert_named(&[
         (
             "driver \"terraform-cloud\" {}".to_owned(),
@@ -428,7 +428,7 @@ fn what_is_wrong_elsewhere_is_named() {
 }
 
 #[test]
-fn what_has_no_effect_yet_is_said() {
+fn settings_without_effect_yet_are_reported() {
     for (text, expected) in [
         ("client_type = \"test\"".to_owned(), "test.hcl:1:1: warning: `client_type` has no effect"),
         ("service { name = \"web\" }".to_owned(), "test.hcl:1:1: warning: `service` blocks are deprecated"),

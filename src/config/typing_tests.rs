@@ -28,7 +28,7 @@ fn task(inner: &str) -> String {
 }
 
 #[test]
-fn a_value_of_another_type_is_taken_and_said() {
+fn a_value_of_another_type_is_converted_with_a_warning() {
     let members = "condition \"members\" {}";
     for (text, words) in [
         (
@@ -76,7 +76,7 @@ fn a_value_of_another_type_is_taken_and_said() {
 }
 
 #[test]
-fn what_is_meant_is_what_runs() {
+fn converted_values_take_effect() {
     let settings =
         good(&task("condition \"services\" { regexp = [\"web\"] cts_user_defined_meta { a = 1 b = true c = 1.50 } }"));
     let Condition::Services { services: Services::Regexp { query, meta }, .. } = &settings.tasks[0].condition else {
@@ -88,7 +88,7 @@ fn what_is_meant_is_what_runs() {
 }
 
 #[test]
-fn a_key_that_comes_again_counts_last_in_json_whatever_it_holds() {
+fn the_last_value_of_a_repeated_json_key_wins() {
     let text = r#"{"port": 1, "port": "2", "buffer_period": {"min": "1s", "max": "9s"}, "buffer_period": {"min": "2s"},
         "consul": [{"address": "a:1"}]}"#;
     let settings = at("test.json", text).unwrap();
@@ -113,7 +113,7 @@ fn a_key_that_comes_again_counts_last_in_json_whatever_it_holds() {
 }
 
 #[test]
-fn what_cts_refuses_is_refused() {
+fn values_that_cts_refuses_are_refused() {
     for (text, words) in [
         (
             "consul { address = \"a\" }\nconsul { address = \"b\" }".to_owned(),

@@ -28,7 +28,7 @@ fn two_agents_may_have_a_witness_in_consul() {
 }
 
 #[test]
-fn others_have_no_use_for_it() {
+fn a_witness_in_consul_is_refused_in_other_setups() {
     let first = |witness: &str, gossip: &str| bad(&cluster(witness, gossip)).remove(0);
     let consul = "witness \"consul\" {}";
     assert!(first(consul, "expect = 3").contains("`expect` must be 2"));

@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rival_that_claimed_the_same_epoch_in_vain_does_not_release_its_runs() {
+    fn a_losing_claimant_does_not_release_the_runs_of_its_epoch() {
         assert_eq!(found(&journal(6, false), &[(6, "a2")], &[]).len(), 1);
         // The executor may be that rival. It released its claim, not the run that it executes for the winner.
         assert_eq!(found(&placed(7), &[(6, "a1")], &[]).len(), 1);
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_no_run() {
+    fn an_unreadable_entry_is_no_run() {
         let odd = Journal { runs: BTreeMap::from([("run/x".to_owned(), vec![1, 2])]), ..Journal::default() };
         assert!(found(&odd, &[], &[]).is_empty());
     }

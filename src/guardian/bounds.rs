@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn files_of_the_second_version_are_written_and_a_missing_controller_is_told() {
+    fn files_of_the_second_version_are_written_and_a_missing_controller_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         let own = dir.path();
         fs::write(own.join("cgroup.controllers"), "cpu memory pids\n").unwrap();

@@ -96,14 +96,14 @@ mod tests {
     }
 
     #[test]
-    fn everything_passes_but_what_the_agent_took_for_itself() {
+    fn all_variables_pass_except_those_of_the_agent() {
         let given = ["PATH", "VAULT_TOKEN", "GOSSIP_KEY", "QUORATE_TOKEN", "X"];
         assert_eq!(names(&given, true, &[]), ["PATH", "VAULT_TOKEN", "X"]);
         assert_eq!(names(&given, true, &["GOSSIP_KEY"]), ["PATH", "VAULT_TOKEN", "GOSSIP_KEY", "X"]);
     }
 
     #[test]
-    fn what_the_agent_took_for_itself_passes_by_its_exact_name_only() {
+    fn a_variable_of_the_agent_passes_only_by_its_exact_name() {
         let given = ["GOSSIP_KEY", "QUORATE_TOKEN", "QUORATE_TOKENS"];
         for all in [false, true] {
             assert_eq!(names(&given, all, &["*"]), ["QUORATE_TOKENS"], "{all}");

@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_done_is_said_and_nothing_begins() {
+    fn a_launch_error_is_reported_and_nothing_starts() {
         let run = |words: &[&str]| become_program(words.iter().map(OsString::from)).unwrap_err();
         assert!(run(&["--cgroup", "/no/such", "--", "true"]).starts_with("the run cannot enter its cgroup /no/such"));
         assert!(run(&["--user", "x", "--", "true"]).contains("not a user"));

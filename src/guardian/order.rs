@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_starts_a_program_with_the_agents_rights_is_given_no_variable_of_the_run_under_its_own_name() {
+    fn a_privileged_launcher_gets_no_variable_of_the_run_under_its_own_name() {
         let mut spawn = Spawn::new(RunKey::new("edge", uuid::Uuid::nil()), ["true"], "/");
         spawn.env = ["LD_PRELOAD", "PATH", "QUORATE_EPOCH"].map(|name| (name.into(), "x".into())).to_vec();
         let ends = Ends { boot: Duration::ZERO, mono: Duration::ZERO };

@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn descendants_are_of_the_run_of_their_parent_and_strangers_of_none() {
+    fn descendants_belong_to_the_run_of_their_parent_and_other_processes_to_none() {
         let main = [process(100, ROOT, 100, ROOT), process(200, ROOT, 200, ROOT)];
         let below = [process(101, 100, 100, ROOT), process(102, 101, 102, 102), process(300, 1, 300, 300)];
         assert_eq!(scan(&mut two(), &[main.as_slice(), &below].concat()), (vec![100, 101, 102], vec![200]));
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reused_pid_is_not_an_old_friend() {
+    fn a_reused_pid_is_a_new_process() {
         let mut tree = two();
         scan(&mut tree, &[process(100, ROOT, 100, ROOT), process(102, 100, 102, 102), process(200, ROOT, 200, ROOT)]);
         scan(&mut tree, &[process(200, ROOT, 200, ROOT)]);
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_zombie_is_not_alive_but_a_cgroup_claims_whatever_its_parent() {
+    fn a_zombie_is_not_alive_but_a_cgroup_claims_regardless_of_its_parent() {
         let zombie = Proc { zombie: true, ..process(101, 100, 100, ROOT) };
         assert_eq!(scan(&mut two(), &[process(100, ROOT, 100, ROOT), zombie]), (vec![100], vec![]));
         let unrelated = process(400, 1, 400, 400);

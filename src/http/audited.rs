@@ -377,14 +377,14 @@ mod tests {
     }
 
     #[test]
-    fn of_a_query_only_switches_are_kept() {
+    fn only_the_switches_of_a_query_are_kept() {
         assert_eq!(flags("run=now&cancel=true&secret=x&force=maybe&cancel=1"), ["cancel", "run=now"]);
         assert_eq!(flags("run=s3cret"), Vec::<&str>::new());
         assert_eq!(change("POST", "/v1/tasks", &["run=inspect"]).1, "task.inspect");
     }
 
     #[test]
-    fn what_does_not_exist_changes_nothing() {
+    fn an_unknown_route_is_no_change() {
         for (method, path) in
             [("POST", "/v1/status"), ("DELETE", "/x"), ("PUT", "/v1/tasks/a"), ("POST", "/v1/tasks/a/b")]
         {

@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn at_its_limit_a_client_ends_its_own_that_has_rested_longest() {
+    fn a_client_at_its_limit_loses_its_longest_idle_connection() {
         let mut table = Table::new(10, 2);
         let (first, _) = table.admit(client("10.0.0.1"), at(0)).unwrap();
         let (second, _) = table.admit(client("10.0.0.1"), at(1)).unwrap();
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_never_gives_way() {
+    fn a_connection_with_a_change_is_never_evicted() {
         let mut table = Table::new(2, 1);
         let (id, _) = table.admit(client("10.0.0.1"), at(0)).unwrap();
         table.set(id, Phase::Changing, at(0));
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn at_the_limit_of_all_the_greatest_gives_way() {
+    fn the_largest_client_loses_a_connection_at_the_global_limit() {
         let mut table = Table::new(6, 4);
         for n in 0..4 {
             table.admit(client("10.0.0.1"), at(n)).unwrap();
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn what_takes_too_long_is_ended() {
+    fn a_slow_connection_is_closed() {
         let mut table = Table::new(10, 10);
         let ids: Vec<Id> = (0..5).map(|_| table.admit(client("10.0.0.1"), at(0)).unwrap().0).collect();
         table.set(ids[1], Phase::Reading, at(0));

@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_are_said_and_nothing_else() {
+    fn a_drain_request_needs_exactly_member_and_drained() {
         let a2 = MemberId::new("a2").unwrap();
         assert_eq!(wanted(br#"{"member": "a2", "drained": false}"#), Ok((a2, false)));
         for (body, why) in [

@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_socket_is_its_owners_alone_and_a_stale_one_goes() {
+    fn a_socket_is_private_and_a_stale_one_is_removed() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("api.sock");
         let addr: Addr = format!("unix://{}", path.display()).parse().unwrap();

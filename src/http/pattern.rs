@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn what_clients_invent_is_one_label() {
+    fn unknown_paths_share_one_label() {
         assert_eq!(pattern("/v1/tasks/a"), pattern("/v1/tasks/b"));
         assert_eq!(pattern("/x"), pattern("/y"));
     }

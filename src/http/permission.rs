@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_is_read_by_readers_and_changed_by_admins() {
+    fn unknown_paths_need_a_reader_to_read_and_an_admin_to_change() {
         assert_eq!(words(&needed("GET", "/v1/keyring")), "read any");
         for path in ["/v1/keyring", "/", "/v1/statusx", "/v1/cluster/force-leave"] {
             assert_eq!(words(&needed("POST", path)), "admin whole", "{path}");
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_what_the_api_makes_of_it() {
+    fn a_name_is_decoded_as_the_api_decodes_it() {
         let scope = |path: &str| needed("GET", path).scope;
         assert_eq!(scope("/v1/tasks/"), Scope::Any);
         assert_eq!(scope("/v1/tasks/%ff"), Scope::Whole);

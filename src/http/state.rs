@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn every_request_of_people_is_understood() {
+    fn every_operator_request_is_parsed() {
         let ok = |task: &str, request| Ok((task.to_owned(), request));
         for (method, target, expected) in [
             ("GET", "/v1/cluster/state", ok("", Request::List)),
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn state_paths_are_told_from_others() {
+    fn state_paths_are_recognised() {
         for (path, is) in [
             ("/v1/cluster/state", true),
             ("/v1/cluster/state/fw/history", true),

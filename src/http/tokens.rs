@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_wanted_is_read_or_explained() {
+    fn a_request_is_parsed_or_its_error_explained() {
         let body = br#"{"role": "operate", "tasks": ["web-*"], "description": "ci", "ttl": "1h30m"}"#;
         let expected = NewToken {
             role: Role::Operate,
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn token_paths_are_told_from_others() {
+    fn token_paths_are_recognised() {
         for (path, is) in
             [("/v1/tokens", true), ("/v1/tokens/self", true), ("/v1/tokensx", false), ("/v1/token", false)]
         {

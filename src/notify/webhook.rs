@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_refused_for_good_is_not_sent_again() {
+    fn a_permanently_refused_notice_is_not_sent_again() {
         let final_ones =
             [400, 401, 404, 408, 413, 429, 500, 503].map(|status| is_final(StatusCode::from_u16(status).unwrap()));
         assert_eq!(final_ones, [true, true, true, false, true, false, false, false]);

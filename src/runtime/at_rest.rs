@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn all_that_users_made_is_sealed_and_what_finds_it_is_not() {
+    fn user_data_is_sealed_and_lookup_data_is_not() {
         for key in ["task/a", "history/a", "history-0/a", "applied/a", "asked/a", "cancelled/a", "state/a", "new/a"] {
             assert!(is_sealed(key), "{key}");
         }
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_cluster_agreed_on_last_seals_and_an_older_word_is_not_taken() {
+    fn the_newest_agreed_key_seals_and_an_older_agreement_is_ignored() {
         let at_rest = of_cluster(&[1], None);
         let old = sealed(&at_rest, "task/a");
         assert!(!at_rest.is_stale("task/a", &old) && at_rest.is_stale("task/a", VALUE));

@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_closes_what_is_open_by_what_it_saw_itself() {
+    fn a_leader_closes_open_leaderships_from_its_own_observations() {
         let kept = [led("a1", 1, 10, Some(20), "it handed over"), led("a2", 2, 20, None, "")];
         let own = led("a1", 3, 90, None, "");
         let written = entries(&kept, &own, &[led("a2", 2, 21, Some(70), "a2 is down")]);
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_is_read_back() {
+    fn stored_leaderships_are_read_back() {
         let of = led("a1", 7, 10, Some(20), "x");
         assert_eq!(StoredLeadership::from(&of).read(), Some(of.clone()));
         assert_eq!(StoredLeadership::from(&of).entry().key, "epochs/07");

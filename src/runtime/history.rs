@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_kept_before_there_were_blocks_is_read() {
+    fn a_history_in_the_format_before_blocks_is_read() {
         let old: Vec<Stored> = (1..=20).rev().map(|n| Stored::from(&event(n))).collect();
         let others = BTreeMap::from([("history-old/t".to_owned(), codec::encode(&old).unwrap())]);
         let newest = Newest {
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn how_a_run_ended_is_kept_in_the_bytes_that_older_agents_wrote() {
+    fn the_outcome_of_a_run_is_stored_in_the_format_of_older_agents() {
         let byte = |ending: StoredOutcome| codec::encode(&ending).unwrap();
         assert_eq!(byte(StoredOutcome::Failure), codec::encode(&false).unwrap());
         assert_eq!(byte(StoredOutcome::Success), codec::encode(&true).unwrap());
@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn what_had_changed_is_kept_for_as_many_of_the_newest_runs_as_fit() {
+    fn input_changes_are_kept_for_as_many_recent_runs_as_fit() {
         let change = |n: u64| {
             let name = format!("service-{n}");
             let names = vec![InputChange { kind: ChangedKind::Service, name, added: 1, removed: 0, changed: 2 }];
@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_newest_run_was_fed_is_kept_if_it_is_not_too_much() {
+    fn inputs_of_the_newest_run_are_kept_up_to_a_limit() {
         let run_inputs = |names: u32| {
             let things = (0..names).map(|n| ((ChangedKind::Key, format!("key-{n}")), BTreeMap::from([(0, n)])));
             Some(Arc::new(InputHashes { things: Some(things.collect()) }))
@@ -442,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_no_history() {
+    fn an_unreadable_value_is_no_history() {
         assert_eq!(read("t", &[9, 9], &BTreeMap::new()), SavedHistory::default());
     }
 }

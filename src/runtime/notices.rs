@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_told_as_down_once_and_as_back_only_after_that() {
+    fn a_member_is_reported_as_down_once_and_as_back_only_after_that() {
         let id = MemberId::new("a2").unwrap();
         let mut delivered = Delivered::default();
         let mut see = |state: MemberState| {
@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_delivered_is_read_back_and_bounded() {
+    fn delivery_records_are_read_back_and_bounded() {
         let mut delivered = Delivered::default();
         for n in 0..=DELIVERED_MAX {
             delivered.add(&format!("run-{n}"));

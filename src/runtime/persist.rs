@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn transactions_that_wait_go_together_and_nothing_changes_places() {
+    fn waiting_transactions_are_batched_in_order() {
         let (sender, jobs) = mpsc::channel();
         let store = Store(sender);
         for ticket in 1..=3 {

@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_write_counts_as_under_way_until_it_has_ended_whoever_waits_for_it() {
+    async fn a_write_is_in_flight_until_it_ends_even_without_a_waiter() {
         let (replica, mut core) = replica(&[[1; 32]]);
         let id = quorate_proto::at_rest::KeyId::of(&[1; 32]);
         let entries = vec![Entry::new("task/a", Some(b"text".to_vec())), Entry::new("run/a", Some(b"text".to_vec()))];

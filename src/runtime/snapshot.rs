@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_led_when_is_remembered_with_how_it_ended() {
+    fn past_leaderships_are_remembered_with_their_end() {
         let id = |name: &str| MemberId::new(name).unwrap();
         let mut history = ClusterHistory::new(true, None);
         let mut see = |epoch: u64, leader: Option<&str>, a1: MemberState| {
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn why_an_agent_leads_is_told_of_what_is_known_of_the_one_before() {
+    fn the_reason_for_a_leadership_follows_from_the_previous_one() {
         let why = |observer: &str, before: MemberState, how: Option<&'static str>| {
             let mut history = ClusterHistory::new(true, None);
             let id = |name: &str| MemberId::new(name).unwrap();

@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_deposed_leader_read_is_no_answer() {
+    async fn a_read_of_a_deposed_leader_is_not_returned() {
         // Run 2 may be the newest by now, so the answer "fenced" would be wrong.
         for request in [lock("l"), Request::Get { version: None }] {
             let led = StateHandler::new(Slow::new(2), LeadershipMode::Quorum);
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_not_durable_is_not_acknowledged() {
+    async fn a_write_is_acknowledged_only_when_durable() {
         for (error, lost) in [(ProposeError::NotLeader, false), (ProposeError::Unknown, true)] {
             let handler = StateHandler::new(Slow { outcome: Some(error), ..Slow::new(9) }, LeadershipMode::Quorum);
             let answer = handler.handle(call(1, lock("l"))).await;
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_cannot_be_opened_is_told_and_is_not_taken_for_absent() {
+    async fn an_undecryptable_state_is_an_error_and_not_absent() {
         let content = br#"{"version":4,"lineage":"l","serial":1}"#.to_vec();
         for prefix in ["state/", "run/"] {
             let slow = Slow { unreadable: Some(prefix), ..Slow::new(9) };

@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_and_other_things_are_refused() {
+    fn written_values_are_read_back_and_others_are_refused() {
         let text = Text::of(&record());
         assert!(text.contains("\"a1\"") && text.contains("0a0a"), "{text}");
         assert_eq!(Text::read(text.as_bytes()), Ok(record()));

@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_down_and_the_departed_are_not_fed() {
+    fn down_and_departed_members_are_not_in_the_input() {
         let view = view(&[MemberState::Alive, MemberState::Suspect, MemberState::Down, MemberState::Left]);
         let ids: Vec<_> = members(&view).into_iter().map(|member| member.id).collect();
         assert_eq!(ids, ["m0", "m1"]);

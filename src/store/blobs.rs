@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn what_came_in_pieces_is_compared_before_it_gets_a_name() {
+    fn chunked_contents_are_verified_before_they_get_a_name() {
         let directory = tempfile::tempdir().unwrap();
         let (blobs, _) = opened(directory.path(), &[]);
         let hash = BlobHash::of(b"hello");

@@ -109,7 +109,7 @@ fn a_later_change_replaces_an_earlier_one_also_in_one_batch() {
 }
 
 #[test]
-fn the_generation_grows_at_every_start_whatever_the_clock_says() {
+fn the_generation_grows_at_every_start_regardless_of_the_clock() {
     let directory = tempfile::tempdir().unwrap();
     let start = |ms: u64| Store::open(directory.path(), &id("a"), INSTANCE, ms).unwrap().1.generation.0;
     assert_eq!([start(100), start(100), start(5), start(1_000)], [100, 101, 102, 1_000]);
@@ -138,7 +138,7 @@ fn the_address_book_is_remembered_and_bounded() {
 }
 
 #[test]
-fn a_second_opener_is_refused_and_told_by_whom() {
+fn a_second_opener_is_refused_with_the_name_of_the_holder() {
     let directory = tempfile::tempdir().unwrap();
     let first = open(directory.path()).unwrap();
     let refused = open(directory.path()).unwrap_err();
@@ -167,7 +167,7 @@ fn a_directory_says_to_whom_it_belongs() {
 }
 
 #[test]
-fn a_kill_without_goodbye_loses_nothing_acknowledged() {
+fn a_kill_loses_nothing_acknowledged() {
     let directory = tempfile::tempdir().unwrap();
     let (mut store, _) = open(directory.path()).unwrap();
     store.commit(&everything()).unwrap();

@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_sent_decodes_to_what_was_said() {
+    fn a_sent_message_decodes_to_its_spans() {
         let trace = TraceId([7; 16]);
         let (root, other) = (SpanId::of(trace, "run", 0), SpanId([9; 8]));
         let record = SpanRecord {

@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_block_says_nothing_and_the_environment_everything() {
+    fn settings_are_in_the_environment_and_not_in_the_block() {
         assert!(backend().body.is_empty() && !has_workspaces(&backend().kind) && has_workspaces("consul"));
         let base = ["TF_HTTP_UPDATE_METHOD", "HOME"].map(|name| (name.to_owned(), "x".to_owned())).to_vec();
         let env = env_for_run(base, "127.0.0.1:40000".parse().unwrap(), "fw", "u", "p");
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_file_of_the_run_is_left_where_it_is() {
+    fn a_file_that_is_not_from_the_run_is_left_alone() {
         let root = tempfile::tempdir().unwrap();
         let secret = root.path().join("secret");
         fs::write(&secret, "{}").unwrap();

@@ -132,14 +132,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_answer_has_no_verdict() {
+    fn invalid_output_has_no_verdict() {
         for text in ["", "no json", "{", "[1]", "{\"format_version\": \"1.0\"}"] {
             assert_eq!(verdict("edge", text), None, "{text}");
         }
     }
 
     #[test]
-    fn places_are_told_and_notices_before_the_answer_are_skipped() {
+    fn locations_are_reported_and_notices_before_the_answer_are_skipped() {
         let answer = "Notice\n{\"valid\": false, \"diagnostics\": [{\"severity\": \"error\", \"summary\": \"Bad\", \
                       \"range\": {\"filename\": \"main.tf\", \"start\": {\"line\": 3}}}, {\"severity\": \"warning\"}]}";
         let expected = Validation::Invalid { plain_message: None, text: "Bad (on main.tf line 3)".to_owned() };

@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn only_regular_files_are_read_and_links_only_where_nobody_else_makes_them() {
+    fn only_regular_files_and_trusted_links_are_read() {
         let root = tempfile::tempdir().unwrap();
         let secret = root.path().join("secret");
         fs::write(&secret, "secret").unwrap();

@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_would_change_the_run_is_left_out_and_the_rest_stays() {
+    fn only_variables_that_would_change_the_run_are_removed() {
         let base = [
             "TF_LOG",
             "TF_VAR_zone",

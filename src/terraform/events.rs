@@ -258,13 +258,13 @@ mod tests {
     }
 
     #[test]
-    fn what_has_begun_to_change_something_is_known() {
+    fn the_start_of_a_change_is_detected() {
         assert!(applies(EVENTS) && applies("x.a: Creating...\n"));
         assert!(!applies(&EVENTS.lines().take(3).collect::<Vec<_>>().join("\n")) && !applies(""));
     }
 
     #[test]
-    fn messages_are_for_people_and_keep_what_is_no_event() {
+    fn messages_are_readable_and_keep_lines_that_are_not_events() {
         let text = EVENTS.lines().map(message).collect::<Vec<_>>().join("\n");
         assert!(text.starts_with("Terraform 1.11.4\nPlan: 1 to add") && text.contains("\nno event\n"), "{text}");
         let whole = EVENTS.lines().map(super::text).collect::<Vec<_>>().join("\n");

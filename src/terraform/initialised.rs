@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn what_init_does_not_read_is_not_noticed() {
+    fn changes_that_init_does_not_read_are_ignored() {
         let root = tempfile::tempdir().unwrap();
         let (dir, module) = initialised(root.path());
         fs::write(module.join("README.md"), "new").unwrap();

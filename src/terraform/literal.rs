@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_constant_is_refused() {
+    fn a_non_constant_expression_is_refused() {
         refuse("bare", "a reference");
         refuse("var.x", "a reference");
         refuse("file(\"/etc/passwd\")", "a function call");

@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_left_to_terraform() {
+    fn an_unreadable_module_is_left_to_terraform() {
         for files in [&[("main.tf", "variable {{")][..], &[("a.tf.json", "{")], &[("notes.txt", "")], &[]] {
             assert_eq!(check(files, &[]), [""; 0], "{files:?}");
         }

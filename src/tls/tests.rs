@@ -123,7 +123,7 @@ fn a_certificate_that_is_trusted_by_itself_may_be_an_authority() {
 }
 
 #[test]
-fn its_name_its_times_and_its_use_are_checked_all_the_same() {
+fn a_pinned_certificate_is_still_checked_for_name_validity_and_usage() {
     let dir = TempDir::new().unwrap();
     let dir = dir.path();
     let refused = |own: Own, words: &str| {
@@ -179,7 +179,7 @@ fn issue(dir: &Path, name: &str, own: Own, by: &Authority, between: &str) {
 }
 
 #[test]
-fn what_a_trusted_authority_has_issued_may_be_an_authority_itself() {
+fn a_certificate_from_a_trusted_authority_may_be_an_authority_itself() {
     let dir = TempDir::new().unwrap();
     let dir = dir.path();
     let known = authority(dir, "known");

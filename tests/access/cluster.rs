@@ -125,7 +125,7 @@ fn secrets_are_nowhere(site: &Site, secrets: &[&str]) {
 }
 
 #[test]
-fn a_revoked_a_rotated_and_an_expired_token_are_worth_nothing_anywhere() {
+fn revoked_rotated_and_expired_tokens_are_refused_everywhere() {
     let site = site();
     let root = first(&site, 0);
     let (revoked, accessor) = site.create(1, &root, &["-role", "read"]);

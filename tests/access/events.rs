@@ -94,7 +94,7 @@ fn find<'a>(events: &'a [Event], kind: &str, what: &str, about: &str) -> &'a Eve
 }
 
 #[test]
-fn events_are_told_on_any_agent_and_go_on_behind_the_last_one() {
+fn any_agent_streams_events_and_resumes_after_the_last_one() {
     let mut site = Site::new(3, TEXT);
     site.found();
     let root = first(&site, 1);

@@ -27,7 +27,7 @@ fn without_an_access_block_everything_is_as_before() {
 }
 
 #[test]
-fn the_local_administrator_comes_in_by_a_socket_whatever_others_do() {
+fn the_local_administrator_always_has_access_by_the_socket() {
     let mut site = Site::new(1, &format!("access {{ default = \"read\" }}\n{TASK}"));
     site.found();
     let socket = site.home(0).join("data/admin.sock");
@@ -56,7 +56,7 @@ fn the_local_administrator_comes_in_by_a_socket_whatever_others_do() {
 
 /// Waits for the cleanup, which runs every minute.
 #[test]
-fn what_has_expired_goes_and_the_last_use_is_known_by_the_hour() {
+fn expired_tokens_are_removed_and_the_last_use_is_recorded_by_the_hour() {
     let mut site = Site::new(1, "access {}\n");
     site.found();
     let output = site.admin(0, &["token", "bootstrap"]);
@@ -133,7 +133,7 @@ fn check(place: &Site, config: &str) -> (Option<i32>, String) {
 }
 
 #[test]
-fn an_open_door_to_the_network_must_be_meant() {
+fn an_api_open_to_the_network_must_be_configured_explicitly() {
     let site = Site::new(1, "");
     let port = site.addr(0).port();
     let open = format!("id = \"a1\"\nhttp_addr = \"0.0.0.0:{port}\"\n");
@@ -153,7 +153,7 @@ fn an_open_door_to_the_network_must_be_meant() {
 }
 
 #[test]
-fn an_open_door_is_told_at_the_start_and_in_the_status() {
+fn an_open_api_is_reported_at_the_start_and_in_the_status() {
     let mut site = Site::new(1, TASK);
     let (home, port) = (site.home(0), site.addr(0).port());
     let config = format!("id = \"a1\"\nhttp_addr = \"0.0.0.0:{port}\"\ninsecure = true\ndata_dir = \"data\"\n{TASK}");

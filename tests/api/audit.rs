@@ -96,7 +96,7 @@ fn every_change_of_the_api_leaves_exactly_one_line_and_a_read_none() {
 }
 
 #[test]
-fn a_flag_is_told_before_and_after_and_who_was_refused_is_told_too() {
+fn the_trail_records_old_and_new_flags_and_refused_callers() {
     let (site, trail) = site(1, file);
     let newest = || lines(&trail).pop().unwrap();
     let patch = |enabled: bool| site[0].send("PATCH", "/v1/tasks/once", Some(&json!({"enabled": enabled}))).unwrap();
@@ -140,7 +140,7 @@ fn a_flag_is_told_before_and_after_and_who_was_refused_is_told_too() {
 }
 
 #[test]
-fn a_forwarded_request_names_its_client_and_is_told_once() {
+fn a_forwarded_request_names_its_client_and_is_reported_once() {
     let (site, trail) = site(3, file);
     // All three agents write to one file here. Each line is a single write, so lines do not mix.
     let answer = site[1].send("PATCH", "/v1/tasks/once", Some(&json!({"enabled": false}))).unwrap();
@@ -185,7 +185,7 @@ fn a_trail_is_rotated_by_size_and_opened_again_when_asked() {
 }
 
 #[test]
-fn what_cannot_be_written_down_does_not_happen_when_it_is_required() {
+fn a_change_is_refused_if_the_required_trail_cannot_be_written() {
     let (site, _) = site(1, |_| "\naudit { file = \"/dev/full\" required = true }\n".to_owned());
     let enabled = || site[0].tasks().unwrap()["once"].enabled;
     let answer = site[0].send("PATCH", "/v1/tasks/once", Some(&json!({"enabled": false}))).unwrap();

@@ -74,7 +74,7 @@ fn a_second_request_has_no_more_time_for_its_head_than_the_first() {
 }
 
 #[test]
-fn a_body_that_nobody_reads_does_not_keep_a_connection() {
+fn an_unread_body_does_not_keep_a_connection() {
     let site = single("");
     for framing in ["content-length: 1000000000", "transfer-encoding: chunked"] {
         let mut stream = connect(HOME, site[0].addr, None).unwrap();

@@ -33,7 +33,7 @@ fn exit_codes_are_those_of_cts() {
 }
 
 #[test]
-fn help_comes_whatever_it_is_called() {
+fn every_form_of_help_works() {
     let help = |args: &[&str]| {
         let out = quorate(args).output().unwrap();
         assert_eq!(code(&out), 0, "{args:?}");

@@ -100,7 +100,7 @@ impl Net {
 }
 
 #[test]
-fn a_plan_outlives_its_leader_and_what_is_applied_is_that_plan() {
+fn a_plan_outlives_its_leader_and_is_applied_unchanged() {
     let mut net = Net::found("approval = \"always\"", &["one"]);
     let plan = net.waits(1, &[]);
     assert_eq!(net.made(), [""; 0]);
@@ -176,7 +176,7 @@ fn an_approval_that_was_acknowledged_holds_though_the_leader_dies_at_once() {
 }
 
 #[test]
-fn a_plan_of_what_has_changed_since_is_not_applied() {
+fn an_outdated_plan_is_not_applied() {
     let net = Net::found("approval = \"always\"", &["one"]);
     let first = net.waits(0, &[]);
     // The module has changed since the plan.
@@ -237,7 +237,7 @@ fn a_rejected_plan_is_not_made_again_until_something_asks_for_it() {
 }
 
 #[test]
-fn only_what_destroys_waits_when_the_task_says_so() {
+fn only_destructive_plans_wait_if_configured() {
     let net = Net::found("approval = \"destroy\"", &["one", "two"]);
     eventually("both are made without a word", || net.made().len() == 2);
     assert_eq!(net.wait_idle(0), "success");

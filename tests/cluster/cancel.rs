@@ -78,7 +78,7 @@ fn a_cancel_that_was_acknowledged_holds_though_the_leader_dies_at_once() {
 }
 
 #[test]
-fn what_was_promised_behind_a_cancelled_run_is_made_by_the_next_leader() {
+fn the_next_leader_starts_a_run_promised_behind_a_cancelled_one() {
     let mut site = Site::new(3, "lan", "3200ms", vec![slow_to_stop("long", "1s")]);
     site.found();
     wait_slow_to_stop(&site, "a1");

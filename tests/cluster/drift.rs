@@ -54,7 +54,7 @@ fn tamper(site: &Site) {
 }
 
 #[test]
-fn drift_is_told_is_still_known_after_a_failover_and_goes_with_the_next_run() {
+fn drift_is_reported_is_still_known_after_a_failover_and_goes_with_the_next_run() {
     let mut site = applied("report");
     eventually("it is looked", || task(&site, 1).is_some_and(|task| task["drift"]["checked"].is_string()));
     assert!(task(&site, 1).unwrap()["drift"]["found"].is_null());

@@ -36,7 +36,7 @@ fn a_killed_leader_is_followed_by_the_next_and_gets_leadership_back_by_hand_over
 }
 
 #[test]
-fn without_a_last_word_of_the_guardian_the_failure_is_detected() {
+fn a_failure_is_detected_without_a_death_notice() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("one"), Task::ticking("tick")]);
     site.found();
     site.wait_all_informed(0);

@@ -3,7 +3,7 @@
 use crate::harness::{Site, Task, eventually};
 
 #[test]
-fn a_second_agent_under_a_taken_id_is_told_and_ends() {
+fn a_second_agent_with_a_taken_id_is_notified_and_exits() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
     site.found();
     let twin = site.add_as("a2", "twin");
@@ -90,7 +90,7 @@ fn copy(from: &std::path::Path, to: &std::path::Path) {
 }
 
 #[test]
-fn an_old_copy_of_a_data_directory_is_refused_and_harms_nobody() {
+fn an_old_copy_of_a_data_directory_is_refused_without_harm() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
     site.found();
     let (data, backup) = (site[1].data(), site.path().join("backup"));

@@ -20,7 +20,7 @@ fn log(site: &Site, agent: usize, run: &str) -> String {
 }
 
 #[test]
-fn a_run_that_its_leader_takes_along_stays_in_the_history_with_its_log() {
+fn a_run_that_dies_with_its_leader_stays_in_the_history_with_its_log() {
     let mut site = Site::new(3, "lan", "3200ms", Vec::new());
     let gate = site.path().join("gate");
     site.shape.more = format!(

@@ -57,7 +57,7 @@ fn ids(received: &Received, kind: &str) -> Vec<String> {
 }
 
 #[test]
-fn failures_are_told_once_however_often_the_leader_changes() {
+fn failures_are_reported_once_however_often_the_leader_changes() {
     let (port, received) = receiver();
     let mut site = Site::new(3, "lan", "3200ms", Vec::new());
     let flag = site.path().join("well");

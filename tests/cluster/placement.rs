@@ -101,7 +101,7 @@ fn a_task_runs_where_it_may_and_a_drain_moves_it_also_under_the_next_leader() {
 }
 
 #[test]
-fn a_task_without_a_place_waits_and_says_for_what() {
+fn a_task_without_an_executor_waits_and_says_why() {
     let site = &shared(&(task("lost", "labels = { site = \"ams\" }") + &task("third", "ids = [\"a3\"]")));
     let why = "waits for a member that may run it (labels site=ams): none is here";
     eventually("it says what it waits for", || {

@@ -47,7 +47,7 @@ fn agents_with_another_key_or_name_or_none_do_not_join_and_are_counted() {
 }
 
 #[test]
-fn garbage_on_both_ports_disturbs_nobody() {
+fn garbage_on_both_ports_disturbs_no_agent() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
     site.found();
     let target = site[0].gossip;

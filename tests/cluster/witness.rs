@@ -93,7 +93,7 @@ fn two_agents_and_a_witness_survive_the_loss_of_any_one() {
 }
 
 #[test]
-fn what_only_the_witness_has_of_the_dead_leader_is_found_by_the_other_agent() {
+fn the_other_agent_recovers_data_that_only_the_witness_has() {
     let mut site = found("3200ms", vec![Task::once("one"), Task::once("two")]);
     site.wait_all_informed(0);
     site[1].kill();

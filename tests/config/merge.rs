@@ -113,7 +113,7 @@ service { name = "web" }"#;
 }
 
 #[test]
-fn what_must_be_unique_is_unique_after_the_merge() {
+fn uniqueness_is_checked_after_the_merge() {
     let task = r#"task { name = "one" module = "m/x" condition "members" {} }"#;
     let provider = r#"terraform_provider "fw" { alias = "a" }"#;
     let backend = |kind: &str| format!("driver \"terraform\" {{ backend \"{kind}\" {{}} }}");
@@ -154,7 +154,7 @@ fn files_come_in_the_order_of_the_flags_and_directories_in_the_order_of_names() 
 }
 
 #[test]
-fn what_is_no_file_or_cannot_be_read_is_named() {
+fn an_invalid_or_unreadable_path_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let at = |name: &str| dir.path().join(name);
     let first = |source: &str| {

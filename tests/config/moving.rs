@@ -70,7 +70,7 @@ task {
 }
 
 #[test]
-fn what_is_enterprise_only_is_said_clearly() {
+fn enterprise_options_are_reported_clearly() {
     check(
         &[("a.hcl", "driver \"terraform-cloud\" {\n  organization = \"acme\"\n}\n")],
         r#"
@@ -99,7 +99,7 @@ fn what_is_enterprise_only_is_said_clearly() {
 }
 
 #[test]
-fn each_difference_has_its_place_and_a_way_back() {
+fn each_difference_has_a_location_and_a_remedy() {
     let config = r#"port = 8558
 buffer_period {
   min = "10s"

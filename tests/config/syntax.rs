@@ -135,7 +135,7 @@ fn high_availability_without_gossip_says_what_to_add() {
 }
 
 #[test]
-fn a_binary_file_is_said_to_be_one() {
+fn a_binary_file_is_reported_as_binary() {
     let report = load(&[("a.hcl", b"id = \"\xff\xfe\"")], &Overrides::default()).expect_err("refused");
     assert_eq!(report.diagnostics[0].to_string(), "error: a.hcl is not a text file: byte 6 is not UTF-8");
 }

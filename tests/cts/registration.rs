@@ -8,7 +8,7 @@ use crate::harness::{Consul, Sandbox, task, until};
 const API: &str = "condition \"services\" {\n names = [\"api\"]\n }";
 
 #[test]
-fn defaults_and_the_goodbye() {
+fn the_agent_registers_with_defaults_and_deregisters_at_exit() {
     let consul = Consul::start();
     let mut sandbox = Sandbox::new(&consul);
     sandbox.driver.push_str("id = \"cts-01\"\n");
@@ -30,7 +30,7 @@ fn defaults_and_the_goodbye() {
 
 /// A Consul that starts without its data, or that removed the service, does not know the agent any more.
 #[test]
-fn made_again_when_consul_has_lost_it() {
+fn the_agent_registers_again_when_consul_has_lost_it() {
     let mut consul = Consul::start();
     let mut sandbox = Sandbox::new(&consul);
     sandbox.driver.push_str("id = \"cts-03\"\n");

@@ -8,7 +8,7 @@ use crate::harness::{Agent, Consul, Sandbox, task, until};
 const EVERY_THREE_SECONDS: &str = "condition \"schedule\" {\n cron = \"*/3 * * * * * *\"\n }";
 
 #[test]
-fn the_clock_alone_runs_it_and_data_comes_along() {
+fn only_the_schedule_triggers_a_run_and_the_run_gets_the_data() {
     let consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
     consul.put_key("mode", "one");

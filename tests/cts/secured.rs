@@ -156,7 +156,7 @@ fn a_consul_on_a_socket_serves_all_that_one_on_a_port_does() {
 }
 
 #[test]
-fn what_keeps_it_out_is_said() {
+fn connection_failures_are_explained() {
     let secured = Secured::start();
     let tasks = task("edge", "addresses", API);
     for (authority, identity, words) in [

@@ -93,7 +93,7 @@ fn a_command_whose_program_does_not_begin_can_be_cancelled() {
 }
 
 #[test]
-fn a_command_that_cleans_up_has_the_time_to_and_one_in_a_hurry_has_not() {
+fn a_command_gets_time_to_clean_up_unless_the_cancel_is_immediate() {
     let sandbox = Sandbox::new();
     let script = format!("trap 'sleep 0.3; echo clean > clean; exit 0' INT; {HANG}");
     let agent = sandbox.start(&task("tidy", &script, "grace = \"1h\""));
@@ -123,7 +123,7 @@ fn a_command_that_cleans_up_has_the_time_to_and_one_in_a_hurry_has_not() {
 }
 
 #[test]
-fn what_is_queued_behind_a_cancelled_run_runs() {
+fn a_run_queued_behind_a_cancelled_run_starts() {
     let sandbox = Sandbox::new();
     let script = format!("echo run >> runs; test $(wc -l < runs) -lt 2 || exit 0; {HANG}");
     let agent = sandbox.start(&task("twice", &script, ""));
@@ -236,7 +236,7 @@ fn terraform_writes_its_state_and_gives_its_lock_back_when_its_run_is_cancelled(
 }
 
 #[test]
-fn what_is_made_by_the_api_can_be_cancelled_and_a_busy_task_answers_409() {
+fn a_task_created_by_the_api_can_be_cancelled_and_a_busy_task_answers_409() {
     let sandbox = Sandbox::new();
     sandbox.file("module/main.tf", MODULE);
     let agent = sandbox.start("");

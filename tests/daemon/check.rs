@@ -43,7 +43,7 @@ fn terraform_is_looked_for() {
 
 /// The check finds everything that prevents a start, uses the same messages as the start, and changes nothing.
 #[test]
-fn every_obstacle_of_a_start_is_one_of_the_check() {
+fn the_check_finds_every_problem_that_stops_a_start() {
     let sandbox = super::tls::sandbox();
     sandbox.file("file", "a file, no directory\n");
     sandbox.file("taken.sock", "a file, no socket\n");
@@ -120,7 +120,7 @@ fn the_flags_of_a_start_count_in_a_check() {
 }
 
 #[test]
-fn what_keeps_a_task_from_running_is_told() {
+fn problems_that_stop_a_task_are_reported() {
     let sandbox = Sandbox::new();
     sandbox.file("file", "a file, no directory\n");
     let task = |name: &str, more: &str| {
@@ -150,7 +150,7 @@ fn what_keeps_a_task_from_running_is_told() {
 
 /// The runs of such a task fail. Whether Terraform is installed does not matter here.
 #[test]
-fn a_module_without_the_variable_that_it_will_get_is_told() {
+fn a_module_without_the_variable_that_it_will_get_is_reported() {
     let sandbox = Sandbox::new();
     sandbox.file("module/main.tf", "output \"x\" {\n  value = 1\n}\n");
     sandbox.file("a.hcl", format!("id = \"a1\"\nhttp_addr = \"127.0.0.1:0\"\n{MODULE}"));

@@ -156,7 +156,7 @@ fn variables_of_a_created_task_are_files_of_the_client() {
 }
 
 #[test]
-fn files_that_are_no_single_task_of_today_are_refused() {
+fn files_without_exactly_one_task_in_current_syntax_are_refused() {
     let sandbox = sandbox();
     let one = task(&sandbox, "one", NEVER, "");
     for (text, words) in [

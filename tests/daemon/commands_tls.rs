@@ -46,7 +46,7 @@ fn every_command_speaks_tls_with_a_file_or_a_directory_of_authorities() {
 }
 
 #[test]
-fn what_keeps_two_sides_apart_is_said_in_the_words_of_cts() {
+fn tls_errors_use_the_words_of_cts() {
     let sandbox = sandbox();
     let agent = start(&sandbox, SERVER);
     let refused = |args: &[&str], env: &[(&str, &str)], words: &str| {
@@ -103,7 +103,7 @@ fn a_client_without_the_right_certificate_is_told_so() {
 }
 
 #[test]
-fn tls_to_an_agent_without_it_is_said() {
+fn tls_to_an_agent_without_it_is_reported() {
     let sandbox = sandbox();
     let agent = sandbox.start("");
     let out = ask(&sandbox, &agent, &["task", "list", "-ca-cert=ca.pem"], &[]);
@@ -140,7 +140,7 @@ fn certificates_that_are_trusted_by_themselves_may_be_authorities() {
 }
 
 #[test]
-fn every_command_says_what_the_other_side_speaks() {
+fn every_command_reports_a_protocol_mismatch() {
     let sandbox = sandbox();
     sandbox.file("task.hcl", TASK.replace("NAME", "made"));
     let beside = Sandbox::new();
@@ -180,7 +180,7 @@ fn every_command_says_what_the_other_side_speaks() {
 }
 
 #[test]
-fn a_consul_that_speaks_something_else_is_told_as_what_it_is() {
+fn a_protocol_mismatch_with_consul_is_reported() {
     let sandbox = sandbox();
     let beside = Sandbox::new();
     // These servers are agents, not Consul, which makes no difference here.

@@ -85,7 +85,7 @@ fn commands_find_an_agent_by_its_socket() {
 }
 
 #[test]
-fn what_is_wrong_with_a_socket_is_said_by_check_and_start() {
+fn check_and_start_report_socket_errors() {
     let sandbox = super::tls::sandbox();
     let tls = "tls {\n  cert = \"server.pem\"\n  key = \"server.key\"\n}\n";
     for (config, words) in [

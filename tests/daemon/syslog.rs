@@ -24,7 +24,7 @@ fn every_line_of_the_log_is_copied() {
 }
 
 #[test]
-fn a_syslog_that_is_away_is_said_once_and_found_again() {
+fn a_syslog_that_is_away_is_reported_once_and_found_again() {
     let sandbox = Sandbox::new();
     let mut agent = sandbox.start(BLOCK);
     let line = agent.logged("syslog does not answer");

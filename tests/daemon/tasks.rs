@@ -115,7 +115,7 @@ fn a_task_is_enabled_inspected_run_and_disabled() {
 }
 
 #[test]
-fn a_task_that_was_disabled_is_not_enabled_by_what_was_asked_before() {
+fn an_earlier_request_does_not_enable_a_disabled_task() {
     let sandbox = sandbox();
     let (begun, go) = (sandbox.path("begun"), sandbox.path("go"));
     let path = std::env::var_os("PATH").unwrap();

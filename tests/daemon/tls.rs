@@ -63,7 +63,7 @@ fn a_renewed_certificate_is_shown_without_a_restart() {
 }
 
 #[test]
-fn a_follower_asks_the_leader_whatever_its_own_api_speaks() {
+fn a_follower_forwards_to_the_leader_with_or_without_tls() {
     let ports = [(); 3].map(|()| free_port());
     let join = ports.iter().map(|port| format!("\"127.0.0.1:{port}\"")).collect::<Vec<_>>().join(", ");
     let places: Vec<Sandbox> = ports.iter().map(|_| sandbox()).collect();
@@ -104,7 +104,7 @@ fn resting_handshakes_do_not_delay_the_others() {
 }
 
 #[test]
-fn what_is_wrong_with_a_certificate_is_said_with_its_place() {
+fn a_certificate_error_is_reported_with_its_location() {
     let both = |rest: &str| format!("tls {{\n  cert = \"server.pem\"\n  key = \"server.key\"\n{rest}}}\n");
     let pair = |cert: &str, key: &str| format!("tls {{\n  cert = \"{cert}\"\n  key = \"{key}\"\n}}\n");
     let required = "key and cert are required if TLS is enabled on the CTS API";

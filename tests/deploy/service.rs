@@ -64,7 +64,7 @@ fn a_service_manager_hears_of_the_start_the_leader_the_watchdog_the_reload_and_t
 }
 
 #[test]
-fn a_watchdog_of_another_process_is_told_nothing() {
+fn a_watchdog_of_another_process_gets_no_messages() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("notify");
     let socket = UnixDatagram::bind(&path).unwrap();

@@ -130,7 +130,7 @@ async fn an_agent_in_a_process_of_its_own_runs_things() {
 }
 
 #[test]
-fn a_killed_agent_is_spoken_for_when_nothing_of_its_runs_is_left_and_not_before() {
+fn a_killed_agent_is_released_only_when_its_runs_are_gone() {
     for containment in BOTH {
         let (socket, address) = peer();
         let marker = marker();
@@ -221,7 +221,7 @@ fn a_guardian_whose_agent_was_gone_before_it_came_up_ends() {
 
 /// The memory of a guardian contains the sealed messages for a dead agent, and the secrets of runs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_guardian_writes_no_core_dump_whatever_its_limit_and_runs_keep_theirs() {
+async fn a_guardian_writes_no_core_dump_regardless_of_its_limit_and_runs_keep_theirs() {
     let limit = |text: &str| {
         let line = text.lines().find(|line| line.starts_with("Max core file size")).unwrap_or_default().to_owned();
         line.split_whitespace().nth(4).unwrap_or_default().to_owned()

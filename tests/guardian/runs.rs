@@ -51,7 +51,7 @@ async fn the_environment_is_what_was_given_and_the_three_marks() {
 
 /// With `LD_DEBUG` the loader prints which program it starts. The variable must not take effect for our own launcher.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_environment_of_a_run_with_fewer_rights_reaches_its_program_and_not_what_starts_it() {
+async fn the_environment_of_an_unprivileged_run_reaches_its_program_and_not_the_launcher() {
     let mut agent = Agent::start(Containment::Best);
     let mut spawn = shell("env");
     for (name, value) in [("LD_DEBUG", "files"), ("COLOUR", "blue"), ("QUORATE_EPOCH", "forged")] {
@@ -69,7 +69,7 @@ async fn the_environment_of_a_run_with_fewer_rights_reaches_its_program_and_not_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_the_agent_was_started_with_is_not_open_in_a_run() {
+async fn a_run_inherits_no_descriptors_of_the_agent() {
     let passed = tempfile::NamedTempFile::new().expect("a file");
     // A shell leaves descriptors open for its children in this way.
     rustix::io::fcntl_setfd(passed.as_file(), FdFlags::empty()).expect("pass it on");
@@ -87,7 +87,7 @@ async fn what_the_agent_was_started_with_is_not_open_in_a_run() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_cannot_be_started_is_refused_with_the_reason() {
+async fn a_run_that_cannot_start_is_refused_with_the_reason() {
     let agent = Agent::start(Containment::Best);
     let mut missing = shell("");
     missing.argv = vec![OsString::from("quorate-no-such-program")];
@@ -161,7 +161,7 @@ async fn a_run_that_prints_without_end_costs_output_and_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_bye_the_guardian_is_gone_and_so_is_what_ran() {
+async fn bye_ends_the_guardian_and_its_runs() {
     let mut agent = Agent::start(Containment::Best);
     let marker = marker();
     agent.spawn(shell(&format!("echo up; sleep {marker}; sleep {marker}")), &long_lease()).await.unwrap();

@@ -153,7 +153,7 @@ async fn a_run_that_forks_without_end_is_ended() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_two_runs_only_the_one_that_ends_is_swept() {
+async fn only_the_run_that_ends_is_swept() {
     for containment in BOTH {
         let mut agent = Agent::start(containment);
         let (stays, goes) = (marker(), marker());
@@ -210,7 +210,7 @@ async fn an_epoch_that_was_stopped_starts_nothing_more() {
 /// A lease that another agent lends is for one run. No other run starts or goes on with it, not even under the same
 /// epoch.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_lent_to_one_run_keeps_no_other_alive() {
+async fn a_lease_lent_to_one_run_keeps_no_other_alive() {
     let mut agent = Agent::start(Containment::Best);
     let own = lease(4, Duration::from_secs(2));
     let lent = shell("echo up; sleep 1000");

@@ -104,7 +104,7 @@ fn every_operation_of_the_document_demands_a_permission() {
 }
 
 #[test]
-fn who_lacks_a_role_is_told_which() {
+fn a_refusal_names_the_missing_role() {
     let agent = guarded(Anonymous::Deny);
     let refused = with(agent.addr, "POST", "/v1/tasks/web/run", &bearer(READ), "");
     assert_eq!(message(&refused), "this needs the role operate for the task web; token 00000000000a has the role read");
@@ -127,7 +127,7 @@ fn who_lacks_a_role_is_told_which() {
 }
 
 #[test]
-fn a_token_comes_in_either_header_and_a_wrong_one_is_refused_whatever_anybody_may() {
+fn a_token_comes_in_either_header_and_a_wrong_one_is_refused_with_any_default_role() {
     for default in [Anonymous::Deny, Anonymous::Read, Anonymous::Write] {
         let agent = guarded(default);
         let consul = format!("X-Consul-Token: {}\r\n", Secret::new([ADMIN; 32]).reveal());
@@ -148,7 +148,7 @@ fn a_token_comes_in_either_header_and_a_wrong_one_is_refused_whatever_anybody_ma
 }
 
 #[test]
-fn paths_that_are_left_open_ask_nobody() {
+fn open_paths_need_no_token() {
     let agent =
         Agent::guarded(leader(), FollowerRequests::Forward, authorizer(Anonymous::Deny, &["/livez", "/leader"]));
     for (path, status) in [("/livez", 200), ("/leader", 200), ("/readyz", 401), ("/metrics", 401), ("/v1/cluster", 401)]
@@ -195,7 +195,7 @@ fn limited_callers_see_their_tasks_and_readers_no_outputs() {
 }
 
 #[test]
-fn a_task_is_made_by_who_may_make_one_of_that_name() {
+fn creating_a_task_needs_permission_for_its_name() {
     let authorizer = Authorizer::fixed(
         Rules { open: BTreeSet::new(), ..Rules::default() },
         TokenTable::new(BTreeMap::from([("0a".to_owned(), record(ADMIN, Role::Admin, &["web*"]))])),
@@ -216,7 +216,7 @@ fn a_task_is_made_by_who_may_make_one_of_that_name() {
 }
 
 #[test]
-fn who_guesses_is_not_listened_to_and_others_are() {
+fn only_the_client_that_guesses_is_locked_out() {
     let agent = guarded(Anonymous::Read);
     for byte in 100..110 {
         assert_eq!(get(&agent, "/v1/status", &bearer(byte)).status, 401);
@@ -230,7 +230,7 @@ fn who_guesses_is_not_listened_to_and_others_are() {
 }
 
 #[test]
-fn one_wrong_token_over_and_over_locks_nobody_out() {
+fn one_repeated_wrong_token_causes_no_lockout() {
     let agent = guarded(Anonymous::Deny);
     for _ in 0..30 {
         assert_eq!(get(&agent, "/v1/status", &bearer(UNKNOWN_TOKEN)).status, 401);
@@ -291,7 +291,7 @@ fn a_follower_asks_the_leader_about_a_token_that_it_does_not_know_and_counts_the
 }
 
 #[test]
-fn a_copy_of_an_agent_without_a_leader_is_shown_to_who_may_see_it() {
+fn an_agent_without_a_leader_shows_its_copy_only_to_permitted_callers() {
     for (token, shows) in [(READ, true), (READ_DB, false), (UNKNOWN_TOKEN, false)] {
         let mut agent = Agent::guarded(follower(), FollowerRequests::Forward, authorizer(Anonymous::Deny, &[]));
         let addr = agent.addr;

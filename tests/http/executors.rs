@@ -23,7 +23,7 @@ fn share(agent: &Agent, drained: bool, unplaced: Option<&str>) {
 }
 
 #[test]
-fn where_runs_are_made_is_told() {
+fn the_api_shows_where_runs_execute() {
     let agent = Agent::leading();
     let none = agent.get("/v1/cluster/executors").json();
     assert_eq!((&none["shared"], &none["executors"]), (&json!(false), &json!([])));
@@ -41,7 +41,7 @@ fn where_runs_are_made_is_told() {
 }
 
 #[test]
-fn a_member_is_drained_by_whoever_leads() {
+fn the_leader_drains_a_member() {
     let mut agent = Agent::leading();
     share(&agent, false, None);
     for (body, expected) in
@@ -95,7 +95,7 @@ fn a_follower_passes_a_drain_on() {
 }
 
 #[test]
-fn a_task_without_a_place_is_a_check_that_makes_no_agent_unready() {
+fn a_task_without_an_executor_is_a_check_that_makes_no_agent_unready() {
     let agent = Agent::leading();
     let places = |agent: &Agent| {
         let answer = agent.get("/readyz?verbose");

@@ -98,7 +98,7 @@ fn reads_without_a_leader_are_answered_from_the_copy_and_say_how_old_it_is() {
 }
 
 #[test]
-fn a_run_is_cancelled_by_whoever_asked_where() {
+fn a_cancel_carries_its_requester_and_origin() {
     let mut agent = Agent::leading();
     let client = agent.spawn("POST", "/v1/tasks/web/cancel?force=true&caller=somebody", "");
     match agent.asked() {
@@ -189,7 +189,7 @@ fn a_leader_that_does_not_answer_is_504() {
 }
 
 #[test]
-fn a_change_whose_leader_was_lost_goes_to_the_next_one_or_is_told_as_unknown() {
+fn a_change_whose_leader_was_lost_goes_to_the_next_one_or_is_reported_as_unknown() {
     let lost = || Err(ForwardError::Lost { leader: id("cts-01") });
     let mut agent = Agent::following();
     let client = agent.spawn("PATCH", "/v1/tasks/web", r#"{"enabled":false}"#);

@@ -7,7 +7,7 @@ use super::{Agent, access};
 const RUN: &str = "00000000-0000-0000-0000-000000000009";
 
 #[test]
-fn runs_are_listed_and_what_is_no_run_is_refused() {
+fn runs_are_listed_and_an_invalid_run_id_is_refused() {
     let agent = Agent::leading();
     let list = agent.get("/v1/runs").json();
     let runs = list["runs"].as_array().unwrap();
@@ -39,7 +39,7 @@ fn runs_are_listed_and_what_is_no_run_is_refused() {
 }
 
 #[test]
-fn callers_are_told_of_the_runs_that_they_may_see() {
+fn callers_get_only_the_runs_that_they_may_see() {
     let agent = access::guarded_for_runs();
     let log = format!("/v1/runs/{RUN}/log");
     for (byte, runs, one, log_status) in

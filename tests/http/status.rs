@@ -210,7 +210,7 @@ fn bad_task_status_requests_are_refused() {
 }
 
 #[test]
-fn tasks_now_tell_what_cts_does_not() {
+fn current_task_status_has_fields_that_cts_lacks() {
     let agent = Agent::leading();
     let body = agent.get("/v1/cluster/tasks").json();
     assert_eq!(body["answered_by"], "cts-02");

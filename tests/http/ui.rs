@@ -35,7 +35,7 @@ fn the_page_comes_with_a_strict_policy_and_without_a_token() {
 }
 
 #[test]
-fn a_browser_is_led_to_the_page_and_a_program_gets_what_it_got() {
+fn a_browser_is_redirected_to_the_page_and_other_clients_are_not() {
     let agent = Agent::following();
     for (path, accept) in [("/", "text/html,application/xhtml+xml;q=0.9"), ("/ui", "*/*")] {
         let answer = get(&agent, path, &format!("Accept: {accept}\r\n"));
@@ -58,7 +58,7 @@ fn the_page_is_not_served_under_a_name_that_was_rebound() {
 }
 
 #[test]
-fn one_task_is_told_when_one_is_asked_for() {
+fn a_request_for_one_task_returns_only_that_task() {
     let agent = Agent::leading();
     let names = |path: &str| -> Vec<String> {
         let tasks = agent.get(path).json()["tasks"].as_array().unwrap().clone();
@@ -71,7 +71,7 @@ fn one_task_is_told_when_one_is_asked_for() {
 }
 
 #[test]
-fn who_led_when_is_told() {
+fn past_leaderships_are_listed() {
     let details = Agent::following().get("/v1/cluster").json()["details"].clone();
     assert_eq!(details["leaderships"][0]["end"], "cts-03 is down");
     assert_eq!(details["leaderships"][0]["until"], "2026-11-23T04:00:00.500Z");

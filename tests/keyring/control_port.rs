@@ -22,7 +22,7 @@ fn refused(site: &Site, number: usize, reason: &str) -> u64 {
 }
 
 #[test]
-fn strangers_at_the_control_port_take_no_place_of_members() {
+fn unauthenticated_connections_take_no_slots_of_members() {
     let mut site = founded();
     let target = site[0].gossip;
     let mut held = Vec::new();
@@ -54,7 +54,7 @@ fn strangers_at_the_control_port_take_no_place_of_members() {
 }
 
 #[test]
-fn one_address_has_few_places_and_slow_bytes_are_ended() {
+fn one_address_has_few_slots_and_slow_connections_are_closed() {
     let site = founded();
     let target = site[1].gossip;
     let mut all: Vec<TcpStream> = (0..20).filter_map(|_| connect(9, target)).collect();
@@ -84,7 +84,7 @@ fn one_address_has_few_places_and_slow_bytes_are_ended() {
 
 /// Other users of a member's host, or of its NAT, have the same address.
 #[test]
-fn a_stranger_at_the_address_of_a_member_takes_no_place_of_members() {
+fn an_unauthenticated_peer_at_the_address_of_a_member_takes_no_slots_of_members() {
     let mut site = founded();
     let target = site[0].gossip;
     let over = AtomicBool::new(false);

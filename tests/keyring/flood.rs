@@ -59,7 +59,7 @@ impl HostileDatagrams {
 }
 
 #[test]
-fn a_flood_of_strange_datagrams_does_not_cost_the_leader_its_lease() {
+fn a_flood_of_hostile_datagrams_does_not_cost_the_leader_its_lease() {
     let site = founded();
     let hostile = HostileDatagrams::new(&site.shape.name, site.shape.key.as_ref().unwrap());
     let (seconds, rate) = (setting("QUORATE_FLOOD_SECONDS").unwrap_or(SECONDS), setting("QUORATE_FLOOD_RATE"));

@@ -23,7 +23,7 @@ fn a_member_that_was_away_comes_back_by_the_old_key_while_it_is_in_the_ring() {
 }
 
 #[test]
-fn a_member_that_missed_the_removal_is_refused_and_told_and_comes_back_with_the_new_key() {
+fn a_member_that_missed_the_removal_is_refused_and_returns_with_the_new_key() {
     let mut site = founded();
     let old = primary(&site, 0);
     stop(&mut site, 2);

@@ -4,7 +4,7 @@ use crate::harness::site::new_key;
 use crate::support::{all_is_well, founded, install_and_use, keyring, list, primary, stop, undisturbed, wait_list};
 
 #[test]
-fn a_key_is_changed_while_a_task_ticks_and_nobody_notices() {
+fn a_key_rotation_does_not_disturb_a_scheduled_task() {
     let mut site = founded();
     let old = primary(&site, 2);
     let before = site.resource.runs().len();
@@ -50,7 +50,7 @@ fn a_key_is_changed_while_a_task_ticks_and_nobody_notices() {
 }
 
 #[test]
-fn what_cannot_be_is_refused_and_said_clearly() {
+fn invalid_key_changes_are_refused_with_a_clear_reason() {
     let site = founded();
     let old = primary(&site, 0);
     let unknown = keyring(&site, 1, &["use", "0123456789abcdef"]).unwrap_err();

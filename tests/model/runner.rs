@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_beyond_the_bound_is_looked_for_further() {
+    fn the_search_continues_for_a_state_beyond_the_bound() {
         let report = explore(models::succession(), bounds(100_000), None);
         let found = report.reached.iter().find(|(what, _)| *what == SUCCESSION);
         let (_, enough) = found.unwrap_or_else(|| panic!("{report}"));
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_reached_is_missing_in_the_end() {
+    fn an_unreachable_state_is_reported_as_missing() {
         // No leader is told to step down in this model.
         let config = Config { sometimes: &[HAND_OVER], ..models::lease() };
         let report = explore_far_enough(config, bounds(20_000));

@@ -76,7 +76,7 @@ fn restart(site: &mut Site, number: usize) {
 }
 
 #[test]
-fn state_is_unreadable_on_disks_and_read_by_whoever_leads_with_the_key() {
+fn state_is_unreadable_on_disks_and_readable_by_any_leader_with_the_key() {
     let mut site = Site::new(3, "lan", "3200ms", Vec::new());
     let (module, made, keys) = (site.path().join("module"), site.path().join("made"), site.path().join("keys"));
     std::fs::create_dir_all(&module).unwrap();
@@ -103,7 +103,7 @@ fn state_is_unreadable_on_disks_and_read_by_whoever_leads_with_the_key() {
 }
 
 #[test]
-fn what_users_make_is_on_no_disk_and_is_known_to_whoever_leads_with_a_key() {
+fn user_data_is_unreadable_on_disks_and_readable_by_any_leader_with_a_key() {
     let mut site = Site::new(3, "lan", "3200ms", Vec::new());
     let keys = site.path().join("keys");
     std::fs::write(&keys, KEYS[0]).unwrap();
@@ -232,7 +232,7 @@ fn an_agent_without_the_key_makes_way_for_one_that_has_it_and_says_so() {
 }
 
 #[test]
-fn a_wrong_key_is_told_and_loses_nothing_and_keys_are_rotated_by_a_list() {
+fn a_wrong_key_is_reported_and_loses_nothing_and_keys_are_rotated_by_a_list() {
     let mut site = Site::new(1, "lan", "3200ms", Vec::new());
     let (module, made, keys) = (site.path().join("module"), site.path().join("made"), site.path().join("keys"));
     std::fs::create_dir_all(&module).unwrap();

@@ -9,7 +9,7 @@ fn task(name: &str, script: &str, limits: &str) -> String {
 }
 
 #[test]
-fn a_run_that_needs_more_memory_is_killed_and_told_and_others_have_their_bounds() {
+fn a_run_that_needs_more_memory_is_killed_and_reported_and_others_have_their_bounds() {
     let sandbox = Sandbox::new();
     let hungry = "echo eats; head -c 300m /dev/zero | tail -c 299m > /dev/null; exit 9";
     let cpu = "grep -E 'cpu' /proc/self/cgroup >&2; cat /proc/self/cgroup >&2; \
@@ -37,7 +37,7 @@ fn a_run_that_needs_more_memory_is_killed_and_told_and_others_have_their_bounds(
 }
 
 #[test]
-fn limits_that_are_no_limits_are_refused_by_the_configuration() {
+fn invalid_limits_are_refused_by_the_configuration() {
     let sandbox = Sandbox::new();
     for (limits, why) in [
         ("memory = \"1MiB\"", "`memory` must be at least 8 MiB"),

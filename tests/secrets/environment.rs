@@ -18,7 +18,7 @@ fn seen(sandbox: &Sandbox, name: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_command_sees_what_is_listed_and_a_module_everything_but_what_is_the_agents_own() {
+fn a_command_sees_listed_variables_and_a_module_all_but_those_of_the_agent() {
     let sandbox = Sandbox::new();
     sandbox.file(
         "module/main.tf",

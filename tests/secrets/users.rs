@@ -76,7 +76,7 @@ fn terraform_runs_as_its_user_in_a_directory_of_theirs_also_when_that_was_the_ag
 }
 
 #[test]
-fn what_the_user_puts_in_place_of_the_input_leads_the_agent_nowhere_and_does_not_hold_it_up() {
+fn a_replaced_input_file_neither_misleads_nor_blocks_the_agent() {
     let sandbox = sandbox();
     let victim = sandbox.file("victim", "precious");
     std::fs::set_permissions(&victim, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();

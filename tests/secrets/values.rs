@@ -110,7 +110,7 @@ task {{
 }
 
 #[test]
-fn what_cannot_be_read_fails_the_run_with_its_place_and_a_later_run_finds_it() {
+fn an_unreadable_value_fails_the_run_with_its_location_and_a_later_run_finds_it() {
     let sandbox = Sandbox::new();
     let agent = sandbox.start(
         r#"task {
@@ -147,7 +147,7 @@ fn what_cannot_be_read_fails_the_run_with_its_place_and_a_later_run_finds_it() {
 }
 
 #[test]
-fn a_sensitive_variable_is_shown_to_nobody() {
+fn a_sensitive_variable_is_never_shown() {
     let sandbox = Sandbox::new();
     sandbox.file("module/main.tf", MODULE);
     let out = sandbox.path("out");

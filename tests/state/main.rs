@@ -263,7 +263,7 @@ fn only_the_run_itself_gets_in() {
 }
 
 #[test]
-fn without_a_majority_nothing_is_kept_and_the_reason_is_said() {
+fn without_a_majority_nothing_is_kept_and_the_reason_is_reported() {
     let cluster = Cluster::new(LeadershipMode::Alive);
     let agent = Agent::start("a1", &cluster);
     let run = agent.begin(&cluster, token(6, 1));
@@ -272,7 +272,7 @@ fn without_a_majority_nothing_is_kept_and_the_reason_is_said() {
 }
 
 #[test]
-fn people_list_pull_push_and_restore() {
+fn operators_list_pull_push_and_restore() {
     let cluster = Cluster::new(LeadershipMode::Quorum);
     let state = |serial: u64| format!(r#"{{"version":4,"serial":{serial},"lineage":"l"}}"#).into_bytes();
     for serial in 1..=3 {

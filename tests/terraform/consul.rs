@@ -52,7 +52,7 @@ fn services_of_a_regexp_reach_the_module_with_all_attributes() {
 }
 
 #[test]
-fn catalog_and_keys_reach_the_module_whatever_is_in_them() {
+fn catalog_and_keys_reach_the_module_with_any_content() {
     let mut bench = Bench::new(&format!(
         "{SERVICES}variable \"catalog_services\" {{ type = map(list(string)) }}\nvariable \"consul_kv\" {{ type = \
          map(string) }}\nresource \"terraform_data\" \"it\" {{ input = {{ c = var.catalog_services, k = \

@@ -51,7 +51,7 @@ fn a_preparation_validates_and_stops() {
 }
 
 #[test]
-fn progress_counts_changes_and_the_log_is_for_people() {
+fn progress_counts_changes_and_the_log_is_readable() {
     let run = two().run();
     let apply = &run.steps.last().unwrap().1;
     let output = String::from_utf8_lossy(&apply.stdout);

@@ -50,7 +50,7 @@ fn a_first_run_creates_a_second_changes_nothing_and_begins_at_apply() {
 }
 
 #[test]
-fn what_is_generated_is_formatted_as_terraform_does_it() {
+fn generated_files_are_formatted_as_terraform_does_it() {
     let mut bench = Bench::new(SERVICES);
     bench.settings.providers = vec![Provider {
         name: "fw".to_owned(),
@@ -122,7 +122,7 @@ fn a_variable_can_have_keys_that_are_no_names() {
 }
 
 #[test]
-fn a_module_without_the_services_variable_is_told_in_plain_words() {
+fn a_module_without_the_services_variable_is_reported_in_plain_words() {
     let bench = Bench::new("resource \"terraform_data\" \"it\" {}\n");
     let run = bench.run();
     let error = run.result.clone().unwrap_err();
@@ -131,7 +131,7 @@ fn a_module_without_the_services_variable_is_told_in_plain_words() {
 }
 
 #[test]
-fn a_module_without_the_members_variable_is_told_what_to_set() {
+fn a_module_without_the_members_variable_gets_an_error_with_the_fix() {
     let mut bench = Bench::new(SERVICES);
     bench.members = vec![member("cts-01")];
     let error = bench.run().result.unwrap_err();
@@ -169,7 +169,7 @@ fn a_run_that_wrongly_skipped_init_heals_itself() {
 }
 
 #[test]
-fn lost_state_of_the_chosen_workspace_is_begun_anew() {
+fn lost_state_of_the_chosen_workspace_is_begun_again() {
     let bench = Bench::new(&format!("{SERVICES}resource \"terraform_data\" \"it\" {{}}\n"));
     assert_eq!(bench.run().result, Ok(()));
     fs::remove_dir_all(bench.dir().join("terraform.tfstate.d")).unwrap();

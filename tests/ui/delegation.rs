@@ -20,7 +20,7 @@ fn shared(head: &str) -> Site {
 }
 
 #[test]
-fn loads_drains_and_tasks_without_a_place_are_on_the_page() {
+fn loads_drains_and_tasks_without_an_executor_are_on_the_page() {
     let site = shared("");
     let third = || site.call(0, "GET", "/v1/cluster/tasks?task=third", None).1["tasks"][0].clone();
     eventually("one task has run", || third()["events"][0]["success"] == true);
@@ -60,7 +60,7 @@ fn loads_drains_and_tasks_without_a_place_are_on_the_page() {
 }
 
 #[test]
-fn who_may_only_read_is_told_so_before_a_drain() {
+fn a_reader_sees_that_it_may_not_drain() {
     let site = shared("access { default = \"read\" }\n");
     let browser = Browser::start();
     browser.go(&page(&site, 1, "cluster"));

@@ -46,7 +46,7 @@ fn the_page_of_a_follower_sees_the_kill_of_the_leader() {
 }
 
 #[test]
-fn who_led_is_known_to_an_agent_that_has_just_started() {
+fn a_newly_started_agent_knows_past_leaders() {
     let mut site = site(3, "");
     open_gate(&site);
     site.kill(0);
@@ -81,7 +81,7 @@ fn site_led(site: &crate::harness::Site, agent: usize) -> Vec<(u64, String, Stri
 }
 
 #[test]
-fn what_a_task_is_fed_and_what_had_changed_for_a_run_is_shown() {
+fn task_inputs_and_the_changes_of_a_run_are_shown() {
     let fed =
         "task {\n  name = \"fed\"\n  command = [\"true\"]\n  condition \"members\" { use_as_module_input = true }\n}";
     let mut site = site(3, fed);

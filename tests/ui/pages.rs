@@ -127,7 +127,7 @@ fn tasks_are_found_switched_and_run_by_hand() {
 }
 
 #[test]
-fn what_differs_between_two_states_is_shown_without_secrets_and_one_is_restored() {
+fn a_state_diff_is_shown_without_secrets_and_a_version_is_restored() {
     let site = site(1, "");
     open_gate(&site);
     push_state(&site, 1, "small", "swordfish-1");

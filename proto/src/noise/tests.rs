@@ -216,7 +216,7 @@ fn a_responder_with_several_keys_finds_the_one_of_the_initiator() {
 }
 
 #[test]
-fn a_stranger_sends_short_frames_only() {
+fn an_unauthenticated_peer_may_send_only_short_frames() {
     for key in [None, Some(key(1))] {
         let (mut a, mut b) = pair(key.as_ref());
         b.feed(&a.seal_frame(&[0; 257]).unwrap());

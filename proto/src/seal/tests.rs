@@ -13,7 +13,7 @@ fn sealed(name: &str, key: Option<&Key>, body: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn what_was_sealed_opens_in_both_modes() {
+fn a_sealed_datagram_opens_in_both_modes() {
     for key in [None, Some(key(1))] {
         let mut sealer = Sealer::new("edge", key.as_ref(), SESSION_A);
         let mut opener = Opener::new("edge", key.as_ref());
@@ -64,7 +64,7 @@ fn an_unknown_kind_is_refused_although_it_is_authentic() {
 }
 
 #[test]
-fn strangers_are_refused_by_reason() {
+fn foreign_datagrams_are_refused_with_a_reason() {
     let ours = key(1);
     let good = sealed("edge", Some(&ours), b"x");
     let check = |datagram: &[u8], reason: Refused| {
@@ -227,7 +227,7 @@ fn an_older_agent_without_a_hint_is_opened_as_long_as_there_are_tries() {
 }
 
 #[test]
-fn an_older_agent_opens_what_has_a_hint() {
+fn an_older_agent_opens_a_datagram_with_a_hint() {
     // An older agent does not interpret the session.
     let datagram = from(&[1, 2], 1);
     let (header, rest) = datagram.split_first_chunk::<HEADER>().unwrap();

@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fell_out_of_the_window_is_refused_heard_or_not() {
+    fn a_counter_below_the_window_is_always_refused() {
         let mut window = Window::default();
         assert!(window.accept(2_000));
         assert!(!window.accept(2_000 - WINDOW));

@@ -8,7 +8,7 @@ use crate::http::reply::{AccessNow, ConsulFaultNow, Quorum};
 const NO_COLOUR: Color = Color { enabled: false };
 
 #[test]
-fn consul_is_told_of_when_it_cannot_be_read() {
+fn an_unreadable_consul_is_reported() {
     let (cluster, now) = sample();
     let fault = |queries: &[&str]| ConsulFaultNow {
         error: "cannot reach Consul at localhost:8500: connection refused".to_owned(),
@@ -26,7 +26,7 @@ fn consul_is_told_of_when_it_cannot_be_read() {
 }
 
 #[test]
-fn the_screen_is_as_it_is() {
+fn the_status_has_the_expected_text() {
     let (cluster, now) = sample();
     let expected = "\
 Cluster  edge, as cts-02 sees it
@@ -122,7 +122,7 @@ fn a_witness_is_named() {
 }
 
 #[test]
-fn trouble_comes_first_and_says_why() {
+fn problems_come_first_with_their_reasons() {
     let (mut cluster, now) = sample();
     cluster.leader = None;
     cluster.reason = "2 of 3 voters are down".to_owned();
@@ -208,7 +208,7 @@ fn a_single_agent_and_the_mode_alive_are_named() {
 }
 
 #[test]
-fn everything_fits_whatever_the_names() {
+fn the_output_fits_with_names_of_any_length() {
     let (mut cluster, now) = sample();
     let mut tasks = sample_tasks();
     cluster.reason = "word ".repeat(200);
@@ -227,7 +227,7 @@ fn everything_fits_whatever_the_names() {
 }
 
 #[test]
-fn access_is_told_when_it_is_controlled() {
+fn access_control_is_shown_when_it_is_on() {
     let (mut cluster, now) = sample();
     let mut line = |enabled: bool, anonymous: &str| {
         let access = AccessNow { enabled, anonymous: anonymous.to_owned(), insecure: false };
@@ -241,7 +241,7 @@ fn access_is_told_when_it_is_controlled() {
 }
 
 #[test]
-fn the_witness_in_consul_is_shown_with_what_it_is_worth_now() {
+fn the_witness_in_consul_is_shown_with_its_current_state() {
     let (mut cluster, now) = sample();
     let mut shown = |names: &[&str], error: Option<&str>| {
         let names = names.iter().map(|name| (*name).to_owned()).collect();

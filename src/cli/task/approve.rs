@@ -112,7 +112,7 @@ mod tests {
     use crate::http::reply::{PlanDecision, PlanSummary};
 
     #[test]
-    fn a_plan_is_shown_with_what_names_it() {
+    fn a_plan_is_shown_with_its_id() {
         let summary = PlanSummary { add: 3, change: 1, destroy: 0, outputs: 0, text: "+3 ~1 -0".to_owned() };
         let mut now = PlanNow {
             id: "8f0c".to_owned(),

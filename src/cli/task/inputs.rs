@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn what_changed_is_one_line() {
+    fn changed_inputs_take_one_line() {
         let it = |kind: &str, name: &str, [added, removed, changed]: [u32; 3]| InputChanged {
             kind: kind.to_owned(),
             name: name.to_owned(),

@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_character_is_not_torn() {
+    fn a_multibyte_character_is_not_split() {
         let text = "a\u{1f600}".as_bytes();
         assert_eq!([whole(&text[..1]), whole(&text[..3]), whole(text)], [1, 1, 5]);
         assert_eq!(whole(b"\xff"), 1);

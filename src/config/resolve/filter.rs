@@ -197,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_consul_accepts_is_accepted() {
+    fn filters_that_consul_accepts_are_accepted() {
         for text in [
             "Service.Tags contains \"prod\"",
             "Service.Tags contains prod",
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_is_named_with_its_place() {
+    fn a_mistake_is_named_with_its_location() {
         for (text, expected) in [
             ("Service.Tags contains", "a value at the end"),
             ("Service.Tags contains ", "a value at the end"),

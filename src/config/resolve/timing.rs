@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn each_relation_bites() {
+    fn each_relation_is_enforced() {
         let base = Profile::Lan.timing();
         let ms = Duration::from_millis;
         let check = |change: &dyn Fn(&mut Timing), name: &str| {

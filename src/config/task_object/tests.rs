@@ -33,7 +33,7 @@ fn task(more: &Value) -> Value {
 }
 
 #[test]
-fn what_is_not_said_has_the_defaults_of_a_file() {
+fn omitted_fields_have_the_defaults_of_a_file() {
     let spec = read(&task(&json!({}))).unwrap();
     assert!(spec.enabled);
     assert_eq!((spec.condition, spec.inputs.len()), (Condition::None, 0));
@@ -44,7 +44,7 @@ fn what_is_not_said_has_the_defaults_of_a_file() {
 }
 
 #[test]
-fn every_kind_of_task_goes_round() {
+fn every_kind_of_task_survives_a_round_trip() {
     let services = json!({
         "names": ["web", "api"], "datacenter": "dc1", "namespace": "ns", "filter": "Service.Port == 80",
         "cts_user_defined_meta": {"a": "b"}
@@ -80,7 +80,7 @@ fn every_kind_of_task_goes_round() {
 }
 
 #[test]
-fn the_condition_asks_what_it_says() {
+fn the_condition_resolves_to_its_query() {
     let kv = json!({"consul_kv": {"path": "/fw/mode"}, "schedule": {"cron": "* * * * *"}});
     let spec = read(&task(&json!({"condition": kv}))).unwrap();
     let Condition::ConsulKv { kv, use_as_module_input: true } = spec.condition else { panic!("the first in order") };
@@ -109,7 +109,7 @@ fn a_buffer_bound_that_is_not_given_is_zero() {
 }
 
 #[test]
-fn what_is_wrong_is_said_and_nothing_is_made() {
+fn an_invalid_object_is_reported_and_creates_no_task() {
     for (more, text) in [
         (json!({"name": "a/b"}), "cannot name a task"),
         (json!({"name": "a\nb"}), "cannot name a task"),

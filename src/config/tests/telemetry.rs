@@ -36,7 +36,7 @@ fn traces_are_off_until_the_file_or_the_environment_says_where_to() {
 }
 
 #[test]
-fn what_the_file_leaves_open_about_traces_the_environment_says() {
+fn the_environment_fills_in_missing_trace_settings() {
     let env = [
         ("OTEL_EXPORTER_OTLP_ENDPOINT", "http://c:4318"),
         ("OTEL_EXPORTER_OTLP_HEADERS", "X-Key=a%20b,team=net"),

@@ -212,7 +212,7 @@ mod tests {
 
     /// Every role, limited or not, against every need.
     #[test]
-    fn the_whole_matrix() {
+    fn each_role_has_exactly_its_permissions() {
         let scopes = [Scope::Any, Scope::Task("web-1".to_owned()), Scope::Task("db".to_owned()), Scope::Whole];
         for has in ROLES {
             for (limit, reaches) in [(&[][..], [true; 4]), (&["web-*"][..], [true, true, false, false])] {
@@ -244,14 +244,14 @@ mod tests {
     }
 
     #[test]
-    fn what_anybody_has_does_not_count_where_a_name_is_needed() {
+    fn anonymous_grants_do_not_count_where_a_name_is_needed() {
         let anybody = Grants { anybody: vec![Grant::all(Role::Admin)], own: vec![Grant::all(Role::Read)] };
         let need = Need::new(Role::Admin, Scope::Whole);
         assert!(anybody.allow(&need) && !anybody.allow(&need.named()));
     }
 
     #[test]
-    fn what_is_missing_is_said() {
+    fn a_missing_permission_is_reported() {
         assert_eq!(
             Need::new(Role::Operate, Scope::Task("web".to_owned())).to_string(),
             "the role operate for the task web"

@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn people_are_told_who_it_was_and_no_secret() {
+    fn an_identity_is_displayed_without_secrets() {
         let secret = Secret::new([0xab; 32]);
         let token = |accessor: &str, description: &str| {
             Identity::Token(TokenIdentity {

@@ -65,14 +65,14 @@ mod tests {
     }
 
     #[test]
-    fn a_hostile_pattern_takes_no_time_to_speak_of() {
+    fn a_hostile_pattern_is_matched_quickly() {
         // A search that tries every length of every star takes exponential time.
         assert!(!matches(&"*a".repeat(60), &"a".repeat(59)));
         assert!(!matches(&format!("{}b", "*a".repeat(60)), &"a".repeat(4096)));
     }
 
     #[test]
-    fn what_cannot_be_a_pattern_is_said() {
+    fn an_invalid_pattern_is_reported() {
         assert!(check_pattern("web-*").is_ok() && check_pattern("spiffe://edge/ops/*").is_ok());
         assert!(check_pattern("").unwrap_err().contains("is empty"));
         assert!(check_pattern(&"x".repeat(129)).unwrap_err().contains("129 bytes"));

@@ -138,7 +138,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused() {
+    fn an_invalid_record_is_refused() {
         let check = |record: Record| record.check().unwrap_err().to_string();
         let ok = record(1, Role::Read);
         assert!(check(Record { description: "x".repeat(201), ..ok.clone() }).contains("201 bytes"));

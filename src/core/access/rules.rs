@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_and_expired_tokens_are_told_alike_whatever_anybody_may() {
+    fn unknown_and_expired_tokens_get_the_same_refusal_with_any_default_role() {
         for default in [Anonymous::Deny, Anonymous::Read, Anonymous::Write] {
             assert_eq!(rules(default).admit(&token(9), &tokens(), NOW), Err(Unknown));
             assert_eq!(rules(default).admit(&token(4), &tokens(), NOW), Err(Unknown));

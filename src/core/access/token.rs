@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistyped_token_is_told_from_another_text() {
+    fn a_mistyped_token_is_distinguished_from_other_text() {
         let text = Secret::new([7; 32]).reveal();
         for at in PREFIX.len()..text.len() {
             let mut wrong = text.clone().into_bytes();

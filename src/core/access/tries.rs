@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn who_guesses_is_locked_until_the_window_has_passed() {
+    fn an_address_that_guesses_is_locked_until_the_window_has_passed() {
         let mut tries = Tries::default();
         for token in 0..10 {
             assert_eq!(tries.check(ip("10.0.0.1"), 77, at(token)), Ok(()));
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_that_was_good_is_listened_to_whatever_its_neighbours_do() {
+    fn a_known_good_token_is_accepted_from_a_locked_address() {
         let mut tries = Tries::default();
         tries.succeeded(ip("10.0.0.1"), 7, at(0));
         for token in 100..120 {

@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_follows_an_answered_renewal_is_short() {
+    fn a_renewal_is_short_only_after_an_answered_one() {
         let mut renewals = Renewals::default();
         let here = addr(1);
         assert!(!renewals.send(here, EPOCH, Round(1)), "the first");

@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_former_leader_gave_begins_no_more() {
+    fn an_assignment_of_a_former_leader_does_not_start() {
         let mut delegated = holding();
         let begun = Uuid::from_u128(2);
         assert_eq!(delegated.assigned("other", begun, 0, Epoch(5)), Taken::New);
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_answer_does_not_name_is_stopped_for_good() {
+    fn a_run_missing_from_an_answer_is_stopped_permanently() {
         let mut delegated = holding();
         assert!(
             delegated.handle_answer(&answer(5, 1000, &[]), &[(RUN, 0)], at(0), at(1)).is_empty(),

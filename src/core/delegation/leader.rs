@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn of_one_task_there_is_one_assignment_until_it_is_over() {
+    fn a_task_has_one_assignment_at_a_time() {
         let (mut delegations, it) = begun();
         assert!(!delegations.assign(assignment("fw", 2, 1)));
         assert!(delegations.assign(assignment("other", 3, 1)));
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_withdrawn_gets_no_more_authority() {
+    fn a_withdrawn_run_gets_no_more_authority() {
         let (mut delegations, it) = begun();
         assert!(!delegations.withdraw(it.run), "something of it may live");
         assert!(!renew(&mut delegations, &it, at(101)));
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn the_word_of_a_guardian_ends_the_runs_of_its_process_and_of_no_other() {
+    fn a_death_notice_ends_only_the_runs_of_its_process() {
         let (mut delegations, _) = begun();
         let later = assignment("other", 2, 2);
         assert!(delegations.assign(later));

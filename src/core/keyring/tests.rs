@@ -97,7 +97,7 @@ fn a_rotation_goes_through_its_three_steps() {
 }
 
 #[test]
-fn a_key_is_used_only_when_everybody_who_is_here_has_it() {
+fn a_key_is_used_only_when_all_present_members_have_it() {
     let now = agreed(1, &[1, 2], &[]);
     let wants = Change::Use(print(2));
     for lacking in [told(&[1]), MemberKeyState::Silent("old".to_owned())] {
@@ -111,7 +111,7 @@ fn a_key_is_used_only_when_everybody_who_is_here_has_it() {
 }
 
 #[test]
-fn a_key_is_removed_only_when_nobody_who_is_here_seals_with_it() {
+fn a_key_is_removed_only_when_no_present_member_seals_with_it() {
     let now = agreed(2, &[2, 1], &[]);
     let wants = Change::Remove(print(1));
     let why = decide(&now, &wants, &members(&[told(&[2, 1]), told(&[1, 2])]), false).unwrap_err();
@@ -126,7 +126,7 @@ fn a_key_is_removed_only_when_nobody_who_is_here_seals_with_it() {
 }
 
 #[test]
-fn a_ring_has_room_for_eight() {
+fn a_ring_holds_eight_keys() {
     let now = agreed(1, &[1, 2, 3, 4, 5, 6, 7, 8], &[]);
     assert_eq!(decide(&now, &Change::Install(key(9)), &members(&[]), true), Err(Refusal::Full));
 }
@@ -152,7 +152,7 @@ fn an_agent_begins_with_its_configuration_until_something_is_agreed() {
 }
 
 #[test]
-fn what_was_agreed_counts_more_than_the_configuration() {
+fn agreed_keys_override_the_configuration() {
     let (own, notes) = OwnKeys::new(ring(&[1]), Some(agreed(3, &[2], &[1])), &FirstSeen::default());
     assert_eq!((own.ring(), notes), (&ring(&[2]), vec![Configured::Removed(print(1))]));
     let (own, notes) = OwnKeys::new(ring(&[1]), Some(agreed(2, &[2, 1], &[])), &FirstSeen::default());
@@ -319,7 +319,7 @@ impl World {
 }
 
 #[test]
-fn in_no_moment_of_a_rotation_two_agents_cannot_talk() {
+fn any_two_agents_can_communicate_throughout_a_rotation() {
     let mut changes = [0; 3];
     for seed in 0..60 {
         let mut world = World::new(seed);
@@ -355,7 +355,7 @@ fn in_no_moment_of_a_rotation_two_agents_cannot_talk() {
 }
 
 #[test]
-fn who_missed_the_removal_is_a_stranger_until_it_has_a_key_of_the_ring() {
+fn an_agent_that_missed_the_removal_is_refused_until_it_has_a_key_of_the_ring() {
     let mut world = World::new(1);
     world.agents[0].away = true;
     for value in [agreed(1, &[1, 2], &[]), agreed(2, &[2, 1], &[]), agreed(3, &[2], &[1])] {

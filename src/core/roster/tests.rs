@@ -39,7 +39,7 @@ fn the_files_come_first_and_made_tasks_follow_in_their_order() {
 }
 
 #[test]
-fn a_name_is_taken_once_whatever_its_case() {
+fn a_name_is_taken_once_regardless_of_its_case() {
     let roster = leader(&[task("edge", "1")]);
     assert_eq!(roster.create(task("Edge", "1"), 0), Err(RosterError::Exists("Edge".to_owned())));
 }

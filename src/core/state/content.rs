@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_state_is_refused() {
+    fn an_invalid_state_is_refused() {
         for bad in [
             &b""[..],
             b"{}",

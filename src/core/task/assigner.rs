@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn who_may_not_is_not_asked_and_the_reason_is_told() {
+    fn an_ineligible_member_is_not_asked_and_the_reason_is_reported() {
         let mut three = shared(1, &[]);
         let others = BTreeMap::from([(id("a2"), executor(1, &[])), (id("a3"), executor(1, &[("site", "fra")]))]);
         three.handle_members(others.clone());
@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn spread_takes_who_has_least_to_do() {
+    fn spread_picks_the_least_loaded_member() {
         let mut three = shared(10, &["a2", "a3"]);
         let spread = RunOn { spread: true, ..RunOn::default() };
         let mut counts = BTreeMap::new();
@@ -434,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn who_refuses_a_task_is_not_asked_again_for_a_while_and_others_are() {
+    fn a_member_that_refuses_a_task_is_skipped_for_a_while() {
         let mut two = shared(4, &["a2"]);
         let first = two.find("t", &RunOn::default(), NOW).unwrap();
         let why = "a9 refuses the run: it has no provider";

@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_duration_is_refused() {
+    fn an_invalid_duration_is_refused() {
         for (text, error) in [
             ("", DurationError::Malformed),
             ("5", DurationError::NoUnit),
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_shown_reads_back() {
+    fn a_formatted_duration_parses_back() {
         for text in ["0s", "300ms", "5s", "1h2m", "1.05s", "2.5ms", "1h", "1m0.5s", "262.5ms", "3ns", "10m", "1h1s"] {
             assert_eq!(show(parse(text).expect("good")), text);
         }

@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_told_with_counts_and_no_values() {
+    fn names_are_reported_with_counts_and_no_values() {
         let web = || Query::Service(ServiceQuery { name: "web".to_owned(), ..ServiceQuery::default() });
         let kv = || Query::Kv(KvQuery { path: "cfg".to_owned(), recurse: true, ..KvQuery::default() });
         let catalog = || Query::Catalog(CatalogQuery::default());
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_defined_differently_is_told_by_its_part() {
+    fn a_changed_definition_is_reported_by_its_part() {
         let before = run_inputs(&[], Vec::new());
         let spec = TaskSpec { work: Work::Command { argv: vec!["./other".to_owned()] }, ..command("t") };
         let now = RunInputs { spec: Arc::new(spec), inputs: before.inputs.clone() };

@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_map_is_sorted_whatever_the_order_of_arrival() {
+    fn the_map_is_sorted_regardless_of_the_order_of_arrival() {
         let (a, b) = (member("a"), member("b"));
         let rendered = render(&[b.clone(), a.clone()]).to_string();
         assert_eq!(rendered, render(&[a, b]).to_string());

@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn what_says_nothing_is_not_stored() {
+    fn empty_settings_are_not_stored() {
         assert_eq!(serde_json::to_string(&Review::default()).unwrap(), "{}");
         let review: Review = serde_json::from_str(r#"{"approval":"destroy"}"#).unwrap();
         assert!(review.is_on() && review.approval == Approval::Destroy && review.policy.is_empty());

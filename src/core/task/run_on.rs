@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_may_run_a_task_whose_every_wish_it_fulfils() {
+    fn a_member_may_run_a_task_if_it_meets_all_requirements() {
         let map = |pairs: &[(&str, &str)]| {
             pairs.iter().map(|(label, value)| ((*label).to_owned(), (*value).to_owned())).collect::<BTreeMap<_, _>>()
         };

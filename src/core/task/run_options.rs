@@ -147,13 +147,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_says_nothing_is_not_stored() {
+    fn empty_settings_are_not_stored() {
         assert_eq!(serde_json::to_string(&RunOptions::default()).unwrap(), "{}");
         assert_eq!(serde_json::from_str::<RunOptions>("{}").unwrap(), RunOptions::default());
     }
 
     #[test]
-    fn a_task_adds_to_what_the_agent_says_and_its_own_word_counts() {
+    fn task_options_extend_and_override_those_of_the_agent() {
         let env = |inherit, names: &[&str], set: &[(&str, &str)]| RunEnv {
             inherit,
             names: names.iter().map(|name| (*name).to_owned()).collect(),

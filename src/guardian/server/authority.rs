@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn either_clock_ends_it() {
+    fn either_clock_ends_the_authority() {
         let mut authority = Authority::default();
         authority.extend(Epoch(1), until(5));
         assert!(!authority.allows(Epoch(1), Now { boot: Duration::from_secs(6), ..at(1) }), "suspended meanwhile");

@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_run_leaves_behind_is_terminated_then_killed() {
+    fn leftover_processes_are_terminated_then_killed() {
         let mut phase = Phase::Running;
         assert_eq!(phase.advance(seen(false, 1, 2), at(0)), Action::Terminate);
         assert_eq!(phase.advance(seen(false, 1, 2), at(499)), Action::Wait);
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_killed_is_tried_for_ever_but_not_in_haste() {
+    fn an_unkillable_process_is_retried_slowly_for_ever() {
         let mut phase = Phase::Running;
         phase.stop(Cause::Deadline, Duration::ZERO, at(0));
         assert_eq!(phase.advance(seen(true, 1, 1), at(0)), Action::Kill);

@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_wanted_stands_in_the_query_and_the_headers() {
+    fn options_are_read_from_the_query_and_the_headers() {
         let of = |query: &str, accept: &str, last| LogQuery::of(query, accept, last);
         let plain = LogQuery { events: false, follow: false, offset: 0 };
         assert_eq!(of("", "*/*", None), Some(plain));

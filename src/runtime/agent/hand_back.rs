@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_step_down_lasts_ten_minutes_whatever_the_clocks_say() {
+    fn a_step_down_lasts_ten_minutes_despite_clock_differences() {
         let at = 1_793_491_200;
         let left = |now: i64| {
             let now = DateTime::from_timestamp(now, 0).unwrap().with_timezone(&Local);

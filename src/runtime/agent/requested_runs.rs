@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_asked_is_read_back_and_an_older_version_wrote_none() {
+    fn the_requester_is_read_back_and_is_absent_in_older_records() {
         assert_eq!(asker(&promise(7, "token 1f2e")).as_deref(), Some("token 1f2e"));
         assert_eq!((asker(&7_u64.to_be_bytes()), asker(b"short"), asker(&[0xff; 12])), (None, None, None));
     }

@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_from_anywhere_take_no_place_of_members() {
+    fn unknown_addresses_take_no_slots_of_members() {
         let mut admissions = Admissions::default();
         for n in 0..10_000 {
             let _ = admissions.admit(unknown_address(n), false, NOW);
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn one_address_has_few_places_and_gets_them_back() {
+    fn one_address_has_few_slots_and_gets_them_back() {
         let mut admissions = Admissions::default();
         let tickets: Vec<_> =
             (0..SLOTS_PER_UNKNOWN).map(|_| admit(&mut admissions, unknown_address(1), false).0.unwrap()).collect();
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn the_stranger_that_waits_longest_makes_room() {
+    fn the_oldest_unauthenticated_connection_is_evicted() {
         let mut admissions = Admissions::default();
         for n in 0..UNKNOWN_SLOTS {
             admit(&mut admissions, unknown_address(u16::try_from(n).unwrap()), false);
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_begins_so_many_in_a_second() {
+    fn new_connections_are_rate_limited_per_address() {
         let mut admissions = Admissions::default();
         let mut tries = |now| {
             let all = (0..100).filter(|_| match admissions.admit(unknown_address(1), false, now) {

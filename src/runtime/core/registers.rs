@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_written_since_it_was_read_is_left_alone() {
+    fn a_register_written_since_the_read_is_left_alone() {
         let stamp = |seq| Stamp { epoch: Epoch(3), seq: Seq(seq) };
         let value = || Some(Value::Inline(vec![1]));
         let registers = Registers::from([

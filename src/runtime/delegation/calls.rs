@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_said_is_read_back() {
+    fn calls_survive_encoding() {
         let from = ExecutorProcess { id: MemberId::new("a2").unwrap(), boot: BootNonce([1; 16]) };
         let outcome = WireOutcome::Failure("x".to_owned());
         let end = RunEnd { outcome, fingerprint: None, counts: true, interrupted: false, exit_code: Some(3) };

@@ -100,7 +100,7 @@ fn told(stream: &EventStream, after: Option<(u64, u64)>) -> Vec<String> {
 }
 
 #[test]
-fn what_happens_is_told_in_order_and_once() {
+fn events_are_sent_in_order_and_once() {
     let stream = EventStream::default();
     assert_eq!(stream.after(None, 9), None);
     see(&stream, &cluster(7, TWO), &tasks(&[], None));
@@ -118,7 +118,7 @@ fn what_happens_is_told_in_order_and_once() {
 }
 
 #[test]
-fn a_look_for_drift_has_an_end_as_well() {
+fn a_drift_check_has_an_end_event_too() {
     let stream = EventStream::default();
     let check = |id: u128| ActiveRun { trigger: "drift-check".to_owned(), ..run(id, None) };
     let with = |run: Option<ActiveRun>, checked: u64, error: Option<&str>| {
@@ -145,7 +145,7 @@ fn a_look_for_drift_has_an_end_as_well() {
 }
 
 #[test]
-fn what_becomes_of_a_plan_is_told_and_one_that_waits_again_by_a_new_leader() {
+fn plan_changes_are_sent_and_a_new_leader_repeats_a_waiting_plan() {
     let stream = EventStream::default();
     let decided = |plan: &PlanShown, approved| {
         let decision = Decision { plan: plan.id, approved, by: "b".to_owned(), at: 9 };
@@ -185,7 +185,7 @@ fn a_new_leader_tells_which_members_are_not_well() {
 }
 
 #[test]
-fn who_may_have_missed_the_end_of_a_run_is_told_so() {
+fn a_client_that_may_have_missed_the_end_of_a_run_is_notified() {
     let after = |stream: &EventStream, of: u64, number: u64| stream.after(Some((of, number)), 99).unwrap().gap;
     let stream = EventStream::default();
     see(&stream, &cluster(9, TWO), &tasks(&[event(5, 7), event(4, 7)], None));
@@ -210,7 +210,7 @@ fn a_lease_that_is_away_for_a_moment_does_not_change_the_numbers() {
 }
 
 #[test]
-fn who_was_away_for_too_long_is_told_so() {
+fn a_client_that_was_away_too_long_is_notified() {
     let stream = EventStream::default();
     see(&stream, &cluster(7, TWO), &tasks(&[], None));
     for n in 0..2_500 {

@@ -228,7 +228,7 @@ mod tests {
     const MAX: usize = 16 * 1024;
 
     #[test]
-    fn what_was_kept_can_be_added_to() {
+    fn a_stored_log_can_be_appended_to() {
         for size in [10, 30_000, 90_000] {
             let mut text = Text::new(MAX);
             for n in 0..size {
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn of_too_much_text_the_head_and_the_tail_stay_and_the_rest_is_counted() {
+    fn an_oversized_text_keeps_head_and_tail_and_counts_the_rest() {
         for said in [noise(400_000), lines(20_000)] {
             let mut text = Text::new(MAX);
             said.as_bytes().chunks(1_000).for_each(|chunk| text.push(std::str::from_utf8(chunk).unwrap()));
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_log_of_this_run_is_none() {
+    fn a_value_that_is_not_the_log_of_this_run_is_ignored() {
         let mut text = Text::new(MAX);
         text.push("hello");
         let mut kept = text.encode([1; 16]);

@@ -89,7 +89,7 @@ fn the_greatest_lateness_is_kept() {
 }
 
 #[test]
-fn what_is_left_of_a_lease_is_computed_when_asked() {
+fn the_remaining_lease_is_computed_on_demand() {
     let metrics = Metrics::new();
     has(&metrics.text(), "quorate_lease_remaining_seconds 0.0");
     metrics.set_lease_end(Some(clock::now().boot + Duration::from_secs(1000)));

@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_plain_or_sealed_by_an_older_key_is_written_anew_and_nothing_else() {
+    async fn only_plain_values_and_those_of_older_keys_are_resealed() {
         let (replica, fake) = leading(with(&[[2; 32], [1; 32]], true));
         let (old, lost) = (Keys::new(&[[1; 32]], true), Keys::new(&[[9; 32]], true));
         {
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_switched_off_is_written_in_plain_text_again() {
+    async fn values_are_rewritten_in_plain_text_when_sealing_is_off() {
         let (replica, fake) = leading(with(&[[1; 32]], false));
         let sealed = Keys::new(&[[1; 32]], true).seal("task/a", text("task/a"));
         fake.lock().unwrap().put("task/a", sealed);
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_written_meanwhile_is_not_overwritten_and_what_is_refused_is_told() {
+    async fn a_concurrent_write_is_not_overwritten_and_a_refusal_is_reported() {
         let (replica, fake) = leading(with(&[[1; 32]], true));
         {
             let mut fake = fake.lock().unwrap();

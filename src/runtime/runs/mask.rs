@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_secret_that_was_cut_nothing_is_shown() {
+    fn a_truncated_secret_is_fully_hidden() {
         let secrets = ["hunter2", "first line\nab\nlast line", "pw"].map(str::to_owned);
         let mask = Mask::of(&secrets).unwrap();
         let said =

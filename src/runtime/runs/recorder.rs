@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_secret_in_lost_output_nothing_is_recorded() {
+    fn no_part_of_a_secret_in_lost_output_is_recorded() {
         let live = Arc::new(Live::new("web".to_owned(), RunId(uuid::Uuid::nil()), 1 << 20));
         let mut recorder = Recorder::new(Some(live.clone()), Mask::of(&["hunter2".to_owned()]).unwrap(), false);
         recorder.handle(Stream::Stdout, b"pw=hun", 0);
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn events_are_told_as_sentences_without_secrets() {
+    fn events_are_reported_as_sentences_without_secrets() {
         let text = recorded(
             true,
             &[

@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_not_there_is_told() {
+    fn an_unknown_user_is_reported() {
         if !rustix::process::geteuid().is_root() {
             let why = RunUser::find(&run_as("root", None)).unwrap_err();
             assert!(why.contains("only an agent that runs as root"), "{why}");

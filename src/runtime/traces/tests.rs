@@ -38,7 +38,7 @@ fn ago(millis: u64) -> Duration {
 }
 
 #[test]
-fn the_wait_is_told_as_trigger_and_buffer_and_the_root_spans_it_all() {
+fn the_wait_is_reported_as_trigger_and_buffer_and_the_root_spans_it_all() {
     let (traces, mut spans) = kept(16);
     let asked = TriggerTimes { first: ago(900), buffered: ago(400) };
     let start = start(Trigger::Services, 0, Some(asked));
@@ -93,7 +93,7 @@ fn a_run_is_linked_to_its_take_over_and_to_the_run_that_it_follows() {
 }
 
 #[test]
-fn what_does_not_fit_is_counted_and_nothing_waits() {
+fn spans_that_do_not_fit_are_counted_without_blocking() {
     let (traces, mut spans) = kept(1);
     let start = start(Trigger::Request, 0, None);
     traces.open(&start, ago(0));
@@ -105,7 +105,7 @@ fn what_does_not_fit_is_counted_and_nothing_waits() {
 }
 
 #[test]
-fn off_there_is_nothing() {
+fn disabled_tracing_records_nothing() {
     let traces = Traces::default();
     let start = start(Trigger::Request, 0, None);
     traces.open(&start, ago(0));

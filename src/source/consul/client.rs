@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_there_is_said_with_the_address_and_without_the_token() {
+    async fn a_connection_error_names_the_address_and_not_the_token() {
         let settings = Settings { address: "127.0.0.1:1".into(), token: "secret".into(), ..Settings::default() };
         let client = Client::new(&settings).await.unwrap();
         let error = client.ask(&Endpoint::Leader).await.unwrap_err();

@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_configured_is_registered() {
+    async fn the_registration_uses_the_configured_values() {
         let settings = Registration {
             address: "cts.example.com".into(),
             namespace: "ops".into(),

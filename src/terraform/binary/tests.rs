@@ -66,7 +66,7 @@ async fn no_version_is_too_new() {
 }
 
 #[tokio::test]
-async fn what_is_nowhere_is_downloaded_and_what_is_here_is_not() {
+async fn the_program_is_downloaded_only_when_missing() {
     let root = tempfile::tempdir().unwrap();
     let error = find_or_install(&at(root.path()), "", "http://127.0.0.1:9").await.unwrap_err();
     let text = error.to_string();

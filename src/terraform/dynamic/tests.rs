@@ -33,7 +33,7 @@ async fn every_source_is_filled_in_wherever_it_stands() {
 }
 
 #[tokio::test]
-async fn what_is_asked_twice_is_fetched_once() {
+async fn a_value_used_twice_is_fetched_once() {
     let settings = with(&json!({"a": "{{ key \"fw/user\" }}", "b": "{{ key \"fw/user\" }}"}));
     let asked = Mutex::new(Vec::new());
     let fetch = async |lookup: Lookup| {
@@ -52,7 +52,7 @@ async fn without_vault_a_secret_is_refused_in_the_words_of_cts() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_filled_in_is_an_error_with_its_place() {
+async fn an_unresolved_template_is_an_error_with_its_location() {
     refuse("{{ with secret \"kv/fw\" }}{{ .Data.no }}{{ end }}", "has no `.Data.no`").await;
     refuse("{{ with secret \"secret/data/fw?version=2\" }}{{ .Data }}{{ end }}", "in `.Data.data`").await;
     refuse("{{ with secret \"kv/fw\" }}x", "without {{ end }}").await;

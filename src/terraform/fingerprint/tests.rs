@@ -11,7 +11,7 @@ use crate::task::MemberInput;
 use crate::task::spec::{ModuleInput, Work};
 
 #[test]
-fn it_is_the_same_for_the_same_and_ignores_what_terraform_leaves() {
+fn the_fingerprint_is_stable_and_ignores_files_of_terraform() {
     let case = Case::new();
     let first = case.sum().unwrap();
     case.write("terraform.tfstate", "state");
@@ -59,7 +59,7 @@ fn a_module_called_from_the_module_counts_too() {
 }
 
 #[test]
-fn what_cannot_be_known_is_not_guessed() {
+fn unknown_inputs_give_no_fingerprint() {
     let case = Case::new();
     case.write("main.tf", "locals { x = file(\"${path.module}/../other\") }");
     assert!(case.sum().unwrap_err().contains("outside of its module"));

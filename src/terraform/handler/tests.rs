@@ -35,7 +35,7 @@ async fn a_commit_is_limited_to_the_user_and_waited_for() {
 }
 
 #[tokio::test]
-async fn nothing_to_commit_is_well() {
+async fn an_empty_commit_succeeds() {
     for answer in [
         "<response status=\"success\" code=\"19\"><msg>no changes</msg></response>",
         "<response status='error' code='13'/>",
@@ -65,7 +65,7 @@ async fn commit(answers: Vec<&str>) -> Result<(), String> {
 }
 
 #[test]
-fn who_commits_must_be_known_even_when_nothing_is_committed() {
+fn the_user_is_required_even_when_nothing_is_committed() {
     let error = handlers("panos", &json!({}), "http://x").unwrap_err();
     assert!(error.contains("PANOS_USERNAME"), "{error}");
     assert_eq!(handlers("panos", &json!({"username": "a"}), "http://x").unwrap().len(), 0);
@@ -78,7 +78,7 @@ fn who_commits_must_be_known_even_when_nothing_is_committed() {
 }
 
 #[tokio::test]
-async fn the_fake_fails_as_it_is_told() {
+async fn the_fake_fails_as_configured() {
     let called = Called::default();
     let fails =
         &handlers("fake-sync", &json!({"name": "f", "err": true, "success_first": true}), "http://x").unwrap()[0];

@@ -21,7 +21,7 @@ fn neighbouring_assignments_line_up_and_a_longer_value_ends_the_group() {
 }
 
 #[test]
-fn a_comment_cannot_be_left() {
+fn text_cannot_escape_from_a_comment() {
     let mut body = Body::default();
     body.comment("a\r\nb = 1\u{2028}c = 2\u{0}").attribute("d", Expr::Null);
     assert_eq!(body.to_text(), "# a\n# b = 1\n# c = 2\nd = null\n");
@@ -78,7 +78,7 @@ fn a_reference_into_a_list_of_blocks() {
 
 proptest! {
     #[test]
-    fn what_is_written_is_read_back(value in hostile_value()) {
+    fn written_values_are_read_back(value in hostile_value()) {
         let mut body = Body::default();
         body.attribute("v", Expr::from(&value));
         let text = body.to_text();

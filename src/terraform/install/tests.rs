@@ -30,7 +30,7 @@ async fn a_configured_version_is_installed_over_what_is_there() {
 }
 
 #[tokio::test]
-async fn what_has_another_checksum_or_no_program_is_not_installed() {
+async fn an_archive_with_a_wrong_checksum_or_no_program_is_not_installed() {
     let root = tempfile::tempdir().unwrap();
     refuse(&serve("1.9.8", &archive("terraform"), Some("0".repeat(64))).await, root.path(), "but 0000").await;
     refuse(&serve("1.9.8", &archive("../terraform"), None).await, root.path(), "is not valid").await;
@@ -40,7 +40,7 @@ async fn what_has_another_checksum_or_no_program_is_not_installed() {
 }
 
 #[tokio::test]
-async fn without_a_way_out_the_error_says_what_to_do() {
+async fn an_offline_error_says_what_to_do() {
     let root = tempfile::tempdir().unwrap();
     refuse("http://127.0.0.1:9", root.path(), "put a terraform or tofu on the PATH").await;
     let base = testing::serve(|_, _| (404, Vec::new())).await;

@@ -44,7 +44,7 @@ fn init_is_tried_once_more_after_the_missing_workspace_is_made() {
 }
 
 #[test]
-fn a_module_that_leaves_its_directory_is_told_what_to_write() {
+fn a_module_that_leaves_its_directory_gets_an_error_with_the_fix() {
     let mut run = run(true);
     let escapes = "Error: Local module path escapes module package\n\nThe given source directory\n";
     step(&mut run, StepKind::Init, Exit::Code(1), "", escapes);
@@ -105,7 +105,7 @@ fn a_reviewed_run_stops_at_its_plan() {
 }
 
 #[test]
-fn a_look_for_drift_changes_nothing_and_says_what_differs() {
+fn a_drift_check_changes_nothing_and_reports_differences() {
     let look = |asks_plan, refresh, plan| {
         let mut run = run(false).looking_for_drift(asks_plan);
         step(&mut run, StepKind::PlanRefresh, Exit::Code(refresh), "", "");
@@ -124,7 +124,7 @@ fn a_look_for_drift_changes_nothing_and_says_what_differs() {
 }
 
 #[test]
-fn an_approved_plan_that_does_not_fit_any_more_is_made_anew() {
+fn an_approved_plan_that_does_not_fit_any_more_is_made_again() {
     let mut run = self::run(false).approved();
     let late = "Error: Saved plan is stale\n\nThe given plan file can no longer be applied";
     step(&mut run, StepKind::ApplyPlan, Exit::Code(1), "", late);
@@ -197,7 +197,7 @@ fn a_state_from_an_earlier_backend_is_stored_unless_the_new_one_has_another() {
 }
 
 #[test]
-fn with_two_different_states_people_decide() {
+fn two_different_states_need_an_operator() {
     for text in [
         "cannot import state with lineage \"a\" over unrelated\nstate with lineage \"b\"",
         "cannot overwrite existing state with serial 3 with a different state that has the same serial",
@@ -238,7 +238,7 @@ fn apply_that_asks_for_init_gets_it_once() {
 }
 
 #[test]
-fn a_module_without_services_is_told_in_plain_words() {
+fn a_module_without_services_is_reported_in_plain_words() {
     let answer = r#"{"valid": false, "diagnostics": [{"severity": "error", "summary": "Unsupported argument",
         "detail": "An argument named \"services\" is not expected here."}]}"#;
     let mut run = at_validate();
@@ -264,7 +264,7 @@ fn warnings_are_kept_for_the_log() {
 }
 
 #[test]
-fn a_step_ended_by_a_signal_fails_whatever_it_printed() {
+fn a_step_ended_by_a_signal_fails_regardless_of_its_output() {
     for kind in [StepKind::Init, StepKind::Apply] {
         let mut run = run(kind == StepKind::Init);
         let text = "workspace does not exist, run terraform init";

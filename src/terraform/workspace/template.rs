@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_only_watched_has_its_query_and_no_body() {
+    fn a_query_that_is_only_watched_has_no_body() {
         let kv = KvQuery { path: "a/b".to_owned(), recurse: true, namespace: "n".to_owned(), ..KvQuery::default() };
         let expected = "{{- with $kv := keys \"a/b\" \"ns=n\" }}\n  {{- range $k := $kv }}\n  {{- /* watched, not \
                         rendered */ -}}\n  {{- end }}\n{{- end }}\n";

@@ -288,7 +288,7 @@ fn the_keys_of_a_map_in_a_backend_can_be_any_text() {
 }
 
 #[test]
-fn only_what_differs_is_written_and_what_is_no_longer_needed_goes() {
+fn only_changed_files_are_written_and_obsolete_ones_are_removed() {
     let root = tempfile::tempdir().unwrap();
     let dir = root.path().join("edge");
     let task = task(Condition::Members { use_as_module_input: true }, false);
@@ -309,7 +309,7 @@ fn only_what_differs_is_written_and_what_is_no_longer_needed_goes() {
 
 proptest! {
     #[test]
-    fn whatever_a_member_says_comes_back_as_it_was(id in any::<String>(), address in "[${}%\"\\\\\n\0a]{0,12}") {
+    fn any_member_data_survives_rendering(id in any::<String>(), address in "[${}%\"\\\\\n\0a]{0,12}") {
         let inputs = Inputs::of(&[MemberInput { id: id.clone(), address: address.clone(), ..member("x") }]);
         let task = task(Condition::None, true);
         let files = files(&task, &work(), &inputs, &binary(), &Settings::default(), &Chosen::default()).unwrap();

@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn what_restarts_or_is_cut_off_does_not_count() {
+    fn restarted_or_cut_off_voters_do_not_count() {
         let mut gaps = Gaps::default();
         gaps.look(observation(false, 3, &ALL, &[1, 2, 3]), 10);
         assert_eq!(gaps.look(observation(false, 3, &ALL, &[1, 4, 3]), 50), 0, "another process");

@@ -50,7 +50,7 @@ fn chosen() -> Vec<Scenario> {
 }
 
 #[test]
-fn seeds_that_found_a_defect_stay_found() {
+fn seeds_that_once_found_a_defect_pass() {
     for (name, seed) in OLD_SEEDS {
         let scenario = Scenario::all().into_iter().find(|s| s.name == *name).unwrap();
         let outcome = run(&scenario, Rules::default(), *seed, false);

@@ -83,7 +83,7 @@ pub(super) fn scenarios() -> Vec<Scenario> {
 }
 
 #[test]
-fn every_rule_that_is_taken_away_is_missed() {
+fn removing_any_rule_breaks_an_invariant() {
     let mut unnoticed = Vec::new();
     for Mutation { rule, scenario, breaks, from } in all() {
         let run_without = |seed| run(&scenario, Rules::without(rule), seed, false);

@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn one_on_a_machine_that_stood_still_is_counted() {
+    fn an_overlap_on_a_frozen_machine_is_counted() {
         let mut overlaps = Overlaps::default();
         assert_eq!(overlaps.begin(1, 0, Epoch(1), A, |_| false), Ok(()));
         assert_eq!(overlaps.begin(2, 0, Epoch(2), B, |host| host == 0), Ok(()));

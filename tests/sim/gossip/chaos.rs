@@ -106,7 +106,7 @@ impl Chaos {
 }
 
 #[test]
-fn after_any_faults_all_see_all_again() {
+fn all_members_see_each_other_again_after_any_faults() {
     let mut faults: BTreeMap<&'static str, u32> = BTreeMap::new();
     for seed in (0..60).chain([740]) {
         let mut chaos = Chaos::new(seed);

@@ -27,7 +27,7 @@ fn a_healed_partition_is_whole_again_within_the_reseed_period_and_two_seconds() 
 }
 
 #[test]
-fn all_alone_for_a_day_still_find_each_other() {
+fn members_isolated_for_a_day_find_each_other_again() {
     let mut world = World::formed(1, 3, Link::LAN);
     let hosts: Vec<_> = (0..3).map(addr).collect();
     for host in &hosts {
@@ -78,7 +78,7 @@ fn a_pause_shorter_than_p_plus_s_is_forgiven() {
 }
 
 #[test]
-fn an_agent_that_slept_comes_back_and_accuses_nobody() {
+fn an_agent_that_slept_comes_back_and_suspects_no_member() {
     for seed in 0..10 {
         let mut world = World::formed(seed, 5, Link::LAN.losing(0.1));
         world.forget_events();

@@ -7,7 +7,7 @@ use super::world::{World, addr, id, identity, ms, secs};
 use crate::net::Link;
 
 #[test]
-fn a_leave_is_seen_as_one_by_all_whatever_is_lost() {
+fn all_members_see_a_leave_despite_packet_loss() {
     for count in [3, 5, 10] {
         for seed in 0..15 {
             let mut world = World::formed(seed, count, Link::LAN.losing(0.2));

@@ -8,7 +8,7 @@ use super::world::{World, id, ms, secs};
 use crate::net::Link;
 
 #[test]
-fn nobody_is_taken_for_down_in_half_an_hour_of_one_packet_in_five_lost() {
+fn no_member_is_declared_down_in_half_an_hour_of_20_percent_loss() {
     for (count, seed) in [(3, 1), (5, 2)] {
         let mut world = World::formed(seed, count, Link::LAN.losing(0.2));
         world.run_for(secs(30 * 60));

@@ -9,7 +9,7 @@ use super::world::{World, addr, id, identity, ms, secs};
 use crate::net::Link;
 
 #[test]
-fn without_rejoining_a_lost_first_word_is_not_repeated() {
+fn without_rejoining_a_lost_first_message_is_not_repeated() {
     let slow = |tweak: fn(&mut Membership)| {
         let mut world = World::with(1, tweak);
         let others: Vec<_> = (1..3).map(addr).collect();
@@ -82,7 +82,7 @@ fn without_adopting_a_generation_an_agent_behind_its_past_stays_out() {
 }
 
 #[test]
-fn a_leave_said_once_is_sometimes_not_heard_in_time() {
+fn a_leave_sent_once_is_sometimes_not_heard_in_time() {
     use quorate_core::cluster::member::MemberState;
     let late = |tweak: fn(&mut Membership)| {
         (0..150)
@@ -99,7 +99,7 @@ fn a_leave_said_once_is_sometimes_not_heard_in_time() {
 }
 
 #[test]
-fn without_budget_and_buddy_suspects_die_of_not_being_told() {
+fn without_budget_and_buddy_uninformed_suspects_are_declared_down() {
     let false_downs = |tweak: fn(&mut Membership)| {
         let mut world = World::formed_with(1, 3, Link::LAN.losing(0.2), tweak);
         world.run_for(secs(600));

@@ -20,7 +20,7 @@ fn task(value: u64) -> Answer {
 const NOTHING: Answer = Answer::Is(Object { exists: false, value: 0, enabled: false, serial: 0, lock: None });
 
 #[test]
-fn what_really_happened_is_explained() {
+fn a_correct_history_is_accepted() {
     let created = call(Op::Create(1), 0, 10, Answer::Done);
     let history = [
         created.clone(),
@@ -72,7 +72,7 @@ fn a_stale_read_after_a_fresh_one_is_found() {
 }
 
 #[test]
-fn a_value_that_nobody_wrote_is_found() {
+fn a_value_that_was_never_written_is_found() {
     assert!(check(&[call(Op::Read, 0, 1, task(9))]).is_err());
 }
 

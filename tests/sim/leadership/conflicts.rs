@@ -37,7 +37,7 @@ fn a_second_agent_of_a_voters_name_is_told_to_stop() {
 }
 
 #[test]
-fn an_agent_that_lost_its_disk_is_not() {
+fn an_agent_that_lost_its_disk_is_not_told_to_stop() {
     assert_eq!(told_to_stop(true), 0);
 }
 
@@ -65,6 +65,6 @@ fn an_old_copy_of_a_directory_is_told_to_stop() {
 }
 
 #[test]
-fn a_restart_on_the_true_directory_is_not() {
+fn a_restart_on_the_true_directory_is_not_told_to_stop() {
     assert_eq!(put_back(false), (0, 0));
 }

@@ -78,7 +78,7 @@ const OLD_SEEDS: &[(&str, u64)] = &[
 ];
 
 #[test]
-fn seeds_that_found_a_defect_stay_found() {
+fn seeds_that_once_found_a_defect_pass() {
     for (name, seed) in OLD_SEEDS {
         let outcome = run(&Scenario::by_name(name).unwrap(), Rules::default(), *seed, false);
         if let Err(violation) = outcome.result {

@@ -181,7 +181,7 @@ fn all() -> Vec<Mutation> {
 }
 
 #[test]
-fn every_rule_that_is_taken_away_is_missed() {
+fn removing_any_rule_breaks_an_invariant() {
     let mut unnoticed = Vec::new();
     let asked = super::wanted();
     let chosen = all().into_iter().filter(|mutation| asked.as_ref().is_none_or(|name| name == mutation.scenario.name));

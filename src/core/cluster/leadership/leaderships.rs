@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_remembered_is_bounded_and_never_counts_too_much() {
+    fn remembered_leaderships_are_bounded_and_never_overcount() {
         let mut heard = Leaderships::default();
         (1..=1_000).for_each(|epoch| heard.hear(Epoch(epoch), at(epoch)));
         assert_eq!(heard.0.len(), LEADERSHIPS_MAX);

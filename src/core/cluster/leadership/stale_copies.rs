@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_is_above_all_that_was_told_and_an_old_copy_is_not() {
+    fn a_restart_exceeds_all_reported_commit_counts_and_an_old_copy_does_not() {
         let mut known = Directories::default();
         assert_eq!(known.classify(&header(1, 10, 10), false, D, D), SenderStatus::Fine);
         assert_eq!(known.classify(&header(1, 10, 14), false, D, D), SenderStatus::Fine);
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_guardian_says_for_a_dead_process_is_no_sign_of_life_however_late_it_comes() {
+    fn a_late_death_notice_is_no_sign_of_life() {
         let mut known = Directories::default();
         known.classify(&header(1, 10, 12), false, D, D);
         known.classify(&header(2, 13, 13), false, D, D * 2);

@@ -285,7 +285,7 @@ fn a_follower_that_stops_does_not_release_the_epoch_of_the_leader() {
 }
 
 #[test]
-fn of_two_claims_of_one_epoch_the_higher_id_gives_its_own_up_and_the_lower_one_leads_the_next_epoch_at_once() {
+fn the_higher_id_gives_up_a_contested_claim_and_the_lower_id_leads_the_next_epoch_at_once() {
     let mut both = [(1, machine(1, None)), (2, machine(2, None))];
     // a3 is dead, and a2 takes itself for the lowest alive.
     both[0].1.handle_members(peers(&[(2, MemberState::Alive), (3, MemberState::Down)]), at(Duration::ZERO));

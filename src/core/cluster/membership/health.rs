@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn lateness_counts_for_more_than_the_word_of_others() {
+    fn own_lateness_weighs_more_than_reports_of_others() {
         let mut health = Health::default();
         for _ in 0..20 {
             health.handle_refutation();

@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_life_that_ended_is_no_rival_and_one_that_goes_on_is() {
+    fn an_older_process_is_a_conflict_only_while_it_lives() {
         let (old, new) = (identity("a", 1), identity("a", 2));
         let mut conflicts = IdConflicts::default();
         assert_eq!(conflicts.handle_packet(&old, &new, false, ms(0)), None);

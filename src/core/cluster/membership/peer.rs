@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_two_lives_exactly_one_wins() {
+    fn exactly_one_of_two_identities_wins() {
         let old = Peer::new(identity("a", 1));
         let renewed = old.at(Generation(1), 1);
         let restarted = old.at(Generation(2), 0);

@@ -88,7 +88,7 @@ fn a_silent_member_is_suspected_then_down() {
 }
 
 #[test]
-fn an_agent_that_is_late_itself_accuses_nobody() {
+fn a_late_agent_suspects_no_member() {
     let mut agent = agent(&["b"]);
     run(&mut agent, at(260));
     agent.handle_timeout(at(5_000));
@@ -147,7 +147,7 @@ fn probing_that_stopped_is_started_again() {
 }
 
 #[test]
-fn a_full_table_takes_nobody_in_unless_somebody_is_gone() {
+fn a_full_table_admits_a_member_only_when_another_is_gone() {
     let mut agent = agent(&["b", "z"]);
     let unknown_members: Vec<_> =
         (0..1_100).map(|n| foca::Member::alive(Peer::new(identity(&format!("s{n}"), 1)))).collect();
@@ -165,7 +165,7 @@ fn a_full_table_takes_nobody_in_unless_somebody_is_gone() {
 }
 
 #[test]
-fn what_others_say_under_our_name_does_not_change_what_we_are() {
+fn gossip_under_our_name_does_not_change_our_identity() {
     let mut agent = agent(&["b"]);
     drain(&mut agent);
     let other = Identity { instance: Instance([9; 16]), ..identity("a", 50) };
@@ -201,7 +201,7 @@ fn a_newer_generation_is_asked_for_once_and_used_only_when_durable() {
 }
 
 #[test]
-fn a_number_that_leaves_none_to_follow_is_not_believed() {
+fn a_number_without_a_successor_is_refused() {
     let mut agent = agent(&["b"]);
     drain(&mut agent);
     let b = identity("b", 10);
@@ -234,7 +234,7 @@ fn an_agent_that_refuted_very_often_takes_a_new_bump() {
 }
 
 #[test]
-fn the_gone_are_forgotten_after_a_day() {
+fn departed_members_are_forgotten_after_a_day() {
     let mut agent = agent(&["b"]);
     run(&mut agent, at(2_000));
     assert_eq!(state(&agent, "b"), Some(MemberState::Down));
@@ -259,7 +259,7 @@ fn a_leave_heard_of_after_the_down_is_still_a_leave() {
 }
 
 #[test]
-fn what_is_not_a_packet_is_counted_and_nothing_else() {
+fn an_invalid_packet_is_only_counted() {
     let mut agent = agent(&["b"]);
     drain(&mut agent);
     let from = identity("b", 10).gossip_addr;

@@ -100,7 +100,7 @@ fn locked() -> World {
 }
 
 #[test]
-fn what_was_put_is_got() {
+fn a_stored_state_is_read_back() {
     let mut world = locked();
     let content = state("a", 5, "");
     let md5 = super::super::content::md5(&content);
@@ -132,7 +132,7 @@ fn a_first_run_gets_an_empty_state_and_writes_its_successor() {
 }
 
 #[test]
-fn lineage_and_serial_decide_what_fits() {
+fn lineage_and_serial_decide_whether_a_write_is_accepted() {
     for (content, expected) in [
         (state("a", 6, ""), None),
         (state("a", 9, ""), None),
@@ -330,7 +330,7 @@ fn the_document_itself_remembers_the_fence() {
 }
 
 #[test]
-fn people_wait_for_runs_and_clear_their_locks() {
+fn operator_requests_wait_for_runs_and_clear_their_locks() {
     let mut world = locked();
     let StateAnswer::Conflict(why) = world.push(state("a", 6, ""), true) else { panic!("not refused") };
     assert!(why.contains("in flight"), "{why}");
@@ -341,7 +341,7 @@ fn people_wait_for_runs_and_clear_their_locks() {
 }
 
 #[test]
-fn what_was_set_aside_is_shown_until_it_is_pushed_or_dismissed() {
+fn a_state_set_aside_is_shown_until_it_is_pushed_or_dismissed() {
     let mut world = locked();
     let aside = |serial: u64, path: &str| {
         let content = Content::of(&state("a", serial, "")).unwrap();
@@ -373,7 +373,7 @@ fn what_was_set_aside_is_shown_until_it_is_pushed_or_dismissed() {
 }
 
 #[test]
-fn nobody_asks_for_what_is_not_theirs() {
+fn calls_outside_the_rights_of_the_caller_are_refused() {
     let mut world = locked();
     let run = Caller::Run { token: token(1, 1), agent: agent("a1") };
     let push = Request::Push { content: state("a", 9, ""), force: true };
@@ -402,7 +402,7 @@ fn lock_info_is_bounded() {
 }
 
 #[test]
-fn names_that_are_no_names_become_no_keys() {
+fn invalid_names_do_not_become_keys() {
     for (name, good) in [("fw", true), ("_a-9", true), ("", false), ("a/1", false), ("9a", false), ("a b", false)] {
         assert_eq!(is_task_name(name), good, "{name}");
     }

@@ -54,7 +54,7 @@ fn two_restricted_day_fields_are_joined_by_or() {
 }
 
 #[test]
-fn shorthands_stand_for_what_they_say() {
+fn shorthands_expand_to_their_schedules() {
     check("@yearly", START, &["2027-01-01 00:00:00"]);
     check("@annually", START, &["2027-01-01 00:00:00"]);
     check("@monthly", START, &["2026-12-01 00:00:00"]);
@@ -70,7 +70,7 @@ fn a_timetable_whose_years_are_over_has_no_next_moment() {
 }
 
 #[test]
-fn what_is_wrong_is_named_with_its_place() {
+fn an_error_is_reported_with_its_location() {
     refuse("* * * *", "missing field(s)", None);
     refuse("", "missing field(s)", None);
     refuse("61 * * * *", "syntax error in minute field: '61' at column 1", Some(&(0..2)));
@@ -118,7 +118,7 @@ fn a_skipped_hour_counts_once_and_late_when_hours_are_named() {
 }
 
 #[test]
-fn a_rhythm_keeps_its_pace_when_clocks_change() {
+fn an_interval_keeps_its_pace_when_clocks_change() {
     let found = in_zone("30 * * * *", (2026, 10, 24, 23), 4);
     assert_eq!(
         found,

@@ -34,7 +34,7 @@ fn a_cancelled_run_is_an_event_and_is_not_tried_again() {
 }
 
 #[test]
-fn whatever_a_cancelled_run_ends_with_it_is_cancelled_unless_it_went_well() {
+fn a_cancelled_run_counts_as_cancelled_unless_it_succeeded() {
     for (outcome, expected, error) in [
         (
             Outcome::Failure("exit code 1".to_owned()),
@@ -58,7 +58,7 @@ fn whatever_a_cancelled_run_ends_with_it_is_cancelled_unless_it_went_well() {
 }
 
 #[test]
-fn what_was_triggered_behind_a_cancelled_run_runs() {
+fn a_trigger_behind_a_cancelled_run_starts_a_run() {
     let mut world = World::calm(vec![on_members("a", None)]);
     world.members(&["a", "b"]);
     let first = world.started();
@@ -85,7 +85,7 @@ fn between_two_tries_the_run_ends_at_once() {
 }
 
 #[test]
-fn where_nothing_runs_there_is_nothing_to_cancel() {
+fn an_idle_task_has_nothing_to_cancel() {
     let mut world = World::calm(vec![command("a"), on_members("b", Some((5, 20)))]);
     assert_eq!(world.cancel("none"), Err(TaskError::Unknown("none".to_owned())));
     let text = |error: TaskError| error.to_string();

@@ -119,7 +119,7 @@ fn changes_during_a_run_make_one_more_with_the_newest() {
 }
 
 #[test]
-fn of_the_catalog_only_names_count_and_of_keys_every_change() {
+fn only_catalog_names_and_any_key_change_trigger_a_run() {
     let catalog = CatalogQuery { regexp: "web".to_owned(), ..CatalogQuery::default() };
     let kv = KvQuery { path: "a".to_owned(), ..KvQuery::default() };
     let condition = Condition::CatalogServices { catalog: catalog.clone(), use_as_module_input: true };

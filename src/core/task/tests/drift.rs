@@ -22,7 +22,7 @@ fn found(world: &World) -> Option<DriftFound> {
 }
 
 #[test]
-fn a_look_comes_an_hour_after_the_run_and_again_an_hour_after_that() {
+fn a_drift_check_comes_an_hour_after_the_run_and_then_hourly() {
     let mut world = applied(looking(false));
     world.pass(HOUR - 1.0);
     assert!(world.starts.is_empty());
@@ -52,7 +52,7 @@ fn a_look_comes_an_hour_after_the_run_and_again_an_hour_after_that() {
 }
 
 #[test]
-fn what_is_found_is_corrected_when_the_task_says_so() {
+fn found_drift_is_corrected_if_configured() {
     let mut world = applied(looking(true));
     world.pass(HOUR);
     let look = world.started();
@@ -65,7 +65,7 @@ fn what_is_found_is_corrected_when_the_task_says_so() {
 }
 
 #[test]
-fn a_trigger_takes_the_place_of_a_look_that_waits_and_follows_one_that_runs() {
+fn a_trigger_replaces_a_waiting_drift_check_and_follows_a_running_one() {
     let mut world = applied(looking(false));
     world.pass(HOUR);
     let look = world.started();
@@ -92,7 +92,7 @@ fn a_trigger_takes_the_place_of_a_look_that_waits_and_follows_one_that_runs() {
 }
 
 #[test]
-fn nothing_is_looked_for_after_a_failure_a_plan_that_waits_or_while_disabled() {
+fn drift_is_not_checked_after_a_failure_with_a_waiting_plan_or_while_disabled() {
     for outcome in [Outcome::Planned("plan +1".to_owned()), Outcome::Failure("no".to_owned())] {
         let mut world = World::new(vec![without_retry(looking(false))]);
         world.lead(1);
@@ -108,7 +108,7 @@ fn nothing_is_looked_for_after_a_failure_a_plan_that_waits_or_while_disabled() {
 }
 
 #[test]
-fn the_next_leader_looks_when_it_is_time_and_a_take_over_is_no_look() {
+fn the_next_leader_checks_drift_on_schedule_and_not_at_take_over() {
     let mut world = applied(looking(false));
     world.pass(HOUR);
     let look = world.started();

@@ -68,7 +68,7 @@ fn a_result_that_arrives_ends_the_hold_early() {
 }
 
 #[test]
-fn a_lost_lease_forgets_wishes_timers_and_retries_but_not_events() {
+fn a_lost_lease_forgets_triggers_timers_and_retries_but_not_events() {
     let specs = vec![on_members("gathers", Some((5, 20))), command("retries"), on_schedule("ticks", "* * * * *")];
     let mut world = World::calm(specs);
     world.members(&["a", "b"]);
@@ -102,7 +102,7 @@ fn a_regained_lease_waits_for_the_old_run_that_still_ends() {
 }
 
 #[test]
-fn what_ended_well_after_the_lease_is_still_on_record() {
+fn a_run_that_succeeds_after_the_lease_is_still_recorded() {
     let mut world = World::new(vec![command("a"), command("b")]);
     world.lead(1);
     let [a, b] = [world.starts[0].clone(), world.starts[1].clone()];
@@ -193,7 +193,7 @@ fn enabling_with_a_run_runs_at_once() {
 }
 
 #[test]
-fn disabling_drops_what_waits() {
+fn disabling_drops_waiting_triggers() {
     let mut world = World::calm(vec![on_members("a", Some((5, 20))), on_schedule("b", "* * * * *")]);
     world.members(&["a", "b"]);
     for task in ["a", "b"] {
@@ -307,7 +307,7 @@ fn an_interrupted_run_that_had_begun_is_an_event_and_runs_again() {
 }
 
 #[test]
-fn what_another_leader_has_switched_counts_for_one_that_leads_again() {
+fn a_returning_leader_respects_flags_set_by_another_leader() {
     let mut world = World::new(vec![TaskSpec { enabled: false, ..command("a") }]);
     world.lead(1);
     world.enable("a", true).unwrap();
@@ -320,7 +320,7 @@ fn what_another_leader_has_switched_counts_for_one_that_leads_again() {
 }
 
 #[test]
-fn an_interrupted_run_goes_before_what_waits_longer_and_a_failed_one_does_not() {
+fn an_interrupted_run_skips_the_queue_and_a_failed_one_does_not() {
     let specs = ["a", "b", "c"].map(|name| without_retry(command(name))).to_vec();
     let mut world = World::with(specs, Settings { max_parallel: 1, ..Settings::default() });
     world.lead(1);

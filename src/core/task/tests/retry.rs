@@ -44,7 +44,7 @@ fn a_retry_that_succeeds_is_one_good_event() {
 }
 
 #[test]
-fn what_is_kept_of_a_run_is_known_before_it_is_told() {
+fn the_record_of_a_run_is_known_before_it_is_reported() {
     let mut world = World::calm(vec![without_retry(command("once")), command("a")]);
     let ticket = world.request("a").unwrap();
     let first = world.started();
@@ -108,7 +108,7 @@ fn pauses_are_capped() {
 }
 
 #[test]
-fn a_paused_run_holds_no_place_and_its_task_takes_part_in_turn() {
+fn a_paused_run_frees_its_slot_and_its_task_queues_again() {
     let specs = vec![command("a"), command("b")];
     let mut world = World::with(specs, Settings { max_parallel: 1, ..Settings::default() });
     world.lead(1);

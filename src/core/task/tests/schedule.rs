@@ -81,7 +81,7 @@ fn a_clock_set_back_by_an_hour_repeats_no_tick() {
 }
 
 #[test]
-fn a_clock_corrected_by_years_begins_the_timetable_anew() {
+fn a_clock_corrected_by_years_begins_the_timetable_again() {
     let mut world = World::calm(vec![on_schedule("a", EVERY_TEN_SECONDS)]);
     world.pass(10.0);
     let start = world.started();
@@ -121,7 +121,7 @@ fn take_over(world: &mut World, epoch: u64, due_since: Option<DateTime<Local>>, 
 }
 
 #[test]
-fn a_tick_that_nobody_led_at_is_made_up_for_once() {
+fn a_tick_missed_without_a_leader_runs_once() {
     let mut world = World::calm(vec![module(on_schedule("a", "0 * * * *"))]);
     let led = |world: &mut World, epoch, after| {
         world.lose();

@@ -43,7 +43,7 @@ fn adopted(task: &str, tickets: &[u64]) -> AdoptedRun {
 }
 
 #[test]
-fn who_said_that_it_makes_runs_before_the_leadership_began_need_not_say_so_again() {
+fn an_executor_known_before_the_leadership_need_not_announce_itself_again() {
     let mut world = shared(vec![on("t", "a2")], &["a2", "a3"]);
     world.lead(1);
     assert_eq!(world.started().executor, Some(id("a2")));

@@ -145,7 +145,7 @@ fn a_report_tells_what_runs_and_why() {
 }
 
 #[test]
-fn whoever_asks_for_a_run_is_told_the_end_of_that_run_and_no_other() {
+fn a_requester_gets_the_result_of_its_own_run() {
     let mut world = World::calm(vec![without_retry(command("a"))]);
     let first = world.request("a").unwrap();
     let under_way = world.started();
@@ -162,7 +162,7 @@ fn whoever_asks_for_a_run_is_told_the_end_of_that_run_and_no_other() {
 }
 
 #[test]
-fn whoever_waits_between_two_tries_is_told_the_end_of_all_of_them() {
+fn a_request_between_two_tries_gets_the_final_result() {
     let mut world = World::calm(vec![command("a")]);
     let first = world.request("a").unwrap();
     let start = world.started();

@@ -139,7 +139,7 @@ fn an_index_is_waited_for_and_one_that_goes_back_is_not() {
 }
 
 #[test]
-fn failures_are_retried_for_ever_and_told_once() {
+fn failures_are_retried_for_ever_and_reported_once() {
     let web = service("web");
     let mut bench = Bench::new(std::slice::from_ref(&web));
     bench.reply(&at(&web), Ok((7, instances(&["a"]))));
@@ -163,7 +163,7 @@ fn failures_are_retried_for_ever_and_told_once() {
 }
 
 #[test]
-fn a_refusal_is_told_and_asked_again_slowly() {
+fn a_refusal_is_reported_and_asked_again_slowly() {
     let mut bench = Bench::new(&[key("a")]);
     let refusal = ConsulError::Response { status: 400, body: "Invalid query parameter".into() };
     bench.reply(&at(&key("a")), Err(refusal.clone()));
@@ -266,7 +266,7 @@ fn answer_all(bench: &mut Bench, index: u64, catalog: &Content, health: &Content
 }
 
 #[test]
-fn many_services_need_few_requests_at_a_time_and_what_moves_is_read() {
+fn many_services_need_few_requests_at_a_time_and_changes_are_read() {
     let queries: Vec<Query> = (0..500).map(|n| service(&format!("s{n:03}"))).collect();
     let mut bench = Bench::new(&queries);
     let sentinels: Vec<_> = bench.out.keys().cloned().collect();
@@ -311,7 +311,7 @@ fn many_services_need_few_requests_at_a_time_and_what_moves_is_read() {
 }
 
 #[test]
-fn what_is_known_by_its_index_is_not_read_again_unless_consul_has_failed() {
+fn a_known_index_is_not_read_again_unless_consul_has_failed() {
     let queries: Vec<Query> = (0..50).map(|n| service(&format!("s{n:02}"))).collect();
     let mut bench = Bench::new(&queries);
     let all: Vec<String> = (0..50).map(|n| format!("s{n:02}")).collect();

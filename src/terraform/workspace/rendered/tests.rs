@@ -99,7 +99,7 @@ services = {
 }
 
 #[test]
-fn what_is_watched_only_leaves_nothing_and_needs_no_data() {
+fn a_query_that_is_only_watched_renders_nothing_and_needs_no_data() {
     let services = Services::Regexp { query: RegexpQuery::default(), meta: BTreeMap::new() };
     let condition = Condition::Services { services, use_as_module_input: false };
     check(&task(condition, Vec::new()), &Inputs::default(), "services = {\n}\n");
@@ -119,7 +119,7 @@ fn without_an_answer_nothing_is_rendered() {
 
 proptest! {
     #[test]
-    fn whatever_consul_says_comes_back_as_it_was(
+    fn any_consul_data_survives_rendering(
         texts in prop::collection::vec("([${}%\"\\\\\n\r\t\0a=#<EOF/*-]{0,8}|\\PC{0,6})", 6),
         any in any::<String>(),
         port in any::<u16>(),

@@ -66,7 +66,7 @@ fn a_late_claim_does_not_shorten_a_renewed_lease() {
 }
 
 #[test]
-fn a_lease_that_was_ended_is_not_extended_by_what_was_under_way() {
+fn an_ended_lease_is_not_extended_by_messages_in_flight() {
     let (a, b) = (process("a", 1), process("b", 1));
     let mut voter = acceptor(None);
     voter.promise(Epoch(1), &a, D, D).unwrap();
@@ -130,7 +130,7 @@ fn a_rogue_epoch_is_not_believed() {
 }
 
 #[test]
-fn hearsay_moves_the_next_claim_only_so_far_that_the_others_believe_it() {
+fn a_reported_epoch_raises_the_next_claim_only_within_the_plausible_range() {
     let promise = Promise { epoch: Epoch(7), holder: process("a", 1), lease: Duration::ZERO };
     let mut voter = acceptor(Some(promise));
     for _ in 0..100 {

@@ -72,7 +72,7 @@ fn forgotten() -> (Acceptor, Acceptor) {
 }
 
 #[test]
-fn what_is_forgotten_is_removed_and_what_lives_stays() {
+fn forgotten_registers_are_removed_and_live_ones_stay() {
     let (here, _) = forgotten();
     assert_eq!(here.registers().keys().collect::<Vec<_>>(), ["kept", VOTERS_KEY]);
     assert_eq!(here.deleted(), 0);

@@ -112,7 +112,7 @@ fn a_consul_that_is_away_costs_nothing_until_an_agent_is_lost_too_and_is_an_alar
 }
 
 #[test]
-fn a_register_that_is_missing_or_not_ours_elects_nobody() {
+fn a_missing_or_foreign_register_elects_no_leader() {
     for strange in [None, Some(ClusterId([8; 16]))] {
         let mut pair = settled();
         let before = pair.record.clone().unwrap();

@@ -48,7 +48,7 @@ fn the_lowest_id_alive_that_is_no_witness_leads() {
 }
 
 #[test]
-fn a_witness_does_not_claim_whoever_is_gone_and_says_why() {
+fn a_witness_never_claims_and_says_why() {
     let mut witness = machine_of(1, None, &witness_settings(), Rules::default());
     witness.handle_members(seen(&[(2, Down), (3, Alive)], &[3]), at(Duration::ZERO));
     for seconds in 0..600 {
@@ -136,7 +136,7 @@ fn next(set: &str, learners: &str, dead: Option<char>) -> String {
 }
 
 #[test]
-fn two_agents_and_a_witness_are_a_set_that_rests() {
+fn two_agents_and_a_witness_are_a_stable_voter_set() {
     assert_eq!(next("ab", "W", None), "abW");
     assert_eq!(next("abW", "", None), "abW");
     assert_eq!(next("abW", "c", None), "abW", "a third agent waits, as a fourth would");
@@ -158,7 +158,7 @@ fn a_single_agent_is_not_outvoted_by_witnesses() {
 }
 
 #[test]
-fn the_dead_are_replaced_by_their_like_or_by_agents() {
+fn dead_voters_are_replaced_by_the_same_role_or_by_agents() {
     assert_eq!(next("abW", "X", Some('W')), "abWX");
     assert_eq!(next("abWX", "", Some('W')), "abX");
     assert_eq!(next("abW", "X", Some('b')), "abW", "two witnesses of three could be left alone");
@@ -168,7 +168,7 @@ fn the_dead_are_replaced_by_their_like_or_by_agents() {
 }
 
 #[test]
-fn a_witness_too_many_gives_its_place_to_an_agent() {
+fn a_surplus_witness_is_replaced_by_an_agent() {
     // An agent was restarted as a witness.
     assert_eq!(next("aWX", "", None), "aWX", "no smaller set for it");
     assert_eq!(next("aWX", "b", None), "aWXb");
@@ -176,7 +176,7 @@ fn a_witness_too_many_gives_its_place_to_an_agent() {
 }
 
 #[test]
-fn too_few_who_can_lead_are_an_alarm_while_it_lasts() {
+fn an_alarm_lasts_while_too_few_voters_can_lead() {
     let mut three = two_and_a_witness(Rules::default());
     deliver_messages(&mut three, at(Duration::ZERO));
     assert_eq!(three[1].1.alarms().count(), 0);

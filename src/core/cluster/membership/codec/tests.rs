@@ -107,7 +107,7 @@ fn a_seed_that_is_known_by_address_only_reads_its_own_name() {
 }
 
 #[test]
-fn a_packet_for_another_member_or_data_directory_is_for_a_stranger() {
+fn a_packet_for_another_member_or_data_directory_decodes_as_other_receiver() {
     let bytes = encoded(&header(&Peer::new(cts(2)), Message::Ping(1)));
     assert_eq!(decoded(&Peer::new(cts(3)), &bytes).unwrap().dst, Peer::OtherReceiver);
     let other = Peer::new(Identity { instance: Instance([1; 16]), ..cts(2) });
@@ -162,7 +162,7 @@ fn an_address_that_leads_nowhere_is_refused() {
 
 proptest! {
     #[test]
-    fn what_is_accepted_encodes_to_the_same_bytes(flips in prop::collection::vec((0..400_usize, any::<u8>()), 1..4), which in 0..11_usize) {
+    fn an_accepted_packet_encodes_to_the_same_bytes(flips in prop::collection::vec((0..400_usize, any::<u8>()), 1..4), which in 0..11_usize) {
         let own = Peer::new(cts(2));
         let mut bytes = encoded(&Header { src: Peer::new(longest()), ..header(&own, messages().swap_remove(which)) });
         for (at, value) in flips {
