@@ -1,4 +1,4 @@
-//! Configuration as an operator meets it: files on disk in, exact texts out.
+//! Reads configuration files from disk and checks the exact messages that an operator sees.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;

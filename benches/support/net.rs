@@ -133,7 +133,7 @@ impl Drop for Island {
     }
 }
 
-/// What is missing on this machine for simulated hosts, in one line; `None` if nothing is missing.
+/// The missing prerequisites of simulated hosts, in one line, or `None`.
 pub(crate) fn lacking() -> Option<String> {
     if !is_root() {
         return Some("network namespaces need root: run it as root".to_owned());

@@ -287,13 +287,13 @@ impl Opener {
         self.sessions.retain(|by| by.is_none_or(|by| ring.contains(by)));
     }
 
-    /// Allows [`TRIALS`] tries again. Call it about ten times a second. It limits the work that datagrams of strangers
+    /// Allows [`TRIALS`] tries again. Call it about ten times a second. It limits the work that forged datagrams
     /// cause.
     pub fn refill(&mut self) {
         self.trials = TRIALS;
     }
 
-    /// Checks a datagram and returns its plain text. Only authentic sessions are remembered, so that a stranger cannot
+    /// Checks a datagram and returns its plain text. Only authentic sessions are remembered, so that an attacker cannot
     /// push one out of the memory.
     pub fn open(&mut self, datagram: &[u8]) -> Result<Opened, Refused> {
         if datagram.len() > DATAGRAM_MAX {

@@ -274,7 +274,7 @@ mod tests {
     #[test]
     fn a_losing_claimant_does_not_release_the_runs_of_its_epoch() {
         assert_eq!(found(&journal(6, false), &[(6, "a2")], &[]).len(), 1);
-        // The executor may be that rival. It released its claim, not the run that it executes for the winner.
+        // The executor may be the loser. It released its claim, not the run that it executes for the winner.
         assert_eq!(found(&placed(7), &[(6, "a1")], &[]).len(), 1);
     }
 

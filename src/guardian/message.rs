@@ -46,7 +46,7 @@ pub(super) struct Ends {
 }
 
 impl Ends {
-    /// What is left; zero when it is over.
+    /// The remaining time, or zero when it is over.
     pub(super) fn left(self, now: Now) -> Duration {
         self.boot.saturating_sub(now.boot).min(self.mono.saturating_sub(now.mono))
     }

@@ -96,7 +96,7 @@ fn admit_known(context: &ApiContext, method: &str, path: &str, caller: &mut Call
     allow(&caller.identity, &grants, &permission::needed(method, path))
 }
 
-/// Asks the leader about a token that this agent does not know. This happens before the body is read, so that strangers
+/// Asks the leader about a token that this agent does not know. This happens before the body is read, so that attackers
 /// cannot make two agents store their data.
 async fn ask_leader(handle: &Handle, caller: &Caller) -> Result<(), Refused> {
     let request = ApiRequest {

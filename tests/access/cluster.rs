@@ -234,7 +234,7 @@ fn a_limited_role_stays_limited_however_the_path_is_written() {
     }
 }
 
-/// A stranger must not make two agents hold its request.
+/// An unauthenticated client must not make two agents hold its request.
 #[test]
 fn an_unknown_token_is_refused_before_the_body_comes() {
     use std::io::{Read as _, Write as _};

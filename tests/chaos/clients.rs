@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use crate::harness::http::ApiClient;
 use crate::harness::{client, net};
 
-/// What is known of one task.
+/// The known state of one task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Known {
     /// It was acknowledged or seen, so it is true.
@@ -34,7 +34,7 @@ struct CreatedTask {
     disabled: Known,
 }
 
-/// What the clients did and found.
+/// The actions and findings of the clients.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     made: BTreeMap<String, CreatedTask>,

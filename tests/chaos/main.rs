@@ -1,8 +1,8 @@
-//! Real agents on five hosts of their own, every fault that can be caused here, and a judge outside of the cluster.
+//! Real agents on five hosts of their own, every fault that can be caused here, and a recorder outside the cluster.
 //!
 //! `scripts/chaos --minutes 30 --seed N` runs it for long; `cargo test --test chaos` for a short time. Each agent has a
-//! network namespace and a data directory on a small file system of its own. Tasks of several kinds report to the judge
-//! ([`recorder`]). Clients change tasks all the time ([`clients`]), and an operator rotates the key of the traffic
+//! network namespace and a data directory on a small file system of its own. Tasks of several kinds report to the
+//! [`recorder`]. Clients change tasks all the time ([`clients`]), and an operator rotates the key of the traffic
 //! ([`keys`]). At first there is one fault at a time, later several. At the end all faults are repaired and everything
 //! must be well: no overlap, no acknowledged change lost, one leader for all, no process left.
 //!

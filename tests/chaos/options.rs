@@ -12,7 +12,7 @@ pub(crate) struct Options {
     pub(crate) shared: bool,
 }
 
-/// What the test runner calls this test.
+/// The name of this test in the test runner.
 pub(crate) const NAME: &str = "chaos";
 /// Length without arguments, short enough for CI.
 const SHORT: Duration = Duration::from_mins(1);

@@ -145,7 +145,7 @@ fn serve(stream: UnixStream, record: &Mutex<Record>) {
     }
 }
 
-/// Proves that the judge reports broken histories and accepts good ones.
+/// Proves that the recorder reports broken histories and accepts good ones.
 pub(crate) fn prove() {
     let recorder = |lines: &[&str]| {
         let mut record = Record::default();

@@ -1,4 +1,4 @@
-//! The program that the tasks run: this test binary, called as `work SOCKET AGENT MILLISECONDS`. It tells the judge
+//! The program that the tasks run: this test binary, called as `work SOCKET AGENT MILLISECONDS`. It tells the recorder
 //! when it starts, that it lives (every 20 ms) and when it ends. Task, epoch and run come from the environment, as in
 //! any run. AGENT is the agent whose configuration defined the task; the working directory shows which agent executes
 //! the run.

@@ -192,7 +192,7 @@ fn site_leader(site: &Site) -> Option<usize> {
     (0..HOSTS).find(|host| site[*host].leads())
 }
 
-/// Writes the configuration. The tasks report to the judge, one of them through Terraform.
+/// Writes the configuration. The tasks report to the recorder, one of them through Terraform.
 fn configure(site: &mut Site, host: usize, recorder: &Recorder, clocks: bool, is_witness: bool) {
     let program = std::env::current_exe().expect("this program").display().to_string();
     let socket = recorder.socket.display().to_string();
@@ -210,7 +210,7 @@ fn configure(site: &mut Site, host: usize, recorder: &Recorder, clocks: bool, is
     task(&mut text, "fenced", 700, "condition \"schedule\" { cron = \"*/2 * * * * * *\" }");
     task(&mut text, "flock", 100, "condition \"members\" {}");
     // A task with Terraform, whose state the cluster keeps. Each run replaces the resource, and that reports to the
-    // judge.
+    // recorder.
     let module = site.path().join("module");
     std::fs::create_dir_all(&module).expect("make the module's directory");
     std::fs::write(module.join("main.tf"), MODULE).expect("write the module");

@@ -1,4 +1,4 @@
-//! What happens to leadership and runs when the leader is killed, stopped or asked to go. Profile `lan`.
+//! Leadership and runs when the leader is killed, stopped or asked to exit. Profile `lan`.
 
 use rustix::process::Signal;
 

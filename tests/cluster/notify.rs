@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::harness::{Site, eventually};
 
-/// What a receiver was sent: the heads, in lower case, and the body.
+/// The data that a receiver got: the heads, in lower case, and the body.
 type Received = Arc<Mutex<Vec<(String, Value)>>>;
 
 /// Receives notices, and answers the first one with 503.

@@ -1,4 +1,4 @@
-//! Delegated runs as users see them: where a task runs, a drain, a task without a place. Profile `lan`.
+//! Delegated runs as users see them: where a task runs, a drain, a task without an executor. Profile `lan`.
 
 use quorate::http::reply::{ExecutorNow, Executors, TaskNow, TasksNow};
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! What the API of any agent says about the cluster, its leader and its tasks. Profile `lan`.
+//! The answers of any agent's API about the cluster, its leader and its tasks. Profile `lan`.
 
 use std::time::{Duration, Instant};
 

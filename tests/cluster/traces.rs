@@ -13,7 +13,7 @@ use prost::Message as _;
 
 use crate::harness::{Site, Task, eventually};
 
-/// What a collector has received: the heads of requests in lower case, the attributes of resources, and all spans.
+/// The data of a collector: the heads of requests in lower case, the attributes of resources, and all spans.
 #[derive(Default)]
 struct Received {
     heads: Vec<String>,

@@ -9,7 +9,7 @@ use quorate::task::spec::{Condition, ModuleInput};
 
 use super::{check, text};
 
-/// What `config check` says of one file.
+/// The output of `config check` for one file.
 fn checked(config: &str) -> Check {
     let dir = tempfile::tempdir().unwrap();
     fs::create_dir_all(dir.path().join("module")).unwrap();

@@ -1,4 +1,4 @@
-//! Consul goes away, comes back, and forgets.
+//! Consul stops, restarts, and loses its data.
 
 use std::time::Duration;
 

@@ -5,7 +5,7 @@
 //! these tests fail, unless scripts/test leaves them out (tests/needs.txt). All traffic stays on loopback, no module
 //! downloads anything.
 //!
-//! That a change makes nothing run is shown by later changes that do, and by counting the events in between.
+//! To show that a change starts no run, a test makes later changes that do, and counts the events in between.
 
 #![expect(clippy::unwrap_used, reason = "a test stops where something is not as it must be")]
 #![expect(clippy::disallowed_methods, reason = "tests wait on the real clock")]

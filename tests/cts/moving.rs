@@ -80,7 +80,7 @@ const SETTINGS: &str = "\
   consul_kv = { \"edge/settings/mode\" = \"strict \\\"and\\\" $${quoted}\" }
 ";
 
-/// What CTS has made: a directory whose root module has a backend, a module of the task's name and the services, and
+/// The files of CTS: a directory whose root module has a backend, a module of the task's name and the services, and
 /// state in the workspace of the task's name (`reference/cts.md` 3.2, 3.7).
 fn as_cts_left_it(sandbox: &Sandbox, consul: &Consul, task: &str, inputs: &str) {
     let dir = sandbox.of(task, "");

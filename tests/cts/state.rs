@@ -6,7 +6,7 @@ use std::path::Path;
 
 use crate::harness::{Consul, Sandbox, eventually, free_port, task, until};
 
-/// What CTS and single agents use.
+/// The state key of CTS and single agents.
 const KEY: &str = "consul-terraform-sync/terraform-env:edge";
 
 /// How often the resources of the task were created.

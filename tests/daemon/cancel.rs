@@ -1,4 +1,4 @@
-//! Runs that are ended before their own end, on a single agent with real programs. Needs Terraform on the PATH.
+//! Runs that are stopped early, on a single agent with real programs. Needs Terraform on the PATH.
 
 use serde_json::{Value, json};
 

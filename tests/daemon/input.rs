@@ -1,4 +1,4 @@
-//! Bad input: each mistake is reported with its place, and changes nothing. `tests/config` covers mistakes within a
+//! Bad input: each mistake is reported with its location, and changes nothing. `tests/config` covers mistakes within a
 //! file; these tests cover what the running program must withstand. Needs Terraform on the PATH.
 
 use serde_json::{Value, json};

@@ -162,7 +162,7 @@ fn a_certificate_without_effect_is_a_warning() {
     }
 }
 
-/// A directory with the files of an authority (`ca`), its server and client, and those of a stranger.
+/// A directory with the files of an authority (`ca`), its server and client, and those of an untrusted party.
 pub(crate) fn sandbox() -> Sandbox {
     let sandbox = Sandbox::new();
     let ca = authority("the authority");

@@ -1,4 +1,4 @@
-//! The commands of `docs/operations.md` exist and have the flags that stand there. What they do is tested elsewhere.
+//! The commands of `docs/operations.md` exist and have the flags shown there. Their behaviour is tested elsewhere.
 
 use std::collections::BTreeSet;
 use std::process::Command;

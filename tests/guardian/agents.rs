@@ -47,7 +47,7 @@ impl Other {
         other
     }
 
-    /// What follows `prefix` in the next line that begins with it.
+    /// The text after `prefix` in the next line that begins with it.
     fn line(&mut self, prefix: &str) -> String {
         loop {
             let mut line = String::new();

@@ -1,4 +1,4 @@
-//! Ending runs that do not want to end, and all that they left behind.
+//! Stopping runs that resist signals, and their leftover processes.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What the tests share: an agent in this process, leases, and eyes on `/proc`.
+//! Shared test code: an agent in this process, leases, and readers of `/proc`.
 
 use std::ffi::OsString;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Holds every answer of these tests against `openapi.json`: path, method, status, type and the shape of the body.
+//! Checks every answer of these tests against `openapi.json`: path, method, status, type and the shape of the body.
 
 use std::sync::OnceLock;
 

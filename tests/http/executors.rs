@@ -1,4 +1,4 @@
-//! Members that execute runs: who they are, the switch that drains one, and tasks without a place.
+//! Members that execute runs: who they are, the switch that drains one, and tasks without an executor.
 
 use quorate::runtime::handle::ExecutorShown;
 

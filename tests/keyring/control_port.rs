@@ -1,4 +1,4 @@
-//! Strangers at the control port.
+//! Unauthenticated connections at the control port.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
@@ -29,7 +29,7 @@ fn unauthenticated_connections_take_no_slots_of_members() {
     for round in 0..6 {
         for from in 2..60 {
             for _ in 0..3 {
-                // The stranger begins as an agent does, and then sends nothing more.
+                // The attacker begins as an agent does, and then sends nothing more.
                 let Some(mut stream) = connect(from, target) else { continue };
                 drop(stream.write_all(b"Qr"));
                 held.push(stream);

@@ -1,4 +1,4 @@
-//! A flood of strange datagrams at the leader.
+//! A flood of hostile datagrams at the leader.
 
 use std::net::UdpSocket;
 use std::time::{Duration, Instant};
@@ -20,7 +20,7 @@ fn setting(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect("a number"))
 }
 
-/// The datagrams that strangers send, by kind.
+/// The datagrams that attackers send, by kind.
 struct HostileDatagrams {
     noise: Vec<Vec<u8>>,
     wrong_key: Vec<Vec<u8>>,

@@ -1,4 +1,4 @@
-//! The keys of a cluster's traffic, with real agents. Keys change while a task runs, members miss a change, strangers
+//! The keys of a cluster's traffic, with real agents. Keys change while a task runs, members miss a change, attackers
 //! connect and flood.
 //!
 //! `QUORATE_FLOOD_SECONDS` and `QUORATE_FLOOD_RATE` (datagrams a second) make the flood longer and steady;

@@ -1,4 +1,4 @@
-//! A key is changed while everything goes on.
+//! Key rotation in a running cluster.
 
 use crate::harness::site::new_key;
 use crate::support::{all_is_well, founded, install_and_use, keyring, list, primary, stop, undisturbed, wait_list};

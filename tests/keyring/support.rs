@@ -1,4 +1,4 @@
-//! What the tests of keys have in common.
+//! Shared code of the keyring tests.
 
 use std::path::PathBuf;
 

@@ -1,8 +1,8 @@
 //! The production machine under a model checker (`stateright`): every behaviour within small bounds, not only random
 //! ones.
 //!
-//! The models run the production code: `cluster::leadership::Leadership` with its registers, lease and last words, and
-//! `journal`. `host` drives one machine as a driver must (outputs in order, a disk that forgets what was not synced).
+//! The models run the production code: `cluster::leadership::Leadership` with its registers, lease and death notice,
+//! and `journal`. `host` drives one machine as a driver must (outputs in order, a disk that forgets what was not synced).
 //! `guard` adds the runs and their guardian, `consul` the register outside that two agents may have. `world` combines
 //! them into the model. `invariants` holds what must never break, `models` the bounds. `mutations` switches off each
 //! rule, and then something must break. A message that was sent can arrive at any later time, also twice or never.

@@ -1,4 +1,4 @@
-//! What a model is made of: how many agents, which faults, how often each, what the clocks do.
+//! The settings of a model: the number of agents, the faults and their counts, and the clocks.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -63,7 +63,7 @@ pub(crate) enum DriverBug {
 #[derive(Debug, Clone)]
 pub(crate) struct Config {
     pub(crate) name: &'static str,
-    /// What it is about, for the report.
+    /// A description for the report.
     pub(crate) about: &'static str,
     pub(crate) agents: usize,
     /// The first `voters` agents vote from the start. With 0 the model begins with founding.
@@ -75,7 +75,7 @@ pub(crate) struct Config {
     /// Views that membership may report later: agent, bits.
     pub(crate) advices: Vec<(usize, u8)>,
     pub(crate) limits: [u8; KINDS],
-    /// Who may crash, lose its disk.
+    /// The agents that may crash or lose their disk.
     pub(crate) crashes: u8,
     /// Whose clock may advance by itself.
     pub(crate) ticks: u8,
@@ -97,7 +97,7 @@ pub(crate) struct Config {
     /// Unanswered messages are sent again, as new rounds.
     pub(crate) retries: bool,
     pub(crate) bug: DriverBug,
-    /// What happened before the model begins.
+    /// The steps before the model begins.
     pub(crate) prefix: Vec<Play>,
     /// All messages of the prefix may still arrive later, not only those that were not settled.
     pub(crate) keeps_old: bool,
@@ -110,7 +110,7 @@ pub(crate) struct Config {
     pub(crate) tiebreaker: bool,
     /// Each agent asks another register.
     pub(crate) split: bool,
-    /// What must be reachable.
+    /// The states that must be reachable.
     pub(crate) sometimes: &'static [&'static str],
     /// A broken R1 or R5 ends a behaviour too.
     pub(crate) rules_end: bool,

@@ -1,4 +1,4 @@
-//! What can happen to one agent, and what comes of it.
+//! The inputs of one agent, and their results.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::SocketAddr;
@@ -26,7 +26,7 @@ pub(crate) struct Envelope {
     pub(crate) hash: u64,
 }
 
-/// What happens to one agent.
+/// An input of one agent.
 #[derive(Debug, Clone)]
 pub(crate) enum Input {
     Message(Arc<Envelope>),
@@ -127,12 +127,12 @@ pub(crate) enum Fact {
     Broken(&'static str),
 }
 
-/// What a step came to.
+/// The result of a step.
 #[derive(Debug)]
 pub(crate) struct Step {
     pub(crate) host: Arc<Host>,
     pub(crate) sent: Vec<Arc<Envelope>>,
     pub(crate) facts: Vec<Fact>,
-    /// Of the register outside.
+    /// The requests to the external register.
     pub(crate) asked: Vec<PendingRequest>,
 }

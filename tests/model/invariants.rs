@@ -1,4 +1,4 @@
-//! What an outside observer remembers of a behaviour, and which invariants (protocol-safety 6) it sees broken.
+//! An outside observer that records a behaviour and checks the invariants (protocol-safety 6).
 //!
 //! As in the simulator's checkers, the origin of a value is the stamp of its first write, and a later value has a
 //! higher origin. The memory is part of the state, because only a history can break an invariant.
@@ -18,7 +18,7 @@ pub(crate) struct Invariants {
     /// Every leader above this epoch must have at least this origin. `true`: the value was acknowledged (I4); `false`:
     /// it was only served (I5).
     owed: BTreeSet<(Epoch, Stamp, bool)>,
-    /// What each leader had when it became active.
+    /// The data of each leader when it became active.
     active: BTreeMap<Epoch, Option<Stamp>>,
     cluster: Option<ClusterId>,
     sets: BTreeMap<Stamp, Voters>,

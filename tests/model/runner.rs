@@ -1,4 +1,4 @@
-//! Explores a model, and says what came of it.
+//! Explores a model, and reports the result.
 
 #![expect(
     clippy::disallowed_methods,
@@ -28,7 +28,7 @@ pub(crate) struct Bounds {
 /// An exploration that was cut off too early is repeated with this many times the states.
 const FURTHER: usize = 4;
 
-/// What an exploration came to.
+/// The result of an exploration.
 pub(crate) struct Report {
     pub(crate) name: &'static str,
     pub(crate) about: &'static str,

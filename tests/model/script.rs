@@ -1,4 +1,4 @@
-//! What happened before a model begins: a prefix of one behaviour, so that deep states need not be searched for.
+//! The steps before a model begins: a prefix of one behaviour, so that deep states need not be searched for.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

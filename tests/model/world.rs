@@ -308,7 +308,7 @@ fn alone_unnamed(state: &State) -> Option<&'static str> {
     (unnamed || alone.len() > 1).then_some(R_ALONE)
 }
 
-/// What every disk holds of the voter set.
+/// The voter set on every disk.
 fn on_disk(hosts: &[Arc<Host>]) -> BTreeMap<Voter, Stamp> {
     let held = |host: &Arc<Host>| {
         let (stamp, _) = host.disk.registers.get(VOTERS_KEY)?;

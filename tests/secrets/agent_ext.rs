@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::agent::{Agent, Sandbox, eventually};
 
 impl Agent {
-    /// Of its process.
+    /// The id of its process.
     pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }

@@ -1,4 +1,4 @@
-//! What runs see of the environment, and what is left of the agent's own.
+//! The environment of runs, and the variables that remain in the agent's own.
 
 use super::agent::Sandbox;
 use super::harness::ports::free_port;

@@ -1,4 +1,4 @@
-//! Runs as another user, and without a way to more rights. Needs root, Terraform and setpriv.
+//! Runs as another user, without a way to gain privileges. Needs root, Terraform and setpriv.
 
 use std::os::unix::fs::MetadataExt as _;
 

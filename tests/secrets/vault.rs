@@ -1,10 +1,10 @@
-//! As much of Vault as reading one secret needs.
+//! A fake Vault that serves one secret.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
-/// Serves `kv/db` with one `password`, to whoever shows the token.
+/// Serves `kv/db` with one `password`, to any client with the token.
 pub(crate) struct Vault {
     pub(crate) addr: SocketAddr,
     password: Arc<Mutex<String>>,

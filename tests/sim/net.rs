@@ -12,7 +12,7 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-/// What happens on the way from one host to another.
+/// The properties of the link from one host to another.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Link {
     /// Share of datagrams that are lost.
@@ -36,7 +36,7 @@ impl Link {
     }
 }
 
-/// What comes out of the network.
+/// An output of the network.
 #[derive(Debug)]
 pub(crate) enum Arrival {
     /// A datagram reaches a host.
@@ -51,7 +51,7 @@ enum Queued {
     Wake { host: SocketAddr, at: Duration },
 }
 
-/// What the network did, to assert that faults really happened.
+/// The counters of the network, to assert that faults really happened.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(crate) struct Counts {
     pub(crate) sent: u64,

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use crate::leadership::facts::Violation;
 use crate::leadership::stats::Stats;
 
-/// What a seed came to.
+/// The result of a seed.
 pub(crate) struct Outcome {
     pub(crate) stats: Stats,
     pub(crate) result: Result<(), Violation>,
@@ -17,7 +17,7 @@ pub(crate) struct Outcome {
     pub(crate) gap: u64,
 }
 
-/// What a band of seeds came to.
+/// The result of a band of seeds.
 #[derive(Default)]
 pub(crate) struct Band {
     pub(crate) runs: u64,

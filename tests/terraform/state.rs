@@ -1,4 +1,4 @@
-//! The places of the state.
+//! The locations of the state.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;

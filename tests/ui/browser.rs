@@ -100,7 +100,7 @@ impl Browser {
         self.ask("GET", "/url", None).as_str().unwrap().to_owned()
     }
 
-    /// What the body of a function returns.
+    /// Runs the body of a function and returns its result.
     #[track_caller]
     pub(crate) fn run(&self, script: &str) -> Value {
         self.ask("POST", "/execute/sync", Some(json!({"script": script, "args": []})))
@@ -114,7 +114,7 @@ impl Browser {
         self.ask("POST", "/goog/cdp/execute", Some(json!({"cmd": "Network.setBlockedURLs", "params": params})));
     }
 
-    /// What can be read on the page.
+    /// The visible text of the page.
     pub(crate) fn text(&self) -> String {
         self.run("return document.body.innerText").as_str().unwrap_or_default().to_owned()
     }

@@ -1,6 +1,6 @@
 //! Two agents and a witness in a real Consul: any one of the three may be lost.
 //!
-//! As in `tests/cluster`, the tasks leave their marks on a file outside, which shows whether two runs ever met.
+//! As in `tests/cluster`, the tasks append to an external file, which shows whether two runs ever overlapped.
 //! Needs Consul (`scripts/fetch-consul`) and, for the partitions, root with iproute2 and nftables.
 
 #![expect(clippy::unwrap_used, reason = "a test stops where something is not as it must be")]

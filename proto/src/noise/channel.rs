@@ -13,7 +13,7 @@ const TAG: usize = 16;
 /// Why a frame could not be sent or read. Close the connection: the start of the next frame cannot be found any more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// The frame is above [`FRAME_LIMIT`], or above the limit for a stranger. Nothing was sent or allocated.
+    /// The frame is above [`FRAME_LIMIT`], or above the limit before authentication. Nothing was sent or allocated.
     #[error("a frame of {0} bytes is above the limit")]
     TooLarge(usize),
     /// A record without content.

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use super::Key;
 
-/// Most keys of a ring: a rotation needs two. What a stranger's datagram costs grows with this.
+/// Most keys of a ring: a rotation needs two. The cost of a forged datagram grows with this.
 pub const RING_MAX: usize = 8;
 
 const FINGERPRINT_CONTEXT: &str = "quorate 2026 v1 group key fingerprint";

@@ -63,7 +63,7 @@ pub(super) struct Group {
 struct GroupKey {
     key: Key,
     print: Fingerprint,
-    /// For the hint alone, which is computed for every datagram of a stranger.
+    /// For the hint alone, which is computed for every datagram of an unknown session.
     hint: [u8; 32],
 }
 

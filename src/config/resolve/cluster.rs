@@ -145,7 +145,7 @@ fn instance_address(block: &RawHighAvailability, problems: &mut Problems) -> Str
     address.value.clone()
 }
 
-/// The address for gossip. Without a key it must be on the loopback, because packets of strangers could otherwise
+/// The address for gossip. Without a key it must be on the loopback, because forged packets could otherwise
 /// depose the leader.
 fn bind(gossip: &RawGossip, head: &Span, seal: &Seal, seeds: &[(String, Span)], problems: &mut Problems) -> SocketAddr {
     let open = !matches!(seal, Seal::Missing);

@@ -190,5 +190,5 @@ pub struct TaskReport {
 pub const EVENTS_MAX: usize = 100;
 /// The newest of them that a report shows and that the status follows, as in CTS.
 pub const EVENTS_SHOWN: usize = 5;
-/// The longest error in an event, in bytes. Of a longer one only the end is kept, because it has the reason.
+/// The longest error in an event, in bytes. A longer one keeps only its end, because it has the reason.
 pub const ERROR_MAX: usize = 4 * 1024;

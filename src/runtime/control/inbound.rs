@@ -49,7 +49,7 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Control {
-    /// Accepts connections for ever. It never lets them wait in the backlog, because strangers would fill it.
+    /// Accepts connections for ever. It never lets them wait in the backlog, because attackers would fill it.
     pub async fn accept(self, listener: TcpListener) {
         loop {
             match listener.accept().await {

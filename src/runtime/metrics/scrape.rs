@@ -1,4 +1,4 @@
-//! Values that are read for each scrape: the tasks, if this agent leads; its health; tokens; the disk.
+//! Values that are read for each scrape: the tasks (if this agent leads), its health, tokens and the disk.
 //!
 //! The names of tasks are a label. Only the leader reports about tasks, so that no two agents do.
 

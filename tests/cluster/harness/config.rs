@@ -13,7 +13,7 @@ pub(crate) enum Mode {
     Alive,
 }
 
-/// What all agents of a site have in common.
+/// The settings that all agents of a site share.
 #[derive(Debug, Clone)]
 pub(crate) struct Shape {
     pub(crate) name: String,

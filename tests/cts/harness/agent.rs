@@ -157,7 +157,7 @@ impl Agent<'_> {
         eventually("the daemon ends", || self.child.borrow_mut().try_wait().unwrap())
     }
 
-    /// Of a path below `/v1/`.
+    /// The URL of a path below `/v1/`.
     pub(crate) fn url(&self, path: &str) -> String {
         format!("http://127.0.0.1:{}/v1/{path}", self.sandbox.port)
     }

@@ -6,7 +6,7 @@
 //! and executors die, fall silent, or come back as another process. There is a single clock. Clocks with different
 //! rates are covered by the shortening of a lent lease, which the machines do here as well, and by the argument of
 //! protocol-safety 6.1. Each rule of the module is switched off once. Then the checker must find two runs of one task,
-//! or a member that obeys an old leader.
+//! or a member that follows an old leader.
 
 mod state;
 mod world;
@@ -23,7 +23,7 @@ use state::{
 };
 use world::World;
 
-/// What `scripts/model --model` calls it.
+/// Its name for `scripts/model --model`.
 pub(crate) const NAME: &str = "delegation";
 /// States of the short run, which searches breadth first. `scripts/model` explores this number for each minute, as far
 /// as the memory goes.

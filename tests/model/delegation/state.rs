@@ -1,4 +1,4 @@
-//! What there is in the model: leaders, members that execute runs, the journal, messages under way.
+//! The state of the model: leaders, members that execute runs, the journal, messages under way.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -239,12 +239,12 @@ impl State {
         two.or_else(|| self.is_astray.then_some(NEWEST))
     }
 
-    /// What has happened.
+    /// The events so far.
     pub(crate) fn seen(&self) -> impl Iterator<Item = &'static str> + '_ {
         self.seen.iter().copied()
     }
 
-    /// What is left of a leader's lease.
+    /// The remaining time of a leader's lease.
     pub(super) fn left(&self, leader: usize) -> u64 {
         if leader == self.leader { self.lease_ends.saturating_sub(self.now) } else { 0 }
     }

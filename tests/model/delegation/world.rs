@@ -1,4 +1,4 @@
-//! What can happen: every order of messages, every silence, within small bounds.
+//! The transitions: every order of messages, every silence, within small bounds.
 
 use std::time::Duration;
 
@@ -257,7 +257,7 @@ impl World {
         Some(())
     }
 
-    /// What executors and their guardians do.
+    /// The actions of executors and their guardians.
     fn apply_at_executor(&self, state: &mut State, action: &Action) -> Option<()> {
         match *action {
             Action::Begin { executor, it } => {

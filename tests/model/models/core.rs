@@ -41,7 +41,7 @@ pub(crate) fn disks() -> Config {
         .allow(Kind::Crash, 1)
 }
 
-/// (a) n1 leads; one write is under way; n2 takes over.
+/// (a) n2 takes over from n1 while one write is under way.
 pub(crate) fn succession() -> Config {
     let config = Config::new("succession", "n1 leads epoch 1, a write of it is under way; n2 claims; slow disks", 3);
     Config {

@@ -33,7 +33,7 @@ struct Ask {
 #[derive(Debug, Default)]
 pub(super) struct Clients {
     calls: Vec<Ask>,
-    /// What the numbers in registers stand for.
+    /// The meaning of the numbers in registers.
     contents: Vec<Object>,
     /// The last serial each key was seen with.
     serials: [u32; KEYS.len()],

@@ -128,7 +128,7 @@ pub(super) struct Host {
     pub(super) id: MemberId,
     pub(super) addr: SocketAddr,
     pub(super) clock: HostClock,
-    /// Of the wall clock against real time, in milliseconds.
+    /// The offset of the wall clock from real time, in milliseconds.
     pub(super) wall_offset: i64,
     pub(super) disk: Disk,
     pub(super) generation: Generation,

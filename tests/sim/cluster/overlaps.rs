@@ -1,4 +1,4 @@
-//! I9: of one task, two runs are never alive at once; and I8 for the journal: its epoch never falls.
+//! I9: two runs of one task are never alive at once. I8 for the journal: its epoch never falls.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What one run of the composed core is like: how many agents, which timing, which faults how often.
+//! The settings of one run of the composed core: the number of agents, the timing, and the rates of faults.
 
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ pub(super) enum Fault {
 }
 
 impl Fault {
-    /// What it is called in the counts.
+    /// Its name in the counts.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Kill => "kills",

@@ -1,4 +1,4 @@
-//! Finding each other: R3, R4, R5, addresses that translate, and what it costs to stay.
+//! Joining: R3, R4, R5, translated addresses, and the traffic of an idle member.
 
 use std::net::SocketAddr;
 

@@ -7,7 +7,7 @@ use quorate_proto::{BootNonce, Instance, Stamp};
 use super::scenario::{MS, SECOND, Scenario};
 use super::world::{SimEvent, World};
 
-/// Runs a quiet cluster in which a stranger with a follower's name talks to the leader for five seconds.
+/// Runs a quiet cluster in which a second agent with a follower's name talks to the leader for five seconds.
 fn told_to_stop(follower_is_dead: bool) -> u64 {
     let quiet = Scenario { faults: &[], ..Scenario::three() };
     let mut world = World::new(quiet, Rules::default(), 1, false);

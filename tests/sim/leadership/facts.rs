@@ -1,4 +1,4 @@
-//! What the simulator sees, from outside, of what the agents do: the input of the checkers.
+//! The simulator's observations of the agents. They are the input of the checkers.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ pub(crate) enum Fact<'a> {
     GivesUp { epoch: Epoch, who: ProcessId },
     /// A voter's grant or acknowledgement left.
     Answered { disk: u32, epoch: Epoch },
-    /// What a disk holds after a transaction, or when a process starts from it.
+    /// The contents of a disk after a transaction, or when a process starts from it.
     OnDisk { disk: u32, promised: Epoch },
     /// A register with this stamp was sent or stored, with this content.
     Stamped { key: &'a str, stamp: Stamp, value: Option<&'a message::Value> },

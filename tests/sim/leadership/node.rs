@@ -50,7 +50,7 @@ pub(crate) struct Running {
     pub(crate) fatal: bool,
 }
 
-/// What a host's failure detector saw of another host.
+/// The view that a host's failure detector had of another host.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Contact {
     pub(crate) reachable: bool,

@@ -40,7 +40,7 @@ pub(crate) fn look(contact: &mut Contact, other: &Host, reachable: bool, real: R
     }
 }
 
-/// What a failure detector makes of it.
+/// The verdict of a failure detector.
 fn verdict(contact: &Contact, real: Real) -> Option<MemberState> {
     contact.instance?;
     let since = real - contact.since;

@@ -1,4 +1,4 @@
-//! What one run is like: how many agents, which faults how often, how the membership advice lies.
+//! The settings of one run: the number of agents, the rates of faults, and the errors in the membership advice.
 
 mod fault_kinds;
 

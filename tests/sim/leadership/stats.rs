@@ -1,4 +1,4 @@
-//! What happened in a run: a run whose faults did nothing proves nothing.
+//! The statistics of a run. A run whose faults had no effect proves nothing.
 
 use std::collections::BTreeMap;
 use std::fmt;

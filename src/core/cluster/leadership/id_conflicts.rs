@@ -84,8 +84,8 @@ impl Leadership {
         self.send(addr, Body::Conflict { id: voter.id.clone(), instance: voter.instance });
     }
 
-    /// Handles a stranger: an agent with a voter's name and another instance. If the voter is heard long *after* the
-    /// stranger was first heard, both are alive, and the stranger is told to stop. Otherwise the stranger is the voter
+    /// Handles an agent with a voter's name and another instance. If the voter is heard long *after* the
+    /// other instance was first heard, both are alive, and that instance is told to stop. Otherwise it is the voter
     /// itself after it lost its disk, now a learner.
     pub(super) fn note_other_instance(&mut self, addr: SocketAddr, from: &Process, now: Now) {
         if self.settings.voting.mode == LeadershipMode::Alive || !matches!(self.role, Role::Leading(_)) {

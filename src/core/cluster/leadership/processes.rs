@@ -53,7 +53,7 @@ impl Processes {
         self.newest.get(&process.id).is_none_or(|boot| *boot == process.boot)
     }
 
-    /// Notes that a voter itself was heard. If a stranger has used its name for `echo`, both are alive.
+    /// Notes that a voter itself was heard. If another instance has used its name for `echo`, both are alive.
     pub(super) fn note_voter(&mut self, id: &MemberId, echo: Duration, now: Duration) {
         if let Some(other_instance) = self.other_instances.get_mut(id)
             && now >= other_instance.since + echo
@@ -62,10 +62,10 @@ impl Processes {
         }
     }
 
-    /// Notes a stranger. Returns whether the voter with its name is alive too.
+    /// Notes another instance. Returns whether the voter with its name is alive too.
     pub(super) fn note_other_instance(&mut self, from: &Process, echo: Duration, now: Duration) -> bool {
         if let Some(known) = self.other_instances.get(&from.id).filter(|known| known.instance == from.instance) {
-            // The voter may have lost its disk since, and the stranger may be meant to take its place.
+            // The voter may have lost its disk since, and the other instance may be meant to take its place.
             return known.voter_heard.is_some_and(|heard| now < heard + echo);
         }
         let other_instance = OtherInstance { instance: from.instance, since: now, voter_heard: None };

@@ -1,4 +1,4 @@
-//! What the driver does with the events of the core.
+//! The driver's handlers for the events of the core.
 
 use std::time::Duration;
 
@@ -117,7 +117,7 @@ impl World {
         self.fact(&Fact::Lease { left: micros(left), longest });
     }
 
-    /// The core demands a stop. The driver obeys at once, and the agent is started again later.
+    /// The core demands a stop. The driver stops at once, and the agent is started again later.
     pub(super) fn fatal(&mut self, host: usize, who: ProcessId) {
         self.stats.count("processes told to stop");
         self.fact(&Fact::Fatal { life: who.life });

@@ -25,7 +25,7 @@ pub(crate) struct ActiveData {
     owed: RequiredValues,
     /// When each key was deleted.
     deleted: BTreeMap<String, BTreeSet<Stamp>>,
-    /// What each leader had when it became active.
+    /// The data of each leader when it became active.
     active: BTreeMap<Epoch, BTreeMap<String, Stamp>>,
 }
 

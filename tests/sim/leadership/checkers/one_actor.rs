@@ -7,7 +7,7 @@ use quorate_proto::Epoch;
 use super::{Broken, Checker};
 use crate::leadership::facts::{Fact, ProcessId};
 
-/// Who acts under which epoch.
+/// The process that acts under each epoch.
 #[derive(Default)]
 pub(crate) struct OneActor(BTreeMap<Epoch, ProcessId>);
 

@@ -1,4 +1,4 @@
-//! I2: what a voter has promised durably never decreases, and what it has answered is durable.
+//! I2: a voter's durable promise never decreases, and every promise in an answer is durable.
 
 use std::collections::BTreeMap;
 

@@ -8,7 +8,7 @@ use quorate_proto::message::Value;
 use super::{Broken, Checker};
 use crate::leadership::facts::Fact;
 
-/// What each key held under each stamp.
+/// The value of each key under each stamp.
 #[derive(Default)]
 pub(crate) struct Stamps(BTreeMap<(Stamp, String), Option<Value>>);
 

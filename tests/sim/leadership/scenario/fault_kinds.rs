@@ -49,7 +49,7 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
-    /// What it is called in the counts.
+    /// Its name in the counts.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Crash => "crashes",

@@ -1,4 +1,4 @@
-//! What agents do: their events, and what they do with a lease in hand.
+//! The events of agents, and their actions while they hold a lease.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -71,7 +71,7 @@ impl World {
             Event::Fatal { .. } => {
                 self.stats.count("processes told to stop");
                 self.fact(&Fact::Fatal { life: who.life });
-                // The driver obeys a little later.
+                // The driver reacts a little later.
                 let restart = self.rng.range(SECOND, 3 * SECOND);
                 while self.hosts[host].running.as_mut().is_some_and(|r| r.machine.poll_output().is_some()) {
                     self.fact(&Fact::Output { life: who.life });
