@@ -116,7 +116,7 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
             match running.join() {
                 Ok(outcome) => print(scenario, &outcome, arguments, &mut report),
                 Err(_) => {
-                    println!("  {:<8} {:>3}: ended early, see above", scenario.strike.to_string(), scenario.nodes)
+                    println!("  {:<8} {:>3}: ended early, see above", scenario.strike.to_string(), scenario.nodes);
                 }
             }
         }

@@ -12,7 +12,7 @@ fn cluster(expect: u16, more: &str) -> String {
     )
 }
 
-fn diagnostics_of(settings: &Settings) -> Vec<(Severity, String)> {
+fn reported(settings: &Settings) -> Vec<(Severity, String)> {
     settings.metadata.warnings.iter().map(|it| (it.severity, it.message.clone())).collect()
 }
 
@@ -22,7 +22,7 @@ fn an_agent_is_one_that_leads_unless_its_file_or_the_command_line_says_otherwise
     assert_eq!(good(&cluster(3, "")).role(), AgentRole::Agent);
     assert_eq!(good(&(cluster(3, "") + "role = \"agent\"")).role(), AgentRole::Agent);
     let witness = good(&(cluster(3, "") + "role = \"witness\""));
-    assert_eq!((witness.role(), diagnostics_of(&witness)), (AgentRole::Witness, Vec::new()));
+    assert_eq!((witness.role(), reported(&witness)), (AgentRole::Witness, Vec::new()));
     let overrides = Overrides { role: Some("witness".to_owned()), ..Overrides::default() };
     assert_eq!(over(&cluster(3, ""), &overrides).unwrap().role(), AgentRole::Witness);
 }
@@ -46,13 +46,13 @@ fn a_witness_ignores_and_reports_unused_settings() {
            consul { address = \"localhost:8500\" }\nnotify \"ops\" { command = [\"x\"] }\n";
     let settings = good(&shared);
     assert!(settings.tasks.is_empty() && settings.sources.consul.is_none() && settings.reporting.notify.is_empty());
-    let diagnostics_of = diagnostics_of(&settings);
+    let reported = reported(&settings);
     assert!(
-        diagnostics_of.contains(&(Severity::Warning, "a witness runs no tasks: a, b are ignored here".to_owned())),
-        "{diagnostics_of:?}"
+        reported.contains(&(Severity::Warning, "a witness runs no tasks: a, b are ignored here".to_owned())),
+        "{reported:?}"
     );
     let unused = "a witness has no use for `consul`, `notify`: ignored here".to_owned();
-    assert!(diagnostics_of.contains(&(Severity::Note, unused)), "{diagnostics_of:?}");
+    assert!(reported.contains(&(Severity::Note, unused)), "{reported:?}");
 }
 
 #[test]

@@ -11,7 +11,7 @@ fn at(name: &str, text: &str) -> Result<Settings, Report> {
 }
 
 /// The warnings of an accepted text.
-fn diagnostics_of(name: &str, text: &str) -> Vec<String> {
+fn reported(name: &str, text: &str) -> Vec<String> {
     at(name, text)
         .unwrap_or_else(|report| panic!("{text}: {report}"))
         .metadata
@@ -65,14 +65,14 @@ fn a_value_of_another_type_is_converted_with_a_warning() {
         ("buffer_period { min = 5 }".to_owned(), "`min` has no unit: 5 means 5 nanoseconds"),
         ("port = 1\nport = 2".to_owned(), "`port` is given twice: the last one counts"),
     ] {
-        let found = diagnostics_of("test.hcl", &text);
+        let found = reported("test.hcl", &text);
         assert!(found.iter().any(|line| line.contains(words)), "{text}\n{words}\n{found:#?}");
     }
     let settings = good("port = 1\nport = [\"8600\"]\nid = 12\nbuffer_period { min = [5] }");
     assert_eq!((settings.api.addr.to_string(), settings.id.as_str()), ("127.0.0.1:8600".to_owned(), "12"));
     assert_eq!(settings.api.objects.buffer.unwrap().min, Duration::from_nanos(5));
     // Values of the right type cause no warning.
-    assert_eq!(diagnostics_of("test.hcl", "port = 8600\nbuffer_period { enabled = true min = \"5s\" }"), [""; 0]);
+    assert_eq!(reported("test.hcl", "port = 8600\nbuffer_period { enabled = true min = \"5s\" }"), [""; 0]);
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn the_last_value_of_a_repeated_json_key_wins() {
     );
     let buffer = settings.api.objects.buffer.unwrap();
     assert_eq!((buffer.min, buffer.max), (Duration::from_secs(2), Duration::from_secs(8)));
-    let found = diagnostics_of("test.json", text);
+    let found = reported("test.json", text);
     assert_eq!(
         found.iter().filter(|line| line.contains("is given twice: the last one counts")).count(),
         2,

@@ -92,14 +92,14 @@ impl<F: Fn() -> Option<Leadership> + Send + Sync> Registers for LocalRegisters<F
 pub struct StateHandler<R> {
     registers: R,
     mode: LeadershipMode,
-    turns: Vec<AsyncMutex<()>>,
+    task_locks: Vec<AsyncMutex<()>>,
 }
 
 impl<R: Registers> StateHandler<R> {
     /// Answers with these registers. In mode `alive` no state is kept, and the answers say why.
     pub fn new(registers: R, mode: LeadershipMode) -> Self {
-        let turns = (0..LOCK_STRIPES).map(|_| AsyncMutex::new(())).collect();
-        Self { registers, mode, turns }
+        let task_locks = (0..LOCK_STRIPES).map(|_| AsyncMutex::new(())).collect();
+        Self { registers, mode, task_locks }
     }
 
     /// Checks that there is a key for the current state of a task. The state is not decrypted. The error is for people.
@@ -119,7 +119,7 @@ impl<R: Registers> StateHandler<R> {
     }
 
     fn task_lock(&self, task: &str) -> &AsyncMutex<()> {
-        &self.turns[usize::from(blake3::hash(task.as_bytes()).as_bytes()[0]) % LOCK_STRIPES]
+        &self.task_locks[usize::from(blake3::hash(task.as_bytes()).as_bytes()[0]) % LOCK_STRIPES]
     }
 
     /// Answers one request. [`StateAnswer::NoLeader`]: this agent does not lead, or not any more.

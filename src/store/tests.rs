@@ -178,7 +178,7 @@ fn a_kill_loses_nothing_acknowledged() {
 }
 
 #[test]
-fn an_old_copy_of_the_file_is_refused_and_a_torn_witness_is_not() {
+fn an_old_copy_of_the_file_is_refused_and_a_torn_commit_count_is_not() {
     let directory = closed(&[promise(3)]);
     let file = directory.path().join(FILE);
     let old = fs::read(&file).unwrap();

@@ -65,29 +65,29 @@ impl Ledger {
 
 #[derive(Debug)]
 pub(crate) struct Clients {
-    api_clients: Vec<ApiClient>,
+    apis: Vec<ApiClient>,
     ledger: Arc<Mutex<Ledger>>,
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl Clients {
-    pub(crate) fn start(api_clients: Vec<ApiClient>, count: usize, seed: u64) -> Self {
+    pub(crate) fn start(apis: Vec<ApiClient>, count: usize, seed: u64) -> Self {
         let (ledger, stop) = (Arc::new(Mutex::new(Ledger::default())), Arc::new(AtomicBool::new(false)));
         let threads = (0..count).map(|client| {
-            let (api_clients, ledger, stop) = (api_clients.clone(), ledger.clone(), stop.clone());
+            let (apis, ledger, stop) = (apis.clone(), ledger.clone(), stop.clone());
             let mut rng = StdRng::seed_from_u64(seed.wrapping_add(client as u64));
             std::thread::spawn(move || {
                 let mut number = 0;
                 while !stop.load(Ordering::Relaxed) {
-                    let api_client = &api_clients[rng.random_range(0..api_clients.len())];
+                    let api_client = &apis[rng.random_range(0..apis.len())];
                     step(api_client, &ledger, &mut rng, client, &mut number);
                     std::thread::sleep(Duration::from_millis(rng.random_range(50..250)));
                 }
             })
         });
         let threads = threads.collect();
-        Self { api_clients, ledger, stop, threads }
+        Self { apis, ledger, stop, threads }
     }
 
     /// Stops the clients. Then compares every agent's answer with the acknowledged changes; the cluster must be healed.
@@ -96,7 +96,7 @@ impl Clients {
         for thread in self.threads {
             thread.join().expect("a client");
         }
-        for api_client in &self.api_clients {
+        for api_client in &self.apis {
             let before = self.ledger.lock().expect("the ledger").made.clone();
             let shown = read(api_client).expect("a healed cluster answers on every agent");
             self.ledger.lock().expect("the ledger").check(&before, &shown);

@@ -106,7 +106,7 @@ fn step(api_client: &ApiClient, members: usize, rng: &mut StdRng, steps: &mut St
         }
         Some(answer) if [404, 409, 500, 503, 504].contains(&answer.status) => steps.refused += 1,
         Some(answer) => {
-            steps.odd.push(format!("keyring {name} at {}: {} {}", api_client.addr, answer.status, answer.body))
+            steps.odd.push(format!("keyring {name} at {}: {} {}", api_client.addr, answer.status, answer.body));
         }
         None => steps.refused += 1,
     }

@@ -17,7 +17,7 @@ pub(crate) struct Invariants {
     origins: BTreeMap<u8, Stamp>,
     /// Every leader above this epoch must have at least this origin. `true`: the value was acknowledged (I4); `false`:
     /// it was only served (I5).
-    owed: BTreeSet<(Epoch, Stamp, bool)>,
+    required: BTreeSet<(Epoch, Stamp, bool)>,
     /// The data of each leader when it became active.
     active: BTreeMap<Epoch, Option<Stamp>>,
     cluster: Option<ClusterId>,
@@ -41,7 +41,7 @@ impl Invariants {
     }
 
     pub(crate) fn has_acknowledged(&self) -> bool {
-        self.owed.iter().any(|(_, _, acknowledged)| *acknowledged)
+        self.required.iter().any(|(_, _, acknowledged)| *acknowledged)
     }
 
     pub(crate) fn is_founded(&self) -> bool {
@@ -75,7 +75,7 @@ impl Invariants {
             }
             Fact::Active { epoch, value } => {
                 let has = value.and_then(|value| self.origins.get(&value).copied());
-                for (under, origin, acknowledged) in &self.owed {
+                for (under, origin, acknowledged) in &self.required {
                     if under < epoch && has.is_none_or(|has| has < *origin) {
                         self.broken.insert(if *acknowledged { "I4" } else { "I5" });
                     }
@@ -102,7 +102,7 @@ impl Invariants {
     }
 
     fn require_value(&mut self, under: Epoch, origin: Stamp, acknowledged: bool) {
-        self.owed.insert((under, origin, acknowledged));
+        self.required.insert((under, origin, acknowledged));
         // An old leader may acknowledge a write late. Then every leader since must already have had the value.
         let lacks = |(epoch, has): (&Epoch, &Option<Stamp>)| *epoch > under && has.is_none_or(|has| has < origin);
         if self.active.iter().any(lacks) {

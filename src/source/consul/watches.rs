@@ -69,7 +69,7 @@ pub(super) enum Output {
 #[derive(Debug, Default)]
 struct Topic {
     published: Option<Arc<Data>>,
-    doubt: Option<ConfirmationPeriod>,
+    confirmation: Option<ConfirmationPeriod>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -404,27 +404,28 @@ impl Watches {
         let shaken = self.shaken;
         let Some(topic) = self.queries.topics.get_mut(query) else { return };
         if topic.published.as_deref() == Some(&data) {
-            topic.doubt = None;
+            topic.confirmation = None;
             self.queries.doubted.remove(query);
             return;
         }
         let vanished = plan::is_empty(&data) && topic.published.as_deref().is_some_and(|old| !plan::is_empty(old));
         if vanished {
-            let kept = topic.doubt.filter(|doubt| shaken.is_none_or(|shaken| shaken <= doubt.since));
-            let doubt = kept.unwrap_or_else(|| {
+            let kept =
+                topic.confirmation.filter(|confirmation| shaken.is_none_or(|shaken| shaken <= confirmation.since));
+            let confirmation = kept.unwrap_or_else(|| {
                 let was_shaken = shaken.is_some_and(|shaken| now.saturating_sub(shaken) < UNSTABLE_WINDOW);
                 ConfirmationPeriod { since: now, until: now + if was_shaken { SETTLE_UNSTABLE } else { SETTLE } }
             });
-            topic.doubt = Some(doubt);
+            topic.confirmation = Some(confirmation);
             self.queries.doubted.insert(query.clone());
-            if !self.is_confirmed(&basis, doubt, now) {
+            if !self.is_confirmed(&basis, confirmation, now) {
                 return;
             }
         }
         let data = Arc::new(data);
         if let Some(topic) = self.queries.topics.get_mut(query) {
             let is_first = topic.published.is_none();
-            (topic.published, topic.doubt) = (Some(Arc::clone(&data)), None);
+            (topic.published, topic.confirmation) = (Some(Arc::clone(&data)), None);
             self.queries.doubted.remove(query);
             if is_first {
                 self.queries.waiting = self.queries.waiting.saturating_sub(1);
@@ -435,28 +436,28 @@ impl Watches {
     }
 
     /// Whether all endpoints have answered again since the end of the pause. If not, plans the missing requests.
-    fn is_confirmed(&mut self, basis: &[Endpoint], doubt: ConfirmationPeriod, now: Duration) -> bool {
+    fn is_confirmed(&mut self, basis: &[Endpoint], confirmation: ConfirmationPeriod, now: Duration) -> bool {
         let mut all = true;
         for endpoint in basis.iter().chain([&Endpoint::Leader]) {
             let Some(slot) = self.slots.get_mut(endpoint) else { continue };
             let is_leaderless = slot.answer.content == Some(Content::Leader(false));
-            if slot.answer.fresh.is_some_and(|fresh| fresh >= doubt.until)
+            if slot.answer.fresh.is_some_and(|fresh| fresh >= confirmation.until)
                 && slot.failures.error.is_none()
                 && !is_leaderless
             {
                 continue;
             }
             all = false;
-            let is_asked =
-                slot.request.ticket.is_some() && (slot.request.started >= doubt.until || slot.kind == Kind::Read);
+            let is_asked = slot.request.ticket.is_some()
+                && (slot.request.started >= confirmation.until || slot.kind == Kind::Read);
             if is_asked {
-                if slot.request.started < doubt.until {
+                if slot.request.started < confirmation.until {
                     slot.request.again = Some(Duration::ZERO);
                 }
                 continue;
             }
             if slot.failures.error.is_none() {
-                let soon = doubt.until.min(now + SETTLE);
+                let soon = confirmation.until.min(now + SETTLE);
                 let due = slot.due().filter(|_| slot.kind == Kind::Read).map_or(soon, |due| due.min(soon));
                 self.schedule.set_due(endpoint, slot, Some(due));
             }

@@ -15,18 +15,18 @@ pub(crate) fn check(history: &[Call]) -> Result<(), String> {
     assert!(history.len() <= LONGEST, "a history of {} calls is too long", history.len());
     let mut calls: Vec<&Call> = history.iter().collect();
     calls.sort_by_key(|call| call.asked);
-    let owed: u128 = bits(calls.iter().map(|call| call.answered.is_some()));
+    let required: u128 = bits(calls.iter().map(|call| call.answered.is_some()));
     let mut tried: BTreeSet<(u128, Object)> = BTreeSet::new();
     let mut open = vec![(0_u128, Object::default())];
     let (mut best, mut best_object) = (0_u128, Object::default());
     while let Some((placed, object)) = open.pop() {
-        if placed & owed == owed {
+        if placed & required == required {
             return Ok(());
         }
         if !tried.insert((placed, object)) {
             continue;
         }
-        if (placed & owed).count_ones() > (best & owed).count_ones() {
+        if (placed & required).count_ones() > (best & required).count_ones() {
             (best, best_object) = (placed, object);
         }
         let left = |i: &usize| placed & (1 << i) == 0;

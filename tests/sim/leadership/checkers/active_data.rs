@@ -22,7 +22,7 @@ type RequiredValues = BTreeMap<String, BTreeMap<Epoch, (Stamp, &'static str)>>;
 #[derive(Default)]
 pub(crate) struct ActiveData {
     origins: BTreeMap<Value, Stamp>,
-    owed: RequiredValues,
+    required: RequiredValues,
     /// When each key was deleted.
     deleted: BTreeMap<String, BTreeSet<Stamp>>,
     /// The data of each leader when it became active.
@@ -59,8 +59,8 @@ impl ActiveData {
     }
 
     fn compare(&self, epoch: Epoch, has: &BTreeMap<String, Stamp>) -> Result<(), Broken> {
-        for (key, owed) in &self.owed {
-            for (under, (origin, invariant)) in owed.range(..epoch) {
+        for (key, required) in &self.required {
+            for (under, (origin, invariant)) in required.range(..epoch) {
                 let found = has.get(key);
                 if !self.suffices(key, found, origin) {
                     let text = format!(
@@ -91,8 +91,8 @@ impl ActiveData {
     ) -> Result<(), Broken> {
         let Some(origin) = self.origins.get(&value).copied() else { return Ok(()) };
         let under = under.unwrap_or(origin.epoch);
-        let owed = self.owed.entry(key.to_owned()).or_default();
-        let before = owed.entry(under).or_insert((origin, invariant));
+        let required = self.required.entry(key.to_owned()).or_default();
+        let before = required.entry(under).or_insert((origin, invariant));
         if before.0 > origin {
             return Ok(());
         }

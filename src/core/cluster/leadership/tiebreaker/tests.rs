@@ -56,7 +56,7 @@ fn a_follower_takes_over_from_a_dead_leader_when_its_lease_is_over_and_not_befor
 }
 
 #[test]
-fn of_two_agents_that_do_not_hear_each_other_one_leads_on() {
+fn one_agent_leads_on_when_the_two_do_not_hear_each_other() {
     let mut pair = settled();
     pair.cut(2);
     pair.pass(5_000);
