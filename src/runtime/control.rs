@@ -37,7 +37,7 @@ use self::inbound::{Inbound, lock, run};
 use super::api_request::{ApiRequest, ApiResponse, Forwarded};
 use super::clock;
 use super::core::command::Command;
-use super::keepalive::set_keepalive;
+use super::keepalive::{set_keepalive, set_peer_timeout};
 use super::metrics::Metrics;
 use super::traffic_keys::TrafficKeys;
 use super::unknown_senders::UnknownSenders;
@@ -45,6 +45,9 @@ use crate::store;
 
 /// Timeout for a peer to connect, and to prove that it has the key.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long messages of the core may stay unacknowledged. TCP doubles its pauses during a partition, so the old connection
+/// would stay silent for many seconds after it. A new leader could not read the data of the voters in that time.
+const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// A connection without traffic is closed after this time, unless somebody waits for an answer over it.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(2);
 /// Limit of simultaneous connections that have proved that they have the key.
@@ -68,6 +71,15 @@ pub struct Outgoing {
 pub struct TooOld;
 
 type Waiting = Arc<Mutex<BTreeMap<u64, oneshot::Sender<ApiResponse>>>>;
+
+/// The purpose of an outgoing connection. A peer has one connection for each.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Traffic {
+    /// Messages of the core, which repeats lost ones. The connection ends after [`STALL_TIMEOUT`].
+    Messages,
+    /// Requests. The connection outlasts a partition, because the outcome of a lost request is unknown.
+    Requests,
+}
 
 /// One outgoing connection.
 #[derive(Debug, Clone)]
@@ -106,7 +118,7 @@ struct InboundLimits {
 
 /// The connections that this agent opens.
 struct Outbound {
-    links: Mutex<BTreeMap<SocketAddr, Link>>,
+    links: Mutex<BTreeMap<(SocketAddr, Traffic), Link>>,
     /// The key with which each peer was reached last.
     sender_keys: std::sync::Mutex<SenderKeys>,
     unknown_senders: std::sync::Mutex<UnknownSenders>,
@@ -176,7 +188,7 @@ impl Control {
     /// Sends the messages of the core, for ever.
     pub async fn send_outgoing(self, mut outgoing: mpsc::Receiver<Outgoing>) {
         while let Some(Outgoing { to, message }) = outgoing.recv().await {
-            let link = self.link(to).await;
+            let link = self.link(to, Traffic::Messages).await;
             // If the queue is full, the peer is slow. The message is dropped, and the core repeats it.
             drop(link.frames.try_send(Frame::Message(message)));
         }
@@ -184,7 +196,7 @@ impl Control {
 
     /// Sends a request to a peer. `None`: there was no answer in time, so the outcome is unknown.
     pub async fn ask(&self, to: SocketAddr, request: ApiRequest, limit: Duration) -> Option<ApiResponse> {
-        let link = self.link(to).await;
+        let link = self.link(to, Traffic::Requests).await;
         self.exchange(&link, |number| Frame::Request(number, Unsigned::new(request)), limit).await
     }
 
@@ -196,7 +208,7 @@ impl Control {
         request: ApiRequest,
         must: bool,
     ) -> Result<Option<ApiResponse>, TooOld> {
-        let link = self.link(to).await;
+        let link = self.link(to, Traffic::Requests).await;
         let known = link.knows_callers.get_or_try_init(async || {
             let (method, target) = ("GET".to_owned(), CALLERS_PATH.to_owned());
             let probe = Unsigned { method, target, body: Vec::new(), request_id: String::new() };
@@ -227,23 +239,23 @@ impl Control {
 
     /// Asks the leader to remove a member from the voters. The view shows when that is done.
     pub async fn ask_to_be_removed(&self, leader: SocketAddr, id: MemberId) {
-        let link = self.link(leader).await;
+        let link = self.link(leader, Traffic::Requests).await;
         drop(link.frames.try_send(Frame::Remove(id)));
     }
 
-    async fn link(&self, to: SocketAddr) -> Link {
+    async fn link(&self, to: SocketAddr, traffic: Traffic) -> Link {
         let mut links = self.shared.outbound.links.lock().await;
-        if let Some(link) = links.get(&to).filter(|link| !link.frames.is_closed()) {
+        if let Some(link) = links.get(&(to, traffic)).filter(|link| !link.frames.is_closed()) {
             return link.clone();
         }
         // Members can change their addresses, so links that have ended are removed here.
         links.retain(|_, link| !link.frames.is_closed());
         let (frames, queue) = mpsc::channel(QUEUE);
         let link = Link { frames, waiting: Waiting::default(), knows_callers: Arc::default() };
-        links.insert(to, link.clone());
+        links.insert((to, traffic), link.clone());
         let (this, waiting) = (self.clone(), link.waiting.clone());
         tokio::spawn(async move {
-            if let Err(error) = this.dial(to, queue, &waiting).await {
+            if let Err(error) = this.dial(to, traffic, queue, &waiting).await {
                 debug!(%to, %error, "control connection ended");
             }
             // Callers that still wait get no answer.
@@ -252,9 +264,18 @@ impl Control {
         link
     }
 
-    async fn dial(&self, to: SocketAddr, mut queue: mpsc::Receiver<Frame>, waiting: &Waiting) -> std::io::Result<()> {
+    async fn dial(
+        &self,
+        to: SocketAddr,
+        traffic: Traffic,
+        mut queue: mpsc::Receiver<Frame>,
+        waiting: &Waiting,
+    ) -> std::io::Result<()> {
         let mut rings = self.shared.keys.watch();
         let (mut stream, mut channel, by) = self.connect(to).await?;
+        if traffic == Traffic::Messages {
+            set_peer_timeout(&stream, STALL_TIMEOUT);
+        }
         write(&mut stream, &mut channel, &Frame::Hello(self.shared.own)).await?;
         let mut buffer = vec![0; 16 * 1024];
         let mut is_used = true;
@@ -273,7 +294,7 @@ impl Control {
                 Ok(()) = rings.changed() => {
                     Self::still_ours(by, &mut rings)?;
                     // The next frame uses the newest key.
-                    self.retire(to, by).await;
+                    self.retire(to, traffic, by).await;
                 }
                 read = timeout(IDLE_TIMEOUT, stream.read(&mut buffer)) => {
                     if read.is_err() && is_awaited().await {
@@ -338,9 +359,9 @@ impl Control {
     }
 
     /// Removes a link that does not use the primary key, so that the next frame opens a new connection.
-    async fn retire(&self, to: SocketAddr, by: Option<Fingerprint>) {
+    async fn retire(&self, to: SocketAddr, traffic: Traffic, by: Option<Fingerprint>) {
         if by != self.shared.keys.ring().map(|ring| ring.primary()) {
-            self.shared.outbound.links.lock().await.remove(&to);
+            self.shared.outbound.links.lock().await.remove(&(to, traffic));
         }
     }
 }

@@ -10,7 +10,12 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Lets the kernel close a connection whose peer is gone or does not read.
 pub fn set_keepalive(stream: &TcpStream) {
-    let millis = u32::try_from(PEER_TIMEOUT.as_millis()).unwrap_or(u32::MAX);
+    set_peer_timeout(stream, PEER_TIMEOUT);
+}
+
+/// The same with another limit for unacknowledged bytes.
+pub fn set_peer_timeout(stream: &TcpStream, timeout: Duration) {
+    let millis = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
     let outcome = sockopt::set_socket_keepalive(stream, true)
         .and_then(|()| sockopt::set_tcp_keepidle(stream, PEER_TIMEOUT))
         .and_then(|()| sockopt::set_tcp_user_timeout(stream, millis));
