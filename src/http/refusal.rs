@@ -10,6 +10,7 @@ use crate::runtime::handle::{ApiResponse, ChangeError, ClusterSnapshot, Handle, 
 pub(super) fn no_leader(call: &Call<'_>, cluster: &ClusterSnapshot) -> ApiResponse {
     let view = &cluster.view;
     let why = match (&view.leader, view.reason.as_str()) {
+        (Some(leader), _) if *leader == view.observer => format!("{leader} is beginning or ending its leadership"),
         (Some(leader), _) => format!("{} is not the leader any more, ask {leader}", view.observer),
         (None, "") => "an election is under way".to_owned(),
         (None, reason) => reason.to_owned(),

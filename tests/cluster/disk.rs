@@ -76,3 +76,19 @@ fn a_leader_whose_disk_is_full_hands_over_and_takes_part_again_when_there_is_roo
     site.wait_leader(0, &[0, 1, 2]);
     site.end();
 }
+
+#[test]
+fn a_leader_whose_full_disk_is_needed_for_the_majority_answers_and_stops() {
+    let mut site = Site::new(3, "lan", "3200ms", vec![Task::long("long")]);
+    let data = site[0].data();
+    let _small = Tmpfs::mount(&data, 24);
+    site.found();
+    site[2].kill();
+    std::fs::write(data.join("ballast"), vec![0; 18 << 20]).unwrap();
+    let answer = site[0].send("PATCH", "/v1/tasks/long", Some(&serde_json::json!({"enabled": false})));
+    assert!(answer.is_some(), "the request waits for room on the disk");
+    site[0].wait_log("this agent does not lead any more");
+    site[0].signal(rustix::process::Signal::TERM);
+    site[0].wait_end();
+    site.end();
+}

@@ -107,23 +107,29 @@ impl Leadership {
     }
 
     pub(super) fn poll_disk_timeout(&self) -> Option<(Duration, &'static str)> {
-        if !matches!(self.role, Role::Leading(_)) || self.storage.disk.is_full() {
-            return None;
+        let Role::Leading(leading) = &self.role else { return None };
+        if self.storage.disk.is_full() {
+            let wait = if leading.voters.quorum.is_single() { Duration::ZERO } else { self.settings.timing.grant };
+            return leading.writes.oldest_proposal().map(|since| (since + wait, "no majority stores a write"));
         }
         self.storage.disk.oldest().map(|since| (since + self.settings.timing.grant, "disk does not answer"))
     }
 
-    /// A disk that hangs longer than a lease cannot hold a leader (protocol-safety 10). While it is full, the reason is
-    /// known, and the leadership is being handed over.
+    /// A disk that hangs longer than a lease cannot hold a leader (protocol-safety 10). While it is full, the leadership
+    /// is being handed over. That waits for writes, so it ends here if the others cannot store them without this disk.
     pub(super) fn watch_disk(&mut self, now: Now) {
         if self.poll_disk_timeout().is_none_or(|(at, _)| now.mono < at) {
             return;
         }
         let Role::Leading(leading) = &self.role else { return };
         let (epoch, acted) = (leading.epoch(), leading.is_active());
-        self.lose("the disk did not answer for longer than a lease", now);
-        // If the disk answers too late, the lowest id would claim again and again.
-        self.step_back(now);
+        if self.storage.disk.is_full() {
+            self.lose("its disk is full, and no majority can store its writes", now);
+        } else {
+            self.lose("the disk did not answer for longer than a lease", now);
+            // If the disk answers too late, the lowest id would claim again and again.
+            self.step_back(now);
+        }
         if !acted {
             self.send_release_of(epoch, self.successor(), false, now);
         } // Else `runs_ended` sends it, when no run is left.

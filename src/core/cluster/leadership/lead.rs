@@ -103,6 +103,13 @@ pub(super) struct Writes {
     pub(super) forgetting: Option<Forgetting>,
 }
 
+impl Writes {
+    /// When the oldest proposal that is not committed was made.
+    pub(super) fn oldest_proposal(&self) -> Option<Duration> {
+        self.pending.values().find(|write| write.id.is_some()).map(|write| write.since)
+    }
+}
+
 /// The rounds that renew the lease.
 #[derive(Debug, Clone, Hash)]
 pub(super) struct Renewals {
