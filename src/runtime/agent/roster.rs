@@ -147,7 +147,7 @@ impl Loop {
         for (task, record) in self.sources.roster.records() {
             found.kept.entry(task.clone()).or_default().due_since = record.due_since();
         }
-        self.tasks.begin_with(self.sources.roster.tasks());
+        self.tasks.replace(self.sources.roster.tasks());
         let here = self.runs.runner.leader.members();
         self.tasks.begin_delegation(homes, drained, self.cluster.alive(), here, clock::now());
         for (task, run) in found.cancelled {

@@ -11,19 +11,8 @@ use crate::task::slot::{Definition, Slot};
 use crate::task::spec::{Condition, TaskSpec};
 
 impl Tasks {
-    /// Sets the tasks as the cluster has stored them, for an agent that is about to lead. Their `enabled` flags replace
-    /// those of this agent, because another leader may have changed them.
-    pub fn begin_with(&mut self, specs: Vec<TaskSpec>) {
-        for spec in &specs {
-            if let Some(slot) = self.slots.iter_mut().find(|slot| slot.name() == spec.name) {
-                slot.definition.enabled = spec.enabled;
-            }
-        }
-        self.replace(specs);
-    }
-
     /// Takes over a new configuration. A task with a known name keeps its events and its run. Its new settings apply
-    /// from its next start, but `enabled` only if it has changed in the configuration. A new task waits for its first
+    /// from its next start, and `enabled` at once. A new task waits for its first
     /// trigger. A removed task starts nothing more and disappears when its process has ended.
     pub fn replace(&mut self, specs: Vec<TaskSpec>) {
         let mut old: Vec<Option<Slot>> = std::mem::take(&mut self.slots).into_iter().map(Some).collect();
@@ -87,9 +76,7 @@ impl Tasks {
             // This is another task with the same name. It inherits only the process that has not ended.
             slot.history = History::default();
         }
-        if slot.definition.removed || slot.definition.spec.enabled != spec.enabled {
-            slot.definition.enabled = spec.enabled;
-        }
+        slot.definition.enabled = spec.enabled;
         if let Some(last) = self.last.filter(|_| !slot.definition.enabled) {
             slot.drop_pending(last);
         }

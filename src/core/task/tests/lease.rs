@@ -274,6 +274,16 @@ fn a_task_configured_off_by_a_new_configuration_stops_trying() {
 }
 
 #[test]
+fn a_reload_disables_a_task_that_was_enabled_at_run_time() {
+    let disabled = || vec![TaskSpec { enabled: false, ..command("a") }];
+    let mut world = World::calm(vec![command("a")]);
+    world.tasks.replace(disabled());
+    world.enable("a", true).unwrap();
+    world.tasks.replace(disabled());
+    assert!(!world.report("a").enabled);
+}
+
+#[test]
 fn single_tasks_are_added_and_removed_while_others_run() {
     let mut world = World::calm(vec![command("a"), command("b")]);
     let specs = |world: &World| world.tasks.specs().map(|it| format!("{} {}", it.name, it.enabled)).collect::<Vec<_>>();
@@ -314,7 +324,7 @@ fn a_returning_leader_respects_flags_set_by_another_leader() {
     world.lose();
     // The next leader disabled it; it was disabled too when this agent led before.
     world.take_starts();
-    world.tasks.begin_with(vec![TaskSpec { enabled: false, ..command("a") }]);
+    world.tasks.replace(vec![TaskSpec { enabled: false, ..command("a") }]);
     world.lead(3);
     assert_eq!((world.take_starts(), world.report("a").enabled), (vec![], false));
 }

@@ -132,7 +132,8 @@ impl Model {
                 self.world.drain();
             }
             Step::Reload => {
-                self.world.tasks.replace(specs());
+                let with_flag = |spec: TaskSpec| TaskSpec { enabled: self.enabled.contains(&spec.name), ..spec };
+                self.world.tasks.replace(specs().into_iter().map(with_flag).collect());
                 self.world.drain();
             }
         }
