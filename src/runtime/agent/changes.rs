@@ -199,7 +199,8 @@ impl Loop {
         for id in work.providers.iter().filter(|id| settings.provider(id).is_some_and(|it| it.flag("auto_commit"))) {
             let uses =
                 |task: &Arc<TaskSpec>| matches!(&task.work, Work::Terraform(work) if work.providers.contains(id));
-            if let Some(other) = self.tasks.specs().chain(self.tasks.ending().cloned()).find(uses) {
+            let running = self.tasks.ending().chain(self.runs.current.trial_specs()).cloned();
+            if let Some(other) = self.tasks.specs().chain(running).find(uses) {
                 return Err(ChangeError::Invalid(format!(
                     "provider {id:?} has `auto_commit`, so only one task may use it, and task '{}' does: give each task \
                      a provider of its own, with an `alias`",
@@ -221,7 +222,8 @@ impl Loop {
         if self.runs.runs_elsewhere(&task).is_some() || !self.runs.former.is_over(&task) {
             return drop(reply.send(Err(TaskError::Active(task).into())));
         }
-        self.runs.current.begin_trial(&task, id);
+        let spec = Arc::new(spec);
+        self.runs.current.begin_trial(spec.clone(), id);
         if let Err(error) = self.tasks.hold_back(&task, INSPECTED) {
             self.runs.current.end_trial(&task);
             return drop(reply.send(Err(error.into())));
@@ -236,7 +238,7 @@ impl Loop {
             epoch,
             trigger: Trigger::Request,
             attempt: 0,
-            spec: Arc::new(spec),
+            spec,
             inputs,
             unless: None,
             executor: None,

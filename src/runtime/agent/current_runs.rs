@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use crate::runtime::delegation::Executor;
 use crate::runtime::runs::RunOutcome;
-use crate::task::RunId;
+use crate::task::{RunId, TaskSpec};
 
 /// See the module.
 pub(super) struct CurrentRuns {
@@ -26,8 +26,9 @@ pub(super) struct CurrentRuns {
 }
 
 /// The change of a task that is being tried.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 struct Trial {
+    spec: Arc<TaskSpec>,
     run: RunId,
     /// The task was changed and the change acknowledged during the trial. The older request must not undo it.
     is_outdated: bool,
@@ -99,8 +100,13 @@ impl CurrentRuns {
 
     // Trial runs.
 
-    pub(super) fn begin_trial(&mut self, task: &str, run: RunId) {
-        self.trials.insert(task.to_ascii_lowercase(), Trial { run, is_outdated: false });
+    pub(super) fn begin_trial(&mut self, spec: Arc<TaskSpec>, run: RunId) {
+        self.trials.insert(spec.name.to_ascii_lowercase(), Trial { spec, run, is_outdated: false });
+    }
+
+    /// The definitions that are being tried.
+    pub(super) fn trial_specs(&self) -> impl Iterator<Item = &Arc<TaskSpec>> {
+        self.trials.values().map(|trial| &trial.spec)
     }
 
     /// The trial run of this task.
