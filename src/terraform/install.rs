@@ -111,10 +111,7 @@ fn client(base: &str) -> Result<reqwest::Client, InstallError> {
 
 async fn get(http: &reqwest::Client, url: &str) -> Result<Vec<u8>, InstallError> {
     let failed = |error: reqwest::Error| {
-        let why = tls::explain(&error).unwrap_or_else(|| {
-            let cause = std::error::Error::source(&error).map(|cause| format!(": {cause}")).unwrap_or_default();
-            format!("{}{cause}", error.without_url())
-        });
+        let why = if error.is_status() { error.without_url().to_string() } else { tls::causes(&error) };
         InstallError::Download { url: url.to_owned(), why }
     };
     let mut answer = http.get(url).send().await.and_then(reqwest::Response::error_for_status).map_err(failed)?;
