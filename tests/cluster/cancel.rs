@@ -87,9 +87,10 @@ fn the_next_leader_starts_a_run_promised_behind_a_cancelled_one() {
     assert_eq!(answer.json::<Value>()["queued"], json!({"trigger": "request"}));
     site[0].kill();
     site.wait_leader(1, &[1, 2]);
-    eventually("the promised run is made", || site.resource.runs_of("long").len() == 2);
+    // On a busy machine a1 may have begun it before its death.
+    eventually("the promised run is made", || site.resource.runs_of("long").iter().any(|run| run.agent == "a2"));
     let runs = site.resource.runs_of("long");
-    assert!(runs[0].last < runs[1].first && runs[1].agent == "a2", "{runs:?}");
+    assert!(runs.windows(2).all(|pair| pair[0].last < pair[1].first), "{runs:?}");
     site.end();
 }
 

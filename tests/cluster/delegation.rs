@@ -132,7 +132,7 @@ fn a_run_whose_agent_is_killed_begins_at_once_elsewhere() {
 
 #[test]
 fn a_run_whose_agent_is_stopped_is_waited_for_and_never_overlaps_with_the_next() {
-    let mut site = shared(&[Shared { name: "long", milliseconds: 4_000, ids: &["a2", "a3"] }]);
+    let mut site = shared(&[Shared { name: "long", milliseconds: 8_000, ids: &["a2", "a3"] }]);
     let first = begun(&site, "long", 0);
     let number = number_of(&site, &first);
     site[number].signal(Signal::STOP);
