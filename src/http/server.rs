@@ -67,6 +67,7 @@ where
     B: MessageBody + 'static,
 {
     // A service of actix has a timer that wakes this thread twice a second. So it exists only while connections use it.
+    // `app` must have no routes with parameters, because actix leaks their names each time.
     let mut shared = Weak::new();
     let service = async || {
         if let Some(service) = shared.upgrade() {
