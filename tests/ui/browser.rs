@@ -15,6 +15,8 @@ use crate::ports::free_port;
 
 /// Longer than a browser takes to start on a busy machine.
 const TIMEOUT: Duration = Duration::from_mins(2);
+/// Debian's Chromium without its user interface. It needs much less processor time, so it is used where it is installed.
+const HEADLESS_SHELL: &str = "/usr/lib/chromium/chromium-headless-shell";
 /// The Enter key.
 pub(crate) const ENTER: &str = "\u{e007}";
 pub(crate) const TAB: &str = "\u{e004}";
@@ -55,12 +57,18 @@ impl Browser {
             "--window-size=1280,900",
         ];
         args.extend(fixed.map(str::to_owned));
+        let (mut name, mut options) = ("chrome", json!({"args": args}));
+        if std::path::Path::new(HEADLESS_SHELL).exists() {
+            name = "chrome-headless-shell";
+            options["binary"] = json!(HEADLESS_SHELL);
+        }
         let made = browser.send(
             "POST",
             "/session",
             Some(json!({"capabilities": {"alwaysMatch": {
+                "browserName": name,
                 "goog:loggingPrefs": {"browser": "ALL", "performance": "ALL"},
-                "goog:chromeOptions": {"args": args},
+                "goog:chromeOptions": options,
             }}})),
         );
         let session = made["sessionId"].as_str().unwrap_or_else(|| panic!("no session: {made}"));
