@@ -273,7 +273,8 @@ impl Leadership {
         let lease_ms = millis(self.settings.timing.grant);
         let targets = self.voter_addrs(&self.electorate());
         let Role::Claiming(c) = &mut self.role else { return };
-        c.next_send = now.mono + self.settings.timing.retry;
+        let comparison = registers::comparison_time(&c.merged).min(self.settings.timing.grant / 2);
+        c.next_send = now.mono + self.settings.timing.retry + comparison;
         c.rounds.sent(round, now);
         let (epoch, answers) = (c.epoch, c.answers.clone());
         let behind = answers.values().any(|answer| !answer.merged);

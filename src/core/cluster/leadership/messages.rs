@@ -241,7 +241,8 @@ impl Leadership {
         committed: Seq,
         now: Now,
     ) {
-        let asked = |p: &Pulling| p.epoch == epoch && now.mono < p.at + self.settings.timing.retry * PULL_RETRIES;
+        let wait = self.settings.timing.retry * PULL_RETRIES + registers::comparison_time(self.acceptor.registers());
+        let asked = |p: &Pulling| p.epoch == epoch && now.mono < p.at + wait;
         if self.election.leader.pulling.as_ref().is_some_and(asked)
             || self.storage.blobs.holds_values_of(epoch)
             || self.storage.disk.is_full()

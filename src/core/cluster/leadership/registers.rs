@@ -8,6 +8,7 @@
 //! (I3), so two stores with equal indexes hold equal values.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use quorate_proto::message::{BUCKETS, Horizon, Put, Register, VOTERS_KEY, Value, Voters, decode_voters};
 use quorate_proto::{BlobHash, Stamp, codec};
@@ -24,6 +25,8 @@ pub const TIEBREAKER_KEY: &str = "tiebreaker";
 const KEYS_MAX: usize = 100_000;
 /// Bytes of keys and values in one answer to a pull, unless one bucket alone has more.
 const ANSWER_BYTES: usize = 4 * 1024 * 1024;
+/// See [`comparison_time`]. An idle core needs a small part of this.
+const COMPARISON_PER_1000_KEYS: Duration = Duration::from_millis(20);
 
 /// The value of [`TIEBREAKER_KEY`].
 pub(crate) fn tiebreaker_generation(registers: &Registers) -> Option<Stamp> {
@@ -57,12 +60,23 @@ fn bucket(key: &str) -> usize {
     usize::from(blake3::hash(key.as_bytes()).as_bytes()[0]) % BUCKETS
 }
 
+/// How much later a request is repeated whose answer needs a pass over all keys. If requests came faster than a busy
+/// machine answers them, no answer would arrive in time any more.
+pub(crate) fn comparison_time(registers: &Registers) -> Duration {
+    COMPARISON_PER_1000_KEYS.saturating_mul(u32::try_from(registers.len() / 1_000).unwrap_or(u32::MAX))
+}
+
 /// Describes for a pull what this agent has already: one hash for each bucket.
 pub(crate) fn index(registers: &Registers) -> Vec<[u8; 12]> {
+    index_by(registers, registers.keys().map(|key| bucket(key)))
+}
+
+/// The same, with the bucket of each key in their order.
+fn index_by(registers: &Registers, buckets: impl Iterator<Item = usize>) -> Vec<[u8; 12]> {
     // A hasher has 2 kB, and most buckets of a small cluster are empty.
     let mut hashers: Vec<Option<Box<blake3::Hasher>>> = vec![None; BUCKETS];
-    for (key, (stamp, _)) in registers {
-        count(hashers[bucket(key)].get_or_insert_default(), key, *stamp);
+    for ((key, (stamp, _)), at) in registers.iter().zip(buckets) {
+        count(hashers[at].get_or_insert_default(), key, *stamp);
     }
     let empty = short(&blake3::Hasher::new());
     hashers.iter().map(|hasher| hasher.as_deref().map_or(empty, short)).collect()
@@ -70,10 +84,10 @@ pub(crate) fn index(registers: &Registers) -> Vec<[u8; 12]> {
 
 /// Every register in the buckets that differ from `have`, as many whole buckets as fit. Also whether that is all.
 pub(crate) fn differing(registers: &Registers, have: &[[u8; 12]]) -> (Vec<Register>, bool) {
-    let ours = index(registers);
+    let of_keys: Vec<usize> = registers.keys().map(|key| bucket(key)).collect();
+    let ours = index_by(registers, of_keys.iter().copied());
     let mut buckets: BTreeMap<usize, Vec<Register>> = BTreeMap::new();
-    for (key, (stamp, value)) in registers {
-        let at = bucket(key);
+    for ((key, (stamp, value)), at) in registers.iter().zip(of_keys) {
         if have.get(at) != Some(&ours[at]) {
             let register = Register { key: key.clone(), stamp: *stamp, value: value.clone() };
             buckets.entry(at).or_default().push(register);
