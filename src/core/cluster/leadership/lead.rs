@@ -277,11 +277,11 @@ impl Leadership {
 
     /// Phase 2: stores a batch and sends it to all members. It is committed when a majority has stored it.
     pub(super) fn write_batch(&mut self, entries: &[Put], id: Option<WriteId>, now: Now) {
-        let me = self.me.clone();
+        let (me, retry) = (self.me.clone(), self.write_retry());
         let Role::Leading(leading) = &mut self.role else { return };
         let (epoch, seq) = (leading.epoch, leading.writes.last.next());
         leading.writes.last = seq;
-        let (since, next_send) = (now.mono, now.mono + self.settings.timing.retry);
+        let (since, next_send) = (now.mono, now.mono + retry);
         let pending = Pending { entries: entries.to_vec(), acks: BTreeSet::new(), id, since, next_send };
         leading.writes.pending.insert(seq, pending);
         match self.acceptor.write(epoch, seq, entries, &me) {
@@ -410,13 +410,25 @@ impl Leadership {
         }
     }
 
+    /// How long a write waits for answers before it is repeated. A new leader first writes all keys back. With many keys,
+    /// early repeats of that would keep the voters too busy to renew the lease.
+    fn write_retry(&self) -> Duration {
+        let timing = &self.settings.timing;
+        match &self.role {
+            Role::Leading(leading) if !leading.is_active() => {
+                timing.retry + registers::write_back_time(self.acceptor.registers()).min(timing.grant * 3)
+            }
+            _ => timing.retry,
+        }
+    }
+
     fn repeat_writes(&mut self, now: Now) {
         let Role::Leading(leading) = &self.role else { return };
         if leading.writes.pending.values().all(|pending| now.mono < pending.next_send) {
             return;
         }
         let everyone = self.everyone();
-        let retry = self.settings.timing.retry;
+        let retry = self.write_retry();
         let Role::Leading(leading) = &mut self.role else { return };
         let epoch = leading.epoch;
         let mut again = Vec::new();

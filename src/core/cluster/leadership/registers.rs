@@ -66,6 +66,11 @@ pub(crate) fn comparison_time(registers: &Registers) -> Duration {
     COMPARISON_PER_1000_KEYS.saturating_mul(u32::try_from(registers.len() / 1_000).unwrap_or(u32::MAX))
 }
 
+/// The same for writing all keys back, which also sends and stores their values.
+pub(crate) fn write_back_time(registers: &Registers) -> Duration {
+    comparison_time(registers) * 10
+}
+
 /// Describes for a pull what this agent has already: one hash for each bucket.
 pub(crate) fn index(registers: &Registers) -> Vec<[u8; 12]> {
     index_by(registers, registers.keys().map(|key| bucket(key)))
