@@ -22,7 +22,7 @@ fn a_leader_whose_disk_fails_stops_with_a_clear_error_and_the_others_elect() {
     assert_eq!(status.code(), Some(11));
     let log = site[0].log();
     let words = log.lines().rfind(|line| line.contains("failed to write to the data directory")).unwrap_or_default();
-    assert!(words.contains("Input/output error"), "{log}");
+    assert!(words.contains("(os error 5)"), "{log}");
     println!("the agent says: {words}");
     site.wait_all_ran(1);
     assert!(!Process::of(pid).is_some_and(Process::is_alive));
