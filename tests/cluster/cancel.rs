@@ -91,6 +91,8 @@ fn the_next_leader_starts_a_run_promised_behind_a_cancelled_one() {
     eventually("the promised run is made", || site.resource.runs_of("long").iter().any(|run| run.agent == "a2"));
     let runs = site.resource.runs_of("long");
     assert!(runs.windows(2).all(|pair| pair[0].last < pair[1].first), "{runs:?}");
+    let agents: Vec<&str> = runs.iter().map(|run| run.agent.as_str()).collect();
+    assert!(matches!(agents[..], ["a1", "a2"] | ["a1", "a1", "a2"]), "{runs:?}");
     site.end();
 }
 
