@@ -39,7 +39,7 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Benchmark {
-    /// What it costs the leader to give runs to members
+    /// The leader's cost of giving runs to members
     Assign(assign::Arguments),
     Failover(failover_arguments::Arguments),
     Gossip(gossip::Arguments),

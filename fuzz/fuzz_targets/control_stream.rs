@@ -1,4 +1,4 @@
-//! What a peer writes to a control connection.
+//! Fuzzes the bytes that a peer writes to a control connection.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {

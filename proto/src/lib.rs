@@ -5,7 +5,7 @@
 //!
 //! # Not here
 //!
-//! What the messages *mean* is decided in the agent's module `cluster`.
+//! The meaning of the messages: the agent's module `cluster` defines it.
 
 pub mod at_rest;
 pub mod codec;

@@ -30,12 +30,12 @@ pub struct Commits {
     pub now: u64,
 }
 
-/// What every control message starts with (`h` in protocol-safety 4).
+/// The start of every control message (`h` in protocol-safety 4).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct Header {
     /// `None` until the sender's cluster is founded.
     pub cluster: Option<ClusterId>,
-    /// Who sends.
+    /// The sender.
     pub from: Process,
     /// Stamp of the sender's `voters` register.
     pub voters: Stamp,
@@ -81,7 +81,7 @@ pub const VALUE_MAX: usize = 16 * 1024 * 1024;
 /// can come from an older store and is accepted.
 pub const INLINE_MAX: usize = 2 * 1024;
 
-/// What a register holds.
+/// The contents of a register.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Encode, Decode)]
 pub enum Value {
     /// The value itself.
@@ -134,7 +134,7 @@ pub struct Register {
     pub key: String,
     /// The write that put it there.
     pub stamp: Stamp,
-    /// What it holds.
+    /// Its contents.
     pub value: Option<Value>,
 }
 
@@ -241,7 +241,7 @@ pub const VOTERS_KEY: &str = "voters";
 /// Number of buckets of registers in a [`Body::Pull`], chosen so that the message fits a datagram.
 pub const BUCKETS: usize = 64;
 
-/// What a founder proposes: a pure function of the candidates it sees (F2).
+/// A founder's proposal: a pure function of the candidates it sees (F2).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct Proposal {
     /// Cluster name.
@@ -302,7 +302,7 @@ pub enum Body {
         promised: Epoch,
         /// The agent that has this promise, if there is one.
         holder: Option<MemberId>,
-        /// What is left of the lease or quiet period here, in milliseconds.
+        /// The rest of the lease or quiet period here, in milliseconds.
         remaining_ms: u32,
         /// Why.
         reason: RefuseReason,
@@ -351,7 +351,7 @@ pub enum Body {
         epoch: Epoch,
         /// Whose release it is: a guardian may send it for its dead agent (protocol-safety 7).
         holder: Process,
-        /// Who should claim at once (hand-over); `None`: the rule decides.
+        /// The member that should claim at once (hand-over); `None`: the rule decides.
         successor: Option<MemberId>,
         /// The holder's process has ended or is ending: it is no candidate until it starts again.
         leaving: bool,
@@ -364,7 +364,7 @@ pub enum Body {
         epoch: Epoch,
         /// Repeated in the answer.
         round: Round,
-        /// What the asker has: a hash over the (key, stamp) of each bucket, [`BUCKETS`] of them.
+        /// A summary of the sender's registers: a hash over the (key, stamp) of each bucket, [`BUCKETS`] of them.
         have: Vec<[u8; 12]>,
     },
     /// T: answer to [`Body::Pull`]. Values keep their stamp.

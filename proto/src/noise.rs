@@ -174,7 +174,7 @@ impl Handshake {
         if self.initiator { Ok(()) } else { self.write_handshake() }
     }
 
-    /// What to write now, if anything.
+    /// The bytes to write now, if any.
     pub fn poll_output(&mut self) -> Option<Vec<u8>> {
         self.output.take()
     }

@@ -59,7 +59,7 @@ use window::Sessions;
 pub const DATAGRAM_MAX: usize = 1_200;
 /// Largest plain text (kind and body) that fits a datagram in either mode.
 pub const PLAIN_MAX: usize = DATAGRAM_MAX - HEADER - TAG;
-/// What every datagram and every control connection starts with.
+/// The first bytes of every datagram and every control connection.
 pub const MAGIC: [u8; 2] = *b"Qr";
 /// Version of the envelope, the frames and the messages in them.
 pub const VERSION: u8 = 1;
@@ -83,7 +83,7 @@ const SESSION: std::ops::Range<usize> = 4..12;
 const HINT: usize = 7;
 const COUNTER: std::ops::Range<usize> = 12..20;
 
-/// What a datagram carries.
+/// The type of a datagram's body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// A SWIM packet.
@@ -188,7 +188,7 @@ impl Refused {
 /// A datagram that is authentic and was not received before.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Opened {
-    /// What it carries.
+    /// The type of the body.
     pub kind: Kind,
     /// The body, without the kind byte.
     pub plain: Vec<u8>,

@@ -62,7 +62,7 @@ fn golden(name: &str) -> Vec<u8> {
     hex.chunks(2).map(|pair| u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16).unwrap()).collect()
 }
 
-/// What the file must hold.
+/// The expected contents of the file.
 fn text() -> String {
     let mut text = String::new();
     let mut line = |name: &str, bytes: &[u8]| {

@@ -69,7 +69,7 @@ impl Program {
     }
 }
 
-/// What happens with arguments that only CTS has.
+/// The handling of arguments that only CTS has.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum OldForm {
     /// The arguments work, with this warning.

@@ -111,7 +111,7 @@ pub struct RunSettings {
     pub working_dir: PathBuf,
     /// Maximum number of parallel runs.
     pub max_parallel: u16,
-    /// Who executes runs.
+    /// The executors of runs.
     pub executors: task::spec::Executors,
     /// This agent as an executor.
     pub executor: task::spec::Executor,

@@ -60,7 +60,7 @@ impl Cgroups {
         Ok(())
     }
 
-    /// Calls `spawn`: what it starts is in a cgroup of its own, if one can be made.
+    /// Calls `spawn`. The new process gets its own cgroup, if one can be created.
     pub(super) fn spawn_inside<T, E>(
         &mut self,
         spawn: impl FnOnce() -> Result<T, E>,

@@ -2,7 +2,7 @@
 
 use quorate_proto::codec::{self, CodecError, Wire};
 
-/// Largest message. What needs the most is the standard input of a run: a task's input variables.
+/// Largest message. The standard input of a run needs the most space, because it has a task's input variables.
 pub(super) const FRAME_MAX: usize = 8 * 1024 * 1024;
 const LENGTH: usize = 4;
 

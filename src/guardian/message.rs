@@ -100,7 +100,7 @@ pub struct Bounds {
     pub pids: Option<u32>,
 }
 
-/// What is done to a run before its program begins. The default is nothing.
+/// The user, rights and limits to set before a run's program begins. The default changes nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
 pub struct Launch {
@@ -122,7 +122,7 @@ pub struct Datagram {
     pub bytes: Vec<u8>,
 }
 
-/// What to send when the agent has died.
+/// The messages to send when the agent has died.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
 pub struct OnDeath {

@@ -27,7 +27,7 @@ pub struct Spawn {
     pub cwd: PathBuf,
     /// Written to its standard input, which is then closed.
     pub stdin: Vec<u8>,
-    /// What is done before the program begins.
+    /// The user, rights and limits to set before the program begins.
     pub launch: Launch,
     /// Between SIGINT and SIGKILL.
     pub grace: Duration,

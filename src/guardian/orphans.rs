@@ -27,7 +27,7 @@ use super::tree::{self, Members, Proc, Table, Tree};
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// What the agent knows of a run that its guardian started, or was asked to start.
+/// The agent's record of a run that its guardian started, or was asked to start.
 #[derive(Debug, Clone)]
 pub(super) struct KnownRun {
     main: Option<Proc>,

@@ -78,7 +78,7 @@ pub(super) fn run_id(pid: i32) -> Option<uuid::Uuid> {
     std::str::from_utf8(value).ok()?.parse().ok()
 }
 
-/// What is remembered of one run.
+/// The known processes, process groups and sessions of one run.
 #[derive(Debug, Default)]
 struct Family {
     members: BTreeMap<i32, u64>,

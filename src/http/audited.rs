@@ -26,7 +26,7 @@ const REFUSALS: [u16; 3] = [401, 403, 429];
 /// Answers whose text comes from this program. Other texts may contain data of a client or output of a program.
 const SAFE_TEXT_STATUSES: [u16; 8] = [401, 403, 404, 409, 423, 429, 503, 504];
 
-/// What a request would change.
+/// The kind of change that a request asks for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Change {
     /// Nothing.
@@ -228,7 +228,7 @@ impl Inner {
     }
 }
 
-/// What a request would change, the name of the action, and the task in the path.
+/// The kind of change that a request asks for, the name of the action, and the task in the path.
 fn change<'a>(method: &str, path: &'a str, flags: &[&str]) -> (Change, &'static str, Option<&'a str>) {
     if matches!(method, "GET" | "HEAD" | "OPTIONS") {
         let state = path.strip_prefix("/v1/cluster/state/");

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use super::path::{below, percent_decode};
 use crate::access::{Need, Role, Scope};
 
-/// What this request needs. A path that is not known here needs `admin` for changes and `read` for reads.
+/// The permission that this request needs. An unknown path needs `admin` for changes and `read` for reads.
 ///
 /// | role | for |
 /// |---|---|

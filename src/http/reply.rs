@@ -189,7 +189,7 @@ pub struct Event {
     pub task_name: String,
     /// Why it failed.
     pub error: Option<Message>,
-    /// What ran.
+    /// The task's configuration for this run.
     pub config: EventConfig,
 }
 
@@ -200,7 +200,7 @@ pub struct Message {
     pub message: String,
 }
 
-/// What ran, as in CTS.
+/// A task's configuration in an event, as in CTS.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventConfig {
     /// Provider ids.
@@ -351,7 +351,7 @@ pub struct TaskNow {
 pub struct TaskChange {
     /// `created`, `enabled` or `disabled`.
     pub what: String,
-    /// Who did it.
+    /// The author of the change.
     pub by: String,
     /// RFC 3339 in UTC.
     pub at: String,
@@ -407,7 +407,7 @@ pub struct RunNow {
     pub epoch: u64,
     /// The trigger.
     pub trigger: String,
-    /// Who requested it.
+    /// The caller that requested it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub asked_by: Option<String>,
     /// The agent that executed it; absent: unknown.

@@ -78,7 +78,7 @@ pub struct Decision {
     pub plan: Uuid,
     /// True: approved; false: rejected.
     pub approved: bool,
-    /// Who decided.
+    /// The caller that decided.
     pub by: String,
     /// When, in seconds since 1970.
     pub at: i64,

@@ -95,7 +95,7 @@ pub struct CancelledReport {
     pub start_time: DateTime<chrono::Local>,
     /// The trigger.
     pub trigger: String,
-    /// Who cancelled it.
+    /// The caller that cancelled it.
     pub by: String,
     /// Time for its process to end by itself; `None`: no process was running, and the run is over.
     pub ends_within: Option<Duration>,

@@ -23,7 +23,7 @@ pub enum OpenError {
     Foreign {
         /// The file.
         path: PathBuf,
-        /// What is wrong.
+        /// A description of the problem.
         what: String,
     },
     /// The file is cut off or its contents have changed. This agent must not vote with what is left of it.
@@ -35,7 +35,7 @@ pub enum OpenError {
     Damaged {
         /// The file.
         path: PathBuf,
-        /// What is wrong.
+        /// A description of the damage.
         what: String,
     },
     /// A newer version of this program wrote it.

@@ -17,7 +17,7 @@
 //!
 //! # Not here
 //!
-//! What the state means (`cluster::durable`). A disk that takes back an acknowledged fsync, or a whole directory
+//! The meaning of the state (`cluster::durable`). A disk that takes back an acknowledged fsync, or a whole directory
 //! restored from an old copy, cannot be detected here; protocol-safety 2 says what that costs. All calls block: keep
 //! them off the gossip thread.
 
@@ -72,7 +72,7 @@ const COMPACT_ABOVE: u64 = 8 * 1024 * 1024;
 /// Peers remembered: more than enough to find one that lives.
 pub const PEERS_MAX: usize = 256;
 
-/// What the disk held at start.
+/// The data read from the disk at start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Opened {
     /// The state of the core.

@@ -171,7 +171,7 @@ fn a_kill_loses_nothing_acknowledged() {
     let directory = tempfile::tempdir().unwrap();
     let (mut store, _) = open(directory.path()).unwrap();
     store.commit(&everything()).unwrap();
-    // What a SIGKILL leaves: the file as it is while the store is open.
+    // A SIGKILL leaves the file as it is while the store is open.
     let copy = tempfile::tempdir().unwrap();
     fs::copy(directory.path().join(FILE), copy.path().join(FILE)).unwrap();
     assert_eq!(state(open(copy.path()).unwrap().1), applied(&everything()));
@@ -320,7 +320,7 @@ fn no_changed_byte_makes_a_different_state() {
     assert!(refused > 20, "only {refused} changes were noticed");
 }
 
-/// What another process would find in the file now.
+/// The database as another process would find it in the file now.
 fn copy_of(path: &Path) -> Database {
     let overlay = Overlay::new(File::open(path.join(FILE)).unwrap()).unwrap();
     builder().set_check_integrity_on_open(true).create_with_backend(overlay).unwrap()

@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 use super::Backend;
 use super::version::Version;
 
-/// How Terraform reaches Consul: what the agent itself uses.
+/// Terraform's connection to Consul, with the agent's own settings.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct ConsulAccess {
     /// `host:port`, with or without a scheme.

@@ -5,7 +5,7 @@
 
 use serde::Deserialize;
 
-/// What `validate` found.
+/// The result of `validate`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Validation {
     /// The files are valid.
@@ -75,7 +75,7 @@ fn text(found: &Diagnostic) -> String {
     }
 }
 
-/// What to do about an error of `init` that Terraform cannot explain, because it does not know our configuration.
+/// Advice for an error of `init` that Terraform cannot explain, because it does not know our configuration.
 pub(super) fn advice(said: &str) -> Option<&'static str> {
     said.contains("Local module path escapes module package").then_some(
         "Terraform takes the directory of the task's module for a whole package, so the module cannot use directories \

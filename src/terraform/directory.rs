@@ -28,7 +28,7 @@ pub enum DirectoryError {
         .0.display()
     )]
     NotOurs(PathBuf),
-    /// The system refused. What was there before is still there.
+    /// The system refused. The earlier contents remain.
     #[error("{what} {}: {source}", .path.display())]
     Io {
         /// The action that failed.

@@ -106,7 +106,7 @@ impl Sum {
         names.sort();
         for name in names {
             let shown = name.to_string_lossy();
-            // What Terraform itself leaves there, and what repositories keep.
+            // Skip the files of Terraform itself and of Git.
             if shown == ".terraform" || shown == ".git" || shown.contains(".tfstate") {
                 continue;
             }

@@ -20,7 +20,7 @@ use panos::Panos;
 const RETRIES: u32 = 4;
 const FIRST_RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// What to do after a task's apply.
+/// An action that follows a task's apply.
 #[derive(Debug)]
 pub enum Handler {
     /// Commits on PAN-OS.

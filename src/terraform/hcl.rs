@@ -159,7 +159,7 @@ impl Expr {
     }
 }
 
-/// What stands in a file or a block.
+/// An element of a file or a block.
 #[derive(Debug, Clone, PartialEq)]
 enum Item {
     Attribute(String, Expr),

@@ -30,7 +30,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const DOWNLOAD_MAX: usize = 256 * 1024 * 1024;
 const PROGRAM_MAX: u64 = 1024 * 1024 * 1024;
 
-/// Why Terraform could not be installed. What was there before is still there.
+/// Why Terraform could not be installed. An earlier installation remains.
 #[derive(Debug, thiserror::Error)]
 pub enum InstallError {
     /// There is no such file, or no connection.
@@ -49,7 +49,7 @@ pub enum InstallError {
     Content {
         /// The address of the file.
         url: String,
-        /// What is wrong.
+        /// A description of the problem.
         why: String,
     },
     /// No release is built for this machine.

@@ -41,7 +41,7 @@ const FILE_MAX: u64 = 1 << 20;
 /// The arguments of the backend `consul` that say how it is reached.
 const ACCESS: [&str; 5] = ["address", "scheme", "ca_file", "cert_file", "key_file"];
 
-/// What a run notes before it changes the notes of Terraform: how the directory was.
+/// The file in which a run saves Terraform's note about the backend before it changes that note.
 const MIGRATION_FILE: &str = "quorate-moving.json";
 
 #[derive(Deserialize)]

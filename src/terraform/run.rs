@@ -55,7 +55,7 @@ pub enum Exit {
     Signal(i32),
 }
 
-/// What the runtime does next.
+/// The next action of the runtime.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Run this step and give its exit to [`Run::handle_exit`].
@@ -74,7 +74,7 @@ pub enum Action {
     Done(Result<(), String>),
 }
 
-/// What a run is for.
+/// The purpose of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RunPurpose {
     Apply,

@@ -59,7 +59,7 @@ pub struct Provider {
     /// `alias`: makes the instance `name.alias`.
     pub alias: Option<String>,
     /// All arguments other than `alias` and `task_env`. An object becomes a block of the provider, a list of objects
-    /// a block for each; what is nested deeper stays a value.
+    /// a block for each. Deeper levels stay values.
     pub args: Map<String, Value>,
     /// `task_env`: given to Terraform in its environment, never written to a file.
     pub task_env: BTreeMap<String, String>,
@@ -73,7 +73,7 @@ impl Provider {
         self.args.get(name).is_some_and(|value| *value == true || *value == "true")
     }
 
-    /// What a task's `providers` list calls it: `name` or `name.alias`.
+    /// Its name in a task's `providers` list: `name` or `name.alias`.
     pub fn id(&self) -> String {
         match &self.alias {
             Some(alias) => format!("{}.{alias}", self.name),

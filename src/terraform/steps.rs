@@ -12,7 +12,7 @@ pub const PLAN_FILE: &str = "quorate.tfplan";
 /// The file with the state from an earlier backend, which `state push` stores. It contains secrets in plain text.
 pub const EARLIER_FILE: &str = "quorate-earlier.tfstate";
 
-/// What a step does.
+/// The kind of a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StepKind {
     /// Reads the backend, gets modules and providers.
@@ -77,7 +77,7 @@ impl StepKind {
 /// One process to run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Step {
-    /// What it does.
+    /// Its kind.
     pub kind: StepKind,
     /// The absolute program and its arguments.
     pub argv: Vec<OsString>,

@@ -35,7 +35,7 @@ use super::{Binary, Settings, last_backend};
 /// The oldest Terraform that a workspace accepts. There is no ceiling: see [`super::binary`].
 const REQUIRED_VERSION: &str = ">= 0.13.0";
 
-/// What [`write()`] did.
+/// The result of [`write()`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Written {
     /// Names of the files that were written or removed; the others were already right.
@@ -83,7 +83,7 @@ pub enum WorkspaceError {
     Variable {
         /// Its name.
         name: String,
-        /// What is wrong with its value.
+        /// The mistake in its value.
         source: LiteralError,
     },
     /// Two instances of one provider. Nothing was changed.
@@ -104,7 +104,7 @@ pub enum WorkspaceError {
     /// A value nested so deeply that it is surely a mistake. Nothing was changed.
     #[error("{what} {name:?} is nested deeper than {} levels", super::hcl::DEPTH_MAX)]
     Depth {
-        /// What holds it.
+        /// The kind of item that has the value.
         what: &'static str,
         /// Its name.
         name: String,

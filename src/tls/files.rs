@@ -48,7 +48,7 @@ pub(super) fn of(authorities: &Authorities) -> Result<Vec<PathBuf>, FileError> {
     paths().map_err(|error| FileError::new(authorities.key(), dir, error.to_string()))
 }
 
-/// All certificates of a file; what else is in it is passed over. `key` is what it is called in a configuration.
+/// All certificates of a file. Other contents are skipped. `key` is the configuration key that names the file.
 pub fn certificates(key: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
     let text = read(key, path)?;
     let all: Result<_, _> = CertificateDer::pem_slice_iter(&text).collect();

@@ -1,6 +1,6 @@
 //! A network and its clock: datagrams and wake-ups in the order of virtual time.
 //!
-//! Hosts are addresses. What happens to a datagram is decided when it is sent: loss, delay, repetition, one-way cuts.
+//! Hosts are addresses. Faults are chosen when a datagram is sent: loss, delay, repetition, one-way cuts.
 //! A paused host gets nothing until it resumes, and then first what its socket buffered and after that its timers, as
 //! a real process does. Everything random comes from one seeded generator, so a seed names a run, and
 //! [`Net::trace`] is a hash over all that was delivered.
@@ -19,7 +19,7 @@ pub(crate) struct Link {
     pub(crate) loss: f64,
     /// Shortest way.
     pub(crate) delay: Duration,
-    /// Up to this much more, evenly spread: what is sent later may arrive earlier.
+    /// Up to this much more, evenly spread, so datagrams may arrive out of order.
     pub(crate) jitter: Duration,
     /// Share of datagrams that arrive twice.
     pub(crate) duplicate: f64,

@@ -1,4 +1,4 @@
-//! Keys: what a cluster shares, what a session derives from it, and the cryptography of one datagram.
+//! The cluster's shared key, the session keys derived from it, and the cryptography of one datagram.
 
 use std::fmt;
 
@@ -45,7 +45,7 @@ impl fmt::Debug for Key {
     }
 }
 
-/// The first 16 bytes of a hash of the cluster's name: what binds an envelope or a connection to the cluster.
+/// The first 16 bytes of a hash of the cluster's name. They bind an envelope or a connection to the cluster.
 pub(crate) fn name_hash(cluster_name: &str) -> [u8; 16] {
     let hash = blake3::derive_key(NAME_CONTEXT, cluster_name.as_bytes());
     let mut short = [0; 16];
@@ -106,7 +106,7 @@ impl Group {
     }
 }
 
-/// What a session needs to seal and to open datagrams.
+/// The key material with which a session seals and opens datagrams.
 #[derive(Clone)]
 pub(super) enum Secret {
     Sealed { cipher: ChaCha20Poly1305, name_hash: [u8; 16], by: Fingerprint },

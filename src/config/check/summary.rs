@@ -37,7 +37,7 @@ pub struct Summary {
     pub labels: BTreeMap<String, String>,
     /// Runs at a time on this agent.
     pub capacity: usize,
-    /// Who executes runs: `leader` or `members`.
+    /// The executors of runs: `leader` or `members`.
     pub executors: &'static str,
     /// The tasks in the order of the configuration.
     pub tasks: Vec<TaskSummary>,
@@ -83,7 +83,7 @@ pub struct TaskSummary {
     pub enabled: bool,
     /// When it runs, in words.
     pub condition: String,
-    /// What it runs, as text.
+    /// Its command or module, as text.
     pub runs: String,
     /// `5s to 20s`, or `none`.
     pub buffer: String,

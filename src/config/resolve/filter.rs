@@ -22,7 +22,7 @@ pub(super) fn check(filter: Option<&Spanned<String>>, problems: &mut Problems) {
     }
 }
 
-/// What is wrong with an expression.
+/// Describes the mistake in an expression, if it has one.
 fn mistake(text: &str) -> Option<String> {
     let mut parser = Parser { text, furthest: 0, expected: COMPARISON, depth: 0, is_too_deep: false };
     if let Some(end) = parser.any(parser.blanks(0)).map(|end| parser.blanks(end)) {

@@ -50,7 +50,7 @@ pub(super) fn variables(
     all
 }
 
-/// Checks whether a template is the whole value, without quotes. What it reads is checked when it is filled in.
+/// Checks whether a template is the whole value, without quotes. Its result is checked when it is filled in.
 fn template(text: &str) -> Result<(), (String, &'static str)> {
     if text.trim_start().starts_with(['"', '[', '{']) && !text.trim_start().starts_with("{{") {
         let help = "write only the template, or file(\"PATH\") or env(\"NAME\"): it gets its quotes by itself";

@@ -1,4 +1,4 @@
-//! What a task runs: a command, or a Terraform module with its inputs.
+//! The work of a task: a command, or a Terraform module with its inputs.
 
 use super::{ConfigContext, given, variables};
 use crate::config::diagnostic::{Diagnostic, Problems};
@@ -9,7 +9,7 @@ use crate::config::tree::{Kind, Value};
 use crate::task::spec::{TerraformWork, Work};
 use crate::terraform;
 
-/// What runs; exactly one of `module` and `command` is given.
+/// Resolves the work of a task. It must have exactly one of `module` and `command`.
 pub(super) fn work(
     block: &Spanned<RawTask>,
     terraform: &terraform::Settings,

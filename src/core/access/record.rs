@@ -27,7 +27,7 @@ pub struct Record {
     pub description: String,
     /// Seconds since 1970.
     pub created: i64,
-    /// Who created it.
+    /// Its creator.
     pub created_by: String,
     /// Seconds since 1970 at which it ends; `None`: never.
     #[serde(default, skip_serializing_if = "Option::is_none")]

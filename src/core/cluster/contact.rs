@@ -32,7 +32,7 @@ impl Contact {
         self.has_refused = true;
     }
 
-    /// What to check now, if nobody has answered.
+    /// Advice for the operator, if nobody has answered.
     pub(super) fn advice(&self, now: Duration) -> Option<&'static str> {
         if self.is_made || now < self.report_after {
             return None;

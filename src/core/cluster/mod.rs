@@ -93,7 +93,7 @@ pub struct Cluster {
     view: View,
 }
 
-/// What the driver takes after each input.
+/// The outputs that the driver takes after each input.
 #[derive(Debug, Default)]
 struct Outputs {
     queue: VecDeque<Output>,
@@ -104,7 +104,7 @@ struct Outputs {
 }
 
 impl Cluster {
-    /// Creates the core for one process. `durable` is the stored data; `identity.generation` is on disk already; `boot`
+    /// Creates the core for one process. `durable` is the stored data. `identity.generation` is on disk already. `boot`
     /// and `seed` are new for every process.
     pub fn new(
         settings: Settings,

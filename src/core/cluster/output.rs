@@ -20,7 +20,7 @@ pub struct WriteId(pub u64);
 /// An action that the driver must do, in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
-    /// Seal and send. What does not fit a datagram goes over the control connection to the same address.
+    /// Seal and send. A message too large for a datagram goes over the control connection to the same address.
     Transmit {
         /// The peer's gossip address.
         to: SocketAddr,
@@ -220,7 +220,7 @@ pub enum Event {
         from: MemberId,
         /// Which number: a fixed word, for counters.
         number: &'static str,
-        /// What happened and what to do, for people. `None`: this was reported a short time ago.
+        /// A description with advice for the operator. `None`: this was reported a short time ago.
         text: Option<String>,
     },
     /// While this agent leads: the names of so many deleted keys are forgotten on a majority (R22).
@@ -237,7 +237,7 @@ pub enum Event {
     DiskOk,
     /// No other agent has answered since this process started.
     Unanswered {
-        /// What to check, for people.
+        /// Advice for the operator.
         advice: &'static str,
     },
     /// A clock rate, an address or an id is not as it must be: text for people.

@@ -131,7 +131,7 @@ pub struct Settings {
     pub expect: u16,
     /// `join`, as configured (`host:port`), sorted, without repeats.
     pub seeds: Vec<String>,
-    /// Who may lead.
+    /// The rule that decides which agent may lead.
     pub mode: LeadershipMode,
     /// The timing of gossip and leases.
     pub timing: Timing,

@@ -1,4 +1,4 @@
-//! What one agent knows about its cluster at one moment: the source for `status`, `members` and the logs.
+//! One agent's view of its cluster at one moment: the source for `status`, `members` and the logs.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -25,7 +25,7 @@ pub struct Answer {
     pub undecided: Vec<Uuid>,
 }
 
-/// What an answer means for a run.
+/// The effect of an answer on a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RunDecision {
     /// It may go on with this authority.

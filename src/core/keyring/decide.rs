@@ -37,7 +37,7 @@ impl Change {
     }
 }
 
-/// What is known about the keys of a member.
+/// The known state of a member's keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MemberKeyState {
     /// It is present and has reported its keys.
@@ -56,7 +56,7 @@ pub type MemberKeyStates = BTreeMap<MemberId, MemberKeyState>;
 pub struct Outcome {
     /// The next agreed keys. `None`: the keys are as wanted already.
     pub next: Option<Agreed>,
-    /// What the operator must know, one sentence each.
+    /// Warnings for the operator, one sentence each.
     pub warnings: Vec<String>,
 }
 
@@ -78,11 +78,11 @@ pub enum Refusal {
     /// Some members are not ready for the change. `force` makes it anyway.
     #[error("{what}: {}. {then}", .who.join("; "))]
     NotReady {
-        /// What is missing.
+        /// The unmet condition.
         what: &'static str,
         /// One text for each of these members.
         who: Vec<String>,
-        /// What to do.
+        /// Advice for the operator.
         then: &'static str,
     },
 }

@@ -14,7 +14,7 @@ pub type Hash = String;
 /// The stored record of one task: JSON in the register `task/<name>`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// Who defined it.
+    /// The origin of its definition.
     pub origin: Origin,
     /// The flag set at run time, if it was.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -54,13 +54,13 @@ impl Schedule {
 pub struct Changed {
     /// `created`, `enabled`, `disabled` or `deleted`.
     pub what: String,
-    /// Who did it.
+    /// The author of the change.
     pub by: String,
     /// When, in seconds since 1970.
     pub at: i64,
 }
 
-/// Who defined a task.
+/// The origin of a task's definition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Origin {

@@ -48,7 +48,7 @@ pub struct VersionSummary {
     pub agent: String,
 }
 
-/// Who holds the lock.
+/// The holder of the lock.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
 pub struct LockSummary {
@@ -84,7 +84,7 @@ pub struct SetAsideSummary {
     pub path: String,
     /// Unix milliseconds.
     pub found_ms: u64,
-    /// What happened and what to do: one line for `quorate status`.
+    /// A description with advice: one line for `quorate status`.
     pub text: String,
     /// The command that pushes it, on that agent.
     pub command: String,

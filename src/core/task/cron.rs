@@ -4,7 +4,7 @@
 //! |---|---|
 //! | 5 | minute hour day-of-month month day-of-week; second 0, every year |
 //! | 6 | the same and **year** |
-//! | 7 | **second**, then as 6; what follows the seventh is ignored |
+//! | 7 | **second**, then as 6; further fields are ignored |
 //!
 //! A field is a list (`,`) of `*`, `?` (the same), a value, a range `a-b`, and any of these with a step (`*/10`, `5/10`
 //! runs to the end of the field, `a-b/10`). Months and weekdays have names, short or full, in any case. Weekdays are 0 to

@@ -25,9 +25,9 @@ pub struct RunEvent {
     pub epoch: u64,
     /// The trigger: `take-over`, `schedule`, `members`, `request`.
     pub trigger: String,
-    /// What ended it early, if something did.
+    /// The reason why it ended early, if it did.
     pub cut_short: Option<CutShort>,
-    /// Who requested it.
+    /// The caller that requested it.
     pub asked_by: Option<String>,
     /// The changes of its inputs since the run before; `None`: unknown.
     pub changed: Option<Arc<InputChanges>>,
@@ -61,7 +61,7 @@ impl RunEvent {
     }
 }
 
-/// What ended a run early. There is no further attempt of such a run.
+/// The reason why a run ended early. There is no further attempt of such a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CutShort {
     /// Somebody cancelled it.
@@ -83,7 +83,7 @@ pub struct ActiveRun {
     pub start_time: DateTime<Local>,
     /// The trigger.
     pub trigger: String,
-    /// Who has cancelled it, for people. It then ends within its grace.
+    /// The caller that cancelled it, for people. It then ends within its grace.
     pub cancelled_by: Option<String>,
     /// The changes of its inputs since the run before; `None`: unknown.
     pub changed: Option<Arc<InputChanges>>,
@@ -127,7 +127,7 @@ pub struct Progress {
     pub total: u64,
 }
 
-/// What a task is doing.
+/// The current activity of a task.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Activity {
     /// Waits for a trigger.

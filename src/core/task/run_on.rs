@@ -6,7 +6,7 @@ use std::fmt;
 use quorate_proto::MemberId;
 use serde::{Deserialize, Serialize};
 
-/// Who executes runs.
+/// The executors of runs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Executors {
     /// The leader alone, as in CTS.

@@ -93,7 +93,7 @@ pub(super) struct Run {
     pub(super) request: RunRequest,
     /// Inputs that have changed since the run before; `None`: unknown.
     pub(super) changed: Option<Arc<InputChanges>>,
-    /// Who cancelled it.
+    /// The caller that cancelled it.
     pub(super) cancelled: Option<String>,
     pub(super) step: Step,
 }
@@ -112,12 +112,12 @@ pub(super) struct Attempt {
     pub(super) exit_code: Option<i32>,
 }
 
-/// Who has requested a run. It is empty if nobody has.
+/// The requests for a run. It is empty if there are none.
 #[derive(Debug, Default)]
 pub(super) struct RunRequest {
     /// The requests that wait for its end.
     pub(super) tickets: Vec<u64>,
-    /// Who requested it.
+    /// The caller that requested it.
     pub(super) asked_by: Option<String>,
 }
 
@@ -151,7 +151,7 @@ pub(super) enum Step {
     Due(Duration),
 }
 
-/// What prevents a task from starting.
+/// The conditions that prevent a task from starting.
 #[derive(Debug, Default)]
 pub(super) struct Obstacles {
     pub(super) hold: Option<Hold>,
@@ -178,7 +178,7 @@ pub(super) struct Slot {
     pub(super) reporting: Reporting,
 }
 
-/// What a task is, and whether it shall run.
+/// The specification of a task, and whether it may run.
 #[derive(Debug)]
 pub(super) struct Definition {
     pub(super) spec: Arc<TaskSpec>,
@@ -199,7 +199,7 @@ impl Definition {
     }
 }
 
-/// What the newest run of a task means for the next one.
+/// The facts about a task's newest run that affect the next one.
 #[derive(Debug, Default)]
 pub(super) struct LastRun {
     /// The member that runs it or ran it last, with delegation.
@@ -208,7 +208,7 @@ pub(super) struct LastRun {
     pub(super) interrupted: bool,
 }
 
-/// What was reported about a task, and what is still to report.
+/// The last report about a task, and whether its history has changed since.
 #[derive(Debug, Default)]
 pub(super) struct Reporting {
     /// Its history has changed since the last report.

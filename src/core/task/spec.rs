@@ -22,7 +22,7 @@ pub struct TaskSpec {
     pub description: String,
     /// Whether it runs at all.
     pub enabled: bool,
-    /// What makes it run.
+    /// The condition that triggers it.
     pub condition: Condition,
     /// Further inputs, which trigger no run (`module_input`).
     pub inputs: Vec<ModuleInput>,
@@ -96,7 +96,7 @@ impl TaskSpec {
     }
 }
 
-/// What makes a task run.
+/// The condition that triggers a task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Condition {

@@ -5,7 +5,7 @@ use quorate_proto::Epoch;
 use crate::cluster::Now;
 use crate::guardian::message::Ends;
 
-/// What the agent's lease allows, as last heard.
+/// The authority that the agent's lease gives, as last reported.
 #[derive(Debug, Default)]
 pub(super) struct Authority {
     newest: Option<(Epoch, Ends)>,

@@ -34,7 +34,7 @@ pub(super) struct Seen {
     pub(super) all: usize,
 }
 
-/// What to do now.
+/// The next action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
     /// Nothing.

@@ -9,7 +9,7 @@ use crate::guardian::message::{Datagram, OnDeath};
 /// When to send, after the first time. One lost datagram in ten then costs nothing in 999 of 1000 cases.
 const REPEATS: [Duration; 3] = [Duration::ZERO, Duration::from_millis(20), Duration::from_millis(60)];
 
-/// What the guardian tells the other agents when its agent is dead.
+/// The messages that the guardian sends to the other agents when its agent is dead.
 #[derive(Debug, Default)]
 pub(super) struct DeathNotices {
     prepared: OnDeath,

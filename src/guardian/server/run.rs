@@ -140,7 +140,7 @@ impl Run {
             if let Some(cgroup) = &self.cgroups.tracking {
                 cgroup.kill();
             }
-            // A group is killed in one step: what forks in it meanwhile is caught too.
+            // A group is killed in one step, including processes that fork meanwhile.
             let groups: BTreeSet<i32> = members.iter().map(|process| process.group).collect();
             let own_group = getpgrp().as_raw_nonzero().get();
             for group in groups.into_iter().filter(|group| *group != own_group) {

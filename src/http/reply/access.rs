@@ -15,7 +15,7 @@ pub struct TokenShown {
     pub tasks: Vec<String>,
     /// RFC 3339 in UTC.
     pub created: String,
-    /// Who created it.
+    /// Its creator.
     pub created_by: String,
     /// RFC 3339 in UTC; null: never.
     pub expires: Option<String>,

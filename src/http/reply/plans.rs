@@ -32,7 +32,7 @@ pub struct PlanNow {
     pub id: String,
     /// When it was made, RFC 3339 in UTC.
     pub made: String,
-    /// Who created it.
+    /// Its creator.
     pub agent: String,
     /// The epoch.
     pub epoch: u64,
@@ -65,7 +65,7 @@ pub struct PlanSummary {
 pub struct PlanDecision {
     /// False: rejected.
     pub approved: bool,
-    /// Who decided.
+    /// The caller that decided.
     pub by: String,
     /// When, RFC 3339 in UTC.
     pub at: String,

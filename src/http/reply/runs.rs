@@ -53,7 +53,7 @@ pub struct RunShown {
     pub epoch: Option<u64>,
     /// The trigger.
     pub trigger: Option<String>,
-    /// Who requested it.
+    /// The caller that requested it.
     pub asked_by: Option<String>,
     /// The agent that executes or executed it; null: unknown.
     #[serde(default)]

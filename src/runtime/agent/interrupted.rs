@@ -59,7 +59,7 @@ impl Interrupted {
     }
 }
 
-/// What a new leader knows of the runs of former leaders.
+/// A new leader's view of the runs of former leaders.
 #[derive(Default)]
 pub(super) struct FormerRuns {
     /// Runs whose end is not in the journal, by task.

@@ -34,7 +34,7 @@ pub(super) struct Published {
     definitions: Definitions,
 }
 
-/// What changes only with the roster. Runs publish much more often.
+/// The published data that changes only with the roster. Runs publish much more often.
 #[derive(Default)]
 struct Definitions {
     /// The version of the roster.

@@ -8,7 +8,7 @@ use super::writer::Writer;
 use super::{Internal, Loop};
 use crate::runtime::history;
 
-/// What this leader is storing on a majority.
+/// The records that this leader is storing on a majority.
 pub(super) struct Recording {
     /// Stores changes of the tasks.
     pub(super) writer: Writer,
@@ -35,7 +35,7 @@ impl Recording {
         self.written.insert(task.to_owned(), written);
     }
 
-    /// What was stored before the end of the run was reported.
+    /// Takes the events that were stored before the end of the run was reported.
     pub(super) fn take_written(&mut self, task: &str) -> Option<Written> {
         self.written.remove(task)
     }

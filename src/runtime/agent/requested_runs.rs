@@ -111,7 +111,7 @@ pub(super) fn entry(task: &str, ticket: u64, by: &str) -> Entry {
     Entry::new(format!("{ASKED_PREFIX}{task}"), Some(promise(ticket, by)))
 }
 
-/// Who requested the run. Older versions stored only the ticket.
+/// The caller that requested the run. Older versions stored only the ticket.
 fn asker(value: &[u8]) -> Option<String> {
     let (_ticket, by) = value.split_first_chunk::<8>()?;
     std::str::from_utf8(by).ok().filter(|by| !by.is_empty()).map(str::to_owned)

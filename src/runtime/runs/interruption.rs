@@ -29,7 +29,7 @@ pub(super) struct Interruption {
 
 #[derive(Debug, Default)]
 struct StopRequest {
-    /// Who cancelled it.
+    /// The caller that cancelled it.
     by: String,
     /// The time between SIGINT and SIGKILL, if it differs from the run's own.
     grace: Option<Duration>,

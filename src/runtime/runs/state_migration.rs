@@ -2,7 +2,7 @@
 //!
 //! | backend of the task | state in the cluster | where the state is |
 //! |---|---|---|
-//! | the cluster | yes | there; what the directory knows about earlier backends does not count |
+//! | the cluster | yes | there; the directory's record of earlier backends is ignored |
 //! | the cluster | no | in the backend of the last `init` in this directory, else where CTS and single agents have it in Consul |
 //! | another | yes | in the cluster, from before the backend was configured |
 //! | another | no | in the backend of the last `init` in this directory, or already in the new one |
@@ -41,7 +41,7 @@ pub(super) enum Origin {
     Consul,
 }
 
-/// What a run must do before it uses the state.
+/// The steps that a run must take before it uses the state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Migration {
     pub(super) origin: Option<Origin>,
@@ -227,7 +227,7 @@ impl Runner {
         }
     }
 
-    /// What the cluster, or this single agent, has stored for the task.
+    /// A summary of the state that the cluster, or this single agent, has stored for the task.
     async fn stored_state(&self, start: &Start) -> Result<Summary, Stopped> {
         match self.ask_state(start, Caller::Operator, Request::Show).await? {
             StateAnswer::Shown(summary) => Ok(*summary),
@@ -384,7 +384,7 @@ fn run_name(start: &Start) -> String {
     start.run.0.simple().to_string()
 }
 
-/// Whether there is anything in a state that could be created twice. What cannot be read counts.
+/// Whether a state has resources that could be created twice. True for an unreadable state.
 fn has_resources(content: &[u8]) -> bool {
     let state = serde_json::from_slice::<serde_json::Value>(content).ok();
     let resources = state.as_ref().and_then(|state| state.get("resources")?.as_array());

@@ -39,7 +39,7 @@ pub enum ConsulError {
     Answer {
         /// The path of the request.
         path: String,
-        /// What is wrong.
+        /// A description of the problem.
         why: String,
     },
     /// An answer of a server that knows no leader: it may be old, and is not used.

@@ -54,7 +54,7 @@ const SETTLE: Duration = Duration::from_millis(500);
 const SETTLE_UNSTABLE: Duration = Duration::from_secs(5);
 const UNSTABLE_WINDOW: Duration = Duration::from_secs(30);
 
-/// What the driver is to do.
+/// An instruction for the driver.
 #[derive(Debug)]
 pub(super) enum Output {
     /// Send a request; the answer comes back with the ticket.

@@ -58,7 +58,7 @@ pub enum VaultError {
     Answer {
         /// The path of the request.
         path: String,
-        /// What is wrong.
+        /// A description of the problem.
         why: &'static str,
     },
 }

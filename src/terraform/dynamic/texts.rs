@@ -87,7 +87,7 @@ pub struct RunTexts {
     pub settings: Settings,
     /// Variables of the task: literal texts and templates.
     pub variables: BTreeMap<String, String>,
-    /// What is set in the environment of the run.
+    /// The variables to set in the environment of the run.
     pub set: BTreeMap<String, String>,
 }
 

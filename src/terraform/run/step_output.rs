@@ -1,6 +1,6 @@
 //! Recognises Terraform's messages in the output of a step.
 
-/// What a step printed.
+/// The output of a step.
 pub(super) struct StepOutput<'a> {
     pub(super) stdout: &'a str,
     pub(super) stderr: &'a str,

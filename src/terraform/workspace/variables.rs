@@ -11,7 +11,7 @@ use super::tfvars::provider_value;
 use crate::task::run_data::Subject;
 use crate::task::spec::TaskSpec;
 
-/// What the agent renders, then the providers' values.
+/// Declares the variables that the agent fills in, then those for the providers' values.
 pub(super) fn rendered(task: &TaskSpec, parts: &CheckedTask<'_>, binary: &Binary) -> Body {
     let mut body = Body::default();
     body.comment("Service definition protocol v0");

@@ -1,4 +1,4 @@
-//! One Consul server in its development mode, on ports of its own: what it knows is gone when it ends.
+//! One Consul server in its development mode, on ports of its own. It loses its data when it ends.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};

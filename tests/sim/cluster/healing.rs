@@ -1,4 +1,4 @@
-//! After the faults: within a bounded time exactly one leads, all agree, and what was acknowledged is there.
+//! After the faults: within a bounded time exactly one leads, all agree, and no acknowledged write is lost.
 
 use std::time::Duration;
 

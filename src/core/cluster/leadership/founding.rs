@@ -128,7 +128,7 @@ impl FoundingMachine {
         self.next_send.map(|at| (at, "look for founders"))
     }
 
-    /// What the founding waits for; `None` when it is over.
+    /// The reason why the founding waits; `None` when it is over.
     pub(super) fn reason(&self) -> Option<String> {
         self.next_send.is_some().then(|| self.waits_for.clone())
     }

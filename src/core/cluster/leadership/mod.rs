@@ -19,7 +19,7 @@
 //!
 //! # Not here
 //!
-//! Who is alive (`membership`), tasks, encryption.
+//! Failure detection (`membership`), tasks, encryption.
 
 mod acceptor;
 mod blobs;
@@ -153,7 +153,7 @@ struct Members {
     processes: Processes,
 }
 
-/// Who leads, who may lead next, and which epochs are released.
+/// The current leader, its possible successors, and the released epochs.
 #[derive(Debug)]
 #[cfg_attr(feature = "testing", derive(Clone, Hash))]
 struct Election {
@@ -162,7 +162,7 @@ struct Election {
     releases: Releases,
 }
 
-/// What waits for large values and for the own disk.
+/// The work that waits for large values or for this agent's disk.
 #[derive(Debug)]
 #[cfg_attr(feature = "testing", derive(Clone, Hash))]
 struct Storage {

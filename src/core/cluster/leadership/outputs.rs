@@ -58,7 +58,7 @@ pub enum Output {
 /// How long an alarm about another agent is shown after its last cause. Clocks are compared once a minute.
 const ALARM_TTL: Duration = Duration::from_mins(2);
 
-/// What leaves the machine: outputs, alarms, and the numbers of messages and writes.
+/// The machine's outputs and alarms, and the numbers of its messages and writes.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Outputs {
     /// The driver takes them in this order.

@@ -15,7 +15,7 @@ use crate::cluster::member::MemberState;
 /// How many failures of one member are remembered. `settle` is not doubled more often than this.
 const FAILURES_MAX: usize = 16;
 
-/// What membership knows about one other member. No safety rule depends on it.
+/// Membership's view of one other member. No safety rule depends on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Peer {
     /// Its data directory.

@@ -1,4 +1,4 @@
-//! What messages have shown about the processes of the other members.
+//! Tracks the processes of the other members from their messages.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -35,7 +35,7 @@ const MESSAGE_LIFETIME_LEASES: u32 = 3;
 /// A second process that was not heard for this many lease lengths is gone.
 const SILENCE_TIMEOUT_LEASES: u32 = 10;
 
-/// What is known about each data directory.
+/// The known state of each data directory.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Directories(BTreeMap<(MemberId, Instance), Directory>);
 

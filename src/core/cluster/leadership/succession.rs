@@ -22,7 +22,7 @@ pub(super) struct Withdrawal {
     pub(super) until: Option<Duration>,
 }
 
-/// Who may claim next, and when this agent may.
+/// The order in which members may claim, and the time of this agent's turn.
 #[derive(Debug)]
 pub(super) struct Succession {
     /// Members that gave the leadership up: no candidates for a while, or until they return as another process.

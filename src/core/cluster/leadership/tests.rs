@@ -156,7 +156,7 @@ fn grown(kept: &[u8]) -> Vec<(u8, Leadership)> {
     three
 }
 
-/// Who leads if a1 sends nothing more, gossip does not suspect it, and the others wake up `late` after its lease.
+/// The leader if a1 sends nothing more, gossip does not suspect it, and the others wake up `late` after its lease.
 fn leaders_after_silence(late: Duration) -> Vec<u8> {
     let mut others = led().split_off(1);
     let now = at(settings().timing.lease.grant + late);

@@ -380,8 +380,8 @@ impl Leadership {
             }
             Role::PreClaiming(_) => self.check_asked(now),
             Role::Claiming(claiming) => {
-                // The register says that this agent has every acknowledged write (K3). What has come from the other one
-                // may be only a part.
+                // The register says that this agent has every acknowledged write (K3). The data from the other agent
+                // may be incomplete.
                 claiming.merged = self.acceptor.registers().clone();
                 registers::delete_below_horizon(&mut claiming.merged, self.settings.rules);
                 claiming.answers.retain(|id, _| *id == self.me.id);

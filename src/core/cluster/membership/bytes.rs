@@ -5,7 +5,7 @@
 //!
 //! # Invariants
 //!
-//! Every value has exactly one encoding, and decoding refuses the others: what is accepted encodes to the same bytes.
+//! Every value has exactly one encoding, and decoding refuses the others. A decoded value encodes to the same bytes.
 //! Decoding never panics, never allocates more than it was given, and checks every byte.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

@@ -28,7 +28,7 @@
 //!
 //! No packet is larger than [`PACKET_MAX`]. The agent's own generation never falls, and is used only after the driver
 //! has stored it. After a leave, only the leave is sent. Received data never causes a panic, and safety never depends
-//! on it: who is alive decides who tries to lead, not who may.
+//! on it. Membership decides only which agent tries to lead, and gives no right to lead.
 //!
 //! # Not here
 //!

@@ -20,7 +20,7 @@ use crate::cluster::member::Member;
 #[derive(Debug, Default)]
 pub(super) struct Owners(BTreeMap<MemberId, Instance>);
 
-/// What an identity is, compared with the known one of the same id.
+/// The relation of an identity to the known one with the same id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Claim {
     /// The same data directory, or the later start has the place.

@@ -1,4 +1,4 @@
-//! What is known about the inputs of a task.
+//! The known inputs of a task.
 
 use crate::task::consul_data::Query;
 use crate::task::input_changes::{InputChanges, InputHashes, RunInputs};

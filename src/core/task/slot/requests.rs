@@ -1,11 +1,11 @@
 //! The requests of people to run a task.
 
-/// Who waits for the next run of a task, and who must be told about the last one.
+/// The callers that wait for the next run of a task, or for the result of the last one.
 #[derive(Debug, Default)]
 pub(in crate::task) struct Requests {
     /// The requests that wait for the end of the next run.
     pub(in crate::task) tickets: Vec<u64>,
-    /// Who requested it last.
+    /// The caller that requested it last.
     pub(in crate::task) asked_by: Option<String>,
     /// A run that a former leader promised and that the next lease must start: its ticket, and who requested it.
     pub(in crate::task) promised: Option<(u64, Option<String>)>,

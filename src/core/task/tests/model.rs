@@ -47,7 +47,7 @@ fn specs() -> Vec<TaskSpec> {
     ]
 }
 
-/// What an observer knows from the outside.
+/// The state as an outside observer sees it.
 struct Model {
     world: World,
     epoch: u64,

@@ -1,4 +1,4 @@
-//! I4 and I5: what was acknowledged, and what was served or acted upon, is in the registers of every later leader
+//! I4 and I5: all data that was acknowledged, served or acted upon is in the registers of every later leader
 //! when it becomes active, unless a later write has taken its place.
 //!
 //! Every value is unique, so it has one *origin*: the stamp of its first write. The origin stays the same however often

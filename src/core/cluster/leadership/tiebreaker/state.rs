@@ -1,4 +1,4 @@
-//! What this agent knows of the outside register, and its open request.
+//! This agent's view of the outside register, and its open request.
 
 use std::time::Duration;
 

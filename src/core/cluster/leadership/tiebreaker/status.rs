@@ -8,7 +8,7 @@ use crate::cluster::view::TiebreakerView;
 
 /// Key of the alarm.
 const ALARM: &str = "tiebreaker";
-/// What the agents do about a register that does not count, and what to check if that lasts.
+/// Tells the operator how the agents repair a register that does not count, and what to check if they fail.
 const RECOVERY_HINT: &str = "a leader that both agents elect creates it again; if this continues, check that both \
                     agents use the same key in the same Consul";
 

@@ -1,4 +1,4 @@
-//! What a witness does and does not do, and which sets of voters a leader makes with witnesses among the members.
+//! Tests of a witness's behaviour, and of the voters that a leader chooses when some members are witnesses.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
