@@ -1,4 +1,4 @@
-# The gate: what scripts/test runs, and nothing else.
+# CI runs scripts/test and nothing else.
 name: ci
 on: [push, pull_request]
 jobs:

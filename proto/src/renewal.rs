@@ -59,7 +59,7 @@ mod tests {
         let brief = Renewal::of(&whole).unwrap();
         assert_eq!(brief.expand(whole.header.cluster, &whole.header.from), Some(whole.clone()));
         let size = |bytes: Result<Vec<u8>, CodecError>| bytes.unwrap().len();
-        assert_eq!(size(codec::encode(&brief)) + 44, size(codec::encode(&whole)), "what it is for");
+        assert_eq!(size(codec::encode(&brief)) + 44, size(codec::encode(&whole)), "the short form saves bytes");
     }
 
     #[test]

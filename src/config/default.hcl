@@ -80,13 +80,13 @@ limits {
 #   required         = false
 # }
 
-# Who may use the API. Without this block, everybody who reaches it may do everything: on the loopback, every local
+# Access to the API. Without this block, everybody who reaches it may do everything: on the loopback, every local
 # user. The same on every agent. `quorate token bootstrap` on an agent's host creates the first token, `quorate token
 # create` the others.
 # access {
 #   enabled = true
 #
-#   # What callers without a token or certificate may do: "deny" nothing, "read" as the role read, "write" everything
+#   # The rights of callers without a token or certificate: "deny" nothing, "read" as the role read, "write" everything
 #   # except managing tokens (use it while you give tokens to your clients).
 #   default = "deny"
 #
@@ -188,7 +188,7 @@ driver "terraform" {
 # ---- more than one agent
 
 #: high_availability {
-#:   # What a follower does with a request that only the leader can answer: "forward" sends it to the leader and returns
+#:   # How a follower handles a request that only the leader can answer: "forward" sends it to the leader and returns
 #:   # the answer; "redirect" answers 400 with the leader's address, as CTS Enterprise does.
 #:   follower_requests = "forward"
 #:

@@ -45,7 +45,7 @@ pub fn task_object(bytes: &[u8]) -> bool {
     let Ok(spec) = from_object(&object, &context) else { return false };
     let shown = to_object(&spec, &context);
     if let Err(why) = from_object(&shown, &context) {
-        panic!("what is accepted is shown in a form that is refused: {why}: {shown}");
+        panic!("an accepted input is shown in a form that is refused: {why}: {shown}");
     }
     true
 }

@@ -406,7 +406,7 @@ mod tests {
         };
         assert_eq!((see(MemberState::Suspect), see(MemberState::Alive)), (None, None), "it was never down");
         let (key, text) = see(MemberState::Down).unwrap();
-        assert_eq!((key.as_str(), text.as_str()), ("member-a2-down-1.0", "a2 is down"), "whoever tells it");
+        assert_eq!((key.as_str(), text.as_str()), ("member-a2-down-1.0", "a2 is down"), "the same from any leader");
         assert_eq!(see(MemberState::Down), None, "the next leader sees it again");
         assert_eq!(see(MemberState::Alive).unwrap().1, "a2 is back");
         assert_eq!(see(MemberState::Alive), None);

@@ -299,7 +299,7 @@ mod tests {
         assert!(dir.join("terraform.tfstate.d/edge").exists(), "the new backend has the same files");
         settle(dir).unwrap();
         resume(dir).unwrap();
-        assert!(names(&dir.join(DATA_DIR)).is_empty(), "what was moved is not looked for any more");
+        assert!(names(&dir.join(DATA_DIR)).is_empty(), "a moved state is not looked for any more");
     }
 
     #[test]

@@ -20,7 +20,7 @@ fn followers_forward_and_an_operator_moves_leadership() {
     for task in told.values() {
         let ids: Vec<&str> = task.events.as_ref().unwrap().iter().map(|event| event.id.as_str()).collect();
         let seen: Vec<&str> = runs.iter().filter(|run| run.task == task.task_name).map(|run| run.id.as_str()).collect();
-        assert_eq!(ids, seen, "what is told is what the resource saw");
+        assert_eq!(ids, seen, "the reported runs match those that the resource saw");
     }
     for follower in [1, 2] {
         assert_eq!(site[follower].tasks().unwrap(), told, "a follower passes the leader's answer on");

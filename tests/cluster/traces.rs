@@ -153,7 +153,7 @@ task {{
         (Some("a1".into()), Some("take-over".into()))
     );
     let run_id = about(&net, "quorate.run_id").unwrap();
-    assert_eq!(run_id.replace('-', ""), hex(&net.trace_id), "who knows the run finds its trace");
+    assert_eq!(run_id.replace('-', ""), hex(&net.trace_id), "the trace has the id of the run");
     assert!(net.parent_span_id.is_empty());
     let parts = below(&collector, &net);
     for name in ["trigger", "journal", "prepare", "init", "plan", "apply", "event"] {

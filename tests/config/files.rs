@@ -49,7 +49,7 @@ fn blocks_of_several_files_merge_field_by_field() {
     assert_eq!(cluster.keys.len(), 1);
     assert_eq!(settings.terraform.providers.len(), 2);
     assert!(settings.terraform.persist_log);
-    assert!(settings.terraform.log, "what an earlier file said in the same block stays");
+    assert!(settings.terraform.log, "an earlier file's value in the same block stays");
 }
 
 #[test]

@@ -167,7 +167,7 @@ fn create_get_and_delete() {
     checkpoint.wait(2);
     consul.deregister("api-4");
     checkpoint.wait(3);
-    assert_eq!(sandbox.resources("third"), ["api-1", "api-2", "api-3"], "what it made stays, and changes no longer");
+    assert_eq!(sandbox.resources("third"), ["api-1", "api-2", "api-3"], "its resources stay unchanged");
     // The new task has one event, and changes trigger it.
     assert_eq!(agent.create(&object("third", "addresses"), "?run=now").0, 201);
     let again = agent.checkpoint("third");

@@ -12,7 +12,7 @@
 
 #[path = "../certificates/mod.rs"]
 mod certificates;
-#[expect(dead_code, unused_imports, reason = "what only the tests of the cluster need")]
+#[expect(dead_code, unused_imports, reason = "only the cluster tests need some parts")]
 #[path = "../cluster/harness/mod.rs"]
 mod cluster;
 mod harness;

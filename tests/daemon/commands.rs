@@ -198,7 +198,7 @@ fn a_task_is_deleted_after_a_yes() {
     assert!(stdout(&cli(&sandbox, &agent, &["status"], "")).contains("Deleted  asked: "), "it is back");
     assert!(cli(&sandbox, &agent, &["task", "delete", "-auto-approve", "told"], "").status.success());
     eventually(|| (agent.get("/v1/tasks")["tasks"] == json!([])).then_some(()));
-    assert!(made(&sandbox, "asked").exists(), "what it made stays");
+    assert!(made(&sandbox, "asked").exists(), "its output stays");
 }
 
 #[test]

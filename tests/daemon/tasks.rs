@@ -109,7 +109,7 @@ fn a_task_is_enabled_inspected_run_and_disabled() {
     let newest = quiet(&agent, "flag");
     std::thread::sleep(Duration::from_millis(2500));
     assert_eq!(agent.event("flag")["id"], newest, "no run after it was disabled");
-    assert!(out.exists(), "what it made stays");
+    assert!(out.exists(), "its output stays");
     let idle = patch("?run=inspect", "{\"enabled\": false}");
     assert_eq!(idle, json!({"inspect": {"changes_present": false, "plan": ""}}));
 }
@@ -172,7 +172,7 @@ fn a_task_is_created_triggered_and_deleted_and_its_name_used_again() {
         eventually(|| (agent.call("GET", "/v1/tasks/more", None).0 == 404).then_some(()));
         assert_eq!(agent.call("GET", "/v1/status/tasks/more", None).0, 404);
         assert_eq!(agent.call("DELETE", "/v1/tasks/more", None).0, 404);
-        assert!(out.exists(), "what it made stays");
+        assert!(out.exists(), "its output stays");
         std::fs::remove_file(&out).unwrap();
         std::thread::sleep(Duration::from_millis(2200));
         assert!(!out.exists() && !agent.log().lines().last().unwrap().contains("running task"), "it runs no more");

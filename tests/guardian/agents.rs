@@ -270,7 +270,7 @@ async fn the_small_program_is_the_guardian_only_when_it_is_of_the_same_build() {
     assert_eq!(started().await, beside);
     std::fs::remove_file(&beside).unwrap();
     std::os::unix::fs::symlink("/bin/false", &beside).unwrap();
-    assert_eq!(started().await, own, "what is there is of another build");
+    assert_eq!(started().await, own, "the program there is from another build");
     let other = Command::new(small).args(["guardian", "--is-from", "1"]).status().unwrap();
     assert!(!other.success(), "a guardian tells other builds from its own");
 }

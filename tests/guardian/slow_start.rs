@@ -76,7 +76,7 @@ async fn a_program_that_does_not_begin_keeps_no_lease_from_ending() {
         let (run, asked) = (stuck.run.clone(), clock::now());
         let begun = tokio::spawn(async move { guardian.spawn(stuck, &short, Duration::ZERO, asked).await });
         eventually("it is on its way", || !held.waiting().is_empty());
-        assert!(agent.guardian.running().contains(&run), "what has not begun counts as running");
+        assert!(agent.guardian.running().contains(&run), "a run that has not begun counts as running");
         // The runs may end in any order. Each must be dead when its end is reported.
         let mut left = vec![other.run.clone(), run.clone()];
         while !left.is_empty() {

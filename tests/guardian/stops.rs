@@ -222,7 +222,7 @@ async fn a_lease_lent_to_one_run_keeps_no_other_alive() {
     assert_eq!(agent.ended(&local.run).await.by, Cause::Deadline);
     let late = agent.guardian.spawn(shell("true"), &own, Duration::ZERO, Now::default()).await;
     assert_eq!(late, Err(GuardianError::Refused(Refusal::NoAuthority(Epoch(4)))), "the guardian looks itself");
-    assert_eq!(agent.guardian.running(), std::slice::from_ref(&lent.run), "what was lent goes on");
+    assert_eq!(agent.guardian.running(), std::slice::from_ref(&lent.run), "the delegated run goes on");
     // Now a newer epoch lends the lease. The end of the old epoch must not block the newer one.
     agent.guardian.lend(&lent.run, &lease(5, LIMIT * 20));
     agent.guardian.stop_all_but(vec![lent.run.clone()], Epoch(4), "lease lost", None);

@@ -10,7 +10,7 @@ fn get(agent: &Agent, path: &str, headers: &str) -> Answer {
 #[test]
 fn the_page_comes_with_a_strict_policy_and_without_a_token() {
     let agent = access::guarded_for_runs();
-    assert_eq!(get(&agent, "/v1/cluster", "").status, 401, "what it shows is another matter");
+    assert_eq!(get(&agent, "/v1/cluster", "").status, 401, "the page's data needs a token");
     for (path, media) in [
         ("/ui/", "text/html; charset=utf-8"),
         ("/ui/app.js", "text/javascript; charset=utf-8"),
@@ -31,7 +31,7 @@ fn the_page_comes_with_a_strict_policy_and_without_a_token() {
         assert_eq!((again.status, again.body.len(), again.header("etag")), (304, 0, Some(tag)));
         assert_eq!(get(&agent, path, "If-None-Match: \"other\"\r\n").status, 200);
     }
-    assert_eq!(get(&agent, "/ui/none.js", "").status, 401, "what is none of its files needs what anything else needs");
+    assert_eq!(get(&agent, "/ui/none.js", "").status, 401, "other paths need a token");
 }
 
 #[test]

@@ -40,7 +40,7 @@ fn unauthenticated_connections_take_no_slots_of_members() {
             stop(&mut site, 2);
             site.start(2);
         }
-        assert_eq!(site[1].get("/v1/status/tasks").unwrap().status, 200, "what a follower forwards is answered");
+        assert_eq!(site[1].get("/v1/status/tasks").unwrap().status, 200, "a forwarded request is answered");
     }
     crate::support::all_is_well(&site);
     assert_eq!(list(&site, 2).keys[0].installed_on.len(), 3, "every agent answers every other");
@@ -103,7 +103,7 @@ fn an_unauthenticated_peer_at_the_address_of_a_member_takes_no_slots_of_members(
         // It has to make its connections anew.
         stop(&mut site, 2);
         site.start(2);
-        eventually("what it forwards is answered", || {
+        eventually("a forwarded request is answered", || {
             site[2].get("/v1/status/tasks").is_some_and(|answer| answer.status == 200)
         });
         over.store(true, Ordering::Relaxed);

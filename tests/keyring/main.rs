@@ -5,7 +5,7 @@
 //! `scripts/bench-flood` sets them.
 #![expect(clippy::unwrap_used, reason = "tests")]
 #![expect(clippy::disallowed_methods, reason = "tests measure on the real clocks and read their own settings")]
-#![expect(clippy::print_stdout, reason = "what was measured is printed for reading")]
+#![expect(clippy::print_stdout, reason = "the tests print their measurements")]
 
 mod control_port;
 mod flood;

@@ -156,7 +156,7 @@ fn keys_installed_at_run_time_seal_and_a_removed_one_is_not_needed_any_more() {
         site.start(number);
     }
     site.wait_leader(0, &[0, 1, 2]);
-    eventually("whoever led first has written it anew", || {
+    eventually("the first leader has rewritten it", || {
         (0..3).any(|number| site[number].log().contains("stored values were encrypted again"))
     });
     eventually("the tasks are known", || knows_tasks(&site, 0));

@@ -175,7 +175,7 @@ fn a_sensitive_variable_is_never_shown() {
         "condition": {"schedule": {"cron": "0 0 1 1 *"}}, "variables": task["variables"]}})
         .to_string(),
     );
-    assert_eq!(status, 400, "what was hidden is no value: {answer}");
+    assert_eq!(status, 400, "the placeholder is no value: {answer}");
     let found = files_with(&sandbox.path(""), "top-Hq2w");
     assert_eq!(found, [sandbox.path("agent.hcl")], "only where the operator wrote it");
     let declared = std::fs::read_to_string(sandbox.path("sync-tasks/net/variables.module.tf")).unwrap();

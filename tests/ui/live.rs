@@ -14,7 +14,7 @@ fn the_page_of_a_follower_sees_the_kill_of_the_leader() {
     browser.go(&page(&site, 2, "cluster"));
     browser.wait("a1 leads", |page| page.contains("lowest id alive"));
     // The page has asked the leader and the members for details that only they know.
-    browser.wait("what is left of the lease", |page| page.contains("left, as a1 reported "));
+    browser.wait("the rest of the lease", |page| page.contains("left, as a1 reported "));
     browser.wait("every member says how it fares", |page| {
         ["0 well", " slow"].iter().map(|words| page.matches(words).count()).sum::<usize>() == 3
     });
@@ -27,7 +27,7 @@ fn the_page_of_a_follower_sees_the_kill_of_the_leader() {
     crate::harness::eventually("a2 is marked", || browser.run(lead).as_str().unwrap().contains("a2 leader"));
     browser.wait("the leader has told of it", |page| page.contains("a2 leads with epoch"));
     let ended = "return [...document.querySelectorAll('main tbody')].at(-1).rows.length";
-    assert!(browser.run(ended).as_u64().unwrap() >= 2, "who led before stands there too");
+    assert!(browser.run(ended).as_u64().unwrap() >= 2, "former leaders are listed too");
     assert!(browser.run("return document.querySelectorAll('svg.strip rect').length").as_u64() >= Some(2));
     if let Some(file) = std::env::var_os("SCREENSHOT") {
         browser.resize(1000, 680);
@@ -138,7 +138,7 @@ fn a_log_appears_line_by_line_with_its_colours() {
     browser.wait("the beginning is there", |page| page.contains("first green line") && page.contains("run "));
     browser.run(MARK);
     assert_eq!(browser.run("return document.querySelector('#log .f-green.bold').textContent"), "green");
-    browser.wait("what is planned stands above", |page| page.contains("+3 ~1 -0"));
+    browser.wait("the summary shows the plan", |page| page.contains("+3 ~1 -0"));
     let page_now = browser.text();
     assert!(page_now.contains("Cancel the run") && !page_now.contains("last line"), "{page_now}");
     open_gate(&site);

@@ -7,7 +7,7 @@
 #![expect(clippy::disallowed_methods, reason = "tests wait on the real clock")]
 #![expect(clippy::print_stdout, reason = "times are printed for reading")]
 
-#[expect(dead_code, unused_imports, reason = "what only the tests of the cluster need")]
+#[expect(dead_code, unused_imports, reason = "only the cluster tests need some parts")]
 #[path = "../cluster/harness/mod.rs"]
 mod cluster;
 mod consul;
@@ -51,7 +51,7 @@ fn switch(site: &Site, number: usize, enabled: bool) {
 
 /// Waits until the leader shows what was written.
 fn wait_switched(site: &Site, leader: usize, enabled: bool) {
-    eventually("what was acknowledged is there", || {
+    eventually("the acknowledged data is there", || {
         site[leader].tasks().is_some_and(|tasks| tasks.get("one").is_some_and(|task| task.enabled == enabled))
     });
 }

@@ -29,7 +29,7 @@ fn heal(site: &Site, wrote: usize, enabled: bool) {
     for number in [0, 1] {
         wait_names(site, number, &["a1", "a2"]);
     }
-    println!("what a{} wrote is there", wrote + 1);
+    println!("the write of a{} is there", wrote + 1);
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn two_agents_that_are_cut_off_from_each_other_have_one_leader() {
     let lines = site.resource.lines().len();
     std::thread::sleep(LONG);
     assert!(!site[0].leads() && !site[1].leads());
-    assert!(site.resource.lines().len() <= lines + 4, "what had begun may still end");
+    assert!(site.resource.lines().len() <= lines + 4, "started runs may still end");
     heal(&site, 0, false);
     site.end();
 }

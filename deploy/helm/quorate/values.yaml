@@ -21,7 +21,7 @@ gossip:
   keySecret: quorate-gossip
 
 access:
-  # What callers without a token may do: deny, read or write.
+  # The rights of callers without a token: deny, read or write.
   default: deny
   # Lets Prometheus read /metrics without a token.
   openMetrics: true

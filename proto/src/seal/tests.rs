@@ -220,7 +220,7 @@ fn an_older_agent_without_a_hint_is_opened_as_long_as_there_are_tries() {
     assert_eq!(opener.open(&old(2)), Err(Refused::UnknownKey));
     let mut known = Sealer::new("edge", Some(&key(2)), 1_u64.to_be_bytes());
     known.counter = 7;
-    assert!(opener.open(&known.seal(Kind::Gossip, b"").unwrap()).is_ok(), "who is known needs no try");
+    assert!(opener.open(&known.seal(Kind::Gossip, b"").unwrap()).is_ok(), "a known sender needs no attempt");
     assert!(opener.open(&from(&[2], 2)).is_ok(), "nor does who gives a hint");
     opener.refill();
     assert!(opener.open(&old(2)).is_ok());

@@ -133,8 +133,8 @@ pub(super) fn delete(args: &DeleteArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
     let shown = clean(name);
     let question = format!(
-        "==> Do you want to delete '{shown}'?\n     - This cannot be undone.\n     - What the task has created \
-         stays.\n     - An active run {} first.\n",
+        "==> Do you want to delete '{shown}'?\n     - This cannot be undone.\n     - The task's resources \
+         are not destroyed.\n     - An active run {} first.\n",
         if args.cancel { "is ended" } else { "will finish" }
     );
     if !args.approval.given(&question, "deleting", name)? {

@@ -124,7 +124,7 @@ pub(super) fn exposed(
             if tls.is_none() {
                 let message = format!("the API listens on {addr} without TLS: tokens are sent in plain text");
                 let warning = Diagnostic::warning(message)
-                    .at(&text.span, "whoever can read the network's traffic can steal them");
+                    .at(&text.span, "anyone who can read the network's traffic can steal them");
                 problems.add(warning.help("add a `tls` block, or let it listen on 127.0.0.1"));
             }
             return false;
@@ -132,7 +132,7 @@ pub(super) fn exposed(
         Some(Anonymous::Write) | None => {}
     }
     let insecure = raw.insecure.as_ref().filter(|insecure| insecure.value);
-    let reach = "who reaches this address can control every task";
+    let reach = "anyone who reaches this address can control every task";
     if let Some(insecure) = insecure {
         let message = format!("the API listens on {addr} without credentials");
         let warning = Diagnostic::warning(message).at(&text.span, reach).at(&insecure.key, "allowed here");

@@ -220,7 +220,7 @@ fn sensitive(task: &RawTask, work: &Work, problems: &mut Problems) -> BTreeSet<S
     let Work::Terraform(work) = work else {
         if let Some(key) = task.sensitive_variables.as_ref().map(|it| &it.key) {
             let message = "`sensitive_variables` has no effect on a task with a `command`";
-            let help = "what `run_env` sets by a template is hidden automatically";
+            let help = "values from templates in `run_env` are hidden automatically";
             problems.add(Diagnostic::warning(message).at(key, "only for a `module`").help(help));
         }
         return BTreeSet::new();

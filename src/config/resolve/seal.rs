@@ -64,8 +64,9 @@ pub(super) fn seal(gossip: &RawGossip, world: &ConfigContext<'_>, problems: &mut
     if given == "none" {
         let message = "traffic between the agents is not encrypted and not authenticated";
         let warning = Diagnostic::warning(message).at(place, "switched off here");
-        problems
-            .add(warning.help("whoever reaches the port can join, lead and run tasks; `quorate keygen` makes a key"));
+        problems.add(
+            warning.help("anyone who reaches the port can join, lead and run tasks; `quorate keygen` makes a key"),
+        );
         return Seal::Waived;
     }
     let from_file = gossip.encrypt_file.is_some();

@@ -76,7 +76,7 @@ mod tests {
         assert!(!renewals.send(here, EPOCH, Round(1)), "the same again");
         assert!(!renewals.send(here, EPOCH, Round(2)), "nothing was answered");
         renewals.handle_answer(here, EPOCH, Round(1));
-        assert!(!renewals.send(here, EPOCH, Round(3)), "what was answered is not the last one sent");
+        assert!(!renewals.send(here, EPOCH, Round(3)), "the answered round is not the last one sent");
         renewals.handle_answer(here, EPOCH, Round(3));
         assert!(renewals.send(here, EPOCH, Round(4)));
         assert!(!renewals.send(here, EPOCH, Round(4)), "asked again: in full");

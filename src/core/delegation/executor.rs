@@ -233,7 +233,7 @@ mod tests {
         assert_eq!(delegated.assigned("other", begun, 0, Epoch(5)), Taken::New);
         delegated.handle_answer(&answer(5, 1000, &[begun]), &[(begun, 0)], at(0), at(1));
         assert!(delegated.handle_leader(Epoch(5)).is_empty());
-        assert_eq!(delegated.handle_leader(Epoch(6)), [RUN], "what has begun may be taken over");
+        assert_eq!(delegated.handle_leader(Epoch(6)), [RUN], "a started run may be taken over");
         assert!(delegated.is_stopped(RUN) && !delegated.is_stopped(begun));
         let third = Uuid::from_u128(3);
         assert_eq!(delegated.assigned("third", third, 0, Epoch(5)), Taken::Late);

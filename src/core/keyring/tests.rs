@@ -160,7 +160,7 @@ fn agreed_keys_override_the_configuration() {
     // It missed a rotation and the operator gave it the new key beside the old one.
     let (mut own, notes) = OwnKeys::new(ring(&[2, 1]), Some(agreed(1, &[1], &[])), &FirstSeen::default());
     assert_eq!((own.ring(), notes), (&ring(&[1, 2]), vec![Configured::Added(print(2))]));
-    assert!(!own.apply(agreed(1, &[1], &[])), "what it knew already takes nothing away");
+    assert!(!own.apply(agreed(1, &[1], &[])), "a known list removes no key");
     assert!(own.apply(agreed(3, &[2], &[1])));
     assert_eq!(own.ring(), &ring(&[2]));
 }

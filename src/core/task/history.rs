@@ -280,7 +280,7 @@ mod tests {
         history.record(event(false), Basis::default());
         assert_eq!(history.unchanged_since(), None, "a failure came after it");
         history.record(event(true), Basis::default());
-        assert_eq!(history.unchanged_since(), None, "what it depended on is not known");
+        assert_eq!(history.unchanged_since(), None, "its inputs are unknown");
     }
 
     #[test]

@@ -4,10 +4,10 @@ const COLOURS = ["black", "red", "green", "yellow", "blue", "magenta", "cyan", "
 // Control sequences with and without a letter at the end, titles, and single ones.
 const SEQUENCE = /\u001b(?:\[([0-9;:]*)([ -/]*[@-~])|\][^\u0007\u001b]*(?:\u0007|\u001b\\)|[@-_]|$)/g;
 
-/** The text without any of it. */
+/** The text without control sequences. */
 export const plain = (text) => text.replace(SEQUENCE, "");
 
-/** What is switched on: it lasts over the ends of lines. */
+/** The active style. It continues across lines. */
 export const calm = () => ({ bold: false, dim: false, italic: false, underline: false, fore: "", back: "" });
 
 function apply(style, codes) {
@@ -45,7 +45,7 @@ function classes(style) {
   return names.join(" ");
 }
 
-/** Nodes for a line; `style` is what was switched on before it, and is brought up to date. */
+/** Nodes for a line. `style` is the active style before the line, and is updated. */
 export function paint(line, style) {
   const nodes = [];
   const push = (text) => {

@@ -12,7 +12,7 @@ export class Refused extends Error {
 }
 
 let wanted = () => {};
-/** Calls this when a token is needed; `why` is the agent's word. */
+/** Registers a callback for when a token is needed. `why` is the agent's reason. */
 export function onTokenWanted(callback) { wanted = callback; }
 
 // Kept for this tab only, and gone with it.
@@ -27,7 +27,7 @@ function headers(more) {
   return own ? { Authorization: `Bearer ${own}`, ...more } : { ...more };
 }
 
-/** The words of a refusal, with what is missing. */
+/** The text of a refusal. */
 async function refusal(response) {
   let message = "";
   try {
@@ -59,7 +59,7 @@ export async function get(path, signal) {
   return { body: await response.json(), since: stale ? response.headers.get("x-quorate-stale-since") : null };
 }
 
-/** A change; its answer. */
+/** Sends a change and returns the answer. */
 export async function change(method, path, body) {
   const options = { method, headers: headers({ "Content-Type": "application/json" }) };
   if (body !== undefined) options.body = JSON.stringify(body);

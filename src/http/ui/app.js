@@ -49,7 +49,7 @@ function stop() {
   page = null;
 }
 
-/** How old what is shown is, when nobody has confirmed it or the agent is silent. */
+/** Shows the age of the data when it is stale or the agent does not answer. */
 function age(error) {
   const box = element("stale");
   let text = "";
@@ -66,7 +66,7 @@ function age(error) {
 
 function failed(error) {
   age(error);
-  // A missing token is asked for in its own words.
+  // A missing token has its own message.
   if (error.status !== 0 && error.status !== 401) page.failed(error);
   if (error.status === 401) show(element("main"), heading(page.title), h("p", {}, "This agent requires a token: ",
     h("button", { type: "button", onclick: () => changeToken("") }, "Enter a token")));
@@ -98,17 +98,17 @@ async function open() {
   const own = { title };
   page = own;
   const context = {
-    /** Shows this below the heading. `since`: see api.js; left out: the agent speaks for itself. */
+    /** Shows this below the heading. `since`: see api.js; leave it out for the agent's own data. */
     show(...nodes) {
       if (page !== own) return;
-      // What went wrong when this was asked for the last time does not any more.
+      // The error of the previous request no longer applies.
       if (own.complains) notice("");
       own.complains = false;
       own.shown = true;
       main.removeAttribute("aria-busy");
       show(main, heading(title), nodes);
     },
-    /** Looks again. */
+    /** Refreshes the page. */
     again: () => own.poll && own.poll.soon(),
     get: async (path, signal) => {
       const answer = await get(path, signal);
@@ -124,7 +124,7 @@ async function open() {
   if (page !== own) return;
   const made = make(its, context);
   own.failed = made.failed || ((error) => {
-    // What is there already, such as the log of a run, is not thrown away.
+    // Keep existing content, such as the log of a run.
     if (error.status === 404 && !own.shown) context.show(h("p", {}, error.message));
     else complain(own, error);
   });
@@ -133,7 +133,7 @@ async function open() {
   own.unlisten = listen((event) => { if (!made.cares || made.cares(event)) own.poll.soon(); });
 }
 
-// Whoever goes back without one is not asked again before opening another page.
+// A user who gives no token is asked again only on another page.
 let declined = false;
 async function changeToken(why) {
   if (!await askToken(why)) {
@@ -157,13 +157,13 @@ onReport((kind, words) => {
   if (element("live").textContent !== words) element("live").textContent = words;
   if (kind === "live") name();
 });
-// Which agent speaks stands above every page.
+// The header of every page names the agent.
 async function name() {
   try {
     const { body } = await get("v1/cluster");
     element("agent").textContent = `${body.observed_by}${body.cluster_name ? ` of ${body.cluster_name}` : ""}`;
   } catch {
-    // The page says what is wrong; this is asked again when the agent is heard.
+    // The page shows the error. The request is repeated when the agent answers again.
   }
 }
 

@@ -1,4 +1,4 @@
-// Questions to the reader, each in a dialog: nothing is changed without one.
+// Dialogs. The page asks the user before each change.
 
 import { h, notice, say } from "./dom.js";
 import { change, setToken, token } from "./api.js";
@@ -6,7 +6,7 @@ import { change, setToken, token } from "./api.js";
 function open(title, content, buttons) {
   return new Promise((resolve) => {
     const dialog = h("dialog", { "aria-labelledby": "asked" });
-    // The strong one alone is what the enter key means in a field.
+    // The enter key in a field presses only the primary button.
     const button = ([value, text, kind]) => (kind === "strong"
       ? h("button", { value, class: kind }, text)
       : h("button", { type: "button", class: kind, onclick: () => dialog.close(value) }, text));
@@ -21,7 +21,7 @@ function open(title, content, buttons) {
   });
 }
 
-/** Whether the reader wants it. */
+/** Asks the user to confirm. */
 export async function sure(title, text, button) {
   const answer = await open(title, h("p", {}, text), [["", "No, go back", "quiet"], ["yes", button, "strong"]]);
   return answer === "yes";
@@ -32,7 +32,7 @@ export function tell(title, text) {
   return open(title, h("pre", { class: "said", tabindex: "0" }, text), [["", "Close", "strong"]]);
 }
 
-/** Asks, changes, and says what came of it. `true`: it was done. */
+/** Asks, makes the change, and reports the result. `true`: it was done. */
 export async function confirmed({ title, text, button, method, path, body, done }) {
   if (!await sure(title, text, button)) return null;
   notice("");

@@ -8,7 +8,7 @@ import { because, guarded, rights } from "./rights.js";
 
 const SHOWN = 20;
 
-/** What a member runs of what it takes, whether it is drained, and the switch for that. */
+/** A member's runs and capacity, whether it is drained, and the button for that. */
 function load(executor, act, why) {
   if (!executor) return "";
   const { id, labels, capacity, running, drained, here } = executor;
@@ -48,7 +48,7 @@ function members(cluster, executors, act, why) {
   return table("Members", heads, rows, "No members are known yet.");
 }
 
-/** How slow a member is by its own judgement: its timers are stretched by so much. */
+/** A member's own measure of its slowness, by which it extends its timers. */
 function health({ details }, { id, state }) {
   const vitals = (details.vitals || {})[id];
   if (!vitals) return state === "alive" ? h("span", { class: "none" }, "no answer") : "";
@@ -68,7 +68,7 @@ function lease({ details, leader, observed_by: observer }) {
   return `${span(left)} left, as ${leader} reported ${age}; renewed continuously`;
 }
 
-/** What is wrong, loudest first. */
+/** The problems, most severe first. */
 function troubles(cluster) {
   const { details, quorum } = cluster;
   const said = [...(cluster.alarms || [])];
@@ -76,7 +76,7 @@ function troubles(cluster) {
     const why = cluster.reason || `${quorum.alive} of ${quorum.voters} voters are alive here, ${quorum.needed} are needed`;
     const cut = quorum.alive < quorum.needed;
     const lead = cut ? `${cluster.observed_by} is cut off from the majority` : `${cluster.observed_by} knows no leader`;
-    said.push(`${lead}: ${why}. What it shows about the others is its last known data.`);
+    said.push(`${lead}: ${why}. It shows its last known data about the others.`);
   }
   if (details.not_ready) said.push(`${cluster.observed_by} is not ready: ${details.not_ready}`);
   return said.length ? h("ul", { class: "troubles" }, said.map((text) => h("li", { key: text }, text))) : null;
@@ -117,7 +117,7 @@ function epochs(cluster) {
   ];
 }
 
-/** The leaderships on one line, each as wide as it was long. */
+/** The leaderships on a timeline. The width of each shows its duration. */
 function strip(all) {
   if (all.length < 2) return null;
   const begin = Date.parse(all[0].from);
@@ -133,7 +133,7 @@ function strip(all) {
   return h("svg", { class: "strip", viewBox: "0 0 1000 20", preserveAspectRatio: "none", role: "img", "aria-label": label }, bars);
 }
 
-/** What the leader has seen of the members, newest first. `known`: it has told what was before. */
+/** The leader's events about members, newest first. `known`: it has sent the earlier events. */
 function happenings(events, known) {
   const line = (event) => h("li", { key: event.id || event.at },
     h("span", { class: "at" }, moment(event.at)), " ",
@@ -201,7 +201,7 @@ export function clusterPage(context) {
         context.again();
       } catch (error) {
         if (error.name === "AbortError") throw error;
-        // Nobody leads who could tell; what is heard from now on is shown.
+        // Without a leader there are no earlier events. Show only new ones.
         asked = error.status === 403;
       }
     },

@@ -1,4 +1,4 @@
-// Elements and words. What comes from the API is put into text nodes only, never read as HTML.
+// Elements and text formats. Data from the API goes into text nodes only, and is never read as HTML.
 
 const SVG = "http://www.w3.org/2000/svg";
 const DRAWN = new Set(["svg", "rect", "line", "title", "g"]);
@@ -31,10 +31,10 @@ export function morph(old, fresh) {
     if (old.nodeValue !== fresh.nodeValue) old.nodeValue = fresh.nodeValue;
     return;
   }
-  // Whoever made it fills it and keeps it.
+  // The creator of this element manages its contents.
   if (old.hasAttribute("data-own")) return;
   for (const { name } of [...old.attributes]) {
-    // What its reader has opened stays open.
+    // Details that the user has opened stay open.
     if (!fresh.hasAttribute(name) && !(name === "open" && old.nodeName === "DETAILS")) old.removeAttribute(name);
   }
   for (const { name, value } of [...fresh.attributes]) {
@@ -51,7 +51,7 @@ function morphChildren(old, fresh) {
   for (const child of fresh) {
     const same = child.key === undefined ? null : keyed.get(child.key);
     if (same) {
-      // What stands between and has no name is not moved behind: a node that is moved loses its place and its focus.
+      // Do not move a node past nodes without a key, because it would lose its scroll position and focus.
       while (at && at !== same && at.key === undefined) {
         const next = at.nextSibling;
         at.remove();
@@ -76,7 +76,7 @@ function morphChildren(old, fresh) {
   }
 }
 
-/** Shows this in place of what `parent` holds. */
+/** Replaces the children of `parent`. */
 export function show(parent, ...nodes) {
   const fresh = nodes.flat(9).filter((node) => node);
   morphChildren(parent, fresh.map((node) => (typeof node === "string" ? document.createTextNode(node) : node)));
@@ -85,7 +85,7 @@ export function show(parent, ...nodes) {
 /** A table below a caption; `rows` are arrays of cells, each with a key. The first cell heads its row. */
 export function table(caption, heads, rows, empty) {
   if (rows.length === 0) return h("p", { class: "none" }, empty);
-  // The heads are said again beside the cells where the screen is too narrow for a table; the roles make it one all the same.
+  // On narrow screens each cell repeats its heading. The roles keep it a table for screen readers.
   const cell = (content, index) =>
     index === 0
       ? h("th", { scope: "row", role: "rowheader", "data-head": heads[0] }, content)
@@ -97,7 +97,7 @@ export function table(caption, heads, rows, empty) {
       h("tbody", { role: "rowgroup" }, rows.map(({ key, cells, class: name }) => h("tr", { key, role: "row", class: name }, cells.map(cell))))));
 }
 
-/** Pairs of a term and what it is. */
+/** Pairs of a term and its description. */
 export function facts(pairs) {
   const known = pairs.filter((pair) => pair && pair[1] !== null && pair[1] !== undefined && pair[1] !== "");
   return h("dl", { class: "facts" }, known.map(([term, what]) => h("div", { key: term }, h("dt", {}, term), h("dd", {}, what))));
@@ -107,7 +107,7 @@ const GOOD = new Set(["alive", "successful", "success", "leader", "enabled"]);
 const BAD = new Set(["down", "critical", "errored", "failure", "timed-out", "failed"]);
 const BUSY = new Set(["suspect", "running", "retrying", "buffering", "waiting", "cancelled", "interrupted", "planned"]);
 
-/** A word with a colour that the word alone also tells. */
+/** A coloured word. The word is clear without the colour. */
 export function badge(word, as) {
   const of = as || word;
   const kind = GOOD.has(of) ? "good" : BAD.has(of) ? "bad" : BUSY.has(of) ? "busy" : "calm";
@@ -125,7 +125,7 @@ export function span(ms) {
   return `${Math.floor(s / 86400)} d ${Math.floor((s % 86400) / 3600)} h`;
 }
 
-/** The same without parts of a second, for what counts up and down before the reader's eyes. */
+/** The same in whole seconds, for live counters. */
 function coarse(ms) {
   return ms < 60000 ? `${Math.max(0, Math.round(ms / 1000))} s` : span(ms);
 }
@@ -152,7 +152,7 @@ export function when(at, word) {
   return h("time", { datetime: at, title: moment(at), "data-word": word || "ago" }, distance(at, word));
 }
 
-/** Brings the distances up to date. */
+/** Updates the relative times. */
 export function tick() {
   for (const time of document.querySelectorAll("time[data-word]")) {
     const text = distance(time.dateTime, time.dataset.word);
@@ -167,7 +167,7 @@ export function bytes(count) {
   return `${(count / 1048576).toFixed(1)} MiB`;
 }
 
-/** The address of a page of this page. */
+/** The address of one of the pages. */
 export const link = (...parts) => `#/${parts.map(encodeURIComponent).join("/")}`;
 
 /** `+3 ~1 -0` with colours. */
@@ -186,7 +186,7 @@ export function say(text) {
   document.getElementById("said").textContent = text;
 }
 
-/** What went wrong, where everybody sees it, until it is closed or the page is left. */
+/** Shows an error until the user closes it or leaves the page. */
 export function notice(text) {
   const box = document.getElementById("notice");
   box.hidden = !text;

@@ -1,4 +1,4 @@
-// What a task is fed now, and what had changed for a run.
+// The current inputs of a task, and the inputs that had changed for a run.
 
 import { badge, h, table } from "./dom.js";
 
@@ -6,14 +6,14 @@ import { badge, h, table } from "./dom.js";
 const ROWS = 100;
 const WORDS = { "catalog-service": "name in the catalog", definition: "the task's definition", module: "files of the module" };
 
-/** `+2 ~1 -0`, only what is not zero; of a single thing the word. */
+/** `+2 ~1 -0` without zero counts, or a word for a single item. */
 function counts({ kind, added, removed, changed }) {
   if (kind !== "service") return added ? badge("new", "success") : removed ? badge("gone", "failure") : badge("changed", "running");
   const parts = [added && h("b", { class: "f-green" }, `+${added}`), changed && h("b", { class: "f-yellow" }, `~${changed}`), removed && h("b", { class: "f-red" }, `-${removed}`)];
   return [parts.filter(Boolean).map((part) => [part, " "]), "instances"];
 }
 
-/** What a run was fed that the run before was not. Names only: values are not kept. */
+/** The inputs that changed since the previous run. Only names are stored, no values. */
 export function changedView(changed) {
   if (changed === undefined) return null;
   if (changed === null) return h("p", { class: "hint" }, "Not known: it was the first run, or the inputs of the run before were too many to be stored.");
@@ -43,7 +43,7 @@ function part(name, value) {
   }
 }
 
-/** What a run would be given if it began now. */
+/** The inputs of a run that would begin now. */
 export function inputsView({ inputs, missing }) {
   const parts = Object.entries(inputs);
   return [

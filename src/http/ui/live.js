@@ -1,4 +1,4 @@
-// What happens in the cluster, heard once for the whole page; and when a page asks again for what it shows.
+// One stream of cluster events for all pages, and the timing of refreshes.
 
 import { Refused, stream } from "./api.js";
 
@@ -6,16 +6,16 @@ const listeners = new Set();
 let last = null;
 let abort = null;
 let report = () => {};
-/** Whether the agent tells what happens, as words for people. */
+/** The state of the event stream, as text. */
 export function onReport(callback) { report = callback; }
 
-/** Calls this with every event; returns what ends that. */
+/** Calls this with every event. Returns a function that unsubscribes. */
 export function listen(callback) {
   listeners.add(callback);
   return () => listeners.delete(callback);
 }
 
-/** Begins to hear, or begins again: with another token, or after a rest. */
+/** Opens the stream, or reopens it with another token or after a pause. */
 export function connect() {
   if (abort) abort.abort();
   const own = new AbortController();
@@ -63,12 +63,12 @@ async function hear(signal) {
   }
 }
 
-// Longest rest between two looks.
+// Longest pause between two refreshes.
 const REST_MAX = 60000;
-// At least so many times as long as a look takes is rested after it, so that a large answer does not keep the agent busy.
+// The pause after a refresh is at least this multiple of its duration, so that large answers do not keep the agent busy.
 const EASE = 8;
 
-/** Looks now, when told to, and from time to time: rarely when it fails. `look` gets a signal and may throw. */
+/** Refreshes now, on request, and periodically (less often after failures). `look` gets a signal and may throw. */
 export class Poll {
   constructor(look, every, failed) {
     Object.assign(this, { look, every, failed, pause: every, timer: null, running: false, again: false, stopped: false, ready: 0 });
@@ -78,7 +78,7 @@ export class Poll {
     this.run();
   }
 
-  /** Looks as soon as that is fair. */
+  /** Refreshes as soon as the minimum pause is over. */
   soon() {
     if (this.stopped) return;
     if (this.running) { this.again = true; return; }
@@ -91,7 +91,7 @@ export class Poll {
   }
 
   async run() {
-    // Nobody looks at it: it is brought up to date when somebody does.
+    // A hidden page is refreshed when it becomes visible.
     if (this.stopped || document.hidden && this.ready) return;
     this.running = true;
     const began = performance.now();

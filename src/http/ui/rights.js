@@ -1,5 +1,5 @@
-// What the reader may do here, as the agent says, so that a button that would be refused says so before it is pressed.
-// The agent decides all the same: this only spares a question.
+// The user's rights as the agent reports them, so that the page can disable forbidden buttons.
+// The agent still checks every request.
 
 import { h } from "./dom.js";
 import { get, token } from "./api.js";
@@ -9,7 +9,7 @@ const ROLES = ["read", "operate", "admin"];
 const FRESH = 30000;
 let known = null;
 
-/** Asks once for a while, and anew when another token is shown. */
+/** Fetches the rights. They are cached for a while, or until the token changes. */
 export async function rights(signal) {
   const shown = token();
   if (known && known.shown === shown && Date.now() - known.at < FRESH) return known.may;
@@ -18,7 +18,7 @@ export async function rights(signal) {
     self = (await get("v1/tokens/self", signal)).body;
   } catch (error) {
     if (error.name === "AbortError") throw error;
-    // An older agent, or one that nobody leads: nothing is forbidden beforehand.
+    // The agent is older or knows no leader, so all buttons stay enabled.
   }
   const may = (role, task) => refusal(self, role, task);
   known = { shown, at: Date.now(), may };
@@ -28,7 +28,7 @@ export async function rights(signal) {
 /** As the agent reads patterns: `*` is any text, `?` one character. */
 const matches = (pattern, task) => new RegExp(`^${pattern.replace(/[^\w*?-]/g, "\\$&").replaceAll("*", ".*").replaceAll("?", ".")}$`).test(task);
 
-/** Why the reader may not do what needs this role for this task, or without one for all of them, in words; empty: it may. */
+/** Explains why the user lacks this role for the task (for all tasks if none is given). Empty if the user has it. */
 function refusal(self, role, task) {
   if (!self || !self.access || self.anonymous === "write") return "";
   const enough = (grant) => ROLES.indexOf(grant.role) >= ROLES.indexOf(role)
@@ -44,5 +44,5 @@ export function guarded(why, props, ...children) {
   return h("button", { type: "button", ...props, disabled: Boolean(why) || props.disabled, title: why || null }, ...children);
 }
 
-/** The same words once below a group of buttons: a phone has no titles. */
+/** Shows the reason below a group of buttons, because phones have no tooltips. */
 export const because = (why) => (why ? h("p", { class: "hint denied" }, `Changing anything here ${why}.`) : null);

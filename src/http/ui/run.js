@@ -8,7 +8,7 @@ import { changedView } from "./inputs.js";
 import { because, guarded, rights } from "./rights.js";
 import { RUN_HEADS, runCells } from "./task.js";
 
-// Lines on the page at most: what is older is in the log, not here.
+// Most lines on the page. Older lines are only in the log.
 const LINES_MAX = 20000;
 const MARK = /^==> (\d{4}-\d\d-\d\dT\S+) (.*)$/;
 const PLAN = /(?:Plan: (?:(\d+) to import, )?(\d+) to add, (\d+) to change, (\d+) to destroy)/;
@@ -30,7 +30,7 @@ export function runsPage(context) {
   };
 }
 
-/** What a log says besides its lines: steps with their times, and what was planned. */
+/** The summary of a log: steps with their times, and the planned changes. */
 function Outline() {
   return { steps: [], plan: null, applied: "" };
 }
@@ -80,12 +80,12 @@ class Log {
     if (this.open) this.open.remove();
     const made = document.createDocumentFragment();
     for (const line of lines) {
-      // What a carriage return would overwrite is not shown.
+      // Hide text that a carriage return would overwrite.
       const last = line.replace(/\r$/, "");
       made.append(this.line(last.slice(last.lastIndexOf("\r") + 1), this.style));
       learn(this.outline, line);
     }
-    // A line whose end has not come is shown as far as it is.
+    // Show an incomplete line too.
     this.open = this.rest ? this.line(this.rest, { ...this.style }) : null;
     if (this.open) made.append(this.open);
     this.lines.append(made);
@@ -146,7 +146,7 @@ export function runPage(id, context) {
   let timer = null;
 
   const cancel = () => confirmed({
-    title: `Cancel the run of ${run.task}?`, text: "It gets SIGINT, and after its grace SIGKILL. What it has changed stays changed.",
+    title: `Cancel the run of ${run.task}?`, text: "It gets SIGINT, and after its grace SIGKILL. Its changes are not undone.",
     button: "Cancel it", method: "POST", path: `v1/tasks/${part(run.task)}/cancel`, done: `The run of ${run.task} is cancelled`,
   }).then(context.again);
 
@@ -161,10 +161,10 @@ export function runPage(id, context) {
       h("h2", {}, "Log"), slot, log.lines);
   }
 
-  // Lines may come thousands at a time: what stands above them follows a moment later.
+  // Thousands of lines may come at once, so the summary is updated a moment later.
   const later = () => { timer = timer || setTimeout(() => { timer = null; render(); }, 200); };
 
-  // Browsers open few connections to one agent, whatever the number of tabs: one in the background gives its own up.
+  // All tabs share a few connections to one agent, so a tab in the background closes its connection.
   const hide = () => { if (document.hidden && connection) connection.abort(); };
   document.addEventListener("visibilitychange", hide);
 

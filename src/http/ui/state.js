@@ -5,7 +5,7 @@ import { get, part } from "./api.js";
 import { confirmed } from "./ask.js";
 import { because, guarded, rights } from "./rights.js";
 
-/** A run's id as the state has it, 32 digits, as the other pages have it. */
+/** Converts a run's id from the 32 digits in the state to the form of the other pages. */
 const uuid = (hex) => `${hex.slice(0, 8)}-${hex.slice(8, 12)}-${hex.slice(12, 16)}-${hex.slice(16, 20)}-${hex.slice(20)}`;
 
 const writer = (of) => (of.run
@@ -36,7 +36,7 @@ export function statesPage(context) {
   };
 }
 
-// Terraform marks what is sensitive; older providers mark nothing, so names that sound like it count as well.
+// Terraform marks sensitive values. Older providers do not, so names that suggest a secret count too.
 const SECRET = /passw|passphrase|secret|token|private_?key|credential|_pem$|bcrypt|api_?key|access_?key/i;
 const HIDDEN = "(hidden)";
 
@@ -84,7 +84,7 @@ function contents(state) {
   return all;
 }
 
-/** What differs, address by address: `{address, what, lines: [{path, from, to}]}`. */
+/** The differences by address: `{address, what, lines: [{path, from, to}]}`. */
 export function difference(before, after) {
   const [old, fresh] = [contents(before), contents(after)];
   const found = [];

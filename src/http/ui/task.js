@@ -1,4 +1,4 @@
-// One task: what it is, what it does, its runs, and what can be done with it.
+// One task: its definition, activity, runs and buttons.
 
 import { badge, brief, changes, facts, h, link, moment, notice, say, span, table, to, when } from "./dom.js";
 import { change, get, part } from "./api.js";
@@ -45,7 +45,7 @@ function plot(runs) {
 /** The text of a plan without its hundreds of lines about what was read. */
 const withoutReading = (text) => text.replace(/^.*: (Refreshing state\.\.\.|Reading\.\.\.|Read complete after ).*\n?/gm, "").trim();
 
-/** What is not as it was made. */
+/** The drift of the task's resources. */
 function drift(now) {
   if (!now.drift) return null;
   const { found, checked, error } = now.drift;
@@ -73,7 +73,7 @@ function plan(name, now, detail, act, why) {
       ["Decided", decision ? `${decision.approved ? "approved" : "rejected"} ${moment(decision.at)} by ${decision.by}` : null],
     ]),
     detail.text !== null ? h("pre", { class: "plan", tabindex: "0" }, withoutReading(detail.text)) : h("p", {}, detail.why),
-    // Whoever may not read it may not decide either.
+    // A user who may not read the plan may not decide either.
     decision || detail.text === null ? null : h("p", { class: "buttons", role: "group", "aria-label": "What to do with the plan" },
       guarded(why, {
         class: "strong", onclick: () => decide("approve", `Apply this plan of ${name}?`,
@@ -89,7 +89,7 @@ function definition(task) {
   return h("details", {}, h("summary", {}, "Definition"), h("pre", { tabindex: "0" }, JSON.stringify(task, null, 2)));
 }
 
-/** Where members execute runs: who runs it or ran it last, and what it waits for. */
+/** With delegation: the task's current or last executor, and the reason why it waits. */
 function place(now) {
   if (!now.agent && !now.unplaced) return null;
   const home = now.agent ? (now.activity.state === "running" ? now.agent : `${now.agent} ran it last`) : "";
@@ -142,14 +142,14 @@ export function taskPage(name, context) {
       button: enabled ? "Enable it" : "Disable it", method: "PATCH", path, body: { enabled }, done: `${name} is ${enabled ? "enabled" : "disabled"}`,
     });
     const group = h("p", { class: "buttons", role: "group", "aria-label": `What to do with ${name}` },
-      // The agent refuses to run what is disabled.
+      // The agent refuses to run a disabled task.
       now.enabled ? button("Run now", () => act({
         title: `Run ${name} now?`, text: running ? "A run is active: another one follows it." : "It runs at once, with its inputs as they are now.",
         button: "Run it", method: "POST", path: `${path}/run`, done: `A run of ${name} is requested`,
       })) : null,
       task.module ? button(inspecting ? "Inspecting…" : "Inspect", () => inspect(name, (is) => { inspecting = is; again(); }), inspecting) : null,
       running ? button("Cancel the run", () => act({
-        title: `Cancel the run of ${name}?`, text: `It gets SIGINT, and after ${now.grace || "its grace"} SIGKILL. What it has changed stays changed.`,
+        title: `Cancel the run of ${name}?`, text: `It gets SIGINT, and after ${now.grace || "its grace"} SIGKILL. Its changes are not undone.`,
         button: "Cancel it", method: "POST", path: `${path}/cancel`, done: `The run of ${name} is cancelled`,
       })) : null,
       now.enabled ? button("Disable", () => flag(false)) : button("Enable", () => flag(true)));
@@ -165,7 +165,7 @@ export function taskPage(name, context) {
     }
   }
 
-  /** Asked for when somebody opens it: it may be long. */
+  /** The inputs may be large, so they load only when the user opens them. */
   function inputs(why) {
     const opened = (event) => {
       open = event.target.open;

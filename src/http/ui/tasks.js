@@ -17,7 +17,7 @@ export function conditionText(task) {
   }
 }
 
-/** What a task does now. */
+/** The current activity of a task. */
 export function activity(now) {
   const { state, since, until, progress, why } = now.activity;
   if (state === "idle") return "idle";
@@ -36,7 +36,7 @@ export function result(now) {
 const waits = (now) => Boolean(now.plan && !now.plan.decision);
 const drifts = (now) => Boolean(now.drift && now.drift.found);
 
-/** What somebody should look at. */
+/** Notes that need the user's attention. */
 function marks(now) {
   return [
     waits(now) ? [" ", badge(`plan ${now.plan.summary.text} to approve`, "waiting")] : null,
@@ -143,7 +143,7 @@ export function tasksPage(given, context) {
   };
 }
 
-/** What is wrong with all of them. */
+/** Problems that affect all tasks. */
 function trouble(answer) {
   const said = [];
   for (const fault of answer.consul ? answer.consul.faults : []) {

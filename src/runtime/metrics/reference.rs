@@ -262,5 +262,5 @@ fn series_of_a_task_go_with_it_and_a_follower_tells_of_none() {
     tasks.send_replace(Arc::default());
     let text = metrics.text();
     assert!(!text.contains("quorate_task_"), "{text}");
-    assert!(text.contains("quorate_runs_started_total{task=\"web\"} 1"), "what this agent ran stays: {text}");
+    assert!(text.contains("quorate_runs_started_total{task=\"web\"} 1"), "its own runs still count: {text}");
 }

@@ -89,7 +89,7 @@ async fn files_lose_the_end_of_their_last_line_and_what_was_put_in_is_known() {
     let filled = fill(&settings, &env(), false, fetch).await.unwrap();
     let args = &filled.texts.providers[0].args;
     assert_eq!((&args["a"], &args["b"]), (&json!("x-hunter2"), &json!("x-a\nb\n")));
-    assert_eq!(filled.secrets, ["hunter2", "a\nb\n", "fw.example"], "what Consul says is no secret");
+    assert_eq!(filled.secrets, ["hunter2", "a\nb\n", "fw.example"], "Consul's values are no secrets");
     for (path, why) in [
         (file("binary", b"\xff"), "is not text (UTF-8)"),
         (dir.path().display().to_string(), "is not a regular file"),

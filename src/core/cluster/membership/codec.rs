@@ -56,15 +56,15 @@ impl Codec {
 
     pub(super) fn put_header(header: &Header<Peer>, out: &mut Vec<u8>) -> Result<(), BytesError> {
         let src = header.src.identity().ok_or(BytesError::Field("source"))?;
-        let whoever = matches!(header.dst, Peer::Address(_));
-        if whoever && header.message != Message::Announce {
+        let is_to_any = matches!(header.dst, Peer::Address(_));
+        if is_to_any && header.message != Message::Announce {
             return Err(BytesError::Field("destination"));
         }
         let dst = header.dst.identity();
         let flag = |set: bool, flag: u8| if set { flag } else { 0 };
         out.push(
             kind(&header.message)
-                | flag(whoever, TO_ANY)
+                | flag(is_to_any, TO_ANY)
                 | flag(dst.is_some_and(|dst| dst.bump != 0), DST_BUMP)
                 | flag(header.src_incarnation != 0, INCARNATION),
         );
@@ -72,7 +72,7 @@ impl Codec {
         if header.src_incarnation != 0 {
             out.extend_from_slice(&header.src_incarnation.to_be_bytes());
         }
-        if !whoever {
+        if !is_to_any {
             let dst = dst.ok_or(BytesError::Field("destination"))?;
             out.extend_from_slice(&header.dst.tag().ok_or(BytesError::Field("destination"))?);
             put_generation(out, dst.generation)?;

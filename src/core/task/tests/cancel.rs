@@ -30,7 +30,7 @@ fn a_cancelled_run_is_an_event_and_is_not_tried_again() {
     let event = world.events("a").remove(0);
     assert_eq!((event.outcome(), event.error.as_deref()), ("cancelled", Some(BY)));
     assert_eq!(world.report("a").status, Status::Errored);
-    assert_eq!(world.served.pop(), Some((ticket, Some(BY.to_owned()))), "who waited for it is told");
+    assert_eq!(world.served.pop(), Some((ticket, Some(BY.to_owned()))), "the waiting caller is told");
 }
 
 #[test]

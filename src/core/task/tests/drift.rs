@@ -41,7 +41,7 @@ fn a_drift_check_comes_an_hour_after_the_run_and_then_hourly() {
     world.pass(HOUR);
     let look = world.started();
     world.finish(&look, Outcome::Failure("the firewall is away".to_owned()));
-    assert_eq!(found(&world), Some(first), "what was seen before counts");
+    assert_eq!(found(&world), Some(first), "the earlier result counts");
     assert_eq!(world.report("edge").events.len(), 1, "and nothing is tried again");
     // A successful run corrects the difference.
     world.request("edge").unwrap();

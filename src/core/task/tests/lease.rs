@@ -255,7 +255,7 @@ fn a_new_configuration_keeps_events_and_never_runs_a_task_twice_at_once() {
     world.tasks.replace(vec![command("kept")]);
     world.drain();
     world.finish(&again, Outcome::Success);
-    assert!(world.served.contains(&(ticket, None)), "who waited for the run is told");
+    assert!(world.served.contains(&(ticket, None)), "the waiting caller is told");
     assert_eq!((names(&world), world.tasks.running()), (vec!["kept".to_owned()], 0));
     assert!(world.tasks.kept("removed").is_none(), "its events went with it");
 }

@@ -141,7 +141,7 @@ fn a_tick_missed_without_a_leader_runs_once() {
     let enabled = world.in_seconds(3610.0);
     world.pass(4000.0);
     take_over(&mut world, 5, Some(enabled), &[]);
-    assert_eq!(world.started().trigger, Trigger::TakeOver, "what came due while it was disabled is not owed");
+    assert_eq!(world.started().trigger, Trigger::TakeOver, "ticks of a disabled task are skipped");
 }
 
 #[test]

@@ -153,7 +153,7 @@ fn a_single_agent_is_not_outvoted_by_witnesses() {
         assert_eq!(next("a", learners, None), "a", "{learners}");
     }
     assert_eq!(next("a", "bW", None), "ab");
-    assert_eq!(next("aW", "", None), "aW", "what was founded so stays");
+    assert_eq!(next("aW", "", None), "aW", "the founding voters stay");
     assert_eq!(next("aW", "b", None), "aWb");
 }
 

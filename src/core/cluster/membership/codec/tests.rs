@@ -100,7 +100,7 @@ fn a_seed_that_is_known_by_address_only_reads_its_own_name() {
     let bytes = encoded(&header(&seed, Message::Announce));
     assert_eq!(decoded(&own, &bytes).unwrap().dst, own);
     let ping = Codec::put_header(&header(&seed, Message::Ping(1)), &mut Vec::new());
-    assert_eq!(ping, Err(BytesError::Field("destination")), "nothing but an announce may be for whoever answers");
+    assert_eq!(ping, Err(BytesError::Field("destination")), "only an announce may go to a bare address");
     let mut forged = bytes;
     forged[0] = forged[0] & !KIND_MASK | GOSSIP;
     assert!(decoded(&own, &forged).is_err());
