@@ -267,7 +267,7 @@ fn a_bad_cron_says_which_fields_there_are() {
 "#,
         )],
         r#"
-  × `cron` "0 3 *" is not a timetable: missing field(s): a timetable has at least 5 (minute hour
+  × `cron` "0 3 *" is not a schedule: missing field(s): a schedule has at least 5 (minute hour
   │ day-of-month month day-of-week), this one has 3
    ╭─[a.hcl:5:12]
  4 │   condition "schedule" {

@@ -287,7 +287,7 @@ impl Opener {
         self.sessions.retain(|by| by.is_none_or(|by| ring.contains(by)));
     }
 
-    /// Allows [`TRIALS`] tries again. Call it about ten times a second. It limits the work that forged datagrams
+    /// Allows [`TRIALS`] attempts again. Call it about ten times a second. It limits the work that forged datagrams
     /// cause.
     pub fn refill(&mut self) {
         self.trials = TRIALS;
@@ -336,7 +336,7 @@ impl Opener {
     }
 
     /// Opens the first datagram of a session. The hint costs one short hash for each key. A datagram with no hint or a
-    /// wrong one may come from an older agent, so it is tried with every key while there are tries left.
+    /// wrong one may come from an older agent, so it is tried with every key while there are attempts left.
     fn open_first(
         &mut self,
         session: [u8; 8],

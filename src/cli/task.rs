@@ -132,20 +132,20 @@ fn show(args: &ShowArgs) -> Result<(), Failure> {
     let Some(position) = tasks.tasks.iter().position(|task| task.name == name) else {
         return Err(Failure::new(format!("a task with name '{}' does not exist", clean(name))));
     };
-    let fed = args.inputs.then(|| inputs::ask(&client, name)).transpose()?;
+    let current_inputs = args.inputs.then(|| inputs::ask(&client, name)).transpose()?;
     if args.json {
         let task = value.pointer_mut(&format!("/tasks/{position}"));
         let mut task = one_as_json(task.map(Value::take), &tasks);
-        if let (Some((fed, _)), Value::Object(task)) = (&fed, &mut task) {
-            task.insert("inputs".to_owned(), fed["inputs"].clone());
-            task.insert("inputs_missing".to_owned(), fed["missing"].clone());
+        if let (Some((current_inputs, _)), Value::Object(task)) = (&current_inputs, &mut task) {
+            task.insert("inputs".to_owned(), current_inputs["inputs"].clone());
+            task.insert("inputs_missing".to_owned(), current_inputs["missing"].clone());
         }
         return print_stdout(&pretty(&task));
     }
     let (now, color) = (clock::wall().fixed_offset(), Color::detect());
     let changes = inputs::changes(&client, name);
     let mut text = stale_head(&tasks, now) + &render_one(&tasks.tasks[position], &changes, now, color);
-    text.extend(fed.map(|(_, fed)| inputs::render(&fed, color)));
+    text.extend(current_inputs.map(|(_, current_inputs)| inputs::render(&current_inputs, color)));
     print_stdout(&text)
 }
 

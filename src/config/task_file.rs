@@ -165,7 +165,7 @@ mod tests {
                 "the 'source_includes_var' field",
             ),
             (task("working_dir = \"/x\""), "the API cannot set working_dir"),
-            (task("condition \"schedule\" { cron = \"x\" }"), "is not a timetable"),
+            (task("condition \"schedule\" { cron = \"x\" }"), "is not a schedule"),
             ("task {".to_owned(), "1 error"),
         ] {
             let said = read(&text).expect_err(&text);

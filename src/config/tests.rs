@@ -351,7 +351,7 @@ fn task_errors_are_reported() {
         ),
         (
             task("command = [\"a\"]\n condition \"schedule\" { cron = \"* * *\" }"),
-            "`cron` \"* * *\" is not a timetable: missing field(s): a timetable has at least 5 (minute hour day-of-month month day-of-week), this one has 3",
+            "`cron` \"* * *\" is not a schedule: missing field(s): a schedule has at least 5 (minute hour day-of-month month day-of-week), this one has 3",
         ),
         (task("module = \"{{ key \\\"x\\\" }}\""), "a template has no meaning here"),
         (task("module = \"a/b\"\n providers = [\"x\", \"x.y\"]"), "only one provider instance per task"),
@@ -460,12 +460,12 @@ fn settings_without_effect_yet_are_reported() {
 }
 
 #[test]
-fn a_bad_field_of_a_timetable_is_pointed_at() {
+fn a_bad_field_of_a_schedule_is_pointed_at() {
     let found = bad(&task("command = [\"a\"]\n condition \"schedule\" { cron = \"0 3 * ! *\" }"));
     assert_eq!(
         found,
         [
-            "test.hcl:4:39: error: `cron` \"0 3 * ! *\" is not a timetable: syntax error in month field: '!' at column 7: expected *, 1 to 12, a name, a range a-b, a step */n"
+            "test.hcl:4:39: error: `cron` \"0 3 * ! *\" is not a schedule: syntax error in month field: '!' at column 7: expected *, 1 to 12, a name, a range a-b, a step */n"
         ]
     );
 }

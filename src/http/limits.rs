@@ -75,10 +75,10 @@ pub(super) const RETRY_WINDOW_MAX: Duration = Duration::from_mins(10);
 /// Shortest time for which it is repeated. A change of the leader takes about a second.
 pub(super) const RETRY_WINDOW_MIN: Duration = Duration::from_secs(2);
 
-/// Time for one try, if more is not left anyway. A large state on slow disks takes seconds.
+/// Time for one attempt, if more is not left anyway. A large state on slow disks takes seconds.
 pub(super) const STATE_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Pause between two tries.
+/// Pause between two attempts.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// Timeout for closing a connection.

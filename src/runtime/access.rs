@@ -27,7 +27,7 @@ use super::caller::Caller;
 use super::clock;
 use super::control::Control;
 use super::replica::Replica;
-use crate::access::{Grants, Identity, Locked, Record, Rules, TokenTable, Tries, Unknown};
+use crate::access::{Attempts, Grants, Identity, Locked, Record, Rules, TokenTable, Unknown};
 use crate::cluster::{Lease, View};
 
 /// Register prefix of tokens.
@@ -51,7 +51,7 @@ pub struct Authorizer {
     /// `None`: everybody may do everything.
     rules: Option<Rules>,
     token_table: watch::Sender<Arc<TokenTable>>,
-    tries: Mutex<Tries>,
+    attempts: Mutex<Attempts>,
     /// Tokens that were used here and whose record does not show it yet: accessor and hour.
     used: Mutex<BTreeMap<String, i64>>,
     registers: Option<Registers>,
@@ -85,7 +85,7 @@ impl Authorizer {
         Self {
             rules,
             token_table: watch::Sender::default(),
-            tries: Mutex::default(),
+            attempts: Mutex::default(),
             used: Mutex::default(),
             registers,
         }
@@ -123,23 +123,23 @@ impl Authorizer {
 
     /// Whether this token may be tried from this address now. `token` is a number that tells tokens apart.
     pub fn listens_to(&self, address: IpAddr, token: u64) -> Result<(), Locked> {
-        self.tries.lock().unwrap_or_else(PoisonError::into_inner).check(address, token, clock::now().mono)
+        self.attempts.lock().unwrap_or_else(PoisonError::into_inner).check(address, token, clock::now().mono)
     }
 
     /// Whether this token came from this address a moment ago and was wrong.
     pub fn is_wrong(&self, address: IpAddr, token: u64) -> bool {
-        self.tries.lock().unwrap_or_else(PoisonError::into_inner).is_wrong(address, token, clock::now().mono)
+        self.attempts.lock().unwrap_or_else(PoisonError::into_inner).is_wrong(address, token, clock::now().mono)
     }
 
     /// Notes a valid token from this address.
     pub fn succeeded(&self, address: IpAddr, token: u64) {
-        self.tries.lock().unwrap_or_else(PoisonError::into_inner).succeeded(address, token, clock::now().mono);
+        self.attempts.lock().unwrap_or_else(PoisonError::into_inner).succeeded(address, token, clock::now().mono);
     }
 
     /// Notes a wrong token from this address. `token` is a number that tells tokens apart.
     pub fn failed(&self, address: IpAddr, token: u64) {
         let locked =
-            self.tries.lock().unwrap_or_else(PoisonError::into_inner).failed(address, token, clock::now().mono);
+            self.attempts.lock().unwrap_or_else(PoisonError::into_inner).failed(address, token, clock::now().mono);
         if locked {
             warn!(%address, "too many wrong tokens from this address: its tokens are ignored for a while");
         }

@@ -45,7 +45,7 @@ pub(super) const CHANGED_PREFIX: &str = "changed/";
 /// Register prefix of the executors of runs.
 pub(super) const MADE_PREFIX: &str = "made/";
 /// Register prefix of the inputs of the newest run, as names and hashes.
-pub(super) const FED_PREFIX: &str = "fed/";
+pub(super) const INPUT_HASHES_PREFIX: &str = "fed/";
 /// The separator between the trigger of a run and the person who requested it. Agents that do not know it show both as
 /// one text.
 const REQUESTER_SEPARATOR: &str = " by ";
@@ -183,7 +183,7 @@ pub(super) fn entries(task: &str, kept: &SavedHistory) -> Vec<Entry> {
     }
     if let Some(run_inputs) = &kept.run_inputs {
         entries.push(Entry {
-            key: format!("{FED_PREFIX}{task}"),
+            key: format!("{INPUT_HASHES_PREFIX}{task}"),
             value: codec::encode(&StoredInputHashes::from(&**run_inputs)).ok(),
         });
     }
@@ -239,7 +239,7 @@ impl From<StoredDrift> for DriftState {
 /// Deletes the registers of a deleted task, including its events.
 pub(super) fn forget(task: &str) -> Vec<Entry> {
     let blocks = (0..BLOCKS).map(|number| block_key(number, task));
-    let events = [PREFIX, OLD_PREFIX, APPLIED_PREFIX, CHANGED_PREFIX, MADE_PREFIX, FED_PREFIX];
+    let events = [PREFIX, OLD_PREFIX, APPLIED_PREFIX, CHANGED_PREFIX, MADE_PREFIX, INPUT_HASHES_PREFIX];
     let others = events.into_iter().chain([ASKED_PREFIX, CANCELLED_PREFIX, DRIFT_PREFIX]);
     let others = others.map(|prefix| format!("{prefix}{task}"));
     blocks.chain(others).chain(plans::keys(task)).map(|key| Entry { key, value: None }).collect()
@@ -269,7 +269,7 @@ pub(super) fn read(task: &str, newest: &[u8], others: &BTreeMap<String, Vec<u8>>
     let drift = others.get(&format!("{DRIFT_PREFIX}{task}"));
     let drift = drift.and_then(|bytes| serde_json::from_slice::<StoredDrift>(bytes).ok()).map(DriftState::from);
     let last_success = newest.last_success;
-    let run_inputs = others.get(&format!("{FED_PREFIX}{task}"));
+    let run_inputs = others.get(&format!("{INPUT_HASHES_PREFIX}{task}"));
     let run_inputs = run_inputs
         .and_then(|bytes| codec::decode_frame::<StoredInputHashes>(bytes).ok())
         .map(|run_inputs| Arc::new(run_inputs.read()));
@@ -288,7 +288,7 @@ pub(super) fn read(task: &str, newest: &[u8], others: &BTreeMap<String, Vec<u8>>
 /// The history of each task.
 pub(super) async fn all(replica: &Replica) -> Result<BTreeMap<String, SavedHistory>, Unreadable> {
     // A new leader starts nothing before it has read these. All reads together take as long as one.
-    let beside = [OLDER_PREFIX, APPLIED_PREFIX, DRIFT_PREFIX, CHANGED_PREFIX, MADE_PREFIX, FED_PREFIX];
+    let beside = [OLDER_PREFIX, APPLIED_PREFIX, DRIFT_PREFIX, CHANGED_PREFIX, MADE_PREFIX, INPUT_HASHES_PREFIX];
     let beside = try_join_all(beside.map(|prefix| replica.list(prefix)));
     let (newest, others) = try_join(replica.list(PREFIX), beside).await?;
     let others: BTreeMap<String, Vec<u8>> = others.into_iter().flatten().collect();

@@ -93,7 +93,7 @@ impl Exporter {
             return Ok(partial.map_or(0, |partial| u64::try_from(partial.rejected_spans).unwrap_or(0)));
         }
         let text = format!("the collector answered {status}");
-        // OTLP's specification allows a second try for these four. With any other status it would fail again.
+        // OTLP's specification allows a second attempt for these four. With any other status it would fail again.
         let again = [
             StatusCode::TOO_MANY_REQUESTS,
             StatusCode::BAD_GATEWAY,

@@ -36,7 +36,7 @@ use super::steps::{self, Step, StepKind};
 pub const ERROR_TEXT_MAX: usize = 16 * 1024;
 
 /// How often a step is repeated that found the lock for new workspaces taken. The lock is held for milliseconds, so
-/// even dozens of new tasks need fewer tries.
+/// even dozens of new tasks need fewer attempts.
 const COLLISIONS_MAX: u32 = 30;
 
 /// The advice when the old and the new backend have unrelated states of a task.

@@ -38,7 +38,7 @@ fn a_leader_without_a_majority_stops_says_why_and_leads_again_when_one_returns()
     site.start(2);
     site.wait_leader(0, &[0, 2]);
     // The other task has run, and its inputs have not changed.
-    eventually("the timetable goes on", || site.resource.runs_of("tick").iter().any(|run| run.epoch > epoch));
+    eventually("the schedule goes on", || site.resource.runs_of("tick").iter().any(|run| run.epoch > epoch));
     assert!(site.view(0).unwrap().epoch > epoch);
     site.end();
 }

@@ -238,7 +238,7 @@ fn a_creation_that_fails_leaves_nothing_behind() {
 }
 
 #[test]
-fn a_timetable_begins_with_the_creation_and_ends_with_the_deletion() {
+fn a_schedule_begins_with_the_creation_and_ends_with_the_deletion() {
     let sandbox = sandbox();
     let agent = sandbox.start("");
     agent.ready();

@@ -270,7 +270,7 @@ fn the_leader_looks_at_the_evidence_of_a_request_that_was_passed_on() {
 }
 
 #[test]
-fn a_follower_asks_the_leader_about_a_token_that_it_does_not_know_and_counts_the_tries() {
+fn a_follower_asks_the_leader_about_a_token_that_it_does_not_know_and_counts_the_attempts() {
     let mut agent = Agent::guarded(follower(), FollowerRequests::Forward, authorizer(Anonymous::Deny, &[]));
     for byte in 100..110 {
         let addr = agent.addr;

@@ -16,7 +16,7 @@ pub(crate) use self::core::{
 pub(crate) use self::founding::{founding, founding_loss, founding_split, founding_twice};
 pub(crate) use self::lease::{lease, pauses, renewed, slow_election, take_over};
 pub(crate) use self::runs::{
-    rivals, runs, runs_handed_over, runs_late, runs_orphaned, runs_paused, runs_start, runs_told,
+    competing_claims, runs, runs_handed_over, runs_late, runs_orphaned, runs_paused, runs_start, runs_told,
 };
 pub(crate) use self::tiebreaker::{
     pair, pair_again, pair_back, pair_free, pair_hasty, pair_late, pair_lost, pair_split, pair_unheard,
@@ -91,7 +91,7 @@ pub(crate) fn all() -> Vec<Config> {
         runs_handed_over(),
         runs_paused(),
         runs_late(),
-        rivals(),
+        competing_claims(),
         pair(),
         pair_free(),
         pair_back(),

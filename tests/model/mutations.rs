@@ -88,7 +88,7 @@ driver_bugs! {
     the_lease_is_checked_again: NoCheck in models::runs_late() => ["I9"];
     the_journal_comes_first: JournalLater in models::runs_start() => ["I9"];
     a_hand_over_waits_for_runs: HandOverAlive in models::runs_handed_over() => ["I9"];
-    a_release_is_of_one_agent: AnyRelease in models::rivals() => ["I9"];
+    a_release_is_of_one_agent: AnyRelease in models::competing_claims() => ["I9"];
     the_guardian_tells_of_a_death_that_it_saw: EarlyDeath in models::runs_handed_over() => ["I6", "I9"];
     the_guardian_has_a_deadline: NoDeadline in models::runs_paused() => ["I9"];
 }

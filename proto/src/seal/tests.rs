@@ -207,11 +207,11 @@ fn a_key_that_comes_back_gets_another_session() {
 }
 
 #[test]
-fn an_older_agent_without_a_hint_is_opened_as_long_as_there_are_tries() {
+fn an_older_agent_without_a_hint_is_opened_as_long_as_there_are_attempts() {
     let mut opener = Opener::with_ring("edge", Some(&ring(&[1, 2])));
     let old = |session: u64| Sealer::new("edge", Some(&key(2)), session.to_be_bytes()).seal(Kind::Gossip, b"").unwrap();
     assert!(opener.open(&old(1)).is_ok());
-    // Datagrams of unknown sessions use up the tries.
+    // Datagrams of unknown sessions use up the attempts.
     for session in 10..2_010_u64 {
         let strange = Sealer::new("edge", Some(&key(3)), session.to_be_bytes()).seal(Kind::Gossip, b"").unwrap();
         assert_eq!(opener.open(&strange), Err(Refused::UnknownKey));

@@ -122,7 +122,7 @@ fn schedule(entry: &Entry, path: &str, problems: &mut Problems) -> Condition {
             None => (cron.span.clone(), "expected 5, 6 or 7 fields"),
         };
         problems
-            .add(Diagnostic::error(format!("`cron` {:?} is not a timetable: {why}", cron.value)).at(&span, label).help(
+            .add(Diagnostic::error(format!("`cron` {:?} is not a schedule: {why}", cron.value)).at(&span, label).help(
             "min hour dom month dow [year], or sec min hour dom month dow year; \"*/5 * * * *\" is every five minutes",
         ));
     }

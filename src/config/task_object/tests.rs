@@ -126,7 +126,7 @@ fn an_invalid_object_is_reported_and_creates_no_task() {
         (json!({"condition": {"services": {"regexp": "("}}}), "failed to compile regexp"),
         (json!({"condition": {"services": {"regexp": "", "x": 1}}}), "unknown key `x`"),
         (json!({"condition": {"services": {"regexp": "", "source_includes_var": true}}}), "unknown key"),
-        (json!({"condition": {"schedule": {"cron": "* * * *"}}}), "is not a timetable"),
+        (json!({"condition": {"schedule": {"cron": "* * * *"}}}), "is not a schedule"),
         (json!({"condition": {"consul_kv": {"path": "a"}}, "module_input": {"consul_kv": {"path": "b"}}}), "unique"),
         (json!({"buffer_period": {"min": "5"}}), "has no unit"),
         (json!({"buffer_period": {"min": "-5s"}}), "cannot be negative"),

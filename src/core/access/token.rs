@@ -62,7 +62,7 @@ impl TokenHash {
         bytes(text).map(Self)
     }
 
-    /// A short form for small tables, in which a collision only costs a try.
+    /// A short form for small tables, in which a collision only costs an attempt.
     pub fn short(self) -> u64 {
         self.0.iter().take(8).fold(0, |all, byte| (all << 8) | u64::from(*byte))
     }

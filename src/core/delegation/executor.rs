@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_is_taken_once_and_its_next_try_after_its_end() {
+    fn a_run_is_taken_once_and_its_next_attempt_after_its_end() {
         let mut delegated = holding();
         assert_eq!(delegated.assigned("fw", RUN, 0, Epoch(5)), Taken::Known);
         assert_eq!(delegated.assigned("fw", RUN, 1, Epoch(5)), Taken::Busy(RUN));
@@ -249,7 +249,7 @@ mod tests {
         delegated.forget(RUN);
         assert_eq!(delegated.assigned("fw", RUN, 1, Epoch(5)), Taken::New);
         delegated.handle_answer(&answer(5, 1000, &[RUN]), &[(RUN, 0)], at(0), at(1));
-        assert_eq!(delegated.lease(RUN), None, "a late answer was about the try before");
+        assert_eq!(delegated.lease(RUN), None, "a late answer was about the attempt before");
     }
 
     #[test]

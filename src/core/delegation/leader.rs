@@ -284,7 +284,7 @@ mod tests {
         let other = Attempt { boot: BootNonce([9; 16]), ..it.clone() };
         assert!(!delegations.ended(&other), "another process does not speak for it");
         let before = Attempt { number: 0, ..it.clone() };
-        assert!(!delegations.ended(&before), "a word about the try before comes late");
+        assert!(!delegations.ended(&before), "a word about the attempt before comes late");
         assert!(delegations.has_task("fw") && delegations.ended(&it));
         assert!(!delegations.ended(&it) && !delegations.has_task("fw"));
         assert!(delegations.assign(assignment("fw", 2, 1)));

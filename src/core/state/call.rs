@@ -153,7 +153,7 @@ pub enum StateAnswer {
         /// The holder's lock info, as it sent it.
         info: Vec<u8>,
     },
-    /// The run that asks is not the newest of its task, or is over. Nothing changed, and a new try does not help.
+    /// The run that asks is not the newest of its task, or is over. Nothing changed, and a new attempt does not help.
     Fenced {
         /// The leader.
         leader: MemberId,

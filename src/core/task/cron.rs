@@ -46,7 +46,7 @@ use calendar::Calendar;
 pub enum CronError {
     /// Fewer than five fields.
     #[error(
-        "missing field(s): a timetable has at least 5 (minute hour day-of-month month day-of-week), this one has {found}"
+        "missing field(s): a schedule has at least 5 (minute hour day-of-month month day-of-week), this one has {found}"
     )]
     MissingFields {
         /// The number of fields.

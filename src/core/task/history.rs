@@ -210,8 +210,8 @@ fn end_of(text: String) -> String {
     format!("(the first {from} bytes are left out) {}", &text[from..])
 }
 
-/// The error of an event in CTS's words: the retries, newest first, without the first try. If there was no retry, it is
-/// the error of the first try. (The log has all of them.)
+/// The error of an event in CTS's words: the retries, newest first, without the first attempt. If there was no retry,
+/// it is the error of the first attempt. (The log has all of them.)
 pub(super) fn failure_text(causes: &[String]) -> String {
     let Some((first, retries)) = causes.split_first() else { return String::new() };
     if retries.is_empty() {

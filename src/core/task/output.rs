@@ -288,7 +288,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_document_names_members_only_when_they_are_fed() {
+    fn the_document_names_members_only_when_they_are_an_input() {
         let mut start = Start {
             task: "render".to_owned(),
             run: RunId(Uuid::nil()),

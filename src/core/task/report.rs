@@ -17,7 +17,7 @@ pub struct RunEvent {
     pub success: bool,
     /// When it was decided (CTS: before rendering).
     pub start_time: DateTime<Local>,
-    /// When the last try ended.
+    /// When the last attempt ended.
     pub end_time: DateTime<Local>,
     /// Why it failed.
     pub error: Option<String>,
@@ -74,7 +74,7 @@ pub enum CutShort {
     Interrupted,
 }
 
-/// The run of a task that is not over: a process, or the pause between two tries.
+/// The run of a task that is not over: a process, or the pause between two attempts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ActiveRun {
     /// Its id, also that of its event.

@@ -7,7 +7,7 @@
 mod known_inputs;
 mod report;
 mod requests;
-mod timetable;
+mod schedule;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,8 +18,8 @@ use quorate_proto::{Epoch, MemberId};
 use self::known_inputs::KnownInputs;
 use self::report::CachedReport;
 use self::requests::Requests;
-pub(super) use self::timetable::CLOCK_STEP_MAX;
-use self::timetable::Timetable;
+pub(super) use self::schedule::CLOCK_STEP_MAX;
+use self::schedule::Schedule;
 use super::cron::Cron;
 use super::drift::DriftState;
 use super::history::{Basis, History, failure_text};
@@ -167,7 +167,7 @@ pub(super) struct Obstacles {
 #[derive(Debug)]
 pub(super) struct Slot {
     pub(super) definition: Definition,
-    pub(super) timetable: Timetable,
+    pub(super) schedule: Schedule,
     pub(super) inputs: KnownInputs,
     pub(super) requests: Requests,
     pub(super) pending: Option<PendingTrigger>,
@@ -220,7 +220,7 @@ pub(super) struct Reporting {
 impl Slot {
     pub(super) fn new(spec: TaskSpec, cron: Option<Cron>) -> Self {
         Self {
-            timetable: Timetable::new(cron),
+            schedule: Schedule::new(cron),
             inputs: KnownInputs::new(spec.queries()),
             definition: Definition { enabled: spec.enabled, removed: false, spec: Arc::new(spec) },
             requests: Requests::default(),
@@ -291,7 +291,7 @@ impl Slot {
         let over = self.obstacles.hold.take_if(|hold| hold.until <= now.mono).map(|hold| hold.text);
         changed |= over.is_some();
         changed |= self.obstacles.parked.take_if(|until| until.mono <= now.mono).is_some();
-        if self.timetable.next_check.take_if(|next| *next <= now.mono).is_some() && self.is_idle() {
+        if self.schedule.next_check.take_if(|next| *next <= now.mono).is_some() && self.is_idle() {
             self.ask(Trigger::DriftCheck, None, now);
             changed = true;
         }
@@ -338,7 +338,7 @@ impl Slot {
             Step::Started | Step::Due(_) => None,
         });
         let parked = self.obstacles.parked.map(|until| (until.mono, "parked long enough"));
-        let check = self.timetable.next_check.map(|next| (next, "check for drift"));
+        let check = self.schedule.next_check.map(|next| (next, "check for drift"));
         [hold, pending, run, parked, check].into_iter().flatten()
     }
 
@@ -348,14 +348,14 @@ impl Slot {
         self.obstacles = Obstacles::default();
         self.inputs.forget_runs();
         self.requests.forget();
-        self.timetable.clear();
+        self.schedule.clear();
         self.run.take_if(|run| !matches!(run.step, Step::Started));
     }
 
     /// Drops a pending trigger. A run between two attempts ends here, as a failure.
     pub(super) fn drop_pending(&mut self, at: Moment) {
         self.pending = None;
-        self.timetable.clear();
+        self.schedule.clear();
         self.obstacles.guard = None;
         self.obstacles.parked = None;
         self.requests.refuse("the task was disabled");
@@ -365,10 +365,10 @@ impl Slot {
     }
 
     /// Finds the next tick of an idle task. It is computed after each run, so ticks that passed meanwhile are skipped.
-    pub(super) fn schedule(&mut self, at: Moment) {
+    pub(super) fn update_schedule(&mut self, at: Moment) {
         if self.is_idle() {
-            self.timetable.next_check = self.timetable.next_check.or_else(|| self.drift_due(at));
-            self.timetable.find_next(at);
+            self.schedule.next_check = self.schedule.next_check.or_else(|| self.drift_due(at));
+            self.schedule.find_next(at);
         }
     }
 
@@ -396,7 +396,7 @@ impl Slot {
     pub(super) fn missed_tick(&self, now: DateTime<Local>) -> Option<DateTime<Local>> {
         let newest = self.history.newest().map(|event| event.end_time);
         let since = newest.max(self.history.kept().due_since.and_then(|at| Local.timestamp_opt(at, 0).single()))?;
-        self.timetable.cron.as_ref()?.next_after(&since).filter(|tick| *tick <= now)
+        self.schedule.cron.as_ref()?.next_after(&since).filter(|tick| *tick <= now)
     }
 
     /// Ends the run with an event. Returns the error's text.
@@ -423,7 +423,7 @@ impl Slot {
         let ticked = |event: &&RunEvent| event.trigger == Trigger::Schedule.as_str();
         let last = self.history.kept().events.iter().find(ticked).map(|event| event.start_time);
         let is_ahead = |last: &DateTime<Local>| *last > now && *last - now <= CLOCK_STEP_MAX;
-        self.timetable.last_tick = self.timetable.last_tick.max(last.filter(is_ahead));
+        self.schedule.last_tick = self.schedule.last_tick.max(last.filter(is_ahead));
     }
 
     /// The success of a tick that had nothing to do.

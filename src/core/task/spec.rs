@@ -285,7 +285,7 @@ pub struct Buffer {
 /// Retries of a failed run (`reference/cts.md` 1.5): CTS's policy by default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retry {
-    /// Tries after the first: 2.
+    /// Attempts after the first: 2.
     pub retries: u32,
     /// First wait: 1 s, doubling, plus up to half of itself at random.
     pub base: Duration,

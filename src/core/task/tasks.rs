@@ -187,7 +187,7 @@ impl Tasks {
             }
             slot.ask(if missed.is_some() { Trigger::Schedule } else { Trigger::TakeOver }, None, at);
             if let Some(tick) = missed {
-                slot.timetable.last_tick = Some(tick);
+                slot.schedule.last_tick = Some(tick);
                 let text = format!("was due at {tick} while there was no leader: it runs now");
                 let name = slot.name().to_owned();
                 self.log(Level::Info, &name, None, text);
@@ -264,7 +264,7 @@ impl Tasks {
     pub fn poll_timeout(&self) -> Option<(Duration, &'static str)> {
         self.lease?;
         let last = self.last?;
-        let ticks = self.slots.iter().filter_map(|slot| slot.timetable.next).map(|next| {
+        let ticks = self.slots.iter().filter_map(|slot| slot.schedule.next).map(|next| {
             let wait = (next - last.wall).to_std().unwrap_or_default();
             if wait > CLOCK_CHECK_INTERVAL {
                 (CLOCK_CHECK_INTERVAL, "look at the wall clock")

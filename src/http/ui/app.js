@@ -29,10 +29,10 @@ function route() {
 
 /** The file of this page, tried again until it arrives or the reader leaves the page. */
 async function fetched(file, own) {
-  for (let tries = 0; page === own; tries += 1) {
+  for (let attempts = 0; page === own; attempts += 1) {
     try {
       // Some browsers remember that a file did not arrive, but only for that address.
-      return await import(`./${file}.js${tries ? `?${tries}` : ""}`);
+      return await import(`./${file}.js${attempts ? `?${attempts}` : ""}`);
     } catch {
       if (page === own) age({ status: 0 });
       await new Promise((resolve) => setTimeout(resolve, 2000));

@@ -115,7 +115,7 @@ async function inspect(name, busy) {
 export function taskPage(name, context) {
   let inspecting = false;
   let open = false;
-  let fed = { body: null, error: "" };
+  let currentInputs = { body: null, error: "" };
   const path = `v1/tasks/${part(name)}`;
   let detail = { id: "", text: null, why: "" };
 
@@ -158,10 +158,10 @@ export function taskPage(name, context) {
 
   async function feed(signal) {
     try {
-      fed = { body: (await get(`${path}/inputs`, signal)).body, error: "" };
+      currentInputs = { body: (await get(`${path}/inputs`, signal)).body, error: "" };
     } catch (error) {
       if (error.name === "AbortError") throw error;
-      fed = { body: fed.body, error: error.message };
+      currentInputs = { body: currentInputs.body, error: error.message };
     }
   }
 
@@ -171,7 +171,7 @@ export function taskPage(name, context) {
       open = event.target.open;
       if (open) context.again();
     };
-    const content = fed.error ? h("p", { class: "error" }, fed.error) : fed.body ? inputsView(fed.body) : h("p", { class: "none" }, "Loading…");
+    const content = currentInputs.error ? h("p", { class: "error" }, currentInputs.error) : currentInputs.body ? inputsView(currentInputs.body) : h("p", { class: "none" }, "Loading…");
     return h("details", { ontoggle: opened, key: "inputs" }, h("summary", {}, "Inputs as they are now"),
       why ? h("p", { class: "hint" }, `Reading them ${why}.`) : content);
   }

@@ -122,7 +122,7 @@ impl Loop {
         let grace = force.then_some(Duration::ZERO);
         let cancelling = match self.tasks.cancel(task, &text, now, wall) {
             Ok(cancelling) => cancelling,
-            Err(error) => return self.cancel_try_out(task, &by, grace, reply, error),
+            Err(error) => return self.cancel_trial(task, &by, grace, reply, error),
         };
         let Cancelling { event, started, queued, promised, before, watched, deleted } = cancelling;
         let text = event.error.clone().unwrap_or(text);
@@ -166,7 +166,7 @@ impl Loop {
     }
 
     /// The task has no run, but perhaps a trial run. The next leader does not repeat trial runs, so nothing is stored.
-    fn cancel_try_out(
+    fn cancel_trial(
         &mut self,
         task: &str,
         by: &Caller,

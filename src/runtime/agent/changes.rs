@@ -126,9 +126,9 @@ impl Loop {
         let module = matches!(spec.work, Work::Terraform(_));
         match run {
             RunMode::Inspect if !enabled => drop(reply.send(Ok(Some(Plan::default())))),
-            RunMode::Inspect => self.try_out(epoch, TaskSpec { enabled, ..spec }, Next::Answer, run, reply),
+            RunMode::Inspect => self.start_trial(epoch, TaskSpec { enabled, ..spec }, Next::Answer, run, reply),
             RunMode::Later if enabled && !spec.enabled && module => {
-                self.try_out(epoch, TaskSpec { enabled, ..spec }, Next::Enable(by.clone()), run, reply);
+                self.start_trial(epoch, TaskSpec { enabled, ..spec }, Next::Enable(by.clone()), run, reply);
             }
             RunMode::Later => self.switch(task, enabled, None, by, reply),
             // The answer would wait for a run that may hang.
@@ -170,7 +170,7 @@ impl Loop {
 
     pub(super) fn create(&mut self, spec: TaskSpec, run: RunMode, by: Caller, reply: Reply<Option<Plan>>) {
         let checked = self.leadership.may_change().and_then(|epoch| {
-            if self.tasks.ending().any(|ending| ending.name == spec.name) {
+            if self.tasks.being_removed().any(|removed| removed.name == spec.name) {
                 return Err(ChangeError::Exists(spec.name.clone()));
             }
             self.sources.roster.create(spec.clone(), clock::wall().timestamp())?;
@@ -182,10 +182,10 @@ impl Loop {
             Err(error) => return drop(reply.send(Err(error))),
         };
         let module = matches!(spec.work, Work::Terraform(_));
-        let tries = spec.enabled && run == RunMode::Now || run == RunMode::Inspect || module;
-        if tries {
+        let needs_trial = spec.enabled && run == RunMode::Now || run == RunMode::Inspect || module;
+        if needs_trial {
             let next = if run == RunMode::Inspect { Next::Answer } else { Next::Create(Box::new(spec.clone()), by) };
-            self.try_out(epoch, spec, next, run, reply);
+            self.start_trial(epoch, spec, next, run, reply);
         } else {
             self.add(spec, &by, reply, None);
         }
@@ -199,7 +199,7 @@ impl Loop {
         for id in work.providers.iter().filter(|id| settings.provider(id).is_some_and(|it| it.flag("auto_commit"))) {
             let uses =
                 |task: &Arc<TaskSpec>| matches!(&task.work, Work::Terraform(work) if work.providers.contains(id));
-            let running = self.tasks.ending().chain(self.runs.current.trial_specs()).cloned();
+            let running = self.tasks.being_removed().chain(self.runs.current.trial_specs()).cloned();
             if let Some(other) = self.tasks.specs().chain(running).find(uses) {
                 return Err(ChangeError::Invalid(format!(
                     "provider {id:?} has `auto_commit`, so only one task may use it, and task '{}' does: give each task \
@@ -212,7 +212,7 @@ impl Loop {
     }
 
     /// Starts a trial run of a task that does not exist yet, or whose other runs wait meanwhile.
-    fn try_out(&mut self, epoch: Epoch, spec: TaskSpec, next: Next, run: RunMode, reply: Reply<Option<Plan>>) {
+    fn start_trial(&mut self, epoch: Epoch, spec: TaskSpec, next: Next, run: RunMode, reply: Reply<Option<Plan>>) {
         let task = spec.name.clone();
         let id = RunId(Uuid::new_v4());
         if self.runs.current.trial_of(&task).is_some() {
@@ -341,7 +341,7 @@ impl Loop {
     pub(super) fn delete(&mut self, task: &str, by: &Caller, reply: Reply<()>) {
         let change = |agent: &mut Self| -> Result<(Epoch, Option<Write>), ChangeError> {
             let epoch = agent.leadership.may_change()?;
-            if agent.tasks.ending().any(|ending| ending.name == task) {
+            if agent.tasks.being_removed().any(|removed| removed.name == task) {
                 return Ok((epoch, None));
             }
             let write = agent.sources.roster.delete(task)?.noting("deleted", &by.kept(), clock::wall().timestamp());

@@ -86,7 +86,7 @@ impl Loop {
             TasksSnapshot {
                 leading,
                 tasks: self.task_reports(),
-                specs: self.published.definitions.specs.iter().chain(self.tasks.ending()).cloned().collect(),
+                specs: self.published.definitions.specs.iter().chain(self.tasks.being_removed()).cloned().collect(),
                 differences: self.published.differences.clone(),
                 consul: self.sources.consul.as_ref().and_then(ConsulWatches::report),
                 trials: self.runs.current.trials().collect(),

@@ -211,7 +211,7 @@ impl Loop {
             self.runs.runner.observers.logs.forget(epoch, &write.task);
             entries.extend(history::forget(&write.task));
             // The end of a current run is still written to the journal. That entry is deleted afterwards.
-            let ends = self.tasks.ending().any(|ending| ending.name == write.task);
+            let ends = self.tasks.being_removed().any(|removed| removed.name == write.task);
             if !ends && !self.runs.former.interrupted.contains_key(&write.task) {
                 entries.extend(journal::forget(&write.task));
             }

@@ -137,7 +137,7 @@ mod tests {
         assert_eq!(place(2, 1), (Some(1), BTreeSet::new()));
         assert_eq!(place(3, 2), (Some(2), BTreeSet::new()));
         assert_eq!(place(4, 3), (Some(0), BTreeSet::new()), "the place of the first");
-        assert_eq!(place(4, 4), (Some(0), BTreeSet::new()), "another try of the same run");
+        assert_eq!(place(4, 4), (Some(0), BTreeSet::new()), "another attempt of the same run");
         assert_eq!(place(5, 200), (Some(0), BTreeSet::from([1, 2])), "the others are too old");
         assert!(index.find(run(4)).is_none());
         assert_eq!(index.find(run(5)).map(|kept| (kept.slot, kept.len)), Some((0, 5)));

@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_run_of_a_task_is_here_with_all_its_tries() {
+    fn the_newest_run_of_a_task_is_here_with_all_its_attempts() {
         let (jobs, mut queue) = mpsc::unbounded_channel();
         let logs = Logs::new(Bounds::default(), Some(jobs));
         logs.begin("web", run(1)).push("a");
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn another_try_opens_a_log_again() {
+    fn another_attempt_opens_a_log_again() {
         let logs = Logs::new(Bounds::default(), None);
         logs.begin("web", run(1)).push("a");
         logs.close(run(1));

@@ -48,7 +48,7 @@ fn the_wait_is_reported_as_trigger_and_buffer_and_the_root_spans_it_all() {
     step.end_with(Some("it ended with exit code 1"), Some(1));
     traces.over(start.run, &Outcome::Failure("ended with exit code 1: what it printed".to_owned()));
     traces.close(|_| true);
-    assert_eq!(all(&mut spans).len(), 3, "the root waits for the other tries");
+    assert_eq!(all(&mut spans).len(), 3, "the root waits for the other attempts");
     traces.close(|_| false);
     let root = all(&mut spans).remove(0);
     assert_eq!((root.name.as_str(), root.parent), ("run edge", None));
@@ -59,7 +59,7 @@ fn the_wait_is_reported_as_trigger_and_buffer_and_the_root_spans_it_all() {
 }
 
 #[test]
-fn tries_share_a_trace_and_their_spans_differ() {
+fn attempts_share_a_trace_and_their_spans_differ() {
     let (traces, mut spans) = kept(16);
     for attempt in 0..2 {
         let start = start(Trigger::Schedule, attempt, None);

@@ -74,7 +74,7 @@ pub(super) struct LastAnswer {
 /// The failures of an endpoint since its last answer.
 #[derive(Debug, Default)]
 pub(super) struct Failures {
-    pub(super) tries: u32,
+    pub(super) attempts: u32,
     /// When Consul refused the connection for the first time since the last answer.
     pub(super) refused: Option<Duration>,
     pub(super) error: Option<ConsulError>,

@@ -185,7 +185,7 @@ impl Watches {
             let is_calm = self.shaken.is_none_or(|shaken| now.saturating_sub(shaken) >= UNSTABLE_WINDOW);
             let knows = slot.answer.content.is_some()
                 && slot.answer.index > 0
-                && slot.failures.tries == 0
+                && slot.failures.attempts == 0
                 && !slot.request.is_plain
                 && is_calm;
             let is_service = matches!(endpoint, Endpoint::Service { .. });
@@ -294,7 +294,7 @@ impl Watches {
         let gap = self.spread(INTERVAL_MIN, 5);
         self.limit.handle_answer(now);
         let Some(slot) = self.slots.get_mut(endpoint) else { return };
-        let is_recovered = slot.failures.tries > 0;
+        let is_recovered = slot.failures.attempts > 0;
         let went_back = reply.index < slot.answer.index;
         let index = slot.answer.index;
         let old = slot.answer.content.clone();
@@ -333,8 +333,8 @@ impl Watches {
         if let Endpoint::NodeDump(scope) = endpoint {
             return self.handle_dump_failure(scope, error, now);
         }
-        let Some(tries) = self.slots.get(endpoint).map(|slot| slot.failures.tries) else { return };
-        let doubled = BACKOFF.saturating_mul(1 << tries.min(6)).min(BACKOFF_MAX);
+        let Some(attempts) = self.slots.get(endpoint).map(|slot| slot.failures.attempts) else { return };
+        let doubled = BACKOFF.saturating_mul(1 << attempts.min(6)).min(BACKOFF_MAX);
         let wait = self.spread(if error.is_lasting() { BACKOFF_MAX } else { doubled }, 2);
         if !error.is_lasting() {
             self.shaken = Some(now);
@@ -342,7 +342,7 @@ impl Watches {
         let Some(slot) = self.slots.get_mut(endpoint) else { return };
         (slot.request.ticket, slot.answer.index, slot.request.again) = (None, 0, None);
         self.schedule.set_due(endpoint, slot, Some(now + wait));
-        slot.failures.tries = slot.failures.tries.saturating_add(1);
+        slot.failures.attempts = slot.failures.attempts.saturating_add(1);
         if slot.failures.error.replace(error.clone()).as_ref() != Some(error) {
             self.queries.faults_moved = true;
             let told: Vec<_> = self.queries.compiled.keys().filter(|it| self.depends(it, endpoint)).cloned().collect();

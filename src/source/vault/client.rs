@@ -13,9 +13,9 @@ use crate::tls::TlsProblem;
 const ANSWER_MAX: usize = 1024 * 1024;
 /// The answer of a server in Go to plain HTTP on its TLS port.
 const PLAIN_TO_TLS: &[u8] = b"Client sent an HTTP request to an HTTPS server";
-/// Tries of one request while Vault is away, and the wait between them. Sealed and standby nodes come back within
+/// Attempts of one request while Vault is away, and the wait between them. Sealed and standby nodes come back within
 /// seconds.
-const TRIES: u32 = 3;
+const ATTEMPTS_MAX: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
 
 /// Why Vault gave no secret. These texts never contain a token.
@@ -148,11 +148,13 @@ impl Client {
             segments.pop_if_empty().push("v1").extend(path.split('/'));
         }
         url.set_query(query);
-        let mut tried = 0;
+        let mut attempts = 0;
         loop {
-            tried += 1;
+            attempts += 1;
             match self.once(method.clone(), url.clone(), path).await {
-                Err(VaultError::Unreachable { .. } | VaultError::Refused { status: 500.., .. }) if tried < TRIES => {
+                Err(VaultError::Unreachable { .. } | VaultError::Refused { status: 500.., .. })
+                    if attempts < ATTEMPTS_MAX =>
+                {
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
                 result => return result,

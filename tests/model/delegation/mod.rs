@@ -19,7 +19,7 @@ use rand::{RngExt, SeedableRng};
 use stateright::{Checker, HasDiscoveries, Model};
 
 use state::{
-    ADOPTED, ADOPTED_TWICE, Action, Bounds, LOST_BETWEEN, NEVER_TWO, NEWEST, REPLACED, RESTARTED, TOLD, TRIED_AGAIN,
+    ADOPTED, ADOPTED_TWICE, Action, Bounds, LOST_BETWEEN, NEVER_TWO, NEWEST, REPLACED, RESTARTED, SECOND_ATTEMPT, TOLD,
 };
 use world::World;
 
@@ -106,7 +106,7 @@ fn two_runs_of_a_task_are_never_alive_wherever_they_are_made() {
         checker.max_depth()
     );
     assert!(broken.is_none(), "after these steps something is broken:\n{}", broken.unwrap().join("\n"));
-    for what in [ADOPTED, ADOPTED_TWICE, REPLACED, TOLD, RESTARTED, TRIED_AGAIN, LOST_BETWEEN] {
+    for what in [ADOPTED, ADOPTED_TWICE, REPLACED, TOLD, RESTARTED, SECOND_ATTEMPT, LOST_BETWEEN] {
         assert!(reached.contains(what), "never reached: {what}");
     }
 }

@@ -30,7 +30,7 @@ pub(crate) const ADOPTED_TWICE: &str = "a run goes on under the third leader";
 pub(crate) const REPLACED: &str = "a run follows one whose executor was silent";
 pub(crate) const TOLD: &str = "a run follows one that was told to be over";
 pub(crate) const RESTARTED: &str = "a new process of a member executes a run";
-pub(crate) const TRIED_AGAIN: &str = "a run has a second try";
+pub(crate) const SECOND_ATTEMPT: &str = "a run has a second attempt";
 pub(crate) const LOST_BETWEEN: &str = "a lease ends between the journal and the authority";
 
 #[derive(Debug, Clone, Copy)]
@@ -52,7 +52,7 @@ pub(crate) struct Bounds {
 }
 
 /// An attempt: the numbers of the run and of the attempt.
-pub(super) type Try = (u8, u8);
+pub(super) type AttemptId = (u8, u8);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Process {
@@ -64,11 +64,11 @@ pub(super) enum Process {
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum Message {
-    Assign { to: usize, it: Try, epoch: u64 },
-    Begin { from: usize, boot: u8, to: usize, it: Try, asked: u64 },
-    Ask { from: usize, boot: u8, to: usize, asked: u64, runs: Vec<Try> },
-    Authority { to: usize, boot: u8, asked: u64, about: Vec<Try>, epoch: u64, left: u64, said: [Vec<u8>; 2] },
-    Ended { from: usize, boot: u8, to: usize, it: Try },
+    Assign { to: usize, it: AttemptId, epoch: u64 },
+    Begin { from: usize, boot: u8, to: usize, it: AttemptId, asked: u64 },
+    Ask { from: usize, boot: u8, to: usize, asked: u64, runs: Vec<AttemptId> },
+    Authority { to: usize, boot: u8, asked: u64, about: Vec<AttemptId>, epoch: u64, left: u64, said: [Vec<u8>; 2] },
+    Ended { from: usize, boot: u8, to: usize, it: AttemptId },
     ProcessEnded { of: usize, boot: u8 },
 }
 
@@ -79,7 +79,7 @@ pub(super) struct Executor {
     pub(super) delegated: DelegatedRuns,
     pub(super) asks: u8,
     /// The attempts that this process executes, and whether they have ended.
-    pub(super) made: BTreeMap<Try, bool>,
+    pub(super) made: BTreeMap<AttemptId, bool>,
     /// The newest epoch that this process has heard of. Only the checker uses it, not the machine.
     pub(super) heard: u64,
 }
@@ -112,14 +112,14 @@ pub(crate) struct State {
     pub(super) local: Option<u8>,
     pub(super) executors: Vec<Executor>,
     /// The processes of runs, by the process that started them: an executor, or a leader itself.
-    pub(super) processes: BTreeMap<(usize, u8), (Try, Process)>,
+    pub(super) processes: BTreeMap<(usize, u8), (AttemptId, Process)>,
     /// Processes whose guardian has reported that nothing of their runs is left.
     pub(super) ended: BTreeSet<(MemberId, BootNonce)>,
     pub(super) messages: BTreeSet<Message>,
     pub(super) repeats: u8,
     pub(super) decided: u8,
     /// The attempt that ended last, and how.
-    pub(super) over: Option<(Try, &'static str)>,
+    pub(super) over: Option<(AttemptId, &'static str)>,
     pub(super) adoptions: u8,
     pub(super) seen: BTreeSet<&'static str>,
     /// A member has obeyed an older leader.
@@ -138,11 +138,11 @@ pub(crate) enum Action {
     Written,
     Withdraw { run: u8 },
     LookAfterTime,
-    Begin { executor: usize, it: Try },
+    Begin { executor: usize, it: AttemptId },
     Ask { executor: usize, leader: usize },
-    StartProcess { executor: usize, it: Try },
+    StartProcess { executor: usize, it: AttemptId },
     Exit { place: (usize, u8) },
-    Tell { executor: usize, leader: usize, it: Try },
+    Tell { executor: usize, leader: usize, it: AttemptId },
     AgentDies { executor: usize },
     AgentReturns { executor: usize },
     GuardianSpeaks { executor: usize },
@@ -194,7 +194,7 @@ pub(super) fn nonce(boot: u8) -> BootNonce {
     BootNonce([boot; 16])
 }
 
-pub(super) fn attempt(it: Try, from: usize, boot: u8) -> Attempt {
+pub(super) fn attempt(it: AttemptId, from: usize, boot: u8) -> Attempt {
     Attempt { run: run(it.0), number: it.1.into(), executor: member(from), boot: nonce(boot) }
 }
 
@@ -277,7 +277,7 @@ impl State {
     }
 
     /// Notes that the newest run is over and that the leader knows it.
-    pub(super) fn close(&mut self, it: Try, how: &'static str) {
+    pub(super) fn close(&mut self, it: AttemptId, how: &'static str) {
         self.over = Some((it, how));
         if let Some(entered) = self.newest().filter(|entered| entered.run == run(it.0).into_bytes()) {
             self.write(Entered { finished: true, ..entered }.entry(TASK));

@@ -10,9 +10,9 @@ use stateright::{Model, Property};
 use uuid::Uuid;
 
 use super::state::{
-    ADOPTED, ADOPTED_TWICE, Action, Bounds, EXECUTORS, GRACE, KEEP, LEASE, LOST_BETWEEN, Message, NEVER_TWO, NEWEST,
-    Process, REAPING, REPEATS, REPLACED, RESTARTED, State, TASK, TOLD, TRIED_AGAIN, Try, Writing, at, attempt, epoch,
-    executor, member, nonce, number, run,
+    ADOPTED, ADOPTED_TWICE, Action, AttemptId, Bounds, EXECUTORS, GRACE, KEEP, LEASE, LOST_BETWEEN, Message, NEVER_TWO,
+    NEWEST, Process, REAPING, REPEATS, REPLACED, RESTARTED, SECOND_ATTEMPT, State, TASK, TOLD, Writing, at, attempt,
+    epoch, executor, member, nonce, number, run,
 };
 
 #[derive(Debug, Clone)]
@@ -21,7 +21,7 @@ pub(crate) struct World {
 }
 
 impl World {
-    fn assign(&self, state: &mut State, executor: usize, it: Try) -> Option<()> {
+    fn assign(&self, state: &mut State, executor: usize, it: AttemptId) -> Option<()> {
         // Without the rule the leader decides again although a run of its own is not over.
         let careless = !self.bounds.rules.keep(Rule::OneAssignment);
         let may = state.is_free() || careless && state.left(state.leader) > 0 && state.local.is_none();
@@ -35,7 +35,7 @@ impl World {
         Some(())
     }
 
-    fn new_run(&self, state: &mut State) -> Option<Try> {
+    fn new_run(&self, state: &mut State) -> Option<AttemptId> {
         (state.decided < self.bounds.runs).then_some(())?;
         state.decided += 1;
         Some((state.decided - 1, 0))
@@ -72,7 +72,7 @@ impl World {
         Some(())
     }
 
-    fn start_process(state: &mut State, executor: usize, it: Try) -> Option<()> {
+    fn start_process(state: &mut State, executor: usize, it: AttemptId) -> Option<()> {
         let here = &state.executors[executor];
         let lease = here.delegated.lease(run(it.0)).filter(|_| here.alive && !here.delegated.is_stopped(run(it.0)))?;
         // The guardian has one process of a task at a time.
@@ -81,7 +81,7 @@ impl World {
         (may && lease.is_live(Duration::ZERO, at(state.now))).then_some(())?;
         state.processes.insert(place, (it, Process::Running { ends: lease.keeps_until().mono }));
         if let Some((before, how)) = state.over.take() {
-            state.seen.insert(if before.0 == it.0 { TRIED_AGAIN } else { how });
+            state.seen.insert(if before.0 == it.0 { SECOND_ATTEMPT } else { how });
         }
         if state.executors[executor].boot > 1 {
             state.seen.insert(RESTARTED);
@@ -93,7 +93,7 @@ impl World {
     fn written(&self, state: &mut State) -> Option<()> {
         let Writing { leader, it, from, boot, asked } = state.writing.take()?;
         state.enter(leader, it.run, from, Some(boot));
-        let this: Try = (number(it.run), u8::try_from(it.number).unwrap());
+        let this: AttemptId = (number(it.run), u8::try_from(it.number).unwrap());
         let Some((left, lasts)) = state.lends(leader, self.bounds.rules) else {
             state.given[leader].not_entered(it.run);
             state.seen.insert(LOST_BETWEEN);
@@ -109,7 +109,7 @@ impl World {
         Some(())
     }
 
-    fn asked(&self, state: &mut State, (from, boot): (usize, u8), leader: usize, asked: u64, runs: &[Try]) {
+    fn asked(&self, state: &mut State, (from, boot): (usize, u8), leader: usize, asked: u64, runs: &[AttemptId]) {
         let rules = self.bounds.rules;
         let Some((left, lasts)) = state.lends(leader, rules) else { return };
         let now = at(state.now).mono;
@@ -135,7 +135,7 @@ impl World {
         state.messages.insert(Message::Authority { to: from, boot, asked, about, epoch, left, said });
     }
 
-    fn answered(state: &mut State, (to, boot): (usize, u8), asked: u64, about: &[Try], answer: &Answer) {
+    fn answered(state: &mut State, (to, boot): (usize, u8), asked: u64, about: &[AttemptId], answer: &Answer) {
         let now = state.now;
         let it = &mut state.executors[to];
         if !it.alive || it.boot != boot {
@@ -271,7 +271,7 @@ impl World {
             Action::Ask { executor, leader } => {
                 let it = &mut state.executors[executor];
                 let begun = it.made.keys().filter(|made| it.delegated.lease(run(made.0)).is_some()).copied();
-                let runs: Vec<Try> = begun.filter(|made| !it.delegated.is_stopped(run(made.0))).collect();
+                let runs: Vec<AttemptId> = begun.filter(|made| !it.delegated.is_stopped(run(made.0))).collect();
                 (it.alive && it.asks < self.bounds.asks && !runs.is_empty()).then_some(())?;
                 it.asks += 1;
                 let (from, boot, asked) = (executor, it.boot, state.now);

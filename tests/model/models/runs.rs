@@ -134,9 +134,9 @@ pub(crate) fn runs_late() -> Config {
 }
 
 /// (f) Two agents claim one epoch. The one that lost releases its claim, while runs of that epoch live on.
-pub(crate) fn rivals() -> Config {
+pub(crate) fn competing_claims() -> Config {
     Config {
-        name: "rivals",
+        name: "competing-claims",
         about: "n2 claimed the epoch that n1 won, in vain, and released its claim; n1's run lives",
         prefix: vec![
             Play::Deliver { from: 0, to: 2 },

@@ -66,7 +66,7 @@ struct Wanted {
     len: u32,
     /// The members that named them.
     from: BTreeSet<SocketAddr>,
-    tries: usize,
+    attempts: usize,
     next: Duration,
 }
 
@@ -128,9 +128,9 @@ impl Leadership {
         }
         let around = self.sources(hash).len();
         if let Some(wanted) = self.storage.blobs.wanted.get_mut(&hash) {
-            wanted.tries += 1;
+            wanted.attempts += 1;
             let pause =
-                if around == 0 || wanted.tries % around == 0 { FETCH_TIMEOUT } else { self.settings.timing.retry };
+                if around == 0 || wanted.attempts % around == 0 { FETCH_TIMEOUT } else { self.settings.timing.retry };
             wanted.next = now.mono + pause;
         }
         self.advance(now);
@@ -209,7 +209,7 @@ impl Leadership {
             if usize::try_from(len).map_or(true, |len| len > VALUE_MAX) {
                 continue; // No agent writes such a large value.
             }
-            let fresh = Wanted { len, from: BTreeSet::new(), tries: 0, next: now.mono };
+            let fresh = Wanted { len, from: BTreeSet::new(), attempts: 0, next: now.mono };
             let wanted = self.storage.blobs.wanted.entry(hash).or_insert(fresh);
             wanted.from.extend(from);
         }
@@ -230,7 +230,7 @@ impl Leadership {
             let sources = self.sources(hash);
             let Some(wanted) = self.storage.blobs.wanted.get_mut(&hash) else { continue };
             wanted.next = now.mono + FETCH_TIMEOUT;
-            if let Some(from) = sources.get(wanted.tries % sources.len().max(1)).copied() {
+            if let Some(from) = sources.get(wanted.attempts % sources.len().max(1)).copied() {
                 let len = wanted.len;
                 self.output(Output::Fetch { hash, len, from });
             }

@@ -17,7 +17,7 @@ const ADDRESS_BOOK_MAX: usize = 1_024;
 #[derive(Debug, Default)]
 pub(super) struct JoinAddresses {
     seeds: BTreeSet<SocketAddr>,
-    book: BTreeMap<MemberId, SocketAddr>,
+    address_book: BTreeMap<MemberId, SocketAddr>,
     answered: BTreeMap<SocketAddr, MemberId>,
 }
 
@@ -34,11 +34,11 @@ impl JoinAddresses {
     /// Adds remembered members. True when there was room for one.
     pub(super) fn handle_address_book(&mut self, peers: Vec<(MemberId, SocketAddr)>) -> bool {
         for (id, addr) in peers {
-            if self.book.len() < ADDRESS_BOOK_MAX || self.book.contains_key(&id) {
-                self.book.insert(id, addr);
+            if self.address_book.len() < ADDRESS_BOOK_MAX || self.address_book.contains_key(&id) {
+                self.address_book.insert(id, addr);
             }
         }
-        !self.book.is_empty()
+        !self.address_book.is_empty()
     }
 
     /// A packet of `id` came from `from`.
@@ -59,7 +59,7 @@ impl JoinAddresses {
     }
 
     /// Remembered members that are not present.
-    pub(super) fn missing_book(&self, is_present: impl Fn(&MemberId) -> bool) -> Vec<SocketAddr> {
-        self.book.iter().filter(|(id, _)| !is_present(id)).map(|(_, addr)| *addr).collect()
+    pub(super) fn missing_from_address_book(&self, is_present: impl Fn(&MemberId) -> bool) -> Vec<SocketAddr> {
+        self.address_book.iter().filter(|(id, _)| !is_present(id)).map(|(_, addr)| *addr).collect()
     }
 }

@@ -167,12 +167,12 @@ impl Membership {
             .join_addresses
             .missing_seeds(&own_addr.into_iter().collect(), |id| Some(id) == self.own_id());
         let (alive, gone): (Vec<_>, Vec<_>) = self.table.others().partition(|(_, member)| is_active(member.state));
-        let book = self.maintenance.join_addresses.missing_book(|id| self.table.get(id).is_some());
+        let address_book = self.maintenance.join_addresses.missing_from_address_book(|id| self.table.get(id).is_some());
         let groups = [
             seeds.into_iter().map(Peer::Address).collect::<Vec<_>>(),
             alive.into_iter().map(|(peer, _)| peer.clone()).collect(),
             gone.into_iter().filter(|(_, member)| may_return(member.state)).map(|(peer, _)| peer.clone()).collect(),
-            book.into_iter().map(Peer::Address).collect(),
+            address_book.into_iter().map(Peer::Address).collect(),
         ];
         for (nth, mut group) in groups.into_iter().enumerate() {
             if nth > 0 {
@@ -203,14 +203,16 @@ impl Membership {
         let covered: BTreeSet<SocketAddr> = targets.iter().filter_map(Peer::destination).collect();
         // The announce names the remembered generation of its receiver, so the receiver learns of it (R8).
         let gone = self.table.others().filter(|(_, member)| may_return(member.state)).map(|(peer, _)| peer.clone());
-        let book = self
+        let address_book = self
             .maintenance
             .join_addresses
-            .missing_book(|id| self.table.get(id).is_some())
+            .missing_from_address_book(|id| self.table.get(id).is_some())
             .into_iter()
             .map(Peer::Address);
-        let others: Vec<_> =
-            gone.chain(book).filter(|peer| peer.destination().is_some_and(|addr| !covered.contains(&addr))).collect();
+        let others: Vec<_> = gone
+            .chain(address_book)
+            .filter(|peer| peer.destination().is_some_and(|addr| !covered.contains(&addr)))
+            .collect();
         if !others.is_empty() {
             let start = self.maintenance.rounds.turn % others.len();
             targets.extend(others.iter().cycle().skip(start).take(RESEED_REMEMBERED.min(others.len())).cloned());

@@ -64,7 +64,7 @@ fn shorthands_expand_to_their_schedules() {
 }
 
 #[test]
-fn a_timetable_whose_years_are_over_has_no_next_moment() {
+fn a_schedule_whose_years_are_over_has_no_next_moment() {
     check("0 0 1 1 * 2026", START, &[]);
     check("* * * * *", "2099-12-31 23:59:00", &[]);
 }

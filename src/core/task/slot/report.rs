@@ -25,7 +25,7 @@ impl Slot {
         let told = ReportInputs {
             revision: self.history.revision(),
             flags: (self.definition.enabled, self.definition.removed),
-            next: self.timetable.next,
+            next: self.schedule.next,
             run,
             progress,
             home: self.last_run.home.clone(),
@@ -56,7 +56,7 @@ impl Slot {
             activity,
             source,
             providers,
-            next_run: self.timetable.next,
+            next_run: self.schedule.next,
             progress,
             deleted: self.definition.removed,
             run: self.run.as_ref().map(|run| ActiveRun {

@@ -51,7 +51,8 @@ impl Tasks {
         self.settle_definitions();
     }
 
-    /// The definitions of the tasks in their order, with the enabled flags that apply. [`Self::ending`] has the removed ones.
+    /// The definitions of the tasks in their order, with the enabled flags that apply.
+    /// [`Self::being_removed`] has the removed ones.
     pub fn specs(&self) -> impl Iterator<Item = Arc<TaskSpec>> {
         let present = self.slots.iter().map(|slot| &slot.definition).filter(|definition| !definition.removed);
         present.map(|Definition { spec, enabled, .. }| {
@@ -64,7 +65,7 @@ impl Tasks {
     }
 
     /// Removed tasks whose process has not ended yet.
-    pub fn ending(&self) -> impl Iterator<Item = &Arc<TaskSpec>> {
+    pub fn being_removed(&self) -> impl Iterator<Item = &Arc<TaskSpec>> {
         self.slots.iter().filter(|slot| slot.definition.removed).map(|slot| &slot.definition.spec)
     }
 
@@ -81,7 +82,7 @@ impl Tasks {
             slot.drop_pending(last);
         }
         slot.set_spec(spec);
-        slot.timetable.set(cron);
+        slot.schedule.set(cron);
         slot.definition.removed = false;
         slot
     }

@@ -168,13 +168,13 @@ impl Tasks {
         for index in 0..self.slots.len() {
             let slot = &mut self.slots[index];
             if set_back {
-                slot.timetable.restart();
+                slot.schedule.restart();
             }
             if !leads {
                 continue;
             }
             let (ripened, over) = slot.expire_timers(at);
-            let ticked = slot.timetable.next.take_if(|next| *next <= at.wall);
+            let ticked = slot.schedule.next.take_if(|next| *next <= at.wall);
             changed |= ripened || ticked.is_some();
             if let Some(text) = over {
                 let name = self.slots[index].name().to_owned();
@@ -198,9 +198,9 @@ impl Tasks {
         }
         if leads {
             for slot in &mut self.slots {
-                let before = slot.timetable.next;
-                slot.schedule(at);
-                changed |= slot.timetable.next != before;
+                let before = slot.schedule.next;
+                slot.update_schedule(at);
+                changed |= slot.schedule.next != before;
             }
         }
         for slot in &mut self.slots {
@@ -213,7 +213,7 @@ impl Tasks {
 
     fn tick(&mut self, index: usize, tick: DateTime<Local>, at: Moment) {
         let slot = &mut self.slots[index];
-        slot.timetable.last_tick = Some(tick);
+        slot.schedule.last_tick = Some(tick);
         if let Some(run) = &slot.run {
             let (run, name) = (run.id, slot.name().to_owned());
             let text = format!("task '{name}' is active and cannot be run at this time");
@@ -279,7 +279,7 @@ impl Tasks {
         if trigger != Trigger::DriftCheck {
             slot.inputs.stale = false;
         }
-        slot.timetable.next_check = None;
+        slot.schedule.next_check = None;
         let (id, trigger, attempt, tickets) = (run.id, run.trigger, run.attempt.number, run.request.tickets.clone());
         // A retry follows an attempt that may have done half of its work.
         let first = attempt == 0 && !slot.last_run.interrupted && tickets.is_empty();

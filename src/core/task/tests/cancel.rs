@@ -73,7 +73,7 @@ fn a_trigger_behind_a_cancelled_run_starts_a_run() {
 }
 
 #[test]
-fn between_two_tries_the_run_ends_at_once() {
+fn between_two_attempts_the_run_ends_at_once() {
     let mut world = World::calm(vec![command("a")]);
     world.request("a").unwrap();
     let start = world.started();
@@ -187,6 +187,6 @@ fn a_task_that_is_disabled_while_it_runs_comes_to_its_end_and_starts_nothing_mor
     assert!(!world.report("a").enabled && world.report("a").run.is_some());
     world.fail(&start, "no");
     world.pass(60.0);
-    assert_eq!(world.take_starts(), [""; 0], "neither the queued trigger nor another try");
+    assert_eq!(world.take_starts(), [""; 0], "neither the queued trigger nor another attempt");
     assert_eq!((world.events("a")[0].outcome(), world.activity("a")), ("failure", Activity::Idle));
 }

@@ -177,7 +177,7 @@ fn a_tick_without_news_is_a_success_without_a_run() {
     assert_eq!(world.report("a").events.len(), 2, "the tick is an event");
     assert!(world.logs.iter().any(|log| log.text == "scheduled task triggered but had no changes"));
     world.data(&service("web"), instances(&["w2"]));
-    assert!(world.starts.is_empty(), "data is no trigger of a timetable");
+    assert!(world.starts.is_empty(), "data is no trigger of a schedule");
     world.pass(60.0);
     assert_eq!(world.succeed().trigger, Trigger::Schedule);
 }

@@ -205,7 +205,7 @@ fn disabling_drops_waiting_triggers() {
 }
 
 #[test]
-fn a_task_that_is_disabled_between_two_tries_has_failed() {
+fn a_task_that_is_disabled_between_two_attempts_has_failed() {
     let mut world = World::new(vec![command("a")]);
     world.lead(1);
     let start = world.started();
@@ -240,7 +240,7 @@ fn a_new_configuration_keeps_events_and_never_runs_a_task_twice_at_once() {
     let names =
         |world: &World| world.tasks.uncached_reports().into_iter().map(|report| report.name).collect::<Vec<_>>();
     assert_eq!(names(&world), ["new", "kept", "removed"], "it is there until its run has ended");
-    assert!(world.report("removed").deleted && world.tasks.ending().count() == 1);
+    assert!(world.report("removed").deleted && world.tasks.being_removed().count() == 1);
     assert_eq!((world.take_starts(), world.tasks.running()), (vec![], 1));
     assert_eq!(world.events("kept").len(), 1);
     assert!(world.report("kept").next_run.is_some());

@@ -123,7 +123,7 @@ fn a_paused_run_frees_its_slot_and_its_task_queues_again() {
 }
 
 #[test]
-fn a_request_between_tries_begins_the_next_try() {
+fn a_request_between_attempts_begins_the_next_attempt() {
     let mut world = World::calm(vec![command("a")]);
     world.request("a").unwrap();
     let first = world.started();
@@ -137,7 +137,7 @@ fn a_request_between_tries_begins_the_next_try() {
 }
 
 #[test]
-fn the_next_try_takes_the_newest_members_and_serves_their_change() {
+fn the_next_attempt_takes_the_newest_members_and_serves_their_change() {
     let mut world = World::calm(vec![on_members("a", Some((5, 20)))]);
     world.request("a").unwrap();
     let first = world.started();

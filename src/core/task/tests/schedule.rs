@@ -7,7 +7,7 @@ use super::*;
 const EVERY_TEN_SECONDS: &str = "*/10 * * * * * *";
 
 #[test]
-fn a_timetable_runs_its_task_at_each_tick() {
+fn a_schedule_runs_its_task_at_each_tick() {
     let mut world = World::calm(vec![on_schedule("a", EVERY_TEN_SECONDS)]);
     assert_eq!(world.report("a").next_run, Some(world.in_seconds(10.0)));
     world.pass(9.9);
@@ -81,7 +81,7 @@ fn a_clock_set_back_by_an_hour_repeats_no_tick() {
 }
 
 #[test]
-fn a_clock_corrected_by_years_begins_the_timetable_again() {
+fn a_clock_corrected_by_years_begins_the_schedule_again() {
     let mut world = World::calm(vec![on_schedule("a", EVERY_TEN_SECONDS)]);
     world.pass(10.0);
     let start = world.started();
@@ -98,7 +98,7 @@ fn the_wall_clock_is_looked_at_again_before_a_distant_tick() {
 }
 
 #[test]
-fn a_timetable_that_is_over_or_wrong_still_lets_its_module_run_at_take_over() {
+fn a_schedule_that_is_over_or_wrong_still_lets_its_module_run_at_take_over() {
     let specs = [on_schedule("over", "0 0 1 1 * 2020"), on_schedule("wrong", "often")].map(module);
     let mut world = World::new(specs.to_vec());
     assert!(world.logged("has an invalid schedule: missing field(s)"));

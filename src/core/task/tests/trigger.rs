@@ -162,7 +162,7 @@ fn a_requester_gets_the_result_of_its_own_run() {
 }
 
 #[test]
-fn a_request_between_two_tries_gets_the_final_result() {
+fn a_request_between_two_attempts_gets_the_final_result() {
     let mut world = World::calm(vec![command("a")]);
     let first = world.request("a").unwrap();
     let start = world.started();

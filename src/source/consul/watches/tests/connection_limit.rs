@@ -65,7 +65,7 @@ fn an_outage_is_not_a_limit_but_a_refusal_after_it_is() {
         }
         bench.pass(1000);
     }
-    assert!(!are_together(&bench) && bench.watches.slots[&refused].failures.tries > 5);
+    assert!(!are_together(&bench) && bench.watches.slots[&refused].failures.attempts > 5);
     while bench.out.len() < 9 {
         bench.pass(1000);
     }

@@ -11,8 +11,8 @@ use std::time::Duration;
 use quorate_proto::network;
 
 /// Different wrong tokens that an address may show within [`WINDOW`].
-const TRIES: usize = 10;
-/// For how long tries count, from the first one on.
+const ATTEMPTS_MAX: usize = 10;
+/// For how long attempts count, from the first one on.
 const WINDOW: Duration = Duration::from_mins(1);
 /// Addresses kept: some 150 bytes each.
 const ADDRESSES_MAX: usize = 4096;
@@ -32,7 +32,7 @@ const VALID_TOKENS_MAX: usize = 16;
 
 /// See the module. `now` is a monotonic clock, `token` a short hash of the token.
 #[derive(Debug, Clone, Default)]
-pub struct Tries {
+pub struct Attempts {
     failed: BTreeMap<IpAddr, Entry>,
     /// The valid tokens of an address, oldest first.
     good: BTreeMap<IpAddr, GoodTokens>,
@@ -44,14 +44,14 @@ struct GoodTokens {
     tokens: Vec<u64>,
 }
 
-impl Tries {
+impl Attempts {
     /// Whether a token from this address may be checked.
     pub fn check(&self, address: IpAddr, token: u64, now: Duration) -> Result<(), Locked> {
         let place = network(address);
         let Some(entry) = self.failed.get(&place) else { return Ok(()) };
         let left = (entry.since + WINDOW).saturating_sub(now);
         let was_good = || self.good.get(&place).is_some_and(|good| good.tokens.contains(&token));
-        if entry.shown.len() >= TRIES && !left.is_zero() && !was_good() { Err(Locked(left)) } else { Ok(()) }
+        if entry.shown.len() >= ATTEMPTS_MAX && !left.is_zero() && !was_good() { Err(Locked(left)) } else { Ok(()) }
     }
 
     /// Counts a wrong token from this address. Returns whether that locks the address.
@@ -67,11 +67,11 @@ impl Tries {
         if now >= entry.since + WINDOW {
             *entry = Entry { since: now, shown: Vec::new() };
         }
-        if entry.shown.len() >= TRIES || entry.shown.contains(&token) {
+        if entry.shown.len() >= ATTEMPTS_MAX || entry.shown.contains(&token) {
             return false;
         }
         entry.shown.push(token);
-        entry.shown.len() == TRIES
+        entry.shown.len() == ATTEMPTS_MAX
     }
 
     /// Notes a valid token from this address.
@@ -133,76 +133,80 @@ mod tests {
 
     #[test]
     fn an_address_that_guesses_is_locked_until_the_window_has_passed() {
-        let mut tries = Tries::default();
+        let mut attempts = Attempts::default();
         for token in 0..10 {
-            assert_eq!(tries.check(ip("10.0.0.1"), 77, at(token)), Ok(()));
-            assert_eq!(tries.failed(ip("10.0.0.1"), token, at(token)), token == 9, "{token}");
+            assert_eq!(attempts.check(ip("10.0.0.1"), 77, at(token)), Ok(()));
+            assert_eq!(attempts.failed(ip("10.0.0.1"), token, at(token)), token == 9, "{token}");
         }
-        assert_eq!(tries.check(ip("10.0.0.1"), 77, at(20)), Err(Locked(at(40))));
-        assert_eq!(tries.check(ip("10.0.0.2"), 77, at(20)), Ok(()));
-        assert_eq!(tries.check(ip("10.0.0.1"), 77, at(60)), Ok(()));
-        assert!(!tries.failed(ip("10.0.0.1"), 99, at(60)));
-        assert_eq!(tries.check(ip("10.0.0.1"), 77, at(61)), Ok(()));
+        assert_eq!(attempts.check(ip("10.0.0.1"), 77, at(20)), Err(Locked(at(40))));
+        assert_eq!(attempts.check(ip("10.0.0.2"), 77, at(20)), Ok(()));
+        assert_eq!(attempts.check(ip("10.0.0.1"), 77, at(60)), Ok(()));
+        assert!(!attempts.failed(ip("10.0.0.1"), 99, at(60)));
+        assert_eq!(attempts.check(ip("10.0.0.1"), 77, at(61)), Ok(()));
     }
 
     #[test]
-    fn the_same_wrong_token_is_one_try() {
-        let mut tries = Tries::default();
+    fn the_same_wrong_token_is_one_attempt() {
+        let mut attempts = Attempts::default();
         for second in 0..50 {
-            tries.failed(ip("127.0.0.1"), 1, at(second));
+            attempts.failed(ip("127.0.0.1"), 1, at(second));
         }
-        assert_eq!(tries.check(ip("127.0.0.1"), 77, at(50)), Ok(()));
+        assert_eq!(attempts.check(ip("127.0.0.1"), 77, at(50)), Ok(()));
     }
 
     #[test]
     fn neighbours_of_ipv6_count_together_and_mapped_addresses_are_ipv4() {
-        let mut tries = Tries::default();
+        let mut attempts = Attempts::default();
         for token in 0..10 {
-            tries.failed(ip(&format!("2001:db8:1:2::{token:x}")), token, at(0));
+            attempts.failed(ip(&format!("2001:db8:1:2::{token:x}")), token, at(0));
         }
-        assert!(tries.check(ip("2001:db8:1:2:ffff::1"), 77, at(1)).is_err());
-        assert!(tries.check(ip("2001:db8:1:3::1"), 77, at(1)).is_ok());
+        assert!(attempts.check(ip("2001:db8:1:2:ffff::1"), 77, at(1)).is_err());
+        assert!(attempts.check(ip("2001:db8:1:3::1"), 77, at(1)).is_ok());
         for token in 0..10 {
-            tries.failed(ip("::ffff:10.1.1.1"), token, at(0));
+            attempts.failed(ip("::ffff:10.1.1.1"), token, at(0));
         }
         assert!(
-            tries.check(ip("10.1.1.1"), 77, at(1)).is_err() && tries.check(ip("::ffff:10.1.1.2"), 77, at(1)).is_ok()
+            attempts.check(ip("10.1.1.1"), 77, at(1)).is_err()
+                && attempts.check(ip("::ffff:10.1.1.2"), 77, at(1)).is_ok()
         );
     }
 
     #[test]
     fn a_known_good_token_is_accepted_from_a_locked_address() {
-        let mut tries = Tries::default();
-        tries.succeeded(ip("10.0.0.1"), 7, at(0));
+        let mut attempts = Attempts::default();
+        attempts.succeeded(ip("10.0.0.1"), 7, at(0));
         for token in 100..120 {
-            tries.failed(ip("10.0.0.1"), token, at(1));
+            attempts.failed(ip("10.0.0.1"), token, at(1));
         }
-        assert_eq!(tries.check(ip("10.0.0.1"), 7, at(2)), Ok(()));
-        assert!(tries.check(ip("10.0.0.1"), 8, at(2)).is_err() && tries.is_wrong(ip("10.0.0.1"), 100, at(2)));
-        assert!(!tries.is_wrong(ip("10.0.0.1"), 100, at(99)) && !tries.is_wrong(ip("10.0.0.1"), 7, at(2)));
+        assert_eq!(attempts.check(ip("10.0.0.1"), 7, at(2)), Ok(()));
+        assert!(attempts.check(ip("10.0.0.1"), 8, at(2)).is_err() && attempts.is_wrong(ip("10.0.0.1"), 100, at(2)));
+        assert!(!attempts.is_wrong(ip("10.0.0.1"), 100, at(99)) && !attempts.is_wrong(ip("10.0.0.1"), 7, at(2)));
         // The token was revoked.
-        tries.failed(ip("10.0.0.1"), 7, at(3));
-        assert!(tries.check(ip("10.0.0.1"), 7, at(3)).is_err());
+        attempts.failed(ip("10.0.0.1"), 7, at(3));
+        assert!(attempts.check(ip("10.0.0.1"), 7, at(3)).is_err());
     }
 
     #[test]
     fn good_tokens_are_bounded_too() {
-        let mut tries = Tries::default();
+        let mut attempts = Attempts::default();
         for n in 0..10_000_u32 {
-            tries.succeeded(IpAddr::from(n.to_be_bytes()), 1, at(u64::from(n)));
-            tries.succeeded(ip("10.0.0.1"), u64::from(n), at(u64::from(n)));
+            attempts.succeeded(IpAddr::from(n.to_be_bytes()), 1, at(u64::from(n)));
+            attempts.succeeded(ip("10.0.0.1"), u64::from(n), at(u64::from(n)));
         }
-        assert_eq!((tries.good.len(), tries.good[&ip("10.0.0.1")].tokens.len()), (ADDRESSES_MAX, VALID_TOKENS_MAX));
+        assert_eq!(
+            (attempts.good.len(), attempts.good[&ip("10.0.0.1")].tokens.len()),
+            (ADDRESSES_MAX, VALID_TOKENS_MAX)
+        );
     }
 
     #[test]
     fn the_table_is_bounded_and_the_oldest_goes() {
-        let mut tries = Tries::default();
+        let mut attempts = Attempts::default();
         for n in 0..20_000_u32 {
-            tries.failed(IpAddr::from(n.to_be_bytes()), 1, at(u64::from(n) / 1000));
+            attempts.failed(IpAddr::from(n.to_be_bytes()), 1, at(u64::from(n) / 1000));
         }
-        assert_eq!(tries.len(), ADDRESSES_MAX);
-        tries.failed(ip("10.0.0.1"), 1, at(1000));
-        assert_eq!(tries.len(), 1);
+        assert_eq!(attempts.len(), ADDRESSES_MAX);
+        attempts.failed(ip("10.0.0.1"), 1, at(1000));
+        assert_eq!(attempts.len(), 1);
     }
 }

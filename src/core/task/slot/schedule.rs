@@ -12,7 +12,7 @@ pub(in crate::task) const CLOCK_STEP_MAX: TimeDelta = TimeDelta::hours(3);
 
 /// The next times at which a task runs by itself. They are known only while it is idle.
 #[derive(Debug)]
-pub(in crate::task) struct Timetable {
+pub(in crate::task) struct Schedule {
     pub(super) cron: Option<Cron>,
     /// The next tick: a time of the schedule.
     pub(in crate::task) next: Option<DateTime<Local>>,
@@ -22,7 +22,7 @@ pub(in crate::task) struct Timetable {
     pub(in crate::task) next_check: Option<Duration>,
 }
 
-impl Timetable {
+impl Schedule {
     pub(super) fn new(cron: Option<Cron>) -> Self {
         Self { cron, next: None, last_tick: None, next_check: None }
     }
