@@ -364,7 +364,8 @@ pub enum Body {
         epoch: Epoch,
         /// Repeated in the answer.
         round: Round,
-        /// A summary of the sender's registers: a hash over the (key, stamp) of each bucket, [`BUCKETS`] of them.
+        /// The asker's hash over the (key, stamp) of each bucket, [`BUCKETS`] of them. A cursor may follow: each of its
+        /// bytes is the number of the first bucket that the asker wants.
         have: Vec<[u8; 12]>,
     },
     /// T: answer to [`Body::Pull`]. Values keep their stamp.

@@ -56,8 +56,8 @@ pub(super) struct HeldValues {
     pub(super) epoch: Epoch,
     /// The last batch that the leader had committed when it was asked.
     pub(super) upto: Seq,
-    /// Nothing was left out of the answer.
-    pub(super) complete: bool,
+    /// The bucket at which the next part begins. `None`: this is the last part.
+    pub(super) next: Option<u8>,
     pub(super) registers: Vec<Register>,
 }
 
@@ -106,7 +106,8 @@ impl Leadership {
         if let Some(held) = self.storage.blobs.values.take() {
             self.take_values(held, now);
         }
-        if matches!(self.role, Role::Claiming(_)) {
+        if let Role::Claiming(claiming) = &mut self.role {
+            claiming.progress_at = now.mono;
             self.check_won(now);
         }
         self.advance(now);
@@ -185,21 +186,20 @@ impl Leadership {
         let newer = |r: &Register| self.acceptor.registers().get(&r.key).is_none_or(|(had, _)| *had < r.stamp);
         let (waiting, ready): (Vec<_>, Vec<_>) =
             all.into_iter().partition(|r| !self.is_here(r.value.as_ref()) && newer(r));
-        let HeldValues { addr, ref from, epoch, upto, complete, .. } = values;
+        let HeldValues { addr, ref from, epoch, upto, next, .. } = values;
         let Ok(changes) = self.acceptor.catch_up(epoch, ready, from) else { return };
         self.yield_to(epoch, now);
         let mut after = vec![self.promised()];
-        if waiting.is_empty() && complete {
+        if waiting.is_empty() && next.is_none() {
             after.push(AfterPersist::CaughtUp { epoch, upto });
         }
         self.persist(changes, after, now);
-        if !waiting.is_empty() {
+        if waiting.is_empty() {
+            self.pull_next_part(values, now);
+        } else {
             let missing = waiting.iter().filter_map(|r| r.value.as_ref()?.blob()).collect();
             self.storage.blobs.values = Some(HeldValues { registers: waiting, ..values });
             self.want(missing, &[addr], now);
-        } else if !complete {
-            let from = from.clone();
-            self.pull_from_leader(addr, &from, epoch, upto, now);
         }
     }
 

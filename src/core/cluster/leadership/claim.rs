@@ -1,17 +1,19 @@
-//! The claimant asks the voters first (R5), promises itself the epoch (R4), claims it, and merges registers (R7, R8).
+//! The claimant asks the voters first (R5), promises itself the epoch (R4), and claims it. `merge` handles the grants.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate_proto::message::{Body, Process, RefuseReason, Register, Round, VOTERS_KEY};
+use quorate_proto::message::{Body, Process, RefuseReason, Round};
 use quorate_proto::{BootNonce, Epoch, Instance, MemberId, Stamp};
 
+use super::quorum::Quorum;
 use super::registers::{self, Registers};
-use super::{AfterPersist, Leadership, Role, Rule, holder_length, millis, surely_over};
+use super::window::Window;
+use super::{AfterPersist, Leadership, Lease, Role, Rule, Rules, holder_length, millis, surely_over};
 use crate::cluster::Now;
 use crate::cluster::output::Event;
-use crate::cluster::settings::LeadershipMode;
+use crate::cluster::settings::LeaseTiming;
 
 /// How many rounds are remembered to recognise their answers.
 const ROUNDS_MAX: usize = 64;
@@ -69,13 +71,27 @@ pub(super) struct Answer {
     pub(super) sent: Now,
     /// The granted length of the lease (D).
     pub(super) lease: Duration,
-    /// Whether its registers are in `merged`.
-    merged: bool,
+    /// The part of its registers that was requested last. `None`: all of them are merged.
+    pub(super) awaited: Option<Part>,
     /// Its voter set's stamp.
-    voters: Stamp,
+    pub(super) voters: Stamp,
     pub(super) instance: Instance,
     pub(super) boot: BootNonce,
-    addr: SocketAddr,
+    pub(super) addr: SocketAddr,
+}
+
+impl Answer {
+    pub(super) fn is_merged(&self) -> bool {
+        self.awaited.is_none()
+    }
+}
+
+/// One part of a pull.
+#[derive(Debug, Clone, Copy, Hash)]
+pub(super) struct Part {
+    pub(super) round: Round,
+    /// The bucket at which it begins.
+    pub(super) first: u8,
 }
 
 /// This agent has promised itself an epoch and asks the other voters for their grants.
@@ -87,11 +103,22 @@ pub(super) struct Claiming {
     pub(super) merged: Registers,
     refused: BTreeMap<MemberId, Duration>,
     /// `None` until the own promise is durable.
-    started: Option<Now>,
+    pub(super) started: Option<Now>,
+    /// When the claim was sent first, or when missing data arrived last.
+    pub(super) progress_at: Duration,
     next_send: Duration,
 }
 
 impl Claiming {
+    /// The lease that this quorum has granted so far (R13).
+    pub(super) fn lease(&self, quorum: &Quorum, rules: Rules, now: Now) -> Option<Lease> {
+        let window = quorum.reached_by(|voter| {
+            let answer = self.answers.get(&voter.id).filter(|a| a.instance == voter.instance)?;
+            Some(Window::new(Lease::new(self.epoch, answer.sent, holder_length(answer.lease, rules)), now))
+        });
+        window.map(|window| window.lease)
+    }
+
     /// Whether the claim was sent. That happens when the own promise is durable (R4).
     pub(super) fn is_sent(&self) -> bool {
         self.started.is_some()
@@ -102,7 +129,7 @@ impl Claiming {
     pub(super) fn is_unanswered(&self, retry: Duration, grant: Duration, now: Now) -> bool {
         let max_wait = if self.answers.len() == 1 { retry } else { grant / 2 };
         let long = self.started.is_some_and(|started| now.since(started) >= max_wait);
-        long && self.refused.is_empty() && self.answers.values().filter(|answer| answer.merged).count() == 1
+        long && self.refused.is_empty() && self.answers.values().filter(|answer| answer.is_merged()).count() == 1
     }
 }
 
@@ -136,27 +163,26 @@ impl Leadership {
             }
             Role::Claiming(c) => {
                 let Some(started) = c.started else { return };
-                if now.since(started) >= holder_length(self.settings.timing.grant, self.settings.rules) {
-                    let is_granted = c.answers.len() > 1 && c.answers.values().any(|answer| !answer.merged);
-                    let why = if !self.claim_lacks().is_empty() {
-                        "large values of other voters did not arrive in time"
-                    } else if is_granted {
-                        "the data of other voters did not arrive in time"
-                    } else {
-                        "a majority of the voters did not grant it in time"
-                    };
-                    // Another agent may have the data already. With more claims, this one would keep it from leading.
-                    if is_granted || !self.claim_lacks().is_empty() {
-                        self.step_back(now);
-                    }
-                    self.fail(why, Duration::ZERO, now);
-                } else if now.mono >= c.next_send {
+                let is_due = now.mono >= c.next_send;
+                let is_late = now.since(started) >= holder_length(self.settings.timing.grant, self.settings.rules);
+                if is_late && !self.may_wait_for_data(now) {
+                    self.fail_late_claim(now);
+                } else if is_due {
                     self.send_claim(now);
                     self.check_won(now);
                 }
             }
             Role::Leading(_) => {}
         }
+    }
+
+    fn fail_late_claim(&mut self, now: Now) {
+        let missing = self.missing_data();
+        // Another agent may have the data already. With more claims, this one would keep it from leading.
+        if missing.is_some() {
+            self.step_back(now);
+        }
+        self.fail(missing.unwrap_or("a majority of the voters did not grant it in time"), Duration::ZERO, now);
     }
 
     fn begin_claim(&mut self, now: Now) {
@@ -236,6 +262,7 @@ impl Leadership {
                     merged,
                     refused: BTreeMap::new(),
                     started: None,
+                    progress_at: now.mono,
                     next_send: now.mono,
                 });
                 self.persist(changes, vec![self.promised(), AfterPersist::Claim(epoch)], now);
@@ -250,14 +277,14 @@ impl Leadership {
         if c.epoch != epoch || c.started.is_some() {
             return;
         }
-        c.started = Some(now);
+        (c.started, c.progress_at) = (Some(now), now.mono);
         // The own vote counts from now, so the lease that this agent grants itself must do so too.
         self.acceptor.extend(self.settings.timing.grant, now.mono);
         let addr = SocketAddr::from(([0, 0, 0, 0], 0));
         let own = Answer {
             sent: now,
             lease: self.settings.timing.grant,
-            merged: true,
+            awaited: None,
             voters,
             instance: self.me.instance,
             boot: self.me.boot,
@@ -268,138 +295,28 @@ impl Leadership {
         self.check_won(now);
     }
 
+    /// Sends the claim to the voters that have not answered, and repeats pulls. While the claim waits for data, it also
+    /// goes to the voters whose grants are getting old. They grant it again, which renews their leases.
     fn send_claim(&mut self, now: Now) {
         let round = self.outputs.next_round();
-        let lease_ms = millis(self.settings.timing.grant);
+        let LeaseTiming { grant, renew, retry, .. } = self.settings.timing;
         let targets = self.voter_addrs(&self.electorate());
+        let renews = self.may_wait_for_data(now);
+        let is_old = |answer: &Answer| renews && now.since(answer.sent) >= renew.min(answer.lease / 4);
         let Role::Claiming(c) = &mut self.role else { return };
-        let comparison = registers::comparison_time(&c.merged).min(self.settings.timing.grant / 2);
-        c.next_send = now.mono + self.settings.timing.retry + comparison;
+        c.next_send = now.mono + (retry + registers::comparison_time(&c.merged)).min(renew.max(retry));
         c.rounds.sent(round, now);
+        if let Some(own) = c.answers.get_mut(&self.me.id).filter(|own| is_old(own)) {
+            own.sent = now;
+            self.acceptor.extend(grant, now.mono);
+        }
         let (epoch, answers) = (c.epoch, c.answers.clone());
-        let behind = answers.values().any(|answer| !answer.merged);
-        let have = if behind { registers::index(&c.merged) } else { Vec::new() };
-        for (id, addr) in targets {
-            match answers.get(&id) {
-                None => self.send(addr, Body::Claim { epoch, lease_ms, round }),
-                Some(answer) if !answer.merged => {
-                    self.send(answer.addr, Body::Pull { epoch, round, have: have.clone() });
-                }
-                Some(_) => {}
+        for (id, addr) in &targets {
+            if answers.get(id).is_none_or(is_old) {
+                self.send(*addr, Body::Claim { epoch, lease_ms: millis(grant), round });
             }
         }
-    }
-
-    #[expect(clippy::too_many_arguments, reason = "the fields of one message, taken apart once")]
-    pub(super) fn handle_grant(
-        &mut self,
-        addr: SocketAddr,
-        from: &Process,
-        voters: Stamp,
-        epoch: Epoch,
-        round: Round,
-        lease: Duration,
-        index: [u8; 16],
-        now: Now,
-    ) {
-        let counts_from_sending = self.settings.rules.keep(Rule::CountFromSending);
-        let over_quorum = self.settings.rules.keep(Rule::MergeOverQuorum);
-        let Role::Claiming(c) = &mut self.role else { return };
-        let Some(mut sent) = c.rounds.when(round).filter(|_| c.epoch == epoch) else { return };
-        if !counts_from_sending {
-            sent = now;
-        }
-        let equal = registers::index_hash(&c.merged) == index || !over_quorum;
-        let before = c.answers.get(&from.id).filter(|a| a.instance == from.instance);
-        let merged = equal || before.is_some_and(|a| a.merged);
-        let news = before.is_none();
-        c.answers.insert(
-            from.id.clone(),
-            Answer { sent, lease, merged, voters, instance: from.instance, boot: from.boot, addr },
-        );
-        let have = if merged { Vec::new() } else { registers::index(&c.merged) };
-        if news {
-            self.event(Event::Granted { epoch, by: from.id.clone() });
-        }
-        if !merged {
-            let round = self.outputs.next_round();
-            self.send(addr, Body::Pull { epoch, round, have });
-        }
-        self.check_won(now);
-    }
-
-    /// A granting voter's registers (R8: merge by highest stamp per key).
-    pub(super) fn handle_claim_values(
-        &mut self,
-        from: &Process,
-        epoch: Epoch,
-        values: Vec<Register>,
-        complete: bool,
-        now: Now,
-    ) {
-        let (round, rules) = (self.outputs.next_round(), self.settings.rules);
-        let Role::Claiming(c) = &mut self.role else { return };
-        if c.epoch != epoch {
-            return;
-        }
-        registers::merge(&mut c.merged, values);
-        registers::delete_below_horizon(&mut c.merged, rules);
-        if let Some(answer) = c.answers.get_mut(&from.id)
-            && answer.instance == from.instance
-        {
-            answer.merged |= complete;
-            if !answer.merged {
-                let (addr, have) = (answer.addr, registers::index(&c.merged));
-                self.send(addr, Body::Pull { epoch, round, have });
-            }
-        }
-        self.check_won(now);
-    }
-
-    /// R7: a majority, counted by distinct voter with the instance named in the highest-stamped voter set seen.
-    pub(super) fn check_won(&mut self, now: Now) {
-        let missing = self.claim_lacks();
-        let unmet = !missing.is_empty();
-        if let (true, Role::Claiming(c)) = (unmet, &self.role) {
-            let from: Vec<SocketAddr> =
-                c.answers.iter().filter(|(id, _)| **id != self.me.id).map(|(_, a)| a.addr).collect();
-            self.want(missing, &from, now);
-        }
-        let mode = self.settings.voting.mode;
-        let own = self.acceptor.voters().cloned();
-        let highest_set = self.settings.rules.keep(Rule::HighestVoterSet);
-        let Role::Claiming(c) = &self.role else { return };
-        let quorum = match mode {
-            LeadershipMode::Alive => self.quorum(),
-            LeadershipMode::Quorum => {
-                let newest =
-                    || registers::voters(&c.merged, self.settings.rules).map(|(stamp, voters, _)| (stamp, voters));
-                let known = if highest_set { newest() } else { own };
-                let Some((stamp, voters)) = known else { return };
-                // A voter knows a newer set, and its registers are on the way. One that has sent all of them knows
-                // none. After half a grant this answer counts as lost. That is as safe as a lost message: if the newer set
-                // was committed, every majority has a voter that knows it.
-                let is_early = c.started.is_some_and(|started| now.since(started) < self.settings.timing.grant / 2);
-                let waits = highest_set && is_early && !self.tiebreaker.is_alone();
-                if waits && c.answers.values().any(|a| a.voters > stamp && !a.merged) {
-                    return;
-                }
-                self.majority(&voters)
-            }
-        };
-        let newest = c.merged.get(VOTERS_KEY).map_or(Stamp::default(), |(stamp, _)| *stamp);
-        let counts = |(id, a): &(&MemberId, &Answer)| {
-            a.merged && (a.voters <= newest || !highest_set) && quorum.contains(id, a.instance)
-        };
-        let merged: BTreeSet<MemberId> = c.answers.iter().filter(counts).map(|(id, _)| id.clone()).collect();
-        if !quorum.is_met_by(&merged) || unmet {
-            return; // Contents come before leadership (R8): a leader has complete values.
-        }
-        if !quorum.contains(&self.me.id, self.me.instance) {
-            self.fail("this agent is no longer a voter", self.settings.timing.grant, now);
-            return;
-        }
-        self.become_leader(&quorum, now);
+        self.pull_from_voters(|voter| targets.iter().any(|(id, _)| id == voter));
     }
 
     pub(super) fn handle_claim_refused(

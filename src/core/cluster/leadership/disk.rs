@@ -25,6 +25,8 @@ pub(super) struct Disk {
     pub(super) next_ticket: u64,
     /// The writes that are not on disk yet.
     pub(super) waiting: BTreeMap<Ticket, Waiting>,
+    /// Until then a large recovery may keep it busy, so it does not count as hanging.
+    pub(super) busy_until: Duration,
 }
 
 /// A write that was requested.
@@ -39,7 +41,14 @@ impl Disk {
     /// `commits`: the transactions on the disk at the start of the process.
     pub(super) fn new(commits: u64) -> Self {
         let commits = Commits { started: commits, now: commits };
-        Self { commits, full: None, next_ticket: 0, waiting: BTreeMap::new() }
+        Self { commits, full: None, next_ticket: 0, waiting: BTreeMap::new(), busy_until: Duration::ZERO }
+    }
+
+    /// Gives the disk more time for the writes that follow.
+    pub(super) fn allow(&mut self, time: Duration, now: Now) {
+        if !time.is_zero() {
+            self.busy_until = now.mono + time;
+        }
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -112,7 +121,8 @@ impl Leadership {
             let wait = if leading.voters.quorum.is_single() { Duration::ZERO } else { self.settings.timing.grant };
             return leading.writes.oldest_proposal().map(|since| (since + wait, "no majority stores a write"));
         }
-        self.storage.disk.oldest().map(|since| (since + self.settings.timing.grant, "disk does not answer"))
+        let since = self.storage.disk.oldest()?.max(self.storage.disk.busy_until);
+        Some((since + self.settings.timing.grant, "disk does not answer"))
     }
 
     /// A disk that hangs longer than a lease cannot hold a leader (protocol-safety 10). While it is full, the leadership

@@ -136,12 +136,13 @@ impl Hash for Disk {
         let Self {
             full,
             waiting,
+            busy_until,
             // The models leave `Rule::OldCopies` out, so nothing reads this field.
             commits: _,
             // These numbers are only compared with each other. The order of the waiting writes is in `waiting`.
             next_ticket: _,
         } = self;
-        (full, waiting.len()).hash(state);
+        (full, busy_until, waiting.len()).hash(state);
         for write in waiting.values() {
             write.hash(state);
         }

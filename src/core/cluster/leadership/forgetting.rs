@@ -97,7 +97,7 @@ impl Leadership {
                 if entries.is_empty() {
                     return self.go_on(Stage::Announce);
                 }
-                self.write_batch(&entries, None, now);
+                self.write_batch(entries, None, now);
                 self.go_on(Stage::Rewrite(key))
             }
             Stage::Announce => {
@@ -180,7 +180,7 @@ impl Leadership {
             return false;
         }
         let Ok(value) = encode_voters(voters, horizon) else { return false };
-        self.write_batch(&[Put { key: VOTERS_KEY.to_owned(), value: Some(Value::Inline(value)) }], None, now);
+        self.write_batch(vec![Put { key: VOTERS_KEY.to_owned(), value: Some(Value::Inline(value)) }], None, now);
         true
     }
 }

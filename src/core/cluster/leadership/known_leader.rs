@@ -28,7 +28,9 @@ pub(super) struct Pulling {
     pub(super) from: Process,
     pub(super) epoch: Epoch,
     pub(super) round: Round,
-    /// The last batch that was committed when the pull was sent. The answer is complete up to there.
+    /// The bucket at which this part begins.
+    pub(super) first: u8,
+    /// The last batch that was committed when the first part was requested. The answer is complete up to there.
     pub(super) upto: Seq,
     pub(super) at: Duration,
 }

@@ -1,41 +1,35 @@
-//! The leader: recovery (R8), the time in which it may act (R13 to R15), renewals, quorum writes (R9), hand-over and
-//! release (R16).
+//! The state of a leader, the start of its recovery (R8), and its end (R10). `renewal` and `writes` do its work.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate_proto::message::{Body, Process, Put, Round, Voter, Voters};
+use quorate_proto::message::{Process, Put, Round, Voter, Voters};
 use quorate_proto::{BootNonce, Epoch, Instance, MemberId, Seq, Stamp};
 
 use super::claim::Rounds;
 use super::forgetting::Forgetting;
 use super::hand_over::HandOver;
 use super::quorum::Quorum;
-use super::window::Window;
-use super::{AfterPersist, Leadership, Lease, Peer, Role, Rule, holder_length, registers};
+use super::{Leadership, Lease, Peer, Role, Rule, registers};
 use crate::cluster::Now;
 use crate::cluster::clock::earliest;
 use crate::cluster::member::MemberState;
 use crate::cluster::output::{Event, WriteId};
-use crate::cluster::settings::LeadershipMode;
 
 /// The largest number of unanswered batches to a member that follows without a gap.
 const IN_FLIGHT_MAX: u64 = 16;
-
-/// Shortest time without an acknowledgement after which a new leader gives its recovery up.
-const RECOVERY_MIN: Duration = Duration::from_secs(10);
-/// The same for one write of an active leader. It is longer, because giving up interrupts runs.
-const WRITE_MIN: Duration = Duration::from_mins(2);
+/// A recovery sends this many batches at a time. All at once would overflow the queues and delay the renewals.
+const RECOVERY_IN_FLIGHT: usize = 4;
 
 /// A batch on its way to a majority.
 #[derive(Debug, Clone, Hash)]
 pub(super) struct Pending {
     pub(super) entries: Vec<Put>,
     pub(super) acks: BTreeSet<MemberId>,
-    id: Option<WriteId>,
-    since: Duration,
-    next_send: Duration,
+    pub(super) id: Option<WriteId>,
+    pub(super) since: Duration,
+    pub(super) next_send: Duration,
 }
 
 /// What the leader knows about one other member.
@@ -141,6 +135,16 @@ impl Leading {
         self.writes.pending.values().flat_map(|p| &p.entries).collect()
     }
 
+    /// How many of the oldest pending batches may be on their way.
+    pub(super) fn send_limit(&self) -> usize {
+        if self.recovery.is_done { usize::MAX } else { RECOVERY_IN_FLIGHT }
+    }
+
+    /// When a batch must be sent next.
+    pub(super) fn next_write_at(&self) -> Option<Duration> {
+        self.writes.pending.values().take(self.send_limit()).map(|pending| pending.next_send).min()
+    }
+
     pub(super) fn lease(&self) -> Option<Lease> {
         (self.recovery.is_done && !self.renewals.suspended).then_some(self.lease)
     }
@@ -207,7 +211,7 @@ impl Leadership {
         let Role::Leading(leading) = &self.role else { return None };
         let retry =
             (!leading.renewals.unanswered.is_empty()).then_some((leading.renewals.next_retry, "repeat renewal"));
-        let write = leading.writes.pending.values().map(|p| p.next_send).min().map(|at| (at, "repeat write"));
+        let write = leading.next_write_at().map(|at| (at, "repeat write"));
         let stall = self.writes_stall_at(leading).map(|at| (at, "writes take too long"));
         let renew = Some((leading.renewals.next_round, "renew the lease"));
         earliest([Some((leading.lease.ends_mono(), "lease ends")), renew, retry, write, stall])
@@ -216,22 +220,18 @@ impl Leadership {
     /// A majority has granted: recover, then act.
     pub(super) fn become_leader(&mut self, quorum: &Quorum, now: Now) {
         let Role::Claiming(claiming) = std::mem::replace(&mut self.role, Role::Follower) else { return };
-        let (epoch, rules, answers) = (claiming.epoch, self.settings.rules, &claiming.answers);
-        let reached = quorum.reached_by(|voter| {
-            let answer = answers.get(&voter.id).filter(|a| a.instance == voter.instance)?;
-            Some(Window::new(Lease::new(epoch, answer.sent, holder_length(answer.lease, rules)), now))
-        });
-        let Some(Window { lease, .. }) = reached else { return };
+        let rules = self.settings.rules;
+        let Some(lease) = claiming.lease(quorum, rules, now) else { return };
         if !lease.is_live(Duration::ZERO, now) {
             self.role = Role::Claiming(claiming);
             self.fail("the grants came after the lease was over", Duration::ZERO, now);
             return;
         }
-        let batches = if self.settings.rules.keep(Rule::MergeOverQuorum) {
-            registers::batches(&claiming.merged, rules.batch_bytes())
-        } else {
-            registers::batches(self.acceptor.registers(), rules.batch_bytes())
-        };
+        let merged =
+            if rules.keep(Rule::MergeOverQuorum) { claiming.merged } else { self.acceptor.registers().clone() };
+        let batches = registers::batches(merged, rules.batch_bytes());
+        let bytes = batches.iter().map(|batch| registers::batch_weight(batch)).sum();
+        self.storage.disk.allow(registers::transfer_time(bytes), now);
         let followers = claiming.answers.iter().filter(|(id, _)| **id != self.me.id).map(|(id, answer)| {
             let follower = Follower {
                 instance: answer.instance,
@@ -268,28 +268,10 @@ impl Leadership {
         }));
         self.read_tiebreaker_again();
         for entries in batches {
-            self.write_batch(&entries, None, now);
+            self.write_batch(entries, None, now);
         }
         if !self.settings.rules.keep(Rule::WriteBack) {
             self.activate(now);
-        }
-    }
-
-    /// Phase 2: stores a batch and sends it to all members. It is committed when a majority has stored it.
-    pub(super) fn write_batch(&mut self, entries: &[Put], id: Option<WriteId>, now: Now) {
-        let (me, retry) = (self.me.clone(), self.write_retry());
-        let Role::Leading(leading) = &mut self.role else { return };
-        let (epoch, seq) = (leading.epoch, leading.writes.last.next());
-        leading.writes.last = seq;
-        let (since, next_send) = (now.mono, now.mono + retry);
-        let pending = Pending { entries: entries.to_vec(), acks: BTreeSet::new(), id, since, next_send };
-        leading.writes.pending.insert(seq, pending);
-        match self.acceptor.write(epoch, seq, entries, &me) {
-            Ok(changes) => self.persist(changes, vec![AfterPersist::OwnAck { epoch, seq }], now),
-            Err(_) => return self.lose("this agent has promised a newer epoch to another", now),
-        }
-        for (_, addr) in self.everyone() {
-            self.send(addr, Body::Write { epoch, seq, entries: entries.to_vec() });
         }
     }
 
@@ -299,71 +281,7 @@ impl Leadership {
         self.members.peers.iter().filter(here).map(|(id, peer)| (id.clone(), peer.addr)).collect()
     }
 
-    pub(super) fn handle_own_ack(&mut self, epoch: Epoch, seq: Seq, now: Now) {
-        let me = self.me.clone();
-        self.count_ack(&me, epoch, seq, now);
-    }
-
-    pub(super) fn handle_ack(&mut self, from: &Process, epoch: Epoch, seq: Seq, now: Now) {
-        self.note_follower(from, now);
-        if let Role::Leading(leading) = &mut self.role
-            && !leading.is_active()
-        {
-            leading.recovery.acknowledged_at = now.mono;
-        }
-        self.count_ack(from, epoch, seq, now);
-    }
-
-    fn count_ack(&mut self, from: &Process, epoch: Epoch, seq: Seq, now: Now) {
-        let Role::Leading(leading) = &mut self.role else { return };
-        if leading.epoch != epoch {
-            return;
-        }
-        if let Some(follower) = leading.followers.get_mut(&from.id)
-            && follower.applied.next() == seq
-        {
-            follower.applied = seq;
-        }
-        if !leading.voters.quorum.contains(&from.id, from.instance) {
-            return;
-        }
-        let Some(pending) = leading.writes.pending.get_mut(&seq) else { return };
-        pending.acks.insert(from.id.clone());
-        self.settle_write(seq, now);
-    }
-
-    /// The voters that decide have changed. Earlier acknowledgements may be enough now.
-    pub(super) fn settle_writes(&mut self, now: Now) {
-        let Role::Leading(leading) = &self.role else { return };
-        for seq in leading.writes.pending.keys().copied().collect::<Vec<_>>() {
-            self.settle_write(seq, now);
-        }
-    }
-
-    /// A write is committed when enough voters have stored it.
-    fn settle_write(&mut self, seq: Seq, now: Now) {
-        let Role::Leading(leading) = &mut self.role else { return };
-        let Some(pending) = leading.writes.pending.get(&seq) else { return };
-        if !leading.voters.quorum.is_met_by(&pending.acks) {
-            return;
-        }
-        let id = pending.id;
-        leading.writes.pending.remove(&seq);
-        leading.writes.committed =
-            leading.writes.pending.keys().next().map_or(leading.writes.last, |first| Seq(first.0 - 1));
-        let recovered = !leading.is_active() && leading.writes.committed >= leading.recovery.last;
-        self.handle_committed_change(seq);
-        if let Some(id) = id {
-            self.event(Event::Committed(id));
-        }
-        // The write is committed, even if it took longer than the window. But no leader becomes active after that.
-        self.watch_window(now);
-        if recovered {
-            self.activate(now);
-        }
-    }
-
-    fn activate(&mut self, now: Now) {
+    pub(super) fn activate(&mut self, now: Now) {
         let Role::Leading(leading) = &mut self.role else { return };
         leading.recovery.is_done = true;
         let lease = leading.lease;
@@ -378,70 +296,11 @@ impl Leadership {
         self.watch_window(now);
         self.watch_writes(now);
         self.renew(now);
-        self.repeat_writes(now);
+        self.send_due_writes(now);
         self.settle(now);
         self.change_voters(now);
         self.watch_witnesses();
         self.forget_deleted(now);
-    }
-
-    /// When the writes have waited too long for the other voters. `None`: nothing waits for them.
-    fn writes_stall_at(&self, leading: &Leading) -> Option<Duration> {
-        let (_, oldest) = leading.writes.pending.first_key_value()?;
-        let needs_others = self.settings.voting.mode == LeadershipMode::Quorum && !self.is_tiebreaker_in_use();
-        let (since, limit) = if leading.is_active() {
-            (oldest.since, WRITE_MIN)
-        } else {
-            (leading.recovery.acknowledged_at, RECOVERY_MIN)
-        };
-        (needs_others && !leading.voters.quorum.is_single()).then(|| since + limit.max(self.settings.timing.grant * 8))
-    }
-
-    /// A leader may get renewals, which are small, but no acknowledgement: for example when a firewall stops TCP. Then
-    /// it would lead for ever and start nothing, so it leaves the leadership to others. It releases nothing: its lease runs
-    /// out, and the others count that as a failure.
-    fn watch_writes(&mut self, now: Now) {
-        let Role::Leading(leading) = &self.role else { return };
-        if self.writes_stall_at(leading).is_some_and(|at| now.mono >= at) {
-            let why = "too few voters store its writes, although they renew its lease: do TCP connections to their \
-                       gossip addresses work, and do their disks?";
-            self.lose(why, now);
-            self.step_back(now);
-        }
-    }
-
-    /// How long a write waits for answers before it is repeated. A new leader first writes all keys back. With many keys,
-    /// early repeats of that would keep the voters too busy to renew the lease.
-    fn write_retry(&self) -> Duration {
-        let timing = &self.settings.timing;
-        match &self.role {
-            Role::Leading(leading) if !leading.is_active() => {
-                timing.retry + registers::write_back_time(self.acceptor.registers()).min(timing.grant * 3)
-            }
-            _ => timing.retry,
-        }
-    }
-
-    fn repeat_writes(&mut self, now: Now) {
-        let Role::Leading(leading) = &self.role else { return };
-        if leading.writes.pending.values().all(|pending| now.mono < pending.next_send) {
-            return;
-        }
-        let everyone = self.everyone();
-        let retry = self.write_retry();
-        let Role::Leading(leading) = &mut self.role else { return };
-        let epoch = leading.epoch;
-        let mut again = Vec::new();
-        for (seq, pending) in &mut leading.writes.pending {
-            if now.mono >= pending.next_send {
-                pending.next_send = now.mono + retry;
-                let missing = everyone.iter().filter(|(id, _)| !pending.acks.contains(id));
-                again.extend(missing.map(|(_, addr)| (*addr, *seq, pending.entries.clone())));
-            }
-        }
-        for (addr, seq, entries) in again {
-            self.send(addr, Body::Write { epoch, seq, entries });
-        }
     }
 
     /// Notes that a member was heard. Of a new process or instance nothing is known yet.

@@ -4,20 +4,16 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorate_proto::Epoch;
-use quorate_proto::message::{Body, Header, Message, Process, Put, RefuseReason, Register, Round};
+use quorate_proto::message::{Body, Header, Message, Process, Put, RefuseReason, Round};
 use quorate_proto::{Seq, Stamp};
 
 use super::acceptor::Refusal;
-use super::blobs::HeldValues;
 use super::founding::OTHER_CLUSTER;
-use super::known_leader::Pulling;
 use super::{AfterPersist, Leadership, Role, Rule, millis, registers};
 use crate::cluster::Now;
 use crate::cluster::output::Event;
 use crate::cluster::settings::LeadershipMode;
 
-/// The answer to a pull may be large, so the wait for it is this many times longer than for other answers.
-const PULL_RETRIES: u32 = 4;
 /// A refusal delays the next claim by at most this many own lease lengths. Other agents may grant longer leases.
 const WAIT_MAX: u32 = 8;
 
@@ -106,9 +102,9 @@ impl Leadership {
             }
             Body::LeaseEnded { epoch, holder, dead } => self.handle_lease_ended(epoch, &holder, dead, now),
             Body::RunsEnded { holder } => self.handle_runs_ended(&header.from, &holder),
-            Body::Pull { epoch, round, have } => self.handle_pull(addr, from, epoch, round, &have),
+            Body::Pull { epoch, round, have } => self.handle_pull(addr, from, (epoch, round), &have, now),
             Body::Values { epoch, round, registers, complete } => {
-                self.handle_values(addr, from, epoch, round, registers, complete, now);
+                self.handle_values(addr, from, (epoch, round), registers, complete, now);
             }
             Body::Found { name, expect, seeds, accepted, acceptances } => {
                 let found = super::founding::Found { name, expect, seeds, accepted, acceptances };
@@ -229,62 +225,6 @@ impl Leadership {
             self.refuse(addr, epoch, round, Refusal { reason: RefuseReason::Promised, remaining: Duration::ZERO });
         } else if self.acceptor.holder() != Some(from) || epoch > self.acceptor.promised() {
             self.pull_from_leader(addr, from, epoch, committed, now);
-        }
-    }
-
-    /// Catch-up: requests what this member lacks. A voter that missed a claim joins the leader this way too.
-    pub(super) fn pull_from_leader(
-        &mut self,
-        addr: SocketAddr,
-        from: &Process,
-        epoch: Epoch,
-        committed: Seq,
-        now: Now,
-    ) {
-        let wait = self.settings.timing.retry * PULL_RETRIES + registers::comparison_time(self.acceptor.registers());
-        let asked = |p: &Pulling| p.epoch == epoch && now.mono < p.at + wait;
-        if self.election.leader.pulling.as_ref().is_some_and(asked)
-            || self.storage.blobs.holds_values_of(epoch)
-            || self.storage.disk.is_full()
-        {
-            return;
-        }
-        let round = self.outputs.next_round();
-        self.election.leader.pulling =
-            Some(Pulling { from: from.clone(), epoch, round, upto: committed, at: now.mono });
-        let have = registers::index(self.acceptor.registers());
-        self.send(addr, Body::Pull { epoch, round, have });
-    }
-
-    fn handle_pull(&mut self, addr: SocketAddr, from: &Process, epoch: Epoch, round: Round, have: &[[u8; 12]]) {
-        let leads = matches!(&self.role, Role::Leading(l) if l.is_active() && l.epoch() == epoch);
-        if !leads && !self.acceptor.is_bound_to(epoch, from) {
-            return;
-        }
-        let (registers, complete) = registers::differing(self.acceptor.registers(), have);
-        self.send(addr, Body::Values { epoch, round, registers, complete });
-    }
-
-    #[expect(clippy::too_many_arguments, reason = "the fields of one message, taken apart once")]
-    fn handle_values(
-        &mut self,
-        addr: SocketAddr,
-        from: &Process,
-        epoch: Epoch,
-        round: Round,
-        registers: Vec<Register>,
-        complete: bool,
-        now: Now,
-    ) {
-        if matches!(&self.role, Role::Claiming(c) if c.epoch == epoch) {
-            self.handle_claim_values(from, epoch, registers, complete, now);
-            return;
-        }
-        // Other values are late answers to a claim. They come from a voter, not from a leader.
-        let asked = |p: &mut Pulling| p.epoch == epoch && p.round == round && p.from == *from;
-        let Some(Pulling { upto, .. }) = self.election.leader.pulling.take_if(asked) else { return };
-        if !self.storage.disk.is_full() {
-            self.take_values(HeldValues { addr, from: from.clone(), epoch, upto, complete, registers }, now);
         }
     }
 

@@ -37,11 +37,13 @@ mod id_conflicts;
 mod known_leader;
 mod lead;
 mod leaderships;
+mod merge;
 mod messages;
 mod numbers;
 mod outputs;
 mod peer;
 mod processes;
+mod pull;
 mod quorum;
 pub mod registers;
 mod release;
@@ -54,6 +56,7 @@ mod views;
 mod voters;
 mod window;
 mod witness;
+mod writes;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -77,6 +80,7 @@ use self::outputs::Outputs;
 pub use self::peer::Peer;
 use self::peer::Peers;
 use self::processes::Processes;
+use self::pull::LargeAnswers;
 use self::release::Releases;
 pub use self::release::{DeathNotice, Released};
 pub use self::rules::{Rule, Rules};
@@ -151,6 +155,7 @@ struct LeadershipSettings {
 struct Members {
     peers: Peers,
     processes: Processes,
+    large_answers: LargeAnswers,
 }
 
 /// The current leader, its possible successors, and the released epochs.
@@ -191,7 +196,11 @@ impl Leadership {
             founding,
             tiebreaker: Tiebreaker::new(settings),
             storage: Storage { blobs: Blobs::default(), disk },
-            members: Members { peers: Peers::default(), processes: Processes::default() },
+            members: Members {
+                peers: Peers::default(),
+                processes: Processes::default(),
+                large_answers: LargeAnswers::new(),
+            },
             election: Election {
                 leader: KnownLeader::default(),
                 succession: Succession::new(rng, now),
@@ -243,7 +252,7 @@ impl Leadership {
             return None;
         }
         let id = self.outputs.next_write();
-        self.write_batch(&entries, Some(id), now);
+        self.write_batch(entries, Some(id), now);
         self.advance(now);
         Some(id)
     }

@@ -23,8 +23,8 @@ pub const TIEBREAKER_KEY: &str = "tiebreaker";
 
 /// Keys that are kept, deleted ones included: some 10 MB of memory when all are used.
 const KEYS_MAX: usize = 100_000;
-/// Bytes of keys and values in one answer to a pull, unless one bucket alone has more.
-const ANSWER_BYTES: usize = 4 * 1024 * 1024;
+/// See [`transfer_time`]. This is about 0.5 MiB a second, a small part of what an idle machine manages.
+const TRANSFER_PER_64_KIB: Duration = Duration::from_millis(120);
 /// See [`comparison_time`]. An idle core needs a small part of this.
 const COMPARISON_PER_1000_KEYS: Duration = Duration::from_millis(20);
 
@@ -66,17 +66,28 @@ pub(crate) fn comparison_time(registers: &Registers) -> Duration {
     COMPARISON_PER_1000_KEYS.saturating_mul(u32::try_from(registers.len() / 1_000).unwrap_or(u32::MAX))
 }
 
-/// The same for writing all keys back, which also sends and stores their values.
-pub(crate) fn write_back_time(registers: &Registers) -> Duration {
-    comparison_time(registers) * 10
+/// How long a busy machine may need to send and store so many bytes. Zero for small messages.
+pub(crate) fn transfer_time(bytes: usize) -> Duration {
+    TRANSFER_PER_64_KIB.saturating_mul(u32::try_from(bytes / (64 * 1024)).unwrap_or(u32::MAX))
 }
 
-/// Describes for a pull what this agent has already: one hash for each bucket.
+/// Describes for a pull the registers that this agent has: one hash for each bucket.
 pub(crate) fn index(registers: &Registers) -> Vec<[u8; 12]> {
     index_by(registers, registers.keys().map(|key| bucket(key)))
 }
 
-/// The same, with the bucket of each key in their order.
+/// The field `have` of a pull that begins at the bucket `first`.
+pub(crate) fn with_cursor(mut index: Vec<[u8; 12]>, first: u8) -> Vec<[u8; 12]> {
+    index.extend((first > 0).then_some([first; 12]));
+    index
+}
+
+/// The bucket at which the pull after this incomplete answer begins.
+pub(crate) fn next_bucket(answer: &[Register]) -> u8 {
+    answer.last().and_then(|register| u8::try_from(bucket(&register.key) + 1).ok()).unwrap_or_default()
+}
+
+/// One hash for each bucket. `buckets` has the bucket of each key, in the order of the keys.
 fn index_by(registers: &Registers, buckets: impl Iterator<Item = usize>) -> Vec<[u8; 12]> {
     // A hasher has 2 kB, and most buckets of a small cluster are empty.
     let mut hashers: Vec<Option<Box<blake3::Hasher>>> = vec![None; BUCKETS];
@@ -87,26 +98,29 @@ fn index_by(registers: &Registers, buckets: impl Iterator<Item = usize>) -> Vec<
     hashers.iter().map(|hasher| hasher.as_deref().map_or(empty, short)).collect()
 }
 
-/// Every register in the buckets that differ from `have`, as many whole buckets as fit. Also whether that is all.
-pub(crate) fn differing(registers: &Registers, have: &[[u8; 12]]) -> (Vec<Register>, bool) {
+/// The registers of the buckets that differ from `have`, in the order of the buckets from its cursor on. The answer has
+/// as many whole buckets as fit into `bytes_max`, and at least one. Also returns whether no further bucket differs.
+pub(crate) fn differing(registers: &Registers, have: &[[u8; 12]], bytes_max: usize) -> (Vec<Register>, bool) {
+    let first = have.get(BUCKETS).map_or(0, |cursor| usize::from(cursor[0]));
     let of_keys: Vec<usize> = registers.keys().map(|key| bucket(key)).collect();
     let ours = index_by(registers, of_keys.iter().copied());
-    let mut buckets: BTreeMap<usize, Vec<Register>> = BTreeMap::new();
+    let mut buckets: BTreeMap<usize, Vec<_>> = BTreeMap::new();
     for ((key, (stamp, value)), at) in registers.iter().zip(of_keys) {
-        if have.get(at) != Some(&ours[at]) {
-            let register = Register { key: key.clone(), stamp: *stamp, value: value.clone() };
-            buckets.entry(at).or_default().push(register);
+        if at >= first && have.get(at) != Some(&ours[at]) {
+            buckets.entry(at).or_default().push((key, *stamp, value.as_ref()));
         }
     }
     let mut answer = Vec::new();
     let mut bytes = 0;
-    for (_, bucket) in buckets {
-        let size: usize = bucket.iter().map(|r| weight(&r.key, r.value.as_ref())).sum();
-        if bytes + size > ANSWER_BYTES && bytes > 0 {
+    for bucket in buckets.into_values() {
+        let size: usize = bucket.iter().map(|(key, _, value)| weight(key, *value)).sum();
+        if bytes + size > bytes_max && bytes > 0 {
             return (answer, false);
         }
         bytes += size;
-        answer.extend(bucket);
+        for (key, stamp, value) in bucket {
+            answer.push(Register { key: key.clone(), stamp, value: value.cloned() });
+        }
     }
     (answer, true)
 }
@@ -127,6 +141,11 @@ pub(crate) fn check_keys(registers: &Registers, puts: &[Put]) -> Result<(), Stri
 /// The approximate size of a register in a message, in bytes.
 pub(crate) fn weight(key: &str, value: Option<&Value>) -> usize {
     key.len() + 48 + value.and_then(Value::inline).map_or(0, <[u8]>::len)
+}
+
+/// The approximate size of a batch, in bytes.
+pub(crate) fn batch_weight(entries: &[Put]) -> usize {
+    entries.iter().map(|put| weight(&put.key, put.value.as_ref())).sum()
 }
 
 /// The contents that these registers name.
@@ -165,18 +184,18 @@ pub(crate) fn delete_below_horizon(merged: &mut Registers, rules: Rules) {
 }
 
 /// All registers in batches of bounded size, for a recovery (R8).
-pub(crate) fn batches(registers: &Registers, batch_bytes: usize) -> Vec<Vec<Put>> {
+pub(crate) fn batches(registers: Registers, batch_bytes: usize) -> Vec<Vec<Put>> {
     let mut batches = vec![Vec::new()];
     let mut bytes = 0;
     for (key, (_, value)) in registers {
-        let size = weight(key, value.as_ref());
+        let size = weight(&key, value.as_ref());
         if bytes + size > batch_bytes && bytes > 0 {
             batches.push(Vec::new());
             bytes = 0;
         }
         bytes += size;
         if let Some(batch) = batches.last_mut() {
-            batch.push(Put { key: key.clone(), value: value.clone() });
+            batch.push(Put { key, value });
         }
     }
     batches

@@ -113,7 +113,7 @@ impl Rules {
         Self { removed: self.removed | (1 << rule as u32), ..self }
     }
 
-    /// Deletions are forgotten after a few, and a recovery takes many batches.
+    /// Deletions are forgotten after a few, a recovery takes many batches, and a pull many answers.
     #[cfg(feature = "testing")]
     #[must_use]
     pub fn small(self) -> Self {

@@ -184,7 +184,7 @@ impl Leadership {
         let Ok(since) = codec::encode(&stamp) else { return };
         self.tiebreaker.unused = wanted.then_some(stamp);
         let value = wanted.then_some(Value::Inline(since));
-        self.write_batch(&[Put { key: TIEBREAKER_KEY.to_owned(), value }], None, now);
+        self.write_batch(vec![Put { key: TIEBREAKER_KEY.to_owned(), value }], None, now);
     }
 
     /// K8: a read has shown that the register has no record of the generation on which the cluster has agreed.

@@ -89,7 +89,7 @@ impl Leadership {
         if let Role::Leading(leading) = &mut self.role {
             leading.set_quorum(joint);
         }
-        self.write_batch(&[Put { key: VOTERS_KEY.to_owned(), value: Some(Value::Inline(value)) }], None, now);
+        self.write_batch(vec![Put { key: VOTERS_KEY.to_owned(), value: Some(Value::Inline(value)) }], None, now);
     }
 
     /// Two voters and an outside register (K7): only a leader that decides alone changes the voters, and it decides
@@ -97,7 +97,7 @@ impl Leadership {
     fn change_pair(&mut self, now: Now) {
         let Some(new) = self.wanted_pair(now).filter(|_| self.tiebreaker.is_alone()) else { return };
         let Ok(value) = encode_voters(&new, self.acceptor.horizon()) else { return };
-        self.write_batch(&[Put { key: VOTERS_KEY.to_owned(), value: Some(Value::Inline(value)) }], None, now);
+        self.write_batch(vec![Put { key: VOTERS_KEY.to_owned(), value: Some(Value::Inline(value)) }], None, now);
     }
 
     /// Removes the other voter or adds a second one: one at a time, and always with this leader.

@@ -1,0 +1,140 @@
+//! Elections and catch-ups with several MiB of registers, over slow connections and disks.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_proto::message::{Message, Value};
+use quorate_proto::seal::PLAIN_MAX;
+use quorate_proto::{Epoch, Seq, Stamp, codec};
+
+use crate::cluster::durable::{Change, Promise};
+use crate::cluster::leadership::tests::{address, at, machine, peers, process};
+use crate::cluster::leadership::{Leadership, Output};
+use crate::cluster::member::MemberState;
+use crate::cluster::output::{Event, Ticket};
+
+const KEYS: usize = 3_000;
+const VALUE_BYTES: usize = 2_000;
+const STEP: Duration = Duration::from_millis(10);
+
+enum Input {
+    Message(u8, Box<Message>),
+    Persisted(Ticket),
+}
+
+/// Three voters, of which some run. Each connection and each disk handles 1 MB a second, in order. Datagrams take one step.
+#[derive(Default)]
+struct SlowCluster {
+    machines: BTreeMap<u8, Leadership>,
+    now: Duration,
+    /// Until when each connection is busy. A disk is the connection of an agent to itself.
+    busy: BTreeMap<(u8, u8), Duration>,
+    inputs: Vec<(Duration, u8, Input)>,
+    /// Bytes sent over connections.
+    sent: usize,
+}
+
+impl SlowCluster {
+    /// Starts an agent that has stored the keys with this prefix in this epoch.
+    fn start(&mut self, number: u8, prefix: &str, epoch: u8) {
+        let promise = Promise { epoch: Epoch(2), holder: process(3), lease: Duration::ZERO };
+        let mut machine = machine(number, Some(promise));
+        let stamp = Stamp { epoch: Epoch(epoch.into()), seq: Seq(1) };
+        let register = |key| Change::Register { key: format!("{prefix}/{key}"), stamp, value: Some(value(epoch)) };
+        machine.acceptor.apply(&(0..KEYS).map(register).collect::<Vec<_>>());
+        let others: Vec<_> = (1..=3).filter(|it| *it != number).map(|it| (it, MemberState::Alive)).collect();
+        machine.handle_members(peers(&others), at(self.now));
+        self.machines.insert(number, machine);
+    }
+
+    fn run_until(&mut self, is_done: impl Fn(&Self) -> bool) {
+        while !is_done(self) {
+            self.now += STEP;
+            assert!(self.now < Duration::from_secs(40), "not done in time");
+            for (_, to, input) in self.inputs.extract_if(.., |(due, ..)| *due <= self.now) {
+                let machine = self.machines.get_mut(&to).unwrap();
+                match input {
+                    Input::Message(from, message) => machine.handle_message(address(from), *message, at(self.now)),
+                    Input::Persisted(ticket) => machine.handle_persisted(ticket, at(self.now)),
+                }
+            }
+            let mut outputs = Vec::new();
+            for (number, machine) in &mut self.machines {
+                machine.handle_timeout(at(self.now));
+                outputs.extend(std::iter::from_fn(|| Some((*number, machine.poll_output()?))));
+            }
+            for (from, output) in outputs {
+                self.handle_output(from, output);
+            }
+        }
+    }
+
+    fn handle_output(&mut self, from: u8, output: Output) {
+        match output {
+            Output::Send { to, message } => {
+                let Some(to) = self.machines.keys().copied().find(|it| address(*it) == to) else { return };
+                let bytes = codec::encode(&message).unwrap().len();
+                let input = Input::Message(from, Box::new(message));
+                if bytes > PLAIN_MAX {
+                    self.sent += bytes;
+                    self.queue(from, to, bytes, input);
+                } else {
+                    self.inputs.push((self.now, to, input));
+                }
+            }
+            Output::Persist { ticket, changes } => {
+                self.queue(from, from, changes.len() * VALUE_BYTES, Input::Persisted(ticket));
+            }
+            Output::Event(event @ (Event::ClaimFailed { .. } | Event::LeaseLost { .. })) if from == 1 => {
+                panic!("a{from}: {event:?}")
+            }
+            _ => {}
+        }
+    }
+
+    fn queue(&mut self, from: u8, to: u8, bytes: usize, input: Input) {
+        let busy = self.busy.entry((from, to)).or_default();
+        *busy = self.now.max(*busy) + Duration::from_micros(bytes as u64);
+        self.inputs.push((*busy, to, input));
+    }
+
+    /// How many keys of this agent have the value of epoch 2.
+    fn newest_values(&self, number: u8) -> usize {
+        let newest = Some(value(2));
+        self.machines[&number].durable().registers.values().filter(|(_, value)| *value == newest).count()
+    }
+}
+
+fn value(epoch: u8) -> Value {
+    Value::Inline(vec![epoch; VALUE_BYTES])
+}
+
+/// Two of three voters, with the data of these epochs, after the first of them has become the leader.
+fn elected(claimant: u8, voter: u8) -> SlowCluster {
+    let mut cluster = SlowCluster::default();
+    cluster.start(1, "task", claimant);
+    cluster.start(2, "task", voter);
+    cluster.run_until(|cluster| cluster.machines[&1].lease(at(cluster.now)).is_some());
+    assert_eq!([1, 2].map(|number| cluster.newest_values(number)), [KEYS; 2]);
+    cluster
+}
+
+#[test]
+fn a_claim_wins_although_all_keys_of_the_voter_are_older() {
+    elected(2, 1);
+}
+
+#[test]
+fn a_claim_wins_although_its_data_takes_many_leases_and_sends_nothing_twice() {
+    let sent = elected(1, 2).sent;
+    // One pull and one write-back.
+    assert!(sent < 2 * KEYS * (VALUE_BYTES + 100), "{sent} bytes");
+}
+
+#[test]
+fn a_follower_catches_up_although_each_bucket_has_keys_that_the_leader_lacks() {
+    let mut cluster = elected(2, 2);
+    cluster.start(3, "uncommitted", 1);
+    cluster.run_until(|cluster| cluster.machines[&3].acceptor.applied() > Seq(0));
+    assert_eq!(cluster.newest_values(3), KEYS);
+}
