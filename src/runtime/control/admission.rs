@@ -153,7 +153,7 @@ mod tests {
         assert_eq!(
             admit(&mut admissions, unknown_address(1), false).1,
             Some(tickets[0]),
-            "who shares the address has a chance"
+            "another client at this address has a chance"
         );
         assert_eq!(admit(&mut admissions, unknown_address(2), false).1, None);
         admissions.leave(tickets[3]);
@@ -174,7 +174,7 @@ mod tests {
     #[test]
     fn new_connections_are_rate_limited_per_address() {
         let mut admissions = Admissions::default();
-        let mut tries = |now| {
+        let mut attempts = |now| {
             let all = (0..100).filter(|_| match admissions.admit(unknown_address(1), false, now) {
                 Admission::Admitted { ticket, .. } => {
                     admissions.leave(ticket);
@@ -187,8 +187,8 @@ mod tests {
             });
             all.count()
         };
-        assert_eq!(tries(NOW), 32);
-        assert_eq!(tries(NOW + Duration::from_millis(900)), 0);
-        assert_eq!(tries(NOW + SECOND), 32);
+        assert_eq!(attempts(NOW), 32);
+        assert_eq!(attempts(NOW + Duration::from_millis(900)), 0);
+        assert_eq!(attempts(NOW + SECOND), 32);
     }
 }

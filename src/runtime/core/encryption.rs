@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_proto::seal::{Fingerprint, Opened, Opener, Refused, Ring, SealError, Sealers, SenderKeys};
 
-/// Interval at which the opener gets new tries for senders whose datagrams do not tell their key, see
+/// Interval at which the opener gets new attempts for senders whose datagrams do not tell their key, see
 /// [`quorate_proto::seal::Opener::refill`].
 const REFILL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -58,7 +58,7 @@ impl Encryption {
         self.opener.open(datagram)
     }
 
-    /// Gives the opener new tries if it is time.
+    /// Gives the opener new attempts if it is time.
     pub(super) fn refill(&mut self, now: Duration) {
         if now >= self.refilled + REFILL_INTERVAL {
             self.refilled = now;

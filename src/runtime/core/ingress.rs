@@ -13,7 +13,7 @@ use crate::runtime::metrics::Direction;
 /// Limit of datagrams that are received before the timers are checked again.
 const DATAGRAMS_PER_WAKE: usize = 256;
 
-/// What was counted in one wake. It goes to the metrics in one step: in a flood, each datagram that takes longer costs
+/// The counts of one wake-up. They go to the metrics in one step: in a flood, each datagram that takes longer costs
 /// datagrams of members, because the queue of the socket is full.
 #[derive(Debug, Default)]
 struct Received {

@@ -69,7 +69,7 @@ struct GrantedLease {
     quiet_until: Duration,
 }
 
-/// What follows from the registers. It is kept, because it is needed after every input.
+/// Facts derived from the registers. They are cached, because they are needed after every input.
 #[derive(Debug, Clone, Default, Hash)]
 struct Summary {
     /// The register of the voters, decoded once.

@@ -10,7 +10,7 @@ use crate::cluster::Now;
 use crate::cluster::output::Event;
 use crate::cluster::settings::LeadershipMode;
 
-/// What this agent knows of the leader, and the pull whose answer it awaits.
+/// The leader that this agent knows, and the pull whose answer it awaits.
 #[derive(Debug, Clone, Default)]
 pub(super) struct KnownLeader {
     pub(super) id: Option<MemberId>,

@@ -32,7 +32,7 @@ pub(super) struct Pending {
     pub(super) next_send: Duration,
 }
 
-/// What the leader knows about one other member.
+/// One other member, as the leader sees it.
 #[derive(Debug, Clone, Hash)]
 pub(super) struct Follower {
     pub(super) instance: Instance,
