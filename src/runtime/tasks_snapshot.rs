@@ -27,7 +27,7 @@ pub struct TasksSnapshot {
     /// Trial runs: inspections, and the first run of a task that is being created. No task's report has them.
     pub trials: BTreeSet<uuid::Uuid>,
     /// The last change of each task at run time.
-    pub changed: Arc<BTreeMap<String, roster::Changed>>,
+    pub changed: Arc<roster::LastChanges>,
     /// Tasks of the leader's files that were deleted at run time.
     pub deleted: Vec<String>,
     /// Plans that wait for a decision or were decided and not applied yet, by task.

@@ -24,6 +24,7 @@ mod record;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -104,18 +105,22 @@ impl Differs {
     }
 }
 
+/// The last change of each task at run time. Copies share the texts.
+pub type LastChanges = BTreeMap<Arc<str>, Arc<Changed>>;
+
 /// See the module.
 #[derive(Debug, Clone, Default)]
 pub struct Roster {
     files: Vec<TaskSpec>,
     records: BTreeMap<String, Record>,
+    last_changes: LastChanges,
     version: u64,
 }
 
 impl Roster {
     /// From this agent's files and the current records.
     pub fn new(files: Vec<TaskSpec>, records: BTreeMap<String, Record>) -> Self {
-        Self { files, records, version: 0 }
+        Self { files, last_changes: last_changes(&records), records, version: 0 }
     }
 
     /// This agent's files.
@@ -128,8 +133,14 @@ impl Roster {
         &self.records
     }
 
+    /// The last change of each task at run time.
+    pub fn last_changes(&self) -> &LastChanges {
+        &self.last_changes
+    }
+
     /// Replaces the known records.
     pub fn set_records(&mut self, records: BTreeMap<String, Record>) {
+        self.last_changes = last_changes(&records);
         self.records = records;
         self.version += 1;
     }
@@ -297,6 +308,10 @@ impl Roster {
     /// A write is on a majority.
     pub fn apply(&mut self, write: Write) {
         self.version += 1;
+        match write.record.as_ref().and_then(|record| record.changed.clone()) {
+            Some(changed) => self.last_changes.insert(write.task.as_str().into(), Arc::new(changed)),
+            None => self.last_changes.remove(write.task.as_str()),
+        };
         match write.record {
             Some(record) => self.records.insert(write.task, record),
             None => self.records.remove(&write.task),
@@ -338,4 +353,11 @@ impl Roster {
 fn with_enabled_flag((spec, record): (&TaskSpec, Option<&Record>)) -> TaskSpec {
     let enabled = record.map_or(spec.enabled, |record| record.enabled_of(spec));
     TaskSpec { enabled, ..spec.clone() }
+}
+
+fn last_changes(records: &BTreeMap<String, Record>) -> LastChanges {
+    records
+        .iter()
+        .filter_map(|(task, record)| Some((task.as_str().into(), Arc::new(record.changed.clone()?))))
+        .collect()
 }

@@ -28,7 +28,7 @@ fn drift_body(drift: &DriftState) -> DriftNow {
 
 /// Collects all known data of a task.
 pub(super) fn now_body(task: &TaskReport, tasks: &TasksSnapshot) -> TaskNow {
-    let (changed, plan) = (tasks.changed.get(&task.name), tasks.plans.get(&task.name));
+    let (changed, plan) = (tasks.changed.get(task.name.as_str()).map(AsRef::as_ref), tasks.plans.get(&task.name));
     let (mut since, mut until, mut why) = (None, None, None);
     let state = match &task.activity {
         Activity::Idle => "idle",

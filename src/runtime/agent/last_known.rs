@@ -49,7 +49,7 @@ async fn last_known(
     let kept = history::all(replica).await?;
     let since = current.unwrap_or_else(|| newest(&kept).map_or(began, |newest| newest.min(began)));
     let active_runs = active_runs(replica.list("run/").await?);
-    let (specs, changed) = (roster.tasks(), super::roster::changed(&roster));
+    let (specs, changed) = (roster.tasks(), Arc::new(roster.last_changes().clone()));
     // No run starts here, so the seed is never used.
     let mut tasks = Tasks::new(specs.clone(), task::Settings::default(), [0; 32]);
     tasks.restore(kept, &BTreeSet::new());

@@ -8,8 +8,8 @@ use tokio::sync::watch;
 
 use super::base::Base;
 use super::consul::ConsulWatches;
-use super::{Loop, drain, roster};
-use crate::roster::{Changed, Differs, Roster};
+use super::{Loop, drain};
+use crate::roster::{Differs, LastChanges, Roster};
 use crate::runtime::health::Health;
 use crate::runtime::metrics::Metrics;
 use crate::runtime::settings::Settings;
@@ -40,14 +40,14 @@ struct Definitions {
     /// The version of the roster.
     version: Option<u64>,
     specs: Vec<Arc<TaskSpec>>,
-    changed: Arc<BTreeMap<String, Changed>>,
+    changed: Arc<LastChanges>,
 }
 
 impl Definitions {
     fn update(&mut self, roster: &Roster, tasks: &Tasks) {
         let version = Some(roster.version());
         if self.version != version {
-            *self = Self { version, specs: tasks.specs().collect(), changed: roster::changed(roster) };
+            *self = Self { version, specs: tasks.specs().collect(), changed: Arc::new(roster.last_changes().clone()) };
         }
     }
 }

@@ -5,7 +5,6 @@
 //! that, the next leader reads the stored data.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_proto::message::Entry;
@@ -23,7 +22,7 @@ use super::writer::WriteReply;
 use super::{Internal, Loop};
 use crate::journal;
 use crate::journal::Journal;
-use crate::roster::{Changed, Difference, Differs, Record, Roster, Write};
+use crate::roster::{Difference, Differs, Record, Write};
 use crate::runtime::api_request::ApiRequest;
 use crate::runtime::at_rest::Unreadable;
 use crate::runtime::caller::Caller;
@@ -383,10 +382,4 @@ fn log_reload(difference: &Difference) {
     if !difference.still_deleted.is_empty() {
         info!(tasks = list(&difference.still_deleted), "in the files, but deleted at run time: they stay deleted");
     }
-}
-
-/// The last change of each task at run time.
-pub(super) fn changed(roster: &Roster) -> Arc<BTreeMap<String, Changed>> {
-    let records = roster.records().iter();
-    Arc::new(records.filter_map(|(task, record)| Some((task.clone(), record.changed.clone()?))).collect())
 }
