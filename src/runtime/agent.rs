@@ -2,6 +2,7 @@
 //! other modules here do its parts.
 
 mod approve;
+mod auto_commit;
 mod base;
 mod cancel;
 mod changes;

@@ -37,6 +37,25 @@ fn the_api_refuses_a_second_task_for_a_provider_that_commits() {
 }
 
 #[test]
+fn a_reload_refuses_a_second_task_for_a_provider_that_commits() {
+    let sandbox = sandbox();
+    // Terraform has this provider built in.
+    let provider = "terraform_provider \"terraform\" { auto_commit = true }\n";
+    let agent = sandbox.start(provider);
+    agent.ready();
+    let condition = json!({"schedule": {"cron": NEVER}});
+    let task = json!({"name": "first", "module": "./broken", "providers": ["terraform"], "condition": condition});
+    let (status, answer) = agent.post("/v1/tasks", &json!({"task": task}).to_string());
+    assert_eq!(status, 201, "{answer}");
+    let second = "task {\n name = \"second\"\n module = \"./broken\"\n providers = [\"terraform\"]\n condition \"members\" {}\n}\n";
+    sandbox.file("agent.hcl", std::fs::read_to_string(sandbox.path("agent.hcl")).unwrap() + second);
+    let output = sandbox.run(&["reload", "-http-addr", &format!("http://{}", agent.addr)]);
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && text.contains("task 'first' does"), "{text}");
+    assert_eq!(agent.call("GET", "/v1/tasks/second", None).0, 404);
+}
+
+#[test]
 fn status_endpoints_tell_of_good_bad_and_disabled_tasks() {
     let sandbox = sandbox();
     let task = |name: &str, module: &str, more: &str| {

@@ -191,26 +191,6 @@ impl Loop {
         }
     }
 
-    /// Refuses a second task for a provider with `auto_commit`, as the configuration does: a commit would include half of
-    /// the changes of the other task.
-    fn check_auto_commit(&self, spec: &TaskSpec) -> Result<(), ChangeError> {
-        let Work::Terraform(work) = &spec.work else { return Ok(()) };
-        let settings = &self.runs.runner.terraform.settings;
-        for id in work.providers.iter().filter(|id| settings.provider(id).is_some_and(|it| it.flag("auto_commit"))) {
-            let uses =
-                |task: &Arc<TaskSpec>| matches!(&task.work, Work::Terraform(work) if work.providers.contains(id));
-            let running = self.tasks.being_removed().chain(self.runs.current.trial_specs()).cloned();
-            if let Some(other) = self.tasks.specs().chain(running).find(uses) {
-                return Err(ChangeError::Invalid(format!(
-                    "provider {id:?} has `auto_commit`, so only one task may use it, and task '{}' does: give each task \
-                     a provider of its own, with an `alias`",
-                    other.name
-                )));
-            }
-        }
-        Ok(())
-    }
-
     /// Starts a trial run of a task that does not exist yet, or whose other runs wait meanwhile.
     fn start_trial(&mut self, epoch: Epoch, spec: TaskSpec, next: Next, run: RunMode, reply: Reply<Option<Plan>>) {
         let task = spec.name.clone();

@@ -143,6 +143,9 @@ impl Loop {
         self.runs.runner.plans.restore(found.plans);
         let (homes, drained) = found.delegation;
         let writes = self.sources.roster.adopt(clock::wall().timestamp());
+        if let Some(conflict) = self.auto_commit_conflict(&self.sources.roster) {
+            error!("the files of this agent conflict with a task of the API: {conflict}");
+        }
         for (task, record) in self.sources.roster.records() {
             found.kept.entry(task.clone()).or_default().due_since = record.due_since();
         }
@@ -243,6 +246,7 @@ impl Loop {
         loaded: Result<Reloaded, String>,
         reply: Option<oneshot::Sender<Result<ReloadReport, String>>>,
     ) {
+        let loaded = loaded.and_then(|loaded| self.check_reloaded_auto_commit(&loaded.tasks).map(|()| loaded));
         let Reloaded { tasks, needs_restart } = match loaded {
             Ok(loaded) => loaded,
             Err(report) => {
