@@ -114,7 +114,16 @@ async fn get(http: &reqwest::Client, url: &str) -> Result<Vec<u8>, InstallError>
         let why = if error.is_status() { error.without_url().to_string() } else { tls::causes(&error) };
         InstallError::Download { url: url.to_owned(), why }
     };
-    let mut answer = http.get(url).send().await.and_then(reqwest::Response::error_for_status).map_err(failed)?;
+    let mut answer = match http.get(url).send().await.and_then(reqwest::Response::error_for_status) {
+        Ok(answer) => answer,
+        Err(error) if needs_tls(&error).await => {
+            return Err(InstallError::Download {
+                url: url.to_owned(),
+                why: tls::TlsProblem::ServerNeedsTls.to_string(),
+            });
+        }
+        Err(error) => return Err(failed(error)),
+    };
     let mut body = Vec::new();
     while let Some(chunk) = answer.chunk().await.map_err(failed)? {
         if body.len() + chunk.len() > DOWNLOAD_MAX {
@@ -124,6 +133,15 @@ async fn get(http: &reqwest::Client, url: &str) -> Result<Vec<u8>, InstallError>
         body.extend_from_slice(&chunk);
     }
     Ok(body)
+}
+
+/// Whether a request failed because it sent plain HTTP to a TLS port. Servers answer that with 400, or with no HTTP at all.
+async fn needs_tls(error: &reqwest::Error) -> bool {
+    let is_likely = !error.is_connect() && error.status().is_none_or(|status| status == 400);
+    let url = error.url().filter(|url| is_likely && url.scheme() == "http");
+    let probe = url.and_then(|url| tls::Probe::for_anybody(url.host_str()?, url.port_or_known_default()?));
+    let Some(probe) = probe else { return false };
+    tokio::task::spawn_blocking(move || probe.speaks_tls()).await.unwrap_or(false)
 }
 
 #[derive(Deserialize)]

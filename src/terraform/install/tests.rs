@@ -47,6 +47,23 @@ async fn an_offline_error_says_what_to_do() {
     refuse(&base, root.path(), "404").await;
 }
 
+#[tokio::test]
+async fn plain_http_to_a_tls_port_is_named() {
+    let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    let key = rustls::pki_types::PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
+    let config = rustls::ServerConfig::builder().with_no_client_auth();
+    let config = config.with_single_cert(vec![made.cert.der().clone()], key.into()).unwrap();
+    let acceptor = tokio_rustls::TlsAcceptor::from(std::sync::Arc::new(config));
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let base = format!("http://{}", listener.local_addr().unwrap());
+    drop(tokio::task::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            drop(acceptor.accept(stream).await);
+        }
+    }));
+    refuse(&base, tempfile::tempdir().unwrap().path(), "an HTTP request to an HTTPS server").await;
+}
+
 async fn refuse(base: &str, into: &Path, why: &str) {
     let error = install(base, None, into).await.unwrap_err().to_string();
     assert!(error.contains(why), "{error}");
