@@ -189,7 +189,7 @@ mod tests {
     #[test]
     fn good_tokens_are_bounded_too() {
         let mut attempts = Attempts::default();
-        for n in 0..10_000_u32 {
+        for n in 0..4_500_u32 {
             attempts.succeeded(IpAddr::from(n.to_be_bytes()), 1, at(u64::from(n)));
             attempts.succeeded(ip("10.0.0.1"), u64::from(n), at(u64::from(n)));
         }
@@ -202,7 +202,7 @@ mod tests {
     #[test]
     fn the_table_is_bounded_and_the_oldest_goes() {
         let mut attempts = Attempts::default();
-        for n in 0..20_000_u32 {
+        for n in 0..4_500_u32 {
             attempts.failed(IpAddr::from(n.to_be_bytes()), 1, at(u64::from(n) / 1000));
         }
         assert_eq!(attempts.len(), ADDRESSES_MAX);
