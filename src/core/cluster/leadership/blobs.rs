@@ -58,6 +58,10 @@ pub(super) struct HeldValues {
     pub(super) upto: Seq,
     /// The bucket at which the next part begins. `None`: this is the last part.
     pub(super) next: Option<u8>,
+    /// The pull has no other part.
+    pub(super) is_whole: bool,
+    /// The last batch that is known to be committed.
+    pub(super) committed: Seq,
     pub(super) registers: Vec<Register>,
 }
 
@@ -106,8 +110,8 @@ impl Leadership {
         if let Some(held) = self.storage.blobs.values.take() {
             self.take_values(held, now);
         }
-        if let Role::Claiming(claiming) = &mut self.role {
-            claiming.progress_at = now.mono;
+        if matches!(self.role, Role::Claiming(_)) {
+            self.note_data(now);
             self.check_won(now);
         }
         self.advance(now);
@@ -181,11 +185,18 @@ impl Leadership {
     }
 
     /// Stores those registers of an answer to a pull whose contents are here, and holds the rest.
+    ///
+    /// An answer that is stored in pieces may split a batch (R9). That does no harm if a majority has the whole batch. So
+    /// the registers of other batches are held too, until they are committed.
     pub(super) fn take_values(&mut self, mut values: HeldValues, now: Now) {
         let all = std::mem::take(&mut values.registers);
         let newer = |r: &Register| self.acceptor.registers().get(&r.key).is_none_or(|(had, _)| *had < r.stamp);
-        let (waiting, ready): (Vec<_>, Vec<_>) =
-            all.into_iter().partition(|r| !self.is_here(r.value.as_ref()) && newer(r));
+        let lacks_contents = |r: &Register| !self.is_here(r.value.as_ref()) && newer(r);
+        let missing: Vec<_> =
+            all.iter().filter(|r| lacks_contents(r)).filter_map(|r| r.value.as_ref()?.blob()).collect();
+        let committed = Stamp { epoch: values.epoch, seq: values.committed };
+        let may_split = |r: &Register| (!values.is_whole || !missing.is_empty()) && r.stamp > committed && newer(r);
+        let (waiting, ready): (Vec<_>, Vec<_>) = all.into_iter().partition(|r| lacks_contents(r) || may_split(r));
         let HeldValues { addr, ref from, epoch, upto, next, .. } = values;
         let Ok(changes) = self.acceptor.catch_up(epoch, ready, from) else { return };
         self.yield_to(epoch, now);
@@ -197,9 +208,17 @@ impl Leadership {
         if waiting.is_empty() {
             self.pull_next_part(values, now);
         } else {
-            let missing = waiting.iter().filter_map(|r| r.value.as_ref()?.blob()).collect();
             self.storage.blobs.values = Some(HeldValues { registers: waiting, ..values });
             self.want(missing, &[addr], now);
+        }
+    }
+
+    /// The leader has committed its batches up to this one. Stores the held registers that waited for that.
+    pub(super) fn take_committed_values(&mut self, epoch: Epoch, committed: Seq, now: Now) {
+        let has_space = !self.storage.disk.is_full();
+        let waits = |held: &mut HeldValues| has_space && held.epoch == epoch && held.committed < committed;
+        if let Some(held) = self.storage.blobs.values.take_if(waits) {
+            self.take_values(HeldValues { committed, ..held }, now);
         }
     }
 

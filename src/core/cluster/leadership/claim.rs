@@ -87,11 +87,13 @@ impl Answer {
 }
 
 /// One part of a pull.
-#[derive(Debug, Clone, Copy, Hash)]
+#[derive(Debug, Clone, Hash)]
 pub(super) struct Part {
     pub(super) round: Round,
     /// The bucket at which it begins.
     pub(super) first: u8,
+    /// The parts before it. They are merged only with the last one, because a part may have half of a batch (R9).
+    pub(super) received: Registers,
 }
 
 /// This agent has promised itself an epoch and asks the other voters for their grants.
@@ -104,12 +106,18 @@ pub(super) struct Claiming {
     refused: BTreeMap<MemberId, Duration>,
     /// `None` until the own promise is durable.
     pub(super) started: Option<Now>,
-    /// When the claim was sent first, or when missing data arrived last.
-    pub(super) progress_at: Duration,
+    /// Set when a majority has granted and data is missing: the claim may go on until then.
+    pub(super) data_deadline: Option<Duration>,
+    next_pull: Duration,
     next_send: Duration,
 }
 
 impl Claiming {
+    /// Whether the claim goes on beyond its first lease, because it had to wait for data.
+    pub(super) fn is_extended(&self, now: Now) -> bool {
+        self.data_deadline.is_some_and(|deadline| now.mono < deadline)
+    }
+
     /// The lease that this quorum has granted so far (R13).
     pub(super) fn lease(&self, quorum: &Quorum, rules: Rules, now: Now) -> Option<Lease> {
         let window = quorum.reached_by(|voter| {
@@ -163,11 +171,10 @@ impl Leadership {
             }
             Role::Claiming(c) => {
                 let Some(started) = c.started else { return };
-                let is_due = now.mono >= c.next_send;
                 let is_late = now.since(started) >= holder_length(self.settings.timing.grant, self.settings.rules);
-                if is_late && !self.may_wait_for_data(now) {
+                if is_late && !c.is_extended(now) {
                     self.fail_late_claim(now);
-                } else if is_due {
+                } else if now.mono >= c.next_send {
                     self.send_claim(now);
                     self.check_won(now);
                 }
@@ -262,7 +269,8 @@ impl Leadership {
                     merged,
                     refused: BTreeMap::new(),
                     started: None,
-                    progress_at: now.mono,
+                    data_deadline: None,
+                    next_pull: Duration::ZERO,
                     next_send: now.mono,
                 });
                 self.persist(changes, vec![self.promised(), AfterPersist::Claim(epoch)], now);
@@ -277,7 +285,7 @@ impl Leadership {
         if c.epoch != epoch || c.started.is_some() {
             return;
         }
-        (c.started, c.progress_at) = (Some(now), now.mono);
+        c.started = Some(now);
         // The own vote counts from now, so the lease that this agent grants itself must do so too.
         self.acceptor.extend(self.settings.timing.grant, now.mono);
         let addr = SocketAddr::from(([0, 0, 0, 0], 0));
@@ -301,22 +309,28 @@ impl Leadership {
         let round = self.outputs.next_round();
         let LeaseTiming { grant, renew, retry, .. } = self.settings.timing;
         let targets = self.voter_addrs(&self.electorate());
-        let renews = self.may_wait_for_data(now);
-        let is_old = |answer: &Answer| renews && now.since(answer.sent) >= renew.min(answer.lease / 4);
         let Role::Claiming(c) = &mut self.role else { return };
-        c.next_send = now.mono + (retry + registers::comparison_time(&c.merged)).min(renew.max(retry));
+        let renews = c.is_extended(now);
+        let is_old = |answer: &Answer| renews && now.since(answer.sent) >= renew.min(answer.lease / 4);
+        let comparison = registers::comparison_time(&c.merged);
+        c.next_send = now.mono + retry.max(comparison.min(renew));
+        let repeats_pulls = now.mono >= c.next_pull;
+        if repeats_pulls {
+            c.next_pull = now.mono + retry + comparison;
+        }
         c.rounds.sent(round, now);
         if let Some(own) = c.answers.get_mut(&self.me.id).filter(|own| is_old(own)) {
             own.sent = now;
             self.acceptor.extend(grant, now.mono);
         }
-        let (epoch, answers) = (c.epoch, c.answers.clone());
-        for (id, addr) in &targets {
-            if answers.get(id).is_none_or(is_old) {
-                self.send(*addr, Body::Claim { epoch, lease_ms: millis(grant), round });
-            }
+        let claim = Body::Claim { epoch: c.epoch, lease_ms: millis(grant), round };
+        let asked: Vec<_> = targets.iter().filter(|(id, _)| c.answers.get(id).is_none_or(is_old)).collect();
+        for (_, addr) in asked {
+            self.send(*addr, claim.clone());
         }
-        self.pull_from_voters(|voter| targets.iter().any(|(id, _)| id == voter));
+        if repeats_pulls {
+            self.pull_from_voters(|voter| targets.iter().any(|(id, _)| id == voter));
+        }
     }
 
     pub(super) fn handle_claim_refused(

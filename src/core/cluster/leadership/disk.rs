@@ -72,6 +72,9 @@ impl Disk {
     pub(super) fn finish(&mut self, ticket: Ticket) -> Vec<AfterPersist> {
         let Some(write) = self.waiting.remove(&ticket) else { return Vec::new() };
         self.commits.now += 1;
+        if self.waiting.is_empty() {
+            self.busy_until = Duration::ZERO;
+        }
         write.after
     }
 

@@ -163,7 +163,7 @@ impl Leading {
 
     /// Whether the other one of two voters has not answered for half the window, or does not acknowledge writes.
     pub(super) fn lacks_the_other(&self, grant: Duration, now: Now) -> bool {
-        let waits = self.writes.pending.values().map(|pending| pending.since).min();
+        let waits = self.writes.pending.values().map(|pending| pending.since.max(self.recovery.acknowledged_at)).min();
         self.lease.left(now) * 2 < self.lease.length() || waits.is_some_and(|since| now.mono >= since + grant)
     }
 

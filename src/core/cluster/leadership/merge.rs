@@ -1,7 +1,8 @@
 //! The claimant counts the grants (R7) and merges the registers of the voters that granted (R8).
 //!
-//! Many registers can take longer than a lease. The claim then goes on, as long as data arrives and the grants of a
-//! majority are live. To a voter, a repeated claim is the same as a late one: it grants again only while its promise stands.
+//! Many registers can take longer than a lease. A claim that a majority has granted then goes on as long as data arrives,
+//! and is repeated to get new grants. To a voter, a repeated claim is the same as a late one: it grants again only while its
+//! promise stands. Nobody has acted under the epoch yet, so only the grants at the moment of the win must be live.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -10,14 +11,15 @@ use std::time::Duration;
 use quorate_proto::message::{Body, Process, Register, Round, VOTERS_KEY};
 use quorate_proto::{Epoch, MemberId, Stamp};
 
-use super::claim::{Answer, Part};
-use super::{Leadership, Role, Rule, registers};
+use super::claim::{Answer, Claiming, Part};
+use super::registers::{self, Registers};
+use super::{Leadership, Role, Rule};
 use crate::cluster::Now;
 use crate::cluster::output::Event;
 use crate::cluster::settings::LeadershipMode;
 
 /// A claim fails when no missing data has arrived for this many leases.
-const DATA_TIMEOUT_LEASES: u32 = 4;
+const DATA_TIMEOUT_LEASES: u32 = 6;
 
 impl Leadership {
     #[expect(clippy::too_many_arguments, reason = "the fields of one message, taken apart once")]
@@ -39,21 +41,17 @@ impl Leadership {
         if !counts_from_sending {
             sent = now;
         }
-        let before = c.answers.get(&from.id).filter(|a| a.instance == from.instance);
-        if before.is_some_and(|a| a.sent.mono > sent.mono) {
-            return;
-        }
-        let is_first = before.is_none();
-        let is_merged =
-            before.is_some_and(Answer::is_merged) || !over_quorum || registers::index_hash(&c.merged) == index;
-        let awaited = match before {
-            _ if is_merged => None,
-            Some(before) => before.awaited,
-            None => Some(Part { round: self.outputs.next_round(), first: 0 }),
-        };
-        let answer = Answer { sent, lease, awaited, voters, instance: from.instance, boot: from.boot, addr };
-        c.answers.insert(from.id.clone(), answer);
-        if is_first {
+        if let Some(before) = c.answers.get_mut(&from.id).filter(|a| a.instance == from.instance) {
+            if before.sent.mono <= sent.mono {
+                *before =
+                    Answer { sent, lease, awaited: before.awaited.take(), voters, boot: from.boot, addr, ..*before };
+            }
+        } else {
+            let differs = over_quorum && registers::index_hash(&c.merged) != index;
+            let awaited =
+                differs.then(|| Part { round: self.outputs.next_round(), first: 0, received: Registers::new() });
+            let answer = Answer { sent, lease, awaited, voters, instance: from.instance, boot: from.boot, addr };
+            c.answers.insert(from.id.clone(), answer);
             self.event(Event::Granted { epoch, by: from.id.clone() });
             self.pull_from_voters(|id| *id == from.id);
         }
@@ -64,17 +62,22 @@ impl Leadership {
     pub(super) fn pull_from_voters(&mut self, is_chosen: impl Fn(&MemberId) -> bool) {
         let Role::Claiming(c) = &self.role else { return };
         let chosen = c.answers.iter().filter(|(id, _)| is_chosen(id));
-        let parts: Vec<_> = chosen.filter_map(|(_, answer)| Some((answer.addr, answer.awaited?))).collect();
+        let parts: Vec<_> = chosen.filter_map(|(_, answer)| Some((answer.addr, answer.awaited.as_ref()?))).collect();
         if parts.is_empty() {
             return;
         }
-        let (epoch, index) = (c.epoch, registers::index(&c.merged));
-        for (addr, Part { round, first }) in parts {
-            self.send(addr, Body::Pull { epoch, round, have: registers::with_cursor(index.clone(), first) });
+        let index = registers::index(&c.merged);
+        let pull = |(addr, part): (SocketAddr, &Part)| {
+            let have = registers::with_cursor(registers::with_buckets(index.clone(), &part.received), part.first);
+            (addr, Body::Pull { epoch: c.epoch, round: part.round, have })
+        };
+        for (addr, body) in parts.into_iter().map(pull).collect::<Vec<_>>() {
+            self.send(addr, body);
         }
     }
 
-    /// R8: merges a part of a voter's registers, by the highest stamp per key. `next`: the first bucket of the next part.
+    /// R8: takes a part of a voter's registers. After the last part, merges them by the highest stamp per key. `next`: the
+    /// first bucket of the next part.
     pub(super) fn merge_values(
         &mut self,
         from: &Process,
@@ -85,14 +88,21 @@ impl Leadership {
     ) {
         let Role::Claiming(c) = &mut self.role else { return };
         let Some(answer) = c.answers.get_mut(&from.id).filter(|a| a.instance == from.instance) else { return };
-        let Some(part) = answer.awaited.filter(|part| part.round == round) else { return };
-        // An older agent ignores the cursor, and may send the same buckets for ever.
-        if next.is_none_or(|next| next > part.first) {
-            c.progress_at = now.mono;
+        let Some(mut part) = answer.awaited.take_if(|part| part.round == round) else { return };
+        registers::merge(&mut part.received, values.into_iter().map(|it| (it.key, (it.stamp, it.value))));
+        match next {
+            // An older agent may send earlier buckets again. That is no progress, so the timer repeats the pull.
+            Some(first) if first <= part.first => {
+                answer.awaited = Some(part);
+                return;
+            }
+            Some(first) => answer.awaited = Some(Part { round: self.outputs.next_round(), first, ..part }),
+            None => {
+                registers::merge(&mut c.merged, part.received);
+                registers::delete_below_horizon(&mut c.merged, self.settings.rules);
+            }
         }
-        answer.awaited = next.map(|next| Part { round: self.outputs.next_round(), first: next.max(part.first) });
-        registers::merge(&mut c.merged, values);
-        registers::delete_below_horizon(&mut c.merged, self.settings.rules);
+        self.note_data(now);
         self.pull_from_voters(|id| *id == from.id);
         self.check_won(now);
     }
@@ -106,21 +116,25 @@ impl Leadership {
         (!self.claim_lacks().is_empty()).then_some("large values of other voters did not arrive in time")
     }
 
-    /// Whether the claim has live grants of a majority, and lacks data that may still arrive.
-    pub(super) fn may_wait_for_data(&self, now: Now) -> bool {
-        let Role::Claiming(c) = &self.role else { return false };
-        let newest = registers::voters(&c.merged, self.settings.rules);
-        let quorum = match (self.settings.voting.mode, newest) {
-            (LeadershipMode::Quorum, Some((_, voters, _))) => self.majority(&voters),
-            _ => self.quorum(),
-        };
-        now.mono < c.progress_at + self.settings.timing.grant * DATA_TIMEOUT_LEASES
-            && c.lease(&quorum, self.settings.rules, now).is_some_and(|lease| lease.is_live(Duration::ZERO, now))
-            && self.missing_data().is_some()
+    /// Missing data has arrived, so a claim that waits for data gets more time.
+    pub(super) fn note_data(&mut self, now: Now) {
+        if let Role::Claiming(Claiming { data_deadline: Some(deadline), .. }) = &mut self.role {
+            *deadline = now.mono + self.settings.timing.grant * DATA_TIMEOUT_LEASES;
+        }
+    }
+
+    /// Starts the wait for data when a majority has granted and data is missing.
+    fn begin_data_wait(&mut self, now: Now) {
+        let Role::Claiming(c @ Claiming { data_deadline: None, .. }) = &self.role else { return };
+        let waits = c.lease(&self.quorum(), self.settings.rules, now).is_some() && self.missing_data().is_some();
+        if let (true, Role::Claiming(c)) = (waits, &mut self.role) {
+            c.data_deadline = Some(now.mono + self.settings.timing.grant * DATA_TIMEOUT_LEASES);
+        }
     }
 
     /// R7: a majority, counted by distinct voter with the instance named in the highest-stamped voter set seen.
     pub(super) fn check_won(&mut self, now: Now) {
+        self.begin_data_wait(now);
         let missing = self.claim_lacks();
         let unmet = !missing.is_empty();
         if let (true, Role::Claiming(c)) = (unmet, &self.role) {
@@ -160,6 +174,11 @@ impl Leadership {
         }
         if !quorum.contains(&self.me.id, self.me.instance) {
             self.fail("this agent is no longer a voter", self.settings.timing.grant, now);
+            return;
+        }
+        // The grants got old while the data arrived. New ones leave time for the first renewal.
+        let lease = c.lease(&quorum, self.settings.rules, now);
+        if c.is_extended(now) && lease.is_some_and(|lease| lease.left(now) * 4 < lease.length()) {
             return;
         }
         self.become_leader(&quorum, now);

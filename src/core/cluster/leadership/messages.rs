@@ -218,6 +218,7 @@ impl Leadership {
             let clock_ms = u64::try_from(now.mono.as_millis()).unwrap_or(u64::MAX);
             let applied = self.acceptor.applied();
             self.send(addr, Body::Renewed { epoch, round, lease_ms, clock_ms, applied });
+            self.take_committed_values(epoch, committed, now);
             if applied < committed {
                 self.pull_from_leader(addr, from, epoch, committed, now);
             }

@@ -111,9 +111,10 @@ impl Leadership {
         }
         // Other values are late answers to a claim. They come from a voter, not from a leader.
         let asked = |p: &mut Pulling| p.epoch == epoch && p.round == round && p.from == *from;
-        let Some(Pulling { upto, .. }) = self.election.leader.pulling.take_if(asked) else { return };
+        let Some(Pulling { upto, first, .. }) = self.election.leader.pulling.take_if(asked) else { return };
         if !self.storage.disk.is_full() {
-            self.take_values(HeldValues { addr, from: from.clone(), epoch, upto, next, registers }, now);
+            let (from, is_whole) = (from.clone(), first == 0 && complete);
+            self.take_values(HeldValues { addr, from, epoch, upto, next, is_whole, committed: upto, registers }, now);
         }
     }
 }

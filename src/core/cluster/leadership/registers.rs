@@ -76,6 +76,16 @@ pub(crate) fn index(registers: &Registers) -> Vec<[u8; 12]> {
     index_by(registers, registers.keys().map(|key| bucket(key)))
 }
 
+/// Replaces the hashes of the buckets that were received by the sender's own. Then older agents, which ignore the cursor,
+/// do not send these buckets again.
+pub(crate) fn with_buckets(mut have: Vec<[u8; 12]>, received: &Registers) -> Vec<[u8; 12]> {
+    let empty = short(&blake3::Hasher::new());
+    for (ours, theirs) in have.iter_mut().zip(index(received)).filter(|(_, theirs)| *theirs != empty) {
+        *ours = theirs;
+    }
+    have
+}
+
 /// The field `have` of a pull that begins at the bucket `first`.
 pub(crate) fn with_cursor(mut index: Vec<[u8; 12]>, first: u8) -> Vec<[u8; 12]> {
     index.extend((first > 0).then_some([first; 12]));
@@ -154,8 +164,8 @@ pub(crate) fn blobs(registers: &Registers) -> BTreeSet<(BlobHash, u32)> {
 }
 
 /// Takes over the registers that are newer.
-pub(crate) fn merge(registers: &mut Registers, incoming: Vec<Register>) {
-    for Register { key, stamp, value } in incoming {
+pub(crate) fn merge(registers: &mut Registers, incoming: impl IntoIterator<Item = (String, (Stamp, Option<Value>))>) {
+    for (key, (stamp, value)) in incoming {
         if registers.get(&key).is_none_or(|(had, _)| *had < stamp) {
             registers.insert(key, (stamp, value));
         }
@@ -183,20 +193,23 @@ pub(crate) fn delete_below_horizon(merged: &mut Registers, rules: Rules) {
     }
 }
 
-/// All registers in batches of bounded size, for a recovery (R8).
+/// All registers in batches of bounded size, for a recovery (R8). Registers with the same stamp stay together: their batch
+/// may be uncommitted, and a recovery that fails must not leave half of it on a voter (R9).
 pub(crate) fn batches(registers: Registers, batch_bytes: usize) -> Vec<Vec<Put>> {
-    let mut batches = vec![Vec::new()];
-    let mut bytes = 0;
-    for (key, (_, value)) in registers {
-        let size = weight(&key, value.as_ref());
+    let mut by_stamp: BTreeMap<Stamp, Vec<Put>> = BTreeMap::new();
+    for (key, (stamp, value)) in registers {
+        by_stamp.entry(stamp).or_default().push(Put { key, value });
+    }
+    let (mut batches, mut batch, mut bytes) = (Vec::new(), Vec::new(), 0);
+    for together in by_stamp.into_values() {
+        let size = batch_weight(&together);
         if bytes + size > batch_bytes && bytes > 0 {
-            batches.push(Vec::new());
+            batches.push(std::mem::take(&mut batch));
             bytes = 0;
         }
         bytes += size;
-        if let Some(batch) = batches.last_mut() {
-            batch.push(Put { key, value });
-        }
+        batch.extend(together);
     }
+    batches.push(batch);
     batches
 }

@@ -41,13 +41,7 @@ fn write(store: &mut Acceptor, epoch: u64, seq: u64, put: Put) {
 /// The registers that a claimant merges from two stores.
 fn merged(one: &Acceptor, other: &Acceptor) -> Registers {
     let mut merged = one.registers().clone();
-    let theirs = other.registers().iter();
-    let register = |(key, (stamp, value)): (&String, &(Stamp, Option<Value>))| Register {
-        key: key.clone(),
-        stamp: *stamp,
-        value: value.clone(),
-    };
-    registers::merge(&mut merged, theirs.map(register).collect());
+    registers::merge(&mut merged, other.registers().clone());
     registers::delete_below_horizon(&mut merged, Rules::default());
     merged
 }

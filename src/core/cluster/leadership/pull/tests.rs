@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_proto::message::{Message, Value};
+use quorate_proto::message::{Body, Message, Put, Value};
 use quorate_proto::seal::PLAIN_MAX;
 use quorate_proto::{Epoch, Seq, Stamp, codec};
 
 use crate::cluster::durable::{Change, Promise};
 use crate::cluster::leadership::tests::{address, at, machine, peers, process};
-use crate::cluster::leadership::{Leadership, Output};
+use crate::cluster::leadership::{Leadership, Output, registers};
 use crate::cluster::member::MemberState;
 use crate::cluster::output::{Event, Ticket};
 
@@ -32,6 +32,8 @@ struct SlowCluster {
     inputs: Vec<(Duration, u8, Input)>,
     /// Bytes sent over connections.
     sent: usize,
+    /// Changes a message of this agent. Returns whether it arrives.
+    filter: Option<fn(u8, &mut Body) -> bool>,
 }
 
 impl SlowCluster {
@@ -39,8 +41,9 @@ impl SlowCluster {
     fn start(&mut self, number: u8, prefix: &str, epoch: u8) {
         let promise = Promise { epoch: Epoch(2), holder: process(3), lease: Duration::ZERO };
         let mut machine = machine(number, Some(promise));
-        let stamp = Stamp { epoch: Epoch(epoch.into()), seq: Seq(1) };
-        let register = |key| Change::Register { key: format!("{prefix}/{key}"), stamp, value: Some(value(epoch)) };
+        let stamp = |key| Stamp { epoch: Epoch(epoch.into()), seq: Seq(key as u64) };
+        let register =
+            |key| Change::Register { key: format!("{prefix}/{key}"), stamp: stamp(key), value: Some(value(epoch)) };
         machine.acceptor.apply(&(0..KEYS).map(register).collect::<Vec<_>>());
         let others: Vec<_> = (1..=3).filter(|it| *it != number).map(|it| (it, MemberState::Alive)).collect();
         machine.handle_members(peers(&others), at(self.now));
@@ -71,7 +74,10 @@ impl SlowCluster {
 
     fn handle_output(&mut self, from: u8, output: Output) {
         match output {
-            Output::Send { to, message } => {
+            Output::Send { to, mut message } => {
+                if self.filter.is_some_and(|arrives| !arrives(from, &mut message.body)) {
+                    return;
+                }
                 let Some(to) = self.machines.keys().copied().find(|it| address(*it) == to) else { return };
                 let bytes = codec::encode(&message).unwrap().len();
                 let input = Input::Message(from, Box::new(message));
@@ -98,6 +104,10 @@ impl SlowCluster {
         self.inputs.push((*busy, to, input));
     }
 
+    fn first_leads(&self) -> bool {
+        self.machines[&1].lease(at(self.now)).is_some()
+    }
+
     /// How many keys of this agent have the value of epoch 2.
     fn newest_values(&self, number: u8) -> usize {
         let newest = Some(value(2));
@@ -114,7 +124,7 @@ fn elected(claimant: u8, voter: u8) -> SlowCluster {
     let mut cluster = SlowCluster::default();
     cluster.start(1, "task", claimant);
     cluster.start(2, "task", voter);
-    cluster.run_until(|cluster| cluster.machines[&1].lease(at(cluster.now)).is_some());
+    cluster.run_until(SlowCluster::first_leads);
     assert_eq!([1, 2].map(|number| cluster.newest_values(number)), [KEYS; 2]);
     cluster
 }
@@ -137,4 +147,51 @@ fn a_follower_catches_up_although_each_bucket_has_keys_that_the_leader_lacks() {
     cluster.start(3, "uncommitted", 1);
     cluster.run_until(|cluster| cluster.machines[&3].acceptor.applied() > Seq(0));
     assert_eq!(cluster.newest_values(3), KEYS);
+}
+
+#[test]
+fn a_claim_wins_with_an_older_voter_that_ignores_the_cursor() {
+    let without_cursor = |_, body: &mut Body| {
+        if let Body::Pull { have, .. } = body {
+            have.truncate(quorate_proto::message::BUCKETS);
+        }
+        true
+    };
+    let mut cluster = SlowCluster { filter: Some(without_cursor), ..SlowCluster::default() };
+    cluster.start(1, "task", 2);
+    cluster.start(2, "task", 1);
+    cluster.run_until(SlowCluster::first_leads);
+}
+
+#[test]
+fn a_claim_uses_nothing_of_a_voter_whose_last_part_is_missing() {
+    let arrives = |from, body: &mut Body| from != 3 || !matches!(body, Body::Values { complete: true, .. });
+    let mut cluster = SlowCluster { filter: Some(arrives), ..SlowCluster::default() };
+    cluster.start(1, "task", 0);
+    cluster.start(2, "task", 1);
+    cluster.start(3, "task", 2);
+    cluster.run_until(SlowCluster::first_leads);
+    assert_eq!(cluster.newest_values(1), 0);
+}
+
+#[test]
+fn a_follower_stores_no_part_of_an_uncommitted_batch() {
+    let mut cluster = elected(2, 2);
+    cluster.filter = Some(|_, body| !matches!(body, Body::Write { .. }));
+    let batch: Vec<_> = (0..200).map(|key| Put { key: format!("batch/{key}"), value: None }).collect();
+    cluster.machines.get_mut(&1).unwrap().propose(&batch, at(cluster.now)).unwrap();
+    cluster.start(3, "task", 1);
+    cluster.run_until(|cluster| cluster.newest_values(3) > 0);
+    assert_eq!(cluster.machines[&3].deleted_keys(), 0);
+    cluster.filter = None;
+    cluster.run_until(|cluster| cluster.machines[&3].acceptor.applied() > Seq(0));
+    assert_eq!((cluster.machines[&3].deleted_keys(), cluster.newest_values(3)), (200, KEYS));
+}
+
+#[test]
+fn a_recovery_keeps_the_keys_of_a_batch_together() {
+    let register = |(key, seq): (&str, u64)| (key.to_owned(), (Stamp { epoch: Epoch(1), seq: Seq(seq) }, None));
+    let batches = registers::batches([("a", 1), ("b", 2), ("c", 1)].map(register).into(), 1);
+    let keys: Vec<String> = batches.iter().map(|batch| batch.iter().map(|put| put.key.as_str()).collect()).collect();
+    assert_eq!(keys, ["ac", "b"]);
 }
