@@ -6,7 +6,7 @@
 #       static_configs: [{targets: ["10.0.0.1:8558", "10.0.0.2:8558", "10.0.0.3:8558"]}]
 #
 # critical: tasks do not run, or soon will not; wake somebody. warning: look at it today. info: look at it this week.
-# docs/operations.md says what to do about each alert. alerts_test.yml tests each.
+# docs/operations.md says what to do about each alert. alerts_test.yml and alerts_hours_test.yml test them.
 groups:
   - name: quorate-cluster
     rules:

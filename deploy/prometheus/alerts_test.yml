@@ -187,32 +187,6 @@ tests:
       - eval_time: 4m
         alertname: QuorateAgentNotReady
         exp_alerts: []
-  # an upgrade that was not finished
-  - interval: 5m
-    input_series:
-      - series: 'quorate_build_info{job="quorate-edge", instance="a1", version="0.1.0"}'
-        values: "1x400"
-      - series: 'quorate_build_info{job="quorate-edge", instance="a2", version="0.2.0"}'
-        values: "1x400"
-    alert_rule_test:
-      - eval_time: 26h
-        alertname: QuorateVersionsDiffer
-        exp_alerts:
-          - exp_labels: {severity: info, job: quorate-edge}
-            exp_annotations:
-              summary: "quorate-edge: the agents have had 2 different versions for a day"
-              runbook: docs/operations.md#quorateversionsdiffer
-  # an upgrade that was not finished, no alert yet
-  - interval: 5m
-    input_series:
-      - series: 'quorate_build_info{job="quorate-edge", instance="a1", version="0.1.0"}'
-        values: "1x400"
-      - series: 'quorate_build_info{job="quorate-edge", instance="a2", version="0.2.0"}'
-        values: "1x400"
-    alert_rule_test:
-      - eval_time: 12h
-        alertname: QuorateVersionsDiffer
-        exp_alerts: []
   # no free disk space
   - interval: 30s
     input_series:
@@ -495,28 +469,6 @@ tests:
             exp_annotations:
               summary: "quorate-edge: resources of task web are not as it created them"
               runbook: docs/operations.md#quoratetaskdrifted
-  # a plan waits for more than a day
-  - interval: 5m
-    input_series:
-      - series: 'quorate_task_waiting_plan_timestamp_seconds{job="quorate-edge", instance="a1", task="web"}'
-        values: "0x400"
-    alert_rule_test:
-      - eval_time: 25h
-        alertname: QuoratePlanWaits
-        exp_alerts:
-          - exp_labels: {severity: info, job: quorate-edge, instance: a1, task: web}
-            exp_annotations:
-              summary: "quorate-edge: the plan of task web has waited for approval for 1d 1h 0m 0s"
-              runbook: docs/operations.md#quorateplanwaits
-  # a plan of this morning
-  - interval: 5m
-    input_series:
-      - series: 'quorate_task_waiting_plan_timestamp_seconds{job="quorate-edge", instance="a1", task="web"}'
-        values: "0x400"
-    alert_rule_test:
-      - eval_time: 5h
-        alertname: QuoratePlanWaits
-        exp_alerts: []
   # no member has the label
   - interval: 30s
     input_series:
@@ -538,30 +490,6 @@ tests:
     alert_rule_test:
       - eval_time: 9m
         alertname: QuorateTasksUnplaced
-        exp_alerts: []
-  # a drain that was forgotten
-  - interval: 5m
-    input_series:
-      - series: 'quorate_executor_drained{job="quorate-edge", instance="a1", member="a2"}'
-        values: "1x400"
-      - series: 'quorate_executor_drained{job="quorate-edge", instance="a1", member="a3"}'
-        values: "0x400"
-    alert_rule_test:
-      - eval_time: 26h
-        alertname: QuorateMemberDrained
-        exp_alerts:
-          - exp_labels: {severity: info, job: quorate-edge, instance: a1, member: a2}
-            exp_annotations:
-              summary: "quorate-edge: a2 has been drained for a day: quorate drain -off a2"
-              runbook: docs/operations.md#quoratememberdrained
-  # a drain that was forgotten, no alert yet
-  - interval: 5m
-    input_series:
-      - series: 'quorate_executor_drained{job="quorate-edge", instance="a1", member="a2"}'
-        values: "1x400"
-    alert_rule_test:
-      - eval_time: 12h
-        alertname: QuorateMemberDrained
         exp_alerts: []
   # Consul refuses
   - interval: 30s
@@ -661,19 +589,6 @@ tests:
             exp_annotations:
               summary: "quorate-edge: the audit target syslog of a1 fails"
               runbook: docs/operations.md#quorateauditsinkfails
-  # ten days
-  - interval: 5m
-    input_series:
-      - series: 'quorate_api_certificate_expiry_timestamp_seconds{job="quorate-edge", instance="a1"}'
-        values: "871200x40"
-    alert_rule_test:
-      - eval_time: 2h
-        alertname: QuorateCertificateExpires
-        exp_alerts:
-          - exp_labels: {severity: warning, job: quorate-edge, instance: a1}
-            exp_annotations:
-              summary: "quorate-edge: the API certificate of a1 expires in 10d 0h 0m 0s"
-              runbook: docs/operations.md#quoratecertificateexpires
   # ten days, no alert yet
   - interval: 5m
     input_series:
@@ -683,28 +598,6 @@ tests:
       - eval_time: 30m
         alertname: QuorateCertificateExpires
         exp_alerts: []
-  # a month
-  - interval: 5m
-    input_series:
-      - series: 'quorate_api_certificate_expiry_timestamp_seconds{job="quorate-edge", instance="a1"}'
-        values: "2592000x40"
-    alert_rule_test:
-      - eval_time: 2h
-        alertname: QuorateCertificateExpires
-        exp_alerts: []
-  # one day
-  - interval: 5m
-    input_series:
-      - series: 'quorate_next_token_expiry_timestamp_seconds{job="quorate-edge", instance="a1"}'
-        values: "93600x40"
-    alert_rule_test:
-      - eval_time: 2h
-        alertname: QuorateTokenExpires
-        exp_alerts:
-          - exp_labels: {severity: info, job: quorate-edge}
-            exp_annotations:
-              summary: "quorate-edge: a token of the API expires in 1d 0h 0m 0s"
-              runbook: docs/operations.md#quoratetokenexpires
   # one day, no alert yet
   - interval: 5m
     input_series:

@@ -40,6 +40,7 @@ fn every_metric_of_the_alerts_and_the_dashboard_exists() {
     for file in [
         "deploy/prometheus/alerts.yml",
         "deploy/prometheus/alerts_test.yml",
+        "deploy/prometheus/alerts_hours_test.yml",
         "deploy/grafana/dashboard.json",
         "docs/operations.md",
     ] {
@@ -50,8 +51,11 @@ fn every_metric_of_the_alerts_and_the_dashboard_exists() {
 
 #[test]
 fn every_alert_has_a_case_and_a_place_in_the_runbook() {
-    let (rules, cases, page) =
-        (text("deploy/prometheus/alerts.yml"), text("deploy/prometheus/alerts_test.yml"), text("docs/operations.md"));
+    let (rules, cases, page) = (
+        text("deploy/prometheus/alerts.yml"),
+        text("deploy/prometheus/alerts_test.yml") + &text("deploy/prometheus/alerts_hours_test.yml"),
+        text("docs/operations.md"),
+    );
     for alert in alerts() {
         assert!(
             cases.contains(&format!("alertname: {alert}\n        exp_alerts:\n")),

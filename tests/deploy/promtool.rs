@@ -90,6 +90,6 @@ fn prometheus_understands_what_the_dashboard_asks() {
 #[test]
 fn the_alerts_are_rules_that_fire_when_they_should() {
     succeeds(promtool().args(["check", "rules", "alerts.yml"]));
-    let said = succeeds(promtool().args(["test", "rules", "alerts_test.yml"]));
+    let said = succeeds(promtool().args(["test", "rules", "alerts_test.yml", "alerts_hours_test.yml"]));
     assert!(said.contains("SUCCESS"), "{said}");
 }
