@@ -46,6 +46,8 @@ fn walk(bounds: Bounds, walks: u64) -> (BTreeSet<&'static str>, Option<Vec<Strin
         let mut rng = StdRng::seed_from_u64(seed);
         let mut state = world.init_states().remove(0);
         let mut trace = Vec::new();
+        // Most actions are refused and change nothing, so they can all use one copy.
+        let mut copy = state.clone();
         for _ in 0..STEPS {
             let mut actions = Vec::new();
             world.actions(&state, &mut actions);
@@ -60,13 +62,21 @@ fn walk(bounds: Bounds, walks: u64) -> (BTreeSet<&'static str>, Option<Vec<Strin
                     is_it
                 });
                 let action = actions.swap_remove(chosen.unwrap_or(0));
-                next = world.next_state(&state, action.clone()).map(|state| (state, action));
+                let is_possible = world.apply_within_bounds(&mut copy, action.clone());
+                if copy == state {
+                    continue;
+                }
+                if is_possible {
+                    state.clone_from(&copy);
+                    next = Some(action);
+                } else {
+                    copy.clone_from(&state);
+                }
             }
-            let Some((after, action)) = next else { break };
-            state = after;
-            trace.push(format!("{action:?}"));
+            let Some(action) = next else { break };
+            trace.push(action);
             if let Some(what) = state.broken() {
-                trace.push(what.to_owned());
+                let trace = trace.iter().map(|action| format!("{action:?}")).chain([what.to_owned()]).collect();
                 return (seen, Some(trace));
             }
         }

@@ -316,6 +316,11 @@ impl World {
         Some(())
     }
 
+    /// Returns whether the action was possible. If it was not, the state may be half changed.
+    pub(super) fn apply_within_bounds(&self, state: &mut State, action: Action) -> bool {
+        self.apply(state, action).is_some() && state.messages.len() <= self.bounds.messages
+    }
+
     fn apply(&self, state: &mut State, action: Action) -> Option<()> {
         match action {
             Action::Tick => {
@@ -429,8 +434,7 @@ impl Model for World {
 
     fn next_state(&self, before: &State, action: Action) -> Option<State> {
         let mut state = before.clone();
-        self.apply(&mut state, action)?;
-        (state != *before && state.messages.len() <= self.bounds.messages).then_some(state)
+        (self.apply_within_bounds(&mut state, action) && state != *before).then_some(state)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
