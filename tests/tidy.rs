@@ -166,14 +166,16 @@ fn only_the_codec_names_bincode_in_code() {
 fn the_tests_that_may_be_skipped_exist() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let needs = fs::read_to_string(root.join("tests/needs.txt")).unwrap();
-    let script = fs::read_to_string(root.join("scripts/test")).unwrap();
+    let script = fs::read_to_string(root.join("scripts/test")).unwrap().replace("\\\n", "");
+    let tools = script.lines().find_map(|line| line.trim().strip_prefix("tools ")).unwrap();
+    let tools: Vec<_> = tools.split_whitespace().filter_map(|tool| tool.split(':').next()).collect();
     let mut wrong = Vec::new();
     for line in needs.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let words: Vec<_> = line.split(' ').collect();
         let [need, binary, pattern] = words[..] else {
             panic!("{line:?} is not: what is needed, the test binary, which tests")
         };
-        let known = [format!("missing+=({need})"), format!("tool {need} ")].iter().any(|text| script.contains(text));
+        let known = script.contains(&format!("missing+=({need})")) || tools.contains(&need);
         let dir = root.join("tests").join(binary);
         let (module, test) = pattern.split_once("::").unwrap_or((pattern, pattern));
         let files = [dir.with_extension("rs"), dir.join("main.rs"), dir.join(format!("{module}.rs"))];
