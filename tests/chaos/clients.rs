@@ -2,7 +2,8 @@
 //!
 //! Every name is used once, so the checks need no clock. A task whose creation was acknowledged exists until its
 //! deletion is requested. A task whose deletion was acknowledged never comes back. An acknowledged flag stays as it is.
-//! A request that did not succeed may or may not have had an effect.
+//! A request that did not succeed may or may not have had an effect. Such tasks are never deleted, so a long run also tests
+//! a store of many MiB.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
