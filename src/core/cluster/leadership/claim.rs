@@ -113,9 +113,11 @@ pub(super) struct Claiming {
 }
 
 impl Claiming {
-    /// Whether the claim goes on beyond its first lease, because it had to wait for data.
+    /// Whether the claim goes on beyond its first lease, because it had to wait for data. It ends when no other voter
+    /// has granted it for two leases: a claimant that can only send would keep the others from electing.
     pub(super) fn is_extended(&self, now: Now) -> bool {
-        self.data_deadline.is_some_and(|deadline| now.mono < deadline)
+        let recent = self.answers.values().filter(|answer| now.since(answer.sent) < answer.lease * 2);
+        self.data_deadline.is_some_and(|deadline| now.mono < deadline) && recent.count() > 1
     }
 
     /// The lease that this quorum has granted so far (R13).

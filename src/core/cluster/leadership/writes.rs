@@ -40,11 +40,6 @@ impl Leadership {
 
     pub(super) fn handle_ack(&mut self, from: &Process, epoch: Epoch, seq: Seq, now: Now) {
         self.note_follower(from, now);
-        if let Role::Leading(leading) = &mut self.role
-            && !leading.is_active()
-        {
-            leading.recovery.acknowledged_at = now.mono;
-        }
         self.count_ack(from, epoch, seq, now);
     }
 
@@ -62,7 +57,9 @@ impl Leadership {
             return;
         }
         let Some(pending) = leading.writes.pending.get_mut(&seq) else { return };
-        pending.acks.insert(from.id.clone());
+        if pending.acks.insert(from.id.clone()) && !leading.recovery.is_done && from.id != self.me.id {
+            leading.recovery.acknowledged_at = now.mono;
+        }
         self.settle_write(seq, now);
     }
 
@@ -104,7 +101,10 @@ impl Leadership {
         let (since, limit) = if leading.is_active() {
             (oldest.since, WRITE_MIN)
         } else {
-            (leading.recovery.acknowledged_at, RECOVERY_MIN)
+            (
+                leading.recovery.acknowledged_at,
+                RECOVERY_MIN + registers::transfer_time(registers::batch_weight(&oldest.entries)),
+            )
         };
         (needs_others && !leading.voters.quorum.is_single()).then(|| since + limit.max(self.settings.timing.grant * 8))
     }

@@ -32,6 +32,8 @@ struct SlowCluster {
     inputs: Vec<(Duration, u8, Input)>,
     /// Bytes sent over connections.
     sent: usize,
+    /// Why the first agent failed to lead.
+    failure: Option<String>,
     /// Changes a message of this agent. Returns whether it arrives.
     filter: Option<fn(u8, &mut Body) -> bool>,
 }
@@ -52,6 +54,7 @@ impl SlowCluster {
 
     fn run_until(&mut self, is_done: impl Fn(&Self) -> bool) {
         while !is_done(self) {
+            assert_eq!(self.failure, None);
             self.now += STEP;
             assert!(self.now < Duration::from_secs(40), "not done in time");
             for (_, to, input) in self.inputs.extract_if(.., |(due, ..)| *due <= self.now) {
@@ -91,8 +94,8 @@ impl SlowCluster {
             Output::Persist { ticket, changes } => {
                 self.queue(from, from, changes.len() * VALUE_BYTES, Input::Persisted(ticket));
             }
-            Output::Event(event @ (Event::ClaimFailed { .. } | Event::LeaseLost { .. })) if from == 1 => {
-                panic!("a{from}: {event:?}")
+            Output::Event(Event::ClaimFailed { why, .. } | Event::LeaseLost { why, .. }) if from == 1 => {
+                self.failure = Some(why);
             }
             _ => {}
         }
@@ -194,4 +197,30 @@ fn a_recovery_keeps_the_keys_of_a_batch_together() {
     let batches = registers::batches([("a", 1), ("b", 2), ("c", 1)].map(register).into(), 1);
     let keys: Vec<String> = batches.iter().map(|batch| batch.iter().map(|put| put.key.as_str()).collect()).collect();
     assert_eq!(keys, ["ac", "b"]);
+}
+
+#[test]
+fn a_claimant_that_hears_nothing_any_more_gives_up_after_two_leases() {
+    let mut cluster = SlowCluster::default();
+    cluster.start(1, "task", 1);
+    cluster.start(2, "task", 2);
+    cluster.run_until(|cluster| cluster.sent > 0);
+    cluster.filter = Some(|from, _| from == 1);
+    cluster.run_until(|cluster| cluster.failure.is_some());
+    assert!(cluster.now < Duration::from_secs(2), "{:?}", cluster.now);
+}
+
+#[test]
+fn acknowledgements_of_a_learner_do_not_prolong_a_recovery() {
+    let arrives = |from, body: &mut Body| from != 2 || !matches!(body, Body::Ack { .. });
+    let mut cluster = SlowCluster { filter: Some(arrives), ..SlowCluster::default() };
+    for number in [1, 2, 4] {
+        cluster.start(number, "task", 2);
+    }
+    let with_learner = peers(&[2, 3, 4].map(|number| (number, MemberState::Alive)));
+    cluster.machines.get_mut(&1).unwrap().handle_members(with_learner, at(cluster.now));
+    cluster.run_until(|cluster| cluster.failure.is_some());
+    assert!(
+        cluster.machines[&4].acceptor.applied() > Seq(0) && cluster.failure.unwrap().contains("too few voters store")
+    );
 }
