@@ -1,4 +1,4 @@
-//! Measures the time from the strike to the first run of the next leader, by kind of failure and size of cluster.
+//! Measures the time from a failure to the first run of the next leader, by kind of failure and size of cluster.
 //!
 //! Leadership does not return to lower ids during a measurement, because `settle` is long. An agent that was struck
 //! returns as a follower and can lead again later.

@@ -1,4 +1,4 @@
-//! Pages below `docs` that are made from the code: a test holds each against what it would be now.
+//! Pages below `docs` that are generated from the code. A test checks that each is up to date.
 
 use std::path::Path;
 

@@ -1,5 +1,4 @@
-//! The rules of `examples/policy`, by an engine for Rego: their own tests, and what they say of a plan that Terraform
-//! made.
+//! Runs the rules of `examples/policy` in a Rego engine, with their own tests and with a real Terraform plan.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::fs;

@@ -1,8 +1,8 @@
 //! Control messages: leadership, replication, founding (protocol-safety 4 and 8).
 //!
-//! Every message is idempotent and may be lost, repeated, delayed or reordered: the sender repeats by
-//! timer until it is answered, the receiver never relies on order. A message that fits goes as one
-//! datagram; a larger one goes over the control connection. The meaning does not depend on which.
+//! Every message is idempotent and may be lost, repeated, delayed or reordered: the sender repeats it until it gets an
+//! answer, and the receiver never relies on order. A message that fits goes as one datagram; a larger one goes over the
+//! control connection. It means the same either way.
 
 use bincode::{Decode, Encode};
 

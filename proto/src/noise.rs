@@ -15,13 +15,13 @@
 //! After that each direction is a stream of *frames* (u32 big-endian length, bytes). With a key the stream is cut
 //! into *records* (u16 big-endian length, one Noise message), so that lengths of frames are authenticated too.
 //!
-//! This is sans-IO: the driver feeds what it read and writes what it is given, and closes after any error. It also
-//! limits how long a handshake may take.
+//! This is sans-IO: the driver passes received bytes in, sends the output, and closes the connection after any error.
+//! It also limits how long a handshake may take.
 //!
 //! # Not here
 //!
-//! Sockets, timeouts, the meaning of a frame. Randomness is the one thing taken from the system instead of an
-//! argument: the ephemeral keys of Noise must never come from a seed.
+//! Sockets, timeouts, the meaning of a frame. Only randomness comes from the system and not from an argument, because
+//! the ephemeral keys of Noise must never come from a seed.
 
 mod channel;
 

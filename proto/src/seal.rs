@@ -10,7 +10,7 @@
 //! 1 and sealing ends with an error before it wraps. Two processes would have to draw the same 64 random bits
 //! under one group key to share a nonce, which is to be expected after some 2^32 starts.
 //!
-//! Without a group key the envelope is *plain*: nothing is hidden and nobody is kept out, but a check value that
+//! Without a group key the envelope is *plain*: it has no encryption and no authentication. A check value that
 //! depends on the cluster's name still detects other clusters and damaged packets. An agent with a key refuses plain
 //! datagrams, and one without a key refuses sealed ones, so a peer cannot force a downgrade.
 //!

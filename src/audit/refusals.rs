@@ -1,4 +1,4 @@
-//! Limits the lines for refused requests: so many for each address in a minute. The others are counted, and the next
+//! Limits the lines for refused requests, per address and minute. Further refusals are counted, and the next
 //! line for that address has the count.
 //!
 //! `now` is a clock that never goes back.

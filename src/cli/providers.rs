@@ -1,4 +1,4 @@
-//! Fills in templates: at start those that the agent itself needs, and before each run those of the run
+//! Fills in the agent's own templates at start, and a run's templates before that run
 //! (`reference/cts.md` 2.10).
 
 use std::collections::{BTreeMap, BTreeSet};

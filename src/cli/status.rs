@@ -1,7 +1,8 @@
 //! `quorate status`: the state of the cluster on one screen.
 //!
-//! The most urgent information comes first: alarms; the leader, since when and why, and the quorum; the members; the
-//! tasks with their current activity, and the error of those whose last run failed.
+//! The most urgent information comes first: alarms, the leader and the quorum, the members, then the tasks. The screen
+//! says since when and why the leader leads. Each task shows its current activity, and the error if its last run
+//! failed.
 
 #[cfg(test)]
 pub(super) mod samples;

@@ -10,8 +10,8 @@
 //! one, blocks are merged key by key, tasks and providers are appended, and the command line comes last. [`Settings`]
 //! is complete and checked.
 //!
-//! All mistakes are reported at once, each with its file, line, column, the underlined text and a correction. Only
-//! after a syntax error some checks of that file are left out.
+//! All mistakes are reported at once, each with its file, line, column, the underlined text and a correction. A syntax
+//! error is the exception: it skips some checks of that file.
 //!
 //! # Not here
 //!

@@ -1,4 +1,4 @@
-//! The context in which a task is read, also one of the API.
+//! The context for reading a task from a file or from the API.
 
 use std::path::PathBuf;
 

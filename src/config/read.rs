@@ -1,8 +1,8 @@
 //! Reads raw blocks from a tree, field by field, and collects all mistakes.
 //!
-//! As in CTS, strings, numbers and booleans are converted to each other where possible, a single value is a list of one
-//! and the reverse, and a plain number as a duration means nanoseconds; each conversion causes a warning. The case of
-//! keys does not matter. Unknown keys are refused, with a suggestion.
+//! As in CTS, strings, numbers and booleans are converted to each other where possible. So are a single value and a
+//! list of one. A plain number as a duration means nanoseconds. Each conversion causes a warning. The case of keys does
+//! not matter. Unknown keys are refused, with a suggestion.
 
 mod collections;
 mod labelled;

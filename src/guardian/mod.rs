@@ -19,13 +19,13 @@
 //! 1. SIGINT once to the process group of the run, as a terminal would send it (Terraform takes a second one as
 //!    "abort"). Other groups get none: a wrapper that moved its child to a group of its own passes the signal on
 //!    itself.
-//! 2. When that group is empty, what is left elsewhere gets SIGTERM and half a second.
+//! 2. When that group is empty, the run's other processes get SIGTERM and half a second.
 //! 3. After the grace, or that half second: SIGKILL to everything, again and again until nothing is left.
 //!
 //! A run whose main process ends by itself goes to step 2 at once, its own group included. A run is reported as exited
 //! when its whole tree is gone, not before.
 //!
-//! # What "everything" is
+//! # Which processes belong to a run
 //!
 //! The guardian is a child subreaper, so every process that a run forks remains a descendant of the guardian. Where
 //! possible, each run has a cgroup (v2). No process leaves it by forking, and `cgroup.kill` kills all of them at once.

@@ -2,9 +2,9 @@
 //!
 //! A client is an IPv4 address or an IPv6 /64. Each client can have a limited number of connections, and so can all
 //! clients together. When a limit is reached, a new connection replaces an idle one: of the same client at its own
-//! limit, otherwise of the client with the most connections. So a flood affects those who cause it. The connection that
-//! has been idle longest is closed first, then the read request that has waited longest. Requests that change something
-//! are never ended.
+//! limit, otherwise of the client with the most connections. So a flooding client loses its own connections. The
+//! connection that has been idle longest is closed first, then the read request that has waited longest. Requests that
+//! change something are never ended.
 //!
 //! # Not here
 //!

@@ -5,7 +5,7 @@
 //! - *Durable before done:* [`Store::commit`] writes all changes in one transaction and returns after the fsync.
 //! - *Fail-stop:* after any error the store accepts no more changes (protocol-safety R6). After a failed fsync, the
 //!   next one may succeed without having written anything. Only a new process that reads the file again can trust it.
-//! - *Look before touching:* redb repairs a file in place when it opens one. So [`Store::open`] first opens it through
+//! - *Verify before writing:* redb repairs a file in place when it opens one. So [`Store::open`] first opens it through
 //!   an overlay in memory, verifies every page and every record, and only then opens it for writing. A file that is
 //!   foreign, damaged or newer stays as it is.
 //!

@@ -1,4 +1,4 @@
-//! A span, and the ids of a run's.
+//! Spans, and the ids of a run's spans.
 
 use std::fmt;
 

@@ -5,8 +5,8 @@
 //! runtime does not let `init` see an old backend. It reads the task's own state from there, lets `init` start afresh
 //! ([`forget`]), and stores the state with `state push`, which never replaces a newer one.
 //!
-//! Until the new backend has the state, a file in `.terraform` says how the directory was. If the run fails before, the
-//! next one begins there again ([`resume`]).
+//! Until the new backend has the state, a file in `.terraform` records the earlier setup of the directory. If the run
+//! fails before then, the next one starts from that setup ([`resume`]).
 //!
 //! To read from the old backend, Terraform needs a configuration with it. That is a file of its own ([`point_to`]),
 //! which has priority over `main.tf`.

@@ -1,7 +1,7 @@
 //! Compares the variables that a task passes to its module with those that a local module declares.
 //!
 //! Terraform reports the same mistakes, but only during a run. If a file of the module cannot be read or parsed, nothing
-//! is reported here, because Terraform knows better.
+//! is reported here, because Terraform gives a more exact error.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Several files and directories, as `reference/cts.md` 2.1 has it.
+//! Merges several files and directories, as `reference/cts.md` 2.1 specifies.
 
 use std::collections::BTreeMap;
 use std::fs;

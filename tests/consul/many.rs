@@ -1,4 +1,4 @@
-//! Many services over few connections, and no change that goes unnoticed.
+//! The agent watches many services over few connections and misses no change.
 
 use std::collections::BTreeSet;
 

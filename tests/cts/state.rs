@@ -1,5 +1,5 @@
-//! Where the state of a task is: it moves with the configuration, whatever a task's directory knows of it, and nothing
-//! is created twice.
+//! The state of a task follows the configuration, even if the task's directory records another backend. No resource is
+//! created twice.
 
 use std::fs;
 use std::path::Path;

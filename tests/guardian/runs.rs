@@ -1,4 +1,4 @@
-//! Starting runs: what they get, what comes back, and what is refused.
+//! Starting runs: their inputs, their results, and refused starts.
 
 use std::ffi::OsString;
 use std::path::PathBuf;

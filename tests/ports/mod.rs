@@ -1,4 +1,4 @@
-//! Ports for what a test starts, so that test programs may run side by side.
+//! Allocates ports for the processes of a test, so that test programs can run side by side.
 //!
 //! Each test program reserves a block of ports for as long as it lives. It holds a socket with the name of the block.
 //! The blocks are below the ports that the system hands out.

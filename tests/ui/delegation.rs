@@ -1,4 +1,4 @@
-//! Members that execute runs, on the page: what each has to do, a drain by a button, a task without an executor.
+//! The page shows the work of each executor, a drain button, and tasks without an executor.
 
 use crate::browser::Browser;
 use crate::harness::{Site, eventually};

@@ -1,8 +1,9 @@
 //! Remembers which counters of which sessions were heard, in bounded memory.
 //!
-//! A window is a ring of bits that moves up with the highest counter heard (the idea of RFC 6479): a counter
-//! inside it is new if its bit is clear, above it the window moves, below it nothing can be known and the datagram
-//! is refused. 1,024 is far more than any network reorders at a few hundred datagrams a second.
+//! A window is a ring of bits that moves up with the highest counter heard (the idea of RFC 6479). A counter inside the
+//! window is new if its bit is clear. A counter above the window moves it. A counter below the window cannot be
+//! checked, so its datagram is refused. 1,024 is far more than any network reorders at a few hundred datagrams a
+//! second.
 
 use std::collections::BTreeMap;
 

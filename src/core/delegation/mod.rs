@@ -8,7 +8,7 @@
 //! |---|---|
 //! | D1 | A run begins at an executor only after the leader's journal has (epoch, run, executor) on a majority. |
 //! | D2 | The executor counts the authority from the moment at which it *asked*, on the faster of its clocks, less the margin for clock rates (R13). |
-//! | D3 | The leader answers out of its live lease only: the authority to *start* something is what is left of the lease. |
+//! | D3 | The leader answers out of its live lease only: the authority to *start* something ends with the lease. |
 //! | D4 | A run under way may *go on* for [`DelegationTiming::keep`] longer, so that the next leader can adopt it. A leader may end its lease early. Then the next one leads while answers of the first still count. So the leader after that waits for [`DelegationTiming::outlives`], a whole lease and the keep. |
 //! | D5 | An answer extends only the runs that it names. A run that it does not name is stopped. |
 //! | D6 | A task has at most one assignment. The next one is made when the former run is over: its executor says so after reaping everything, or the guardian of its dead executor says so, or the last authority and W have passed. |

@@ -1,4 +1,4 @@
-//! Since when an agent has had the keys of its configuration.
+//! Records when an agent first saw each key of its configuration.
 //!
 //! The register names only the newest removed keys. A configuration that was not updated for many rotations has a key
 //! that the register does not name at all, like a key that an operator has just put there. Only its age tells them apart.

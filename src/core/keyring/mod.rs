@@ -1,9 +1,9 @@
 //! The keys of the cluster's traffic: those that the cluster agreed on, those that an agent uses, and the changes that
 //! are allowed.
 //!
-//! The agreed keys ([`Agreed`]) are the value of one register. The leader writes it; a majority has it before the
-//! change is acknowledged; each agent that has seen it stores it on disk. Before the first change there is no such
-//! register, and each agent uses the keys of its configuration ([`OwnKeys`]).
+//! The agreed keys ([`Agreed`]) are the value of one register. The leader writes it and acknowledges the change when a
+//! majority has it. Each agent that has seen it stores it on disk. Before the first change there is no such register,
+//! and each agent uses the keys of its configuration ([`OwnKeys`]).
 //!
 //! A rotation is three changes, each safe when all agents have seen the one before:
 //!

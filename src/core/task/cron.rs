@@ -21,7 +21,7 @@
 //!
 //! - If the schedule names hours (`30 2 * * *`), a repeated moment counts only the first time. A skipped moment comes
 //!   once, at the first moment after the gap.
-//! - If the hour is `*` (`*/10 * * * *`), the schedule is a rhythm. It continues at the same pace through a repeated
+//! - If the hour is `*` (`*/10 * * * *`), the schedule continues at the same pace through a repeated
 //!   hour and over a gap.
 //!
 //! # Not here

@@ -1,4 +1,4 @@
-//! The current runs of this agent's own leadership, wherever they are executed, and their way back to the loop.
+//! The current runs of this agent's own leadership, wherever they are executed, and how their results reach the loop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

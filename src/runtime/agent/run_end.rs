@@ -1,5 +1,5 @@
 //! Stores the end of a run: the journal's record, the task's events and the fulfilled request go to a majority in one
-//! batch. Only then is the end reported.
+//! batch. The agent reports the end only after that.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Where the token comes from (`reference/cts.md` 2.4): the agent's file, the configuration, the environment, the home.
+//! Where the token comes from (`reference/cts.md` 2.4): the agent's file, the configuration, the environment, the home
+//! directory.
 
 use std::io;
 use std::path::Path;

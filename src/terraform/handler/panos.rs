@@ -1,7 +1,7 @@
 //! Commits the changes of one administrator on a PAN-OS device, through its XML API.
 //!
-//! Requests are forms that are sent to `/api/`. Of the XML answers only the status, the code and the number of the
-//! commit job are used.
+//! Requests are forms that are sent to `/api/`. The handler reads only the status, the code and the number of the
+//! commit job from the XML answers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,5 +1,6 @@
-//! The agent's loop and its guardian, as `runtime::agent`, `runtime::runs` and `guardian` do it: journal, check the
-//! lease, start, end, journal; stop at the deadline; release for a dead agent when nothing of it runs.
+//! The agent's loop and its guardian, as `runtime::agent`, `runtime::runs` and `guardian` implement them. The loop
+//! writes the journal, checks the lease, executes the run, and writes the journal again. The guardian stops runs at the
+//! deadline. It releases the lease of a dead agent when all its runs have ended.
 
 use quorate_core::cluster::Cluster;
 use quorate_core::journal::Entered;

@@ -6,7 +6,8 @@
 //!
 //! # Not here
 //!
-//! Which of the two other members see (`membership`), and when a lost data directory loses its vote (`voters`).
+//! Which of the two agents is visible to other members (`membership`), and when a lost data directory loses its vote
+//! (`voters`).
 
 use std::net::SocketAddr;
 

@@ -3,9 +3,9 @@
 //!
 //! An epoch is a Paxos ballot. A candidate first asks the voters, then claims an epoch ([`claim`]). Each voter stores
 //! its promise and grants a lease ([`acceptor`]). With a majority of grants the new leader merges their registers and
-//! writes them back to a majority under its own epoch. Only then does it act ([`lead`]), for as long as a majority
-//! renews the lease. The founders agree once on the first voters ([`founding`]). Membership only says who *tries* to
-//! lead.
+//! writes them back to a majority under its own epoch. It acts only after that ([`lead`]), and for as long as a
+//! majority renews the lease. The founders agree once on the first voters ([`founding`]). Membership only says who
+//! *tries* to lead.
 //!
 //! The machine is pure: its inputs are messages, the membership and the time; its outputs are messages, durable changes
 //! and events.

@@ -24,7 +24,7 @@
 //! # How many
 //!
 //! A set of n voters survives the loss of any minority only if one of the rest can lead. So at most n / 2 of them may
-//! be witnesses. The leader adds no more, and gives the place of one too many to an agent that is ready.
+//! be witnesses. The leader adds no more, and replaces a surplus witness with an agent that is ready.
 //!
 //! # Not here
 //!

@@ -22,7 +22,7 @@
 //! | a voter keeps its id against another data directory | `owners`, `inbound` |
 //!
 //! After each input, drain [`Membership::poll_output`] and then ask [`Membership::poll_timeout`]. The driver passes
-//! waiting datagrams before a timeout, so that answers count that have already arrived.
+//! waiting datagrams before a timeout, so that answers that have already arrived count.
 //!
 //! # Invariants
 //!

@@ -6,7 +6,8 @@
 //!
 //! # Not here
 //!
-//! Ids without a vote: the later start has the place. Which of two agents must stop: `leadership` decides that.
+//! Ids without a vote: the agent that started later keeps the id. Which of two agents must stop: `leadership` decides
+//! that.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The SWIM protocol itself: foca, and what must be kept beside it.
+//! The SWIM protocol itself: foca and the additional state that it needs.
 
 use foca::Incarnation;
 use rand::rngs::StdRng;

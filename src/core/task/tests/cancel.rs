@@ -1,4 +1,4 @@
-//! Runs that are ended before their own end.
+//! Runs that are stopped early.
 
 use super::super::report::{CutShort, Status};
 use super::*;

@@ -1,4 +1,4 @@
-//! Messages and disks: what processes send and store, and what of it the checkers see.
+//! Carries the messages and disk writes of processes, and reports them to the checkers.
 
 use std::net::SocketAddr;
 
