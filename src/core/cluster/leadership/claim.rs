@@ -72,7 +72,7 @@ pub(super) struct Answer {
     /// The granted length of the lease (D).
     pub(super) lease: Duration,
     /// The part of its registers that was requested last. `None`: all of them are merged.
-    pub(super) awaited: Option<Part>,
+    pub(super) requested: Option<Part>,
     /// Its voter set's stamp.
     pub(super) voters: Stamp,
     pub(super) instance: Instance,
@@ -82,7 +82,7 @@ pub(super) struct Answer {
 
 impl Answer {
     pub(super) fn is_merged(&self) -> bool {
-        self.awaited.is_none()
+        self.requested.is_none()
     }
 }
 
@@ -294,7 +294,7 @@ impl Leadership {
         let own = Answer {
             sent: now,
             lease: self.settings.timing.grant,
-            awaited: None,
+            requested: None,
             voters,
             instance: self.me.instance,
             boot: self.me.boot,

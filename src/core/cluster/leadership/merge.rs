@@ -43,14 +43,21 @@ impl Leadership {
         }
         if let Some(before) = c.answers.get_mut(&from.id).filter(|a| a.instance == from.instance) {
             if before.sent.mono <= sent.mono {
-                *before =
-                    Answer { sent, lease, awaited: before.awaited.take(), voters, boot: from.boot, addr, ..*before };
+                *before = Answer {
+                    sent,
+                    lease,
+                    requested: before.requested.take(),
+                    voters,
+                    boot: from.boot,
+                    addr,
+                    ..*before
+                };
             }
         } else {
             let differs = over_quorum && registers::index_hash(&c.merged) != index;
-            let awaited =
+            let requested =
                 differs.then(|| Part { round: self.outputs.next_round(), first: 0, received: Registers::new() });
-            let answer = Answer { sent, lease, awaited, voters, instance: from.instance, boot: from.boot, addr };
+            let answer = Answer { sent, lease, requested, voters, instance: from.instance, boot: from.boot, addr };
             c.answers.insert(from.id.clone(), answer);
             self.event(Event::Granted { epoch, by: from.id.clone() });
             self.pull_from_voters(|id| *id == from.id);
@@ -58,11 +65,11 @@ impl Leadership {
         self.check_won(now);
     }
 
-    /// Requests the awaited part from each chosen voter.
+    /// Requests the next part from each chosen voter.
     pub(super) fn pull_from_voters(&mut self, is_chosen: impl Fn(&MemberId) -> bool) {
         let Role::Claiming(c) = &self.role else { return };
         let chosen = c.answers.iter().filter(|(id, _)| is_chosen(id));
-        let parts: Vec<_> = chosen.filter_map(|(_, answer)| Some((answer.addr, answer.awaited.as_ref()?))).collect();
+        let parts: Vec<_> = chosen.filter_map(|(_, answer)| Some((answer.addr, answer.requested.as_ref()?))).collect();
         if parts.is_empty() {
             return;
         }
@@ -88,15 +95,15 @@ impl Leadership {
     ) {
         let Role::Claiming(c) = &mut self.role else { return };
         let Some(answer) = c.answers.get_mut(&from.id).filter(|a| a.instance == from.instance) else { return };
-        let Some(mut part) = answer.awaited.take_if(|part| part.round == round) else { return };
+        let Some(mut part) = answer.requested.take_if(|part| part.round == round) else { return };
         registers::merge(&mut part.received, values.into_iter().map(|it| (it.key, (it.stamp, it.value))));
         match next {
             // An older agent may send earlier buckets again. That is no progress, so the timer repeats the pull.
             Some(first) if first <= part.first => {
-                answer.awaited = Some(part);
+                answer.requested = Some(part);
                 return;
             }
-            Some(first) => answer.awaited = Some(Part { round: self.outputs.next_round(), first, ..part }),
+            Some(first) => answer.requested = Some(Part { round: self.outputs.next_round(), first, ..part }),
             None => {
                 registers::merge(&mut c.merged, part.received);
                 registers::delete_below_horizon(&mut c.merged, self.settings.rules);
