@@ -17,6 +17,7 @@ fn the_api_speaks_tls_and_nothing_else() {
     let sandbox = sandbox();
     let agent = sandbox.start(SERVER_ONLY);
     assert!(agent.log().contains("tls=true"), "{}", agent.log());
+    eventually(|| get(agent.addr, "/readyz", Some("ca.pem"), None, &sandbox).ok().filter(|(status, _)| *status == 200));
     assert_eq!(get(agent.addr, "/v1/health", Some("ca.pem"), None, &sandbox), Ok((200, "{}".to_owned())));
     let unknown = get(agent.addr, "/v1/health", Some("other.pem"), None, &sandbox).unwrap_err();
     assert!(unknown.contains("UnknownIssuer"), "{unknown}");
