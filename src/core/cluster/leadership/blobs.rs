@@ -85,7 +85,7 @@ impl Blobs {
         earliest([wanted, loose])
     }
 
-    /// Whether an answer from the leader of this epoch waits for contents. If so, there is no need to pull again.
+    /// Whether an answer from the leader of this epoch waits for contents or a commit. If so, there is no need to pull again.
     pub(super) fn holds_values_of(&self, epoch: Epoch) -> bool {
         self.values.as_ref().is_some_and(|held| held.epoch == epoch)
     }

@@ -1,7 +1,7 @@
 //! Pulls: a claimant reads the registers of a voter (R8), or a follower catches up with the leader.
 //!
 //! An answer has a limited size, so a pull may have several parts. Each part begins at the bucket after the last one
-//! received. Hashes alone cannot do that: a bucket in which the asker has a newer register still differs after the merge.
+//! received. The asker's own hashes cannot do that: a bucket in which it has a newer register differs even after the merge.
 //!
 //! A repeated request keeps its round, so that a slow answer counts. The side that answers knows the size of its answer,
 //! and ignores repeats while a large one may be on its way.
