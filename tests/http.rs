@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use self::samples::{follower, tasks};
 use chrono::{DateTime, Utc};
+use quorate::cluster::Lease;
 use quorate::http::{self, FollowerRequests, Limits, Server, Settings};
 use quorate::runtime::access::Authorizer;
 use quorate::runtime::handle::{
@@ -196,8 +197,9 @@ fn handle(snapshot: ClusterSnapshot, authorizer: Authorizer) -> (Handle, Ends) {
     let objects = Arc::new(Objects);
     let (event_stream, logs, keyring, state) = (Arc::default(), None, None, None);
     let vitals = None;
+    let lease = Lease::fabricated(quorate_proto::Epoch(1), quorate::runtime::clock::now(), Duration::from_hours(1));
     let handle = Handle {
-        snapshots: Snapshots { cluster, tasks, health },
+        snapshots: Snapshots { cluster, tasks, health, lease: watch::channel(Some(lease)).1 },
         requests,
         state,
         event_stream,

@@ -9,7 +9,8 @@ use super::access::Authorizer;
 use super::event_stream::EventStream;
 use super::member_health::MemberHealthService;
 use super::state::service::ClusterState;
-use super::{keyring, logs};
+use super::{clock, keyring, logs};
+use crate::cluster::Lease;
 
 pub use super::api_request::{ApiRequest, ApiResponse, ForwardError, Forwarded};
 pub use super::caller::Caller;
@@ -55,22 +56,27 @@ pub struct Snapshots {
     pub tasks: watch::Receiver<Arc<TasksSnapshot>>,
     /// The current health of this process.
     pub health: watch::Receiver<Health>,
+    /// The newest lease of this agent. It may have ended since.
+    pub lease: watch::Receiver<Option<Lease>>,
 }
 
 impl Handle {
     /// The cluster now.
     pub fn cluster(&self) -> Arc<ClusterSnapshot> {
-        self.snapshots.cluster.borrow().clone()
+        let may_be_deposed = self.may_be_deposed();
+        let mut cluster = self.snapshots.cluster.borrow().clone();
+        if cluster.leading && may_be_deposed {
+            Arc::make_mut(&mut cluster).leading = false;
+        }
+        cluster
     }
 
     /// The cluster as soon as its index is higher than `index`, or after `wait`.
     pub async fn cluster_after(&self, index: u64, wait: Duration) -> Arc<ClusterSnapshot> {
         let mut watch = self.snapshots.cluster.clone();
         let passed = watch.wait_for(|snapshot| snapshot.view.index > index);
-        match tokio::time::timeout(wait, passed).await {
-            Ok(Ok(snapshot)) => snapshot.clone(),
-            Ok(Err(_)) | Err(_) => self.cluster(),
-        }
+        drop(tokio::time::timeout(wait, passed).await);
+        self.cluster()
     }
 
     /// Waits until this agent leads or has a leader, but not longer than `wait`. False: it has ended.
@@ -82,7 +88,14 @@ impl Handle {
 
     /// The tasks now, as this agent knows them.
     pub fn tasks(&self) -> Arc<TasksSnapshot> {
-        self.snapshots.tasks.borrow().clone()
+        if self.may_be_deposed() { Arc::default() } else { self.snapshots.tasks.borrow().clone() }
+    }
+
+    /// R11: whether another agent may lead now. After a pause, requests arrive before the loop has published the end of
+    /// the lease, so this reads the clock. Call it before reading a snapshot.
+    fn may_be_deposed(&self) -> bool {
+        let is_live = self.snapshots.lease.borrow().is_some_and(|lease| lease.is_live(Duration::ZERO, clock::now()));
+        !is_live && self.snapshots.cluster.borrow().high_availability
     }
 
     /// This process now.

@@ -1,5 +1,8 @@
 //! Leadership and runs when the leader is killed, stopped or asked to exit. Profile `lan`.
 
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+
 use rustix::process::Signal;
 
 use crate::harness::agent::tail;
@@ -202,4 +205,33 @@ fn wait_orphan(site: &Site, agent: &str) {
 fn of_runs(site: &Site, agent: &str) -> Vec<Process> {
     let record = site.resource.record.display();
     processes::marked(&format!("{record} {agent} "))
+}
+
+#[test]
+fn a_leader_that_wakes_after_its_lease_does_not_answer_from_its_old_data() {
+    let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("one")]);
+    site.found();
+    // The requests race with the agent's own notice of the end, so there are many, on connections that are open already.
+    let paths = ["/v1/tasks/new", "/leader"].repeat(8);
+    let mut streams: Vec<_> = paths.iter().map(|_| TcpStream::connect(site[0].api_client().addr).unwrap()).collect();
+    assert!(site[0].leads());
+    site[0].signal(Signal::STOP);
+    site.wait_leader(1, &[1, 2]);
+    let condition = serde_json::json!({"schedule": {"cron": "0 0 1 1 *"}});
+    let task = serde_json::json!({"task": {"name": "new", "command": ["true"], "condition": condition}});
+    assert_eq!(site[1].send("POST", "/v1/tasks", Some(&task)).unwrap().status, 201);
+    for (path, stream) in paths.iter().zip(&mut streams) {
+        write!(stream, "GET {path} HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n").unwrap();
+    }
+    site[0].signal(Signal::CONT);
+    for (path, mut stream) in paths.into_iter().zip(streams) {
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).unwrap();
+        let is_right = match path {
+            "/leader" => answer.starts_with("HTTP/1.1 503"),
+            _ => answer.starts_with("HTTP/1.1 200") || answer.contains("x-quorate-stale: true"),
+        };
+        assert!(is_right, "{path}: {answer}");
+    }
+    site.end();
 }

@@ -121,7 +121,8 @@ impl LeadershipState {
         self.lease.borrow().as_ref().map(Lease::epoch)
     }
 
-    /// The epoch under which this agent leads. Its lease is live, and it has read the stored data about the tasks.
+    /// The epoch under which this agent leads. It has a lease, and has read the stored data about the tasks. This does
+    /// not read the clock: the core checks the lease for each write, and `Handle` for each request.
     pub(super) fn epoch(&self) -> Option<Epoch> {
         self.lease_epoch().filter(|epoch| self.has_read_for(*epoch))
     }

@@ -82,7 +82,7 @@ impl Services {
         let (views, control, replica) = (base.views.clone(), base.control.clone(), base.replica.clone());
         let vitals = MemberHealthService::new(views, health.clone(), metrics.clone(), control, replica);
         Handle {
-            snapshots: Snapshots { cluster, tasks, health },
+            snapshots: Snapshots { cluster, tasks, health, lease: base.lease.subscribe() },
             requests,
             state: Some(self.state_service),
             event_stream,
