@@ -91,6 +91,11 @@ impl Clients {
         Self { apis, ledger, stop, threads }
     }
 
+    /// Returns the findings so far, without the first `skip`.
+    pub(crate) fn findings(&self, skip: usize) -> Vec<String> {
+        self.ledger.lock().expect("the ledger").lost[skip..].to_vec()
+    }
+
     /// Stops the clients. Then compares every agent's answer with the acknowledged changes; the cluster must be healed.
     pub(crate) fn end(self) -> Ledger {
         self.stop.store(true, Ordering::Relaxed);

@@ -58,7 +58,7 @@ pub(crate) fn run(options: &Options) -> Vec<String> {
     let begun = Instant::now();
     let mut kinds: BTreeMap<&'static str, u64> = BTreeMap::new();
     let mut failures = Vec::new();
-    let mut rounds = 0;
+    let (mut rounds, mut findings) = (0, 0);
     let mut rounds_apart = [0; HOSTS];
     while begun.elapsed() < options.length && failures.is_empty() {
         rounds += 1;
@@ -95,6 +95,11 @@ pub(crate) fn run(options: &Options) -> Vec<String> {
         let calm = Duration::from_millis(rng.random_range(500..2_500));
         std::thread::sleep(calm);
         failures.extend(left_out(&site, &mut rounds_apart));
+        // The report fails the run. This line shows which faults caused the finding.
+        for finding in clients.findings(findings) {
+            println!("chaos: WRONG ANSWER before {}: {finding}", chrono::Utc::now().format("%T"));
+            findings += 1;
+        }
         let connected = if watch::majority_is_connected(&now, HOSTS) { hold + calm } else { calm };
         let mut record = recorder.record();
         failures.extend(record.overlaps.iter().take(3).map(|text| format!("overlap: {text}")));
