@@ -41,7 +41,7 @@ use command::{Command, ProposeError};
 use death_notice::DeathNotices;
 use encryption::Encryption;
 use poller::Poller;
-use registers::Waiting;
+use registers::{Waiting, Write};
 pub use ring::KeyRegister;
 use thread::Drift;
 pub use thread::{bind, start};
@@ -134,7 +134,7 @@ impl Core {
     /// Runs until `Command::Leave` is carried out, until `Command::Halt`, or until the agent is gone.
     fn run(mut self, poller: &Poller) {
         let mut buffer = vec![0_u8; 65_536];
-        let mut waiting: Waiting = BTreeMap::new();
+        let mut waiting = Waiting::default();
         let mut drift = Drift::new();
         self.obey(&mut waiting);
         let mut context = Context::from_waker(&poller.waker);
@@ -163,6 +163,7 @@ impl Core {
                 self.metrics.timer_lateness(now.mono.saturating_sub(at));
                 self.cluster.handle_timeout(now);
             }
+            self.send_queued(&mut waiting);
             self.obey(&mut waiting);
             if self.cluster.has_left() {
                 drop(self.notices.send(Notice::Left));
@@ -204,7 +205,7 @@ impl Core {
                 for hash in blobs {
                     self.cluster.handle_blob(hash, now);
                 }
-                self.propose(epoch, puts, &only, reply, waiting);
+                self.propose(Write { epoch, puts, only, reply }, waiting);
             }
             Command::Blob { hash, install } => {
                 self.storage.large_values.installs = install;
@@ -249,12 +250,12 @@ impl Core {
                 }
                 Output::Ask { id, request } => drop(self.asks.send(Ask { id, request })),
                 Output::Event(Event::Committed(id)) => {
-                    if let Some(reply) = waiting.remove(&id) {
+                    if let Some(reply) = waiting.sent.remove(&id) {
                         drop(reply.send(Ok(())));
                     }
                 }
                 Output::Event(Event::Unknown(id)) => {
-                    if let Some(reply) = waiting.remove(&id) {
+                    if let Some(reply) = waiting.sent.remove(&id) {
                         drop(reply.send(Err(ProposeError::Unknown)));
                     }
                 }

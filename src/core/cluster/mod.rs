@@ -353,6 +353,11 @@ impl Cluster {
         self.leadership.lease(now)
     }
 
+    /// Whether this agent leads, but waits for a renewal after a jump of the clock.
+    pub fn is_suspended(&self) -> bool {
+        self.leadership.is_suspended()
+    }
+
     /// All registers that this agent stores. They may be out of date, unless it leads.
     pub fn registers(&self) -> &Registers {
         &self.leadership.durable().registers

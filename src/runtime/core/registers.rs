@@ -12,8 +12,25 @@ use crate::cluster::WriteId;
 use crate::cluster::leadership::registers::Registers;
 use crate::runtime::{blobs, clock};
 
-/// The callers that wait for the outcome of a write.
-pub(super) type Waiting = BTreeMap<WriteId, oneshot::Sender<Result<(), ProposeError>>>;
+type Reply = oneshot::Sender<Result<(), ProposeError>>;
+
+/// A write whose large values are on disk.
+pub(super) struct Write {
+    pub(super) epoch: Epoch,
+    pub(super) puts: Vec<Put>,
+    /// See [`blobs::Proposal::only`].
+    pub(super) only: BTreeMap<String, Stamp>,
+    pub(super) reply: Reply,
+}
+
+/// The writes that have no outcome yet.
+#[derive(Default)]
+pub(super) struct Waiting {
+    /// Writes that wait while the lease is suspended, in order.
+    queued: Vec<Write>,
+    /// Writes that wait for a majority.
+    pub(super) sent: BTreeMap<WriteId, Reply>,
+}
 
 impl Core {
     /// Handles the request for a write. Large values are stored on disk first.
@@ -21,22 +38,31 @@ impl Core {
         match blobs::needs_disk(&proposal.entries) {
             Ok(false) => {
                 let blobs::Proposal { epoch, entries, only, reply } = proposal;
-                self.propose(epoch, entries.iter().map(Put::from).collect(), &only, reply, waiting);
+                self.propose(Write { epoch, puts: entries.iter().map(Put::from).collect(), only, reply }, waiting);
             }
             Ok(true) => self.storage.large_values.blobs.put(proposal),
             Err(why) => drop(proposal.reply.send(Err(ProposeError::Refused(why)))),
         }
     }
 
-    /// Writes values that are ready. `only`: see [`blobs::Proposal::only`].
-    pub(super) fn propose(
-        &mut self,
-        epoch: Epoch,
-        mut puts: Vec<Put>,
-        only: &BTreeMap<String, Stamp>,
-        reply: oneshot::Sender<Result<(), ProposeError>>,
-        waiting: &mut Waiting,
-    ) {
+    /// Writes values that are ready, after all earlier writes.
+    pub(super) fn propose(&mut self, write: Write, waiting: &mut Waiting) {
+        waiting.queued.push(write);
+        self.send_queued(waiting);
+    }
+
+    /// Sends the queued writes, unless the lease is suspended. Callers take `NotLeader` for the end of the leadership, and
+    /// do not undo their change in memory. So a write must wait until the lease is renewed or lost.
+    pub(super) fn send_queued(&mut self, waiting: &mut Waiting) {
+        if !self.cluster.is_suspended() {
+            for write in waiting.queued.drain(..) {
+                self.send_write(write, &mut waiting.sent);
+            }
+        }
+    }
+
+    fn send_write(&mut self, write: Write, sent: &mut BTreeMap<WriteId, Reply>) {
+        let Write { epoch, mut puts, only, reply } = write;
         let now = clock::now();
         if let Err(why) = self.cluster.check_keys(&puts) {
             drop(reply.send(Err(ProposeError::Refused(why))));
@@ -46,13 +72,13 @@ impl Core {
             drop(reply.send(Err(ProposeError::NotLeader)));
             return;
         }
-        drop_overtaken(&mut puts, only, self.cluster.registers());
+        drop_overtaken(&mut puts, &only, self.cluster.registers());
         if puts.is_empty() && !only.is_empty() {
             drop(reply.send(Ok(())));
             return;
         }
         match self.cluster.propose(&puts, now) {
-            Some(id) => drop(waiting.insert(id, reply)),
+            Some(id) => drop(sent.insert(id, reply)),
             None => drop(reply.send(Err(ProposeError::NotLeader))),
         }
     }

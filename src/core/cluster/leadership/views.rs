@@ -20,6 +20,11 @@ impl Leadership {
         }
     }
 
+    /// Whether this agent leads, but waits for a renewal after a jump of the clock. That takes at most one lease.
+    pub fn is_suspended(&self) -> bool {
+        matches!(&self.role, Role::Leading(leading) if leading.renewals.suspended)
+    }
+
     /// The known releases: each epoch with the agent that released it and has no runs of it left.
     pub fn released(&self) -> &Released {
         &self.election.releases.known
