@@ -59,10 +59,11 @@ use self::services::Services;
 use self::shutdown::ShutdownState;
 use self::start::watches;
 pub use self::start::{Seeds, StartError};
-use self::writer::Writer;
+use self::writer::{WriteReply, Writer};
 use super::access::Authorizer;
 use super::api_request::Forwarded;
 use super::at_rest::Unreadable;
+use super::core::command::ProposeError;
 use super::handle::Handle;
 use super::notices;
 use super::request::ReloadReport;
@@ -155,6 +156,8 @@ enum Internal {
     Unreadable(Epoch, Unreadable),
     /// A trial run has ended.
     Tried(Box<TrialRun>),
+    /// The outcome of a change, and the caller that waits for it.
+    Written(WriteReply, Result<(), ProposeError>),
     /// Whether the history of this task was stored.
     Kept(String, bool),
     /// The end of a run is stored on a majority, or will not be.
@@ -270,7 +273,7 @@ fn assemble(
             former: FormerRuns::default(),
             requested: RequestedRuns::default(),
         },
-        recording: Recording::new(Writer::new(base.replica.clone())),
+        recording: Recording::new(Writer::new(base.replica.clone(), resources.internal.clone())),
         cluster: ClusterLink::new(base, resources.authorizer),
         published,
         internal: resources.internal,

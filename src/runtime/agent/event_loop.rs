@@ -85,6 +85,7 @@ impl Loop {
                             return self.end(Err(fatal)).await;
                         }
                     }
+                    Internal::Written(reply, outcome) => drop(reply.send(outcome)),
                     Internal::Kept(task, is_kept) => self.kept_on_majority(&task, is_kept),
                     Internal::RunEnded(ended) => self.run_ended(*ended).await,
                     Internal::Adopted(adopting) => self.adopted(adopting),

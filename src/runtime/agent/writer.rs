@@ -9,6 +9,7 @@ use quorate_proto::message::Entry;
 use tokio::sync::{mpsc, oneshot};
 use tracing::debug;
 
+use super::Internal;
 use crate::runtime::core::command::ProposeError;
 use crate::runtime::replica::Replica;
 use crate::runtime::request::ChangeError;
@@ -36,7 +37,9 @@ pub(super) struct Writer {
 
 impl Writer {
     /// Starts the task that writes. It ends when the queue is dropped.
-    pub(super) fn new(replica: Replica) -> Self {
+    ///
+    /// Outcomes go through the queue of the loop. So the loop has published a change before its caller gets the answer.
+    pub(super) fn new(replica: Replica, internal: mpsc::UnboundedSender<Internal>) -> Self {
         let (sender, mut changes) = mpsc::unbounded_channel();
         let waiting = Arc::new(AtomicUsize::new(0));
         let left = Arc::clone(&waiting);
@@ -48,8 +51,7 @@ impl Writer {
                     debug!(%error, "a change of the tasks was not acknowledged");
                 }
                 if let Some(then) = then {
-                    // The caller may have gone away.
-                    drop(then.send(outcome));
+                    drop(internal.send(Internal::Written(then, outcome)));
                 }
             }
         });
@@ -103,8 +105,9 @@ mod tests {
     #[tokio::test]
     async fn a_write_begins_when_the_one_before_it_has_ended() {
         let (commands, mut core) = mpsc::channel(8);
-        let writer = Writer::new(Replica::new(commands, AtRest::off()));
-        let (then, told) = oneshot::channel();
+        let (internal, mut event_loop) = mpsc::unbounded_channel();
+        let writer = Writer::new(Replica::new(commands, AtRest::off()), internal);
+        let (then, mut told) = oneshot::channel();
         writer.write(Epoch(1), vec![Entry::new("task/a", Some(b"old".to_vec()))], None);
         writer.write(Epoch(1), vec![Entry::new("task/a", None)], Some(then));
         let Some(Command::Propose(_, first, reply)) = core.recv().await else { panic!("a proposal") };
@@ -116,7 +119,8 @@ mod tests {
         let Some(Command::Propose(_, second, reply)) = core.recv().await else { panic!("a proposal") };
         assert!(second[0].value.is_none());
         reply.send(Ok(())).unwrap();
-        assert_eq!(told.await, Ok(Ok(())));
+        assert!(matches!(event_loop.recv().await, Some(Internal::Written(_, Ok(())))));
+        assert!(told.try_recv().is_err(), "only the loop answers");
         assert!(writer.is_idle());
     }
 }
