@@ -32,6 +32,8 @@ pub(super) struct LeadershipState {
     pub(super) current: Option<Epoch>,
     pub(super) recovery: Recovery,
     pub(super) hand_over: Option<HandOver>,
+    /// The hand-over is complete. The successor may lead before the core reports the end of the lease.
+    pub(super) is_released: bool,
     pub(super) hand_back: HandBack,
     /// The callers that asked this agent to step down, each with the expected successor.
     pub(super) stepping_down: Vec<StepDownRequest>,
@@ -80,6 +82,7 @@ impl LeadershipState {
             current: None,
             recovery: Recovery::default(),
             hand_over: None,
+            is_released: false,
             hand_back: HandBack::default(),
             stepping_down: Vec::new(),
             lost: None,
@@ -89,7 +92,7 @@ impl LeadershipState {
     /// A new leadership begins. Its lease follows with [`Self::set_lease`].
     fn begin(&mut self, epoch: Epoch) {
         self.since = clock::now().mono;
-        (self.current, self.hand_over) = (Some(epoch), None);
+        (self.current, self.hand_over, self.is_released) = (Some(epoch), None, false);
         self.recovery.reset();
     }
 
@@ -97,7 +100,7 @@ impl LeadershipState {
     fn end(&mut self) {
         self.set_lease(None);
         self.hand_back = HandBack::default();
-        (self.current, self.hand_over) = (None, None);
+        (self.current, self.hand_over, self.is_released) = (None, None, false);
         self.recovery.reset();
     }
 
@@ -124,7 +127,7 @@ impl LeadershipState {
     /// The epoch under which this agent leads. It has a lease, and has read the stored data about the tasks. This does
     /// not read the clock: the core checks the lease for each write, and `Handle` for each request.
     pub(super) fn epoch(&self) -> Option<Epoch> {
-        self.lease_epoch().filter(|epoch| self.has_read_for(*epoch))
+        self.lease_epoch().filter(|epoch| self.has_read_for(*epoch) && !self.is_released)
     }
 
     /// Whether this agent has read the stored data for this leadership, and the leadership is not over.

@@ -55,7 +55,7 @@ impl Loop {
         if !self.leadership.has_lease() {
             return Some("the lease of this leader is suspended".to_owned());
         }
-        if self.leadership.hand_over.is_some() {
+        if self.leadership.hand_over.is_some() || self.leadership.is_released {
             return Some("this leader is handing leadership over".to_owned());
         }
         (!view.reason.is_empty()).then(|| view.reason.clone())
@@ -63,9 +63,9 @@ impl Loop {
 
     /// Why this agent's data is not complete yet.
     fn behind(&self, view: &View) -> Option<String> {
-        if self.leadership.has_lease() {
+        if let Some(epoch) = self.leadership.lease_epoch() {
             let reading = "this new leader is still reading the stored tasks";
-            return self.leadership.epoch().is_none().then(|| reading.to_owned());
+            return (!self.leadership.has_read_for(epoch)).then(|| reading.to_owned());
         }
         let follows = view.leader.is_some() && view.mode == LeadershipMode::Quorum;
         (follows && !view.caught_up).then(|| "this agent is still fetching data from the leader".to_owned())

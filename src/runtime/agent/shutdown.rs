@@ -93,7 +93,9 @@ impl Loop {
         let now = clock::now().mono;
         let until = *hand_over.logs_until.get_or_insert(now + LOGS_WAIT);
         if now >= until || self.runs.runner.observers.logs.are_written() {
-            self.leadership.hand_over = None;
+            (self.leadership.hand_over, self.leadership.is_released) = (None, true);
+            // R11: the API must stop answering as the leader before the successor can start.
+            self.publish();
             self.cluster.command(Command::RunsStopped).await;
         }
     }
