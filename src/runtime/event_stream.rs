@@ -306,9 +306,11 @@ impl Ring {
         let before = std::mem::replace(&mut self.tasks, tasks.tasks.clone());
         // Tasks rarely change their places.
         let by_name = LazyCell::new(|| before.iter().map(|task| (&task.name, task)).collect::<BTreeMap<_, _>>());
+        let mut unmatched = before.len();
         for (place, task) in tasks.tasks.iter().enumerate() {
             let in_place = before.get(place).filter(|old| Arc::ptr_eq(old, task) || old.name == task.name);
-            let old = in_place.or_else(|| by_name.get(&task.name).copied());
+            let old = if unmatched == 0 { None } else { in_place.or_else(|| by_name.get(&task.name).copied()) };
+            unmatched -= usize::from(old.is_some());
             // The report of an unchanged task is the same object.
             if old.is_some_and(|old| Arc::ptr_eq(old, task)) {
                 continue;

@@ -114,13 +114,19 @@ pub struct Roster {
     files: Vec<TaskSpec>,
     records: BTreeMap<String, Record>,
     last_changes: LastChanges,
+    /// The name of each record, after the same name in lower case.
+    names: BTreeSet<(String, String)>,
+    /// The place of the next task of the API.
+    next_order: u64,
     version: u64,
 }
 
 impl Roster {
     /// From this agent's files and the current records.
     pub fn new(files: Vec<TaskSpec>, records: BTreeMap<String, Record>) -> Self {
-        Self { files, last_changes: last_changes(&records), records, version: 0 }
+        let mut roster = Self { files, ..Self::default() };
+        roster.set_records(records);
+        roster
     }
 
     /// This agent's files.
@@ -141,6 +147,8 @@ impl Roster {
     /// Replaces the known records.
     pub fn set_records(&mut self, records: BTreeMap<String, Record>) {
         self.last_changes = last_changes(&records);
+        self.names = records.keys().map(|name| (name.to_ascii_lowercase(), name.clone())).collect();
+        self.next_order = records.values().filter_map(Record::order).max().map_or(0, |newest| newest + 1);
         self.records = records;
         self.version += 1;
     }
@@ -263,18 +271,18 @@ impl Roster {
         self.version += 1;
     }
 
-    /// Creates a task at run time. The record applies when it is on a majority: see [`Roster::apply`]. `at`: seconds
-    /// since 1970.
+    /// Creates a task at run time. Nothing changes before [`Roster::apply`]. `at`: seconds since 1970.
     pub fn create(&self, spec: TaskSpec, at: i64) -> Result<Write, RosterError> {
         let name = spec.name.clone();
-        let mut known = self.files.iter().map(|spec| &spec.name).chain(self.records.keys());
+        let lower = name.to_ascii_lowercase();
+        let similar = self.names.range((lower.clone(), String::new())..).take_while(|(other, _)| *other == lower);
+        let mut known = self.files.iter().map(|spec| &spec.name).chain(similar.map(|(_, other)| other));
         if known.any(|other| other.eq_ignore_ascii_case(&name) && self.has(other)) {
             return Err(RosterError::Exists(name));
         }
         let shadow = self.files.iter().find(|file| file.name == name).map(hash);
-        let order = self.records.values().filter_map(Record::order).max().map_or(0, |newest| newest + 1);
         let schedule = Schedule::of(&spec, at);
-        let origin = Origin::Api { order, spec: Box::new(spec), shadow };
+        let origin = Origin::Api { order: self.next_order, spec: Box::new(spec), shadow };
         let record = Record { origin, enabled: None, enabled_at: None, schedule, deleted: false, changed: None };
         Ok(Write { task: name, record: Some(record) })
     }
@@ -305,17 +313,22 @@ impl Roster {
         })
     }
 
-    /// A write is on a majority.
+    /// Applies a write in memory.
     pub fn apply(&mut self, write: Write) {
         self.version += 1;
         match write.record.as_ref().and_then(|record| record.changed.clone()) {
             Some(changed) => self.last_changes.insert(write.task.as_str().into(), Arc::new(changed)),
             None => self.last_changes.remove(write.task.as_str()),
         };
-        match write.record {
-            Some(record) => self.records.insert(write.task, record),
-            None => self.records.remove(&write.task),
-        };
+        let name = (write.task.to_ascii_lowercase(), write.task.clone());
+        if let Some(record) = write.record {
+            self.next_order = self.next_order.max(record.order().map_or(0, |order| order + 1));
+            self.names.insert(name);
+            self.records.insert(write.task, record);
+        } else {
+            self.names.remove(&name);
+            self.records.remove(&write.task);
+        }
     }
 
     /// The differences between this agent's files and the leader's, from the records.
@@ -329,9 +342,10 @@ impl Roster {
                 None => drop(differences.insert(spec.name.clone(), Differs::OnlyHere)),
             }
         }
+        let own: BTreeSet<&String> = self.files.iter().map(|spec| &spec.name).collect();
         for (name, record) in &self.records {
             let of_files = matches!(record.origin, Origin::Files { .. });
-            if of_files && !self.files.iter().any(|spec| spec.name == *name) {
+            if of_files && !own.contains(name) {
                 differences.insert(name.clone(), Differs::MissingHere);
             }
         }

@@ -264,7 +264,7 @@ impl Tasks {
     pub fn poll_timeout(&self) -> Option<(Duration, &'static str)> {
         self.lease?;
         let last = self.last?;
-        let ticks = self.slots.iter().filter_map(|slot| slot.schedule.next).map(|next| {
+        let ticks = self.slots.iter().filter_map(|slot| slot.schedule.next).min().map(|next| {
             let wait = (next - last.wall).to_std().unwrap_or_default();
             if wait > CLOCK_CHECK_INTERVAL {
                 (CLOCK_CHECK_INTERVAL, "look at the wall clock")

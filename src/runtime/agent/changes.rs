@@ -315,7 +315,7 @@ impl Loop {
             }
             Err(error) => drop(reply.send(Err(error))),
         }
-        self.publish();
+        self.publish_later();
     }
 
     pub(super) fn delete(&mut self, task: &str, by: &Caller, reply: Reply<()>) {
@@ -340,7 +340,7 @@ impl Loop {
             Ok((epoch, None)) => self.recording.writer.write_and_answer(epoch, history::forget(task), reply, ()),
             Err(error) => drop(reply.send(Err(error))),
         }
-        self.publish();
+        self.publish_later();
     }
 
     /// Answers when a majority has stored the records.

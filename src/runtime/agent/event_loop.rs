@@ -209,7 +209,6 @@ impl Loop {
 
     /// Carries out what the tasks have decided: starts runs, stores events, writes the log.
     pub(super) fn drain(&mut self) {
-        let mut changed = false;
         while let Some(output) = self.tasks.poll_output() {
             match output {
                 task::Output::Start(mut start) => {
@@ -224,9 +223,9 @@ impl Loop {
                         let (runner, run, task) = (self.runs.runner.clone(), start.run, start.task.clone());
                         self.runs.current.wait_for(run, task, async move { runner.carry_out(&start).await });
                     }
-                    changed = true;
+                    self.publish_later();
                 }
-                task::Output::Changed => changed = true,
+                task::Output::Changed => self.publish_later(),
                 task::Output::Served { ticket, task, error } => self.runs.requested.run_ended(ticket, &task, error),
                 task::Output::Recorded(task) => self.record(&task),
                 task::Output::Log(line) => match line.level {
@@ -238,7 +237,7 @@ impl Loop {
                 },
             }
         }
-        if changed {
+        if self.published.is_outdated {
             self.publish();
         }
         let leases = &self.runs.runner.authority.lent;

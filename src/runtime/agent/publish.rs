@@ -29,6 +29,8 @@ pub(super) struct Published {
     pub(super) differences: BTreeMap<MemberId, BTreeMap<String, Differs>>,
     /// The error of the disk, while it is full.
     pub(super) disk_full: Option<String>,
+    /// The state has changed. The loop publishes it before its next input.
+    pub(super) is_outdated: bool,
     /// The last published progress of runs.
     moves: u64,
     definitions: Definitions,
@@ -41,13 +43,19 @@ struct Definitions {
     version: Option<u64>,
     specs: Vec<Arc<TaskSpec>>,
     changed: Arc<LastChanges>,
+    deleted: Vec<String>,
 }
 
 impl Definitions {
     fn update(&mut self, roster: &Roster, tasks: &Tasks) {
         let version = Some(roster.version());
         if self.version != version {
-            *self = Self { version, specs: tasks.specs().collect(), changed: Arc::new(roster.last_changes().clone()) };
+            *self = Self {
+                version,
+                specs: tasks.specs().collect(),
+                changed: Arc::new(roster.last_changes().clone()),
+                deleted: roster.deleted(),
+            };
         }
     }
 }
@@ -66,6 +74,7 @@ impl Published {
             metrics: base.metrics.clone(),
             differences: BTreeMap::new(),
             disk_full: None,
+            is_outdated: false,
             moves: 0,
             definitions: Definitions::default(),
         }
@@ -73,8 +82,14 @@ impl Published {
 }
 
 impl Loop {
+    /// Publishes the state before the next input, once for all changes of this input.
+    pub(super) fn publish_later(&mut self) {
+        self.published.is_outdated = true;
+    }
+
     /// Publishes the current state.
     pub(super) fn publish(&mut self) {
+        self.published.is_outdated = false;
         let view = self.shown_view();
         let leading = self.leadership.epoch().is_some();
         self.published.metrics.observe_view(&view, leading);
@@ -91,7 +106,7 @@ impl Loop {
                 consul: self.sources.consul.as_ref().and_then(ConsulWatches::report),
                 trials: self.runs.current.trials().collect(),
                 changed: self.published.definitions.changed.clone(),
-                deleted: self.sources.roster.deleted(),
+                deleted: self.published.definitions.deleted.clone(),
                 plans: self.runs.runner.plans.all(),
                 executors: drain::shown(self.tasks.assigner()),
             }
@@ -105,8 +120,8 @@ impl Loop {
     /// The reports of the tasks, with the progress of their runs.
     fn task_reports(&mut self) -> Vec<Arc<TaskReport>> {
         self.published.moves = self.runs.runner.observers.progress.moves();
-        let progress = &self.runs.runner.observers.progress;
-        self.tasks.reports(|task| progress.of(task))
+        let progress = self.runs.runner.observers.progress.all();
+        self.tasks.reports(|task| progress.get(task).copied())
     }
 
     /// Publishes the progress of runs, if there is any.

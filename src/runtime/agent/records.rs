@@ -97,6 +97,6 @@ impl Loop {
         if let Some(epoch) = self.leadership.epoch().filter(|_| !self.sources.roster.has(task)) {
             self.recording.writer.write(epoch, history::forget(task), None);
         }
-        self.publish();
+        self.publish_later();
     }
 }

@@ -32,6 +32,11 @@ impl ProgressTable {
         self.tasks.lock().ok().and_then(|tasks| tasks.get(task).copied())
     }
 
+    /// The progress of all tasks that have any.
+    pub(in crate::runtime) fn all(&self) -> BTreeMap<String, Progress> {
+        self.tasks.lock().map(|tasks| tasks.clone()).unwrap_or_default()
+    }
+
     /// The progress that an executor reports.
     pub(in crate::runtime) fn show(&self, task: &str, told: Option<&(String, u64, u64)>) {
         let step = |word: &str| StepKind::ALL.into_iter().map(StepKind::as_str).find(|step| *step == word);

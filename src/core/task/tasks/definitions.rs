@@ -29,7 +29,7 @@ impl Tasks {
             self.slots.push(slot);
         }
         old.into_iter().flatten().for_each(|slot| self.retire(slot));
-        self.retain_data();
+        self.forget_removed();
         self.settle_definitions();
     }
 
@@ -37,8 +37,7 @@ impl Tasks {
     pub fn add(&mut self, spec: TaskSpec) {
         let before = self.slots.iter().position(|slot| slot.name() == spec.name).map(|place| self.slots.remove(place));
         let slot = self.define(spec, before);
-        let place = self.slots.partition_point(|slot| !slot.definition.removed);
-        self.slots.insert(place, slot);
+        self.slots.insert(self.first_removed(), slot);
         self.settle_definitions();
     }
 
@@ -47,7 +46,7 @@ impl Tasks {
         let Ok(place) = self.index(task) else { return };
         let slot = self.slots.remove(place);
         self.retire(slot);
-        self.retain_data();
+        self.forget_removed();
         self.settle_definitions();
     }
 
@@ -66,7 +65,12 @@ impl Tasks {
 
     /// Removed tasks whose process has not ended yet.
     pub fn being_removed(&self) -> impl Iterator<Item = &Arc<TaskSpec>> {
-        self.slots.iter().filter(|slot| slot.definition.removed).map(|slot| &slot.definition.spec)
+        self.slots[self.first_removed()..].iter().map(|slot| &slot.definition.spec)
+    }
+
+    /// The slots of removed tasks are the last ones.
+    fn first_removed(&self) -> usize {
+        self.slots.partition_point(|slot| !slot.definition.removed)
     }
 
     /// The slot of a task with this definition. `before`: the slot that had its name.
@@ -98,11 +102,16 @@ impl Tasks {
         }
     }
 
-    fn settle_definitions(&mut self) {
+    /// Drops the inputs and the executors of tasks that are gone.
+    fn forget_removed(&mut self) {
+        self.retain_data();
         if let Some(assigner) = &mut self.assigner {
             let names: BTreeSet<&str> = self.slots.iter().map(Slot::name).collect();
             assigner.forget(|task| names.contains(task));
         }
+    }
+
+    fn settle_definitions(&mut self) {
         if let Some(last) = self.last {
             self.settle(true, last);
         }
