@@ -2,8 +2,8 @@
 //!
 //! Every name is used once, so the checks need no clock. A task whose creation was acknowledged exists until its
 //! deletion is requested. A task whose deletion was acknowledged never comes back. An acknowledged flag stays as it is.
-//! A request that did not succeed may or may not have had an effect. Such tasks are never deleted, so a long run also tests
-//! a store of many MiB.
+//! A refused request (503 with `Retry-After`) has no effect. Other failed requests may have had one. Their tasks are never
+//! deleted, so a long run also tests a store of many MiB.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -54,7 +54,7 @@ impl Ledger {
         for (name, made) in before.iter().filter(|(name, made)| self.made.get(*name) == Some(*made)) {
             match (made.exists, shown.get(name)) {
                 (Known::Yes, None) => self.lost.push(format!("{name} was acknowledged and is gone")),
-                (Known::No, Some(_)) => self.lost.push(format!("{name} was deleted and is back")),
+                (Known::No, Some(_)) => self.lost.push(format!("{name} was deleted or refused, and is there")),
                 (Known::Yes, Some(true)) if made.disabled == Known::Yes => {
                     self.lost.push(format!("{name} was disabled and is enabled"));
                 }
@@ -131,6 +131,8 @@ fn step(api_client: &ApiClient, ledger: &Mutex<Ledger>, rng: &mut StdRng, client
             let outcome = call(api_client, "POST", "/v1/tasks", Some(&task));
             if count(ledger, &format!("POST {name} at {}", api_client.addr), outcome.as_ref()) {
                 note(&name, CreatedTask { exists: Known::Yes, disabled: Known::Maybe });
+            } else if matches!(outcome, Some((503, _))) {
+                note(&name, CreatedTask { exists: Known::No, disabled: Known::Maybe });
             }
         }
         (3..=5, Some(name)) => {
@@ -146,6 +148,8 @@ fn step(api_client: &ApiClient, ledger: &Mutex<Ledger>, rng: &mut StdRng, client
             let outcome = call(api_client, "DELETE", &format!("/v1/tasks/{name}"), None);
             if count(ledger, &format!("DELETE {name} at {}", api_client.addr), outcome.as_ref()) {
                 note(&name, CreatedTask { exists: Known::No, ..made });
+            } else if matches!(outcome, Some((503, _))) {
+                note(&name, made);
             }
         }
         _ => {
@@ -181,8 +185,10 @@ fn read(api_client: &ApiClient) -> Option<BTreeMap<String, bool>> {
 fn call(api_client: &ApiClient, method: &str, path: &str, body: Option<&Value>) -> Option<(u16, Value)> {
     let url = format!("http://{}{path}", api_client.addr);
     let ask = || {
-        let (status, _, text) = client::send(method, &url, &[], body.map(Value::to_string), Duration::from_secs(6))?;
-        Some((status, serde_json::from_str(&text).unwrap_or(Value::String(text))))
+        let (status, headers, text) =
+            client::send(method, &url, &[], body.map(Value::to_string), Duration::from_secs(6))?;
+        let is_unknown = status == 503 && !headers.contains_key("retry-after");
+        (!is_unknown).then(|| (status, serde_json::from_str(&text).unwrap_or(Value::String(text))))
     };
     match &api_client.namespace {
         Some(namespace) => net::inside(namespace, ask),

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -13,6 +12,7 @@ use rustix::process::Signal;
 use crate::clients::Clients;
 use crate::faults::{self, Disk, Fault};
 use crate::harness::Site;
+use crate::harness::agent::faketime;
 use crate::harness::wait::within;
 use crate::keys::Operator;
 use crate::options::Options;
@@ -39,16 +39,15 @@ resource "terraform_data" "each" {
   }
 }
 "#;
-const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1";
 
 /// Runs the schedule and returns the errors.
 pub(crate) fn run(options: &Options) -> Vec<String> {
     let mut rng = StdRng::seed_from_u64(options.seed);
     let mut site = Site::on_hosts(HOSTS, "lan", "3200ms", Vec::new());
     let recorder = Recorder::start(site.path());
-    let clocks = Path::new(FAKETIME).exists();
+    let clocks = faketime().exists();
     if !clocks {
-        println!("chaos: no clock jumps, libfaketime is not installed ({FAKETIME})");
+        println!("chaos: no clock jumps, libfaketime is not installed ({})", faketime().display());
     }
     let disks = found(&mut site, options, &recorder, clocks);
     let api_clients = || (0..HOSTS).map(|host| site[host].api_client()).collect::<Vec<_>>();
@@ -235,16 +234,7 @@ fn configure(site: &mut Site, host: usize, recorder: &Recorder, clocks: bool, is
     site.shape.more = text;
     site.configure(host);
     if clocks {
-        let offset = site[host].dir.join("clock");
-        std::fs::write(&offset, "+0").expect("write the clock's offset");
-        site[host].env = [
-            ("LD_PRELOAD", FAKETIME),
-            ("FAKETIME_TIMESTAMP_FILE", &offset.display().to_string()),
-            ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
-            ("FAKETIME_CACHE_DURATION", "1"),
-        ]
-        .map(|(name, value)| (name.to_owned(), value.to_owned()))
-        .to_vec();
+        site[host].use_fake_clock();
     }
 }
 
@@ -289,9 +279,7 @@ fn inject(site: &mut Site, disks: &[Disk], fault: &Fault) {
             site[*host].wait_end();
         }
         Fault::FullDisk(host) => disks[*host].fill(),
-        Fault::Clock(host, seconds) => {
-            std::fs::write(site[*host].dir.join("clock"), format!("{seconds:+}")).expect("move the clock");
-        }
+        Fault::Clock(host, seconds) => site[*host].set_clock(*seconds),
     }
 }
 
@@ -319,7 +307,7 @@ fn undo_fault(site: &mut Site, disks: &[Disk], fault: &Fault) {
         Fault::Duplicates(host, _) => faults::duplicate(&net.switch(), &format!("p{host}"), "", 0),
         Fault::Pause(host) => site[*host].signal(Signal::CONT),
         Fault::FullDisk(host) => disks[*host].clear(),
-        Fault::Clock(host, _) => std::fs::write(site[*host].dir.join("clock"), "+0").expect("mend the clock"),
+        Fault::Clock(host, _) => site[*host].set_clock(0),
         Fault::Kill(_) | Fault::PowerCut(_) | Fault::Stop(_) => {}
     }
 }

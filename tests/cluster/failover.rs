@@ -2,6 +2,7 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
+use std::sync::atomic::{AtomicI64, Ordering};
 
 use rustix::process::Signal;
 
@@ -233,5 +234,38 @@ fn a_leader_that_wakes_after_its_lease_does_not_answer_from_its_old_data() {
         };
         assert!(is_right, "{path}: {answer}");
     }
+    site.end();
+}
+
+#[test]
+fn a_change_that_is_refused_during_a_clock_jump_has_no_effect() {
+    let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("one")]);
+    site[0].use_fake_clock();
+    site[0].env.push(("FAKETIME_NO_CACHE".to_owned(), "1".to_owned()));
+    site.found();
+    let leader = &site[0];
+    // Each jump suspends the lease for a moment, while the writes of other clients wait in the queue.
+    let jumps = AtomicI64::new(0);
+    let is_refused = |client: usize, name: &String| {
+        if client == 0 {
+            leader.set_clock(jumps.fetch_add(2, Ordering::Relaxed));
+        }
+        let condition = serde_json::json!({"schedule": {"cron": "0 0 1 1 *"}});
+        let task = serde_json::json!({"task": {"name": name, "command": ["true"], "condition": condition}});
+        leader.send("POST", "/v1/tasks", Some(&task)).unwrap().retry_after.is_some()
+    };
+    let refused: Vec<String> = std::thread::scope(|scope| {
+        let names = |client| (0..15).map(move |number| format!("new-{client}-{number}"));
+        let create = move |client| names(client).filter(|name| is_refused(client, name)).collect::<Vec<_>>();
+        let clients = [0, 1, 2, 3].map(|client| scope.spawn(move || create(client)));
+        clients.into_iter().flat_map(|client| client.join().unwrap()).collect()
+    });
+    leader.wait_log("the wall clock jumped");
+    eventually("the leader lists its tasks", || {
+        let list = leader.get("/v1/tasks").unwrap();
+        let shown: Vec<_> = refused.iter().filter(|name| list.body.contains(&format!("{name:?}"))).collect();
+        assert!(shown.is_empty(), "refused, but there: {shown:?}");
+        list.status == 200 && list.stale_since.is_none()
+    });
     site.end();
 }

@@ -66,6 +66,26 @@ impl Agent {
         self.api_client.clone()
     }
 
+    /// Lets [`Self::set_clock`] move the wall clock, from the next start on. A change takes up to two seconds.
+    pub(crate) fn use_fake_clock(&mut self) {
+        assert!(faketime().exists(), "this test needs {}: install the package faketime", faketime().display());
+        self.set_clock(0);
+        let env = [
+            ("LD_PRELOAD", faketime().display().to_string()),
+            ("FAKETIME_TIMESTAMP_FILE", self.dir.join("clock").display().to_string()),
+            ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
+            ("FAKETIME_CACHE_DURATION", "1".to_owned()),
+        ];
+        self.env.extend(env.map(|(name, value)| (name.to_owned(), value)));
+    }
+
+    /// Sets the wall clock this many seconds ahead of the real one.
+    pub(crate) fn set_clock(&self, seconds: i64) {
+        let next = self.dir.join("next-clock");
+        std::fs::write(&next, format!("{seconds:+}")).expect("write the clock's offset");
+        std::fs::rename(next, self.dir.join("clock")).expect("move the clock");
+    }
+
     /// `quorate start -config-file ..`, logging to its file.
     pub(crate) fn start(&mut self) {
         assert!(self.child.is_none(), "{} runs already", self.id);
@@ -153,4 +173,9 @@ pub(crate) fn binary() -> &'static Path {
 pub(crate) fn tail(text: &str, lines: usize) -> String {
     let all: Vec<&str> = text.lines().collect();
     all[all.len().saturating_sub(lines)..].join("\n")
+}
+
+/// The library that moves the wall clock of a process.
+pub(crate) fn faketime() -> PathBuf {
+    format!("/usr/lib/{}-linux-gnu/faketime/libfaketime.so.1", std::env::consts::ARCH).into()
 }
