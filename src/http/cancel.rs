@@ -79,8 +79,12 @@ async fn end(handle: &Handle, call: &Call<'_>, name: &str) -> Result<Option<Valu
         Ok(Ok(report)) => report,
         // Nothing runs, so nothing is to be cancelled.
         Ok(Err(ChangeError::Conflict(_) | ChangeError::Unknown(_))) => return Ok(None),
+        // A 503 would say that nothing has changed.
+        Ok(Err(ChangeError::NotLeading | ChangeError::Lost)) | Err(_) => {
+            let text = format!("the change is stored, but its run may still be active: see `quorate task show {name}`");
+            return Err(call.error(StatusCode::GATEWAY_TIMEOUT, Shape::WithId, &text));
+        }
         Ok(Err(error)) => return Err(refused_change(handle, call, &error, RunMode::Later)),
-        Err(silence) => return Err(call.error(silence.status(), Shape::WithId, silence.text())),
     };
     let mut tasks = handle.snapshots.tasks.clone();
     let over = tasks.wait_for(|tasks| {

@@ -252,7 +252,11 @@ fn a_change_that_is_refused_during_a_clock_jump_has_no_effect() {
         }
         let condition = serde_json::json!({"schedule": {"cron": "0 0 1 1 *"}});
         let task = serde_json::json!({"task": {"name": name, "command": ["true"], "condition": condition}});
-        leader.send("POST", "/v1/tasks", Some(&task)).unwrap().retry_after.is_some()
+        let answer = leader.send("POST", "/v1/tasks", Some(&task)).unwrap();
+        if answer.status == 504 {
+            leader.wait_log("this agent does not lead any more");
+        }
+        answer.retry_after.is_some()
     };
     let refused: Vec<String> = std::thread::scope(|scope| {
         let names = |client| (0..15).map(move |number| format!("new-{client}-{number}"));

@@ -273,6 +273,8 @@ impl Loop {
         match (result, next) {
             (Err(error), _) => drop(reply.send(Err(error))),
             (Ok(plan), Next::Answer) => drop(reply.send(Ok(Some(plan)))),
+            // The run has had its effects, so the client must not repeat the request automatically.
+            (Ok(_), _) if !led && ran.is_some() => drop(reply.send(Err(ChangeError::Lost))),
             (Ok(_), _) if !led => drop(reply.send(Err(ChangeError::NotLeading))),
             (Ok(_), Next::Create(spec, by)) => {
                 self.add(*spec, &by, reply, None);

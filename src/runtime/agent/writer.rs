@@ -90,8 +90,8 @@ pub(super) fn acknowledged(
 ) -> Result<(), ChangeError> {
     match outcome {
         Ok(Ok(())) => Ok(()),
-        Ok(Err(ProposeError::NotLeader)) => Err(ChangeError::NotLeading),
-        Ok(Err(ProposeError::Unknown)) | Err(_) => Err(ChangeError::Lost),
+        // The change was applied in memory. It may have started or ended a run, even if nothing was written.
+        Ok(Err(ProposeError::NotLeader | ProposeError::Unknown)) | Err(_) => Err(ChangeError::Lost),
         Ok(Err(ProposeError::Refused(why))) => Err(ChangeError::Failed(why.clone())),
     }
 }
