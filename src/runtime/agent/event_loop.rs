@@ -57,8 +57,13 @@ impl Loop {
         let mut consul = tokio::time::interval(CONSUL_PERIOD);
         let mut progress = tokio::time::interval(PROGRESS_PERIOD);
         progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // Results that wait until a suspended lease is renewed or lost.
+        let mut postponed = Vec::new();
         self.view_changed();
         loop {
+            if !self.leadership.is_suspended() {
+                postponed.drain(..).for_each(|result| drop(self.internal.send(result)));
+            }
             self.drain();
             self.close_interrupted().await;
             let wake = self.poll_timeout().saturating_sub(clock::now().mono);
@@ -79,6 +84,8 @@ impl Loop {
                 }
                 Some((run, carried)) = queues.finished.recv() => self.run_over(run, carried).await,
                 Some(result) = queues.internal.recv() => match result {
+                    Internal::Recovered(_) | Internal::Reloaded(..) | Internal::Tried(_)
+                        if self.leadership.is_suspended() => postponed.push(result),
                     Internal::Recovered(found) => self.recovered(*found),
                     Internal::Unreadable(epoch, why) => {
                         if let Some(fatal) = self.cannot_read(epoch, &why).await {
@@ -91,6 +98,7 @@ impl Loop {
                     Internal::Adopted(adopting) => self.adopted(adopting),
                     Internal::Tried(tried) => {
                         self.tried(*tried);
+                        self.check_lost().await;
                         self.check_hand_over().await;
                     }
                     Internal::Reloaded(loaded, reply) => self.reloaded(loaded, reply),
@@ -157,12 +165,10 @@ impl Loop {
             Notice::Event(event) => {
                 event_log::log(&event);
                 match event {
-                    Event::LeaseExtended(lease) => {
+                    Event::LeaseExtended(lease) if !self.leadership.is_released => {
                         let resumes = !self.leadership.has_lease();
                         self.extend(lease);
                         if resumes {
-                            let held_back = self.leadership.recovery.held_back.take();
-                            drop(held_back.map(|found| self.internal.send(Internal::Recovered(found))));
                             self.record_late();
                             self.publish();
                         }

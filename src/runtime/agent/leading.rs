@@ -9,7 +9,6 @@ use tracing::debug;
 
 use super::Loop;
 use super::hand_back::HandBack;
-use super::roster::Recovered;
 use crate::cluster::Lease;
 use crate::cluster::leadership::{Leaderships, Released};
 use crate::cluster::settings::LeadershipMode;
@@ -47,17 +46,8 @@ pub(super) struct Recovery {
     /// This agent has read the tasks and events for this leadership. Before that, its data may be old, so it neither
     /// shows nor changes it.
     has_read: bool,
-    /// Data that was read while the lease was suspended. It is handled when the lease continues.
-    pub(super) held_back: Option<Box<Recovered>>,
     /// Why this agent cannot read the stored data. It then never leads again.
     pub(super) unreadable: Option<String>,
-}
-
-impl Recovery {
-    /// The next leadership must read the data again. Unreadable data stays unreadable.
-    fn reset(&mut self) {
-        (self.has_read, self.held_back) = (false, None);
-    }
 }
 
 /// The requested successor, and who gets the answer.
@@ -93,7 +83,7 @@ impl LeadershipState {
     fn begin(&mut self, epoch: Epoch) {
         self.since = clock::now().mono;
         (self.current, self.hand_over, self.is_released) = (Some(epoch), None, false);
-        self.recovery.reset();
+        self.recovery.has_read = false;
     }
 
     /// The leadership is over.
@@ -101,7 +91,18 @@ impl LeadershipState {
         self.set_lease(None);
         self.hand_back = HandBack::default();
         (self.current, self.hand_over, self.is_released) = (None, None, false);
-        self.recovery.reset();
+        self.recovery.has_read = false;
+    }
+
+    /// The hand-over is complete, so no part of this agent may answer as the leader (R11).
+    pub(super) fn release(&mut self) {
+        (self.hand_over, self.is_released) = (None, true);
+        self.set_lease(None);
+    }
+
+    /// Whether the leadership is not over, but has no lease. The core will soon renew or end it.
+    pub(super) fn is_suspended(&self) -> bool {
+        self.current.is_some() && !self.has_lease()
     }
 
     /// The lease has a new end, or is suspended.
@@ -127,7 +128,7 @@ impl LeadershipState {
     /// The epoch under which this agent leads. It has a lease, and has read the stored data about the tasks. This does
     /// not read the clock: the core checks the lease for each write, and `Handle` for each request.
     pub(super) fn epoch(&self) -> Option<Epoch> {
-        self.lease_epoch().filter(|epoch| self.has_read_for(*epoch) && !self.is_released)
+        self.lease_epoch().filter(|epoch| self.has_read_for(*epoch))
     }
 
     /// Whether this agent has read the stored data for this leadership, and the leadership is not over.

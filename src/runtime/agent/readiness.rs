@@ -52,11 +52,11 @@ impl Loop {
         if *leader != self.settings.me {
             return None;
         }
-        if !self.leadership.has_lease() {
-            return Some("the lease of this leader is suspended".to_owned());
-        }
         if self.leadership.hand_over.is_some() || self.leadership.is_released {
             return Some("this leader is handing leadership over".to_owned());
+        }
+        if !self.leadership.has_lease() {
+            return Some("the lease of this leader is suspended".to_owned());
         }
         (!view.reason.is_empty()).then(|| view.reason.clone())
     }

@@ -150,7 +150,7 @@ impl Loop {
     /// Asks the leader to remove this agent from the voters, until that is done. Then the agent stops.
     pub(super) async fn check_leave(&mut self) {
         let view = self.cluster.view();
-        let leads = self.leadership.has_lease();
+        let leads = self.leadership.current.is_some();
         let Some(Leaving { until, reply }) = &mut self.shutdown.leaving else { return };
         if leads {
             // The hand-over waits for runs, and there is no other leader to ask before it ends.

@@ -133,10 +133,6 @@ impl Loop {
         if self.leadership.current != Some(found.epoch) {
             return;
         }
-        if !self.leadership.has_lease() {
-            self.leadership.recovery.held_back = Some(Box::new(found));
-            return;
-        }
         self.leadership.set_read();
         self.note_stepped_down(found.epoch, found.stepped_down.take());
         self.sources.roster.set_records(found.records);

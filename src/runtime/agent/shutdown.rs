@@ -93,8 +93,7 @@ impl Loop {
         let now = clock::now().mono;
         let until = *hand_over.logs_until.get_or_insert(now + LOGS_WAIT);
         if now >= until || self.runs.runner.observers.logs.are_written() {
-            (self.leadership.hand_over, self.leadership.is_released) = (None, true);
-            // R11: the API must stop answering as the leader before the successor can start.
+            self.leadership.release();
             self.publish();
             self.cluster.command(Command::RunsStopped).await;
         }
@@ -126,7 +125,7 @@ impl Loop {
     pub(super) async fn check_stop(&mut self) {
         let view = self.cluster.view();
         let now = clock::now().mono;
-        let leading = self.leadership.has_lease();
+        let leading = self.leadership.current.is_some();
         let Some(stopping) = &mut self.shutdown.stopping else { return };
         let makes_none = self.runs.current.executor.leases.is_idle() && self.runs.current.is_empty();
         if stopping.said_goodbye || leading || !makes_none {

@@ -287,6 +287,9 @@ impl Leadership {
         let lease = leading.lease;
         self.note_leadership(lease.epoch(), now);
         self.event(Event::LeaseGained(lease));
+        if self.is_suspended() {
+            self.event(Event::LeaseSuspended { epoch: lease.epoch() });
+        }
     }
 
     pub(super) fn advance_leading(&mut self, now: Now) {
