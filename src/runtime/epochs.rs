@@ -94,8 +94,9 @@ fn key(epoch: Epoch) -> String {
 pub(super) async fn begin(replica: Replica, own: Leadership, seen: Arc<Vec<Leadership>>) {
     tokio::time::sleep(WRITE_DELAY).await;
     let entries: Vec<Entry> = entries(&all(&replica).await, &own, &seen).iter().map(StoredLeadership::entry).collect();
-    if let Err(error) = replica.propose(own.epoch, entries).await {
-        debug!(epoch = %own.epoch, %error, "the new leader could not be stored");
+    match replica.propose(own.epoch, entries).await {
+        Ok(()) => debug!(epoch = %own.epoch, "the new leader is stored"),
+        Err(error) => debug!(epoch = %own.epoch, %error, "the new leader could not be stored"),
     }
 }
 

@@ -209,7 +209,9 @@ fn a_run_by_hand_costs_three_durable_writes_at_most_and_its_log_another_one() {
 fn costs(runs: &str, most: u32) {
     let sandbox = sandbox();
     let task = "task {\n  name = \"hand\"\n  command = [\"true\"]\n}\n";
-    let agent = sandbox.start(&format!("{runs}{task}"));
+    let agent = sandbox.start(&format!("log_level = \"DEBUG\"\n{runs}{task}"));
+    // This write comes a second after the start, and belongs to no run.
+    eventually(|| agent.log().contains("the new leader is stored").then_some(()));
     let first = agent.event("hand")["id"].clone();
     let writes = || {
         let (_, text) = agent.call("GET", "/metrics", None);
