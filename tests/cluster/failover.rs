@@ -273,3 +273,24 @@ fn a_change_that_is_refused_during_a_clock_jump_has_no_effect() {
     });
     site.end();
 }
+
+#[test]
+fn a_client_is_not_asked_to_repeat_a_task_that_has_run_during_a_hand_over() {
+    let mut site = Site::new(3, "lan", "1h", Vec::new());
+    site.found();
+    let running = site.path().join("running");
+    let command = ["sh", "-c", r#"touch "$0"; while [ -e "$0" ]; do sleep 0.05; done"#, running.to_str().unwrap()];
+    let condition = serde_json::json!({"schedule": {"cron": "0 0 1 1 *"}});
+    let task = serde_json::json!({"task": {"name": "new", "command": command, "condition": condition}});
+    let leader = &site[0];
+    let answer = std::thread::scope(|scope| {
+        let created = scope.spawn(|| leader.send("POST", "/v1/tasks?run=now", Some(&task)).unwrap());
+        eventually("the first run starts", || running.exists());
+        scope.spawn(|| leader.send("POST", "/v1/cluster/step-down", None));
+        leader.wait_log("handing leadership over");
+        std::fs::remove_file(&running).unwrap();
+        created.join().unwrap()
+    });
+    assert_eq!((answer.status, answer.retry_after), (504, None), "{}", answer.body);
+    site.end();
+}
