@@ -7,5 +7,8 @@ jobs:
     timeout-minutes: 40
     steps:
       - uses: actions/checkout@v4
-      - uses: opentofu/setup-opentofu@v1
+      # scripts/test fetches its other tools. Without this one, it skips the check of advisories.
+      - uses: taiki-e/install-action@v2
+        with:
+          tool: cargo-deny@0.19.0
       - run: sudo -E env "PATH=$PATH" .ci/run
