@@ -11,6 +11,7 @@ mod event_queue;
 mod gossip;
 mod history;
 mod leadership;
+mod many_keys;
 mod net;
 mod seeds;
 

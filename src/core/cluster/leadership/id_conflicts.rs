@@ -108,7 +108,7 @@ mod tests {
     use std::time::Duration;
 
     use super::super::Output;
-    use super::super::tests::{address, at, id, machine, process};
+    use super::super::fixtures::{address, at, id, machine, process};
     use super::*;
 
     const OTHER: Instance = Instance([77; 16]);

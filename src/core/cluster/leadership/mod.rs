@@ -30,6 +30,8 @@ mod disk;
 mod electorate;
 #[cfg(feature = "testing")]
 mod fingerprint;
+#[cfg(any(test, feature = "testing"))]
+pub mod fixtures;
 mod forgetting;
 mod founding;
 mod hand_over;

@@ -2,126 +2,13 @@
 
 use std::time::Duration;
 
-use quorate_proto::identity::AgentRole;
-use quorate_proto::message::{Body, Header, Message, Process, VOTERS_KEY, Value, Voter, Voters};
-use quorate_proto::{BootNonce, ClusterId, Epoch, Generation, Instance, MemberId, Stamp, codec};
+use quorate_proto::message::{Body, Header, Message, Process, Value};
+use quorate_proto::{BootNonce, Epoch, Generation};
 
+use super::fixtures::*;
 use super::*;
 use crate::cluster::durable::Promise;
 use crate::cluster::output::Event;
-use crate::cluster::settings::{LeadershipMode, Profile};
-
-const START: Duration = Duration::from_mins(1);
-
-pub(super) fn id(text: &str) -> MemberId {
-    MemberId::new(text).unwrap()
-}
-
-pub(super) fn at(after: Duration) -> Now {
-    Now { mono: START + after, boot: START + after }
-}
-
-pub(super) fn settings() -> Settings {
-    Settings {
-        name: "edge".to_owned(),
-        expect: 3,
-        seeds: Vec::new(),
-        mode: LeadershipMode::Quorum,
-        timing: Profile::Lan.timing(),
-        max_voters: 5,
-        replace_after: Duration::from_mins(10),
-        role: AgentRole::Agent,
-        tiebreaker: false,
-    }
-}
-
-pub(super) fn address(number: u8) -> SocketAddr {
-    SocketAddr::from(([10, 0, 0, number], 8559))
-}
-
-pub(super) fn process(number: u8) -> Process {
-    Process { id: id(&format!("a{number}")), instance: Instance([number; 16]), boot: BootNonce([number; 16]) }
-}
-
-/// Agent `a<number>` of three voters.
-pub(super) fn machine(number: u8, promised: Option<Promise>) -> Leadership {
-    machine_of(number, promised, &settings(), Rules::default())
-}
-
-pub(super) fn machine_of(number: u8, promised: Option<Promise>, settings: &Settings, rules: Rules) -> Leadership {
-    let me = process(number);
-    let mut durable = Durable::fresh(me.id, me.instance);
-    let voters = (1..=3).map(|voter| Voter { id: process(voter).id, instance: process(voter).instance }).collect();
-    let stamp = Stamp { epoch: Epoch(0), seq: Seq(1) };
-    durable.cluster = Some(ClusterId([7; 16]));
-    durable.registers.insert(VOTERS_KEY.to_owned(), (stamp, codec::encode(&Voters(voters)).ok().map(Value::Inline)));
-    durable.promised = promised;
-    Leadership::new(settings, durable, me.boot, rules, [number; 32], at(Duration::ZERO))
-}
-
-pub(super) fn peers(states: &[(u8, MemberState)]) -> BTreeMap<MemberId, Peer> {
-    let peer = |(number, state): &(u8, MemberState)| {
-        let (addr, generation) = (address(*number), Generation(1));
-        let peer = Peer {
-            instance: process(*number).instance,
-            addr,
-            generation,
-            state: *state,
-            alive_since: Duration::ZERO,
-            has_horizon: true,
-            has_tiebreaker: true,
-            role: AgentRole::Agent,
-        };
-        (process(*number).id, peer)
-    };
-    states.iter().map(peer).collect()
-}
-
-/// Delivers messages between machines until none is left. Disks are instant and nothing is lost. Returns the events.
-pub(super) fn deliver_messages(machines: &mut [(u8, Leadership)], now: Now) -> Vec<(u8, Event)> {
-    let mut events = Vec::new();
-    loop {
-        let mut sent = Vec::new();
-        for (number, machine) in machines.iter_mut() {
-            while let Some(output) = machine.poll_output() {
-                match output {
-                    Output::Send { to, message } => sent.push((*number, to, message)),
-                    Output::Persist { ticket, .. } => machine.handle_persisted(ticket, now),
-                    Output::Event(event) => events.push((*number, event)),
-                    Output::Fetch { .. } | Output::DropBlob { .. } | Output::Ask { .. } => {}
-                }
-            }
-        }
-        if sent.is_empty() {
-            return events;
-        }
-        for (from, to, message) in sent {
-            for (_, machine) in machines.iter_mut().filter(|(number, _)| address(*number) == to) {
-                machine.handle_message(address(from), message.clone(), now);
-            }
-        }
-    }
-}
-
-/// Three voters, of which the first leads.
-fn led() -> Vec<(u8, Leadership)> {
-    let mut three: Vec<(u8, Leadership)> = (1..=3).map(|number| (number, machine(number, None))).collect();
-    for (number, machine) in &mut three {
-        let others: Vec<_> = (1..=3).filter(|other| other != number).map(|other| (other, MemberState::Alive)).collect();
-        machine.handle_members(peers(&others), at(Duration::ZERO));
-    }
-    let events = deliver_messages(&mut three, at(Duration::ZERO));
-    assert_eq!(leaders(&events).len(), 1, "{events:?}");
-    three
-}
-
-fn write_all(machines: &mut [(u8, Leadership)], names: std::ops::Range<u64>, value: Option<&[u8]>) {
-    let entry = |name| Put { key: format!("task/{name}"), value: value.map(|bytes| Value::Inline(bytes.to_vec())) };
-    let entries: Vec<Put> = names.map(entry).collect();
-    assert!(machines[0].1.propose(&entries, at(Duration::ZERO)).is_some());
-    let events = deliver_messages(machines, at(Duration::ZERO));
-    assert!(events.iter().any(|(_, event)| matches!(event, Event::Committed(_))), "{events:?}");
-}
 
 /// A single agent after its first start, as `quorate start` makes one without a cluster.
 fn single(number: u8) -> Durable {
@@ -207,25 +94,6 @@ fn single_agents_that_all_kept_their_data_say_that_they_are_no_cluster() {
 }
 
 #[test]
-fn a_million_keys_that_are_made_and_deleted_leave_a_bounded_store() {
-    let mut three = led();
-    write_all(&mut three, 0..50, Some(b"stays"));
-    for round in 1..=10_000 {
-        let names = round * 100..(round + 1) * 100;
-        write_all(&mut three, names.clone(), Some(b"a task"));
-        write_all(&mut three, names, None);
-        for (number, machine) in &three {
-            let kept = machine.durable().registers.len();
-            assert!(kept <= 4_096 + 500, "round {round}: a{number} keeps {kept} keys");
-        }
-    }
-    for (_, machine) in &three {
-        let lives = |(_, (_, value)): &(&String, &(Stamp, Option<Value>))| value.is_some();
-        assert_eq!(machine.durable().registers.iter().filter(lives).count(), 51, "the voters and what stays");
-    }
-}
-
-#[test]
 fn nothing_is_forgotten_while_a_voter_knows_no_horizon() {
     let mut three = led();
     let mut mixed = peers(&[(2, MemberState::Alive), (3, MemberState::Alive)]);
@@ -266,14 +134,6 @@ fn a_voter_with_a_promise_from_the_far_future_ends_no_leadership() {
         _ => None,
     });
     assert_eq!(odd.collect::<Vec<_>>(), [("epoch", true), ("epoch", false), ("epoch", false)], "told once a minute");
-}
-
-pub(super) fn leaders(events: &[(u8, Event)]) -> Vec<(u8, Epoch)> {
-    let gained = |(number, event): &(u8, Event)| match event {
-        Event::LeaseGained(lease) => Some((*number, lease.epoch())),
-        _ => None,
-    };
-    events.iter().filter_map(gained).collect()
 }
 
 #[test]

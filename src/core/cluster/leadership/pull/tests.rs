@@ -8,7 +8,7 @@ use quorate_proto::seal::PLAIN_MAX;
 use quorate_proto::{Epoch, Seq, Stamp, codec};
 
 use crate::cluster::durable::{Change, Promise};
-use crate::cluster::leadership::tests::{address, at, machine, peers, process};
+use crate::cluster::leadership::fixtures::{address, at, machine, peers, process};
 use crate::cluster::leadership::{Leadership, Output, registers};
 use crate::cluster::member::MemberState;
 use crate::cluster::output::{Event, Ticket};

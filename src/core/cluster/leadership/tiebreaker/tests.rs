@@ -5,7 +5,7 @@ mod pair;
 use quorate_proto::{ClusterId, MemberId};
 
 use self::pair::{Pair, voter};
-use super::super::tests::{leaders, peers, process};
+use super::super::fixtures::{leaders, peers, process};
 use super::*;
 use crate::cluster::durable::Durable;
 use crate::cluster::member::MemberState;

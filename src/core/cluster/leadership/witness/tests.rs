@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_proto::{BootNonce, Instance};
 
-use super::super::tests::{at, deliver_messages, id, leaders, machine, machine_of, peers, process, settings};
+use super::super::fixtures::{at, deliver_messages, id, leaders, machine, machine_of, peers, process, settings};
 use super::*;
 use crate::cluster::durable::Durable;
 use crate::cluster::leadership::{Peer, Role, Rules, Settings};

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_proto::message::{Body, VOTERS_KEY};
 use quorate_proto::{ClusterId, Epoch, MemberId, Seq};
 
-use super::super::super::tests::{address, at, peers, process, settings};
+use super::super::super::fixtures::{address, at, peers, process, settings};
 use super::super::*;
 use crate::cluster::durable::Durable;
 use crate::cluster::leadership::Rules;

@@ -1,0 +1,24 @@
+//! The size of the store after many deletions. This is no unit test, because it needs the optimised core.
+
+use quorate_core::cluster::leadership::fixtures::{led, write_all};
+use quorate_proto::Stamp;
+use quorate_proto::message::Value;
+
+#[test]
+fn a_million_keys_that_are_made_and_deleted_leave_a_bounded_store() {
+    let mut three = led();
+    write_all(&mut three, 0..50, Some(b"stays"));
+    for round in 1..=10_000 {
+        let names = round * 100..(round + 1) * 100;
+        write_all(&mut three, names.clone(), Some(b"a task"));
+        write_all(&mut three, names, None);
+        for (number, machine) in &three {
+            let kept = machine.durable().registers.len();
+            assert!(kept <= 4_096 + 500, "round {round}: a{number} keeps {kept} keys");
+        }
+    }
+    for (_, machine) in &three {
+        let lives = |(_, (_, value)): &(&String, &(Stamp, Option<Value>))| value.is_some();
+        assert_eq!(machine.durable().registers.iter().filter(lives).count(), 51, "the voters and what stays");
+    }
+}
