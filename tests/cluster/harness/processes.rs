@@ -38,13 +38,13 @@ pub(crate) fn state(pid: u32) -> Option<char> {
 
 /// Living processes with `mark` in their arguments.
 pub(crate) fn marked(mark: &str) -> Vec<Process> {
-    all().into_iter().filter(|process| words(process.pid).contains(mark)).collect()
+    living(|pid| words(pid).contains(mark)).collect()
 }
 
 /// The guardian of an agent: its child of that name.
 pub(crate) fn guardian_of(agent: u32) -> Option<Process> {
     let child = |pid: u32| stat(pid).and_then(|stat| stat.get(1)?.parse().ok()) == Some(agent);
-    all().into_iter().find(|process| child(process.pid) && words(process.pid).split(' ').any(|word| word == "guardian"))
+    living(|pid| words(pid).split(' ').any(|word| word == "guardian") && child(pid)).next()
 }
 
 /// The arguments, with blanks between them.
@@ -53,10 +53,11 @@ pub(crate) fn words(pid: u32) -> String {
     String::from_utf8_lossy(&bytes).replace('\0', " ")
 }
 
-fn all() -> Vec<Process> {
+/// The living processes among the wanted ones, highest id first.
+fn living(wanted: impl Fn(u32) -> bool) -> impl Iterator<Item = Process> {
     let entries = std::fs::read_dir("/proc").expect("read /proc").flatten();
-    let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-    pids.filter_map(Process::of).filter(|process| process.is_alive()).collect()
+    let pids: Vec<u32> = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
+    pids.into_iter().rev().filter(move |pid| wanted(*pid)).filter_map(Process::of).filter(|process| process.is_alive())
 }
 
 /// The fields of `/proc/PID/stat` after the name: the state is number 0, the parent 1, the start time 19.
