@@ -1,6 +1,7 @@
 //! The event loop of an agent. It passes leases to the tasks, runs to the guardian, and results back. The end of the loop
 //! is in `shutdown`, requests from outside are in `requests`, and `publish` shows the state to others.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
@@ -58,11 +59,15 @@ impl Loop {
         let mut progress = tokio::time::interval(PROGRESS_PERIOD);
         progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // Results that wait until a suspended lease is renewed or lost.
-        let mut postponed = Vec::new();
+        let mut postponed = VecDeque::new();
         self.view_changed();
         loop {
-            if !self.leadership.is_suspended() {
-                postponed.drain(..).for_each(|result| drop(self.internal.send(result)));
+            while !self.leadership.is_suspended()
+                && let Some(result) = postponed.pop_front()
+            {
+                if let Some(fatal) = self.internal_result(result).await {
+                    return self.end(Err(fatal)).await;
+                }
             }
             self.drain();
             self.close_interrupted().await;
@@ -83,28 +88,14 @@ impl Loop {
                     }
                 }
                 Some((run, carried)) = queues.finished.recv() => self.run_over(run, carried).await,
-                Some(result) = queues.internal.recv() => match result {
-                    Internal::Recovered(_) | Internal::Reloaded(..) | Internal::Tried(_)
-                        if self.leadership.is_suspended() => postponed.push(result),
-                    Internal::Recovered(found) => self.recovered(*found),
-                    Internal::Unreadable(epoch, why) => {
-                        if let Some(fatal) = self.cannot_read(epoch, &why).await {
-                            return self.end(Err(fatal)).await;
-                        }
+                Some(result) = queues.internal.recv() => {
+                    let needs_lease = matches!(result, Internal::Recovered(_) | Internal::Reloaded(..) | Internal::Tried(_));
+                    if needs_lease && self.leadership.is_suspended() {
+                        postponed.push_back(result);
+                    } else if let Some(fatal) = self.internal_result(result).await {
+                        return self.end(Err(fatal)).await;
                     }
-                    Internal::Written(reply, outcome) => drop(reply.send(outcome)),
-                    Internal::Kept(task, is_kept) => self.kept_on_majority(&task, is_kept),
-                    Internal::RunEnded(ended) => self.run_ended(*ended).await,
-                    Internal::Adopted(adopting) => self.adopted(adopting),
-                    Internal::Tried(tried) => {
-                        self.tried(*tried);
-                        self.check_lost().await;
-                        self.check_hand_over().await;
-                    }
-                    Internal::Reloaded(loaded, reply) => self.reloaded(loaded, reply),
-                    Internal::Sequence(Ok(())) => self.begin_stop().await,
-                    Internal::Sequence(Err(why)) => return self.end(Err(why)).await,
-                },
+                }
                 Some(()) = queues.signals.hang_up.recv() => self.begin_reload(None),
                 Some(request) = queues.requests.recv() => self.request(request).await,
                 failed = queues.failed.recv() => match failed {
@@ -140,6 +131,27 @@ impl Loop {
                 () = tokio::time::sleep(wake) => self.timeout().await,
             }
         }
+    }
+
+    /// Handles the result of work outside this loop. Returns a fatal error, if there is one.
+    async fn internal_result(&mut self, result: Internal) -> Option<String> {
+        match result {
+            Internal::Recovered(found) => self.recovered(*found),
+            Internal::Unreadable(epoch, why) => return self.cannot_read(epoch, &why).await,
+            Internal::Written(reply, outcome) => drop(reply.send(outcome)),
+            Internal::Kept(task, is_kept) => self.kept_on_majority(&task, is_kept),
+            Internal::RunEnded(ended) => self.run_ended(*ended).await,
+            Internal::Adopted(adopting) => self.adopted(adopting),
+            Internal::Tried(tried) => {
+                self.tried(*tried);
+                self.check_lost().await;
+                self.check_hand_over().await;
+            }
+            Internal::Reloaded(loaded, reply) => self.reloaded(loaded, reply),
+            Internal::Sequence(Ok(())) => self.begin_stop().await,
+            Internal::Sequence(Err(why)) => return Some(why),
+        }
+        None
     }
 
     // The core.

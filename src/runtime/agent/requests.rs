@@ -58,12 +58,12 @@ impl Loop {
     }
 
     pub(super) async fn step_down(&mut self) -> Result<Option<MemberId>, String> {
-        if !self.leadership.has_lease() {
+        let Some(epoch) = self.leadership.current else {
             return Err(match &self.cluster.views.borrow().leader {
                 Some(leader) => format!("{} does not lead, {leader} does: ask there", self.settings.me),
                 None => format!("{} does not lead, and there is no leader", self.settings.me),
             });
-        }
+        };
         let view = self.cluster.view();
         if view.mode == LeadershipMode::Alive {
             return Err(
@@ -77,9 +77,7 @@ impl Loop {
             let which = if view.members.iter().any(|m| voter(&m)) { "that can lead " } else { "" };
             return Err(format!("no other voter {which}is alive, so the leadership cannot be handed over"));
         };
-        if let Some(epoch) = self.leadership.lease_epoch() {
-            self.record_step_down(epoch).await;
-        }
+        self.record_step_down(epoch).await;
         self.cluster.command(Command::StepDown { why: "an operator asked for it".to_owned(), leaving: false }).await;
         Ok(Some(successor))
     }

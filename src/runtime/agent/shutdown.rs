@@ -167,7 +167,7 @@ impl Loop {
     /// Ends the agent after the loss of the guardian, without which no run can be started or watched. First it gives up
     /// the lease. Then it ends the runs, and tells the other agents when nothing is left of them.
     async fn end_without_guardian(&mut self, why: &str) {
-        let epoch = self.leadership.lease_epoch();
+        let epoch = self.leadership.current;
         self.lose(why);
         self.cluster.command(Command::EndLease(why.to_owned())).await;
         // This agent is a subreaper too, so it has inherited the processes of the guardian.
