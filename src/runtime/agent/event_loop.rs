@@ -287,7 +287,7 @@ impl Loop {
     pub(super) fn poll_timeout(&self) -> Duration {
         let now = clock::now().mono;
         let tasks = self.tasks.poll_timeout().map(|(at, _)| at);
-        let shutdown = self.shutdown.check_period(self.leadership.waits_for_logs()).map(|period| now + period);
+        let shutdown = self.shutdown.check_period(self.leadership.waits_for_writes()).map(|period| now + period);
         let hand_back = self.leadership.hand_back.poll_timeout(now);
         let all = [tasks, self.leadership.stop_runs_at(), hand_back, shutdown, Some(now + Duration::from_mins(1))];
         all.into_iter().flatten().min().unwrap_or(now)

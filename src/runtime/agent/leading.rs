@@ -58,8 +58,8 @@ pub(super) struct HandOver {
     /// When runs that have not ended are stopped.
     pub(super) stop_runs_at: Duration,
     pub(super) stopped: bool,
-    /// No run is left. Until this time the leadership is kept to store the logs of the last ones.
-    pub(super) logs_until: Option<Duration>,
+    /// No run is left. Until this time the leadership is kept to finish its writes.
+    pub(super) writes_until: Option<Duration>,
 }
 
 impl LeadershipState {
@@ -146,9 +146,9 @@ impl LeadershipState {
         self.hand_over.as_ref().filter(|it| !it.stopped).map(|it| it.stop_runs_at)
     }
 
-    /// Whether a hand-over waits only for the logs of its runs.
-    pub(super) fn waits_for_logs(&self) -> bool {
-        self.hand_over.as_ref().is_some_and(|it| it.logs_until.is_some())
+    /// Whether a hand-over waits only for its last writes.
+    pub(super) fn waits_for_writes(&self) -> bool {
+        self.hand_over.as_ref().is_some_and(|it| it.writes_until.is_some())
     }
 }
 

@@ -25,6 +25,11 @@ impl Recording {
         Self { writer, in_flight: BTreeMap::new(), written: BTreeMap::new(), late: BTreeSet::new() }
     }
 
+    /// Whether no change and no event is being written.
+    pub(super) fn is_idle(&self) -> bool {
+        self.writer.is_idle() && self.in_flight.is_empty()
+    }
+
     /// Whether the newest event of this task is being written.
     pub(super) fn is_in_flight(&self, task: &str) -> bool {
         self.in_flight.contains_key(task)

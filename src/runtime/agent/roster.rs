@@ -130,7 +130,7 @@ impl Loop {
     /// The new leader has read the stored data. Its tasks are now those of this agent's files, changed by the stored
     /// records.
     pub(super) fn recovered(&mut self, mut found: Recovered) {
-        if self.leadership.current != Some(found.epoch) {
+        if self.leadership.current != Some(found.epoch) || self.leadership.hand_over.is_some() {
             return;
         }
         self.leadership.set_read();

@@ -17,8 +17,8 @@ use crate::runtime::settings::SUCCESSOR_WAIT;
 
 /// Interval at which a hand-over or shutdown checks whether it can go on.
 const STOP_PERIOD: Duration = Duration::from_millis(10);
-/// Limit of the time for which a hand-over waits for the logs of its last runs. Only a leader can store them.
-const LOGS_WAIT: Duration = Duration::from_secs(2);
+/// Limit of the time for which a hand-over waits for changes, events and logs. Only a leader can store them.
+const WRITES_WAIT: Duration = Duration::from_secs(2);
 /// Interval at which an agent that leaves for good checks whether it is removed from the voters.
 const LEAVE_PERIOD: Duration = Duration::from_millis(50);
 /// Time for which the gossip thread continues, to repeat its last messages.
@@ -65,7 +65,7 @@ impl Loop {
     pub(super) async fn begin_hand_over(&mut self) {
         self.tasks.stop_starting();
         let stop_runs_at = clock::now().mono + self.runs.current.longest_grace_here();
-        self.leadership.hand_over = Some(HandOver { stop_runs_at, stopped: false, logs_until: None });
+        self.leadership.hand_over = Some(HandOver { stop_runs_at, stopped: false, writes_until: None });
         if self.shutdown.is_stopping() {
             self.stop_runs("this agent stops");
         }
@@ -87,12 +87,13 @@ impl Loop {
 
     pub(super) async fn check_hand_over(&mut self) {
         self.check_hand_back().await;
+        let is_stored = self.leadership.has_lease() && self.recording.is_idle();
         let Some(hand_over) = self.leadership.hand_over.as_mut().filter(|_| self.runs.current.none_here()) else {
             return;
         };
         let now = clock::now().mono;
-        let until = *hand_over.logs_until.get_or_insert(now + LOGS_WAIT);
-        if now >= until || self.runs.runner.observers.logs.are_written() {
+        let until = *hand_over.writes_until.get_or_insert(now + WRITES_WAIT);
+        if now >= until || is_stored && self.runs.runner.observers.logs.are_written() {
             self.leadership.release();
             self.publish();
             self.cluster.command(Command::RunsStopped).await;
