@@ -2,7 +2,7 @@
 //!
 //! Every name is used once, so the checks need no clock. A task whose creation was acknowledged exists until its
 //! deletion is requested. A task whose deletion was acknowledged never comes back. An acknowledged flag stays as it is.
-//! A refused request (503 with `Retry-After`) has no effect. Other failed requests may have had one. Their tasks are never
+//! A refused request (408, or 503 with `Retry-After`) has no effect. Other failed requests may have had one. Their tasks are never
 //! deleted, so a long run also tests a store of many MiB.
 
 use std::collections::BTreeMap;
@@ -131,7 +131,7 @@ fn step(api_client: &ApiClient, ledger: &Mutex<Ledger>, rng: &mut StdRng, client
             let outcome = call(api_client, "POST", "/v1/tasks", Some(&task));
             if count(ledger, &format!("POST {name} at {}", api_client.addr), outcome.as_ref()) {
                 note(&name, CreatedTask { exists: Known::Yes, disabled: Known::Maybe });
-            } else if matches!(outcome, Some((503, _))) {
+            } else if matches!(outcome, Some((503 | 408, _))) {
                 note(&name, CreatedTask { exists: Known::No, disabled: Known::Maybe });
             }
         }
@@ -148,7 +148,7 @@ fn step(api_client: &ApiClient, ledger: &Mutex<Ledger>, rng: &mut StdRng, client
             let outcome = call(api_client, "DELETE", &format!("/v1/tasks/{name}"), None);
             if count(ledger, &format!("DELETE {name} at {}", api_client.addr), outcome.as_ref()) {
                 note(&name, CreatedTask { exists: Known::No, ..made });
-            } else if matches!(outcome, Some((503, _))) {
+            } else if matches!(outcome, Some((503 | 408, _))) {
                 note(&name, made);
             }
         }
@@ -165,7 +165,8 @@ fn count(ledger: &Mutex<Ledger>, asked: &str, outcome: Option<&(u16, Value)>) ->
     let mut ledger = ledger.lock().expect("the ledger");
     match outcome {
         Some((200..=299, _)) => ledger.acknowledged += 1,
-        Some((503, _)) => ledger.refused += 1,
+        // 408: the agent was paused for longer than it waits for a request.
+        Some((503 | 408, _)) => ledger.refused += 1,
         Some((504 | 500, _)) | None => ledger.unknown += 1,
         Some((status, body)) => ledger.lost.push(format!("an odd answer to {asked}: {status} {body}")),
     }
