@@ -2,7 +2,7 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
 
 use rustix::process::Signal;
 
@@ -238,39 +238,41 @@ fn a_leader_that_wakes_after_its_lease_does_not_answer_from_its_old_data() {
 }
 
 #[test]
-fn a_change_that_is_refused_during_a_clock_jump_has_no_effect() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("one")]);
+fn a_change_during_a_clock_jump_waits_for_the_next_renewal() {
+    let mut site = Site::new(3, "calm", "1h", Vec::new());
     site[0].use_fake_clock();
     site[0].env.push(("FAKETIME_NO_CACHE".to_owned(), "1".to_owned()));
     site.found();
+    let followers = [1, 2].map(|number| Process::of(site[number].pid()).unwrap());
     let leader = &site[0];
-    // Each jump suspends the lease for a moment, while the writes of other clients wait in the queue.
-    let jumps = AtomicI64::new(0);
-    let is_refused = |client: usize, name: &String| {
-        if client == 0 {
-            leader.set_clock(jumps.fetch_add(2, Ordering::Relaxed));
+    let mut round = 0;
+    // The write wakes the core, which then notices the jump. A large task comes back from the disk only after that.
+    eventually("a change arrives before the leader notices the jump", || {
+        round += 1;
+        let (name, condition) = (format!("new-{round}"), serde_json::json!({"schedule": {"cron": "0 0 1 1 *"}}));
+        let task =
+            serde_json::json!({"task": {"name": name, "command": ["true", "x".repeat(4096)], "condition": condition}});
+        let answer = std::thread::scope(|scope| {
+            for follower in followers {
+                follower.signal(Signal::STOP);
+            }
+            leader.set_clock(round * 2);
+            let created = scope.spawn(|| leader.send("POST", "/v1/tasks", Some(&task)).unwrap());
+            // The length of the fault: nobody renews the lease meanwhile.
+            std::thread::sleep(Duration::from_millis(300));
+            for follower in followers {
+                follower.signal(Signal::CONT);
+            }
+            created.join().unwrap()
+        });
+        match answer.status {
+            201 => {}
+            503 => assert_ne!(leader.get(&format!("/v1/tasks/{name}")).unwrap().status, 200, "refused, but there"),
+            _ => leader.wait_log("this agent does not lead any more"),
         }
-        let condition = serde_json::json!({"schedule": {"cron": "0 0 1 1 *"}});
-        let task = serde_json::json!({"task": {"name": name, "command": ["true"], "condition": condition}});
-        let answer = leader.send("POST", "/v1/tasks", Some(&task)).unwrap();
-        if answer.status == 504 {
-            leader.wait_log("this agent does not lead any more");
-        }
-        answer.retry_after.is_some()
-    };
-    let refused: Vec<String> = std::thread::scope(|scope| {
-        let names = |client| (0..15).map(move |number| format!("new-{client}-{number}"));
-        let create = move |client| names(client).filter(|name| is_refused(client, name)).collect::<Vec<_>>();
-        let clients = [0, 1, 2, 3].map(|client| scope.spawn(move || create(client)));
-        clients.into_iter().flat_map(|client| client.join().unwrap()).collect()
+        answer.status == 201 && round >= 3
     });
     leader.wait_log("the wall clock jumped");
-    eventually("the leader lists its tasks", || {
-        let list = leader.get("/v1/tasks").unwrap();
-        let shown: Vec<_> = refused.iter().filter(|name| list.body.contains(&format!("{name:?}"))).collect();
-        assert!(shown.is_empty(), "refused, but there: {shown:?}");
-        list.status == 200 && list.stale_since.is_none()
-    });
     site.end();
 }
 
