@@ -14,7 +14,7 @@ use chrono::{DateTime, SecondsFormat, Utc};
 use quorate_proto::message::Entry as Register;
 use quorate_proto::{MemberId, codec};
 use tokio::sync::watch;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use super::clock;
 use super::event_stream::{ClusterEvent, Entry, EventStream, PlanEvent};
@@ -166,8 +166,13 @@ impl Notifier {
             if batch.gap {
                 warn!(notify = name, "too many events: notices are sent only for the newest runs of each task");
             }
-            let now = if batch.gap || std::mem::take(&mut looks) { self.now(place.0) } else { Vec::new() };
-            for entry in now.iter().chain(&batch.entries) {
+            // Runs of the epoch before come first. Otherwise an old recovery could follow a new failure.
+            let is_former =
+                |entry: &&Entry| matches!(&entry.happened, ClusterEvent::Ended { event, .. } if event.epoch != place.0);
+            let (former, own) = batch.entries.split_at(batch.entries.iter().take_while(is_former).count());
+            looks |= batch.gap;
+            let now = if former.len() < BATCH && std::mem::take(&mut looks) { self.now(place.0) } else { Vec::new() };
+            for entry in former.iter().chain(&now).chain(own) {
                 if !self.send_notice(lease, entry, is_first, &mut delivered).await {
                     return;
                 }
@@ -203,6 +208,7 @@ impl Notifier {
             delivered.set(&down(id), *state == MemberState::Down);
         }
         self.keep(lease, delivered).await;
+        debug!("finished with the notice {}", notice.id);
         true
     }
 

@@ -56,13 +56,13 @@ fn ids(received: &Received, kind: &str) -> Vec<String> {
     of_kind.map(|(_, body)| body["id"].as_str().unwrap().to_owned()).collect()
 }
 
-#[test]
-fn failures_are_reported_once_however_often_the_leader_changes() {
-    let (port, received) = receiver();
+/// A cluster that notifies this port. Its task fails unless the returned file exists.
+fn failing(port: u16) -> (Site, std::path::PathBuf) {
     let mut site = Site::new(3, "lan", "3200ms", Vec::new());
     let flag = site.path().join("well");
     site.shape.more = format!(
         r#"
+log_level = "DEBUG"
 task {{
   name    = "web"
   command = ["/bin/sh", "-c", "test -e {flag} || {{ echo no such firewall >&2; exit 3; }}"]
@@ -77,6 +77,28 @@ notify "ops" {{
         flag = flag.display()
     );
     site.found();
+    (site, flag)
+}
+
+#[test]
+fn a_new_leader_sends_old_notices_before_its_own() {
+    let (port, received) = receiver();
+    let (mut site, flag) = failing(port);
+    eventually("the first delivery is refused", || !received.lock().unwrap().is_empty());
+    site[0].wait_log("could not apply changes for task web");
+    std::fs::write(&flag, "").unwrap();
+    site[0].kill();
+    site[1].wait_log("notice delivered: task web is successful again");
+    site[1].wait_log("notice delivered: a2 leads");
+    let last = received.lock().unwrap().iter().rfind(|(_, body)| body["task"] == "web").cloned().unwrap();
+    assert_eq!(last.1["kind"], "recovery");
+    site.end();
+}
+
+#[test]
+fn failures_are_reported_once_however_often_the_leader_changes() {
+    let (port, received) = receiver();
+    let (mut site, flag) = failing(port);
     eventually("the failure is told", || !ids(&received, "failure").is_empty() && !ids(&received, "leader").is_empty());
     let first = received.lock().unwrap().iter().find(|(_, body)| body["kind"] == "failure").cloned().unwrap();
     assert!(
@@ -90,6 +112,8 @@ notify "ops" {{
     std::fs::write(&flag, "").unwrap();
     assert_eq!(site[1].send("POST", "/v1/tasks/web/run", None).unwrap().status, 202);
     eventually("the recovery is told", || ids(&received, "recovery").len() == 1);
+    // A leader that dies before it has stored a delivery causes a repetition.
+    site[0].wait_log(&format!("finished with the notice {}", ids(&received, "recovery")[0]));
     std::fs::remove_file(&flag).unwrap();
     site[0].kill();
     site.wait_leader(1, &[1, 2]);
