@@ -75,12 +75,17 @@ impl Peers {
     /// Replaces the members by those that membership knows now, and notes new failures.
     pub(super) fn replace(&mut self, peers: BTreeMap<MemberId, Peer>, now: Duration) {
         for (id, peer) in &peers {
-            if self.has(id) && !is_here(peer.state) {
+            if self.has(id) && !is_here(peer.state) && !self.has_failed_since_its_return(id) {
                 self.note_failure(id, now);
             }
         }
         self.known = peers;
         self.noted.clear();
+    }
+
+    /// The lease of a dead leader can end before gossip suspects it. That is one failure, not two.
+    fn has_failed_since_its_return(&self, id: &MemberId) -> bool {
+        self.get(id).is_some_and(|peer| self.failures(id).any(|at| *at > peer.alive_since))
     }
 
     pub(super) fn note_failure(&mut self, id: &MemberId, now: Duration) {
