@@ -139,3 +139,25 @@ impl Peers {
         self.absent.get(id).copied()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::fixtures::{peers, process};
+    use super::*;
+
+    #[test]
+    fn each_death_counts_once_even_if_the_lease_ends_first() {
+        let (id, at) = (process(1).id, Duration::from_secs);
+        let mut known = Peers::default();
+        known.replace(peers(&[(1, MemberState::Alive)]), at(0));
+        known.note_failure(&id, at(1));
+        known.replace(peers(&[(1, MemberState::Down)]), at(2));
+        assert_eq!(known.failures(&id).count(), 1);
+
+        let mut returned = peers(&[(1, MemberState::Alive)]);
+        returned.get_mut(&id).unwrap().alive_since = at(3);
+        known.replace(returned, at(3));
+        known.replace(peers(&[(1, MemberState::Down)]), at(4));
+        assert_eq!(known.failures(&id).count(), 2);
+    }
+}
