@@ -2,7 +2,7 @@
 //! combines the pieces to streams.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use actix_web::http::StatusCode;
 use chrono::{DateTime, Local, Utc};
@@ -98,6 +98,9 @@ async fn list(known: &RunsContext<'_>, call: &Call<'_>) -> ApiResponse {
         .filter(|(task, _)| sees(task))
         .flat_map(|(task, all)| all.iter().map(|it| (&**task, it)))
         .collect();
+    // The end of a run is stored shortly before the snapshot shows it.
+    let active: BTreeSet<Uuid> = known.tasks.tasks.iter().filter_map(|report| Some(report.run.as_ref()?.id)).collect();
+    ended.retain(|(_, event)| !active.contains(&event.id));
     ended.sort_by_key(|(task, event)| (Reverse(event.start_time), *task));
     runs.truncate(limit);
     ended.truncate(limit - runs.len());
