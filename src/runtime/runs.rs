@@ -401,7 +401,8 @@ fn ended(outcome: &Outcome) -> String {
     const MAX: usize = 400;
     let why = |word: &str, why: &str| {
         let first = why.trim().lines().next().unwrap_or_default();
-        format!("{word}: {}", &first[..first.floor_char_boundary(MAX)])
+        let first = &first[..first.floor_char_boundary(MAX)];
+        if first.starts_with(word) { first.to_owned() } else { format!("{word}: {first}") }
     };
     match outcome {
         Outcome::Success | Outcome::Unchanged => "success".to_owned(),
