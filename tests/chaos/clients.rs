@@ -16,6 +16,7 @@ use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
 use crate::harness::http::ApiClient;
+use crate::harness::wait::within;
 use crate::harness::{client, net};
 
 /// The known state of one task.
@@ -97,15 +98,19 @@ impl Clients {
     }
 
     /// Stops the clients. Then compares every agent's answer with the acknowledged changes; the cluster must be healed.
-    pub(crate) fn end(self) -> Ledger {
+    pub(crate) fn end(self, limit: Duration) -> Ledger {
         self.stop.store(true, Ordering::Relaxed);
         for thread in self.threads {
             thread.join().expect("a client");
         }
         for api_client in &self.apis {
             let before = self.ledger.lock().expect("the ledger").made.clone();
-            let shown = read(api_client).expect("a healed cluster answers on every agent");
-            self.ledger.lock().expect("the ledger").check(&before, &shown);
+            // The lowest id may get the leadership back right now. The first current answer is the one that is checked.
+            within(limit, "a healed cluster answers on every agent", || {
+                let Some(shown) = read(api_client) else { return false };
+                self.ledger.lock().expect("the ledger").check(&before, &shown);
+                true
+            });
         }
         std::mem::take(&mut self.ledger.lock().expect("the ledger"))
     }

@@ -110,7 +110,7 @@ pub(crate) fn run(options: &Options) -> Vec<String> {
     }
     let gaps = watch.end();
     let healthy = failures.is_empty();
-    let ledger = if healthy { Some(clients.end()) } else { None };
+    let ledger = if healthy { Some(clients.end(HEALED)) } else { None };
     let rotations = if healthy { Some(operator.end(HEALED)) } else { None };
     let length = begun.elapsed();
     failures.extend(Report { options, length, rounds, kinds, gaps, ledger, rotations }.print(&recorder.record()));
