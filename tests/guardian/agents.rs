@@ -84,7 +84,12 @@ async fn be_an_agent(script: &str) {
         release: vec![Datagram { to, bytes: SEALED.to_vec() }],
     });
     say(format!("guardian {}", agent.guardian.pid()));
-    agent.spawn(shell(script), &lease(1, length)).await.unwrap();
+    let mut spawn = shell(script);
+    if script.contains("echo tidy") {
+        // This script ends by itself after the interrupt.
+        spawn.grace = LIMIT / 2;
+    }
+    agent.spawn(spawn, &lease(1, length)).await.unwrap();
     let mut renewal = tokio::time::interval(length / 8);
     loop {
         tokio::select! {
@@ -197,7 +202,7 @@ async fn an_agent_that_loses_its_guardian_hears_of_it_and_sweeps() {
         eventually("all of it is up", || alive(&marker).len() == 6);
         signal(agent.guardian.pid(), Signal::KILL);
         assert!(matches!(agent.notice().await, Notice::Lost { .. }));
-        assert_eq!(alive(&marker).len(), 6, "nobody else stops them");
+        eventually("nobody else stops them", || alive(&marker).len() == 6);
         assert!(agent.spawn(shell("true"), &long_lease()).await.is_err());
         let guardian = agent.guardian.clone();
         let sweep = move || guardian.sweep_orphans();

@@ -144,11 +144,14 @@ async fn a_run_that_prints_without_end_costs_output_and_nothing_else() {
     let mut agent = Agent::start(Containment::Best);
     let spawn = shell("yes | head -c 30000000; echo; echo last");
     let key = spawn.run.clone();
-    agent.spawn(spawn, &long_lease()).await.unwrap();
+    let pid = agent.spawn(spawn, &long_lease()).await.unwrap();
     // The test receives nothing until the run has long ended.
     let guardian = agent.guardian.pid();
-    eventually("the run has ended", || alive("head -c 30000000").is_empty());
-    let other = shell("exec sleep 1000");
+    eventually("the run has ended", || !exists(pid));
+    // Without a shell, which can lose a signal that comes just before its `exec`.
+    let mut other = shell("");
+    other.argv = vec!["sleep".into(), "1000".into()];
+    other.grace = LIMIT;
     agent.spawn(other.clone(), &long_lease()).await.expect("the guardian still answers");
     let ended = agent.ended(&key).await;
     assert!(ended.lost > 0, "something was dropped");

@@ -68,6 +68,7 @@ async fn a_program_that_does_not_begin_keeps_no_lease_from_ending() {
         let held = Held::new();
         let marker = marker();
         let other = shell(&format!("echo up; sleep {marker}"));
+        agent.ready().await;
         let short = lease(1, Duration::from_secs(2));
         agent.spawn(other.clone(), &short).await.unwrap();
         agent.up().await;

@@ -167,7 +167,7 @@ async fn only_the_run_that_ends_is_swept() {
         agent.guardian.stop(&second.run, "told to", None);
         agent.ended(&second.run).await;
         assert_eq!(alive(&goes), NOBODY);
-        assert_eq!(alive(&stays).len(), 3, "shell, sleep and daemon: {containment:?}");
+        eventually(&format!("shell, sleep and daemon: {containment:?}"), || alive(&stays).len() == 3);
     }
 }
 
@@ -177,10 +177,11 @@ async fn a_run_ends_with_its_lease_unless_the_lease_is_extended() {
     let marker = marker();
     let spawn = shell(&format!("echo up; sleep {marker}; sleep {marker}"));
     let key = spawn.run.clone();
-    let first = lease(4, Duration::from_millis(600));
+    agent.ready().await;
+    let first = lease(4, Duration::from_secs(2));
     agent.spawn(spawn, &first).await.unwrap();
     agent.up().await;
-    let extended = lease(4, Duration::from_secs(2));
+    let extended = lease(4, Duration::from_secs(4));
     agent.guardian.deadline(&extended);
     eventually("the first lease is over", || !first.is_live(Duration::ZERO, clock::now()));
     assert!(!alive(&marker).is_empty(), "the extension counts");
@@ -212,6 +213,7 @@ async fn an_epoch_that_was_stopped_starts_nothing_more() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lease_lent_to_one_run_keeps_no_other_alive() {
     let mut agent = Agent::start(Containment::Best);
+    agent.ready().await;
     let own = lease(4, Duration::from_secs(2));
     let lent = shell("echo up; sleep 1000");
     agent.spawn(lent.clone(), &own).await.unwrap();

@@ -76,6 +76,11 @@ impl Agent {
         timeout(LIMIT, self.notices.recv()).await.expect("a notice in time").expect("an open channel")
     }
 
+    /// Waits until the guardian has started, so that its start does not use up a short lease.
+    pub(crate) async fn ready(&mut self) {
+        assert!(matches!(self.notice().await, Notice::Ready { .. }));
+    }
+
     /// Waits until a run has printed `up`.
     pub(crate) async fn up(&mut self) {
         loop {
@@ -127,7 +132,7 @@ impl Agent {
     }
 }
 
-/// Processes whose command line holds `marker`; zombies have none.
+/// Processes whose command line holds `marker`. A zombie has none, nor has a process in the middle of `exec`.
 pub(crate) fn alive(marker: &str) -> Vec<u32> {
     let pids = std::fs::read_dir("/proc").expect("read /proc").flatten();
     let pids = pids.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
