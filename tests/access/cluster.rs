@@ -130,7 +130,7 @@ fn revoked_rotated_and_expired_tokens_are_refused_everywhere() {
     let root = first(&site, 0);
     let (revoked, accessor) = site.create(1, &root, &["-role", "read"]);
     let (rotated, other) = site.create(1, &root, &["-role", "read"]);
-    let (brief, _) = site.create(1, &root, &["-role", "read", "-ttl", "3s"]);
+    let (brief, _) = site.create(1, &root, &["-role", "read", "-ttl", "8s"]);
     for agent in 0..3 {
         for token in [&revoked, &rotated, &brief] {
             assert_eq!(site.call(agent, "GET", "/v1/cluster", Some(token)).0, 200);

@@ -90,10 +90,18 @@ impl Site {
         self.wait_leader(0);
     }
 
+    /// Waits until this agent leads, and all others that run know it.
     pub(crate) fn wait_leader(&self, agent: usize) {
         eventually(&format!("a{} leads", agent + 1), || {
             self.try_call(agent, "GET", "/leader", None, None) == Some(200)
         });
+        let follows = format!("follows a{}", agent + 1);
+        for other in (0..self.agents.len()).filter(|n| *n != agent && self.agents[*n].child.is_some()) {
+            eventually(&format!("a{} {follows}", other + 1), || {
+                send(self.addr(other), "GET", "/leader", None, None)
+                    .is_some_and(|(_, body)| body.to_string().contains(&follows))
+            });
+        }
     }
 
     pub(crate) fn kill(&mut self, agent: usize) {

@@ -126,6 +126,7 @@ fn a_log_is_followed_on_any_agent_and_outlives_its_leader() {
     eventually("three logs are left", || ended("count").len() == 3);
     eventually("all runs are told", || runs(&site, 1, &root, "count").len() == 6);
     assert!(logs(&site, 1, &root, &["count"]).contains("\nthis is run 6\n"));
+    eventually("the flood is over", || !ended("flood").is_empty());
     let flood = logs(&site, 2, &root, &["flood"]);
     assert!(flood.contains("\nthe beginning\n") && flood.contains("\nthe end\n"), "{}", flood.len());
     assert!(flood.contains(" bytes are left out here") && flood.len() < 40_000, "{}", flood.len());

@@ -177,9 +177,8 @@ fn a_trail_is_rotated_by_size_and_opened_again_when_asked() {
         }
         eventually("the trail is open anew", || {
             change(&site);
-            trail.exists()
+            trail.exists() && !lines(&trail).is_empty()
         });
-        assert!(!lines(&trail).is_empty());
     }
     site.end();
 }

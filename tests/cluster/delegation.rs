@@ -199,7 +199,9 @@ fn a_member_that_was_restarted_while_its_old_runs_were_ending_gets_runs_again() 
     let short = Shared { name: "short", milliseconds: 100, ids: &["a3"] };
     let mut site = shared_at(Site::new(3, "lan", "3200ms", Vec::new()), &[short], slow_to_stop);
     assert_eq!(begun(&site, "short", 0), "a3");
-    eventually("the deaf one is under way", || now(&site, 0, "deaf").is_some_and(|it| it.activity.state == "running"));
+    eventually("it ignores signals", || {
+        String::from_utf8_lossy(&site.command(0, &["task", "logs", "deaf"]).stdout).lines().any(|line| line == "up")
+    });
     site[2].kill();
     site[2].start();
     site[2].wait_up();

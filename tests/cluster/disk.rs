@@ -68,6 +68,7 @@ fn a_leader_whose_disk_is_full_hands_over_and_takes_part_again_when_there_is_roo
     assert!(disk.is_some_and(|it| it["reason"].as_str().unwrap().contains("full")), "{reasons}");
     assert_eq!(site[0].get("/livez").unwrap().status, 200);
     site.wait_view(0, "an alarm names the disk", |view| view.alarms.iter().any(|alarm| alarm.contains("is full")));
+    site[0].wait_log("neither votes nor leads");
     assert_eq!(site[0].log().matches("neither votes nor leads").count(), 1);
     std::fs::remove_file(&ballast).unwrap();
     site[0].wait_log("there is room on the disk again");

@@ -68,8 +68,7 @@ fn an_agent_that_loses_its_guardian_ends_and_its_run_is_waited_for() {
     let [first, second] = &runs[..] else { panic!("not two runs: {runs:?}") };
     assert!(first.agent == "a1" && second.agent == "a2" && first.last < second.first, "{runs:?}");
     assert_eq!(of_runs(&site, "a1"), [], "the agent has ended what its guardian left");
-    let log = site[1].log();
-    assert!(log.contains("waiting for the interrupted run of a1 (epoch 1)"), "{}", tail(&log, 30));
+    site[1].wait_log("waiting for the interrupted run of a1 (epoch 1)");
     site.end();
 }
 

@@ -58,7 +58,11 @@ fn a_single_agent_with_its_data_grows_to_three() {
     run_alone(&mut site, 0);
     site.start_all();
     site.wait_leader(0, &[0, 1, 2]);
-    site.wait_view(0, "all three vote", |view| view.members.len() == 3 && view.members.iter().all(|m| m.voter));
+    for number in 0..3 {
+        site.wait_view(number, "all three vote", |view| {
+            view.members.len() == 3 && view.members.iter().all(|m| m.voter)
+        });
+    }
     site[0].kill();
     site.wait_leader(1, &[1, 2]);
     site.wait_all_ran(1);

@@ -90,6 +90,7 @@ fn a_new_leader_sends_old_notices_before_its_own() {
     site[0].kill();
     site[1].wait_log("notice delivered: task web is successful again");
     site[1].wait_log("notice delivered: a2 leads");
+    eventually("the receiver has noted the recovery", || !ids(&received, "recovery").is_empty());
     let last = received.lock().unwrap().iter().rfind(|(_, body)| body["task"] == "web").cloned().unwrap();
     assert_eq!(last.1["kind"], "recovery");
     site.end();

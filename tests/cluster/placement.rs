@@ -93,6 +93,11 @@ fn a_task_runs_where_it_may_and_a_drain_moves_it_also_under_the_next_leader() {
     assert_eq!(said, format!("==> {home} takes runs again\n"));
     assert!(executors(site, 1).iter().all(|it| !it.drained));
 
+    // The take-over checks each task on its executor.
+    eventually("the take-over is complete", || {
+        ["third", "pair"].iter().all(|name| now(site, 1, name).is_some_and(|task| task.activity.state == "idle"))
+            && executors(site, 1).iter().all(|it| it.running == 0)
+    });
     // Without an id, the agent that gets the request is drained.
     assert_eq!(says(site, 2, &["drain", "-wait", "30s"]), "==> a3 takes no new runs; no run is active there\n");
     let refused = site.command(1, &["drain", "a9"]);

@@ -37,6 +37,10 @@ fn found(settle: &'static str, tasks: Vec<Task>) -> Site {
     site
 }
 
+fn wait_ready(site: &Site, number: usize) {
+    eventually("it is ready", || site[number].get("/readyz").is_some_and(|answer| answer.status == 200));
+}
+
 fn role<'a>(view: &'a Cluster, id: &str) -> &'a str {
     view.members.iter().find(|member| member.id == id).map_or("nobody", |member| member.role.as_str())
 }
@@ -79,6 +83,7 @@ fn two_agents_and_a_witness_survive_the_loss_of_any_one() {
     assert_eq!(site.view(0).unwrap().epoch, epoch, "it leads on");
     site.start(1);
     site.wait_view(1, "all vote", all_vote);
+    wait_ready(&site, 1);
     // The witness is killed.
     site[W].kill();
     site.wait_view(0, "a3 is down", |view| view.members.iter().any(|m| m.id == "a3" && m.state == "down"));
@@ -112,6 +117,9 @@ fn the_other_agent_recovers_data_that_only_the_witness_has() {
     };
     eventually("its log is kept", || known.iter().all(|id| !log(&site, 0, id).is_empty()));
     let logs: Vec<String> = known.iter().map(|id| log(&site, 0, id)).collect();
+    // A log is shown before a majority has it. The writes of one more run come after it.
+    assert_eq!(site[0].send("POST", "/v1/tasks/one/run", None).unwrap().status, 202);
+    eventually("one more run has ended", || events(&site, 0).len() == 3);
     site[0].kill_with_guardian();
     site.start(1);
     site.wait_leader(1, &[1, W]);
@@ -157,7 +165,7 @@ fn a_witness_answers_as_a_follower_and_is_named() {
     eventually("it knows the leader's tasks", || site[W].tasks().is_some_and(|tasks| tasks.len() == 2));
     assert_eq!(site[W].send("PATCH", "/v1/tasks/two", Some(&json!({"enabled": false}))).unwrap().status, 200);
     assert!(!site[0].tasks().unwrap()["two"].enabled);
-    assert_eq!(site[W].get("/readyz").unwrap().status, 200);
+    wait_ready(&site, W);
     let member = &site[0].get("/v1/status/cluster").unwrap().json::<Value>()["members"][2];
     assert_eq!((&member["id"], &member["role"], &member["voter"]), (&json!("a3"), &json!("witness"), &json!(true)));
     for number in 0..3 {
@@ -233,7 +241,9 @@ fn a_witness_that_joins_two_agents_becomes_the_third_voter_and_founders_that_are
     site.found();
     let witness = site.add();
     start_witness(&mut site, witness);
-    site.wait_view(0, "the witness votes", all_vote);
+    for number in [0, 1, witness] {
+        site.wait_view(number, "the witness votes", all_vote);
+    }
     site[0].kill();
     site.wait_leader(1, &[1, witness]);
     site.wait_all_ran(1);

@@ -115,7 +115,12 @@ impl Consul {
     }
 
     pub(crate) fn deregister(&self, node: &str) {
-        self.put("catalog/deregister", &json!({"Node": node}));
+        // A Consul with a limit of connections can refuse this one too.
+        let began = Instant::now();
+        while self.send("PUT", "catalog/deregister", Some(json!({"Node": node}).to_string())).is_none() {
+            assert!(began.elapsed() < START_MAX, "Consul accepts no connection: {}", self.log());
+            std::thread::sleep(Duration::from_millis(50));
+        }
     }
 }
 

@@ -98,8 +98,9 @@ fn enable_inspect_run_and_disable() {
     consul.register("api", "api-3", "10.0.0.3");
     // If the disabled task ran, its run would come before the run of `other`.
     assert_eq!(agent.create(&object("other", "addresses"), "?run=now").0, 201);
+    let other = agent.checkpoint("other");
     consul.register("api", "api-4", "10.0.0.4");
-    agent.checkpoint("other").wait(1);
+    other.wait(1);
     assert_eq!((checkpoint.events().len(), sandbox.resources("edge").len()), (0, 2), "a disabled task does not run");
 
     assert_eq!(agent.enable("edge", true, "?run=now").0, 200);

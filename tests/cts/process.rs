@@ -154,6 +154,7 @@ fn changes_during_a_run_are_one_run_more() {
     assert_eq!((begun(), agent.events("slow").len()), (1, 0), "it is still in its first run");
     fs::write(sandbox.path().join("go"), "").unwrap();
     until("the newest is applied", || sandbox.resources("slow").len() == 5);
+    until("its second run has ended", || agent.events("slow").len() >= 2);
     let checkpoint = agent.checkpoint("quick");
     consul.deregister("web-2");
     checkpoint.wait(1);

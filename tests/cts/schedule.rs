@@ -38,7 +38,7 @@ fn only_the_schedule_triggers_a_run_and_the_run_gets_the_data() {
     for task in ["ticks", "listed"] {
         let events = agent.events(task);
         // The oldest may be the run at the start.
-        let ticks = events.iter().filter(|event| event["id"] != agent.events(task).last().unwrap()["id"]);
+        let ticks = events.iter().filter(|event| event["id"] != events.last().unwrap()["id"]);
         assert!(ticks.into_iter().all(|event| second(event).is_multiple_of(3)), "{task}: {events:#?}");
     }
     dynamic.wait(1);
@@ -67,7 +67,8 @@ fn made_and_deleted_at_run_time() {
     assert_eq!(status, 201, "{body}");
     wait_ticks(&agent, "ticks", 2);
     agent.delete("ticks");
-    let runs = || sandbox.log().matches("task_name=ticks").count();
+    let runs = || sandbox.log().matches("running task task=\"ticks\"").count();
+    until("its runs are in the log", || runs() > 0 && sandbox.log().contains("task deleted through the API"));
     let before = runs();
     // The ticks of another task show that time passes.
     let other = json!({"name": "other", "module": "./modules/addresses", "condition": {"schedule": {"cron": "*/2 * * * * * *"}}});

@@ -145,11 +145,10 @@ impl Agent {
         events.as_array().cloned().unwrap_or_default()
     }
 
-    /// The newest event of a task. Skips interrupted runs: on a busy machine an agent may lose its lease, and the run
-    /// is then repeated.
+    /// The newest event of a task. Waits for the first one.
     #[track_caller]
     pub(crate) fn event(&self, name: &str) -> Value {
-        eventually(|| self.events(name).into_iter().next().filter(|event| event["outcome"] != "interrupted"))
+        eventually(|| self.events(name).into_iter().next())
     }
 
     /// Waits until it leads and shows its tasks.

@@ -185,13 +185,13 @@ fn a_task_is_deleted_while_it_runs() {
 #[test]
 fn a_run_that_takes_longer_than_its_timeout_is_ended_and_not_tried_again() {
     let sandbox = Sandbox::new();
-    let agent = sandbox.start(&task("late", HANG, "timeout = \"700ms\""));
+    let agent = sandbox.start(&task("late", HANG, "timeout = \"3s\""));
     let event = agent.event("late");
     let error = event["error"]["message"].as_str().unwrap();
-    assert!(error.contains("timed out: it took longer than its `timeout` of 700ms"), "{error}");
+    assert!(error.contains("timed out: it took longer than its `timeout` of 3s"), "{error}");
     assert!(!is_alive(&pid(&sandbox)));
     let (well, text) = command(&sandbox, &agent, &["task", "show", "late"]);
-    assert!(well && text.contains("  timed out\n") && text.contains("700ms, then SIGINT"), "{text}");
+    assert!(well && text.contains("  timed out\n") && text.contains("3s, then SIGINT"), "{text}");
     let now = &agent.get("/v1/cluster/tasks")["tasks"][0];
     assert_eq!((&now["activity"]["state"], &now["events"][0]["outcome"]), (&json!("idle"), &json!("timed-out")));
 }

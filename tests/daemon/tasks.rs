@@ -222,19 +222,19 @@ fn costs(runs: &str, most: u32) {
     let settled = || {
         let mut before = writes();
         eventually(|| {
-            std::thread::sleep(Duration::from_millis(300));
+            std::thread::sleep(Duration::from_secs(1));
             let now = writes();
             (std::mem::replace(&mut before, now) == now).then_some(now)
         })
     };
     // One write each for the request, the start and the end. The last one has the journal's entry and the event too.
-    let mut last = first;
+    let (mut last, mut before) = (first, settled());
     for round in 0..5 {
-        let before = settled();
         assert_eq!(agent.call("POST", "/v1/tasks/hand/run", None).0, 202);
         let newest = eventually(|| Some(agent.event("hand")["id"].clone()).filter(|newest| *newest != last));
         last = newest;
-        let cost = settled() - before;
+        let after = settled();
+        let cost = after - std::mem::replace(&mut before, after);
         assert!((2..=most).contains(&cost), "round {round}: {cost} durable writes");
     }
 }

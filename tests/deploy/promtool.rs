@@ -45,6 +45,7 @@ fn the_metrics_of_a_real_agent_are_as_prometheus_wants_them() {
     eventually("a run has ended", || {
         agent.metrics().contains("quorate_runs_finished_total{task=\"web\",outcome=\"success\"}")
     });
+    eventually("its result is published", || agent.metrics().contains("quorate_task_last_run_success{task=\"web\"} "));
     let text = agent.metrics();
     for line in
         ["quorate_task_last_run_success{task=\"web\"} 1", "quorate_readiness_check_passed{check=\"majority\"} 1"]

@@ -116,8 +116,8 @@ fn user_data_is_unreadable_on_disks_and_readable_by_any_leader_with_a_key() {
         }
         let blobs = site[number].data().join("blobs");
         eventually("also as a large value", || !files_with(&blobs, TOLD[2]).is_empty());
-        site[number].kill();
     }
+    (0..3).for_each(|number| site[number].kill());
     for number in 0..3 {
         std::fs::remove_dir_all(site[number].data()).unwrap();
     }

@@ -182,7 +182,7 @@ fn lost_state_of_the_chosen_workspace_is_begun_again() {
 fn one_interrupt_ends_a_run_with_its_state_saved_and_its_lock_released() {
     let bench = Bench::new(&format!(
         "{SERVICES}resource \"terraform_data\" \"first\" {{}}\n{}",
-        provisioner("touch started; exec sleep 600")
+        provisioner("touch started; exec sleep 600").replacen("{\n", "{\n  depends_on = [terraform_data.first]\n", 1)
     ));
     let started = bench.dir().join("started");
     let run = bench.run_with(true, |step, mut command| {

@@ -62,6 +62,7 @@ fn a_newly_started_agent_knows_past_leaders() {
         let has = |epoch: u64, leader: &str| led.iter().find(|of| of.0 == epoch && of.1 == leader);
         has(1, "a1").is_some_and(|first| !first.2.is_empty()) && has(2, "a2").is_some()
     });
+    site.wait_leader(1);
     let browser = Browser::start();
     browser.go(&page(&site, 2, "cluster"));
     browser.wait("the table has the leader before", |page| {

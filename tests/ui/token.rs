@@ -36,8 +36,11 @@ fn a_token_is_asked_for_kept_in_the_tab_and_a_refusal_says_what_it_lacks() {
         }
     );
     // If such a button is pressed nevertheless, the agent refuses the request.
-    browser.run("document.querySelectorAll('main .buttons button').forEach(one => { one.disabled = false })");
-    browser.press("Run now");
+    // This is one step, because a redraw disables the button again.
+    browser.run(
+        "const one = [...document.querySelectorAll('main .buttons button')].find(it => it.textContent === 'Run now'); \
+         one.disabled = false; one.click()",
+    );
     browser.press("Run it");
     browser.wait("the role is named that is missing", |page| {
         page.contains("Not allowed: this needs the role operate for the task idle; token ")

@@ -80,6 +80,13 @@ impl Consul {
             assert!(ended.is_none(), "Consul does not start: {}", std::fs::read_to_string(&log).unwrap());
             self.send("GET", "health/node/n1", None).filter(|nodes| nodes != "[]")
         });
+        // The node's addresses can follow seconds later. That changes all its instances and so triggers tasks. With
+        // ACLs, Consul's agent may have no right to write them.
+        if self.token.is_empty() {
+            eventually("Consul's node is complete", || {
+                self.get("catalog/nodes")[0]["TaggedAddresses"].get("lan").cloned()
+            });
+        }
     }
 
     fn url(&self, path: &str) -> String {
