@@ -153,15 +153,15 @@ macro_rules! random_128 {
 }
 
 random_128!(
-    /// 128 random bits made with a data directory: a new directory is a new instance (protocol-safety R21).
+    /// 128 random bits made with a data directory: a new directory is a new instance (docs/protocol.md, R21).
     Instance
 );
 random_128!(
-    /// 128 random bits made at process start: two processes never share one (protocol-safety 3).
+    /// 128 random bits made at process start: two processes never share one (docs/protocol.md, "Durable state").
     BootNonce
 );
 random_128!(
-    /// The hash of the founding proposal (protocol-safety F2): one for ever per cluster.
+    /// The hash of the founding proposal (docs/protocol.md, F2): one for ever per cluster.
     ClusterId
 );
 

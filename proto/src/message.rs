@@ -1,4 +1,4 @@
-//! Control messages: leadership, replication, founding (protocol-safety 4 and 8).
+//! Control messages: leadership, replication, founding (docs/protocol.md).
 //!
 //! Every message is idempotent and may be lost, repeated, delayed or reordered: the sender repeats it until it gets an
 //! answer, and the receiver never relies on order. A message that fits goes as one datagram; a larger one goes over the
@@ -30,7 +30,7 @@ pub struct Commits {
     pub now: u64,
 }
 
-/// The start of every control message (`h` in protocol-safety 4).
+/// The start of every control message (docs/protocol.md, "Messages").
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct Header {
     /// `None` until the sender's cluster is founded.
@@ -324,7 +324,7 @@ pub enum Body {
         round: Round,
         /// D that this voter counts from sending this.
         lease_ms: u32,
-        /// Sender's monotonic clock in milliseconds, for the clock rate check (protocol-safety 10).
+        /// Sender's monotonic clock in milliseconds, for the clock rate check (docs/protocol.md, "Special cases").
         clock_ms: u64,
         /// Highest `seq` of this epoch up to which this member has applied every batch.
         applied: Seq,
@@ -349,7 +349,7 @@ pub enum Body {
     Release {
         /// Its epoch.
         epoch: Epoch,
-        /// Whose release it is: a guardian may send it for its dead agent (protocol-safety 7).
+        /// Whose release it is: a guardian may send it for its dead agent (docs/protocol.md, "Runs and fencing").
         holder: Process,
         /// The member that should claim at once (hand-over); `None`: the rule decides.
         successor: Option<MemberId>,
@@ -397,16 +397,16 @@ pub enum Body {
         /// The proposal that all its founders accepted.
         proposal: Proposal,
     },
-    /// U: two agents claim one id (protocol-safety 10). The receiver has lost the id and exits.
+    /// U: two agents claim one id (docs/protocol.md, "Special cases"). The receiver has lost the id and exits.
     Conflict {
         /// The id.
         id: MemberId,
         /// The instance that keeps the id.
         instance: Instance,
     },
-    /// U, to one process: its peers know another process for its data directory (protocol-safety 10). Either this
-    /// process runs on an old copy, or two processes run on copies of one directory. Its messages are ignored, and it
-    /// stops.
+    /// U, to one process: its peers know another process for its data directory (docs/protocol.md, "Special cases").
+    /// Either this process runs on an old copy, or two processes run on copies of one directory. Its messages are
+    /// ignored, and it stops.
     OldCopy {
         /// The data directory.
         instance: Instance,
@@ -422,7 +422,7 @@ pub enum Body {
         epoch: Epoch,
         /// The holder of the lease.
         holder: Process,
-        /// Its process has ended, as its guardian has seen (protocol-safety 7).
+        /// Its process has ended, as its guardian has seen (docs/protocol.md, "Runs and fencing").
         dead: bool,
     },
     /// U, guardian to all: the process has ended, and nothing is left of the runs that it started for any leader. True

@@ -1,8 +1,8 @@
 //! The journal of runs: a majority has the start of a run before it starts, and its end afterwards.
 //!
 //! Each task has one register, `run/<task>`. It is also the task's fence: its epoch never falls (I8), because only
-//! leaders write it, each under a newer epoch. A new leader reads it to learn which runs were active (protocol-safety
-//! 7).
+//! leaders write it, each under a newer epoch. A new leader reads it to learn which runs were active
+//! (docs/protocol.md, "Runs and fencing").
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -129,7 +129,7 @@ pub fn forget(task: &str) -> Vec<Entry> {
 pub struct Unfinished {
     /// The task.
     pub task: String,
-    /// The longest time that it may still be alive: W of protocol-safety 7.
+    /// The longest time that it may still be alive: W (docs/protocol.md, "Runs and fencing").
     pub wait: Duration,
     /// A text for people.
     pub text: String,
@@ -147,7 +147,7 @@ pub fn outcome(outcome: Outcome, journalled: Result<(), impl Display>) -> Outcom
     }
 }
 
-/// W of protocol-safety 7: how long a run with this grace may outlive its authority.
+/// W: how long a run with this grace may outlive its authority (docs/protocol.md, "Runs and fencing").
 pub fn wait(grace: Duration) -> Duration {
     grace.mul_f64((1.0 + RATE_BOUND) / (1.0 - RATE_BOUND)) + KILL_LATENCY
 }

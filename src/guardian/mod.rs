@@ -4,7 +4,7 @@
 //! guardian once ([`Guardian::start`]) and talks to it over a socket pair. The guardian (`quorate-guardian`, or else
 //! `quorate guardian`; [`main`]) starts the runs that the agent requests, passes their output on, and ends them by
 //! itself when the authority ends. The agent cannot do that: a process that is stopped, hung or killed ends nothing
-//! (protocol-safety 7).
+//! (docs/protocol.md, "Runs and fencing").
 //!
 //! # When a run is stopped
 //!

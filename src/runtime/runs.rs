@@ -1,9 +1,9 @@
 //! Executes a run: write the journal, check the lease, pass the run to the guardian, wait for its end, write the
 //! journal again.
 //!
-//! The order follows protocol-safety 7: a majority has the journal entry before anything starts. The lease is checked
-//! after that, and again in the guardian immediately before the start. A majority has the result before it is reported.
-//! Files are written and hashed while the journal is being written.
+//! The order follows docs/protocol.md, "Runs and fencing": a majority has the journal entry before anything starts. The
+//! lease is checked after that, and again in the guardian immediately before the start. A majority has the result
+//! before it is reported. Files are written and hashed while the journal is being written.
 
 mod authority;
 mod command;

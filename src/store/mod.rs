@@ -3,7 +3,7 @@
 //! An agent that forgets a promise breaks the protocol. So the store has three rules:
 //!
 //! - *Durable before done:* [`Store::commit`] writes all changes in one transaction and returns after the fsync.
-//! - *Fail-stop:* after any error the store accepts no more changes (protocol-safety R6). After a failed fsync, the
+//! - *Fail-stop:* after any error the store accepts no more changes (docs/protocol.md, R6). After a failed fsync, the
 //!   next one may succeed without having written anything. Only a new process that reads the file again can trust it.
 //! - *Verify before writing:* redb repairs a file in place when it opens one. So [`Store::open`] first opens it through
 //!   an overlay in memory, verifies every page and every record, and only then opens it for writing. A file that is
@@ -18,8 +18,8 @@
 //! # Not here
 //!
 //! The meaning of the state (`cluster::durable`). A disk that takes back an acknowledged fsync, or a whole directory
-//! restored from an old copy, cannot be detected here; protocol-safety 2 says what that costs. All calls block: keep
-//! them off the gossip thread.
+//! restored from an old copy, cannot be detected here (docs/protocol.md, "Fault model"). All calls block: keep them
+//! off the gossip thread.
 
 mod blobs;
 mod commit_count;

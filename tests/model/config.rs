@@ -17,7 +17,7 @@ pub(crate) enum Clocks {
     /// Each agent's clock jumps independently by one grant, without any bound between clocks (I12), `each` times at
     /// most.
     Free { each: u8 },
-    /// Time passes for all at once. Each clock is slow or fast, exactly at the bound (6.1). Timers fire at once, or
+    /// Time passes for all at once. Each clock is slow or fast, exactly at the bound ρ. Timers fire at once, or
     /// with lazy agents (a bit for each) at any later moment, as in a paused process.
     Bound { lazy: u8 },
 }
@@ -37,8 +37,8 @@ pub(crate) enum Kind {
 
 pub(crate) const KINDS: usize = 8;
 
-/// A rule of the driver (protocol-safety 7) that is switched off. The model has its own drivers, so these mutations are
-/// here.
+/// A rule of the driver (docs/protocol.md, "Runs and fencing") that is switched off. The model has its own drivers, so
+/// these mutations are here.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DriverBug {
     None,

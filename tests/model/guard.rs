@@ -1,4 +1,5 @@
-//! Runs: the driver's journal of one task, and the guardian that outlives the agent (protocol-safety 7).
+//! Runs: the driver's journal of one task, and the guardian that outlives the agent
+//! (docs/protocol.md, "Runs and fencing").
 //!
 //! The journal (`journal`), the lease, the release and the death notice are production code. The few steps between them
 //! belong to the driver. They are written here as in `runtime`, whose own code needs a real process.

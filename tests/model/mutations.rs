@@ -1,4 +1,5 @@
-//! One test for each rule: without it the checker must find an error (protocol-safety 11), with a shortest trace.
+//! One test for each rule: without it the checker must find an error (docs/protocol.md, "Tests"), with a shortest
+//! trace.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The durable data of the core, and the changes that it asks the disk to store (protocol-safety 3).
+//! The durable data of the core, and the changes that it asks the disk to store (docs/protocol.md, "Durable state").
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,7 +17,7 @@ pub struct Promise {
     pub lease: Duration,
 }
 
-/// The progress of the founding (protocol-safety F3, F4).
+/// The progress of the founding (docs/protocol.md, F3, F4).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct Founding {
     /// The one proposal accepted in this data directory's life.

@@ -6,7 +6,7 @@ use quorate_proto::Epoch;
 
 use super::Now;
 
-/// ρ: how far a clock's rate may be off (protocol-safety 6.1).
+/// ρ: how far a clock's rate may be off (docs/protocol.md, "Lease argument").
 pub(super) const RATE_BOUND: f64 = 0.01;
 
 /// The right to act under an epoch until a moment. Only `cluster/leadership` creates one. Code with effects outside of
@@ -29,8 +29,8 @@ impl Lease {
 
     /// The lease that a leader of this epoch gives to an executor that asked at `asked`. `left`: the rest of the
     /// leader's own lease when it answered. `keep`: how much longer started runs may go on. The lease counts from the
-    /// request and is shortened for clock rates, so that it ends before the leader's own (the argument of
-    /// protocol-safety 6.1 with the leader in the place of the grantor).
+    /// request and is shortened for clock rates, so that it ends before the leader's own (as in
+    /// docs/protocol.md, "Lease argument", with the leader in the place of the grantor).
     pub(crate) fn delegated(epoch: Epoch, asked: Now, left: Duration, keep: Duration) -> Self {
         let shorter = |duration: Duration| duration.mul_f64((1.0 - RATE_BOUND) / (1.0 + RATE_BOUND));
         Self { epoch, counted_from: asked, length: shorter(left), keep: shorter(keep) }

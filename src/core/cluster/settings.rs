@@ -57,7 +57,7 @@ pub struct GossipTiming {
     pub reseed_period: Duration,
 }
 
-/// Timing of leases (protocol-safety 9).
+/// Timing of leases (docs/protocol.md, "Timing").
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaseTiming {
     /// D: length of a grant.
@@ -135,7 +135,7 @@ pub struct Settings {
     pub mode: LeadershipMode,
     /// The timing of gossip and leases.
     pub timing: Timing,
-    /// The most voters that the leader keeps (protocol-safety 8): 5.
+    /// The most voters that the leader keeps (docs/protocol.md, "Voter changes"): 5.
     pub max_voters: usize,
     /// How long a voter must be down before a learner takes its place: 10 min.
     pub replace_after: Duration,

@@ -21,7 +21,7 @@ pub struct Assignment {
     pub executor: MemberId,
     /// The process of the executor.
     pub boot: BootNonce,
-    /// W: how long a run may outlive its authority (protocol-safety 7).
+    /// W: how long a run may outlive its authority (docs/protocol.md, "Runs and fencing").
     pub wait: Duration,
 }
 

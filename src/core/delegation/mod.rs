@@ -2,7 +2,7 @@
 //!
 //! Only the leader decides and writes the journal. A member that executes a run for it (the *executor*) has no
 //! authority of its own. It asks the leader regularly, and each answer names the runs that may go on, and for how long.
-//! The rules, in the words of `protocol-safety.md`:
+//! The rules, in the words of docs/protocol.md:
 //!
 //! | rule | says |
 //! |---|---|

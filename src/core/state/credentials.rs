@@ -36,7 +36,7 @@ pub struct Grant {
     pub task: String,
     /// The token of the run.
     pub token: Token,
-    /// How long its requests are repeated while there is no leader. W of protocol-safety 7 is enough.
+    /// How long its requests are repeated while there is no leader. W is enough (docs/protocol.md, "Runs and fencing").
     pub retry_window: Duration,
 }
 

@@ -1,5 +1,5 @@
-//! Terraform state that the cluster stores, with fencing (protocol-safety 7). Pure: a request and its registers go in,
-//! an answer and one batch of writes come out.
+//! Terraform state that the cluster stores, with fencing (docs/protocol.md, "Runs and fencing"). Pure: a request and
+//! its registers go in, an answer and one batch of writes come out.
 //!
 //! Each task has one small document, the *index* (register `state/<task>`): the versions, the lock, and states that
 //! runs could not write. The contents are in a ring of [`VERSIONS`] other registers (`state-content/<task>/<slot>`), so

@@ -75,7 +75,7 @@ impl Default for Settings {
 pub struct Unfinished {
     /// Name of the task.
     pub task: String,
-    /// It may live until this moment of `Now::mono` (protocol-safety 7, W).
+    /// It may live until this moment of `Now::mono` (W in docs/protocol.md, "Runs and fencing").
     pub until: Duration,
     /// The reason for waiting, as text.
     pub text: String,

@@ -14,7 +14,8 @@ const RECEIVE_BUFFER: usize = 1 << 21;
 /// If the wall clock advances this much more than the boot clock between two wake-ups, the machine was frozen or moved.
 const FREEZE_THRESHOLD: Duration = Duration::from_millis(500);
 
-/// Detects that the machine stood still: the wall clock then jumps ahead of the boot clock (protocol-safety 10).
+/// Detects that the machine stood still: the wall clock then jumps ahead of the boot clock
+/// (docs/protocol.md, "Special cases").
 pub(super) struct Drift {
     wall: chrono::DateTime<chrono::Utc>,
     boot: Duration,

@@ -5,8 +5,8 @@
 //! at any time, once, twice, or never. Leaders step down, a lease ends while a start is being written to the journal,
 //! and executors die, fall silent, or come back as another process. There is a single clock. Clocks with different
 //! rates are covered by the shortening of a lent lease, which the machines do here as well, and by the argument of
-//! protocol-safety 6.1. Each rule of the module is switched off once. Then the checker must find two runs of one task,
-//! or a member that follows an old leader.
+//! docs/protocol.md, "Lease argument". Each rule of the module is switched off once. Then the checker must find two
+//! runs of one task, or a member that follows an old leader.
 
 mod state;
 mod world;

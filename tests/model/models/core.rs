@@ -147,7 +147,7 @@ pub(crate) fn hand_over() -> Config {
     .allow(Kind::Crash, 0)
 }
 
-/// Section 12: n1 and n2 claim the same epoch; n2 gives its claim up, n1 claims the next one.
+/// Giving up a claim: n1 and n2 claim the same epoch; n2 gives its claim up, n1 claims the next one.
 pub(crate) fn contention() -> Config {
     let config =
         Config::new("contention", "n1 and n2 claim one epoch: refusals, releases, act windows; no renewals", 3);
@@ -161,7 +161,7 @@ pub(crate) fn contention() -> Config {
     .bare()
 }
 
-/// Section 12: n3 has granted the claim of n2, which then heard the one of n1.
+/// Giving up a claim: n3 has granted the claim of n2, which then heard the one of n1.
 pub(crate) fn given_up() -> Config {
     Config {
         name: "given-up",

@@ -68,7 +68,7 @@ impl World {
         let next = self.rng.around(self.scenario.ask_every * 3);
         self.after(next, SimEvent::Ask { client });
         if !self.has_quorum() {
-            return; // No majority, so no promise about what is read (protocol-safety 10).
+            return; // No majority, so no promise about what is read (docs/protocol.md, "Special cases").
         }
         let key = self.rng.index(KEYS.len());
         // The last places of a history are reserved for the reads after the faults.

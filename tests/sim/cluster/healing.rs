@@ -14,7 +14,7 @@ use crate::leadership::facts::Violation;
 /// The time between two looks, and how long all must be well without interruption.
 const STEP: Real = 250 * MS;
 const CALM: Real = 500 * MS;
-/// The settle time doubles with every failure, up to this limit (protocol-safety 9).
+/// The settle time doubles with every failure, up to this limit (docs/protocol.md, "Timing").
 const SETTLE_MAX: Real = 300 * SECOND;
 
 impl World {

@@ -1,4 +1,4 @@
-//! Without one of its rules, the composed core must fail here as well (protocol-safety 11).
+//! Without one of its rules, the composed core must fail here as well (docs/protocol.md, "Tests").
 
 use quorate_core::cluster::leadership::{Rule, Rules};
 

@@ -356,7 +356,7 @@ impl World {
         self.pauses
     }
 
-    /// Without a majority there is no promise of I1, I3 to I6 and I9 (protocol-safety 10).
+    /// Without a majority there is no promise of I1, I3 to I6 and I9 (docs/protocol.md, "Special cases").
     pub(super) fn has_quorum(&self) -> bool {
         self.scenario.mode == LeadershipMode::Quorum
     }

@@ -77,7 +77,7 @@ pub(crate) enum Fact<'a> {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Violation {
-    /// Its name in protocol-safety 6.
+    /// Its name in docs/protocol.md, "Invariants".
     pub(crate) invariant: &'static str,
     pub(crate) text: String,
     pub(crate) at: Real,

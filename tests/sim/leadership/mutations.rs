@@ -1,4 +1,4 @@
-//! Without any one rule the checkers must find an error, otherwise they prove nothing (protocol-safety 11).
+//! Without any one rule the checkers must find an error, otherwise they prove nothing (docs/protocol.md, "Tests").
 //!
 //! Each rule has a scenario in which the situations that it guards against are frequent. One of the given invariants
 //! must break within a bounded number of seeds.

@@ -18,7 +18,7 @@ use crate::cluster::durable::{Change, Durable, Promise};
 const JUMP_MAX: u64 = 1 << 32;
 /// Epochs in messages raise the next own claim to at most this much above the newest promise: others accept it.
 const OBSERVED_JUMP_MAX: u64 = 1 << 20;
-/// No epoch may come near the end of the number (protocol-safety 10).
+/// No epoch may come near the end of the number (docs/protocol.md, R5).
 const EPOCH_MAX: u64 = 1 << 63;
 
 /// A refusal: nothing changed.

@@ -1,4 +1,4 @@
-//! Compares the clock rates of leader and followers (protocol-safety 10).
+//! Compares the clock rates of leader and followers (docs/protocol.md, "Special cases").
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::cluster::Now;
 const CLOCK_SAMPLE: Duration = Duration::from_mins(1);
 
 impl Leadership {
-    /// Compares how fast a follower's clock and ours run (protocol-safety 10).
+    /// Compares how fast a follower's clock and ours run (docs/protocol.md, "Special cases").
     pub(super) fn compare_clocks(&mut self, from: &Process, theirs: u64, now: Now) {
         let rtt = self.settings.timing.retry;
         let Role::Leading(leading) = &mut self.role else { return };
@@ -47,8 +47,8 @@ impl Leadership {
     }
 
     /// When two clocks differ, it is unknown which one is wrong. But one that differs from those of most voters is
-    /// wrong, and such an agent does not lead (protocol-safety 10). A wrong clock of a follower is no reason to give
-    /// up.
+    /// wrong, and such an agent does not lead (docs/protocol.md, "Special cases"). A wrong clock of a follower is no
+    /// reason to give up.
     pub(super) fn is_own_clock_suspect(&self) -> bool {
         let Role::Leading(leading) = &self.role else { return false };
         let voters = self.voters();

@@ -1,4 +1,4 @@
-//! Two claims of one epoch: the agent with the higher id gives up its claim (protocol-safety 12).
+//! Two claims of one epoch: the agent with the higher id gives up its claim (docs/protocol.md, "Giving up a claim").
 //!
 //! Two claimants that have both promised an epoch to themselves cannot grant it to each other. If there is no majority
 //! without one of them, nobody wins, and both promises would have to expire. So the one with the higher id gives up as

@@ -1,7 +1,8 @@
 //! Full and hanging disks.
 //!
 //! With a full disk an agent can neither promise nor acknowledge, so it neither votes nor leads until there is free
-//! space (protocol-safety 10). Its stored data stays readable. It still answers renewals, which store nothing.
+//! space (docs/protocol.md, "Special cases"). Its stored data stays readable. It still answers renewals, which store
+//! nothing.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -128,8 +129,9 @@ impl Leadership {
         Some((since + self.settings.timing.grant, "disk does not answer"))
     }
 
-    /// A disk that hangs longer than a lease cannot hold a leader (protocol-safety 10). While it is full, the leadership
-    /// is being handed over. That waits for writes, so it ends here if the others cannot store them without this disk.
+    /// A disk that hangs longer than a lease cannot hold a leader (docs/protocol.md, "Special cases"). While it is
+    /// full, the leadership is being handed over. That waits for writes, so it ends here if the others cannot store
+    /// them without this disk.
     pub(super) fn watch_disk(&mut self, now: Now) {
         if self.poll_disk_timeout().is_none_or(|(at, _)| now.mono < at) {
             return;

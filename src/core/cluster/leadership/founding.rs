@@ -1,4 +1,4 @@
-//! Founding: how N fresh agents agree once on who votes (protocol-safety 8, F1 to F6).
+//! Founding: how N fresh agents agree once on who votes (docs/protocol.md, F1 to F6).
 //!
 //! A new agent sends its founding settings to all agents that it knows. When it sees all its seeds, and enough new
 //! agents for `expect`, all with the same cluster name, number and seed list, it stores its acceptance of a proposal.

@@ -13,7 +13,7 @@ use crate::cluster::member::MemberState;
 use crate::cluster::output::Event;
 use crate::cluster::settings::LeadershipMode;
 
-/// Settle never grows beyond this (protocol-safety 9).
+/// Settle never grows beyond this (docs/protocol.md, "Timing").
 const SETTLE_MAX: Duration = Duration::from_mins(5);
 
 /// Failures older than this do not count as flapping.

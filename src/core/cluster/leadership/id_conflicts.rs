@@ -1,4 +1,4 @@
-//! Two agents with one id: the one that votes stays, the other one must stop (protocol-safety 10).
+//! Two agents with one id: the one that votes stays, the other one must stop (docs/protocol.md, "Special cases").
 //!
 //! An agent that lost its disk looks like a second agent: a known id with another data directory. So nobody is told to
 //! stop without proof that both are alive. Gossip has that proof when it hears both in turn, and a leader has it when the

@@ -1,5 +1,5 @@
 //! Leadership: who may lead, until when, and the data that the voters agree on. This is the protocol of
-//! `protocol-safety.md`.
+//! docs/protocol.md.
 //!
 //! An epoch is a Paxos ballot. A candidate first asks the voters, then claims an epoch ([`claim`]). Each voter stores
 //! its promise and grants a lease ([`acceptor`]). With a majority of grants the new leader merges their registers and
@@ -294,7 +294,7 @@ impl Leadership {
     }
 
     /// The wall clock jumped against the other clocks: this machine was frozen or moved, or somebody set the clock. The
-    /// lease is suspended until a renewal sent from now on is answered (protocol-safety 10).
+    /// lease is suspended until a renewal sent from now on is answered (docs/protocol.md, "Special cases").
     pub fn distrust_clock(&mut self, now: Now) {
         self.suspend_lease(now);
         self.advance(now);

@@ -1,5 +1,5 @@
-//! Detects impossible numbers in messages, caused by a damaged disk, a wrong restore or a defect (R5, protocol-safety
-//! 10).
+//! Detects impossible numbers in messages, caused by a damaged disk, a wrong restore or a defect
+//! (docs/protocol.md, R5).
 //!
 //! Such a message is dropped and changes nothing: no epoch, register, lease or timer. It is counted by the kind of
 //! number, and an alarm names the member and says what to do.

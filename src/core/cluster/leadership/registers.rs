@@ -4,8 +4,8 @@
 //! bring the old value back. It is removed when a horizon makes it unnecessary ([`super::forgetting`]). The number of
 //! keys is limited.
 //!
-//! Each key is a register of its own; the highest stamp wins (protocol-safety 1). A stamp names one value for ever
-//! (I3), so two stores with equal indexes hold equal values.
+//! Each key is a register of its own; the highest stamp wins (docs/protocol.md, "Overview"). A stamp names one value
+//! for ever (I3), so two stores with equal indexes hold equal values.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -27,7 +27,7 @@ const PROCESS_ENDED: &str = "its process has ended";
 /// of the entry, because a failed claim is released as well, while the runs of the agent that won the same epoch go on.
 pub type Released = BTreeSet<(Epoch, MemberId)>;
 
-/// The messages that a guardian may send for its dead agent (protocol-safety 7).
+/// The messages that a guardian may send for its dead agent (docs/protocol.md, "Runs and fencing").
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct DeathNotice {
     /// Sent as soon as the agent is dead: it no longer acts.

@@ -1,7 +1,7 @@
 //! The safety rules in force. All are always in force, except that the simulator can switch off single ones to prove
-//! that its checkers notice (protocol-safety 11).
+//! that its checkers notice (docs/protocol.md, "Tests").
 
-/// A rule of protocol-safety that the simulator can remove.
+/// A rule of docs/protocol.md that the simulator can remove.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Rule {
     /// R2, R8: an agent accepts a register, or becomes leader, only when it has the contents that are named.
@@ -20,7 +20,7 @@ pub enum Rule {
     OwnPromiseFirst,
     /// R5: an epoch is claimed only after a majority would grant it.
     PreClaimFirst,
-    /// Section 12: a claim that was given up is never acted on.
+    /// A claim that was given up is never acted on (docs/protocol.md, "Giving up a claim").
     GivenUpIsOver,
     /// R8: merge over the granting quorum.
     MergeOverQuorum,
@@ -46,7 +46,7 @@ pub enum Rule {
     SeedsInProposal,
     /// F4: all founders, not a majority.
     AllFounders,
-    /// Section 10: an old copy of a data directory is refused, and so are two processes of one.
+    /// An old copy of a data directory is refused, and so are two processes of one (docs/protocol.md, "Special cases").
     OldCopies,
     /// Nobody waits for a leader that stopped renewing, whatever gossip says of it. This is for speed, not for safety.
     SkipSilentLeader,

@@ -1,4 +1,4 @@
-//! Peers detect old copies and clones of a data directory (protocol-safety 10).
+//! Peers detect old copies and clones of a data directory (docs/protocol.md, "Special cases").
 //!
 //! Every message has the number of transactions on the sender's disk, at its start and now. A start is a transaction
 //! itself, so a process on the real directory starts with a higher number than any earlier process had. A process with

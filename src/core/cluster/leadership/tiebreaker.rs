@@ -31,7 +31,7 @@
 //! (K4); and if it has taken the register since, the index differs. So at most one voter is alone. Everything that it
 //! acknowledges alone is on the disk of every voter that the register names, before the register names another one. A
 //! leader that both have elected needs both disks. So I1 to I5 hold with clocks of any rate. I6: a window that was won
-//! with the grant of the other voter ends with that grant (6.1), before the other voter promises itself anything (K2).
+//! with the grant of the other voter ends with that grant (R13), before the other voter promises itself anything (K2).
 //! A window that was extended alone is covered by the other voter's grant before the register names both.
 //!
 //! # Not here

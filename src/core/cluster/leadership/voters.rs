@@ -1,4 +1,4 @@
-//! Changes of the voter set: one at a time, state first (rules R17 to R21, protocol-safety 8 "Later").
+//! Changes of the voter set: one at a time, state first (docs/protocol.md, R17 to R21).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -32,9 +32,9 @@ impl Voting {
 }
 
 impl Leadership {
-    /// Removes a voter that wants to leave for good, before it goes (protocol-safety 8). Only a leader can do this, and
-    /// the last voter stays. The removal is done when `voters` lacks the member. If the leadership ends before, the
-    /// request is forgotten, so the caller must check and ask again.
+    /// Removes a voter that wants to leave for good, before it goes (docs/protocol.md, "Voter changes"). Only a leader
+    /// can do this, and the last voter stays. The removal is done when `voters` lacks the member. If the leadership
+    /// ends before, the request is forgotten, so the caller must check and ask again.
     pub fn remove_voter(&mut self, id: &MemberId, now: Now) -> Result<(), &'static str> {
         let Some(voters) = self.leading_voters() else { return Err("this agent does not lead") };
         if !voters.0.iter().any(|v| v.id == *id) {

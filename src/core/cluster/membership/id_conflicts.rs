@@ -1,5 +1,5 @@
-//! Detects two live processes with one id: on another data directory, or on a copy of the same one (protocol-safety
-//! 10).
+//! Detects two live processes with one id: on another data directory, or on a copy of the same one
+//! (docs/protocol.md, "Special cases").
 //!
 //! Two identities alone prove nothing, because one process may have just ended. But if an agent hears the older one,
 //! then the newer one half a second later, and then the older one again, both are running. An agent that hears another

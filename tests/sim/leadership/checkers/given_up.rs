@@ -1,4 +1,4 @@
-//! Section 12: a claim that was given up is never acted on.
+//! A claim that was given up is never acted on (docs/protocol.md, "Giving up a claim").
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! One checker per invariant (protocol-safety 6). Each reads the facts one by one and reports a violation.
+//! One checker per invariant (docs/protocol.md, "Invariants"). Each reads the facts one by one and reports a violation.
 //!
 //! The test of each checker feeds it a broken history. The mutations feed it broken code.
 
