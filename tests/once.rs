@@ -1,4 +1,4 @@
-//! `-once` and `-inspect` with the real program and real Terraform (`reference/cts.md` 1.4, 5.2).
+//! `-once` and `-inspect` with the real program and real Terraform.
 #![expect(clippy::unwrap_used, reason = "helpers of tests")]
 
 use std::fs;

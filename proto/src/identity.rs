@@ -7,7 +7,7 @@ use bincode::{Decode, Encode};
 use crate::{Generation, Instance, MemberId};
 
 /// Longest encoded identity, in bytes: a SWIM header holds three and must leave room for one record
-/// in a datagram of 1,200 bytes, or probing stops for good (gossip reference 1.5).
+/// in a datagram of 1,200 bytes, or probing stops for good.
 pub const IDENTITY_MAX: usize = 240;
 
 /// Longest advertised host name ([`Identity::address`]), in bytes.

@@ -220,7 +220,7 @@ number!(
     Seq
 );
 number!(
-    /// Number of an agent's start: durable, strictly growing (gossip R8: `max(stored + 1, unix ms)`).
+    /// Number of an agent's start: durable, strictly growing (gossip rule G8: `max(stored + 1, unix ms)`).
     Generation
 );
 

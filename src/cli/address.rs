@@ -1,5 +1,5 @@
 //! The address of an agent and how to trust it: the flags and environment variables of all commands that talk to an
-//! agent, as in CTS (`reference/cts.md` 5.3). Flags have priority over variables, and `QUORATE_*` over `CTS_*`.
+//! agent, as in CTS. Flags have priority over variables, and `QUORATE_*` over `CTS_*`.
 
 use std::path::{Path, PathBuf};
 

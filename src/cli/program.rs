@@ -1,5 +1,5 @@
 //! The name by which the program was called. Under `consul-terraform-sync` it prints help and version as CTS does, so
-//! that scripts for CTS work (`reference/cts.md` 5.1).
+//! that scripts for CTS work.
 
 use std::ffi::OsStr;
 use std::path::Path;

@@ -1,5 +1,4 @@
-//! Fills in the agent's own templates at start, and a run's templates before that run
-//! (`reference/cts.md` 2.10).
+//! Fills in the agent's own templates at start, and a run's templates before that run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};

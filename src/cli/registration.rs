@@ -1,4 +1,4 @@
-//! Registers this agent as a service in Consul while it runs (`reference/cts.md` 7.3).
+//! Registers this agent as a service in Consul while it runs.
 //!
 //! The id of the service is that of the agent. A second agent with the same id by mistake is told to stop before it has
 //! a leader, so it must not replace or remove the registration of the first one.

@@ -1,4 +1,4 @@
-//! The `syslog` block: copies the log to the syslog of this machine (`reference/cts.md` 2.2).
+//! The `syslog` block: copies the log to the syslog of this machine.
 //!
 //! Each event is one message to the local socket, in the form of syslog(3): `<PRI>Mmm dd hh:mm:ss NAME[PID]: [LEVEL]
 //! text` (RFC 3164, section 4.1, without the host). There is no library for it here, because the format is small and

@@ -1,4 +1,4 @@
-//! Converts the file of `task create -task-file` (`reference/cts.md` 5.4) to a task object of the API.
+//! Converts the file of `task create -task-file` to a task object of the API.
 //!
 //! The client reads the files with variables. The path of a module is sent unchanged; the server resolves it.
 

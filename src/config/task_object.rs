@@ -1,4 +1,4 @@
-//! Converts task objects of the API (`reference/cts.md` 4.5, 4.6) to definitions and back.
+//! Converts task objects of the API to definitions and back.
 //!
 //! An object is read like a configuration in JSON, so that the same rules apply. Differences of the API (underscores,
 //! the buffer period, several conditions) are removed before.

@@ -1,7 +1,7 @@
 //! Checks where templates, `file()` and `env()` are allowed, and finds the environment variables that they use.
 //!
-//! In other places a template would be taken literally, so it is refused there (`reference/cts.md` 2.1 allows templates
-//! in `terraform_provider` only).
+//! In other places a template would be taken literally, so it is refused there. CTS allows templates in
+//! `terraform_provider` only.
 
 use std::collections::BTreeSet;
 

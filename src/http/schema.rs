@@ -1,7 +1,6 @@
 //! Checks requests against the document that `/openapi.json` serves.
 //!
-//! The errors have the texts of CTS (`reference/cts.md` 4.7): clients look for `doesn't match schema`, the name of the
-//! field and the reason.
+//! The errors have the texts of CTS: clients look for `doesn't match schema`, the name of the field and the reason.
 
 use std::sync::OnceLock;
 

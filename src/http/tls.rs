@@ -1,5 +1,5 @@
 //! TLS of the API: reads certificate, key and authorities from PEM files, checks them against each other, and prepares
-//! them for the listener (`reference/cts.md` 2.5).
+//! them for the listener.
 //!
 //! `quorate config check` and the start use the same [`Tls::load`], so a start works if the check passes.
 //!

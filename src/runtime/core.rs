@@ -1,5 +1,5 @@
 //! The gossip thread, which owns the cluster core and the UDP socket. Nothing else runs on it and nothing blocks it: no
-//! DNS, no disk, no log pipe, no request handler (gossip rules R1 and R2).
+//! DNS, no disk, no log pipe, no request handler (gossip rules G1 and G2).
 //!
 //! It wakes up for datagrams, the core's next deadline, and commands of the agent. Then it carries out the outputs in
 //! order.

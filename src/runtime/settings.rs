@@ -30,7 +30,7 @@ pub trait Secrets: std::fmt::Debug + Send + Sync {
     fn fill<'a>(&'a self, texts: &'a RunTexts) -> BoxFuture<'a, Result<Filled<RunTexts>, String>>;
 }
 
-/// Converts task objects of the API (`reference/cts.md` 4.5). Implemented where the configuration is read.
+/// Converts task objects of the API. Implemented where the configuration is read.
 pub trait TaskObjects: std::fmt::Debug + Send + Sync {
     /// The definition of a task object. `Err`: what is wrong with the object.
     fn read(&self, object: &serde_json::Value) -> Result<TaskSpec, String>;
@@ -59,7 +59,7 @@ pub struct Network {
     pub ring: Option<Ring>,
 }
 
-/// The mode of an agent (`reference/cts.md` 1.1).
+/// The mode of an agent.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Mode {
     /// It watches and runs tasks until it is stopped.

@@ -218,7 +218,7 @@ impl Store {
         self.put_if_space(records, transactions.len() as u64)
     }
 
-    /// Raises the stored generation, when peers remember a higher one than ours (gossip R8). A lower one changes
+    /// Raises the stored generation, when peers remember a higher one than ours (gossip rule G8). A lower one changes
     /// nothing.
     pub fn adopt_generation(&mut self, generation: Generation) -> Result<(), StoreError> {
         if generation <= self.generation {

@@ -1,7 +1,7 @@
 //! Chooses the backend for a task's Terraform state: the configured one, or the default.
 //!
-//! As CTS (`reference/cts.md` 2.6, 3.9): Consul is the default, a user's own `backend "consul"` is merged over it, and
-//! credentials go by the environment, never into a file.
+//! As in CTS: Consul is the default, a user's own `backend "consul"` is merged over it, and credentials go by the
+//! environment, never into a file.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
 //! Templates that are filled in when they are needed: `{{ env "X" }}`, `{{ file "/run/secrets/x" }}`, `{{ key "path"
-//! }}` and `{{ with secret "path" }}{{ .Data.password }}{{ end }}` (`reference/cts.md` 2.10). `env("X")` and
+//! }}` and `{{ with secret "path" }}{{ .Data.password }}{{ end }}`. `env("X")` and
 //! `file("..")` in a configuration are the same.
 //!
 //! It takes three steps: parse all templates, fetch all values at the same time and each only once, and build the

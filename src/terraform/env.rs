@@ -1,4 +1,4 @@
-//! The environment of a Terraform process (`reference/cts.md` 3.9).
+//! The environment of a Terraform process.
 //!
 //! It is the agent's environment without variables that would change Terraform's behaviour, plus those for the task's
 //! providers. For example, a `TF_VAR_zone` or `TF_CLI_ARGS` of somebody's shell must not affect a task. CTS refuses to

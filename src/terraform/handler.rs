@@ -1,5 +1,4 @@
-//! Extra steps of some providers after `apply` (`reference/cts.md` 1.11): PAN-OS commits its changes; `fake-sync` is
-//! for tests.
+//! Extra steps of some providers after `apply`, as in CTS: PAN-OS commits its changes; `fake-sync` is for tests.
 //!
 //! A handler changes real resources like `apply`, so the caller checks its lease first.
 

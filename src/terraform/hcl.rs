@@ -115,7 +115,7 @@ impl Type {
         Self::Of("list", Box::new(of))
     }
 
-    /// The type of a literal (`reference/cts.md` 3.6). A reference or a type has none and counts as `any`. So does an
+    /// The type of a literal. A reference or a type has none and counts as `any`. So does an
     /// object with a key such as `b.c`: Terraform accepts only names in `object({..})`.
     pub fn of(value: &Expr) -> Self {
         match value {

@@ -1,8 +1,7 @@
 //! The inputs of a task's module besides its own variables.
 //!
 //! They are the data of the condition, then those of the module inputs, each at most once per variable. Variables
-//! without data are neither declared nor passed, except `services`, which every module gets (`reference/cts.md` 9,
-//! quirk 1).
+//! without data are neither declared nor passed, except `services`, which every module gets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -61,7 +60,7 @@ pub(super) fn members_type() -> Type {
     Type::map(Type::of(&Expr::from(member.unwrap_or(&Value::Null))))
 }
 
-/// The attributes of a service, in the order of service definition protocol v0 (`reference/cts.md` 3.3).
+/// The attributes of a service, in the order of service definition protocol v0.
 pub(super) fn services_type() -> Type {
     let strings =
         |names: &[&str]| names.iter().map(|name| ((*name).to_owned(), Type::Word("string"))).collect::<Vec<_>>();

@@ -1,4 +1,4 @@
-//! Reads literal values of variables from HCL text (`reference/cts.md` 3.6).
+//! Reads literal values of variables from HCL text.
 //!
 //! Only constants are allowed. References, function calls and interpolations are refused with a suggestion.
 

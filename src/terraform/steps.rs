@@ -1,4 +1,4 @@
-//! The command lines of the steps of a run (`reference/cts.md` 3.7).
+//! The command lines of the steps of a run.
 //!
 //! All steps run in the task's directory, so relative paths in a backend mean the same as with CTS.
 

@@ -1,4 +1,4 @@
-//! The generated files of a task: a Terraform root module of one module (`reference/cts.md` 3).
+//! The generated files of a task: a Terraform root module of one module.
 //!
 //! | file | holds |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! Explains failed TLS connections with the texts of CTS (`reference/cts.md` 5.4).
+//! Explains failed TLS connections with the texts of CTS.
 
 use std::error::Error;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! Merges several files and directories, as `reference/cts.md` 2.1 specifies.
+//! Merges several files and directories, as in CTS.
 
 use std::collections::BTreeMap;
 use std::fs;

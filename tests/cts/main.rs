@@ -1,4 +1,4 @@
-//! CTS's acceptance list (`reference/cts.md` section 8) with the real program, a real Consul and real Terraform.
+//! CTS's acceptance list with the real program, a real Consul and real Terraform.
 //! `docs/cts-scenarios.md` says which test stands for which scenario.
 //!
 //! Needs `terraform` or `tofu` on the PATH and Consul (`scripts/fetch-consul`; `CONSUL` names another): without them

@@ -81,7 +81,7 @@ const SETTINGS: &str = "\
 ";
 
 /// The files of CTS: a directory whose root module has a backend, a module of the task's name and the services, and
-/// state in the workspace of the task's name (`reference/cts.md` 3.2, 3.7).
+/// state in the workspace of the task's name.
 fn as_cts_left_it(sandbox: &Sandbox, consul: &Consul, task: &str, inputs: &str) {
     let dir = sandbox.of(task, "");
     fs::create_dir_all(&dir).unwrap();

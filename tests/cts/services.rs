@@ -31,7 +31,7 @@ fn names_and_regexp_with_and_without_input() {
     each(1);
     assert_fed(&sandbox, &["api-1", "web-1"]);
 
-    // Another service does not matter. Unhealthy instances are gone, also under a regexp (quirk 4 of CTS is fixed).
+    // Another service does not matter. Unhealthy instances are gone, also under a regexp (unlike in CTS).
     consul.register("db", "db-1", "10.0.0.3");
     consul.check("web-1", "critical");
     each(2);

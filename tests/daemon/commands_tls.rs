@@ -1,5 +1,5 @@
-//! The `task` commands over TLS and mutual TLS: `reference/cts.md` 8.2, CommandTLS and CommandMTLS. No Terraform: the
-//! tasks are commands.
+//! The `task` commands over TLS and mutual TLS: CTS's scenarios CommandTLS and CommandMTLS. No Terraform: the tasks are
+//! commands.
 
 use std::process::Output;
 

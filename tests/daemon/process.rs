@@ -1,4 +1,4 @@
-//! The process as operators start it (`reference/cts.md` 8.4): forms of flags, and where state is. Needs Terraform.
+//! The process as operators start it: forms of flags, and where state is. Needs Terraform.
 
 use super::agent::{Sandbox, eventually};
 

@@ -1,5 +1,5 @@
-//! The task endpoints end to end, with real Terraform: the scenarios of `reference/cts.md` 8.1. Schedules trigger the
-//! tasks instead of Consul, so that only the API is tested. Needs Terraform on the PATH.
+//! The task endpoints end to end, with real Terraform: CTS's scenarios for the API. Schedules trigger the tasks instead
+//! of Consul, so that only the API is tested. Needs Terraform on the PATH.
 
 use std::path::PathBuf;
 use std::time::Duration;

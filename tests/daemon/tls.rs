@@ -1,4 +1,4 @@
-//! The API over TLS (`reference/cts.md` 2.5), with authorities made here.
+//! The API over TLS, with authorities made here.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};

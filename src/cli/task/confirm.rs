@@ -1,4 +1,4 @@
-//! Asks for confirmation (`reference/cts.md` 5.4): only `yes` counts.
+//! Asks for confirmation, as in CTS: only `yes` counts.
 
 use std::io::BufRead as _;
 

@@ -1,4 +1,4 @@
-//! `tls` at the top level: the API's own certificate (`reference/cts.md` 2.5).
+//! `tls` at the top level: the API's own certificate.
 
 use super::{ConfigContext, given};
 use crate::config::diagnostic::{Diagnostic, Problems};

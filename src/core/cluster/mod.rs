@@ -333,7 +333,7 @@ impl Cluster {
         self.outputs.timeout
     }
 
-    /// A newer generation of this agent that others remember. Store it, then call `handle_generation` (gossip R8).
+    /// A newer generation of this agent that others remember. Store it, then call `handle_generation` (gossip rule G8).
     pub fn adopt(&mut self) -> Option<Generation> {
         self.outputs.adopted.take()
     }

@@ -17,9 +17,9 @@ pub enum LeadershipMode {
 /// Named timing of gossip and lease together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Profile {
-    /// One machine or one rack without overcommitment: FAST of the gossip reference.
+    /// One machine or one rack without overcommitment.
     Local,
-    /// The default: STD of the gossip reference.
+    /// The default: machines in one local network.
     Lan,
     /// Overcommitted virtual machines: tolerates pauses of 1.8 s.
     Calm,
@@ -38,7 +38,7 @@ impl fmt::Display for Profile {
     }
 }
 
-/// Timing of SWIM (gossip reference 1.2 and 4.6).
+/// Timing of SWIM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GossipTiming {
     /// P: one member is probed each period.
@@ -47,13 +47,13 @@ pub struct GossipTiming {
     pub probe_rtt: Duration,
     /// S: how long a suspect has to refute.
     pub suspect_to_down: Duration,
-    /// How often an update is repeated (R10), before scaling with the cluster's size.
+    /// How often an update is repeated (G10), before scaling with the cluster's size.
     pub transmissions: u8,
     /// Period of pushing pending updates.
     pub gossip_period: Duration,
-    /// Period of informing suspects (R11).
+    /// Period of informing suspects (G11).
     pub buddy_period: Duration,
-    /// Period of announcing to seeds and known members that are missing (R4).
+    /// Period of announcing to seeds and known members that are missing (G4).
     pub reseed_period: Duration,
 }
 

@@ -86,7 +86,7 @@ pub enum Data {
     Kv(BTreeMap<String, String>),
 }
 
-/// One instance of a service, as `terraform.tfvars` shows it (`reference/cts.md` 3.3, without `cts_user_defined_meta`).
+/// One instance of a service, as `terraform.tfvars` shows it (as in CTS, without `cts_user_defined_meta`).
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Instance {
     /// Service id, unique on its node.
@@ -125,7 +125,7 @@ pub struct Instance {
 }
 
 impl Instance {
-    /// Its key in `services`: `ID.Node.Namespace.Datacenter`, empty parts left out (`reference/cts.md` 3.3).
+    /// Its key in `services`: `ID.Node.Namespace.Datacenter`, empty parts left out, as in CTS.
     pub fn key(&self) -> String {
         let parts = [&self.id, &self.node, &self.namespace, &self.node_datacenter];
         let mut key = String::new();

@@ -91,7 +91,7 @@ pub struct ActiveRun {
     pub agent: Option<MemberId>,
 }
 
-/// Status by CTS's rule (`reference/cts.md` 1.10) over the last five events.
+/// Status by CTS's rule over the last five events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Status {
     /// The newest event succeeded.

@@ -411,8 +411,8 @@ impl Slot {
         error
     }
 
-    /// Whether a tick has something to do. A module with data from Consul does not run if none of its inputs has changed
-    /// (`reference/cts.md` 1.6). A command runs at every tick.
+    /// Whether a tick has something to do. As in CTS, a module with data from Consul does not run if none of its inputs
+    /// has changed. A command runs at every tick.
     pub(super) fn has_news(&self) -> bool {
         let always = self.definition.spec.runs_only_on_schedule() || self.inputs.queries.is_empty();
         always || self.inputs.stale || self.last_run.interrupted || !self.history.is_well()

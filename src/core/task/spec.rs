@@ -100,7 +100,7 @@ impl TaskSpec {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Condition {
-    /// A cron schedule in CTS's dialect (`reference/cts.md` 1.8), local time.
+    /// A cron schedule in CTS's dialect, local time.
     Schedule {
         /// As configured, checked.
         cron: String,
@@ -273,7 +273,7 @@ impl fmt::Debug for TerraformWork {
     }
 }
 
-/// Buffer period (`reference/cts.md` 1.7).
+/// Buffer period.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Buffer {
     /// The wait after a trigger. Each trigger restarts it.
@@ -282,7 +282,7 @@ pub struct Buffer {
     pub max: Duration,
 }
 
-/// Retries of a failed run (`reference/cts.md` 1.5): CTS's policy by default.
+/// Retries of a failed run: CTS's policy by default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retry {
     /// Attempts after the first: 2.

@@ -89,7 +89,7 @@ fn succeeded(start: &Start, began: DateTime<Local>, by: Option<String>, cut_shor
     }
 }
 
-/// Asks Consul for the data that the task needs and no other task has requested (`reference/cts.md` 1.3, step 4).
+/// Asks Consul for the data that the task needs and no other task has requested.
 pub(super) async fn fetch_missing(start: &mut Start, consul: Option<&Client>) -> Result<(), ChangeError> {
     for query in start.spec.queries() {
         if start.inputs.data.contains_key(&query) {

@@ -1,5 +1,5 @@
-//! CTS's modes `-once` and `-inspect` (`reference/cts.md` 1.4, 5.2). The agent runs or inspects each task once, in the
-//! order of the configuration, and ends. There are no retries and no buffer periods. The first error ends the agent.
+//! CTS's modes `-once` and `-inspect`. The agent runs or inspects each task once, in the order of the configuration,
+//! and ends. There are no retries and no buffer periods. The first error ends the agent.
 
 use std::sync::Arc;
 

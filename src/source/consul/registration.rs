@@ -1,4 +1,4 @@
-//! Registers this agent as a service in Consul at the start, and removes it at a clean stop (`reference/cts.md` 7.3).
+//! Registers this agent as a service in Consul at the start, and removes it at a clean stop, as in CTS.
 //!
 //! A Consul agent that lost its data, or that removed the service after a long failure of its check, does not know the
 //! service any more. So the registration is checked regularly and made again when it is gone.

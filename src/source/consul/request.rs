@@ -1,4 +1,4 @@
-//! The endpoints of Consul's HTTP API that are watched or read, with their parameters (`reference/cts.md` 7.1).
+//! The endpoints of Consul's HTTP API that are watched or read, with their parameters.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

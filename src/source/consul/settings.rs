@@ -1,4 +1,4 @@
-//! The settings for Consul (`reference/cts.md` 2.3), including those from the environment.
+//! The settings for Consul, including those from the environment.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -87,7 +87,7 @@ impl Default for Transport {
     }
 }
 
-/// `service_registration` (`reference/cts.md` 7.3).
+/// The block `service_registration`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Registration {
     /// `consul-terraform-sync`.

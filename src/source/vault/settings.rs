@@ -1,4 +1,4 @@
-//! The settings for Vault (`reference/cts.md` 2.4), including those from the environment.
+//! The settings for Vault, including those from the environment.
 
 use std::path::PathBuf;
 

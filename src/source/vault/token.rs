@@ -1,5 +1,4 @@
-//! Where the token comes from (`reference/cts.md` 2.4): the agent's file, the configuration, the environment, the home
-//! directory.
+//! Where the token comes from, as in CTS: the agent's file, the configuration, the environment, the home directory.
 
 use std::io;
 use std::path::Path;

@@ -1,7 +1,7 @@
-//! `terraform.tfvars`: data from Consul and the cluster, with the same text as in CTS (`reference/cts.md` 3.4).
+//! `terraform.tfvars`: data from Consul and the cluster, with the same text as in CTS.
 //!
 //! The only difference is that every string is escaped. CTS copies values of keys and tags of the catalog unescaped, so
-//! a quote or `${` breaks the file or changes its meaning (quirk 5).
+//! a quote or `${` breaks the file or changes its meaning.
 
 use std::collections::BTreeMap;
 
@@ -89,7 +89,7 @@ pub(super) fn sorted(names: &[NamedService]) -> Vec<&NamedService> {
     sorted
 }
 
-/// The attributes in the order of service definition protocol v0 (`reference/cts.md` 3.3).
+/// The attributes in the order of service definition protocol v0.
 fn object(instance: &Instance, meta: &BTreeMap<String, String>) -> Expr {
     let map = |map: &BTreeMap<String, String>| {
         Expr::Object(map.iter().map(|(key, value)| (key.clone(), Expr::string(value))).collect())

@@ -1,4 +1,4 @@
-//! `terraform.tfvars.tmpl`: the queries of a task in the notation of CTS (`reference/cts.md` 3.5).
+//! `terraform.tfvars.tmpl`: the queries of a task in the notation of CTS.
 //!
 //! Operators can read the queries to Consul there. No program reads this file.
 

@@ -1,4 +1,4 @@
-//! Partitions, pauses, and wrong verdicts: every member comes back, and without a flood of messages (R3, R7).
+//! Partitions, pauses, and wrong verdicts: every member comes back, and without a flood of messages (G3, G7).
 
 use quorate_core::cluster::member::MemberState;
 use quorate_core::cluster::membership::Event;

@@ -1,4 +1,4 @@
-//! Joining: R3, R4, R5, translated addresses, and the traffic of an idle member.
+//! Joining: G3, G4, G5, translated addresses, and the traffic of an idle member.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,4 @@
-//! A member that leaves is not declared down (R9).
+//! A member that leaves is not declared down (G9).
 
 use quorate_core::cluster::member::MemberState;
 use quorate_core::cluster::membership::{Event, Membership};

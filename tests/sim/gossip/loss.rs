@@ -1,4 +1,4 @@
-//! Lost packets do not bring a member down (R6, R10, R11), and a dead member is noticed in time.
+//! Lost packets do not bring a member down (G6, G10, G11), and a dead member is noticed in time.
 
 use quorate_core::cluster::member::MemberState;
 use quorate_core::cluster::membership::Event;

@@ -3,7 +3,7 @@
 //! A packet has the full identity of its sender, which may be new to the receiver (except in `short_probes`). The
 //! receiver is a tag of eight bytes with the generation and bump that the sender remembers. So a Ping has about 60
 //! bytes, and it reaches a member also at another address than the advertised one. A member also learns here that
-//! others remember a later generation of it (rule R8).
+//! others remember a later generation of it (rule G8).
 //!
 //! A member that left is Down with the highest incarnation. foca treats it as any Down, and nothing else has that
 //! number, because a member renews itself before it gets near ([`super::renewals::INCARNATION_LIMIT`]).

@@ -1,7 +1,7 @@
 //! Checks datagrams before foca gets them.
 //!
 //! foca accepts every sender and reports little, so some things are decided here: whether the sender uses the own id,
-//! whether others remember a later generation of this agent (R8), whether a full table accepts a member, whether the
+//! whether others remember a later generation of this agent (G8), whether a full table accepts a member, whether the
 //! sender uses the id of a voter that answers, and which records wrongly seem to be about this agent. Such records are
 //! removed: foca would answer them by declaring the other process down, and that process would do the same.
 
@@ -151,7 +151,7 @@ impl Membership {
         }
     }
 
-    /// R8: another member remembers this generation and bump of this agent. Its own must be later.
+    /// G8: another member remembers this generation and bump of this agent. Its own must be later.
     fn consider_later_life(&mut self, generation: Generation, bump: u32, now: Duration) {
         let Some(own) = self.swim.identity().identity() else { return };
         let (ours, our_bump, own) = (own.generation, own.bump, own.clone());

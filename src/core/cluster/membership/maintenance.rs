@@ -150,7 +150,7 @@ impl Membership {
         self.become_alone(now);
     }
 
-    /// R3: starts the next round now. The rounds after it are quick again.
+    /// G3: starts the next round now. The rounds after it are quick again.
     pub(super) fn rejoin_soon(&mut self, now: Duration) {
         if self.phase == Phase::Alone && self.settings.rules.keep(Rule::Rejoin) {
             self.maintenance.rounds.rejoin_wait = REJOIN_FIRST;
@@ -188,7 +188,7 @@ impl Membership {
         }
     }
 
-    /// R4: SWIM forgets the dead, and islands that never met do not merge by themselves. So a missing member is
+    /// G4: SWIM forgets the dead, and islands that never met do not merge by themselves. So a missing member is
     /// asked again, for ever.
     fn reseed(&mut self, now: Duration) {
         let present = self.table.present_addresses();
@@ -201,7 +201,7 @@ impl Membership {
             .map(Peer::Address)
             .collect();
         let covered: BTreeSet<SocketAddr> = targets.iter().filter_map(Peer::destination).collect();
-        // The announce names the remembered generation of its receiver, so the receiver learns of it (R8).
+        // The announce names the remembered generation of its receiver, so the receiver learns of it (G8).
         let gone = self.table.others().filter(|(_, member)| may_return(member.state)).map(|(peer, _)| peer.clone());
         let address_book = self
             .maintenance
@@ -223,7 +223,7 @@ impl Membership {
         self.timers.set(MaintenanceTimer::Reseed, at);
     }
 
-    /// R5: one Feed names about twenty members, so the agent asks until no more new members appear.
+    /// G5: one Feed names about twenty members, so the agent asks until no more new members appear.
     fn burst(&mut self, now: Duration) {
         let members = self.swim.foca.num_members();
         if members > self.maintenance.rounds.burst_best {
@@ -240,7 +240,7 @@ impl Membership {
         }
     }
 
-    /// R7: the wait is over; come back under a new bump.
+    /// G7: the wait is over; come back under a new bump.
     fn renew(&mut self, now: Duration) {
         let Some((generation, bump)) = self.identity().map(|own| (own.generation, own.bump)) else { return };
         let bump = bump.max(self.maintenance.rounds.bump_known).saturating_add(1);
@@ -251,7 +251,7 @@ impl Membership {
         self.become_again(next, now);
     }
 
-    /// R9. The record says "left" instead of "down", and members pass it on like that.
+    /// G9. The record says "left" instead of "down", and members pass it on like that.
     fn announce_leave(&mut self, now: Duration) {
         let rounds = if self.settings.rules.keep(Rule::LeaveRepeats) { LEAVE_ROUNDS } else { 1 };
         if self.maintenance.rounds.leave >= rounds {
@@ -268,7 +268,7 @@ impl Membership {
         self.timers.set(MaintenanceTimer::Leave, now + LEAVE_PERIOD);
     }
 
-    /// R11: informs suspects. Gossip does not prefer them, but only they can refute a suspicion.
+    /// G11: informs suspects. Gossip does not prefer them, but only they can refute a suspicion.
     fn notify_suspects(&mut self, now: Duration) {
         if !self.settings.rules.keep(Rule::Buddy) || self.phase != Phase::Active {
             return;
@@ -289,7 +289,7 @@ impl Membership {
         self.timers.set(MaintenanceTimer::Buddy, now + self.settings.timing.buddy_period);
     }
 
-    /// R12: starts probing again. An error while a probe is prepared loses the timer of the next one.
+    /// G12: starts probing again. An error while a probe is prepared loses the timer of the next one.
     fn watch(&mut self, now: Duration) {
         if self.health.silence(now) > self.probe_gap_max() && self.settings.rules.keep(Rule::Watchdog) {
             let members: Vec<_> = self.swim.foca.iter_membership_state().cloned().collect();
@@ -307,7 +307,7 @@ impl Membership {
         self.health.stretch(self.settings.timing.probe_period) * 3
     }
 
-    /// Schedules the check of R12. Each probe postpones it, so it never wakes a healthy agent.
+    /// Schedules the check of G12. Each probe postpones it, so it never wakes a healthy agent.
     pub(super) fn schedule_watch(&mut self, now: Duration) {
         if self.phase == Phase::Active {
             let rest =

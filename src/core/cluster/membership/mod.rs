@@ -9,14 +9,19 @@
 //!
 //! | rule | where |
 //! |---|---|
-//! | R2 one order of all timers | `timers` |
-//! | R3 announce while alone, R4 announce to the missing for ever, R5 join burst | `maintenance` |
-//! | R6 a refuted suspicion is dropped | `settle` |
-//! | R7 renew with back-off, R8 never older than what others remember of this agent | `renewals`, `inbound` |
-//! | R9 send a leave several times | `maintenance` |
-//! | R10 repeat updates often enough | `scale` |
-//! | R11 inform suspects, R12 check that probing continues | `maintenance` |
-//! | R13 count | [`Stats`] |
+//! | G1 one thread owns foca, the socket and the timers, and nothing blocks it | `runtime::core` |
+//! | G2 all timers have one order, and waiting datagrams come before them | `timers` |
+//! | G3 announce while alone, until somebody answers | `maintenance` |
+//! | G4 announce to missing members for ever | `maintenance` |
+//! | G5 after joining, ask for more members until no new ones appear | `maintenance` |
+//! | G6 a refuted suspicion is dropped | `settle` |
+//! | G7 an agent that was declared down renews its identity with a back-off | `renewals` |
+//! | G8 the own generation is durable, and never older than the one that others remember | `renewals`, `inbound` |
+//! | G9 send a leave several times | `maintenance` |
+//! | G10 repeat updates often enough for the size of the cluster | `scale` |
+//! | G11 inform suspects, so that they can refute | `maintenance` |
+//! | G12 check that probing continues, and start it again if not | `maintenance` |
+//! | G13 count suspicions, refutations and renewals | [`Stats`] |
 //! | an agent that is itself late does not accuse | `health`, `settle` |
 //! | two processes with one id cause alarms, not a storm of packets | `id_conflicts`, `inbound` |
 //! | a voter keeps its id against another data directory | `owners`, `inbound` |
@@ -132,13 +137,13 @@ impl std::fmt::Debug for Membership {
 /// The state of this agent in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// No other member is known to answer (R3).
+    /// No other member is known to answer (G3).
     Alone,
-    /// Others consider this agent down. It waits to renew its identity (R7).
+    /// Others consider this agent down. It waits to renew its identity (G7).
     Defunct,
     /// Other members answer.
     Active,
-    /// The leave is being sent (R9).
+    /// The leave is being sent (G9).
     Leaving,
     /// The leave was sent.
     Left,
@@ -157,7 +162,7 @@ impl Phase {
 }
 
 impl Membership {
-    /// Creates a member that is alone. `identity.generation` must be durable already (R8). A host name that cannot be
+    /// Creates a member that is alone. `identity.generation` must be durable already (G8). A host name that cannot be
     /// sent is removed from the identity. Nothing is sent before seeds or remembered members are handed in.
     pub fn new(identity: Identity, timing: &GossipTiming, seed: [u8; 32], now: Now) -> Self {
         let mut identity = identity;

@@ -81,7 +81,7 @@ pub enum Output {
     },
     /// An event for the layers above.
     Event(Event),
-    /// Make this generation durable, then call [`super::Membership::handle_generation`] with it (R8).
+    /// Make this generation durable, then call [`super::Membership::handle_generation`] with it (G8).
     AdoptGeneration(Generation),
     /// The leave was sent often enough. Nothing follows.
     Left,

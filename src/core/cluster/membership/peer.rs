@@ -88,7 +88,7 @@ impl Peer {
 impl foca::Identity for Peer {
     type Addr = u128;
 
-    /// foca never renews the identity by itself. The driver does this, with a back-off (rule R7).
+    /// foca never renews the identity by itself. The driver does this, with a back-off (rule G7).
     fn renew(&self) -> Option<Self> {
         None
     }

@@ -1,4 +1,4 @@
-//! Comes back after others declared this agent down, but not too often (rules R7 and R8).
+//! Comes back after others declared this agent down, but not too often (rules G7 and G8).
 //!
 //! A member that others see as down takes a new bump. If others remember a later generation of it, it takes the
 //! generation after that, once that is stored. Two processes with one id would make each other do this for ever, so

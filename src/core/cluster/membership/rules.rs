@@ -4,28 +4,28 @@
 
 use std::collections::BTreeSet;
 
-/// A rule of the driver (the R numbers are those of the gossip reference).
+/// A rule of the driver (the header of `membership` lists G1 to G13).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rule {
-    /// R3: while alone, announce until somebody answers.
+    /// G3: while alone, announce until somebody answers.
     Rejoin,
-    /// R4: keep announcing to missing members.
+    /// G4: keep announcing to missing members.
     Reseed,
-    /// R5: after joining, ask several members for more.
+    /// G5: after joining, ask several members for more.
     Burst,
-    /// R6: a suspicion that was refuted is not carried out.
+    /// G6: a suspicion that was refuted is not carried out.
     StaleTimer,
-    /// R7: a member that was declared down waits before it renews itself.
+    /// G7: a member that was declared down waits before it renews itself.
     Backoff,
-    /// R8: a member adopts a newer generation of itself that others remember.
+    /// G8: a member adopts a newer generation of itself that others remember.
     Adopt,
-    /// R9: a leave is sent several times.
+    /// G9: a leave is sent several times.
     LeaveRepeats,
-    /// R10: an update is repeated often enough.
+    /// G10: an update is repeated often enough.
     Budget,
-    /// R11: a suspect is informed.
+    /// G11: a suspect is informed.
     Buddy,
-    /// R12: probing that stopped is started again.
+    /// G12: probing that stopped is started again.
     Watchdog,
     /// Other members are not suspected because of time in which this agent did not run.
     Lateness,

@@ -1,4 +1,4 @@
-//! The configuration of foca, computed from the timing profile and the number of members (rule R10).
+//! The configuration of foca, computed from the timing profile and the number of members (rule G10).
 
 use std::num::{NonZeroU8, NonZeroUsize};
 use std::time::Duration;

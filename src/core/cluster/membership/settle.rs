@@ -119,7 +119,7 @@ impl Membership {
         self.rescale();
     }
 
-    /// R10: adapts the repetitions of updates and the suspicion time to the size of the cluster.
+    /// G10: adapts the repetitions of updates and the suspicion time to the size of the cluster.
     pub(super) fn rescale(&mut self) {
         let members = self.swim.foca.num_members() + 1;
         if members != self.swim.scaled_for {

@@ -1,4 +1,4 @@
-//! Counters of membership (rule R13). Suspicions warn early; when a member is down it is too late for a warning.
+//! Counters of membership (rule G13). Suspicions warn early; when a member is down it is too late for a warning.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,13 +18,13 @@ pub struct Stats {
     pub suspicions: u64,
     /// Suspicions of others about this agent that it refuted.
     pub refutations: u64,
-    /// Suspicions that were refuted before their time was up, and whose timer was dropped for it (R6).
+    /// Suspicions that were refuted before their time was up, and whose timer was dropped for it (G6).
     pub stale_timers: u64,
     /// Times this agent took a new bump, because others considered it down.
     pub renewals: u64,
-    /// Times it took a newer generation, because others remembered one (R8).
+    /// Times it took a newer generation, because others remembered one (G8).
     pub adoptions: u64,
-    /// Times probing had stopped and was started again (R12).
+    /// Times probing had stopped and was started again (G12).
     pub rebuilds: u64,
     /// Announces to seeds and missing members.
     pub announces: u64,

@@ -1,4 +1,4 @@
-//! All timers of membership in one order (rule R2): by time, then by kind as foca requires, then by age.
+//! All timers of membership in one order (rule G2): by time, then by kind as foca requires, then by age.
 //!
 //! foca must get `SendIndirectProbe` before the `ProbeRandomMember` of the same moment; otherwise it treats its own
 //! probe as incomplete. The driver has timers of its own too, at most one of each kind.
@@ -13,19 +13,19 @@ use super::peer::Peer;
 /// A duty of the driver that has a deadline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum MaintenanceTimer {
-    /// R3: announce while alone.
+    /// G3: announce while alone.
     Rejoin,
-    /// R4: announce to the missing.
+    /// G4: announce to the missing.
     Reseed,
-    /// R5: ask for more members.
+    /// G5: ask for more members.
     Burst,
-    /// R7: take a new bump.
+    /// G7: take a new bump.
     Renew,
-    /// R9: send the leave again.
+    /// G9: send the leave again.
     Leave,
-    /// R11: inform suspects.
+    /// G11: inform suspects.
     Buddy,
-    /// R12: check that probing continues.
+    /// G12: check that probing continues.
     Watch,
     /// Forget members that are gone for long.
     Forget,

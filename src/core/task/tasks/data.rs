@@ -122,7 +122,7 @@ fn follow(spec: &TaskSpec) -> Option<Buffer> {
     waits.then_some(Buffer { min: INPUTS_DELAY, max: INPUTS_DELAY })
 }
 
-/// Whether this change makes tasks with this condition run (`reference/cts.md` 1.6).
+/// Whether this change makes tasks with this condition run, as in CTS.
 fn concerns(condition: &Condition, query: &Query, before: &Data, after: &Data) -> Option<Trigger> {
     if !condition.queries().contains(query) {
         return None;
