@@ -115,6 +115,18 @@ fn a_run_goes_on_when_its_leader_steps_down() {
 }
 
 #[test]
+fn an_adopted_run_stays_cancelled() {
+    let mut site = shared(&[Shared { name: "long", milliseconds: 600_000, ids: &["a3"] }]);
+    assert_eq!(begun(&site, "long", 0), "a3");
+    site[0].kill_with_guardian();
+    site[1].wait_log("the run of the former leader continues");
+    assert!(site.command(2, &["task", "cancel", "long"]).status.success());
+    site[2].wait_log("not run: nothing has changed");
+    assert_eq!(site.resource.runs_of("long").len(), 1);
+    site.end();
+}
+
+#[test]
 fn a_run_whose_agent_is_killed_begins_at_once_elsewhere() {
     let mut site = shared(&[Shared { name: "long", milliseconds: 3_000, ids: &["a2", "a3"] }]);
     let first = begun(&site, "long", 0);

@@ -22,6 +22,7 @@ pub(super) use self::schedule::CLOCK_STEP_MAX;
 use self::schedule::Schedule;
 use super::cron::Cron;
 use super::drift::DriftState;
+use super::fingerprint::Fingerprint;
 use super::history::{Basis, History, failure_text};
 use super::input_changes::InputChanges;
 use super::output::{RunId, Trigger, TriggerTimes};
@@ -206,6 +207,8 @@ pub(super) struct LastRun {
     pub(super) home: Option<MemberId>,
     /// A run of it was interrupted, and it is unknown what it did. So the task runs again, even if nothing has changed.
     pub(super) interrupted: bool,
+    /// The inputs of that run, if it was cancelled. A take-over does not run the task with the same inputs again.
+    pub(super) cancelled: Option<Fingerprint>,
 }
 
 /// The last report about a task, and whether its history has changed since.
@@ -346,6 +349,7 @@ impl Slot {
     pub(super) fn forget(&mut self) {
         self.pending = None;
         self.obstacles = Obstacles::default();
+        self.last_run.cancelled = None;
         self.inputs.forget_runs();
         self.requests.forget();
         self.schedule.clear();
@@ -397,6 +401,16 @@ impl Slot {
         let newest = self.history.newest().map(|event| event.end_time);
         let since = newest.max(self.history.kept().due_since.and_then(|at| Local.timestamp_opt(at, 0).single()))?;
         self.schedule.cron.as_ref()?.next_after(&since).filter(|tick| *tick <= now)
+    }
+
+    /// An adopted run serves the ticks before it, and ticks during a run are skipped. So a command with a schedule
+    /// has nothing more to do. Any other task runs afterwards only if its inputs have changed.
+    pub(super) fn skip_ticks(&mut self) {
+        if self.definition.spec.runs_only_on_schedule() {
+            self.pending = None;
+        } else if let Some(pending) = self.pending.as_mut().filter(|pending| pending.trigger == Trigger::Schedule) {
+            pending.trigger = Trigger::TakeOver;
+        }
     }
 
     /// Ends the run with an event. Returns the error's text.

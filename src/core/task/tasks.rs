@@ -188,9 +188,12 @@ impl Tasks {
             slot.ask(if missed.is_some() { Trigger::Schedule } else { Trigger::TakeOver }, None, at);
             if let Some(tick) = missed {
                 slot.schedule.last_tick = Some(tick);
-                let text = format!("was due at {tick} while there was no leader: it runs now");
-                let name = slot.name().to_owned();
-                self.log(Level::Info, &name, None, text);
+                // The unfinished run of a task that waits may be the run of this tick.
+                if slot.obstacles.hold.is_none() {
+                    let text = format!("was due at {tick} while there was no leader: it runs now");
+                    let name = slot.name().to_owned();
+                    self.log(Level::Info, &name, None, text);
+                }
             }
         }
         self.settle(true, at);
@@ -308,7 +311,7 @@ impl Tasks {
                     index,
                     Level::Info,
                     run,
-                    "not needed: nothing has changed since the last successful run".to_owned(),
+                    "not needed: nothing has changed since the last run".to_owned(),
                 );
             }
             Outcome::Interrupted(why) => self.interrupted(index, run, &why, at),

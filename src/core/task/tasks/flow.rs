@@ -289,7 +289,8 @@ impl Tasks {
             Trigger::DriftCheck => true,
             _ => false,
         };
-        let unless = slot.history.unchanged_since().filter(|_| may_skip);
+        let cancelled = slot.last_run.cancelled.take().filter(|_| trigger == Trigger::TakeOver && tickets.is_empty());
+        let unless = cancelled.or(slot.history.unchanged_since().filter(|_| may_skip));
         let (task, spec) = (slot.name().to_owned(), slot.definition.spec.clone());
         let inputs = self.inputs_for(&spec);
         let executor = self.assign(&task, id, place);

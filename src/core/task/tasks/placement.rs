@@ -124,6 +124,9 @@ impl Tasks {
             changed: None,
             step: Step::Started,
         });
+        if trigger != Trigger::DriftCheck {
+            slot.skip_ticks();
+        }
         if is_promised {
             slot.pending = Some(PendingTrigger {
                 trigger: Trigger::Request,

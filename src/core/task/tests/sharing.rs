@@ -133,3 +133,71 @@ fn after_a_run_that_was_taken_over_the_guard_compares_with_the_run_before() {
     world.tasks.handle_run_finished(RunId(uuid::Uuid::from_u128(7)), Outcome::Success, world.now(), world.wall);
     assert_eq!(world.tasks.kept("t").unwrap().applied, Some(BTreeSet::from([7])));
 }
+
+const ADOPTED: RunId = RunId(uuid::Uuid::from_u128(7));
+
+/// The task has had a successful run. An hour later, a new leader adopts another run of it.
+fn adopting(spec: TaskSpec, trigger: Trigger) -> World {
+    let mut world = shared(vec![without_retry(spec)], &["a2", "a3"]);
+    world.lead(1);
+    world.request("t").unwrap();
+    while let Some(start) = world.starts.pop() {
+        world.tasks.note_fingerprint(start.run, Some([1; 32]));
+        world.finish(&start, Outcome::Success);
+    }
+    world.lose();
+    world.pass(3600.0);
+    let kept = BTreeMap::from([("t".to_owned(), world.tasks.kept("t").unwrap().clone())]);
+    world.tasks.restore(kept, &BTreeSet::from(["t".to_owned()]));
+    let until = world.mono + Duration::from_secs(30);
+    world.lead_after(2, vec![Unfinished { task: "t".to_owned(), until, text: String::new() }]);
+    assert!(world.tasks.adopt(AdoptedRun { trigger, ..adopted("t", &[]) }, Epoch(2), world.now(), world.wall));
+    world.tasks.note_fingerprint(ADOPTED, Some([7; 32]));
+    world
+}
+
+fn end_adopted(world: &mut World, outcome: Outcome) {
+    world.tasks.handle_run_finished(ADOPTED, outcome, world.now(), world.wall);
+    world.drain();
+}
+
+#[test]
+fn an_adopted_command_with_a_schedule_runs_once() {
+    // The first schedule had a tick since the newest event, the second had none.
+    for cron in ["0 * * * *", "0 0 1 1 *"] {
+        let why = || "why".to_owned();
+        for outcome in [Outcome::Success, Outcome::Failure(why()), Outcome::TimedOut(why()), Outcome::Cancelled(why())]
+        {
+            let mut world = adopting(on_schedule("t", cron), Trigger::Schedule);
+            end_adopted(&mut world, outcome.clone());
+            assert_eq!(world.starts, [], "{cron}, {outcome:?}");
+        }
+    }
+}
+
+#[test]
+fn an_adopted_command_with_a_schedule_runs_again_if_it_is_interrupted() {
+    let mut world = adopting(on_schedule("t", "0 0 1 1 *"), Trigger::Request);
+    end_adopted(&mut world, Outcome::Interrupted("its member died".to_owned()));
+    world.pass(30.0);
+    assert_eq!(world.started().unless, None);
+}
+
+#[test]
+fn an_adopted_module_with_a_schedule_runs_again_only_with_other_inputs() {
+    let mut world = adopting(module(on_schedule("t", "0 * * * *")), Trigger::Schedule);
+    end_adopted(&mut world, Outcome::Success);
+    assert_eq!(world.started().unless, Some([7; 32]));
+}
+
+#[test]
+fn an_adopted_run_that_is_cancelled_runs_again_only_with_other_inputs() {
+    let mut world = adopting(command("t"), Trigger::Request);
+    world.tasks.cancel("t", "cancelled by a test", world.now(), world.wall).unwrap();
+    end_adopted(&mut world, Outcome::Interrupted("stopped".to_owned()));
+    let check = world.started();
+    assert_eq!(check.unless, Some([7; 32]));
+    world.finish(&check, Outcome::Unchanged);
+    world.request("t").unwrap();
+    assert_eq!(world.started().unless, None);
+}
