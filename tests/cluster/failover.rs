@@ -276,6 +276,42 @@ fn a_change_during_a_clock_jump_waits_for_the_next_renewal() {
 }
 
 #[test]
+fn a_hand_over_accepts_changes_while_it_waits_for_a_run() {
+    let mut site = Site::new(3, "lan", "1h", vec![Task::once("one"), Task::once("two")]);
+    let running = site.path().join("running");
+    let command = ["sh", "-c", r#"touch "$0"; while [ -e "$0" ]; do sleep 0.05; done"#, running.to_str().unwrap()];
+    let yearly = r#"condition "schedule" { cron = "0 0 1 1 *" }"#;
+    site.shape.more = format!("task {{\n name = \"slow\"\n command = {command:?}\n grace = \"5m\"\n {yearly}\n}}\n");
+    site.found();
+    let (leader, follower) = (&site[0], &site[2]);
+    eventually("the first runs have ended", || {
+        leader.tasks().is_some_and(|tasks| ["one", "two"].iter().all(|task| tasks[*task].status == "successful"))
+    });
+    let send = |method, path, body: Option<serde_json::Value>| follower.send(method, path, body.as_ref()).unwrap();
+    let enabled = |enabled| Some(serde_json::json!({"enabled": enabled}));
+    assert_eq!(send("POST", "/v1/tasks/slow/run", None).status, 202);
+    eventually("the slow run starts", || running.exists());
+    std::thread::scope(|scope| {
+        scope.spawn(|| leader.send("POST", "/v1/cluster/step-down", None));
+        leader.wait_log("handing leadership over");
+        assert_eq!(send("PATCH", "/v1/tasks/two", enabled(false)).status, 200);
+        assert_eq!(send("POST", "/v1/tasks/one/run", None).status, 202);
+        // This answer would wait for a run, and no run starts now.
+        let refused = send("PATCH", "/v1/tasks/two?run=now", enabled(true));
+        assert!(refused.status == 503 && refused.retry_after.is_some(), "{}", refused.body);
+        assert_eq!(site.resource.runs_of("one").len(), 1);
+        std::fs::remove_file(&running).unwrap();
+    });
+    site.wait_leader(1, &[0, 1, 2]);
+    eventually("the next leader starts the requested run", || {
+        let runs = site[1].get("/v1/runs?task=one").unwrap().json::<serde_json::Value>();
+        runs["runs"][0]["epoch"] == 2 && runs["runs"][0]["asked_by"].is_string()
+    });
+    eventually("the next leader has the change", || site[1].tasks().is_some_and(|tasks| !tasks["two"].enabled));
+    site.end();
+}
+
+#[test]
 fn a_client_is_not_asked_to_repeat_a_task_that_has_run_during_a_hand_over() {
     let mut site = Site::new(3, "lan", "1h", Vec::new());
     site.found();

@@ -99,9 +99,6 @@ pub enum TaskError {
     /// This agent does not lead; ask the leader.
     #[error("this agent does not lead")]
     NotLeading,
-    /// The leadership is being handed over; ask the next leader.
-    #[error("leadership is being handed over")]
-    HandingOver,
 }
 
 /// All tasks of the configuration.
@@ -307,12 +304,7 @@ impl Tasks {
                 let tickets = self.slots[index].run.take().map(|run| run.request.tickets).unwrap_or_default();
                 self.slots[index].requests.serve(tickets, None);
                 self.slots[index].last_run.interrupted = false;
-                self.log_at(
-                    index,
-                    Level::Info,
-                    run,
-                    "not needed: nothing has changed since the last run".to_owned(),
-                );
+                self.log_at(index, Level::Info, run, "not needed: nothing has changed since the last run".to_owned());
             }
             Outcome::Interrupted(why) => self.interrupted(index, run, &why, at),
             Outcome::Failure(cause) => self.failed(index, run, &cause, at),
@@ -330,12 +322,6 @@ impl Tasks {
     pub fn stop_starting(&mut self) {
         self.stopping = true;
         self.changed();
-    }
-
-    /// The hand-over was given up. The tasks that waited start.
-    pub fn resume_starting(&mut self, now: Now, wall: DateTime<Local>) {
-        self.stopping = false;
-        self.settle(true, Moment { mono: now.mono, wall });
     }
 
     /// The next output.

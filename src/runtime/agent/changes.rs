@@ -64,7 +64,7 @@ impl From<TaskError> for ChangeError {
     fn from(error: TaskError) -> Self {
         match error {
             TaskError::Unknown(task) => Self::Unknown(task),
-            TaskError::NotLeading | TaskError::HandingOver => Self::NotLeading,
+            TaskError::NotLeading => Self::NotLeading,
             TaskError::Active(_) | TaskError::Idle(..) => Self::Conflict(error.to_string()),
             TaskError::Disabled(_) => Self::Failed(error.to_string()),
         }
@@ -135,6 +135,7 @@ impl Loop {
             RunMode::Now if enabled && self.tasks.is_running(task) => {
                 drop(reply.send(Err(TaskError::Active(task.to_owned()).into())));
             }
+            RunMode::Now if enabled && let Err(error) = self.leadership.may_run() => drop(reply.send(Err(error))),
             RunMode::Now => self.switch(task, enabled, enabled.then_some(()), by, reply),
         }
     }
@@ -195,6 +196,9 @@ impl Loop {
     fn start_trial(&mut self, epoch: Epoch, spec: TaskSpec, next: Next, run: RunMode, reply: Reply<Option<Plan>>) {
         let task = spec.name.clone();
         let id = RunId(Uuid::new_v4());
+        if let Err(error) = self.leadership.may_run() {
+            return drop(reply.send(Err(error)));
+        }
         if self.runs.current.trial_of(&task).is_some() {
             return drop(reply.send(Err(TaskError::Active(task).into())));
         }
@@ -266,7 +270,7 @@ impl Loop {
         self.runs.runner.processes.interruptions.forget(run);
         let is_outdated = self.runs.current.end_trial(&task);
         self.tasks.end_hold(&task, INSPECTED, clock::now(), clock::wall());
-        let led = self.leadership.may_change().is_ok_and(|now| now == epoch);
+        let led = self.leadership.may_run().is_ok_and(|now| now == epoch);
         if ran.is_none() || result.is_err() || !led {
             self.runs.runner.observers.logs.discard(run);
         }

@@ -68,7 +68,7 @@ impl Loop {
     /// journal together.
     async fn begin_adoptions(&mut self, from: ExecutorProcess, asked: Vec<AdoptionRequest>) {
         // Dropping the requests means that they are not decided.
-        let Ok(epoch) = self.leadership.may_change() else { return };
+        let Ok(epoch) = self.leadership.may_run() else { return };
         let (mut entries, mut adopted) = (Vec::new(), Vec::new());
         for AdoptionRequest { run, reply } in asked {
             let (task, id) = (run.task.clone(), Uuid::from_bytes(run.run));

@@ -136,8 +136,14 @@ impl LeadershipState {
         self.recovery.has_read && self.current == Some(epoch)
     }
 
-    /// The epoch under which a change may be made.
+    /// The epoch under which a change may be stored. A hand-over accepts changes while it waits for runs, which can take
+    /// a minute. The next leader starts the runs that follow from them.
     pub(super) fn may_change(&self) -> Result<Epoch, ChangeError> {
+        self.epoch().filter(|_| !self.waits_for_writes()).ok_or(ChangeError::NotLeading)
+    }
+
+    /// The epoch under which a run may start or be adopted.
+    pub(super) fn may_run(&self) -> Result<Epoch, ChangeError> {
         self.epoch().filter(|_| self.hand_over.is_none()).ok_or(ChangeError::NotLeading)
     }
 

@@ -264,7 +264,7 @@ impl Loop {
             }
             return;
         }
-        let Ok(epoch) = self.leadership.may_change() else {
+        let Ok(epoch) = self.leadership.may_run() else {
             self.sources.roster.set_files(tasks);
             info!("configuration reloaded; the tasks come from the leader's files");
             self.compare_files(Some((reply, needs_restart)));

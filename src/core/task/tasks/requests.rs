@@ -32,7 +32,8 @@ impl Tasks {
 
     /// Runs a task at once. If it has a process, it runs once more afterwards. Between two attempts, the next attempt
     /// begins now. Returns a ticket: [`Output::Served`](crate::task::Output::Served) says how the run ended. The ticket
-    /// is forgotten when the lease ends. `by`: who requests the run, for people and for its event.
+    /// is forgotten when the lease ends. `by`: who requests the run, for people and for its event. During a hand-over
+    /// the run does not start, so the caller must store the request for the next leader.
     pub fn trigger_by(
         &mut self,
         task: &str,
@@ -42,9 +43,6 @@ impl Tasks {
     ) -> Result<u64, TaskError> {
         let at = Moment { mono: now.mono, wall };
         self.lease.ok_or(TaskError::NotLeading)?;
-        if self.stopping {
-            return Err(TaskError::HandingOver);
-        }
         let index = self.index(task)?;
         let slot = &mut self.slots[index];
         if !slot.definition.enabled {

@@ -18,7 +18,6 @@ enum Step {
     Finish(usize, u8),
     Pass(f64),
     StopStarting,
-    Resume,
     Reload,
 }
 
@@ -33,7 +32,6 @@ fn step() -> impl Strategy<Value = Step> {
         12 => (any::<usize>(), 0..4_u8).prop_map(|(which, how)| Step::Finish(which, how)),
         8 => (0.0..8.0).prop_map(Step::Pass),
         1 => Just(Step::StopStarting),
-        1 => Just(Step::Resume),
         1 => Just(Step::Reload),
     ]
 }
@@ -126,11 +124,6 @@ impl Model {
                 self.stopping = true;
                 self.world.tasks.stop_starting();
             }
-            Step::Resume => {
-                self.stopping = false;
-                self.world.tasks.resume_starting(self.world.now(), self.world.wall);
-                self.world.drain();
-            }
             Step::Reload => {
                 let with_flag = |spec: TaskSpec| TaskSpec { enabled: self.enabled.contains(&spec.name), ..spec };
                 self.world.tasks.replace(specs().into_iter().map(with_flag).collect());
@@ -180,7 +173,7 @@ impl Model {
     /// From now on every run is successful, so every trigger is served in the end.
     fn settle(&mut self) {
         if self.stopping {
-            self.apply(&Step::Resume);
+            self.apply(&Step::Lead { unfinished: None });
         }
         for _ in 0..20 {
             while let Some(run) = self.running.keys().next().copied() {
