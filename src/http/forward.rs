@@ -22,10 +22,12 @@ pub(super) async fn resolve(handle: &Handle, mode: FollowerRequests, request: Ap
         return tasks::answer(handle, request).await.into();
     }
     let copy = stale::is_read(&request).then(|| request.clone());
+    // `quorate status` needs this path on every agent, and CTS does not have it.
+    let is_status = request.target.split('?').next() == Some("/v1/cluster/tasks");
     let answer = match mode {
         _ if cluster.leading => tasks::answer(handle, request).await.into(),
-        FollowerRequests::Redirect => redirect(&Call::new(&request), &cluster).into(),
-        FollowerRequests::Forward => send(handle, request).await,
+        FollowerRequests::Redirect if !is_status => redirect(&Call::new(&request), &cluster).into(),
+        FollowerRequests::Redirect | FollowerRequests::Forward => send(handle, request).await,
     };
     match copy {
         Some(request) if stale::lacks_leader(&answer) => stale::instead(handle, &request, answer).await,

@@ -233,6 +233,7 @@ fn redirecting_followers_use_the_texts_of_cts() {
     assert_eq!(message("/v1/status/tasks"), "redirect requests to leader");
     assert_eq!(agent.get("/v1/status/cluster").status, 200);
     assert_eq!(agent.get("/v1/health").status, 200);
+    assert_ne!(agent.get("/v1/cluster/tasks").status, 400, "`quorate status` is not redirected");
 }
 
 #[test]
