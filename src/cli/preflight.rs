@@ -5,12 +5,15 @@
 //! error.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::net::SocketAddr;
 
 use super::audit_sinks;
 use super::exit::Exit;
 use super::start_problem::{StartProblem, chain};
-use crate::config::Settings;
+use crate::config::{ADMIN_SOCKET, Settings};
 use crate::http;
+use crate::http::listen::Addr;
 use crate::notify;
 use crate::runtime::{StartError, check};
 use crate::source::{consul, vault};
@@ -41,7 +44,9 @@ pub(super) fn start_problems(
     }
     if uses.listens {
         add(api(settings));
+        add(admin_socket(settings));
         if let Some(ha) = &settings.cluster {
+            add(separate_ports(&settings.api.addr, ha.bind));
             add(check::network(ha.bind, ha.advertise).map_err(|error| StartProblem::of(&error)));
         }
     }
@@ -143,8 +148,43 @@ fn template_errors(mut texts: impl Texts, env: &BTreeMap<String, String>) -> Vec
 
 fn api(settings: &Settings) -> Result<(), StartProblem> {
     http::listen::check(&settings.api.addr).map_err(|source| {
-        let in_use = source.kind() == std::io::ErrorKind::AddrInUse;
+        let in_use = source.kind() == ErrorKind::AddrInUse;
         let text = chain(&http::ServeError::Bind { addr: settings.api.addr.clone(), source });
         StartProblem { text, exit: (!in_use).then_some(Exit::Config), is_met_again: in_use }
+    })
+}
+
+/// With access control, the API also listens on a socket in the data directory.
+fn admin_socket(settings: &Settings) -> Result<(), StartProblem> {
+    if settings.api.access.is_none() {
+        return Ok(());
+    }
+    let path = settings.data_dir.join(ADMIN_SOCKET);
+    let addr = Addr::Unix(std::path::absolute(&path).unwrap_or_else(|_| path.clone()));
+    if addr == settings.api.addr {
+        let text = format!("http_addr is {addr}, which is the socket of the local administrator: choose another path");
+        return Err(StartProblem::error(text));
+    }
+    match http::listen::check(&addr) {
+        // The start creates the data directory, and only the agent that has locked it listens there.
+        Err(source) if !matches!(source.kind(), ErrorKind::NotFound | ErrorKind::AddrInUse) => {
+            Err(StartProblem::error(chain(&http::ServeError::AdminSocket { path, source })))
+        }
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+/// The API and the control connections each need a TCP port.
+fn separate_ports(api: &Addr, gossip: SocketAddr) -> Result<(), StartProblem> {
+    let covers = |wide: SocketAddr, other: SocketAddr| {
+        wide.ip() == other.ip() || wide.ip().is_unspecified() && (wide.is_ipv6() || other.is_ipv4())
+    };
+    let collides = |api: &SocketAddr| {
+        api.port() == gossip.port() && api.port() != 0 && (covers(*api, gossip) || covers(gossip, *api))
+    };
+    api.tcp().filter(collides).map_or(Ok(()), |api| {
+        Err(StartProblem::error(format!(
+            "the API (http_addr {api}) and gossip (bind {gossip}) have the same port: give each its own, such as 8558 and 8559"
+        )))
     })
 }

@@ -126,6 +126,15 @@ pub enum ServeError {
         #[source]
         source: io::Error,
     },
+    /// It is not possible to listen on the socket of the local administrator.
+    #[error("listen on {}, the socket of the local administrator", .path.display())]
+    AdminSocket {
+        /// The socket in the data directory.
+        path: PathBuf,
+        /// The reason.
+        #[source]
+        source: io::Error,
+    },
     /// A certificate or key cannot be used.
     #[error("offer the API over TLS")]
     Tls(#[from] tls::TlsError),
@@ -187,9 +196,8 @@ pub fn serve(
     let bind = |source| ServeError::Bind { addr: settings.addr.clone(), source };
     let (listener, addr) = Listener::bind(&settings.addr).map_err(bind)?;
     let admin = settings.admin.as_ref().map(|path| {
-        let addr = Addr::Unix(path.clone());
-        let bound = Listener::bind(&addr);
-        bound.map(|(listener, _)| listener).map_err(|source| ServeError::Bind { addr, source })
+        let bound = Listener::bind(&Addr::Unix(path.clone()));
+        bound.map(|(listener, _)| listener).map_err(|source| ServeError::AdminSocket { path: path.clone(), source })
     });
     let admin = admin.transpose()?;
     let context = ApiContext {

@@ -47,6 +47,7 @@ fn the_check_finds_every_problem_that_stops_a_start() {
     let sandbox = super::tls::sandbox();
     sandbox.file("file", "a file, no directory\n");
     sandbox.file("taken.sock", "a file, no socket\n");
+    sandbox.file("taken/admin.sock", "a file, no socket\n");
     sandbox.file("bad/quorate.redb", "this is no store\n");
     let consul = |inner: &str| format!("consul {{\n  {inner}\n}}\n");
     let secret =
@@ -83,6 +84,13 @@ fn the_check_finds_every_problem_that_stops_a_start() {
         ("id = \"other\"\ndata_dir = \"owned\"\n".to_owned(), 15, "belongs to agent \"a1\", not \"other\""),
         (format!("working_dir = \"file/tasks\"\n{MODULE}"), 15, "the directory of the tasks"),
         (gossip("bind = \"192.0.2.1:8559\""), 15, "bind 192.0.2.1:8559 for gossip (UDP)"),
+        (format!("http_addr = \"127.0.0.1:1\"\n{}", gossip("bind = \"0.0.0.0:1\"")), 15, "have the same port"),
+        ("data_dir = \"taken\"\naccess {}\n".to_owned(), 15, "the socket of the local administrator: a file exists"),
+        (
+            "data_dir = \"owned\"\nhttp_addr = \"unix://owned/admin.sock\"\naccess {}\n".to_owned(),
+            15,
+            "which is the socket of the local administrator",
+        ),
     ] {
         let address = if config.contains("http_addr") { "" } else { "http_addr = \"127.0.0.1:0\"\n" };
         let id = if config.contains("id = ") { "" } else { "id = \"a1\"\n" };
