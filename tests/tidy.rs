@@ -104,9 +104,9 @@ const RECORDS: &[(&str, &[&str])] = &[
     ("src/core/task/output.rs", &["Start"]),
     ("src/core/task/report.rs", &["RunEvent", "TaskReport"]),
     ("src/core/task/spec.rs", &["TaskSpec"]),
-    ("src/guardian/message.rs", &["Order"]),
-    ("src/http/reply.rs", &["Cluster", "Member", "Details", "TaskNow", "RunNow"]),
-    ("src/http/reply/runs.rs", &["RunShown", "EventShown"]),
+    ("src/guardian/message.rs", &["EncodedSpawn"]),
+    ("src/http/reply.rs", &["Cluster", "Member", "Details", "ClusterTaskBody", "ActiveRunBody"]),
+    ("src/http/reply/runs.rs", &["RunBody", "EventBody"]),
     ("src/notify/body.rs", &["Json"]),
     ("src/runtime/delegation/start.rs", &["StartRecord"]),
 ];

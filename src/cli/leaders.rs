@@ -10,7 +10,7 @@ use super::color::{Color, Style};
 use super::output::{Failure, pretty, print_stdout};
 use super::table::{Table, cell, plain};
 use super::time;
-use crate::http::reply::{Cluster, LeadershipShown};
+use crate::http::reply::{Cluster, LeadershipBody};
 use crate::runtime::clock;
 
 /// Lines of one reason.
@@ -40,7 +40,7 @@ pub(super) fn run(args: &LeadersArgs) -> Result<(), Failure> {
 }
 
 /// The newest first.
-fn render(leaders: &[LeadershipShown], now: DateTime<FixedOffset>, color: Color) -> String {
+fn render(leaders: &[LeadershipBody], now: DateTime<FixedOffset>, color: Color) -> String {
     if leaders.is_empty() {
         return "nobody has led yet\n".to_owned();
     }
@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn the_newest_is_first_and_each_has_its_reasons() {
-        let led = |epoch, leader: &str, from: &str, until: Option<&str>, why: &str, end: &str| LeadershipShown {
+        let led = |epoch, leader: &str, from: &str, until: Option<&str>, why: &str, end: &str| LeadershipBody {
             leader: leader.to_owned(),
             epoch,
             from: from.to_owned(),

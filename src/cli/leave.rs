@@ -37,7 +37,7 @@ pub(super) fn run_leave(args: &LeaveArgs) -> Result<(), Failure> {
     if !args.approval.is_given() && !confirmed(&client, &args.approval)? {
         return Ok(());
     }
-    let value = asked(client.post("/v1/cluster/leave"), "unable to leave")?;
+    let value = with_context(client.post("/v1/cluster/leave"), "unable to leave")?;
     let left: Left = client.typed(&value)?;
     print_stdout(&if args.json {
         pretty(&value)
@@ -48,7 +48,7 @@ pub(super) fn run_leave(args: &LeaveArgs) -> Result<(), Failure> {
 
 /// Asks for confirmation, with the name of the agent, because the address may be that of another one.
 fn confirmed(client: &Client, approval: &Approval) -> Result<bool, Failure> {
-    let cluster: Cluster = client.typed(&asked(client.get("/v1/cluster"), "unable to leave")?)?;
+    let cluster: Cluster = client.typed(&with_context(client.get("/v1/cluster"), "unable to leave")?)?;
     let agent = clean(&cluster.observed_by);
     let question = format!(
         "==> Do you want to remove '{agent}' from the cluster for good?\n     - It gives up its vote and stops.\n     - To \
@@ -59,7 +59,7 @@ fn confirmed(client: &Client, approval: &Approval) -> Result<bool, Failure> {
 
 pub(super) fn run_step_down(args: &StepDownArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
-    let value = asked(client.post("/v1/cluster/step-down"), "unable to step down")?;
+    let value = with_context(client.post("/v1/cluster/step-down"), "unable to step down")?;
     let down: SteppedDown = client.typed(&value)?;
     let former = clean(&down.former);
     print_stdout(&match down.successor {
@@ -77,6 +77,6 @@ pub(super) fn run_step_down(args: &StepDownArgs) -> Result<(), Failure> {
     })
 }
 
-fn asked(outcome: Result<Value, super::client_error::ClientError>, what: &str) -> Result<Value, Failure> {
+fn with_context(outcome: Result<Value, super::client_error::ClientError>, what: &str) -> Result<Value, Failure> {
     outcome.map_err(|error| Failure::new(format!("{what}\n{error}")))
 }

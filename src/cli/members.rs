@@ -11,7 +11,7 @@ use super::output::{Failure, pretty, print_stdout};
 use super::table::{Table, cell, plain, yes};
 use super::watch::{RenderedReport, watch};
 use super::{status, time};
-use crate::http::reply::{Cluster, ExecutorNow, Executors, Member};
+use crate::http::reply::{Cluster, ExecutorBody, Executors, Member};
 use crate::runtime::clock;
 
 /// Flags of `members`.
@@ -65,7 +65,7 @@ fn votes(member: &Member) -> &'static str {
 }
 
 /// The table of members. Where members execute runs, it also shows the load of each.
-fn render(cluster: &Cluster, executors: &[ExecutorNow], now: DateTime<FixedOffset>, color: Color) -> String {
+fn render(cluster: &Cluster, executors: &[ExecutorBody], now: DateTime<FixedOffset>, color: Color) -> String {
     let mut head = vec!["ID", "STATE", "VOTER", "LEADER", "GOSSIP ADDRESS", "API ADDRESS", "VERSION", "SINCE"];
     if !executors.is_empty() {
         head.insert(4, "RUNS");

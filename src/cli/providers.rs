@@ -110,7 +110,7 @@ impl AtRun {
 
     /// The clients of the agent's start. Vault gets a new client if its token is in a file, which may have changed, or
     /// if Vault did not answer at the start.
-    async fn asked(&self) -> TemplateClients {
+    async fn clients(&self) -> TemplateClients {
         let Some(vault) = &self.vault else { return self.asked.clone() };
         let renewed = vault.token_file.as_ref().filter(|_| !vault.unwrap_token);
         if renewed.is_none() && self.asked.vault.as_ref().is_some_and(Result::is_ok) {
@@ -137,7 +137,7 @@ impl Secrets for AtRun {
             let asks = lookups(texts, self.vault.is_some()).map_err(|error| error.to_string())?;
             let elsewhere = asks.keys().any(|lookup| !matches!(lookup, Lookup::File(_)));
             let filled =
-                if elsewhere { self.asked().await.fill(texts, &self.env).await } else { fill_here(texts, &self.env) };
+                if elsewhere { self.clients().await.fill(texts, &self.env).await } else { fill_here(texts, &self.env) };
             filled.map_err(|error| error.to_string())
         })
     }

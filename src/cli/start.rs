@@ -220,7 +220,7 @@ async fn serve(settings: config::Settings, objects: Objects, reload: Files, mana
     let signals = tokio::spawn(signals::wait(shutdown, agent.reload.clone(), audit, manager.clone()));
     tracing::info!(
         address = %server.addr(), tls = http.tls.is_some(),
-        "the HTTP API listens; change it with http_addr or -http-addr{}", credentials::asked(&before, &http)
+        "the HTTP API listens; change it with http_addr or -http-addr{}", credentials::required(&before, &http)
     );
     if http.insecure {
         tracing::warn!(

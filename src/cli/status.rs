@@ -23,7 +23,7 @@ use super::stale;
 use super::table::{Cell, Table, WIDTH, cell, plain, wrap, yes};
 use super::time;
 use super::watch::{RenderedReport, watch};
-use crate::http::reply::{AccessNow, Cluster, ConsulNow, ExecutorNow, States, TasksNow, WitnessShown};
+use crate::http::reply::{AccessBody, Cluster, ClusterTasksBody, ConsulBody, ExecutorBody, States, WitnessBody};
 use crate::runtime::clock;
 use crate::state::SetAsideSummary;
 
@@ -77,7 +77,7 @@ fn fetch(client: &Client, args: &StatusArgs, color: Color, index: Option<u64>) -
         (true, true) => key.clone(),
         (true, false) => pretty(&report),
         (false, _) => {
-            let tasks = tasks.and_then(|tasks| client.typed::<TasksNow>(&tasks)).map_err(|error| match error {
+            let tasks = tasks.and_then(|tasks| client.typed::<ClusterTasksBody>(&tasks)).map_err(|error| match error {
                 ClientError::Refusal { message, .. } => message,
                 error => error.to_string(),
             });
@@ -99,7 +99,12 @@ pub(super) fn one_line(mut value: Value) -> String {
     format!("{value}\n")
 }
 
-fn render(cluster: &Cluster, tasks: &Result<TasksNow, String>, now: DateTime<FixedOffset>, color: Color) -> String {
+fn render(
+    cluster: &Cluster,
+    tasks: &Result<ClusterTasksBody, String>,
+    now: DateTime<FixedOffset>,
+    color: Color,
+) -> String {
     let mut screen = StatusOutput { text: String::new(), color };
     for alarm in &cluster.alarms {
         screen.line("ALARM", Style::Bad, alarm);
@@ -152,7 +157,7 @@ fn deleted(tasks: &[String]) -> String {
 }
 
 /// Shows only queries that fail or wait. The last data of a failed query remains valid.
-fn consul_lines(screen: &mut StatusOutput, consul: &ConsulNow, now: DateTime<FixedOffset>) {
+fn consul_lines(screen: &mut StatusOutput, consul: &ConsulBody, now: DateTime<FixedOffset>) {
     for fault in &consul.faults {
         let since = time::parse(&fault.since, &now);
         let since = since.map_or_else(String::new, |since| format!(" for {}", time::span(now - since)));
@@ -262,7 +267,7 @@ fn head(screen: &mut StatusOutput, cluster: &Cluster, now: DateTime<FixedOffset>
 }
 
 /// Whether the tasks would survive the loss of one of two agents now.
-fn witness_line(witness: &WitnessShown) -> (Style, String) {
+fn witness_line(witness: &WitnessBody) -> (Style, String) {
     if let Some(error) = &witness.error {
         return (Style::Warn, format!("in Consul: no answer, so the loss of one agent stops all tasks: {error}"));
     }
@@ -274,7 +279,7 @@ fn witness_line(witness: &WitnessShown) -> (Style, String) {
 }
 
 /// The rights of anonymous callers.
-fn access_line(access: &AccessNow) -> &'static str {
+fn access_line(access: &AccessBody) -> &'static str {
     match access.anonymous.as_str() {
         "deny" => "by token or certificate only",
         "read" => "by token or certificate; without one, callers may read",
@@ -295,7 +300,7 @@ fn leader_line(cluster: &Cluster, leader: &str, now: DateTime<FixedOffset>) -> S
 }
 
 /// Current runs and capacity of a member; `None`: it executes no runs now.
-pub(super) fn load(executor: Option<&ExecutorNow>) -> Cell {
+pub(super) fn load(executor: Option<&ExecutorBody>) -> Cell {
     match executor {
         None => cell(Style::Dim, "-"),
         Some(executor) if executor.drained => cell(Style::Warn, executor.load()),
@@ -304,7 +309,7 @@ pub(super) fn load(executor: Option<&ExecutorNow>) -> Cell {
     }
 }
 
-fn members(cluster: &Cluster, executors: &[ExecutorNow], now: DateTime<FixedOffset>) -> Table {
+fn members(cluster: &Cluster, executors: &[ExecutorBody], now: DateTime<FixedOffset>) -> Table {
     let mut head = vec!["MEMBER", "STATE", "FOR", "VOTER", "API ADDRESS", "VERSION", ""];
     if !executors.is_empty() {
         head.insert(4, "RUNS");

@@ -25,7 +25,7 @@ use super::stale;
 use super::status::{activity, ended, run_took, status_style};
 use super::table::{Table, WIDTH, cell, plain, wrap, yes};
 use super::time;
-use crate::http::reply::{DriftNow, PlanNow, TaskChange, TaskNow, TasksNow};
+use crate::http::reply::{ClusterTaskBody, ClusterTasksBody, DriftBody, PlanBody, TaskChange};
 use crate::runtime::clock;
 
 pub(super) use self::confirm::Approval;
@@ -119,7 +119,7 @@ fn list(args: &ListArgs) -> Result<(), Failure> {
     if args.json {
         return print_stdout(&pretty(&value));
     }
-    let tasks: TasksNow = client.typed(&value)?;
+    let tasks: ClusterTasksBody = client.typed(&value)?;
     let now = clock::wall().fixed_offset();
     print_stdout(&(stale_head(&tasks, now) + &render_list(&tasks.tasks, now, Color::detect())))
 }
@@ -128,7 +128,7 @@ fn show(args: &ShowArgs) -> Result<(), Failure> {
     let name = one_name(&args.names, "show")?;
     let client = Client::new(&args.address)?;
     let mut value = client.get("/v1/cluster/tasks")?;
-    let tasks: TasksNow = client.typed(&value)?;
+    let tasks: ClusterTasksBody = client.typed(&value)?;
     let Some(position) = tasks.tasks.iter().position(|task| task.name == name) else {
         return Err(Failure::new(format!("a task with name '{}' does not exist", clean(name))));
     };
@@ -150,7 +150,7 @@ fn show(args: &ShowArgs) -> Result<(), Failure> {
 }
 
 /// The task as the API has it; with `stale_since` when no leader has answered.
-fn one_as_json(task: Option<Value>, tasks: &TasksNow) -> Value {
+fn one_as_json(task: Option<Value>, tasks: &ClusterTasksBody) -> Value {
     let mut task = task.unwrap_or_default();
     if let (Value::Object(task), Some(since)) = (&mut task, &tasks.stale_since) {
         task.insert("stale_since".to_owned(), since.clone().into());
@@ -159,11 +159,11 @@ fn one_as_json(task: Option<Value>, tasks: &TasksNow) -> Value {
 }
 
 /// The age of the data; empty if a leader has answered.
-fn stale_head(tasks: &TasksNow, now: DateTime<FixedOffset>) -> String {
+fn stale_head(tasks: &ClusterTasksBody, now: DateTime<FixedOffset>) -> String {
     stale::age(tasks, now).map_or_else(String::new, |age| format!("Tasks {}\n\n", clean(&age)))
 }
 
-fn render_list(tasks: &[TaskNow], now: DateTime<FixedOffset>, color: Color) -> String {
+fn render_list(tasks: &[ClusterTaskBody], now: DateTime<FixedOffset>, color: Color) -> String {
     if tasks.is_empty() {
         return "no tasks configured\n".to_owned();
     }
@@ -195,7 +195,12 @@ fn render_list(tasks: &[TaskNow], now: DateTime<FixedOffset>, color: Color) -> S
 }
 
 /// `changes`: the changed inputs of each run, by the id of the run.
-fn render_one(task: &TaskNow, changes: &BTreeMap<String, String>, now: DateTime<FixedOffset>, color: Color) -> String {
+fn render_one(
+    task: &ClusterTaskBody,
+    changes: &BTreeMap<String, String>,
+    now: DateTime<FixedOffset>,
+    color: Color,
+) -> String {
     let mut head = Table::new(&["TASK", "ENABLED", "STATUS", "NOW"]);
     head.row(vec![
         plain(&task.name),
@@ -263,7 +268,7 @@ fn render_one(task: &TaskNow, changes: &BTreeMap<String, String>, now: DateTime<
 }
 
 /// Where members execute runs: which member runs the task or ran it last, and why it waits.
-fn place(task: &TaskNow) -> String {
+fn place(task: &ClusterTaskBody) -> String {
     let is_running = task.activity.state == "running";
     let home = task.agent.as_ref().map(|agent| if is_running { agent.clone() } else { format!("{agent} ran it last") });
     // The line may be cut, so the reason for waiting comes first.
@@ -272,12 +277,12 @@ fn place(task: &TaskNow) -> String {
 }
 
 /// The waiting plan: summary, id and decision.
-fn plan_line(plan: &PlanNow) -> String {
+fn plan_line(plan: &PlanBody) -> String {
     format!("{} {}, {}", plan.summary.text, approve::decision_text(plan), plan.id)
 }
 
 /// Whether there is drift, and when the last check was.
-fn drift_line(drift: &DriftNow, now: DateTime<FixedOffset>) -> String {
+fn drift_line(drift: &DriftBody, now: DateTime<FixedOffset>) -> String {
     let at = |text: &str| time::parse(text, &now).map_or_else(|| text.to_owned(), |at| time::moment(at, now));
     let checked = at(&drift.checked);
     let failed =
@@ -296,7 +301,7 @@ fn changed(change: &TaskChange, now: DateTime<FixedOffset>) -> String {
 }
 
 /// The timeout and the grace of a run.
-fn limits(task: &TaskNow) -> String {
+fn limits(task: &ClusterTaskBody) -> String {
     match task.timeout.as_deref() {
         Some(timeout) => format!("{timeout}, then SIGINT and {} until SIGKILL", task.grace),
         None => format!("none; a cancel sends SIGINT, and {} later SIGKILL", task.grace),

@@ -21,7 +21,7 @@ use super::table::{Table, cell, plain};
 use super::task::encode;
 use super::time;
 use crate::config::{self, Overrides};
-use crate::http::reply::{TokenMade, TokenSelf, TokenShown, TokenText, Tokens};
+use crate::http::reply::{TokenBody, TokenMade, TokenSelf, TokenText, Tokens};
 use crate::runtime::clock;
 
 /// Commands about tokens.
@@ -258,7 +258,7 @@ fn used(text: Option<&String>, now: DateTime<FixedOffset>) -> String {
     at.map_or_else(|| "never".to_owned(), |at| at.format("%Y-%m-%d %Hh").to_string())
 }
 
-fn render_list(tokens: &[TokenShown], now: DateTime<FixedOffset>, color: Color) -> String {
+fn render_list(tokens: &[TokenBody], now: DateTime<FixedOffset>, color: Color) -> String {
     if tokens.is_empty() {
         return "there are no tokens: `quorate token bootstrap` on an agent's host creates the first one\n".to_owned();
     }
@@ -282,7 +282,7 @@ fn lines(pairs: &[(&str, String)]) -> String {
     lines.concat()
 }
 
-fn render(token: &TokenShown, now: DateTime<FixedOffset>) -> String {
+fn render(token: &TokenBody, now: DateTime<FixedOffset>) -> String {
     lines(&[
         ("accessor", token.accessor.clone()),
         ("description", token.description.clone()),
@@ -319,8 +319,8 @@ mod tests {
     use super::super::status::samples::sample;
     use super::*;
 
-    fn token(accessor: &str, role: &str) -> TokenShown {
-        TokenShown {
+    fn token(accessor: &str, role: &str) -> TokenBody {
+        TokenBody {
             accessor: accessor.to_owned(),
             description: "deploys the edge".to_owned(),
             role: role.to_owned(),
@@ -336,7 +336,7 @@ mod tests {
     #[test]
     fn the_list_is_a_table() {
         let (_, now) = sample();
-        let other = TokenShown { tasks: vec![], expires: None, last_used: None, ..token("0a0a0a0a0a0a", "admin") };
+        let other = TokenBody { tasks: vec![], expires: None, last_used: None, ..token("0a0a0a0a0a0a", "admin") };
         let text = render_list(&[other, token("1f2e3d4c5b6a", "operate")], now, Color { enabled: false });
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines[0], "ACCESSOR      ROLE     TASKS  EXPIRES              LAST USED       DESCRIPTION");

@@ -24,10 +24,10 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use super::core_dumps;
 use super::frames::{FRAME_MAX, Frames, frame};
 use super::message::{Cause, Ends, Exit, FromGuardian, OnDeath, Refusal, RunKey, StateRelay, Stream, ToGuardian};
-use super::order::Spawn;
 use super::orphans::{self, KnownRun};
 use super::program;
 use super::server::{CORE_LIMIT, NO_CGROUPS};
+use super::spawn_request::Spawn;
 use crate::cluster::Lease;
 use crate::cluster::Now;
 

@@ -69,13 +69,13 @@ pub(super) fn carried(name: &[u8]) -> OsString {
 /// The variables of the run, from the environment of this process. The guardian's three variables keep their names, and
 /// replace others of the same name.
 fn environment(given: impl IntoIterator<Item = (OsString, OsString)>) -> Vec<(OsString, OsString)> {
-    let (marks, others): (Vec<_>, Vec<_>) =
-        given.into_iter().partition(|(name, _)| [RUN_ID, TASK, EPOCH].iter().any(|mark| name == mark));
+    let (run_variables, others): (Vec<_>, Vec<_>) =
+        given.into_iter().partition(|(name, _)| [RUN_ID, TASK, EPOCH].iter().any(|ours| name == ours));
     let own = |(name, value): (OsString, OsString)| {
         let name = name.as_bytes().strip_prefix(VARIABLE_PREFIX)?;
         Some((OsStr::from_bytes(name).to_owned(), value))
     };
-    others.into_iter().filter_map(own).chain(marks).collect()
+    others.into_iter().filter_map(own).chain(run_variables).collect()
 }
 
 /// Carries out the options after `--launch`. Returns only when one of them failed.

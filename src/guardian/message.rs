@@ -60,7 +60,7 @@ impl Ends {
 /// A run to start, in its encoded form. See [`super::Spawn`] for what the fields mean.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
-pub(super) struct Order {
+pub(super) struct EncodedSpawn {
     pub(super) run: RunKey,
     pub(super) argv: Vec<Vec<u8>>,
     pub(super) env: Vec<(Vec<u8>, Vec<u8>)>,
@@ -157,7 +157,7 @@ impl fmt::Debug for StateRelay {
 pub(super) enum ToGuardian {
     /// Start this run. The answer is `Started` or `Refused`, as soon as the program has started or has failed to start.
     /// This can take any time.
-    Spawn(Order),
+    Spawn(EncodedSpawn),
     /// The lease of this epoch was extended.
     Deadline { epoch: Epoch, ends: Ends },
     /// Lent authority: this run goes on under this epoch until then. One that is being stopped is not saved.

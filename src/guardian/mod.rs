@@ -48,7 +48,6 @@
 //! the guardian sends those bytes without reading them. A guardian that is itself stopped (SIGSTOP) or starved does not
 //! end runs in time; the epoch and fencing protect against that.
 
-mod bounds;
 mod cgroup;
 mod client;
 mod clock;
@@ -56,17 +55,18 @@ pub mod core_dumps;
 mod environment;
 mod frames;
 mod launch;
+mod limits;
 mod message;
-mod order;
 mod orphans;
 mod program;
 mod server;
 mod signals;
+mod spawn_request;
 mod stderr;
 mod tree;
 
 pub use client::{Containment, Guardian, GuardianError, Notice};
 pub use environment::{RUN_ID, run_env};
 pub use message::{Bounds, Cause, Datagram, Exit, Launch, OnDeath, Refusal, RunKey, Stream, User};
-pub use order::Spawn;
 pub use server::main;
+pub use spawn_request::Spawn;

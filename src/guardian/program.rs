@@ -17,7 +17,7 @@ pub(super) const IS_FROM: &str = "--is-from";
 /// A number for the sources of the guardian.
 pub(super) const BUILT_FROM: u64 = number(&[
     env!("CARGO_PKG_VERSION").as_bytes(),
-    include_bytes!("bounds.rs"),
+    include_bytes!("limits.rs"),
     include_bytes!("cgroup.rs"),
     include_bytes!("clock.rs"),
     include_bytes!("core_dumps.rs"),
@@ -26,7 +26,7 @@ pub(super) const BUILT_FROM: u64 = number(&[
     include_bytes!("launch.rs"),
     include_bytes!("message.rs"),
     include_bytes!("mod.rs"),
-    include_bytes!("order.rs"),
+    include_bytes!("spawn_request.rs"),
     include_bytes!("signals.rs"),
     include_bytes!("stderr.rs"),
     include_bytes!("tree.rs"),

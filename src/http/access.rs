@@ -10,7 +10,7 @@ use actix_web::http::StatusCode;
 use super::answer::Answer;
 use super::error::{Shape, error};
 use super::permission;
-use crate::access::{Grants, Identity, Need, Role, Scope, Unknown};
+use crate::access::{Identity, Need, Role, Scope, ScopedRoles, Unknown};
 use crate::runtime::handle::{ApiRequest, ApiResponse, Handle, TasksSnapshot};
 use crate::task::report::TaskReport;
 
@@ -70,15 +70,15 @@ impl From<Unknown> for Refused {
 }
 
 /// Identifies the caller and checks its permission. Every agent that answers a request repeats this check.
-pub(super) fn admit(handle: &Handle, identity: &Identity, need: &Need) -> Result<(Identity, Grants), Refused> {
-    let (identity, grants) = handle.authorizer.admit(identity)?;
-    allow(&identity, &grants, need)?;
-    Ok((identity, grants))
+pub(super) fn admit(handle: &Handle, identity: &Identity, need: &Need) -> Result<(Identity, ScopedRoles), Refused> {
+    let (identity, roles) = handle.authorizer.admit(identity)?;
+    allow(&identity, &roles, need)?;
+    Ok((identity, roles))
 }
 
 /// Checks whether these grants are sufficient.
-pub(super) fn allow(identity: &Identity, grants: &Grants, need: &Need) -> Result<(), Refused> {
-    if grants.allow(need) {
+pub(super) fn allow(identity: &Identity, roles: &ScopedRoles, need: &Need) -> Result<(), Refused> {
+    if roles.allow(need) {
         return Ok(());
     }
     if identity.is_anonymous() {
@@ -87,28 +87,28 @@ pub(super) fn allow(identity: &Identity, grants: &Grants, need: &Need) -> Result
         )));
     }
     let named = if need.named { ", by a token, a certificate or admin.sock" } else { "" };
-    Err(Refused::Forbidden(format!("this needs {need}{named}; {identity} has {grants}")))
+    Err(Refused::Forbidden(format!("this needs {need}{named}; {identity} has {roles}")))
 }
 
 /// The same for a forwarded request, or one that is answered here. Sets the caller to the identity that this agent
 /// knows.
-pub(super) fn admit_request(handle: &Handle, request: &mut ApiRequest) -> Result<Grants, ApiResponse> {
+pub(super) fn admit_request(handle: &Handle, request: &mut ApiRequest) -> Result<ScopedRoles, ApiResponse> {
     let path = request.target.split('?').next().unwrap_or_default();
     let need = permission::needed(&request.method, path);
     let refuse = |refused: Refused| refused.response(path, &request.request_id);
-    let (identity, grants) = admit(handle, &request.caller.identity, &need).map_err(refuse)?;
+    let (identity, roles) = admit(handle, &request.caller.identity, &need).map_err(refuse)?;
     request.caller.identity = identity;
-    Ok(grants)
+    Ok(roles)
 }
 
 /// The tasks that a caller may see. Outputs of runs are hidden if the caller may not read them.
-pub(super) fn visible<'a>(tasks: &'a TasksSnapshot, grants: &Grants) -> Cow<'a, TasksSnapshot> {
-    if grants.see_all() {
+pub(super) fn visible<'a>(tasks: &'a TasksSnapshot, roles: &ScopedRoles) -> Cow<'a, TasksSnapshot> {
+    if roles.see_all() {
         return Cow::Borrowed(tasks);
     }
-    let sees = |task: &str| grants.allow_task(Role::Read, task);
+    let sees = |task: &str| roles.allow_task(Role::Read, task);
     let shown = |task: &Arc<TaskReport>| {
-        if grants.allow_task(Role::Operate, &task.name) { task.clone() } else { Arc::new(without_outputs(task)) }
+        if roles.allow_task(Role::Operate, &task.name) { task.clone() } else { Arc::new(without_outputs(task)) }
     };
     let differences = tasks.differences.iter().map(|(agent, differs)| {
         (agent.clone(), differs.iter().filter(|(task, _)| sees(task)).map(|(t, how)| (t.clone(), *how)).collect())
@@ -121,7 +121,7 @@ pub(super) fn visible<'a>(tasks: &'a TasksSnapshot, grants: &Grants) -> Cow<'a, 
             .filter(|(_, differs): &(_, std::collections::BTreeMap<_, _>)| !differs.is_empty())
             .collect(),
         // The state of Consul names the queries of all tasks.
-        consul: tasks.consul.clone().filter(|_| grants.allow(&Need::new(Role::Read, Scope::Whole))),
+        consul: tasks.consul.clone().filter(|_| roles.allow(&Need::new(Role::Read, Scope::Whole))),
         trials: tasks.trials.clone(),
         executors: tasks.executors.clone(),
         plans: tasks.plans.iter().filter(|(task, _)| sees(task)).map(|(t, plan)| (t.clone(), plan.clone())).collect(),
@@ -149,7 +149,7 @@ mod tests {
     #[test]
     fn a_refusal_says_what_is_missing_and_to_whom() {
         let need = Need::new(Role::Operate, Scope::Task("web".to_owned()));
-        let refused = |identity: &Identity| allow(identity, &Grants::default(), &need).unwrap_err();
+        let refused = |identity: &Identity| allow(identity, &ScopedRoles::default(), &need).unwrap_err();
         let Refused::Unauthenticated(text) = refused(&Identity::Anonymous) else { panic!("401") };
         assert!(text.starts_with("this needs the role operate for the task web, and no token was sent"), "{text}");
         let Refused::Forbidden(text) = refused(&Identity::Certificate(vec!["ci".to_owned()])) else { panic!("403") };

@@ -9,15 +9,15 @@ use super::call::{Call, handle_request, name_in_path};
 use super::error::{Shape, json};
 use super::query::form_pairs;
 use super::refusal::refused_change;
-use super::reply::{InputsShown, PlanDecision, PlanNow, PlanSummary};
+use super::reply::{InputsBody, PlanBody, PlanDecision, PlanSummary};
 use super::time::rfc3339;
-use crate::runtime::handle::{ApiResponse, Handle, InputsNow, Request, RunMode};
-use crate::runtime::plans::PlanShown;
+use crate::runtime::handle::{ApiResponse, Handle, InputsView, Request, RunMode};
+use crate::runtime::plans::PlanView;
 
 /// Converts a plan for answers.
-pub(super) fn shown(plan: &PlanShown) -> PlanNow {
+pub(super) fn shown(plan: &PlanView) -> PlanBody {
     let terraform = plan.summary;
-    PlanNow {
+    PlanBody {
         id: plan.id.to_string(),
         made: rfc3339(plan.made),
         agent: plan.agent.clone(),
@@ -69,10 +69,10 @@ pub(super) async fn inputs(handle: &Handle, call: &Call<'_>, raw_name: &str) -> 
         Err(text) => return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text),
     };
     match handle_request(handle, |reply| Request::ShowInputs { task: name.clone(), reply }).await {
-        Ok(Ok(InputsNow { inputs, missing })) => {
+        Ok(Ok(InputsView { inputs, missing })) => {
             let answered_by = handle.cluster().view.observer.to_string();
             let request_id = call.request_id.to_owned();
-            json(StatusCode::OK, &InputsShown { request_id, task: name, answered_by, inputs, missing })
+            json(StatusCode::OK, &InputsBody { request_id, task: name, answered_by, inputs, missing })
         }
         Ok(Err(error)) => refused_change(handle, call, &error, RunMode::Later),
         Err(silence) => call.error(silence.status(), Shape::WithId, silence.text()),

@@ -91,9 +91,9 @@ async fn identify(
 
 /// Checks the permission of a known caller.
 fn admit_known(context: &ApiContext, method: &str, path: &str, caller: &mut Caller) -> Result<(), Refused> {
-    let (identity, grants) = context.handle.authorizer.admit(&caller.identity)?;
+    let (identity, roles) = context.handle.authorizer.admit(&caller.identity)?;
     caller.identity = identity;
-    allow(&caller.identity, &grants, &permission::needed(method, path))
+    allow(&caller.identity, &roles, &permission::needed(method, path))
 }
 
 /// Asks the leader about a token that this agent does not know. This happens before the body is read, so that attackers

@@ -10,7 +10,7 @@ use quorate_proto::identity::AgentRole;
 
 use super::error::{Shape, error, json};
 use super::query::form_pairs;
-use super::reply::{AccessNow, Cluster, Details, LeadershipShown, Member, MemberHealthShown, Quorum, WitnessShown};
+use super::reply::{AccessBody, Cluster, Details, LeadershipBody, Member, MemberHealthBody, Quorum, WitnessBody};
 use super::{ApiContext, limits};
 use crate::cluster::member::MemberState;
 use crate::cluster::settings::LeadershipMode;
@@ -104,7 +104,7 @@ fn details(context: &ApiContext, snapshot: &ClusterSnapshot) -> Details {
         vitals: BTreeMap::new(),
         vitals_age_ms: None,
         not_ready: context.handle.health().not_ready,
-        access: Some(AccessNow {
+        access: Some(AccessBody {
             enabled: rules.is_some(),
             anonymous: rules.map_or("write", |rules| rules.default.as_str()).to_owned(),
             insecure: context.insecure,
@@ -114,9 +114,9 @@ fn details(context: &ApiContext, snapshot: &ClusterSnapshot) -> Details {
     }
 }
 
-fn witness(of: &TiebreakerView) -> WitnessShown {
+fn witness(of: &TiebreakerView) -> WitnessBody {
     let names = of.names.iter().map(ToString::to_string).collect();
-    WitnessShown { names, alone: of.alone, error: of.last_error.clone() }
+    WitnessBody { names, alone: of.alone, error: of.last_error.clone() }
 }
 
 /// Replaces when and why the leader leads by what the leader itself has stored. This agent may have heard of it later,
@@ -134,7 +134,7 @@ async fn add_full(context: &ApiContext, snapshot: &ClusterSnapshot, details: &mu
     let Some(service) = &context.handle.member_health else { return };
     let millis = |of: Duration| u64::try_from(of.as_millis()).unwrap_or(u64::MAX);
     let (all, leaderships) = tokio::join!(service.all(), service.leaderships(&snapshot.leaderships));
-    let shown = |vitals: &MemberHealth| MemberHealthShown {
+    let shown = |vitals: &MemberHealth| MemberHealthBody {
         health_score: vitals.health_score,
         lease_left_ms: vitals.lease_left_ms,
         not_ready: vitals.not_ready.clone(),
@@ -145,8 +145,8 @@ async fn add_full(context: &ApiContext, snapshot: &ClusterSnapshot, details: &mu
     details.leaderships_kept = true;
 }
 
-fn leadership(of: &Leadership) -> LeadershipShown {
-    LeadershipShown {
+fn leadership(of: &Leadership) -> LeadershipBody {
+    LeadershipBody {
         leader: of.leader.to_string(),
         epoch: of.epoch.0,
         from: rfc3339(of.from),

@@ -9,7 +9,7 @@ use super::query::{flag, form_pairs};
 use super::refusal::refused_change;
 use super::schema::{self, Body};
 use super::{access, cancel, patch};
-use crate::access::{Grants, Need, Role, Scope};
+use crate::access::{Need, Role, Scope, ScopedRoles};
 use crate::runtime::handle::{ApiResponse, Handle, Request, RunMode, TasksSnapshot};
 
 /// `GET /v1/tasks` and `GET /v1/tasks/{name}`.
@@ -30,7 +30,7 @@ pub(super) fn get(handle: &Handle, call: &Call<'_>, tasks: &TasksSnapshot, raw_n
 }
 
 /// `POST /v1/tasks[?run=now|inspect]`.
-pub(super) async fn create(handle: &Handle, call: &Call<'_>, grants: &Grants) -> ApiResponse {
+pub(super) async fn create(handle: &Handle, call: &Call<'_>, roles: &ScopedRoles) -> ApiResponse {
     let refuse = |text: &str| call.error(StatusCode::BAD_REQUEST, Shape::WithId, text);
     let run = match run_mode(call.query) {
         Ok(run) => run,
@@ -46,7 +46,7 @@ pub(super) async fn create(handle: &Handle, call: &Call<'_>, grants: &Grants) ->
         Err(text) => return refuse(&format!("error with task configuration: {text}")),
     };
     let need = Need::new(Role::Admin, Scope::Task(spec.name.clone()));
-    if let Err(refused) = access::allow(&call.caller.identity, grants, &need) {
+    if let Err(refused) = access::allow(&call.caller.identity, roles, &need) {
         return refused.response(call.path, call.request_id);
     }
     let shown = handle.objects.show(&spec);

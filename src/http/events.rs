@@ -8,7 +8,7 @@ use super::call::Call;
 use super::error::{Shape, json};
 use super::query::form_pairs;
 use super::refusal::no_leader;
-use super::reply::{EventShown, EventsShown, RunShown};
+use super::reply::{EventBody, EventsBody, RunBody};
 use super::runs::{self, RunsContext};
 use super::time::rfc3339;
 use crate::access::Role;
@@ -59,7 +59,7 @@ impl Filter {
         Ok(filter)
     }
 
-    fn wants(&self, shown: &EventShown) -> bool {
+    fn wants(&self, shown: &EventBody) -> bool {
         let kind = self.kinds.is_empty() || self.kinds.contains(&shown.kind);
         // Events of the cluster have no task. A client that filters by task gets them only if it names their kind.
         let task = match &shown.task {
@@ -84,10 +84,10 @@ pub(super) fn answer(known: &RunsContext<'_>, call: &Call<'_>) -> ApiResponse {
         return no_leader(call, known.cluster);
     };
     let Batch { epoch, entries, gap, upto } = batch;
-    let may_see = |shown: &EventShown| {
-        shown.task.as_ref().is_none_or(|task| known.grants.allow_task(Role::Read, task)) && filter.wants(shown)
+    let may_see = |shown: &EventBody| {
+        shown.task.as_ref().is_none_or(|task| known.roles.allow_task(Role::Read, task)) && filter.wants(shown)
     };
-    let body = EventsShown {
+    let body = EventsBody {
         events: entries.iter().map(|entry| shown(known, epoch, entry)).filter(may_see).collect(),
         gap,
         next: format!("{epoch}-{upto}"),
@@ -96,14 +96,14 @@ pub(super) fn answer(known: &RunsContext<'_>, call: &Call<'_>) -> ApiResponse {
     json(StatusCode::OK, &body)
 }
 
-fn shown(known: &RunsContext<'_>, epoch: u64, entry: &Entry) -> EventShown {
-    let head = EventShown {
+fn shown(known: &RunsContext<'_>, epoch: u64, entry: &Entry) -> EventBody {
+    let head = EventBody {
         id: Some(format!("{epoch}-{}", entry.number)),
         at: rfc3339(entry.at),
         epoch: Some(epoch),
-        ..EventShown::default()
+        ..EventBody::default()
     };
-    let of_run = |what: &str, task: &String, run: RunShown| EventShown {
+    let of_run = |what: &str, task: &String, run: RunBody| EventBody {
         kind: "run".to_owned(),
         what: what.to_owned(),
         task: Some(task.clone()),
@@ -113,29 +113,29 @@ fn shown(known: &RunsContext<'_>, epoch: u64, entry: &Entry) -> EventShown {
     match &entry.happened {
         ClusterEvent::Started { task, run } => of_run("started", task, runs::active(task, run, known.cluster)),
         ClusterEvent::Cancelled { task, run } => of_run("cancelled", task, runs::active(task, run, known.cluster)),
-        ClusterEvent::Ended { task, event } => of_run("ended", task, runs::of_event(task, event, known.grants)),
-        ClusterEvent::Drift { task, state } => EventShown {
+        ClusterEvent::Ended { task, event } => of_run("ended", task, runs::of_event(task, event, known.roles)),
+        ClusterEvent::Drift { task, state } => EventBody {
             kind: "drift".to_owned(),
             what: if state.found.is_some() { "found" } else { "gone" }.to_owned(),
             task: Some(task.clone()),
             why: state.found.as_ref().map(|found| found.text.clone()),
             ..head
         },
-        ClusterEvent::Plan { task, what, plan } => EventShown {
+        ClusterEvent::Plan { task, what, plan } => EventBody {
             kind: "approval".to_owned(),
             what: what.as_str().to_owned(),
             task: Some(task.clone()),
             plan: Some(approve::shown(plan)),
             ..head
         },
-        ClusterEvent::Leads { leader, why } => EventShown {
+        ClusterEvent::Leads { leader, why } => EventBody {
             kind: "leadership".to_owned(),
             what: "gained".to_owned(),
             agent: Some(leader.to_string()),
             why: Some(why.clone()),
             ..head
         },
-        ClusterEvent::Member { id, state, voter } => EventShown {
+        ClusterEvent::Member { id, state, voter } => EventBody {
             kind: "member".to_owned(),
             what: state.map_or("removed", crate::cluster::member::MemberState::as_str).to_owned(),
             agent: Some(id.to_string()),
@@ -153,8 +153,8 @@ mod tests {
     fn a_filter_is_by_task_and_kind() {
         let of = |query: &str| Filter::parse(query).unwrap();
         let run =
-            |task: &str| EventShown { kind: "run".to_owned(), task: Some(task.to_owned()), ..EventShown::default() };
-        let member = EventShown { kind: "member".to_owned(), ..EventShown::default() };
+            |task: &str| EventBody { kind: "run".to_owned(), task: Some(task.to_owned()), ..EventBody::default() };
+        let member = EventBody { kind: "member".to_owned(), ..EventBody::default() };
         assert!(of("").wants(&run("a")) && of("").wants(&member));
         assert!(of("task=a").wants(&run("a")) && !of("task=a").wants(&run("b")) && !of("task=a").wants(&member));
         assert!(of("kind=member,run&task=a").wants(&member) && of("kind=run&kind=member").wants(&run("b")));

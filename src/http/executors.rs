@@ -6,8 +6,8 @@ use quorate_proto::MemberId;
 use super::call::{Call, handle_request};
 use super::error::{Shape, json};
 use super::refusal::refused_change;
-use super::reply::{DrainWanted, Drained, ExecutorNow, Executors};
-use crate::runtime::handle::{ApiResponse, ClusterSnapshot, ExecutorShown, Handle, Request, RunMode, TasksSnapshot};
+use super::reply::{DrainWanted, Drained, ExecutorBody, Executors};
+use crate::runtime::handle::{ApiResponse, ClusterSnapshot, ExecutorView, Handle, Request, RunMode, TasksSnapshot};
 
 /// Path of the list.
 pub(super) const LIST: &str = "/v1/cluster/executors";
@@ -15,8 +15,8 @@ pub(super) const LIST: &str = "/v1/cluster/executors";
 pub(super) const DRAIN: &str = "/v1/cluster/drain";
 
 /// Converts a member for answers.
-pub(super) fn shown(executor: &ExecutorShown) -> ExecutorNow {
-    ExecutorNow {
+pub(super) fn shown(executor: &ExecutorView) -> ExecutorBody {
+    ExecutorBody {
         id: executor.id.to_string(),
         labels: executor.labels.clone(),
         capacity: executor.capacity,
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn a_load_is_short() {
-        let executor = |drained, here| ExecutorNow {
+        let executor = |drained, here| ExecutorBody {
             id: "a2".to_owned(),
             labels: [("site".to_owned(), "fra".to_owned()), ("rack".to_owned(), "7".to_owned())].into(),
             capacity: 8,

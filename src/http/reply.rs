@@ -1,7 +1,7 @@
 //! The bodies of answers. The server writes and the command line reads the same types.
 //!
 //! Other programs use [`Cluster`] and [`TaskStatus`], so their fields and the order of these never change. Data for our
-//! own command line is in [`Details`] and [`TaskNow`], on separate paths.
+//! own command line is in [`Details`] and [`ClusterTaskBody`], on separate paths.
 
 use std::collections::BTreeMap;
 
@@ -16,14 +16,14 @@ mod leadership;
 mod plans;
 mod runs;
 
-pub use self::access::{AccessNow, TokenGrant, TokenMade, TokenRevoked, TokenSelf, TokenShown, TokenText, Tokens};
-pub use self::executors::{DrainWanted, Drained, ExecutorNow, Executors};
-pub use self::inputs::InputsShown;
+pub use self::access::{AccessBody, TokenBody, TokenGrant, TokenMade, TokenRevoked, TokenSelf, TokenText, Tokens};
+pub use self::executors::{DrainWanted, Drained, ExecutorBody, Executors};
+pub use self::inputs::InputsBody;
 pub use self::keyring::{Keyring, KeyringChanged, KeyringKey, KeyringMember};
-pub use self::leadership::{LeadershipShown, MemberHealthShown, WitnessShown};
-pub use self::plans::{DriftNow, DriftSeen, PlanDecision, PlanNow, PlanSummary, PlanText};
+pub use self::leadership::{LeadershipBody, MemberHealthBody, WitnessBody};
+pub use self::plans::{DriftBody, DriftSeen, PlanBody, PlanDecision, PlanSummary, PlanText};
 pub use self::runs::{
-    ChangedShown, EventShown, EventsShown, InputChanged, LogPiece, LogShown, RunShown, RunText, Runs,
+    ChangedInputsBody, EventBody, EventsBody, InputChanged, LogBody, LogPiece, RunBody, RunText, Runs,
 };
 pub use crate::roster::Differs;
 use crate::state::Summary;
@@ -131,13 +131,13 @@ pub struct Details {
     pub lease_left_ms: Option<u64>,
     /// Past leaders since the answering agent started, oldest first.
     #[serde(default)]
-    pub leaderships: Vec<LeadershipShown>,
+    pub leaderships: Vec<LeadershipBody>,
     /// With `full=true`: `leaderships` also has the past leaders that are stored on a majority.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leaderships_kept: bool,
     /// With `full=true`: the health that members report, by id. Members that did not answer are missing.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub vitals: BTreeMap<String, MemberHealthShown>,
+    pub vitals: BTreeMap<String, MemberHealthBody>,
     /// The age of these values in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vitals_age_ms: Option<u64>,
@@ -145,13 +145,13 @@ pub struct Details {
     pub not_ready: Option<String>,
     /// The access control of the answering agent; absent from older agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub access: Option<AccessNow>,
+    pub access: Option<AccessBody>,
     /// Whether the answering agent encrypts stored data (tasks, events, Terraform state); absent: a single agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state_encrypted: Option<bool>,
     /// The witness in Consul; absent: none is configured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub witness: Option<WitnessShown>,
+    pub witness: Option<WitnessBody>,
 }
 
 /// One task at `GET /v1/status/tasks`: CTS's fields, no others.
@@ -253,23 +253,23 @@ pub struct EnabledCounts {
 
 /// `GET /v1/cluster/tasks`: the tasks with what they do now, for our own command line.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TasksNow {
+pub struct ClusterTasksBody {
     /// The agent that answered: the leader.
     pub answered_by: String,
     /// The time until which this was known to be current, RFC 3339; absent: the leader answered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale_since: Option<String>,
     /// In order of configuration.
-    pub tasks: Vec<TaskNow>,
+    pub tasks: Vec<ClusterTaskBody>,
     /// Agents whose files define tasks differently from the leader's: agent to task to how.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub differences: BTreeMap<String, BTreeMap<String, Differs>>,
     /// The state of Consul; absent if no task uses it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub consul: Option<ConsulNow>,
+    pub consul: Option<ConsulBody>,
     /// The members that execute runs, where members execute runs.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub executors: Vec<ExecutorNow>,
+    pub executors: Vec<ExecutorBody>,
     /// Tasks of the leader's files that were deleted at run time, and stay deleted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub deleted: Vec<String>,
@@ -282,7 +282,7 @@ pub struct TasksNow {
 
 /// The state of Consul.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ConsulNow {
+pub struct ConsulBody {
     /// As configured.
     pub address: String,
     /// Distinct queries that are watched.
@@ -290,12 +290,12 @@ pub struct ConsulNow {
     /// Queries without a first answer.
     pub waiting: usize,
     /// Queries that fail now; tasks keep their last data.
-    pub faults: Vec<ConsulFaultNow>,
+    pub faults: Vec<ConsulFaultBody>,
 }
 
 /// Queries that cannot be read for the same reason.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ConsulFaultNow {
+pub struct ConsulFaultBody {
     /// The reason as text.
     pub error: String,
     /// The queries as text.
@@ -306,7 +306,7 @@ pub struct ConsulFaultNow {
 
 /// One task with what it does now.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TaskNow {
+pub struct ClusterTaskBody {
     /// Name.
     pub name: String,
     /// The status, as in CTS.
@@ -328,16 +328,16 @@ pub struct TaskNow {
     #[serde(default)]
     pub grace: String,
     /// Newest first.
-    pub events: Vec<RunNow>,
+    pub events: Vec<ActiveRunBody>,
     /// The last change at run time; absent: the task is as in the files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changed: Option<TaskChange>,
     /// The plan that waits for a decision, or was decided but not applied yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub plan: Option<PlanNow>,
+    pub plan: Option<PlanBody>,
     /// The result of the last drift check, if there was one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub drift: Option<DriftNow>,
+    pub drift: Option<DriftBody>,
     /// If members execute runs: the member that runs it or ran it last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agent: Option<String>,
@@ -389,7 +389,7 @@ pub struct Activity {
 
 /// A run with data that CTS does not have.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RunNow {
+pub struct ActiveRunBody {
     /// UUID.
     pub id: String,
     /// Whether it ended well.

@@ -12,9 +12,9 @@ use super::access;
 use super::call::Call;
 use super::error::{Shape, json};
 use super::query::form_pairs;
-use super::reply::{ChangedShown, InputChanged, LogPiece, LogShown, RunShown, RunText, Runs};
+use super::reply::{ChangedInputsBody, InputChanged, LogBody, LogPiece, RunBody, RunText, Runs};
 use super::time::{nanos, rfc3339};
-use crate::access::{Grants, Role};
+use crate::access::{Role, ScopedRoles};
 use crate::runtime::at_rest::Unreadable;
 use crate::runtime::handle::{ApiResponse, ClusterSnapshot, Handle, TasksSnapshot};
 use crate::runtime::logs::{LogReader, LogState, NoLog};
@@ -45,7 +45,7 @@ pub(super) struct RunsContext<'a> {
     pub(super) cluster: &'a ClusterSnapshot,
     /// Only the tasks that the caller may see.
     pub(super) tasks: &'a TasksSnapshot,
-    pub(super) grants: &'a Grants,
+    pub(super) roles: &'a ScopedRoles,
     /// Without a leader: the time until which the tasks were known to be current.
     pub(super) stale: Option<DateTime<Utc>>,
 }
@@ -81,7 +81,7 @@ async fn list(known: &RunsContext<'_>, call: &Call<'_>) -> ApiResponse {
         }
     }
     let sees = |task: &str| known.tasks.tasks.iter().any(|report| report.name == task);
-    let mut runs: Vec<RunShown> = Vec::new();
+    let mut runs: Vec<RunBody> = Vec::new();
     for report in known.tasks.tasks.iter().filter(|report| wanted.as_ref().is_none_or(|task| *task == report.name)) {
         runs.extend(report.run.as_ref().map(|run| active(&report.name, run, known.cluster)));
     }
@@ -104,7 +104,7 @@ async fn list(known: &RunsContext<'_>, call: &Call<'_>) -> ApiResponse {
     ended.sort_by_key(|(task, event)| (Reverse(event.start_time), *task));
     runs.truncate(limit);
     ended.truncate(limit - runs.len());
-    runs.extend(ended.into_iter().map(|(task, event)| of_event(task, event, known.grants)));
+    runs.extend(ended.into_iter().map(|(task, event)| of_event(task, event, known.roles)));
     if let Some(reader) = reader
         && let Err(error) = add_logs(reader, &mut runs).await
     {
@@ -123,7 +123,7 @@ fn unreadable(call: &Call<'_>, error: &Unreadable) -> ApiResponse {
     call.error(StatusCode::INTERNAL_SERVER_ERROR, Shape::WithId, &error.to_string())
 }
 
-async fn add_logs(reader: &LogReader, runs: &mut [RunShown]) -> Result<(), Unreadable> {
+async fn add_logs(reader: &LogReader, runs: &mut [RunBody]) -> Result<(), Unreadable> {
     let mut of_task: BTreeMap<String, Vec<Uuid>> = BTreeMap::new();
     for run in &*runs {
         of_task.entry(run.task.clone()).or_default().extend(Uuid::parse_str(&run.id));
@@ -144,7 +144,7 @@ fn active_run<'a>(known: &'a RunsContext<'_>, id: Uuid) -> Option<(&'a str, &'a 
     runs.find(|(_, run)| run.id == id)
 }
 
-async fn find(known: &RunsContext<'_>, id: Uuid) -> Result<Option<RunShown>, Unreadable> {
+async fn find(known: &RunsContext<'_>, id: Uuid) -> Result<Option<RunBody>, Unreadable> {
     let now = active_run(known, id);
     let found = match &known.handle.logs {
         Some(reader) => reader.find(id, now.map(|(task, _)| task)).await?,
@@ -152,16 +152,16 @@ async fn find(known: &RunsContext<'_>, id: Uuid) -> Result<Option<RunShown>, Unr
     };
     let log = found.as_ref().and_then(|run| run.log.as_ref()).map(log_body);
     if let Some((task, run)) = now {
-        return Ok(Some(RunShown { log, ..active(task, run, known.cluster) }));
+        return Ok(Some(RunBody { log, ..active(task, run, known.cluster) }));
     }
     let is_shown = |task: &str| known.tasks.tasks.iter().any(|report| report.name == task);
     let Some(found) = found.filter(|run| is_shown(&run.task)) else { return Ok(None) };
     let shown = match &found.event {
-        Some(event) => of_event(&found.task, event, known.grants),
+        Some(event) => of_event(&found.task, event, known.roles),
         // The run is a drift check, or its result is being stored.
-        None => RunShown { state: "ended".to_owned(), ..RunShown::of(&id.to_string(), &found.task) },
+        None => RunBody { state: "ended".to_owned(), ..RunBody::of(&id.to_string(), &found.task) },
     };
-    Ok(Some(RunShown { log, ..shown }))
+    Ok(Some(RunBody { log, ..shown }))
 }
 
 fn unknown(call: &Call<'_>, id: Uuid) -> ApiResponse {
@@ -190,10 +190,10 @@ async fn log(known: &RunsContext<'_>, call: &Call<'_>, id: Uuid) -> ApiResponse 
         Err(error) => return unreadable(call, &error),
     };
     let (Some(reader), Some(run)) = (&known.handle.logs, found) else { return unknown(call, id) };
-    if !known.grants.allow_task(Role::Operate, &run.task) {
+    if !known.roles.allow_task(Role::Operate, &run.task) {
         let text = format!(
             "this needs the role operate for the task {}; {} has {}",
-            run.task, call.caller.identity, known.grants
+            run.task, call.caller.identity, known.roles
         );
         return call.error(StatusCode::FORBIDDEN, Shape::WithId, &text);
     }
@@ -221,12 +221,12 @@ async fn log(known: &RunsContext<'_>, call: &Call<'_>, id: Uuid) -> ApiResponse 
     }
 }
 
-fn log_body(log: &LogState) -> LogShown {
-    LogShown { bytes: log.bytes, left_out: log.left_out, open: log.open }
+fn log_body(log: &LogState) -> LogBody {
+    LogBody { bytes: log.bytes, left_out: log.left_out, open: log.open }
 }
 
-pub(super) fn active(task: &str, run: &ActiveRun, cluster: &ClusterSnapshot) -> RunShown {
-    RunShown {
+pub(super) fn active(task: &str, run: &ActiveRun, cluster: &ClusterSnapshot) -> RunBody {
+    RunBody {
         state: "running".to_owned(),
         start_time: Some(nanos(run.start_time)),
         epoch: Some(cluster.view.epoch.0),
@@ -235,11 +235,11 @@ pub(super) fn active(task: &str, run: &ActiveRun, cluster: &ClusterSnapshot) -> 
         // Without delegation, the leader executes the runs.
         agent: run.agent.as_ref().or(cluster.leading.then_some(&cluster.view.observer)).map(ToString::to_string),
         changed: run.changed.as_deref().map(changed),
-        ..RunShown::of(&run.id.to_string(), task)
+        ..RunBody::of(&run.id.to_string(), task)
     }
 }
 
-fn changed(all: &InputChanges) -> ChangedShown {
+fn changed(all: &InputChanges) -> ChangedInputsBody {
     let shown = |of: &InputChange| InputChanged {
         kind: of.kind.as_str().to_owned(),
         name: of.name.clone(),
@@ -247,15 +247,15 @@ fn changed(all: &InputChanges) -> ChangedShown {
         removed: of.removed,
         changed: of.changed,
     };
-    ChangedShown { inputs: all.names.iter().map(shown).collect(), more: all.more }
+    ChangedInputsBody { inputs: all.names.iter().map(shown).collect(), more: all.more }
 }
 
 /// The output of a run is only for callers who may operate its task.
-pub(super) fn of_event(task: &str, event: &RunEvent, grants: &Grants) -> RunShown {
+pub(super) fn of_event(task: &str, event: &RunEvent, roles: &ScopedRoles) -> RunBody {
     let took = |from: DateTime<Local>, to: DateTime<Local>| u64::try_from((to - from).num_milliseconds()).ok();
-    let may_read = grants.allow_task(Role::Operate, task);
+    let may_read = roles.allow_task(Role::Operate, task);
     let error = event.error.as_ref().map(|error| if may_read { error.clone() } else { access::HIDDEN.to_owned() });
-    RunShown {
+    RunBody {
         state: "ended".to_owned(),
         outcome: Some(event.outcome().to_owned()),
         start_time: Some(nanos(event.start_time)),
@@ -268,7 +268,7 @@ pub(super) fn of_event(task: &str, event: &RunEvent, grants: &Grants) -> RunShow
         agent: event.agent.as_ref().map(ToString::to_string),
         exit_code: event.exit_code,
         changed: event.changed.as_deref().map(changed),
-        ..RunShown::of(&event.id.to_string(), task)
+        ..RunBody::of(&event.id.to_string(), task)
     }
 }
 

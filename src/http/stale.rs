@@ -38,12 +38,12 @@ pub(super) async fn instead(handle: &Handle, request: &ApiRequest, otherwise: An
     };
     let mut request = request.clone();
     // The missing leader may know a token that this agent does not know. Then the copy is not shown.
-    let Ok(grants) = access::admit_request(handle, &mut request) else { return otherwise };
+    let Ok(roles) = access::admit_request(handle, &mut request) else { return otherwise };
     let cluster = handle.cluster();
-    let tasks = access::visible(&tasks, &grants);
+    let tasks = access::visible(&tasks, &roles);
     let call = Call::new(&request);
     if runs::is_run_path(call.path) {
-        let known = runs::RunsContext { handle, cluster: &cluster, tasks: &tasks, grants: &grants, stale: Some(since) };
+        let known = runs::RunsContext { handle, cluster: &cluster, tasks: &tasks, roles: &roles, stale: Some(since) };
         let response = runs::answer(&known, &call).await;
         // The missing leader may have data that this agent does not have.
         let is_here = response.status == StatusCode::OK.as_u16();

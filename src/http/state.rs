@@ -20,7 +20,7 @@ use super::error::{JSON, Shape, json};
 use super::path::below;
 use super::query::form_pairs;
 use super::reply::{StateChanged, States, TaskState};
-use crate::access::{Grants, Role};
+use crate::access::{Role, ScopedRoles};
 use crate::runtime::handle::{ApiRequest, ApiResponse, TasksSnapshot};
 use crate::state::{Caller, Request, StateAnswer, StateCall, StateService};
 
@@ -35,13 +35,13 @@ pub(super) fn is_state_path(path: &str) -> bool {
 
 /// Answers an operator's request on the leader, with one call of `service`. A list has only the states that the caller
 /// may see.
-pub async fn answer(service: &dyn StateService, request: &ApiRequest, grants: &Grants) -> ApiResponse {
+pub async fn answer(service: &dyn StateService, request: &ApiRequest, roles: &ScopedRoles) -> ApiResponse {
     let call = Call::new(request);
     match parse(&call) {
         Ok(asked) => {
             let mut answer = service.handle(asked).await;
             if let StateAnswer::Listed(states) = &mut answer {
-                states.retain(|state| grants.allow_task(Role::Read, &state.task));
+                states.retain(|state| roles.allow_task(Role::Read, &state.task));
             }
             write(&call, answer)
         }
@@ -51,14 +51,14 @@ pub async fn answer(service: &dyn StateService, request: &ApiRequest, grants: &G
 
 /// Refuses to store a state for a task that does not exist, because its name may be a typing error. `force=true` allows
 /// it, so that a state can be there before its task.
-pub(super) fn refuse_unknown_task(call: &Call<'_>, tasks: &TasksSnapshot, grants: &Grants) -> Option<ApiResponse> {
+pub(super) fn refuse_unknown_task(call: &Call<'_>, tasks: &TasksSnapshot, roles: &ScopedRoles) -> Option<ApiResponse> {
     let raw = below(call.path, COLLECTION).filter(|raw| call.method == "PUT" && !raw.contains('/'))?;
     // Errors in the name or in `force` are answered later.
     let name = name_in_path(call, raw).ok().filter(|name| !name.is_empty())?;
     if force(call) != Ok(false) || tasks.specs.iter().any(|spec| spec.name == name) {
         return None;
     }
-    let known = tasks.specs.iter().map(|spec| spec.name.as_str()).filter(|task| grants.allow_task(Role::Read, task));
+    let known = tasks.specs.iter().map(|spec| spec.name.as_str()).filter(|task| roles.allow_task(Role::Read, task));
     let near = similar(&name, known);
     let near = if near.is_empty() { String::new() } else { format!("; similar names: {}", near.join(", ")) };
     let text = format!(
@@ -169,7 +169,7 @@ mod tests {
         }
     }
 
-    fn asked(method: &str, target: &str) -> Result<(String, Request), u16> {
+    fn parsed(method: &str, target: &str) -> Result<(String, Request), u16> {
         let request = request(method, target);
         parse(&Call::new(&request)).map(|call| (call.task, call.request)).map_err(|(status, _)| status.as_u16())
     }
@@ -194,7 +194,7 @@ mod tests {
             ("GET", "/v1/cluster/state/fw/else", Err(404)),
             ("GET", "/v1/cluster/state/a%2Fb", Err(400)),
         ] {
-            assert_eq!(asked(method, target), expected, "{method} {target}");
+            assert_eq!(parsed(method, target), expected, "{method} {target}");
         }
     }
 
@@ -204,7 +204,7 @@ mod tests {
         let tasks = TasksSnapshot { specs: vec![spec("fw"), spec("web")], ..TasksSnapshot::default() };
         let refused = |method: &str, target: &str| {
             let request = request(method, target);
-            let refused = refuse_unknown_task(&Call::new(&request), &tasks, &Grants::everything())?;
+            let refused = refuse_unknown_task(&Call::new(&request), &tasks, &ScopedRoles::everything())?;
             Some((refused.status, String::from_utf8(refused.body).unwrap()))
         };
         let (status, text) = refused("PUT", "/v1/cluster/state/wep").unwrap();

@@ -16,8 +16,8 @@ use super::path::{below, is_plain};
 use super::query::form_pairs;
 use super::refusal::no_leader;
 use super::reply::{
-    ConsulFaultNow, ConsulNow, EnabledCounts, Event, EventConfig, Message, Overall, StatusCounts, SteppedDown,
-    TaskStatus, TaskStatuses, TaskSummary, TasksNow,
+    ClusterTasksBody, ConsulBody, ConsulFaultBody, EnabledCounts, Event, EventConfig, Message, Overall, StatusCounts,
+    SteppedDown, TaskStatus, TaskStatuses, TaskSummary,
 };
 use super::runs::RunsContext;
 use super::state::{self, is_state_path};
@@ -46,13 +46,13 @@ pub(super) fn is_task_path(path: &str) -> bool {
         || path.starts_with("/v1/tasks/")
 }
 
-fn consul_body(report: &ConsulReport) -> ConsulNow {
-    let fault = |fault: &ConsulFault| ConsulFaultNow {
+fn consul_body(report: &ConsulReport) -> ConsulBody {
+    let fault = |fault: &ConsulFault| ConsulFaultBody {
         error: fault.error.clone(),
         queries: fault.queries.clone(),
         since: fault.since.to_rfc3339_opts(SecondsFormat::Millis, true),
     };
-    ConsulNow {
+    ConsulBody {
         address: report.address.clone(),
         watched: report.watched,
         waiting: report.waiting,
@@ -74,8 +74,8 @@ pub async fn answer(handle: &Handle, mut request: ApiRequest) -> ApiResponse {
     if let Some(response) = internal(handle, &call, &request).await {
         return response;
     }
-    let grants = match access::admit_request(handle, &mut request) {
-        Ok(grants) => grants,
+    let roles = match access::admit_request(handle, &mut request) {
+        Ok(roles) => roles,
         Err(refused) => return refused,
     };
     let call = Call::new(&request);
@@ -86,13 +86,13 @@ pub async fn answer(handle: &Handle, mut request: ApiRequest) -> ApiResponse {
         return no_leader(&call, &cluster);
     }
     if call.method == "GET"
-        && let Some(response) = read(handle, &call, &cluster, &access::visible(&tasks, &grants), None)
+        && let Some(response) = read(handle, &call, &cluster, &access::visible(&tasks, &roles), None)
     {
         return response;
     }
     if runs::is_run_path(call.path) || call.path == events::PATH {
-        let tasks = access::visible(&tasks, &grants);
-        let known = RunsContext { handle, cluster: &cluster, tasks: &tasks, grants: &grants, stale: None };
+        let tasks = access::visible(&tasks, &roles);
+        let known = RunsContext { handle, cluster: &cluster, tasks: &tasks, roles: &roles, stale: None };
         return if call.path == events::PATH {
             events::answer(&known, &call)
         } else {
@@ -104,13 +104,13 @@ pub async fn answer(handle: &Handle, mut request: ApiRequest) -> ApiResponse {
         ("POST", "/v1/cluster/step-down") => step_down(handle, &call).await,
         (_, executors::DRAIN) => executors::drain(handle, &call).await,
         (_, path) if is_state_path(path) => match &handle.state {
-            Some(service) => match state::refuse_unknown_task(&call, &tasks, &grants) {
+            Some(service) => match state::refuse_unknown_task(&call, &tasks, &roles) {
                 Some(refused) => refused,
-                None => state::answer(&**service, &request, &grants).await,
+                None => state::answer(&**service, &request, &roles).await,
             },
             None => call.error(StatusCode::NOT_IMPLEMENTED, Shape::WithId, "this agent stores no Terraform state"),
         },
-        (_, path) if tokens::is_token_path(path) => tokens::answer(handle, &call, &grants).await,
+        (_, path) if tokens::is_token_path(path) => tokens::answer(handle, &call, &roles).await,
         (_, path) if is_keyring_path(path) => keyring::change(handle, &call).await,
         (_, "/v1/cluster/tasks" | "/v1/cluster/step-down" | executors::LIST) => {
             let text = format!("'{}' is not a method of {}", call.method, call.path);
@@ -134,7 +134,7 @@ pub async fn answer(handle: &Handle, mut request: ApiRequest) -> ApiResponse {
                         approve::decide(handle, &call, name.strip_suffix("/reject").unwrap_or(name), false).await
                     }
                     "PATCH" => patch::patch(handle, &call, &tasks, name).await,
-                    "POST" if name.is_empty() => create::create(handle, &call, &grants).await,
+                    "POST" if name.is_empty() => create::create(handle, &call, &roles).await,
                     "POST" if name.ends_with("/run") => {
                         create::run(handle, &call, name.strip_suffix("/run").unwrap_or(name)).await
                     }
@@ -215,7 +215,7 @@ pub(super) fn read(
             let wanted: Vec<&str> = pairs.iter().filter(|(key, _)| key == "task").map(|(_, name)| &**name).collect();
             let is_wanted = |name: &str| wanted.is_empty() || wanted.contains(&name);
             let shown = tasks.tasks.iter().filter(|task| is_wanted(&task.name));
-            let body = TasksNow {
+            let body = ClusterTasksBody {
                 answered_by: cluster.view.observer.to_string(),
                 stale_since: stale.map(rfc3339),
                 tasks: shown.map(|task| now_body(task, tasks)).collect(),

@@ -18,8 +18,8 @@ use super::call::Call;
 use super::error::{Shape, json};
 use super::path::below;
 use super::refusal::no_leader;
-use super::reply::{TokenGrant, TokenMade, TokenRevoked, TokenSelf, TokenShown, TokenText, Tokens};
-use crate::access::{Grants, Identity, Record, Role};
+use super::reply::{TokenBody, TokenGrant, TokenMade, TokenRevoked, TokenSelf, TokenText, Tokens};
+use crate::access::{Identity, Record, Role, ScopedRoles};
 use crate::runtime::access::{Authorizer, CreatedToken, NewToken, TokenStoreError};
 use crate::runtime::handle::{ApiResponse, Handle};
 use crate::task::duration;
@@ -45,7 +45,7 @@ struct CreateTokenBody {
 }
 
 /// Answers as the leader. The caller's permission is already checked.
-pub(super) async fn answer(handle: &Handle, call: &Call<'_>, grants: &Grants) -> ApiResponse {
+pub(super) async fn answer(handle: &Handle, call: &Call<'_>, roles: &ScopedRoles) -> ApiResponse {
     let authorizer = &handle.authorizer;
     let rest = below(call.path, COLLECTION).unwrap_or_default();
     let place = rest.split_once('/').unwrap_or((rest, ""));
@@ -58,7 +58,7 @@ pub(super) async fn answer(handle: &Handle, call: &Call<'_>, grants: &Grants) ->
         return call.error(StatusCode::METHOD_NOT_ALLOWED, Shape::WithId, &text);
     }
     let outcome = match (call.method, place) {
-        ("GET", ("self", "")) => Ok(who(authorizer, call, grants)),
+        ("GET", ("self", "")) => Ok(who(authorizer, call, roles)),
         (_, _) if authorizer.rules().is_none() => Err(TokenStoreError::Off),
         ("GET", ("", "")) => Ok(list(authorizer, call)),
         ("POST", ("", "")) => match wanted(call.body) {
@@ -136,7 +136,7 @@ fn created_response(call: &Call<'_>, status: StatusCode, made: &CreatedToken) ->
     json(status, &TokenMade { token, secret: made.secret.reveal(), request_id: call.request_id.to_owned() })
 }
 
-fn who(authorizer: &Authorizer, call: &Call<'_>, grants: &Grants) -> ApiResponse {
+fn who(authorizer: &Authorizer, call: &Call<'_>, roles: &ScopedRoles) -> ApiResponse {
     let identity = &call.caller.identity;
     let token = match identity {
         Identity::Token(token) => {
@@ -144,7 +144,7 @@ fn who(authorizer: &Authorizer, call: &Call<'_>, grants: &Grants) -> ApiResponse
         }
         _ => None,
     };
-    let own = grants
+    let own = roles
         .own()
         .iter()
         .map(|grant| TokenGrant { role: grant.role.as_str().to_owned(), tasks: grant.tasks.patterns().to_vec() });
@@ -162,12 +162,12 @@ fn who(authorizer: &Authorizer, call: &Call<'_>, grants: &Grants) -> ApiResponse
     json(StatusCode::OK, &body)
 }
 
-fn shown(accessor: &str, record: &Record) -> TokenShown {
+fn shown(accessor: &str, record: &Record) -> TokenBody {
     let moment = |seconds: i64| {
         let at = DateTime::from_timestamp(seconds, 0);
         at.map_or_else(String::new, |at| at.to_rfc3339_opts(SecondsFormat::Secs, true))
     };
-    TokenShown {
+    TokenBody {
         accessor: accessor.to_owned(),
         description: record.description.clone(),
         role: record.role.as_str().to_owned(),

@@ -27,7 +27,7 @@ use super::caller::Caller;
 use super::clock;
 use super::control::Control;
 use super::replica::Replica;
-use crate::access::{Attempts, Grants, Identity, Locked, Record, Rules, TokenTable, Unknown};
+use crate::access::{Identity, Locked, Lockout, Record, Rules, ScopedRoles, TokenTable, Unknown};
 use crate::cluster::{Lease, View};
 
 /// Register prefix of tokens.
@@ -51,7 +51,7 @@ pub struct Authorizer {
     /// `None`: everybody may do everything.
     rules: Option<Rules>,
     token_table: watch::Sender<Arc<TokenTable>>,
-    attempts: Mutex<Attempts>,
+    attempts: Mutex<Lockout>,
     /// Tokens that were used here and whose record does not show it yet: accessor and hour.
     used: Mutex<BTreeMap<String, i64>>,
     registers: Option<Registers>,
@@ -107,8 +107,8 @@ impl Authorizer {
     }
 
     /// The identity and rights of a caller.
-    pub fn admit(&self, identity: &Identity) -> Result<(Identity, Grants), Unknown> {
-        let Some(rules) = &self.rules else { return Ok((identity.clone(), Grants::everything())) };
+    pub fn admit(&self, identity: &Identity) -> Result<(Identity, ScopedRoles), Unknown> {
+        let Some(rules) = &self.rules else { return Ok((identity.clone(), ScopedRoles::everything())) };
         let now = now();
         let token_table = self.token_table();
         let admitted = rules.admit(identity, &token_table, now)?;

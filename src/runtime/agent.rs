@@ -47,7 +47,7 @@ use self::consul::ConsulWatches;
 use self::current_runs::CurrentRuns;
 use self::delegated_runs::PendingAdoption;
 use self::event_loop::{Queues, Signals};
-use self::execution::Execution;
+use self::execution::RunServices;
 use self::interrupted::FormerRuns;
 use self::leading::LeadershipState;
 use self::publish::Published;
@@ -109,7 +109,7 @@ impl Agent {
         let senders = notices::senders(&settings).map_err(|(name, why)| StartError::Notify { name, why })?;
         let services = Services::start(&settings, &base, &published);
         let (execution, from_execution) =
-            Execution::start(&settings, &seed, &base, &published, &services, from_base.runs)?;
+            RunServices::start(&settings, &seed, &base, &published, &services, from_base.runs)?;
         let (consul, consul_queue) = watches(settings.tasks.consul.as_ref(), &seed).await?;
         let (reload, hang_up) = mpsc::channel(1);
         let (requests, request_queue) = mpsc::channel(REQUEST_QUEUE);
@@ -244,7 +244,7 @@ fn assemble(
     seed: &Seeds,
     base: Base,
     published: Published,
-    execution: Execution,
+    execution: RunServices,
     resources: LoopResources,
 ) -> Loop {
     let tasks = tasks(&settings, seed, execution.is_shared);

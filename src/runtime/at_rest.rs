@@ -116,13 +116,13 @@ pub struct AtRest {
 struct Shared {
     source: Source,
     cluster: TrafficKeys,
-    now: Mutex<Now>,
+    current: Mutex<CurrentKeys>,
     /// Held by the task that encrypts old values with the newest key.
     reseal_lock: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug)]
-struct Now {
+struct CurrentKeys {
     keys: Arc<Keys>,
     /// The revision of the cluster's keys from which `keys` was made.
     revision: u64,
@@ -133,9 +133,9 @@ struct Now {
 impl AtRest {
     /// `cluster`: the keys of the cluster; `stored`: their register on this disk.
     pub fn new(source: Source, cluster: TrafficKeys, stored: Option<&[u8]>) -> Self {
-        let now = Mutex::new(Now { keys: Arc::new(Keys::new(&[], false)), revision: 0, past: Vec::new() });
+        let current = Mutex::new(CurrentKeys { keys: Arc::new(Keys::new(&[], false)), revision: 0, past: Vec::new() });
         let all =
-            Self { shared: Arc::new(Shared { source, cluster, now, reseal_lock: tokio::sync::Mutex::default() }) };
+            Self { shared: Arc::new(Shared { source, cluster, current, reseal_lock: tokio::sync::Mutex::default() }) };
         all.learn(stored.and_then(|value| Agreed::decode(value).ok()), true);
         all
     }
@@ -161,21 +161,21 @@ impl AtRest {
             Source::File(keys) => keys.clone().opening(&derived),
             Source::Cluster { seals } => Keys::new(&derived, *seals),
         };
-        let mut now = self.now();
-        if revision < now.revision && !leads {
+        let mut current = self.current();
+        if revision < current.revision && !leads {
             return;
         }
-        if revision > 0 && now.revision == 0 && matches!(self.shared.source, Source::Cluster { seals: true }) {
+        if revision > 0 && current.revision == 0 && matches!(self.shared.source, Source::Cluster { seals: true }) {
             warn!(
                 "the keys of the cluster were changed at run time, so they are in the data directory, and anybody who \
                  has the directory can decrypt the stored data; use `key_file` to keep the key elsewhere"
             );
         }
-        now.revision = revision;
-        let before = std::mem::replace(&mut now.keys, Arc::new(keys));
-        now.past.push(Arc::downgrade(&before));
+        current.revision = revision;
+        let before = std::mem::replace(&mut current.keys, Arc::new(keys));
+        current.past.push(Arc::downgrade(&before));
         drop(before);
-        now.past.retain(|past| past.strong_count() > 0);
+        current.past.retain(|past| past.strong_count() > 0);
     }
 
     /// Encrypts the values that must be encrypted. Keep [`Sealed::in_flight`] until the write has ended.
@@ -210,9 +210,9 @@ impl AtRest {
 
     /// Whether new values are encrypted with this key, or values encrypted with it are still on their way.
     pub fn is_in_flight(&self, id: KeyId) -> bool {
-        let now = self.now();
-        let past = now.past.iter().filter_map(Weak::upgrade).any(|keys| keys.current() == Some(id));
-        past || now.keys.current() == Some(id)
+        let current = self.current();
+        let past = current.past.iter().filter_map(Weak::upgrade).any(|keys| keys.current() == Some(id));
+        past || current.keys.current() == Some(id)
     }
 
     /// Locks the work of encrypting old values again.
@@ -221,11 +221,11 @@ impl AtRest {
     }
 
     fn keys(&self) -> Arc<Keys> {
-        self.now().keys.clone()
+        self.current().keys.clone()
     }
 
-    fn now(&self) -> std::sync::MutexGuard<'_, Now> {
-        self.shared.now.lock().unwrap_or_else(PoisonError::into_inner)
+    fn current(&self) -> std::sync::MutexGuard<'_, CurrentKeys> {
+        self.shared.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

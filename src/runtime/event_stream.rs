@@ -13,7 +13,7 @@ use quorate_proto::MemberId;
 use tokio::sync::watch;
 
 use super::clock;
-use super::plans::PlanShown;
+use super::plans::PlanView;
 use super::snapshot::ClusterSnapshot;
 use super::tasks_snapshot::TasksSnapshot;
 use crate::cluster::member::MemberState;
@@ -80,7 +80,7 @@ pub enum ClusterEvent {
         /// The event.
         what: PlanEvent,
         /// The plan.
-        plan: Arc<PlanShown>,
+        plan: Arc<PlanView>,
     },
 }
 
@@ -108,7 +108,7 @@ impl PlanEvent {
         }
     }
 
-    fn of(plan: &PlanShown) -> Self {
+    fn of(plan: &PlanView) -> Self {
         match &plan.decision {
             None => Self::Waits,
             Some(decision) if decision.approved => Self::Approved,
@@ -155,7 +155,7 @@ struct Ring {
     entries: VecDeque<Entry>,
     members: BTreeMap<MemberId, (MemberState, bool)>,
     tasks: Vec<Arc<TaskReport>>,
-    plans: BTreeMap<String, Arc<PlanShown>>,
+    plans: BTreeMap<String, Arc<PlanView>>,
 }
 
 /// See the module.

@@ -17,10 +17,10 @@ pub use super::caller::Caller;
 pub use super::health::{Check, Health};
 pub use super::leadership::{LEADERSHIPS_MAX, Leadership};
 pub use super::metrics::text::MetricsText;
-pub use super::request::{CancelledReport, ChangeError, InputsNow, LastKnown, Plan, ReloadReport, Request, RunMode};
+pub use super::request::{CancelledReport, ChangeError, InputsView, LastKnown, Plan, ReloadReport, Request, RunMode};
 pub use super::settings::TaskObjects;
 pub use super::snapshot::ClusterSnapshot;
-pub use super::tasks_snapshot::{ConsulFault, ConsulReport, ExecutorShown, TasksSnapshot};
+pub use super::tasks_snapshot::{ConsulFault, ConsulReport, ExecutorView, TasksSnapshot};
 
 /// The access of the API and the command line to the agent. Cheap to clone.
 #[derive(Debug, Clone)]

@@ -35,7 +35,7 @@ const OLD_PREFIX: &str = "history-old/";
 /// Register prefix of the instances that were applied last.
 pub(super) const APPLIED_PREFIX: &str = "applied/";
 /// Register prefix of requested runs that are not over.
-pub(super) const ASKED_PREFIX: &str = "asked/";
+pub(super) const REQUESTED_PREFIX: &str = "asked/";
 /// Register prefix of the last cancelled run.
 pub(super) const CANCELLED_PREFIX: &str = "cancelled/";
 /// Register prefix of the result of the newest drift check.
@@ -43,7 +43,7 @@ pub(super) const DRIFT_PREFIX: &str = "drift/";
 /// Register prefix of the changed inputs of the newest runs.
 pub(super) const CHANGED_PREFIX: &str = "changed/";
 /// Register prefix of the executors of runs.
-pub(super) const MADE_PREFIX: &str = "made/";
+pub(super) const EXECUTOR_PREFIX: &str = "made/";
 /// Register prefix of the inputs of the newest run, as names and hashes.
 pub(super) const INPUT_HASHES_PREFIX: &str = "fed/";
 /// The separator between the trigger of a run and the person who requested it. Agents that do not know it show both as
@@ -76,7 +76,7 @@ struct Block {
 #[bincode(crate = "quorate_proto::bincode_derive")]
 struct Stored {
     id: [u8; 16],
-    ending: StoredOutcome,
+    outcome: StoredOutcome,
     start: i64,
     end: i64,
     epoch: u64,
@@ -102,7 +102,7 @@ impl From<&RunEvent> for Stored {
     fn from(event: &RunEvent) -> Self {
         Self {
             id: *event.id.as_bytes(),
-            ending: match (event.success, event.cut_short) {
+            outcome: match (event.success, event.cut_short) {
                 (true, Some(CutShort::Planned)) => StoredOutcome::Planned,
                 (true, _) => StoredOutcome::Success,
                 (false, None | Some(CutShort::Planned)) => StoredOutcome::Failure,
@@ -130,13 +130,13 @@ impl From<Stored> for RunEvent {
         };
         Self {
             id: uuid::Uuid::from_bytes(stored.id),
-            success: matches!(stored.ending, StoredOutcome::Success | StoredOutcome::Planned),
+            success: matches!(stored.outcome, StoredOutcome::Success | StoredOutcome::Planned),
             start_time: at(stored.start),
             end_time: at(stored.end),
             error: stored.error,
             epoch: stored.epoch,
             trigger,
-            cut_short: match stored.ending {
+            cut_short: match stored.outcome {
                 StoredOutcome::Failure | StoredOutcome::Success => None,
                 StoredOutcome::Cancelled => Some(CutShort::Cancelled),
                 StoredOutcome::TimedOut => Some(CutShort::TimedOut),
@@ -179,7 +179,7 @@ pub(super) fn entries(task: &str, kept: &SavedHistory) -> Vec<Entry> {
     entries.extend(changed_entry(task, kept));
     let made = StoredExecutors::of(&kept.events);
     if !made.runs.is_empty() {
-        entries.push(Entry { key: format!("{MADE_PREFIX}{task}"), value: codec::encode(&made).ok() });
+        entries.push(Entry { key: format!("{EXECUTOR_PREFIX}{task}"), value: codec::encode(&made).ok() });
     }
     if let Some(run_inputs) = &kept.run_inputs {
         entries.push(Entry {
@@ -239,8 +239,8 @@ impl From<StoredDrift> for DriftState {
 /// Deletes the registers of a deleted task, including its events.
 pub(super) fn forget(task: &str) -> Vec<Entry> {
     let blocks = (0..BLOCKS).map(|number| block_key(number, task));
-    let events = [PREFIX, OLD_PREFIX, APPLIED_PREFIX, CHANGED_PREFIX, MADE_PREFIX, INPUT_HASHES_PREFIX];
-    let others = events.into_iter().chain([ASKED_PREFIX, CANCELLED_PREFIX, DRIFT_PREFIX]);
+    let events = [PREFIX, OLD_PREFIX, APPLIED_PREFIX, CHANGED_PREFIX, EXECUTOR_PREFIX, INPUT_HASHES_PREFIX];
+    let others = events.into_iter().chain([REQUESTED_PREFIX, CANCELLED_PREFIX, DRIFT_PREFIX]);
     let others = others.map(|prefix| format!("{prefix}{task}"));
     blocks.chain(others).chain(plans::keys(task)).map(|key| Entry { key, value: None }).collect()
 }
@@ -288,7 +288,7 @@ pub(super) fn read(task: &str, newest: &[u8], others: &BTreeMap<String, Vec<u8>>
 /// The history of each task.
 pub(super) async fn all(replica: &Replica) -> Result<BTreeMap<String, SavedHistory>, Unreadable> {
     // A new leader starts nothing before it has read these. All reads together take as long as one.
-    let beside = [OLDER_PREFIX, APPLIED_PREFIX, DRIFT_PREFIX, CHANGED_PREFIX, MADE_PREFIX, INPUT_HASHES_PREFIX];
+    let beside = [OLDER_PREFIX, APPLIED_PREFIX, DRIFT_PREFIX, CHANGED_PREFIX, EXECUTOR_PREFIX, INPUT_HASHES_PREFIX];
     let beside = try_join_all(beside.map(|prefix| replica.list(prefix)));
     let (newest, others) = try_join(replica.list(PREFIX), beside).await?;
     let others: BTreeMap<String, Vec<u8>> = others.into_iter().flatten().collect();
@@ -371,7 +371,7 @@ mod tests {
 
     #[test]
     fn the_outcome_of_a_run_is_stored_in_the_format_of_older_agents() {
-        let byte = |ending: StoredOutcome| codec::encode(&ending).unwrap();
+        let byte = |outcome: StoredOutcome| codec::encode(&outcome).unwrap();
         assert_eq!(byte(StoredOutcome::Failure), codec::encode(&false).unwrap());
         assert_eq!(byte(StoredOutcome::Success), codec::encode(&true).unwrap());
         assert_eq!(byte(StoredOutcome::Cancelled).len(), 1);

@@ -57,9 +57,9 @@ impl Record {
         Summary { add, change, destroy, outputs }
     }
 
-    pub(super) fn shown(&self, decision: Option<Decision>) -> PlanShown {
+    pub(super) fn shown(&self, decision: Option<Decision>) -> PlanView {
         let id = Uuid::from_bytes(self.run);
-        PlanShown {
+        PlanView {
             id,
             made: DateTime::from_timestamp_micros(self.made).unwrap_or_default(),
             agent: self.agent.clone(),
@@ -86,7 +86,7 @@ pub struct Decision {
 
 /// A plan without its contents.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PlanShown {
+pub struct PlanView {
     /// The run that made it.
     pub id: Uuid,
     /// When it was made.
@@ -107,7 +107,7 @@ pub struct PlanShown {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlanDetail {
     /// The plan itself.
-    pub shown: PlanShown,
+    pub shown: PlanView,
     /// Terraform's text.
     pub text: String,
     /// Its changes as JSON, without sensitive values.
@@ -116,30 +116,30 @@ pub struct PlanDetail {
 
 /// The existing plans, by task, while this agent leads. Shared by runs and the API.
 #[derive(Debug, Default)]
-pub(super) struct Plans(Mutex<BTreeMap<String, Arc<PlanShown>>>);
+pub(super) struct Plans(Mutex<BTreeMap<String, Arc<PlanView>>>);
 
 impl Plans {
-    fn table(&self) -> MutexGuard<'_, BTreeMap<String, Arc<PlanShown>>> {
+    fn table(&self) -> MutexGuard<'_, BTreeMap<String, Arc<PlanView>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// All plans.
-    pub(super) fn all(&self) -> BTreeMap<String, Arc<PlanShown>> {
+    pub(super) fn all(&self) -> BTreeMap<String, Arc<PlanView>> {
         self.table().clone()
     }
 
     /// The plan of a task.
-    pub(super) fn of(&self, task: &str) -> Option<Arc<PlanShown>> {
+    pub(super) fn of(&self, task: &str) -> Option<Arc<PlanView>> {
         self.table().get(task).cloned()
     }
 
     /// Sets the list of stored plans.
-    pub(super) fn restore(&self, plans: BTreeMap<String, PlanShown>) {
+    pub(super) fn restore(&self, plans: BTreeMap<String, PlanView>) {
         *self.table() = plans.into_iter().map(|(task, plan)| (task, Arc::new(plan))).collect();
     }
 
     /// Sets a new plan, or the decision about the existing one. `None`: there is no plan any more.
-    pub(super) fn set(&self, task: &str, plan: Option<PlanShown>) {
+    pub(super) fn set(&self, task: &str, plan: Option<PlanView>) {
         match plan {
             Some(plan) => drop(self.table().insert(task.to_owned(), Arc::new(plan))),
             None => drop(self.table().remove(task)),
@@ -177,7 +177,7 @@ pub(super) async fn read(replica: &Replica, task: &str) -> Result<Option<(Record
 }
 
 /// All plans, for a new leader.
-pub(super) async fn all(replica: &Replica) -> Result<BTreeMap<String, PlanShown>, Unreadable> {
+pub(super) async fn all(replica: &Replica) -> Result<BTreeMap<String, PlanView>, Unreadable> {
     let mut decisions: BTreeMap<String, Vec<u8>> = replica.list(APPROVAL_PREFIX).await?.into_iter().collect();
     let found = replica.list(PLAN_PREFIX).await?.into_iter().filter_map(|(key, value)| {
         let task = key.strip_prefix(PLAN_PREFIX)?.to_owned();

@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 
 use super::api_request::{ApiRequest, ApiResponse, ForwardError};
 use super::caller::Caller;
-use super::plans::{PlanDetail, PlanShown};
+use super::plans::{PlanDetail, PlanView};
 use super::tasks_snapshot::TasksSnapshot;
 use crate::roster::{self, Differs};
 use crate::task::TaskSpec;
@@ -41,7 +41,7 @@ pub enum RunMode {
 
 /// The current inputs of a task.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct InputsNow {
+pub struct InputsView {
     /// The inputs by the name of the variable that a module gets.
     pub inputs: serde_json::Map<String, serde_json::Value>,
     /// Queries that Consul has not answered yet.
@@ -177,7 +177,7 @@ pub enum Request {
         /// Which task.
         task: String,
         /// `Err`: there is no such task.
-        reply: oneshot::Sender<Result<InputsNow, ChangeError>>,
+        reply: oneshot::Sender<Result<InputsView, ChangeError>>,
     },
     /// Approve or reject the waiting plan (leader only). An approved plan is applied at once.
     Decide {
@@ -190,7 +190,7 @@ pub enum Request {
         /// The caller who decides.
         by: Caller,
         /// Answered when a majority has stored the decision.
-        reply: oneshot::Sender<Result<PlanShown, ChangeError>>,
+        reply: oneshot::Sender<Result<PlanView, ChangeError>>,
     },
     /// Drain a member, or end that (leader only). A drained member gets no new runs.
     Drain {

@@ -27,8 +27,8 @@ use super::replica::Replica;
 use crate::cluster::settings::LeadershipMode;
 use crate::journal::Entered;
 use crate::state::{
-    ALIVE_MODE, Credential, Credentials, Decision, Denied, Document, Fence, Grant, INDEX_PREFIX, Leadership, Request,
-    StateAnswer, StateCall, Summary, Token, decide, index_key, needs, slot_key, summary,
+    ALIVE_MODE, Credential, Credentials, Decision, Denied, Document, Fence, INDEX_PREFIX, Leadership, Request,
+    StateAccess, StateAnswer, StateCall, Summary, Token, decide, index_key, needs, slot_key, summary,
 };
 
 /// The number of locks. Tasks share them by the hash of their name, so that requests with invented names use no memory.
@@ -241,7 +241,7 @@ impl RunCredentials {
     }
 
     /// Gives a run credentials; see [`Credentials::open`].
-    pub fn open(&self, grant: Grant, secret: [u8; 16]) -> Credential {
+    pub fn open(&self, grant: StateAccess, secret: [u8; 16]) -> Credential {
         self.runs.lock().unwrap_or_else(PoisonError::into_inner).open(grant, secret)
     }
 
@@ -251,7 +251,7 @@ impl RunCredentials {
     }
 
     /// Identifies the run by its credentials.
-    pub fn check(&self, username: &str, password: &str, task: &str) -> Result<Grant, Denied> {
+    pub fn check(&self, username: &str, password: &str, task: &str) -> Result<StateAccess, Denied> {
         self.runs.lock().unwrap_or_else(PoisonError::into_inner).check(username, password, task)
     }
 }

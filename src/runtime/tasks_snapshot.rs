@@ -6,7 +6,7 @@ use std::sync::Arc;
 use chrono::{DateTime, Utc};
 use quorate_proto::MemberId;
 
-use super::plans::PlanShown;
+use super::plans::PlanView;
 use crate::roster::{self, Differs};
 use crate::task::TaskSpec;
 use crate::task::report::TaskReport;
@@ -31,14 +31,14 @@ pub struct TasksSnapshot {
     /// Tasks of the leader's files that were deleted at run time.
     pub deleted: Vec<String>,
     /// Plans that wait for a decision or were decided and not applied yet, by task.
-    pub plans: BTreeMap<String, Arc<PlanShown>>,
+    pub plans: BTreeMap<String, Arc<PlanView>>,
     /// Members that execute runs, sorted by id; empty if only the leader executes runs.
-    pub executors: Vec<ExecutorShown>,
+    pub executors: Vec<ExecutorView>,
 }
 
 /// A member that executes runs, as the leader sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ExecutorShown {
+pub struct ExecutorView {
     /// The member.
     pub id: MemberId,
     /// Its configured `labels`.

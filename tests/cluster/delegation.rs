@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use quorate::http::reply::TaskNow;
+use quorate::http::reply::ClusterTaskBody;
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -66,9 +66,9 @@ fn number_of(site: &Site, id: &str) -> usize {
     (0..3).find(|number| site[*number].id == id).unwrap()
 }
 
-fn now(site: &Site, number: usize, name: &str) -> Option<TaskNow> {
+fn now(site: &Site, number: usize, name: &str) -> Option<ClusterTaskBody> {
     let answer = site[number].get(&format!("/v1/cluster/tasks?task={name}")).filter(|answer| answer.status == 200)?;
-    answer.json::<quorate::http::reply::TasksNow>().tasks.into_iter().next()
+    answer.json::<quorate::http::reply::ClusterTasksBody>().tasks.into_iter().next()
 }
 
 /// Waits until the leader reports that the newest run succeeded. Returns the epoch of the run.

@@ -1,6 +1,6 @@
 //! Delegated runs as users see them: where a task runs, a drain, a task without an executor. Profile `lan`.
 
-use quorate::http::reply::{ExecutorNow, Executors, TaskNow, TasksNow};
+use quorate::http::reply::{ClusterTaskBody, ClusterTasksBody, ExecutorBody, Executors};
 use serde_json::{Value, json};
 
 use crate::harness::{Site, eventually};
@@ -25,14 +25,14 @@ fn task(name: &str, run_on: &str) -> String {
     format!("task {{\n name = \"{name}\"\n command = [\"true\"]\n run_on {{ {run_on} }}\n}}\n")
 }
 
-fn executors(site: &Site, number: usize) -> Vec<ExecutorNow> {
+fn executors(site: &Site, number: usize) -> Vec<ExecutorBody> {
     let answer = site[number].get("/v1/cluster/executors").filter(|answer| answer.status == 200);
     answer.map(|answer| answer.json::<Executors>().executors).unwrap_or_default()
 }
 
-fn now(site: &Site, number: usize, name: &str) -> Option<TaskNow> {
+fn now(site: &Site, number: usize, name: &str) -> Option<ClusterTaskBody> {
     let answer = site[number].get(&format!("/v1/cluster/tasks?task={name}")).filter(|answer| answer.status == 200)?;
-    answer.json::<TasksNow>().tasks.into_iter().next()
+    answer.json::<ClusterTasksBody>().tasks.into_iter().next()
 }
 
 /// Requests a run of the task.

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorate::access::{
-    Anonymous, CertificateRule, Grants, Identity, Record, Role, Rules, Secret, TokenIdentity, TokenTable,
+    Anonymous, CertificateRule, Identity, Record, Role, Rules, ScopedRoles, Secret, TokenIdentity, TokenTable,
 };
 use quorate::http::FollowerRequests;
 use quorate::runtime::access::Authorizer;
@@ -313,7 +313,7 @@ fn an_agent_without_a_leader_shows_its_copy_only_to_permitted_callers() {
 
 #[test]
 fn grants_of_an_open_agent_are_everything() {
-    assert!(Grants::everything().see_all());
+    assert!(ScopedRoles::everything().see_all());
     let agent = Agent::leading();
     let who = get(&agent, "/v1/tokens/self", &bearer(UNKNOWN_TOKEN));
     assert_eq!((who.status, who.json()["access"].clone()), (200, json!(false)));

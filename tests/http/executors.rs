@@ -1,11 +1,11 @@
 //! Members that execute runs: who they are, the switch that drains one, and tasks without an executor.
 
-use quorate::runtime::handle::ExecutorShown;
+use quorate::runtime::handle::ExecutorView;
 
 use super::*;
 
 fn share(agent: &Agent, drained: bool, unplaced: Option<&str>) {
-    let executor = |id: &str, running| ExecutorShown {
+    let executor = |id: &str, running| ExecutorView {
         id: MemberId::new(id).unwrap(),
         labels: [("site".to_owned(), "fra".to_owned())].into(),
         capacity: 8,

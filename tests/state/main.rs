@@ -302,6 +302,6 @@ fn operator_request(cluster: &Cluster, method: &str, target: &str, body: &[u8]) 
         request_id: "r".to_owned(),
         caller: handle::Caller::unknown(),
     };
-    let answer = support::block_on(answer(cluster, &request, &quorate::access::Grants::everything()));
+    let answer = support::block_on(answer(cluster, &request, &quorate::access::ScopedRoles::everything()));
     (answer.status, answer.body)
 }

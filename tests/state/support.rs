@@ -17,7 +17,7 @@ use quorate::runtime::at_rest::Unreadable;
 use quorate::runtime::core::command::ProposeError;
 use quorate::runtime::state::{Registers, RunCredentials, StateHandler};
 use quorate::state::{
-    Answering, Caller, Credential, Grant, Leadership, Request, StateAnswer, StateCall, StateService, Token,
+    Answering, Caller, Credential, Leadership, Request, StateAccess, StateAnswer, StateCall, StateService, Token,
 };
 use quorate::terraform::backend_http;
 use quorate_proto::message::Entry;
@@ -162,7 +162,7 @@ impl Agent {
     /// Writes a run of the task `edge` into the journal, and gives it access.
     pub(crate) fn begin(&self, cluster: &Cluster, token: Token) -> Credential {
         cluster.journal(token, false);
-        let grant = Grant { task: "edge".to_owned(), token, retry_window: Duration::from_secs(20) };
+        let grant = StateAccess { task: "edge".to_owned(), token, retry_window: Duration::from_secs(20) };
         self.credentials.open(grant, [token.run[0].wrapping_add(100); 16])
     }
 }

@@ -2,7 +2,9 @@
 
 use chrono::{DateTime, FixedOffset};
 
-use crate::http::reply::{Activity, Cluster, Details, ExecutorNow, Member, Quorum, RunNow, TaskNow, TasksNow};
+use crate::http::reply::{
+    ActiveRunBody, Activity, Cluster, ClusterTaskBody, ClusterTasksBody, Details, ExecutorBody, Member, Quorum,
+};
 
 /// A cluster of three, one of them down, and the time.
 pub(in crate::cli) fn sample() -> (Cluster, DateTime<FixedOffset>) {
@@ -56,8 +58,8 @@ pub(in crate::cli) fn sample() -> (Cluster, DateTime<FixedOffset>) {
     (cluster, DateTime::parse_from_rfc3339("2026-11-23T04:03:13Z").unwrap())
 }
 
-pub(in crate::cli) fn sample_tasks() -> TasksNow {
-    let run = |success: bool, end: &str, error: Option<&str>| RunNow {
+pub(in crate::cli) fn sample_tasks() -> ClusterTasksBody {
+    let run = |success: bool, end: &str, error: Option<&str>| ActiveRunBody {
         id: "8f0c".to_owned(),
         success,
         outcome: if success { "success" } else { "failure" }.to_owned(),
@@ -70,7 +72,7 @@ pub(in crate::cli) fn sample_tasks() -> TasksNow {
         agent: None,
         exit_code: None,
     };
-    let task = |name: &str, status: &str, enabled, state: &str, events| TaskNow {
+    let task = |name: &str, status: &str, enabled, state: &str, events| ClusterTaskBody {
         name: name.to_owned(),
         status: status.to_owned(),
         enabled,
@@ -94,7 +96,7 @@ pub(in crate::cli) fn sample_tasks() -> TasksNow {
         unplaced: None,
     };
     let refused = "exit status 1\n\u{1b}[31mcannot reach the firewall";
-    TasksNow {
+    ClusterTasksBody {
         answered_by: "cts-01".to_owned(),
         stale_since: None,
         deleted: Vec::new(),
@@ -113,8 +115,8 @@ pub(in crate::cli) fn sample_tasks() -> TasksNow {
 }
 
 /// Two of the members execute runs.
-pub(in crate::cli) fn executors() -> Vec<ExecutorNow> {
-    let executor = |id: &str, capacity, running, drained| ExecutorNow {
+pub(in crate::cli) fn executors() -> Vec<ExecutorBody> {
+    let executor = |id: &str, capacity, running, drained| ExecutorBody {
         id: id.to_owned(),
         labels: std::collections::BTreeMap::new(),
         capacity,

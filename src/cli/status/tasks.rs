@@ -5,7 +5,7 @@ use chrono::{DateTime, FixedOffset};
 use super::super::color::Style;
 use super::super::table::{Cell, Table, cell, plain};
 use super::super::time;
-use crate::http::reply::{Activity, Progress, RunNow, TaskNow};
+use crate::http::reply::{ActiveRunBody, Activity, ClusterTaskBody, Progress};
 
 /// Lines of an error; `task show` has more.
 const ERROR_LINES: usize = 3;
@@ -14,7 +14,7 @@ const ERROR_LINES: usize = 3;
 const WAITS_MAX: usize = 26;
 
 /// One row per task. If its last run failed, the error is below.
-pub(super) fn task_table(tasks: &[TaskNow], now: DateTime<FixedOffset>) -> Table {
+pub(super) fn task_table(tasks: &[ClusterTaskBody], now: DateTime<FixedOffset>) -> Table {
     let mut table = Table::new(&["TASK", "STATUS", "LAST RUN", "TOOK", "TRIGGER", "NOW"]);
     for task in tasks {
         let last = task.events.first();
@@ -50,7 +50,7 @@ pub(in crate::cli) fn status_style(status: &str) -> Style {
 }
 
 /// When a run ended.
-pub(in crate::cli) fn ended(run: &RunNow, now: DateTime<FixedOffset>) -> String {
+pub(in crate::cli) fn ended(run: &ActiveRunBody, now: DateTime<FixedOffset>) -> String {
     match time::parse(&run.end_time, &now) {
         Some(at) => format!("{} ({} ago)", time::moment(at, now), time::span(now - at)),
         None => "?".to_owned(),
@@ -58,7 +58,7 @@ pub(in crate::cli) fn ended(run: &RunNow, now: DateTime<FixedOffset>) -> String 
 }
 
 /// The duration of a run.
-pub(in crate::cli) fn run_took(run: &RunNow, now: DateTime<FixedOffset>) -> String {
+pub(in crate::cli) fn run_took(run: &ActiveRunBody, now: DateTime<FixedOffset>) -> String {
     match (time::parse(&run.start_time, &now), time::parse(&run.end_time, &now)) {
         (Some(start), Some(end)) => time::took(end - start),
         _ => "?".to_owned(),
@@ -84,7 +84,7 @@ fn progress(progress: &Progress) -> String {
 }
 
 /// The current activity of a task as text.
-pub(in crate::cli) fn activity(task: &TaskNow, now: DateTime<FixedOffset>) -> Cell {
+pub(in crate::cli) fn activity(task: &ClusterTaskBody, now: DateTime<FixedOffset>) -> Cell {
     let at = |text: &Option<String>| text.as_deref().and_then(|text| time::parse(text, &now));
     let within = |text: &Option<String>| at(text).map_or_else(|| "?".to_owned(), |at| time::span(at - now));
     let doing = &task.activity;

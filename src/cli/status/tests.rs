@@ -3,20 +3,21 @@
 use super::super::table::WIDTH;
 use super::samples::{sample, sample_tasks};
 use super::*;
-use crate::http::reply::{AccessNow, ConsulFaultNow, Quorum};
+use crate::http::reply::{AccessBody, ConsulFaultBody, Quorum};
 
 const NO_COLOUR: Color = Color { enabled: false };
 
 #[test]
 fn an_unreadable_consul_is_reported() {
     let (cluster, now) = sample();
-    let fault = |queries: &[&str]| ConsulFaultNow {
+    let fault = |queries: &[&str]| ConsulFaultBody {
         error: "cannot reach Consul at localhost:8500: connection refused".to_owned(),
         queries: queries.iter().map(|query| (*query).to_owned()).collect(),
         since: "2026-11-23T02:04:05Z".to_owned(),
     };
-    let consul = |faults, waiting| ConsulNow { address: "localhost:8500".to_owned(), watched: 3, waiting, faults };
-    let screen = |consul| render(&cluster, &Ok(TasksNow { consul: Some(consul), ..sample_tasks() }), now, NO_COLOUR);
+    let consul = |faults, waiting| ConsulBody { address: "localhost:8500".to_owned(), watched: 3, waiting, faults };
+    let screen =
+        |consul| render(&cluster, &Ok(ClusterTasksBody { consul: Some(consul), ..sample_tasks() }), now, NO_COLOUR);
     let away = screen(consul(vec![fault(&["service \"web\"", "key \"a\""])], 0));
     assert!(away.contains("Consul   at localhost:8500: 2 of 3 queries not read for 1h59m"), "{away}");
     let one = screen(consul(vec![fault(&["service \"web\""])], 0));
@@ -63,7 +64,7 @@ fn an_error_before_the_last_run_is_not_shown() {
 fn deleted_tasks_of_the_files_are_named() {
     let (cluster, now) = sample();
     let deleted = vec!["dns".to_owned(), "fw".to_owned()];
-    let text = render(&cluster, &Ok(TasksNow { deleted, ..sample_tasks() }), now, NO_COLOUR);
+    let text = render(&cluster, &Ok(ClusterTasksBody { deleted, ..sample_tasks() }), now, NO_COLOUR);
     assert!(
         text.contains("\nDeleted  dns, fw: in the leader's files, but deleted at run time; `quorate task create"),
         "{text}"
@@ -93,7 +94,7 @@ fn the_command_for_an_unsaved_state_is_there_once_and_can_be_copied() {
 #[test]
 fn the_load_of_members_that_share_the_runs_is_shown() {
     let (cluster, now) = sample();
-    let mut tasks = TasksNow { executors: super::samples::executors(), ..sample_tasks() };
+    let mut tasks = ClusterTasksBody { executors: super::samples::executors(), ..sample_tasks() };
     let why = "waits for a member that may run it (labels site=ams): none is here";
     tasks.tasks[0].unplaced = Some(why.to_owned());
     tasks.tasks[0].activity.state = "waiting".to_owned();
@@ -151,7 +152,7 @@ fn without_a_leader_the_tasks_are_shown_as_they_were_known_last() {
     let (mut cluster, now) = sample();
     cluster.leader = None;
     cluster.reason = "2 of 3 voters are down".to_owned();
-    let stale = TasksNow {
+    let stale = ClusterTasksBody {
         answered_by: "cts-02".to_owned(),
         stale_since: Some("2026-11-23T04:02:00Z".to_owned()),
         ..sample_tasks()
@@ -230,7 +231,7 @@ fn the_output_fits_with_names_of_any_length() {
 fn access_control_is_shown_when_it_is_on() {
     let (mut cluster, now) = sample();
     let mut line = |enabled: bool, anonymous: &str| {
-        let access = AccessNow { enabled, anonymous: anonymous.to_owned(), insecure: false };
+        let access = AccessBody { enabled, anonymous: anonymous.to_owned(), insecure: false };
         cluster.details.as_mut().unwrap().access = Some(access);
         let text = render(&cluster, &Ok(sample_tasks()), now, NO_COLOUR);
         text.lines().find_map(|line| line.strip_prefix("Access   ").map(str::to_owned))
@@ -245,7 +246,7 @@ fn the_witness_in_consul_is_shown_with_its_current_state() {
     let (mut cluster, now) = sample();
     let mut shown = |names: &[&str], error: Option<&str>| {
         let names = names.iter().map(|name| (*name).to_owned()).collect();
-        let witness = WitnessShown { names, alone: false, error: error.map(str::to_owned) };
+        let witness = WitnessBody { names, alone: false, error: error.map(str::to_owned) };
         cluster.details.as_mut().unwrap().witness = Some(witness);
         let text = render(&cluster, &Ok(sample_tasks()), now, NO_COLOUR);
         text.lines().find(|line| line.starts_with("Witness")).unwrap().to_owned()

@@ -8,7 +8,7 @@ use super::super::color::clean;
 use super::super::output::{Failure, pretty, print_stdout};
 use super::confirm::{Approval, indented};
 use super::names::{encode, one_name};
-use crate::http::reply::{PlanNow, PlanText};
+use crate::http::reply::{PlanBody, PlanText};
 
 /// Flags of `task plan`.
 #[derive(Debug, Args)]
@@ -83,7 +83,7 @@ fn decide(args: &DecideArgs, what: &str, doing: &str) -> Result<(), Failure> {
 
 /// The plan as text.
 fn text(plan: &PlanText) -> String {
-    let PlanNow { id, made, agent, epoch, trigger, summary, .. } = &plan.plan;
+    let PlanBody { id, made, agent, epoch, trigger, summary, .. } = &plan.plan;
     format!(
         "{}\n\nTask     {}\nPlan     {}\nChanges  {}\nMade     {} by {}, epoch {epoch}, trigger {}\nNow      {}\n",
         indented(&plan.text).trim_end(),
@@ -98,7 +98,7 @@ fn text(plan: &PlanText) -> String {
 }
 
 /// The decision as text.
-pub(super) fn decision_text(plan: &PlanNow) -> String {
+pub(super) fn decision_text(plan: &PlanBody) -> String {
     match &plan.decision {
         None => "waits for approval".to_owned(),
         Some(decision) if decision.approved => format!("approved by {}", decision.by),
@@ -114,7 +114,7 @@ mod tests {
     #[test]
     fn a_plan_is_shown_with_its_id() {
         let summary = PlanSummary { add: 3, change: 1, destroy: 0, outputs: 0, text: "+3 ~1 -0".to_owned() };
-        let mut now = PlanNow {
+        let mut now = PlanBody {
             id: "8f0c".to_owned(),
             made: "2026-11-23T04:02:00.000Z".to_owned(),
             agent: "a1".to_owned(),
@@ -123,7 +123,7 @@ mod tests {
             summary,
             decision: None,
         };
-        let plan = |plan: &PlanNow| PlanText {
+        let plan = |plan: &PlanBody| PlanText {
             task: "web".to_owned(),
             plan: plan.clone(),
             text: "  # a.b will be created\n\u{1b}[31mPlan: 3 to add".to_owned(),

@@ -11,7 +11,7 @@ use super::super::client_error::ClientError;
 use super::super::color::clean;
 use super::super::output::{Failure, print_stdout};
 use super::names::{encode, one_name};
-use crate::http::reply::{TaskNow, TasksNow};
+use crate::http::reply::{ClusterTaskBody, ClusterTasksBody};
 use crate::runtime::clock;
 
 /// Interval of the requests for the state of the run.
@@ -70,7 +70,7 @@ pub(super) fn cancel(args: &CancelArgs) -> Result<(), Failure> {
 
 /// The outcome of the run; `None`: it still runs, or the outcome is unknown.
 fn outcome(client: &Client, name: &str, run: &str) -> Result<Option<String>, Failure> {
-    let tasks: TasksNow = match client.get("/v1/cluster/tasks").and_then(|value| client.typed(&value)) {
+    let tasks: ClusterTasksBody = match client.get("/v1/cluster/tasks").and_then(|value| client.typed(&value)) {
         Ok(tasks) => tasks,
         // The leadership may be changing. The run ends anyway.
         Err(ClientError::Refusal { status, .. }) if status.is_server_error() => return Ok(None),
@@ -86,7 +86,7 @@ fn outcome(client: &Client, name: &str, run: &str) -> Result<Option<String>, Fai
     Ok(task.map_or_else(|| Some("The task does not exist any more.".to_owned()), |task| end_of(task, run)))
 }
 
-fn end_of(task: &TaskNow, run: &str) -> Option<String> {
+fn end_of(task: &ClusterTaskBody, run: &str) -> Option<String> {
     if let Some(event) = task.events.iter().find(|event| event.id == run) {
         return Some(match event.outcome.as_str() {
             "success" => "The run had already ended successfully.".to_owned(),

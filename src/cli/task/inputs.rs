@@ -8,13 +8,13 @@ use crate::cli::client::Client;
 use crate::cli::color::{Color, clean};
 use crate::cli::output::Failure;
 use crate::cli::table::{Table, WIDTH, cut, plain};
-use crate::http::reply::{ChangedShown, InputsShown, Runs};
+use crate::http::reply::{ChangedInputsBody, InputsBody, Runs};
 
 /// Maximum rows of a variable. `-json` shows all.
 const ROWS: usize = 50;
 
 /// Asks for the current inputs of the task.
-pub(super) fn ask(client: &Client, name: &str) -> Result<(Value, InputsShown), Failure> {
+pub(super) fn ask(client: &Client, name: &str) -> Result<(Value, InputsBody), Failure> {
     let value = client.get(&format!("/v1/tasks/{}/inputs", super::encode(name)))?;
     let shown = client.typed(&value)?;
     Ok((value, shown))
@@ -29,7 +29,7 @@ pub(super) fn changes(client: &Client, name: &str) -> BTreeMap<String, String> {
 }
 
 /// The changed inputs as text, such as `service web +1 ~0 -2, key a/b changed`.
-fn changed(of: &ChangedShown) -> String {
+fn changed(of: &ChangedInputsBody) -> String {
     let names = of.inputs.iter().map(|it| {
         let how = match it.kind.as_str() {
             "service" => format!("+{} ~{} -{}", it.added, it.changed, it.removed),
@@ -45,7 +45,7 @@ fn changed(of: &ChangedShown) -> String {
 }
 
 /// Every variable, with one line for each of its entries.
-pub(super) fn render(shown: &InputsShown, color: Color) -> String {
+pub(super) fn render(shown: &InputsBody, color: Color) -> String {
     let mut text = String::new();
     for query in &shown.missing {
         text.extend(["\nConsul has not answered yet: ", &clean(query), "\n"]);
@@ -101,7 +101,7 @@ mod tests {
             "consul_kv": {"cfg/size": "big"},
             "catalog_services": {},
         });
-        let shown = InputsShown {
+        let shown = InputsBody {
             request_id: String::new(),
             task: "t".to_owned(),
             answered_by: "a1".to_owned(),
@@ -123,8 +123,8 @@ mod tests {
             changed,
         };
         let inputs = vec![it("service", "web", [1, 2, 0]), it("key", "a/b", [0, 0, 1]), it("member", "a3", [1, 0, 0])];
-        let text = changed(&ChangedShown { inputs, more: 4 });
+        let text = changed(&ChangedInputsBody { inputs, more: 4 });
         assert_eq!(text, "service web +1 ~0 -2, key a/b changed, member a3 new, 4 more");
-        assert_eq!(changed(&ChangedShown::default()), "nothing");
+        assert_eq!(changed(&ChangedInputsBody::default()), "nothing");
     }
 }

@@ -11,7 +11,7 @@ use super::super::client_error::ClientError;
 use super::super::color::{clean, clean_shown};
 use super::super::output::{Failure, on_terminal, pretty, print_stdout};
 use super::{encode, one_name};
-use crate::http::reply::{RunShown, RunText, Runs};
+use crate::http::reply::{RunBody, RunText, Runs};
 
 /// The trigger of a drift check.
 const DRIFT_TRIGGER: &str = "drift-check";
@@ -72,16 +72,16 @@ pub(super) fn logs(args: &LogsArgs) -> Result<(), Failure> {
 }
 
 /// A run by its whole id. This also finds drift checks, which are not in the list of runs.
-fn whole_id(client: &Client, wanted: &str, name: &str) -> Option<RunShown> {
+fn whole_id(client: &Client, wanted: &str, name: &str) -> Option<RunBody> {
     let id = uuid::Uuid::parse_str(wanted).ok()?;
     let found: RunText = client.typed(&client.get(&format!("/v1/runs/{id}")).ok()?).ok()?;
     Some(found.run).filter(|run| run.task == name)
 }
 
 /// The log has ended. The result of the run is available a moment later.
-fn went_well(client: &Client, run: &RunShown) -> Result<(), Failure> {
+fn went_well(client: &Client, run: &RunBody) -> Result<(), Failure> {
     let is_look =
-        |run: &RunShown| run.state == "ended" && run.outcome.is_none() || run.trigger.as_deref() == Some(DRIFT_TRIGGER);
+        |run: &RunBody| run.state == "ended" && run.outcome.is_none() || run.trigger.as_deref() == Some(DRIFT_TRIGGER);
     if is_look(run) {
         return Ok(());
     }
@@ -109,7 +109,7 @@ fn read_failure(error: &ClientError, name: &str) -> Failure {
     Failure::new(format!("unable to read the log of '{}'\n{error}", clean(name)))
 }
 
-fn runs(client: &Client, name: &str) -> Result<Vec<RunShown>, Failure> {
+fn runs(client: &Client, name: &str) -> Result<Vec<RunBody>, Failure> {
     let path = format!("/v1/runs?limit=1000&task={}", encode(name));
     let runs: Runs =
         client.get(&path).and_then(|value| client.typed(&value)).map_err(|error| read_failure(&error, name))?;
@@ -117,11 +117,11 @@ fn runs(client: &Client, name: &str) -> Result<Vec<RunShown>, Failure> {
 }
 
 /// Finds a run by its id or the beginning of it; without an id, the newest run that has a log.
-fn choose(runs: &[RunShown], wanted: Option<&str>, name: &str) -> Result<RunShown, Failure> {
+fn choose(runs: &[RunBody], wanted: Option<&str>, name: &str) -> Result<RunBody, Failure> {
     let shown = clean(name);
     let Some(wanted) = wanted else {
         // A run that has just begun may have an empty log.
-        let says = |run: &&RunShown| run.log.is_some_and(|log| log.bytes > 0);
+        let says = |run: &&RunBody| run.log.is_some_and(|log| log.bytes > 0);
         let newest = runs.iter().find(says).or_else(|| runs.iter().find(|run| run.log.is_some()));
         return match (newest, runs.is_empty()) {
             (Some(run), _) => Ok(run.clone()),
@@ -129,7 +129,7 @@ fn choose(runs: &[RunShown], wanted: Option<&str>, name: &str) -> Result<RunShow
             (None, false) => Err(Failure::new(format!("no log of task '{shown}' is kept"))),
         };
     };
-    let found: Vec<&RunShown> = runs.iter().filter(|run| !wanted.is_empty() && run.id.starts_with(wanted)).collect();
+    let found: Vec<&RunBody> = runs.iter().filter(|run| !wanted.is_empty() && run.id.starts_with(wanted)).collect();
     match found[..] {
         [run] => Ok(run.clone()),
         [] => Err(Failure::new(format!("task '{shown}' has no run '{}'", clean(wanted)))),
@@ -148,11 +148,11 @@ fn whole(bytes: &[u8]) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::reply::LogShown;
+    use crate::http::reply::LogBody;
 
-    fn run(id: &str, has_log: bool) -> RunShown {
-        let log = has_log.then_some(LogShown { bytes: 1, left_out: 0, open: false });
-        RunShown { state: "ended".to_owned(), log, ..RunShown::of(id, "web") }
+    fn run(id: &str, has_log: bool) -> RunBody {
+        let log = has_log.then_some(LogBody { bytes: 1, left_out: 0, open: false });
+        RunBody { state: "ended".to_owned(), log, ..RunBody::of(id, "web") }
     }
 
     #[test]
@@ -161,7 +161,7 @@ mod tests {
         assert_eq!(choose(&runs, None, "web").unwrap().id, "1c3d");
         assert_eq!(choose(&runs, Some("9"), "web").unwrap().id, "9e8f");
         assert_eq!(choose(&runs, Some("1a2b"), "web").unwrap().id, "1a2b");
-        let refused = |runs: &[RunShown], wanted| format!("{:?}", choose(runs, wanted, "web").unwrap_err());
+        let refused = |runs: &[RunBody], wanted| format!("{:?}", choose(runs, wanted, "web").unwrap_err());
         assert!(refused(&runs, Some("1")).contains("2 runs of task 'web' begin with '1'"));
         assert!(refused(&runs, Some("")).contains("task 'web' has no run ''"));
         assert!(refused(&runs[..1], None).contains("no log of task 'web' is kept"));

@@ -1,7 +1,7 @@
 //! Access control: tokens, roles, the rules of the configuration, and the decision about each request.
 //!
 //! A caller has an [`Identity`]: what it has proved, not what it claims. [`Rules`] and the [`TokenTable`] give its
-//! [`Grants`], and each request has a [`Need`]. Every agent that answers a request decides by its own rules and its own
+//! [`ScopedRoles`], and each request has a [`Need`]. Every agent that answers a request decides by its own rules and its own
 //! table. The leader does so too for a request that another agent has forwarded, so nobody gains rights through an
 //! agent.
 //!
@@ -15,20 +15,20 @@
 //!
 //! Clocks (time is an argument), randomness (likewise), paths of the API, registers.
 
-mod attempts;
-mod grant;
 mod identity;
+mod lockout;
 mod pattern;
 mod record;
+mod role;
 mod rules;
 mod token;
 mod token_table;
 
-pub use self::attempts::{Attempts, Locked};
-pub use self::grant::{Grant, Grants, Need, Role, Scope, Tasks};
 pub use self::identity::{Identity, NAME_MAX, NAMES_MAX, TokenIdentity};
+pub use self::lockout::{Locked, Lockout};
 pub use self::pattern::{PATTERN_MAX, check_pattern, matches};
 pub use self::record::{DESCRIPTION_MAX, PATTERNS_MAX, Record, RecordError};
+pub use self::role::{Need, Role, Scope, ScopedRole, ScopedRoles, Tasks};
 pub use self::rules::{Anonymous, CertificateRule, OPEN_BY_DEFAULT, OPENABLE, Rules, Unknown};
 pub use self::token::{PREFIX, Secret, TokenError, TokenHash, fuzz_token};
 pub use self::token_table::TokenTable;

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::grant::{Grant, Role, Tasks};
 use super::pattern::check_pattern;
+use super::role::{Role, ScopedRole, Tasks};
 use super::token::TokenHash;
 
 /// Longest description, in bytes.
@@ -47,8 +47,8 @@ pub struct RecordError(String);
 
 impl Record {
     /// The rights that it gives.
-    pub fn grant(&self) -> Grant {
-        Grant { role: self.role, tasks: Tasks::new(self.tasks.clone()) }
+    pub fn grant(&self) -> ScopedRole {
+        ScopedRole { role: self.role, tasks: Tasks::new(self.tasks.clone()) }
     }
 
     /// Whether the token has expired. `now`: seconds since 1970.

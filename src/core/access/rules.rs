@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::grant::{Grant, Grants, Role, Tasks};
 use super::identity::{Identity, TokenIdentity};
 use super::pattern::matches;
+use super::role::{Role, ScopedRole, ScopedRoles, Tasks};
 use super::token_table::TokenTable;
 
 /// Paths that may be left open by name.
@@ -40,7 +40,7 @@ pub struct CertificateRule {
     /// Pattern for the common name or an alternative name.
     pub pattern: String,
     /// The rights that it gives.
-    pub grant: Grant,
+    pub grant: ScopedRole,
 }
 
 /// The `access` block.
@@ -61,13 +61,18 @@ pub struct Unknown;
 
 impl Rules {
     /// The identity and the rights of a caller. `now`: seconds since 1970.
-    pub fn admit(&self, identity: &Identity, tokens: &TokenTable, now: i64) -> Result<(Identity, Grants), Unknown> {
+    pub fn admit(
+        &self,
+        identity: &Identity,
+        tokens: &TokenTable,
+        now: i64,
+    ) -> Result<(Identity, ScopedRoles), Unknown> {
         let anybody = match self.default {
             Anonymous::Deny => Vec::new(),
-            Anonymous::Read => vec![Grant::all(Role::Read)],
-            Anonymous::Write => vec![Grant::all(Role::Admin)],
+            Anonymous::Read => vec![ScopedRole::all(Role::Read)],
+            Anonymous::Write => vec![ScopedRole::all(Role::Admin)],
         };
-        let with = |own: Vec<Grant>| Grants { anybody: anybody.clone(), own };
+        let with = |own: Vec<ScopedRole>| ScopedRoles { anybody: anybody.clone(), own };
         match identity {
             Identity::Anonymous => Ok((Identity::Anonymous, with(Vec::new()))),
             Identity::Token(TokenIdentity { hash, .. }) => {
@@ -84,11 +89,11 @@ impl Rules {
                 let own = self.certificates.iter().filter(fits).map(|rule| rule.grant.clone()).collect();
                 Ok((identity.clone(), with(own)))
             }
-            Identity::Socket { admin: true, .. } => Ok((identity.clone(), with(vec![Grant::all(Role::Admin)]))),
+            Identity::Socket { admin: true, .. } => Ok((identity.clone(), with(vec![ScopedRole::all(Role::Admin)]))),
             Identity::Socket { admin: false, .. } => Ok((identity.clone(), with(Vec::new()))),
             // Agents use separate paths. On the paths of clients they have no rights, not even those of anonymous
             // callers.
-            Identity::Member => Ok((Identity::Member, Grants::default())),
+            Identity::Member => Ok((Identity::Member, ScopedRoles::default())),
         }
     }
 }
@@ -102,15 +107,15 @@ impl Default for Rules {
 impl CertificateRule {
     /// A role for certificates, limited to the tasks that match these patterns. No patterns: all tasks.
     pub fn new(pattern: String, role: Role, tasks: Vec<String>) -> Self {
-        Self { pattern, grant: Grant { role, tasks: Tasks::new(tasks) } }
+        Self { pattern, grant: ScopedRole { role, tasks: Tasks::new(tasks) } }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::grant::{Need, Scope};
     use super::super::record::Record;
     use super::super::record::tests::record;
+    use super::super::role::{Need, Scope};
     use super::super::token::Secret;
     use super::*;
 

@@ -10,6 +10,7 @@
 
 pub mod clock;
 mod contact;
+mod dispatch;
 pub mod durable;
 mod encoding;
 pub mod leadership;
@@ -19,7 +20,6 @@ pub mod membership;
 mod missing;
 pub mod output;
 pub mod settings;
-mod settle;
 pub mod tiebreaker;
 pub mod view;
 
@@ -239,7 +239,7 @@ impl Cluster {
         self.settle(now);
     }
 
-    /// Handles the answer of the outside register to the request with this number.
+    /// Handles the answer of the witness in Consul to the request with this number.
     pub fn handle_tiebreaker(&mut self, id: u64, answer: tiebreaker::Answer, now: Now) {
         self.leadership.handle_tiebreaker(id, answer, now);
         self.settle(now);

@@ -203,7 +203,7 @@ pub enum Event {
         /// none is left.
         after_runs: bool,
     },
-    /// The outside register names only this agent: it decides without the other voter.
+    /// The witness in Consul names only this agent: it decides without the other voter.
     DecidesAlone,
     /// The other voter has all data, and both decide together again.
     DecidesWith {

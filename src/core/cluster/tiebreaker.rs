@@ -1,4 +1,4 @@
-//! The requests of two agents to the outside register that has the third vote (`witness "consul"`).
+//! The requests of two agents to the witness in Consul that has the third vote (`witness "consul"`).
 //!
 //! The register names the voters that have every acknowledged write. It has no data and no lease. It changes only by a
 //! check-and-set on the index of an earlier read, so if two agents try to take it at the same time, one of them

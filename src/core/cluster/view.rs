@@ -140,11 +140,11 @@ pub struct View {
     pub reason: String,
     /// The present alarms, for example about ids or clocks. For people.
     pub alarms: Vec<String>,
-    /// The outside register that has the third vote of two agents; `None`: not configured here.
+    /// The witness in Consul that has the third vote of two agents; `None`: not configured here.
     pub tiebreaker: Option<TiebreakerView>,
 }
 
-/// The state of the outside register (`witness "consul"`), as one agent knows it.
+/// The state of the witness in Consul (`witness "consul"`), as one agent knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TiebreakerView {
     /// The agents that can continue without the other one.

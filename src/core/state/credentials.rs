@@ -31,7 +31,7 @@ impl fmt::Debug for Credential {
 /// The rights of a credential.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
-pub struct Grant {
+pub struct StateAccess {
     /// The task whose state the run may use.
     pub task: String,
     /// The token of the run.
@@ -56,12 +56,12 @@ pub enum Denied {
 #[bincode(crate = "quorate_proto::bincode_derive")]
 pub struct Credentials {
     /// For each user name the hash of the password.
-    runs: BTreeMap<String, ([u8; 32], Grant)>,
+    runs: BTreeMap<String, ([u8; 32], StateAccess)>,
 }
 
 impl Credentials {
     /// Creates the credential of a run. `secret`: 128 random bits, new for each run.
-    pub fn open(&mut self, grant: Grant, secret: [u8; 16]) -> Credential {
+    pub fn open(&mut self, grant: StateAccess, secret: [u8; 16]) -> Credential {
         let credential = Credential { username: hex(&grant.token.run), password: hex(&secret) };
         self.runs
             .insert(credential.username.clone(), (*blake3::hash(credential.password.as_bytes()).as_bytes(), grant));
@@ -75,7 +75,7 @@ impl Credentials {
 
     /// Identifies the run that sent a request. This takes as long for a wrong password as for a right one: hashes are
     /// compared, in constant time (`blake3::Hash`).
-    pub fn check(&self, username: &str, password: &str, task: &str) -> Result<Grant, Denied> {
+    pub fn check(&self, username: &str, password: &str, task: &str) -> Result<StateAccess, Denied> {
         let given = blake3::hash(password.as_bytes());
         match self.runs.get(username) {
             Some((hash, grant)) if blake3::Hash::from_bytes(*hash) == given => {
@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn only_the_run_itself_gets_in_and_only_while_it_lives() {
         let mut credentials = Credentials::default();
-        let grant = Grant {
+        let grant = StateAccess {
             task: "fw".to_owned(),
             token: Token { epoch: Epoch(6), run: [7; 16] },
             retry_window: Duration::from_secs(1),

@@ -30,7 +30,7 @@ mod token;
 
 pub use self::call::{Caller, Fence, Leadership, Request, StateAnswer, StateCall};
 pub use self::content::{Content, ContentError, md5 as content_md5};
-pub use self::credentials::{Credential, Credentials, Denied, Grant};
+pub use self::credentials::{Credential, Credentials, Denied, StateAccess};
 pub use self::decide::{Decision, decide, needs};
 pub use self::document::{CONTENT_PREFIX, Document, INDEX_PREFIX, Lock, SetAside, Version, index_key, slot_key};
 pub use self::list::{LockSummary, SetAsideSummary, Summary, VersionSummary, summary};

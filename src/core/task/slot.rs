@@ -58,7 +58,7 @@ pub(super) struct PendingTrigger {
 }
 
 impl PendingTrigger {
-    pub(super) fn asked(&self) -> TriggerTimes {
+    pub(super) fn times(&self) -> TriggerTimes {
         let ends = match self.buffer_state {
             BufferState::Buffering { ends, .. } => ends.mono,
             BufferState::Due(since) => since,

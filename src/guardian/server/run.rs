@@ -14,9 +14,9 @@ use super::output::Output;
 use super::phase::{Phase, Seen};
 use super::startup::Startup;
 use crate::cluster::Now;
-use crate::guardian::bounds::LimitCgroups;
 use crate::guardian::cgroup::Cgroup;
-use crate::guardian::message::{Cause, Ends, Exit, Order, Stream};
+use crate::guardian::limits::LimitCgroups;
+use crate::guardian::message::{Cause, EncodedSpawn, Ends, Exit, Stream};
 use crate::guardian::signals;
 use crate::guardian::tree::{self, Proc};
 
@@ -69,7 +69,7 @@ pub(super) struct Finished {
 impl Run {
     /// Takes a process that was just started. On an error the caller must still end the process.
     pub(super) fn new(
-        order: Order,
+        order: EncodedSpawn,
         child: &mut Child,
         startup: Startup,
         cgroup: Option<Cgroup>,

@@ -4,13 +4,13 @@ use super::agent::Agent;
 use super::run::Run;
 use super::startup;
 use super::{RUNS_MAX, Server};
-use crate::guardian::bounds::LimitCgroups;
 use crate::guardian::cgroup::Cgroup;
 use crate::guardian::clock;
-use crate::guardian::message::{Bounds, FromGuardian, Order, Refusal, RunKey};
+use crate::guardian::limits::LimitCgroups;
+use crate::guardian::message::{Bounds, EncodedSpawn, FromGuardian, Refusal, RunKey};
 
 impl Server {
-    pub(super) fn spawn(&mut self, order: Order) -> Result<(), Refusal> {
+    pub(super) fn spawn(&mut self, order: EncodedSpawn) -> Result<(), Refusal> {
         // The extended time (`ends`) is for this run only.
         self.authority.extend(order.epoch, order.start_by);
         let of_task = |run: &&RunKey| run.task == order.run.task;

@@ -7,7 +7,7 @@ use std::process::{Child, Stdio};
 
 use rustix::io::{Errno, FdFlags, fcntl_setfd, ioctl_fionbio, read};
 
-use crate::guardian::message::Order;
+use crate::guardian::message::EncodedSpawn;
 
 /// The longest error message that is read. Messages come from a process of ours and are shorter.
 const ERROR_TEXT_MAX: usize = 16 * 1024;
@@ -24,7 +24,7 @@ pub(super) struct Startup {
 
 /// Starts the process that becomes the program of a run. The process runs at once; its program may start later or
 /// never.
-pub(super) fn start(order: &Order, cgroups: &[PathBuf]) -> io::Result<(Child, Startup)> {
+pub(super) fn start(order: &EncodedSpawn, cgroups: &[PathBuf]) -> io::Result<(Child, Startup)> {
     let (report, writer) = io::pipe()?;
     ioctl_fionbio(&report, true)?;
     // The process has only one thread, so nothing else starts while the descriptor can be inherited.

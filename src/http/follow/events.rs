@@ -8,7 +8,7 @@ use super::{Source, StreamOutput, event};
 use crate::http::events::PATH;
 use crate::http::limits;
 use crate::http::query::form_pairs;
-use crate::http::reply::{EventShown, EventsShown, Failure};
+use crate::http::reply::{EventBody, EventsBody, Failure};
 use crate::http::time::rfc3339;
 use crate::runtime::handle::ApiResponse;
 
@@ -50,7 +50,7 @@ impl Source for Events {
     }
 
     fn take(&mut self, body: &[u8], out: &mut StreamOutput) -> Result<(), serde_json::Error> {
-        let EventsShown { events, gap, next, .. } = serde_json::from_slice(body)?;
+        let EventsBody { events, gap, next, .. } = serde_json::from_slice(body)?;
         self.is_lost = false;
         if gap {
             out.chunks.push_back(event("gap", None, &serde_json::json!({"after": self.after})));
@@ -84,7 +84,7 @@ impl Source for Events {
             let error: Option<Failure> = serde_json::from_slice(&response.body).ok();
             let at = rfc3339(crate::runtime::clock::utc());
             let (kind, what) = ("leadership".to_owned(), "lost".to_owned());
-            let lost = EventShown { kind, what, at, why: error.map(|it| it.error.message), ..EventShown::default() };
+            let lost = EventBody { kind, what, at, why: error.map(|it| it.error.message), ..EventBody::default() };
             out.chunks.push_back(event(&lost.kind, None, &lost));
         }
     }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// A token without its secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TokenShown {
+pub struct TokenBody {
     /// Its id, which is not secret.
     pub accessor: String,
     /// Its purpose.
@@ -29,7 +29,7 @@ pub struct TokenShown {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tokens {
     /// Sorted by accessor.
-    pub tokens: Vec<TokenShown>,
+    pub tokens: Vec<TokenBody>,
     /// Id of the request.
     pub request_id: String,
 }
@@ -38,7 +38,7 @@ pub struct Tokens {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenText {
     /// The token.
-    pub token: TokenShown,
+    pub token: TokenBody,
     /// Id of the request.
     pub request_id: String,
 }
@@ -47,7 +47,7 @@ pub struct TokenText {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenMade {
     /// The token.
-    pub token: TokenShown,
+    pub token: TokenBody,
     /// Its secret, which only this answer contains.
     pub secret: String,
     /// Id of the request.
@@ -96,14 +96,14 @@ pub struct TokenSelf {
     /// The other rights of this caller.
     pub roles: Vec<TokenGrant>,
     /// The token of the request, if there is one.
-    pub token: Option<TokenShown>,
+    pub token: Option<TokenBody>,
     /// Id of the request.
     pub request_id: String,
 }
 
 /// The access control of an agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AccessNow {
+pub struct AccessBody {
     /// Whether there is an `access` block.
     pub enabled: bool,
     /// Rights of anonymous callers: `deny`, `read` or `write`.

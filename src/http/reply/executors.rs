@@ -12,14 +12,14 @@ pub struct Executors {
     /// Members execute runs (`executors = "members"`). If false, the leader executes all runs, and the list is empty.
     pub shared: bool,
     /// Sorted by id.
-    pub executors: Vec<ExecutorNow>,
+    pub executors: Vec<ExecutorBody>,
     /// Id of the request.
     pub request_id: String,
 }
 
 /// A member that executes runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ExecutorNow {
+pub struct ExecutorBody {
     /// Name.
     pub id: String,
     /// `labels` of its configuration.
@@ -34,7 +34,7 @@ pub struct ExecutorNow {
     pub here: bool,
 }
 
-impl ExecutorNow {
+impl ExecutorBody {
     /// Its load as text: `3/8`, and whether it is drained.
     pub fn load(&self) -> String {
         let drained = if self.drained { " drained" } else { "" };

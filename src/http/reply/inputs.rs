@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 
 /// `GET /v1/tasks/{name}/inputs`
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct InputsShown {
+pub struct InputsBody {
     /// Id of the request.
     pub request_id: String,
     /// The task.

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// An agent that led, as the observer saw it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LeadershipShown {
+pub struct LeadershipBody {
     /// The agent.
     pub leader: String,
     /// The epoch.
@@ -21,7 +21,7 @@ pub struct LeadershipShown {
 
 /// The health that a member reports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MemberHealthShown {
+pub struct MemberHealthBody {
     /// How slow it is by its own measurement (Lifeguard's local health): 0 is good, 8 the worst.
     pub health_score: u8,
     /// Its remaining lease in milliseconds; absent: it does not lead.
@@ -34,7 +34,7 @@ pub struct MemberHealthShown {
 
 /// The register in Consul that has the third vote of two agents (`witness "consul"`), as the observer last read it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WitnessShown {
+pub struct WitnessBody {
     /// The agents that can continue without the other one.
     pub names: Vec<String>,
     /// The observer continues without the other one now.

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// The result of a drift check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DriftNow {
+pub struct DriftBody {
     /// When it ended, RFC 3339.
     pub checked: String,
     /// The difference; null: none.
@@ -27,7 +27,7 @@ pub struct DriftSeen {
 
 /// A plan without its contents.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PlanNow {
+pub struct PlanBody {
     /// UUID of the run that made it.
     pub id: String,
     /// When it was made, RFC 3339 in UTC.
@@ -77,7 +77,7 @@ pub struct PlanText {
     /// The task.
     pub task: String,
     /// Data about the plan.
-    pub plan: PlanNow,
+    pub plan: PlanBody,
     /// Terraform's text for people.
     pub text: String,
     /// The changes in the format of `terraform show -json`, without sensitive values.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::PlanNow;
+use super::PlanBody;
 
 /// `GET /v1/runs`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -13,7 +13,7 @@ pub struct Runs {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale_since: Option<String>,
     /// Newest first.
-    pub runs: Vec<RunShown>,
+    pub runs: Vec<RunBody>,
     /// Id of the request.
     pub request_id: String,
 }
@@ -22,7 +22,7 @@ pub struct Runs {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunText {
     /// The run.
-    pub run: RunShown,
+    pub run: RunBody,
     /// Without a leader: the time until which this was known to be current, RFC 3339.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale_since: Option<String>,
@@ -32,7 +32,7 @@ pub struct RunText {
 
 /// A run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RunShown {
+pub struct RunBody {
     /// Its id, also that of its event.
     pub id: String,
     /// The task.
@@ -63,12 +63,12 @@ pub struct RunShown {
     pub exit_code: Option<i32>,
     /// Inputs that have changed since the run before; null: unknown.
     #[serde(default)]
-    pub changed: Option<ChangedShown>,
+    pub changed: Option<ChangedInputsBody>,
     /// Its log; null: none is kept.
-    pub log: Option<LogShown>,
+    pub log: Option<LogBody>,
 }
 
-impl RunShown {
+impl RunBody {
     /// A run of which only the id and the task are known.
     pub fn of(id: &str, task: &str) -> Self {
         Self {
@@ -93,7 +93,7 @@ impl RunShown {
 
 /// The changed inputs of a run: names and counts, never values.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ChangedShown {
+pub struct ChangedInputsBody {
     /// The first twelve, by kind and name; empty: nothing has changed.
     pub inputs: Vec<InputChanged>,
     /// How many more there were.
@@ -117,7 +117,7 @@ pub struct InputChanged {
 
 /// The size and state of a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LogShown {
+pub struct LogBody {
     /// Bytes of the whole text.
     pub bytes: u64,
     /// How many of these were left out in the middle because of the size limit.
@@ -151,7 +151,7 @@ pub struct LogPiece {
 
 /// An event of `GET /v1/events`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EventShown {
+pub struct EventBody {
     /// Epoch and number; null: the event comes from the agent that was asked, not from the leader.
     pub id: Option<String>,
     /// `run`, `member`, `leadership`, `approval` or `drift`.
@@ -168,10 +168,10 @@ pub struct EventShown {
     pub task: Option<String>,
     /// The run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub run: Option<RunShown>,
+    pub run: Option<RunBody>,
     /// The plan.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub plan: Option<PlanNow>,
+    pub plan: Option<PlanBody>,
     /// The member, or the leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agent: Option<String>,
@@ -185,9 +185,9 @@ pub struct EventShown {
 
 /// `GET /v1/events?format=json`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EventsShown {
+pub struct EventsBody {
     /// In order.
-    pub events: Vec<EventShown>,
+    pub events: Vec<EventBody>,
     /// Some events before these are no longer known.
     pub gap: bool,
     /// The value of `after` for the next request.

@@ -33,7 +33,7 @@ use super::refusal;
 use crate::runtime::clock;
 use crate::runtime::handle::MetricsText;
 use crate::runtime::state::RunCredentials;
-use crate::state::{Caller, Denied, Grant, Request, StateAnswer, StateCall, StateService, content_md5};
+use crate::state::{Caller, Denied, Request, StateAccess, StateAnswer, StateCall, StateService, content_md5};
 
 const PREFIX: &str = "/v1/state/";
 /// The header for a checksum. Terraform 1.x sends it with states and lock infos only; the base64 MD5 has 24 characters.
@@ -69,12 +69,12 @@ struct RunApiContext {
 }
 
 impl RunApiContext {
-    fn unanswered_since(&self, grant: &Grant) -> Duration {
+    fn unanswered_since(&self, grant: &StateAccess) -> Duration {
         let mut unanswered = self.unanswered.lock().unwrap_or_else(PoisonError::into_inner);
         *unanswered.entry(grant.token.run).or_insert_with(|| clock::now().mono)
     }
 
-    fn answered(&self, grant: &Grant) {
+    fn answered(&self, grant: &StateAccess) {
         self.unanswered.lock().unwrap_or_else(PoisonError::into_inner).remove(&grant.token.run);
     }
 }
@@ -157,7 +157,7 @@ async fn respond(request: HttpRequest, payload: web::Payload, context: web::Data
 }
 
 /// The run that sends the request, and its task.
-fn admit(request: &HttpRequest, context: &RunApiContext) -> Result<(String, Grant), Box<HttpResponse>> {
+fn admit(request: &HttpRequest, context: &RunApiContext) -> Result<(String, StateAccess), Box<HttpResponse>> {
     context.guard.check(request).map_err(|why| Box::new(refused(StatusCode::FORBIDDEN, &why)))?;
     let Some(task) = request.path().strip_prefix(PREFIX).filter(|task| !task.is_empty()) else {
         return Err(
@@ -217,7 +217,7 @@ async fn ask(request: &HttpRequest, payload: web::Payload) -> Result<Request, (S
 ///
 /// Without a leader the run is interrupted, and killed after its `grace`. So after half of that time all its requests are
 /// refused with 409, which Terraform does not repeat. It then has time to write the state to a file.
-async fn call_with_retries(context: &RunApiContext, call: StateCall, grant: &Grant) -> StateAnswer {
+async fn call_with_retries(context: &RunApiContext, call: StateCall, grant: &StateAccess) -> StateAnswer {
     let retry_window = (grant.retry_window.min(limits::RETRY_WINDOW_MAX) / 2).max(limits::RETRY_WINDOW_MIN);
     let gives_up = context.unanswered_since(grant) + retry_window;
     loop {

@@ -4,7 +4,8 @@ use chrono::DateTime;
 
 use crate::http::approve;
 use crate::http::reply::{
-    Activity as ActivityBody, DriftNow, DriftSeen, Progress as ProgressBody, RunNow, TaskChange, TaskNow,
+    ActiveRunBody, Activity as ActivityBody, ClusterTaskBody, DriftBody, DriftSeen, Progress as ProgressBody,
+    TaskChange,
 };
 use crate::http::time::{nanos, rfc3339};
 use crate::roster::Changed;
@@ -13,9 +14,9 @@ use crate::task::drift::DriftState;
 use crate::task::duration;
 use crate::task::report::{Activity, RunEvent, TaskReport};
 
-fn drift_body(drift: &DriftState) -> DriftNow {
+fn drift_body(drift: &DriftState) -> DriftBody {
     let found = drift.found.as_ref();
-    DriftNow {
+    DriftBody {
         checked: nanos(drift.checked),
         found: found.map(|found| DriftSeen {
             since: nanos(found.since),
@@ -27,7 +28,7 @@ fn drift_body(drift: &DriftState) -> DriftNow {
 }
 
 /// Collects all known data of a task.
-pub(super) fn now_body(task: &TaskReport, tasks: &TasksSnapshot) -> TaskNow {
+pub(super) fn now_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTaskBody {
     let (changed, plan) = (tasks.changed.get(task.name.as_str()).map(AsRef::as_ref), tasks.plans.get(&task.name));
     let (mut since, mut until, mut why) = (None, None, None);
     let state = match &task.activity {
@@ -58,7 +59,7 @@ pub(super) fn now_body(task: &TaskReport, tasks: &TasksSnapshot) -> TaskNow {
     };
     let progress = task.progress.filter(|_| state == "running");
     let progress = progress.map(|it| ProgressBody { step: it.step.to_owned(), done: it.done, total: it.total });
-    TaskNow {
+    ClusterTaskBody {
         name: task.name.clone(),
         status: task.status.as_str().to_owned(),
         enabled: task.enabled,
@@ -77,8 +78,8 @@ pub(super) fn now_body(task: &TaskReport, tasks: &TasksSnapshot) -> TaskNow {
     }
 }
 
-fn run_body(event: &RunEvent) -> RunNow {
-    RunNow {
+fn run_body(event: &RunEvent) -> ActiveRunBody {
+    ActiveRunBody {
         id: event.id.to_string(),
         success: event.success,
         outcome: event.outcome().to_owned(),

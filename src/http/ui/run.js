@@ -10,7 +10,7 @@ import { RUN_HEADS, runCells } from "./task.js";
 
 // Most lines on the page. Older lines are only in the log.
 const LINES_MAX = 20000;
-const MARK = /^==> (\d{4}-\d\d-\d\dT\S+) (.*)$/;
+const STEP_HEADER = /^==> (\d{4}-\d\d-\d\dT\S+) (.*)$/;
 const PLAN = /(?:Plan: (?:(\d+) to import, )?(\d+) to add, (\d+) to change, (\d+) to destroy)/;
 const APPLIED = /Apply complete! Resources: .*/;
 
@@ -37,9 +37,9 @@ function Outline() {
 
 function learn(outline, line) {
   const text = plain(line);
-  const mark = text.match(MARK);
-  if (mark) {
-    const [, at, said] = mark;
+  const header = text.match(STEP_HEADER);
+  if (header) {
+    const [, at, said] = header;
     const before = outline.steps.at(-1);
     if (before) before.until = at;
     outline.steps.push({ at, said, until: null });
@@ -94,8 +94,8 @@ class Log {
   }
 
   line(text, style) {
-    const mark = MARK.test(text);
-    return h("div", { class: mark ? "line mark" : "line" }, paint(text, style));
+    const header = STEP_HEADER.test(text);
+    return h("div", { class: header ? "line step-header" : "line" }, paint(text, style));
   }
 
   note(text) {

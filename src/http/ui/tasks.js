@@ -37,7 +37,7 @@ const waits = (now) => Boolean(now.plan && !now.plan.decision);
 const drifts = (now) => Boolean(now.drift && now.drift.found);
 
 /** Notes that need the user's attention. */
-function marks(now) {
+function notes(now) {
   return [
     waits(now) ? [" ", badge(`plan ${now.plan.summary.text} to approve`, "waiting")] : null,
     drifts(now) ? [" ", badge("drift", "failed")] : null,
@@ -110,7 +110,7 @@ export function tasksPage(given, context) {
         result(now),
         ...(shared ? [now.agent || ""] : []),
         now.next_run ? when(now.next_run) : "",
-        [activity(now), marks(now)],
+        [activity(now), notes(now)],
       ],
     }));
     const empty = all.length ? "No task matches." : "There are no tasks, or none that you may see.";

@@ -12,8 +12,8 @@ use super::requested_runs;
 use super::writer::Reply;
 use crate::runtime::caller::Caller;
 use crate::runtime::clock;
-use crate::runtime::plans::{self, Decision, PlanDetail, PlanShown};
-use crate::runtime::request::{ChangeError, InputsNow};
+use crate::runtime::plans::{self, Decision, PlanDetail, PlanView};
+use crate::runtime::request::{ChangeError, InputsView};
 use crate::task::TaskError;
 
 impl Loop {
@@ -39,17 +39,17 @@ impl Loop {
     }
 
     /// The inputs of a run that would start now.
-    pub(super) fn inputs_now(&self, task: &str) -> Result<InputsNow, ChangeError> {
+    pub(super) fn inputs_now(&self, task: &str) -> Result<InputsView, ChangeError> {
         self.leadership.epoch().ok_or(ChangeError::NotLeading)?;
         let spec = self.sources.roster.task(task).ok_or_else(|| ChangeError::Unknown(task.to_owned()))?;
         let inputs = self.tasks.inputs_for(&spec);
         let missing = spec.queries().into_iter().filter(|query| !inputs.data.contains_key(query));
-        Ok(InputsNow { missing: missing.map(|query| query.to_string()).collect(), inputs: inputs.document(&spec) })
+        Ok(InputsView { missing: missing.map(|query| query.to_string()).collect(), inputs: inputs.document(&spec) })
     }
 
     /// Approves or rejects the waiting plan. `plan` is its id, so that nobody decides about a plan that they have not
     /// read.
-    pub(super) fn decide(&mut self, task: &str, plan: Uuid, approved: bool, by: &Caller, reply: Reply<PlanShown>) {
+    pub(super) fn decide(&mut self, task: &str, plan: Uuid, approved: bool, by: &Caller, reply: Reply<PlanView>) {
         match self.decided(task, plan, approved, by) {
             Err(error) => drop(reply.send(Err(error))),
             Ok((entries, shown)) => {
@@ -69,7 +69,7 @@ impl Loop {
         plan: Uuid,
         approved: bool,
         by: &Caller,
-    ) -> Result<(Vec<Entry>, PlanShown), ChangeError> {
+    ) -> Result<(Vec<Entry>, PlanView), ChangeError> {
         self.leadership.may_change()?;
         if !self.sources.roster.has(task) {
             return Err(ChangeError::Unknown(task.to_owned()));
@@ -87,7 +87,7 @@ impl Loop {
             entries.push(requested_runs::entry(task, ticket, &by));
         }
         info!(task, %plan, by, "{}", if approved { "the plan is approved" } else { "the plan is rejected" });
-        let decided = PlanShown { decision: Some(decision), ..PlanShown::clone(&shown) };
+        let decided = PlanView { decision: Some(decision), ..PlanView::clone(&shown) };
         self.runs.runner.plans.set(task, Some(decided.clone()));
         Ok((entries, decided))
     }
@@ -109,7 +109,7 @@ fn none(task: &str) -> ChangeError {
 }
 
 /// Checks that this is the newest plan and that it is not decided yet.
-fn may_decide(task: &str, shown: &PlanShown, plan: Uuid) -> Result<(), ChangeError> {
+fn may_decide(task: &str, shown: &PlanView, plan: Uuid) -> Result<(), ChangeError> {
     if shown.id != plan {
         return Err(ChangeError::Conflict(format!(
             "the plan {plan} of task '{task}' is not the newest: {} replaced it. Read that one first (quorate task \
@@ -139,9 +139,9 @@ mod tests {
         let waits = plans::sample(1).shown(None);
         let decided = |approved| {
             let decision = Decision { plan: waits.id, approved, by: "token b".to_owned(), at: 9 };
-            PlanShown { decision: Some(decision), ..waits.clone() }
+            PlanView { decision: Some(decision), ..waits.clone() }
         };
-        let refused = |shown: &PlanShown, plan| may_decide("web", shown, plan).unwrap_err().to_string();
+        let refused = |shown: &PlanView, plan| may_decide("web", shown, plan).unwrap_err().to_string();
         assert_eq!(may_decide("web", &waits, waits.id), Ok(()));
         assert!(refused(&waits, Uuid::from_u128(2)).contains("is not the newest"));
         assert!(refused(&decided(true), waits.id).contains("approved already, by token b"));

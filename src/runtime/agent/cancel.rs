@@ -20,7 +20,7 @@ use super::writer::Reply;
 use crate::runtime::at_rest::Unreadable;
 use crate::runtime::caller::Caller;
 use crate::runtime::clock;
-use crate::runtime::history::{ASKED_PREFIX, CANCELLED_PREFIX};
+use crate::runtime::history::{CANCELLED_PREFIX, REQUESTED_PREFIX};
 use crate::runtime::replica::Replica;
 use crate::runtime::request::{CancelledReport, ChangeError};
 use crate::task::report::{CutShort, RunEvent};
@@ -155,7 +155,7 @@ impl Loop {
         let mut entries = vec![record.entry(task)];
         if !promised {
             // The requested run is the cancelled one, so the request is deleted.
-            entries.push(Entry::new(format!("{ASKED_PREFIX}{task}"), None));
+            entries.push(Entry::new(format!("{REQUESTED_PREFIX}{task}"), None));
         }
         if deleted {
             // The task is deleted, and a majority knows that already.

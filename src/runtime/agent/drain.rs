@@ -14,7 +14,7 @@ use crate::runtime::caller::Caller;
 use crate::runtime::clock;
 use crate::runtime::replica::Replica;
 use crate::runtime::request::ChangeError;
-use crate::runtime::tasks_snapshot::ExecutorShown;
+use crate::runtime::tasks_snapshot::ExecutorView;
 use crate::task::Assigner;
 
 /// Register prefix of the members that are drained.
@@ -27,11 +27,11 @@ pub(super) async fn drained(replica: &Replica) -> Result<BTreeSet<MemberId>, Unr
 }
 
 /// The members that execute runs, as the API shows them.
-pub(super) fn shown(assigner: Option<&Assigner>) -> Vec<ExecutorShown> {
+pub(super) fn shown(assigner: Option<&Assigner>) -> Vec<ExecutorView> {
     let Some(assigner) = assigner else { return Vec::new() };
-    let mut shown: Vec<ExecutorShown> = assigner
+    let mut shown: Vec<ExecutorView> = assigner
         .load()
-        .map(|(id, candidate, running)| ExecutorShown {
+        .map(|(id, candidate, running)| ExecutorView {
             id: id.clone(),
             labels: candidate.executor.labels.clone(),
             capacity: candidate.executor.capacity,
@@ -41,8 +41,8 @@ pub(super) fn shown(assigner: Option<&Assigner>) -> Vec<ExecutorShown> {
         })
         .collect();
     let away = assigner.drained().iter().filter(|id| !shown.iter().any(|it| it.id == **id));
-    let away: Vec<ExecutorShown> = away
-        .map(|id| ExecutorShown {
+    let away: Vec<ExecutorView> = away
+        .map(|id| ExecutorView {
             id: id.clone(),
             labels: std::collections::BTreeMap::new(),
             capacity: 0,

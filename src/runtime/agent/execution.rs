@@ -27,7 +27,7 @@ use crate::runtime::traces::Traces;
 use crate::task::spec::Executors;
 
 /// See the module.
-pub(super) struct Execution {
+pub(super) struct RunServices {
     pub(super) runner: Arc<Runner>,
     pub(super) executor: Arc<Executor>,
     /// Members execute runs, and this agent is one of them.
@@ -35,7 +35,7 @@ pub(super) struct Execution {
 }
 
 /// The channels from these parts, and the data that other parts need.
-pub(super) struct FromExecution {
+pub(super) struct RunChannels {
     pub(super) guardian: mpsc::Receiver<guardian::Notice>,
     pub(super) delegation: mpsc::UnboundedReceiver<DelegationEvent>,
     pub(super) log_reader: logs::LogReader,
@@ -43,7 +43,7 @@ pub(super) struct FromExecution {
     pub(super) state_listener_addr: watch::Sender<Option<SocketAddr>>,
 }
 
-impl Execution {
+impl RunServices {
     /// `runs`: the requests of other members about runs.
     pub(super) fn start(
         settings: &Settings,
@@ -52,7 +52,7 @@ impl Execution {
         published: &Published,
         services: &Services,
         runs: mpsc::Receiver<Forwarded>,
-    ) -> Result<(Self, FromExecution), StartError> {
+    ) -> Result<(Self, RunChannels), StartError> {
         let (guardian, guardian_notices) = match settings.cluster.role {
             AgentRole::Agent => Guardian::start(&settings.runs.exe)
                 .map_err(|source| StartError::Guardian { exe: settings.runs.exe.clone(), source })?,
@@ -121,7 +121,7 @@ impl Execution {
         let is_shared = settings.runs.executors == Executors::Members && settings.cluster.role != AgentRole::Witness;
         delegation::start(is_shared, &executor, &leader, runs);
         let execution = Self { runner, executor, is_shared };
-        Ok((execution, FromExecution { guardian: guardian_notices, delegation, log_reader, state_listener_addr }))
+        Ok((execution, RunChannels { guardian: guardian_notices, delegation, log_reader, state_listener_addr }))
     }
 }
 

@@ -10,7 +10,7 @@ use super::writer::Reply;
 use crate::runtime::at_rest::Unreadable;
 use crate::runtime::caller::Caller;
 use crate::runtime::clock;
-use crate::runtime::history::ASKED_PREFIX;
+use crate::runtime::history::REQUESTED_PREFIX;
 use crate::runtime::replica::Replica;
 use crate::runtime::request::{ChangeError, Plan};
 
@@ -92,11 +92,11 @@ impl RequestedRuns {
 }
 
 /// Tasks with a requested run that is not over: the ticket, and who requested it, if that is known.
-pub(super) async fn asked(replica: &Replica) -> Result<BTreeMap<String, (u64, Option<String>)>, Unreadable> {
-    let found = replica.list(ASKED_PREFIX).await?.into_iter();
+pub(super) async fn requested(replica: &Replica) -> Result<BTreeMap<String, (u64, Option<String>)>, Unreadable> {
+    let found = replica.list(REQUESTED_PREFIX).await?.into_iter();
     let read = |(key, value): (String, Vec<u8>)| {
         let ticket = value.first_chunk().map_or(0, |ticket| u64::from_be_bytes(*ticket));
-        Some((key.strip_prefix(ASKED_PREFIX)?.to_owned(), (ticket, asker(&value))))
+        Some((key.strip_prefix(REQUESTED_PREFIX)?.to_owned(), (ticket, requester(&value))))
     };
     Ok(found.filter_map(read).collect())
 }
@@ -108,11 +108,11 @@ fn promise(ticket: u64, by: &str) -> Vec<u8> {
 
 /// The register that stores a requested run.
 pub(super) fn entry(task: &str, ticket: u64, by: &str) -> Entry {
-    Entry::new(format!("{ASKED_PREFIX}{task}"), Some(promise(ticket, by)))
+    Entry::new(format!("{REQUESTED_PREFIX}{task}"), Some(promise(ticket, by)))
 }
 
 /// The caller that requested the run. Older versions stored only the ticket.
-fn asker(value: &[u8]) -> Option<String> {
+fn requester(value: &[u8]) -> Option<String> {
     let (_ticket, by) = value.split_first_chunk::<8>()?;
     std::str::from_utf8(by).ok().filter(|by| !by.is_empty()).map(str::to_owned)
 }
@@ -137,7 +137,7 @@ impl Loop {
     pub(super) fn delete_fulfilled(&mut self, task: &str) {
         let Some(epoch) = self.leadership.epoch() else { return };
         if self.runs.requested.take_fulfilled(task) {
-            self.recording.writer.write(epoch, vec![Entry::new(format!("{ASKED_PREFIX}{task}"), None)], None);
+            self.recording.writer.write(epoch, vec![Entry::new(format!("{REQUESTED_PREFIX}{task}"), None)], None);
         }
     }
 }
@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn the_requester_is_read_back_and_is_absent_in_older_records() {
-        assert_eq!(asker(&promise(7, "token 1f2e")).as_deref(), Some("token 1f2e"));
-        assert_eq!((asker(&7_u64.to_be_bytes()), asker(b"short"), asker(&[0xff; 12])), (None, None, None));
+        assert_eq!(requester(&promise(7, "token 1f2e")).as_deref(), Some("token 1f2e"));
+        assert_eq!((requester(&7_u64.to_be_bytes()), requester(b"short"), requester(&[0xff; 12])), (None, None, None));
     }
 }

@@ -17,7 +17,7 @@ use super::cancel::cancelled;
 use super::changes::INSPECTED;
 use super::drain::drained;
 use super::hand_back::{SteppedDown, stepped_down};
-use super::requested_runs::asked;
+use super::requested_runs::requested;
 use super::writer::WriteReply;
 use super::{Internal, Loop};
 use crate::journal;
@@ -27,7 +27,7 @@ use crate::runtime::api_request::ApiRequest;
 use crate::runtime::at_rest::Unreadable;
 use crate::runtime::caller::Caller;
 use crate::runtime::core::command::ProposeError;
-use crate::runtime::plans::{self, PlanShown};
+use crate::runtime::plans::{self, PlanView};
 use crate::runtime::replica::{Replica, keep_sealed};
 use crate::runtime::request::ReloadReport;
 use crate::runtime::settings::{Mode, Reloaded};
@@ -50,11 +50,11 @@ pub(super) struct Recovered {
     pub(super) kept: BTreeMap<String, SavedHistory>,
     pub(super) interrupted: BTreeSet<String>,
     /// Tasks with a requested run that is not over: the ticket, and who requested it.
-    pub(super) asked: BTreeMap<String, (u64, Option<String>)>,
+    pub(super) requested: BTreeMap<String, (u64, Option<String>)>,
     /// Tasks whose newest run was cancelled.
     pub(super) cancelled: BTreeMap<String, CancelledRun>,
     /// Plans that wait for a person.
-    pub(super) plans: BTreeMap<String, PlanShown>,
+    pub(super) plans: BTreeMap<String, PlanView>,
     /// The last executor of each task, and the drained members.
     pub(super) delegation: (BTreeMap<String, MemberId>, BTreeSet<MemberId>),
     /// The last request to a leader to step down.
@@ -101,7 +101,8 @@ impl Loop {
             // This leader must not accept tokens that were revoked under the previous leader.
             authorizer.refresh().await;
             let recovered = async {
-                let (asked, (records, kept, cancelled)) = (asked(&replica).await?, found(&replica, &newest).await?);
+                let (requested, (records, kept, cancelled)) =
+                    (requested(&replica).await?, found(&replica, &newest).await?);
                 let plans = plans::all(&replica).await?;
                 let drained = drained(&replica).await?;
                 let delegation = (homes, drained);
@@ -112,7 +113,7 @@ impl Loop {
                     records,
                     kept,
                     interrupted,
-                    asked,
+                    requested,
                     cancelled,
                     plans,
                     delegation,
@@ -154,10 +155,10 @@ impl Loop {
             found.kept.entry(task).or_default().cancelled = Some(run);
         }
         // Requested runs start even if nothing has changed, like runs whose end nobody saw.
-        found.interrupted.extend(found.asked.keys().cloned());
+        found.interrupted.extend(found.requested.keys().cloned());
         self.tasks.restore(found.kept, &found.interrupted);
         self.runs.requested.clear_open();
-        for (task, (ticket, by)) in found.asked {
+        for (task, (ticket, by)) in found.requested {
             self.tasks.note_promise(&task, ticket, by);
             self.runs.requested.add(&task, ticket);
         }
@@ -293,7 +294,7 @@ impl Loop {
     // Comparison of the files with those of the leader.
 
     /// Compares this agent's files with those of the leader. Tells the leader, and the caller that asked for a reload.
-    pub(super) fn compare_files(&mut self, asked: Option<ReloadRequest>) {
+    pub(super) fn compare_files(&mut self, requested: Option<ReloadRequest>) {
         let view = self.cluster.view();
         let leader = view.members.iter().find(|member| member.leader && member.id != self.settings.me);
         let leader = leader.map(|leader| leader.gossip_addr);
@@ -306,7 +307,7 @@ impl Loop {
                 Err(why) => {
                     // The leader's tasks are unknown here. The next comparison reports the differences.
                     debug!(reason = %why, "the configuration files could not be compared with the leader's");
-                    if let Some((Some(reply), _)) = asked {
+                    if let Some((Some(reply), _)) = requested {
                         drop(reply.send(Err(format!("the configuration is read again, but {why}"))));
                     }
                     return;
@@ -314,7 +315,7 @@ impl Loop {
             };
             roster.set_records(records(kept));
             let differs = roster.differences();
-            if let Some((Some(reply), needs_restart)) = asked {
+            if let Some((Some(reply), needs_restart)) = requested {
                 let report = ReloadReport {
                     leading: false,
                     difference: Difference::default(),

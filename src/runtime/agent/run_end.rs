@@ -9,7 +9,7 @@ use quorate_proto::message::Entry;
 use super::{Internal, Loop};
 use crate::journal;
 use crate::runtime::clock;
-use crate::runtime::history::{self, ASKED_PREFIX};
+use crate::runtime::history::{self, REQUESTED_PREFIX};
 use crate::runtime::runs::RunOutcome;
 use crate::task::report::RunEvent;
 use crate::task::{Conclusion, Fingerprint, Outcome, RunId, SavedHistory};
@@ -67,7 +67,7 @@ impl Loop {
             let is_fulfilled = self.runs.requested.is_fulfilled_by(&ended.task, &tickets);
             let keeps_promise = is_over && is_fulfilled && self.recording.writer.is_idle();
             if keeps_promise {
-                entries.push(Entry::new(format!("{ASKED_PREFIX}{}", ended.task), None));
+                entries.push(Entry::new(format!("{REQUESTED_PREFIX}{}", ended.task), None));
             }
             ended.written = Some(Written { count: kept.count, newest: kept.events.front().cloned(), keeps_promise });
         }

@@ -182,7 +182,7 @@ impl Leader {
                     labels: labels.into_iter().collect(),
                     capacity: usize::try_from(capacity).unwrap_or(usize::MAX),
                 };
-                self.asked(from, executor, runs).await
+                self.handle_poll(from, executor, runs).await
             }
             Call::Begin { from, run, attempt } => {
                 self.begin(&from, &from.attempt(Uuid::from_bytes(run), attempt)).await
@@ -198,7 +198,7 @@ impl Leader {
         }
     }
 
-    async fn asked(&self, from: ExecutorProcess, executor: Executor, asked: Vec<RunQuery>) -> Reply {
+    async fn handle_poll(&self, from: ExecutorProcess, executor: Executor, asked: Vec<RunQuery>) -> Reply {
         if self.live().is_none() {
             return Reply::NotLeading;
         }

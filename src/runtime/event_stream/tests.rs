@@ -147,11 +147,11 @@ fn a_drift_check_has_an_end_event_too() {
 #[test]
 fn plan_changes_are_sent_and_a_new_leader_repeats_a_waiting_plan() {
     let stream = EventStream::default();
-    let decided = |plan: &PlanShown, approved| {
+    let decided = |plan: &PlanView, approved| {
         let decision = Decision { plan: plan.id, approved, by: "b".to_owned(), at: 9 };
-        PlanShown { decision: Some(decision), ..plan.clone() }
+        PlanView { decision: Some(decision), ..plan.clone() }
     };
-    let with = |plan: Option<PlanShown>| TasksSnapshot {
+    let with = |plan: Option<PlanView>| TasksSnapshot {
         plans: plan.map(|plan| ("web".to_owned(), Arc::new(plan))).into_iter().collect(),
         ..tasks(&[], None)
     };

@@ -8,7 +8,7 @@ use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::message::Entry;
 use quorate_proto::{MemberId, codec};
 
-use super::{CHANGED_PREFIX, MADE_PREFIX};
+use super::{CHANGED_PREFIX, EXECUTOR_PREFIX};
 use crate::task::report::RunEvent;
 use crate::task::{ChangedKind, InputChange, InputChanges, InputHashes, SavedHistory};
 
@@ -112,7 +112,7 @@ impl StoredExecutors {
 
 /// Adds the executors to the events.
 pub(super) fn add_executors(task: &str, events: &mut VecDeque<RunEvent>, others: &BTreeMap<String, Vec<u8>>) {
-    let Some(bytes) = others.get(&format!("{MADE_PREFIX}{task}")) else { return };
+    let Some(bytes) = others.get(&format!("{EXECUTOR_PREFIX}{task}")) else { return };
     let Ok(StoredExecutors { agents, runs }) = codec::decode_frame(bytes) else { return };
     let runs: BTreeMap<[u8; 8], (u8, Option<i32>)> =
         runs.into_iter().map(|(run, by, code)| (run, (by, code))).collect();

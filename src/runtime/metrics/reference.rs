@@ -14,8 +14,8 @@ use crate::access::{Record, TokenTable};
 use crate::cluster::member::MemberState;
 use crate::generated;
 use crate::runtime::health::{Check, Health};
-use crate::runtime::plans::PlanShown;
-use crate::runtime::tasks_snapshot::{ConsulReport, ExecutorShown, TasksSnapshot};
+use crate::runtime::plans::PlanView;
+use crate::runtime::tasks_snapshot::{ConsulReport, ExecutorView, TasksSnapshot};
 use crate::task::drift::DriftState;
 use crate::task::report::{ActiveRun, Activity, RunEvent, Status, TaskReport};
 use crate::terraform::Summary;
@@ -97,7 +97,7 @@ fn report() -> TaskReport {
 
 /// The sources of an agent that leads, with one task and one token.
 fn sources() -> (Sources, (watch::Sender<Arc<TasksSnapshot>>, watch::Sender<Health>)) {
-    let plan = PlanShown {
+    let plan = PlanView {
         id: uuid::Uuid::nil(),
         made: DateTime::default(),
         agent: String::new(),
@@ -111,7 +111,7 @@ fn sources() -> (Sources, (watch::Sender<Arc<TasksSnapshot>>, watch::Sender<Heal
         tasks: vec![Arc::new(report())],
         consul: Some(ConsulReport::default()),
         plans: BTreeMap::from([("web".to_owned(), Arc::new(plan))]),
-        executors: vec![ExecutorShown {
+        executors: vec![ExecutorView {
             id: MemberId::new("a1").unwrap(),
             labels: BTreeMap::new(),
             capacity: 8,

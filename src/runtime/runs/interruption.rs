@@ -49,18 +49,18 @@ impl Interruptions {
 }
 
 impl Interruption {
-    fn asked(&self) -> std::sync::MutexGuard<'_, StopRequest> {
+    fn stop_request(&self) -> std::sync::MutexGuard<'_, StopRequest> {
         self.asked.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Starts the timeout of an attempt.
     pub(super) fn begin(&self, timeout: Option<Duration>) {
-        self.asked().limit = timeout.map(|timeout| (clock::now().mono.saturating_add(timeout), timeout));
+        self.stop_request().limit = timeout.map(|timeout| (clock::now().mono.saturating_add(timeout), timeout));
     }
 
     fn cancel(&self, by: &str, grace: Option<Duration>) {
         {
-            let mut asked = self.asked();
+            let mut asked = self.stop_request();
             if asked.by.is_empty() {
                 by.clone_into(&mut asked.by);
             }
@@ -71,12 +71,12 @@ impl Interruption {
 
     /// The requested grace.
     pub(super) fn grace(&self) -> Option<Duration> {
-        self.asked().grace
+        self.stop_request().grace
     }
 
     /// Returns an error if no step of the run may start any more.
     pub(super) fn check(&self) -> Result<(), Stopped> {
-        let asked = self.asked();
+        let asked = self.stop_request();
         if self.token.is_cancelled() {
             return Err(Stopped::Cancelled(asked.by.clone()));
         }
@@ -88,7 +88,7 @@ impl Interruption {
 
     /// Waits until the run is cancelled or its timeout is over.
     pub(super) async fn triggered(&self) -> Stopped {
-        let limit = self.asked().limit;
+        let limit = self.stop_request().limit;
         let late = async {
             match limit {
                 Some((at, _)) => tokio::time::sleep(at.saturating_sub(clock::now().mono)).await,
@@ -96,7 +96,7 @@ impl Interruption {
             }
         };
         tokio::select! {
-            () = self.token.cancelled() => Stopped::Cancelled(self.asked().by.clone()),
+            () = self.token.cancelled() => Stopped::Cancelled(self.stop_request().by.clone()),
             () = late => Stopped::TimedOut(timed_out(limit.map_or(Duration::ZERO, |(_, limit)| limit))),
         }
     }

@@ -16,7 +16,7 @@ use super::state_migration::Migration;
 use super::stopped::Stopped;
 use crate::guardian::{Cause, Exit, RunKey, Spawn};
 use crate::journal;
-use crate::state::{Grant, Token};
+use crate::state::{StateAccess, Token};
 use crate::task::Start;
 use crate::task::spec::TerraformWork;
 use crate::terraform::{self, Chosen, DefaultBackend, backend, backend_http, initialised, workspace};
@@ -305,7 +305,7 @@ impl Runner {
                 return Err(Stopped::Interrupted("the listener for Terraform state is gone".to_owned()));
             };
             let token = Token { epoch: start.epoch, run: start.run.0.into_bytes() };
-            let grant = Grant { task: start.task.clone(), token, retry_window: journal::wait(start.spec.grace) };
+            let grant = StateAccess { task: start.task.clone(), token, retry_window: journal::wait(start.spec.grace) };
             let credential = self.state.credentials.open(grant, secret());
             let relay = self.state.service.relay(&self.state.credentials, address.port());
             self.processes.guardian.prepare_state_relay(codec::encode(&relay).unwrap_or_default());

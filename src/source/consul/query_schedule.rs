@@ -66,7 +66,7 @@ pub(super) struct LastAnswer {
     pub(super) index: u64,
     pub(super) content: Option<Content>,
     /// The start of the last request that was answered.
-    pub(super) fresh: Option<Duration>,
+    pub(super) requested_at: Option<Duration>,
     /// When the answer last changed.
     pub(super) changed: Option<Duration>,
 }
@@ -86,7 +86,7 @@ impl Slot {
         Self {
             kind,
             rank: if content.is_none() { Class::Urgent } else { Class::Sweep },
-            answer: LastAnswer { index: 0, content, fresh: None, changed: None },
+            answer: LastAnswer { index: 0, content, requested_at: None, changed: None },
             request: RequestState { ticket: None, started: now, again: None, is_plain: false, has_waited: false },
             failures: Failures::default(),
             due: None,
@@ -131,7 +131,7 @@ impl QuerySchedule {
             slot.request.again = Some(slot.request.again.map_or(pause, |other| other.min(pause)));
             return;
         }
-        let due = slot.answer.fresh.map_or(now, |fresh| now.max(fresh + pause));
+        let due = slot.answer.requested_at.map_or(now, |requested_at| now.max(requested_at + pause));
         let due = slot.due.filter(|_| slot.failures.error.is_none()).map_or(due, |earlier| earlier.min(due));
         self.set_due(endpoint, slot, Some(due));
     }

@@ -12,8 +12,8 @@
 //! Consul has a leader. The pause is longer when Consul has just failed or its index went back.
 
 mod connection_limit;
-mod guards;
 mod invalidation;
+mod read_gate;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -23,8 +23,8 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use self::connection_limit::ConnectionLimit;
-use self::guards::Guards;
 use self::invalidation::Previous;
+use self::read_gate::ReadGate;
 use super::answer::Content;
 use super::client::Reply;
 use super::error::ConsulError;
@@ -169,9 +169,9 @@ impl Watches {
         let mut asked: Vec<Endpoint> = watches.collect();
         let room = READS_MAX.saturating_sub(self.reads_out());
         if room > 0 {
-            let mut guards = Guards::of(self);
+            let mut gate = ReadGate::of(self);
             let reads = Class::READS.into_iter().flat_map(|class| self.schedule.of(class).take_while(is_due));
-            let reads = reads.filter(|(_, endpoint)| guards.allow(endpoint)).take(room);
+            let reads = reads.filter(|(_, endpoint)| gate.allow(endpoint)).take(room);
             let reads: Vec<Endpoint> = reads.map(|(_, endpoint)| endpoint.clone()).collect();
             asked.extend(reads);
         }
@@ -201,10 +201,10 @@ impl Watches {
     /// When [`Self::handle_timeout`] has something to do.
     pub(super) fn poll_timeout(&self) -> Option<Duration> {
         let watch = self.schedule.of(Class::Watch).next().map(|(due, _)| due);
-        let mut guards = Guards::of(self);
+        let mut gate = ReadGate::of(self);
         let has_capacity = self.reads_out() < READS_MAX;
         let reads = Class::READS.into_iter().filter(|_| has_capacity).filter_map(|class| {
-            let first = self.schedule.of(class).find(|(_, endpoint)| guards.allow(endpoint));
+            let first = self.schedule.of(class).find(|(_, endpoint)| gate.allow(endpoint));
             first.map(|(due, _)| due)
         });
         reads.chain(watch).chain(self.limit.poll_timeout()).min()
@@ -308,7 +308,7 @@ impl Watches {
         self.queries.faults_moved |= slot.failures.error.is_some();
         slot.answer.index = if went_back { 0 } else { reply.index };
         (slot.request.ticket, slot.failures) = (None, Failures::default());
-        slot.answer.fresh = Some(slot.request.started);
+        slot.answer.requested_at = Some(slot.request.started);
         let pause = if reply.index == 0 { POLL_INTERVAL } else { gap };
         let again = slot.request.again.take().map(|after| (slot.request.started + after).max(now + pause));
         let due = if slot.kind == Kind::Watch { Some(now + pause) } else { again };
@@ -441,7 +441,7 @@ impl Watches {
         for endpoint in basis.iter().chain([&Endpoint::Leader]) {
             let Some(slot) = self.slots.get_mut(endpoint) else { continue };
             let is_leaderless = slot.answer.content == Some(Content::Leader(false));
-            if slot.answer.fresh.is_some_and(|fresh| fresh >= confirmation.until)
+            if slot.answer.requested_at.is_some_and(|requested_at| requested_at >= confirmation.until)
                 && slot.failures.error.is_none()
                 && !is_leaderless
             {

@@ -61,7 +61,7 @@ impl World {
                 let other = (any + 1 + self.rng.index(self.hosts.len() - 1)) % self.hosts.len();
                 self.cut_where(|from, to| (from, to) == (any, other))
             }
-            Fault::Tangle => {
+            Fault::RandomCuts => {
                 let size = self.hosts.len();
                 let cut: Vec<bool> = (0..size * size).map(|_| self.rng.percent(35)).collect();
                 self.cut_where(|from, to| cut[from * size + to])
@@ -85,7 +85,7 @@ impl World {
                 disk.busy_until = disk.busy_until.max(until);
                 true
             }
-            Fault::Drift => {
+            Fault::ClockRate => {
                 let rate = self.any_rate();
                 self.hosts[any].clock.set_rate(rate, real);
                 self.look_at_clock(any);

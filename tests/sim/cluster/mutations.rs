@@ -31,7 +31,7 @@ const RESTARTS: &[(Fault, u32)] = &[
 const SPLITS: &[(Fault, u32)] = &[
     (Fault::Partition, 8),
     (Fault::IsolateLeader, 12),
-    (Fault::Tangle, 8),
+    (Fault::RandomCuts, 8),
     (Fault::Storm, 8),
     (Fault::StopLeader, 6),
     (Fault::SlowDisk, 3),

@@ -16,7 +16,7 @@ fn no_member_is_declared_down_in_half_an_hour_of_20_percent_loss() {
         assert_eq!(world.total(|stats| stats.renewals), 0, "{count} agents");
         assert!(world.total(|stats| stats.suspicions) > 1_000, "the loss must have caused suspicions");
         assert!(world.total(|stats| stats.refutations) > 500, "and refutations");
-        assert!(world.total(|stats| stats.stale_timers) > 500, "and dropped timers (R6)");
+        assert!(world.total(|stats| stats.stale_timers) > 500, "and dropped timers (G6)");
     }
 }
 

@@ -71,7 +71,7 @@ impl World {
                 self.network.set_cut(any, other, true);
                 self.heal_links()
             }
-            Fault::Tangle => {
+            Fault::RandomCuts => {
                 for from in 0..self.hosts.len() {
                     for to in 0..self.hosts.len() {
                         if from != to && self.rng.percent(35) {
@@ -104,7 +104,7 @@ impl World {
                 self.after(length, SimEvent::SpaceFreed { host });
                 filled
             }
-            Fault::Drift => self.drift(any),
+            Fault::ClockRate => self.drift(any),
             Fault::StepDown => {
                 let up = self.hosts[leader].is_up();
                 if up {

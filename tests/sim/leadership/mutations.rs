@@ -36,7 +36,7 @@ const RESTARTS: &[(Fault, u32)] = &[
 const SPLITS: &[(Fault, u32)] = &[
     (Fault::Partition, 8),
     (Fault::IsolateLeader, 12),
-    (Fault::Tangle, 8),
+    (Fault::RandomCuts, 8),
     (Fault::Storm, 6),
     (Fault::PauseLeader, 6),
     (Fault::SlowDisk, 3),

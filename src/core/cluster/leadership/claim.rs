@@ -243,11 +243,11 @@ impl Leadership {
             return;
         }
         p.yes.insert(from.id.clone());
-        self.check_asked(now);
+        self.claim_if_pregranted(now);
     }
 
     /// Claims the epoch when enough voters would grant it.
-    pub(super) fn check_asked(&mut self, now: Now) {
+    pub(super) fn claim_if_pregranted(&mut self, now: Now) {
         let quorum = self.quorum();
         let Role::PreClaiming(p) = &mut self.role else { return };
         if quorum.is_met_by(&p.yes) {

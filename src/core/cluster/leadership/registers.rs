@@ -18,7 +18,7 @@ use super::rules::{Rule, Rules};
 /// Key to stamp and value; `None` is a tombstone.
 pub type Registers = BTreeMap<String, (Stamp, Option<Value>)>;
 
-/// The cluster's own register that says since when the outside register counts.
+/// The cluster's own register that says since when the witness in Consul counts.
 pub const TIEBREAKER_KEY: &str = "tiebreaker";
 
 /// Keys that are kept, deleted ones included: some 10 MB of memory when all are used.

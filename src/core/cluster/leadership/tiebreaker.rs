@@ -118,7 +118,7 @@ impl Leadership {
 
     // Decisions.
 
-    /// The generation on which the cluster has agreed: since when the outside register counts.
+    /// The generation on which the cluster has agreed: since when the witness in Consul counts.
     fn generation(&self) -> Option<Stamp> {
         self.acceptor.tiebreaker_generation()
     }
@@ -378,7 +378,7 @@ impl Leadership {
                 self.extend_window(now);
                 self.settle_writes(now);
             }
-            Role::PreClaiming(_) => self.check_asked(now),
+            Role::PreClaiming(_) => self.claim_if_pregranted(now),
             Role::Claiming(claiming) => {
                 // The register says that this agent has every acknowledged write (K3). The data from the other agent
                 // may be incomplete.

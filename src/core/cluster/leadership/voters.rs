@@ -92,7 +92,7 @@ impl Leadership {
         self.write_batch(vec![Put { key: VOTERS_KEY.to_owned(), value: Some(Value::Inline(value)) }], None, now);
     }
 
-    /// Two voters and an outside register (K7): only a leader that decides alone changes the voters, and it decides
+    /// Two voters and a witness in Consul (K7): only a leader that decides alone changes the voters, and it decides
     /// every step.
     fn change_pair(&mut self, now: Now) {
         let Some(new) = self.wanted_pair(now).filter(|_| self.tiebreaker.is_alone()) else { return };

@@ -6,7 +6,7 @@
 //! others remember a later generation of it (rule G8).
 //!
 //! A member that left is Down with the highest incarnation. foca treats it as any Down, and nothing else has that
-//! number, because a member renews itself before it gets near ([`super::renewals::INCARNATION_LIMIT`]).
+//! number, because a member renews itself before it gets near ([`super::identity_renewals::INCARNATION_LIMIT`]).
 
 use bytes::{Buf, BufMut};
 use foca::{Header, Incarnation, Message, State};

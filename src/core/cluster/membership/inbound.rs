@@ -12,10 +12,10 @@ use std::time::Duration;
 use foca::Message;
 use quorate_proto::{Generation, Identity};
 
+use super::identity_renewals::BUMP_MAX;
 use super::owners::Claim;
 use super::packet_filter::Parsed;
 use super::peer::Peer;
-use super::renewals::BUMP_MAX;
 use super::rules::Rule;
 use super::timers::MaintenanceTimer;
 use super::{Membership, Output, PACKET_MAX, Phase, short_probes, table};

@@ -14,15 +14,15 @@
 //! | G3 announce while alone, until somebody answers | `maintenance` |
 //! | G4 announce to missing members for ever | `maintenance` |
 //! | G5 after joining, ask for more members until no new ones appear | `maintenance` |
-//! | G6 a refuted suspicion is dropped | `settle` |
-//! | G7 an agent that was declared down renews its identity with a back-off | `renewals` |
-//! | G8 the own generation is durable, and never older than the one that others remember | `renewals`, `inbound` |
+//! | G6 a refuted suspicion is dropped | `foca_calls` |
+//! | G7 an agent that was declared down renews its identity with a back-off | `identity_renewals` |
+//! | G8 the own generation is durable, and never older than the one that others remember | `identity_renewals`, `inbound` |
 //! | G9 send a leave several times | `maintenance` |
 //! | G10 repeat updates often enough for the size of the cluster | `scale` |
 //! | G11 inform suspects, so that they can refute | `maintenance` |
 //! | G12 check that probing continues, and start it again if not | `maintenance` |
 //! | G13 count suspicions, refutations and renewals | [`Stats`] |
-//! | an agent that is itself late does not accuse | `health`, `settle` |
+//! | an agent that is itself late does not accuse | `health`, `foca_calls` |
 //! | two processes with one id cause alarms, not a storm of packets | `id_conflicts`, `inbound` |
 //! | a voter keeps its id against another data directory | `owners`, `inbound` |
 //!
@@ -43,9 +43,11 @@
 mod bytes;
 mod codec;
 mod effects;
+mod foca_calls;
 mod fuzz;
 mod health;
 mod id_conflicts;
+mod identity_renewals;
 mod inbound;
 mod join_addresses;
 mod maintenance;
@@ -53,10 +55,8 @@ mod output;
 mod owners;
 mod packet_filter;
 mod peer;
-mod renewals;
 mod rules;
 mod scale;
-mod settle;
 mod short_probes;
 mod stats;
 mod swim;
@@ -81,10 +81,10 @@ use rand::rngs::StdRng;
 use self::effects::Effects;
 use self::health::Health;
 use self::id_conflicts::IdConflicts;
+use self::identity_renewals::IdentityRenewals;
 use self::maintenance::Maintenance;
 use self::owners::Owners;
 use self::peer::Peer;
-use self::renewals::Renewals;
 use self::rules::Rules;
 use self::swim::{Foca, Swim};
 use self::table::Table;
@@ -123,7 +123,7 @@ struct MembershipSettings {
 
 /// Which process has which id: renewals of the own identity, conflicts, and the ids of voters.
 struct Identities {
-    renewals: Renewals,
+    renewals: IdentityRenewals,
     conflicts: IdConflicts,
     owners: Owners,
 }
@@ -183,7 +183,7 @@ impl Membership {
             table: Table::new(&own, &identity, now.mono),
             health: Health::default(),
             identities: Identities {
-                renewals: Renewals::default(),
+                renewals: IdentityRenewals::default(),
                 conflicts: IdConflicts::new(now.mono),
                 owners: Owners::default(),
             },

@@ -254,7 +254,7 @@ impl Tasks {
         let slot = &mut self.slots[index];
         // Each attempt has the newest inputs, so it serves all triggers so far.
         let pending = slot.pending.take();
-        let asked = pending.as_ref().map(PendingTrigger::asked);
+        let asked = pending.as_ref().map(PendingTrigger::times);
         let trigger = pending.map_or(Trigger::Request, |pending| pending.trigger);
         let rng = &mut self.rng;
         let run = slot.run.get_or_insert_with(|| Run {

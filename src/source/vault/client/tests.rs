@@ -13,7 +13,7 @@ async fn a_secret_of_the_first_kv_version_is_read_with_token_and_namespace() {
     let client = Client::connect(&Settings { namespace: "team".to_owned(), ..vault.settings() }).await.unwrap();
     let answer = client.read("kv/fw").await.unwrap();
     assert_eq!(answer["data"]["password"], "hunter2");
-    let asked = vault.asked();
+    let asked = vault.requests();
     assert_eq!(asked.last().unwrap().0, "GET /v1/kv/fw HTTP/1.1");
     let headers = asked.last().unwrap().1.to_lowercase();
     assert!(headers.contains("x-vault-token: s.root") && headers.contains("x-vault-namespace: team"), "{headers}");
@@ -28,7 +28,7 @@ async fn a_path_of_the_second_version_may_leave_out_data() {
         assert_eq!(client.read(path).await.unwrap()["data"]["data"]["token"], "t", "{path}");
     }
     let asked: Vec<_> =
-        vault.asked().into_iter().map(|(line, _)| line).filter(|line| !line.contains("mounts")).collect();
+        vault.requests().into_iter().map(|(line, _)| line).filter(|line| !line.contains("mounts")).collect();
     assert_eq!(asked[0], "GET /v1/secret/data/fw HTTP/1.1");
     assert_eq!(asked[2], "GET /v1/secret/data/fw?version=2 HTTP/1.1");
 }
@@ -39,7 +39,7 @@ async fn a_wrapping_token_is_unwrapped_before_anything_is_read() {
     let settings = Settings { token: "s.wrap".to_owned(), unwrap_token: true, ..vault.settings() };
     let client = Client::connect(&settings).await.unwrap();
     client.read("kv/fw").await.unwrap();
-    let asked = vault.asked();
+    let asked = vault.requests();
     assert!(asked[0].0.starts_with("PUT /v1/sys/wrapping/unwrap") && asked[0].1.contains("s.wrap"));
     assert!(asked.last().unwrap().1.contains("s.root"));
 }
@@ -142,7 +142,7 @@ impl Vault {
         Self { address, asked }
     }
 
-    fn asked(&self) -> Vec<(String, String)> {
+    fn requests(&self) -> Vec<(String, String)> {
         self.asked.lock().unwrap().clone()
     }
 

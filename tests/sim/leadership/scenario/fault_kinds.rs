@@ -20,7 +20,7 @@ pub(crate) enum Fault {
     /// One direction between two hosts is cut.
     OneWay,
     /// Directions are cut at random.
-    Tangle,
+    RandomCuts,
     /// Loss, duplicates, long delays for a while.
     Storm,
     Pause,
@@ -34,7 +34,7 @@ pub(crate) enum Fault {
     /// A disk takes nothing more for a while.
     FullDisk,
     /// A host's clock changes its rate.
-    Drift,
+    ClockRate,
     StepDown,
     /// A process leaves for good, and is started again later.
     Leave,
@@ -61,7 +61,7 @@ impl Fault {
             Self::Partition => "partitions",
             Self::IsolateLeader => "isolated leaders",
             Self::OneWay => "one-way cuts",
-            Self::Tangle => "tangles",
+            Self::RandomCuts => "random cuts",
             Self::Storm => "storms",
             Self::Pause => "pauses",
             Self::PauseLeader => "pauses of leaders",
@@ -69,7 +69,7 @@ impl Fault {
             Self::Suspend => "suspends",
             Self::SlowDisk => "slow disks",
             Self::FullDisk => "full disks",
-            Self::Drift => "clock changes",
+            Self::ClockRate => "clock changes",
             Self::StepDown => "step-downs",
             Self::Leave => "leaves",
             Self::RemoveVoter => "removals",
@@ -89,13 +89,13 @@ pub(super) const USUAL: &[(Fault, u32)] = &[
     (Fault::Partition, 8),
     (Fault::IsolateLeader, 6),
     (Fault::OneWay, 6),
-    (Fault::Tangle, 3),
+    (Fault::RandomCuts, 3),
     (Fault::Storm, 6),
     (Fault::Pause, 5),
     (Fault::PauseLeader, 6),
     (Fault::Suspend, 2),
     (Fault::SlowDisk, 4),
-    (Fault::Drift, 4),
+    (Fault::ClockRate, 4),
     (Fault::StepDown, 4),
     (Fault::Leave, 2),
     (Fault::Advice, 5),
@@ -114,7 +114,7 @@ pub(super) const CHANGING: &[(Fault, u32)] = &[
     (Fault::Pause, 3),
     (Fault::PauseLeader, 4),
     (Fault::SlowDisk, 4),
-    (Fault::Drift, 2),
+    (Fault::ClockRate, 2),
     (Fault::StepDown, 3),
     (Fault::Leave, 3),
     (Fault::RemoveVoter, 6),
@@ -129,7 +129,7 @@ pub(super) const SUCCESSIONS: &[(Fault, u32)] = &[
     (Fault::IsolateLeader, 3),
     (Fault::OneWay, 3),
     (Fault::Storm, 3),
-    (Fault::Drift, 4),
+    (Fault::ClockRate, 4),
     (Fault::StepDown, 3),
 ];
 
@@ -154,7 +154,7 @@ pub(super) const FOUNDING: &[(Fault, u32)] = &[
     (Fault::PowerLoss, 1),
     (Fault::Partition, 8),
     (Fault::OneWay, 6),
-    (Fault::Tangle, 6),
+    (Fault::RandomCuts, 6),
     (Fault::Storm, 6),
     (Fault::Pause, 4),
     (Fault::SlowDisk, 4),
@@ -169,7 +169,7 @@ pub(super) const FREEZING: &[(Fault, u32)] = &[
     (Fault::Storm, 4),
     (Fault::PauseLeader, 4),
     (Fault::FreezeLeader, 20),
-    (Fault::Drift, 10),
+    (Fault::ClockRate, 10),
     (Fault::SlowDisk, 2),
     (Fault::StepDown, 2),
 ];

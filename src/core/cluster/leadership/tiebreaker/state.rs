@@ -1,4 +1,4 @@
-//! This agent's view of the outside register, and its open request.
+//! This agent's view of the witness in Consul, and its open request.
 
 use std::time::Duration;
 

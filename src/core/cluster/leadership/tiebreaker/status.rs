@@ -1,4 +1,4 @@
-//! The texts about the outside register: in `status`, as an alarm, and as the reason why nobody leads.
+//! The texts about the witness in Consul: in `status`, as an alarm, and as the reason why nobody leads.
 
 use quorate_proto::MemberId;
 

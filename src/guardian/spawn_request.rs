@@ -11,7 +11,7 @@ use quorate_proto::Epoch;
 
 use super::environment::{EPOCH, RUN_ID, TASK};
 use super::launch;
-use super::message::{Ends, Launch, Order, RunKey};
+use super::message::{EncodedSpawn, Ends, Launch, RunKey};
 
 /// One run to start.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,9 +50,9 @@ impl Spawn {
         }
     }
 
-    pub(super) fn order(self, epoch: Epoch, ends: Ends, start_by: Ends) -> Order {
+    pub(super) fn order(self, epoch: Epoch, ends: Ends, start_by: Ends) -> EncodedSpawn {
         let pair = |(name, value): (OsString, OsString)| (name.into_vec(), value.into_vec());
-        Order {
+        EncodedSpawn {
             run: self.run,
             argv: self.argv.into_iter().map(OsStringExt::into_vec).collect(),
             env: self.env.into_iter().map(pair).collect(),
@@ -68,7 +68,7 @@ impl Spawn {
     }
 }
 
-impl Order {
+impl EncodedSpawn {
     /// The command, in a process group of its own and with the variables that identify the run. Its streams are not
     /// set. `cgroups`: those with limits, which it enters first. `report`: see `launch`.
     pub(super) fn command(&self, cgroups: &[PathBuf], report: RawFd) -> Command {

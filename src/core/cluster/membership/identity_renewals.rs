@@ -51,14 +51,14 @@ impl Backoff {
 /// Renewals and adoptions, with separate waits. While others remember a later generation of a member, it renews in vain
 /// until it adopts one. Its earlier renewals must not delay that.
 #[derive(Debug, Default)]
-pub(super) struct Renewals {
+pub(super) struct IdentityRenewals {
     renewed: Backoff,
     adopted: Backoff,
     adoptions: u32,
     adopting: Option<Generation>,
 }
 
-impl Renewals {
+impl IdentityRenewals {
     /// When the next renewal may happen.
     pub(super) fn schedule(&mut self, backoff: bool, now: Duration) -> Duration {
         if backoff { self.renewed.next(now) } else { now }
@@ -96,7 +96,7 @@ mod tests {
 
     #[test]
     fn waits_double_to_five_seconds_and_calm_down() {
-        let mut renewals = Renewals::default();
+        let mut renewals = IdentityRenewals::default();
         let mut now = ms(0);
         let mut waits = Vec::new();
         for _ in 0..8 {
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn a_generation_is_adopted_once_and_not_from_the_far_future() {
-        let mut renewals = Renewals::default();
+        let mut renewals = IdentityRenewals::default();
         assert_eq!(renewals.adopt(Generation(u64::MAX), ms(0)), None);
         assert_eq!(renewals.adopt(Generation(7), ms(0)), Some(Generation(8)));
         assert_eq!(renewals.adopt(Generation(9), ms(5_000)), None, "the first is not on disk yet");

@@ -6,12 +6,12 @@ use super::Watches;
 use crate::source::consul::request::{Endpoint, Scope};
 
 /// Decides which reads may begin: those of a scope whose sentinels have all answered. Checks each scope once.
-pub(super) struct Guards<'a> {
+pub(super) struct ReadGate<'a> {
     watches: &'a Watches,
     scopes: BTreeMap<&'a Scope, bool>,
 }
 
-impl<'a> Guards<'a> {
+impl<'a> ReadGate<'a> {
     pub(super) fn of(watches: &'a Watches) -> Self {
         Self { watches, scopes: BTreeMap::new() }
     }

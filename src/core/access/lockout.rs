@@ -32,7 +32,7 @@ const VALID_TOKENS_MAX: usize = 16;
 
 /// See the module. `now` is a monotonic clock, `token` a short hash of the token.
 #[derive(Debug, Clone, Default)]
-pub struct Attempts {
+pub struct Lockout {
     failed: BTreeMap<IpAddr, Entry>,
     /// The valid tokens of an address, oldest first.
     good: BTreeMap<IpAddr, GoodTokens>,
@@ -44,7 +44,7 @@ struct GoodTokens {
     tokens: Vec<u64>,
 }
 
-impl Attempts {
+impl Lockout {
     /// Whether a token from this address may be checked.
     pub fn check(&self, address: IpAddr, token: u64, now: Duration) -> Result<(), Locked> {
         let place = network(address);
@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn an_address_that_guesses_is_locked_until_the_window_has_passed() {
-        let mut attempts = Attempts::default();
+        let mut attempts = Lockout::default();
         for token in 0..10 {
             assert_eq!(attempts.check(ip("10.0.0.1"), 77, at(token)), Ok(()));
             assert_eq!(attempts.failed(ip("10.0.0.1"), token, at(token)), token == 9, "{token}");
@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn the_same_wrong_token_is_one_attempt() {
-        let mut attempts = Attempts::default();
+        let mut attempts = Lockout::default();
         for second in 0..50 {
             attempts.failed(ip("127.0.0.1"), 1, at(second));
         }
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn neighbours_of_ipv6_count_together_and_mapped_addresses_are_ipv4() {
-        let mut attempts = Attempts::default();
+        let mut attempts = Lockout::default();
         for token in 0..10 {
             attempts.failed(ip(&format!("2001:db8:1:2::{token:x}")), token, at(0));
         }
@@ -173,7 +173,7 @@ mod tests {
 
     #[test]
     fn a_known_good_token_is_accepted_from_a_locked_address() {
-        let mut attempts = Attempts::default();
+        let mut attempts = Lockout::default();
         attempts.succeeded(ip("10.0.0.1"), 7, at(0));
         for token in 100..120 {
             attempts.failed(ip("10.0.0.1"), token, at(1));
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn good_tokens_are_bounded_too() {
-        let mut attempts = Attempts::default();
+        let mut attempts = Lockout::default();
         for n in 0..4_500_u32 {
             attempts.succeeded(IpAddr::from(n.to_be_bytes()), 1, at(u64::from(n)));
             attempts.succeeded(ip("10.0.0.1"), u64::from(n), at(u64::from(n)));
@@ -201,7 +201,7 @@ mod tests {
 
     #[test]
     fn the_table_is_bounded_and_the_oldest_goes() {
-        let mut attempts = Attempts::default();
+        let mut attempts = Lockout::default();
         for n in 0..4_500_u32 {
             attempts.failed(IpAddr::from(n.to_be_bytes()), 1, at(u64::from(n) / 1000));
         }

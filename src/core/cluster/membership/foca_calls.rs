@@ -7,8 +7,8 @@ use std::time::Duration;
 use foca::{State, Timer};
 
 use super::effects::FocaEvent;
+use super::identity_renewals::INCARNATION_LIMIT;
 use super::peer::Peer;
-use super::renewals::INCARNATION_LIMIT;
 use super::rules::Rule;
 use super::timers::MaintenanceTimer;
 use super::{Event, Membership, Output, Phase, scale};

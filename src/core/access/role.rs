@@ -71,14 +71,14 @@ impl Tasks {
 
 /// A role for some tasks.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Grant {
+pub struct ScopedRole {
     /// The role.
     pub role: Role,
     /// The tasks that the role is for.
     pub tasks: Tasks,
 }
 
-impl Grant {
+impl ScopedRole {
     /// A role for everything.
     pub fn all(role: Role) -> Self {
         Self { role, tasks: Tasks::All }
@@ -94,7 +94,7 @@ impl Grant {
     }
 }
 
-impl fmt::Display for Grant {
+impl fmt::Display for ScopedRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.tasks {
             Tasks::All => write!(f, "the role {}", self.role),
@@ -150,25 +150,25 @@ impl fmt::Display for Need {
 
 /// All rights of a caller.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Grants {
+pub struct ScopedRoles {
     /// The rights of anonymous callers.
-    pub(super) anybody: Vec<Grant>,
+    pub(super) anybody: Vec<ScopedRole>,
     /// The caller's own rights.
-    pub(super) own: Vec<Grant>,
+    pub(super) own: Vec<ScopedRole>,
 }
 
-impl Grants {
+impl ScopedRoles {
     /// All permissions, where no token is needed.
     pub fn everything() -> Self {
-        Self { anybody: vec![Grant::all(Role::Admin)], own: vec![Grant::all(Role::Admin)] }
+        Self { anybody: vec![ScopedRole::all(Role::Admin)], own: vec![ScopedRole::all(Role::Admin)] }
     }
 
     /// The caller's own rights.
-    pub fn own(&self) -> &[Grant] {
+    pub fn own(&self) -> &[ScopedRole] {
         &self.own
     }
 
-    fn each(&self) -> impl Iterator<Item = &Grant> {
+    fn each(&self) -> impl Iterator<Item = &ScopedRole> {
         self.anybody.iter().chain(&self.own)
     }
 
@@ -188,7 +188,7 @@ impl Grants {
     }
 }
 
-impl fmt::Display for Grants {
+impl fmt::Display for ScopedRoles {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut all: Vec<String> = self.each().map(ToString::to_string).collect();
         all.dedup();
@@ -202,12 +202,12 @@ mod tests {
 
     const ROLES: [Role; 3] = [Role::Read, Role::Operate, Role::Admin];
 
-    fn grants(own: &[(Role, &[&str])]) -> Grants {
-        let grant = |(role, tasks): &(Role, &[&str])| Grant {
+    fn grants(own: &[(Role, &[&str])]) -> ScopedRoles {
+        let grant = |(role, tasks): &(Role, &[&str])| ScopedRole {
             role: *role,
             tasks: Tasks::new(tasks.iter().map(|task| (*task).to_owned()).collect()),
         };
-        Grants { anybody: Vec::new(), own: own.iter().map(grant).collect() }
+        ScopedRoles { anybody: Vec::new(), own: own.iter().map(grant).collect() }
     }
 
     /// Every role, limited or not, against every need.
@@ -228,7 +228,7 @@ mod tests {
             }
         }
         for need in [Need::new(Role::Read, Scope::Any), Need::new(Role::Read, Scope::Any).named()] {
-            assert!(!Grants::default().allow(&need) && Grants::everything().allow(&need));
+            assert!(!ScopedRoles::default().allow(&need) && ScopedRoles::everything().allow(&need));
         }
     }
 
@@ -245,7 +245,8 @@ mod tests {
 
     #[test]
     fn anonymous_grants_do_not_count_where_a_name_is_needed() {
-        let anybody = Grants { anybody: vec![Grant::all(Role::Admin)], own: vec![Grant::all(Role::Read)] };
+        let anybody =
+            ScopedRoles { anybody: vec![ScopedRole::all(Role::Admin)], own: vec![ScopedRole::all(Role::Read)] };
         let need = Need::new(Role::Admin, Scope::Whole);
         assert!(anybody.allow(&need) && !anybody.allow(&need.named()));
     }
@@ -258,7 +259,7 @@ mod tests {
         );
         assert_eq!(Need::new(Role::Admin, Scope::Whole).to_string(), "the role admin, not limited to some tasks");
         assert_eq!(grants(&[(Role::Read, &["a", "b-*"])]).to_string(), "the role read for the tasks a, b-*");
-        assert_eq!(Grants::default().to_string(), "no role");
+        assert_eq!(ScopedRoles::default().to_string(), "no role");
         assert_eq!(ROLES.map(|role| Role::parse(role.as_str())), ROLES.map(Some));
     }
 }
