@@ -111,13 +111,13 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: the kernel of {{ $labels.instance }} drops gossip datagrams"
           runbook: docs/operations.md#quoratepacketslost
-      - alert: QuorateStrangers
+      - alert: QuorateUnknownSenders
         expr: sum by (job, instance) (rate(quorate_packets_dropped_total{reason=~"unknown_key|bad_seal|plain|version"}[10m])) > 0.1
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: {{ $labels.instance }} gets datagrams with another key, cluster name or version"
-          runbook: docs/operations.md#quoratestrangers
+          runbook: docs/operations.md#quorateunknownsenders
 
   - name: quorate-tasks
     rules:

@@ -354,12 +354,12 @@ tests:
         values: "0+30x80"
     alert_rule_test:
       - eval_time: 30m
-        alertname: QuorateStrangers
+        alertname: QuorateUnknownSenders
         exp_alerts:
           - exp_labels: {severity: warning, job: quorate-edge, instance: a1}
             exp_annotations:
               summary: "quorate-edge: a1 gets datagrams with another key, cluster name or version"
-              runbook: docs/operations.md#quoratestrangers
+              runbook: docs/operations.md#quorateunknownsenders
   # another key, no alert yet
   - interval: 30s
     input_series:
@@ -369,7 +369,7 @@ tests:
         values: "0+30x80"
     alert_rule_test:
       - eval_time: 10m
-        alertname: QuorateStrangers
+        alertname: QuorateUnknownSenders
         exp_alerts: []
   # the last run failed
   - interval: 30s

@@ -1,4 +1,4 @@
-//! Finds addresses that belong to one customer.
+//! Groups IP addresses that belong to one client.
 
 use std::net::IpAddr;
 

@@ -15,7 +15,7 @@ pub(super) struct ConfigArgs {
     /// Id of this agent; the lowest id alive leads
     #[arg(long)]
     pub(super) id: Option<String>,
-    /// agent, or witness: votes, but never leads and runs no tasks
+    /// Role: agent, or witness (votes, never leads, runs no tasks)
     #[arg(long, value_name = "ROLE")]
     pub(super) role: Option<String>,
     /// Address of the API; also unix:///path
@@ -30,7 +30,7 @@ pub(super) struct ConfigArgs {
     /// Agents to contact at start; repeatable, or separated by commas
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     pub(super) join: Vec<String>,
-    /// How many agents found the cluster
+    /// Number of agents that start the cluster the first time
     #[arg(long, value_name = "N")]
     pub(super) expect: Option<u16>,
     /// Directory for the agent's votes and the replicated data
@@ -39,10 +39,10 @@ pub(super) struct ConfigArgs {
     /// Parent of the directories of tasks
     #[arg(long, value_name = "DIR")]
     pub(super) working_dir: Option<PathBuf>,
-    /// TRACE, DEBUG, INFO, WARN or ERR
+    /// Log level: TRACE, DEBUG, INFO, WARN or ERR
     #[arg(long, value_name = "LEVEL")]
     pub(super) log_level: Option<String>,
-    /// text or json
+    /// Log format: text or json
     #[arg(long, value_name = "FORMAT")]
     pub(super) log_format: Option<String>,
 }

@@ -223,7 +223,7 @@ driver "terraform" {
 #:       # Host names are allowed. The agent tries again until the seeds answer.
 #:       join = []
 #:
-#:       # How many agents found the cluster, the same on each. 3 survive the loss of one, 5 of two. Must be set,
+#:       # Number of agents that start the cluster the first time, the same on each. 3 survive the loss of one, 5 of two. Must be set,
 #:       # because an agent that sees no others cannot know whether it is alone or cut off.
 #:       expect = 1
 #:

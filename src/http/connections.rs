@@ -80,7 +80,7 @@ impl CloseReason {
     /// The reason as a label for metrics.
     pub(super) fn as_str(self) -> &'static str {
         match self {
-            Self::Evicted => "room",
+            Self::Evicted => "evicted",
             Self::SlowHead => "slow-head",
             Self::SlowReader => "slow-reader",
             Self::Idle => "idle",

@@ -39,7 +39,7 @@ fn places(tasks: &TasksSnapshot) -> Option<Value> {
         1 => "1 task waits for a member that may run it: see `quorate task list`".to_owned(),
         _ => format!("{count} tasks wait for members that may run them: see `quorate task list`"),
     };
-    Some(object!({"check": "places", "passed": count == 0, "text": text, "advisory": true}))
+    Some(object!({"check": "placement", "passed": count == 0, "text": text, "advisory": true}))
 }
 
 /// Answers that the process works. A restart would not help against other problems.

@@ -202,7 +202,7 @@ impl Connections {
         }
         tracing::warn!(
             ended = told.ended, refused = told.refused, newest = %client,
-            "the API has more connections than its limits allow: idle ones give way to new ones, others are refused"
+            "the API reached its connection limit: it closes idle connections, or refuses new ones"
         );
         *told = UnreportedConnections { last: Some(now), ended: 0, refused: 0 };
     }

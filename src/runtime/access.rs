@@ -202,7 +202,7 @@ impl Authorizer {
         if self.leads().is_some() {
             match self.write_sweep(used).await {
                 Ok(0) => {}
-                Ok(gone) => info!(tokens = gone, "expired tokens are deleted"),
+                Ok(gone) => info!(tokens = gone, "expired tokens deleted"),
                 Err(error) => debug!(%error, "the last use of tokens could not be stored"),
             }
             return;

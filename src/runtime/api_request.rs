@@ -95,9 +95,9 @@ pub enum ForwardError {
         /// The lost leader.
         leader: MemberId,
     },
-    /// The leader's version cannot be told who asks, and this agent has access control. Nothing changed.
+    /// This agent has access control, and the leader's version has none. Nothing changed.
     #[error(
-        "the leader {leader} runs a version that knows no access control, so it cannot be told who asks: upgrade that agent, \
+        "the leader {leader} runs a version without access control: upgrade that agent, \
          or let it step down"
     )]
     TooOld {

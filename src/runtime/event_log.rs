@@ -51,9 +51,9 @@ pub(super) fn log(event: &Event) {
         Event::DecidesWith { other } => info!(%other, "the other agent has all data: both agents decide again"),
         Event::Committed(_) | Event::Unknown(_) | Event::Odd { text: None, .. } => {}
         Event::Odd { from, number, text: Some(text) } => warn!(member = %from, number, "{text}"),
-        Event::Forgot { keys } => info!(keys, "the names of deleted keys are forgotten"),
-        Event::DiskFull { why } => error!("{why}: this agent neither votes nor leads until there is room"),
-        Event::DiskOk => info!("there is room on the disk again: this agent takes part again"),
+        Event::Forgot { keys } => info!(keys, "removed the records of old deleted keys"),
+        Event::DiskFull { why } => error!("{why}: this agent neither votes nor leads until the disk has free space"),
+        Event::DiskOk => info!("the disk has free space again: this agent votes and can lead"),
         Event::Unanswered { advice } => warn!("{advice}"),
         Event::Alarm { text } => error!("{text}"),
         Event::Fatal { text } => error!("this agent stops: {text}"),

@@ -156,8 +156,7 @@ fn log_configured(what: &Configured) {
         ),
         Configured::Instead(key) => warn!(
             %key,
-            "the configuration has only keys that the cluster had not agreed on when this agent stopped. The agent \
-             uses them, and not the keys agreed on before"
+            "the configuration has none of the keys that the cluster last agreed on; this agent uses the configured keys"
         ),
         Configured::RingFull(key) => warn!(%key, "a key of the configuration is not used: the ring is full"),
         Configured::NotPrimary(key) => {

@@ -121,7 +121,7 @@ fn secrets_are_nowhere(site: &Site, secrets: &[&str]) {
         assert!(!stdout(&metrics).contains("hash") && !stdout(&metrics).contains("qrt_"), "{metrics:?}");
     }
     // The search works: it finds other log lines about tokens.
-    assert!((0..3).any(|agent| site.log(agent).contains("a token is created")));
+    assert!((0..3).any(|agent| site.log(agent).contains("token created")));
 }
 
 #[test]

@@ -112,7 +112,7 @@ fn idle_connections_give_way_to_new_ones() {
     let mut idle: Vec<TcpStream> = (0..20).map(|_| connect(HOME, addr, None).unwrap()).collect();
     assert!(ask(HOME, addr, "/readyz").is_some_and(|answer| answer.starts_with("HTTP/1.1 200 ")));
     until_ended(&mut idle[0], |stream| Ok(stream.read(&mut [0])? > 0));
-    assert!(ended(addr, "room") >= 16.0, "{}", ended(addr, "room"));
-    site[0].wait_log("the API has more connections than its limits allow");
+    assert!(ended(addr, "evicted") >= 16.0, "{}", ended(addr, "evicted"));
+    site[0].wait_log("the API reached its connection limit");
     site.end();
 }

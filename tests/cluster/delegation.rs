@@ -217,7 +217,7 @@ fn a_member_that_was_restarted_while_its_old_runs_were_ending_gets_runs_again() 
     site[2].kill();
     site[2].start();
     site[2].wait_up();
-    site[0].wait_log("the run has ended: the process of its agent has ended");
+    site[0].wait_log("the run ended because the process of its agent ended");
     runs_once_more(&site, "short");
     went_well(&site, 0, "short");
     site.end();

@@ -71,7 +71,7 @@ fn a_leader_whose_disk_is_full_hands_over_and_takes_part_again_when_there_is_roo
     site[0].wait_log("neither votes nor leads");
     assert_eq!(site[0].log().matches("neither votes nor leads").count(), 1);
     std::fs::remove_file(&ballast).unwrap();
-    site[0].wait_log("there is room on the disk again");
+    site[0].wait_log("the disk has free space again");
     eventually("/readyz says yes", || !not_ready(&site));
     // a1 has caught up and has the lowest id.
     site.wait_leader(0, &[0, 1, 2]);

@@ -176,7 +176,7 @@ fn a_leader_that_stands_still_is_deposed_and_its_run_is_gone_before_it_wakes() {
     assert_eq!(after, before, "it ran nothing between waking up and following");
     site[0].wait_log("this agent does not lead any more");
     // a2's run would go on for minutes, and a1 waits for it. An operator need not.
-    site[1].wait_log("the lower id gets the leadership when no run is active here");
+    site[1].wait_log("with the lower id gets the leadership when no run is active here");
     assert!(site.command(1, &["step-down"]).status.success());
     site.wait_leader(0, &[0, 1, 2]);
     site.wait_all_ran(0);

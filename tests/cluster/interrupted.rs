@@ -87,7 +87,7 @@ fn a_lower_id_that_returns_interrupts_no_run_and_holds_up_no_task() {
     site[0].kill();
     site.wait_leader(1, &[1, 2]);
     site.start(0);
-    site[1].wait_log("the lower id gets the leadership when no run is active here");
+    site[1].wait_log("with the lower id gets the leadership when no run is active here");
     let ticks = site.resource.runs_of("tick").len();
     eventually("the other task runs at its times", || site.resource.runs_of("tick").len() > ticks + 2);
     assert!(site[1].leads());

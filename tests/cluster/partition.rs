@@ -51,7 +51,7 @@ fn cut(what: &str, fault: impl Fn(&Site)) {
     );
     site.net.as_ref().unwrap().heal();
     // The run of a2 would go on for minutes.
-    site[1].wait_log("the lower id gets the leadership when no run is active here");
+    site[1].wait_log("with the lower id gets the leadership when no run is active here");
     assert_eq!(site[1].send("POST", "/v1/cluster/step-down", None).unwrap().status, 200);
     site.wait_leader(0, &[0, 1, 2]);
     site.wait_all_ran(0);

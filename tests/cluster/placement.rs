@@ -122,7 +122,7 @@ fn a_task_without_an_executor_waits_and_says_why() {
     assert!(status.contains(&format!("    {why}\n")), "{status}");
     let ready = site[0].get("/readyz?verbose").unwrap();
     let checks = ready.json::<Value>()["checks"].clone();
-    let check = checks.as_array().unwrap().iter().find(|check| check["check"] == "places").unwrap();
+    let check = checks.as_array().unwrap().iter().find(|check| check["check"] == "placement").unwrap();
     assert_eq!((ready.status, &check["passed"]), (200, &json!(false)), "the agent is ready all the same");
     let numbers = site[0].get("/metrics").unwrap().body;
     for line in [

@@ -28,14 +28,17 @@ fn the_api_shows_where_runs_execute() {
     let none = agent.get("/v1/cluster/executors").json();
     assert_eq!((&none["shared"], &none["executors"]), (&json!(false), &json!([])));
     assert!(agent.get("/v1/cluster/tasks").json()["executors"].is_null());
-    share(&agent, true, Some("waits for room"));
+    share(&agent, true, Some("waits for free capacity"));
     let all = agent.get("/v1/cluster/executors").json();
     let first =
         json!({"id": "cts-01", "labels": {"site": "fra"}, "capacity": 8, "running": 3, "drained": true, "here": true});
     assert_eq!((&all["shared"], &all["executors"][0]), (&json!(true), &first));
     let now = agent.get("/v1/cluster/tasks").json();
     assert_eq!(now["executors"], all["executors"]);
-    assert_eq!((&now["tasks"][0]["agent"], &now["tasks"][0]["unplaced"]), (&json!("cts-01"), &json!("waits for room")));
+    assert_eq!(
+        (&now["tasks"][0]["agent"], &now["tasks"][0]["unplaced"]),
+        (&json!("cts-01"), &json!("waits for free capacity"))
+    );
     assert!(now["tasks"][1]["agent"].is_null());
     assert_eq!(agent.call("POST", "/v1/cluster/executors", "").status, 405);
 }
@@ -101,7 +104,7 @@ fn a_task_without_an_executor_is_a_check_that_makes_no_agent_unready() {
         let answer = agent.get("/readyz?verbose");
         assert_eq!(answer.status, 200);
         let all = answer.json()["checks"].as_array().unwrap().clone();
-        all.into_iter().find(|check| check["check"] == "places")
+        all.into_iter().find(|check| check["check"] == "placement")
     };
     assert_eq!(places(&agent), None, "the leader makes all runs");
     share(&agent, false, None);

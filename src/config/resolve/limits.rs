@@ -30,7 +30,7 @@ pub(super) fn limits(raw: Option<&Spanned<RawLimits>>, problems: &mut Problems) 
                 "one client may hold all connections of the API: `http_max_conns_per_client` is {per_client}, \
                  `http_max_conns` is {connections}"
             ))
-            .at(&place.span, "others get in only because idle connections give way")
+            .at(&place.span, "other clients can connect only when the agent closes an idle connection")
             .help("keep it well below `http_max_conns`"),
         );
     }

@@ -53,7 +53,7 @@ pub enum MessageError {
     #[error("a control message that cannot be read: {0}")]
     Codec(#[from] codec::CodecError),
     /// A short renewal from a process that this agent has not promised the epoch. The sender repeats it in full.
-    #[error("a short renewal whose sender is not the one that this agent has promised the epoch")]
+    #[error("a short renewal from a process that has no promise of this agent")]
     NotPromised,
 }
 
@@ -233,7 +233,7 @@ impl Cluster {
         self.settle(now);
     }
 
-    /// There is room on the disk again.
+    /// The disk has free space again.
     pub fn handle_disk_ok(&mut self, now: Now) {
         self.leadership.handle_disk_ok(now);
         self.settle(now);

@@ -228,12 +228,12 @@ pub enum Event {
         /// How many.
         keys: usize,
     },
-    /// The disk is full: this agent neither votes nor leads until there is room.
+    /// The disk is full: this agent neither votes nor leads until the disk has free space.
     DiskFull {
         /// Which disk, and how much is missing, for people.
         why: String,
     },
-    /// There is room again.
+    /// The disk has free space again.
     DiskOk,
     /// No other agent has answered since this process started.
     Unanswered {

@@ -32,7 +32,7 @@ pub enum NoExecutor {
     #[error("waits for a member that may run it ({0}): all that match are drained")]
     Drained(String),
     /// The members that may run it have no free capacity.
-    #[error("waits for room: {0}")]
+    #[error("waits for free capacity: {0}")]
     Full(String),
     /// All members refuse the task; the text is the first one's reason.
     #[error("all members refuse the task: {0}")]

@@ -65,7 +65,7 @@ pub enum CronError {
         hint: String,
     },
     /// `@something` that is not known.
-    #[error("unknown shorthand '{text}': known are @yearly, @annually, @monthly, @weekly, @daily and @hourly")]
+    #[error("unknown shorthand '{text}': use @yearly, @annually, @monthly, @weekly, @daily or @hourly")]
     Shorthand {
         /// As written.
         text: String,

@@ -171,7 +171,7 @@ impl Authorizer {
             entries.push(Entry::new(key.to_owned(), serde_json::to_vec(&done).ok()));
         }
         registers.replica.propose(epoch, entries).await?;
-        info!(accessor, role = %record.role, tasks = record.tasks.join(","), by = %by, "a token is created");
+        info!(accessor, role = %record.role, tasks = record.tasks.join(","), by = %by, "token created");
         self.keep_one(tokens, &accessor, Some(record.clone()));
         known.clear();
         Ok(CreatedToken { accessor, record, secret })
@@ -189,7 +189,7 @@ impl Authorizer {
         self.keep_one(tokens, accessor, None);
         known.clear();
         registers.replica.propose(epoch, vec![entry(accessor, None)]).await?;
-        info!(accessor, by = %by, "a token is revoked");
+        info!(accessor, by = %by, "token revoked");
         Ok(())
     }
 
@@ -203,7 +203,7 @@ impl Authorizer {
         let secret = Secret::new(random());
         let record = Record { hash: secret.hash(), rotated: Some(now()), ..old.clone() };
         registers.replica.propose(epoch, vec![entry(accessor, Some(&record))]).await?;
-        info!(accessor, by = %by, "the secret of a token is replaced");
+        info!(accessor, by = %by, "secret of a token replaced");
         self.keep_one(tokens, accessor, Some(record.clone()));
         known.clear();
         Ok(CreatedToken { accessor: accessor.to_owned(), record, secret })

@@ -104,7 +104,7 @@ impl Loop {
         let last = successor.map(|member| (member, until));
         let hand_back = &mut self.leadership.hand_back;
         if let Some((member, until)) = last.as_ref().filter(|_| hand_back.last != last) {
-            info!(%member, "the lower id gets the leadership {until}");
+            info!(%member, "the member with the lower id gets the leadership {until}");
         }
         (hand_back.waits, hand_back.last) = (true, last);
         self.cluster.command(Command::ActiveRuns(true)).await;

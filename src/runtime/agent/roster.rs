@@ -183,7 +183,7 @@ impl Loop {
             if self.runs.current.trial_of(task).is_some()
                 && let Err(error) = self.tasks.hold_back(task, INSPECTED)
             {
-                warn!(task, %error, "its trial run goes on");
+                warn!(task, %error, "cannot hold back the task while its trial run is active");
             }
         }
     }
@@ -354,11 +354,11 @@ impl Loop {
             return;
         }
         if differs.is_empty() {
-            info!(member = %agent, "its configuration files define the same tasks as this leader's again");
+            info!(member = %agent, "the files of a member define the same tasks as the leader's again");
             self.published.differences.remove(&agent);
         } else {
             let tasks: Vec<&str> = differs.keys().map(String::as_str).collect();
-            warn!(member = %agent, tasks = tasks.join(","), "its configuration files define tasks differently from this leader's");
+            warn!(member = %agent, tasks = tasks.join(","), "the files of a member define tasks differently from the leader's");
             self.published.differences.insert(agent, differs);
         }
         self.publish();
@@ -381,6 +381,9 @@ fn log_reload(difference: &Difference) {
         );
     }
     if !difference.still_deleted.is_empty() {
-        info!(tasks = list(&difference.still_deleted), "in the files, but deleted at run time: they stay deleted");
+        info!(
+            tasks = list(&difference.still_deleted),
+            "the files define tasks that the API deleted: they stay deleted"
+        );
     }
 }

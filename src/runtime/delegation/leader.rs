@@ -209,7 +209,7 @@ impl Leader {
             let mut table = self.table();
             let was = is_up.then(|| table.members.insert(from.id.clone(), (executor.clone(), from.boot, now)));
             if was.is_some_and(|was| was.is_none_or(|(was, boot, _)| was != executor || boot != from.boot)) {
-                info!(member = %from.id, capacity, "a member executes runs");
+                info!(member = %from.id, capacity, "a member is available as an executor");
                 drop(self.deps.events.send(DelegationEvent::Members));
             }
             let known = |run: &RunQuery| table.knows(run);
@@ -370,7 +370,7 @@ impl Leader {
             table.delegations.process_ended(id, boot)
         };
         for Assignment { task, run, .. } in over {
-            warn!(task, %run, member = %id, "the run has ended: the process of its agent has ended");
+            warn!(task, %run, member = %id, "the run ended because the process of its agent ended");
             self.finish(run, DelegationResult::Gone(format!("the process of {id} has ended")));
         }
     }

@@ -170,7 +170,7 @@ fn example() -> String {
     for reason in ["total", "client", "accept"] {
         metrics.http_connection_refused(reason);
     }
-    for reason in ["room", "slow-head", "slow-reader", "idle"] {
+    for reason in ["evicted", "slow-head", "slow-reader", "idle"] {
         metrics.http_connection_ended(reason);
     }
     metrics.classic_text()

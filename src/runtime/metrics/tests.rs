@@ -30,7 +30,7 @@ fn every_setter_shows_in_the_text() {
     metrics.audit_lost();
     metrics.http_connections(-1);
     metrics.http_connection_refused("total");
-    metrics.http_connection_ended("room");
+    metrics.http_connection_ended("evicted");
     let text = metrics.text();
     has(&text, "quorate_elections_total 1");
     has(&text, "quorate_suspicions_total 1");
@@ -55,7 +55,7 @@ fn every_setter_shows_in_the_text() {
     has(&text, "quorate_audit_sink_failures_total{sink=\"file\"} 1");
     has(&text, "quorate_audit_lines_lost_total 1");
     has(&text, "quorate_http_connections_refused_total{reason=\"total\"} 1");
-    has(&text, "quorate_http_connections_ended_total{reason=\"room\"} 1");
+    has(&text, "quorate_http_connections_ended_total{reason=\"evicted\"} 1");
     assert!(text.ends_with("# EOF\n"));
 }
 

@@ -31,13 +31,13 @@ const USUAL_VERSIONS: Versions = Versions { min: 1, max: 1 };
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum BytesError {
     /// The bytes are cut off.
-    #[error("read past the end")]
+    #[error("the packet is cut off")]
     Short,
     /// A byte or field has a value that this version does not know, or not in this place.
-    #[error("understand the field {0}")]
+    #[error("invalid field {0}")]
     Field(&'static str),
     /// The packet is full. Expected while packing.
-    #[error("fit the packet")]
+    #[error("the packet is full")]
     Full,
 }
 
