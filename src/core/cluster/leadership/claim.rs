@@ -9,8 +9,8 @@ use quorate_proto::{BootNonce, Epoch, Instance, MemberId, Stamp};
 
 use super::quorum::Quorum;
 use super::registers::{self, Registers};
-use super::window::Window;
-use super::{AfterPersist, Leadership, Lease, Role, Rule, Rules, holder_length, millis, surely_over};
+use super::window::{Window, holder_length, millis, surely_over};
+use super::{AfterPersist, Leadership, Lease, Role, Rule, Rules};
 use crate::cluster::Now;
 use crate::cluster::output::Event;
 use crate::cluster::settings::LeaseTiming;

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use quorate_proto::message::{Process, Voter};
 
-use super::{Leadership, RATE_BOUND, Role};
+use super::{Leadership, Role};
 use crate::cluster::Now;
+use crate::cluster::lease::RATE_BOUND;
 
 /// Time over which two clocks are compared before anything is concluded.
 const CLOCK_SAMPLE: Duration = Duration::from_mins(1);

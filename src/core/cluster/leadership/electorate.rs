@@ -6,8 +6,9 @@ use std::net::SocketAddr;
 use quorate_proto::message::{Voter, Voters};
 use quorate_proto::{Instance, MemberId};
 
+use super::peer::is_here;
 use super::quorum::Quorum;
-use super::{Leadership, Role, Rule, is_here, registers};
+use super::{Leadership, Role, Rule, registers};
 use crate::cluster::member::MemberState;
 use crate::cluster::settings::LeadershipMode;
 

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use quorate_proto::MemberId;
+use quorate_proto::{Epoch, MemberId};
 
 use super::{Leadership, Role};
 use crate::cluster::Now;
@@ -27,6 +27,29 @@ pub(super) struct HandOver {
 }
 
 impl Leadership {
+    /// Hands the leadership to the next candidate, if this agent leads. With `leaving`, it never claims again.
+    pub fn step_down(&mut self, why: &str, leaving: bool, now: Now) {
+        self.election.succession.retired |= leaving;
+        if leaving && !matches!(self.role, Role::Leading(_)) {
+            // Releases an unfinished claim, if there is one. Never the epoch of the present leader, nor an earlier one
+            // of this agent whose runs may still be ending (R16).
+            let claimed = match &self.role {
+                Role::Claiming(claiming) if claiming.is_sent() => claiming.epoch,
+                Role::Claiming(_) | Role::Follower | Role::PreClaiming(_) | Role::Leading(_) => Epoch(0),
+            };
+            self.role = Role::Follower;
+            self.send_release_of(claimed, None, true, now);
+        }
+        self.begin_hand_over(why, now);
+        self.advance(now);
+    }
+
+    /// No run of this agent is left, so the hand-over can be completed (R16).
+    pub fn runs_stopped(&mut self, now: Now) {
+        self.finish_hand_over(now);
+        self.advance(now);
+    }
+
     /// Hands leadership to a lower id that has been alive for long enough and has caught up, unless runs are active.
     pub(super) fn settle(&mut self, now: Now) {
         let Role::Leading(leading) = &self.role else { return };

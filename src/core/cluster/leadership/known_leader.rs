@@ -36,6 +36,11 @@ pub(super) struct Pulling {
 }
 
 impl Leadership {
+    pub(super) fn poll_follow_timeout(&self) -> Option<(Duration, &'static str)> {
+        self.election.leader.id.as_ref()?;
+        (!matches!(self.role, Role::Leading(_))).then(|| (self.acceptor.lease_until(), "lease of the leader ends"))
+    }
+
     /// Reports a change of the leader that this agent knows.
     pub(super) fn follow_leader(&mut self, now: Now) {
         let leader = match &self.role {

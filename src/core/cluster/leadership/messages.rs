@@ -9,7 +9,8 @@ use quorate_proto::{Seq, Stamp};
 
 use super::acceptor::Refusal;
 use super::founding::OTHER_CLUSTER;
-use super::{AfterPersist, Leadership, Role, Rule, millis, registers};
+use super::window::millis;
+use super::{AfterPersist, Leadership, Role, Rule, registers};
 use crate::cluster::Now;
 use crate::cluster::output::Event;
 use crate::cluster::settings::LeadershipMode;

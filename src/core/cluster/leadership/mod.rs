@@ -64,7 +64,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate_proto::message::{Process, Put, Round};
+use quorate_proto::message::{Process, Round};
 use quorate_proto::{BootNonce, Epoch, MemberId, Seq};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -89,12 +89,11 @@ pub use self::rules::{Rule, Rules};
 use self::succession::Succession;
 use self::tiebreaker::Tiebreaker;
 use self::voters::Voting;
-use super::lease::{Lease, RATE_BOUND};
+use super::lease::Lease;
 use crate::cluster::Now;
 use crate::cluster::clock::earliest;
 use crate::cluster::durable::Durable;
-use crate::cluster::member::MemberState;
-use crate::cluster::output::{Ticket, WriteId};
+use crate::cluster::output::Ticket;
 use crate::cluster::settings::{LeaseTiming, Settings};
 
 /// The present role of this agent.
@@ -239,60 +238,6 @@ impl Leadership {
         self.advance(now);
     }
 
-    // Commands.
-
-    /// Writes registers under the own leadership. `None` when this agent does not lead. During a hand-over it still
-    /// accepts writes, because the ends of runs must be recorded. The contents that the registers name must be here.
-    pub fn propose<'a, P>(&mut self, entries: &'a [P], now: Now) -> Option<WriteId>
-    where
-        Put: From<&'a P>,
-    {
-        self.watch_window(now);
-        let entries: Vec<Put> = entries.iter().map(Put::from).collect();
-        let Role::Leading(leading) = &self.role else { return None };
-        if !leading.is_active() || !self.lacks(leading.next_stamp(), &entries).is_empty() {
-            return None;
-        }
-        let id = self.outputs.next_write();
-        self.write_batch(entries, Some(id), now);
-        self.advance(now);
-        Some(id)
-    }
-
-    /// Hands the leadership to the next candidate, if this agent leads. With `leaving`, it never claims again.
-    pub fn step_down(&mut self, why: &str, leaving: bool, now: Now) {
-        self.election.succession.retired |= leaving;
-        if leaving && !matches!(self.role, Role::Leading(_)) {
-            // Releases an unfinished claim, if there is one. Never the epoch of the present leader, nor an earlier one
-            // of this agent whose runs may still be ending (R16).
-            let claimed = match &self.role {
-                Role::Claiming(claiming) if claiming.is_sent() => claiming.epoch,
-                Role::Claiming(_) | Role::Follower | Role::PreClaiming(_) | Role::Leading(_) => Epoch(0),
-            };
-            self.role = Role::Follower;
-            self.send_release_of(claimed, None, true, now);
-        }
-        self.begin_hand_over(why, now);
-        self.advance(now);
-    }
-
-    /// No run of this agent is left, so the hand-over can be completed (R16).
-    pub fn runs_stopped(&mut self, now: Now) {
-        self.finish_hand_over(now);
-        self.advance(now);
-    }
-
-    /// The runs of an epoch that this agent has lost have ended, so the present leader need not wait for them (R16).
-    pub fn runs_ended(&mut self, epoch: Epoch, now: Now) {
-        let leads = matches!(&self.role, Role::Leading(leading) if leading.epoch() >= epoch);
-        if !leads && epoch > Epoch(0) && epoch <= self.acceptor.highest() && self.election.releases.lost == Some(epoch)
-        {
-            self.election.releases.lost = None;
-            self.send_release_of(epoch, self.successor(), false, now);
-        }
-        self.advance(now);
-    }
-
     /// The wall clock jumped against the other clocks: this machine was frozen or moved, or somebody set the clock. The
     /// lease is suspended until a renewal sent from now on is answered (docs/protocol.md, "Special cases").
     pub fn distrust_clock(&mut self, now: Now) {
@@ -325,11 +270,6 @@ impl Leadership {
         ])
     }
 
-    fn poll_follow_timeout(&self) -> Option<(Duration, &'static str)> {
-        self.election.leader.id.as_ref()?;
-        (!matches!(self.role, Role::Leading(_))).then(|| (self.acceptor.lease_until(), "lease of the leader ends"))
-    }
-
     // Inside.
 
     /// Does everything that is due after a change or after some time.
@@ -345,24 +285,6 @@ impl Leadership {
         self.follow_leader(now);
         self.outputs.end_alarms(now);
     }
-}
-
-fn is_here(state: MemberState) -> bool {
-    matches!(state, MemberState::Alive | MemberState::Suspect)
-}
-
-/// The length of a grant (D) as its holder counts it: L = D (1 - ρ) / (1 + ρ) (R13).
-fn holder_length(grant: Duration, rules: Rules) -> Duration {
-    if rules.keep(Rule::RateMargin) { grant.mul_f64((1.0 - RATE_BOUND) / (1.0 + RATE_BOUND)) } else { grant }
-}
-
-/// The time on this clock after which `length` has certainly passed on another clock.
-fn surely_over(length: Duration) -> Duration {
-    length.mul_f64((1.0 + RATE_BOUND) / (1.0 - RATE_BOUND))
-}
-
-fn millis(duration: Duration) -> u32 {
-    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
 }
 
 #[cfg(test)]

@@ -9,7 +9,6 @@ use quorate_proto::identity::AgentRole;
 use quorate_proto::message::Voter;
 use quorate_proto::{Generation, Instance, MemberId};
 
-use super::is_here;
 use crate::cluster::member::MemberState;
 
 /// How many failures of one member are remembered. `settle` is not doubled more often than this.
@@ -138,6 +137,11 @@ impl Peers {
     pub(super) fn absent_since(&self, id: &MemberId) -> Option<Duration> {
         self.absent.get(id).copied()
     }
+}
+
+/// Whether the member may still answer.
+pub(super) fn is_here(state: MemberState) -> bool {
+    matches!(state, MemberState::Alive | MemberState::Suspect)
 }
 
 #[cfg(test)]

@@ -92,6 +92,17 @@ impl Releases {
 }
 
 impl Leadership {
+    /// The runs of an epoch that this agent has lost have ended, so the present leader need not wait for them (R16).
+    pub fn runs_ended(&mut self, epoch: Epoch, now: Now) {
+        let leads = matches!(&self.role, Role::Leading(leading) if leading.epoch() >= epoch);
+        if !leads && epoch > Epoch(0) && epoch <= self.acceptor.highest() && self.election.releases.lost == Some(epoch)
+        {
+            self.election.releases.lost = None;
+            self.send_release_of(epoch, self.successor(), false, now);
+        }
+        self.advance(now);
+    }
+
     /// The messages that a guardian may send for this process when it is dead. `None` unless this agent leads.
     pub fn death_notice(&self) -> Option<DeathNotice> {
         let Role::Leading(leading) = &self.role else { return None };

@@ -8,7 +8,8 @@ use quorate_proto::{BootNonce, Epoch, Generation, MemberId};
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-use super::{Leadership, Peer, Role, Rule, is_here};
+use super::peer::is_here;
+use super::{Leadership, Peer, Role, Rule};
 use crate::cluster::Now;
 use crate::cluster::member::MemberState;
 use crate::cluster::settings::LeadershipMode;

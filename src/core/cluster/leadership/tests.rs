@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use quorate_proto::message::{Body, Header, Message, Process, Value};
+use quorate_proto::message::{Body, Header, Message, Process, Put, Value};
 use quorate_proto::{BootNonce, Epoch, Generation};
 
 use super::fixtures::*;
 use super::*;
 use crate::cluster::durable::Promise;
+use crate::cluster::member::MemberState;
 use crate::cluster::output::Event;
 
 /// A single agent after its first start, as `quorate start` makes one without a cluster.

@@ -18,6 +18,24 @@ const RECOVERY_MIN: Duration = Duration::from_secs(10);
 const WRITE_MIN: Duration = Duration::from_mins(2);
 
 impl Leadership {
+    /// Writes registers under the own leadership. `None` when this agent does not lead. During a hand-over it still
+    /// accepts writes, because the ends of runs must be recorded. The contents that the registers name must be here.
+    pub fn propose<'a, P>(&mut self, entries: &'a [P], now: Now) -> Option<WriteId>
+    where
+        Put: From<&'a P>,
+    {
+        self.watch_window(now);
+        let entries: Vec<Put> = entries.iter().map(Put::from).collect();
+        let Role::Leading(leading) = &self.role else { return None };
+        if !leading.is_active() || !self.lacks(leading.next_stamp(), &entries).is_empty() {
+            return None;
+        }
+        let id = self.outputs.next_write();
+        self.write_batch(entries, Some(id), now);
+        self.advance(now);
+        Some(id)
+    }
+
     /// Phase 2: stores a batch and sends it to all members. It is committed when a majority has stored it.
     pub(super) fn write_batch(&mut self, entries: Vec<Put>, id: Option<WriteId>, now: Now) {
         let Role::Leading(leading) = &mut self.role else { return };
