@@ -112,7 +112,7 @@ fn a_run_that_is_cancelled_writes_its_state_to_the_cluster_and_unlocks_it() {
 fn a_run_that_was_promised_is_made_by_the_next_leader_though_nothing_has_changed() {
     let (mut site, made) = site(0);
     let full = site.path().join("full");
-    let busy = format!("[ ! -e {0} ] || exec sleep 600", full.display());
+    let busy = format!("while [ -e {0} ]; do sleep 0.05; done", full.display());
     let busy = format!("task {{\n  name = \"busy\"\n  command = [\"sh\", \"-c\", \"{busy}\"]\n}}\n");
     site.shape.more = format!("max_parallel = 1\n{busy}{}", site.shape.more);
     site.found();
@@ -129,8 +129,8 @@ fn a_run_that_was_promised_is_made_by_the_next_leader_though_nothing_has_changed
     eventually("the place is taken", || doing(&site, "busy") == "running");
     assert_eq!(site[2].send("POST", "/v1/tasks/net/run", None).unwrap().status, 202);
     eventually("the promised run waits", || doing(&site, "net") == "waiting");
-    std::fs::remove_file(&full).unwrap();
     site[0].kill_with_guardian();
+    std::fs::remove_file(&full).unwrap();
     site.wait_leader(1, &[1, 2]);
     applied(&site, 1, 2);
     assert_eq!(std::fs::read_to_string(made).unwrap(), "made\nslow\n", "on the same state");
