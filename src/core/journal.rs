@@ -91,6 +91,28 @@ impl Begun {
 /// Register prefix of [`Begun`].
 pub const BEGUN_PREFIX: &str = "begun/";
 
+/// The inputs of a delegated run, for a leader that adopts it: register `inputs/<task>`.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+pub struct InputsHash {
+    /// The run.
+    pub run: [u8; 16],
+    /// 0, or the number of the retry. Each attempt has the newest inputs.
+    pub attempt: u32,
+    /// [`Inputs::hash`](crate::task::Inputs::hash)
+    pub hash: [u8; 32],
+}
+
+impl InputsHash {
+    /// The register with this value.
+    pub fn entry(&self, task: &str) -> Option<Entry> {
+        Some(Entry { key: format!("{INPUTS_PREFIX}{task}"), value: Some(codec::encode(self).ok()?) })
+    }
+}
+
+/// Register prefix of [`InputsHash`].
+pub const INPUTS_PREFIX: &str = "inputs/";
+
 /// Processes whose guardian has said that nothing of their runs is left.
 pub type EndedProcesses = BTreeSet<(MemberId, BootNonce)>;
 
@@ -121,7 +143,9 @@ impl Journal {
 
 /// The writes that remove the registers of a deleted task. Only for a task that has no run left.
 pub fn forget(task: &str) -> Vec<Entry> {
-    ["run/", PLACED_PREFIX, BEGUN_PREFIX].map(|prefix| Entry::new(format!("{prefix}{task}"), None)).into()
+    ["run/", PLACED_PREFIX, BEGUN_PREFIX, INPUTS_PREFIX]
+        .map(|prefix| Entry::new(format!("{prefix}{task}"), None))
+        .into()
 }
 
 /// A run of a former leader that may still be alive: its task waits.

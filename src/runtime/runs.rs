@@ -171,7 +171,7 @@ impl Runner {
         if let Some(fingerprint @ Some(_)) = known
             && fingerprint == start.unless
         {
-            info!(task, "not run: nothing has changed since its last run");
+            info!(task, "not run: nothing has changed since its last successful run");
             return RunOutcome {
                 task,
                 outcome: Outcome::Unchanged,

@@ -121,7 +121,8 @@ fn an_adopted_run_stays_cancelled() {
     site[0].kill_with_guardian();
     site[1].wait_log("the run of the former leader continues");
     assert!(site.command(2, &["task", "cancel", "long"]).status.success());
-    site[2].wait_log("not run: nothing has changed");
+    site.command(1, &["step-down"]);
+    site[2].wait_log("not run at the take-over: its newest run was cancelled");
     assert_eq!(site.resource.runs_of("long").len(), 1);
     site.end();
 }

@@ -120,6 +120,14 @@ impl Inputs {
         }
     }
 
+    /// A hash of these inputs and of the task's definition. Unlike the fingerprint of a run, it is the same on every
+    /// agent and reads no files.
+    pub fn hash(&self, task: &TaskSpec) -> Fingerprint {
+        let portable = TaskSpec { enabled: true, working_dir: std::path::PathBuf::new(), ..task.clone() };
+        let text = serde_json::to_vec(&(portable, self.document(task), self.only_watched(task)));
+        *blake3::hash(&text.unwrap_or_default()).as_bytes()
+    }
+
     fn value(&self, subject: Subject<'_>) -> Option<Value> {
         match subject {
             Subject::Members => self.members.clone(),

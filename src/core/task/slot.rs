@@ -207,8 +207,8 @@ pub(super) struct LastRun {
     pub(super) home: Option<MemberId>,
     /// A run of it was interrupted, and it is unknown what it did. So the task runs again, even if nothing has changed.
     pub(super) interrupted: bool,
-    /// The inputs of that run, if it was cancelled. A take-over does not run the task with the same inputs again.
-    pub(super) cancelled: Option<Fingerprint>,
+    /// The hash of the inputs of an adopted run, until this leader has compared it with its own inputs.
+    pub(super) adopted_inputs: Option<Fingerprint>,
 }
 
 /// The last report about a task, and whether its history has changed since.
@@ -349,7 +349,7 @@ impl Slot {
     pub(super) fn forget(&mut self) {
         self.pending = None;
         self.obstacles = Obstacles::default();
-        self.last_run.cancelled = None;
+        self.last_run.adopted_inputs = None;
         self.inputs.forget_runs();
         self.requests.forget();
         self.schedule.clear();

@@ -304,7 +304,12 @@ impl Tasks {
                 let tickets = self.slots[index].run.take().map(|run| run.request.tickets).unwrap_or_default();
                 self.slots[index].requests.serve(tickets, None);
                 self.slots[index].last_run.interrupted = false;
-                self.log_at(index, Level::Info, run, "not needed: nothing has changed since the last run".to_owned());
+                self.log_at(
+                    index,
+                    Level::Info,
+                    run,
+                    "not needed: nothing has changed since the last successful run".to_owned(),
+                );
             }
             Outcome::Interrupted(why) => self.interrupted(index, run, &why, at),
             Outcome::Failure(cause) => self.failed(index, run, &cause, at),

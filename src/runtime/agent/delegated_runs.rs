@@ -126,6 +126,7 @@ impl Loop {
             self.wait_again(&it.task, before);
             return Decision::Stops;
         }
+        let stored = self.runs.former.inputs.get(&it.task);
         let adopted = AdoptedRun {
             task: it.task.clone(),
             run,
@@ -134,6 +135,9 @@ impl Loop {
             began: Local.timestamp_micros(it.began).single().unwrap_or_else(clock::wall),
             attempt: it.attempt,
             tickets: it.tickets.clone(),
+            inputs: stored
+                .filter(|stored| (stored.run, stored.attempt) == (it.run, it.attempt))
+                .map(|stored| stored.hash),
         };
         // Until this question is answered, the run has no authority of this leader, so the earlier wait is still
         // correct.

@@ -11,8 +11,10 @@ use uuid::Uuid;
 
 use super::Loop;
 use crate::delegation::{Inherited, Rules};
-use crate::journal::{self, Begun, EndedProcesses, Entered, Journal, Unfinished};
+use crate::journal::{self, Begun, EndedProcesses, Entered, InputsHash, Journal, Unfinished};
+use crate::runtime::at_rest::Unreadable;
 use crate::runtime::clock;
+use crate::runtime::replica::Replica;
 use crate::task::report::{CutShort, RunEvent};
 use crate::task::{RunId, Trigger};
 
@@ -68,6 +70,16 @@ pub(super) struct FormerRuns {
     pub(super) adopting: BTreeSet<Uuid>,
     /// Processes that have ended with all their runs; the newest reports.
     pub(super) ended: EndedProcesses,
+    /// The inputs of the newest delegated runs at the take-over, by task.
+    pub(super) inputs: BTreeMap<String, InputsHash>,
+}
+
+/// Reads [`FormerRuns::inputs`].
+pub(super) async fn stored_inputs(replica: &Replica) -> Result<BTreeMap<String, InputsHash>, Unreadable> {
+    let read = |(key, value): (String, Vec<u8>)| {
+        Some((key.strip_prefix(journal::INPUTS_PREFIX)?.to_owned(), codec::decode_frame(&value).ok()?))
+    };
+    Ok(replica.list(journal::INPUTS_PREFIX).await?.into_iter().filter_map(read).collect())
 }
 
 impl FormerRuns {

@@ -17,6 +17,7 @@ use super::cancel::cancelled;
 use super::changes::INSPECTED;
 use super::drain::drained;
 use super::hand_back::{SteppedDown, stepped_down};
+use super::interrupted::stored_inputs;
 use super::requested_runs::requested;
 use super::writer::WriteReply;
 use super::{Internal, Loop};
@@ -55,8 +56,8 @@ pub(super) struct Recovered {
     pub(super) cancelled: BTreeMap<String, CancelledRun>,
     /// Plans that wait for a person.
     pub(super) plans: BTreeMap<String, PlanView>,
-    /// The last executor of each task, and the drained members.
-    pub(super) delegation: (BTreeMap<String, MemberId>, BTreeSet<MemberId>),
+    /// The last executor of each task, the drained members, and the inputs of delegated runs.
+    pub(super) delegation: (BTreeMap<String, MemberId>, BTreeSet<MemberId>, BTreeMap<String, journal::InputsHash>),
     /// The last request to a leader to step down.
     pub(super) stepped_down: Option<SteppedDown>,
 }
@@ -105,7 +106,7 @@ impl Loop {
                     (requested(&replica).await?, found(&replica, &newest).await?);
                 let plans = plans::all(&replica).await?;
                 let drained = drained(&replica).await?;
-                let delegation = (homes, drained);
+                let delegation = (homes, drained, stored_inputs(&replica).await?);
                 let stepped_down = stepped_down(&replica).await?;
                 Ok(Box::new(Recovered {
                     epoch,
@@ -138,7 +139,8 @@ impl Loop {
         self.note_stepped_down(found.epoch, found.stepped_down.take());
         self.sources.roster.set_records(found.records);
         self.runs.runner.plans.restore(found.plans);
-        let (homes, drained) = found.delegation;
+        let (homes, drained, inputs) = found.delegation;
+        self.runs.former.inputs = inputs;
         let writes = self.sources.roster.adopt(clock::wall().timestamp());
         if let Some(conflict) = self.auto_commit_conflict(&self.sources.roster) {
             error!("the files of this agent conflict with a task of the API: {conflict}");

@@ -19,7 +19,7 @@ use super::calls::{Call, ExecutorProcess, Reply, RunEnd, RunQuery};
 use crate::cluster::member::MemberState;
 use crate::cluster::{Lease, View};
 use crate::delegation::{Assignment, Attempt, DelegationTiming, Delegations};
-use crate::journal::{Begun, Entered, Placed};
+use crate::journal::{Entered, Placed};
 use crate::runtime::clock;
 use crate::runtime::control::Control;
 use crate::runtime::core::command::ProposeError;
@@ -86,8 +86,8 @@ struct Waiter {
     /// The journal has the run, or may have it.
     entered: bool,
     grace: Duration,
-    /// The journal entry about the start; `None`: it is in the journal already.
-    begun: Option<Begun>,
+    /// The journal entries about the start; empty: they are in the journal already.
+    start: Vec<Entry>,
     /// The number of bytes of its log that this leader has.
     log: u64,
 }
@@ -259,7 +259,7 @@ impl Leader {
     async fn begin(&self, from: &ExecutorProcess, it: &Attempt) -> Reply {
         let run = it.run;
         let Some((lease, _)) = self.live() else { return Reply::NotLeading };
-        let (task, entered, begun) = {
+        let (task, entered, start) = {
             let mut table = self.table();
             let Table { delegations, waits, .. } = &mut *table;
             let Some(wait) = waits.get_mut(&run) else {
@@ -270,10 +270,10 @@ impl Leader {
             }
             wait.entered = true;
             let task = delegations.executor(run).map(|it| it.task.clone()).unwrap_or_default();
-            (task, entered(lease.epoch(), run, &from.id, wait.grace), wait.begun.take())
+            (task, entered(lease.epoch(), run, &from.id, wait.grace), std::mem::take(&mut wait.start))
         };
         let mut entries = self.entries(&task, &entered, from.boot);
-        entries.extend(begun.and_then(|begun| begun.entry(&task)));
+        entries.extend(start);
         if let Err(error) = self.starts.write(lease.epoch(), entries).await {
             if let (ProposeError::Refused(_), Some(wait)) = (&error, self.table().waits.get_mut(&run)) {
                 wait.entered = false;

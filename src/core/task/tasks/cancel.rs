@@ -72,7 +72,6 @@ impl Tasks {
         let slot = &mut self.slots[index];
         if let Some(run) = &mut slot.run {
             run.causes = vec![text.to_owned()];
-            slot.last_run.cancelled = run.attempt.basis.fingerprint.filter(|_| how == CutShort::Cancelled);
         }
         slot.conclude(false, Some(how), at);
         let level = if how == CutShort::Cancelled { Level::Warn } else { Level::Error };

@@ -136,6 +136,7 @@ impl Tasks {
         });
         // It is unknown what the run did. So the task runs again, even if nothing has changed.
         slot.last_run.interrupted = true;
+        slot.last_run.adopted_inputs = None;
         if leads && slot.definition.is_wanted() && slot.pending.is_none() {
             slot.ask(trigger, pause, at);
         }
@@ -183,6 +184,7 @@ impl Tasks {
             if let Some(tick) = ticked {
                 self.tick(index, tick, at);
             }
+            changed |= self.compare_adopted(index);
         }
         if leads {
             changed |= self.check_guards();
@@ -254,6 +256,7 @@ impl Tasks {
         let slot = &mut self.slots[index];
         // Each attempt has the newest inputs, so it serves all triggers so far.
         let pending = slot.pending.take();
+        slot.last_run.adopted_inputs = None;
         let asked = pending.as_ref().map(PendingTrigger::times);
         let trigger = pending.map_or(Trigger::Request, |pending| pending.trigger);
         let rng = &mut self.rng;
@@ -289,8 +292,7 @@ impl Tasks {
             Trigger::DriftCheck => true,
             _ => false,
         };
-        let cancelled = slot.last_run.cancelled.take().filter(|_| trigger == Trigger::TakeOver && tickets.is_empty());
-        let unless = cancelled.or(slot.history.unchanged_since().filter(|_| may_skip));
+        let unless = slot.history.unchanged_since().filter(|_| may_skip);
         let (task, spec) = (slot.name().to_owned(), slot.definition.spec.clone());
         let inputs = self.inputs_for(&spec);
         let executor = self.assign(&task, id, place);

@@ -9,6 +9,7 @@ use quorate_proto::{Epoch, MemberId};
 use super::Tasks;
 use crate::cluster::Now;
 use crate::task::assigner::Assigner;
+use crate::task::fingerprint::Fingerprint;
 use crate::task::history::Basis;
 use crate::task::output::{Level, Outcome, RunId, Trigger};
 use crate::task::report::RunEvent;
@@ -33,6 +34,8 @@ pub struct AdoptedRun {
     pub attempt: u32,
     /// The promises that this run fulfils. Requests after its start have another run.
     pub tickets: Vec<u64>,
+    /// [`Inputs::hash`](crate::task::Inputs::hash) at its start. `None`: its leader did not store it.
+    pub inputs: Option<Fingerprint>,
 }
 
 impl Tasks {
@@ -101,7 +104,7 @@ impl Tasks {
     /// Takes over a run of a former leader, until its end is reported. False: the task is gone or has another run.
     pub fn adopt(&mut self, adopted: AdoptedRun, epoch: Epoch, now: Now, wall: DateTime<Local>) -> bool {
         let at = Moment { mono: now.mono, wall };
-        let AdoptedRun { task, run, executor, trigger, began, attempt, tickets } = adopted;
+        let AdoptedRun { task, run, executor, trigger, began, attempt, tickets, inputs } = adopted;
         let Some(slot) = self.slots.iter_mut().find(|slot| slot.name() == task && slot.run.is_none()) else {
             return false;
         };
@@ -110,7 +113,7 @@ impl Tasks {
         slot.requests.tickets = others;
         let is_promised = slot.definition.enabled && !slot.requests.tickets.is_empty();
         let asked_by = if is_promised { slot.requests.asked_by.clone() } else { slot.requests.asked_by.take() };
-        // Its inputs are unknown here. Its guard goes on with the instances of the run before.
+        // Its instances are unknown here. Its guard goes on with the instances of the run before.
         let basis = Basis { instances: slot.history.applied().cloned(), ..Basis::default() };
         slot.run = Some(Run {
             id: run,
@@ -126,6 +129,7 @@ impl Tasks {
         });
         if trigger != Trigger::DriftCheck {
             slot.skip_ticks();
+            slot.last_run.adopted_inputs = inputs;
         }
         if is_promised {
             slot.pending = Some(PendingTrigger {
@@ -142,6 +146,18 @@ impl Tasks {
         }
         self.settle(true, at);
         true
+    }
+
+    /// An adopted run with the present inputs serves the take-over, whatever its result will be. With other inputs the
+    /// former leader had a trigger, so the task runs again. Returns whether the take-over was dropped.
+    pub(super) fn compare_adopted(&mut self, index: usize) -> bool {
+        let slot = &self.slots[index];
+        let Some(adopted) = slot.last_run.adopted_inputs.filter(|_| self.lacks(slot).is_none()) else { return false };
+        let spec = &slot.definition.spec;
+        let is_served = slot.requests.tickets.is_empty() && self.inputs_for(spec).hash(spec) == adopted;
+        let slot = &mut self.slots[index];
+        slot.last_run.adopted_inputs = None;
+        slot.pending.take_if(|pending| is_served && pending.trigger == Trigger::TakeOver).is_some()
     }
 
     /// This leader may soon take over a run of a former leader. The task waits until that is decided.

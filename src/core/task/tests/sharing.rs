@@ -39,6 +39,7 @@ fn adopted(task: &str, tickets: &[u64]) -> AdoptedRun {
         began: DateTime::from_timestamp(1_793_491_100, 0).unwrap().with_timezone(&Local),
         attempt: 0,
         tickets: tickets.to_vec(),
+        inputs: None,
     }
 }
 
@@ -136,23 +137,26 @@ fn after_a_run_that_was_taken_over_the_guard_compares_with_the_run_before() {
 
 const ADOPTED: RunId = RunId(uuid::Uuid::from_u128(7));
 
-/// The task has had a successful run. An hour later, a new leader adopts another run of it.
-fn adopting(spec: TaskSpec, trigger: Trigger) -> World {
+/// The task has had a successful run with the member `a1`. An hour later, a new leader sees `members` and adopts another
+/// run with the inputs of the first one.
+fn adopting(spec: TaskSpec, members: &[&str]) -> World {
     let mut world = shared(vec![without_retry(spec)], &["a2", "a3"]);
+    world.members(&["a1"]);
     world.lead(1);
     world.request("t").unwrap();
+    let mut inputs = None;
     while let Some(start) = world.starts.pop() {
-        world.tasks.note_fingerprint(start.run, Some([1; 32]));
+        inputs = Some(start.inputs.hash(&start.spec));
         world.finish(&start, Outcome::Success);
     }
     world.lose();
+    world.members(members);
     world.pass(3600.0);
     let kept = BTreeMap::from([("t".to_owned(), world.tasks.kept("t").unwrap().clone())]);
     world.tasks.restore(kept, &BTreeSet::from(["t".to_owned()]));
     let until = world.mono + Duration::from_secs(30);
     world.lead_after(2, vec![Unfinished { task: "t".to_owned(), until, text: String::new() }]);
-    assert!(world.tasks.adopt(AdoptedRun { trigger, ..adopted("t", &[]) }, Epoch(2), world.now(), world.wall));
-    world.tasks.note_fingerprint(ADOPTED, Some([7; 32]));
+    assert!(world.tasks.adopt(AdoptedRun { inputs, ..adopted("t", &[]) }, Epoch(2), world.now(), world.wall));
     world
 }
 
@@ -161,43 +165,55 @@ fn end_adopted(world: &mut World, outcome: Outcome) {
     world.drain();
 }
 
+fn results() -> [Outcome; 4] {
+    let why = || "why".to_owned();
+    [Outcome::Success, Outcome::Failure(why()), Outcome::TimedOut(why()), Outcome::Cancelled(why())]
+}
+
+/// The first schedule has a tick between the two leaders, the second has none.
+fn kinds() -> [TaskSpec; 5] {
+    let (hourly, yearly) = (on_schedule("t", "0 * * * *"), on_schedule("t", "0 0 1 1 *"));
+    [module(hourly.clone()), hourly, yearly, command("t"), on_members("t", None)]
+}
+
 #[test]
-fn an_adopted_command_with_a_schedule_runs_once() {
-    // The first schedule had a tick since the newest event, the second had none.
-    for cron in ["0 * * * *", "0 0 1 1 *"] {
-        let why = || "why".to_owned();
-        for outcome in [Outcome::Success, Outcome::Failure(why()), Outcome::TimedOut(why()), Outcome::Cancelled(why())]
-        {
-            let mut world = adopting(on_schedule("t", cron), Trigger::Schedule);
+fn an_adopted_run_with_the_present_inputs_is_not_repeated() {
+    for spec in kinds() {
+        for outcome in results() {
+            let mut world = adopting(spec.clone(), &["a1"]);
             end_adopted(&mut world, outcome.clone());
-            assert_eq!(world.starts, [], "{cron}, {outcome:?}");
+            assert_eq!(world.starts, [], "{outcome:?}");
         }
     }
 }
 
 #[test]
-fn an_adopted_command_with_a_schedule_runs_again_if_it_is_interrupted() {
-    let mut world = adopting(on_schedule("t", "0 0 1 1 *"), Trigger::Request);
-    end_adopted(&mut world, Outcome::Interrupted("its member died".to_owned()));
-    world.pass(30.0);
-    assert_eq!(world.started().unless, None);
+fn an_adopted_run_is_repeated_if_it_is_interrupted() {
+    for spec in kinds() {
+        let mut world = adopting(spec, &["a1"]);
+        end_adopted(&mut world, Outcome::Interrupted("its member died".to_owned()));
+        world.pass(30.0);
+        assert_eq!(world.started().unless, None);
+    }
 }
 
 #[test]
-fn an_adopted_module_with_a_schedule_runs_again_only_with_other_inputs() {
-    let mut world = adopting(module(on_schedule("t", "0 * * * *")), Trigger::Schedule);
-    end_adopted(&mut world, Outcome::Success);
-    assert_eq!(world.started().unless, Some([7; 32]));
+fn a_trigger_before_or_after_an_adoption_is_not_lost() {
+    for outcome in results() {
+        let mut before = adopting(on_members("t", None), &["a1", "a4"]);
+        let mut after = adopting(on_members("t", None), &["a1"]);
+        after.members(&["a1", "a4"]);
+        for world in [&mut before, &mut after] {
+            end_adopted(world, outcome.clone());
+            assert_eq!(world.starts.len(), 1, "{outcome:?}");
+        }
+    }
 }
 
 #[test]
-fn an_adopted_run_that_is_cancelled_runs_again_only_with_other_inputs() {
-    let mut world = adopting(command("t"), Trigger::Request);
-    world.tasks.cancel("t", "cancelled by a test", world.now(), world.wall).unwrap();
-    end_adopted(&mut world, Outcome::Interrupted("stopped".to_owned()));
-    let check = world.started();
-    assert_eq!(check.unless, Some([7; 32]));
-    world.finish(&check, Outcome::Unchanged);
-    world.request("t").unwrap();
-    assert_eq!(world.started().unless, None);
+fn a_cancel_of_an_adopted_run_reports_a_queued_run_only_after_a_change() {
+    for (members, queued) in [(&["a1"][..], None), (&["a1", "a4"], Some(Trigger::TakeOver))] {
+        let mut world = adopting(on_members("t", None), members);
+        assert_eq!(world.tasks.cancel("t", "a test", world.now(), world.wall).unwrap().queued, queued);
+    }
 }

@@ -30,6 +30,10 @@ impl Leader {
     ) -> Result<oneshot::Receiver<(DelegationResult, bool)>, String> {
         let run = start.run.0;
         let (over, waits) = oneshot::channel();
+        let hash = start.inputs.hash(&start.spec);
+        let inputs = journal::InputsHash { run: run.into_bytes(), attempt: start.attempt, hash }.entry(&start.task);
+        let begun = begun(start, start.trigger == Trigger::DriftCheck).entry(&start.task);
+        let entries = begun.into_iter().chain(inputs).collect();
         {
             let mut table = self.table();
             let Some((_, boot, _)) = table.members.get(executor) else {
@@ -40,8 +44,7 @@ impl Leader {
             if !table.delegations.assign(assignment) {
                 return Err("a run of the task is not over".to_owned());
             }
-            let begun = Some(begun(start, start.trigger == Trigger::DriftCheck));
-            table.waits.insert(run, Waiter { over, entered: false, grace: start.spec.grace, begun, log: 0 });
+            table.waits.insert(run, Waiter { over, entered: false, grace: start.spec.grace, start: entries, log: 0 });
         }
         let record = StartRecord::new(start, clock::utc().timestamp_micros());
         let json = serde_json::to_vec(&record).unwrap_or_default();
@@ -78,7 +81,7 @@ impl Leader {
         if !table.delegations.adopt(assignment, left + self.deps.timing.keep, clock::now().mono) {
             return None;
         }
-        table.waits.insert(run, Waiter { over, entered: true, grace, begun: None, log: 0 });
+        table.waits.insert(run, Waiter { over, entered: true, grace, start: Vec::new(), log: 0 });
         Some(waits)
     }
 
