@@ -281,7 +281,8 @@ fn a_hand_over_accepts_changes_while_it_waits_for_a_run() {
     let running = site.path().join("running");
     let command = ["sh", "-c", r#"touch "$0"; while [ -e "$0" ]; do sleep 0.05; done"#, running.to_str().unwrap()];
     let yearly = r#"condition "schedule" { cron = "0 0 1 1 *" }"#;
-    site.shape.more = format!("task {{\n name = \"slow\"\n command = {command:?}\n grace = \"5m\"\n {yearly}\n}}\n");
+    let task = |name| format!("task {{\n name = \"{name}\"\n command = {command:?}\n grace = \"5m\"\n {yearly}\n}}\n");
+    site.shape.more = task("slow") + &task("never");
     site.found();
     let (leader, follower) = (&site[0], &site[2]);
     eventually("the first runs have ended", || {
@@ -296,6 +297,11 @@ fn a_hand_over_accepts_changes_while_it_waits_for_a_run() {
         leader.wait_log("handing leadership over");
         assert_eq!(send("PATCH", "/v1/tasks/two", enabled(false)).status, 200);
         assert_eq!(send("POST", "/v1/tasks/one/run", None).status, 202);
+        // Disabling drops the request, also for later leaders.
+        assert_eq!(send("POST", "/v1/tasks/never/run", None).status, 202);
+        for flag in [false, true] {
+            assert_eq!(send("PATCH", "/v1/tasks/never", enabled(flag)).status, 200);
+        }
         // This answer would wait for a run, and no run starts now.
         let refused = send("PATCH", "/v1/tasks/two?run=now", enabled(true));
         assert!(refused.status == 503 && refused.retry_after.is_some(), "{}", refused.body);
@@ -308,6 +314,7 @@ fn a_hand_over_accepts_changes_while_it_waits_for_a_run() {
         runs["runs"][0]["epoch"] == 2 && runs["runs"][0]["asked_by"].is_string()
     });
     eventually("the next leader has the change", || site[1].tasks().is_some_and(|tasks| !tasks["two"].enabled));
+    assert!(!running.exists(), "the dropped request does not run");
     site.end();
 }
 

@@ -24,7 +24,7 @@ impl Loop {
 
     /// Refuses reloaded files if one of their tasks would share such a provider. Only the leader knows all tasks.
     pub(super) fn check_reloaded_auto_commit(&self, files: &[TaskSpec]) -> Result<(), String> {
-        if self.leadership.may_run().is_err() {
+        if self.leadership.may_change().is_err() {
             return Ok(());
         }
         let mut roster = self.sources.roster.clone();

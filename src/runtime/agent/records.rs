@@ -69,7 +69,8 @@ impl Loop {
         };
         // There is nothing to store: the task is gone, or has never run.
         let Some(kept) = self.tasks.kept(task).filter(|kept| kept.count > 0) else {
-            return self.runs.requested.answer(task, true);
+            self.runs.requested.answer(task, true);
+            return self.delete_fulfilled(task);
         };
         let entries = history::entries(task, kept);
         self.recording.in_flight.insert(task.to_owned(), false);

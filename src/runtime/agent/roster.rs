@@ -267,7 +267,7 @@ impl Loop {
             }
             return;
         }
-        let Ok(epoch) = self.leadership.may_run() else {
+        let Ok(epoch) = self.leadership.may_change() else {
             self.sources.roster.set_files(tasks);
             info!("configuration reloaded; the tasks come from the leader's files");
             self.compare_files(Some((reply, needs_restart)));
