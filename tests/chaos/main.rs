@@ -53,12 +53,13 @@ fn main() -> ExitCode {
     clients::prove();
     watch::prove();
     println!(
-        "chaos: {} s with seed {}; again: scripts/chaos --minutes {} --seed {} --witnesses {}",
+        "chaos: {} s with seed {}; again: scripts/chaos --minutes {} --seed {} --witnesses {} --shared {}",
         options.length.as_secs(),
         options.seed,
         options.length.as_secs().div_ceil(60),
         options.seed,
-        options.witnesses
+        options.witnesses,
+        u8::from(options.shared)
     );
     let failures = world::run(&options);
     if failures.is_empty() {
