@@ -81,8 +81,8 @@ impl Consul {
             self.send("GET", "health/node/n1", None).filter(|nodes| nodes != "[]")
         });
         // The node's addresses can follow seconds later. That changes all its instances and so triggers tasks. With
-        // ACLs, Consul's agent may have no right to write them.
-        if self.token.is_empty() {
+        // ACLs, Consul's agent writes them only if it has a token.
+        if self.token.is_empty() || self.more.contains("agent = ") {
             eventually("Consul's node is complete", || {
                 self.get("catalog/nodes")[0]["TaggedAddresses"].get("lan").cloned()
             });
