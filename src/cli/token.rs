@@ -300,7 +300,8 @@ fn render_self(who: &TokenSelf) -> String {
         [] => String::new(),
         tasks => format!(" for the tasks {}", tasks.join(", ")),
     };
-    let roles: Vec<String> = who.roles.iter().map(|grant| format!("{}{}", grant.role, tasks(&grant.tasks))).collect();
+    let roles: Vec<String> =
+        who.roles.iter().map(|scoped| format!("{}{}", scoped.role, tasks(&scoped.tasks))).collect();
     let anybody = match (who.access, who.anonymous.as_str()) {
         (false, _) => "may do everything: access is not controlled here (no `access` block)",
         (true, "deny") => "may do nothing",
@@ -371,7 +372,7 @@ mod tests {
         who.access = true;
         who.anonymous = "deny".to_owned();
         let tasks = vec!["web-*".to_owned()];
-        who.roles.push(crate::http::reply::TokenGrant { role: "operate".to_owned(), tasks });
+        who.roles.push(crate::http::reply::TokenRole { role: "operate".to_owned(), tasks });
         let text = render_self(&who);
         assert!(text.contains("operate for the tasks web-*") && text.contains("may do nothing"), "{text}");
     }

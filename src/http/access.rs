@@ -76,7 +76,7 @@ pub(super) fn admit(handle: &Handle, identity: &Identity, need: &Need) -> Result
     Ok((identity, roles))
 }
 
-/// Checks whether these grants are sufficient.
+/// Checks whether these roles are sufficient.
 pub(super) fn allow(identity: &Identity, roles: &ScopedRoles, need: &Need) -> Result<(), Refused> {
     if roles.allow(need) {
         return Ok(());

@@ -69,7 +69,7 @@ pub(super) const BODY: Body = Body { bytes: 1 << 20, within: Duration::from_secs
 /// The limits for a Terraform state.
 pub(super) const STATE_BODY: Body = Body { bytes: crate::state::CONTENT_MAX, within: Duration::from_mins(1) };
 
-/// Longest time for which a request of a run is repeated while there is no leader, whatever its grant allows.
+/// Longest time for which a request of a run is repeated while there is no leader, whatever its own `retry_window` is.
 pub(super) const RETRY_WINDOW_MAX: Duration = Duration::from_mins(10);
 
 /// Shortest time for which it is repeated. A change of the leader takes about a second.

@@ -16,7 +16,7 @@ mod leadership;
 mod plans;
 mod runs;
 
-pub use self::access::{AccessBody, TokenBody, TokenGrant, TokenMade, TokenRevoked, TokenSelf, TokenText, Tokens};
+pub use self::access::{AccessBody, TokenBody, TokenMade, TokenRevoked, TokenRole, TokenSelf, TokenText, Tokens};
 pub use self::executors::{DrainWanted, Drained, ExecutorBody, Executors};
 pub use self::inputs::InputsBody;
 pub use self::keyring::{Keyring, KeyringChanged, KeyringKey, KeyringMember};

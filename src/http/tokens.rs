@@ -18,7 +18,7 @@ use super::call::Call;
 use super::error::{Shape, json};
 use super::path::below;
 use super::refusal::no_leader;
-use super::reply::{TokenBody, TokenGrant, TokenMade, TokenRevoked, TokenSelf, TokenText, Tokens};
+use super::reply::{TokenBody, TokenMade, TokenRevoked, TokenRole, TokenSelf, TokenText, Tokens};
 use crate::access::{Identity, Record, Role, ScopedRoles};
 use crate::runtime::access::{Authorizer, CreatedToken, NewToken, TokenStoreError};
 use crate::runtime::handle::{ApiResponse, Handle};
@@ -147,7 +147,7 @@ fn who(authorizer: &Authorizer, call: &Call<'_>, roles: &ScopedRoles) -> ApiResp
     let own = roles
         .own()
         .iter()
-        .map(|grant| TokenGrant { role: grant.role.as_str().to_owned(), tasks: grant.tasks.patterns().to_vec() });
+        .map(|scoped| TokenRole { role: scoped.role.as_str().to_owned(), tasks: scoped.tasks.patterns().to_vec() });
     let body = TokenSelf {
         kind: identity.kind().to_owned(),
         name: identity.to_string(),

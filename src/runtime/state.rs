@@ -241,8 +241,8 @@ impl RunCredentials {
     }
 
     /// Gives a run credentials; see [`Credentials::open`].
-    pub fn open(&self, grant: StateAccess, secret: [u8; 16]) -> Credential {
-        self.runs.lock().unwrap_or_else(PoisonError::into_inner).open(grant, secret)
+    pub fn open(&self, access: StateAccess, secret: [u8; 16]) -> Credential {
+        self.runs.lock().unwrap_or_else(PoisonError::into_inner).open(access, secret)
     }
 
     /// Removes the credentials of a run that is over.

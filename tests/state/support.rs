@@ -162,8 +162,8 @@ impl Agent {
     /// Writes a run of the task `edge` into the journal, and gives it access.
     pub(crate) fn begin(&self, cluster: &Cluster, token: Token) -> Credential {
         cluster.journal(token, false);
-        let grant = StateAccess { task: "edge".to_owned(), token, retry_window: Duration::from_secs(20) };
-        self.credentials.open(grant, [token.run[0].wrapping_add(100); 16])
+        let access = StateAccess { task: "edge".to_owned(), token, retry_window: Duration::from_secs(20) };
+        self.credentials.open(access, [token.run[0].wrapping_add(100); 16])
     }
 }
 

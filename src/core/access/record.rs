@@ -47,7 +47,7 @@ pub struct RecordError(String);
 
 impl Record {
     /// The rights that it gives.
-    pub fn grant(&self) -> ScopedRole {
+    pub fn scoped_role(&self) -> ScopedRole {
         ScopedRole { role: self.role, tasks: Tasks::new(self.tasks.clone()) }
     }
 

@@ -174,17 +174,21 @@ impl ScopedRoles {
 
     /// Whether these rights are sufficient for a need.
     pub fn allow(&self, need: &Need) -> bool {
-        if need.named { self.own.iter().any(|grant| grant.covers(need)) } else { self.each().any(|g| g.covers(need)) }
+        if need.named {
+            self.own.iter().any(|scoped_role| scoped_role.covers(need))
+        } else {
+            self.each().any(|g| g.covers(need))
+        }
     }
 
     /// Whether a role for this task is among them.
     pub fn allow_task(&self, role: Role, task: &str) -> bool {
-        self.each().any(|grant| grant.role >= role && grant.tasks.include(task))
+        self.each().any(|scoped_role| scoped_role.role >= role && scoped_role.tasks.include(task))
     }
 
     /// Whether nothing is hidden from this caller.
     pub fn see_all(&self) -> bool {
-        self.each().any(|grant| grant.role >= Role::Operate && grant.tasks == Tasks::All)
+        self.each().any(|scoped_role| scoped_role.role >= Role::Operate && scoped_role.tasks == Tasks::All)
     }
 }
 
@@ -202,12 +206,12 @@ mod tests {
 
     const ROLES: [Role; 3] = [Role::Read, Role::Operate, Role::Admin];
 
-    fn grants(own: &[(Role, &[&str])]) -> ScopedRoles {
-        let grant = |(role, tasks): &(Role, &[&str])| ScopedRole {
+    fn roles(own: &[(Role, &[&str])]) -> ScopedRoles {
+        let scoped_role = |(role, tasks): &(Role, &[&str])| ScopedRole {
             role: *role,
             tasks: Tasks::new(tasks.iter().map(|task| (*task).to_owned()).collect()),
         };
-        ScopedRoles { anybody: Vec::new(), own: own.iter().map(grant).collect() }
+        ScopedRoles { anybody: Vec::new(), own: own.iter().map(scoped_role).collect() }
     }
 
     /// Every role, limited or not, against every need.
@@ -220,7 +224,7 @@ mod tests {
                     for (scope, reaches) in scopes.iter().zip(reaches) {
                         for named in [false, true] {
                             let need = Need { role: needs, scope: scope.clone(), named };
-                            let allowed = grants(&[(has, limit)]).allow(&need);
+                            let allowed = roles(&[(has, limit)]).allow(&need);
                             assert_eq!(allowed, has >= needs && reaches, "{has} for {limit:?} against {need:?}");
                         }
                     }
@@ -234,12 +238,12 @@ mod tests {
 
     #[test]
     fn roles_do_not_mix_over_tasks() {
-        let mixed = grants(&[(Role::Read, &[]), (Role::Operate, &["web-*"])]);
+        let mixed = roles(&[(Role::Read, &[]), (Role::Operate, &["web-*"])]);
         let task = |role, task: &str| mixed.allow(&Need::new(role, Scope::Task(task.to_owned())));
         assert!(task(Role::Operate, "web-1") && task(Role::Read, "db") && !task(Role::Operate, "db"));
         assert!(!mixed.allow(&Need::new(Role::Operate, Scope::Whole)));
         assert!(mixed.allow(&Need::new(Role::Read, Scope::Whole)));
-        assert!(!mixed.see_all() && grants(&[(Role::Operate, &[])]).see_all());
+        assert!(!mixed.see_all() && roles(&[(Role::Operate, &[])]).see_all());
         assert!(mixed.allow_task(Role::Operate, "web-1") && !mixed.allow_task(Role::Operate, "db"));
     }
 
@@ -258,7 +262,7 @@ mod tests {
             "the role operate for the task web"
         );
         assert_eq!(Need::new(Role::Admin, Scope::Whole).to_string(), "the role admin, not limited to some tasks");
-        assert_eq!(grants(&[(Role::Read, &["a", "b-*"])]).to_string(), "the role read for the tasks a, b-*");
+        assert_eq!(roles(&[(Role::Read, &["a", "b-*"])]).to_string(), "the role read for the tasks a, b-*");
         assert_eq!(ScopedRoles::default().to_string(), "no role");
         assert_eq!(ROLES.map(|role| Role::parse(role.as_str())), ROLES.map(Some));
     }

@@ -40,7 +40,7 @@ pub struct CertificateRule {
     /// Pattern for the common name or an alternative name.
     pub pattern: String,
     /// The rights that it gives.
-    pub grant: ScopedRole,
+    pub scoped_role: ScopedRole,
 }
 
 /// The `access` block.
@@ -82,11 +82,11 @@ impl Rules {
                     accessor: accessor.to_owned(),
                     description: record.description.clone(),
                 };
-                Ok((Identity::Token(known), with(vec![record.grant()])))
+                Ok((Identity::Token(known), with(vec![record.scoped_role()])))
             }
             Identity::Certificate(names) => {
                 let fits = |rule: &&CertificateRule| names.iter().any(|name| matches(&rule.pattern, name));
-                let own = self.certificates.iter().filter(fits).map(|rule| rule.grant.clone()).collect();
+                let own = self.certificates.iter().filter(fits).map(|rule| rule.scoped_role.clone()).collect();
                 Ok((identity.clone(), with(own)))
             }
             Identity::Socket { admin: true, .. } => Ok((identity.clone(), with(vec![ScopedRole::all(Role::Admin)]))),
@@ -107,7 +107,7 @@ impl Default for Rules {
 impl CertificateRule {
     /// A role for certificates, limited to the tasks that match these patterns. No patterns: all tasks.
     pub fn new(pattern: String, role: Role, tasks: Vec<String>) -> Self {
-        Self { pattern, grant: ScopedRole { role, tasks: Tasks::new(tasks) } }
+        Self { pattern, scoped_role: ScopedRole { role, tasks: Tasks::new(tasks) } }
     }
 }
 
@@ -183,13 +183,13 @@ mod tests {
             [(Anonymous::Deny, None), (Anonymous::Read, Some(Role::Read)), (Anonymous::Write, Some(Role::Admin))]
         {
             for (identity, own) in callers() {
-                let (_, grants) = rules(default).admit(&identity, &tokens(), NOW).unwrap();
+                let (_, roles) = rules(default).admit(&identity, &tokens(), NOW).unwrap();
                 for (scope, own) in scopes.iter().zip(own) {
                     for role in [Role::Read, Role::Operate, Role::Admin] {
                         let need = Need::new(role, scope.clone());
                         let what = format!("{identity} by default {} against {need:?}", default.as_str());
-                        assert_eq!(grants.allow(&need), own.max(anybody) >= Some(role), "{what}");
-                        assert_eq!(grants.allow(&need.named()), own >= Some(role), "{what}, with a name");
+                        assert_eq!(roles.allow(&need), own.max(anybody) >= Some(role), "{what}");
+                        assert_eq!(roles.allow(&need.named()), own >= Some(role), "{what}, with a name");
                     }
                 }
             }
@@ -217,8 +217,8 @@ mod tests {
     #[test]
     fn an_agent_is_no_client() {
         for default in [Anonymous::Deny, Anonymous::Write] {
-            let (_, grants) = rules(default).admit(&Identity::Member, &tokens(), NOW).unwrap();
-            assert!(!grants.allow(&Need::new(Role::Read, Scope::Any)));
+            let (_, roles) = rules(default).admit(&Identity::Member, &tokens(), NOW).unwrap();
+            assert!(!roles.allow(&Need::new(Role::Read, Scope::Any)));
         }
     }
 }

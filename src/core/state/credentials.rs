@@ -40,7 +40,7 @@ pub struct StateAccess {
     pub retry_window: Duration,
 }
 
-/// Why a request has no grant.
+/// Why a request has no access.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
     /// No run of this agent, or another password.
@@ -61,10 +61,10 @@ pub struct Credentials {
 
 impl Credentials {
     /// Creates the credential of a run. `secret`: 128 random bits, new for each run.
-    pub fn open(&mut self, grant: StateAccess, secret: [u8; 16]) -> Credential {
-        let credential = Credential { username: hex(&grant.token.run), password: hex(&secret) };
+    pub fn open(&mut self, access: StateAccess, secret: [u8; 16]) -> Credential {
+        let credential = Credential { username: hex(&access.token.run), password: hex(&secret) };
         self.runs
-            .insert(credential.username.clone(), (*blake3::hash(credential.password.as_bytes()).as_bytes(), grant));
+            .insert(credential.username.clone(), (*blake3::hash(credential.password.as_bytes()).as_bytes(), access));
         credential
     }
 
@@ -78,9 +78,9 @@ impl Credentials {
     pub fn check(&self, username: &str, password: &str, task: &str) -> Result<StateAccess, Denied> {
         let given = blake3::hash(password.as_bytes());
         match self.runs.get(username) {
-            Some((hash, grant)) if blake3::Hash::from_bytes(*hash) == given => {
-                if grant.task == task {
-                    Ok(grant.clone())
+            Some((hash, access)) if blake3::Hash::from_bytes(*hash) == given => {
+                if access.task == task {
+                    Ok(access.clone())
                 } else {
                     Err(Denied::OtherTask)
                 }
@@ -99,15 +99,15 @@ mod tests {
     #[test]
     fn only_the_run_itself_gets_in_and_only_while_it_lives() {
         let mut credentials = Credentials::default();
-        let grant = StateAccess {
+        let access = StateAccess {
             task: "fw".to_owned(),
             token: Token { epoch: Epoch(6), run: [7; 16] },
             retry_window: Duration::from_secs(1),
         };
-        let mine = credentials.open(grant.clone(), [9; 16]);
+        let mine = credentials.open(access.clone(), [9; 16]);
         assert_eq!(mine.password.len(), 32);
         assert!(!format!("{mine:?} {credentials:?}").contains(&mine.password));
-        assert_eq!(credentials.check(&mine.username, &mine.password, "fw"), Ok(grant));
+        assert_eq!(credentials.check(&mine.username, &mine.password, "fw"), Ok(access));
         assert_eq!(credentials.check(&mine.username, &mine.password, "db"), Err(Denied::OtherTask));
         for (user, password) in [(mine.username.as_str(), ""), (&mine.username, "09"), ("", &mine.password)] {
             assert_eq!(credentials.check(user, password, "fw"), Err(Denied::Unknown), "{user}");

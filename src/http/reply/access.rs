@@ -71,7 +71,7 @@ pub struct TokenRevoked {
 
 /// A role for some tasks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TokenGrant {
+pub struct TokenRole {
     /// `read`, `operate` or `admin`.
     pub role: String,
     /// Patterns of the tasks that it is for; empty: all.
@@ -94,7 +94,7 @@ pub struct TokenSelf {
     /// Rights of anonymous callers: `deny`, `read` or `write`.
     pub anonymous: String,
     /// The other rights of this caller.
-    pub roles: Vec<TokenGrant>,
+    pub roles: Vec<TokenRole>,
     /// The token of the request, if there is one.
     pub token: Option<TokenBody>,
     /// Id of the request.

@@ -69,13 +69,13 @@ struct RunApiContext {
 }
 
 impl RunApiContext {
-    fn unanswered_since(&self, grant: &StateAccess) -> Duration {
+    fn unanswered_since(&self, access: &StateAccess) -> Duration {
         let mut unanswered = self.unanswered.lock().unwrap_or_else(PoisonError::into_inner);
-        *unanswered.entry(grant.token.run).or_insert_with(|| clock::now().mono)
+        *unanswered.entry(access.token.run).or_insert_with(|| clock::now().mono)
     }
 
-    fn answered(&self, grant: &StateAccess) {
-        self.unanswered.lock().unwrap_or_else(PoisonError::into_inner).remove(&grant.token.run);
+    fn answered(&self, access: &StateAccess) {
+        self.unanswered.lock().unwrap_or_else(PoisonError::into_inner).remove(&access.token.run);
     }
 }
 
@@ -141,14 +141,14 @@ async fn respond(request: HttpRequest, payload: web::Payload, context: web::Data
     let busy = request.conn_data::<TableEntry>().map(TableEntry::busy);
     let response = match admit(&request, &context) {
         Err(refused) => *refused,
-        Ok((task, grant)) => match ask(&request, payload).await {
+        Ok((task, access)) => match ask(&request, payload).await {
             Err((status, why)) => refused(status, &why),
             Ok(asked) => {
-                let caller = Caller::Run { token: grant.token, agent: context.credentials.agent().clone() };
+                let caller = Caller::Run { token: access.token, agent: context.credentials.agent().clone() };
                 let call = StateCall { task, caller, request: asked };
                 // Reads of runs are protected like changes, because Terraform would fail if one was ended.
                 busy.iter().for_each(Busy::changes);
-                write(call_with_retries(&context, call, &grant).await)
+                write(call_with_retries(&context, call, &access).await)
             }
         },
     };
@@ -166,7 +166,7 @@ fn admit(request: &HttpRequest, context: &RunApiContext) -> Result<(String, Stat
     };
     let (username, password) = basic(request).unwrap_or_default();
     match context.credentials.check(&username, &password, task) {
-        Ok(grant) => Ok((task.to_owned(), grant)),
+        Ok(access) => Ok((task.to_owned(), access)),
         Err(denied @ Denied::Unknown) => {
             let mut response = refused(StatusCode::UNAUTHORIZED, &denied.to_string());
             let challenge = header::HeaderValue::from_static("Basic realm=\"runs of this agent\"");
@@ -217,9 +217,9 @@ async fn ask(request: &HttpRequest, payload: web::Payload) -> Result<Request, (S
 ///
 /// Without a leader the run is interrupted, and killed after its `grace`. So after half of that time all its requests are
 /// refused with 409, which Terraform does not repeat. It then has time to write the state to a file.
-async fn call_with_retries(context: &RunApiContext, call: StateCall, grant: &StateAccess) -> StateAnswer {
-    let retry_window = (grant.retry_window.min(limits::RETRY_WINDOW_MAX) / 2).max(limits::RETRY_WINDOW_MIN);
-    let gives_up = context.unanswered_since(grant) + retry_window;
+async fn call_with_retries(context: &RunApiContext, call: StateCall, access: &StateAccess) -> StateAnswer {
+    let retry_window = (access.retry_window.min(limits::RETRY_WINDOW_MAX) / 2).max(limits::RETRY_WINDOW_MIN);
+    let gives_up = context.unanswered_since(access) + retry_window;
     loop {
         let left = gives_up.saturating_sub(clock::now().mono);
         let answer =
@@ -227,7 +227,7 @@ async fn call_with_retries(context: &RunApiContext, call: StateCall, grant: &Sta
         let why = match answer {
             Ok(StateAnswer::NoLeader(why) | StateAnswer::Unknown(why)) => why,
             Ok(answer) => {
-                context.answered(grant);
+                context.answered(access);
                 return answer;
             }
             Err(_) => "the leader did not answer".to_owned(),

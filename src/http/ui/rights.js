@@ -31,10 +31,10 @@ const matches = (pattern, task) => new RegExp(`^${pattern.replace(/[^\w*?-]/g, "
 /** Explains why the user lacks this role for the task (for all tasks if none is given). Empty if the user has it. */
 function refusal(self, role, task) {
   if (!self || !self.access || self.anonymous === "write") return "";
-  const enough = (grant) => ROLES.indexOf(grant.role) >= ROLES.indexOf(role)
-    && (grant.tasks.length === 0 || (task !== undefined && grant.tasks.some((pattern) => matches(pattern, task))));
+  const enough = (scoped) => ROLES.indexOf(scoped.role) >= ROLES.indexOf(role)
+    && (scoped.tasks.length === 0 || (task !== undefined && scoped.tasks.some((pattern) => matches(pattern, task))));
   if (self.roles.some(enough)) return "";
-  const has = self.roles.map((grant) => (grant.tasks.length ? `${grant.role} for ${grant.tasks.join(", ")}` : grant.role));
+  const has = self.roles.map((scoped) => (scoped.tasks.length ? `${scoped.role} for ${scoped.tasks.join(", ")}` : scoped.role));
   if (has.length === 0) has.push(self.anonymous === "read" ? "read" : "no role");
   return `needs the role ${role}; you (${self.name}) have ${has.join(" and ")}`;
 }

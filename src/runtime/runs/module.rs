@@ -305,8 +305,8 @@ impl Runner {
                 return Err(Stopped::Interrupted("the listener for Terraform state is gone".to_owned()));
             };
             let token = Token { epoch: start.epoch, run: start.run.0.into_bytes() };
-            let grant = StateAccess { task: start.task.clone(), token, retry_window: journal::wait(start.spec.grace) };
-            let credential = self.state.credentials.open(grant, secret());
+            let access = StateAccess { task: start.task.clone(), token, retry_window: journal::wait(start.spec.grace) };
+            let credential = self.state.credentials.open(access, secret());
             let relay = self.state.service.relay(&self.state.credentials, address.port());
             self.processes.guardian.prepare_state_relay(codec::encode(&relay).unwrap_or_default());
             let (user, password) = (&credential.username, &credential.password);
