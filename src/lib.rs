@@ -5,26 +5,31 @@
 // Layer 1: pure logic, a crate of its own.
 pub use quorate_core::{access, cluster, delegation, journal, keyring, roster, state, task};
 
-// Layer 1: trust in certificates.
+// Layer 1: the clocks, and trust in certificates.
+pub mod clock;
 pub mod tls;
 
 // Layer 2: drivers for disk, processes and network. These modules do not use each other.
-pub mod audit;
 pub mod guardian;
-pub mod notify;
+pub mod report;
 pub mod source;
 pub mod store;
-pub mod telemetry;
 pub mod terraform;
 
-// Layer 3: connects the pure logic with the drivers.
-pub mod runtime;
+// Layer 3: this agent among the others.
+pub mod peer;
 
-// Layer 4: interfaces to people and other programs.
+// Layer 4: runs.
+pub mod run;
+
+// Layer 5: the running agent.
+pub mod agent;
+
+// Layers 6 and 7: interfaces to people and other programs.
+pub mod api;
 pub mod config;
-pub mod http;
 
-// Layer 5: commands.
+// Layer 8: commands.
 pub mod cli;
 
 #[cfg(test)]

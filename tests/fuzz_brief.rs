@@ -22,7 +22,7 @@ const TARGETS: &[Target] = &[
     ("stored_record", quorate::store::check_record, 500_000),
     ("swim_packet", quorate::cluster::membership::fuzz_datagram, 2_000),
     ("configuration", quorate::config::fuzzing::configuration, 5_000),
-    ("http_request", quorate::http::fuzz_request, 200_000),
+    ("http_request", quorate::api::fuzz_request, 200_000),
     ("task_object", quorate::config::fuzzing::task_object, 10_000),
     ("token", quorate::access::fuzz_token, 100_000),
 ];

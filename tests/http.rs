@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use self::samples::{follower, tasks};
 use chrono::{DateTime, Utc};
-use quorate::cluster::Lease;
-use quorate::http::{self, FollowerRequests, Limits, Server, Settings};
-use quorate::runtime::access::Authorizer;
-use quorate::runtime::handle::{
+use quorate::agent::access::Authorizer;
+use quorate::agent::handle::{
     ApiRequest, ApiResponse, Caller, ChangeError, Check, ClusterSnapshot, Forwarded, Handle, Health, Request,
     Snapshots, TaskObjects, TasksSnapshot,
 };
-use quorate::runtime::metrics::Metrics;
+use quorate::api::{self, FollowerRequests, Limits, Server, Settings};
+use quorate::cluster::Lease;
+use quorate::report::metrics::Metrics;
 use quorate::task::TaskSpec;
 use quorate::task::spec::Work;
 use quorate_proto::MemberId;
@@ -197,7 +197,7 @@ fn handle(snapshot: ClusterSnapshot, authorizer: Authorizer) -> (Handle, Ends) {
     let objects = Arc::new(Objects);
     let (event_stream, logs, keyring, state) = (Arc::default(), None, None, None);
     let vitals = None;
-    let lease = Lease::fabricated(quorate_proto::Epoch(1), quorate::runtime::clock::now(), Duration::from_hours(1));
+    let lease = Lease::fabricated(quorate_proto::Epoch(1), quorate::clock::now(), Duration::from_hours(1));
     let handle = Handle {
         snapshots: Snapshots { cluster, tasks, health, lease: watch::channel(Some(lease)).1 },
         requests,
@@ -245,7 +245,7 @@ impl Agent {
         let (forward, forwarded) = mpsc::channel(8);
         let shutdown = CancellationToken::new();
         let settings = settings("127.0.0.1:0".parse().unwrap(), mode);
-        let server = http::serve(&settings, handle, forwarded, shutdown.clone()).unwrap();
+        let server = api::serve(&settings, handle, forwarded, shutdown.clone()).unwrap();
         Self { addr: server.addr().tcp().unwrap(), cluster, health, requests, forward, shutdown, server, tasks }
     }
 

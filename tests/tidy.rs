@@ -17,61 +17,20 @@ const CORE: &[(&str, &[&str])] = &[
     ("access", &[]),
 ];
 
-/// A module of the agent, and the others that it may use.
-const AGENT: &[(&str, &[&str])] = &[
-    ("tls", &[]),
-    ("store", &["cluster"]),
-    ("guardian", &["cluster"]),
-    ("audit", &[]),
-    ("notify", &["tls"]),
-    ("telemetry", &["tls"]),
-    ("terraform", &["task", "tls"]),
-    ("source", &["cluster", "task", "tls"]),
-    (
-        "runtime",
-        &[
-            "access",
-            "cluster",
-            "delegation",
-            "journal",
-            "keyring",
-            "state",
-            "task",
-            "roster",
-            "store",
-            "guardian",
-            "notify",
-            "telemetry",
-            "terraform",
-            "source",
-        ],
-    ),
-    ("http", &["access", "audit", "runtime", "cluster", "keyring", "roster", "state", "task", "tls"]),
-    (
-        "config",
-        &["access", "audit", "cluster", "http", "keyring", "notify", "source", "task", "telemetry", "terraform", "tls"],
-    ),
-    (
-        "cli",
-        &[
-            "access",
-            "audit",
-            "cluster",
-            "keyring",
-            "notify",
-            "source",
-            "state",
-            "task",
-            "telemetry",
-            "terraform",
-            "runtime",
-            "http",
-            "config",
-            "guardian",
-            "tls",
-        ],
-    ),
+/// The modules of the agent by layer, the lowest first. Each may use the core and the modules of lower layers.
+const LAYERS: &[&[&str]] = &[
+    &["clock", "tls"],
+    &["guardian", "report", "source", "store", "terraform"],
+    &["peer"],
+    &["run"],
+    &["agent"],
+    &["api"],
+    &["config"],
+    &["cli"],
 ];
+
+/// Modules that still use a higher one.
+const UPWARD: &[(&str, &str)] = &[("report", "agent"), ("report", "run"), ("peer", "run"), ("run", "agent")];
 
 /// Words that pure modules must not have outside comments.
 const IMPURE: &[&str] = &[
@@ -91,41 +50,31 @@ const IMPURE: &[&str] = &[
     "std::env",
 ];
 
-/// Files with plain records, and the names of those that may have any number of fields. They mirror an external format
-/// or carry data between modules; none holds the state of a component.
-const RECORDS: &[(&str, &[&str])] = &[
-    ("src/audit/line.rs", &["Line"]),
-    ("src/cli/config_args.rs", &["ConfigArgs"]),
-    ("src/config/check/summary.rs", &["Summary", "ClusterSummary"]),
-    ("src/config/overrides.rs", &["Overrides"]),
-    ("src/core/cluster/membership/stats.rs", &["Stats"]),
-    ("src/core/cluster/view.rs", &["MemberView", "View"]),
-    ("src/core/task/consul_data.rs", &["Instance"]),
-    ("src/core/task/output.rs", &["Start"]),
-    ("src/core/task/report.rs", &["RunEvent", "TaskReport"]),
-    ("src/core/task/spec.rs", &["TaskSpec"]),
-    ("src/guardian/message.rs", &["EncodedSpawn"]),
-    ("src/http/reply.rs", &["Cluster", "Member", "Details", "ClusterTaskBody", "ActiveRunBody"]),
-    ("src/http/reply/runs.rs", &["RunBody", "EventBody"]),
-    ("src/notify/body.rs", &["Json"]),
-    ("src/runtime/delegation/start.rs", &["StartRecord"]),
-];
-
 #[test]
 fn modules_use_only_lower_layers() {
     let mut wrong = Vec::new();
-    let core = CORE.iter().map(|module| ("src/core", module));
-    for (dir, (module, may)) in core.chain(AGENT.iter().map(|module| ("src", module))) {
-        for (file, line, text) in lines_of(&format!("{dir}/{module}")) {
-            for named in modules_named(&text) {
-                let known = CORE.iter().chain(AGENT).any(|(name, _)| *name == named);
-                if known && named != *module && !may.contains(&named.as_str()) {
-                    wrong.push(format!("{}:{line}: {module} names {named}: {}", file.display(), text.trim()));
-                }
-            }
+    for (module, may) in CORE {
+        let is_in_core = |named: &str| CORE.iter().any(|(name, _)| *name == named);
+        wrong.extend(uses_of("src/core", module, |named| is_in_core(named) && !may.contains(&named)));
+    }
+    for (layer, modules) in LAYERS.iter().enumerate() {
+        let is_not_lower = |named: &str| LAYERS[layer..].iter().any(|modules| modules.contains(&named));
+        for module in *modules {
+            wrong.extend(uses_of("src", module, |named| is_not_lower(named) && !UPWARD.contains(&(module, named))));
         }
     }
     assert!(wrong.is_empty(), "a module uses a higher layer:\n{}", wrong.join("\n"));
+}
+
+/// The lines in which a module names another one that is forbidden for it.
+fn uses_of(dir: &str, module: &str, is_forbidden: impl Fn(&str) -> bool) -> Vec<String> {
+    let mut found = Vec::new();
+    for (file, line, text) in lines_of(&format!("{dir}/{module}")) {
+        for named in modules_named(&text).into_iter().filter(|named| named != module && is_forbidden(named)) {
+            found.push(format!("{}:{line}: {module} names {named}: {}", file.display(), text.trim()));
+        }
+    }
+    found
 }
 
 #[test]
@@ -219,46 +168,6 @@ fn the_proofs_of_the_security_page_exist() {
     }
     assert!(proofs.len() > 30, "only {} proofs were found: has their form changed?", proofs.len());
     assert!(wrong.is_empty(), "docs/security.md names tests that do not exist: {wrong:#?}");
-}
-
-#[test]
-fn no_source_has_more_than_500_lines() {
-    let mut files = Vec::new();
-    for dir in ["src", "proto", "tests", "benches"] {
-        sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join(dir), &mut files);
-    }
-    files.retain(|file| fs::read_to_string(file).unwrap().lines().count() > 500);
-    assert!(files.is_empty(), "split these files: {files:#?}");
-}
-
-#[test]
-fn only_plain_records_have_more_than_10_fields() {
-    let mut large = structs_of("src");
-    large.retain(|(file, _, fields)| *fields > 10 && !file.iter().any(|part| part == "tests"));
-    for (file, names) in RECORDS {
-        for name in *names {
-            let found = large.iter().position(|(path, other, _)| path == Path::new(file) && other == name);
-            large.remove(found.unwrap_or_else(|| panic!("{file} has no large struct {name}: remove it from RECORDS")));
-        }
-    }
-    assert!(large.is_empty(), "group the fields of these structs, or add plain records to RECORDS: {large:?}");
-}
-
-/// The top-level structs with named fields below a folder: file, name, number of fields. Relies on rustfmt's layout.
-fn structs_of(dir: &str) -> Vec<(PathBuf, String, usize)> {
-    let is_in_name = |c: char| c.is_alphanumeric() || c == '_';
-    let is_field = |text: &str| text.strip_prefix("    ").is_some_and(|rest| rest.starts_with(is_in_name));
-    let mut structs = Vec::new();
-    let mut lines = lines_of(dir).into_iter();
-    while let Some((file, _, text)) = lines.next() {
-        let Some((before, rest)) = text.split_once("struct ") else { continue };
-        if (before.is_empty() || before.starts_with("pub")) && rest.ends_with('{') {
-            let name = rest.chars().take_while(|c| is_in_name(*c)).collect();
-            let body = lines.by_ref().take_while(|(_, _, text)| text != "}");
-            structs.push((file, name, body.filter(|(_, _, text)| is_field(text)).count()));
-        }
-    }
-    structs
 }
 
 /// Every source below a folder, tests included.

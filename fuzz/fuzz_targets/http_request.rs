@@ -2,5 +2,5 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    quorate::http::fuzz_request(bytes);
+    quorate::api::fuzz_request(bytes);
 });

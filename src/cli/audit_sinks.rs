@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use super::start_problem::StartProblem;
 use super::syslog::Socket;
-use crate::audit::{LogFile, Settings, Sink, Trail, Written};
+use crate::agent::handle::MetricsText;
+use crate::clock;
 use crate::config::Syslog;
-use crate::runtime::clock;
-use crate::runtime::handle::MetricsText;
+use crate::report::audit::{LogFile, Settings, Sink, Trail, Written};
 
 /// Facility without a `syslog` block: `AUTHPRIV`, for messages that not all users may read.
 const FACILITY: u8 = 10;

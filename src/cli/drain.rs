@@ -10,8 +10,8 @@ use super::address::Address;
 use super::client::Client;
 use super::color::clean;
 use super::output::{Failure, pretty, print_stdout};
-use crate::http::reply::{Cluster, DrainWanted, Drained, Executors};
-use crate::runtime::clock;
+use crate::api::reply::{Cluster, DrainWanted, Drained, Executors};
+use crate::clock;
 use crate::task::duration;
 
 /// Interval of the requests while waiting.

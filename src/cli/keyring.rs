@@ -16,7 +16,7 @@ use super::keygen;
 use super::list_args::ListArgs;
 use super::output::{Failure, pretty, print_stdout};
 use super::table::{Table, cell, plain};
-use crate::http::reply::{Keyring, KeyringChanged, KeyringMember};
+use crate::api::reply::{Keyring, KeyringChanged, KeyringMember};
 use crate::keyring::{key_of_text, key_text};
 
 /// Maximum size of a key file.
@@ -219,7 +219,7 @@ fn create(file: &Path, key: &str) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::reply::KeyringKey;
+    use crate::api::reply::KeyringKey;
 
     fn member(id: &str, unknown: Option<&str>) -> KeyringMember {
         let unknown = unknown.map(str::to_owned);

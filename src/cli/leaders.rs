@@ -10,8 +10,8 @@ use super::color::{Color, Style};
 use super::output::{Failure, pretty, print_stdout};
 use super::table::{Table, cell, plain};
 use super::time;
-use crate::http::reply::{Cluster, LeadershipBody};
-use crate::runtime::clock;
+use crate::api::reply::{Cluster, LeadershipBody};
+use crate::clock;
 
 /// Lines of one reason.
 const REASON_LINES: usize = 3;

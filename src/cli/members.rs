@@ -11,8 +11,8 @@ use super::output::{Failure, pretty, print_stdout};
 use super::table::{Table, cell, plain, yes};
 use super::watch::{RenderedReport, watch};
 use super::{status, time};
-use crate::http::reply::{Cluster, ExecutorBody, Executors, Member};
-use crate::runtime::clock;
+use crate::api::reply::{Cluster, ExecutorBody, Executors, Member};
+use crate::clock;
 
 /// Flags of `members`.
 #[derive(Debug, Args)]

@@ -4,9 +4,9 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use serde_json::Value;
 
+use crate::agent::handle::TaskObjects;
 use crate::config::ObjectContext;
 use crate::config::task_object::{from_object, to_object};
-use crate::runtime::handle::TaskObjects;
 use crate::task::TaskSpec;
 use crate::task::spec::Buffer;
 

@@ -11,15 +11,15 @@ use std::net::SocketAddr;
 use super::audit_sinks;
 use super::exit::Exit;
 use super::start_problem::{StartProblem, chain};
+use crate::agent::{StartError, check};
+use crate::api;
+use crate::api::listen::Addr;
 use crate::config::{ADMIN_SOCKET, Settings};
-use crate::http;
-use crate::http::listen::Addr;
-use crate::notify;
-use crate::runtime::{StartError, check};
+use crate::report::notify;
+use crate::report::telemetry;
 use crate::source::{consul, vault};
 use crate::task::spec::{TaskSpec, Work};
-use crate::telemetry;
-use crate::terraform::dynamic::{self, Lookup, RunTexts, Texts};
+use crate::terraform::template::{self, Lookup, RunTexts, Texts};
 use crate::terraform::{handler, module_variables, workspace};
 
 /// The resources that a start will use.
@@ -71,7 +71,7 @@ pub(super) fn start_problems(
         let exporter = telemetry::Exporter::new(telemetry, Vec::new());
         add(exporter.map(drop).map_err(|why| StartProblem::of(&StartError::Telemetry(why))));
     }
-    let asked = dynamic::lookups(&settings.terraform, settings.sources.vault.is_some());
+    let asked = template::lookups(&settings.terraform, settings.sources.vault.is_some());
     if let Some(vault) = &settings.sources.vault {
         let needed = asked.as_ref().is_ok_and(|all| all.keys().any(|it| matches!(it, Lookup::Secret(_))));
         add(vault::Client::check(vault).map_err(|error| StartProblem {
@@ -137,8 +137,8 @@ fn template_errors(mut texts: impl Texts, env: &BTreeMap<String, String>) -> Vec
     let looked = texts.each(&mut |place, text| {
         let one = (place.clone(), text.clone());
         let here = |lookup: &Lookup| matches!(lookup, Lookup::File(_));
-        if dynamic::lookups(&one, true).is_ok_and(|all| all.keys().all(here)) {
-            found.extend(dynamic::fill_here(&one, env).err().map(|error| error.to_string()));
+        if template::lookups(&one, true).is_ok_and(|all| all.keys().all(here)) {
+            found.extend(template::fill_here(&one, env).err().map(|error| error.to_string()));
         }
         Ok(())
     });
@@ -147,9 +147,9 @@ fn template_errors(mut texts: impl Texts, env: &BTreeMap<String, String>) -> Vec
 }
 
 fn api(settings: &Settings) -> Result<(), StartProblem> {
-    http::listen::check(&settings.api.addr).map_err(|source| {
+    api::listen::check(&settings.api.addr).map_err(|source| {
         let in_use = source.kind() == ErrorKind::AddrInUse;
-        let text = chain(&http::ServeError::Bind { addr: settings.api.addr.clone(), source });
+        let text = chain(&api::ServeError::Bind { addr: settings.api.addr.clone(), source });
         StartProblem { text, exit: (!in_use).then_some(Exit::Config), is_met_again: in_use }
     })
 }
@@ -165,10 +165,10 @@ fn admin_socket(settings: &Settings) -> Result<(), StartProblem> {
         let text = format!("http_addr is {addr}, which is the socket of the local administrator: choose another path");
         return Err(StartProblem::error(text));
     }
-    match http::listen::check(&addr) {
+    match api::listen::check(&addr) {
         // The start creates the data directory, and only the agent that has locked it listens there.
         Err(source) if !matches!(source.kind(), ErrorKind::NotFound | ErrorKind::AddrInUse) => {
-            Err(StartProblem::error(chain(&http::ServeError::AdminSocket { path, source })))
+            Err(StartProblem::error(chain(&api::ServeError::AdminSocket { path, source })))
         }
         Ok(()) | Err(_) => Ok(()),
     }

@@ -9,7 +9,7 @@ use super::address::Address;
 use super::client::Client;
 use super::color::clean;
 use super::output::{Failure, pretty, print_stdout};
-use crate::runtime::clock;
+use crate::clock;
 use crate::task::duration;
 
 /// Interval of the requests while waiting.

@@ -11,8 +11,8 @@ use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use tokio::task::JoinHandle;
 
+use crate::agent::handle::Handle;
 use crate::config::Settings;
-use crate::runtime::handle::Handle;
 use crate::source::consul::{Client, ConsulError, Registrar};
 
 /// How long an agent without a leader waits before it registers anyway.

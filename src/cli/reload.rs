@@ -12,9 +12,9 @@ use super::env::Environment;
 use super::objects::Objects;
 use super::output::{Failure, pretty, print_stdout};
 use super::service_manager::ServiceManager;
+use crate::agent::settings::{Reload, Reloaded};
+use crate::api::reply::Reloaded as Body;
 use crate::config::{self, Overrides, Settings};
-use crate::http::reply::Reloaded as Body;
-use crate::runtime::settings::{Reload, Reloaded};
 
 /// Flags of `reload`.
 #[derive(Debug, Args)]
@@ -154,8 +154,8 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::http::reply::Differs;
-    use crate::runtime::handle::TaskObjects as _;
+    use crate::agent::handle::TaskObjects as _;
+    use crate::api::reply::Differs;
     use crate::task::TaskSpec;
 
     /// An agent that was started with `before`, and the result of its reload with `after`.

@@ -18,8 +18,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::env;
-use crate::runtime::handle::{ClusterSnapshot, Handle};
-use crate::runtime::{Watchdog, clock};
+use crate::agent::Watchdog;
+use crate::agent::handle::{ClusterSnapshot, Handle};
+use crate::clock;
 
 /// The variables that the service manager sets.
 pub(super) const VARIABLES: [&str; 3] = ["NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"];

@@ -6,7 +6,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::exit::Exit;
 use super::service_manager::ServiceManager;
-use crate::audit::Trail;
+use crate::report::audit::Trail;
 
 /// SIGTERM, SIGINT and SIGQUIT stop the agent cleanly; a second signal stops it at once. SIGHUP reloads the
 /// configuration. Signals are caught from the call on; the returned future handles them.

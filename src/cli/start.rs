@@ -29,15 +29,16 @@ use super::service_manager::{self, ServiceManager};
 use super::start_problem::{StartProblem, chain};
 use super::stored_id;
 use super::{audit_sinks, descriptors, logging, signals};
+use crate::agent;
+use crate::agent::Agent;
+use crate::agent::driver::Seeds;
+use crate::agent::settings::Mode;
+use crate::agent::state::RunCredentials;
+use crate::agent::state::service::ClusterState;
+use crate::api;
 use crate::cluster::settings::LeadershipMode;
 use crate::config;
 use crate::guardian::core_dumps;
-use crate::http;
-use crate::runtime::agent::Seeds;
-use crate::runtime::settings::Mode;
-use crate::runtime::state::RunCredentials;
-use crate::runtime::state::service::ClusterState;
-use crate::runtime::{self, Agent};
 use crate::source::consul;
 use crate::task::TaskSpec;
 use crate::task::spec::Work;
@@ -99,7 +100,7 @@ pub fn run(args: &StartArgs) -> ExitCode {
         settings.metadata.env_names.own.union(&settings.metadata.env_names.of_runs).cloned().collect();
     names.extend(service_manager::VARIABLES.map(str::to_owned));
     let hidden = env::hide(&names);
-    runtime::fail_stop::on_panic();
+    agent::fail_stop::on_panic();
     let guards = logging::start(&settings.reporting.log);
     if let Err(error) = hidden {
         tracing::warn!(%error, "secrets stay in the environment of this process, where other processes of its user can read them");
@@ -204,9 +205,9 @@ async fn serve(settings: config::Settings, objects: Objects, reload: Files, mana
             return Exit::Config;
         }
     };
-    let http = http::Settings { limits: descriptors::make_room(http.limits), audit: audit.clone(), ..http };
+    let http = api::Settings { limits: descriptors::make_room(http.limits), audit: audit.clone(), ..http };
     let stop_http = CancellationToken::new();
-    let server = match http::serve(&http, agent.handle.clone(), agent.forwarded, stop_http.clone()) {
+    let server = match api::serve(&http, agent.handle.clone(), agent.forwarded, stop_http.clone()) {
         Ok(server) => server,
         Err(error) => {
             tracing::error!("{}", chain(&error));
@@ -272,7 +273,7 @@ fn serve_runs(
     heard_at: &watch::Sender<Option<SocketAddr>>,
     stop: &CancellationToken,
 ) {
-    match http::state::serve_runs(0, state, credentials, stop.clone()) {
+    match api::state::serve_runs(0, state, credentials, stop.clone()) {
         Ok(listener) => {
             tracing::debug!(address = %listener.addr(), "the listener for Terraform state is ready");
             heard_at.send_replace(Some(listener.addr()));
@@ -407,7 +408,7 @@ async fn sequence(mut settings: config::Settings, objects: Objects, mode: Mode) 
     settings.data_dir.clone_from(&own);
     settings.api.addr = std::net::SocketAddr::from(([127, 0, 0, 1], 0)).into();
     let runtime = match settings::of_runtime(settings, objects, None, asked) {
-        Ok(runtime) => runtime::Settings { mode, ..runtime },
+        Ok(runtime) => agent::Settings { mode, ..runtime },
         Err(error) => return no_ring(error),
     };
     let agent = match Agent::start(runtime, seeds()).await {

@@ -1,8 +1,8 @@
 //! Problems that prevent a start, with the same texts in `start` and `config check`.
 
 use super::exit::Exit;
+use crate::agent::StartError;
 use crate::config::Finding;
-use crate::runtime::StartError;
 
 /// A problem that prevents a start or a run.
 #[derive(Debug)]

@@ -15,8 +15,8 @@ use super::output::{Failure, pretty, print_stdout};
 use super::table::{Table, cell, plain};
 use super::task::encode;
 use super::time;
-use crate::http::reply::{States, TaskState};
-use crate::runtime::clock;
+use crate::api::reply::{States, TaskState};
+use crate::clock;
 use crate::state::{CONTENT_MAX, Summary, VersionSummary};
 
 /// Lines of the note about a state that was not saved. It contains a command, which must not be cut.

@@ -1,4 +1,4 @@
-//! `quorate state-relay`: the process that a guardian starts for the runs of its dead agent (`runtime::state::relay`).
+//! `quorate state-relay`: the process that a guardian starts for the runs of its dead agent (`agent::state::relay`).
 
 use std::io::{self, Read};
 use std::process::ExitCode;
@@ -7,10 +7,10 @@ use std::sync::Arc;
 use quorate_proto::codec;
 use tokio_util::sync::CancellationToken;
 
+use crate::agent::state::RunCredentials;
+use crate::agent::state::relay::{RelaySettings, StateRelay, print_stderr};
+use crate::api;
 use crate::guardian::core_dumps;
-use crate::http;
-use crate::runtime::state::RunCredentials;
-use crate::runtime::state::relay::{RelaySettings, StateRelay, print_stderr};
 
 /// Serves the runs until standard input is closed. Its first bytes are the length of the settings and the settings.
 pub fn main() -> ExitCode {
@@ -30,7 +30,7 @@ pub fn main() -> ExitCode {
     };
     let relay = Arc::new(StateRelay::new(&settings));
     let credentials = RunCredentials::restore(settings.agent, settings.credentials);
-    if let Err(error) = http::state::serve_runs(settings.port, relay, credentials, CancellationToken::new()) {
+    if let Err(error) = api::state::serve_runs(settings.port, relay, credentials, CancellationToken::new()) {
         print_stderr(format_args!("runs of the dead agent cannot save their Terraform state: {error}"));
         return ExitCode::FAILURE;
     }

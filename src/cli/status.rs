@@ -23,8 +23,8 @@ use super::stale;
 use super::table::{Cell, Table, WIDTH, cell, plain, wrap, yes};
 use super::time;
 use super::watch::{RenderedReport, watch};
-use crate::http::reply::{AccessBody, Cluster, ClusterTasksBody, ConsulBody, ExecutorBody, States, WitnessBody};
-use crate::runtime::clock;
+use crate::api::reply::{AccessBody, Cluster, ClusterTasksBody, ConsulBody, ExecutorBody, States, WitnessBody};
+use crate::clock;
 use crate::state::SetAsideSummary;
 
 use self::tasks::task_table;

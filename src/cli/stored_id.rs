@@ -2,8 +2,8 @@
 //!
 //! So an agent stays the same member when its host name changes, as that of a container does.
 
+use crate::agent::check;
 use crate::config::Settings;
-use crate::runtime::check;
 
 /// Uses the stored id if none is configured. Returns a text for the operator if it is not the default. A directory that
 /// cannot be read changes nothing here, because the agent opens it next and reports the error.

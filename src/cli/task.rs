@@ -25,8 +25,8 @@ use super::stale;
 use super::status::{activity, ended, run_took, status_style};
 use super::table::{Table, WIDTH, cell, plain, wrap, yes};
 use super::time;
-use crate::http::reply::{ClusterTaskBody, ClusterTasksBody, DriftBody, PlanBody, TaskChange};
-use crate::runtime::clock;
+use crate::api::reply::{ClusterTaskBody, ClusterTasksBody, DriftBody, PlanBody, TaskChange};
+use crate::clock;
 
 pub(super) use self::confirm::Approval;
 pub(super) use self::names::encode;

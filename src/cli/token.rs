@@ -20,9 +20,9 @@ use super::output::{Failure, pretty, print_stderr, print_stdout};
 use super::table::{Table, cell, plain};
 use super::task::encode;
 use super::time;
+use crate::api::reply::{TokenBody, TokenMade, TokenSelf, TokenText, Tokens};
+use crate::clock;
 use crate::config::{self, Overrides};
-use crate::http::reply::{TokenBody, TokenMade, TokenSelf, TokenText, Tokens};
-use crate::runtime::clock;
 
 /// Commands about tokens.
 #[derive(Debug, Subcommand)]
@@ -372,7 +372,7 @@ mod tests {
         who.access = true;
         who.anonymous = "deny".to_owned();
         let tasks = vec!["web-*".to_owned()];
-        who.roles.push(crate::http::reply::TokenRole { role: "operate".to_owned(), tasks });
+        who.roles.push(crate::api::reply::TokenRole { role: "operate".to_owned(), tasks });
         let text = render_self(&who);
         assert!(text.contains("operate for the tasks web-*") && text.contains("may do nothing"), "{text}");
     }

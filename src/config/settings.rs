@@ -11,10 +11,11 @@ use quorate_proto::identity::AgentRole;
 
 use super::diagnostic::Diagnostic;
 use super::object_context::ObjectContext;
-use crate::http::tls::Tls;
-use crate::http::{Addr, Limits};
+use crate::api::tls::Tls;
+use crate::api::{Addr, Limits};
+use crate::report::{audit, notify, telemetry};
 use crate::source::{consul, vault};
-use crate::{access, audit, cluster, notify, task, telemetry, terraform};
+use crate::{access, cluster, task, terraform};
 
 /// Port of the API.
 pub const HTTP_PORT: u16 = 8558;

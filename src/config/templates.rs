@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use super::diagnostic::{Diagnostic, Problems};
 use super::settings::EnvNames;
 use super::tree::{Kind, Object, Value};
-use crate::terraform::dynamic::{is_template, variables};
+use crate::terraform::template::{is_template, variables};
 
 /// Keys with the agent's own secrets. Templates in them are filled in when the agent starts. `*` is any label.
 const AGENT_SECRET_KEYS: [&[&str]; 8] = [

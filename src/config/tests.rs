@@ -48,7 +48,7 @@ fn the_documented_default_is_the_default() {
 fn secrets_of_notices_come_from_elsewhere_and_are_the_agents_own() {
     let text = "notify \"ops\" {\n webhook = \"https://x/{{ env \\\"FW\\\" }}\"\n secret = \"{{ env \\\"FW\\\" }}\"\n}";
     let settings = good(text);
-    let crate::notify::Transport::Webhook { url, secret, .. } = &settings.reporting.notify[0].transport else {
+    let crate::report::notify::Transport::Webhook { url, secret, .. } = &settings.reporting.notify[0].transport else {
         panic!("a webhook")
     };
     assert_eq!((url.as_str(), secret.as_deref()), ("https://x/s3cret", Some("s3cret")));

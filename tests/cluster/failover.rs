@@ -112,7 +112,7 @@ fn a_leader_that_is_killed_again_and_again_is_followed_by_its_release_every_time
 #[test]
 fn a_panic_of_any_thread_ends_the_process() {
     if std::env::var_os("QUORATE_TEST_PANICS").is_some() {
-        quorate::runtime::fail_stop::on_panic();
+        quorate::agent::fail_stop::on_panic();
         drop(std::thread::spawn(|| panic!("on purpose")).join());
         std::process::exit(0);
     }

@@ -1,6 +1,6 @@
 //! Changes of the voters. Profile `lan`.
 
-use quorate::http::reply::Cluster;
+use quorate::api::reply::Cluster;
 
 use crate::harness::{Site, Task, eventually};
 

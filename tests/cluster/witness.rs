@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::http::reply::Cluster;
+use quorate::api::reply::Cluster;
 use serde_json::{Value, json};
 
 use crate::harness::resource::{between, now};

@@ -4,8 +4,8 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorate::clock;
 use quorate::guardian::{Cause, Containment, Exit, GuardianError, Launch, Notice, Refusal, RunKey};
-use quorate::runtime::clock;
 use quorate_proto::Epoch;
 use rustix::io::FdFlags;
 

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use quorate::clock;
 use quorate::guardian::{Cause, Exit, Spawn};
-use quorate::runtime::clock;
 
 use crate::support::{Agent, BOTH, LIMIT, alive, eventually, lease, long_lease, marker, shell};
 

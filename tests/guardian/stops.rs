@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use quorate::clock;
 use quorate::cluster::Now;
 use quorate::guardian::{Cause, Containment, Exit, GuardianError, Refusal};
-use quorate::runtime::clock;
 use quorate_proto::Epoch;
 use rustix::process::{Signal, kill_process};
 

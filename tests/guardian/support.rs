@@ -4,9 +4,9 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::time::Duration;
 
+use quorate::clock;
 use quorate::cluster::Lease;
 use quorate::guardian::{Cause, Containment, Exit, Guardian, GuardianError, Notice, RunKey, Spawn, Stream};
-use quorate::runtime::clock;
 use quorate_proto::Epoch;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::mpsc;

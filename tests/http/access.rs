@@ -7,9 +7,9 @@ use std::time::Duration;
 use quorate::access::{
     Anonymous, CertificateRule, Identity, Record, Role, Rules, ScopedRoles, Secret, TokenIdentity, TokenTable,
 };
-use quorate::http::FollowerRequests;
-use quorate::runtime::access::Authorizer;
-use quorate::runtime::handle::{ApiRequest, ApiResponse, Caller, ForwardError, Forwarded, LastKnown, Request};
+use quorate::agent::access::Authorizer;
+use quorate::agent::handle::{ApiRequest, ApiResponse, Caller, ForwardError, Forwarded, LastKnown, Request};
+use quorate::api::FollowerRequests;
 use serde_json::json;
 use tokio::sync::oneshot;
 
@@ -302,7 +302,7 @@ fn an_agent_without_a_leader_shows_its_copy_only_to_permitted_callers() {
         // When an agent does not know a token, it asks its leader first.
         if token != UNKNOWN_TOKEN {
             let Request::LastKnown(reply) = agent.asked() else { panic!("the copy is asked for") };
-            let known = quorate::runtime::handle::TasksSnapshot { tasks: tasks(), ..Default::default() };
+            let known = quorate::agent::handle::TasksSnapshot { tasks: tasks(), ..Default::default() };
             drop(reply.send(Ok(LastKnown { tasks: known, since: at("2026-11-23T04:00:00Z") })));
         }
         let answer = client.join().unwrap();

@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 /// The document that agents serve and check requests against.
 fn document() -> &'static Value {
     static DOCUMENT: OnceLock<Value> = OnceLock::new();
-    DOCUMENT.get_or_init(|| serde_json::from_str(include_str!("../../src/http/openapi.json")).unwrap())
+    DOCUMENT.get_or_init(|| serde_json::from_str(include_str!("../../src/api/openapi.json")).unwrap())
 }
 
 /// Panics when the document does not allow this answer.

@@ -1,6 +1,6 @@
 //! Members that execute runs: who they are, the switch that drains one, and tasks without an executor.
 
-use quorate::runtime::handle::ExecutorView;
+use quorate::agent::handle::ExecutorView;
 
 use super::*;
 

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::http::FollowerRequests;
-use quorate::runtime::handle::{
+use quorate::agent::handle::{
     ApiResponse, CancelledReport, ChangeError, ForwardError, LastKnown, Request, TasksSnapshot,
 };
+use quorate::api::FollowerRequests;
 use serde_json::json;
 
 use super::{Agent, at, follower, id, spec, tasks};

@@ -4,8 +4,8 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use quorate::http::{self, FollowerRequests};
-use quorate::runtime::access::Authorizer;
+use quorate::agent::access::Authorizer;
+use quorate::api::{self, FollowerRequests};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -104,6 +104,6 @@ fn a_taken_address_is_an_error_that_names_it() {
     let (handle, _ends) = handle(follower(), Authorizer::open());
     let settings = settings(agent.addr, FollowerRequests::Forward);
     let (_forward, forwarded) = mpsc::channel(1);
-    let error = http::serve(&settings, handle, forwarded, CancellationToken::new()).unwrap_err();
+    let error = api::serve(&settings, handle, forwarded, CancellationToken::new()).unwrap_err();
     assert!(error.to_string().contains(&agent.addr.to_string()), "{error}");
 }

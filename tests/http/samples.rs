@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chrono::{DateTime, Local};
+use quorate::agent::handle::{ClusterSnapshot, Leadership};
 use quorate::cluster::View;
 use quorate::cluster::member::MemberState;
 use quorate::cluster::settings::LeadershipMode;
 use quorate::cluster::view::MemberView;
-use quorate::runtime::handle::{ClusterSnapshot, Leadership};
 use quorate::task::report::{ActiveRun, Activity, RunEvent, Status, TaskReport};
 use quorate_proto::identity::AgentRole;
 use quorate_proto::{ClusterId, Epoch, Instance};

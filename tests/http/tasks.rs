@@ -1,6 +1,6 @@
 //! Tasks are created, changed and deleted.
 
-use quorate::runtime::handle::{ChangeError, Plan, Request, RunMode};
+use quorate::agent::handle::{ChangeError, Plan, Request, RunMode};
 use serde_json::json;
 
 use super::{Agent, contract, exchange, get};

@@ -9,9 +9,9 @@ mod support;
 
 use std::fs;
 
+use quorate::agent::handle::{self, ApiRequest};
+use quorate::api::state::answer;
 use quorate::cluster::settings::LeadershipMode;
-use quorate::http::state::answer;
-use quorate::runtime::handle::{self, ApiRequest};
 use quorate::state::{ALIVE_MODE, CONTENT_MAX, Caller, Content, Request, SetAside, StateAnswer};
 use quorate::terraform::backend_http;
 

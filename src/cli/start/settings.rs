@@ -11,23 +11,23 @@ use super::super::env;
 use super::super::objects::Objects;
 use super::super::providers::{self, AtRun, TemplateClients};
 use super::super::service_manager;
-use crate::cluster::settings::{LeadershipMode, LeaseTiming, Profile, Timing};
-use crate::runtime::at_rest::Source;
-use crate::runtime::settings::{
+use crate::agent::settings::{
     ApiSettings, Mode, Network, Reload, Reporting, RunEnvironment, RunSettings, Storage, TaskSettings,
 };
-use crate::runtime::tiebreaker;
-use crate::{cluster, config, http, runtime};
+use crate::cluster::settings::{LeadershipMode, LeaseTiming, Profile, Timing};
+use crate::peer::at_rest::Source;
+use crate::peer::tiebreaker;
+use crate::{agent, api, cluster, config};
 
 /// Settings of the API.
-pub(super) fn of_http(settings: &config::Settings) -> http::Settings {
+pub(super) fn of_http(settings: &config::Settings) -> api::Settings {
     let ha = settings.cluster.as_ref();
     let registration = settings.sources.consul.as_ref().and_then(|consul| consul.registration.as_ref());
     let redirect = ha.is_some_and(|ha| ha.follower_requests == config::FollowerRequests::Redirect);
-    http::Settings {
+    api::Settings {
         addr: settings.api.addr.clone(),
         allowed_hosts: ha.map(|ha| ha.instance_address.clone()).filter(|host| !host.is_empty()).into_iter().collect(),
-        follower_requests: if redirect { http::FollowerRequests::Redirect } else { http::FollowerRequests::Forward },
+        follower_requests: if redirect { api::FollowerRequests::Redirect } else { api::FollowerRequests::Forward },
         tls: settings.api.tls.clone(),
         limits: settings.api.limits,
         audit: None,
@@ -63,7 +63,7 @@ pub(super) fn of_runtime(
     objects: Objects,
     reload: Option<Arc<dyn Reload>>,
     asked: TemplateClients,
-) -> Result<runtime::Settings, RingError> {
+) -> Result<agent::Settings, RingError> {
     let single = || cluster::Settings {
         name: settings.id.to_string(),
         expect: 1,
@@ -87,7 +87,7 @@ pub(super) fn of_runtime(
         Some(keys) => Source::File(keys),
         None => Source::Cluster { seals: at_rest.seals() },
     });
-    Ok(runtime::Settings {
+    Ok(agent::Settings {
         mode: Mode::Daemon,
         cluster: settings.cluster.as_ref().map_or_else(single, |ha| ha.cluster.clone()),
         network,

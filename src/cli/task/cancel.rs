@@ -11,8 +11,8 @@ use super::super::client_error::ClientError;
 use super::super::color::clean;
 use super::super::output::{Failure, print_stdout};
 use super::names::{encode, one_name};
-use crate::http::reply::{ClusterTaskBody, ClusterTasksBody};
-use crate::runtime::clock;
+use crate::api::reply::{ClusterTaskBody, ClusterTasksBody};
+use crate::clock;
 
 /// Interval of the requests for the state of the run.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
+use crate::api::reply::{ChangedInputsBody, InputsBody, Runs};
 use crate::cli::client::Client;
 use crate::cli::color::{Color, clean};
 use crate::cli::output::Failure;
 use crate::cli::table::{Table, WIDTH, cut, plain};
-use crate::http::reply::{ChangedInputsBody, InputsBody, Runs};
 
 /// Maximum rows of a variable. `-json` shows all.
 const ROWS: usize = 50;
@@ -92,7 +92,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::http::reply::InputChanged;
+    use crate::api::reply::InputChanged;
 
     #[test]
     fn inputs_are_a_line_each() {

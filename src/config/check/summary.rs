@@ -6,9 +6,9 @@ use std::fmt::Write;
 use quorate_proto::identity::AgentRole;
 use serde::Serialize;
 
+use crate::api::tls::Tls;
 use crate::cluster::settings::LeadershipMode;
 use crate::config::settings::{AtRest, HighAvailability, Settings};
-use crate::http::tls::Tls;
 use crate::task::duration::show;
 use crate::task::spec::{Condition, Executors, RunOn, TaskSpec, Work};
 

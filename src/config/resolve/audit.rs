@@ -1,10 +1,10 @@
 //! `audit`: where the audit trail is written.
 
 use super::ConfigContext;
-use crate::audit::{FileSettings, Settings};
 use crate::config::diagnostic::{Diagnostic, Problems};
 use crate::config::raw::RawAudit;
 use crate::config::read::Spanned;
+use crate::report::audit::{FileSettings, Settings};
 
 /// Default size at which the file is rotated: some 250,000 lines.
 const ROTATE_BYTES: u64 = 100 << 20;

@@ -9,7 +9,7 @@ use crate::config::diagnostic::{Diagnostic, Problems};
 use crate::config::raw::RawNotify;
 use crate::config::read::{Labelled, Many, Read, Spanned, nearest};
 use crate::config::tree::Entry;
-use crate::notify::{Format, Kind, Settings, Transport};
+use crate::report::notify::{Format, Kind, Settings, Transport};
 
 /// Timeout of a delivery.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -12,7 +12,7 @@ use crate::config::span::Span;
 use crate::config::tree::{Kind, Value};
 use crate::task::duration::show;
 use crate::task::spec::{Approval, Drift, Inherit, Limits, Review, RunAs, RunEnv, RunOptions, Work};
-use crate::terraform::dynamic::is_template;
+use crate::terraform::template::is_template;
 
 /// Minimum memory limit. With less, programs cannot start.
 const MEMORY_MIN: u64 = 8 << 20;

@@ -3,7 +3,7 @@
 use super::ConfigContext;
 use crate::config::diagnostic::{Diagnostic, Problems};
 use crate::config::read::Spanned;
-use crate::terraform::dynamic::{Lookup, TextLocation, fill_here, is_template, lookups};
+use crate::terraform::template::{Lookup, TextLocation, fill_here, is_template, lookups};
 
 /// The text, with values of files and the environment filled in. Templates may read from Vault only `with_vault`. Such
 /// a text stays unchanged here and is filled in when the agent starts.

@@ -10,7 +10,7 @@ use crate::config::raw::task::RawTask;
 use crate::config::read::Spanned;
 use crate::config::span::Span;
 use crate::task::spec::{Condition, ModuleInput, TaskSpec, Work};
-use crate::terraform::dynamic::is_template;
+use crate::terraform::template::is_template;
 
 /// Longest task name: it names a directory and a Terraform workspace.
 const NAME_MAX: usize = 64;

@@ -9,7 +9,7 @@ use super::secret;
 use crate::config::diagnostic::{Diagnostic, Problems};
 use crate::config::raw::{RawOtlp, RawTelemetry};
 use crate::config::read::Spanned;
-use crate::telemetry::{Settings, TIMEOUT};
+use crate::report::telemetry::{Settings, TIMEOUT};
 
 /// The path for traces, relative to the address of a collector.
 const PATH: &str = "/v1/traces";

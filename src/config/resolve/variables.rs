@@ -15,7 +15,7 @@ use crate::config::raw::task::RawTask;
 use crate::config::read::Spanned;
 use crate::config::source::text;
 use crate::config::span::{Format, SourceFile, Span};
-use crate::terraform::dynamic::{DynamicError, TextLocation, is_template, lookups};
+use crate::terraform::template::{DynamicError, TextLocation, is_template, lookups};
 
 /// All variables. Later files have priority over earlier ones, and `variables` over files.
 pub(super) fn variables(

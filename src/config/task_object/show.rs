@@ -6,7 +6,7 @@ use crate::config::object_context::ObjectContext;
 use crate::task::consul_data::KvQuery;
 use crate::task::duration;
 use crate::task::spec::{Approval, Condition, HIDDEN, ModuleInput, Services, TaskSpec, Work};
-use crate::terraform::dynamic::is_template;
+use crate::terraform::template::is_template;
 
 /// The object of a task, without the settings that the API does not have (directories, times, retries).
 ///

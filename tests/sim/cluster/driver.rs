@@ -1,4 +1,4 @@
-//! The driver of one agent, like `runtime::core`. It handles the outputs of the core in order, and notifies the agent's
+//! The driver of one agent, like `peer::gossip`. It handles the outputs of the core in order, and notifies the agent's
 //! loop.
 
 mod events;

@@ -50,7 +50,7 @@ pub(super) enum Input {
     Call(usize),
 }
 
-/// See `runtime::core::Notice`.
+/// See `peer::gossip::Notice`.
 #[derive(Debug, Clone)]
 pub(super) enum Notice {
     /// Leads, and how long tasks wait for unfinished runs: task, microseconds.

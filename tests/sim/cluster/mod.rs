@@ -1,6 +1,6 @@
 //! The composed core, membership and leadership together, under simulated faults, with runs and clients on top.
 //!
-//! `world` orders the events, `driver` drives the core as `runtime::core` does, `runs` is the agent's loop and its
+//! `world` orders the events, `driver` drives the core as `peer::gossip` does, `runs` is the agent's loop and its
 //! guardian. `clients` sends requests and remembers the answers, `faults` injects faults, `healing` checks the
 //! recovery. The checkers are those of `leadership`, with `overlaps` (I9, I8), `gaps` (liveness) and `history`
 //! (linearizability). Environment, read by `scripts/sim`: `SIM_SCENARIO`, `SIM_SEED` (one run with a trace),

@@ -1,4 +1,4 @@
-//! The agent's loop and its guardian, as `runtime::agent`, `runtime::runs` and `guardian` implement them. The loop
+//! The agent's loop and its guardian, as `agent::driver`, `run::runner` and `guardian` implement them. The loop
 //! writes the journal, checks the lease, executes the run, and writes the journal again. The guardian stops runs at the
 //! deadline. It releases the lease of a dead agent when all its runs have ended.
 

@@ -1,0 +1,28 @@
+//! A running agent: the loop that drives the core ([`driver`]), its services, and the [`Handle`] for the layers above.
+//!
+//! [`Agent::start`] starts everything: the threads and connections of [`crate::peer`], the guardian, and the loop.
+
+pub mod access;
+pub mod check;
+pub mod driver;
+pub mod epochs;
+mod event_log;
+pub mod event_stream;
+pub mod fail_stop;
+pub mod handle;
+pub mod health;
+pub mod keyring;
+pub mod leadership;
+pub mod member_health;
+mod notices;
+pub mod request;
+pub mod settings;
+mod snapshot;
+pub mod state;
+pub mod tasks_snapshot;
+mod watchdog;
+
+pub use driver::{Agent, StartError};
+pub use handle::Handle;
+pub use settings::Settings;
+pub use watchdog::Watchdog;

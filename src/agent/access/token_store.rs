@@ -1,0 +1,283 @@
+//! Changes tokens, on the leader: one at a time, from the current registers, answered when a majority has stored the
+//! change. The leader's own table is updated at that moment.
+
+use std::collections::BTreeMap;
+
+use quorate_proto::Epoch;
+use quorate_proto::message::Entry;
+use serde::{Deserialize, Serialize};
+use tracing::info;
+
+use super::{Authorizer, Registers, TOKEN, now, records};
+use crate::access::{Identity, Record, Role, Secret};
+use crate::clock;
+use crate::cluster::Lease;
+use crate::peer::at_rest::Unreadable;
+use crate::peer::caller::Caller;
+use crate::peer::gossip::command::ProposeError;
+
+/// Register that says that the first token was created.
+const BOOTSTRAP: &str = "access/bootstrap";
+/// Limit of tokens, because each request is compared with all of them.
+const TOKENS_MAX: usize = 1000;
+/// Longest life of a token, in seconds: a hundred years.
+const TTL_MAX: i64 = 100 * 366 * 86_400;
+
+/// The properties of a token to create.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NewToken {
+    /// Its role.
+    pub role: Role,
+    /// The tasks that it applies to; empty: all.
+    pub tasks: Vec<String>,
+    /// Its purpose.
+    pub description: String,
+    /// Its lifetime in seconds; `None`: until it is revoked.
+    pub ttl: Option<i64>,
+}
+
+/// A new token. Its secret is stored nowhere.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CreatedToken {
+    /// The public id of the token.
+    pub accessor: String,
+    /// The stored record.
+    pub record: Record,
+    /// The secret, shown only once.
+    pub secret: Secret,
+}
+
+/// Why tokens were not changed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TokenStoreError {
+    /// Nothing changed.
+    #[error("access control is off: add an `access` block to the configuration of every agent")]
+    Off,
+    /// Nothing changed; ask the leader.
+    #[error("this agent does not lead")]
+    NotLeading,
+    /// Nothing changed.
+    #[error("there is no token with the accessor {0}")]
+    Unknown(String),
+    /// Nothing changed; the request is invalid.
+    #[error("{0}")]
+    Invalid(String),
+    /// Nothing changed; it was done before, there is no room, or the registers cannot be read or written.
+    #[error("{0}")]
+    Conflict(String),
+    /// It is unknown whether anything changed.
+    #[error(
+        "leadership ended before the change was acknowledged; whether it took effect is unknown: see `quorate token list`"
+    )]
+    Lost,
+}
+
+impl From<Unreadable> for TokenStoreError {
+    fn from(why: Unreadable) -> Self {
+        Self::Conflict(why.to_string())
+    }
+}
+
+impl From<ProposeError> for TokenStoreError {
+    fn from(error: ProposeError) -> Self {
+        match error {
+            ProposeError::NotLeader => Self::NotLeading,
+            ProposeError::Unknown => Self::Lost,
+            ProposeError::Refused(why) => Self::Conflict(why),
+        }
+    }
+}
+
+/// The content of [`BOOTSTRAP`].
+#[derive(Debug, Serialize, Deserialize)]
+struct Bootstrap {
+    accessor: String,
+    at: i64,
+    by: String,
+}
+
+impl Authorizer {
+    /// The registers and the epoch, while this agent leads.
+    pub(super) fn leads(&self) -> Option<(&Registers, Epoch)> {
+        let registers = self.registers.as_ref()?;
+        let lease = *registers.lease.borrow();
+        let lease = lease.filter(|lease| lease.is_live(std::time::Duration::ZERO, clock::now()))?;
+        Some((registers, Lease::epoch(&lease)))
+    }
+
+    fn may_change(&self) -> Result<(&Registers, Epoch), TokenStoreError> {
+        self.rules().ok_or(TokenStoreError::Off)?;
+        self.leads().ok_or(TokenStoreError::NotLeading)
+    }
+
+    /// Creates a token.
+    pub async fn create(&self, wanted: NewToken, by: &Caller) -> Result<CreatedToken, TokenStoreError> {
+        self.make(wanted, by, Vec::new()).await
+    }
+
+    /// Creates the very first token. This works only once.
+    pub async fn bootstrap(&self, by: &Caller) -> Result<CreatedToken, TokenStoreError> {
+        if !matches!(by.identity, Identity::Socket { admin: true, .. }) {
+            let why = "the first token can only be created on the host of an agent, over the socket admin.sock in its \
+                       data directory: quorate token bootstrap";
+            return Err(TokenStoreError::Invalid(why.to_owned()));
+        }
+        let (role, description) = (Role::Admin, "the first token (bootstrap)".to_owned());
+        let wanted = NewToken { role, tasks: Vec::new(), description, ttl: None };
+        self.make(wanted, by, vec![BOOTSTRAP]).await
+    }
+
+    async fn make(&self, wanted: NewToken, by: &Caller, once: Vec<&str>) -> Result<CreatedToken, TokenStoreError> {
+        let NewToken { role, tasks, description, ttl } = wanted;
+        let created = now();
+        let expires = match ttl {
+            Some(1..=TTL_MAX) => ttl.map(|ttl| created + ttl),
+            Some(_) => {
+                return Err(TokenStoreError::Invalid(
+                    "the ttl must be between one second and a hundred years".to_owned(),
+                ));
+            }
+            None => None,
+        };
+        let secret = Secret::new(random());
+        let created_by = shortened(&by.to_string());
+        let record = Record {
+            hash: secret.hash(),
+            role,
+            tasks,
+            description,
+            created,
+            created_by: created_by.clone(),
+            expires,
+            used: None,
+            rotated: None,
+        };
+        record.check().map_err(|error| TokenStoreError::Invalid(error.to_string()))?;
+        let (registers, epoch) = self.may_change()?;
+        let mut known = registers.known_stamps.lock().await;
+        for key in &once {
+            let Some(done) = registers.replica.get(key).await? else { continue };
+            return Err(TokenStoreError::Conflict(done_before(&done)));
+        }
+        let tokens = records(registers.replica.list(TOKEN).await?);
+        if tokens.len() >= TOKENS_MAX {
+            let why = format!("there are {TOKENS_MAX} tokens, which is the limit: revoke some");
+            return Err(TokenStoreError::Conflict(why));
+        }
+        let accessor = free_accessor(&tokens);
+        let mut entries = vec![entry(&accessor, Some(&record))];
+        for key in once {
+            let done = Bootstrap { accessor: accessor.clone(), at: created, by: created_by.clone() };
+            entries.push(Entry::new(key.to_owned(), serde_json::to_vec(&done).ok()));
+        }
+        registers.replica.propose(epoch, entries).await?;
+        info!(accessor, role = %record.role, tasks = record.tasks.join(","), by = %by, "token created");
+        self.keep_one(tokens, &accessor, Some(record.clone()));
+        known.clear();
+        Ok(CreatedToken { accessor, record, secret })
+    }
+
+    /// Deletes a token.
+    pub async fn revoke(&self, accessor: &str, by: &Caller) -> Result<(), TokenStoreError> {
+        let (registers, epoch) = self.may_change()?;
+        let mut known = registers.known_stamps.lock().await;
+        let tokens = records(registers.replica.list(TOKEN).await?);
+        if !tokens.contains_key(accessor) {
+            return Err(TokenStoreError::Unknown(accessor.to_owned()));
+        }
+        // This happens before a majority has stored it, so that a revoked token stops working at once.
+        self.keep_one(tokens, accessor, None);
+        known.clear();
+        registers.replica.propose(epoch, vec![entry(accessor, None)]).await?;
+        info!(accessor, by = %by, "token revoked");
+        Ok(())
+    }
+
+    /// Gives a token a new secret. The old one becomes invalid.
+    pub async fn rotate(&self, accessor: &str, by: &Caller) -> Result<CreatedToken, TokenStoreError> {
+        let (registers, epoch) = self.may_change()?;
+        let mut known = registers.known_stamps.lock().await;
+        let tokens = records(registers.replica.list(TOKEN).await?);
+        let old = tokens.get(accessor).filter(|record| !record.is_expired(now()));
+        let old = old.ok_or_else(|| TokenStoreError::Unknown(accessor.to_owned()))?;
+        let secret = Secret::new(random());
+        let record = Record { hash: secret.hash(), rotated: Some(now()), ..old.clone() };
+        registers.replica.propose(epoch, vec![entry(accessor, Some(&record))]).await?;
+        info!(accessor, by = %by, "secret of a token replaced");
+        self.keep_one(tokens, accessor, Some(record.clone()));
+        known.clear();
+        Ok(CreatedToken { accessor: accessor.to_owned(), record, secret })
+    }
+
+    /// Deletes expired tokens and stores uses. Returns the number of deleted tokens.
+    pub(super) async fn write_sweep(&self, used: BTreeMap<String, i64>) -> Result<usize, TokenStoreError> {
+        let (registers, epoch) = self.may_change()?;
+        let mut known = registers.known_stamps.lock().await;
+        let mut tokens = records(registers.replica.list(TOKEN).await?);
+        let now = now();
+        let mut entries = Vec::new();
+        for (accessor, hour) in used {
+            if let Some(record) = tokens.get_mut(&accessor).filter(|it| !it.is_expired(now) && it.used < Some(hour)) {
+                record.used = Some(hour);
+                entries.push(entry(&accessor, Some(record)));
+            }
+        }
+        let over: Vec<String> =
+            tokens.iter().filter(|(_, record)| record.is_expired(now)).map(|(accessor, _)| accessor.clone()).collect();
+        entries.extend(over.iter().map(|accessor| entry(accessor, None)));
+        if entries.is_empty() {
+            return Ok(0);
+        }
+        registers.replica.propose(epoch, entries).await?;
+        tokens.retain(|_, record| !record.is_expired(now));
+        self.set_token_table(tokens);
+        known.clear();
+        Ok(over.len())
+    }
+
+    fn keep_one(&self, mut tokens: BTreeMap<String, Record>, accessor: &str, record: Option<Record>) {
+        match record {
+            Some(record) => drop(tokens.insert(accessor.to_owned(), record)),
+            None => drop(tokens.remove(accessor)),
+        }
+        self.set_token_table(tokens);
+    }
+}
+
+fn entry(accessor: &str, record: Option<&Record>) -> Entry {
+    Entry::new(format!("{TOKEN}{accessor}"), record.and_then(|record| serde_json::to_vec(record).ok()))
+}
+
+fn done_before(register: &[u8]) -> String {
+    let done: Option<Bootstrap> = serde_json::from_slice(register).ok();
+    let when = done.map_or_else(String::new, |done| {
+        let at = chrono::DateTime::from_timestamp(done.at, 0).map_or_else(String::new, |at| at.to_rfc3339());
+        format!(" at {at} by {} (accessor {})", done.by, done.accessor)
+    });
+    format!(
+        "the first token was already created{when}; users with access to admin.sock can create others: quorate token \
+         create -http-addr unix://DATA_DIR/admin.sock -role admin"
+    )
+}
+
+/// 12 hex digits that no token has.
+fn free_accessor(tokens: &BTreeMap<String, Record>) -> String {
+    loop {
+        let number = random().iter().take(6).fold(0_u64, |all, byte| (all << 8) | u64::from(*byte));
+        let accessor = format!("{number:012x}");
+        if !tokens.contains_key(&accessor) {
+            return accessor;
+        }
+    }
+}
+
+/// Shortens a text so that a record fits its register.
+fn shortened(text: &str) -> String {
+    let end = text.char_indices().map(|(at, c)| at + c.len_utf8()).take_while(|end| *end <= 200).last();
+    text[..end.unwrap_or(0)].to_owned()
+}
+
+#[expect(clippy::disallowed_methods, reason = "a secret must be unpredictable")]
+fn random() -> [u8; 32] {
+    rand::random()
+}

@@ -1,0 +1,258 @@
+//! The base of an agent: its disk, ports and keys, the connections to other agents, and the core of the cluster.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_proto::identity::Versions;
+use quorate_proto::message::Value;
+use quorate_proto::seal::Sealers;
+use quorate_proto::{Identity, Stamp};
+use tokio::net::TcpListener;
+use tokio::sync::{mpsc, watch};
+use tracing::{info, warn};
+
+use super::start::{Seeds, StartError, advertise, software};
+use crate::agent::keyring;
+use crate::agent::settings::Settings;
+use crate::clock;
+use crate::cluster::leadership::Rules;
+use crate::cluster::membership::Stats;
+use crate::cluster::{Cluster, Lease, View};
+use crate::peer::api_request::Forwarded;
+use crate::peer::at_rest::AtRest;
+use crate::peer::control::{self, Control, Outgoing};
+use crate::peer::gossip::addresses::Addresses;
+use crate::peer::gossip::command::Command;
+use crate::peer::gossip::death_notice::{DeathNotice, DeathNotices};
+use crate::peer::gossip::encryption::Encryption;
+use crate::peer::gossip::{Core, KeyRegister, LargeValues, Network, Notice, Storage};
+use crate::peer::replica::Replica;
+use crate::peer::traffic_keys::TrafficKeys;
+use crate::peer::{blobs, fetch, gossip, persist, resolve, tiebreaker};
+use crate::report::metrics::Metrics;
+use crate::store::{Opened, Store};
+use crate::task::spec::Executors;
+
+/// Limit of commands that wait for the gossip thread. It handles each in microseconds; when the queue is full, the
+/// sender waits.
+const COMMAND_QUEUE: usize = 1024;
+/// Limit of messages and requests on their way to and from other agents.
+const CONTROL_QUEUE: usize = 64;
+
+/// The data from which all other parts are made.
+pub(super) struct Base {
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) keys: TrafficKeys,
+    pub(super) control: Control,
+    pub(super) commands: mpsc::Sender<Command>,
+    pub(super) store: persist::Store,
+    pub(super) replica: Replica,
+    pub(super) views: watch::Receiver<Arc<View>>,
+    /// The lease of this agent, for all its parts.
+    pub(super) lease: watch::Sender<Option<Lease>>,
+    /// The address on which gossip listens.
+    pub(super) bound: SocketAddr,
+    /// The start of the core, by `Now::mono`.
+    pub(super) began: Duration,
+}
+
+/// The channels from these parts.
+pub(super) struct FromBase {
+    pub(super) notices: mpsc::UnboundedReceiver<Notice>,
+    pub(super) failed: mpsc::UnboundedReceiver<String>,
+    pub(super) death_notice: watch::Receiver<DeathNotice>,
+    pub(super) forwarded: mpsc::Receiver<Forwarded>,
+    pub(super) runs: mpsc::Receiver<Forwarded>,
+}
+
+/// The resources on this machine: the store, the keys and the gossip socket.
+struct LocalResources {
+    metrics: Arc<Metrics>,
+    store: Store,
+    opened: Opened,
+    keys: TrafficKeys,
+    at_rest: AtRest,
+    /// The stamp of the stored register of the keys.
+    told_ring: Option<Stamp>,
+    socket: UdpSocket,
+    bound: SocketAddr,
+    /// The address and role that other agents see.
+    own: SocketAddr,
+}
+
+/// The connections to other agents.
+struct Links {
+    control: Control,
+    commands: mpsc::Sender<Command>,
+    command_queue: mpsc::Receiver<Command>,
+    outgoing: mpsc::Sender<Outgoing>,
+    known: watch::Sender<Arc<BTreeSet<IpAddr>>>,
+    forwarded: mpsc::Receiver<Forwarded>,
+    runs: mpsc::Receiver<Forwarded>,
+}
+
+impl Base {
+    /// Starts all of it.
+    pub(super) async fn start(settings: &Settings, seed: &Seeds) -> Result<(Self, FromBase), StartError> {
+        let local = LocalResources::open(settings, seed).await?;
+        let links = Links::open(settings, &local).await?;
+        start_core(settings, seed, local, links)
+    }
+}
+
+impl LocalResources {
+    async fn open(settings: &Settings, seed: &Seeds) -> Result<Self, StartError> {
+        let metrics = Arc::new(Metrics::new());
+        let unix_ms = u64::try_from(clock::utc().timestamp_millis()).unwrap_or(0);
+        let open = Store::open(&settings.storage.data_dir, &settings.id, seed.instance, unix_ms);
+        let (store, opened) =
+            open.map_err(|source| StartError::Store { path: settings.storage.data_dir.clone(), source })?;
+        let (bind, configured) = match &settings.network {
+            Some(network) => (network.bind, network.ring.clone()),
+            None => (SocketAddr::from(([127, 0, 0, 1], 0)), None),
+        };
+        let stored = opened.durable.registers.get(crate::keyring::REGISTER);
+        let told_ring = stored.map(|(stamp, _)| *stamp);
+        let stored = stored.and_then(|(_, value)| value.as_ref().and_then(Value::inline));
+        let keys = TrafficKeys::open(configured, stored, &settings.storage.data_dir);
+        let at_rest = AtRest::new(settings.storage.at_rest.clone(), keys.clone(), stored);
+        let socket = gossip::bind(bind);
+        let socket = socket.map_err(|source| StartError::Bind { addr: bind, what: "gossip (UDP)", source })?;
+        let bound = socket.local_addr().unwrap_or(bind);
+        metrics.set_gossip(bound);
+        let own = advertise(settings, bound).await?;
+        info!(
+            member = %settings.id, role = settings.cluster.role.as_str(), gossip = %own,
+            data_dir = %settings.storage.data_dir.display(),
+            fresh = opened.fresh, generation = %opened.generation, sealed = keys.ring().is_some(), "agent starts"
+        );
+        if opened.damaged > 0 {
+            warn!(opened.damaged, "large values are missing or damaged on this disk: fetching them from other agents");
+        }
+        Ok(Self { metrics, store, opened, keys, at_rest, told_ring, socket, bound, own })
+    }
+
+    fn identity(&self, settings: &Settings) -> Identity {
+        let api_addr = match settings.api.addr {
+            addr if addr.ip().is_unspecified() => SocketAddr::new(self.own.ip(), addr.port()),
+            addr => addr,
+        };
+        Identity {
+            id: settings.id.clone(),
+            instance: self.opened.durable.instance,
+            generation: self.opened.generation,
+            bump: 0,
+            gossip_addr: self.own,
+            api_addr,
+            address: settings.api.host.clone(),
+            versions: Versions::OURS,
+            software: software(),
+            role: settings.cluster.role,
+        }
+    }
+}
+
+impl Links {
+    async fn open(settings: &Settings, local: &LocalResources) -> Result<Self, StartError> {
+        let (commands, command_queue) = mpsc::channel(COMMAND_QUEUE);
+        let (outgoing, outgoing_queue) = mpsc::channel(CONTROL_QUEUE);
+        let (forwarded, forwarded_queue) = mpsc::channel(CONTROL_QUEUE);
+        let (runs, runs_queue) = mpsc::channel(CONTROL_QUEUE);
+        let (known, known_addresses) = watch::channel(Arc::default());
+        let control = Control::new(control::Dependencies {
+            name: settings.cluster.name.clone(),
+            keys: local.keys.clone(),
+            own: local.own,
+            commands: commands.clone(),
+            forwarded,
+            runs,
+            blobs: local.store.blobs().clone(),
+            known: known_addresses,
+            metrics: local.metrics.clone(),
+        });
+        if settings.network.is_some() {
+            let addr = local.bound;
+            let listener = TcpListener::bind(addr).await;
+            let listener = listener.map_err(|source| StartError::Bind { addr, what: "control (TCP)", source })?;
+            tokio::spawn(control.clone().accept(listener));
+        }
+        tokio::spawn(control.clone().send_outgoing(outgoing_queue));
+        Ok(Self { control, commands, command_queue, outgoing, known, forwarded: forwarded_queue, runs: runs_queue })
+    }
+}
+
+/// The threads of the disk, and the thread that owns the core.
+fn start_core(
+    settings: &Settings,
+    seed: &Seeds,
+    local: LocalResources,
+    links: Links,
+) -> Result<(Base, FromBase), StartError> {
+    let identity = local.identity(settings);
+    let LocalResources { metrics, store, opened, keys, at_rest, told_ring, socket, bound, .. } = local;
+    let Links { control, commands, command_queue, outgoing, known, forwarded, runs } = links;
+    let (failed, failed_queue) = mpsc::unbounded_channel();
+    let files = store.blobs().clone();
+    let store = persist::start(store, commands.clone(), failed.clone(), metrics.clone()).map_err(StartError::Thread)?;
+    let blobs = blobs::start(files, store.clone(), commands.clone(), failed).map_err(StartError::Thread)?;
+    let (fetch, fetch_queue) = mpsc::unbounded_channel();
+    tokio::spawn(fetch::run(fetch_queue, control.clone(), blobs.clone(), store.clone(), commands.clone()));
+    let (asks, asked) = mpsc::unbounded_channel();
+    if let Some(register) = settings.tiebreaker.clone() {
+        tokio::spawn(tiebreaker::run(register, asked, commands.clone()));
+    }
+    let (now, rules) = (clock::now(), Rules::default());
+    let mut cluster =
+        Cluster::new(settings.cluster.clone(), opened.durable, identity, seed.boot, rules, seed.core, now);
+    cluster.handle_address_book(opened.peers, now);
+    let (view, views) = watch::channel(Arc::new(cluster.view().clone()));
+    let (death_notice, newest_death_notices) = watch::channel(DeathNotice::default());
+    let (agreed, newest_agreed) = watch::channel(None);
+    tokio::spawn(keyring::follow(keys.clone(), at_rest.clone(), newest_agreed, commands.clone()));
+    let replica = Replica::new(commands.clone(), at_rest);
+    let (notices, notice_queue) = mpsc::unbounded_channel();
+    let (name, ring) = (&settings.cluster.name, keys.ring());
+    let sealers = Sealers::new(name, ring.as_ref(), seed.death_notices_sealing);
+    let core = Core {
+        cluster,
+        death_notices: DeathNotices::new(death_notice, sealers, settings.runs.executors == Executors::Members),
+        network: Network {
+            socket,
+            encryption: Encryption::new(name, ring, seed.sealing, now.mono),
+            addresses: Addresses::new(known),
+            control: outgoing,
+        },
+        storage: Storage {
+            store: store.clone(),
+            large_values: LargeValues { blobs, fetch, installs: 0 },
+            key_register: KeyRegister::new(told_ring, agreed),
+        },
+        commands: command_queue,
+        notices,
+        asks,
+        view,
+        metrics: metrics.clone(),
+        counted: Stats::default(),
+    };
+    gossip::start(core).map_err(StartError::Thread)?;
+    if settings.network.is_some() {
+        tokio::spawn(resolve::run(settings.cluster.seeds.clone(), commands.clone()));
+    }
+    let base = Base {
+        metrics,
+        keys,
+        control,
+        commands,
+        store,
+        replica,
+        views,
+        lease: watch::Sender::new(None),
+        bound,
+        began: now.mono,
+    };
+    let queues =
+        FromBase { notices: notice_queue, failed: failed_queue, death_notice: newest_death_notices, forwarded, runs };
+    Ok((base, queues))
+}

@@ -1,0 +1,133 @@
+//! The checks of `/readyz`: whether this agent can process changes.
+
+use quorate_proto::identity::AgentRole;
+
+use super::Loop;
+use crate::agent::health::{Check, Health};
+use crate::cluster::View;
+use crate::cluster::settings::LeadershipMode;
+
+fn check(name: &'static str, failure: Option<String>, success: impl Into<String>) -> Check {
+    let passed = failure.is_none();
+    Check { name, passed, text: failure.unwrap_or_else(|| success.into()) }
+}
+
+const WAITS_FOR_VOTE: &str =
+    "this agent gets its vote when it has been alive for `settle`; wait before you stop another one";
+
+impl Loop {
+    /// The health of this process, with this view of the cluster.
+    pub(super) fn health_now(&self, view: &View) -> Health {
+        let stopping = if self.shutdown.is_stopping() {
+            Some("stopping".to_owned())
+        } else {
+            self.shutdown.leaving.is_some().then(|| "leaving the cluster for good".to_owned())
+        };
+        let founding = (!view.formed).then(|| view.reason.clone());
+        let not_ready = self.shutdown.is_stopping().then(|| "stopping".to_owned());
+        let no_vote = waits_for_vote(view).then(|| WAITS_FOR_VOTE.to_owned());
+        let checks = vec![
+            majority(view, founding.clone()),
+            check("leader", self.no_leader(view), leader(view)),
+            check("caught-up", self.behind(view), "this agent has the leader's data"),
+            check("vote", no_vote, "this agent has its vote, or needs none"),
+            check("disk", self.published.disk_full.clone(), "the disk is writable"),
+            check("stopping", stopping, "not stopping"),
+        ];
+        Health {
+            not_ready: not_ready
+                .or_else(|| self.published.disk_full.clone())
+                .or_else(|| self.leadership.recovery.unreadable.clone())
+                .or(founding),
+            checks,
+        }
+    }
+
+    /// Why no leader would accept a change from clients of this agent.
+    fn no_leader(&self, view: &View) -> Option<String> {
+        let Some(leader) = &view.leader else {
+            let why = if view.reason.is_empty() { "an election is under way" } else { &view.reason };
+            return Some(format!("no leader is known: {why}"));
+        };
+        if *leader != self.settings.me {
+            return None;
+        }
+        if self.leadership.hand_over.is_some() || self.leadership.is_released {
+            return Some("this leader is handing leadership over".to_owned());
+        }
+        if !self.leadership.has_lease() {
+            return Some("the lease of this leader is suspended".to_owned());
+        }
+        (!view.reason.is_empty()).then(|| view.reason.clone())
+    }
+
+    /// Why this agent's data is not complete yet.
+    fn behind(&self, view: &View) -> Option<String> {
+        if let Some(epoch) = self.leadership.lease_epoch() {
+            let reading = "this new leader is still reading the stored tasks";
+            return (!self.leadership.has_read_for(epoch)).then(|| reading.to_owned());
+        }
+        let follows = view.leader.is_some() && view.mode == LeadershipMode::Quorum;
+        (follows && !view.caught_up).then(|| "this agent is still fetching data from the leader".to_owned())
+    }
+}
+
+/// Whether this agent has no vote yet, although it will get one. An operator who replaces the data of one agent after the
+/// other must wait for it: without it, the next loss can stop the cluster for ever.
+fn waits_for_vote(view: &View) -> bool {
+    let Some(me) = view.members.iter().find(|member| member.id == view.observer) else { return false };
+    if !view.formed || view.mode == LeadershipMode::Alive || me.voter {
+        return false;
+    }
+    // A voter that is not shown has lost its data directory.
+    let shown = || view.members.iter().filter(|member| member.voter);
+    // A complete voter set is a pair with a witness in Consul, or has an odd size.
+    let complete = if view.tiebreaker.is_some() && view.voters <= 2 { 2 } else { view.voters | 1 };
+    let witnesses = shown().filter(|member| member.role == AgentRole::Witness).count();
+    shown().count() < complete && (me.role == AgentRole::Agent || witnesses < (complete - 1) / 2)
+}
+
+fn leader(view: &View) -> String {
+    view.leader.as_ref().map_or_else(String::new, |leader| format!("{leader} leads with epoch {}", view.epoch))
+}
+
+fn majority(view: &View, founding: Option<String>) -> Check {
+    let count = format!("{} of {} voters alive, {} needed", view.voters_alive, view.voters, view.needed);
+    let few = view.mode == LeadershipMode::Quorum && view.voters_alive < view.needed;
+    check("majority", founding.or_else(|| few.then(|| format!("no majority: {count}"))), count)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::member::MemberState;
+    use crate::cluster::view::TiebreakerView;
+    use AgentRole::{Agent, Witness};
+
+    /// The view of the first of these members, which alone has no vote, of a set of so many voters.
+    fn view(roles: &[AgentRole], voters: usize) -> View {
+        let view = crate::samples::view(1, &["a", "b", "c", "d"].map(|id| (id, MemberState::Alive))[..roles.len()]);
+        let mut members = view.members.to_vec();
+        members.iter_mut().zip(roles).for_each(|(member, role)| member.role = *role);
+        members[0].voter = false;
+        View { members: members.into(), voters, ..view }
+    }
+
+    #[test]
+    fn a_member_waits_for_a_vote_only_if_it_will_get_one() {
+        // Before and after the removal of its old data directory.
+        for voters in [3, 2] {
+            assert!(waits_for_vote(&view(&[Agent, Agent, Witness], voters)));
+            assert!(waits_for_vote(&view(&[Witness, Agent, Agent], voters)));
+            assert!(!waits_for_vote(&view(&[Witness, Agent, Witness], voters)));
+        }
+        assert!(!waits_for_vote(&view(&[Agent; 4], 3)));
+    }
+
+    #[test]
+    fn with_a_witness_in_consul_only_the_second_agent_waits() {
+        let consul = TiebreakerView { names: Vec::new(), alone: false, leader_needs_me: false, last_error: None };
+        let waits = |roles, voters| waits_for_vote(&View { tiebreaker: Some(consul.clone()), ..view(roles, voters) });
+        assert!(waits(&[Agent; 2], 2) && waits(&[Agent; 2], 1) && !waits(&[Agent; 3], 2));
+    }
+}

@@ -1,0 +1,97 @@
+//! The services that answer requests of the API without the loop.
+
+use std::sync::Arc;
+
+use tokio::sync::mpsc;
+
+use super::base::Base;
+use super::publish::Published;
+use crate::agent::access::Authorizer;
+use crate::agent::event_stream::EventStream;
+use crate::agent::handle::{Handle, Snapshots};
+use crate::agent::keyring::KeyringService;
+use crate::agent::member_health::MemberHealthService;
+use crate::agent::notices::{self, Notifier};
+use crate::agent::request::Request;
+use crate::agent::settings::Settings;
+use crate::agent::state::RunCredentials;
+use crate::agent::state::service::ClusterState;
+use crate::report::metrics::Sources;
+use crate::report::metrics::text::MetricsText;
+use crate::report::notify::Sender;
+use crate::run::logs::LogReader;
+
+/// The services that answer without the loop.
+pub(super) struct Services {
+    pub(super) authorizer: Arc<Authorizer>,
+    /// Terraform state.
+    pub(super) state_service: Arc<ClusterState>,
+    pub(super) credentials: RunCredentials,
+    keyring: KeyringService,
+}
+
+impl Services {
+    pub(super) fn start(settings: &Settings, base: &Base, published: &Published) -> Self {
+        let (replica, views, control) = (&base.replica, &base.views, &base.control);
+        let authorizer =
+            Arc::new(Authorizer::new(settings.api.access.clone(), replica.clone(), base.lease.subscribe()));
+        tokio::spawn(authorizer.clone().run(settings.id.clone(), views.clone(), control.clone()));
+        base.metrics.read_from(Sources {
+            data_dir: settings.storage.data_dir.clone(),
+            role: settings.cluster.role,
+            tasks: published.tasks.subscribe(),
+            health: published.health.subscribe(),
+            tokens: authorizer.watch_token_table(),
+        });
+        let lease = || base.lease.subscribe();
+        let state_service = ClusterState::new(replica.clone(), lease(), views.clone(), control.clone());
+        let keyring = KeyringService::new(base.keys.clone(), replica.clone(), lease(), views.clone(), control.clone());
+        Self {
+            authorizer,
+            state_service: Arc::new(state_service),
+            credentials: RunCredentials::new(settings.id.clone()),
+            keyring,
+        }
+    }
+
+    /// The services for the API; `senders` get the events.
+    pub(super) fn handle(
+        self,
+        settings: &Settings,
+        base: &Base,
+        published: &Published,
+        log_reader: LogReader,
+        requests: mpsc::Sender<Request>,
+        senders: Vec<Sender>,
+    ) -> Handle {
+        let (cluster, tasks) = (published.cluster.subscribe(), published.tasks.subscribe());
+        let event_stream = Arc::new(EventStream::default());
+        tokio::spawn(event_stream.clone().follow(cluster.clone(), tasks.clone()));
+        notices::start(senders, |sender| Notifier {
+            sender,
+            cluster_name: settings.cluster.name.clone(),
+            events: event_stream.clone(),
+            replica: base.replica.clone(),
+            lease: base.lease.subscribe(),
+            cluster: cluster.clone(),
+            tasks: tasks.clone(),
+            metrics: base.metrics.clone(),
+        });
+        let metrics: Arc<dyn MetricsText> = base.metrics.clone();
+        let health = published.health.subscribe();
+        let (views, control, replica) = (base.views.clone(), base.control.clone(), base.replica.clone());
+        let vitals = MemberHealthService::new(views, health.clone(), metrics.clone(), control, replica);
+        Handle {
+            snapshots: Snapshots { cluster, tasks, health, lease: base.lease.subscribe() },
+            requests,
+            state: Some(self.state_service),
+            event_stream,
+            logs: Some(Arc::new(log_reader)),
+            keyring: Some(Arc::new(self.keyring)),
+            member_health: Some(Arc::new(vitals)),
+            objects: settings.api.objects.clone(),
+            metrics,
+            authorizer: self.authorizer,
+        }
+    }
+}

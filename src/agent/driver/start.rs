@@ -1,0 +1,126 @@
+//! The preparations for the start of an agent, and the errors that prevent it.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use quorate_proto::{BootNonce, Instance};
+use tokio::sync::mpsc;
+
+use super::consul::ConsulWatches;
+use crate::agent::settings::Settings;
+use crate::peer::address;
+use crate::source::consul::{ConsulError, Update, Watcher};
+use crate::store::OpenError;
+
+/// Timeout for resolving seeds, if the agent's own address depends on them.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Why an agent did not start. None of its parts runs.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The data directory cannot be used.
+    #[error("open the data directory {}", path.display())]
+    Store {
+        /// Its path.
+        path: PathBuf,
+        /// The error.
+        #[source]
+        source: OpenError,
+    },
+    /// The gossip or control port cannot be bound.
+    #[error("bind {addr} for {what}{}", address::listen_hint(.source))]
+    Bind {
+        /// The address.
+        addr: SocketAddr,
+        /// UDP or TCP.
+        what: &'static str,
+        /// The error.
+        #[source]
+        source: std::io::Error,
+    },
+    /// There is no address to advertise.
+    #[error("find an address to advertise for {0}: set gossip.advertise or -advertise")]
+    Advertise(SocketAddr),
+    /// The guardian cannot be started.
+    #[error("start the guardian from {}", exe.display())]
+    Guardian {
+        /// The path of this program.
+        exe: PathBuf,
+        /// The error.
+        #[source]
+        source: std::io::Error,
+    },
+    /// A thread cannot be started.
+    #[error("start a thread")]
+    Thread(#[source] std::io::Error),
+    /// The settings of Consul do not work.
+    #[error("set up the Consul client")]
+    Consul(#[source] ConsulError),
+    /// The `telemetry` block, or the environment variables that replace it.
+    #[error("set up traces (telemetry): {0}")]
+    Telemetry(String),
+    /// A `notify` block does not work.
+    #[error("set up notify {name:?}: {why}")]
+    Notify {
+        /// Its name.
+        name: String,
+        /// The reason.
+        why: String,
+    },
+}
+
+/// All randomness of one process, drawn once at start.
+#[derive(Debug, Clone)]
+pub struct Seeds {
+    /// For a new data directory.
+    pub instance: Instance,
+    /// The boot nonce of this process.
+    pub boot: BootNonce,
+    /// For small random numbers, such as pauses before retries.
+    pub session: [u8; 8],
+    /// For the sessions of the datagrams of this process.
+    pub sealing: [u8; 32],
+    /// For the sessions of the datagrams that its guardian may send.
+    pub death_notices_sealing: [u8; 32],
+    /// For the cluster core.
+    pub core: [u8; 32],
+    /// For the module `task`.
+    pub tasks: [u8; 32],
+}
+
+/// The watches of Consul, if it is configured. Nothing is requested yet.
+pub(super) async fn watches(
+    settings: Option<&crate::source::consul::Settings>,
+    seed: &Seeds,
+) -> Result<(Option<ConsulWatches>, mpsc::UnboundedReceiver<Update>), StartError> {
+    let Some(settings) = settings else { return Ok((None, mpsc::unbounded_channel().1)) };
+    let (watcher, updates) =
+        Watcher::new(settings, u64::from_le_bytes(seed.session)).await.map_err(StartError::Consul)?;
+    Ok((Some(ConsulWatches::new(watcher, settings.address.clone())), updates))
+}
+
+/// The address that other agents use.
+pub(super) async fn advertise(settings: &Settings, bound: SocketAddr) -> Result<SocketAddr, StartError> {
+    let Some(network) = &settings.network else { return Ok(bound) };
+    if let Some(advertise) = network.advertise {
+        return Ok(advertise);
+    }
+    let mut seeds = Vec::new();
+    if bound.ip().is_unspecified() {
+        for seed in &settings.cluster.seeds {
+            if let Ok(Ok(found)) = tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(seed)).await {
+                seeds.extend(found);
+            }
+        }
+    }
+    address::advertised(bound, &seeds).ok_or(StartError::Advertise(bound))
+}
+
+/// The version of this program.
+pub(super) fn software() -> (u16, u16, u16) {
+    let part = |text: &str| text.parse().unwrap_or(0);
+    let mut parts = env!("CARGO_PKG_VERSION").split('.').map(part);
+    let mut next = || parts.next().unwrap_or(0);
+    (next(), next(), next())
+}

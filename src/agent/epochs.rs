@@ -1,0 +1,210 @@
+//! The stored list of past leaders.
+//!
+//! Each new leader writes its own entry and completes the one before, in one batch. There are [`SLOTS`] registers,
+//! `epochs/<epoch modulo SLOTS>`, so a change of leaders costs two small writes and the list does not grow. Claims that
+//! never led to a leadership have no entry. The times are from the leaders' wall clocks, for people only.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use chrono::DateTime;
+use quorate_proto::message::Entry;
+use quorate_proto::{Epoch, MemberId};
+use serde::{Deserialize, Serialize};
+use tracing::debug;
+
+use super::leadership::Leadership;
+use crate::peer::replica::Replica;
+
+/// Register prefix.
+const PREFIX: &str = "epochs/";
+/// The number of stored entries.
+pub const SLOTS: u64 = 64;
+/// Delay of the write, so that it does not slow down the runs that start after a take-over.
+const WRITE_DELAY: Duration = Duration::from_secs(1);
+/// Maximum length of a reason in bytes.
+const REASON_MAX: usize = 200;
+
+/// A leadership in the form that all versions read. Times are milliseconds since 1970.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct StoredLeadership {
+    epoch: u64,
+    leader: String,
+    from: i64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    until: Option<i64>,
+    why: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    end: String,
+}
+
+impl StoredLeadership {
+    fn entry(&self) -> Entry {
+        Entry::new(key(Epoch(self.epoch)), serde_json::to_vec(self).ok())
+    }
+
+    fn read(self) -> Option<Leadership> {
+        Some(Leadership {
+            leader: MemberId::new(self.leader).ok()?,
+            epoch: Epoch(self.epoch),
+            from: DateTime::from_timestamp_millis(self.from)?,
+            until: self.until.and_then(DateTime::from_timestamp_millis),
+            why: self.why,
+            end: self.end,
+        })
+    }
+}
+
+impl From<&Leadership> for StoredLeadership {
+    fn from(of: &Leadership) -> Self {
+        let short = |text: &str| text[..text.floor_char_boundary(REASON_MAX)].to_owned();
+        Self {
+            epoch: of.epoch.0,
+            leader: of.leader.to_string(),
+            from: of.from.timestamp_millis(),
+            until: of.until.map(|until| until.timestamp_millis()),
+            why: short(&of.why),
+            end: short(&of.end),
+        }
+    }
+}
+
+/// The stored leaderships that this agent has, oldest first.
+pub async fn all(replica: &Replica) -> Vec<Leadership> {
+    // Without the key the list is empty. Nothing depends on it.
+    let Ok(found) = replica.list(PREFIX).await else { return Vec::new() };
+    let kept = found.iter().filter_map(|(_, value)| serde_json::from_slice::<StoredLeadership>(value).ok()?.read());
+    let mut kept: Vec<Leadership> = kept.collect();
+    kept.sort_by_key(|of| of.epoch);
+    kept
+}
+
+/// The stored leadership of this epoch, if this agent has it.
+pub(super) async fn of(replica: &Replica, leader: &MemberId, epoch: Epoch) -> Option<Leadership> {
+    let value = replica.get(&key(epoch)).await.ok()??;
+    let found = serde_json::from_slice::<StoredLeadership>(&value).ok()?.read()?;
+    (found.epoch == epoch && found.leader == *leader).then_some(found)
+}
+
+fn key(epoch: Epoch) -> String {
+    format!("{PREFIX}{:02}", epoch.0 % SLOTS)
+}
+
+/// Stores the new leadership, and how the one before ended. `seen`: the leaderships that this agent saw, oldest first.
+pub(super) async fn begin(replica: Replica, own: Leadership, seen: Arc<Vec<Leadership>>) {
+    tokio::time::sleep(WRITE_DELAY).await;
+    let entries: Vec<Entry> = entries(&all(&replica).await, &own, &seen).iter().map(StoredLeadership::entry).collect();
+    match replica.propose(own.epoch, entries).await {
+        Ok(()) => debug!(epoch = %own.epoch, "the new leader is stored"),
+        Err(error) => debug!(epoch = %own.epoch, %error, "the new leader could not be stored"),
+    }
+}
+
+/// The entries to write: earlier leaderships without an end, now with their end; leaderships that this agent saw and
+/// that ended before they were stored; and the new one.
+fn entries(kept: &[Leadership], own: &Leadership, seen: &[Leadership]) -> Vec<StoredLeadership> {
+    let mut entries = Vec::new();
+    for open in kept.iter().filter(|of| of.until.is_none() && of.epoch < own.epoch) {
+        // This agent may have missed the end. Then it is only known that it was before the next leadership began.
+        let ended = seen.iter().rfind(|of| of.leader == open.leader && of.until.is_some_and(|until| until > open.from));
+        let next = kept.iter().find(|of| of.epoch > open.epoch).unwrap_or(own);
+        let until = ended.and_then(|of| of.until).unwrap_or(next.from).clamp(open.from, own.from.max(open.from));
+        let end = ended.map(|of| of.end.clone()).filter(|end| !end.is_empty());
+        let end = end.unwrap_or_else(|| match &next.leader {
+            leader if *leader == open.leader => "it led again later; nobody saw the end of this leadership".to_owned(),
+            _ => next.why.clone(),
+        });
+        entries.push(StoredLeadership::from(&Leadership { until: Some(until), end, ..open.clone() }));
+    }
+    // Leaderships that lasted less than `WRITE_DELAY`. Older ones than the newest stored entry were left out by an
+    // earlier leader.
+    let newest = kept.iter().map(|of| of.epoch).max();
+    let short = seen.iter().filter(|of| of.until.is_some() && of.epoch < own.epoch && Some(of.epoch) > newest);
+    entries.extend(short.map(StoredLeadership::from));
+    entries.push(StoredLeadership::from(own));
+    entries
+}
+
+/// Combines the stored leaderships with those that this agent saw, oldest first. The stored ones come from the leaders
+/// themselves. The end of the newest is often known only from what this agent saw.
+pub fn merged(kept: Vec<Leadership>, seen: &[Leadership]) -> Vec<Leadership> {
+    let mut all = kept;
+    for of in seen {
+        match all.iter_mut().find(|known| known.epoch == of.epoch && known.leader == of.leader) {
+            Some(known) => {
+                if known.until.is_none() {
+                    known.until = of.until;
+                }
+                if known.end.is_empty() && known.until.is_some() {
+                    known.end.clone_from(&of.end);
+                }
+            }
+            None => all.push(of.clone()),
+        }
+    }
+    all.sort_by_key(|of| (of.epoch, of.from));
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use chrono::Utc;
+
+    use super::*;
+
+    fn at(millis: i64) -> DateTime<Utc> {
+        DateTime::from_timestamp_millis(millis).unwrap()
+    }
+
+    fn led(leader: &str, epoch: u64, from: i64, until: Option<i64>, end: &str) -> Leadership {
+        Leadership {
+            leader: MemberId::new(leader).unwrap(),
+            epoch: Epoch(epoch),
+            from: at(from),
+            until: until.map(at),
+            why: format!("why {epoch}"),
+            end: end.to_owned(),
+        }
+    }
+
+    #[test]
+    fn a_leader_closes_open_leaderships_from_its_own_observations() {
+        let kept = [led("a1", 1, 10, Some(20), "it handed over"), led("a2", 2, 20, None, "")];
+        let own = led("a1", 3, 90, None, "");
+        let written = entries(&kept, &own, &[led("a2", 2, 21, Some(70), "a2 is down")]);
+        assert_eq!(
+            written,
+            [StoredLeadership::from(&led("a2", 2, 20, Some(70), "a2 is down")), StoredLeadership::from(&own)]
+        );
+        // An agent that has just started saw nothing.
+        let written = entries(&kept, &own, &[]);
+        assert_eq!(written[0], StoredLeadership::from(&led("a2", 2, 20, Some(90), "why 3")));
+    }
+
+    #[test]
+    fn a_leader_writes_those_that_ended_before_they_were_written() {
+        let (kept, own) = ([led("a1", 1, 10, Some(20), "it handed over")], led("a3", 4, 90, None, ""));
+        let seen =
+            [led("a1", 1, 11, Some(20), ""), led("a2", 3, 30, Some(40), "a2 is down"), led("a3", 4, 90, None, "")];
+        let written = entries(&kept, &own, &seen);
+        assert_eq!(written, [StoredLeadership::from(&seen[1]), StoredLeadership::from(&own)]);
+    }
+
+    #[test]
+    fn stored_and_observed_leaderships_are_merged() {
+        let kept = vec![led("a1", 1, 10, Some(20), "it handed over"), led("a2", 2, 20, None, "")];
+        let seen = [led("a2", 2, 25, Some(70), "a2 is down"), led("a3", 9, 80, None, "")];
+        let all = merged(kept, &seen);
+        assert_eq!(all[0].end, "it handed over");
+        assert_eq!((all[1].from, all[1].until, all[1].end.as_str()), (at(20), Some(at(70)), "a2 is down"));
+        assert_eq!((all.len(), all[2].epoch), (3, Epoch(9)));
+    }
+
+    #[test]
+    fn stored_leaderships_are_read_back() {
+        let of = led("a1", 7, 10, Some(20), "x");
+        assert_eq!(StoredLeadership::from(&of).read(), Some(of.clone()));
+        assert_eq!(StoredLeadership::from(&of).entry().key, "epochs/07");
+        assert_eq!(StoredLeadership::from(&led("a1", 64 + 7, 1, None, "")).entry().key, "epochs/07");
+    }
+}

@@ -1,0 +1,107 @@
+//! The interface of a running agent for the API, the command line and signals: read its state, send it requests.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, watch};
+
+use super::access::Authorizer;
+use super::event_stream::EventStream;
+use super::keyring;
+use super::member_health::MemberHealthService;
+use super::state::service::ClusterState;
+use crate::clock;
+use crate::cluster::Lease;
+use crate::run::logs;
+
+pub use super::health::{Check, Health};
+pub use super::leadership::{LEADERSHIPS_MAX, Leadership};
+pub use super::request::{CancelledReport, ChangeError, InputsView, LastKnown, Plan, ReloadReport, Request, RunMode};
+pub use super::settings::TaskObjects;
+pub use super::snapshot::ClusterSnapshot;
+pub use super::tasks_snapshot::{ConsulFault, ConsulReport, ExecutorView, TasksSnapshot};
+pub use crate::peer::api_request::{ApiRequest, ApiResponse, ForwardError, Forwarded};
+pub use crate::peer::caller::Caller;
+pub use crate::report::metrics::text::MetricsText;
+
+/// The access of the API and the command line to the agent. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Handle {
+    /// The current state of the agent.
+    pub snapshots: Snapshots,
+    /// The requests to the agent. The queue is bounded, so the API waits when it is full.
+    pub requests: mpsc::Sender<Request>,
+    /// The Terraform state that the cluster keeps; `None`: it keeps none.
+    pub state: Option<Arc<ClusterState>>,
+    /// The latest events.
+    pub event_stream: Arc<EventStream>,
+    /// Reads runs and their logs.
+    pub logs: Option<Arc<logs::LogReader>>,
+    /// The keys of the cluster's traffic.
+    pub keyring: Option<Arc<keyring::KeyringService>>,
+    /// The health of the members, and past leaders.
+    pub member_health: Option<Arc<MemberHealthService>>,
+    /// Converts the task objects of the API to definitions and back.
+    pub objects: Arc<dyn TaskObjects>,
+    /// Prometheus text, rendered at each call.
+    pub metrics: Arc<dyn MetricsText>,
+    /// The access control.
+    pub authorizer: Arc<Authorizer>,
+}
+
+/// The state that the agent publishes. Each receiver has the newest value.
+#[derive(Debug, Clone)]
+pub struct Snapshots {
+    /// The current view of the cluster.
+    pub cluster: watch::Receiver<Arc<ClusterSnapshot>>,
+    /// The current tasks.
+    pub tasks: watch::Receiver<Arc<TasksSnapshot>>,
+    /// The current health of this process.
+    pub health: watch::Receiver<Health>,
+    /// The newest lease of this agent. It may have ended since.
+    pub lease: watch::Receiver<Option<Lease>>,
+}
+
+impl Handle {
+    /// The cluster now.
+    pub fn cluster(&self) -> Arc<ClusterSnapshot> {
+        let may_be_deposed = self.may_be_deposed();
+        let mut cluster = self.snapshots.cluster.borrow().clone();
+        if cluster.leading && may_be_deposed {
+            Arc::make_mut(&mut cluster).leading = false;
+        }
+        cluster
+    }
+
+    /// The cluster as soon as its index is higher than `index`, or after `wait`.
+    pub async fn cluster_after(&self, index: u64, wait: Duration) -> Arc<ClusterSnapshot> {
+        let mut watch = self.snapshots.cluster.clone();
+        let passed = watch.wait_for(|snapshot| snapshot.view.index > index);
+        drop(tokio::time::timeout(wait, passed).await);
+        self.cluster()
+    }
+
+    /// Waits until this agent leads or has a leader, but not longer than `wait`. False: it has ended.
+    pub async fn wait_for_leader(&self, wait: Duration) -> bool {
+        let mut watch = self.snapshots.cluster.clone();
+        let led = watch.wait_for(|snapshot| snapshot.view.leader.is_some());
+        !matches!(tokio::time::timeout(wait, led).await, Ok(Err(_)))
+    }
+
+    /// The tasks now, as this agent knows them.
+    pub fn tasks(&self) -> Arc<TasksSnapshot> {
+        if self.may_be_deposed() { Arc::default() } else { self.snapshots.tasks.borrow().clone() }
+    }
+
+    /// R11: whether another agent may lead now. After a pause, requests arrive before the loop has published the end of
+    /// the lease, so this reads the clock. Call it before reading a snapshot.
+    fn may_be_deposed(&self) -> bool {
+        let is_live = self.snapshots.lease.borrow().is_some_and(|lease| lease.is_live(Duration::ZERO, clock::now()));
+        !is_live && self.snapshots.cluster.borrow().high_availability
+    }
+
+    /// This process now.
+    pub fn health(&self) -> Health {
+        self.snapshots.health.borrow().clone()
+    }
+}

@@ -1,0 +1,378 @@
+//! The requests of operators about the traffic keys of the cluster.
+//!
+//! The agreed keys are in a register ([`crate::keyring`]). When it is on this agent's disk, [`follow`] passes the keys
+//! to everything that encrypts. [`KeyringService`] says which member has which key, and makes changes, on the leader
+//! only.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorate_proto::at_rest::{KeyId, of_cluster_key};
+use quorate_proto::message::Entry;
+use quorate_proto::seal::{Fingerprint, Key};
+use quorate_proto::{Epoch, MemberId};
+use tokio::sync::{mpsc, watch};
+
+use crate::clock;
+use crate::cluster::member::MemberState;
+use crate::cluster::settings::LeadershipMode;
+use crate::cluster::view::MemberView;
+use crate::cluster::{Lease, View};
+use crate::keyring::{Agreed, Change, MemberKeyState, MemberKeyStates, REGISTER, Refusal, decide, find};
+use crate::peer::api_request::{ApiRequest, ApiResponse};
+use crate::peer::at_rest::AtRest;
+use crate::peer::caller::Caller;
+use crate::peer::control::Control;
+use crate::peer::gossip::command::{Command, ProposeError};
+use crate::peer::replica::{Replica, keep_sealed};
+use crate::peer::traffic_keys::{TrafficKeys, read};
+
+/// Path on which an agent is asked for its keys. Only over the control connection.
+pub const PATH: &str = "/internal/keyring";
+/// Timeout for the keys of a member.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time for which a change waits for all connected members.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval between two checks.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Applies every new value of the register to the keys of this agent, for ever.
+pub async fn follow(
+    keys: TrafficKeys,
+    at_rest: AtRest,
+    mut agreed: watch::Receiver<Option<Vec<u8>>>,
+    commands: mpsc::Sender<Command>,
+) {
+    while agreed.changed().await.is_ok() {
+        let value = agreed.borrow_and_update().clone();
+        let Some(agreed) = value.as_deref().and_then(read) else { continue };
+        at_rest.learn(Some(agreed.clone()), false);
+        let Some(ring) = keys.apply(agreed) else { continue };
+        // The gossip thread comes first. So no other part uses a key with which this agent cannot decrypt datagrams
+        // yet.
+        drop(commands.send(Command::Ring(ring.clone())).await);
+        keys.publish(ring);
+    }
+}
+
+/// The request of an operator.
+#[derive(Debug, Clone)]
+pub enum KeyringRequest {
+    /// Add a new key.
+    Install(Key),
+    /// Encrypt with this key.
+    Use(KeyReference),
+    /// Remove this key.
+    Remove(KeyReference),
+}
+
+/// A key of the ring, as the operator names it.
+#[derive(Debug, Clone)]
+pub enum KeyReference {
+    /// The key itself.
+    Key(Key),
+    /// The beginning of its fingerprint.
+    Fingerprint(String),
+}
+
+/// Why a change failed, or may have failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum KeyringError {
+    /// There are no keys.
+    #[error(
+        "the traffic of this cluster is not encrypted, so there are no keys. To encrypt it, make a key with `quorate keygen`, \
+         give it to every agent as `encrypt_file` in the block `gossip`, and restart them all"
+    )]
+    Plain,
+    /// This agent does not lead.
+    #[error("this agent does not lead")]
+    NotLeading,
+    /// There is no agreement on keys in this mode.
+    #[error(
+        "with leadership = \"alive\" no majority agrees on keys. Give every agent an encrypt_file with the old key and the new \
+         one below it and restart them one by one, then with the new one first, then without the old one"
+    )]
+    NoMajority,
+    /// The change would not be safe, or there is no such key.
+    #[error("{0}")]
+    Refused(#[from] Refusal),
+    /// Stored values could not be read without this key.
+    #[error(
+        "{count} stored value{} still encrypted at rest with {key} (such as {first}); the leader encrypts them again \
+         with the primary key: try again in a moment. If this continues, the leader's log says why",
+        if *count == 1 { " is" } else { "s are" }
+    )]
+    StillSeals {
+        /// Which key.
+        key: Fingerprint,
+        /// The number of values.
+        count: usize,
+        /// The name of one of them.
+        first: String,
+    },
+    /// The change was not written.
+    #[error("{0}")]
+    Failed(String),
+    /// The change may or may not have been written.
+    #[error(
+        "leadership ended before the change was acknowledged; whether it took effect is unknown: see `quorate keyring list`"
+    )]
+    Lost,
+}
+
+/// The result of a change.
+#[derive(Debug, Clone)]
+pub struct Changed {
+    /// The key.
+    pub key: Fingerprint,
+    /// False: nothing had to be changed.
+    pub changed: bool,
+    /// Available members that had not seen the change in time.
+    pub waiting: Vec<MemberId>,
+    /// Sentences for the operator.
+    pub warnings: Vec<String>,
+}
+
+/// A member and its keys.
+#[derive(Debug, Clone)]
+pub struct Listed {
+    /// The member.
+    pub member: MemberView,
+    /// Its report.
+    pub standing: MemberKeyState,
+}
+
+/// Answers requests about the keys. Each agent has one.
+#[derive(Debug)]
+pub struct KeyringService {
+    keys: TrafficKeys,
+    replica: Replica,
+    lease: watch::Receiver<Option<Lease>>,
+    views: watch::Receiver<Arc<View>>,
+    control: Control,
+    /// Locked during a change, because each change depends on the one before.
+    changing: tokio::sync::Mutex<()>,
+}
+
+impl KeyringService {
+    /// `lease`: the lease of this agent.
+    pub fn new(
+        keys: TrafficKeys,
+        replica: Replica,
+        lease: watch::Receiver<Option<Lease>>,
+        views: watch::Receiver<Arc<View>>,
+        control: Control,
+    ) -> Self {
+        Self { keys, replica, lease, views, control, changing: tokio::sync::Mutex::default() }
+    }
+
+    /// This agent's answer to another agent. It contains no key.
+    pub fn answer_peer(&self) -> ApiResponse {
+        let content_type = "application/json".to_owned();
+        match self.keys.report() {
+            Some(report) => {
+                let body = serde_json::to_vec(&report).unwrap_or_default();
+                ApiResponse { status: 200, content_type, body }
+            }
+            None => ApiResponse { status: 404, content_type, body: Vec::new() },
+        }
+    }
+
+    /// Every member and its keys. All available members are asked at the same time.
+    pub async fn list(&self) -> Result<Vec<Listed>, KeyringError> {
+        let own = self.keys.report().ok_or(KeyringError::Plain)?;
+        let view = self.views.borrow().clone();
+        let matters = |member: &&MemberView| member.state != MemberState::Left || member.voter;
+        let members: Vec<MemberView> = view.members.iter().filter(matters).cloned().collect();
+        let listed = members.into_iter().map(async |member| {
+            let standing = match member.state {
+                _ if member.id == view.observer => MemberKeyState::Reported(own.clone()),
+                MemberState::Alive | MemberState::Suspect => self.ask(&view.observer, &member).await,
+                MemberState::Down | MemberState::Left => MemberKeyState::Away,
+            };
+            Listed { member, standing }
+        });
+        Ok(join_all(listed).await)
+    }
+
+    async fn ask(&self, me: &MemberId, member: &MemberView) -> MemberKeyState {
+        let request = ApiRequest {
+            method: "GET".to_owned(),
+            target: PATH.to_owned(),
+            body: Vec::new(),
+            request_id: String::new(),
+            caller: Caller::member(me),
+        };
+        match self.control.ask(member.gossip_addr, request, MEMBER_TIMEOUT).await {
+            None => MemberKeyState::Silent("it does not answer".to_owned()),
+            Some(answer) if answer.status == 200 => serde_json::from_slice(&answer.body).map_or_else(
+                |_| MemberKeyState::Silent("its answer cannot be read".to_owned()),
+                MemberKeyState::Reported,
+            ),
+            Some(_) => MemberKeyState::Silent("it has an older version, which supports only one key".to_owned()),
+        }
+    }
+
+    async fn key_states(&self) -> Result<MemberKeyStates, KeyringError> {
+        let listed = self.list().await?;
+        Ok(listed.into_iter().map(|listed| (listed.member.id, listed.standing)).collect())
+    }
+
+    /// Changes the keys of the cluster. Only the leader can do this. `force`: even if available members are not ready.
+    pub async fn change(&self, wanted: KeyringRequest, force: bool) -> Result<Changed, KeyringError> {
+        if self.keys.ring().is_none() {
+            return Err(KeyringError::Plain);
+        }
+        if self.views.borrow().mode == LeadershipMode::Alive {
+            return Err(KeyringError::NoMajority);
+        }
+        let _turn = self.changing.lock().await;
+        let epoch = self.leads().ok_or(KeyringError::NotLeading)?;
+        let kept = self.replica.get(REGISTER).await.map_err(|why| KeyringError::Failed(why.to_string()))?;
+        let register = match kept {
+            Some(value) => Some(
+                Agreed::decode(&value)
+                    .map_err(|why| KeyringError::Failed(format!("the register of the keys cannot be read: {why}")))?,
+            ),
+            None => None,
+        };
+        let now = self.keys.base(register).ok_or(KeyringError::Plain)?;
+        let change = resolve(wanted, &now)?;
+        let outcome = decide(&now, &change, &self.key_states().await?, force)?;
+        let changed = outcome.next.is_some();
+        if let Some(next) = outcome.next {
+            if let Change::Remove(print) = &change
+                && let Some(key) = now.ring.key(*print)
+            {
+                wait_until_unused(&self.replica, key, epoch, PROPAGATION_TIMEOUT).await?;
+            }
+            let entry = Entry { key: REGISTER.to_owned(), value: Some(next.encode()) };
+            self.replica.propose(epoch, vec![entry]).await.map_err(|error| match error {
+                ProposeError::NotLeader => KeyringError::NotLeading,
+                ProposeError::Refused(why) => KeyringError::Failed(why),
+                ProposeError::Unknown => KeyringError::Lost,
+            })?;
+            // This must come before any other write, so that new values are encrypted with the new keys. Values that
+            // are on their way with the old keys are still counted.
+            self.replica.at_rest().learn(Some(next), true);
+            tokio::spawn(keep_sealed(self.replica.clone(), epoch));
+        }
+        let waiting = self.wait_seen(&change).await?;
+        Ok(Changed { key: change.key(), changed, waiting, warnings: outcome.warnings })
+    }
+
+    /// Waits for a limited time until every available member has seen a change. Returns the members that have not.
+    async fn wait_seen(&self, change: &Change) -> Result<Vec<MemberId>, KeyringError> {
+        let begun = clock::now().mono;
+        loop {
+            let key_states = self.key_states().await?;
+            let waiting = key_states.into_iter().filter(|(_, standing)| match standing {
+                MemberKeyState::Reported(report) => !change.is_seen_in(report),
+                MemberKeyState::Silent(_) => true,
+                MemberKeyState::Away => false,
+            });
+            let waiting: Vec<MemberId> = waiting.map(|(id, _)| id).collect();
+            if waiting.is_empty() || clock::now().mono.saturating_sub(begun) >= PROPAGATION_TIMEOUT {
+                return Ok(waiting);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn leads(&self) -> Option<Epoch> {
+        let lease = *self.lease.borrow();
+        lease.filter(|lease| lease.is_live(Duration::ZERO, clock::now())).map(|lease| lease.epoch())
+    }
+}
+
+/// Waits for a limited time until no stored value is encrypted with a key that is to be removed. This also applies with
+/// `force`, because nobody could read such a value again.
+async fn wait_until_unused(replica: &Replica, key: &Key, epoch: Epoch, max_wait: Duration) -> Result<(), KeyringError> {
+    let id = KeyId::of(&of_cluster_key(key.bytes()));
+    let begun = clock::now().mono;
+    loop {
+        let left = max_wait.saturating_sub(clock::now().mono.saturating_sub(begun));
+        let resealing = replica.clone();
+        // This task continues when the time is over.
+        let resealing = tokio::spawn(async move { resealing.reseal(epoch).await });
+        drop(tokio::time::timeout(left, resealing).await);
+        let mut sealed = replica.sealed_by(id).await;
+        if replica.at_rest().is_in_flight(id) {
+            sealed.push("a write under way".to_owned());
+        }
+        let Some(first) = sealed.first().cloned() else { return Ok(()) };
+        if clock::now().mono.saturating_sub(begun) >= max_wait {
+            return Err(KeyringError::StillSeals { key: Fingerprint::of(key), count: sealed.len(), first });
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn resolve(wanted: KeyringRequest, now: &Agreed) -> Result<Change, Refusal> {
+    let print = |named: KeyReference, removed: &[Fingerprint]| match named {
+        KeyReference::Key(key) => Ok(Fingerprint::of(&key)),
+        KeyReference::Fingerprint(text) => match (find(&now.ring, &text), text.trim().parse::<Fingerprint>()) {
+            (Err(Refusal::Unknown(_)), Ok(gone)) if removed.contains(&gone) => Ok(gone),
+            (found, _) => found,
+        },
+    };
+    Ok(match wanted {
+        KeyringRequest::Install(key) => Change::Install(key),
+        KeyringRequest::Use(named) => Change::Use(print(named, &[])?),
+        KeyringRequest::Remove(named) => Change::Remove(print(named, &now.removed)?),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::seal::Ring;
+
+    use super::*;
+    use crate::peer::at_rest::Source;
+    use crate::peer::replica::testing::leading;
+
+    fn key(byte: u8) -> Key {
+        Key::from_bytes(&[byte; 32]).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_key_that_still_seals_something_is_not_removed() {
+        let epoch = Epoch(1);
+        let keys = TrafficKeys::new(Some(Ring::of(key(1))), None);
+        let (replica, fake) = leading(AtRest::new(Source::Cluster { seals: true }, keys, None));
+        replica.propose(epoch, vec![Entry::new("task/a", Some(b"text".to_vec()))]).await.unwrap();
+        let ring = Ring::new([key(2), key(1)]).unwrap();
+        replica.at_rest().learn(Some(Agreed { revision: 1, ring, removed: Vec::new() }), true);
+
+        fake.lock().unwrap().refused = Some("task/a");
+        let refused = wait_until_unused(&replica, &key(1), epoch, Duration::ZERO).await.unwrap_err();
+        let text = refused.to_string();
+        assert!(
+            text.starts_with("1 stored value is still encrypted at rest with ") && text.contains("task/a"),
+            "{text}"
+        );
+        fake.lock().unwrap().refused = None;
+
+        // No stored value is encrypted with this key, but one is on its way.
+        let in_flight = {
+            let old = TrafficKeys::new(Some(Ring::of(key(1))), None);
+            let at_rest = AtRest::new(Source::Cluster { seals: true }, old, None);
+            (at_rest.seal(Vec::new()), leading(at_rest).0)
+        };
+        let ring = Ring::new([key(2), key(1)]).unwrap();
+        in_flight.1.at_rest().learn(Some(Agreed { revision: 1, ring, removed: Vec::new() }), true);
+        let refused = wait_until_unused(&in_flight.1, &key(1), epoch, Duration::ZERO).await.unwrap_err();
+        assert!(refused.to_string().contains("a write under way"), "{refused}");
+        drop(in_flight.0);
+        assert_eq!(wait_until_unused(&in_flight.1, &key(1), epoch, Duration::ZERO).await, Ok(()));
+
+        assert_eq!(
+            wait_until_unused(&replica, &key(1), epoch, PROPAGATION_TIMEOUT).await,
+            Ok(()),
+            "it was written anew"
+        );
+        assert_eq!(replica.get("task/a").await, Ok(Some(b"text".to_vec())));
+        assert_eq!(replica.sealed_by(KeyId::of(&of_cluster_key(&[2; 32]))).await, ["task/a"]);
+    }
+}

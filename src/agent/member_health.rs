@@ -1,0 +1,142 @@
+//! The health of each member, which gossip does not carry: all members are asked when somebody wants to see it.
+//!
+//! Only the member itself knows its health score (Lifeguard's local health) and the rest of its lease. All members are
+//! asked over the control connections at the same time. The answers are kept for [`CACHE_TTL`], so that many readers
+//! cost as much as one.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorate_proto::{Epoch, MemberId};
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Mutex, watch};
+
+use super::epochs;
+use super::health::Health;
+use super::leadership::Leadership;
+use crate::clock;
+use crate::cluster::View;
+use crate::cluster::member::MemberState;
+use crate::cluster::view::MemberView;
+use crate::peer::api_request::{ApiRequest, ApiResponse};
+use crate::peer::caller::Caller;
+use crate::peer::control::Control;
+use crate::peer::replica::Replica;
+use crate::report::metrics::text::MetricsText;
+
+/// Path for requests about the health of an agent. Only over the control connection.
+pub const PATH: &str = "/internal/vitals";
+/// Timeout of a member, because a page waits for the slowest.
+const MEMBER_TIMEOUT: Duration = Duration::from_millis(500);
+/// The largest age of an answer.
+const CACHE_TTL: Duration = Duration::from_secs(2);
+
+/// The health that an agent reports.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberHealth {
+    /// Lifeguard's local health: 0 is good, 8 the worst.
+    pub health_score: u8,
+    /// Its remaining lease in milliseconds; absent: it does not lead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease_left_ms: Option<u64>,
+    /// Why it is not ready; absent: it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_ready: Option<String>,
+}
+
+/// The health of all members that answered, and its age.
+#[derive(Debug, Clone, Default)]
+pub struct AllMemberHealth {
+    /// By member.
+    pub members: Arc<BTreeMap<MemberId, MemberHealth>>,
+    /// The time since they were asked.
+    pub age: Duration,
+}
+
+/// The time of the answers, by `Now::mono`, and the answers.
+type CachedAnswers = (Duration, Arc<BTreeMap<MemberId, MemberHealth>>);
+
+/// Asks other members for their health, and answers their requests. Each agent has one.
+#[derive(Debug)]
+pub struct MemberHealthService {
+    views: watch::Receiver<Arc<View>>,
+    health: watch::Receiver<Health>,
+    metrics: Arc<dyn MetricsText>,
+    control: Control,
+    replica: Replica,
+    /// The last answers with their time (`Now::mono`). Simultaneous requests wait for the same answers.
+    heard: Mutex<Option<CachedAnswers>>,
+}
+
+impl MemberHealthService {
+    pub(super) fn new(
+        views: watch::Receiver<Arc<View>>,
+        health: watch::Receiver<Health>,
+        metrics: Arc<dyn MetricsText>,
+        control: Control,
+        replica: Replica,
+    ) -> Self {
+        Self { views, health, metrics, control, replica, heard: Mutex::default() }
+    }
+
+    /// Past leaders, oldest first: the stored list combined with those that this agent has `seen`.
+    pub async fn leaderships(&self, seen: &[Leadership]) -> Vec<Leadership> {
+        epochs::merged(epochs::all(&self.replica).await, seen)
+    }
+
+    /// The leadership of this epoch, as its leader stored it. `None`: that has not arrived here.
+    pub async fn leadership(&self, leader: &MemberId, epoch: Epoch) -> Option<Leadership> {
+        epochs::of(&self.replica, leader, epoch).await
+    }
+
+    fn own(&self) -> MemberHealth {
+        let lease = self.metrics.lease_left();
+        MemberHealth {
+            health_score: self.metrics.health_score(),
+            lease_left_ms: lease.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX)),
+            not_ready: self.health.borrow().not_ready.clone(),
+        }
+    }
+
+    /// This agent's answer to another agent.
+    pub fn answer_peer(&self) -> ApiResponse {
+        let body = serde_json::to_vec(&self.own()).unwrap_or_default();
+        ApiResponse { status: 200, content_type: "application/json".to_owned(), body }
+    }
+
+    /// The health of every member that answers in time.
+    pub async fn all(&self) -> AllMemberHealth {
+        let mut heard = self.heard.lock().await;
+        let now = clock::now().mono;
+        if let Some((at, members)) = &*heard
+            && now.saturating_sub(*at) < CACHE_TTL
+        {
+            return AllMemberHealth { members: members.clone(), age: now.saturating_sub(*at) };
+        }
+        let view = self.views.borrow().clone();
+        let others = view.members.iter().filter(|member| {
+            matches!(member.state, MemberState::Alive | MemberState::Suspect) && member.id != view.observer
+        });
+        let asked = others.map(async |member| Some((member.id.clone(), self.ask(&view.observer, member).await?)));
+        let mut members: BTreeMap<MemberId, MemberHealth> = join_all(asked).await.into_iter().flatten().collect();
+        members.insert(view.observer.clone(), self.own());
+        let members = Arc::new(members);
+        *heard = Some((clock::now().mono, members.clone()));
+        AllMemberHealth { members, age: Duration::ZERO }
+    }
+
+    /// Asks one member. `None`: there was no answer, or an older version answered.
+    async fn ask(&self, me: &MemberId, member: &MemberView) -> Option<MemberHealth> {
+        let request = ApiRequest {
+            method: "GET".to_owned(),
+            target: PATH.to_owned(),
+            body: Vec::new(),
+            request_id: String::new(),
+            caller: Caller::member(me),
+        };
+        let answer = self.control.ask(member.gossip_addr, request, MEMBER_TIMEOUT).await?;
+        (answer.status == 200).then(|| serde_json::from_slice(&answer.body).ok()).flatten()
+    }
+}

@@ -1,0 +1,433 @@
+//! Sends notices as the leader. Each `notify` block has its own task, so a slow receiver delays neither other blocks
+//! nor runs.
+//!
+//! The id of a notice depends on the event ([`Notice::id`]), not on the sender. A majority stores which notices were
+//! delivered (`notified/<block>`), so the next leader sends the missing ones, and nothing twice. Only a leader that
+//! dies between a delivery and that write causes a repetition. Runs that ended before the first leader with this block
+//! cause no notices.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chrono::{DateTime, SecondsFormat, Utc};
+use quorate_proto::message::Entry as Register;
+use quorate_proto::{MemberId, codec};
+use tokio::sync::watch;
+use tracing::{debug, info, warn};
+
+use super::event_stream::{ClusterEvent, Entry, EventStream, PlanEvent};
+use super::settings::{Mode, Settings};
+use super::snapshot::ClusterSnapshot;
+use super::tasks_snapshot::TasksSnapshot;
+use crate::clock;
+use crate::cluster::Lease;
+use crate::cluster::member::MemberState;
+use crate::guardian::run_env;
+use crate::peer::replica::Replica;
+use crate::report::metrics::Metrics;
+use crate::report::notify::{self, Kind, Notice, Sender, Subject, Undelivered};
+use crate::task::Trigger;
+use crate::task::report::{CutShort, RunEvent};
+
+/// Register prefix of the delivered notices.
+const PREFIX: &str = "notified/";
+/// Limit of remembered deliveries. It is higher than the number of events that a leader reports again from the epoch
+/// before.
+const DELIVERED_MAX: usize = 2_000;
+/// Interval of the check for new events.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Limit of events that are read at once.
+const BATCH: usize = 100;
+/// The first and the longest pause between two attempts.
+const BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_mins(1));
+/// Time after which delivery of a notice is given up.
+const DELIVERY_TIMEOUT: Duration = Duration::from_hours(1);
+
+/// The senders, one for each `notify` block. An agent that ends with its runs has none. `Err`: the block that cannot
+/// work, and why.
+pub(super) fn senders(settings: &Settings) -> Result<Vec<Sender>, (String, String)> {
+    if settings.mode != Mode::Daemon {
+        return Ok(Vec::new());
+    }
+    // Commands get the same environment as tasks with a command.
+    let of_runs = &settings.runs.environment;
+    let environment = run_env(of_runs.inherited.iter().cloned(), false, &of_runs.run_env.names, &of_runs.own_secrets);
+    let sender = |block: &notify::Settings| {
+        Sender::new(block.clone(), environment.clone()).map_err(|why| (block.name.clone(), why))
+    };
+    settings.reporting.notify.iter().map(sender).collect()
+}
+
+/// Starts one task for each sender.
+pub(super) fn start(senders: Vec<Sender>, notifier: impl Fn(Sender) -> Notifier) {
+    for sender in senders {
+        tokio::spawn(notifier(sender).run());
+    }
+}
+
+/// The parts of the agent that one block uses.
+#[derive(Debug, Clone)]
+pub(super) struct Notifier {
+    pub(super) sender: Sender,
+    pub(super) cluster_name: String,
+    pub(super) events: Arc<EventStream>,
+    pub(super) replica: Replica,
+    pub(super) lease: watch::Receiver<Option<Lease>>,
+    pub(super) cluster: watch::Receiver<Arc<ClusterSnapshot>>,
+    pub(super) tasks: watch::Receiver<Arc<TasksSnapshot>>,
+    pub(super) metrics: Arc<Metrics>,
+}
+
+/// Hashed ids of the delivered notices, oldest first.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct Delivered(VecDeque<u64>);
+
+impl Delivered {
+    fn hash(id: &str) -> u64 {
+        let mut first = [0; 8];
+        first.copy_from_slice(&blake3::hash(id.as_bytes()).as_bytes()[..8]);
+        u64::from_le_bytes(first)
+    }
+
+    fn has(&self, id: &str) -> bool {
+        self.0.contains(&Self::hash(id))
+    }
+
+    fn add(&mut self, id: &str) {
+        if !self.has(id) {
+            self.0.push_back(Self::hash(id));
+        }
+        while self.0.len() > DELIVERED_MAX {
+            self.0.pop_front();
+        }
+    }
+
+    /// Adds or removes an id.
+    fn set(&mut self, id: &str, is_here: bool) {
+        self.0.retain(|known| *known != Self::hash(id));
+        if is_here {
+            self.add(id);
+        }
+    }
+
+    fn read(value: &[u8]) -> Option<Self> {
+        codec::decode_frame::<Vec<u64>>(value).ok().map(|hashes| Self(hashes.into()))
+    }
+
+    fn register(&self, name: &str) -> Register {
+        let hashes: Vec<u64> = self.0.iter().copied().collect();
+        Register::new(format!("{PREFIX}{name}"), codec::encode(&hashes).ok())
+    }
+}
+
+impl Notifier {
+    /// Sends notices whenever this agent leads, for as long as it lives.
+    pub(super) async fn run(mut self) {
+        loop {
+            if self.lease.wait_for(Option::is_some).await.is_err() {
+                return;
+            }
+            let lease = *self.lease.borrow();
+            if let Some(lease) = lease {
+                self.clone().lead(lease).await;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn leads(&self, lease: Lease) -> bool {
+        self.lease.borrow().is_some_and(|now| now.epoch() == lease.epoch())
+    }
+
+    /// Sends notices during one leadership.
+    async fn lead(self, lease: Lease) {
+        let name = self.sender.settings().name.clone();
+        let kept = match self.replica.get(&format!("{PREFIX}{name}")).await {
+            Ok(kept) => kept,
+            Err(why) => {
+                return warn!(notify = name, reason = %why, "cannot read which notices were delivered: sending none");
+            }
+        };
+        let is_first = kept.is_none();
+        let mut delivered = kept.as_deref().and_then(Delivered::read).unwrap_or_default();
+        if is_first {
+            // The next leader sends the notices that this one cannot send any more.
+            self.keep(lease, &delivered).await;
+        }
+        // Starts with the first entry of this epoch. The first entries repeat events of the epoch before.
+        let (mut place, mut looks) = ((lease.epoch().0, 0), true);
+        while self.leads(lease) {
+            let Some(batch) = self.events.after(Some(place), BATCH).filter(|batch| batch.epoch == place.0) else {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                continue;
+            };
+            place.1 = batch.upto;
+            if batch.gap {
+                warn!(notify = name, "too many events: notices are sent only for the newest runs of each task");
+            }
+            // Runs of the epoch before come first. Otherwise an old recovery could follow a new failure.
+            let is_former =
+                |entry: &&Entry| matches!(&entry.happened, ClusterEvent::Ended { event, .. } if event.epoch != place.0);
+            let (former, own) = batch.entries.split_at(batch.entries.iter().take_while(is_former).count());
+            looks |= batch.gap;
+            let now = if former.len() < BATCH && std::mem::take(&mut looks) { self.now(place.0) } else { Vec::new() };
+            for entry in former.iter().chain(&now).chain(own) {
+                if !self.send_notice(lease, entry, is_first, &mut delivered).await {
+                    return;
+                }
+            }
+            if batch.entries.is_empty() {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            } else if is_first {
+                // This includes older runs, for which no notice is sent.
+                self.keep(lease, &delivered).await;
+            }
+        }
+    }
+
+    /// Sends the notice for one entry, if there is one that was not delivered yet. `false`: the leadership has ended
+    /// first.
+    async fn send_notice(&self, lease: Lease, entry: &Entry, is_first: bool, delivered: &mut Delivered) -> bool {
+        let Some(notice) = self.notice(entry, lease.epoch().0, delivered) else { return true };
+        if delivered.has(&notice.id) {
+            return true;
+        }
+        // The run ended before this block was configured.
+        let is_old =
+            is_first && matches!(&entry.happened, ClusterEvent::Ended { event, .. } if event.epoch != lease.epoch().0);
+        if is_old {
+            delivered.add(&notice.id);
+            return true;
+        }
+        if !self.deliver(lease, &notice).await {
+            return false;
+        }
+        delivered.add(&notice.id);
+        if let ClusterEvent::Member { id, state: Some(state), .. } = &entry.happened {
+            delivered.set(&down(id), *state == MemberState::Down);
+        }
+        self.keep(lease, delivered).await;
+        debug!("finished with the notice {}", notice.id);
+        true
+    }
+
+    /// The current state as entries. The former leader may not have reported it, or some entries were dropped.
+    fn now(&self, epoch: u64) -> Vec<Entry> {
+        let (tasks, cluster, at) = (self.tasks.borrow().clone(), self.cluster.borrow().clone(), clock::utc());
+        let mut all = Vec::new();
+        for task in &tasks.tasks {
+            let events = task.events.iter().rev().filter(|event| event.epoch == epoch);
+            all.extend(events.map(|event| ClusterEvent::Ended { task: task.name.clone(), event: event.clone() }));
+            all.extend(task.drift.clone().map(|state| ClusterEvent::Drift { task: task.name.clone(), state }));
+        }
+        let waiting = tasks.plans.iter().filter(|(_, plan)| plan.decision.is_none());
+        all.extend(waiting.map(|(task, plan)| ClusterEvent::Plan {
+            task: task.clone(),
+            what: PlanEvent::Waits,
+            plan: plan.clone(),
+        }));
+        let members = cluster.view.members.iter();
+        all.extend(members.map(|it| ClusterEvent::Member {
+            id: it.id.clone(),
+            state: Some(it.state),
+            voter: it.voter,
+        }));
+        all.into_iter().map(|happened| Entry { number: 0, at, happened }).collect()
+    }
+
+    async fn keep(&self, lease: Lease, delivered: &Delivered) {
+        let name = &self.sender.settings().name;
+        if let Err(error) = self.replica.propose(lease.epoch(), vec![delivered.register(name)]).await {
+            warn!(notify = name, %error, "the delivery of a notice could not be stored: it may be sent again");
+        }
+    }
+
+    /// Tries to deliver a notice until that succeeds or takes too long. `false`: the leadership has ended first.
+    async fn deliver(&self, lease: Lease, notice: &Notice) -> bool {
+        let (name, begun, mut pause) = (&self.sender.settings().name, clock::now().mono, BACKOFF.0);
+        loop {
+            let why = match self.sender.deliver(notice, clock::utc().timestamp()).await {
+                Ok(()) => {
+                    self.metrics.notice(name, true);
+                    info!(notify = name, notice = notice.id, "notice delivered: {}", notice.text);
+                    return true;
+                }
+                Err(why) => why,
+            };
+            self.metrics.notice(name, false);
+            let Undelivered { why, is_final } = why;
+            if is_final {
+                warn!(notify = name, notice = notice.id, reason = why, "giving up a notice: the receiver refuses it");
+                return true;
+            }
+            if clock::now().mono.saturating_sub(begun) >= DELIVERY_TIMEOUT {
+                warn!(
+                    notify = name,
+                    notice = notice.id,
+                    reason = why,
+                    "a notice could not be delivered; no more attempts"
+                );
+                return true;
+            }
+            warn!(notify = name, notice = notice.id, reason = why, "a notice could not be delivered; trying again");
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(BACKOFF.1);
+            if !self.leads(lease) {
+                return false;
+            }
+        }
+    }
+
+    /// The notice of this block about an entry, if there is one.
+    fn notice(&self, entry: &Entry, epoch: u64, delivered: &Delivered) -> Option<Notice> {
+        let (tasks, cluster) = (self.tasks.borrow().clone(), self.cluster.borrow().clone());
+        let (kind, id, subject, text, detail) = about(entry, epoch, &tasks, &cluster, delivered)?;
+        self.sender.settings().on.contains(&kind).then(|| Notice {
+            id,
+            kind,
+            cluster: self.cluster_name.clone(),
+            agent: cluster.view.observer.to_string(),
+            epoch,
+            at: rfc3339(entry.at),
+            subject,
+            text,
+            detail,
+        })
+    }
+}
+
+fn rfc3339(at: DateTime<Utc>) -> String {
+    at.to_rfc3339_opts(SecondsFormat::Millis, true)
+}
+
+/// The id that is in the list while the last notice about the member said that it is down.
+fn down(id: &MemberId) -> String {
+    format!("down-{id}")
+}
+
+/// The kind, id, subject, sentence and details of the notice about an entry. `None`: there is no notice about it.
+fn about(
+    entry: &Entry,
+    epoch: u64,
+    tasks: &TasksSnapshot,
+    cluster: &ClusterSnapshot,
+    delivered: &Delivered,
+) -> Option<(Kind, String, Subject, String, String)> {
+    let of_task = |task: &str, run: Option<String>| Subject::Task { task: task.to_owned(), run };
+    match &entry.happened {
+        // The result of a drift check is reported as drift.
+        ClusterEvent::Ended { event, .. } if event.trigger == Trigger::DriftCheck.as_str() => None,
+        ClusterEvent::Ended { task, event } => {
+            let (id, subject) = (format!("run-{}", event.id), of_task(task, Some(event.id.to_string())));
+            if event.is_failure() {
+                let error = event.error.clone().unwrap_or_default();
+                let how = if event.cut_short == Some(CutShort::TimedOut) { "timed out" } else { "failed" };
+                return Some((Kind::Failure, id, subject, format!("task {task} {how}"), error));
+            }
+            let report = tasks.tasks.iter().find(|report| report.name == *task)?;
+            // A waiting plan is no success yet, and an interrupted run says nothing about the task.
+            let says = |event: &&RunEvent| event.is_failure() || event.success && event.cut_short.is_none();
+            let mut before = report.events.iter().skip_while(|known| known.id != event.id).skip(1).filter(says);
+            let recovers = says(&event) && before.next().is_some_and(RunEvent::is_failure);
+            recovers.then(|| (Kind::Recovery, id, subject, format!("task {task} is successful again"), String::new()))
+        }
+        ClusterEvent::Plan { task, what: PlanEvent::Waits, plan } => {
+            let (id, subject) = (format!("plan-{}", plan.id), of_task(task, Some(plan.id.to_string())));
+            let text =
+                format!("task {task}: a plan ({}) waits for approval: quorate task approve {task}", plan.summary);
+            Some((Kind::Approval, id, subject, text, String::new()))
+        }
+        ClusterEvent::Drift { task, state } => {
+            let found = state.found.as_ref()?;
+            let id = format!("drift-{task}-{}", found.since.timestamp_micros());
+            let subject = of_task(task, Some(found.run.to_string()));
+            Some((Kind::Drift, id, subject, format!("task {task}: its resources have drifted"), found.text.clone()))
+        }
+        ClusterEvent::Leads { leader, why } => {
+            let text = format!("{leader} leads with epoch {epoch}: {why}");
+            Some((Kind::Leader, format!("leader-{epoch}"), Subject::Member(leader.to_string()), text, String::new()))
+        }
+        ClusterEvent::Member { id, state, .. } => {
+            let is_down = delivered.has(&down(id));
+            let what = match state {
+                Some(MemberState::Down) if !is_down => "is down",
+                Some(MemberState::Alive) if is_down => "is back",
+                _ => return None,
+            };
+            // The process of the member, as every agent knows it. So all leaders create the same id.
+            let process = cluster.view.members.iter().find(|member| member.id == *id);
+            let process =
+                process.map_or_else(|| rfc3339(entry.at), |it| format!("{}.{}", it.generation, it.incarnation));
+            let key = format!("member-{id}-{}-{process}", state.map_or("", MemberState::as_str));
+            Some((Kind::Member, key, Subject::Member(id.to_string()), format!("{id} {what}"), String::new()))
+        }
+        ClusterEvent::Started { .. } | ClusterEvent::Cancelled { .. } | ClusterEvent::Plan { .. } => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::agent::event_stream::tests::{cluster, event, tasks};
+
+    fn entry(happened: ClusterEvent) -> Entry {
+        Entry { number: 1, at: DateTime::UNIX_EPOCH, happened }
+    }
+
+    /// The kind of notice after these runs, newest first, when the newest has ended.
+    fn told(outcomes: &[(bool, Option<CutShort>)]) -> Option<Kind> {
+        let events = outcomes.iter().zip((1..10).rev());
+        let events = events.map(|((success, cut_short), n)| RunEvent {
+            success: *success,
+            cut_short: *cut_short,
+            ..event(n, 7)
+        });
+        let events: Vec<RunEvent> = events.collect();
+        let ended = entry(ClusterEvent::Ended { task: "web".to_owned(), event: events[0].clone() });
+        about(&ended, 7, &tasks(&events, None), &cluster(7, &[]), &Delivered::default()).map(|(kind, ..)| kind)
+    }
+
+    #[test]
+    fn only_a_run_that_made_something_well_is_a_recovery() {
+        let (good, bad) = ((true, None), (false, None));
+        let (planned, interrupted) = ((true, Some(CutShort::Planned)), (false, Some(CutShort::Interrupted)));
+        assert_eq!((told(&[good, bad]), told(&[good, good])), (Some(Kind::Recovery), None));
+        assert_eq!(told(&[planned, bad]), None, "a plan that waits");
+        assert_eq!(told(&[good, planned, interrupted, bad]), Some(Kind::Recovery));
+        assert_eq!((told(&[interrupted, good]), told(&[bad, good])), (None, Some(Kind::Failure)));
+    }
+
+    #[test]
+    fn a_member_is_reported_as_down_once_and_as_back_only_after_that() {
+        let id = MemberId::new("a2").unwrap();
+        let mut delivered = Delivered::default();
+        let mut see = |state: MemberState| {
+            let member = entry(ClusterEvent::Member { id: id.clone(), state: Some(state), voter: true });
+            let found = about(&member, 7, &tasks(&[], None), &cluster(7, &[("a2", state)]), &delivered);
+            if found.is_some() {
+                delivered.set(&down(&id), state == MemberState::Down);
+            }
+            found.map(|(_, id, _, text, _)| (id, text))
+        };
+        assert_eq!((see(MemberState::Suspect), see(MemberState::Alive)), (None, None), "it was never down");
+        let (key, text) = see(MemberState::Down).unwrap();
+        assert_eq!((key.as_str(), text.as_str()), ("member-a2-down-1.0", "a2 is down"), "the same from any leader");
+        assert_eq!(see(MemberState::Down), None, "the next leader sees it again");
+        assert_eq!(see(MemberState::Alive).unwrap().1, "a2 is back");
+        assert_eq!(see(MemberState::Alive), None);
+    }
+
+    #[test]
+    fn delivery_records_are_read_back_and_bounded() {
+        let mut delivered = Delivered::default();
+        for n in 0..=DELIVERED_MAX {
+            delivered.add(&format!("run-{n}"));
+        }
+        delivered.add("run-7");
+        assert!(!delivered.has("run-0") && delivered.has("run-1") && delivered.0.len() == DELIVERED_MAX);
+        let value = delivered.register("pager").value.unwrap();
+        assert_eq!(Delivered::read(&value), Some(delivered));
+        assert_eq!(Delivered::read(b"odd"), None);
+    }
+}

@@ -1,0 +1,229 @@
+//! The requests of the API to the agent, and their answers.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use chrono::{DateTime, Utc};
+use quorate_proto::MemberId;
+use tokio::sync::oneshot;
+
+use super::tasks_snapshot::TasksSnapshot;
+use crate::peer::api_request::{ApiRequest, ApiResponse, ForwardError};
+use crate::peer::caller::Caller;
+use crate::roster::{self, Differs};
+use crate::run::plans::{PlanDetail, PlanView};
+use crate::task::TaskSpec;
+
+/// The result of a reload.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ReloadReport {
+    /// Whether this agent leads. Only then the tasks changed at once.
+    pub leading: bool,
+    /// The changes; none on a follower.
+    pub difference: roster::Difference,
+    /// The differences between this agent's files and the leader's.
+    pub differs: BTreeMap<String, Differs>,
+    /// Changed settings, other than tasks, that need a restart.
+    pub needs_restart: Vec<String>,
+}
+
+/// How to run a task that is created, enabled or disabled.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum RunMode {
+    /// Do not run it now.
+    #[default]
+    Later,
+    /// Run it now and wait for the end.
+    Now,
+    /// Plan only: nothing changes.
+    Inspect,
+}
+
+/// The current inputs of a task.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct InputsView {
+    /// The inputs by the name of the variable that a module gets.
+    pub inputs: serde_json::Map<String, serde_json::Value>,
+    /// Queries that Consul has not answered yet.
+    pub missing: Vec<String>,
+}
+
+/// The plan of a trial run.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Plan {
+    /// Whether the plan has any changes.
+    pub changes_present: bool,
+    /// The plan as Terraform prints it, for people.
+    pub text: String,
+}
+
+/// Why a change of a task was refused.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ChangeError {
+    /// This agent does not lead. Nothing changed.
+    #[error("this agent does not lead")]
+    NotLeading,
+    /// There is already a task with this name.
+    #[error("task with name {0} already exists")]
+    Exists(String),
+    /// There is no task with this name.
+    #[error("a task with name '{0}' does not exist or has not been initialized yet")]
+    Unknown(String),
+    /// The definition of the task cannot work. The text is for people.
+    #[error("{0}")]
+    Invalid(String),
+    /// The trial run or another step failed, for this reason.
+    #[error("{0}")]
+    Failed(String),
+    /// The task is busy, or has nothing that the request could apply to. Nothing changed; ask again later.
+    #[error("{0}")]
+    Conflict(String),
+    /// Somebody cancelled the trial run. The text says who.
+    #[error("{0}")]
+    Cancelled(String),
+    /// The leadership ended before the answer, so it is unknown whether the change took effect.
+    #[error("leadership ended before the change was acknowledged; whether it took effect is unknown")]
+    Lost,
+}
+
+/// A cancelled run, which a majority has stored.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CancelledReport {
+    /// The run.
+    pub run: uuid::Uuid,
+    /// When the run was decided.
+    pub start_time: DateTime<chrono::Local>,
+    /// The trigger.
+    pub trigger: String,
+    /// The caller that cancelled it.
+    pub by: String,
+    /// Time for its process to end by itself; `None`: no process was running, and the run is over.
+    pub ends_within: Option<Duration>,
+    /// The trigger that runs the task again afterwards.
+    pub queued: Option<&'static str>,
+}
+
+/// The last known tasks, while there is no leader.
+#[derive(Debug, Clone)]
+pub struct LastKnown {
+    /// From the registers on this agent.
+    pub tasks: TasksSnapshot,
+    /// The last moment at which they were known to be current.
+    pub since: DateTime<Utc>,
+}
+
+/// Requests to the agent.
+#[derive(Debug)]
+pub enum Request {
+    /// Read the configuration files again. `Err`: they cannot be read, nothing changed.
+    Reload(oneshot::Sender<Result<ReloadReport, String>>),
+    /// Another agent reports how its files differ from this leader's. Only from the control connection.
+    Differences {
+        /// The other agent.
+        agent: MemberId,
+        /// The differences; empty: there are none any more.
+        differs: BTreeMap<String, Differs>,
+    },
+    /// Create a task (leader only). The answer has a plan for [`RunMode::Inspect`].
+    Create {
+        /// The caller.
+        by: Caller,
+        /// The new task.
+        spec: Box<TaskSpec>,
+        /// How to run it.
+        run: RunMode,
+        /// Answered when a majority has stored the task and the requested run has ended.
+        reply: oneshot::Sender<Result<Option<Plan>, ChangeError>>,
+    },
+    /// Delete a task (leader only). It is removed when its last run has ended.
+    Delete {
+        /// The caller.
+        by: Caller,
+        /// The task.
+        task: String,
+        /// Answered when a majority has stored the deletion.
+        reply: oneshot::Sender<Result<(), ChangeError>>,
+    },
+    /// Run a task now, by hand (leader only). Answered when the run is decided, not when it ends.
+    Run {
+        /// The caller.
+        by: Caller,
+        /// The task.
+        task: String,
+        /// `Err`: it cannot run.
+        reply: oneshot::Sender<Result<(), ChangeError>>,
+    },
+    /// Cancel the current run of a task (leader only). Answered when a majority has stored it, not when the run has
+    /// ended.
+    Cancel {
+        /// The task.
+        task: String,
+        /// The caller.
+        by: Caller,
+        /// Whether to send SIGKILL at once.
+        force: bool,
+        /// `Err`: the task has no run, or it is unknown whether the run was cancelled.
+        reply: oneshot::Sender<Result<CancelledReport, ChangeError>>,
+    },
+    /// The plan of a task (leader only).
+    ShowPlan {
+        /// The task.
+        task: String,
+        /// `Err`: there is none.
+        reply: oneshot::Sender<Result<PlanDetail, ChangeError>>,
+    },
+    /// The current inputs of a task (leader only).
+    ShowInputs {
+        /// Which task.
+        task: String,
+        /// `Err`: there is no such task.
+        reply: oneshot::Sender<Result<InputsView, ChangeError>>,
+    },
+    /// Approve or reject the waiting plan (leader only). An approved plan is applied at once.
+    Decide {
+        /// The task.
+        task: String,
+        /// The id of the plan. If another plan waits, the request is refused.
+        plan: uuid::Uuid,
+        /// True: approve; false: reject.
+        approved: bool,
+        /// The caller who decides.
+        by: Caller,
+        /// Answered when a majority has stored the decision.
+        reply: oneshot::Sender<Result<PlanView, ChangeError>>,
+    },
+    /// Drain a member, or end that (leader only). A drained member gets no new runs.
+    Drain {
+        /// The member.
+        member: MemberId,
+        /// True: no new runs; false: new runs again.
+        drained: bool,
+        /// The caller.
+        by: Caller,
+        /// Answered when a majority has stored it.
+        reply: oneshot::Sender<Result<(), ChangeError>>,
+    },
+    /// Check that the loop of the agent answers.
+    Pulse(oneshot::Sender<()>),
+    /// This agent's own data about the tasks, while there is no leader. `Err`: it cannot be given, for this reason.
+    LastKnown(oneshot::Sender<Result<LastKnown, String>>),
+    /// Hand over the leadership now. The answer is the successor, or the reason why there is none.
+    StepDown(oneshot::Sender<Result<Option<MemberId>, String>>),
+    /// Leave the cluster for good, then stop the process.
+    Leave(oneshot::Sender<Result<(), String>>),
+    /// Send a request to the leader over the control connection.
+    Forward(ApiRequest, oneshot::Sender<Result<ApiResponse, ForwardError>>),
+    /// Enable or disable a task (leader only).
+    SetEnabled {
+        /// The caller.
+        by: Caller,
+        /// The task.
+        task: String,
+        /// True: enable; false: disable.
+        enabled: bool,
+        /// How to run it.
+        run: RunMode,
+        /// Answered when a majority has stored it. The answer has a plan for [`RunMode::Inspect`].
+        reply: oneshot::Sender<Result<Option<Plan>, ChangeError>>,
+    },
+}

@@ -1,0 +1,180 @@
+//! The settings of the runtime, completely resolved. This module reads no files and no environment.
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use quorate_proto::MemberId;
+use quorate_proto::seal::Ring;
+
+use crate::peer::{at_rest, tiebreaker};
+use crate::task::LogBounds;
+use crate::task::spec::{Executor, Executors, RunEnv, TaskSpec};
+use crate::terraform;
+use crate::terraform::template::{Filled, RunTexts};
+use crate::{access, cluster, source};
+
+/// Reads the configuration again, for a reload. Implemented where files are read.
+pub trait Reload: std::fmt::Debug + Send + Sync {
+    /// The tasks that the files define now, or why they cannot be read (the text of a report; nothing changes then).
+    fn load(&self) -> Result<Reloaded, String>;
+}
+
+/// Fills in the secrets of a run from files, the environment and Vault. Implemented where all of these are known.
+pub trait Secrets: std::fmt::Debug + Send + Sync {
+    /// Replaces the templates in the texts of one run. The error is for people and names the place of the text.
+    fn fill<'a>(&'a self, texts: &'a RunTexts) -> BoxFuture<'a, Result<Filled<RunTexts>, String>>;
+}
+
+/// Converts task objects of the API. Implemented where the configuration is read.
+pub trait TaskObjects: std::fmt::Debug + Send + Sync {
+    /// The definition of a task object. `Err`: what is wrong with the object.
+    fn read(&self, object: &serde_json::Value) -> Result<TaskSpec, String>;
+    /// The task object of a definition, with the defaults filled in.
+    fn show(&self, spec: &TaskSpec) -> serde_json::Value;
+}
+
+/// The result of reading the files again.
+#[derive(Debug, Clone)]
+pub struct Reloaded {
+    /// The tasks, in order of configuration.
+    pub tasks: Vec<TaskSpec>,
+    /// Changed settings, other than tasks, that need a restart.
+    pub needs_restart: Vec<String>,
+}
+
+/// The network settings of this agent.
+#[derive(Debug, Clone)]
+pub struct Network {
+    /// Gossip (UDP) and control connections (TCP).
+    pub bind: SocketAddr,
+    /// The advertised address; `None`: it is derived.
+    pub advertise: Option<SocketAddr>,
+    /// The keys of the configuration. They encrypt and decrypt all traffic until the cluster agrees on others. `None`:
+    /// nothing is encrypted.
+    pub ring: Option<Ring>,
+}
+
+/// The mode of an agent.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum Mode {
+    /// It watches and runs tasks until it is stopped.
+    #[default]
+    Daemon,
+    /// It runs every task once and stops.
+    Once,
+    /// It plans these tasks (empty: all), changes nothing, and stops.
+    Inspect(BTreeSet<String>),
+}
+
+/// Settings of an agent.
+#[derive(Debug, Clone)]
+pub struct Settings {
+    /// The mode of the agent.
+    pub mode: Mode,
+    /// The name of the agent.
+    pub id: MemberId,
+    /// The API of the agent.
+    pub api: ApiSettings,
+    /// The data on disk.
+    pub storage: Storage,
+    /// The cluster it belongs to; a cluster of one without `network`.
+    pub cluster: cluster::Settings,
+    /// The network settings; `None`: a single agent without connections.
+    pub network: Option<Network>,
+    /// Which tasks exist, and when they run.
+    pub tasks: TaskSettings,
+    /// Where and how runs execute.
+    pub runs: RunSettings,
+    /// Notices and traces.
+    pub reporting: Reporting,
+    /// The witness in Consul, which has the third vote of two agents.
+    pub tiebreaker: Option<tiebreaker::Settings>,
+}
+
+/// The API of the agent.
+#[derive(Debug, Clone)]
+pub struct ApiSettings {
+    /// The address of its API.
+    pub addr: SocketAddr,
+    /// The host name of its API for people; may be empty.
+    pub host: String,
+    /// The access rules; `None`: no access control.
+    pub access: Option<access::Rules>,
+    /// Converts the task objects of the API.
+    pub objects: Arc<dyn TaskObjects>,
+}
+
+/// The data on disk.
+#[derive(Debug, Clone)]
+pub struct Storage {
+    /// The directory of its durable state.
+    pub data_dir: PathBuf,
+    /// The keys for stored data.
+    pub at_rest: at_rest::Source,
+}
+
+/// Which tasks exist, and when they run.
+#[derive(Debug, Clone)]
+pub struct TaskSettings {
+    /// The tasks.
+    pub specs: Vec<TaskSpec>,
+    /// Reads the files again; `None`: there are none.
+    pub reload: Option<Arc<dyn Reload>>,
+    /// The settings of Consul, for the tasks that use it.
+    pub consul: Option<source::consul::Settings>,
+    /// Whether a new leader runs every task, even if nothing has changed.
+    pub take_over_all: bool,
+    /// Limit of simultaneous runs.
+    pub max_parallel: usize,
+}
+
+/// Where and how runs execute.
+#[derive(Debug, Clone)]
+pub struct RunSettings {
+    /// Whether the leader or all members execute runs.
+    pub executors: Executors,
+    /// The properties of this agent as an executor.
+    pub executor: Executor,
+    /// The directory for tasks whose directories have their names.
+    pub working_dir: PathBuf,
+    /// Limits for the logs of runs.
+    pub logs: LogBounds,
+    /// The path of this program, to start the guardian.
+    pub exe: PathBuf,
+    /// The settings of Terraform.
+    pub terraform: terraform::Settings,
+    /// Terraform's access to Consul for its state, if needed.
+    pub consul_backend: Option<terraform::ConsulAccess>,
+    /// The environment variables and secrets of runs.
+    pub environment: RunEnvironment,
+}
+
+/// The environment variables and secrets of runs.
+#[derive(Debug, Clone)]
+pub struct RunEnvironment {
+    /// The environment that runs inherit from, as far as they may.
+    pub inherited: Vec<(OsString, OsString)>,
+    /// Names of variables with the agent's own secrets. A run gets them only if its configuration names them.
+    pub own_secrets: BTreeSet<String>,
+    /// The global `run_env`.
+    pub run_env: RunEnv,
+    /// Fills in templates.
+    pub secrets: Arc<dyn Secrets>,
+}
+
+/// Notices and traces.
+#[derive(Debug, Clone)]
+pub struct Reporting {
+    /// The receivers of notices.
+    pub notify: Vec<crate::report::notify::Settings>,
+    /// The collector of traces.
+    pub telemetry: Option<crate::report::telemetry::Settings>,
+}
+
+/// Time for which a shutdown waits for the successor.
+pub const SUCCESSOR_WAIT: Duration = Duration::from_secs(2);

@@ -1,0 +1,78 @@
+//! The tasks for the API, as the leader sees them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use chrono::{DateTime, Utc};
+use quorate_proto::MemberId;
+
+use crate::roster::{self, Differs};
+use crate::run::plans::PlanView;
+use crate::task::TaskSpec;
+use crate::task::report::TaskReport;
+
+/// The tasks as the leader sees them (empty on a follower).
+#[derive(Debug, Clone, Default)]
+pub struct TasksSnapshot {
+    /// This agent leads and knows the tasks; otherwise all of this is empty.
+    pub leading: bool,
+    /// The tasks in the order of the configuration.
+    pub tasks: Vec<Arc<TaskReport>>,
+    /// The definitions of these tasks, with the current enabled flag.
+    pub specs: Vec<Arc<TaskSpec>>,
+    /// Agents whose files define tasks differently from the leader's.
+    pub differences: BTreeMap<MemberId, BTreeMap<String, Differs>>,
+    /// The state of Consul; `None`: no task uses it.
+    pub consul: Option<ConsulReport>,
+    /// Trial runs: inspections, and the first run of a task that is being created. No task's report has them.
+    pub trials: BTreeSet<uuid::Uuid>,
+    /// The last change of each task at run time.
+    pub changed: Arc<roster::LastChanges>,
+    /// Tasks of the leader's files that were deleted at run time.
+    pub deleted: Vec<String>,
+    /// Plans that wait for a decision or were decided and not applied yet, by task.
+    pub plans: BTreeMap<String, Arc<PlanView>>,
+    /// Members that execute runs, sorted by id; empty if only the leader executes runs.
+    pub executors: Vec<ExecutorView>,
+}
+
+/// A member that executes runs, as the leader sees it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ExecutorView {
+    /// The member.
+    pub id: MemberId,
+    /// Its configured `labels`.
+    pub labels: BTreeMap<String, String>,
+    /// Its configured `capacity`, the number of simultaneous runs.
+    pub capacity: usize,
+    /// The number of its current runs.
+    pub running: usize,
+    /// It gets no new runs.
+    pub drained: bool,
+    /// It is available. An unavailable member is listed only if it is drained.
+    pub here: bool,
+}
+
+/// The state of Consul, as the leader sees it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ConsulReport {
+    /// The configured address.
+    pub address: String,
+    /// The number of different queries that are watched.
+    pub watched: usize,
+    /// The number of queries without a first answer.
+    pub waiting: usize,
+    /// Current errors of queries.
+    pub faults: Vec<ConsulFault>,
+}
+
+/// Queries that fail for the same reason.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ConsulFault {
+    /// The error, for people.
+    pub error: String,
+    /// The queries, for people.
+    pub queries: Vec<String>,
+    /// The time of the first failure.
+    pub since: DateTime<Utc>,
+}

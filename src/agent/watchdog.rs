@@ -1,0 +1,35 @@
+//! Checks for the watchdog that the agent's loop and the gossip thread answer. The watchdog ends a process in which one
+//! of them hangs.
+
+use std::time::Duration;
+
+use tokio::sync::{mpsc, oneshot};
+
+use super::request::Request;
+use crate::peer::replica::Replica;
+
+/// The longest time in which a healthy agent answers. A busy machine may need long, and the watchdog has its own
+/// timeout.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// No register has this prefix, so the answer is empty.
+const NO_KEY: &str = "pulse/";
+
+/// See the module.
+#[derive(Debug, Clone)]
+pub struct Watchdog {
+    pub(super) replica: Replica,
+    pub(super) requests: mpsc::Sender<Request>,
+}
+
+impl Watchdog {
+    /// Asks the loop and the gossip thread, and waits for their answers.
+    pub async fn is_alive(&self) -> bool {
+        let (reply, answer) = oneshot::channel();
+        let both = async {
+            self.requests.send(Request::Pulse(reply)).await.is_ok()
+                && answer.await.is_ok()
+                && self.replica.answers(NO_KEY).await
+        };
+        tokio::time::timeout(RESPONSE_TIMEOUT, both).await.unwrap_or(false)
+    }
+}

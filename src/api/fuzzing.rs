@@ -1,0 +1,28 @@
+//! Feeds arbitrary bytes to the API as a request, for `fuzz/` and `tests/fuzz_brief.rs`.
+
+use super::call::{Call, name_in_path};
+use super::query::{flag, form_pairs};
+use super::{executors, patch};
+use crate::agent::handle::Caller;
+use crate::state::Content;
+use crate::task::duration;
+
+/// Answers a request: the method, a space, the target, a line break, the body. Returns whether anything accepted the
+/// body.
+pub fn request(bytes: &[u8]) -> bool {
+    let at = bytes.iter().position(|byte| *byte == b'\n').unwrap_or(bytes.len());
+    let (head, body) = bytes.split_at(at);
+    let body = body.get(1..).unwrap_or_default();
+    let Ok(head) = std::str::from_utf8(head) else { return false };
+    let (method, target) = head.split_once(' ').unwrap_or(("GET", head));
+    let (path, query) = target.split_once('?').unwrap_or((target, ""));
+    let call = Call { method, path, query, body, request_id: "fuzz", caller: &Caller::unknown() };
+    for (_, value) in form_pairs(query) {
+        drop(duration::parse(&value));
+    }
+    drop(name_in_path(&call, path.rsplit('/').next().unwrap_or_default()));
+    drop(flag(call.query, "force"));
+    drop(patch::run_mode(form_pairs(query).into_iter().map(|(_, value)| value)));
+    drop(executors::wanted(body));
+    patch::enabled_in(body).is_ok() | Content::of(body).is_ok()
+}

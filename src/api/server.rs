@@ -1,0 +1,351 @@
+//! Accepts connections and serves HTTP on them. We have our own accept loop, so that a connection can be refused early
+//! and closed at any time.
+//!
+//! Everything runs on one thread: a slow or hostile client costs a socket and some memory, but no time of the gossip
+//! thread.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::io;
+use std::net::SocketAddr;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix_http::HttpService;
+use actix_http::body::MessageBody;
+use actix_service::{IntoServiceFactory, Service, ServiceFactory, map_config};
+use actix_web::dev::{AppConfig, ServiceResponse};
+use actix_web::rt::{System, SystemRunner};
+use rustix::net::sockopt;
+use tokio::net::{TcpListener, TcpStream, UnixListener};
+use tokio::sync::Notify;
+use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
+
+use super::caller;
+use super::connections::{Client, CloseReason, Id, Table};
+use super::limits::{self, Limits};
+use super::listen::Listener;
+use super::stream::{Stream, TableEntry, Watched};
+use crate::agent::handle::MetricsText;
+use crate::clock;
+use crate::peer::keepalive::set_keepalive;
+
+/// A listener with its TLS settings and limits.
+#[derive(Debug)]
+pub(super) struct Listening {
+    pub(super) listener: Listener,
+    /// `None`: plain HTTP.
+    pub(super) tls: Option<rustls::ServerConfig>,
+    pub(super) limits: Limits,
+}
+
+/// The runtime for the thread of a server. It is small, because nothing on it blocks.
+pub(super) fn system() -> SystemRunner {
+    System::with_tokio_rt(|| {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build();
+        #[expect(clippy::expect_used, reason = "without a reactor nothing can be served; a panic ends the process")]
+        runtime.expect("the event loop of the HTTP server cannot be created")
+    })
+}
+
+/// Serves `app` at an address until `shutdown` is cancelled. Then current requests have [`limits::DRAIN_TIMEOUT`] to
+/// end.
+pub(super) async fn serve<I, S, B>(
+    listening: Listening,
+    app: impl Fn() -> I,
+    metrics: Arc<dyn MetricsText>,
+    shutdown: CancellationToken,
+) -> io::Result<()>
+where
+    I: IntoServiceFactory<S, actix_http::Request>,
+    S: ServiceFactory<actix_http::Request, Config = AppConfig, Response = ServiceResponse<B>, Error = actix_web::Error>
+        + 'static,
+    S::InitError: fmt::Debug,
+    B: MessageBody + 'static,
+{
+    // A service of actix has a timer that wakes this thread twice a second. So it exists only while connections use it.
+    // `app` must have no routes with parameters, because actix leaks their names each time.
+    let mut shared = Weak::new();
+    let service = async || {
+        if let Some(service) = shared.upgrade() {
+            return Ok(service);
+        }
+        let draining = shutdown.clone();
+        let factory = HttpService::build()
+            .keep_alive(limits::KEEP_ALIVE)
+            .client_request_timeout(limits::REQUEST_HEAD_TIMEOUT)
+            .client_disconnect_timeout(limits::DISCONNECT_TIMEOUT)
+            .graceful_shutdown_signal(move || draining.clone().cancelled_owned())
+            .on_connect_ext(|connection: &Watched, data| {
+                data.insert(connection.place().clone());
+                data.insert(caller::PeerCredential::on(connection.stream()));
+            })
+            .h1(map_config(app(), |()| AppConfig::default()));
+        let service =
+            factory.new_service(()).await.map_err(|()| io::Error::other("the HTTP service does not start"))?;
+        let service = Rc::new(service);
+        shared = Rc::downgrade(&service);
+        Ok(service)
+    };
+    let connections = Rc::new(Connections::new(listening.limits, metrics));
+    tokio::select! {
+        outcome = accept(listening, Rc::clone(&connections), service) => outcome?,
+        () = sweep(&connections) => {}
+        () = shutdown.cancelled() => {}
+    }
+    let drained = async {
+        while connections.table.borrow().len() > 0 {
+            connections.changed.notified().await;
+        }
+    };
+    drop(tokio::time::timeout(limits::DRAIN_TIMEOUT, drained).await);
+    Ok(())
+}
+
+/// Closes connections that take too long. Sleeps while there are none.
+async fn sweep(connections: &Connections) {
+    loop {
+        while connections.table.borrow().len() == 0 {
+            connections.changed.notified().await;
+        }
+        tokio::time::sleep(limits::SWEEP_INTERVAL).await;
+        let late = connections.table.borrow_mut().take_late(clock::now().mono);
+        for (id, why) in late {
+            connections.end(id, why);
+        }
+    }
+}
+
+/// The connections of one address.
+struct Connections {
+    table: Rc<RefCell<Table>>,
+    /// The tokens that close each connection.
+    ends: RefCell<BTreeMap<Id, CancellationToken>>,
+    /// A connection was added or removed. The sweep and the drain wait for this, but never at the same time.
+    changed: Notify,
+    metrics: Arc<dyn MetricsText>,
+    unreported: RefCell<UnreportedConnections>,
+}
+
+/// Counts that are not logged yet.
+#[derive(Debug, Default)]
+struct UnreportedConnections {
+    last: Option<Duration>,
+    ended: u64,
+    refused: u64,
+}
+
+impl Connections {
+    fn new(limits: Limits, metrics: Arc<dyn MetricsText>) -> Self {
+        Self {
+            table: Rc::new(RefCell::new(Table::new(limits.connections, limits.per_client))),
+            ends: RefCell::default(),
+            changed: Notify::new(),
+            metrics,
+            unreported: RefCell::default(),
+        }
+    }
+
+    /// Adds a connection to the table, or refuses it.
+    fn admit(self: &Rc<Self>, client: Client) -> Option<(TableEntry, ConnectionSlot)> {
+        let admitted = self.table.borrow_mut().admit(client, clock::now().mono);
+        match admitted {
+            Ok((id, instead)) => {
+                let end = CancellationToken::new();
+                self.ends.borrow_mut().insert(id, end.clone());
+                self.metrics.http_connections(1);
+                self.changed.notify_one();
+                if let Some(other) = instead {
+                    self.end(other, CloseReason::Evicted);
+                    self.log_throttled(client, |told| told.ended += 1);
+                }
+                Some((
+                    TableEntry::new(Rc::clone(&self.table), id),
+                    ConnectionSlot { connections: Rc::clone(self), id, end },
+                ))
+            }
+            Err(why) => {
+                self.metrics.http_connection_refused(why.as_str());
+                self.log_throttled(client, |told| told.refused += 1);
+                None
+            }
+        }
+    }
+
+    /// Closes a connection that was removed from the table.
+    fn end(&self, id: Id, why: CloseReason) {
+        if let Some(end) = self.ends.borrow().get(&id) {
+            self.metrics.http_connection_ended(why.as_str());
+            end.cancel();
+        }
+    }
+
+    /// Handles a failed `accept`. The usual reason is that the process has no descriptors left, so one connection is
+    /// closed.
+    fn cannot_accept(&self, error: &io::Error) {
+        self.metrics.http_connection_refused("accept");
+        tracing::debug!(%error, "a connection cannot be accepted");
+        let other = self.table.borrow_mut().give_way();
+        if let Some(other) = other {
+            self.end(other, CloseReason::Evicted);
+        }
+    }
+
+    fn log_throttled(&self, client: Client, note: impl Fn(&mut UnreportedConnections)) {
+        let (mut told, now) = (self.unreported.borrow_mut(), clock::now().mono);
+        note(&mut told);
+        if told.last.is_some_and(|last| now.saturating_sub(last) < limits::LOG_INTERVAL) {
+            return;
+        }
+        tracing::warn!(
+            ended = told.ended, refused = told.refused, newest = %client,
+            "the API reached its connection limit: it closes idle connections, or refuses new ones"
+        );
+        *told = UnreportedConnections { last: Some(now), ended: 0, refused: 0 };
+    }
+}
+
+/// The place of a connection, which is freed when this is dropped.
+struct ConnectionSlot {
+    connections: Rc<Connections>,
+    id: Id,
+    end: CancellationToken,
+}
+
+impl Drop for ConnectionSlot {
+    fn drop(&mut self) {
+        if let Some(why) = self.connections.table.borrow_mut().remove(self.id) {
+            self.connections.metrics.http_connection_ended(why.as_str());
+        }
+        self.connections.ends.borrow_mut().remove(&self.id);
+        self.connections.metrics.http_connections(-1);
+        self.connections.changed.notify_one();
+    }
+}
+
+/// Accepts connections at an address for ever.
+async fn accept<S>(
+    listening: Listening,
+    connections: Rc<Connections>,
+    mut service: impl AsyncFnMut() -> io::Result<Rc<S>>,
+) -> io::Result<()>
+where
+    S: Service<(Watched, Option<SocketAddr>), Error: fmt::Display> + 'static,
+{
+    let tls = listening.tls.map(|tls| TlsAcceptor::from(Arc::new(tls)));
+    let listener = Accepting::new(listening.listener)?;
+    loop {
+        let (stream, client, peer) = match listener.accept().await {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                connections.cannot_accept(&error);
+                tokio::time::sleep(limits::ACCEPT_BACKOFF).await;
+                continue;
+            }
+        };
+        let Some((place, held)) = connections.admit(client) else {
+            refuse_connection(&stream, tls.is_some());
+            continue;
+        };
+        let (tls, service) = (tls.clone(), service().await?);
+        actix_web::rt::spawn(async move {
+            let end = held.end.clone();
+            let work = async {
+                let Some(stream) = prepare_connection(stream, tls).await else { return };
+                // There is no need to ask whether the application is ready, because it always is.
+                if let Err(error) = service.call((Watched::new(stream, place), peer)).await {
+                    tracing::debug!(%error, "a connection ended");
+                }
+            };
+            // This drops the connection's work at any point.
+            end.run_until_cancelled(work).await;
+            drop(held);
+        });
+        // Let a replaced connection close before the next one is accepted, so that the number of sockets stays within
+        // the limit.
+        tokio::task::yield_now().await;
+    }
+}
+
+enum Accepting {
+    Tcp(TcpListener),
+    Unix(UnixListener),
+}
+
+impl Accepting {
+    fn new(listener: Listener) -> io::Result<Self> {
+        match listener {
+            Listener::Tcp(listener) => {
+                listener.set_nonblocking(true)?;
+                TcpListener::from_std(listener).map(Self::Tcp)
+            }
+            Listener::Unix(listener) => {
+                listener.set_nonblocking(true)?;
+                UnixListener::from_std(listener).map(Self::Unix)
+            }
+        }
+    }
+
+    async fn accept(&self) -> io::Result<(Stream, Client, Option<SocketAddr>)> {
+        match self {
+            Self::Tcp(listener) => {
+                let (stream, peer) = listener.accept().await?;
+                Ok((Stream::Plain(stream), Client::of(peer.ip()), Some(peer)))
+            }
+            Self::Unix(listener) => {
+                let (stream, _) = listener.accept().await?;
+                let client = Client::User(stream.peer_cred()?.uid());
+                Ok((Stream::Local(stream), client, None))
+            }
+        }
+    }
+}
+
+/// Sends the reason for the refusal, if that is possible without waiting.
+fn refuse_connection(stream: &Stream, sealed: bool) {
+    const BODY: &str = "{\"error\":{\"message\":\"too many connections\"}}";
+    if sealed {
+        return;
+    }
+    let answer = format!(
+        "HTTP/1.1 429 Too Many Requests\r\ncontent-type: application/json\r\ncontent-length: {}\r\nretry-after: 1\r\n\
+         connection: close\r\n\r\n{BODY}",
+        BODY.len()
+    );
+    let _told = match stream {
+        Stream::Plain(stream) => stream.try_write(answer.as_bytes()),
+        Stream::Local(stream) => stream.try_write(answer.as_bytes()),
+        Stream::Sealed(_) => Ok(0),
+    };
+}
+
+/// Prepares a new connection. `None`: the handshake failed. The sweep ends a handshake that takes too long.
+async fn prepare_connection(stream: Stream, tls: Option<TlsAcceptor>) -> Option<Stream> {
+    match (stream, tls) {
+        (Stream::Plain(stream), tls) => {
+            prepare(&stream);
+            let Some(tls) = tls else { return Some(Stream::Plain(stream)) };
+            match tls.accept(stream).await {
+                Ok(stream) => Some(Stream::Sealed(Box::new(stream))),
+                Err(error) => {
+                    tracing::debug!(%error, "a handshake failed");
+                    None
+                }
+            }
+        }
+        (stream, _) => Some(stream),
+    }
+}
+
+fn prepare(stream: &TcpStream) {
+    set_keepalive(stream);
+    if let Err(error) = sockopt::set_socket_send_buffer_size(stream, limits::SEND_BUFFER) {
+        tracing::debug!(%error, "the send buffer of a connection keeps its size");
+    }
+    if let Err(error) = stream.set_nodelay(true) {
+        tracing::debug!(%error, "small answers may be delayed");
+    }
+}

@@ -1,0 +1,177 @@
+//! Converts HCL or JSON text to the settings of all modules, with exact diagnostics.
+//!
+//! ```text
+//! files, command line -> text -> tree -> raw blocks -> Settings
+//!        source         hcl1/json   read, raw   resolve
+//! ```
+//!
+//! A *tree* represents both HCL and JSON, with the position of each value. *Raw* blocks mirror the file: every key is
+//! optional, and unknown keys are refused. This is where several files are merged: a later scalar replaces an earlier
+//! one, blocks are merged key by key, tasks and providers are appended, and the command line comes last. [`Settings`]
+//! is complete and checked.
+//!
+//! All mistakes are reported at once, each with its file, line, column, the underlined text and a correction. A syntax
+//! error is the exception: it skips some checks of that file.
+//!
+//! # Not here
+//!
+//! Reading the environment, the host name and the current directory: they are arguments of [`load`].
+
+mod check;
+mod diagnostic;
+mod differences;
+pub mod fuzzing;
+mod hcl1;
+mod json;
+mod object_context;
+mod overrides;
+mod raw;
+mod read;
+mod repeated;
+mod resolve;
+mod settings;
+mod source;
+mod span;
+mod task_file;
+pub mod task_object;
+mod templates;
+mod tree;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+pub use check::{Check, ClusterSummary, Finding, Program, Summary, TaskSummary};
+pub use diagnostic::{Diagnostic, Report, Severity};
+pub use object_context::ObjectContext;
+pub use overrides::Overrides;
+pub use settings::{
+    ADMIN_SOCKET, ApiSettings, AtRest, CLUSTER_NAME, ClusterKey, DATA_DIR, EnvNames, FollowerRequests, GOSSIP_PORT,
+    HTTP_ADDR, HTTP_PORT, HighAvailability, LogFormat, LogLevel, LogSettings, Metadata, Reporting, RunSettings,
+    Settings, Sources, Syslog,
+};
+pub use task_file::task_file;
+
+use diagnostic::Problems;
+use raw::RawRoot;
+use read::Read;
+use resolve::ConfigContext;
+use span::{Format, SourceFile};
+
+/// A configuration with every key, its default and its trade-offs.
+pub const DEFAULT: &str = include_str!("config/default.hcl");
+
+/// Reads files and directories in order, applies the command line, and checks the result.
+///
+/// Paths are relative to `cwd`; `env` has the values for `{{ env ".." }}`; `hostname` is part of the default id. The
+/// error contains every mistake that was found.
+pub fn load(
+    sources: &[PathBuf],
+    overrides: &Overrides,
+    env: &BTreeMap<String, String>,
+    hostname: &str,
+    cwd: &Path,
+) -> Result<Settings, Report> {
+    read(sources, overrides, &ConfigContext { env, hostname, cwd }).0
+}
+
+fn read(sources: &[PathBuf], overrides: &Overrides, world: &ConfigContext<'_>) -> (Result<Settings, Report>, RawRoot) {
+    let mut problems = Problems::default();
+    let files = source::collect(sources, world.cwd, &mut problems);
+    if files.is_empty() && !problems.any_error() && (overrides.is_empty() || !sources.is_empty()) {
+        problems.add(nothing(sources));
+    }
+    resolve(&files, overrides, world, problems)
+}
+
+/// The same for a given text. Diagnostics use `name`, which ends in `.hcl` or `.json`.
+pub fn load_text(
+    name: &str,
+    text: &str,
+    overrides: &Overrides,
+    env: &BTreeMap<String, String>,
+    hostname: &str,
+    cwd: &Path,
+) -> Result<Settings, Report> {
+    let json = Path::new(name).extension().is_some_and(|extension| extension == "json");
+    let format = if json { Format::Json } else { Format::Hcl };
+    let file = SourceFile::new(name, text, format);
+    resolve(&[file], overrides, &ConfigContext { env, hostname, cwd }, Problems::default()).0
+}
+
+/// The check of `quorate config check` for the same arguments, with differences from CTS.
+pub fn check(
+    sources: &[PathBuf],
+    overrides: &Overrides,
+    env: &BTreeMap<String, String>,
+    hostname: &str,
+    cwd: &Path,
+) -> Check {
+    let world = ConfigContext { env, hostname, cwd };
+    let (loaded, raw) = read(sources, overrides, &world);
+    let differences = loaded.as_ref().map(|settings| differences::of(&raw, settings, &world)).unwrap_or_default();
+    Check::new(&loaded).with_differences(&differences)
+}
+
+fn nothing(sources: &[PathBuf]) -> Diagnostic {
+    if sources.is_empty() {
+        return Diagnostic::error("no config file provided").help("give one with -config-file or -config-dir");
+    }
+    let names: Vec<String> = sources.iter().map(|path| path.display().to_string()).collect();
+    Diagnostic::error(format!("no configuration files found in {}", names.join(", "))).help(
+        "files that are empty or end in neither .hcl nor .json are skipped; directories are not searched further down",
+    )
+}
+
+fn resolve(
+    files: &[Arc<SourceFile>],
+    overrides: &Overrides,
+    world: &ConfigContext<'_>,
+    mut problems: Problems,
+) -> (Result<Settings, Report>, RawRoot) {
+    let mut raw = RawRoot::default();
+    let mut env_names = EnvNames::default();
+    // After an unread file, skip the rules about the whole configuration. They would report mistakes that do not exist.
+    let mut whole = !problems.any_error();
+    for file in files {
+        let parsed = match file.format {
+            Format::Json => json::parse(file),
+            Format::Hcl | Format::Plain => hcl1::parse(file),
+        };
+        match parsed {
+            Ok(mut object) => {
+                templates::check(&object, &mut env_names, &mut problems);
+                repeated::settle(&mut object, &mut problems);
+                raw.absorb(RawRoot::from_object(&object, "", &mut problems));
+            }
+            Err(problem) => {
+                problems.add(problem);
+                whole = false;
+            }
+        }
+    }
+    raw.absorb(overrides.to_raw(&mut problems));
+    let settings = if whole { resolve::settings(&raw, world, &mut problems) } else { None };
+    let failed = problems.any_error();
+    let loaded = match settings {
+        Some(settings) if !failed => {
+            let metadata = Metadata { warnings: problems.into_sorted(), env_names, ..settings.metadata };
+            Ok(Settings { metadata, ..settings })
+        }
+        _ => Err(Report { diagnostics: problems.into_sorted() }),
+    };
+    (loaded, raw)
+}
+
+#[cfg(test)]
+mod consul_tests;
+#[cfg(test)]
+mod executors_tests;
+#[cfg(test)]
+mod role_tests;
+#[cfg(test)]
+mod tests;
+#[cfg(test)]
+mod typing_tests;
+#[cfg(test)]
+mod witness_tests;

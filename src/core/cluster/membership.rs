@@ -1,0 +1,344 @@
+//! Membership: the SWIM protocol of foca, and the driver that it needs.
+//!
+//! SWIM in short: in each period a member pings another one. If there is no answer, it asks a few others to ping too. A
+//! member that still does not answer is *suspect*, and *down* unless it *refutes* the suspicion in time. News is
+//! attached to the pings, each piece a fixed number of times. The load per member does not depend on the size of the
+//! cluster.
+//!
+//! foca has only that protocol. This module adds rules; each of them fixes a failure of the bare protocol:
+//!
+//! | rule | where |
+//! |---|---|
+//! | G1 one thread owns foca, the socket and the timers, and nothing blocks it | `peer::gossip` |
+//! | G2 all timers have one order, and waiting datagrams come before them | `timers` |
+//! | G3 announce while alone, until somebody answers | `maintenance` |
+//! | G4 announce to missing members for ever | `maintenance` |
+//! | G5 after joining, ask for more members until no new ones appear | `maintenance` |
+//! | G6 a refuted suspicion is dropped | `foca_calls` |
+//! | G7 an agent that was declared down renews its identity with a back-off | `identity_renewals` |
+//! | G8 the own generation is durable, and never older than the one that others remember | `identity_renewals`, `inbound` |
+//! | G9 send a leave several times | `maintenance` |
+//! | G10 repeat updates often enough for the size of the cluster | `scale` |
+//! | G11 inform suspects, so that they can refute | `maintenance` |
+//! | G12 check that probing continues, and start it again if not | `maintenance` |
+//! | G13 count suspicions, refutations and renewals | [`Stats`] |
+//! | an agent that is itself late does not accuse | `health`, `foca_calls` |
+//! | two processes with one id cause alarms, not a storm of packets | `id_conflicts`, `inbound` |
+//! | a voter keeps its id against another data directory | `owners`, `inbound` |
+//!
+//! After each input, drain [`Membership::poll_output`] and then ask [`Membership::poll_timeout`]. The driver passes
+//! waiting datagrams before a timeout, so that answers that have already arrived count.
+//!
+//! # Invariants
+//!
+//! No packet is larger than [`PACKET_MAX`]. The agent's own generation never falls, and is used only after the driver
+//! has stored it. After a leave, only the leave is sent. Received data never causes a panic, and safety never depends
+//! on it. Membership decides only which agent tries to lead, and gives no right to lead.
+//!
+//! # Not here
+//!
+//! Sealing and replay protection (`quorate_proto::seal`), resolving seed names (`runtime`), and which of two agents
+//! with one name must stop (`leadership`).
+
+mod bytes;
+mod codec;
+mod effects;
+mod foca_calls;
+mod fuzz;
+mod health;
+mod id_conflicts;
+mod identity_renewals;
+mod inbound;
+mod join_addresses;
+mod maintenance;
+mod output;
+mod owners;
+mod packet_filter;
+mod peer;
+mod rules;
+mod scale;
+mod short_probes;
+mod stats;
+mod swim;
+mod table;
+mod timers;
+
+#[cfg(test)]
+mod testing;
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use foca::Timer;
+use quorate_proto::message::Voter;
+use quorate_proto::{Generation, Identity, MemberId};
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+
+use self::effects::Effects;
+use self::health::Health;
+use self::id_conflicts::IdConflicts;
+use self::identity_renewals::IdentityRenewals;
+use self::maintenance::Maintenance;
+use self::owners::Owners;
+use self::peer::Peer;
+use self::rules::Rules;
+use self::swim::{Foca, Swim};
+use self::table::Table;
+use self::timers::{Due, MaintenanceTimer, Timers};
+use super::clock::Now;
+use super::member::Member;
+use super::settings::GossipTiming;
+
+pub use self::fuzz::fuzz_datagram;
+pub use self::output::{Event, Output};
+#[doc(hidden)]
+pub use self::rules::Rule;
+pub use self::scale::PACKET_MAX;
+pub use self::stats::Stats;
+pub use self::table::MEMBERS_MAX;
+
+/// The membership machine.
+pub struct Membership {
+    swim: Swim,
+    settings: MembershipSettings,
+    timers: Timers,
+    outputs: VecDeque<Output>,
+    table: Table,
+    health: Health,
+    identities: Identities,
+    stats: Stats,
+    phase: Phase,
+    maintenance: Maintenance,
+}
+
+/// The settings that this machine uses.
+struct MembershipSettings {
+    timing: GossipTiming,
+    rules: Rules,
+}
+
+/// Which process has which id: renewals of the own identity, conflicts, and the ids of voters.
+struct Identities {
+    renewals: IdentityRenewals,
+    conflicts: IdConflicts,
+    owners: Owners,
+}
+
+impl std::fmt::Debug for Membership {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Membership").field("phase", &self.phase).field("table", &self.table).finish_non_exhaustive()
+    }
+}
+
+/// The state of this agent in the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// No other member is known to answer (G3).
+    Alone,
+    /// Others consider this agent down. It waits to renew its identity (G7).
+    Defunct,
+    /// Other members answer.
+    Active,
+    /// The leave is being sent (G9).
+    Leaving,
+    /// The leave was sent.
+    Left,
+}
+
+impl Phase {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Alone => "alone",
+            Self::Defunct => "declared down",
+            Self::Active => "active",
+            Self::Leaving => "leaving",
+            Self::Left => "left",
+        }
+    }
+}
+
+impl Membership {
+    /// Creates a member that is alone. `identity.generation` must be durable already (G8). A host name that cannot be
+    /// sent is removed from the identity. Nothing is sent before seeds or remembered members are handed in.
+    pub fn new(identity: Identity, timing: &GossipTiming, seed: [u8; 32], now: Now) -> Self {
+        let mut identity = identity;
+        if !bytes::is_printable(&identity.address) {
+            identity.address.clear();
+        }
+        let own = Peer::new(identity.clone());
+        let rules = Rules::default();
+        let mut rng = StdRng::from_seed(seed);
+        let swim = Swim::new(own.clone(), scale::config(timing, 1, &rules), &mut rng);
+        let mut timers = Timers::default();
+        timers.set(MaintenanceTimer::Forget, now.mono + maintenance::FORGET_PERIOD);
+        Self {
+            swim,
+            settings: MembershipSettings { timing: timing.clone(), rules },
+            timers,
+            outputs: VecDeque::new(),
+            table: Table::new(&own, &identity, now.mono),
+            health: Health::default(),
+            identities: Identities {
+                renewals: IdentityRenewals::default(),
+                conflicts: IdConflicts::new(now.mono),
+                owners: Owners::default(),
+            },
+            stats: Stats { members: [1, 0, 0, 0], standing: Phase::Alone.as_str(), ..Stats::default() },
+            phase: Phase::Alone,
+            maintenance: Maintenance::new(rng),
+        }
+    }
+
+    /// Fires all due timers. After a late call, other members get the lost time in addition.
+    pub fn handle_timeout(&mut self, now: Now) {
+        let now = now.mono;
+        self.measure_lateness(now);
+        while let Some(due) = self.timers.pop(now) {
+            match due {
+                Due::Swim(timer) => self.fire(timer, now),
+                Due::Maintenance(timer) => self.run(timer, now),
+            }
+        }
+    }
+
+    /// Replaces the addresses of the configured seeds. The own address may be among them. Call this whenever the names
+    /// were resolved again. Addresses that are not in the new list are no longer tried.
+    pub fn handle_seeds(&mut self, seeds: Vec<SocketAddr>, now: Now) {
+        if self.maintenance.join_addresses.handle_seeds(seeds) {
+            self.rejoin_soon(now.mono);
+        }
+    }
+
+    /// Members remembered from before the last restart. They are tried like seeds while they are missing.
+    pub fn handle_address_book(&mut self, peers: Vec<(MemberId, SocketAddr)>, now: Now) {
+        if self.maintenance.join_addresses.handle_address_book(peers) {
+            self.rejoin_soon(now.mono);
+        }
+    }
+
+    /// The generation asked for by [`Output::AdoptGeneration`] is durable. One that is not higher is ignored.
+    pub fn handle_generation(&mut self, generation: Generation, now: Now) {
+        self.identities.renewals.handle_generation();
+        let ours = self.swim.identity().identity().map_or(Generation(u64::MAX), |own| own.generation);
+        if generation > ours && !self.is_leaving() {
+            self.stats.adoptions += 1;
+            self.maintenance.rounds.bump_known = 0;
+            self.become_again(self.swim.identity().at(generation, 0), now.mono);
+        }
+    }
+
+    /// This process of a member has certainly ended. Unless a later one is known, the member is down at once.
+    pub fn handle_gone(&mut self, id: &MemberId, generation: Generation, now: Now) {
+        let known = self
+            .table
+            .get(id)
+            .filter(|(_, member)| table::is_active(member.state) && member.identity.generation <= generation);
+        let Some(peer) = known.map(|(peer, _)| peer.clone()).filter(|peer| peer != self.swim.identity()) else {
+            return;
+        };
+        let down = foca::Member::down(peer);
+        self.call(|foca, effects| foca.apply_many(std::iter::once(down), true, effects), now.mono);
+        self.call(|foca, effects| foca.gossip(effects), now.mono);
+    }
+
+    /// Replaces the voters. Each keeps its id against other data directories, as long as it answers.
+    pub fn handle_voters(&mut self, voters: &[Voter]) {
+        self.identities.owners.set(voters);
+    }
+
+    /// Leaves: sends the leave four times, 50 ms apart, then outputs [`Output::Left`]. Ignores packets from now on.
+    pub fn leave(&mut self, now: Now) {
+        if !self.is_leaving() {
+            self.enter(Phase::Leaving);
+            self.timers.clear();
+            self.maintenance.rounds.leave = 0;
+            self.run(MaintenanceTimer::Leave, now.mono);
+        }
+    }
+
+    /// All known members, sorted by id: this agent, those present, and those gone for less than 24 hours.
+    pub fn members(&self) -> impl Iterator<Item = &Member> {
+        self.table.iter()
+    }
+
+    /// One member.
+    pub fn member(&self, id: &MemberId) -> Option<&Member> {
+        self.table.get(id).map(|(_, member)| member)
+    }
+
+    /// The present identity of this agent. Generation and bump may be newer than at the start. It is never `None`.
+    pub fn identity(&self) -> Option<&Identity> {
+        self.swim.identity().identity()
+    }
+
+    /// How slow this agent is by its own judgement: 0 is well, 8 the worst (Lifeguard's local health).
+    pub fn health_score(&self) -> u8 {
+        self.health.score()
+    }
+
+    /// The counters.
+    pub fn stats(&self) -> &Stats {
+        &self.stats
+    }
+
+    /// The next output.
+    pub fn poll_output(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
+    /// When to call [`Self::handle_timeout`], on the monotonic clock, and what for.
+    pub fn poll_timeout(&self) -> Option<(Duration, &'static str)> {
+        self.timers.next()
+    }
+
+    /// Switches a rule off (tests only).
+    #[cfg(feature = "testing")]
+    #[doc(hidden)]
+    pub fn take_away(&mut self, rule: Rule) {
+        self.settings.rules.take_away(rule);
+        self.restart_swim();
+    }
+
+    /// Stops probing, as an encoding failure during a probe would (tests only).
+    #[cfg(feature = "testing")]
+    #[doc(hidden)]
+    pub fn stop_probing(&mut self) {
+        self.timers.drop_probes();
+    }
+
+    fn enter(&mut self, phase: Phase) {
+        self.phase = phase;
+        self.stats.standing = phase.as_str();
+    }
+
+    fn is_leaving(&self) -> bool {
+        matches!(self.phase, Phase::Leaving | Phase::Left)
+    }
+
+    /// Removes a member that is not the owner of its id.
+    fn evict(&mut self, peer: Peer, now: Duration) {
+        let down = foca::Member::down(peer.clone());
+        self.call(|foca, effects| foca.apply_many(std::iter::once(down), false, effects), now);
+        self.forget(peer, now);
+    }
+
+    fn forget(&mut self, peer: Peer, now: Duration) {
+        self.call(|foca, effects| foca.handle_timer(Timer::RemoveDown(peer), effects), now);
+    }
+
+    /// Calls foca, and handles the effects of the call.
+    fn call(&mut self, call: impl FnOnce(&mut Foca, &mut Effects) -> Result<(), foca::Error>, now: Duration) {
+        let result = call(&mut self.swim.foca, &mut self.swim.effects);
+        self.settle(result, now);
+    }
+
+    /// Replaces foca by a new instance that knows no other member.
+    fn restart_swim(&mut self) {
+        let config = scale::config(&self.settings.timing, self.swim.scaled_for, &self.settings.rules);
+        self.swim.restart(config, &mut self.maintenance.rng);
+    }
+}

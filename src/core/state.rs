@@ -1,0 +1,51 @@
+//! Terraform state that the cluster stores, with fencing (docs/protocol.md, "Runs and fencing"). Pure: a request and
+//! its registers go in, an answer and one batch of writes come out.
+//!
+//! Each task has one small document, the *index* (register `state/<task>`): the versions, the lock, and states that
+//! runs could not write. The contents are in a ring of [`VERSIONS`] other registers (`state-content/<task>/<slot>`), so
+//! listing the indexes never reads contents.
+//!
+//! # Invariants
+//!
+//! - A run can change the document only while its token is the one in the journal of runs, and only until it ends.
+//! - The document has the highest token that changed it. A lower token can never change it again, whatever the journal
+//!   says.
+//! - A write needs the lock, held by the same run with the same ID. The lock of another run belongs to a dead run,
+//!   because the journal names a new run only when the old one is certainly over. So the new run takes over the lock.
+//! - Every request is idempotent, so drivers can repeat a request without an answer.
+//! - The writes of one request are one batch.
+//!
+//! # Not here
+//!
+//! Reading and writing registers, and one request after the other per task: `agent::state`. HTTP: `http::state`.
+
+mod call;
+mod content;
+mod credentials;
+mod decide;
+mod document;
+mod list;
+mod service;
+mod token;
+
+pub use self::call::{Caller, Fence, Leadership, Request, StateAnswer, StateCall};
+pub use self::content::{Content, ContentError, md5 as content_md5};
+pub use self::credentials::{Credential, Credentials, Denied, StateAccess};
+pub use self::decide::{Decision, decide, needs};
+pub use self::document::{CONTENT_PREFIX, Document, INDEX_PREFIX, Lock, SetAside, Version, index_key, slot_key};
+pub use self::list::{LockSummary, SetAsideSummary, Summary, VersionSummary, summary};
+pub use self::service::{Answering, StateService};
+pub use self::token::Token;
+
+/// Versions kept per task.
+pub const VERSIONS: u64 = 10;
+/// Largest state, in bytes.
+pub const CONTENT_MAX: usize = 16 << 20;
+/// Largest lock info, in bytes: Terraform's has about 300.
+pub const LOCK_INFO_MAX: usize = 16 << 10;
+/// How many states that were set aside are remembered per task. The oldest ones are dropped.
+pub const SET_ASIDE_MAX: usize = 10;
+
+/// Why state is not kept in mode `alive`.
+pub const ALIVE_MODE: &str = "leadership mode \"alive\" elects without a majority, so two agents may lead at once and a \
+     state kept by the cluster could fork; use mode \"quorum\", or configure a backend in driver \"terraform\"";

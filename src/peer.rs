@@ -1,0 +1,18 @@
+//! An agent as a peer of the others: the gossip thread ([`gossip`]), the disk threads ([`persist`], [`blobs`]), the control
+//! connections ([`control`]) and access to the registers ([`replica`]).
+
+pub mod address;
+pub mod api_request;
+pub mod at_rest;
+pub mod blobs;
+pub mod caller;
+pub mod control;
+pub mod fetch;
+pub mod gossip;
+pub mod keepalive;
+pub mod persist;
+pub mod replica;
+pub(crate) mod resolve;
+pub mod tiebreaker;
+pub mod traffic_keys;
+pub(crate) mod unknown_senders;

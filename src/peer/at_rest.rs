@@ -1,0 +1,336 @@
+//! Encryption of stored data: which registers are encrypted, and with which keys this agent encrypts and decrypts them.
+//!
+//! Values are encrypted before they become registers ([`super::replica`]), so every copy is encrypted. The keys come
+//! from a file, or are derived from the cluster's keys, including changes at run time. The leader reads the register of
+//! the keys before it writes anything ([`AtRest::learn`]), so it always uses the latest key of the cluster.
+//!
+//! A key can be removed when no stored value needs it, and no value on its way to the registers does:
+//! [`AtRest::is_in_flight`].
+//!
+//! # Not here
+//!
+//! The envelope (`quorate_proto::at_rest`). Encrypting old values with a new key (`replica::reseal`).
+
+use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use quorate_proto::at_rest::{KeyId, Keys, OpenError, START, of_cluster_key};
+use quorate_proto::message::{Entry, VOTERS_KEY};
+use tracing::warn;
+
+use super::traffic_keys::TrafficKeys;
+use crate::cluster::leadership::registers::TIEBREAKER_KEY;
+use crate::keyring::{Agreed, REGISTER};
+
+/// Registers that are stored unencrypted. A new leader needs the journal of runs at once. The access registers say who
+/// may connect, so an agent without the key can still tell its operators about the problem. None of these has a secret:
+/// tokens are hashes.
+const PLAIN: [&str; 5] = ["run/", "placed/", "begun/", "token/", "access/"];
+/// The registers that the cluster core itself reads.
+const OF_THE_CORE: [&str; 2] = [VOTERS_KEY, TIEBREAKER_KEY];
+
+/// Whether the value of this register is encrypted. The set of voters and the keys of the cluster are not, because they
+/// are needed to find and decrypt the rest.
+pub fn is_sealed(key: &str) -> bool {
+    !OF_THE_CORE.contains(&key) && key != REGISTER && !PLAIN.iter().any(|prefix| key.starts_with(prefix))
+}
+
+/// The source of the keys.
+#[derive(Debug, Clone, Default)]
+pub enum Source {
+    /// Nothing is encrypted, and encrypted values cannot be read.
+    #[default]
+    Off,
+    /// The keys of a file. Values that were encrypted with the cluster's keys before can still be read.
+    File(Keys),
+    /// The keys of the cluster.
+    Cluster {
+        /// Whether values are encrypted. If not, the keys only decrypt.
+        seals: bool,
+    },
+}
+
+impl Source {
+    /// Whether values are encrypted.
+    pub fn seals(&self) -> bool {
+        match self {
+            Self::Off => false,
+            Self::File(keys) => keys.seals(),
+            Self::Cluster { seals } => *seals,
+        }
+    }
+}
+
+/// A stored value that cannot be read. It is not lost, and nobody may treat it as missing.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Unreadable {
+    /// The key of its register.
+    pub key: String,
+    /// The error.
+    pub why: OpenError,
+}
+
+impl Unreadable {
+    /// The reason, and what to do.
+    pub fn reason(&self) -> String {
+        let help = match self.why {
+            OpenError::NoKey(_) => {
+                "; it is not lost: give this agent the key (at_rest in its configuration) and start it again"
+            }
+            OpenError::Broken => "",
+        };
+        format!("{}{help}", self.why)
+    }
+}
+
+impl fmt::Display for Unreadable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the stored value {:?} cannot be read: {}", self.key, self.reason())
+    }
+}
+
+impl std::error::Error for Unreadable {}
+
+/// Encrypted entries, ready to be written. While this exists, they count as being on their way to the registers.
+#[derive(Debug)]
+pub struct Sealed {
+    /// The entries to write.
+    pub entries: Vec<Entry>,
+    /// Keeps their keys in use.
+    pub in_flight: InFlight,
+}
+
+/// While this exists, something encrypted with these keys is on its way to a majority.
+#[derive(Debug, Clone)]
+pub struct InFlight {
+    _keys: Arc<Keys>,
+}
+
+/// Encrypts and decrypts the stored values of one agent. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct AtRest {
+    shared: Arc<Shared>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    source: Source,
+    cluster: TrafficKeys,
+    current: Mutex<CurrentKeys>,
+    /// Held by the task that encrypts old values with the newest key.
+    reseal_lock: tokio::sync::Mutex<()>,
+}
+
+#[derive(Debug)]
+struct CurrentKeys {
+    keys: Arc<Keys>,
+    /// The revision of the cluster's keys from which `keys` was made.
+    revision: u64,
+    /// Earlier keys, if values that were encrypted with them may still be on their way.
+    past: Vec<Weak<Keys>>,
+}
+
+impl AtRest {
+    /// `cluster`: the keys of the cluster; `stored`: their register on this disk.
+    pub fn new(source: Source, cluster: TrafficKeys, stored: Option<&[u8]>) -> Self {
+        let current = Mutex::new(CurrentKeys { keys: Arc::new(Keys::new(&[], false)), revision: 0, past: Vec::new() });
+        let all =
+            Self { shared: Arc::new(Shared { source, cluster, current, reseal_lock: tokio::sync::Mutex::default() }) };
+        all.learn(stored.and_then(|value| Agreed::decode(value).ok()), true);
+        all
+    }
+
+    /// Encrypts nothing.
+    pub fn off() -> Self {
+        Self::new(Source::Off, TrafficKeys::new(None, None), None)
+    }
+
+    /// Whether values are neither encrypted nor decrypted.
+    pub fn is_off(&self) -> bool {
+        matches!(self.shared.source, Source::Off)
+    }
+
+    /// Takes over the keys on which the cluster agreed; `None`: on none yet. `leads`: a majority has these keys now.
+    /// Otherwise they may be older than the keys that this agent knows, and older ones are ignored.
+    pub fn learn(&self, register: Option<Agreed>, leads: bool) {
+        let revision = register.as_ref().map_or(0, |agreed| agreed.revision);
+        let derived: Vec<[u8; 32]> =
+            self.shared.cluster.known(register).iter().map(|key| of_cluster_key(key.bytes())).collect();
+        let keys = match &self.shared.source {
+            Source::Off => Keys::new(&[], false),
+            Source::File(keys) => keys.clone().opening(&derived),
+            Source::Cluster { seals } => Keys::new(&derived, *seals),
+        };
+        let mut current = self.current();
+        if revision < current.revision && !leads {
+            return;
+        }
+        if revision > 0 && current.revision == 0 && matches!(self.shared.source, Source::Cluster { seals: true }) {
+            warn!(
+                "the keys of the cluster were changed at run time, so they are in the data directory, and anybody who \
+                 has the directory can decrypt the stored data; use `key_file` to keep the key elsewhere"
+            );
+        }
+        current.revision = revision;
+        let before = std::mem::replace(&mut current.keys, Arc::new(keys));
+        current.past.push(Arc::downgrade(&before));
+        drop(before);
+        current.past.retain(|past| past.strong_count() > 0);
+    }
+
+    /// Encrypts the values that must be encrypted. Keep [`Sealed::in_flight`] until the write has ended.
+    pub fn seal(&self, mut entries: Vec<Entry>) -> Sealed {
+        let keys = self.keys();
+        for Entry { key, value } in entries.iter_mut().filter(|entry| is_sealed(&entry.key)) {
+            *value = value.take().map(|value| keys.seal(key, value));
+        }
+        Sealed { entries, in_flight: InFlight { _keys: keys } }
+    }
+
+    /// Decrypts the value of a register.
+    pub fn open(&self, key: &str, kept: Vec<u8>) -> Result<Vec<u8>, Unreadable> {
+        if !is_sealed(key) {
+            return Ok(kept);
+        }
+        self.keys().open(key, kept).map_err(|why| Unreadable { key: key.to_owned(), why })
+    }
+
+    /// Checks that there is a key for a value with these first bytes.
+    pub fn check(&self, key: &str, start: &[u8]) -> Result<(), Unreadable> {
+        if !is_sealed(key) {
+            return Ok(());
+        }
+        self.keys().check(start).map_err(|why| Unreadable { key: key.to_owned(), why })
+    }
+
+    /// Whether a value with these first bytes must be encrypted again.
+    pub fn is_stale(&self, key: &str, start: &[u8]) -> bool {
+        is_sealed(key) && !self.is_off() && !self.keys().is_current(start)
+    }
+
+    /// Whether new values are encrypted with this key, or values encrypted with it are still on their way.
+    pub fn is_in_flight(&self, id: KeyId) -> bool {
+        let current = self.current();
+        let past = current.past.iter().filter_map(Weak::upgrade).any(|keys| keys.current() == Some(id));
+        past || current.keys.current() == Some(id)
+    }
+
+    /// Locks the work of encrypting old values again.
+    pub(crate) async fn reseal_lock(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.shared.reseal_lock.lock().await
+    }
+
+    fn keys(&self) -> Arc<Keys> {
+        self.current().keys.clone()
+    }
+
+    fn current(&self) -> std::sync::MutexGuard<'_, CurrentKeys> {
+        self.shared.current.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The number of bytes that [`AtRest::check`] and [`AtRest::is_stale`] need.
+pub const HEADER_SIZE: usize = START;
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::seal::{Key, Ring};
+
+    use super::*;
+
+    const VALUE: &[u8] = b"{\"origin\":{}}";
+
+    fn key(byte: u8) -> Key {
+        Key::from_bytes(&[byte; 32]).unwrap()
+    }
+
+    fn ring(bytes: &[u8]) -> Ring {
+        Ring::new(bytes.iter().map(|byte| key(*byte))).unwrap()
+    }
+
+    fn agreed(revision: u64, bytes: &[u8]) -> Agreed {
+        Agreed { revision, ring: ring(bytes), removed: Vec::new() }
+    }
+
+    fn id(byte: u8) -> KeyId {
+        KeyId::of(&of_cluster_key(&[byte; 32]))
+    }
+
+    /// Creates it with the keys of the configuration.
+    fn of_cluster(bytes: &[u8], stored: Option<&Agreed>) -> AtRest {
+        let stored = stored.map(Agreed::encode);
+        let cluster = TrafficKeys::new(Some(ring(bytes)), stored.as_deref());
+        AtRest::new(Source::Cluster { seals: true }, cluster, stored.as_deref())
+    }
+
+    fn sealed(at_rest: &AtRest, key: &str) -> Vec<u8> {
+        at_rest.seal(vec![Entry::new(key, Some(VALUE.to_vec()))]).entries.remove(0).value.unwrap()
+    }
+
+    #[test]
+    fn user_data_is_sealed_and_lookup_data_is_not() {
+        for key in ["task/a", "history/a", "history-0/a", "applied/a", "asked/a", "cancelled/a", "state/a", "new/a"] {
+            assert!(is_sealed(key), "{key}");
+        }
+        for key in [VOTERS_KEY, TIEBREAKER_KEY, REGISTER, "run/a", "token/a", "access/bootstrap"] {
+            assert!(!is_sealed(key), "{key}");
+        }
+        let at_rest = of_cluster(&[1], None);
+        assert_eq!(sealed(&at_rest, "run/a"), VALUE);
+        let kept = sealed(&at_rest, "task/a");
+        assert_ne!(kept, VALUE);
+        assert_eq!(at_rest.open("task/a", kept), Ok(VALUE.to_vec()));
+        assert_eq!(at_rest.seal(vec![Entry::new("task/a", None)]).entries, [Entry::new("task/a", None)]);
+    }
+
+    #[test]
+    fn the_newest_agreed_key_seals_and_an_older_agreement_is_ignored() {
+        let at_rest = of_cluster(&[1], None);
+        let old = sealed(&at_rest, "task/a");
+        assert!(!at_rest.is_stale("task/a", &old) && at_rest.is_stale("task/a", VALUE));
+        at_rest.learn(Some(agreed(2, &[2, 1])), false);
+        assert!(at_rest.is_stale("task/a", &old));
+        assert_eq!(KeyId::of_envelope(&sealed(&at_rest, "task/a")), Some(id(2)));
+        at_rest.learn(Some(agreed(1, &[1, 2])), false);
+        assert_eq!(KeyId::of_envelope(&sealed(&at_rest, "task/a")), Some(id(2)), "it was older");
+        at_rest.learn(Some(agreed(3, &[2])), true);
+        // The key of the configuration still decrypts while it is configured.
+        assert_eq!(at_rest.open("task/a", old.clone()), Ok(VALUE.to_vec()));
+        let restarted = of_cluster(&[1], Some(&agreed(3, &[2])));
+        assert_eq!(restarted.open("task/a", sealed(&at_rest, "task/a")), Ok(VALUE.to_vec()), "the ring is on its disk");
+        let other = of_cluster(&[3], None);
+        let unreadable = other.open("task/a", old.clone()).unwrap_err();
+        assert_eq!(unreadable, Unreadable { key: "task/a".to_owned(), why: OpenError::NoKey(id(1)) });
+        assert!(unreadable.to_string().contains("it is not lost"), "{unreadable}");
+        assert_eq!(other.check("task/a", &old[..HEADER_SIZE]), Err(unreadable));
+        assert_eq!(other.check("run/a", &old), Ok(()));
+    }
+
+    #[test]
+    fn a_key_is_in_use_while_something_sealed_with_it_is_on_its_way() {
+        let at_rest = of_cluster(&[1], None);
+        assert!(at_rest.is_in_flight(id(1)) && !at_rest.is_in_flight(id(2)));
+        let first = at_rest.seal(Vec::new());
+        at_rest.learn(Some(agreed(1, &[2, 1])), true);
+        let second = at_rest.seal(Vec::new());
+        at_rest.learn(Some(agreed(2, &[3, 2, 1])), true);
+        assert!(at_rest.is_in_flight(id(1)) && at_rest.is_in_flight(id(2)) && at_rest.is_in_flight(id(3)));
+        drop(first);
+        assert!(!at_rest.is_in_flight(id(1)) && at_rest.is_in_flight(id(2)));
+        drop(second);
+        assert!(!at_rest.is_in_flight(id(2)));
+    }
+
+    #[test]
+    fn a_file_goes_before_the_keys_of_the_cluster_and_opens_what_they_sealed() {
+        let before = sealed(&of_cluster(&[1], None), "task/a");
+        let cluster = TrafficKeys::new(Some(ring(&[1])), None);
+        let file = AtRest::new(Source::File(Keys::new(&[[9; 32]], true)), cluster, None);
+        assert_eq!(file.open("task/a", before.clone()), Ok(VALUE.to_vec()));
+        assert!(file.is_stale("task/a", &before));
+        assert_eq!(KeyId::of_envelope(&sealed(&file, "task/a")), Some(KeyId::of(&[9; 32])));
+        let off = AtRest::off();
+        assert!(!off.is_stale("task/a", &before) && off.open("task/a", before).is_err());
+        assert_eq!(sealed(&off, "task/a"), VALUE);
+    }
+}

@@ -1,0 +1,372 @@
+//! Control connections: TCP between agents, on the same port number as gossip, encrypted with Noise if there is a key.
+//!
+//! They carry messages that are too large for a datagram, and requests that followers forward to the leader. A
+//! connection is opened when it is needed and stays open while it is used. Messages can get lost: the core repeats its
+//! messages, and a forwarded request without an answer is reported as unknown.
+//!
+//! Everybody who can reach the port can connect. Until the first valid frame, a connection has a deadline and a limit
+//! of bytes, and [`admission`] can close it in favour of another one. A connection ends when its key is removed from
+//! the ring.
+
+mod admission;
+mod contact;
+mod contents;
+mod frames;
+mod inbound;
+mod serve;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_proto::MemberId;
+use quorate_proto::noise::{Channel, Handshake};
+use quorate_proto::seal::{Fingerprint, Ring, SenderKeys};
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpStream;
+use tokio::sync::{Mutex, OnceCell, Semaphore, mpsc, oneshot, watch};
+use tokio::time::timeout;
+use tracing::{debug, warn};
+
+pub use self::contact::Contact;
+pub use self::contents::Transfer;
+use self::frames::{CALLERS_PATH, CALLERS_TIMEOUT, Frame, Unsigned, next, write};
+use self::inbound::{Inbound, lock, run};
+
+use super::api_request::{ApiRequest, ApiResponse, Forwarded};
+use super::gossip::command::Command;
+use super::keepalive::{set_keepalive, set_peer_timeout};
+use super::traffic_keys::TrafficKeys;
+use super::unknown_senders::UnknownSenders;
+use crate::clock;
+use crate::report::metrics::Metrics;
+use crate::store;
+
+/// Timeout for a peer to connect, and to prove that it has the key.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long messages of the core may stay unacknowledged. TCP doubles its pauses during a partition, so the old connection
+/// would stay silent for many seconds after it. A new leader could not read the data of the voters in that time.
+const STALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// A connection without traffic is closed after this time, unless somebody waits for an answer over it.
+const IDLE_TIMEOUT: Duration = Duration::from_mins(2);
+/// Limit of simultaneous connections that have proved that they have the key.
+const PROVEN_MAX: usize = 256;
+/// Limit of large values that are sent at the same time. Others wait.
+const SENDING_MAX: usize = 8;
+/// Limit of queued messages for one peer. Others are dropped, and the core repeats them.
+const QUEUE: usize = 64;
+
+/// A message that does not fit a datagram.
+#[derive(Debug)]
+pub struct Outgoing {
+    /// The peer's gossip address.
+    pub to: SocketAddr,
+    /// The encoded control message.
+    pub message: Vec<u8>,
+}
+
+/// The peer runs a version to which the caller of a request cannot be named.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TooOld;
+
+type Waiting = Arc<Mutex<BTreeMap<u64, oneshot::Sender<ApiResponse>>>>;
+
+/// The purpose of an outgoing connection. A peer has one connection for each.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Traffic {
+    /// Messages of the core, which repeats lost ones. The connection ends after [`STALL_TIMEOUT`].
+    Messages,
+    /// Requests. The connection outlasts a partition, because the outcome of a lost request is unknown.
+    Requests,
+}
+
+/// One outgoing connection.
+#[derive(Debug, Clone)]
+struct Link {
+    frames: mpsc::Sender<Frame>,
+    waiting: Waiting,
+    /// Whether the peer knows [`Frame::Forward`]; empty until it was asked.
+    knows_callers: Arc<OnceCell<bool>>,
+}
+
+/// The control plane of one agent. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Control {
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    name: String,
+    keys: TrafficKeys,
+    inbound: InboundLimits,
+    metrics: Arc<Metrics>,
+    own: SocketAddr,
+    outbound: Outbound,
+    handlers: Handlers,
+    blobs: store::Blobs,
+    sending: Semaphore,
+}
+
+/// The limits for connections that others open.
+struct InboundLimits {
+    /// Addresses of members and seeds.
+    known: watch::Receiver<Arc<BTreeSet<IpAddr>>>,
+    unproven: std::sync::Mutex<Inbound>,
+    proven: Semaphore,
+}
+
+/// The connections that this agent opens.
+struct Outbound {
+    links: Mutex<BTreeMap<(SocketAddr, Traffic), Link>>,
+    /// The key with which each peer was reached last.
+    sender_keys: std::sync::Mutex<SenderKeys>,
+    unknown_senders: std::sync::Mutex<UnknownSenders>,
+    next_request: std::sync::atomic::AtomicU64,
+}
+
+/// The queues for received messages and requests.
+struct Handlers {
+    commands: mpsc::Sender<Command>,
+    forwarded: mpsc::Sender<Forwarded>,
+    runs: mpsc::Sender<Forwarded>,
+}
+
+/// The parts that the control connections use.
+#[derive(Debug)]
+pub struct Dependencies {
+    /// The name of the cluster.
+    pub name: String,
+    /// The keys for the connections.
+    pub keys: TrafficKeys,
+    /// The gossip address that others know.
+    pub own: SocketAddr,
+    /// To the core.
+    pub commands: mpsc::Sender<Command>,
+    /// To the task that answers requests of other agents.
+    pub forwarded: mpsc::Sender<Forwarded>,
+    /// To the task that answers messages between leader and executors. They have their own queue, so they never wait
+    /// for requests of clients.
+    pub runs: mpsc::Sender<Forwarded>,
+    /// Large values.
+    pub blobs: store::Blobs,
+    /// Addresses of members and seeds.
+    pub known: watch::Receiver<Arc<BTreeSet<IpAddr>>>,
+    /// Counters.
+    pub metrics: Arc<Metrics>,
+}
+
+impl std::fmt::Debug for Shared {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Shared").field("own", &self.own).finish_non_exhaustive()
+    }
+}
+
+impl Control {
+    /// Creates it from these parts.
+    pub fn new(deps: Dependencies) -> Self {
+        let Dependencies { name, keys, own, commands, forwarded, runs, blobs, known, metrics } = deps;
+        let shared = Shared {
+            name,
+            keys,
+            inbound: InboundLimits { known, unproven: std::sync::Mutex::default(), proven: Semaphore::new(PROVEN_MAX) },
+            metrics,
+            own,
+            outbound: Outbound {
+                links: Mutex::new(BTreeMap::new()),
+                sender_keys: std::sync::Mutex::default(),
+                unknown_senders: std::sync::Mutex::default(),
+                next_request: std::sync::atomic::AtomicU64::new(1),
+            },
+            handlers: Handlers { commands, forwarded, runs },
+            blobs,
+            sending: Semaphore::new(SENDING_MAX),
+        };
+        Self { shared: Arc::new(shared) }
+    }
+
+    /// Sends the messages of the core, for ever.
+    pub async fn send_outgoing(self, mut outgoing: mpsc::Receiver<Outgoing>) {
+        while let Some(Outgoing { to, message }) = outgoing.recv().await {
+            let link = self.link(to, Traffic::Messages).await;
+            // If the queue is full, the peer is slow. The message is dropped, and the core repeats it.
+            drop(link.frames.try_send(Frame::Message(message)));
+        }
+    }
+
+    /// Sends a request to a peer. `None`: there was no answer in time, so the outcome is unknown.
+    pub async fn ask(&self, to: SocketAddr, request: ApiRequest, limit: Duration) -> Option<ApiResponse> {
+        let link = self.link(to, Traffic::Requests).await;
+        self.exchange(&link, |number| Frame::Request(number, Unsigned::new(request)), limit).await
+    }
+
+    /// Sends the request of a client to a peer, together with the client's identity. `must`: refuse to send it without.
+    /// Waits for the answer as long as the connection lasts.
+    pub async fn forward(
+        &self,
+        to: SocketAddr,
+        request: ApiRequest,
+        must: bool,
+    ) -> Result<Option<ApiResponse>, TooOld> {
+        let link = self.link(to, Traffic::Requests).await;
+        let known = link.knows_callers.get_or_try_init(async || {
+            let (method, target) = ("GET".to_owned(), CALLERS_PATH.to_owned());
+            let probe = Unsigned { method, target, body: Vec::new(), request_id: String::new() };
+            let answer = self.exchange(&link, |number| Frame::Request(number, probe), CALLERS_TIMEOUT).await;
+            answer.map(|answer| answer.status == 200).ok_or(())
+        });
+        let frame: Box<dyn FnOnce(u64) -> Frame + Send> = match known.await {
+            Ok(true) => Box::new(move |number| Frame::Forward(number, request)),
+            Ok(false) if must => return Err(TooOld),
+            Ok(false) => Box::new(move |number| Frame::Request(number, Unsigned::new(request))),
+            Err(()) => return Ok(None),
+        };
+        Ok(self.exchange(&link, frame, Duration::MAX).await)
+    }
+
+    async fn exchange(&self, link: &Link, frame: impl FnOnce(u64) -> Frame, limit: Duration) -> Option<ApiResponse> {
+        let number = self.shared.outbound.next_request.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        let (reply, answer) = oneshot::channel();
+        link.waiting.lock().await.insert(number, reply);
+        let sent = link.frames.send(frame(number)).await;
+        let answer = match sent {
+            Ok(()) => timeout(limit, answer).await.ok().and_then(Result::ok),
+            Err(_) => None,
+        };
+        link.waiting.lock().await.remove(&number);
+        answer
+    }
+
+    /// Asks the leader to remove a member from the voters. The view shows when that is done.
+    pub async fn ask_to_be_removed(&self, leader: SocketAddr, id: MemberId) {
+        let link = self.link(leader, Traffic::Requests).await;
+        drop(link.frames.try_send(Frame::Remove(id)));
+    }
+
+    async fn link(&self, to: SocketAddr, traffic: Traffic) -> Link {
+        let mut links = self.shared.outbound.links.lock().await;
+        if let Some(link) = links.get(&(to, traffic)).filter(|link| !link.frames.is_closed()) {
+            return link.clone();
+        }
+        // Members can change their addresses, so links that have ended are removed here.
+        links.retain(|_, link| !link.frames.is_closed());
+        let (frames, queue) = mpsc::channel(QUEUE);
+        let link = Link { frames, waiting: Waiting::default(), knows_callers: Arc::default() };
+        links.insert((to, traffic), link.clone());
+        let (this, waiting) = (self.clone(), link.waiting.clone());
+        tokio::spawn(async move {
+            if let Err(error) = this.dial(to, traffic, queue, &waiting).await {
+                debug!(%to, %error, "control connection ended");
+            }
+            // Callers that still wait get no answer.
+            waiting.lock().await.clear();
+        });
+        link
+    }
+
+    async fn dial(
+        &self,
+        to: SocketAddr,
+        traffic: Traffic,
+        mut queue: mpsc::Receiver<Frame>,
+        waiting: &Waiting,
+    ) -> std::io::Result<()> {
+        let mut rings = self.shared.keys.watch();
+        let (mut stream, mut channel, by) = self.connect(to).await?;
+        if traffic == Traffic::Messages {
+            set_peer_timeout(&stream, STALL_TIMEOUT);
+        }
+        write(&mut stream, &mut channel, &Frame::Hello(self.shared.own)).await?;
+        let mut buffer = vec![0; 16 * 1024];
+        let mut is_used = true;
+        // A caller that was cancelled has left its entry behind.
+        let is_awaited = async || waiting.lock().await.values().any(|reply| !reply.is_closed());
+        loop {
+            // Nothing more is sent on this connection. It ends after the last answer.
+            if !is_used && !is_awaited().await {
+                return Ok(());
+            }
+            tokio::select! {
+                frame = queue.recv(), if is_used => match frame {
+                    Some(frame) => write(&mut stream, &mut channel, &frame).await?,
+                    None => is_used = false,
+                },
+                Ok(()) = rings.changed() => {
+                    Self::still_ours(by, &mut rings)?;
+                    // The next frame uses the newest key.
+                    self.retire(to, traffic, by).await;
+                }
+                read = timeout(IDLE_TIMEOUT, stream.read(&mut buffer)) => {
+                    if read.is_err() && is_awaited().await {
+                        continue;
+                    }
+                    let size = read??;
+                    if size == 0 {
+                        return Ok(());
+                    }
+                    channel.feed(&buffer[..size]);
+                    while let Some(frame) = next(&mut channel)? {
+                        if let Frame::Answer(number, response) = frame
+                            && let Some(reply) = waiting.lock().await.remove(&number)
+                        {
+                            drop(reply.send(response));
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    /// Connects to a peer with the first key that it accepts.
+    async fn connect(&self, to: SocketAddr) -> std::io::Result<(TcpStream, Channel, Option<Fingerprint>)> {
+        let ring = self.shared.keys.ring();
+        let keys = ring.as_ref().map(|ring| lock(&self.shared.outbound.sender_keys).order(to, ring));
+        let keys: Vec<_> = keys.map_or_else(|| vec![None], |keys| keys.into_iter().map(Some).collect());
+        let mut refused = None;
+        for by in keys {
+            let mut stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(to)).await??;
+            set_keepalive(&stream);
+            let key = by.and_then(|by| ring.as_ref()?.key(by));
+            let handshake = Handshake::initiator(&self.shared.name, key).map_err(std::io::Error::other)?;
+            match timeout(CONNECT_TIMEOUT, run(&mut stream, handshake)).await? {
+                Ok((channel, _)) => {
+                    if let Some(by) = by {
+                        lock(&self.shared.outbound.sender_keys).heard(to, by);
+                    }
+                    return Ok((stream, channel, by));
+                }
+                // A peer that lacks the key hangs up.
+                Err(error) if hung_up(&error) => refused = Some(error),
+                Err(error) => return Err(error),
+            }
+        }
+        let told = lock(&self.shared.outbound.unknown_senders).note(to.ip(), clock::now().mono);
+        if told.is_some() && ring.is_some() {
+            warn!(
+                %to,
+                "that agent accepts no key of this agent. If the key was changed while one of the two was away, put the \
+                 current key in its encrypt_file and start it again"
+            );
+        }
+        Err(refused.unwrap_or_else(|| std::io::ErrorKind::NotFound.into()))
+    }
+
+    /// Returns an error if the key of a connection is no longer in the ring.
+    fn still_ours(by: Option<Fingerprint>, rings: &mut watch::Receiver<Option<Ring>>) -> std::io::Result<()> {
+        let ring = rings.borrow_and_update();
+        let gone = by.is_some_and(|by| !ring.as_ref().is_some_and(|ring| ring.contains(by)));
+        if gone { Err(std::io::Error::other("its key was removed from the ring")) } else { Ok(()) }
+    }
+
+    /// Removes a link that does not use the primary key, so that the next frame opens a new connection.
+    async fn retire(&self, to: SocketAddr, traffic: Traffic, by: Option<Fingerprint>) {
+        if by != self.shared.keys.ring().map(|ring| ring.primary()) {
+            self.shared.outbound.links.lock().await.remove(&(to, traffic));
+        }
+    }
+}
+
+fn hung_up(error: &std::io::Error) -> bool {
+    use std::io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
+    matches!(error.kind(), UnexpectedEof | ConnectionReset | ConnectionAborted | BrokenPipe)
+}

@@ -1,0 +1,82 @@
+//! Requests to agents from a process that is no agent, each on a separate connection.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use quorate_proto::bincode_derive::{Decode, Encode};
+use quorate_proto::noise::Handshake;
+use quorate_proto::seal::{Key, Ring};
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::frames::{Frame, Unsigned, next, write};
+use super::inbound::run;
+use super::{CONNECT_TIMEOUT, Control};
+use crate::peer::api_request::{ApiRequest, ApiResponse};
+
+/// The data that such a process needs. It contains the keys of the cluster.
+#[derive(Clone, PartialEq, Eq, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+pub struct Contact {
+    cluster: String,
+    /// Empty: nothing is encrypted.
+    keys: Vec<[u8; 32]>,
+    /// The gossip address of the agent that made this.
+    pub own: SocketAddr,
+}
+
+impl std::fmt::Debug for Contact {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Contact({}, {})", self.cluster, self.own)
+    }
+}
+
+impl Control {
+    /// The data with which another process can send requests to agents of this cluster.
+    pub fn contact(&self) -> Contact {
+        let ring = self.shared.keys.ring();
+        let keys = ring.iter().flat_map(Ring::keys).map(|key| *key.bytes()).collect();
+        Contact { cluster: self.shared.name.clone(), keys, own: self.shared.own }
+    }
+}
+
+impl Contact {
+    /// Sends a request to the agent with this gossip address, and waits for the answer at most for `limit`.
+    pub async fn ask(&self, to: SocketAddr, request: ApiRequest, limit: Duration) -> std::io::Result<ApiResponse> {
+        let keys: Vec<Option<Key>> = match self.keys.as_slice() {
+            [] => vec![None],
+            keys => keys.iter().map(|key| Key::from_bytes(key)).collect(),
+        };
+        let mut refused = std::io::ErrorKind::NotFound.into();
+        for key in keys {
+            let mut stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(to)).await??;
+            let handshake = Handshake::initiator(&self.cluster, key.as_ref()).map_err(std::io::Error::other)?;
+            // An agent that does not have this key closes the connection.
+            let mut channel = match timeout(CONNECT_TIMEOUT, run(&mut stream, handshake)).await? {
+                Ok((channel, _)) => channel,
+                Err(error) => {
+                    refused = error;
+                    continue;
+                }
+            };
+            let answer = async {
+                write(&mut stream, &mut channel, &Frame::Hello(self.own)).await?;
+                write(&mut stream, &mut channel, &Frame::Request(1, Unsigned::new(request))).await?;
+                let mut buffer = vec![0; 16 * 1024];
+                loop {
+                    if let Some(Frame::Answer(_, response)) = next(&mut channel)? {
+                        return Ok(response);
+                    }
+                    let size = stream.read(&mut buffer).await?;
+                    if size == 0 {
+                        return Err(std::io::ErrorKind::UnexpectedEof.into());
+                    }
+                    channel.feed(&buffer[..size]);
+                }
+            };
+            return timeout(limit, answer).await?;
+        }
+        Err(refused)
+    }
+}

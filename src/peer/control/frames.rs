@@ -1,0 +1,84 @@
+//! The frames on a control connection.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use quorate_proto::bincode_derive::{Decode, Encode};
+use quorate_proto::noise::Channel;
+use quorate_proto::{BlobHash, MemberId, codec};
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::IDLE_TIMEOUT;
+use crate::peer::api_request::{ApiRequest, ApiResponse};
+use crate::peer::caller::Caller;
+
+/// The content of a frame.
+#[derive(Debug, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+pub(super) enum Frame {
+    /// First on every connection: the gossip address of the side that opened it. Answers to its messages go there.
+    Hello(SocketAddr),
+    /// A control message.
+    Message(Vec<u8>),
+    /// A request without its caller. It comes from the agent itself, or from a client of an agent without access
+    /// control.
+    Request(u64, Unsigned),
+    /// The answer to a request.
+    Answer(u64, ApiResponse),
+    /// To the leader: this member leaves for good, so remove it from the voters.
+    Remove(MemberId),
+    /// Send the contents of a large value: hash and length. This is the first and only request on its connection.
+    Fetch(BlobHash, u32),
+    /// The next bytes of the contents, at most [`super::contents::CHUNK`].
+    Chunk(Vec<u8>),
+    /// This agent does not have the contents.
+    Gone,
+    /// A forwarded request with its caller. Only for agents that know this frame: see [`CALLERS_PATH`].
+    Forward(u64, ApiRequest),
+}
+
+/// An agent that knows [`Frame::Forward`] answers a request to this path with success. Older agents do not have the
+/// path.
+pub(super) const CALLERS_PATH: &str = "/internal/callers";
+/// The timeout of that request.
+pub(super) const CALLERS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A request in the form that agents of all versions know.
+#[derive(Debug, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+pub(super) struct Unsigned {
+    pub(super) method: String,
+    pub(super) target: String,
+    pub(super) body: Vec<u8>,
+    pub(super) request_id: String,
+}
+
+impl Unsigned {
+    pub(super) fn new(request: ApiRequest) -> Self {
+        let ApiRequest { method, target, body, request_id, caller: _ } = request;
+        Self { method, target, body, request_id }
+    }
+
+    /// The request for the answering agent. Its caller is unknown.
+    pub(super) fn signed(self) -> ApiRequest {
+        let Self { method, target, body, request_id } = self;
+        ApiRequest { method, target, body, request_id, caller: Caller::unknown() }
+    }
+}
+
+/// Encrypts a frame and sends it.
+pub(super) async fn write(stream: &mut TcpStream, channel: &mut Channel, frame: &Frame) -> std::io::Result<()> {
+    let bytes = codec::encode(frame).map_err(std::io::Error::other)?;
+    let sealed = channel.seal_frame(&bytes).map_err(std::io::Error::other)?;
+    timeout(IDLE_TIMEOUT, stream.write_all(&sealed)).await?
+}
+
+/// The next frame of the received data; `None`: it is not complete yet.
+pub(super) fn next(channel: &mut Channel) -> std::io::Result<Option<Frame>> {
+    match channel.next_frame().map_err(std::io::Error::other)? {
+        Some(bytes) => codec::decode_frame(&bytes).map(Some).map_err(std::io::Error::other),
+        None => Ok(None),
+    }
+}

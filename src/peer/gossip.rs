@@ -1,0 +1,347 @@
+//! The gossip thread, which owns the cluster core and the UDP socket. Nothing else runs on it and nothing blocks it: no
+//! DNS, no disk, no log pipe, no request handler (gossip rules G1 and G2).
+//!
+//! It wakes up for datagrams, the core's next deadline, and commands of the agent. Then it carries out the outputs in
+//! order.
+
+pub mod addresses;
+pub mod command;
+pub mod death_notice;
+pub mod encryption;
+mod ingress;
+mod poller;
+mod registers;
+mod ring;
+mod thread;
+
+use std::collections::BTreeMap;
+use std::net::{SocketAddr, UdpSocket};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use quorate_proto::seal::PLAIN_MAX;
+use tokio::sync::{mpsc, watch};
+use tracing::debug;
+
+use super::blobs::{self, Blobs};
+use super::control::Outgoing;
+use super::fetch::Fetch;
+use super::persist::Store;
+use super::tiebreaker::Ask;
+use crate::clock;
+use crate::cluster::leadership::{Leaderships, Released};
+use crate::cluster::membership::Stats;
+use crate::cluster::{Cluster, Event, Lease, Output, View};
+use crate::journal::{BEGUN_PREFIX, Journal, PLACED_PREFIX};
+use crate::report::metrics::{Direction, Metrics};
+
+use addresses::Addresses;
+use command::{Command, ProposeError};
+use death_notice::DeathNotices;
+use encryption::Encryption;
+use poller::Poller;
+use registers::{Waiting, Write};
+pub use ring::KeyRegister;
+use thread::Drift;
+pub use thread::{bind, start};
+
+/// Limit of commands that are handled after each wake-up. They are handled whatever woke the thread, so that a flood of
+/// datagrams does not delay them.
+const COMMANDS_PER_WAKE: usize = 256;
+/// Longest sleep of the thread. After each wake-up it compares the clocks.
+const IDLE_WAKE: Duration = Duration::from_secs(1);
+
+/// Notices of the core to the agent.
+#[derive(Debug)]
+pub enum Notice {
+    /// This agent leads now.
+    Led {
+        /// Its lease.
+        lease: Lease,
+        /// The journal of runs.
+        journal: Journal,
+        /// The register of the cluster's keys.
+        keyring: Option<Vec<u8>>,
+        /// The released epochs, by agent: their runs have ended.
+        released: Released,
+        /// When this agent first heard of each later leadership.
+        leaderships: Leaderships,
+    },
+    /// Any other event.
+    Event(Event),
+    /// The goodbye is sent; the thread has ended.
+    Left,
+}
+
+/// Everything the thread needs.
+pub struct Core {
+    /// The cluster core.
+    pub cluster: Cluster,
+    /// The ways to other agents.
+    pub network: Network,
+    /// From the agent.
+    pub commands: mpsc::Receiver<Command>,
+    /// To the agent.
+    pub notices: mpsc::UnboundedSender<Notice>,
+    /// The ways to the disk.
+    pub storage: Storage,
+    /// To the task that sends requests to the witness in Consul.
+    pub asks: mpsc::UnboundedSender<Ask>,
+    /// The view for all other parts.
+    pub view: watch::Sender<Arc<View>>,
+    /// The messages that the guardian sends after the death of this process.
+    pub death_notices: DeathNotices,
+    /// Counters.
+    pub metrics: Arc<Metrics>,
+    /// The last counters of the gossip machine.
+    pub counted: Stats,
+}
+
+/// The ways to the disk.
+pub struct Storage {
+    /// To the disk.
+    pub store: Store,
+    /// To the files of large values.
+    pub large_values: LargeValues,
+    /// Reports changes of the traffic keys.
+    pub key_register: KeyRegister,
+}
+
+/// The ways to other agents.
+pub struct Network {
+    /// The gossip socket.
+    pub socket: UdpSocket,
+    /// Encrypts and decrypts datagrams.
+    pub encryption: Encryption,
+    /// The addresses of members and seeds.
+    pub addresses: Addresses,
+    /// To the control connections.
+    pub control: mpsc::Sender<Outgoing>,
+}
+
+/// The files of large values, and the task that fetches them from other members.
+pub struct LargeValues {
+    /// To the files.
+    pub blobs: Blobs,
+    /// To the task that fetches them.
+    pub fetch: mpsc::UnboundedSender<Fetch>,
+    /// The newest message of `blobs` that was seen.
+    pub installs: u64,
+}
+
+impl Core {
+    /// Runs until `Command::Leave` is carried out, until `Command::Halt`, or until the agent is gone.
+    fn run(mut self, poller: &Poller) {
+        let mut buffer = vec![0_u8; 65_536];
+        let mut waiting = Waiting::default();
+        let mut drift = Drift::new();
+        self.obey(&mut waiting);
+        let mut context = Context::from_waker(&poller.waker);
+        // The queue wakes this thread only after it was found empty.
+        let mut has_commands = true;
+        loop {
+            let deadline = self.cluster.poll_timeout().map(|(at, _)| at);
+            let sleep = deadline.map_or(IDLE_WAKE, |at| at.saturating_sub(clock::now().mono)).min(IDLE_WAKE);
+            if poller.wait(if has_commands { Duration::ZERO } else { sleep }) {
+                self.receive(&mut buffer);
+            }
+            for _ in 0..COMMANDS_PER_WAKE {
+                let next = self.commands.poll_recv(&mut context);
+                has_commands = next.is_ready();
+                match next {
+                    Poll::Ready(Some(Command::Halt) | None) => return,
+                    Poll::Ready(Some(command)) => self.command(command, &mut waiting),
+                    Poll::Pending => break,
+                }
+            }
+            let now = clock::now();
+            if drift.jumped() {
+                self.cluster.distrust_clock(now);
+            }
+            if let Some(at) = self.cluster.poll_timeout().map(|(at, _)| at).filter(|at| *at <= now.mono) {
+                self.metrics.timer_lateness(now.mono.saturating_sub(at));
+                self.cluster.handle_timeout(now);
+            }
+            self.send_queued(&mut waiting);
+            self.obey(&mut waiting);
+            if self.cluster.has_left() {
+                drop(self.notices.send(Notice::Left));
+                return;
+            }
+        }
+    }
+
+    fn command(&mut self, command: Command, waiting: &mut Waiting) {
+        let now = clock::now();
+        match command {
+            Command::Seeds(seeds) => {
+                self.network.addresses.seeds = seeds.values().flatten().copied().collect();
+                self.network.addresses.tell_known(self.cluster.view());
+                self.cluster.handle_seeds(seeds, now);
+            }
+            Command::Ring(ring) => self.take_ring(ring),
+            Command::Frame { from, bytes } => {
+                if let Err(error) = self.cluster.handle_control(from, &bytes, now) {
+                    self.metrics.dropped("malformed", 1);
+                    debug!(%from, %error, "frame dropped");
+                }
+            }
+            Command::Persisted(ticket) => {
+                self.storage.key_register.note_durable(ticket);
+                self.cluster.handle_persisted(ticket, now);
+            }
+            Command::Generation(generation) => self.cluster.handle_generation(generation, now),
+            Command::Propose(epoch, entries, reply) => {
+                self.proposed(blobs::Proposal { epoch, entries, only: BTreeMap::new(), reply }, waiting);
+            }
+            Command::Replace(epoch, entries, reply) => {
+                let only = entries.iter().map(|(stamp, entry)| (entry.key.clone(), *stamp)).collect();
+                let entries = entries.into_iter().map(|(_, entry)| entry).collect();
+                self.proposed(blobs::Proposal { epoch, entries, only, reply }, waiting);
+            }
+            Command::Prepared { epoch, puts, only, blobs, install, reply } => {
+                self.storage.large_values.installs = install;
+                for hash in blobs {
+                    self.cluster.handle_blob(hash, now);
+                }
+                self.propose(Write { epoch, puts, only, reply }, waiting);
+            }
+            Command::Blob { hash, install } => {
+                self.storage.large_values.installs = install;
+                self.cluster.handle_blob(hash, now);
+            }
+            Command::BlobFailed { hash, from, gone } => self.cluster.handle_blob_failed(hash, from, gone, now),
+            Command::Tiebreaker { id, answer } => self.cluster.handle_tiebreaker(id, answer, now),
+            Command::DiskFull(why) => self.cluster.handle_disk_full(&why, now),
+            Command::DiskOk => self.cluster.handle_disk_ok(now),
+            Command::Damaged(text) => drop(self.notices.send(Notice::Event(Event::Fatal { text }))),
+            Command::Read { prefix, most, reply } => drop(reply.send(self.read(&prefix, most))),
+            Command::StepDown { why, leaving } => self.cluster.step_down(&why, leaving, now),
+            Command::ActiveRuns(active) => self.cluster.handle_active_runs(active, now),
+            Command::RunsStopped => self.cluster.runs_stopped(now),
+            Command::EndLease(why) => self.cluster.end_lease(&why, now),
+            Command::RunsEnded(epoch) => self.cluster.runs_ended(epoch, now),
+            Command::NothingRuns => self.cluster.tell_runs_ended(now),
+            Command::RemoveVoter(id, reply) => {
+                drop(reply.send(self.cluster.remove_voter(&id, now).map_err(str::to_owned)));
+            }
+            Command::Leave => self.cluster.leave(now),
+            // `run` handles this.
+            Command::Halt => {}
+        }
+    }
+
+    /// Carries out the outputs of the core in order.
+    fn obey(&mut self, waiting: &mut Waiting) {
+        while let Some(output) = self.cluster.poll_output() {
+            match output {
+                Output::Transmit { to, plain } => self.transmit(to, &plain),
+                Output::Persist { ticket, changes } => {
+                    self.storage.key_register.note_given(ticket);
+                    self.storage.store.persist(ticket, changes);
+                }
+                // The receiver exists as long as this thread.
+                Output::Fetch { hash, len, from } => {
+                    self.storage.large_values.fetch.send(Fetch { hash, len, from }).ok();
+                }
+                Output::DropBlob { hash } => {
+                    self.storage.large_values.blobs.remove(hash, self.storage.large_values.installs);
+                }
+                Output::Ask { id, request } => drop(self.asks.send(Ask { id, request })),
+                Output::Event(Event::Committed(id)) => {
+                    if let Some(reply) = waiting.sent.remove(&id) {
+                        drop(reply.send(Ok(())));
+                    }
+                }
+                Output::Event(Event::Unknown(id)) => {
+                    if let Some(reply) = waiting.sent.remove(&id) {
+                        drop(reply.send(Err(ProposeError::Unknown)));
+                    }
+                }
+                Output::Event(Event::LeaseGained(lease)) => {
+                    let journal = Journal {
+                        runs: self.small("run/"),
+                        placed: self.small(PLACED_PREFIX),
+                        begun: self.small(BEGUN_PREFIX),
+                    };
+                    let keyring = self.cluster.registers().get(crate::keyring::REGISTER);
+                    let keyring = keyring.and_then(|(_, value)| Some(value.as_ref()?.inline()?.to_vec()));
+                    let released = self.cluster.released().clone();
+                    let leaderships = self.cluster.leaderships().clone();
+                    self.death_notices.renew(&self.cluster, &mut self.network.encryption);
+                    drop(self.notices.send(Notice::Led { lease, journal, keyring, released, leaderships }));
+                }
+                Output::Event(Event::Odd { number, text: None, .. }) => self.metrics.odd_message(number),
+                Output::Event(event) => {
+                    if let Event::Odd { number, .. } = &event {
+                        self.metrics.odd_message(number);
+                    }
+                    drop(self.notices.send(Notice::Event(event)));
+                }
+            }
+        }
+        let deleted = self.cluster.deleted_keys();
+        self.metrics.set_keys(self.cluster.registers().len().saturating_sub(deleted), deleted);
+        if let Some(generation) = self.cluster.adopt() {
+            self.storage.store.adopt(generation);
+        }
+        self.storage.key_register.watch(self.cluster.registers().get(crate::keyring::REGISTER));
+        self.publish();
+    }
+
+    /// The small registers with this prefix, in their stored form.
+    fn small(&self, prefix: &str) -> BTreeMap<String, Vec<u8>> {
+        let begins = self.cluster.registers().range(prefix.to_owned()..);
+        let here = begins.take_while(|(key, _)| key.starts_with(prefix));
+        here.filter_map(|(key, (_, value))| Some((key.clone(), value.as_ref()?.inline()?.to_vec()))).collect()
+    }
+
+    /// Adds the growth of the gossip counters since the last call to the metrics.
+    fn count_gossip(&mut self) {
+        let stats = self.cluster.gossip_stats();
+        for _ in self.counted.renewals..stats.renewals {
+            self.metrics.renewal();
+        }
+        for (kind, count) in &stats.errors {
+            for _ in self.counted.errors.get(kind).copied().unwrap_or(0)..*count {
+                self.metrics.foca_error(kind);
+            }
+        }
+        if stats.renewals != self.counted.renewals || stats.errors != self.counted.errors {
+            self.counted = stats.clone();
+        }
+    }
+
+    fn publish(&mut self) {
+        let changed = self.view.borrow().index != self.cluster.view().index;
+        if changed {
+            self.view.send_replace(Arc::new(self.cluster.view().clone()));
+            self.network.addresses.tell_known(self.cluster.view());
+            self.death_notices.renew(&self.cluster, &mut self.network.encryption);
+        }
+        self.count_gossip();
+        self.metrics.set_health_score(self.cluster.health_score());
+    }
+
+    fn transmit(&mut self, to: SocketAddr, plain: &[u8]) {
+        if plain.len() > PLAIN_MAX {
+            if self.network.control.try_send(Outgoing { to, message: plain[1..].to_vec() }).is_err() {
+                self.metrics.dropped("control_queue_full", 1);
+            }
+            return;
+        }
+        let Ok(datagram) = self.network.encryption.seal(to, plain) else {
+            self.metrics.dropped("seal", 1);
+            return;
+        };
+        match self.network.socket.send_to(&datagram, to) {
+            Ok(size) => self.metrics.packets(Direction::Out, 1, size),
+            // The datagram counts as lost. Timers repeat everything.
+            Err(error) => {
+                self.metrics.dropped("send", 1);
+                debug!(%to, %error, "send failed");
+            }
+        }
+    }
+}

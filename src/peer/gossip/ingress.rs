@@ -1,0 +1,128 @@
+//! Receives datagrams: decrypts them, counts them, and passes them to the core.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use quorate_proto::seal::{Kind, Opened, Refused};
+use tracing::{debug, error, warn};
+
+use super::Core;
+use crate::clock;
+use crate::report::metrics::Direction;
+
+/// Limit of datagrams that are received before the timers are checked again.
+const DATAGRAMS_PER_WAKE: usize = 256;
+
+/// The counts of one wake-up. They go to the metrics in one step: in a flood, each datagram that takes longer costs
+/// datagrams of members, because the queue of the socket is full.
+#[derive(Debug, Default)]
+struct Received {
+    packets: u64,
+    bytes: usize,
+    dropped: BTreeMap<&'static str, u64>,
+}
+
+impl Core {
+    pub(super) fn receive(&mut self, buffer: &mut [u8]) {
+        let mut received = Received::default();
+        self.receive_into(buffer, &mut received);
+        if received.packets > 0 {
+            self.metrics.packets(Direction::In, received.packets, received.bytes);
+        }
+        for (reason, packets) in received.dropped {
+            self.metrics.dropped(reason, packets);
+        }
+    }
+
+    fn receive_into(&mut self, buffer: &mut [u8], received: &mut Received) {
+        let now = clock::now().mono;
+        self.network.encryption.refill(now);
+        for _ in 0..DATAGRAMS_PER_WAKE {
+            let (size, from) = match self.network.socket.recv_from(buffer) {
+                // A socket for IPv4 and IPv6 gives an IPv4 sender an IPv6 address. Seeds and members have the usual one.
+                Ok((size, from)) => (size, SocketAddr::new(from.ip().to_canonical(), from.port())),
+                Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => return,
+                Err(error) => {
+                    debug!(%error, "receive failed");
+                    return;
+                }
+            };
+            received.packets += 1;
+            received.bytes += size;
+            match self.network.encryption.open(&buffer[..size]) {
+                Ok(opened) => self.take(from, &opened),
+                Err(reason) => {
+                    *received.dropped.entry(reason.as_str()).or_default() += 1;
+                    self.refuse(from, reason);
+                }
+            }
+        }
+    }
+
+    fn take(&mut self, from: SocketAddr, opened: &Opened) {
+        if let Some(by) = opened.by {
+            self.network.encryption.heard(from, by);
+        }
+        let now = clock::now();
+        let taken = match opened.kind {
+            Kind::Gossip => {
+                let sender = self.cluster.handle_gossip(from, &opened.plain, now);
+                // With address translation, the sender's address differs from the address at which it is reached.
+                if let (Some(by), Some(sender)) = (opened.by, sender.filter(|sender| *sender != from)) {
+                    self.network.encryption.heard(sender, by);
+                }
+                Ok(())
+            }
+            Kind::Control => self.cluster.handle_control(from, &opened.plain, now),
+            Kind::Renewal => self.cluster.handle_renewal(from, &opened.plain, now),
+        };
+        if let Err(error) = taken {
+            self.metrics.dropped(error.as_str(), 1);
+            debug!(%from, %error, "datagram dropped");
+        }
+    }
+
+    fn refuse(&mut self, from: SocketAddr, reason: Refused) {
+        debug!(%from, reason = reason.as_str(), "datagram dropped");
+        if matches!(reason, Refused::UnknownKey | Refused::Plain) {
+            self.cluster.handle_undecrypted();
+        }
+        if reason != Refused::UnknownKey {
+            return;
+        }
+        let Some(more) = self.network.addresses.unknown_senders.note(from.ip().to_canonical(), clock::now().mono)
+        else {
+            return;
+        };
+        let is_known = self.network.addresses.seeds.contains(&from)
+            || self
+                .cluster
+                .view()
+                .members
+                .iter()
+                .any(|member| member.gossip_addr == from && !self.is_observer(&member.id));
+        if !self.network.encryption.has_key() {
+            warn!(%from, more, "datagrams are refused: they are encrypted, and this agent has no key (encrypt, encrypt_file)");
+        } else if is_known && self.cluster.view().leader.is_none() {
+            error!(
+                %from, more,
+                "another agent of this cluster encrypts with a key that this agent does not have, and this agent knows \
+                 no leader: its own key may not be accepted any more. If the key was changed while this agent was \
+                 away, put the current key in its encrypt_file and start it again"
+            );
+        } else if is_known {
+            warn!(
+                %from, more,
+                "datagrams from an agent of this cluster are refused: they are encrypted with a key that is not in the \
+                 ring. If it was away while the key was changed, put the current key in its encrypt_file and start it \
+                 again"
+            );
+        } else {
+            warn!(%from, more, "datagrams from an unknown sender are dropped: another key, another cluster, or not an agent");
+        }
+    }
+
+    fn is_observer(&self, id: &quorate_proto::MemberId) -> bool {
+        self.cluster.view().observer == *id
+    }
+}

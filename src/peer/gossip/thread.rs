@@ -1,0 +1,68 @@
+//! Starts the gossip thread and its socket, and detects that the machine stood still.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tracing::debug;
+
+use super::Core;
+use super::poller::Poller;
+use crate::clock;
+
+/// The requested size of the receive buffer. A pause of a second with 50 members must not lose packets.
+const RECEIVE_BUFFER: usize = 1 << 21;
+/// If the wall clock advances this much more than the boot clock between two wake-ups, the machine was frozen or moved.
+const FREEZE_THRESHOLD: Duration = Duration::from_millis(500);
+
+/// Detects that the machine stood still: the wall clock then jumps ahead of the boot clock
+/// (docs/protocol.md, "Special cases").
+pub(super) struct Drift {
+    wall: chrono::DateTime<chrono::Utc>,
+    boot: Duration,
+}
+
+impl Drift {
+    pub(super) fn new() -> Self {
+        Self { wall: clock::utc(), boot: clock::now().boot }
+    }
+
+    pub(super) fn jumped(&mut self) -> bool {
+        let (wall, boot) = (clock::utc(), clock::now().boot);
+        let wall_passed = (wall - self.wall).to_std().unwrap_or_default();
+        let boot_passed = boot.saturating_sub(self.boot);
+        (self.wall, self.boot) = (wall, boot);
+        wall_passed > boot_passed + FREEZE_THRESHOLD
+    }
+}
+
+/// Binds the gossip socket with a receive buffer that survives a pause.
+pub fn bind(addr: SocketAddr) -> std::io::Result<std::net::UdpSocket> {
+    let domain = socket2::Domain::for_address(addr);
+    let socket = socket2::Socket::new(domain, socket2::Type::DGRAM, None)?;
+    if let Err(error) = socket.set_recv_buffer_size(RECEIVE_BUFFER) {
+        debug!(%error, "receive buffer not enlarged");
+    }
+    socket.set_nonblocking(true)?;
+    socket.bind(&addr.into())?;
+    Ok(socket.into())
+}
+
+/// Starts the thread, with a higher priority if the system allows it, because late timers cause false suspicions.
+pub fn start(core: Core) -> std::io::Result<()> {
+    let poller = Poller::new(&core.network.socket)?;
+    let work = move || {
+        prefer_this_thread();
+        core.run(&poller);
+    };
+    std::thread::Builder::new().name("gossip".to_owned()).stack_size(1 << 20).spawn(work)?;
+    Ok(())
+}
+
+/// Raises the priority of this thread alone, as Linux has a nice value for each thread. Without the permission, nothing
+/// changes.
+fn prefer_this_thread() {
+    let thread = rustix::thread::gettid();
+    if let Err(error) = rustix::process::setpriority_process(Some(thread), -10) {
+        debug!(%error, "the gossip thread keeps the usual priority");
+    }
+}

@@ -1,0 +1,206 @@
+//! The thread that owns the store. It writes transactions in order and answers each when it is on disk. Transactions
+//! that arrive during a write are written together, with one fsync. The gossip thread never waits for it.
+//!
+//! When the disk is full, the core is informed, and everything waits until there is free space; no message that depends
+//! on the waiting data is sent. After any other write error the process ends with a clear message (rule R6): a promise
+//! is never kept in memory only.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
+
+use quorate_proto::{Generation, MemberId};
+use tracing::error;
+
+use super::gossip::command::Command;
+use crate::clock;
+use crate::cluster::Ticket;
+use crate::cluster::durable::Change;
+use crate::report::metrics::Metrics;
+
+/// Interval of the check for free space while the disk is full.
+const FULL_CHECK_PERIOD: Duration = Duration::from_millis(500);
+/// The same while nothing is written, so that `/readyz` reports a full disk before a change fails.
+const IDLE_CHECK_PERIOD: Duration = Duration::from_secs(3);
+/// The state "full" ends when there is room for this many more bytes.
+const HYSTERESIS: usize = 2 * 1024 * 1024;
+
+/// Limit of transactions that are written together.
+const BATCH_MAX: usize = 64;
+
+/// Sends jobs to the thread. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Store(mpsc::Sender<Job>);
+
+#[derive(Debug)]
+enum Job {
+    /// One or more transactions with their tickets.
+    Persist(Vec<Ticket>, Vec<Vec<Change>>),
+    Adopt(Generation),
+    AddressBook(Vec<(MemberId, SocketAddr)>),
+    /// Another part could not write this number of bytes, because the disk is full.
+    CheckSpace(usize),
+}
+
+impl Store {
+    /// Queues a transaction; `Command::Persisted` follows.
+    pub fn persist(&self, ticket: Ticket, changes: Vec<Change>) {
+        self.send(Job::Persist(vec![ticket], vec![changes]));
+    }
+
+    /// Queues a newer generation; `Command::Generation` follows.
+    pub fn adopt(&self, generation: Generation) {
+        self.send(Job::Adopt(generation));
+    }
+
+    /// Stores the addresses of the other agents, as a hint for the next start.
+    pub fn remember(&self, peers: Vec<(MemberId, SocketAddr)>) {
+        self.send(Job::AddressBook(peers));
+    }
+
+    /// Another part could not write this number of bytes. The disk counts as full until there is room for them.
+    pub fn wait_for_space(&self, bytes: usize) {
+        self.send(Job::CheckSpace(bytes));
+    }
+
+    fn send(&self, job: Job) {
+        // The thread ends only with the process.
+        drop(self.0.send(job));
+    }
+}
+
+/// Starts the thread. `failed` gets an error of the disk. After that nothing is written.
+pub fn start(
+    mut store: crate::store::Store,
+    commands: tokio::sync::mpsc::Sender<Command>,
+    failed: tokio::sync::mpsc::UnboundedSender<String>,
+    metrics: Arc<Metrics>,
+) -> std::io::Result<Store> {
+    let (sender, jobs) = mpsc::channel();
+    let work = move || {
+        let mut later = None;
+        while let Some(job) = next(&jobs, &mut later, || store.check_free_space(0).is_err_and(|it| it.is_disk_full())) {
+            let begun = clock::now().mono;
+            let mut full = false;
+            let done = loop {
+                let done = match &job {
+                    Job::Persist(tickets, transactions) => store
+                        .commit_together(transactions)
+                        .map(|()| tickets.iter().copied().map(Command::Persisted).collect::<Vec<_>>()),
+                    Job::Adopt(generation) => {
+                        store.adopt_generation(*generation).map(|()| vec![Command::Generation(*generation)])
+                    }
+                    Job::AddressBook(peers) => store.put_address_book(peers).map(|()| Vec::new()),
+                    Job::CheckSpace(bytes) => store.check_free_space(*bytes).map(|()| Vec::new()),
+                };
+                match done {
+                    Err(error) if error.is_disk_full() => {
+                        if !full && commands.blocking_send(Command::DiskFull(error.to_string())).is_err() {
+                            return;
+                        }
+                        full = true;
+                        // This waits for more space than is needed, so that the disk is not full again at once.
+                        while store.check_free_space(HYSTERESIS).is_err() {
+                            std::thread::sleep(FULL_CHECK_PERIOD);
+                            if commands.is_closed() {
+                                return;
+                            }
+                        }
+                        std::thread::sleep(FULL_CHECK_PERIOD);
+                    }
+                    done => break done,
+                }
+            };
+            if full && done.is_ok() && commands.blocking_send(Command::DiskOk).is_err() {
+                return;
+            }
+            match done {
+                Ok(answers) => {
+                    metrics.store_commit(clock::now().mono.saturating_sub(begun));
+                    for command in answers {
+                        if commands.blocking_send(command).is_err() {
+                            return;
+                        }
+                    }
+                }
+                Err(error) => {
+                    error!(%error, "a write to disk failed: this agent stops, because it must not vote without storing its vote");
+                    drop(failed.send(format!("failed to write to the data directory: {error}")));
+                    return;
+                }
+            }
+        }
+    };
+    std::thread::Builder::new().name("store".to_owned()).stack_size(1 << 20).spawn(work)?;
+    Ok(Store(sender))
+}
+
+/// The next job. Waiting transactions directly behind a transaction are added to it. `later` keeps the job that comes
+/// after them.
+fn next(jobs: &mpsc::Receiver<Job>, later: &mut Option<Job>, is_full: impl Fn() -> bool) -> Option<Job> {
+    let mut job = match later.take() {
+        Some(job) => job,
+        None => loop {
+            match jobs.recv_timeout(IDLE_CHECK_PERIOD) {
+                Ok(job) => break job,
+                Err(RecvTimeoutError::Timeout) if is_full() => break Job::CheckSpace(0),
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return None,
+            }
+        },
+    };
+    if let Job::Persist(tickets, transactions) = &mut job {
+        while tickets.len() < BATCH_MAX {
+            match jobs.try_recv() {
+                Ok(Job::Persist(ticket, changes)) => {
+                    tickets.extend(ticket);
+                    transactions.extend(changes);
+                }
+                Ok(other) => {
+                    *later = Some(other);
+                    break;
+                }
+                Err(_) => break,
+            }
+        }
+    }
+    Some(job)
+}
+
+/// Shortest interval between two writes of the address book.
+pub const ADDRESS_BOOK_PERIOD: Duration = Duration::from_secs(10);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_disk_is_noticed_without_a_write() {
+        let (_sender, jobs) = mpsc::channel();
+        assert!(matches!(next(&jobs, &mut None, || true), Some(Job::CheckSpace(0))));
+    }
+
+    #[test]
+    fn waiting_transactions_are_batched_in_order() {
+        let (sender, jobs) = mpsc::channel();
+        let store = Store(sender);
+        for ticket in 1..=3 {
+            store.persist(Ticket(ticket), Vec::new());
+        }
+        store.remember(Vec::new());
+        store.persist(Ticket(4), Vec::new());
+        drop(store);
+        let (mut later, mut seen) = (None, Vec::new());
+        while let Some(job) = next(&jobs, &mut later, || false) {
+            seen.push(match job {
+                Job::Persist(tickets, transactions) => {
+                    assert_eq!(tickets.len(), transactions.len());
+                    tickets.iter().map(|ticket| ticket.0).collect()
+                }
+                _ => Vec::new(),
+            });
+        }
+        assert_eq!(seen, [vec![1, 2, 3], vec![], vec![4]]);
+    }
+}

@@ -1,0 +1,257 @@
+//! Access to the registers: reads this agent's copy, writes through the leadership.
+//!
+//! The copy is current while this agent leads (R11: read while it may act, after recovery). On other agents it can be
+//! behind.
+//!
+//! Only this module encrypts values on their way to the registers and decrypts them when they are read ([`AtRest`]). If
+//! one value cannot be decrypted, the whole answer is an error, so that nobody treats the value as missing.
+
+mod reseal;
+#[cfg(test)]
+pub(crate) mod testing;
+
+use std::future::Future;
+use std::io;
+
+use quorate_proto::message::{Entry, Value};
+use quorate_proto::{Epoch, Stamp};
+use tokio::sync::{mpsc, oneshot};
+
+use super::at_rest::{AtRest, HEADER_SIZE, Unreadable};
+use super::gossip::command::{Command, ProposeError, Reading};
+use crate::store;
+
+pub use reseal::keep_sealed;
+
+/// Limit of attempts to read a register whose contents are replaced at the same time.
+const READ_ATTEMPTS: usize = 3;
+
+/// Access to the registers. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Replica {
+    commands: mpsc::Sender<Command>,
+    at_rest: AtRest,
+}
+
+/// A register without its contents.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Indexed {
+    /// Its key.
+    pub key: String,
+    /// The stamp of the value. Another value has another stamp, but a new leader gives every value a new one.
+    pub stamp: Stamp,
+}
+
+impl Replica {
+    /// Creates it with the queue of the core.
+    pub fn new(commands: mpsc::Sender<Command>, at_rest: AtRest) -> Self {
+        Self { commands, at_rest }
+    }
+
+    /// The encryption of stored values.
+    pub fn at_rest(&self) -> &AtRest {
+        &self.at_rest
+    }
+
+    /// Writes one batch on a majority under the leadership of this epoch and no other. `Ok`: it is durable there, large
+    /// values (up to `VALUE_MAX`) included.
+    pub async fn propose(&self, epoch: Epoch, entries: Vec<Entry>) -> Result<(), ProposeError> {
+        let (command, outcome) = self.proposal(epoch, entries);
+        if self.commands.send(command).await.is_err() {
+            return Err(ProposeError::NotLeader);
+        }
+        // This is a separate task, so that a caller that stops waiting does not cancel the write.
+        tokio::spawn(outcome).await.unwrap_or(Err(ProposeError::Unknown))
+    }
+
+    /// The same for a caller that sends the command to the core itself, in its own order. Wait for the outcome: until
+    /// then, the write counts as being on its way.
+    pub fn proposal(
+        &self,
+        epoch: Epoch,
+        entries: Vec<Entry>,
+    ) -> (Command, impl Future<Output = Result<(), ProposeError>> + Send + use<>) {
+        let (reply, answer) = oneshot::channel();
+        let sealed = self.at_rest.seal(entries);
+        let outcome = async move {
+            let outcome = answer.await.unwrap_or(Err(ProposeError::Unknown));
+            drop(sealed.in_flight);
+            outcome
+        };
+        (Command::Propose(epoch, sealed.entries, reply), outcome)
+    }
+
+    /// The registers with this prefix, sorted by key, with their contents. An agent that does not lead may lack some
+    /// contents; those registers are left out.
+    pub async fn list(&self, prefix: &str) -> Result<Vec<(String, Vec<u8>)>, Unreadable> {
+        let begins = prefix.to_owned();
+        self.opened(prefix, move |key| key.starts_with(&begins)).await
+    }
+
+    /// The value of one register.
+    pub async fn get(&self, key: &str) -> Result<Option<Vec<u8>>, Unreadable> {
+        let wanted = key.to_owned();
+        Ok(self.opened(key, move |found| found == wanted).await?.pop().map(|(_, contents)| contents))
+    }
+
+    /// Checks that there is a key for the value of a register, if it has one. The value is not decrypted.
+    pub async fn check(&self, key: &str) -> Result<(), Unreadable> {
+        let wanted = key.to_owned();
+        let found = self.load(key, HEADER_SIZE, move |found| found == wanted, start).await;
+        found.iter().try_for_each(|(key, _, start)| self.at_rest.check(key, start))
+    }
+
+    /// The registers with this prefix, sorted by key, without their contents.
+    pub async fn index(&self, prefix: &str) -> Vec<Indexed> {
+        let Some(Reading { registers, .. }) = self.read(prefix, 0).await else { return Vec::new() };
+        registers.into_iter().map(|(key, stamp, ..)| Indexed { key, stamp }).collect()
+    }
+
+    /// Whether the gossip thread answers a request for the registers with this prefix.
+    pub(crate) async fn answers(&self, prefix: &str) -> bool {
+        self.read(prefix, 0).await.is_some()
+    }
+
+    /// `most`: maximum number of bytes of a small value.
+    async fn read(&self, prefix: &str, most: usize) -> Option<Reading> {
+        let (reply, answer) = oneshot::channel();
+        self.commands.send(Command::Read { prefix: prefix.to_owned(), most, reply }).await.ok()?;
+        answer.await.ok()
+    }
+
+    async fn opened(&self, prefix: &str, wanted: impl Fn(&str) -> bool) -> Result<Vec<(String, Vec<u8>)>, Unreadable> {
+        let at_rest = self.at_rest.clone();
+        let open = move |key: &str, value: Value, files: &store::Blobs| {
+            whole(key, value, files).map(|kept| at_rest.open(key, kept))
+        };
+        let loaded = self.load(prefix, usize::MAX, wanted, open).await;
+        loaded.into_iter().map(|(key, _, opened)| Ok((key, opened?))).collect()
+    }
+
+    /// Applies `take` to each wanted value, on another thread because it reads files.
+    async fn load<T: Send + 'static>(
+        &self,
+        prefix: &str,
+        most: usize,
+        wanted: impl Fn(&str) -> bool,
+        take: impl Fn(&str, Value, &store::Blobs) -> io::Result<T> + Clone + Send + 'static,
+    ) -> Vec<(String, Stamp, T)> {
+        let mut why = String::new();
+        for _ in 0..READ_ATTEMPTS {
+            let Some(Reading { mut registers, files }) = self.read(prefix, most).await else { return Vec::new() };
+            registers.retain(|(key, _, _, here)| *here && wanted(key));
+            let take = take.clone();
+            let all = move || {
+                let taken = registers.into_iter().map(|(key, stamp, value, _)| {
+                    let taken = take(&key, value, &files)?;
+                    Ok((key, stamp, taken))
+                });
+                taken.collect::<io::Result<Vec<_>>>()
+            };
+            match tokio::task::spawn_blocking(all).await {
+                Ok(Ok(loaded)) => return loaded,
+                Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => why = error.to_string(),
+                Ok(Err(error)) => {
+                    why = error.to_string();
+                    break;
+                }
+                Err(error) => {
+                    why = error.to_string();
+                    break;
+                }
+            }
+        }
+        // If a leader treated this unreadable value as missing, other agents would believe it (R6).
+        drop(self.commands.send(Command::Damaged(format!("failed to read a large value: {why}"))).await);
+        std::future::pending().await
+    }
+}
+
+/// A value in its stored form.
+fn whole(_: &str, value: Value, files: &store::Blobs) -> io::Result<Vec<u8>> {
+    match value {
+        Value::Inline(bytes) => Ok(bytes),
+        Value::Blob { hash, len } => files.read(hash, len),
+    }
+}
+
+/// The first bytes of a value.
+fn start(_: &str, value: Value, files: &store::Blobs) -> io::Result<Vec<u8>> {
+    match value {
+        Value::Inline(bytes) => Ok(bytes),
+        Value::Blob { hash, .. } => files.start(hash, HEADER_SIZE),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::at_rest::Keys;
+    use quorate_proto::message::INLINE_MAX;
+    use quorate_proto::{Instance, MemberId, Seq};
+
+    use super::*;
+    use crate::peer::at_rest::Source;
+    use crate::peer::traffic_keys::TrafficKeys;
+
+    fn replica(keys: &[[u8; 32]]) -> (Replica, mpsc::Receiver<Command>) {
+        let (commands, core) = mpsc::channel(8);
+        let source = Source::File(Keys::new(keys, true));
+        (Replica::new(commands, AtRest::new(source, TrafficKeys::new(None, None), None)), core)
+    }
+
+    #[tokio::test]
+    async fn a_write_is_in_flight_until_it_ends_even_without_a_waiter() {
+        let (replica, mut core) = replica(&[[1; 32]]);
+        let id = quorate_proto::at_rest::KeyId::of(&[1; 32]);
+        let entries = vec![Entry::new("task/a", Some(b"text".to_vec())), Entry::new("run/a", Some(b"text".to_vec()))];
+        let waiting = tokio::spawn({
+            let replica = replica.clone();
+            async move { replica.propose(Epoch(1), entries).await }
+        });
+        let Some(Command::Propose(_, entries, reply)) = core.recv().await else { panic!("a proposal") };
+        assert_eq!(quorate_proto::at_rest::KeyId::of_envelope(entries[0].value.as_ref().unwrap()), Some(id));
+        assert_eq!(entries[1].value.as_deref(), Some(b"text".as_slice()));
+        // The caller has stopped waiting, but the write is still on its way.
+        waiting.abort();
+        assert!(waiting.await.is_err());
+        drop(replica.at_rest.seal(Vec::new()));
+        reply.send(Ok(())).unwrap();
+    }
+
+    #[tokio::test]
+    async fn one_value_that_cannot_be_opened_is_an_error_of_the_whole_answer() {
+        let dir = tempfile::tempdir().unwrap();
+        let (agent, instance) = (MemberId::new("a1").unwrap(), Instance([1; 16]));
+        let (store, _) = store::Store::open(dir.path(), &agent, instance, 0).unwrap();
+        let files = store.blobs().clone();
+        let (replica, mut core) = replica(&[[1; 32]]);
+        let other = Keys::new(&[[2; 32]], true);
+        let ours = Keys::new(&[[1; 32]], true);
+        let long = vec![b'x'; INLINE_MAX + 1];
+        let sealed = ours.seal("task/b", long.clone());
+        let hash = files.put(&sealed).unwrap();
+        let stamp = Stamp { epoch: Epoch(1), seq: Seq(1) };
+        let register = move |key: &str, keys: &Keys| {
+            (key.to_owned(), stamp, Value::Inline(keys.seal(key, b"text".to_vec())), true)
+        };
+        let large = Value::Blob { hash, len: u32::try_from(sealed.len()).unwrap() };
+        tokio::spawn(async move {
+            while let Some(Command::Read { prefix, reply, .. }) = core.recv().await {
+                let mut registers = vec![
+                    register("task/a", &ours),
+                    ("task/b".to_owned(), stamp, large.clone(), true),
+                    register("task/c", &other),
+                ];
+                registers.retain(|(key, ..)| key.starts_with(&prefix));
+                drop(reply.send(Reading { registers, files: files.clone() }));
+            }
+        });
+        assert_eq!(replica.get("task/a").await, Ok(Some(b"text".to_vec())));
+        assert_eq!(replica.get("task/b").await, Ok(Some(long)));
+        assert_eq!(replica.get("task/d").await, Ok(None));
+        assert_eq!(replica.list("task/").await.unwrap_err().key, "task/c");
+        assert_eq!(replica.check("task/b").await, Ok(()));
+        assert_eq!(replica.check("task/c").await.unwrap_err().key, "task/c");
+        assert_eq!(replica.check("task/d").await, Ok(()));
+    }
+}

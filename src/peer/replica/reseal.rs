@@ -1,0 +1,236 @@
+//! The leader encrypts stored values again if they are in plain text or use an older key.
+//!
+//! This never overwrites a newer value: the core accepts such a write only if the register has not changed since it was
+//! read ([`Command::Replace`]).
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_proto::at_rest::KeyId;
+use quorate_proto::message::{Entry, INLINE_MAX};
+use quorate_proto::{Epoch, Stamp};
+use tokio::sync::oneshot;
+use tracing::{error, info, warn};
+
+use super::{Replica, start, whole};
+use crate::peer::at_rest::HEADER_SIZE;
+use crate::peer::gossip::command::{Command, ProposeError};
+
+/// Limit of small values in one write.
+const BATCH: usize = 64;
+/// Pause before refused writes are tried again, for example after a full disk.
+const RETRY_PAUSE: Duration = Duration::from_secs(10);
+
+/// The result of encrypting stored values again.
+#[derive(Debug, Default)]
+pub struct ResealReport {
+    /// The number of values that were encrypted again.
+    pub written: usize,
+    /// Errors of values that cannot be decrypted.
+    pub unread: Vec<String>,
+    /// Errors of writes that were refused.
+    pub refused: Vec<String>,
+    /// This agent does not lead any more.
+    pub has_ended: bool,
+}
+
+/// Encrypts all stored values as the keys require, and logs the result. This repeats while some writes are refused and
+/// this agent leads under this epoch.
+pub async fn keep_sealed(replica: Replica, epoch: Epoch) {
+    loop {
+        let report = replica.reseal(epoch).await;
+        if report.written > 0 {
+            info!(values = report.written, "stored values were encrypted again, as at_rest requires");
+        }
+        for why in &report.unread {
+            error!("{why}");
+        }
+        if report.has_ended || report.refused.is_empty() {
+            return;
+        }
+        for why in &report.refused {
+            warn!(reason = why, "a value could not be encrypted as at_rest requires; trying again");
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+impl Replica {
+    /// Encrypts stored values again if they are not as the keys require, under this leadership and no other.
+    pub async fn reseal(&self, epoch: Epoch) -> ResealReport {
+        let mut report = ResealReport::default();
+        if self.at_rest.is_off() {
+            return report;
+        }
+        let _guard = self.at_rest.reseal_lock().await;
+        let mut left = BTreeSet::new();
+        loop {
+            let mut stale = self.stale().await;
+            stale.retain(|key| !left.contains(key));
+            if stale.is_empty() || report.has_ended {
+                return report;
+            }
+            let mut batch = Vec::new();
+            for key in stale {
+                let (stamp, kept) = match self.kept(&key).await {
+                    Some((stamp, kept)) if self.at_rest.is_stale(&key, &kept) => (stamp, kept),
+                    _ => continue,
+                };
+                match self.at_rest.open(&key, kept) {
+                    Ok(value) => {
+                        let alone = value.len() > INLINE_MAX;
+                        batch.push((stamp, Entry { key, value: Some(value) }));
+                        if alone || batch.len() >= BATCH {
+                            self.replace(epoch, std::mem::take(&mut batch), &mut left, &mut report).await;
+                        }
+                    }
+                    Err(unreadable) => {
+                        report.unread.push(unreadable.to_string());
+                        left.insert(key);
+                    }
+                }
+                if report.has_ended {
+                    return report;
+                }
+            }
+            self.replace(epoch, batch, &mut left, &mut report).await;
+        }
+    }
+
+    /// The keys of the registers whose values are encrypted with this key.
+    pub async fn sealed_by(&self, id: KeyId) -> Vec<String> {
+        let all = self.load("", HEADER_SIZE, |_| true, start).await.into_iter();
+        all.filter(|(_, _, start)| KeyId::of_envelope(start) == Some(id)).map(|(key, ..)| key).collect()
+    }
+
+    async fn stale(&self) -> Vec<String> {
+        let all = self.load("", HEADER_SIZE, |_| true, start).await.into_iter();
+        all.filter(|(key, _, start)| self.at_rest.is_stale(key, start)).map(|(key, ..)| key).collect()
+    }
+
+    /// One register in its stored form.
+    async fn kept(&self, key: &str) -> Option<(Stamp, Vec<u8>)> {
+        let wanted = key.to_owned();
+        let found = self.load(key, usize::MAX, move |found| found == wanted, whole).await.pop();
+        found.map(|(_, stamp, kept)| (stamp, kept))
+    }
+
+    async fn replace(
+        &self,
+        epoch: Epoch,
+        batch: Vec<(Stamp, Entry)>,
+        left: &mut BTreeSet<String>,
+        report: &mut ResealReport,
+    ) {
+        if batch.is_empty() {
+            return;
+        }
+        let (stamps, entries): (Vec<Stamp>, Vec<Entry>) = batch.into_iter().unzip();
+        let keys: Vec<String> = entries.iter().map(|entry| entry.key.clone()).collect();
+        let sealed = self.at_rest.seal(entries);
+        let (reply, answer) = oneshot::channel();
+        let command = Command::Replace(epoch, stamps.into_iter().zip(sealed.entries).collect(), reply);
+        let outcome = match self.commands.send(command).await {
+            Ok(()) => answer.await.unwrap_or(Err(ProposeError::Unknown)),
+            Err(_) => Err(ProposeError::NotLeader),
+        };
+        drop(sealed.in_flight);
+        match outcome {
+            Ok(()) => report.written += keys.len(),
+            Err(ProposeError::Refused(why)) => {
+                report.refused.push(why);
+                left.extend(keys);
+            }
+            Err(ProposeError::NotLeader | ProposeError::Unknown) => report.has_ended = true,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::at_rest::Keys;
+
+    use super::*;
+    use crate::peer::at_rest::{AtRest, Source};
+    use crate::peer::replica::testing::leading;
+    use crate::peer::traffic_keys::TrafficKeys;
+
+    const EPOCH: Epoch = Epoch(1);
+
+    fn with(keys: &[[u8; 32]], seals: bool) -> AtRest {
+        AtRest::new(Source::File(Keys::new(keys, seals)), TrafficKeys::new(None, None), None)
+    }
+
+    fn text(key: &str) -> Vec<u8> {
+        format!("the value of {key}").into_bytes()
+    }
+
+    #[tokio::test]
+    async fn only_plain_values_and_those_of_older_keys_are_resealed() {
+        let (replica, fake) = leading(with(&[[2; 32], [1; 32]], true));
+        let (old, lost) = (Keys::new(&[[1; 32]], true), Keys::new(&[[9; 32]], true));
+        {
+            let mut fake = fake.lock().unwrap();
+            for number in 0..200 {
+                let key = format!("task/{number}");
+                let kept = if number % 2 == 0 { text(&key) } else { old.seal(&key, text(&key)) };
+                fake.put(&key, kept);
+            }
+            let key = "state-content/large/0";
+            fake.put(key, old.seal(key, vec![b'x'; INLINE_MAX + 1]));
+            fake.put("run/a", text("run/a"));
+            fake.put("history/lost", lost.seal("history/lost", text("history/lost")));
+        }
+        assert_eq!(replica.sealed_by(KeyId::of(&[1; 32])).await.len(), 101);
+        let report = replica.reseal(EPOCH).await;
+        assert_eq!((report.written, report.unread.len(), report.has_ended), (201, 1, false), "{report:?}");
+        assert!(report.unread[0].contains("history/lost") && report.unread[0].contains("not lost"), "{report:?}");
+        assert_eq!(replica.sealed_by(KeyId::of(&[1; 32])).await, Vec::<String>::new());
+        assert_eq!(replica.sealed_by(KeyId::of(&[2; 32])).await.len(), 201);
+        for number in 0..200 {
+            let key = format!("task/{number}");
+            assert_eq!(replica.get(&key).await, Ok(Some(text(&key))));
+        }
+        let replaced = {
+            let fake = fake.lock().unwrap();
+            assert_eq!(fake.kept["run/a"].1, text("run/a"), "it is kept as it is");
+            assert_eq!(fake.kept["history/lost"].1, lost.seal("history/lost", text("history/lost")));
+            fake.replaced
+        };
+        assert!(replaced <= 6, "{replaced} writes: small values go together");
+        assert_eq!(replica.reseal(EPOCH).await.written, 0, "nothing is written twice");
+        assert_eq!(fake.lock().unwrap().replaced, replaced);
+    }
+
+    #[tokio::test]
+    async fn values_are_rewritten_in_plain_text_when_sealing_is_off() {
+        let (replica, fake) = leading(with(&[[1; 32]], false));
+        let sealed = Keys::new(&[[1; 32]], true).seal("task/a", text("task/a"));
+        fake.lock().unwrap().put("task/a", sealed);
+        assert_eq!(replica.reseal(EPOCH).await.written, 1);
+        assert_eq!(fake.lock().unwrap().kept["task/a"].1, text("task/a"));
+    }
+
+    #[tokio::test]
+    async fn a_concurrent_write_is_not_overwritten_and_a_refusal_is_reported() {
+        let (replica, fake) = leading(with(&[[1; 32]], true));
+        {
+            let mut fake = fake.lock().unwrap();
+            fake.put("task/a", text("older"));
+            fake.put("task/b", text("b"));
+            fake.meanwhile = Some(("task/a", text("newer")));
+        }
+        replica.reseal(EPOCH).await;
+        assert_eq!(replica.get("task/a").await, Ok(Some(text("newer"))));
+        assert!(!fake.lock().unwrap().kept["task/a"].1.starts_with(b"the value"), "and it is sealed");
+
+        {
+            let mut fake = fake.lock().unwrap();
+            fake.put("task/c", text("c"));
+            fake.refused = Some("task/c");
+        }
+        let report = replica.reseal(EPOCH).await;
+        assert_eq!((report.written, report.refused.len(), report.has_ended), (0, 1, false), "{report:?}");
+        assert_eq!(replica.get("task/c").await, Ok(Some(text("c"))));
+    }
+}

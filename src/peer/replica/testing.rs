@@ -1,0 +1,86 @@
+//! Registers for tests without a cluster: writes apply at once.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use quorate_proto::message::Value;
+use quorate_proto::{Epoch, Instance, MemberId, Seq, Stamp};
+use tokio::sync::mpsc;
+
+use super::{AtRest, Command, Reading, Replica};
+use crate::peer::gossip::command::ProposeError;
+use crate::store::Store;
+
+/// The fake registers, and how they react to writes.
+#[derive(Debug, Default)]
+pub(crate) struct FakeRegisters {
+    pub(crate) kept: BTreeMap<String, (u64, Vec<u8>)>,
+    /// Writes of this register are refused.
+    pub(crate) refused: Option<&'static str>,
+    /// Another write of this register happens before the next value is encrypted again.
+    pub(crate) meanwhile: Option<(&'static str, Vec<u8>)>,
+    /// How many times values were encrypted again.
+    pub(crate) replaced: usize,
+    writes: u64,
+}
+
+impl FakeRegisters {
+    /// Writes a register.
+    pub(crate) fn put(&mut self, key: &str, value: Vec<u8>) {
+        self.writes += 1;
+        self.kept.insert(key.to_owned(), (self.writes, value));
+    }
+
+    fn replace(&mut self, entries: Vec<(Stamp, quorate_proto::message::Entry)>) -> Result<(), ProposeError> {
+        self.replaced += 1;
+        if let Some((key, value)) = self.meanwhile.take() {
+            self.put(key, value);
+        }
+        if entries.iter().any(|(_, entry)| self.refused == Some(entry.key.as_str())) {
+            return Err(ProposeError::Refused("the disk is full".to_owned()));
+        }
+        for (stamp, entry) in entries {
+            if self.kept.get(&entry.key).is_some_and(|(at, _)| stamp.seq == Seq(*at)) {
+                self.put(&entry.key, entry.value.unwrap_or_default());
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The replica of a leader with these registers.
+pub(crate) fn leading(at_rest: AtRest) -> (Replica, Arc<Mutex<FakeRegisters>>) {
+    let (commands, mut core) = mpsc::channel(8);
+    let fake = Arc::new(Mutex::new(FakeRegisters::default()));
+    let shared = fake.clone();
+    tokio::spawn(async move {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, _) = Store::open(dir.path(), &MemberId::new("a1").unwrap(), Instance([1; 16]), 0).unwrap();
+        while let Some(command) = core.recv().await {
+            let mut fake = shared.lock().unwrap();
+            match command {
+                Command::Read { prefix, most, reply } => {
+                    let registers = fake.kept.iter().filter(|(key, _)| key.starts_with(&prefix));
+                    let registers = registers.map(|(key, (at, value))| {
+                        let value = value.iter().copied().take(most).collect();
+                        (key.clone(), Stamp { epoch: Epoch(1), seq: Seq(*at) }, Value::Inline(value), true)
+                    });
+                    let files = store.blobs().clone();
+                    drop(reply.send(Reading { registers: registers.collect(), files }));
+                }
+                Command::Propose(_, entries, reply) => {
+                    for entry in entries {
+                        match entry.value {
+                            Some(value) => fake.put(&entry.key, value),
+                            None => drop(fake.kept.remove(&entry.key)),
+                        }
+                    }
+                    drop(reply.send(Ok(())));
+                }
+                Command::Replace(_, entries, reply) => drop(reply.send(fake.replace(entries))),
+                other => panic!("{other:?}"),
+            }
+        }
+    });
+    (Replica::new(commands, at_rest), fake)
+}

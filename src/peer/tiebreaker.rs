@@ -1,0 +1,164 @@
+//! Sends the requests of the core to the register in Consul that has the third vote of two agents (`witness "consul"`).
+//!
+//! There is one request at a time. A new request cancels the one before, whose result is not needed any more.
+
+use std::time::Duration;
+
+use quorate_proto::message::Voter;
+use quorate_proto::{BootNonce, ClusterId, Epoch, Instance, MemberId, Seq, Stamp};
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+use tracing::debug;
+
+use super::gossip::command::Command;
+use crate::cluster::tiebreaker::{Answer, Found, Record, Request};
+use crate::source::consul::{self, Client, ConsulError};
+
+/// The timeout of a request. It is longer than the core waits.
+const ANSWER_MAX: Duration = Duration::from_secs(30);
+
+/// The place of the register in Consul.
+#[derive(Debug, Clone)]
+pub struct Settings {
+    /// The client for Consul.
+    pub consul: consul::Settings,
+    /// The key.
+    pub path: String,
+}
+
+/// A request of the core.
+#[derive(Debug)]
+pub struct Ask {
+    /// The number of the request.
+    pub id: u64,
+    /// The request.
+    pub request: Request,
+}
+
+/// Handles requests for ever.
+pub async fn run(settings: Settings, mut asked: mpsc::UnboundedReceiver<Ask>, commands: mpsc::Sender<Command>) {
+    let mut client = None;
+    let mut next = asked.recv().await;
+    while let Some(Ask { id, request }) = next.take() {
+        tokio::select! {
+            biased;
+            newer = asked.recv() => next = newer,
+            answer = ask(&mut client, &settings, request) => {
+                debug!(id, ?answer, "the witness in Consul answers");
+                drop(commands.send(Command::Tiebreaker { id, answer }).await);
+                next = asked.recv().await;
+            }
+        }
+    }
+}
+
+async fn ask(client: &mut Option<Client>, settings: &Settings, request: Request) -> Answer {
+    match answer(client, settings, request).await {
+        Ok(answer) => answer,
+        Err(error) => Answer::Failed(error.to_string()),
+    }
+}
+
+async fn answer(client: &mut Option<Client>, settings: &Settings, request: Request) -> Result<Answer, ConsulError> {
+    let client = match client {
+        Some(client) => client,
+        None => client.insert(Client::new(&settings.consul).await?),
+    };
+    let path = &settings.path;
+    Ok(match request {
+        Request::Read => match client.read_key(path, ANSWER_MAX).await? {
+            None => Answer::Read { index: 0, found: Found::Nothing },
+            Some(held) => {
+                let found = Text::read(&held.value).map_or_else(Found::Unreadable, Found::Record);
+                Answer::Read { index: held.index, found }
+            }
+        },
+        Request::Swap { index, record } => {
+            Answer::Swapped(client.swap_key(path, index, Text::of(&record).into_bytes(), ANSWER_MAX).await?)
+        }
+    })
+}
+
+/// The record as JSON, readable for people in Consul.
+#[derive(Debug, Serialize, Deserialize)]
+struct Text {
+    /// The agents that can continue without the other one.
+    members: Vec<Member>,
+    cluster: String,
+    generation: String,
+    epoch: u64,
+    writer: String,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Member {
+    id: String,
+    instance: String,
+}
+
+impl Text {
+    fn of(record: &Record) -> String {
+        let member = |voter: &Voter| Member { id: voter.id.to_string(), instance: hex(voter.instance.0) };
+        let text = Self {
+            members: record.members.iter().map(member).collect(),
+            cluster: hex(record.cluster.0),
+            generation: record.generation.to_string(),
+            epoch: record.epoch.0,
+            writer: format!("{}.{}", hex(record.writer.0.0), record.writer.1),
+        };
+        serde_json::to_string_pretty(&text).unwrap_or_default()
+    }
+
+    fn read(bytes: &[u8]) -> Result<Record, String> {
+        let text: Self = serde_json::from_slice(bytes).map_err(|why| why.to_string())?;
+        let voter = |member: Member| {
+            let id = MemberId::new(member.id).map_err(|why| why.to_string())?;
+            Ok(Voter { id, instance: Instance(unhex(&member.instance)?) })
+        };
+        let (epoch, seq) = text.generation.split_once('.').ok_or("`generation` is not a stamp")?;
+        let number = |text: &str| text.parse::<u64>().map_err(|why| why.to_string());
+        let (boot, request) = text.writer.split_once('.').ok_or("`writer` is not a process")?;
+        Ok(Record {
+            cluster: ClusterId(unhex(&text.cluster)?),
+            generation: Stamp { epoch: Epoch(number(epoch)?), seq: Seq(number(seq)?) },
+            members: text.members.into_iter().map(voter).collect::<Result<_, String>>()?,
+            epoch: Epoch(text.epoch),
+            writer: (BootNonce(unhex(boot)?), number(request)?),
+        })
+    }
+}
+
+fn hex(bytes: [u8; 16]) -> String {
+    format!("{:032x}", u128::from_be_bytes(bytes))
+}
+
+fn unhex(text: &str) -> Result<[u8; 16], String> {
+    let number = u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 32);
+    number.map(u128::to_be_bytes).ok_or_else(|| format!("{text:?} is not 32 hex digits"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn record() -> Record {
+        let voter = |name: &str, number| Voter { id: MemberId::new(name).unwrap(), instance: Instance([number; 16]) };
+        Record {
+            cluster: ClusterId([0x0a; 16]),
+            generation: Stamp { epoch: Epoch(3), seq: Seq(4) },
+            members: vec![voter("a1", 1), voter("a2", 0xff)],
+            epoch: Epoch(7),
+            writer: (BootNonce([2; 16]), 12),
+        }
+    }
+
+    #[test]
+    fn written_values_are_read_back_and_others_are_refused() {
+        let text = Text::of(&record());
+        assert!(text.contains("\"a1\"") && text.contains("0a0a"), "{text}");
+        assert_eq!(Text::read(text.as_bytes()), Ok(record()));
+        assert!(Text::read(b"").is_err() && Text::read(b"hello").is_err() && Text::read(b"{}").is_err());
+        assert!(Text::read(text.replace("3.4", "3").as_bytes()).is_err());
+        assert!(Text::read(text.replace("0a0a", "0a").as_bytes()).unwrap_err().contains("32 hex digits"));
+    }
+}

@@ -1,0 +1,72 @@
+//! Limits the log lines about unknown senders: each address once in a while, and only a few at a time, because the
+//! sender address of a datagram can be forged.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+/// Interval between log lines about the same address.
+const INTERVAL: Duration = Duration::from_mins(1);
+/// Addresses named within an interval.
+const NAMED_MAX: usize = 8;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct UnknownSenders {
+    /// When each was named, on the monotonic clock.
+    named: BTreeMap<IpAddr, Duration>,
+    /// Datagrams since the last log line.
+    silent: u64,
+}
+
+impl UnknownSenders {
+    /// Notes a refused datagram from this address. `Some`: it must be logged, with the number of refused datagrams
+    /// since the last log line.
+    pub(crate) fn note(&mut self, from: IpAddr, now: Duration) -> Option<u64> {
+        let is_old = |at: &Duration| now.saturating_sub(*at) >= INTERVAL;
+        let tells = if let Some(at) = self.named.get(&from) {
+            is_old(at)
+        } else {
+            if self.named.len() >= NAMED_MAX {
+                self.named.retain(|_, at| !is_old(at));
+            }
+            self.named.len() < NAMED_MAX
+        };
+        if !tells {
+            self.silent += 1;
+            return None;
+        }
+        self.named.insert(from, now);
+        Some(std::mem::take(&mut self.silent))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_is_named_once_an_interval() {
+        let mut unknown_senders = UnknownSenders::default();
+        let addr: IpAddr = [10, 0, 0, 1].into();
+        let at = Duration::from_secs;
+        assert_eq!(unknown_senders.note(addr, at(100)), Some(0));
+        assert_eq!(unknown_senders.note(addr, at(101)), None);
+        assert_eq!(unknown_senders.note(addr, at(159)), None);
+        assert_eq!(unknown_senders.note(addr, at(160)), Some(2));
+    }
+
+    #[test]
+    fn a_flood_from_everywhere_names_few() {
+        let mut unknown_senders = UnknownSenders::default();
+        let named = |unknown_senders: &mut UnknownSenders, at: u64| {
+            let all =
+                (0..200_u8).filter(|n| unknown_senders.note([10, 0, 0, *n].into(), Duration::from_secs(at)).is_some());
+            all.count()
+        };
+        assert_eq!(named(&mut unknown_senders, 100), NAMED_MAX);
+        assert_eq!(named(&mut unknown_senders, 130), 0);
+        assert_eq!(named(&mut unknown_senders, 200), NAMED_MAX);
+        assert_eq!(unknown_senders.named.len(), NAMED_MAX);
+    }
+}

@@ -1,0 +1,304 @@
+//! The metrics of this process, as text for Prometheus.
+//!
+//! There is one [`Metrics`] per agent. Other modules call plain setters and do not see the metrics library. Names begin
+//! with `quorate_`, times are in seconds, sizes in bytes. [`Metrics::observe_view`] sets all values of a [`View`]
+//! together, so that they match.
+//!
+//! Some values are read only for a scrape: tasks, tokens, the disk, this process (`scrape`, `process`).
+//!
+//! There are two formats: OpenMetrics ([`CONTENT_TYPE`]), and the older one ([`CLASSIC_CONTENT_TYPE`]) for clients that
+//! do not ask for the first. A test (`reference`) writes `docs/metrics.md` with all metrics.
+//!
+//! # Not here
+//!
+//! Labels with values from clients or peers: every label has a limited set of values. The series of a deleted task are
+//! removed.
+
+mod classic;
+mod groups;
+mod labels;
+mod process;
+mod scrape;
+pub mod text;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use prometheus_client::encoding::text::encode;
+use prometheus_client::registry::Registry;
+
+pub use self::classic::CONTENT_TYPE as CLASSIC_CONTENT_TYPE;
+pub use self::groups::CONNECTIONS_REFUSED;
+use self::groups::{
+    AuditMetrics, DeliveryMetrics, HttpMetrics, LeadershipMetrics, MembershipMetrics, RunMetrics, StoreMetrics,
+    TrafficMetrics,
+};
+use self::labels::{
+    ByDirection, ByEndpointAndStatus, ByKind, ByNoticeAndOutcome, ByOutcome, ByReason, BySink, ByState, ByTask,
+    ByTaskAndOutcome, LabelValue,
+};
+pub use self::labels::{Direction, Outcome, Spans};
+use self::scrape::Scrape;
+pub use self::scrape::Sources;
+use self::text::MetricsText;
+use crate::clock;
+use crate::cluster::View;
+use crate::cluster::member::MemberState;
+
+/// The `Content-Type` of the OpenMetrics text.
+pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+/// All metrics of one process. Setters never fail and never wait.
+#[derive(Debug)]
+pub struct Metrics {
+    registry: Registry,
+    scrape: Arc<Scrape>,
+    runs: RunMetrics,
+    membership: MembershipMetrics,
+    leadership: LeadershipMetrics,
+    traffic: TrafficMetrics,
+    store: StoreMetrics,
+    delivery: DeliveryMetrics,
+    http: HttpMetrics,
+    audit: AuditMetrics,
+}
+
+impl Default for Metrics {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl Metrics {
+    /// All values are zero.
+    pub fn new() -> Self {
+        let (mut registry, scrape) = (Registry::default(), Arc::<Scrape>::default());
+        registry.register_collector(Box::new(process::Process::default()));
+        let prefixed = registry.sub_registry_with_prefix("quorate");
+        prefixed.register_collector(Box::new(scrape.clone()));
+        Self {
+            membership: MembershipMetrics::register(prefixed),
+            leadership: LeadershipMetrics::register(prefixed),
+            traffic: TrafficMetrics::register(prefixed),
+            store: StoreMetrics::register(prefixed),
+            runs: RunMetrics::register(prefixed),
+            delivery: DeliveryMetrics::register(prefixed),
+            http: HttpMetrics::register(prefixed),
+            audit: AuditMetrics::register(prefixed),
+            scrape,
+            registry,
+        }
+    }
+
+    /// Sets the sources of values that are read for each scrape. Only the first call counts.
+    pub fn read_from(&self, sources: Sources) {
+        self.scrape.read_from(sources);
+    }
+
+    /// Removes the series of deleted tasks. Only a leader knows which tasks exist.
+    fn forget_deleted(&self) {
+        if let Some(names) = self.scrape.task_names() {
+            self.runs.retain(|task| names.contains(task));
+        }
+    }
+
+    /// Sets the values about members, epoch and leadership from a view. `leading`: the lease of this agent is live.
+    pub fn observe_view(&self, view: &View, leading: bool) {
+        for state in [MemberState::Alive, MemberState::Suspect, MemberState::Down, MemberState::Left] {
+            let count = view.members.iter().filter(|member| member.state == state).count();
+            let label = ByState { state: LabelValue(state.as_str()) };
+            self.membership.members.get_or_create(&label).set(i64::try_from(count).unwrap_or(i64::MAX));
+        }
+        self.leadership.epoch.set(view.epoch.0);
+        self.leadership.quorum_held.set(i64::from(view.held));
+        self.leadership.is_leader.set(i64::from(leading));
+    }
+
+    /// Counts a delivery of a notice by this block, or a failure.
+    pub fn notice(&self, block: &str, is_delivered: bool) {
+        let outcome = LabelValue(if is_delivered { "delivered" } else { "failed" });
+        self.delivery.notices.get_or_create(&ByNoticeAndOutcome { notify: block.to_owned(), outcome }).inc();
+    }
+
+    /// Counts spans by outcome.
+    pub fn trace_spans(&self, what: Spans, count: u64) {
+        self.delivery.trace_spans.get_or_create(&ByOutcome { outcome: what.word() }).inc_by(count);
+    }
+
+    /// Sets the end of this agent's lease on `CLOCK_BOOTTIME` ([`crate::cluster::Now::boot`]); `None`: it has none.
+    pub fn set_lease_end(&self, end: Option<Duration>) {
+        if let Ok(mut slot) = self.leadership.lease_end.lock() {
+            *slot = end;
+        }
+    }
+
+    /// Counts a claim of this agent.
+    pub fn election(&self) {
+        self.leadership.elections.inc();
+    }
+
+    /// Counts a member that became suspect.
+    pub fn suspicion(&self) {
+        self.membership.suspicions.inc();
+    }
+
+    /// Counts a suspect that proved to be alive.
+    pub fn refutation(&self) {
+        self.membership.refutations.inc();
+    }
+
+    /// Counts a renewal of this agent's gossip identity.
+    pub fn renewal(&self) {
+        self.membership.renewals.inc();
+    }
+
+    /// Counts `packets` datagrams that have `bytes` together.
+    pub fn packets(&self, direction: Direction, packets: u64, bytes: usize) {
+        let label = ByDirection { direction: direction.word() };
+        self.traffic.packets.get_or_create(&label).inc_by(packets);
+        self.traffic.bytes.get_or_create(&label).inc_by(bytes as u64);
+    }
+
+    /// Counts refused datagrams; `reason` is a short fixed word such as `bad_seal`.
+    pub fn dropped(&self, reason: &'static str, packets: u64) {
+        self.traffic.dropped.get_or_create(&ByReason { reason: LabelValue(reason) }).inc_by(packets);
+    }
+
+    /// Sets the address of the gossip socket, for which the kernel counts dropped datagrams.
+    pub fn set_gossip(&self, bound: SocketAddr) {
+        if let Ok(mut slot) = self.traffic.gossip.lock() {
+            *slot = Some(bound);
+        }
+    }
+
+    /// Counts a refused control connection; `reason` is one of [`CONNECTIONS_REFUSED`].
+    pub fn connection_refused(&self, reason: &'static str) {
+        self.traffic.connections_refused.get_or_create(&ByReason { reason: LabelValue(reason) }).inc();
+    }
+
+    /// Counts an encrypted message with a number that no honest member reaches; `number` is a short fixed word.
+    pub fn odd_message(&self, number: &'static str) {
+        self.traffic.odd_messages.get_or_create(&ByReason { reason: LabelValue(number) }).inc();
+    }
+
+    /// Sets the number of stored keys, and of deleted keys that are not forgotten yet.
+    pub fn set_keys(&self, live: usize, deleted: usize) {
+        for (state, count) in [("live", live), ("deleted", deleted)] {
+            self.store
+                .keys
+                .get_or_create(&ByState { state: LabelValue(state) })
+                .set(i64::try_from(count).unwrap_or(i64::MAX));
+        }
+    }
+
+    /// Counts an error of the gossip library; `kind` is a short fixed word.
+    pub fn foca_error(&self, kind: &'static str) {
+        self.membership.foca_errors.get_or_create(&ByKind { kind: LabelValue(kind) }).inc();
+    }
+
+    /// Reports how late a timer fired. The metric keeps the maximum.
+    pub fn timer_lateness(&self, late: Duration) {
+        // Positive floats order like their bits, so this is a maximum without a lock.
+        self.membership
+            .timer_lateness
+            .inner()
+            .fetch_max(late.as_secs_f64().to_bits(), std::sync::atomic::Ordering::Relaxed);
+    }
+
+    /// Sets how slow this agent is by its own measurement.
+    pub fn set_health_score(&self, score: u8) {
+        self.membership.health_score.set(score.into());
+    }
+
+    /// Counts a started run of this task.
+    pub fn run_started(&self, task: &str) {
+        self.runs.add_task(task);
+        self.runs.started.get_or_create(&ByTask { task: task.to_owned() }).inc();
+    }
+
+    /// Counts an ended run of this task.
+    pub fn run_finished(&self, task: &str, outcome: Outcome, took: Duration) {
+        self.runs.add_task(task);
+        let label = ByTaskAndOutcome { task: task.to_owned(), outcome: outcome.word() };
+        self.runs.finished.get_or_create(&label).inc();
+        self.runs.seconds.get_or_create(&ByTask { task: task.to_owned() }).observe(took.as_secs_f64());
+    }
+
+    /// Reports how long a durable write took.
+    pub fn store_commit(&self, took: Duration) {
+        self.store.commit_seconds.observe(took.as_secs_f64());
+    }
+
+    fn refresh_lease(&self) {
+        self.leadership.lease_left.set(MetricsText::lease_left(self).unwrap_or_default().as_secs_f64());
+    }
+}
+
+impl MetricsText for Metrics {
+    fn text(&self) -> String {
+        self.refresh_lease();
+        self.traffic.refresh_queue();
+        self.forget_deleted();
+        let mut text = String::new();
+        match encode(&mut text, &self.registry) {
+            Ok(()) => text,
+            // Writing to a string does not fail. If it did, a scraper must not take an incomplete text for the whole.
+            Err(error) => format!("# cannot render the metrics: {error}\n"),
+        }
+    }
+
+    fn classic_text(&self) -> String {
+        classic::text(&self.text())
+    }
+
+    fn api_certificate(&self, ends: i64) {
+        self.scrape.set_api_certificate(ends);
+    }
+
+    fn lease_left(&self) -> Option<Duration> {
+        let end = self.leadership.lease_end.lock().ok().and_then(|slot| *slot)?;
+        Some(end.saturating_sub(clock::now().boot))
+    }
+
+    fn health_score(&self) -> u8 {
+        u8::try_from(self.membership.health_score.get()).unwrap_or(u8::MAX)
+    }
+
+    fn http_request(&self, endpoint: &'static str, status: u16) {
+        self.http.requests.get_or_create(&ByEndpointAndStatus { endpoint: LabelValue(endpoint), status }).inc();
+    }
+
+    fn audit_written(&self) {
+        self.audit.written.inc();
+    }
+
+    fn audit_failed(&self, sink: &'static str) {
+        self.audit.failed.get_or_create(&BySink { sink: LabelValue(sink) }).inc();
+    }
+
+    fn audit_lost(&self) {
+        self.audit.lost.inc();
+    }
+
+    fn audit_counted(&self) {
+        self.audit.counted.inc();
+    }
+
+    fn http_connections(&self, more: i64) {
+        self.http.connections.inc_by(more);
+    }
+
+    fn http_connection_refused(&self, reason: &'static str) {
+        self.http.refused.get_or_create(&ByReason { reason: LabelValue(reason) }).inc();
+    }
+
+    fn http_connection_ended(&self, reason: &'static str) {
+        self.http.ended.get_or_create(&ByReason { reason: LabelValue(reason) }).inc();
+    }
+}
+
+#[cfg(test)]
+mod reference;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,284 @@
+//! The metrics by subject, with their names and help texts.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::histogram::Histogram;
+use prometheus_client::registry::Registry;
+use quorate_proto::seal::Refused;
+
+use super::labels::{
+    ByDirection, ByEndpointAndStatus, ByKind, ByNoticeAndOutcome, ByOutcome, ByReason, BySink, ByState, ByTask,
+    ByTaskAndOutcome, LabelValue, Outcome, RunSeconds,
+};
+use crate::report::udp_queue;
+
+/// The reasons for refusing control connections: too many a second from one address, no free slot, no proof of the key
+/// in time, too many connections of members.
+pub const CONNECTIONS_REFUSED: [&str; 4] = ["rate", "full", "unproven", "members"];
+
+/// The members and the failure detector.
+#[derive(Debug, Default)]
+pub(super) struct MembershipMetrics {
+    pub(super) members: Family<ByState, Gauge>,
+    pub(super) suspicions: Counter,
+    pub(super) refutations: Counter,
+    pub(super) renewals: Counter,
+    pub(super) foca_errors: Family<ByKind, Counter>,
+    pub(super) health_score: Gauge,
+    pub(super) timer_lateness: Gauge<f64, AtomicU64>,
+}
+
+impl MembershipMetrics {
+    pub(super) fn register(registry: &mut Registry) -> Self {
+        let metrics = Self::default();
+        registry.register("members", "Members by gossip state, this agent included", metrics.members.clone());
+        registry.register("suspicions", "Members that became suspect here", metrics.suspicions.clone());
+        registry.register("refutations", "Suspicions that were refuted", metrics.refutations.clone());
+        registry.register(
+            "identity_renewals",
+            "Times this agent had to renew its gossip identity",
+            metrics.renewals.clone(),
+        );
+        registry.register("gossip_errors", "Errors of the gossip library, by kind", metrics.foca_errors.clone());
+        registry.register(
+            "gossip_health_score",
+            "How slow this agent is by its own measurement: 0 is good, 8 the worst",
+            metrics.health_score.clone(),
+        );
+        registry.register("timer_lateness_max_seconds", "The largest delay of a timer", metrics.timer_lateness.clone());
+        metrics
+    }
+}
+
+/// Elections and the lease.
+#[derive(Debug, Default)]
+pub(super) struct LeadershipMetrics {
+    pub(super) is_leader: Gauge,
+    pub(super) quorum_held: Gauge,
+    pub(super) epoch: Gauge<u64, AtomicU64>,
+    pub(super) lease_left: Gauge<f64, AtomicU64>,
+    /// When the lease ends, on `CLOCK_BOOTTIME`.
+    pub(super) lease_end: Mutex<Option<Duration>>,
+    pub(super) elections: Counter,
+}
+
+impl LeadershipMetrics {
+    pub(super) fn register(registry: &mut Registry) -> Self {
+        let metrics = Self::default();
+        registry.register("is_leader", "1 while this agent has a valid lease", metrics.is_leader.clone());
+        registry.register(
+            "quorum_held",
+            "1 while this agent leads or knows a leader with a valid lease",
+            metrics.quorum_held.clone(),
+        );
+        registry.register("epoch", "Highest epoch seen", metrics.epoch.clone());
+        registry.register(
+            "lease_remaining_seconds",
+            "Remaining lease of this agent, 0 without one",
+            metrics.lease_left.clone(),
+        );
+        registry.register("elections", "Claims of an epoch by this agent", metrics.elections.clone());
+        metrics
+    }
+}
+
+/// Datagrams and control connections between agents.
+#[derive(Debug, Default)]
+pub(super) struct TrafficMetrics {
+    pub(super) packets: Family<ByDirection, Counter>,
+    pub(super) bytes: Family<ByDirection, Counter>,
+    pub(super) dropped: Family<ByReason, Counter>,
+    /// The address of the gossip socket.
+    pub(super) gossip: Mutex<Option<SocketAddr>>,
+    queue_drops: Counter,
+    pub(super) connections_refused: Family<ByReason, Counter>,
+    pub(super) odd_messages: Family<ByReason, Counter>,
+}
+
+impl TrafficMetrics {
+    pub(super) fn register(registry: &mut Registry) -> Self {
+        let metrics = Self::default();
+        registry.register("packets", "Datagrams by direction", metrics.packets.clone());
+        registry.register("packet_bytes", "Bytes of datagrams by direction", metrics.bytes.clone());
+        registry.register("packets_dropped", "Datagrams refused, by reason", metrics.dropped.clone());
+        registry.register(
+            "packets_dropped_by_kernel",
+            "Datagrams lost because the queue of the gossip socket was full",
+            metrics.queue_drops.clone(),
+        );
+        registry.register(
+            "control_connections_refused",
+            "Control connections refused, by reason",
+            metrics.connections_refused.clone(),
+        );
+        registry.register(
+            "messages_refused",
+            "Messages with an impossible number, by kind of number",
+            metrics.odd_messages.clone(),
+        );
+        for reason in Refused::ALL {
+            drop(metrics.dropped.get_or_create(&ByReason { reason: LabelValue(reason.as_str()) }));
+        }
+        for reason in CONNECTIONS_REFUSED {
+            drop(metrics.connections_refused.get_or_create(&ByReason { reason: LabelValue(reason) }));
+        }
+        metrics
+    }
+
+    /// Reads how many datagrams the kernel has dropped.
+    pub(super) fn refresh_queue(&self) {
+        let bound = self.gossip.lock().ok().and_then(|slot| *slot);
+        if let Some(dropped) = bound.and_then(udp_queue::dropped) {
+            self.queue_drops.inner().store(dropped, std::sync::atomic::Ordering::Relaxed);
+        }
+    }
+}
+
+/// The replicated store and its disk.
+#[derive(Debug)]
+pub(super) struct StoreMetrics {
+    pub(super) keys: Family<ByState, Gauge>,
+    pub(super) commit_seconds: Histogram,
+}
+
+impl StoreMetrics {
+    pub(super) fn register(registry: &mut Registry) -> Self {
+        let metrics = Self {
+            keys: Family::default(),
+            // From a write that only reaches the page cache to a disk in trouble.
+            commit_seconds: Histogram::new([0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0]),
+        };
+        registry.register(
+            "store_keys",
+            "Keys of the replicated store by state; deleted ones are forgotten later",
+            metrics.keys.clone(),
+        );
+        registry.register(
+            "store_commit_duration_seconds",
+            "How long durable writes took",
+            metrics.commit_seconds.clone(),
+        );
+        metrics
+    }
+}
+
+/// Runs, by task.
+#[derive(Debug)]
+pub(super) struct RunMetrics {
+    /// Tasks that have their own series.
+    tasks: Mutex<BTreeSet<String>>,
+    pub(super) started: Family<ByTask, Counter>,
+    pub(super) finished: Family<ByTaskAndOutcome, Counter>,
+    pub(super) seconds: Family<ByTask, Histogram, RunSeconds>,
+}
+
+impl RunMetrics {
+    pub(super) fn register(registry: &mut Registry) -> Self {
+        let metrics = Self {
+            tasks: Mutex::default(),
+            started: Family::default(),
+            finished: Family::default(),
+            seconds: Family::new_with_constructor(RunSeconds),
+        };
+        registry.register("runs_started", "Runs started, by task", metrics.started.clone());
+        registry.register("runs_finished", "Runs ended, by task and outcome", metrics.finished.clone());
+        registry.register("run_duration_seconds", "How long runs took, by task", metrics.seconds.clone());
+        metrics
+    }
+
+    /// Notes that this task has its own series.
+    pub(super) fn add_task(&self, task: &str) {
+        let mut known = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        if !known.contains(task) {
+            known.insert(task.to_owned());
+        }
+    }
+
+    /// Removes the series of the tasks that no longer exist.
+    pub(super) fn retain(&self, exists: impl Fn(&String) -> bool) {
+        let mut known = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        for task in known.extract_if(.., |task| !exists(task)) {
+            for outcome in Outcome::ALL {
+                self.finished.remove(&ByTaskAndOutcome { task: task.clone(), outcome: outcome.word() });
+            }
+            let label = ByTask { task };
+            self.started.remove(&label);
+            self.seconds.remove(&label);
+        }
+    }
+}
+
+/// Notices and spans that this agent sends to other systems.
+#[derive(Debug, Default)]
+pub(super) struct DeliveryMetrics {
+    pub(super) notices: Family<ByNoticeAndOutcome, Counter>,
+    pub(super) trace_spans: Family<ByOutcome, Counter>,
+}
+
+impl DeliveryMetrics {
+    pub(super) fn register(registry: &mut Registry) -> Self {
+        let metrics = Self::default();
+        registry.register("notices", "Attempts to deliver notices, by block and outcome", metrics.notices.clone());
+        registry.register("trace_spans", "Spans of traces by outcome", metrics.trace_spans.clone());
+        metrics
+    }
+}
+
+/// Requests and connections of the API.
+#[derive(Debug, Default)]
+pub(super) struct HttpMetrics {
+    pub(super) requests: Family<ByEndpointAndStatus, Counter>,
+    pub(super) connections: Gauge,
+    pub(super) refused: Family<ByReason, Counter>,
+    pub(super) ended: Family<ByReason, Counter>,
+}
+
+impl HttpMetrics {
+    pub(super) fn register(registry: &mut Registry) -> Self {
+        let metrics = Self::default();
+        registry.register("http_requests", "Requests answered, by endpoint and status", metrics.requests.clone());
+        registry.register("http_connections", "Open connections of the API", metrics.connections.clone());
+        registry.register("http_connections_refused", "Refused connections, by reason", metrics.refused.clone());
+        registry.register(
+            "http_connections_ended",
+            "Connections that the agent closed, by reason",
+            metrics.ended.clone(),
+        );
+        metrics
+    }
+}
+
+/// Lines of the audit trail.
+#[derive(Debug, Default)]
+pub(super) struct AuditMetrics {
+    pub(super) written: Counter,
+    pub(super) failed: Family<BySink, Counter>,
+    pub(super) lost: Counter,
+    pub(super) counted: Counter,
+}
+
+impl AuditMetrics {
+    pub(super) fn register(registry: &mut Registry) -> Self {
+        let metrics = Self::default();
+        registry.register("audit_lines", "Lines of the audit trail that were written", metrics.written.clone());
+        registry.register(
+            "audit_sink_failures",
+            "Lines that a target of the audit trail did not accept",
+            metrics.failed.clone(),
+        );
+        registry.register("audit_lines_lost", "Lines of the audit trail that were lost", metrics.lost.clone());
+        registry.register(
+            "audit_refusals_counted",
+            "Refused requests without a line in the audit trail, because their address had too many",
+            metrics.counted.clone(),
+        );
+        metrics
+    }
+}

@@ -1,0 +1,266 @@
+//! Generates `docs/metrics.md` from a text that has every metric.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+
+use chrono::{DateTime, Local};
+use quorate_proto::MemberId;
+use quorate_proto::identity::AgentRole;
+use serde_json::json;
+use tokio::sync::watch;
+
+use super::*;
+use crate::access::{Record, TokenTable};
+use crate::agent::health::{Check, Health};
+use crate::agent::tasks_snapshot::{ConsulReport, ExecutorView, TasksSnapshot};
+use crate::cluster::member::MemberState;
+use crate::generated;
+use crate::run::plans::PlanView;
+use crate::task::drift::DriftState;
+use crate::task::report::{ActiveRun, Activity, RunEvent, Status, TaskReport};
+use crate::terraform::Summary;
+
+const HEAD: &str = "\
+# Metrics
+
+`GET /metrics` on every agent, with the role `read` (or open: `open = [\"/metrics\"]` in `access`). The format is OpenMetrics if the
+header `Accept` asks for it, as Prometheus does, otherwise Prometheus' older text format. Names and values are the same.
+
+This page is generated from the code. Alerts are in
+[`deploy/prometheus/alerts.yml`](../deploy/prometheus/alerts.yml), what to do about each in [operations.md](operations.md#alerts), a dashboard in
+[`deploy/grafana/dashboard.json`](../deploy/grafana/dashboard.json).
+
+- Counters begin at 0 with each process. Times are in seconds, sizes in bytes.
+- Only the leader has metrics marked *leader*.
+- A task has at most 24 series on the agent that runs it, until it is deleted. All others together are a few hundred, whatever
+  clients and unknown senders send.
+- `process_*` is the agent's process, without its guardian and the runs.
+
+| metric | type | labels | meaning |
+|---|---|---|---|
+";
+
+/// Labels with too many values, or with values that do not matter here.
+const OPEN_ENDED: [&str; 6] = ["task", "endpoint", "status", "version", "notify", "member"];
+
+/// Metrics with words of the cluster core or of a library as values. The example has one word for each.
+const OPEN_WORDS: [&str; 2] = ["quorate_messages_refused_total", "quorate_gossip_errors_total"];
+
+/// Whether only the leader has this metric.
+fn is_leaders(name: &str) -> bool {
+    let others = ["quorate_differing_agents", "quorate_consul_queries", "quorate_tasks_unplaced"];
+    ["quorate_task_", "quorate_executor_"].iter().any(|prefix| name.starts_with(prefix)) || others.contains(&name)
+}
+
+fn report() -> TaskReport {
+    let moment = DateTime::<Local>::default();
+    let event = RunEvent {
+        id: uuid::Uuid::nil(),
+        success: true,
+        start_time: moment,
+        end_time: moment,
+        error: None,
+        epoch: 1,
+        trigger: String::new(),
+        cut_short: None,
+        agent: None,
+        exit_code: None,
+        asked_by: None,
+        changed: None,
+    };
+    TaskReport {
+        name: "web".to_owned(),
+        enabled: true,
+        status: Status::Successful,
+        events: vec![event],
+        activity: Activity::Idle,
+        source: String::new(),
+        providers: Vec::new(),
+        next_run: Some(moment),
+        progress: None,
+        deleted: false,
+        run: Some(ActiveRun {
+            id: uuid::Uuid::nil(),
+            start_time: moment,
+            trigger: String::new(),
+            cancelled_by: None,
+            changed: None,
+            agent: None,
+        }),
+        grace: Duration::ZERO,
+        timeout: None,
+        drift: Some(DriftState { checked: moment, found: None, error: None }),
+        agent: None,
+        unplaced: None,
+    }
+}
+
+/// The sources of an agent that leads, with one task and one token.
+fn sources() -> (Sources, (watch::Sender<Arc<TasksSnapshot>>, watch::Sender<Health>)) {
+    let plan = PlanView {
+        id: uuid::Uuid::nil(),
+        made: DateTime::default(),
+        agent: String::new(),
+        epoch: 1,
+        trigger: String::new(),
+        summary: Summary::default(),
+        decision: None,
+    };
+    let tasks = TasksSnapshot {
+        leading: true,
+        tasks: vec![Arc::new(report())],
+        consul: Some(ConsulReport::default()),
+        plans: BTreeMap::from([("web".to_owned(), Arc::new(plan))]),
+        executors: vec![ExecutorView {
+            id: MemberId::new("a1").unwrap(),
+            labels: BTreeMap::new(),
+            capacity: 8,
+            running: 3,
+            drained: false,
+            here: true,
+        }],
+        ..TasksSnapshot::default()
+    };
+    let own = include_str!("../../agent/driver/readiness.rs");
+    let check = |name: &'static str| {
+        assert!(own.contains(&format!("check(\"{name}\"")), "{name} is no check of /readyz any more");
+        Check { name, passed: true, text: String::new() }
+    };
+    let checks = ["majority", "leader", "caught-up", "vote", "disk", "stopping"].map(check).into();
+    let (tasks_sender, tasks) = watch::channel(Arc::new(tasks));
+    let (health_sender, health) = watch::channel(Health { not_ready: None, checks });
+    let token = json!({"hash": "00".repeat(32), "role": "read", "created": 0, "created_by": "", "expires": 2});
+    let token: Record = serde_json::from_value(token).unwrap();
+    let tokens = TokenTable::new(BTreeMap::from([("1".to_owned(), token)]));
+    let (_, tokens) = watch::channel(Arc::new(tokens));
+    let sources = Sources { data_dir: ".".into(), role: AgentRole::Agent, tasks, health, tokens };
+    (sources, (tasks_sender, health_sender))
+}
+
+/// A text in which each metric has at least one series, and labels have most of their values.
+fn example() -> String {
+    let metrics = Metrics::new();
+    let (sources, _senders) = sources();
+    metrics.read_from(sources);
+    metrics.api_certificate(1);
+    metrics.observe_view(&crate::samples::view(7, &[("a", MemberState::Alive)]), true);
+    for direction in [Direction::In, Direction::Out] {
+        metrics.packets(direction, 1, 1);
+    }
+    for reason in ["malformed", "control_queue_full", "seal", "send"] {
+        metrics.dropped(reason, 1);
+    }
+    metrics.odd_message("epoch");
+    metrics.set_keys(1, 1);
+    metrics.foca_error("indirect");
+    metrics.run_started("web");
+    for outcome in Outcome::ALL {
+        metrics.run_finished("web", outcome, Duration::from_secs(2));
+    }
+    for is_delivered in [true, false] {
+        metrics.notice("ops", is_delivered);
+    }
+    for what in [Spans::Sent, Spans::Dropped] {
+        metrics.trace_spans(what, 1);
+    }
+    metrics.http_request("/livez", 200);
+    for sink in ["file", "syslog"] {
+        metrics.audit_failed(sink);
+    }
+    for reason in ["total", "client", "accept"] {
+        metrics.http_connection_refused(reason);
+    }
+    for reason in ["evicted", "slow-head", "slow-reader", "idle"] {
+        metrics.http_connection_ended(reason);
+    }
+    metrics.classic_text()
+}
+
+/// The names of the registered metrics, in the order of the files.
+fn registered() -> Vec<String> {
+    let sources = [include_str!("groups.rs"), include_str!("scrape.rs"), include_str!("process.rs")].concat();
+    let call = r#"(?:registry\.register|labelled|gauge|encode_descriptor)\(\s*(?:to,\s*)?"([a-z_]+)""#;
+    let call = regex::Regex::new(call).unwrap();
+    call.captures_iter(&sources).map(|found| found[1].to_owned()).collect()
+}
+
+/// The description of one metric.
+#[derive(Default)]
+struct Described {
+    kind: String,
+    help: String,
+    /// The values of each label.
+    labels: BTreeMap<String, BTreeSet<String>>,
+}
+
+/// The described metrics, by name.
+fn described(text: &str) -> BTreeMap<String, Described> {
+    let mut all: BTreeMap<String, Described> = BTreeMap::new();
+    let label = regex::Regex::new(r#"([a-z_]+)="([^"]*)""#).unwrap();
+    let mut last = String::new();
+    for line in text.lines() {
+        if let Some((name, help)) = line.strip_prefix("# HELP ").and_then(|rest| rest.split_once(' ')) {
+            all.entry(name.to_owned()).or_default().help = help.trim_end_matches('.').to_owned();
+        } else if let Some((name, kind)) = line.strip_prefix("# TYPE ").and_then(|rest| rest.split_once(' ')) {
+            all.entry(name.to_owned()).or_default().kind = kind.to_owned();
+            name.clone_into(&mut last);
+        } else {
+            for found in label.captures_iter(line).filter(|found| &found[1] != "le") {
+                let labels = &mut all.get_mut(&last).unwrap().labels;
+                labels.entry(found[1].to_owned()).or_default().insert(found[2].to_owned());
+            }
+        }
+    }
+    all
+}
+
+#[test]
+fn the_example_has_every_metric() {
+    let text = example();
+    let registered = registered();
+    assert!(registered.len() > 45, "only {registered:?} were found: has their form changed?");
+    let described = described(&text);
+    let has = |name: &String| {
+        described.keys().any(|full| full.trim_start_matches("quorate_").trim_end_matches("_total") == name)
+    };
+    let missing: Vec<_> = registered.iter().filter(|name| !has(name)).collect();
+    assert!(missing.is_empty(), "without a series: {missing:?}\n{text}");
+    assert_eq!(described.len(), registered.len());
+}
+
+#[test]
+fn the_page_of_the_metrics_is_current() {
+    let mut page = HEAD.to_owned();
+    for (name, Described { kind, help, labels }) in described(&example()) {
+        let labels = labels.iter().map(|(label, values)| {
+            if OPEN_ENDED.contains(&label.as_str()) || OPEN_WORDS.contains(&name.as_str()) {
+                return format!("`{label}`");
+            }
+            let values: Vec<_> = values.iter().map(|value| format!("`{value}`")).collect();
+            format!("`{label}`: {}", values.join(" "))
+        });
+        let labels: Vec<_> = labels.collect();
+        let leaders = if is_leaders(&name) { " (*leader*)" } else { "" };
+        writeln!(page, "| `{name}` | {kind} | {} | {help}{leaders} |", labels.join(", ")).unwrap();
+    }
+    generated::check("docs/metrics.md", &page);
+}
+
+#[test]
+fn series_of_a_task_go_with_it_and_a_follower_tells_of_none() {
+    let metrics = Metrics::new();
+    let (sources, (tasks, _health)) = sources();
+    metrics.read_from(sources);
+    for task in ["web", "gone"] {
+        metrics.run_started(task);
+        metrics.run_finished(task, Outcome::Failure, Duration::from_secs(1));
+    }
+    let text = metrics.text();
+    assert!(!text.contains("\"gone\""), "{text}");
+    assert!(text.contains("quorate_runs_finished_total{task=\"web\",outcome=\"failure\"} 1"), "{text}");
+    assert!(text.contains("quorate_task_enabled{task=\"web\"} 1"), "{text}");
+    tasks.send_replace(Arc::default());
+    let text = metrics.text();
+    assert!(!text.contains("quorate_task_"), "{text}");
+    assert!(text.contains("quorate_runs_started_total{task=\"web\"} 1"), "its own runs still count: {text}");
+}

@@ -1,0 +1,316 @@
+//! The executor's side: executes runs for the leader, and regularly asks whether they may go on.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use quorate_proto::{Epoch, MemberId};
+use tracing::{debug, info, warn};
+use uuid::Uuid;
+
+use super::calls::{Call, Reply, RunEnd, RunQuery, WireOutcome, progress_out};
+use super::leases::{DelegatedLeases, ExecutorRun, lock};
+use super::start::StartRecord;
+use crate::clock;
+use crate::delegation::{Answer, RunDecision, Taken};
+use crate::guardian::RunKey;
+use crate::run::runner::Runner;
+use crate::task::spec;
+use crate::task::{RunId, Start};
+
+/// Timeout for the leader to accept the end of a run. The report is repeated.
+const END_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the executor looks for a leader that accepts the end of a run that it may not know. After this time the
+/// leader stops waiting for the run anyway.
+const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
+/// Pause before the report is repeated.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// Interval at which a member without runs reports to the leader.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which the log of a run is sent to the leader.
+const LOG_UPLOAD_INTERVAL: Duration = Duration::from_millis(250);
+/// Bytes of a log in one message.
+const LOG_MAX: usize = 256 * 1024;
+
+/// See the module.
+pub(crate) struct Executor {
+    pub(crate) leases: Arc<DelegatedLeases>,
+    pub(crate) runner: Arc<Runner>,
+    pub(crate) own: spec::Executor,
+    /// The directory for tasks whose directories have their names.
+    pub(crate) working_dir: PathBuf,
+    /// This agent is about to end, so it accepts no new runs.
+    pub(crate) stopping: AtomicBool,
+}
+
+impl Executor {
+    /// Answers a request of the leader.
+    pub(crate) fn handle(self: &Arc<Self>, call: Call) -> Reply {
+        match call {
+            Call::Assign { epoch, leader, start } => match self.assigned(epoch, leader, &start) {
+                Ok(()) => Reply::Done,
+                Err(why) => Reply::Refused(why),
+            },
+            Call::Cancel { run, by, grace } => {
+                let run = Uuid::from_bytes(run);
+                let task = lock(&self.leases.runs).get(&run).map(|it| it.task.clone());
+                if let Some(task) = task {
+                    self.runner.cancel(&task, RunId(run), &by, grace);
+                }
+                Reply::Done
+            }
+            _ => Reply::Refused("that is for the leader".to_owned()),
+        }
+    }
+
+    fn assigned(self: &Arc<Self>, epoch: Epoch, leader: MemberId, start: &[u8]) -> Result<(), String> {
+        if self.stopping.load(Ordering::Acquire) {
+            return Err("it is about to stop".to_owned());
+        }
+        let record: StartRecord =
+            serde_json::from_slice(start).map_err(|error| format!("it cannot read the run: {error}"))?;
+        let (began, tickets) = (record.began, record.tickets.clone());
+        let start = record.start(&self.working_dir, &self.runner.terraform.settings)?;
+        {
+            // The locks are always taken in this order.
+            let (mut delegated, mut runs) = (lock(&self.leases.delegated), lock(&self.leases.runs));
+            match delegated.assigned(&start.task, start.run.0, start.attempt, epoch) {
+                Taken::New => {}
+                Taken::Known => return Ok(()),
+                Taken::Busy(run) => return Err(format!("the run {run} of the same task has not ended there")),
+                Taken::Late => return Err(format!("another agent has led since epoch {epoch}")),
+            }
+            let (task, trigger, attempt) = (start.task.clone(), start.trigger.as_str(), start.attempt);
+            let grace = start.spec.grace;
+            let run = ExecutorRun { task, trigger, began, attempt, grace, tickets, leader, shipped: 0 };
+            runs.insert(start.run.0, run);
+        }
+        let this = Arc::clone(self);
+        tokio::spawn(async move { this.make(start).await });
+        Ok(())
+    }
+
+    async fn make(self: Arc<Self>, start: Start) {
+        let (task, run, attempt) = (start.task.clone(), start.run, start.attempt);
+        let shipping = tokio::spawn({
+            let this = Arc::clone(&self);
+            async move { this.ship_log(run).await }
+        });
+        let runner = self.runner.clone();
+        let carried = tokio::spawn(async move { runner.carry_out(&start).await }).await;
+        shipping.abort();
+        let begun = self.leases.has_begun(run.0);
+        let end = match carried {
+            Ok(carried) if carried.end.is_none() && begun => {
+                // A process of the run may be alive. This agent ends everything that its guardian left behind, before
+                // it ends itself.
+                warn!(task, %run, "the result of a run is unknown");
+                return;
+            }
+            Ok(carried) => {
+                self.runner.observers.traces.over(run, &carried.outcome);
+                RunEnd {
+                    outcome: carried.outcome.into(),
+                    fingerprint: carried.fingerprint,
+                    counts: carried.begun.is_some(),
+                    interrupted: carried.end.is_some_and(|end| end.interrupted),
+                    exit_code: carried.exit_code,
+                }
+            }
+            Err(error) => {
+                warn!(task, %run, %error, "a run failed unexpectedly");
+                self.stop_now(&task, run, "the run failed because of an internal error").await;
+                let outcome = WireOutcome::Interrupted(error.to_string());
+                RunEnd { outcome, fingerprint: None, counts: begun, interrupted: true, exit_code: None }
+            }
+        };
+        self.runner.observers.traces.close(|other| other != run);
+        self.report(&task, run, attempt, end).await;
+        self.runner.processes.interruptions.forget(run);
+        self.runner.observers.logs.discard(run);
+        let mut delegated = lock(&self.leases.delegated);
+        lock(&self.leases.runs).remove(&run.0);
+        delegated.forget(run.0);
+    }
+
+    /// Stops the process of a failed run, and waits until it has ended.
+    async fn stop_now(&self, task: &str, run: RunId, why: &str) {
+        let key = RunKey::new(task, run.0);
+        self.runner.processes.guardian.stop(&key, why, None);
+        while self.runner.processes.guardian.running().contains(&key) {
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Reports the end of a run until a leader accepts it, or until it is clear that no leader needs it.
+    async fn report(&self, task: &str, run: RunId, attempt: u32, end: RunEnd) {
+        let call = Call::Ended { from: self.leases.from(), run: run.0.into_bytes(), attempt, end };
+        let mut unheard = None;
+        loop {
+            self.send_log(run).await;
+            let answer = self.leases.send_call(run.0, &call, END_REPORT_TIMEOUT).await;
+            let is_stopped = lock(&self.leases.delegated).is_stopped(run.0);
+            let now = clock::now().mono;
+            match answer {
+                Some(Reply::Done) => return,
+                // A run that has not begun is in no journal, and a stopped run is not taken over, so nobody waits for
+                // its end.
+                Some(Reply::Refused(_)) if is_stopped || !self.leases.has_begun(run.0) => return,
+                // A single message may have been lost, so this agent gives up only after a while.
+                _ if is_stopped && now.saturating_sub(*unheard.get_or_insert(now)) >= LEADER_SEARCH_TIMEOUT => {
+                    debug!(task, %run, "no leader accepts the end of the run");
+                    return;
+                }
+                _ => tokio::time::sleep(RETRY_PAUSE).await,
+            }
+        }
+    }
+
+    async fn ship_log(&self, run: RunId) {
+        loop {
+            tokio::time::sleep(LOG_UPLOAD_INTERVAL).await;
+            self.send_log(run).await;
+        }
+    }
+
+    /// Sends the new part of a log. A new leader answers that it has nothing, and then gets the whole log.
+    async fn send_log(&self, run: RunId) {
+        let Some(live) = self.runner.observers.logs.of(run) else { return };
+        let mut at = lock(&self.leases.runs).get(&run.0).map_or(0, |it| it.shipped);
+        loop {
+            let Some((piece, _)) = live.read(at, LOG_MAX) else { return };
+            let (next, whole) = (piece.next, piece.whole);
+            let call = Call::Log { from: self.leases.from(), run: run.0.into_bytes(), at, next, text: piece.text };
+            let Some(Reply::Have(have)) = self.leases.send_call(run.0, &call, END_REPORT_TIMEOUT).await else { return };
+            if let Some(it) = lock(&self.leases.runs).get_mut(&run.0) {
+                it.shipped = have;
+            }
+            // Everything is sent, or the leader does not accept more.
+            if have >= whole || have == at {
+                return;
+            }
+            at = have;
+        }
+    }
+
+    /// Stops all delegated runs, because this agent is about to end. The leader gets their ends.
+    pub(crate) fn stop(&self, why: &str) {
+        self.stopping.store(true, Ordering::Release);
+        for key in self.leases.keys() {
+            lock(&self.leases.delegated).stop(key.id());
+            self.runner.processes.guardian.stop(&key, why, None);
+        }
+        self.leases.changed.notify_waiters();
+    }
+
+    /// Asks the leader for authority regularly, for ever.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let mut views = self.leases.views.clone();
+        let mut leader = views.borrow_and_update().leader.clone();
+        let mut is_known = true;
+        loop {
+            let pause = if self.leases.is_idle() { HEARTBEAT_INTERVAL } else { self.leases.timing.ask };
+            // A new leader may not be able to answer yet, so it is asked again soon.
+            let pause = if is_known { pause } else { pause.min(RETRY_PAUSE) };
+            tokio::select! {
+                () = tokio::time::sleep(pause) => {}
+                () = self.leases.ask.notified() => {}
+                changed = views.wait_for(|view| view.leader != leader) => {
+                    if changed.is_err() {
+                        return;
+                    }
+                }
+            }
+            leader.clone_from(&views.borrow_and_update().leader);
+            let Some(to) = leader.clone() else { continue };
+            let mut other = views.clone();
+            is_known = tokio::select! {
+                is_known = self.ask(&to) => is_known,
+                // Another agent leads now, and is asked instead.
+                _ = other.wait_for(|view| view.leader.as_ref() != Some(&to)) => false,
+            };
+        }
+    }
+
+    /// Runs of former leaders that have not begun do not begin any more. The leader of this epoch decides about their
+    /// tasks, and may be this agent.
+    fn give_up_before(&self, epoch: Epoch) {
+        let late = lock(&self.leases.delegated).handle_leader(epoch);
+        for run in late {
+            let Some(task) = lock(&self.leases.runs).get(&run).map(|it| it.task.clone()) else { continue };
+            info!(task, %run, %epoch, "the run is not started: another agent leads now");
+            self.runner.cancel(&task, RunId(run), "another agent leads now", None);
+            self.leases.changed.notify_waiters();
+        }
+    }
+
+    /// Returns whether the leader has answered.
+    async fn ask(&self, leader: &MemberId) -> bool {
+        let runs = self.asked_runs();
+        // Runs that begin from now on are not covered by the answer.
+        let begun = runs.iter().filter(|run| run.begun);
+        let about: Vec<(Uuid, u32)> = begun.map(|run| (Uuid::from_bytes(run.run), run.attempt)).collect();
+        let call = Call::Ask {
+            from: self.leases.from(),
+            labels: self.own.labels.clone().into_iter().collect(),
+            // An agent that is about to stop accepts no new runs.
+            capacity: if self.stopping.load(Ordering::Acquire) {
+                0
+            } else {
+                u32::try_from(self.own.capacity).unwrap_or(u32::MAX)
+            },
+            runs,
+        };
+        let asked = clock::now();
+        let limit = self.leases.timing.keep.max(HEARTBEAT_INTERVAL);
+        let Some(Reply::Authority { epoch, left, keep, runs, undecided }) =
+            self.leases.call_member(leader, &call, limit).await
+        else {
+            return false;
+        };
+        self.give_up_before(epoch);
+        let is_decided = undecided.is_empty();
+        let [runs, undecided] = [runs, undecided].map(|runs| runs.into_iter().map(Uuid::from_bytes).collect());
+        let answer = Answer { epoch, left, keep, runs, undecided };
+        let verdicts = lock(&self.leases.delegated).handle_answer(&answer, &about, asked, clock::now());
+        for (run, verdict) in verdicts {
+            let Some(it) = lock(&self.leases.runs).get(&run).cloned() else { continue };
+            let key = RunKey::new(it.task.as_str(), run);
+            match verdict {
+                RunDecision::Extended { lease, adopted } => {
+                    self.runner.processes.guardian.lend(&key, &lease);
+                    if adopted {
+                        lock(&self.leases.runs).entry(run).and_modify(|it| it.leader.clone_from(leader));
+                        info!(task = it.task, %run, %epoch, %leader, "the run continues under the new leader");
+                    }
+                }
+                RunDecision::Stop => {
+                    warn!(task = it.task, %run, %leader, "stopping the run: the leader does not confirm it");
+                    self.runner.processes.guardian.stop(&key, "the leader does not confirm it", None);
+                }
+            }
+        }
+        self.leases.changed.notify_waiters();
+        is_decided
+    }
+
+    fn asked_runs(&self) -> Vec<RunQuery> {
+        let delegated = lock(&self.leases.delegated);
+        let runs = lock(&self.leases.runs);
+        let asked = runs.iter().filter(|(run, _)| !delegated.is_stopped(**run));
+        let asked = asked.map(|(run, it)| RunQuery {
+            run: run.into_bytes(),
+            task: it.task.clone(),
+            epoch: delegated.epoch(*run).unwrap_or_default(),
+            trigger: it.trigger.to_owned(),
+            began: it.began,
+            attempt: it.attempt,
+            grace: it.grace,
+            begun: delegated.lease(*run).is_some(),
+            tickets: it.tickets.clone(),
+            progress: self.runner.observers.progress.of(&it.task).map(progress_out),
+        });
+        asked.collect()
+    }
+}

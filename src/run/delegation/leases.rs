@@ -1,0 +1,258 @@
+//! The authority for delegated runs that this agent has from leaders, as the runs use it.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use quorate_proto::{BootNonce, MemberId, codec};
+use tokio::sync::{Notify, watch};
+use uuid::Uuid;
+
+use super::calls::{Call, ExecutorProcess, Reply};
+use super::leader::Leader;
+use crate::clock;
+use crate::cluster::Lease;
+use crate::cluster::View;
+use crate::delegation::{Answer, DelegatedRuns, DelegationTiming, Rules};
+use crate::guardian::RunKey;
+use crate::peer::control::Control;
+use crate::run::plans::Record;
+use crate::task::RunId;
+
+/// Timeout for the leader to write the journal or to store a plan.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval between two checks of the authority.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A run that this agent executes for a leader.
+#[derive(Debug, Clone)]
+pub(super) struct ExecutorRun {
+    pub(super) task: String,
+    pub(super) trigger: &'static str,
+    pub(super) began: i64,
+    pub(super) attempt: u32,
+    pub(super) grace: Duration,
+    pub(super) tickets: Vec<u64>,
+    /// The leader that delegated it or has taken it over.
+    pub(super) leader: MemberId,
+    /// The number of bytes of its log that the leader has.
+    pub(super) shipped: u64,
+}
+
+/// The authority of this agent for delegated runs, by run. The runs and the code that asks the leader share it.
+pub(crate) struct DelegatedLeases {
+    me: MemberId,
+    boot: BootNonce,
+    pub(super) timing: DelegationTiming,
+    pub(super) views: watch::Receiver<Arc<View>>,
+    control: Control,
+    /// This agent's own side as a leader, because it can be both.
+    leader: Arc<Leader>,
+    pub(super) delegated: Mutex<DelegatedRuns>,
+    pub(super) runs: Mutex<BTreeMap<Uuid, ExecutorRun>>,
+    /// Authority has changed.
+    pub(super) changed: Notify,
+    /// The leader must be asked at once.
+    pub(super) ask: Notify,
+}
+
+impl std::fmt::Debug for DelegatedLeases {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Lent").field("me", &self.me).finish_non_exhaustive()
+    }
+}
+
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // No code panics while it holds one of these halfway through a change.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl DelegatedLeases {
+    /// Without any runs.
+    pub(crate) fn new(
+        me: MemberId,
+        boot: BootNonce,
+        timing: DelegationTiming,
+        views: watch::Receiver<Arc<View>>,
+        control: Control,
+        leader: Arc<Leader>,
+    ) -> Self {
+        let delegated = Mutex::new(DelegatedRuns::new(Rules::default(), timing.keep));
+        let (runs, changed, ask) = (Mutex::default(), Notify::new(), Notify::new());
+        Self { me, boot, timing, views, control, leader, delegated, runs, changed, ask }
+    }
+
+    /// Whether this run is executed for a leader that has delegated it.
+    pub(crate) fn holds(&self, run: RunId) -> bool {
+        lock(&self.runs).contains_key(&run.0)
+    }
+
+    /// The runs that are executed here for leaders.
+    pub(crate) fn keys(&self) -> Vec<RunKey> {
+        lock(&self.runs).iter().map(|(run, it)| RunKey::new(it.task.as_str(), *run)).collect()
+    }
+
+    /// Whether there are no such runs.
+    pub(crate) fn is_idle(&self) -> bool {
+        lock(&self.runs).is_empty()
+    }
+
+    /// The delegated run of this task on this agent, also if it has not begun.
+    pub(crate) fn of_task(&self, task: &str) -> Option<Uuid> {
+        lock(&self.delegated).of_task(task)
+    }
+
+    pub(super) fn has_begun(&self, run: Uuid) -> bool {
+        lock(&self.delegated).lease(run).is_some()
+    }
+
+    /// Returns authority for more than `margin`, which a run needs to start something. Waits for it as long as the run
+    /// may go on without it. `Err`: there will be none; the reason is for people.
+    pub(crate) async fn authority(&self, run: RunId, margin: Duration) -> Result<Lease, String> {
+        loop {
+            let changed = self.changed.notified();
+            let (lease, stopped) = {
+                let delegated = lock(&self.delegated);
+                (delegated.lease(run.0), delegated.is_stopped(run.0))
+            };
+            let now = clock::now();
+            // The leader that gave the authority may have ended its lease early, so a new leader is asked first. A
+            // newer epoch alone does not prove a new leader: somebody may have claimed it without success.
+            let is_newest = lease.is_some_and(|lease| {
+                let giver = self.giver(run.0);
+                let view = self.views.borrow();
+                view.epoch <= lease.epoch() || giver.is_some() && view.leader == giver
+            });
+            match lease.filter(|_| !stopped) {
+                Some(lease) if is_newest && lease.is_live(margin, now) => return Ok(lease),
+                Some(lease) if lease.keeps_until().mono > now.mono && lease.keeps_until().boot > now.boot => {}
+                Some(_) => return Err("no leader has confirmed the run in time".to_owned()),
+                None => return Err("the leader does not confirm this run any more".to_owned()),
+            }
+            drop(tokio::time::timeout(POLL_INTERVAL, changed).await);
+        }
+    }
+
+    /// Requests the leader to write the run to the journal, and to give it authority. `Err`: it refuses; the reason is
+    /// for people.
+    pub(crate) async fn begin(&self, run: RunId) -> Result<(), String> {
+        let asked = clock::now();
+        let attempt = lock(&self.runs).get(&run.0).map_or(0, |it| it.attempt);
+        let call = Call::Begin { from: self.from(), run: run.0.into_bytes(), attempt };
+        let answer = tokio::select! {
+            answer = self.call_delegator(run.0, &call, WRITE_TIMEOUT) => answer,
+            () = self.stopped(run) => return Err("another agent leads now and decides about the task".to_owned()),
+        };
+        match answer {
+            Some(Reply::Authority { epoch, left, keep, runs, .. }) => {
+                let runs = runs.into_iter().map(Uuid::from_bytes).collect();
+                let answer = Answer { epoch, left, keep, runs, undecided: Vec::new() };
+                lock(&self.delegated).handle_answer(&answer, &[(run.0, attempt)], asked, clock::now());
+                self.changed.notify_waiters();
+                self.ask.notify_one();
+                Ok(())
+            }
+            Some(Reply::Refused(why)) => Err(why),
+            Some(_) => Err("the agent that delegated the run does not lead any more".to_owned()),
+            None => Err("the leader did not answer when the run was about to begin".to_owned()),
+        }
+    }
+
+    /// Waits until the run must not begin any more.
+    async fn stopped(&self, run: RunId) {
+        loop {
+            let changed = self.changed.notified();
+            if lock(&self.delegated).is_stopped(run.0) {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    /// Stores a plan that waits for a person. `Err`: it is not stored, or that is unknown; the reason is for people.
+    pub(crate) async fn keep_plan(&self, run: RunId, record: &Record) -> Result<(), String> {
+        let plan = codec::encode(record).map_err(|error| error.to_string())?;
+        let call = Call::KeepPlan { from: self.from(), run: run.0.into_bytes(), plan };
+        done(self.call_with_retries(run.0, &call).await)
+    }
+
+    /// The waiting plan has been applied or replaced.
+    pub(crate) async fn forget_plan(&self, run: RunId) -> Result<(), String> {
+        let call = Call::ForgetPlan { from: self.from(), run: run.0.into_bytes() };
+        done(self.call_with_retries(run.0, &call).await)
+    }
+
+    /// The approved plan that this run must apply, and who approved it.
+    pub(crate) async fn approved_plan(&self, run: RunId) -> Result<Option<(Record, String)>, String> {
+        let call = Call::ApprovedPlan { from: self.from(), run: run.0.into_bytes() };
+        match self.call_with_retries(run.0, &call).await {
+            Some(Reply::Plan(None)) => Ok(None),
+            Some(Reply::Plan(Some((record, by)))) => {
+                codec::decode_frame(&record).map(|record| Some((record, by))).map_err(|error| error.to_string())
+            }
+            other => done(other).map(|()| None),
+        }
+    }
+
+    pub(super) fn from(&self) -> ExecutorProcess {
+        ExecutorProcess { id: self.me.clone(), boot: self.boot }
+    }
+
+    fn address(&self, id: &MemberId) -> Option<SocketAddr> {
+        self.views.borrow().members.iter().find(|member| member.id == *id).map(|member| member.gossip_addr)
+    }
+
+    fn giver(&self, run: Uuid) -> Option<MemberId> {
+        lock(&self.runs).get(&run).map(|it| it.leader.clone())
+    }
+
+    /// Repeats the request while no leader knows the run, as long as the run may go on. Meanwhile the next leader takes
+    /// the run over.
+    async fn call_with_retries(&self, run: Uuid, call: &Call) -> Option<Reply> {
+        loop {
+            let answer = self.send_call(run, call, WRITE_TIMEOUT).await;
+            let may_go_on = {
+                let (delegated, now) = (lock(&self.delegated), clock::now());
+                let until =
+                    delegated.lease(run).filter(|_| !delegated.is_stopped(run)).map(|lease| lease.keeps_until());
+                until.is_some_and(|until| until.mono > now.mono && until.boot > now.boot)
+            };
+            if !matches!(answer, None | Some(Reply::NotLeading)) || !may_go_on {
+                return answer;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn call_delegator(&self, run: Uuid, call: &Call, limit: Duration) -> Option<Reply> {
+        let giver = self.giver(run)?;
+        self.call_member(&giver, call, limit).await
+    }
+
+    /// Sends a request to the current leader, or to the leader that delegated the run if no leader is known.
+    pub(super) async fn send_call(&self, run: Uuid, call: &Call, limit: Duration) -> Option<Reply> {
+        let leader = self.views.borrow().leader.clone();
+        let to = leader.or_else(|| self.giver(run))?;
+        self.call_member(&to, call, limit).await
+    }
+
+    pub(super) async fn call_member(&self, to: &MemberId, call: &Call, limit: Duration) -> Option<Reply> {
+        if *to == self.me {
+            // Boxed, because the leader's side may send requests to this side again.
+            let answer = Box::pin(self.leader.handle(call.clone()));
+            return tokio::time::timeout(limit, answer).await.ok();
+        }
+        let response = self.control.ask(self.address(to)?, call.request(&self.me), limit).await?;
+        Reply::read(&response)
+    }
+}
+
+fn done(reply: Option<Reply>) -> Result<(), String> {
+    match reply {
+        Some(Reply::Done) => Ok(()),
+        Some(Reply::Refused(why)) => Err(why),
+        Some(_) => Err("no leader knows the run".to_owned()),
+        None => Err("the leader did not answer".to_owned()),
+    }
+}

@@ -1,0 +1,389 @@
+//! The logs of runs: the output of their processes, without secrets.
+//!
+//! During a run its log is in the memory of the agent that runs it, compressed and limited ([`text`]). The leader stores
+//! it on a majority ([`writer`]): every few seconds while it grows, so that most of it survives the leader, and the whole
+//! log right after the end of the run. If that fails, the agent logs it, and the run is not affected. Each task has one
+//! register with the list of its logs ([`index`]), and slots with the logs. [`LogReader`] reads both.
+//!
+//! # Not here
+//!
+//! Hiding secrets and receiving output: `runs::recorder`. Access control: `http`.
+
+mod index;
+mod reader;
+mod text;
+mod writer;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use chrono::SecondsFormat;
+use quorate_proto::Epoch;
+use tokio::sync::{Notify, mpsc};
+use tracing::warn;
+
+pub use self::reader::{LogReader, LogState, NoLog, Run};
+pub use self::text::Piece;
+use self::text::Text;
+pub(crate) use self::writer::LogWriter;
+use crate::clock;
+use crate::task::{LogBounds as Bounds, RunId};
+
+/// Register prefix of the index of each task's logs.
+const INDEX_PREFIX: &str = "logs/";
+/// Register prefix of the logs themselves.
+const LOG_PREFIX: &str = "log/";
+/// Minimum time between two writes of a current run's log: if it has grown by a quarter, and if it has grown by less.
+const WRITE_INTERVALS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
+/// Limit of logs that wait to be written. Each may have `max_size`.
+const WAITING_MAX: usize = 64;
+
+/// The register with the index of a task's logs.
+fn index_key(task: &str) -> String {
+    format!("{INDEX_PREFIX}{task}")
+}
+
+/// The register of a log.
+fn slot_key(task: &str, slot: u32) -> String {
+    format!("{LOG_PREFIX}{task}/{slot}")
+}
+
+/// The log of a run on the agent that runs it.
+#[derive(Debug)]
+pub(crate) struct Live {
+    task: String,
+    run: RunId,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    text: Text,
+    /// The log is complete, unless another attempt begins.
+    over: bool,
+    /// The number of jobs of the writer for this log.
+    pending: usize,
+    /// Whether the text ends with a complete line.
+    at_line: bool,
+    /// The part that was written during the run.
+    grown: Option<GrowingLog>,
+}
+
+/// See [`Logs::growing`].
+#[derive(Debug, Clone, Copy)]
+struct GrowingLog {
+    epoch: Epoch,
+    /// The length of the text in bytes.
+    len: u64,
+    /// The time of the write, by `Now::mono`.
+    at: Duration,
+}
+
+impl Live {
+    pub(crate) fn new(task: String, run: RunId, max_size: usize) -> Self {
+        let state = State { text: Text::new(max_size), over: false, pending: 0, at_line: true, grown: None };
+        Self { task, run, state: Mutex::new(state) }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        // No code panics while it holds the lock halfway through a change.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds text to the end.
+    pub(crate) fn push(&self, text: &str) {
+        if text.is_empty() {
+            return;
+        }
+        let mut state = self.state();
+        state.text.push(text);
+        state.at_line = text.ends_with('\n');
+    }
+
+    /// Adds a line with a message of the agent.
+    pub(crate) fn note(&self, said: &str) {
+        let mut state = self.state();
+        let line = line(said, state.at_line);
+        state.text.push(&line);
+        state.at_line = true;
+    }
+
+    /// A piece from this offset on, and whether it is the last one.
+    pub(crate) fn read(&self, from: u64, max: usize) -> Option<(Piece, bool)> {
+        let state = self.state();
+        let piece = state.text.read(from, max)?;
+        let over = state.over && piece.next >= state.text.len();
+        Some((piece, over))
+    }
+}
+
+/// Formats a message of the agent.
+fn line(said: &str, at_line: bool) -> String {
+    let at = clock::utc().to_rfc3339_opts(SecondsFormat::Millis, true);
+    format!("{}==> {at} {said}\n", if at_line { "" } else { "\n" })
+}
+
+/// A job of the writer.
+#[derive(Debug)]
+enum Job {
+    /// Store the current log of a run.
+    Keep {
+        epoch: Epoch,
+        live: Arc<Live>,
+        /// The current time, in seconds since 1970.
+        at: i64,
+        /// A process of the run has ended; otherwise the log has only grown.
+        is_over: bool,
+    },
+    /// A run of a former leader is over: its log ends with this message.
+    CutOff {
+        epoch: Epoch,
+        task: String,
+        run: RunId,
+        said: String,
+        /// The time when this was noticed, in seconds since 1970.
+        at: i64,
+    },
+    /// The stored log of this run is not needed.
+    Drop { epoch: Epoch, task: String, run: RunId },
+    /// A task is deleted.
+    Forget { epoch: Epoch, task: String },
+}
+
+/// The logs of the runs of this agent, and the queue of the writer. Shared.
+#[derive(Debug)]
+pub(crate) struct Logs {
+    bounds: Bounds,
+    /// Logs by run: the newest of each task, and those that wait to be written.
+    lives: Mutex<BTreeMap<RunId, Arc<Live>>>,
+    jobs: Option<mpsc::UnboundedSender<Job>>,
+    waiting: AtomicUsize,
+    /// Wakes the writer when a log begins.
+    begun: Notify,
+}
+
+impl Logs {
+    /// Without any logs. `jobs`: the queue of the writer; without it nothing is stored.
+    fn new(bounds: Bounds, jobs: Option<mpsc::UnboundedSender<Job>>) -> Self {
+        Self { bounds, lives: Mutex::default(), jobs, waiting: AtomicUsize::new(0), begun: Notify::new() }
+    }
+
+    fn lives(&self) -> MutexGuard<'_, BTreeMap<RunId, Arc<Live>>> {
+        self.lives.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Starts the log of a run, or continues it for another attempt. An older log of the task is removed, unless it
+    /// waits to be written.
+    pub(crate) fn begin(&self, task: &str, run: RunId) -> Arc<Live> {
+        let mut lives = self.lives();
+        lives.retain(|other, live| live.task != task || *other == run || live.state().pending > 0);
+        let fresh = || Arc::new(Live::new(task.to_owned(), run, self.bounds.max_size));
+        let live = lives.entry(run).or_insert_with(fresh).clone();
+        live.state().over = false;
+        self.begun.notify_one();
+        live
+    }
+
+    /// Whether any log may still grow.
+    fn has_open(&self) -> bool {
+        self.lives().values().any(|live| !live.state().over)
+    }
+
+    /// The log of a run of this agent.
+    pub(crate) fn of(&self, run: RunId) -> Option<Arc<Live>> {
+        self.lives().get(&run).cloned()
+    }
+
+    /// A process of a run has ended and its end was reported. `over`: no other process follows.
+    pub(crate) fn ended(&self, run: RunId, epoch: Epoch, over: bool) {
+        let Some(live) = self.of(run) else { return };
+        live.state().over = over;
+        let Some(jobs) = &self.jobs else { return };
+        if self.waiting.fetch_add(1, Ordering::AcqRel) >= WAITING_MAX {
+            self.waiting.fetch_sub(1, Ordering::AcqRel);
+            warn!(task = live.task, %run, "the log of a run is not stored: {WAITING_MAX} others wait to be written");
+            return;
+        }
+        let at = clock::utc().timestamp();
+        live.state().pending += 1;
+        // The writer ends with the agent.
+        drop(jobs.send(Job::Keep { epoch, live, at, is_over: true }));
+    }
+
+    /// Whether the writer has nothing left to do for the logs of this agent's runs.
+    pub(crate) fn are_written(&self) -> bool {
+        self.lives().values().all(|live| live.state().pending == 0)
+    }
+
+    /// The writer has finished a job. `kept`: a majority has the log, so a complete log is removed here.
+    fn written(&self, live: &Live, kept: bool) {
+        let mut lives = self.lives();
+        let mut state = live.state();
+        state.pending = state.pending.saturating_sub(1);
+        let goes = kept && state.over && state.pending == 0;
+        drop(state);
+        if goes {
+            lives.remove(&live.run);
+        }
+    }
+
+    /// The logs of current runs that must be written because they have grown. They are marked as waiting.
+    fn growing(&self, epoch: Epoch, now: Duration) -> Vec<Arc<Live>> {
+        let is_due = |live: &Arc<Live>| {
+            let mut state = live.state();
+            let (len, before) = (state.text.len(), state.grown.filter(|grown| grown.epoch == epoch));
+            let is_due = !state.over
+                && state.pending == 0
+                && before.map_or(len > 0, |before| {
+                    let pause = if len / 5 * 4 >= before.len { WRITE_INTERVALS.0 } else { WRITE_INTERVALS.1 };
+                    len > before.len && now.saturating_sub(before.at) >= pause
+                });
+            if is_due {
+                state.grown = Some(GrowingLog { epoch, len, at: now });
+                state.pending += 1;
+            }
+            is_due
+        };
+        self.lives().values().filter(|live| is_due(live)).cloned().collect()
+    }
+
+    /// A run of a former leader is over. The stored part of its log remains, and ends with `said`.
+    pub(crate) fn cut_off(&self, epoch: Epoch, task: &str, run: RunId, said: &str) {
+        let at = clock::utc().timestamp();
+        self.ask(Job::CutOff { epoch, task: task.to_owned(), run, said: said.to_owned(), at });
+    }
+
+    fn ask(&self, job: Job) {
+        if let Some(jobs) = &self.jobs {
+            self.waiting.fetch_add(1, Ordering::AcqRel);
+            // The writer ends with the agent.
+            drop(jobs.send(job));
+        }
+    }
+
+    /// The run is over, and its log is not stored.
+    pub(crate) fn close(&self, run: RunId) {
+        if let Some(live) = self.of(run) {
+            live.state().over = true;
+        }
+    }
+
+    /// Removes a log that is not needed.
+    pub(crate) fn discard(&self, run: RunId) {
+        let Some(live) = self.lives().remove(&run) else { return };
+        let grown = live.state().grown;
+        if let Some(GrowingLog { epoch, .. }) = grown {
+            self.ask(Job::Drop { epoch, task: live.task.clone(), run });
+        }
+    }
+
+    /// Removes the logs of a deleted task.
+    pub(crate) fn forget(&self, epoch: Epoch, task: &str) {
+        self.lives().retain(|_, live| live.task != task || !live.state().over);
+        self.ask(Job::Forget { epoch, task: task.to_owned() });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn run(n: u128) -> RunId {
+        RunId(uuid::Uuid::from_u128(n))
+    }
+
+    #[test]
+    fn a_line_of_the_agent_stands_on_a_line_of_its_own() {
+        let live = Live::new("web".to_owned(), run(1), 1 << 20);
+        live.note("first");
+        live.push("no end");
+        live.note("second");
+        let (piece, over) = live.read(0, 1 << 20).unwrap();
+        let lines: Vec<&str> = piece.text.lines().collect();
+        assert!(lines[0].ends_with("Z first") && lines[1] == "no end" && lines[2].ends_with("Z second"), "{lines:?}");
+        assert!(lines[0].starts_with("==> 20") && !over);
+    }
+
+    #[test]
+    fn the_newest_run_of_a_task_is_here_with_all_its_attempts() {
+        let (jobs, mut queue) = mpsc::unbounded_channel();
+        let logs = Logs::new(Bounds::default(), Some(jobs));
+        logs.begin("web", run(1)).push("a");
+        logs.begin("db", run(2)).push("b");
+        logs.begin("web", run(1)).push("c");
+        logs.ended(run(1), Epoch(1), true);
+        assert_eq!(
+            logs.of(run(1)).unwrap().read(0, 9).map(|(piece, over)| (piece.text, over)),
+            Some(("ac".to_owned(), true))
+        );
+        logs.begin("web", run(3));
+        assert!(logs.of(run(2)).is_some() && logs.of(run(3)).is_some());
+        let Ok(Job::Keep { epoch: Epoch(1), live, .. }) = queue.try_recv() else { panic!("it is to be written") };
+        assert!(live.run == run(1) && logs.of(run(1)).is_some(), "until it is written it is here");
+        assert!(!logs.are_written(), "a hand-over waits for it");
+        logs.written(&live, true);
+        assert!(logs.are_written());
+        assert!(logs.of(run(1)).is_none());
+        // A log that could not be written stays until the next run.
+        logs.ended(run(3), Epoch(1), true);
+        logs.written(&logs.of(run(3)).unwrap(), false);
+        assert!(logs.of(run(3)).is_some());
+        logs.begin("web", run(4));
+        assert!(logs.of(run(3)).is_none());
+        logs.begin("web", run(3));
+        logs.discard(run(3));
+        assert!(logs.of(run(3)).is_none());
+    }
+
+    #[test]
+    fn another_attempt_opens_a_log_again() {
+        let logs = Logs::new(Bounds::default(), None);
+        logs.begin("web", run(1)).push("a");
+        logs.close(run(1));
+        let is_over = || logs.of(run(1)).unwrap().read(0, 9).unwrap().1;
+        assert!(is_over());
+        logs.begin("web", run(1));
+        assert!(!is_over());
+    }
+
+    #[test]
+    fn a_log_that_grows_is_written_now_and_then() {
+        let (jobs, mut queue) = mpsc::unbounded_channel();
+        let logs = Logs::new(Bounds::default(), Some(jobs));
+        let at = |seconds: u64| {
+            let due = logs.growing(Epoch(1), Duration::from_secs(seconds));
+            for live in &due {
+                logs.written(live, true);
+            }
+            due.len()
+        };
+        let live = logs.begin("web", run(1));
+        assert_eq!(at(0), 0, "there is nothing");
+        live.push(&"a".repeat(1000));
+        assert_eq!((at(1), at(9)), (1, 0));
+        live.push("b");
+        assert_eq!((at(10), at(30), at(31)), (0, 0, 1), "a little more has time");
+        live.push(&"c".repeat(1000));
+        assert_eq!((at(32), at(33)), (0, 1));
+        assert_eq!(logs.growing(Epoch(2), Duration::from_secs(34)).len(), 1, "under another epoch all is written");
+        logs.close(run(1));
+        live.push("d");
+        assert_eq!(at(99), 0, "the end is written by itself");
+        // A log that is not needed at the end is removed again.
+        logs.discard(run(1));
+        assert!(matches!(queue.try_recv(), Ok(Job::Drop { epoch: Epoch(2), .. })));
+    }
+
+    #[test]
+    fn logs_that_cannot_be_written_do_not_pile_up() {
+        let (jobs, queue) = mpsc::unbounded_channel();
+        let logs = Logs::new(Bounds::default(), Some(jobs));
+        for n in 0..200 {
+            logs.begin(&format!("t{n}"), run(n));
+            logs.ended(run(n), Epoch(1), true);
+        }
+        assert_eq!(queue.len(), WAITING_MAX);
+    }
+}

@@ -1,0 +1,305 @@
+//! Stores the logs of runs on a majority, as the leader: one batch after the other, each with all logs that came
+//! meanwhile.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use quorate_proto::Epoch;
+use quorate_proto::message::Entry;
+use tokio::sync::{mpsc, watch};
+use tokio::time::MissedTickBehavior;
+use tracing::{debug, warn};
+
+use super::index::Index;
+use super::text::Text;
+use super::{INDEX_PREFIX, Job, Live, Logs, index_key, line, slot_key};
+use crate::agent::tasks_snapshot::TasksSnapshot;
+use crate::clock;
+use crate::cluster::Lease;
+use crate::peer::at_rest::Unreadable;
+use crate::peer::gossip::command::ProposeError;
+use crate::peer::replica::Replica;
+use crate::task::{LogBounds as Bounds, RunId};
+
+/// Limit of logs in one batch. With `max_size` each, the batch is in memory twice.
+const BATCH_MAX: usize = 16;
+/// Interval of the check whether logs of current runs have grown.
+const GROWTH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval of the check for old logs.
+const PRUNE_INTERVAL: Duration = Duration::from_mins(10);
+/// Limit of registers that are deleted in one batch by that check.
+const PRUNE_BATCH_MAX: usize = 500;
+
+/// See the module.
+pub(crate) struct LogWriter {
+    logs: Arc<Logs>,
+    bounds: Bounds,
+    replica: Replica,
+    lease: watch::Receiver<Option<Lease>>,
+    tasks: watch::Receiver<Arc<TasksSnapshot>>,
+}
+
+/// The writes of one batch.
+#[derive(Debug, Default)]
+struct Batch {
+    indexes: BTreeMap<String, Index>,
+    entries: BTreeMap<String, Option<Vec<u8>>>,
+    kept: Vec<Arc<Live>>,
+}
+
+impl LogWriter {
+    /// Starts the writer, which runs as long as the agent. Without `replica` nothing is stored, because the registers
+    /// outlive no leader.
+    pub(crate) fn start(
+        bounds: Bounds,
+        replica: Option<Replica>,
+        lease: watch::Receiver<Option<Lease>>,
+        tasks: watch::Receiver<Arc<TasksSnapshot>>,
+    ) -> Arc<Logs> {
+        let Some(replica) = replica else { return Arc::new(Logs::new(bounds, None)) };
+        let (jobs, queue) = mpsc::unbounded_channel();
+        let logs = Arc::new(Logs::new(bounds, Some(jobs)));
+        let writer = Self { logs: logs.clone(), bounds, replica, lease, tasks };
+        tokio::spawn(writer.run(queue));
+        logs
+    }
+
+    async fn run(self, mut queue: mpsc::UnboundedReceiver<Job>) {
+        let mut prune = tokio::time::interval(PRUNE_INTERVAL);
+        let mut grow = tokio::time::interval(GROWTH_CHECK_INTERVAL);
+        grow.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            let has_open = self.logs.has_open();
+            let first = tokio::select! {
+                job = queue.recv() => match job {
+                    Some(job) => job,
+                    None => return,
+                },
+                _ = prune.tick() => {
+                    self.prune().await;
+                    continue;
+                }
+                // A run that ends within the interval costs one write of its log.
+                () = self.logs.begun.notified(), if !has_open => {
+                    grow.reset();
+                    continue;
+                }
+                _ = grow.tick(), if has_open => {
+                    self.grow().await;
+                    continue;
+                }
+            };
+            let mut jobs = vec![first];
+            while jobs.len() < BATCH_MAX {
+                let Ok(job) = queue.try_recv() else { break };
+                jobs.push(job);
+            }
+            self.logs.waiting.fetch_sub(jobs.len(), Ordering::AcqRel);
+            // Except for a short moment after a change of leaders, all jobs have the same epoch.
+            let epochs: BTreeSet<Epoch> = jobs.iter().map(epoch_of).collect();
+            for epoch in epochs {
+                self.write(epoch, jobs.iter().filter(|job| epoch_of(job) == epoch)).await;
+            }
+        }
+    }
+
+    /// Writes the logs that have grown.
+    async fn grow(&self) {
+        let lease = *self.lease.borrow();
+        let Some(epoch) = lease.map(|lease| lease.epoch()) else { return };
+        let at = clock::utc().timestamp();
+        let grown = self.logs.growing(epoch, clock::now().mono).into_iter();
+        let jobs: Vec<Job> = grown.map(|live| Job::Keep { epoch, live, at, is_over: false }).collect();
+        for jobs in jobs.chunks(BATCH_MAX) {
+            self.write(epoch, jobs.iter()).await;
+            debug!(runs = jobs.len(), "the output of active runs has been stored");
+        }
+    }
+
+    async fn write(&self, epoch: Epoch, jobs: impl Iterator<Item = &Job>) {
+        let bounds = self.bounds();
+        let mut batch = Batch::default();
+        for job in jobs {
+            let task = match job {
+                Job::Keep { live, .. } => &live.task,
+                Job::CutOff { task, .. } | Job::Drop { task, .. } | Job::Forget { task, .. } => task,
+            };
+            // An unreadable index is not overwritten.
+            let was_changed = batch.indexes.contains_key(task);
+            let mut index = match self.index(&mut batch, task).await {
+                Ok(index) => index,
+                Err(error) => {
+                    warn!(task, %error, "the log of a run could not be stored");
+                    if let Job::Keep { live, .. } = job {
+                        self.logs.written(live, false);
+                    }
+                    continue;
+                }
+            };
+            match job {
+                Job::Keep { live, at, is_over, .. } => {
+                    let had_some = !index.is_empty();
+                    let text = live.state().text.clone();
+                    batch.keep(&mut index, (task, live.run), &text, bounds, *at);
+                    if !is_over {
+                        index.leave_open(live.run.0.into_bytes());
+                    }
+                    batch.kept.push(live.clone());
+                    // If no logs are to be stored, nothing is written.
+                    if was_changed || had_some || !index.is_empty() {
+                        batch.indexes.insert(live.task.clone(), index);
+                    }
+                }
+                Job::CutOff { run, said, at, .. } => {
+                    let mut text = self.begun(task, *run, &index).await;
+                    text.push(&line(said, text.is_at_line()));
+                    batch.keep(&mut index, (task, *run), &text, bounds, *at);
+                    batch.indexes.insert(task.clone(), index);
+                }
+                Job::Drop { run, .. } => {
+                    let slot = index.remove(run.0.into_bytes());
+                    batch.entries.extend(slot.map(|slot| (slot_key(task, slot), None)));
+                    if was_changed || slot.is_some() {
+                        batch.indexes.insert(task.clone(), index);
+                    }
+                }
+                Job::Forget { .. } if index.is_empty() && !was_changed => {}
+                Job::Forget { task, .. } => {
+                    batch.entries.extend(index.slots().map(|slot| (slot_key(task, slot), None)));
+                    batch.indexes.insert(task.clone(), Index::default());
+                }
+            }
+        }
+        let kept = std::mem::take(&mut batch.kept);
+        let entries = batch.into_entries();
+        let outcome = if entries.is_empty() { Ok(()) } else { self.replica.propose(epoch, entries).await };
+        for live in &kept {
+            if let Err(error) = &outcome {
+                tell(live, error);
+            }
+            self.logs.written(live, outcome.is_ok());
+        }
+    }
+
+    /// The part of an interrupted run's log that a former leader stored. It is often empty.
+    async fn begun(&self, task: &str, run: RunId, index: &Index) -> Text {
+        let (id, max) = (run.0.into_bytes(), self.bounds.max_size);
+        let found = match index.find(id) {
+            Some(kept) => self.replica.get(&slot_key(task, kept.slot)).await.ok().flatten(),
+            None => None,
+        };
+        found.and_then(|bytes| Text::reopened(&bytes, id, max)).unwrap_or_else(|| Text::new(max))
+    }
+
+    /// The index of a task, including changes of this batch.
+    async fn index(&self, batch: &mut Batch, task: &str) -> Result<Index, Unreadable> {
+        match batch.indexes.remove(task) {
+            Some(index) => Ok(index),
+            None => Ok(Index::decode(self.replica.get(&index_key(task)).await?.as_deref())),
+        }
+    }
+
+    fn bounds(&self) -> Bounds {
+        self.bounds.for_tasks(self.tasks.borrow().specs.len())
+    }
+
+    /// Deletes old logs, including those of tasks that no longer run.
+    async fn prune(&self) {
+        let lease = *self.lease.borrow();
+        let Some(epoch) = lease.map(|lease| lease.epoch()).filter(|_| self.tasks.borrow().leading) else { return };
+        let (bounds, now) = (self.bounds(), clock::utc().timestamp());
+        let mut batch = Batch::default();
+        let indexes = match self.replica.list(INDEX_PREFIX).await {
+            Ok(indexes) => indexes,
+            Err(error) => return debug!(%error, "old logs of runs cannot be read and stay for now"),
+        };
+        for (key, value) in indexes {
+            let Some(task) = key.strip_prefix(INDEX_PREFIX) else { continue };
+            let mut index = Index::decode(Some(&value));
+            let free = index.prune(bounds, now);
+            if free.is_empty() || batch.entries.len() > PRUNE_BATCH_MAX {
+                // The next check deletes the rest.
+                continue;
+            }
+            batch.entries.extend(free.into_iter().map(|slot| (slot_key(task, slot), None)));
+            batch.indexes.insert(task.to_owned(), index);
+        }
+        if !batch.indexes.is_empty()
+            && let Err(error) = self.replica.propose(epoch, batch.into_entries()).await
+        {
+            debug!(%error, "old logs of runs cannot be deleted and stay for now");
+        }
+    }
+}
+
+fn epoch_of(job: &Job) -> Epoch {
+    match job {
+        Job::Keep { epoch, .. } | Job::CutOff { epoch, .. } | Job::Drop { epoch, .. } | Job::Forget { epoch, .. } => {
+            *epoch
+        }
+    }
+}
+
+fn tell(live: &Live, error: &ProposeError) {
+    warn!(task = live.task, run = %live.run, %error, "the log of a run could not be stored");
+}
+
+impl Batch {
+    fn keep(&mut self, index: &mut Index, (task, run): (&str, RunId), text: &Text, bounds: Bounds, at: i64) {
+        let run = run.0.into_bytes();
+        let (slot, free) = index.place(run, (text.len(), text.left_out()), bounds, at);
+        self.entries.extend(free.into_iter().map(|slot| (slot_key(task, slot), None)));
+        if let Some(slot) = slot {
+            self.entries.insert(slot_key(task, slot), Some(text.encode(run)));
+        }
+    }
+
+    fn into_entries(self) -> Vec<Entry> {
+        let indexes = self.indexes.into_iter().map(|(task, index)| {
+            let value = (!index.is_empty()).then(|| index.encode());
+            Entry::new(index_key(&task), value)
+        });
+        self.entries.into_iter().map(|(key, value)| Entry::new(key, value)).chain(indexes).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn run(n: u128) -> RunId {
+        RunId(uuid::Uuid::from_u128(n << 64))
+    }
+
+    #[test]
+    fn a_batch_of_several_logs_of_one_task_keeps_the_newest() {
+        let bounds = Bounds { keep: 2, ..Bounds::default() };
+        let (mut batch, mut index) = (Batch::default(), Index::default());
+        for n in 1..=3 {
+            let mut text = Text::new(1 << 20);
+            text.push(&format!("run {n}"));
+            batch.keep(&mut index, ("web", run(n)), &text, bounds, 0);
+        }
+        batch.indexes.insert("web".to_owned(), index.clone());
+        let entries: BTreeMap<String, Option<Vec<u8>>> =
+            batch.into_entries().into_iter().map(|entry| (entry.key, entry.value)).collect();
+        assert_eq!(entries.keys().map(String::as_str).collect::<Vec<_>>(), ["log/web/0", "log/web/1", "logs/web"]);
+        for n in 2..=3 {
+            let run = run(n).0.into_bytes();
+            let key = slot_key("web", index.find(run).unwrap().slot);
+            let text = Text::decode(entries[&key].as_deref().unwrap(), run).unwrap();
+            assert_eq!(text.read(0, 99).unwrap().text, format!("run {n}"));
+        }
+        assert!(index.find(run(1).0.into_bytes()).is_none());
+    }
+
+    #[test]
+    fn the_register_of_a_task_without_logs_goes() {
+        let mut batch = Batch::default();
+        batch.indexes.insert("web".to_owned(), Index::default());
+        let entries = batch.into_entries();
+        assert!(entries.len() == 1 && entries[0].key == "logs/web" && entries[0].value.is_none());
+    }
+}

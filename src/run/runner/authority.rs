@@ -1,0 +1,44 @@
+//! The authority to start processes of runs: the lease of this agent, or one that a leader has lent.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_proto::Epoch;
+use tokio::sync::watch;
+
+use super::stopped::Stopped;
+use crate::clock;
+use crate::cluster::Lease;
+use crate::run::delegation::DelegatedLeases;
+use crate::task::{RunId, Start};
+
+/// See the module.
+pub(crate) struct Authority {
+    pub(crate) own: watch::Receiver<Option<Lease>>,
+    /// The authority that leaders have lent to this agent.
+    pub(crate) lent: Arc<DelegatedLeases>,
+    /// A process starts only if its lease lasts this much longer.
+    pub(crate) start_margin: Duration,
+}
+
+impl Authority {
+    /// Whether a leader has lent the authority for this run.
+    pub(super) fn is_lent(&self, run: RunId) -> bool {
+        self.lent.holds(run)
+    }
+
+    /// The lease under which a process of this run may start now.
+    pub(super) async fn of(&self, start: &Start) -> Result<Lease, Stopped> {
+        if self.is_lent(start.run) {
+            return self.lent.authority(start.run, self.start_margin).await.map_err(Stopped::Interrupted);
+        }
+        self.own_lease(start.epoch)
+    }
+
+    /// The lease of this agent, if it is valid.
+    pub(super) fn own_lease(&self, epoch: Epoch) -> Result<Lease, Stopped> {
+        let lease = *self.own.borrow();
+        let live = lease.filter(|lease| lease.epoch() == epoch && lease.is_live(self.start_margin, clock::now()));
+        live.ok_or_else(|| Stopped::Interrupted(format!("this agent has no valid lease of epoch {epoch}")))
+    }
+}

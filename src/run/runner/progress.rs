@@ -1,0 +1,174 @@
+//! Follows Terraform's output: writes it to the log line by line, and reports the progress.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tracing::info;
+
+use super::mask::Mask;
+use crate::clock;
+use crate::guardian::Stream;
+use crate::task::report::Progress;
+use crate::terraform::StepKind;
+use crate::terraform::events::{self, Changes, Lines};
+
+/// The progress of the current runs, by task.
+#[derive(Debug, Default)]
+pub(crate) struct ProgressTable {
+    tasks: Mutex<BTreeMap<String, Progress>>,
+    moves: AtomicU64,
+}
+
+impl ProgressTable {
+    /// A number that grows with every progress.
+    pub(crate) fn moves(&self) -> u64 {
+        self.moves.load(Ordering::Relaxed)
+    }
+
+    /// The progress of one task; `None` between two steps.
+    pub(crate) fn of(&self, task: &str) -> Option<Progress> {
+        self.tasks.lock().ok().and_then(|tasks| tasks.get(task).copied())
+    }
+
+    /// The progress of all tasks that have any.
+    pub(crate) fn all(&self) -> BTreeMap<String, Progress> {
+        self.tasks.lock().map(|tasks| tasks.clone()).unwrap_or_default()
+    }
+
+    /// The progress that an executor reports.
+    pub(crate) fn show(&self, task: &str, told: Option<&(String, u64, u64)>) {
+        let step = |word: &str| StepKind::ALL.into_iter().map(StepKind::as_str).find(|step| *step == word);
+        let shown =
+            told.and_then(|(word, done, total)| Some(Progress { step: step(word)?, done: *done, total: *total }));
+        if self.of(task) != shown {
+            self.set(task, shown);
+        }
+    }
+
+    fn set(&self, task: &str, progress: Option<Progress>) {
+        if let Ok(mut tasks) = self.tasks.lock() {
+            match progress {
+                Some(progress) => tasks.insert(task.to_owned(), progress),
+                None => tasks.remove(task),
+            };
+        }
+        self.moves.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+/// Handles the output of one step.
+pub(super) struct Listener<'a> {
+    task: &'a str,
+    step: StepKind,
+    /// Whether standard output has events: one JSON object in each line.
+    events: bool,
+    /// `log = true` in driver "terraform".
+    log: bool,
+    lines: [Lines; 2],
+    changes: Changes,
+    /// When its plan was made, by `Now::mono`.
+    planned: Option<Duration>,
+    progress: &'a ProgressTable,
+    mask: Mask,
+}
+
+impl Drop for Listener<'_> {
+    fn drop(&mut self) {
+        self.progress.set(self.task, None);
+    }
+}
+
+impl<'a> Listener<'a> {
+    pub(super) fn new(task: &'a str, step: StepKind, events: bool, log: bool, progress: &'a ProgressTable) -> Self {
+        let (lines, changes, planned, mask) = Default::default();
+        let listener = Self { task, step, events, log, lines, changes, planned, progress, mask };
+        listener.show();
+        listener
+    }
+
+    /// Hides secrets from now on.
+    pub(super) fn hiding(mut self, mask: Mask) -> Self {
+        self.mask = mask;
+        self
+    }
+
+    fn show(&self) {
+        let (done, total) = (self.changes.done(), self.changes.total());
+        self.progress.set(self.task, Some(Progress { step: self.step.as_str(), done, total }));
+    }
+
+    /// Handles output. `lost` bytes before it are missing.
+    pub(super) fn handle(&mut self, stream: Stream, bytes: &[u8], lost: u64) {
+        let which = usize::from(stream == Stream::Stderr);
+        if lost > 0 {
+            self.lines[which].skip();
+        }
+        let lines = self.lines[which].split(bytes);
+        self.handle_lines(stream, lines);
+    }
+
+    /// When an apply finished its plan, by `Now::mono`.
+    pub(super) fn planned(&self) -> Option<Duration> {
+        self.planned
+    }
+
+    /// The step has ended. The last line may be incomplete.
+    pub(super) fn end(mut self) {
+        for (stream, which) in [(Stream::Stdout, 0), (Stream::Stderr, 1)] {
+            let rest = self.lines[which].split(b"\n");
+            self.handle_lines(stream, rest);
+        }
+    }
+
+    fn handle_lines(&mut self, stream: Stream, lines: Vec<Vec<u8>>) {
+        let is_events = self.events && stream == Stream::Stdout;
+        let mut moved = false;
+        for line in lines {
+            moved |= is_events && self.changes.handle_line(&line);
+            if self.log {
+                let line = self.mask.hide(&line);
+                let line = String::from_utf8_lossy(&line);
+                let text = if is_events { events::message(&line) } else { line };
+                let text = text.trim_end();
+                if !text.is_empty() {
+                    info!(task = self.task, step = self.step.as_str(), "{text}");
+                }
+            }
+        }
+        if self.planned.is_none() && self.step == StepKind::Apply && self.changes.is_planned() {
+            self.planned = Some(clock::now().mono);
+        }
+        if moved {
+            self.show();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_is_there_while_the_step_runs_and_not_longer() {
+        let progress = ProgressTable::default();
+        let mut listener = Listener::new("edge", StepKind::Apply, true, false, &progress);
+        assert_eq!(progress.of("edge"), Some(Progress { step: "apply", done: 0, total: 0 }));
+        let before = progress.moves();
+        assert_eq!(listener.planned(), None);
+        let plan = br#"{"type":"change_summary","changes":{"add":2,"change":0,"remove":0,"operation":"plan"}}"#;
+        listener.handle(Stream::Stdout, &plan[..10], 0);
+        listener.handle(Stream::Stderr, b"{\"type\":\"apply_complete\"}\n", 0);
+        assert_eq!(progress.moves(), before);
+        listener.handle(Stream::Stdout, &plan[10..], 0);
+        listener.handle(Stream::Stdout, b"\n{\"type\":\"apply_complete\"}", 0);
+        assert_eq!(progress.of("edge"), Some(Progress { step: "apply", done: 0, total: 2 }));
+        listener.handle(Stream::Stdout, b"\n", 0);
+        assert_eq!(progress.of("edge"), Some(Progress { step: "apply", done: 1, total: 2 }));
+        assert!(listener.planned().is_some());
+        listener.end();
+        assert_eq!(progress.of("edge"), None);
+        assert!(progress.of("other").is_none() && progress.moves() > before);
+    }
+}

@@ -1,0 +1,206 @@
+//! The secrets of a run from files, the environment and Vault: read when it starts, and kept in memory until it ends.
+//!
+//! The workspace and the hash of the run's inputs use the same values, so each secret is read only once: Vault can
+//! create a new one for each request.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use super::Runner;
+use super::mask::Mask;
+use super::run_user::RunUser;
+use super::stopped::Stopped;
+use crate::agent::settings::Secrets;
+use crate::guardian::{Bounds, Launch, run_env};
+use crate::task::spec::{Inherit, Limits, RunEnv, TaskSpec, TerraformWork, Work};
+use crate::task::{RunId, Start};
+use crate::terraform::template::RunTexts;
+use crate::terraform::{self, literal};
+
+/// The secrets of one run.
+#[derive(Debug)]
+pub(super) struct RunSecrets {
+    /// The driver's settings, with all values of the task's providers and of the backend.
+    pub(super) settings: terraform::Settings,
+    /// The task, with the values of all its variables.
+    pub(super) spec: TaskSpec,
+    /// The environment variables to set.
+    pub(super) set: BTreeMap<String, String>,
+    /// Hides all these secrets.
+    pub(super) mask: Mask,
+    /// The user of the run; `None`: the user of the agent.
+    pub(super) account: Option<RunUser>,
+}
+
+impl RunSecrets {
+    /// The settings for starting each process of the run.
+    pub(super) fn launch(&self) -> Launch {
+        let options = &self.spec.run;
+        let Limits { memory, cpu_percent, pids } = options.limits;
+        Launch {
+            user: self.account.as_ref().map(|account| account.user.clone()),
+            no_new_privs: options.no_new_privs,
+            bounds: Bounds { memory, cpu_percent, pids },
+        }
+    }
+
+    /// Gives the task's directory to the user of the run. This blocks on the disk.
+    pub(super) fn chown_directory(&self) -> Result<(), String> {
+        self.account.as_ref().map_or(Ok(()), |account| account.chown_directory(&self.spec.working_dir))
+    }
+
+    /// The module with all values. Only for tasks that run a module.
+    pub(super) fn work<'a>(&'a self, given: &'a TerraformWork) -> &'a TerraformWork {
+        match &self.spec.work {
+            Work::Terraform(work) => work,
+            Work::Command { .. } => given,
+        }
+    }
+}
+
+/// The secrets of all current runs.
+#[derive(Debug, Default)]
+pub(crate) struct SecretsByRun(Mutex<BTreeMap<RunId, Arc<RunSecrets>>>);
+
+impl SecretsByRun {
+    fn of(&self, run: RunId) -> Option<Arc<RunSecrets>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&run).cloned()
+    }
+
+    fn set(&self, run: RunId, secrets: Arc<RunSecrets>) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(run, secrets);
+    }
+
+    /// Removes the secrets of a run that is over.
+    pub(super) fn forget(&self, run: RunId) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&run);
+    }
+}
+
+/// The environment and the secrets of this agent, from which runs get theirs.
+pub(crate) struct Environment {
+    /// The variables of the agent. Runs inherit them as far as they may.
+    pub(crate) own: Vec<(OsString, OsString)>,
+    /// Names of variables with the agent's own secrets. A run gets them only if its configuration names them.
+    pub(crate) own_secrets: BTreeSet<String>,
+    /// The variables that the operator sets for all runs.
+    pub(crate) run_env: RunEnv,
+    /// Fills in the secrets of runs from files, the environment and Vault.
+    pub(crate) fill_in: Arc<dyn Secrets>,
+    /// The secrets of current runs.
+    pub(crate) known: SecretsByRun,
+}
+
+impl Environment {
+    fn env_of(&self, spec: &TaskSpec) -> RunEnv {
+        spec.run.env.clone().unwrap_or_default().under(&self.run_env)
+    }
+
+    /// The environment of a run.
+    pub(super) fn of_run(&self, spec: &TaskSpec, secrets: &RunSecrets) -> Vec<(OsString, OsString)> {
+        let env = self.env_of(spec);
+        let usual = match &spec.work {
+            Work::Command { .. } => Inherit::Listed,
+            Work::Terraform(_) => Inherit::All,
+        };
+        let all = env.inherit.unwrap_or(usual) == Inherit::All;
+        let mut base = run_env(self.own.iter().cloned(), all, &env.names, &self.own_secrets);
+        if let Some(RunUser { name, home, .. }) = &secrets.account {
+            base.retain(|(variable, _)| !["HOME", "USER", "LOGNAME"].iter().any(|own| variable == own));
+            base.extend(
+                [("HOME", home), ("USER", name), ("LOGNAME", name)].map(|(own, value)| (own.into(), value.into())),
+            );
+        }
+        base.retain(|(name, _)| name.to_str().is_none_or(|name| !secrets.set.contains_key(name)));
+        base.extend(secrets.set.iter().map(|(name, value)| (name.into(), value.into())));
+        base
+    }
+}
+
+impl Runner {
+    /// The secrets of the run, read at the first call.
+    pub(super) async fn secrets(&self, start: &Start) -> Result<Arc<RunSecrets>, Stopped> {
+        if let Some(known) = self.environment.known.of(start.run) {
+            return Ok(known);
+        }
+        let account = match &start.spec.run.run_as {
+            Some(run_as) => {
+                let run_as = run_as.clone();
+                // The lookup of a user may wait for a directory service, so it runs on a thread that may block.
+                let found = tokio::task::spawn_blocking(move || RunUser::find(&run_as)).await;
+                let found = found.unwrap_or_else(|error| Err(error.to_string()));
+                Some(found.map_err(|why| Stopped::Failed(format!("task {:?} cannot run: {why}", start.task)))?)
+            }
+            None => None,
+        };
+        let texts = self.texts(&start.spec);
+        let (variables, providers) = (texts.templated_variables(), texts.templated_providers());
+        let fill = async { self.environment.fill_in.fill(&texts).await.map_err(Stopped::Failed) };
+        let filled = self.interruptible(start, fill).await?;
+        let mut texts = filled.texts;
+        texts.quote(&variables);
+        let mut spec = TaskSpec::clone(&start.spec);
+        spec.run.sensitive.extend(variables);
+        let mut secrets = filled.secrets;
+        if let Work::Terraform(work) = &mut spec.work {
+            work.variables = texts.variables;
+            let hidden = work.variables.iter().filter(|(name, _)| spec.run.sensitive.contains(*name));
+            hidden.filter_map(|(_, text)| literal::from_text(text).ok()).for_each(|value| leaves(&value, &mut secrets));
+        }
+        for provider in texts.settings.providers.iter_mut().filter(|provider| providers.contains(&provider.name)) {
+            provider.by_env = true;
+        }
+        let mask =
+            Mask::of(&secrets).map_err(|why| Stopped::Failed(format!("task {:?} cannot run: {why}", start.task)))?;
+        let secrets = Arc::new(RunSecrets { settings: texts.settings, spec, set: texts.set, mask, account });
+        self.environment.known.set(start.run, secrets.clone());
+        Ok(secrets)
+    }
+
+    /// Hides the known secrets of the run. Before they are read, it hides nothing.
+    pub(super) fn mask(&self, run: RunId) -> Mask {
+        self.environment.known.of(run).map(|known| known.mask.clone()).unwrap_or_default()
+    }
+
+    /// All texts of a run that may be templates.
+    fn texts(&self, spec: &TaskSpec) -> RunTexts {
+        let (settings, variables) = match &spec.work {
+            Work::Command { .. } => (terraform::Settings::default(), BTreeMap::new()),
+            Work::Terraform(work) => {
+                let mut settings = self.terraform.settings.clone();
+                settings.providers.retain(|provider| work.providers.contains(&provider.id()));
+                (settings, work.variables.clone())
+            }
+        };
+        RunTexts { task: spec.name.clone(), settings, variables, set: self.environment.env_of(spec).set }
+    }
+}
+
+/// The task and the settings as far as they are known without reading secrets. The values of templates are missing.
+pub(super) fn unfilled(spec: &TaskSpec, settings: &terraform::Settings) -> (TaskSpec, terraform::Settings) {
+    let mut spec = spec.clone();
+    let mut texts = RunTexts { settings: settings.clone(), ..RunTexts::default() };
+    if let Work::Terraform(work) = &mut spec.work {
+        texts.variables.clone_from(&work.variables);
+        let (variables, providers): (BTreeSet<_>, _) = (texts.templated_variables(), texts.templated_providers());
+        texts.quote(&variables);
+        work.variables = texts.variables;
+        spec.run.sensitive.extend(variables);
+        for provider in texts.settings.providers.iter_mut().filter(|provider| providers.contains(&provider.name)) {
+            provider.by_env = true;
+        }
+    }
+    (spec, texts.settings)
+}
+
+/// Collects all texts and numbers in a value.
+fn leaves(value: &serde_json::Value, found: &mut Vec<String>) {
+    match value {
+        serde_json::Value::String(text) => found.push(text.clone()),
+        serde_json::Value::Number(number) => found.push(number.to_string()),
+        serde_json::Value::Array(items) => items.iter().for_each(|item| leaves(item, found)),
+        serde_json::Value::Object(items) => items.values().for_each(|item| leaves(item, found)),
+        serde_json::Value::Null | serde_json::Value::Bool(_) => {}
+    }
+}

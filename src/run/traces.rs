@@ -1,0 +1,368 @@
+//! The spans in the traces of runs.
+//!
+//! Each run is one trace with the id of the run. The root `run` lasts from the first trigger until a majority has
+//! stored the result. Below it are `trigger` (until the run starts) with `buffer` inside, `journal`, `prepare`, the
+//! steps (`init`, `plan`, `apply`, ..; `command`), and `event`. An `apply` that makes its own plan has a `plan` inside.
+//! All attempts of a run are in its trace and differ by `quorate.attempt`. A take-over is a separate trace, and the
+//! runs that it starts are linked to it. The next leader adds a span `interrupted` to the trace of an interrupted run,
+//! and links the following run to it.
+//!
+//! Without traces, all of this costs one check of an option. With traces, nothing waits: spans go into a limited queue
+//! ([`delivery`]); when it is full, they are dropped and counted. Spans contain names, numbers and results, never
+//! values.
+
+mod delivery;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use quorate_proto::{Epoch, MemberId};
+
+use self::delivery::Queue;
+use crate::clock;
+use crate::report::metrics::Metrics;
+use crate::report::telemetry::{self, Exporter, Field, SpanId, SpanRecord, TraceId, Traced, traceparent};
+use crate::task::{Outcome, RunId, Start, Trigger};
+
+/// Limit of runs with an open trace. If ends of runs get lost, the oldest traces are removed.
+const OPEN_MAX: usize = 1024;
+/// Limit of an error's text in bytes.
+const ERROR_MAX: usize = 512;
+
+/// The traces of one agent. Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Traces(Option<Arc<Inner>>);
+
+#[derive(Debug)]
+struct Inner {
+    me: MemberId,
+    queue: Queue,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    open: BTreeMap<RunId, Open>,
+    /// The interrupted run of a former leader to which the next run of the task is linked, by task.
+    follows: BTreeMap<String, RunId>,
+    /// The take-over with which this agent's leadership began.
+    take_over: Option<(Epoch, Traced)>,
+}
+
+/// A run whose trace is open.
+#[derive(Debug, Clone)]
+struct Open {
+    about: RunContext,
+    begin: Duration,
+    attempt: u32,
+    links: Vec<Traced>,
+    /// The number of spans so far. It makes their ids different.
+    spans: u64,
+    /// The outcome of its newest attempt.
+    over: Option<(Duration, Outcome)>,
+}
+
+/// The attributes of all spans of a run, and the reference for their times.
+#[derive(Debug, Clone)]
+struct RunContext {
+    run: RunId,
+    task: String,
+    epoch: Epoch,
+    trigger: Trigger,
+    scale: ClockPair,
+}
+
+/// The same moment on both clocks. With it, the spans of a run stay nested when the wall clock is changed.
+#[derive(Debug, Clone, Copy)]
+struct ClockPair {
+    mono: Duration,
+    /// Nanoseconds since 1970.
+    unix: i128,
+}
+
+impl ClockPair {
+    fn now() -> Self {
+        let unix = clock::utc().timestamp_nanos_opt().unwrap_or_default();
+        Self { mono: clock::now().mono, unix: unix.into() }
+    }
+
+    fn unix(self, at: Duration) -> u64 {
+        let nanos = |of: Duration| i128::try_from(of.as_nanos()).unwrap_or_default();
+        u64::try_from(self.unix + nanos(at) - nanos(self.mono)).unwrap_or_default()
+    }
+}
+
+fn trace_of(run: RunId) -> TraceId {
+    TraceId(run.0.into_bytes())
+}
+
+/// The root of a run's trace. It is the same under every leader.
+fn root_of(run: RunId) -> Traced {
+    let trace = trace_of(run);
+    Traced { trace, span: SpanId::of(trace, "run", 0) }
+}
+
+impl Traces {
+    /// Starts sending traces. `Err`: the settings cannot work.
+    pub(crate) fn start(
+        settings: Option<&telemetry::Settings>,
+        me: &MemberId,
+        cluster: &str,
+        metrics: Arc<Metrics>,
+    ) -> Result<Self, String> {
+        let Some(settings) = settings else { return Ok(Self::default()) };
+        let resource = [
+            ("service.version", env!("CARGO_PKG_VERSION")),
+            ("service.instance.id", me.as_str()),
+            ("quorate.cluster", cluster),
+        ];
+        let resource = resource.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+        let queue = Queue::start(Exporter::new(settings, resource)?, metrics);
+        Ok(Self(Some(Arc::new(Inner { me: me.clone(), queue, state: Mutex::default() }))))
+    }
+
+    fn with<T>(&self, look: impl FnOnce(&Inner, &mut State) -> Option<T>) -> Option<T> {
+        let inner = self.0.as_deref()?;
+        look(inner, &mut inner.state.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Opens the trace of a run, or continues it for another attempt. `begun`: when the run began. The trace begins
+    /// with the trigger, if that was earlier.
+    pub(crate) fn open(&self, start: &Start, begun: Duration) {
+        self.with(|inner, state| {
+            if let Some(open) = state.open.get_mut(&start.run) {
+                (open.attempt, open.over) = (start.attempt, None);
+                return Some(());
+            }
+            let asked = start.asked;
+            let begin = asked.map_or(begun, |asked| asked.first.min(begun));
+            let mut links: Vec<Traced> = state.follows.remove(&start.task).map(root_of).into_iter().collect();
+            if start.trigger == Trigger::TakeOver {
+                let of_epoch = state.take_over.filter(|(epoch, _)| *epoch == start.epoch);
+                links.extend(of_epoch.map(|(_, traced)| traced));
+            }
+            let about = RunContext {
+                run: start.run,
+                task: start.task.clone(),
+                epoch: start.epoch,
+                trigger: start.trigger,
+                scale: ClockPair::now(),
+            };
+            let mut open = Open { about, begin, attempt: start.attempt, links, spans: 0, over: None };
+            let root = root_of(start.run).span;
+            let trigger = open.next_id("trigger");
+            inner.queue.push(open.record(inner, "trigger", trigger, Some(root), (begin, begun), None));
+            if let Some(ripe) = asked.map(|asked| asked.buffered).filter(|ripe| *ripe > begin) {
+                let buffer = open.next_id("buffer");
+                let upto = ripe.min(begun);
+                inner.queue.push(open.record(inner, "buffer", buffer, Some(trigger), (begin, upto), None));
+            }
+            while state.open.len() >= OPEN_MAX {
+                state.open.pop_first();
+            }
+            state.open.insert(start.run, open);
+            Some(())
+        });
+    }
+
+    /// Starts the span of a part of a run.
+    pub(crate) fn span(&self, run: RunId, name: &'static str) -> Span {
+        let begun = self.with(|_, state| {
+            let open = state.open.get_mut(&run)?;
+            let id = open.next_id(name);
+            // This copy keeps the values from the beginning of the span.
+            Some((id, Open { links: Vec::new(), over: None, ..open.clone() }, clock::now().mono))
+        });
+        Span { traces: self.clone(), name, begun }
+    }
+
+    /// An attempt has ended. The run may have another one.
+    pub(crate) fn over(&self, run: RunId, outcome: &Outcome) {
+        self.with(|_, state| {
+            state.open.get_mut(&run)?.over = Some((clock::now().mono, outcome.clone()));
+            Some(())
+        });
+    }
+
+    /// Ends the traces of runs that have no further attempt.
+    pub(crate) fn close(&self, goes_on: impl Fn(RunId) -> bool) {
+        self.with(|inner, state| {
+            for (run, open) in state.open.extract_if(.., |run, open| open.over.is_some() && !goes_on(*run)) {
+                let Some((end, outcome)) = &open.over else { continue };
+                let (result, why) = result(outcome);
+                let id = root_of(run).span;
+                let mut record = open.record(inner, "run", id, None, (open.begin, *end), why);
+                record.name = format!("run {}", open.about.task);
+                record.fields.push(("quorate.result", Field::Text(result.to_owned())));
+                record.links.clone_from(&open.links);
+                inner.queue.push(record);
+            }
+            Some(())
+        });
+    }
+
+    /// Adds the interruption to the trace of a former leader's run.
+    pub(crate) fn interrupted(&self, task: &str, run: RunId, agent: &MemberId, epoch: Epoch) {
+        self.with(|inner, state| {
+            state.follows.insert(task.to_owned(), run);
+            let (trace, scale) = (trace_of(run), ClockPair::now());
+            let now = scale.unix(scale.mono);
+            inner.queue.push(SpanRecord {
+                id: Traced { trace, span: SpanId::of(trace, "interrupted", epoch.0) },
+                parent: Some(root_of(run).span),
+                name: "interrupted".to_owned(),
+                begin: now,
+                end: now,
+                fields: vec![
+                    ("quorate.task", Field::Text(task.to_owned())),
+                    ("quorate.run_id", Field::Text(run.to_string())),
+                    ("quorate.epoch", Field::Number(epoch.0)),
+                    ("quorate.agent", Field::Text(inner.me.to_string())),
+                    ("quorate.interrupted_agent", Field::Text(agent.to_string())),
+                    ("quorate.result", Field::Text("interrupted".to_owned())),
+                ],
+                links: Vec::new(),
+                error: Some(format!("agent {agent} led this run and its end was not seen")),
+            });
+            Some(())
+        });
+    }
+
+    /// Sends the trace of a take-over. This agent leads since `begin` and starts its tasks now.
+    pub(crate) fn took_over(&self, cluster: &str, epoch: Epoch, begin: Duration, tasks: usize, unfinished: usize) {
+        self.with(|inner, state| {
+            let mut hasher = blake3::Hasher::new_derive_key("quorate 2026 take-over trace");
+            hasher.update(cluster.as_bytes()).update(inner.me.as_str().as_bytes()).update(&epoch.0.to_le_bytes());
+            let mut trace = [0; 16];
+            trace.copy_from_slice(&hasher.finalize().as_bytes()[..16]);
+            let trace = TraceId(trace);
+            let id = Traced { trace, span: SpanId::of(trace, "take-over", epoch.0) };
+            let count = |of: usize| Field::Number(of.try_into().unwrap_or(u64::MAX));
+            let scale = ClockPair::now();
+            inner.queue.push(SpanRecord {
+                id,
+                parent: None,
+                name: "take-over".to_owned(),
+                begin: scale.unix(begin),
+                end: scale.unix(scale.mono),
+                fields: vec![
+                    ("quorate.epoch", Field::Number(epoch.0)),
+                    ("quorate.agent", Field::Text(inner.me.to_string())),
+                    ("quorate.tasks", count(tasks)),
+                    ("quorate.unfinished_runs", count(unfinished)),
+                ],
+                links: Vec::new(),
+                error: None,
+            });
+            state.take_over = Some((epoch, id));
+            Some(())
+        });
+    }
+
+    /// Sends the remaining spans before the agent ends, within half a second.
+    pub(crate) async fn flush(&self) {
+        if let Some(inner) = &self.0 {
+            inner.queue.flush().await;
+        }
+    }
+}
+
+impl Open {
+    fn next_id(&mut self, name: &str) -> SpanId {
+        self.spans += 1;
+        // Another agent, or this one after a restart, may continue the trace of the same run. The epoch makes the ids
+        // different.
+        SpanId::of(trace_of(self.about.run), name, (self.about.epoch.0 << 20) + self.spans)
+    }
+
+    fn record(
+        &self,
+        inner: &Inner,
+        name: &str,
+        span: SpanId,
+        parent: Option<SpanId>,
+        (begin, end): (Duration, Duration),
+        error: Option<&str>,
+    ) -> SpanRecord {
+        let RunContext { run, task, epoch, trigger, scale } = &self.about;
+        SpanRecord {
+            id: Traced { trace: trace_of(*run), span },
+            parent,
+            name: name.to_owned(),
+            begin: scale.unix(begin),
+            end: scale.unix(end),
+            fields: vec![
+                ("quorate.task", Field::Text(task.clone())),
+                ("quorate.run_id", Field::Text(run.to_string())),
+                ("quorate.epoch", Field::Number(epoch.0)),
+                ("quorate.agent", Field::Text(inner.me.to_string())),
+                ("quorate.trigger", Field::Text(trigger.as_str().to_owned())),
+                ("quorate.attempt", Field::Number(self.attempt.into())),
+            ],
+            links: Vec::new(),
+            error: error.map(|why| why[..why.floor_char_boundary(ERROR_MAX)].to_owned()),
+        }
+    }
+}
+
+/// The result of a run as a word, and the reason if it was not successful.
+fn result(outcome: &Outcome) -> (&'static str, Option<&str>) {
+    match outcome {
+        Outcome::Success => ("success", None),
+        Outcome::Unchanged => ("unchanged", None),
+        Outcome::Planned(_) => ("planned", None),
+        Outcome::Drifted(_) => ("drift", None),
+        // The text ends with output of the program, which may contain secrets. The event and the log have the text.
+        Outcome::Failure(_) => ("failure", Some("the run failed; its event and its log say why")),
+        Outcome::Interrupted(why) => ("interrupted", Some(why)),
+        Outcome::Cancelled(by) => ("cancelled", Some(by)),
+        Outcome::TimedOut(why) => ("timed-out", Some(why)),
+    }
+}
+
+/// The span of a part of a run. It is sent only if it is ended.
+#[derive(Debug)]
+#[must_use = "a span that is not ended is never sent"]
+pub(crate) struct Span {
+    traces: Traces,
+    name: &'static str,
+    begun: Option<(SpanId, Open, Duration)>,
+}
+
+impl Span {
+    /// The value of `TRACEPARENT` for a program; `None`: traces are off.
+    pub(crate) fn traceparent(&self) -> Option<String> {
+        let (span, open, _) = self.begun.as_ref()?;
+        Some(traceparent(Traced { trace: trace_of(open.about.run), span: *span }))
+    }
+
+    /// Adds a span for the first part of this one, which ended at this time of `Now::mono`. An apply begins with its
+    /// plan.
+    pub(crate) fn part(&self, name: &'static str, end: Duration) {
+        let (Some(inner), Some((id, open, begin))) = (&self.traces.0, &self.begun) else { return };
+        // A span has at most one part with each name.
+        let number = u64::from_le_bytes(id.0);
+        let part = SpanId::of(trace_of(open.about.run), name, number);
+        inner.queue.push(open.record(inner, name, part, Some(*id), (*begin, end), None));
+    }
+
+    /// Ends the span. `error`: the reason if it was not successful, without secrets.
+    pub(crate) fn end(self, error: Option<&str>) {
+        self.end_with(error, None);
+    }
+
+    /// Ends the span of a process with this exit code.
+    pub(crate) fn end_with(self, error: Option<&str>, exit_code: Option<i32>) {
+        let (Some(inner), Some((id, open, begin))) = (&self.traces.0, self.begun) else { return };
+        let parent = root_of(open.about.run).span;
+        let mut record = open.record(inner, self.name, id, Some(parent), (begin, clock::now().mono), error);
+        if let Some(code) = exit_code.and_then(|code| u64::try_from(code).ok()) {
+            record.fields.push(("process.exit.code", Field::Number(code)));
+        }
+        inner.queue.push(record);
+    }
+}
+
+#[cfg(test)]
+mod tests;

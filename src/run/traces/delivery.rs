@@ -1,0 +1,153 @@
+//! Sends spans to the collector: a limited queue, and one task that empties it.
+//!
+//! While the collector does not answer, a batch is repeated until [`DELIVERY_TIMEOUT`]. Meanwhile the queue fills;
+//! further spans are dropped and counted (`quorate_trace_spans_total{outcome="dropped"}`). There is one warning until
+//! the collector answers again.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+use crate::clock;
+use crate::report::metrics::{Metrics, Spans};
+use crate::report::telemetry::{Exporter, SendError, SpanRecord};
+
+/// Limit of waiting spans: those of some 1,000 runs, at most 2 MiB.
+const QUEUE: usize = 4096;
+/// Limit of spans in one request.
+const BATCH: usize = 512;
+/// Waiting time for more spans, so that those of a run are sent together.
+const LINGER: Duration = Duration::from_secs(1);
+/// The first and the longest pause between two attempts.
+const BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+/// Time after which a batch is given up.
+const DELIVERY_TIMEOUT: Duration = Duration::from_mins(2);
+/// Timeout of the last batch when the agent stops.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The queue of spans.
+#[derive(Debug)]
+pub(super) struct Queue {
+    spans: mpsc::Sender<SpanRecord>,
+    closing: CancellationToken,
+    /// Becomes `true` when the task has ended.
+    closed: watch::Receiver<bool>,
+    pub(super) metrics: Arc<Metrics>,
+}
+
+impl Queue {
+    /// Starts the task.
+    pub(super) fn start(exporter: Exporter, metrics: Arc<Metrics>) -> Self {
+        let (spans, queue) = mpsc::channel(QUEUE);
+        let (done, closed) = watch::channel(false);
+        let closing = CancellationToken::new();
+        let delivery = Delivery { exporter, queue, closing: closing.clone(), metrics: metrics.clone(), is_away: false };
+        tokio::spawn(async move {
+            delivery.run().await;
+            done.send_replace(true);
+        });
+        Self { spans, closing, closed, metrics }
+    }
+
+    /// A queue that nobody empties, for tests.
+    #[cfg(test)]
+    pub(super) fn for_tests(room: usize) -> (Self, mpsc::Receiver<SpanRecord>) {
+        let (spans, queue) = mpsc::channel(room);
+        let (closing, closed) = (CancellationToken::new(), watch::channel(true).1);
+        (Self { spans, closing, closed, metrics: Arc::default() }, queue)
+    }
+
+    /// Adds a span without waiting. If the queue is full, the span is dropped.
+    pub(super) fn push(&self, span: SpanRecord) {
+        if self.spans.try_send(span).is_err() {
+            self.metrics.trace_spans(Spans::Dropped, 1);
+        }
+    }
+
+    pub(super) async fn flush(&self) {
+        self.closing.cancel();
+        let mut closed = self.closed.clone();
+        drop(tokio::time::timeout(FLUSH_TIMEOUT, closed.wait_for(|closed| *closed)).await);
+    }
+}
+
+struct Delivery {
+    exporter: Exporter,
+    queue: mpsc::Receiver<SpanRecord>,
+    closing: CancellationToken,
+    metrics: Arc<Metrics>,
+    /// Whether there was a warning that the collector does not accept spans.
+    is_away: bool,
+}
+
+impl Delivery {
+    async fn run(mut self) {
+        loop {
+            let mut batch = Vec::new();
+            tokio::select! {
+                taken = self.queue.recv_many(&mut batch, BATCH) => if taken == 0 { return },
+                () = self.closing.cancelled() => break,
+            }
+            let mut is_late = std::pin::pin!(tokio::time::sleep(LINGER));
+            while batch.len() < BATCH {
+                let room = BATCH - batch.len();
+                tokio::select! {
+                    taken = self.queue.recv_many(&mut batch, room) => if taken == 0 { break },
+                    () = &mut is_late => break,
+                    () = self.closing.cancelled() => break,
+                }
+            }
+            self.deliver(batch).await;
+        }
+        self.queue.close();
+        let mut batch = Vec::new();
+        while self.queue.recv_many(&mut batch, BATCH).await > 0 {
+            self.deliver(std::mem::take(&mut batch)).await;
+        }
+    }
+
+    /// Tries to deliver a batch until that succeeds or takes too long.
+    async fn deliver(&mut self, batch: Vec<SpanRecord>) {
+        let count = batch.len() as u64;
+        let (begun, mut pause) = (clock::now().mono, BACKOFF.0);
+        let why = loop {
+            let (why, wait) = match self.exporter.send(batch.clone()).await {
+                Ok(refused) => return self.taken(count, refused),
+                Err(SendError::Never(why)) => break why,
+                Err(SendError::Later(why, wait)) => (why, wait),
+            };
+            self.away(&why);
+            let is_over = clock::now().mono.saturating_sub(begun) >= DELIVERY_TIMEOUT;
+            if is_over || self.closing.is_cancelled() {
+                break why;
+            }
+            tokio::select! {
+                () = tokio::time::sleep(wait.unwrap_or(pause)) => {}
+                () = self.closing.cancelled() => {}
+            }
+            pause = (pause * 2).min(BACKOFF.1);
+        };
+        self.away(&why);
+        self.metrics.trace_spans(Spans::Dropped, count);
+    }
+
+    fn taken(&mut self, count: u64, refused: u64) {
+        let refused = refused.min(count);
+        self.metrics.trace_spans(Spans::Sent, count - refused);
+        if refused > 0 {
+            self.metrics.trace_spans(Spans::Dropped, refused);
+            self.away("the collector refused some of them");
+        } else if std::mem::take(&mut self.is_away) {
+            info!("the collector accepts traces again");
+        }
+    }
+
+    fn away(&mut self, why: &str) {
+        if !std::mem::replace(&mut self.is_away, true) {
+            warn!(reason = why, "traces cannot be delivered; when the queue is full, spans are dropped and counted");
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! TLS for all clients and servers: trusted certificates, own certificates, and readable errors.
+//!
+//! A certificate is trusted if an authority has signed it (`webpki` checks that), or if it is exactly one of the
+//! configured certificates. Go and OpenSSL accept such a certificate even with `CA:TRUE`, as `openssl req -x509`
+//! creates it. Its names, validity and key usage are checked in every case (`pinned`). Go and OpenSSL also accept
+//! certificates of a trusted authority with `CA:TRUE`, and clients' certificates of X.509 version 1 (`issued`).
+//!
+//! # Not here
+//!
+//! Revocation. Renewal of server certificates (`api/tls.rs`).
+
+mod error_text;
+mod files;
+mod issued;
+mod names;
+mod pinned;
+mod probe;
+mod verify;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use rustls::crypto::CryptoProvider;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ClientConfig, InconsistentKeys, RootCertStore};
+
+pub use self::error_text::{TlsProblem, causes, explain, tls_problem};
+pub use self::files::{FILE_MAX, FileError, certificates, private_key};
+pub use self::names::{names, not_after};
+pub use self::probe::Probe;
+
+/// The trusted authorities.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Authorities {
+    /// One PEM file.
+    File(PathBuf),
+    /// A directory of such files, not searched further down.
+    Directory(PathBuf),
+}
+
+/// A client's side.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Client {
+    /// Whether the server's certificate is checked at all.
+    pub verify: bool,
+    /// `None`: those of the system.
+    pub authorities: Option<Authorities>,
+    /// Certificate and key to show, PEM files.
+    pub identity: Option<(PathBuf, PathBuf)>,
+}
+
+impl Default for Client {
+    fn default() -> Self {
+        Self { verify: true, authorities: None, identity: None }
+    }
+}
+
+impl Client {
+    /// Reads all files.
+    pub fn config(&self) -> Result<ClientConfig, FileError> {
+        let provider = provider();
+        let wrong = |path: &PathBuf, error: rustls::Error| FileError::new("cert", path, error.to_string());
+        let verifier = match (&self.authorities, self.verify) {
+            (_, false) => verify::Servers::any(&provider),
+            (None, true) => verify::Servers::of_system(&provider),
+            (Some(authorities), true) => verify::Servers::of(authorities.read()?, &provider)
+                .map_err(|error| FileError::new(authorities.key(), authorities.path(), error.to_string()))?,
+        };
+        let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
+            .with_safe_default_protocol_versions()
+            .map_err(|error| FileError::new("cert", &PathBuf::new(), error.to_string()))?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier));
+        let mut config = match &self.identity {
+            None => builder.with_no_client_auth(),
+            Some((cert, key)) => {
+                let chain = certificates("cert", cert)?;
+                if chain.is_empty() {
+                    return Err(FileError::new("cert", cert, "there is no certificate in PEM form in it".to_owned()));
+                }
+                let key = private_key(key)?;
+                match issued::old_key(&chain[0]) {
+                    None => builder.with_client_auth_cert(chain, key).map_err(|error| wrong(cert, error))?,
+                    Some(public) => {
+                        let key = provider.key_provider.load_private_key(key).map_err(|error| wrong(cert, error))?;
+                        if key.public_key().is_some_and(|own| own != public) {
+                            return Err(wrong(cert, InconsistentKeys::KeyMismatch.into()));
+                        }
+                        builder
+                            .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key))))
+                    }
+                }
+            }
+        };
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        Ok(config)
+    }
+}
+
+impl Authorities {
+    /// Checks the clients of a server. A client must have a certificate of these authorities.
+    pub fn client_verifier(&self) -> Result<Arc<dyn ClientCertVerifier>, FileError> {
+        let verifier = verify::Clients::of(self.read()?, &provider());
+        verifier
+            .map(|verifier| Arc::new(verifier) as Arc<dyn ClientCertVerifier>)
+            .map_err(|error| FileError::new(self.key(), self.path(), error.to_string()))
+    }
+
+    /// Its key in the configuration.
+    pub fn key(&self) -> &'static str {
+        match self {
+            Self::File(_) => "ca_cert",
+            Self::Directory(_) => "ca_path",
+        }
+    }
+
+    fn path(&self) -> &PathBuf {
+        match self {
+            Self::File(path) | Self::Directory(path) => path,
+        }
+    }
+
+    fn read(&self) -> Result<verify::Trusted, FileError> {
+        let mut trusted = verify::Trusted { roots: RootCertStore::empty(), exact: std::collections::BTreeSet::new() };
+        for file in files::of(self)? {
+            for certificate in certificates(self.key(), &file)? {
+                let added = trusted.add(certificate);
+                added.map_err(|error| FileError::new(self.key(), &file, error.to_string()))?;
+            }
+        }
+        if trusted.exact.is_empty() {
+            let why = "there is no certificate in PEM form in it".to_owned();
+            return Err(FileError::new(self.key(), self.path(), why));
+        }
+        Ok(trusted)
+    }
+}
+
+/// The cryptography of every connection.
+pub fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
+#[cfg(test)]
+mod tests;
