@@ -1,4 +1,4 @@
-# Two tasks with a policy that checks each plan before it is applied (docs/configuration.md, "Plans that wait for a person").
+# Two tasks with a policy that checks each plan before it is applied (docs/tasks.md, "Policies").
 # Paths are relative to the directory in which the agent is started: here the root of this repository.
 
 task {

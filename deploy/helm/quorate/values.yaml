@@ -12,7 +12,7 @@ image:
 
 cluster:
   name: quorate
-  # local, lan, calm or wan (docs/configuration.md). calm is for overcommitted nodes, which are common.
+  # local, lan, calm or wan (docs/cluster.md). calm is for overcommitted nodes, which are common.
   profile: calm
 
 gossip:
