@@ -5,8 +5,11 @@
 // Layer 1: pure logic, a crate of its own.
 pub use quorate_core::{access, cluster, delegation, journal, keyring, roster, state, task};
 
-// Layer 1: the clocks, and trust in certificates.
+// Layer 1: the clocks, users' text and secrets, and trust in certificates.
 pub mod clock;
+pub mod plain_text;
+pub mod secret;
+pub mod text_file;
 pub mod tls;
 
 // Layer 2: drivers for disk, processes and network. These modules do not use each other.

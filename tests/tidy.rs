@@ -19,6 +19,8 @@ const CORE: &[(&str, &[&str])] = &[
 
 /// The modules of the agent by layer, the lowest first. Each may use the core and the modules of lower layers.
 const LAYERS: &[&[&str]] = &[
+    &["plain_text", "secret"],
+    &["text_file"],
     &["clock", "tls"],
     &["guardian", "report", "source", "store", "terraform"],
     &["peer"],

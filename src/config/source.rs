@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use super::diagnostic::{Diagnostic, Problems};
 use super::span::{Format, SourceFile};
+use crate::text_file::{self, ReadError};
 
 /// Maximum size of a file. A configuration has some kilobytes, so a larger file is probably the wrong one.
 const FILE_MAX: u64 = 4 << 20;
@@ -53,7 +54,7 @@ fn directory(path: &Path, place: &Path, files: &mut Vec<Arc<SourceFile>>, proble
 fn file(path: &Path, place: &Path, problems: &mut Problems) -> Option<Arc<SourceFile>> {
     let format = format(path)?;
     let text = text(path, place, problems)?;
-    let blank = text.trim_start_matches('\u{feff}').trim().is_empty();
+    let blank = text.trim().is_empty();
     (!blank).then(|| SourceFile::new(path.display().to_string(), text, format))
 }
 
@@ -68,26 +69,28 @@ fn format(path: &Path) -> Option<Format> {
 
 /// Reads a text file of limited size. `None`: a problem was added.
 pub(super) fn text(path: &Path, place: &Path, problems: &mut Problems) -> Option<String> {
-    let read = fs::metadata(place).and_then(|meta| {
-        if meta.len() > FILE_MAX {
-            return Err(std::io::Error::other(format!("larger than {} MiB", FILE_MAX >> 20)));
+    match text_file::read(place, FILE_MAX) {
+        // Lines that end in a carriage return alone would be one line, and the first comment would hide all others.
+        Ok(text) if text.contains('\r') && !text.trim_end().contains('\n') => {
+            Some(text.replace("\r\n", "\n").replace('\r', "\n"))
         }
-        fs::read(place)
-    });
-    match read.map(String::from_utf8) {
-        Ok(Ok(text)) => Some(text),
-        Ok(Err(error)) => {
-            let at = error.utf8_error().valid_up_to();
-            problems.add(
-                Diagnostic::error(format!("{} is not a text file: byte {at} is not UTF-8", path.display()))
-                    .help("is this the right file? a configuration is text in HCL or JSON"),
-            );
-            None
-        }
+        Ok(text) => Some(text),
         Err(error) => {
-            problems.add(unreadable(path, &error));
+            problems.add(refused(path, error));
             None
         }
+    }
+}
+
+fn refused(path: &Path, error: ReadError) -> Diagnostic {
+    match error {
+        ReadError::Io(error) => unreadable(path, &error),
+        ReadError::TooLarge(bytes) => unreadable(path, &format!("larger than {} MiB", bytes >> 20)),
+        ReadError::NotUtf8 { line, byte } => {
+            Diagnostic::error(format!("{} is not a text file: byte {byte} is not UTF-8", text_file::name(path)))
+                .help(format!("see line {line}; if it is text in Latin-1, Windows-1252 or the like, save it as UTF-8"))
+        }
+        error => Diagnostic::error(format!("{} {error}", text_file::name(path))),
     }
 }
 
@@ -96,6 +99,6 @@ fn unknown_file_type(path: &Path) -> Diagnostic {
         .help("give a regular file that ends in .hcl or .json, or a directory of such files")
 }
 
-fn unreadable(path: &Path, error: &std::io::Error) -> Diagnostic {
-    Diagnostic::error(format!("failed to read {}: {error}", path.display()))
+fn unreadable(path: &Path, error: &dyn std::fmt::Display) -> Diagnostic {
+    Diagnostic::error(format!("failed to read {}: {error}", text_file::name(path)))
 }

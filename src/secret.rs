@@ -1,0 +1,112 @@
+//! Secrets: a type that cannot be printed by accident, and the signs by which other text is taken for a secret.
+
+use std::fmt;
+
+use crate::task::spec::HIDDEN;
+
+/// A name with one of these parts has a secret as its value.
+const NAME_PARTS: [&str; 11] = [
+    "access_key",
+    "api_key",
+    "apikey",
+    "conn_str",
+    "encrypt",
+    "passphrase",
+    "passw",
+    "private_key",
+    "secret",
+    "token",
+    "webhook",
+];
+
+/// A token, a password, or an address that contains one.
+///
+/// It has no `Display` and no `Serialize`, and `Debug` hides it. So every use is a call of [`Self::expose`].
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct SecretString(String);
+
+impl SecretString {
+    /// The text, for the program or server that needs it. Never for a message.
+    pub fn expose(&self) -> &str {
+        &self.0
+    }
+
+    /// The text, for filling in its templates.
+    pub fn expose_mut(&mut self) -> &mut String {
+        &mut self.0
+    }
+
+    /// Whether there is no secret.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+impl From<String> for SecretString {
+    fn from(text: String) -> Self {
+        Self(text)
+    }
+}
+
+impl From<&str> for SecretString {
+    fn from(text: &str) -> Self {
+        Self(text.to_owned())
+    }
+}
+
+impl fmt::Debug for SecretString {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(HIDDEN)
+    }
+}
+
+/// Whether a key or an environment variable of this name holds a secret, and not just the path of one.
+pub fn is_secret_name(name: &str) -> bool {
+    let name = name.to_ascii_lowercase().replace('-', "_");
+    NAME_PARTS.iter().any(|part| name.contains(part)) && !name.ends_with("_file") && !name.ends_with("_path")
+}
+
+/// Whether a text is or ends with a PEM block, a key of `quorate keygen`, or a token of Quorate or Vault. People write
+/// these where the path of their file belongs.
+pub fn looks_like_secret(text: &str) -> bool {
+    /// 32 bytes in base64, without the `=` at the end.
+    const KEY_LENGTH: usize = 43;
+    let is_base64 = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'/');
+    let text = text.trim();
+    let is_key =
+        text.strip_suffix('=').is_some_and(|key| key.bytes().rev().take_while(is_base64).count() >= KEY_LENGTH);
+    let last = text.rsplit('/').next().unwrap_or_default();
+    let is_token = ["qrt_", "hvs.", "hvb."].iter().any(|prefix| last.starts_with(prefix)) && last.len() >= 28;
+    is_key || is_token || text.contains("-----BEGIN ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_secret_is_hidden_in_whatever_holds_it() {
+        let held = vec![("token", Some(SecretString::from("hunter2")))];
+        assert_eq!(format!("{held:?}"), "[(\"token\", Some((sensitive value)))]");
+        assert_eq!(held[0].1.as_ref().map(SecretString::expose), Some("hunter2"));
+    }
+
+    #[test]
+    fn secrets_are_told_from_names_and_paths() {
+        for name in ["token", "AWS_SECRET_ACCESS_KEY", "db-password", "webhook"] {
+            assert!(is_secret_name(name), "{name}");
+        }
+        for name in ["encrypt_file", "vault_agent_token_file", "region", "key"] {
+            assert!(!is_secret_name(name), "{name}");
+        }
+        let key = "AAECAwQFBgcICQoLDA0ODx/REhMUFRYXGBkaGxwdHh8=";
+        for text in [key, &format!("/srv/{key}"), "qrt_0123456789abcdef0123456789", "/srv/-----BEGIN X-----\nab"] {
+            assert!(looks_like_secret(text), "{text}");
+        }
+        for text in
+            ["", "/etc/quorate/gossip.key", "qrt_token.txt", "a=", "/var/lib/quorate/keys/of/the/cluster/edge/gossip"]
+        {
+            assert!(!looks_like_secret(text), "{text}");
+        }
+    }
+}

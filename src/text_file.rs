@@ -1,0 +1,190 @@
+//! Reads the text files that people write: configurations, variables, keys, tokens, certificates, states.
+//!
+//! A file is UTF-8, or UTF-16 with a byte order mark (BOM), as Windows writes it. The BOM is removed; line ends stay.
+//! Other encodings are refused by name, because a guess could change a value. No error contains text of the file.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, Read};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+
+use crate::secret::{SecretString, looks_like_secret};
+
+/// Largest file with a token or with keys of the cluster, in bytes.
+pub const SECRET_MAX: u64 = 64 << 10;
+
+/// Why a file has no text. The message continues a sentence that begins with the [`name`] of the file.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadError {
+    /// The system refused.
+    #[error("cannot be read: {0}")]
+    Io(io::Error),
+    /// The file does not exist, and its path was written for a shell.
+    #[error("does not exist: `~` and variables such as `$HOME` are not expanded, so write the whole path")]
+    NotExpanded,
+    /// A directory, a pipe or a device.
+    #[error("is not a regular file")]
+    NotRegular,
+    /// It has more than so many bytes.
+    #[error("is larger than {}", size(*.0))]
+    TooLarge(u64),
+    /// It is in this encoding.
+    #[error("is {0}: save it as UTF-8")]
+    Encoding(&'static str),
+    /// It has a byte that is not UTF-8.
+    #[error("is not UTF-8 in line {line}: if it is text in Latin-1, Windows-1252 or the like, save it as UTF-8")]
+    NotUtf8 {
+        /// The line of the first one, from 1.
+        line: usize,
+        /// Its offset.
+        byte: usize,
+    },
+}
+
+/// Reads a regular file of at most `bytes_max` bytes. A pipe is refused, so this never waits for another program.
+pub fn read(path: &Path, bytes_max: u64) -> Result<String, ReadError> {
+    decode(read_bytes(path, bytes_max)?)
+}
+
+/// The same without decoding, for a file that may have other content beside its text.
+pub fn read_bytes(path: &Path, bytes_max: u64) -> Result<Vec<u8>, ReadError> {
+    let flags = (rustix::fs::OFlags::NONBLOCK | rustix::fs::OFlags::NOCTTY).bits().cast_signed();
+    let file = OpenOptions::new().read(true).custom_flags(flags).open(path).map_err(|error| not_opened(path, error))?;
+    if !file.metadata().map_err(ReadError::Io)?.is_file() {
+        return Err(ReadError::NotRegular);
+    }
+    take(file, bytes_max)
+}
+
+/// Reads a file that a command is given. It may be a pipe, as in `-token-file <(pass show quorate)`.
+pub fn read_argument(path: &Path, bytes_max: u64) -> Result<String, ReadError> {
+    read_stream(File::open(path).map_err(|error| not_opened(path, error))?, bytes_max)
+}
+
+/// Reads a stream of at most `bytes_max` bytes to its end.
+pub fn read_stream(stream: impl Read, bytes_max: u64) -> Result<String, ReadError> {
+    decode(take(stream, bytes_max)?)
+}
+
+/// Reads a file that holds one token, without the blanks and line ends around it.
+pub fn read_secret(path: &Path) -> Result<SecretString, ReadError> {
+    Ok(read(path, SECRET_MAX)?.trim().into())
+}
+
+/// The text of a file's bytes.
+pub fn decode(bytes: Vec<u8>) -> Result<String, ReadError> {
+    let mut text = match bytes.as_slice() {
+        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => return Err(ReadError::Encoding("UTF-32")),
+        [0xff, 0xfe, units @ ..] => utf16(units, u16::from_le_bytes)?,
+        [0xfe, 0xff, units @ ..] => utf16(units, u16::from_be_bytes)?,
+        [1..=0x7f, 0, 1..=0x7f, 0, ..] | [0, 1..=0x7f, 0, 1..=0x7f, ..] => {
+            return Err(ReadError::Encoding("UTF-16 without a byte order mark"));
+        }
+        _ => String::from_utf8(bytes).map_err(|error| {
+            let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
+            ReadError::NotUtf8 { line: valid.split(|byte| *byte == b'\n').count(), byte: valid.len() }
+        })?,
+    };
+    // A tool that does not know the mark keeps it, and writes its own before it.
+    let marks = text.len() - text.trim_start_matches('\u{feff}').len();
+    text.drain(..marks);
+    Ok(text)
+}
+
+/// A path for a message. If somebody wrote the secret itself in place of its path, the message does not repeat it.
+pub fn name(path: &Path) -> String {
+    let text = path.to_string_lossy();
+    if looks_like_secret(&text) { "(a key or token in place of the path of its file)".to_owned() } else { text.into() }
+}
+
+/// Whether a part of a path has a meaning only for a shell: `~`, `~name`, `$HOME`, `${HOME}`, `%APPDATA%`.
+pub fn is_for_shell(part: &str) -> bool {
+    let is_name = |rest: &str| rest.starts_with(|c: char| c.is_ascii_alphabetic() || matches!(c, '_' | '{' | '('));
+    let of_windows = part.strip_prefix('%').is_some_and(|rest| is_name(rest) && rest.contains('%'));
+    part.starts_with('~') || part.split('$').skip(1).any(is_name) || of_windows
+}
+
+fn not_opened(path: &Path, error: io::Error) -> ReadError {
+    let for_shell = path.iter().filter_map(|part| part.to_str()).any(is_for_shell);
+    if for_shell && error.kind() == io::ErrorKind::NotFound { ReadError::NotExpanded } else { ReadError::Io(error) }
+}
+
+fn take(stream: impl Read, bytes_max: u64) -> Result<Vec<u8>, ReadError> {
+    let mut bytes = Vec::new();
+    stream.take(bytes_max.saturating_add(1)).read_to_end(&mut bytes).map_err(ReadError::Io)?;
+    if bytes.len() as u64 > bytes_max { Err(ReadError::TooLarge(bytes_max)) } else { Ok(bytes) }
+}
+
+fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, ReadError> {
+    let (pairs, rest) = bytes.as_chunks();
+    let text = char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>();
+    text.ok().filter(|_| rest.is_empty()).ok_or(ReadError::Encoding("damaged UTF-16"))
+}
+
+fn size(bytes: u64) -> String {
+    match bytes.trailing_zeros() {
+        20.. => format!("{} MiB", bytes >> 20),
+        10.. => format!("{} KiB", bytes >> 10),
+        _ => format!("{bytes} bytes"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn utf16_of(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
+        text.encode_utf16().flat_map(bytes).collect()
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+
+        #[test]
+        fn a_text_is_the_same_in_every_encoding_that_is_read(text in "[a-z =\"\r\né€😀]{0,40}") {
+            let marked = format!("\u{feff}{text}");
+            for bytes in [
+                text.clone().into_bytes(),
+                marked.clone().into_bytes(),
+                format!("\u{feff}{marked}").into_bytes(),
+                utf16_of(&marked, u16::to_le_bytes),
+                utf16_of(&marked, u16::to_be_bytes),
+            ] {
+                prop_assert_eq!(&decode(bytes).unwrap(), &text);
+            }
+        }
+    }
+
+    #[test]
+    fn other_encodings_are_named() {
+        for (bytes, named) in [
+            (utf16_of("port", u16::to_le_bytes), "is UTF-16 without a byte order mark"),
+            (utf16_of("port", u16::to_be_bytes), "is UTF-16 without a byte order mark"),
+            (b"\xff\xfea\0b".to_vec(), "is damaged UTF-16"),
+            (b"\xff\xfe\x00\xd8".to_vec(), "is damaged UTF-16"),
+            (b"\xff\xfe\0\0a\0\0\0".to_vec(), "is UTF-32"),
+            (b"a\ncaf\xe9\n".to_vec(), "is not UTF-8 in line 2"),
+        ] {
+            let said = decode(bytes).unwrap_err().to_string();
+            assert!(said.starts_with(named), "{said}");
+        }
+    }
+
+    #[test]
+    fn only_a_regular_file_within_the_limit_is_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let said = |name: &str| read(&dir.path().join(name), 1024).unwrap_err().to_string();
+        std::fs::write(dir.path().join("large"), [b'x'; 1025]).unwrap();
+        rustix::fs::mkfifoat(rustix::fs::CWD, dir.path().join("pipe"), rustix::fs::Mode::RWXU).unwrap();
+        assert_eq!(said("large"), "is larger than 1 KiB");
+        assert_eq!([said("pipe"), said(".")], ["is not a regular file"; 2]);
+        assert!(said("gone").starts_with("cannot be read: No such file"));
+        for name in ["~/key", "$HOME/key", "a-${ENV}", "%APPDATA%/key"] {
+            assert!(said(name).contains("are not expanded"), "{name}");
+        }
+        std::fs::write(dir.path().join("token"), "\u{feff} hunter2\r\n").unwrap();
+        assert_eq!(read_secret(&dir.path().join("token")).unwrap().expose(), "hunter2");
+    }
+}
