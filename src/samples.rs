@@ -7,6 +7,7 @@ use quorate_proto::{ClusterId, Epoch, Instance, MemberId};
 
 use crate::cluster::member::MemberState;
 use crate::cluster::settings::LeadershipMode;
+use crate::cluster::version::{ClusterVersion, NEWEST};
 use crate::cluster::view::{MemberView, View};
 
 /// As the first of these members sees it, under this epoch: all of them vote, and nobody leads.
@@ -23,6 +24,7 @@ pub(crate) fn view(epoch: u64, members: &[(&str, MemberState)]) -> View {
         api_addr: addr(8558),
         address: String::new(),
         software: (0, 1, 0),
+        version: Some(NEWEST),
         role: AgentRole::Agent,
         voter: true,
         leader: false,
@@ -46,5 +48,6 @@ pub(crate) fn view(epoch: u64, members: &[(&str, MemberState)]) -> View {
         reason: String::new(),
         alarms: Vec::new(),
         tiebreaker: None,
+        version: ClusterVersion::default(),
     }
 }

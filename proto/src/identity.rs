@@ -18,13 +18,13 @@ pub const ADDRESS_MAX: usize = 100;
 pub struct Versions {
     /// Lowest understood.
     pub min: u8,
-    /// Highest understood.
+    /// Highest understood, and the highest cluster version that it supports. The configuration can hold it down.
     pub max: u8,
 }
 
 impl Versions {
     /// The versions of this build.
-    pub const OURS: Self = Self { min: 1, max: 5 };
+    pub const OURS: Self = Self { min: 1, max: 6 };
 
     /// Whether a member understands the short forms: [`crate::message::Renewal`] and an Ack that names its sender by a
     /// tag.

@@ -196,6 +196,10 @@ driver "terraform" {
 #:     # Agents of clusters with different names never join each other.
 #:     name = "quorate"
 #:
+#:     # Holds the cluster version down, so that you can go back to an older release. Without it, the version rises when
+#:     # all agents are upgraded. It never falls.
+#:     # version = 5
+#:
 #:     # Who executes the runs: "leader", as in CTS, or "members": the leader gives each run to a member, if possible to
 #:     # the one that has the task's directory. The same on every agent; needs leadership = "quorum".
 #:     executors = "leader"

@@ -101,6 +101,16 @@ fn the_executor_mode_has_two_values_and_needs_a_majority() {
 }
 
 #[test]
+fn the_cluster_version_can_be_held_at_a_known_one() {
+    let cluster = |inner: &str| format!("high_availability {{ cluster {{ {inner} gossip {{}} }} }}");
+    let version = |inner: &str| good(&cluster(inner)).cluster.expect("a cluster").cluster.version;
+    assert_eq!((version("version = 1"), version("")), (1, crate::cluster::version::NEWEST));
+    for wrong in ["version = 0", "version = 200"] {
+        assert!(bad(&cluster(wrong))[0].contains("`version` of a cluster must be 1 to"), "{wrong}");
+    }
+}
+
+#[test]
 fn settings_without_effect_are_reported() {
     let text = "capacity = 2\nlabels = { a = \"b\" }\ntask {\n name = \"t\"\n command = [\"true\"]\n run_on { spread = true }\n}";
     let found = warnings(text);

@@ -21,6 +21,7 @@ mod missing;
 pub mod output;
 pub mod settings;
 pub mod tiebreaker;
+pub mod version;
 pub mod view;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -44,6 +45,7 @@ use membership::Membership;
 use missing::MissingVoters;
 pub use output::{Event, Output, Ticket, WriteId};
 pub use settings::Settings;
+pub use version::{ClusterVersion, Feature};
 pub use view::View;
 
 /// Refused bytes of a peer. Nothing changed.
@@ -109,7 +111,7 @@ impl Cluster {
     pub fn new(
         settings: Settings,
         durable: Durable,
-        identity: Identity,
+        mut identity: Identity,
         boot: BootNonce,
         rules: Rules,
         seed: [u8; 32],
@@ -136,9 +138,12 @@ impl Cluster {
             reason: String::new(),
             alarms: Vec::new(),
             tiebreaker: None,
+            version: ClusterVersion::default(),
         };
-        let membership = Membership::new(identity, &settings.timing.gossip, rng.random(), now);
+        let gossip_seed = rng.random();
         let leadership = Leadership::new(&settings, durable, boot, rules, rng.random(), now);
+        identity.versions.max = leadership.own_version();
+        let membership = Membership::new(identity, &settings.timing.gossip, gossip_seed, now);
         let missing = MissingVoters::new(&settings.timing.gossip, now.mono);
         let mut cluster = Self {
             settings,

@@ -9,6 +9,7 @@ use quorate::agent::handle::{ClusterSnapshot, Leadership};
 use quorate::cluster::View;
 use quorate::cluster::member::MemberState;
 use quorate::cluster::settings::LeadershipMode;
+use quorate::cluster::version::{ClusterVersion, NEWEST};
 use quorate::cluster::view::MemberView;
 use quorate::task::report::{ActiveRun, Activity, RunEvent, Status, TaskReport};
 use quorate_proto::identity::AgentRole;
@@ -28,6 +29,7 @@ pub(super) fn follower() -> ClusterSnapshot {
         api_addr: SocketAddr::from(([10, 0, 0, number], 8558)),
         address: address.to_owned(),
         software: (0, 1, 0),
+        version: Some(NEWEST),
         role: AgentRole::Agent,
         voter: true,
         leader: number == 1,
@@ -51,6 +53,7 @@ pub(super) fn follower() -> ClusterSnapshot {
         reason: String::new(),
         alarms: Vec::new(),
         tiebreaker: None,
+        version: ClusterVersion::default(),
     };
     ClusterSnapshot {
         view,

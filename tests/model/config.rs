@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_core::cluster::leadership::{Rule, Rules};
 use quorate_core::cluster::settings::{LeadershipMode, Profile, Settings};
+use quorate_core::cluster::version::NEWEST;
 use quorate_proto::identity::AgentRole;
 use quorate_proto::message::Body;
 use quorate_proto::{Instance, MemberId};
@@ -222,6 +223,7 @@ impl Config {
             replace_after: Duration::from_hours(1),
             role: self.role(agent),
             tiebreaker: self.tiebreaker,
+            version: NEWEST,
         }
     }
 }
@@ -251,8 +253,9 @@ pub(crate) fn agent_at(addr: SocketAddr) -> Option<usize> {
     }
 }
 
-/// All rules but two, which the simulator tests. The memory of old copies would multiply the states. Skipping a silent
-/// leader is the same as the advice that it is down, and the models explore both: with that advice and without it.
+/// All rules but three, which other tests cover. The memory of old copies and the cluster version would multiply the
+/// states. Skipping a silent leader is the same as the advice that it is down, and the models explore both: with
+/// that advice and without it.
 fn modelled_rules() -> Rules {
-    Rules::without(Rule::OldCopies).and_without(Rule::SkipSilentLeader)
+    Rules::without(Rule::OldCopies).and_without(Rule::SkipSilentLeader).and_without(Rule::ClusterVersion)
 }

@@ -15,6 +15,7 @@ use quorate_core::cluster::member::MemberState;
 use quorate_core::cluster::output::{Event, Ticket, WriteId};
 use quorate_core::cluster::{Durable, Now};
 use quorate_proto::identity::AgentRole;
+use quorate_proto::identity::Versions;
 use quorate_proto::message::{
     Body, Commits, Entry, Header, Message, Process, VOTERS_KEY, Value, Voter, Voters, decode_voters,
 };
@@ -163,8 +164,7 @@ impl Host {
             let instance = instance(agent, self.instances[agent]);
             let (addr, generation, role) = (address(agent), Generation(0), config.role(agent));
             let alive_since = Duration::ZERO;
-            let (has_horizon, has_tiebreaker) = (true, true);
-            let peer = Peer { instance, addr, generation, state, alive_since, has_horizon, has_tiebreaker, role };
+            let peer = Peer { instance, addr, generation, state, alive_since, versions: Versions::OURS, role };
             (member(agent), peer)
         };
         let peers = (0..self.instances.len()).filter(|agent| *agent != self.id).map(peer).collect();

@@ -19,6 +19,10 @@ fn a_million_keys_that_are_made_and_deleted_leave_a_bounded_store() {
     }
     for (_, machine) in &three {
         let lives = |(_, (_, value)): &(&String, &(Stamp, Option<Value>))| value.is_some();
-        assert_eq!(machine.durable().registers.iter().filter(lives).count(), 51, "the voters and what stays");
+        assert_eq!(
+            machine.durable().registers.iter().filter(lives).count(),
+            52,
+            "the voters, the version and what stays"
+        );
     }
 }

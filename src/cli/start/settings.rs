@@ -74,6 +74,7 @@ pub(super) fn of_runtime(
         replace_after: Duration::MAX,
         role: AgentRole::Agent,
         tiebreaker: false,
+        version: cluster::version::NEWEST,
     };
     let ring = settings.cluster.as_ref().map(|ha| ring(&ha.keys)).transpose()?.flatten();
     let network = settings.cluster.as_ref().map(|ha| Network { bind: ha.bind, advertise: ha.advertise, ring });

@@ -16,6 +16,7 @@ raw! {
     /// `cluster`
     RawCluster {
         name: String = "name",
+        version: u8 = "version",
         take_over: String = "take_over",
         executors: String = "executors",
         storage: Labelled = "storage",

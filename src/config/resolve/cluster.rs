@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::seal::{Seal, seal};
 use super::{ConfigContext, address, at_rest, choice, timing, witness};
 use crate::cluster::settings::{LeadershipMode, Profile};
+use crate::cluster::version::{NEWEST, OLDEST};
 use crate::config::diagnostic::{Diagnostic, Problems};
 use crate::config::raw::RawRoot;
 use crate::config::raw::cluster::{RawCluster, RawGossip, RawHighAvailability, RawStorage};
@@ -81,6 +82,7 @@ pub(super) fn high_availability(
         replace_after: REPLACE_AFTER,
         role: super::role::role(raw, mode, problems),
         tiebreaker: false,
+        version: version(cluster.map_or(&no_cluster, |cluster| &cluster.value), problems),
     };
     let witness = cluster.and_then(|cluster| witness::witness(&cluster.value, &settings, problems));
     Some(HighAvailability {
@@ -117,6 +119,18 @@ fn name(cluster: &RawCluster, problems: &mut Problems) -> String {
         problems.add(Diagnostic::error(message).at(&name.span, format!("{} characters", name.value.chars().count())));
     }
     name.value.clone()
+}
+
+/// The highest cluster version that this agent accepts.
+fn version(cluster: &RawCluster, problems: &mut Problems) -> u8 {
+    let Some(version) = &cluster.version else { return NEWEST };
+    if !(OLDEST..=NEWEST).contains(&version.value) {
+        let message = format!("`version` of a cluster must be {OLDEST} to {NEWEST}");
+        let help =
+            "use the cluster version of the release to which you may go back (docs/upgrading.md), or leave it out";
+        problems.add(Diagnostic::error(message).at(&version.span, "not a version that this program has").help(help));
+    }
+    version.value.clamp(OLDEST, NEWEST)
 }
 
 fn storage(cluster: &RawCluster, problems: &mut Problems) {

@@ -15,7 +15,7 @@ use super::encoding::{control_bytes, plain_bytes};
 use super::leadership::{self, Peer};
 use super::member::{Member, MemberState};
 use super::view::{MemberView, View};
-use super::{Cluster, Event, Now, Output, membership, settings};
+use super::{Cluster, ClusterVersion, Event, Now, Output, membership, settings};
 
 impl Cluster {
     /// Moves the outputs of the machines to the own queue, passes the membership to leadership, and updates the view.
@@ -150,8 +150,7 @@ impl Cluster {
                 generation: m.identity.generation,
                 state: m.state,
                 alive_since: m.alive_since,
-                has_horizon: m.identity.versions.has_horizon(),
-                has_tiebreaker: m.identity.versions.has_tiebreaker(),
+                versions: m.identity.versions,
                 role: m.identity.role,
             };
             (&m.identity.id, peer)
@@ -186,12 +185,26 @@ impl Cluster {
         }
     }
 
+    /// The cluster version with these members. It raises the alarm about agents that are too old.
+    fn version_view(&mut self, members: &Arc<[MemberView]>) -> ClusterVersion {
+        let (number, stored, shown) = (self.leadership.version(), self.leadership.stored_version(), &self.view.version);
+        if Arc::ptr_eq(members, &self.view.members) && (number, stored) == (shown.number, shown.stored) {
+            return shown.clone();
+        }
+        let version = ClusterVersion::new(number, stored, members);
+        if let Some(text) = version.alarm().filter(|text| !self.view.alarms.contains(text)) {
+            self.outputs.queue.push_back(Output::Event(Event::Alarm { text }));
+        }
+        version
+    }
+
     fn renew_view(&mut self, reason: String, now: Now) {
         let voters = self.leadership.voters();
         let leader = self.leadership.leader().cloned();
         let members = self.member_views(&voters, leader.as_ref(), now);
         let is_here = |m: &&MemberView| m.voter && matches!(m.state, MemberState::Alive | MemberState::Suspect);
         let size = if voters.is_empty() { usize::from(self.settings.expect) } else { voters.len() };
+        let version = self.version_view(&members);
         let tiebreaker = self.leadership.tiebreaker();
         let needed = match self.settings.mode {
             settings::LeadershipMode::Quorum if tiebreaker.as_ref().is_some_and(|it| it.alone) => 1,
@@ -215,8 +228,9 @@ impl Cluster {
             formed: self.leadership.is_formed(),
             cluster: self.leadership.durable().cluster,
             reason: self.with_advice(reason, now),
-            alarms: self.leadership.alarms().cloned().collect(),
+            alarms: self.leadership.alarms().cloned().chain(version.alarm()).collect(),
             tiebreaker,
+            version,
         };
         if fresh != self.view {
             self.view = View { index: self.view.index + 1, ..fresh };

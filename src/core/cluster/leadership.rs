@@ -54,6 +54,7 @@ pub mod rules;
 mod stale_copies;
 mod succession;
 pub mod tiebreaker;
+mod version;
 mod views;
 mod voters;
 mod window;
@@ -148,6 +149,8 @@ struct LeadershipSettings {
     voting: Voting,
     timing: LeaseTiming,
     rules: Rules,
+    /// The highest cluster version that this agent announces.
+    version: u8,
 }
 
 /// The other members and their processes.
@@ -191,6 +194,7 @@ impl Leadership {
                 voting: Voting::new(settings),
                 timing: settings.timing.lease.clone(),
                 rules,
+                version: version::announced(settings.version, &durable.registers),
             },
             role: Role::Follower,
             acceptor: Acceptor::new(durable, settings.timing.lease.grant, rules, now.mono).of(settings.role),

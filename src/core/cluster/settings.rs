@@ -143,4 +143,6 @@ pub struct Settings {
     pub role: AgentRole,
     /// A register outside of the cluster has the third vote of two agents, and this agent can ask it (`witness "consul"`).
     pub tiebreaker: bool,
+    /// `cluster { version }`: the cluster version does not rise above this while this agent is a member.
+    pub version: u8,
 }

@@ -9,6 +9,7 @@ use quorate_proto::{ClusterId, Epoch, Instance, MemberId};
 
 use super::member::{Member, MemberState};
 use super::settings::LeadershipMode;
+use super::version::ClusterVersion;
 
 /// One member.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,6 +32,8 @@ pub struct MemberView {
     pub address: String,
     /// Software version. All zero: unknown.
     pub software: (u16, u16, u16),
+    /// The highest cluster version that it supports. `None`: unknown.
+    pub version: Option<u8>,
     /// Its purpose.
     pub role: AgentRole,
     /// It is a voter.
@@ -52,6 +55,7 @@ impl MemberView {
             api_addr: identity.api_addr,
             address: identity.address.clone(),
             software: identity.software,
+            version: Some(identity.versions.max),
             role: identity.role,
             voter,
             leader,
@@ -71,6 +75,7 @@ impl MemberView {
             api_addr: unknown,
             address: String::new(),
             software: (0, 0, 0),
+            version: None,
             role: AgentRole::Agent,
             voter: true,
             leader: false,
@@ -90,6 +95,7 @@ impl MemberView {
             api_addr,
             address,
             software,
+            version,
             role,
             voter,
             leader,
@@ -97,7 +103,8 @@ impl MemberView {
         (*voter, *leader, *state, *incarnation) == (is_voter, leads, member.state, member.incarnation)
             && (*instance, *generation, *software, *role)
                 == (identity.instance, identity.generation.0, identity.software, identity.role)
-            && (*gossip_addr, *api_addr) == (identity.gossip_addr, identity.api_addr)
+            && (*gossip_addr, *api_addr, *version)
+                == (identity.gossip_addr, identity.api_addr, Some(identity.versions.max))
             && (id, address) == (&identity.id, &identity.address)
     }
 }
@@ -142,6 +149,8 @@ pub struct View {
     pub alarms: Vec<String>,
     /// The witness in Consul that has the third vote of two agents; `None`: not configured here.
     pub tiebreaker: Option<TiebreakerView>,
+    /// The cluster version, and the agents that hold it down.
+    pub version: ClusterVersion,
 }
 
 /// The state of the witness in Consul (`witness "consul"`), as one agent knows it.

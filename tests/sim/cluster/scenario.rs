@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quorate_core::cluster::Settings;
 use quorate_core::cluster::settings::{LeadershipMode, Profile};
+use quorate_core::cluster::version::NEWEST;
 use quorate_proto::identity::AgentRole;
 
 use crate::leadership::clock::Real;
@@ -304,6 +305,7 @@ impl Scenario {
             replace_after: Duration::from_secs(4),
             role: self.role(host),
             tiebreaker: false,
+            version: NEWEST,
         }
     }
 

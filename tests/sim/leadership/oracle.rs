@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_core::cluster::leadership::Peer;
 use quorate_core::cluster::member::MemberState;
-use quorate_proto::identity::AgentRole;
+use quorate_proto::identity::{AgentRole, Versions};
 use quorate_proto::{Generation, Instance, MemberId};
 
 use super::clock::Real;
@@ -63,8 +63,7 @@ fn accurate(me: usize, hosts: &[Host], real: Real) -> impl Iterator<Item = (&Mem
             generation: Generation(u64::from(contact.life)),
             state: verdict(contact, real)?,
             alive_since: contact.alive_since,
-            has_horizon: true,
-            has_tiebreaker: true,
+            versions: Versions::OURS,
             role: other.role,
         };
         Some((&other.id, peer))
@@ -136,16 +135,7 @@ fn random_view(me: usize, hosts: &[Host], real: Real, rng: &mut Rng) -> BTreeMap
         };
         peers.insert(
             other.id.clone(),
-            Peer {
-                instance,
-                addr,
-                generation,
-                state: any_state(rng),
-                alive_since,
-                has_horizon: true,
-                has_tiebreaker: true,
-                role,
-            },
+            Peer { instance, addr, generation, state: any_state(rng), alive_since, versions: Versions::OURS, role },
         );
     }
     peers

@@ -5,6 +5,7 @@ mod fault_kinds;
 use std::time::Duration;
 
 use quorate_core::cluster::settings::{LeadershipMode, LeaseTiming, Profile, Settings};
+use quorate_core::cluster::version::NEWEST;
 use quorate_proto::identity::AgentRole;
 
 pub(crate) use self::fault_kinds::Fault;
@@ -331,6 +332,7 @@ impl Scenario {
             replace_after: self.replace_after,
             role: self.role(host),
             tiebreaker: false,
+            version: NEWEST,
         }
     }
 }

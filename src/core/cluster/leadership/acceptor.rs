@@ -78,6 +78,8 @@ struct Summary {
     horizon: Horizon,
     /// The register of the tiebreaker, decoded once.
     tiebreaker: Option<Stamp>,
+    /// The register of the cluster version, decoded once.
+    version: Option<u8>,
     /// Registers up to this stamp have been removed.
     removed: Stamp,
     /// How many registers are tombstones.
@@ -161,7 +163,7 @@ impl Acceptor {
     fn note(&mut self, changes: &[Change]) {
         let is_decoded = |change: &Change| match change {
             Change::Register { key, .. } | Change::Forget { key } => {
-                key == VOTERS_KEY || key == registers::TIEBREAKER_KEY
+                [VOTERS_KEY, registers::TIEBREAKER_KEY, registers::VERSION_KEY].contains(&key.as_str())
             }
             _ => false,
         };
@@ -175,6 +177,7 @@ impl Acceptor {
         self.summary.horizon = read.as_ref().map_or(Horizon::default(), |(_, _, horizon)| *horizon);
         self.summary.voters = read.map(|(stamp, voters, _)| (stamp, voters));
         self.summary.tiebreaker = registers::tiebreaker_generation(&self.durable.registers);
+        self.summary.version = registers::version(&self.durable.registers);
     }
 
     fn count_deleted(&mut self) {
@@ -189,6 +192,11 @@ impl Acceptor {
     /// Since when the register outside of the cluster counts (K7).
     pub(crate) fn tiebreaker_generation(&self) -> Option<Stamp> {
         self.summary.tiebreaker
+    }
+
+    /// The cluster version stored here.
+    pub(crate) fn version(&self) -> Option<u8> {
+        self.summary.version
     }
 
     /// How many registers are tombstones.

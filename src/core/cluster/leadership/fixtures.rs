@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate_proto::identity::AgentRole;
+use quorate_proto::identity::{AgentRole, Versions};
 use quorate_proto::message::{Process, Put, VOTERS_KEY, Value, Voter, Voters};
 use quorate_proto::{BootNonce, ClusterId, Epoch, Generation, Instance, MemberId, Seq, Stamp, codec};
 
@@ -40,6 +40,7 @@ pub fn settings() -> Settings {
         replace_after: Duration::from_mins(10),
         role: AgentRole::Agent,
         tiebreaker: false,
+        version: Versions::OURS.max,
     }
 }
 
@@ -80,8 +81,7 @@ pub fn peers(states: &[(u8, MemberState)]) -> BTreeMap<MemberId, Peer> {
             generation,
             state: *state,
             alive_since: Duration::ZERO,
-            has_horizon: true,
-            has_tiebreaker: true,
+            versions: Versions::OURS,
             role: AgentRole::Agent,
         };
         (process(*number).id, peer)

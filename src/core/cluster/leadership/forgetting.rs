@@ -34,7 +34,7 @@
 //! As a leader, such an agent would bring old values back. But it cannot read a register of voters with a horizon, and
 //! an agent that cannot read the newest voters among its grants does not win (R7). Once anything is forgotten, every
 //! majority of grants includes that register. As a voter, such an agent does no harm. The leader writes the first
-//! horizon only when all voters know horizons, so that all of them can still lead.
+//! horizon only when the cluster version allows it and all voters know horizons, so that all of them can still lead.
 //!
 //! # Not here
 //!
@@ -46,9 +46,9 @@ use quorate_proto::message::{Horizon, Put, VOTERS_KEY, Value, encode_voters};
 use quorate_proto::{MemberId, Seq, Stamp};
 
 use super::{Leadership, Role, Rule, registers};
-use crate::cluster::Now;
 use crate::cluster::output::Event;
 use crate::cluster::settings::LeadershipMode;
+use crate::cluster::{Feature, Now};
 
 /// Registers that are written again in one batch.
 const BATCH_KEYS: usize = 500;
@@ -128,10 +128,12 @@ impl Leadership {
         {
             return false;
         }
-        let knows =
-            |id: &MemberId| self.me.id == *id || self.members.peers.get(id).is_some_and(|peer| peer.has_horizon);
+        let knows = |id: &MemberId| {
+            self.me.id == *id || self.members.peers.get(id).is_some_and(|peer| peer.versions.has_horizon())
+        };
         let begun = self.acceptor.horizon() != Horizon::default();
-        if !begun && !self.voters().iter().all(|voter| knows(&voter.id)) {
+        let is_allowed = self.version() >= Feature::Forgetting.since();
+        if !(begun || is_allowed && self.voters().iter().all(|voter| knows(&voter.id))) {
             return false;
         }
         let stage = if self.keeps(Rule::RewriteFirst) { Stage::Rewrite(String::new()) } else { Stage::Announce };

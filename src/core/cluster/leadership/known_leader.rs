@@ -112,7 +112,7 @@ impl Leadership {
             Role::Follower => match self.first_in_line() {
                 Some(id) if id == self.me.id => "this agent is next in line".to_owned(),
                 Some(id) => format!("waiting for {id}, the lowest id alive, to claim"),
-                None => self.explain_no_candidate(),
+                None => self.explain_too_old().unwrap_or_else(|| self.explain_no_candidate()),
             },
         }
     }

@@ -11,6 +11,7 @@ use super::claim::Rounds;
 use super::forgetting::Forgetting;
 use super::hand_over::HandOver;
 use super::quorum::Quorum;
+use super::version::Raise;
 use super::{Leadership, Lease, Peer, Role, Rule, registers};
 use crate::cluster::Now;
 use crate::cluster::clock::earliest;
@@ -62,6 +63,8 @@ pub(super) struct Leading {
     pub(super) hand_over: Option<HandOver>,
     /// It has runs that a hand-over would interrupt, so a lower id waits ([`Leadership::handle_active_runs`]).
     pub(super) has_runs: bool,
+    /// Its last raise of the cluster version after the recovery.
+    pub(super) raise: Option<Raise>,
 }
 
 /// The voters that decide, and the changes of them that wait.
@@ -227,8 +230,15 @@ impl Leadership {
             self.fail("the grants came after the lease was over", Duration::ZERO, now);
             return;
         }
-        let merged =
+        if self.is_too_old_for(&claiming.merged) {
+            self.role = Role::Claiming(claiming);
+            self.step_back(now);
+            self.fail("this agent is too old for the cluster version: upgrade it", self.settings.timing.grant, now);
+            return;
+        }
+        let mut merged =
             if rules.keep(Rule::MergeOverQuorum) { claiming.merged } else { self.acceptor.registers().clone() };
+        self.raise_version_in(&mut merged);
         let batches = registers::batches(merged, rules.batch_bytes());
         let bytes = batches.iter().map(|batch| registers::batch_weight(batch)).sum();
         self.storage.disk.allow(registers::transfer_time(bytes), now);
@@ -265,6 +275,7 @@ impl Leadership {
             since: now.mono,
             hand_over: None,
             has_runs: false,
+            raise: None,
         }));
         self.read_tiebreaker_again();
         for entries in batches {
@@ -300,6 +311,7 @@ impl Leadership {
         self.watch_writes(now);
         self.renew(now);
         self.send_due_writes(now);
+        self.raise_version(now);
         self.settle(now);
         self.change_voters(now);
         self.watch_witnesses();

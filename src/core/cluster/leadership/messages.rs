@@ -144,6 +144,7 @@ impl Leadership {
         if !self.may_claim(header) {
             return Err(Refusal { reason: RefuseReason::NotAVoter, remaining: Duration::ZERO });
         }
+        self.check_version(&header.from.id)?;
         self.acceptor.would_promise(epoch, &header.from, now.mono)
     }
 
@@ -156,7 +157,7 @@ impl Leadership {
         round: Round,
         now: Now,
     ) {
-        if self.may_claim(header) {
+        if self.may_claim(header) && !self.is_too_old(&header.from.id) {
             self.give_way_to(&header.from.id, epoch, now);
         }
         if let Err(refusal) = self.check_claimant(header, epoch, now) {

@@ -5,7 +5,7 @@ use std::hash::{Hash, Hasher};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate_proto::identity::AgentRole;
+use quorate_proto::identity::{AgentRole, Versions};
 use quorate_proto::message::Voter;
 use quorate_proto::{Generation, Instance, MemberId};
 
@@ -27,10 +27,8 @@ pub struct Peer {
     pub state: MemberState,
     /// Since when it has been alive without interruption (monotonic clock).
     pub alive_since: Duration,
-    /// Its software knows what a horizon is (R22).
-    pub has_horizon: bool,
-    /// Its software can change the voters while the witness in Consul has a vote.
-    pub has_tiebreaker: bool,
+    /// The versions that it announces.
+    pub versions: Versions,
     /// Its purpose.
     pub role: AgentRole,
 }

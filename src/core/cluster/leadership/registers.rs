@@ -21,6 +21,10 @@ pub type Registers = BTreeMap<String, (Stamp, Option<Value>)>;
 /// The cluster's own register that says since when the witness in Consul counts.
 pub const TIEBREAKER_KEY: &str = "tiebreaker";
 
+/// The register of the cluster version: its first byte. Agents of version 5 would encrypt it under a name outside of
+/// `access/`.
+pub const VERSION_KEY: &str = "access/cluster-version";
+
 /// Keys that are kept, deleted ones included: some 10 MB of memory when all are used.
 const KEYS_MAX: usize = 100_000;
 /// See [`transfer_time`]. This is about 0.5 MiB a second, a small part of what an idle machine manages.
@@ -32,6 +36,12 @@ const COMPARISON_PER_1000_KEYS: Duration = Duration::from_millis(20);
 pub(crate) fn tiebreaker_generation(registers: &Registers) -> Option<Stamp> {
     let (_, value) = registers.get(TIEBREAKER_KEY)?;
     codec::decode_frame(value.as_ref()?.inline()?).ok()
+}
+
+/// The value of [`VERSION_KEY`]. One that cannot be read counts as newer than every agent.
+pub(crate) fn version(registers: &Registers) -> Option<u8> {
+    let value = registers.get(VERSION_KEY)?.1.as_ref()?;
+    Some(value.inline().and_then(|bytes| bytes.first().copied()).unwrap_or(u8::MAX))
 }
 
 /// Hash over every (key, stamp): equal indexes, equal contents.

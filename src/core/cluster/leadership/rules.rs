@@ -78,6 +78,8 @@ pub enum Rule {
     OutcomeIsKnown,
     /// K8: a record is created again only for a generation of its own.
     OneRegister,
+    /// V1 to V3: the cluster stores a version, and an older agent does not lead.
+    ClusterVersion,
 }
 
 /// Deletions that are kept before they are forgotten together: some 400 KB.

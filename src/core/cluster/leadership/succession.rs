@@ -94,8 +94,8 @@ impl Succession {
 }
 
 impl Leadership {
-    /// Voters that may lead now, lowest id first (the Omega rule), without witnesses. Those that recently gave the
-    /// leadership up count only when there is no other candidate.
+    /// Voters that may lead now, lowest id first (the Omega rule), without witnesses and agents that are too old. Those
+    /// that recently gave the leadership up count only when there is no other candidate.
     pub(super) fn candidates(&self) -> Vec<&MemberId> {
         let willing = self.candidates_but(|id| self.election.succession.withdrawn.contains_key(id));
         if !willing.is_empty() {
@@ -107,7 +107,7 @@ impl Leadership {
     fn candidates_but(&self, excluded: impl Fn(&MemberId) -> bool) -> Vec<&MemberId> {
         let last_holder = self.acceptor.holder().map(|p| &p.id);
         let may = |id: &MemberId| {
-            if excluded(id) || !self.may_ever_lead(id) {
+            if excluded(id) || !self.may_ever_lead(id) || self.is_too_old(id) {
                 return false;
             }
             if *id == self.me.id {
@@ -128,7 +128,7 @@ impl Leadership {
 
     /// When this agent may claim, if nothing else happens. `None`: not before something changes.
     pub(super) fn earliest_attempt(&self) -> Option<Duration> {
-        let may_lead = self.may_ever_lead(&self.me.id);
+        let may_lead = self.may_ever_lead(&self.me.id) && !self.is_too_old(&self.me.id);
         if !self.is_formed()
             || !self.is_voter()
             || self.election.succession.retired
@@ -144,6 +144,7 @@ impl Leadership {
         };
         let base =
             self.acceptor.lease_until().max(self.acceptor.quiet_until()).max(self.election.succession.backoff_until);
+        let base = base.max(self.first_claim_at());
         // A live member may not reach a majority. If the lowest id does not succeed, the next one tries after a while.
         let max_wait = if rank == 0 {
             Duration::ZERO

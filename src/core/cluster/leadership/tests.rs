@@ -98,7 +98,7 @@ fn single_agents_that_all_kept_their_data_say_that_they_are_no_cluster() {
 fn nothing_is_forgotten_while_a_voter_knows_no_horizon() {
     let mut three = led();
     let mut mixed = peers(&[(2, MemberState::Alive), (3, MemberState::Alive)]);
-    mixed.get_mut(&id("a3")).unwrap().has_horizon = false;
+    mixed.get_mut(&id("a3")).unwrap().versions.max = 2;
     three[0].1.handle_members(mixed, at(Duration::ZERO));
     write_all(&mut three, 0..6_000, Some(b"a task"));
     write_all(&mut three, 0..6_000, None);

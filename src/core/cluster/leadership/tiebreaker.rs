@@ -52,11 +52,11 @@ use self::state::{Failure, Known, PendingRequest, Purpose};
 use super::quorum::Quorum;
 use super::registers::TIEBREAKER_KEY;
 use super::{Leadership, Output, Role, Rule, registers};
-use crate::cluster::Now;
 use crate::cluster::member::MemberState;
 use crate::cluster::output::Event;
 use crate::cluster::settings::LeadershipMode;
 use crate::cluster::tiebreaker::{Answer, Found, Record, Request};
+use crate::cluster::{Feature, Now};
 
 /// Timeout of a request, as a multiple of the length of a grant.
 const REQUEST_TIMEOUT_GRANTS: u32 = 2;
@@ -171,10 +171,12 @@ impl Leadership {
     fn agree_on_use(&mut self, now: Now) {
         let Role::Leading(leading) = &self.role else { return };
         // An older voter does not know the special rules for changing the voters.
-        let knows =
-            |v: &Voter| v.id == self.me.id || self.members.peers.get(&v.id).is_some_and(|peer| peer.has_tiebreaker);
+        let knows = |v: &Voter| {
+            v.id == self.me.id || self.members.peers.get(&v.id).is_some_and(|peer| peer.versions.has_tiebreaker())
+        };
+        let is_allowed = || self.version() >= Feature::ConsulWitness.since();
         let used = self.is_tiebreaker_in_use();
-        let fits = self.voters().len() <= 2 && (used || self.voters().iter().all(knows));
+        let fits = self.voters().len() <= 2 && (used || is_allowed() && self.voters().iter().all(knows));
         let wanted = self.tiebreaker.configured && fits;
         let as_it_is = wanted == used && !(wanted && self.needs_generation());
         if !leading.has_committed_all() || self.tiebreaker.alone || as_it_is {

@@ -46,6 +46,9 @@ impl Leadership {
         if !voters.0.iter().any(|v| v.id != *id && self.may_ever_lead(&v.id)) {
             return Err("the last voter that can lead cannot leave, the others are witnesses: stop it instead");
         }
+        if !voters.0.iter().any(|v| v.id != *id && self.may_ever_lead(&v.id) && !self.is_too_old(&v.id)) {
+            return Err("the last voter that can lead cannot leave, the others are too old: upgrade them first");
+        }
         let Role::Leading(leading) = &mut self.role else { return Err("this agent does not lead") };
         leading.voters.leavers.insert(id.clone(), leading.boot_of(id));
         self.advance(now);
@@ -203,7 +206,8 @@ impl Leadership {
                     && !self.election.succession.withdrawn.contains_key(id)
                     && !leading.voters.leavers.contains_key(id)
             })
-            .filter(|(_, p)| now.mono >= p.alive_since + stable && (any || p.has_horizon))
+            .filter(|(_, p)| now.mono >= p.alive_since + stable && (any || p.versions.has_horizon()))
+            .filter(|(id, _)| !self.is_too_old(id))
             .map(|(id, p)| Voter { id: id.clone(), instance: p.instance })
             .filter(|v| self.is_ready(v, now))
             .collect()

@@ -1,0 +1,214 @@
+//! The cluster version, and the features that it allows.
+//!
+//! Each agent announces the newest version that it supports. The cluster stores one version, which every agent that may
+//! lead supports (docs/protocol.md, "Cluster version"). A record or message that an older agent would misread, ignore or
+//! destroy needs a [`Feature`]. Only writing and sending are gated: an agent reads everything that its program knows.
+//!
+//! | version | release |
+//! |---|---|
+//! | 1 | 0.1.0, commit `700a805e` |
+//! | 5 | 0.1.0, commit `b0012e1c` |
+//! | 6 | 0.2.0 |
+//!
+//! # Not here
+//!
+//! Storing and raising the version, and refusing older claimants (`leadership::version`).
+
+use std::fmt;
+
+use quorate_proto::MemberId;
+use quorate_proto::identity::Versions;
+
+use super::member::MemberState;
+use super::view::MemberView;
+
+/// The version of the first release.
+pub const OLDEST: u8 = Versions::OURS.min;
+/// The version of this program.
+pub const NEWEST: u8 = Versions::OURS.max;
+
+/// Something that agents below a version would misread, ignore or destroy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Feature {
+    /// The names of deleted registers are forgotten (R22). The store then has format 3.
+    Forgetting,
+    /// The witness in Consul has a vote.
+    ConsulWitness,
+    /// Plans wait for a person, or are checked against a policy.
+    Approval,
+    /// Stored values are encrypted.
+    AtRest,
+    /// Members other than the leader execute runs.
+    Delegation,
+    /// Events are stored in blocks, and have more outcomes than success and failure.
+    HistoryBlocks,
+    /// The stored definition of a task has options for its runs.
+    RunOptions,
+    /// A schedule has a time zone of its own.
+    TimeZone,
+}
+
+impl Feature {
+    /// The first version that has it.
+    pub const fn since(self) -> u8 {
+        match self {
+            Self::Forgetting => 3,
+            Self::ConsulWitness => 4,
+            Self::Approval | Self::AtRest | Self::Delegation | Self::HistoryBlocks | Self::RunOptions => 5,
+            Self::TimeZone => 6,
+        }
+    }
+
+    /// Its name for people.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Forgetting => "forgetting deleted keys",
+            Self::ConsulWitness => "`witness \"consul\"`",
+            Self::Approval => "the review of plans",
+            Self::AtRest => "`at_rest`",
+            Self::Delegation => "`executors = \"members\"`",
+            Self::HistoryBlocks => "storing events in blocks",
+            Self::RunOptions => "a task of the API with options for its runs",
+            Self::TimeZone => "`timezone` in a schedule",
+        }
+    }
+}
+
+/// The cluster version as one agent knows it. On the leader it is committed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClusterVersion {
+    /// The version in force. It is below `stored` only while older voters could elect a leader by themselves.
+    pub number: u8,
+    /// The stored version. It never falls. An agent below it gets no epoch, no vote and no run.
+    pub stored: u8,
+    /// The voters and live members that support less than this program, sorted by id. `None`: an absent voter that has
+    /// not said what it supports.
+    pub behind: Vec<(MemberId, Option<u8>)>,
+}
+
+impl Default for ClusterVersion {
+    /// That of a cluster in which every agent has this program.
+    fn default() -> Self {
+        Self { number: NEWEST, stored: NEWEST, behind: Vec::new() }
+    }
+}
+
+impl ClusterVersion {
+    pub(super) fn new(number: u8, stored: u8, members: &[MemberView]) -> Self {
+        let counts = |member: &&MemberView| match member.version {
+            Some(version) => {
+                let is_live = matches!(member.state, MemberState::Alive | MemberState::Suspect);
+                (member.voter || is_live) && version < NEWEST.max(stored)
+            }
+            None => stored < NEWEST,
+        };
+        let behind = members.iter().filter(counts).map(|member| (member.id.clone(), member.version)).collect();
+        Self { number, stored, behind }
+    }
+
+    /// Whether the feature may be used now.
+    pub fn allows(&self, feature: Feature) -> bool {
+        self.number >= feature.since()
+    }
+
+    /// The same, with an error that names the agents to upgrade.
+    pub fn require(&self, feature: Feature) -> Result<(), TooOld> {
+        if self.allows(feature) {
+            return Ok(());
+        }
+        Err(TooOld { feature, version: self.number, agents: self.below(feature.since()).cloned().collect() })
+    }
+
+    /// The agents that keep the version from rising.
+    pub fn held_by(&self) -> impl Iterator<Item = &MemberId> {
+        self.below(self.number.saturating_add(1).min(NEWEST))
+    }
+
+    /// The agents that are older than the stored version.
+    pub fn too_old(&self) -> impl Iterator<Item = &MemberId> {
+        self.behind.iter().filter(|(_, version)| version.is_some_and(|it| it < self.stored)).map(|(id, _)| id)
+    }
+
+    /// The alarm about these agents, if there are any.
+    pub(super) fn alarm(&self) -> Option<String> {
+        let agents = names(self.too_old());
+        (!agents.is_empty()).then(|| {
+            format!(
+                "too old for cluster version {}: {agents}; such an agent may not lead, become a voter or execute runs: \
+                 {ADVICE}",
+                self.stored
+            )
+        })
+    }
+
+    fn below(&self, wanted: u8) -> impl Iterator<Item = &MemberId> {
+        let lacks = move |version: Option<u8>| version.unwrap_or(self.stored) < wanted;
+        self.behind.iter().filter(move |(_, version)| lacks(*version)).map(|(id, _)| id)
+    }
+}
+
+const ADVICE: &str = "upgrade it, or remove `version` from its `cluster` block and restart it";
+
+/// The cluster version does not allow a feature. Nothing changed; it works when the named agents are upgraded.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TooOld {
+    /// The feature.
+    pub feature: Feature,
+    /// The version in force.
+    pub version: u8,
+    /// The agents that lack the feature. Empty for a moment before the leader raises the version.
+    pub agents: Vec<MemberId>,
+}
+
+impl fmt::Display for TooOld {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { feature, version, agents } = self;
+        write!(f, "{} needs cluster version {}, and the cluster has {version}", feature.as_str(), feature.since())?;
+        match agents.len() {
+            0 => f.write_str("; it rises when the leader knows that all agents support more"),
+            1 => write!(f, " because of {}: {ADVICE}", names(agents.iter())),
+            _ => write!(f, " because of {}; for each: {ADVICE}", names(agents.iter())),
+        }
+    }
+}
+
+impl std::error::Error for TooOld {}
+
+fn names<'a>(agents: impl Iterator<Item = &'a MemberId>) -> String {
+    agents.map(MemberId::as_str).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::message::Voter;
+
+    use super::super::leadership::fixtures::process;
+    use super::*;
+
+    fn member(number: u8, version: Option<u8>, state: MemberState, voter: bool) -> MemberView {
+        let of = Voter { id: process(number).id, instance: process(number).instance };
+        MemberView { version, state, voter, ..MemberView::missing(&of, None) }
+    }
+
+    #[test]
+    fn a_refusal_names_the_voters_and_live_members_that_lack_the_feature() {
+        let members = [
+            member(1, Some(NEWEST), MemberState::Alive, true),
+            member(2, Some(1), MemberState::Down, true),
+            member(3, None, MemberState::Down, true),
+            member(4, Some(5), MemberState::Alive, false),
+            member(5, Some(1), MemberState::Suspect, false),
+            member(6, Some(1), MemberState::Left, false),
+        ];
+        let version = ClusterVersion::new(1, 1, &members);
+        let refusal = version.require(Feature::Approval).unwrap_err().to_string();
+        assert!(refusal.contains("needs cluster version 5, and the cluster has 1 because of a2, a3, a5;"), "{refusal}");
+        assert_eq!(names(version.held_by()), "a2, a3, a5");
+        assert_eq!(version.alarm(), None);
+
+        let version = ClusterVersion::new(5, 5, &members);
+        assert_eq!(version.require(Feature::Approval), Ok(()));
+        assert_eq!(names(version.held_by()), "a2, a3, a4, a5");
+        assert!(version.alarm().unwrap().starts_with("too old for cluster version 5: a2, a5;"));
+    }
+}
