@@ -10,7 +10,6 @@ mod event_log;
 pub mod event_stream;
 pub mod fail_stop;
 pub mod handle;
-pub mod health;
 pub mod keyring;
 pub mod leadership;
 pub mod member_health;
@@ -18,7 +17,6 @@ mod notices;
 pub mod request;
 pub mod settings;
 mod snapshot;
-pub mod state;
 pub mod tasks_snapshot;
 mod watchdog;
 

@@ -11,43 +11,28 @@
 
 mod address;
 mod argv;
-mod audit_sinks;
 mod client;
 mod client_error;
 mod color;
 mod completion;
 mod config;
 mod config_args;
-mod descriptors;
 mod drain;
-mod env;
-pub mod exit;
 mod keygen;
 mod keyring;
 mod leaders;
 mod leave;
 mod list_args;
-mod logging;
 mod manual;
 mod members;
-mod objects;
 mod output;
-mod preflight;
 mod program;
-mod providers;
 mod ready;
-mod registration;
 mod reload;
-mod service_manager;
-mod signals;
 mod stale;
 pub mod start;
-mod start_problem;
 mod state;
-pub mod state_relay;
 mod status;
-mod stored_id;
-mod syslog;
 mod table;
 mod task;
 mod time;
@@ -64,6 +49,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 
 use self::exit::Exit;
 use self::program::{OldForm, Program};
+use crate::daemon::{env, exit};
 
 /// Highly available network automation: runs your tasks on exactly one of N agents.
 #[derive(Debug, Parser)]

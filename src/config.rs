@@ -47,16 +47,21 @@ pub use object_context::ObjectContext;
 pub use overrides::Overrides;
 pub use settings::{
     ADMIN_SOCKET, ApiSettings, AtRest, CLUSTER_NAME, ClusterKey, DATA_DIR, EnvNames, FollowerRequests, GOSSIP_PORT,
-    HTTP_ADDR, HTTP_PORT, HighAvailability, LogFormat, LogLevel, LogSettings, Metadata, Reporting, RunSettings,
-    Settings, Sources, Syslog,
+    HTTP_ADDR, HTTP_PORT, HighAvailability, Metadata, Reporting, RunSettings, Settings, Sources,
 };
 pub use task_file::task_file;
+
+pub use crate::report::logging::{LogFormat, LogLevel, LogSettings};
+pub use crate::report::syslog::Syslog;
 
 use diagnostic::Problems;
 use raw::RawRoot;
 use read::Read;
 use resolve::ConfigContext;
 use span::{Format, SourceFile};
+
+/// Width of diagnostics in columns.
+pub const REPORT_WIDTH: usize = 100;
 
 /// A configuration with every key, its default and its trade-offs.
 pub const DEFAULT: &str = include_str!("config/default.hcl");

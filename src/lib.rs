@@ -32,7 +32,10 @@ pub mod agent;
 pub mod api;
 pub mod config;
 
-// Layer 8: commands.
+// Layer 8: the process of an agent.
+pub mod daemon;
+
+// Layer 9: commands.
 pub mod cli;
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ fn main() -> ExitCode {
         return quorate::guardian::main();
     }
     if std::env::args_os().nth(1).is_some_and(|word| word == "state-relay") {
-        return quorate::cli::state_relay::main();
+        return quorate::daemon::state_relay::main();
     }
     quorate::cli::run(std::env::args_os())
 }

@@ -1,7 +1,10 @@
-//! Tells the outside what happens: the audit trail, notices, metrics and traces.
+//! Tells the outside what happens: the log, the audit trail, notices, metrics and traces.
 
 pub mod audit;
+pub mod health;
+pub mod logging;
 pub mod metrics;
 pub mod notify;
+pub mod syslog;
 pub mod telemetry;
 mod udp_queue;

@@ -1,8 +1,19 @@
-//! Carries out runs, here or on another member, and stores what they leave: logs, plans, events and traces.
+//! Carries out runs, here or on another member, and stores what they leave: Terraform state, logs, plans, events and traces.
 
 pub(crate) mod delegation;
 pub(crate) mod history;
 pub mod logs;
 pub mod plans;
 pub(crate) mod runner;
+pub mod state;
 pub(crate) mod traces;
+
+use futures_util::future::BoxFuture;
+
+use crate::terraform::template::{Filled, RunTexts};
+
+/// Fills in the secrets of a run from files, the environment and Vault. Implemented where all of these are known.
+pub trait Secrets: std::fmt::Debug + Send + Sync {
+    /// Replaces the templates in the texts of one run. The error is for people and names the place of the text.
+    fn fill<'a>(&'a self, texts: &'a RunTexts) -> BoxFuture<'a, Result<Filled<RunTexts>, String>>;
+}

@@ -28,11 +28,12 @@ const LAYERS: &[&[&str]] = &[
     &["agent"],
     &["api"],
     &["config"],
+    &["daemon"],
     &["cli"],
 ];
 
 /// Modules that still use a higher one.
-const UPWARD: &[(&str, &str)] = &[("report", "agent"), ("report", "run"), ("peer", "run"), ("run", "agent")];
+const UPWARD: &[(&str, &str)] = &[("report", "agent"), ("report", "run"), ("run", "agent")];
 
 /// Words that pure modules must not have outside comments.
 const IMPURE: &[&str] = &[

@@ -65,14 +65,14 @@ use super::handle::Handle;
 use super::notices;
 use super::request::ReloadReport;
 use super::settings::{Mode, Reload, Reloaded, Settings};
-use super::state::RunCredentials;
-use super::state::service::ClusterState;
 use super::watchdog::Watchdog;
 use crate::peer::api_request::Forwarded;
 use crate::peer::at_rest::Unreadable;
 use crate::peer::gossip::command::ProposeError;
 use crate::roster::Roster;
 use crate::run::runner::{RunOutcome, Runner};
+use crate::run::state::RunCredentials;
+use crate::run::state::service::ClusterState;
 use crate::task::{self, Assigner, RunId, Tasks};
 
 /// Requests of the API that wait for the agent.

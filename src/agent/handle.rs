@@ -9,12 +9,11 @@ use super::access::Authorizer;
 use super::event_stream::EventStream;
 use super::keyring;
 use super::member_health::MemberHealthService;
-use super::state::service::ClusterState;
 use crate::clock;
 use crate::cluster::Lease;
 use crate::run::logs;
+use crate::run::state::service::ClusterState;
 
-pub use super::health::{Check, Health};
 pub use super::leadership::{LEADERSHIPS_MAX, Leadership};
 pub use super::request::{CancelledReport, ChangeError, InputsView, LastKnown, Plan, ReloadReport, Request, RunMode};
 pub use super::settings::TaskObjects;
@@ -22,6 +21,7 @@ pub use super::snapshot::ClusterSnapshot;
 pub use super::tasks_snapshot::{ConsulFault, ConsulReport, ExecutorView, TasksSnapshot};
 pub use crate::peer::api_request::{ApiRequest, ApiResponse, ForwardError, Forwarded};
 pub use crate::peer::caller::Caller;
+pub use crate::report::health::{Check, Health};
 pub use crate::report::metrics::text::MetricsText;
 
 /// The access of the API and the command line to the agent. Cheap to clone.

@@ -14,7 +14,6 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
 
 use super::epochs;
-use super::health::Health;
 use super::leadership::Leadership;
 use crate::clock;
 use crate::cluster::View;
@@ -24,6 +23,7 @@ use crate::peer::api_request::{ApiRequest, ApiResponse};
 use crate::peer::caller::Caller;
 use crate::peer::control::Control;
 use crate::peer::replica::Replica;
+use crate::report::health::Health;
 use crate::report::metrics::text::MetricsText;
 
 /// Path for requests about the health of an agent. Only over the control connection.

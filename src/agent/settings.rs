@@ -7,27 +7,20 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use quorate_proto::MemberId;
 use quorate_proto::seal::Ring;
 
 use crate::peer::{at_rest, tiebreaker};
+use crate::run::Secrets;
 use crate::task::LogBounds;
 use crate::task::spec::{Executor, Executors, RunEnv, TaskSpec};
 use crate::terraform;
-use crate::terraform::template::{Filled, RunTexts};
 use crate::{access, cluster, source};
 
 /// Reads the configuration again, for a reload. Implemented where files are read.
 pub trait Reload: std::fmt::Debug + Send + Sync {
     /// The tasks that the files define now, or why they cannot be read (the text of a report; nothing changes then).
     fn load(&self) -> Result<Reloaded, String>;
-}
-
-/// Fills in the secrets of a run from files, the environment and Vault. Implemented where all of these are known.
-pub trait Secrets: std::fmt::Debug + Send + Sync {
-    /// Replaces the templates in the texts of one run. The error is for people and names the place of the text.
-    fn fill<'a>(&'a self, texts: &'a RunTexts) -> BoxFuture<'a, Result<Filled<RunTexts>, String>>;
 }
 
 /// Converts task objects of the API. Implemented where the configuration is read.

@@ -27,7 +27,7 @@ pub(super) fn is_json(request: &HttpRequest, path: &str) -> Result<(), String> {
 
 /// The limits for this path.
 pub(super) fn limits_of(path: &str) -> Body {
-    if path == crate::agent::state::service::PATH {
+    if path == crate::run::state::service::PATH {
         // The body has the same content, and the caller and purpose.
         return Body { bytes: STATE_BODY.bytes + (64 << 10), ..STATE_BODY };
     }

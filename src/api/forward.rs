@@ -12,8 +12,8 @@ use super::error::Shape;
 use super::tasks;
 use super::{FollowerRequests, events, limits, stale};
 use crate::agent::handle::{ApiRequest, ApiResponse, ClusterSnapshot, ForwardError, Forwarded, Handle, Request};
-use crate::agent::state::service::PATH as STATE_PATH;
 use crate::report::audit::Trail;
+use crate::run::state::service::PATH as STATE_PATH;
 
 /// Answers a task request of a local client. A follower forwards or redirects it, as configured.
 pub(super) async fn resolve(handle: &Handle, mode: FollowerRequests, request: ApiRequest) -> Answer {

@@ -30,7 +30,7 @@ use crate::agent::handle::{
 };
 use crate::agent::keyring::PATH as KEYRING_PATH;
 use crate::agent::member_health::PATH as VITALS_PATH;
-use crate::agent::state::service::PATH as STATE_PATH;
+use crate::run::state::service::PATH as STATE_PATH;
 use crate::task::report::{RunEvent, Status, TaskReport};
 
 /// Whether a path is one that only the leader answers.

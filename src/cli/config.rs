@@ -8,15 +8,12 @@ use super::config_args::ConfigArgs;
 use super::env::Environment;
 use super::exit::Exit;
 use super::output::{Failure, print_stdout};
-use super::preflight::{self, StartResources};
-use super::start_problem::StartProblem;
-use super::stored_id;
-use crate::config::{self, Program, Settings};
+use crate::config::{self, Program, REPORT_WIDTH, Settings};
+use crate::daemon::preflight::{self, StartResources};
+use crate::daemon::start_problem::StartProblem;
+use crate::daemon::stored_id;
 use crate::task::spec::Work;
 use crate::terraform::binary::{self, BinaryError};
-
-/// Width of diagnostics in columns.
-pub(super) const WIDTH: usize = 100;
 
 /// Commands about the configuration.
 #[derive(Debug, Subcommand)]
@@ -61,7 +58,7 @@ pub(super) fn run(command: ConfigCommand) -> ExitCode {
         print_stdout(&format!("{}\n", serde_json::to_string_pretty(&check).unwrap_or_default()))
     } else {
         let terminal = std::io::IsTerminal::is_terminal(&std::io::stdout());
-        print_stdout(&check.render(terminal, WIDTH))
+        print_stdout(&check.render(terminal, REPORT_WIDTH))
     };
     match said {
         Err(failure) => {

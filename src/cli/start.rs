@@ -1,55 +1,16 @@
-//! `quorate start`: the flags of an agent.
+//! `quorate start`: the flags of an agent, which [`crate::daemon`] runs.
 
-mod credentials;
-mod settings;
-
-use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::io::IsTerminal as _;
 use std::process::ExitCode;
-use std::sync::Arc;
-use std::time::Duration;
 
 use clap::{ArgAction, Args};
-use quorate_proto::identity::AgentRole;
-use quorate_proto::seal::RingError;
-use quorate_proto::{BootNonce, Instance};
-use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 use super::config_args::ConfigArgs;
-use super::env::{self, Environment};
 use super::exit::Exit;
-use super::objects::Objects;
 use super::output::{Failure, print_stderr};
-use super::preflight::{self, StartResources};
-use super::providers;
-use super::registration;
-use super::reload::Files;
-use super::service_manager::{self, ServiceManager};
-use super::start_problem::{StartProblem, chain};
-use super::stored_id;
-use super::{audit_sinks, descriptors, logging, signals};
-use crate::agent;
-use crate::agent::Agent;
-use crate::agent::driver::Seeds;
 use crate::agent::settings::Mode;
-use crate::agent::state::RunCredentials;
-use crate::agent::state::service::ClusterState;
-use crate::api;
-use crate::cluster::settings::LeadershipMode;
-use crate::config;
-use crate::guardian::core_dumps;
-use crate::source::consul;
-use crate::task::TaskSpec;
-use crate::task::spec::Work;
-use crate::terraform::binary::{self, BinaryError};
-
-/// Threads for everything but gossip, the disk and HTTP.
-const WORKER_THREADS: usize = 2;
-/// Threads for blocking calls: DNS and files of workspaces.
-const BLOCKING_THREADS: usize = 16;
-/// Stack size of each thread.
-const STACK_SIZE: usize = 1 << 20;
+use crate::config::REPORT_WIDTH;
+use crate::daemon::{self, Refused};
 
 /// Flags of `start`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
@@ -75,282 +36,6 @@ pub struct StartArgs {
     pub client_type: Option<String>,
 }
 
-/// Starts an agent and runs it to its end.
-pub fn run(args: &StartArgs) -> ExitCode {
-    let dumps = core_dumps::forbid(None);
-    for (flag, given) in [("-reset-storage", &args.reset_storage), ("-client-type", &args.client_type)] {
-        if given.is_some() {
-            print_stderr(&format!("==> Warning: {flag} has no effect: it is only for CTS"));
-        }
-    }
-    env::take_over();
-    let world = Environment::read();
-    let mut settings =
-        match config::load(&args.config.files, &args.config.overrides(), &world.env, &world.hostname, &world.cwd) {
-            Ok(settings) => settings,
-            Err(report) => {
-                let colour = std::io::IsTerminal::is_terminal(&std::io::stderr());
-                print_stderr(&report.render(colour, super::config::WIDTH));
-                let none = args.config.files.is_empty();
-                return if none { Exit::Missing } else { Exit::Config }.into();
-            }
-        };
-    // This restarts the program, so it happens before other threads start and before anything is opened.
-    let mut names: BTreeSet<String> =
-        settings.metadata.env_names.own.union(&settings.metadata.env_names.of_runs).cloned().collect();
-    names.extend(service_manager::VARIABLES.map(str::to_owned));
-    let hidden = env::hide(&names);
-    agent::fail_stop::on_panic();
-    let guards = logging::start(&settings.reporting.log);
-    if let Err(error) = hidden {
-        tracing::warn!(%error, "secrets stay in the environment of this process, where other processes of its user can read them");
-    }
-    if let Err(error) = dumps {
-        tracing::warn!(%error, "cannot disable core dumps of this process, and they would contain the keys of the cluster");
-    }
-    for warning in &settings.metadata.warnings {
-        warn(warning);
-    }
-    let mode = args.mode();
-    if let Some(why) = refused(&mode, &settings) {
-        Failure::new(why).print_stderr();
-        return Exit::Config.into();
-    }
-    if mode == Mode::Daemon
-        && let Some(kept) = stored_id::keep(&mut settings)
-    {
-        tracing::info!("{kept}");
-    }
-    if let Some(exit) = stopped_by(&preflight::start_problems(&settings, &world.env, mode_uses(&mode))) {
-        drop(guards);
-        return exit.into();
-    }
-    let objects = Objects::new(settings.api.objects.clone(), settings.sources.consul.is_some());
-    let manager = ServiceManager::find();
-    let reload =
-        Files::new(args.config.files.clone(), args.config.overrides(), &settings, manager.clone(), objects.clone());
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(WORKER_THREADS)
-        .max_blocking_threads(BLOCKING_THREADS)
-        .thread_stack_size(STACK_SIZE)
-        .thread_name("agent")
-        .enable_all()
-        .build();
-    let exit = match runtime {
-        Ok(runtime) => {
-            let exit = match mode {
-                Mode::Daemon => runtime.block_on(serve(settings, objects, reload, manager)),
-                mode => runtime.block_on(sequence(settings, objects, mode)),
-            };
-            runtime.shutdown_timeout(Duration::from_secs(1));
-            exit
-        }
-        Err(error) => {
-            tracing::error!(%error, "the agent cannot start its threads");
-            Exit::Error
-        }
-    };
-    drop(guards);
-    exit.into()
-}
-
-/// Nothing checks the data directory here. A daemon opens it next and reports its errors then; the other modes use a
-/// temporary directory.
-fn mode_uses(mode: &Mode) -> StartResources {
-    StartResources { data_dir: false, listens: *mode == Mode::Daemon }
-}
-
-/// Logs all problems. Returns the exit code if they prevent the start.
-fn stopped_by(problems: &[StartProblem]) -> Option<Exit> {
-    for problem in problems.iter().filter(|problem| !problem.is_met_again) {
-        if problem.exit.is_some() {
-            tracing::error!("{}", problem.text);
-        } else {
-            tracing::warn!("{}", problem.text);
-        }
-    }
-    problems.iter().find_map(|problem| problem.exit)
-}
-
-/// Runs a daemon until it ends.
-async fn serve(settings: config::Settings, objects: Objects, reload: Files, manager: ServiceManager) -> Exit {
-    announce(&settings);
-    let (settings, asked) = match providers::fetched(settings, &env::texts()).await {
-        Ok(fetched) => fetched,
-        Err(error) => {
-            tracing::error!("{error}");
-            return Exit::Error;
-        }
-    };
-    let http = settings::of_http(&settings);
-    let before = settings.clone();
-    let runtime = match settings::of_runtime(settings, objects, Some(Arc::new(reload)), asked) {
-        Ok(runtime) => runtime,
-        Err(error) => return no_ring(error),
-    };
-    let agent = match Agent::start(runtime, seeds()).await {
-        Ok(agent) => agent,
-        Err(error) => {
-            tracing::error!("{}", chain(&error));
-            return Exit::Config;
-        }
-    };
-    let open = |audit| audit_sinks::start(audit, before.reporting.log.syslog.as_ref(), agent.handle.metrics.clone());
-    let audit = match before.api.audit.as_ref().map(open).transpose() {
-        Ok(audit) => audit,
-        Err(error) => {
-            tracing::error!("failed to open the audit trail: {error}");
-            agent.shutdown.cancel();
-            drop(agent.done.await);
-            return Exit::Config;
-        }
-    };
-    let http = api::Settings { limits: descriptors::make_room(http.limits), audit: audit.clone(), ..http };
-    let stop_http = CancellationToken::new();
-    let server = match api::serve(&http, agent.handle.clone(), agent.forwarded, stop_http.clone()) {
-        Ok(server) => server,
-        Err(error) => {
-            tracing::error!("{}", chain(&error));
-            agent.shutdown.cancel();
-            drop(agent.done.await);
-            return Exit::Config;
-        }
-    };
-    // Signals must be caught before the agent is reported as ready.
-    let shutdown = agent.shutdown.clone();
-    let signals = tokio::spawn(signals::wait(shutdown, agent.reload.clone(), audit, manager.clone()));
-    tracing::info!(
-        address = %server.addr(), tls = http.tls.is_some(),
-        "the HTTP API listens; change it with http_addr or -http-addr{}", credentials::required(&before, &http)
-    );
-    if http.insecure {
-        tracing::warn!(
-            address = %server.addr(),
-            "INSECURE: everybody who reaches the API may run and change everything, as the user of this agent (insecure = true)"
-        );
-    }
-    manager.ready();
-    tokio::spawn(manager.clone().keep_notified(agent.handle.clone(), agent.watchdog.clone()));
-    let registered = match registration::register(
-        &before,
-        agent.handle.clone(),
-        server.addr().tcp().map(|addr| addr.port()),
-        http.tls.is_some(),
-        seed_of_retries(),
-    )
-    .await
-    {
-        Ok(registered) => registered,
-        Err(error) => {
-            tracing::error!("{}", chain(&error));
-            None
-        }
-    };
-    let stop_runs = CancellationToken::new();
-    if before.role() == AgentRole::Agent {
-        serve_runs(agent.state.clone(), agent.credentials.clone(), &agent.state_listener_addr, &stop_runs);
-    }
-    let ended = agent.done.await;
-    signals.abort();
-    // The agent may have stopped without a signal.
-    manager.stopping();
-    stop_runs.cancel();
-    // After an error the registration may be that of another agent with the same id.
-    if let Some(registered) = registered.filter(|_| matches!(ended, Ok(Ok(())))) {
-        registered.end().await;
-    }
-    stop_http.cancel();
-    if let Err(error) = server.stopped().await {
-        tracing::warn!(%error, "the HTTP API did not stop cleanly");
-    }
-    report_exit(ended)
-}
-
-/// Lets runs on this machine keep their Terraform state in the cluster.
-fn serve_runs(
-    state: Arc<ClusterState>,
-    credentials: RunCredentials,
-    heard_at: &watch::Sender<Option<SocketAddr>>,
-    stop: &CancellationToken,
-) {
-    match api::state::serve_runs(0, state, credentials, stop.clone()) {
-        Ok(listener) => {
-            tracing::debug!(address = %listener.addr(), "the listener for Terraform state is ready");
-            heard_at.send_replace(Some(listener.addr()));
-        }
-        Err(error) => tracing::error!("Terraform state cannot be kept by the cluster: {}", chain(&error)),
-    }
-}
-
-/// Logs the most important settings.
-fn announce(settings: &config::Settings) {
-    tracing::info!(version = env!("CARGO_PKG_VERSION"), id = %settings.id, tasks = settings.tasks.len(), "quorate");
-    let Some(ha) = &settings.cluster else {
-        tracing::info!("no gossip block: this single agent leads at once");
-        return;
-    };
-    let timing = &ha.cluster.timing;
-    tracing::info!(
-        cluster = ha.cluster.name, expect = ha.cluster.expect, profile = %ha.profile, seeds = ha.cluster.seeds.join(","),
-        lease = ?timing.lease.grant, settle = ?timing.lease.settle, "high availability is on"
-    );
-    if settings.role() == AgentRole::Witness {
-        tracing::info!(
-            "role = \"witness\": this agent votes and stores what the others write; it never leads, runs no tasks, and starts no \
-             guardian, because there are no runs to end when it dies"
-        );
-    }
-    if ha.cluster.mode == LeadershipMode::Alive {
-        tracing::warn!(
-            "leadership = \"alive\": no majority is needed, so two agents may run the same task while the network is cut; \
-             use it only for tasks that are safe to run twice or whose resource checks the epoch"
-        );
-    }
-    if !ha.at_rest.as_ref().is_some_and(config::AtRest::seals) {
-        tracing::info!(
-            "stored data (tasks, events, Terraform state) is in plain text on the agents' disks; `at_rest` encrypts it"
-        );
-    }
-    if ha.keys.is_empty() {
-        tracing::warn!("traffic between agents is not encrypted (encrypt = \"none\", or loopback without a key)");
-    }
-}
-
-fn no_ring(error: RingError) -> Exit {
-    tracing::error!("the keys of the cluster (encrypt, encrypt_file) cannot be used: {error}");
-    Exit::Config
-}
-
-/// Draws all random seeds of this process.
-#[expect(clippy::disallowed_methods, reason = "the one place that draws the seeds which are arguments everywhere else")]
-fn seeds() -> Seeds {
-    Seeds {
-        instance: Instance(rand::random()),
-        boot: BootNonce(rand::random()),
-        session: rand::random(),
-        sealing: rand::random(),
-        death_notices_sealing: rand::random(),
-        core: rand::random(),
-        tasks: rand::random(),
-    }
-}
-
-/// Spreads the retries of agents that start together.
-fn seed_of_retries() -> u64 {
-    u64::from_le_bytes(seeds().session)
-}
-
-/// Logs a finding of the configuration at the level of its severity.
-fn warn(finding: &config::Diagnostic) {
-    let help = finding.help.as_deref();
-    let place = finding.place().map(|(file, line, column)| format!("{file}:{line}:{column}"));
-    if finding.severity == config::Severity::Note {
-        tracing::info!(place, help, "configuration: {}", finding.message);
-    } else {
-        tracing::warn!(place, help, "configuration: {}", finding.message);
-    }
-}
-
 impl StartArgs {
     fn mode(&self) -> Mode {
         if self.inspect || !self.inspect_task.is_empty() {
@@ -363,98 +48,23 @@ impl StartArgs {
     }
 }
 
-/// Why `-once` or `-inspect` cannot run: they need a configuration without a cluster, and names of existing tasks.
-fn refused(mode: &Mode, settings: &config::Settings) -> Option<String> {
-    if *mode == Mode::Daemon {
-        return None;
-    }
-    if let Some(ha) = &settings.cluster {
-        return Some(format!(
-            "-once and -inspect are for a single agent, and the configuration has a gossip block (cluster {})\n\
-             ask the running cluster instead: quorate task run NAME",
-            ha.cluster.name
-        ));
-    }
-    let Mode::Inspect(names) = mode else { return None };
-    let unknown = names.iter().find(|name| !settings.tasks.iter().any(|task| task.name == **name))?;
-    Some(format!("-inspect-task {unknown}: there is no such task in the configuration"))
-}
-
-/// Runs or inspects the tasks once, without the API and without a registration. Removes its temporary data at the end.
-async fn sequence(mut settings: config::Settings, objects: Objects, mode: Mode) -> Exit {
-    if let Some(consul) = &settings.sources.consul {
-        let answers = match consul::Client::new(consul).await {
-            Ok(client) => consul::watcher::wait_for_leader(&client).await,
-            Err(error) => Err(error),
-        };
-        if let Err(error) = answers {
-            tracing::error!("error setting up controller: {error}");
-            return Exit::Config;
+/// Starts an agent and runs it to its end.
+pub fn run(args: &StartArgs) -> ExitCode {
+    for (flag, given) in [("-reset-storage", &args.reset_storage), ("-client-type", &args.client_type)] {
+        if given.is_some() {
+            print_stderr(&format!("==> Warning: {flag} has no effect: it is only for CTS"));
         }
     }
-    if let Err(error) = find_terraform(&mut settings, &mode).await {
-        tracing::error!("error setting up driver: {error}");
-        return Exit::Driver;
-    }
-    let asked;
-    (settings, asked) = match providers::fetched(settings, &env::texts()).await {
-        Ok(fetched) => fetched,
-        Err(error) => {
-            tracing::error!("{error}");
-            return Exit::Error;
+    let exit = match daemon::run(&args.config.files, args.config.overrides(), args.mode()) {
+        Ok(exit) => exit,
+        Err(Refused::Configuration(report)) => {
+            print_stderr(&report.render(std::io::stderr().is_terminal(), REPORT_WIDTH));
+            if args.config.files.is_empty() { Exit::Missing } else { Exit::Config }
+        }
+        Err(Refused::Mode(why)) => {
+            Failure::new(why).print_stderr();
+            Exit::Config
         }
     };
-    let own = std::env::temp_dir().join(format!("quorate-{}", std::process::id()));
-    settings.data_dir.clone_from(&own);
-    settings.api.addr = std::net::SocketAddr::from(([127, 0, 0, 1], 0)).into();
-    let runtime = match settings::of_runtime(settings, objects, None, asked) {
-        Ok(runtime) => agent::Settings { mode, ..runtime },
-        Err(error) => return no_ring(error),
-    };
-    let agent = match Agent::start(runtime, seeds()).await {
-        Ok(agent) => agent,
-        Err(error) => {
-            tracing::error!("{}", chain(&error));
-            return Exit::Config;
-        }
-    };
-    let signals =
-        tokio::spawn(signals::wait(agent.shutdown.clone(), agent.reload.clone(), None, ServiceManager::default()));
-    let ended = agent.done.await;
-    signals.abort();
-    if let Err(error) = std::fs::remove_dir_all(&own) {
-        tracing::debug!(%error, "the directory of this run cannot be removed: {}", own.display());
-    }
-    report_exit(ended)
-}
-
-/// Finds or downloads Terraform if one of the chosen tasks needs it, so that the exit code shows that it is missing.
-async fn find_terraform(settings: &mut config::Settings, mode: &Mode) -> Result<(), BinaryError> {
-    let is_chosen = |task: &TaskSpec| match mode {
-        Mode::Inspect(names) => task.enabled && (names.is_empty() || names.contains(&task.name)),
-        Mode::Daemon | Mode::Once => true,
-    };
-    if settings.tasks.iter().any(|task| matches!(task.work, Work::Terraform(_)) && is_chosen(task)) {
-        let found = binary::find_or_install_in(&env::all(), &settings.terraform).await?;
-        settings.terraform.path = Some(found.path);
-    }
-    Ok(())
-}
-
-/// Logs why the agent ended, and returns the exit code.
-fn report_exit(ended: Result<Result<(), String>, tokio::task::JoinError>) -> Exit {
-    match ended {
-        Ok(Ok(())) => {
-            tracing::info!("graceful shutdown");
-            Exit::Ok
-        }
-        Ok(Err(why)) => {
-            tracing::error!("stopped: {why}");
-            Exit::Error
-        }
-        Err(error) => {
-            tracing::error!(%error, "the agent ended unexpectedly");
-            Exit::Error
-        }
-    }
+    exit.into()
 }

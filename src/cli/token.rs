@@ -161,7 +161,9 @@ fn socket(args: &BootstrapArgs) -> Result<PathBuf, Failure> {
         None => {
             let overrides = Overrides::default();
             let settings = config::load(&args.config, &overrides, &world.env, &world.hostname, &world.cwd);
-            settings.map_err(|report| Failure::with(Exit::Config, report.render(false, super::config::WIDTH)))?.data_dir
+            settings
+                .map_err(|report| Failure::with(Exit::Config, report.render(false, crate::config::REPORT_WIDTH)))?
+                .data_dir
         }
     };
     Ok(world.cwd.join(dir).join(config::ADMIN_SOCKET))

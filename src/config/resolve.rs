@@ -46,9 +46,8 @@ use super::diagnostic::{Diagnostic, Problems};
 use super::object_context::ObjectContext;
 use super::raw::RawRoot;
 use super::read::{Spanned, nearest};
-use super::settings::{
-    ApiSettings, EnvNames, LogFormat, LogLevel, LogSettings, Metadata, Reporting, RunSettings, Settings, Sources,
-};
+use super::settings::{ApiSettings, EnvNames, Metadata, Reporting, RunSettings, Settings, Sources};
+use crate::report::logging::{LogFormat, LogLevel, LogSettings};
 
 pub(super) use buffer::api as api_buffer;
 pub(super) use task::one as one_task;

@@ -13,6 +13,7 @@ use super::diagnostic::Diagnostic;
 use super::object_context::ObjectContext;
 use crate::api::tls::Tls;
 use crate::api::{Addr, Limits};
+use crate::report::logging::LogSettings;
 use crate::report::{audit, notify, telemetry};
 use crate::source::{consul, vault};
 use crate::{access, cluster, task, terraform};
@@ -136,65 +137,6 @@ pub struct EnvNames {
     pub own: BTreeSet<String>,
     /// Variables for templates of runs.
     pub of_runs: BTreeSet<String>,
-}
-
-/// The settings of the log.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LogSettings {
-    /// The lowest level that is logged.
-    pub level: LogLevel,
-    /// The format of the lines.
-    pub format: LogFormat,
-    /// A copy for the syslog of the machine.
-    pub syslog: Option<Syslog>,
-}
-
-/// `syslog`
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Syslog {
-    /// Its number in RFC 3164, section 4.1.1.
-    pub facility: u8,
-    /// The name of the sender.
-    pub name: String,
-    /// The socket; absolute. `None`: the usual one of the machine.
-    pub path: Option<PathBuf>,
-}
-
-/// The log levels of CTS.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum LogLevel {
-    /// Everything.
-    Trace,
-    /// For finding errors.
-    Debug,
-    /// Normal events.
-    Info,
-    /// Problems that can wait.
-    Warn,
-    /// Problems that need attention now.
-    Error,
-}
-
-impl LogLevel {
-    /// The name of the level in `tracing`.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Trace => "trace",
-            Self::Debug => "debug",
-            Self::Info => "info",
-            Self::Warn => "warn",
-            Self::Error => "error",
-        }
-    }
-}
-
-/// Form of a log line.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LogFormat {
-    /// Text for people.
-    Text,
-    /// JSON for programs.
-    Json,
 }
 
 /// `high_availability`: the cluster this agent belongs to.

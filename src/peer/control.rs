@@ -43,6 +43,8 @@ use crate::clock;
 use crate::report::metrics::Metrics;
 use crate::store;
 
+/// The path of requests about delegated runs. They have their own queue, and the API does not answer them.
+pub(crate) const RUNS_PATH: &str = "/internal/runs";
 /// Timeout for a peer to connect, and to prove that it has the key.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long messages of the core may stay unacknowledged. TCP doubles its pauses during a partition, so the old connection

@@ -17,6 +17,7 @@
 mod file;
 mod line;
 mod refusals;
+pub mod sinks;
 mod thread;
 
 use std::io;

@@ -1,6 +1,6 @@
 //! The driver of delegated runs: messages and waiting. The rules are in [`crate::delegation`].
 //!
-//! All messages are requests over the encrypted control connections, on a separate path ([`PATH`]) that the API does
+//! All messages are requests over the encrypted control connections, on a separate path that the API does
 //! not have. The leader sends [`Call::Assign`] and [`Call::Cancel`]. The executor sends all others, and repeats each
 //! until it is answered, so requests and answers can get lost. [`Leader`] and [`Executor`] are the two sides; every
 //! agent has both.
@@ -16,7 +16,6 @@ use std::sync::Arc;
 use quorate_proto::codec;
 use tokio::sync::mpsc;
 
-pub(crate) use self::calls::PATH;
 use self::calls::{Call, Reply};
 pub(crate) use self::calls::{ExecutorProcess, RunQuery};
 pub(crate) use self::executor::Executor;

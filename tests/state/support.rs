@@ -10,12 +10,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use quorate::agent::state::{Registers, RunCredentials, StateHandler};
 use quorate::api::state::{RunListener, serve_runs};
 use quorate::cluster::settings::LeadershipMode;
 use quorate::journal::Entered;
 use quorate::peer::at_rest::Unreadable;
 use quorate::peer::gossip::command::ProposeError;
+use quorate::run::state::{Registers, RunCredentials, StateHandler};
 use quorate::state::{
     Answering, Caller, Credential, Leadership, Request, StateAccess, StateAnswer, StateCall, StateService, Token,
 };

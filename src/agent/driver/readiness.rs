@@ -3,9 +3,9 @@
 use quorate_proto::identity::AgentRole;
 
 use super::Loop;
-use crate::agent::health::{Check, Health};
 use crate::cluster::View;
 use crate::cluster::settings::LeadershipMode;
+use crate::report::health::{Check, Health};
 
 fn check(name: &'static str, failure: Option<String>, success: impl Into<String>) -> Check {
     let passed = failure.is_none();

@@ -14,12 +14,12 @@ use crate::agent::member_health::MemberHealthService;
 use crate::agent::notices::{self, Notifier};
 use crate::agent::request::Request;
 use crate::agent::settings::Settings;
-use crate::agent::state::RunCredentials;
-use crate::agent::state::service::ClusterState;
 use crate::report::metrics::Sources;
 use crate::report::metrics::text::MetricsText;
 use crate::report::notify::Sender;
 use crate::run::logs::LogReader;
+use crate::run::state::RunCredentials;
+use crate::run::state::service::ClusterState;
 
 /// The services that answer without the loop.
 pub(super) struct Services {

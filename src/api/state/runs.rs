@@ -31,8 +31,8 @@ use super::super::stream::{Busy, TableEntry};
 use super::super::{ServeError, body, limits, server};
 use super::refusal;
 use crate::agent::handle::MetricsText;
-use crate::agent::state::RunCredentials;
 use crate::clock;
+use crate::run::state::RunCredentials;
 use crate::state::{Caller, Denied, Request, StateAccess, StateAnswer, StateCall, StateService, content_md5};
 
 const PREFIX: &str = "/v1/state/";

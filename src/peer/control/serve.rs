@@ -10,11 +10,10 @@ use tracing::debug;
 
 use super::frames::{CALLERS_PATH, Frame, next, write};
 use super::inbound::InboundSlot;
-use super::{Control, IDLE_TIMEOUT, QUEUE};
+use super::{Control, IDLE_TIMEOUT, QUEUE, RUNS_PATH};
 use crate::peer::api_request::{ApiRequest, ApiResponse, Forwarded};
 use crate::peer::gossip::command::Command;
 use crate::peer::keepalive::set_keepalive;
-use crate::run::delegation;
 
 impl Control {
     /// Serves a connection until the peer closes it, its key is removed, or it must make room.
@@ -95,7 +94,7 @@ impl Control {
     /// Passes a request to the task that answers it, and sends the answer.
     async fn pass_on(&self, number: u64, request: ApiRequest, answers: &mpsc::Sender<Frame>) {
         let (reply, answer) = oneshot::channel();
-        let is_of_run = request.target == delegation::PATH;
+        let is_of_run = request.target == RUNS_PATH;
         let to = if is_of_run { &self.shared.handlers.runs } else { &self.shared.handlers.forwarded };
         if to.send(Forwarded { request, reply }).await.is_err() {
             return;

@@ -11,10 +11,10 @@ use tokio::sync::watch;
 
 use super::*;
 use crate::access::{Record, TokenTable};
-use crate::agent::health::{Check, Health};
 use crate::agent::tasks_snapshot::{ConsulReport, ExecutorView, TasksSnapshot};
 use crate::cluster::member::MemberState;
 use crate::generated;
+use crate::report::health::{Check, Health};
 use crate::run::plans::PlanView;
 use crate::task::drift::DriftState;
 use crate::task::report::{ActiveRun, Activity, RunEvent, Status, TaskReport};

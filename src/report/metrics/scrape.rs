@@ -15,8 +15,8 @@ use quorate_proto::identity::AgentRole;
 use tokio::sync::watch;
 
 use crate::access::TokenTable;
-use crate::agent::health::Health;
 use crate::agent::tasks_snapshot::TasksSnapshot;
+use crate::report::health::Health;
 use crate::task::report::TaskReport;
 
 /// The sources of the values.

@@ -9,11 +9,9 @@ use uuid::Uuid;
 use crate::delegation::Attempt;
 use crate::peer::api_request::{ApiRequest, ApiResponse};
 use crate::peer::caller::Caller;
+use crate::peer::control::RUNS_PATH;
 use crate::task::report::Progress;
 use crate::task::{Fingerprint, Outcome};
-
-/// The path of all these messages. Only over the control connection.
-pub(crate) const PATH: &str = "/internal/runs";
 
 /// The process that sends the request.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -160,7 +158,7 @@ impl Call {
     pub(super) fn request(&self, me: &MemberId) -> ApiRequest {
         ApiRequest {
             method: "POST".to_owned(),
-            target: PATH.to_owned(),
+            target: RUNS_PATH.to_owned(),
             body: codec::encode(self).unwrap_or_default(),
             request_id: String::new(),
             caller: Caller::member(me),

@@ -8,8 +8,8 @@ use quorate_proto::{Epoch, hex};
 use tracing::warn;
 
 use super::Runner;
-use crate::agent::state::now_ms;
 use crate::journal;
+use crate::run::state::now_ms;
 use crate::state::{self, Caller, SetAside, StateAnswer, StateCall, StateService, Token};
 use crate::task::Start;
 use crate::task::spec::{TaskSpec, Work};

@@ -100,7 +100,7 @@ fn spans_that_do_not_fit_are_counted_without_blocking() {
     traces.span(start.run, "command").end(None);
     assert_eq!(all(&mut spans).len(), 1);
     let Some(inner) = &traces.0 else { panic!("on") };
-    let text = crate::agent::handle::MetricsText::text(&*inner.queue.metrics);
+    let text = crate::report::metrics::text::MetricsText::text(&*inner.queue.metrics);
     assert!(text.contains("quorate_trace_spans_total{outcome=\"dropped\"} 1"), "{text}");
 }
 

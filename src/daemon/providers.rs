@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use futures_util::future::BoxFuture;
 use serde_json::Value;
 
-use crate::agent::settings::Secrets;
 use crate::config::{Settings, Sources};
+use crate::run::Secrets;
 use crate::source::{consul, vault};
 use crate::terraform::template::{
     DynamicError, Filled, Lookup, RunTexts, TextLocation, Texts, Visit, fill, fill_here, lookups,

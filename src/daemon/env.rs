@@ -28,38 +28,38 @@ const SECRET_PREFIX: &str = "TF_TOKEN_";
 static TAKEN: OnceLock<Vec<(OsString, OsString)>> = OnceLock::new();
 
 /// The value of a variable; `None` if it is absent, empty or not text.
-pub(super) fn read(name: &str) -> Option<String> {
+pub(crate) fn read(name: &str) -> Option<String> {
     let all = all();
     let found = all.into_iter().find(|(found, _)| found == name);
     found.and_then(|(_, value)| value.into_string().ok()).filter(|value| !value.is_empty())
 }
 
 /// All variables, including those that were removed from the environment.
-pub(super) fn all() -> Vec<(OsString, OsString)> {
+pub(crate) fn all() -> Vec<(OsString, OsString)> {
     let taken = TAKEN.get().into_iter().flatten();
     std::env::vars_os().chain(taken.cloned()).collect()
 }
 
 /// Every variable that is text.
-pub(super) fn texts() -> BTreeMap<String, String> {
+pub(crate) fn texts() -> BTreeMap<String, String> {
     let text = |(name, value): (OsString, OsString)| Some((name.into_string().ok()?, value.into_string().ok()?));
     all().into_iter().filter_map(text).collect()
 }
 
 /// The environment in which a configuration is read.
 #[derive(Debug)]
-pub(super) struct Environment {
+pub(crate) struct Environment {
     /// Variables that are text.
-    pub(super) env: BTreeMap<String, String>,
+    pub(crate) env: BTreeMap<String, String>,
     /// Host name of this machine; `localhost` if it has none.
-    pub(super) hostname: String,
+    pub(crate) hostname: String,
     /// Relative paths start here.
-    pub(super) cwd: std::path::PathBuf,
+    pub(crate) cwd: std::path::PathBuf,
 }
 
 impl Environment {
     /// The current environment.
-    pub(super) fn read() -> Self {
+    pub(crate) fn read() -> Self {
         let hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
         Self {
             env: texts(),
@@ -70,7 +70,7 @@ impl Environment {
 }
 
 /// Reads the variables that [`hide`] removed from the environment. Call it first.
-pub(super) fn take_over() {
+pub(crate) fn take_over() {
     let input = std::fs::read_link("/proc/self/fd/0").unwrap_or_default();
     if !input.to_string_lossy().starts_with(MEMFD_LINK) {
         return;
@@ -87,7 +87,7 @@ pub(super) fn take_over() {
 
 /// Starts this program again without the secrets in its environment. `named` are secrets that only the configuration
 /// knows. Returns if there are no secrets, or with the reason why the restart failed.
-pub(super) fn hide(named: &BTreeSet<String>) -> io::Result<()> {
+pub(crate) fn hide(named: &BTreeSet<String>) -> io::Result<()> {
     if TAKEN.get().is_some() {
         return Ok(());
     }

@@ -7,7 +7,7 @@ use crate::config::Settings;
 
 /// Uses the stored id if none is configured. Returns a text for the operator if it is not the default. A directory that
 /// cannot be read changes nothing here, because the agent opens it next and reports the error.
-pub(super) fn keep(settings: &mut Settings) -> Option<String> {
+pub(crate) fn keep(settings: &mut Settings) -> Option<String> {
     if settings.metadata.is_id_given {
         return None;
     }

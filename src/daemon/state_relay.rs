@@ -1,4 +1,4 @@
-//! `quorate state-relay`: the process that a guardian starts for the runs of its dead agent (`agent::state::relay`).
+//! `quorate state-relay`: the process that a guardian starts for the runs of its dead agent (`run::state::relay`).
 
 use std::io::{self, Read};
 use std::process::ExitCode;
@@ -7,10 +7,10 @@ use std::sync::Arc;
 use quorate_proto::codec;
 use tokio_util::sync::CancellationToken;
 
-use crate::agent::state::RunCredentials;
-use crate::agent::state::relay::{RelaySettings, StateRelay, print_stderr};
 use crate::api;
 use crate::guardian::core_dumps;
+use crate::run::state::RunCredentials;
+use crate::run::state::relay::{RelaySettings, StateRelay, print_stderr};
 
 /// Serves the runs until standard input is closed. Its first bytes are the length of the settings and the settings.
 pub fn main() -> ExitCode {

@@ -3,12 +3,10 @@
 use std::io;
 use std::sync::Arc;
 
-use super::start_problem::StartProblem;
-use super::syslog::Socket;
-use crate::agent::handle::MetricsText;
+use super::{LogFile, Settings, Sink, Trail, Written};
 use crate::clock;
-use crate::config::Syslog;
-use crate::report::audit::{LogFile, Settings, Sink, Trail, Written};
+use crate::report::metrics::text::MetricsText;
+use crate::report::syslog::{Socket, Syslog};
 
 /// Facility without a `syslog` block: `AUTHPRIV`, for messages that not all users may read.
 const FACILITY: u8 = 10;
@@ -17,31 +15,8 @@ const NAME: &str = "quorate-audit";
 /// Severity `notice` (RFC 3164, section 4.1.1).
 const NOTICE: u32 = 5;
 
-/// Checks whether the audit trail can be written, without changing anything.
-pub(super) fn check(settings: &Settings, syslog: Option<&Syslog>) -> Result<(), StartProblem> {
-    if let Some(file) = &settings.file {
-        LogFile::check(file).map_err(|error| {
-            let path = file.path.display();
-            StartProblem::error(format!("the audit trail cannot be written to {path}: {error}"))
-        })?;
-    }
-    if settings.syslog {
-        let mut socket = Socket::new(syslog.and_then(|syslog| syslog.path.clone()));
-        socket.connect().map_err(|error| {
-            let text = format!("the audit trail cannot be written to the syslog: {error}");
-            // The syslog may start later. With `required`, the agent would refuse all changes until then.
-            if settings.required {
-                StartProblem::error(text)
-            } else {
-                StartProblem { text, exit: None, is_met_again: false }
-            }
-        })?;
-    }
-    Ok(())
-}
-
 /// Opens the sinks and starts to write.
-pub(super) fn start(settings: &Settings, syslog: Option<&Syslog>, metrics: Arc<dyn MetricsText>) -> io::Result<Trail> {
+pub fn start(settings: &Settings, syslog: Option<&Syslog>, metrics: Arc<dyn MetricsText>) -> io::Result<Trail> {
     let mut sinks: Vec<Box<dyn Sink>> = Vec::new();
     if let Some(file) = &settings.file {
         sinks.push(Box::new(LogFile::open(file.clone())?));
@@ -61,7 +36,7 @@ pub(super) fn start(settings: &Settings, syslog: Option<&Syslog>, metrics: Arc<d
     })
 }
 
-/// Lines as messages, in the form of [`super::syslog`].
+/// Lines as messages, in the form of [`crate::report::syslog`].
 struct ToSyslog {
     socket: Socket,
     facility: u8,

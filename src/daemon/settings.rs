@@ -7,10 +7,10 @@ use std::time::Duration;
 use quorate_proto::identity::AgentRole;
 use quorate_proto::seal::{Key, Ring, RingError};
 
-use super::super::env;
-use super::super::objects::Objects;
-use super::super::providers::{self, AtRun, TemplateClients};
-use super::super::service_manager;
+use super::env;
+use super::objects::Objects;
+use super::providers::{self, AtRun, TemplateClients};
+use super::service_manager;
 use crate::agent::settings::{
     ApiSettings, Mode, Network, Reload, Reporting, RunEnvironment, RunSettings, Storage, TaskSettings,
 };

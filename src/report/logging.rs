@@ -8,14 +8,61 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer as _, fmt, registry};
 
-use super::syslog::{Message, Socket};
-use crate::config::{LogFormat, LogSettings};
+use super::syslog::{Message, Socket, Syslog};
 
 /// Maximum number of lines that wait for a slow reader.
 const QUEUED_LINES_MAX: usize = 8_192;
 
+/// The settings of the log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LogSettings {
+    /// The lowest level that is logged.
+    pub level: LogLevel,
+    /// The format of the lines.
+    pub format: LogFormat,
+    /// A copy for the syslog of the machine.
+    pub syslog: Option<Syslog>,
+}
+
+/// The log levels of CTS.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LogLevel {
+    /// Everything.
+    Trace,
+    /// For finding errors.
+    Debug,
+    /// Normal events.
+    Info,
+    /// Problems that can wait.
+    Warn,
+    /// Problems that need attention now.
+    Error,
+}
+
+impl LogLevel {
+    /// The name of the level in `tracing`.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Trace => "trace",
+            Self::Debug => "debug",
+            Self::Info => "info",
+            Self::Warn => "warn",
+            Self::Error => "error",
+        }
+    }
+}
+
+/// Form of a log line.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LogFormat {
+    /// Text for people.
+    Text,
+    /// JSON for programs.
+    Json,
+}
+
 /// Starts logging. Keep the guards until the end, because they write the last lines.
-pub(super) fn start(settings: &LogSettings) -> Vec<WorkerGuard> {
+pub fn start(settings: &LogSettings) -> Vec<WorkerGuard> {
     let (writer, guard) = in_a_thread("log", std::io::stderr());
     let mut guards = vec![guard];
     let level = settings.level.as_str();

@@ -8,14 +8,15 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 
-use super::audit_sinks;
 use super::exit::Exit;
 use super::start_problem::{StartProblem, chain};
 use crate::agent::{StartError, check};
 use crate::api;
 use crate::api::listen::Addr;
 use crate::config::{ADMIN_SOCKET, Settings};
+use crate::report::audit::{self, LogFile};
 use crate::report::notify;
+use crate::report::syslog::{Socket, Syslog};
 use crate::report::telemetry;
 use crate::source::{consul, vault};
 use crate::task::spec::{TaskSpec, Work};
@@ -24,15 +25,15 @@ use crate::terraform::{handler, module_variables, workspace};
 
 /// The resources that a start will use.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct StartResources {
+pub(crate) struct StartResources {
     /// The data directory. `start` does not check it here, because it opens it next and reports its errors then.
-    pub(super) data_dir: bool,
+    pub(crate) data_dir: bool,
     /// The addresses of the API and of gossip.
-    pub(super) listens: bool,
+    pub(crate) listens: bool,
 }
 
 /// Returns all problems.
-pub(super) fn start_problems(
+pub(crate) fn start_problems(
     settings: &Settings,
     env: &BTreeMap<String, String>,
     uses: StartResources,
@@ -51,7 +52,7 @@ pub(super) fn start_problems(
         }
     }
     if let Some(audit) = settings.api.audit.as_ref().filter(|_| uses.listens) {
-        add(audit_sinks::check(audit, settings.reporting.log.syslog.as_ref()));
+        add(audit_trail(audit, settings.reporting.log.syslog.as_ref()));
     }
     if settings.tasks.iter().any(|task| matches!(task.work, Work::Terraform(_))) {
         let dir = &settings.runs.working_dir;
@@ -187,4 +188,27 @@ fn separate_ports(api: &Addr, gossip: SocketAddr) -> Result<(), StartProblem> {
             "the API (http_addr {api}) and gossip (bind {gossip}) have the same port: give each its own, such as 8558 and 8559"
         )))
     })
+}
+
+/// Checks whether the audit trail can be written, without changing anything.
+fn audit_trail(settings: &audit::Settings, syslog: Option<&Syslog>) -> Result<(), StartProblem> {
+    if let Some(file) = &settings.file {
+        LogFile::check(file).map_err(|error| {
+            let path = file.path.display();
+            StartProblem::error(format!("the audit trail cannot be written to {path}: {error}"))
+        })?;
+    }
+    if settings.syslog {
+        let mut socket = Socket::new(syslog.and_then(|syslog| syslog.path.clone()));
+        socket.connect().map_err(|error| {
+            let text = format!("the audit trail cannot be written to the syslog: {error}");
+            // The syslog may start later. With `required`, the agent would refuse all changes until then.
+            if settings.required {
+                StartProblem::error(text)
+            } else {
+                StartProblem { text, exit: None, is_met_again: false }
+            }
+        })?;
+    }
+    Ok(())
 }

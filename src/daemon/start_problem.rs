@@ -6,31 +6,31 @@ use crate::config::Finding;
 
 /// A problem that prevents a start or a run.
 #[derive(Debug)]
-pub(super) struct StartProblem {
+pub(crate) struct StartProblem {
     /// The text that `start` logs.
-    pub(super) text: String,
+    pub(crate) text: String,
     /// The exit code of `start`; `None` if the start goes on.
-    pub(super) exit: Option<Exit>,
+    pub(crate) exit: Option<Exit>,
     /// `start` will meet the same problem later and report it then.
-    pub(super) is_met_again: bool,
+    pub(crate) is_met_again: bool,
 }
 
 impl StartProblem {
-    pub(super) fn error(text: String) -> Self {
+    pub(crate) fn error(text: String) -> Self {
         Self { text, exit: Some(Exit::Config), is_met_again: false }
     }
 
-    pub(super) fn note(text: String) -> Self {
+    pub(crate) fn note(text: String) -> Self {
         Self { text, exit: None, is_met_again: false }
     }
 
-    pub(super) fn of(error: &StartError) -> Self {
+    pub(crate) fn of(error: &StartError) -> Self {
         let in_use = error.is_in_use();
         Self { text: chain(error), exit: (!in_use).then_some(Exit::Config), is_met_again: in_use }
     }
 
     /// As `config check` shows it.
-    pub(super) fn finding(self) -> Finding {
+    pub(crate) fn finding(self) -> Finding {
         Finding {
             severity: match (self.exit, self.is_met_again) {
                 (Some(_), _) => "error",
@@ -49,7 +49,7 @@ impl StartProblem {
 }
 
 /// An error with its causes, as the log has it.
-pub(super) fn chain(error: &dyn std::error::Error) -> String {
+pub(crate) fn chain(error: &dyn std::error::Error) -> String {
     let mut text = format!("failed to {error}");
     let mut cause = error.source();
     while let Some(error) = cause {

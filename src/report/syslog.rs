@@ -20,8 +20,6 @@ use tracing_subscriber::fmt::time::{ChronoLocal, FormatTime};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent};
 use tracing_subscriber::registry::LookupSpan;
 
-use crate::config::Syslog;
-
 /// The usual sockets of syslog, in the order in which they are tried.
 const SOCKETS: [&str; 3] = ["/dev/log", "/var/run/syslog", "/var/run/log"];
 
@@ -30,6 +28,17 @@ const MESSAGE_MAX: usize = 8 << 10;
 
 /// Timeout of a write to a receiver that does not read.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The settings of the `syslog` block.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Syslog {
+    /// Its number in RFC 3164, section 4.1.1.
+    pub facility: u8,
+    /// The name of the sender.
+    pub name: String,
+    /// The socket; absolute. `None`: the usual one of the machine.
+    pub path: Option<PathBuf>,
+}
 
 /// An event as a message.
 pub(super) struct Message {
@@ -80,7 +89,7 @@ fn priority(facility: u8, level: Level) -> u32 {
 }
 
 /// The connection to syslog. A message that cannot be delivered is lost; the next message connects again.
-pub(super) struct Socket {
+pub(crate) struct Socket {
     path: Option<PathBuf>,
     connection: Option<Connection>,
 }
@@ -92,12 +101,12 @@ enum Connection {
 
 impl Socket {
     /// The socket at this path, otherwise that of the machine.
-    pub(super) fn new(path: Option<PathBuf>) -> Self {
+    pub(crate) fn new(path: Option<PathBuf>) -> Self {
         Self { path, connection: None }
     }
 
     /// Connects now, so that an error is reported at the start.
-    pub(super) fn connect(&mut self) -> io::Result<()> {
+    pub(crate) fn connect(&mut self) -> io::Result<()> {
         let paths: Vec<&Path> = match &self.path {
             Some(path) => vec![path],
             None => SOCKETS.iter().map(Path::new).collect(),

@@ -1,0 +1,144 @@
+//! How a running agent reads its files again.
+
+use std::path::PathBuf;
+
+use super::env::Environment;
+use super::objects::Objects;
+use super::service_manager::ServiceManager;
+use crate::agent::settings::{Reload, Reloaded};
+use crate::config::{self, Overrides, REPORT_WIDTH, Settings};
+
+/// The source of the configuration, to read it again.
+#[derive(Debug)]
+pub(super) struct Files {
+    paths: Vec<PathBuf>,
+    overrides: Overrides,
+    /// The current settings of this process, without tasks and warnings.
+    running: Settings,
+    manager: ServiceManager,
+    /// Reads task objects of the API, which have the global buffer period too.
+    objects: Objects,
+}
+
+impl Files {
+    pub(super) fn new(
+        paths: Vec<PathBuf>,
+        overrides: Overrides,
+        running: &Settings,
+        manager: ServiceManager,
+        objects: Objects,
+    ) -> Self {
+        Self { paths, overrides, running: without_tasks(running.clone()), manager, objects }
+    }
+}
+
+impl Reload for Files {
+    fn load(&self) -> Result<Reloaded, String> {
+        let loaded = self.read(&Environment::read());
+        self.manager.ready();
+        loaded
+    }
+}
+
+impl Files {
+    fn read(&self, world: &Environment) -> Result<Reloaded, String> {
+        let mut settings = config::load(&self.paths, &self.overrides, &world.env, &world.hostname, &world.cwd)
+            .map_err(|report| report.render(false, REPORT_WIDTH))?;
+        if !settings.metadata.is_id_given {
+            settings.id = self.running.id.clone(); // A restart would keep it too.
+        }
+        let tasks = settings.tasks.clone();
+        self.objects.set_buffer(settings.api.objects.buffer);
+        Ok(Reloaded { tasks, needs_restart: changed(&self.running, &without_tasks(settings)) })
+    }
+}
+
+/// The settings that a reload does not change: those of tasks are missing, and the global buffer period, which is a
+/// default of tasks.
+fn without_tasks(mut settings: Settings) -> Settings {
+    settings.tasks = Vec::new();
+    settings.api.objects.buffer = None;
+    settings.metadata.warnings = Vec::new();
+    settings.metadata.is_id_given = false;
+    settings
+}
+
+/// Which settings a restart would change, in the words of the configuration.
+fn changed(running: &Settings, now: &Settings) -> Vec<String> {
+    let differs = [
+        ("id", running.id != now.id),
+        ("role", running.role() != now.role()),
+        ("http_addr", running.api.addr != now.api.addr),
+        ("tls", running.api.tls != now.api.tls),
+        ("limits", running.api.limits != now.api.limits),
+        ("audit", running.api.audit != now.api.audit),
+        ("notify", running.reporting.notify != now.reporting.notify),
+        ("telemetry", running.reporting.telemetry != now.reporting.telemetry),
+        ("access", running.api.access != now.api.access),
+        ("insecure", running.api.insecure != now.api.insecure),
+        ("data_dir", running.data_dir != now.data_dir),
+        ("working_dir", running.runs.working_dir != now.runs.working_dir),
+        ("log_level", running.reporting.log != now.reporting.log),
+        ("high_availability", running.cluster != now.cluster),
+        ("consul", running.sources.consul != now.sources.consul),
+        ("vault", running.sources.vault != now.sources.vault),
+        ("run_env", running.runs.env != now.runs.env),
+        ("max_parallel", running.runs.max_parallel != now.runs.max_parallel),
+        ("executors", running.runs.executors != now.runs.executors),
+        ("labels", running.runs.executor.labels != now.runs.executor.labels),
+        ("capacity", running.runs.executor.capacity != now.runs.executor.capacity),
+        ("runs", running.runs.logs != now.runs.logs),
+        ("driver or terraform_provider", running.terraform != now.terraform),
+        (
+            "protection of the environment variables that templates read",
+            running.metadata.env_names != now.metadata.env_names,
+        ),
+    ];
+    let named: Vec<String> =
+        differs.iter().filter(|(_, differs)| *differs).map(|(name, _)| (*name).to_owned()).collect();
+    // A setting that is not in the list above is named as well.
+    if named.is_empty() && running != now { vec!["other settings".to_owned()] } else { named }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::agent::handle::TaskObjects as _;
+    use crate::task::TaskSpec;
+
+    /// An agent that was started with `before`, and the result of its reload with `after`.
+    fn reload(before: &str, after: &str) -> (Objects, Reloaded) {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a.hcl");
+        std::fs::write(&path, before).unwrap();
+        let (paths, overrides) = (vec![path.clone()], Overrides::default());
+        let running = config::load(&paths, &overrides, &Environment::read().env, "host", dir.path()).unwrap();
+        let objects = Objects::new(running.api.objects.clone(), true);
+        let files = Files::new(paths, overrides, &running, ServiceManager::default(), objects.clone());
+        std::fs::write(&path, after).unwrap();
+        let world = Environment { hostname: "host".to_owned(), cwd: dir.path().to_owned(), ..Environment::read() };
+        (objects, files.read(&world).unwrap())
+    }
+
+    #[test]
+    fn a_reload_applies_the_global_buffer_period_to_all_tasks() {
+        let task = "task {\n name = \"a\"\n command = [\"true\"]\n condition \"services\" { names = [\"web\"] }\n}\n";
+        let (objects, reloaded) = reload(task, &format!("{task}buffer_period {{ min = \"7s\" }}"));
+        assert_eq!(reloaded.needs_restart, Vec::<String>::new());
+        let seconds = |spec: &TaskSpec| spec.buffer.map(|buffer| buffer.min.as_secs());
+        assert_eq!(seconds(&reloaded.tasks[0]), Some(7));
+        let object = serde_json::json!({
+            "name": "b", "command": ["true"], "condition": {"services": {"names": ["web"]}}
+        });
+        assert_eq!(seconds(&objects.read(&object).unwrap()), Some(7), "a task of the API");
+        assert_eq!(objects.show(&reloaded.tasks[0]).get("buffer_period"), None, "it is not a setting of the task");
+    }
+
+    #[test]
+    fn a_reload_names_what_needs_a_restart() {
+        let (_, reloaded) = reload("# nothing", "data_dir = \"elsewhere\"\nid = \"other\"");
+        assert_eq!(reloaded.needs_restart, ["id", "data_dir"]);
+        let (_, reloaded) = reload("id = \"a\"", "# nothing");
+        assert_eq!(reloaded.needs_restart, Vec::<String>::new(), "a restart keeps the stored id");
+    }
+}
