@@ -3,4 +3,5 @@
 pub mod consul;
 mod http;
 pub mod members;
+pub mod regexp;
 pub mod vault;

@@ -22,6 +22,17 @@ pub(super) fn check(filter: Option<&Spanned<String>>, problems: &mut Problems) {
     }
 }
 
+/// Warns about a filter that selects other instances with `regexp` than with `names`.
+pub(super) fn check_with_regexp(filter: Option<&Spanned<String>>, problems: &mut Problems) {
+    if let Some(filter) = filter.filter(|filter| filter.value.contains("Checks.Status")) {
+        let message = "with `regexp`, this `filter` sees only passing instances, as in CTS; with `names` it would see \
+                       those with warning and critical checks too";
+        let warning = Diagnostic::weak(message).at(&filter.span, "a condition on `Checks.Status`");
+        problems
+            .add(warning.help("list the services in `names`, or remove the condition if passing instances are enough"));
+    }
+}
+
 /// Describes the mistake in an expression, if it has one.
 fn mistake(text: &str) -> Option<String> {
     let mut parser = Parser { text, furthest: 0, expected: COMPARISON, depth: 0, is_too_deep: false };

@@ -77,6 +77,7 @@ pub(super) fn services(entry: &Entry, place: QueryUse, problems: &mut Problems) 
         }
         (None, Some(regexp)) => {
             compiles(regexp, problems);
+            filter::check_with_regexp(raw.filter.as_ref(), problems);
             let query = RegexpQuery { regexp: regexp.value.clone(), datacenter, namespace, filter };
             Some((Services::Regexp { query, meta }, as_input))
         }
@@ -165,11 +166,9 @@ fn as_input(
     new.or(old).is_none_or(|raw| raw.value)
 }
 
-/// Checks a regular expression. Our library accepts the language of RE2.
+/// Checks a regular expression.
 fn compiles(regexp: &Spanned<String>, problems: &mut Problems) {
-    if let Err(error) = regex::Regex::new(&regexp.value) {
-        let why = error.to_string();
-        let why = why.lines().last().unwrap_or_default().trim_start_matches("error: ");
+    if let Err(why) = crate::source::regexp::compile(&regexp.value) {
         let message = format!("failed to compile regexp {:?}: {why}", regexp.value);
         let diagnostic = Diagnostic::error(message).at(&regexp.span, "not a regular expression");
         problems.add(diagnostic.help("the language is RE2: no look-around, no back-references"));

@@ -43,7 +43,8 @@ impl Compiled {
             Query::Services(RegexpQuery { regexp, .. }) | Query::Catalog(CatalogQuery { regexp, .. }) => regexp,
             Query::Service(_) | Query::Kv(_) => return Ok(Self { regexp: None }),
         };
-        let compiled = Regex::new(text).map_err(|why| ConsulError::Query(format!("regexp {text:?}: {why}")))?;
+        let compiled = crate::source::regexp::compile(text)
+            .map_err(|why| ConsulError::Query(format!("regexp {text:?}: {why}")))?;
         Ok(Self { regexp: Some(compiled) })
     }
 

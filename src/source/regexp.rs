@@ -1,0 +1,249 @@
+//! Regular expressions in the syntax of Go (RE2), as CTS reads them.
+//!
+//! Our library has nearly the same syntax. It refuses some expressions of Go (`[\w-.]`, `\Q..\E`, a lone `{`) and gives
+//! others another meaning (`[a&&b]`, `\<`, `\w` beyond ASCII). So an expression is translated first: each character
+//! becomes its number, and each flag goes to the items that it affects.
+
+use std::fmt::Write as _;
+
+use regex::Regex;
+
+/// Compiles an expression. One that Go refuses is tried in the syntax of our library. The error is one line.
+pub fn compile(text: &str) -> Result<Regex, String> {
+    let translated = Translator { rest: text, flags: Flags::default() }.all().and_then(|it| Regex::new(&it).ok());
+    translated
+        .map_or_else(|| Regex::new(text), Ok)
+        .map_err(|error| error.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned())
+}
+
+#[derive(Clone, Copy, Default)]
+struct Flags {
+    ignores_case: bool,
+    multiline: bool,
+    dot_matches_newline: bool,
+    is_lazy: bool,
+}
+
+/// Each method returns `None` for a mistake.
+struct Translator<'a> {
+    rest: &'a str,
+    flags: Flags,
+}
+
+impl<'a> Translator<'a> {
+    fn all(mut self) -> Option<String> {
+        let (mut out, mut outer) = (String::new(), Vec::new());
+        while !self.rest.is_empty() {
+            if let Some(repetition) = self.repetition() {
+                out += &repetition;
+            } else if self.eat("(") {
+                let before = self.flags;
+                if self.group()? {
+                    outer.push(before);
+                    out += "(?:";
+                }
+            } else if self.eat(")") {
+                self.flags = outer.pop()?;
+                out += ")";
+            } else if self.eat("|") {
+                out += "|";
+            } else if self.eat(r"\Q") {
+                let quoted;
+                (quoted, self.rest) = self.rest.split_once(r"\E").unwrap_or((self.rest, ""));
+                out.extend(quoted.chars().map(|c| self.folded(&by_number(c))));
+            } else {
+                let item = self.item()?;
+                out += &self.folded(&item);
+            }
+        }
+        Some(out)
+    }
+
+    fn folded(&self, item: &str) -> String {
+        if self.flags.ignores_case { format!("(?i:{item})") } else { item.to_owned() }
+    }
+
+    /// Reads `*`, `+`, `?` or counts in braces. Any other brace is a character.
+    fn repetition(&mut self) -> Option<String> {
+        let length = match self.rest.strip_prefix('{') {
+            None => self.rest.starts_with(['*', '+', '?']).then_some(1)?,
+            Some(inside) => {
+                let (counts, behind) = inside.split_at(inside.find(|c: char| !c.is_ascii_digit() && c != ',')?);
+                let is_count = |text: &str| text.parse::<u64>().is_ok_and(|count| count.to_string() == text);
+                let (least, most) = counts.split_once(',').unwrap_or((counts, ""));
+                let are_counts = is_count(least) && (most.is_empty() || is_count(most));
+                (are_counts && behind.starts_with('}')).then_some(counts.len() + 2)?
+            }
+        };
+        let sign = self.take(length);
+        Some(if self.eat("?") == self.flags.is_lazy { sign.to_owned() } else { format!("{sign}?") })
+    }
+
+    /// Reads the name or the flags behind `(`. `false`: they are flags alone, and no group begins.
+    fn group(&mut self) -> Option<bool> {
+        if self.eat("?P<") || self.eat("?<") {
+            let name;
+            (name, self.rest) = self.rest.split_once('>')?;
+            return (!name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')).then_some(true);
+        }
+        if !self.eat("?") {
+            return Some(true);
+        }
+        let (mut sets, mut last) = (true, '?');
+        loop {
+            let c = self.next()?;
+            match c {
+                'i' => self.flags.ignores_case = sets,
+                'm' => self.flags.multiline = sets,
+                's' => self.flags.dot_matches_newline = sets,
+                'U' => self.flags.is_lazy = sets,
+                '-' if sets => sets = false,
+                ':' | ')' if last != '-' => return Some(c == ':'),
+                _ => return None,
+            }
+            last = c;
+        }
+    }
+
+    fn item(&mut self) -> Option<String> {
+        let Flags { multiline, dot_matches_newline, .. } = self.flags;
+        for (sign, meaning) in [
+            (".", if dot_matches_newline { "(?s:.)" } else { "." }),
+            ("^", if multiline { "(?m:^)" } else { "^" }),
+            ("$", if multiline { "(?m:$)" } else { "$" }),
+            (r"\A", "^"),
+            (r"\z", "$"),
+            (r"\b", r"(?-u:\b)"),
+            (r"\B", r"(?-u:\B)"),
+        ] {
+            if self.eat(sign) {
+                return Some(meaning.to_owned());
+            }
+        }
+        if self.eat("[") { self.class() } else { self.named_class().or_else(|| self.character().map(by_number)) }
+    }
+
+    /// Reads what follows `[`.
+    fn class(&mut self) -> Option<String> {
+        let (open, mut items) = (if self.eat("^") { "[^" } else { "[" }, String::new());
+        // As the first item, `]` is a character.
+        while items.is_empty() || !self.eat("]") {
+            if let Some(class) = self.posix_class().or_else(|| self.named_class()) {
+                items += &class;
+                continue;
+            }
+            items += &by_number(self.character()?);
+            if !self.rest.starts_with("-]") && self.eat("-") {
+                write!(items, "-{}", by_number(self.character()?)).ok()?;
+            }
+        }
+        Some(format!("{open}{items}]"))
+    }
+
+    /// Reads `[:alpha:]` or `[:^alpha:]`.
+    fn posix_class(&mut self) -> Option<String> {
+        let name = self.rest.strip_prefix("[:")?;
+        let behind = name.trim_start_matches(|c: char| c.is_ascii_lowercase() || c == '^').strip_prefix(":]")?;
+        Some(self.take(self.rest.len() - behind.len()).to_owned())
+    }
+
+    /// Reads `\d`, `\s`, `\w`, `\pL`, `\p{Greek}`, or one of their opposites.
+    fn named_class(&mut self) -> Option<String> {
+        let mut chars = self.rest.strip_prefix('\\')?.chars();
+        let letter = chars.next()?;
+        let mut is_negated = letter.is_ascii_uppercase();
+        let (items, rest) = match letter {
+            'd' | 'D' => ("0-9".to_owned(), chars.as_str()),
+            's' | 'S' => (r"\t\n\f\r\x20".to_owned(), chars.as_str()),
+            'w' | 'W' => ("0-9A-Za-z_".to_owned(), chars.as_str()),
+            'p' | 'P' => {
+                let name = chars.as_str();
+                let (name, rest) = name.strip_prefix('{').map_or(name.split_at_checked(1), |it| it.split_once('}'))?;
+                is_negated ^= name.starts_with('^');
+                (format!(r"\p{{{}}}", name.strip_prefix('^').unwrap_or(name)), rest)
+            }
+            _ => return None,
+        };
+        self.rest = rest;
+        Some(format!("[{}{items}]", if is_negated { "^" } else { "" }))
+    }
+
+    /// Reads a character or its escape.
+    fn character(&mut self) -> Option<char> {
+        if !self.eat("\\") {
+            return self.next();
+        }
+        let octal = self.rest.bytes().take(3).take_while(|digit| matches!(digit, b'0'..=b'7')).count();
+        let (digits, radix) = if octal > 1 || self.rest.starts_with('0') {
+            (self.take(octal), 8)
+        } else if self.eat("x{") {
+            let digits;
+            (digits, self.rest) = self.rest.split_once('}')?;
+            (digits, 16)
+        } else if self.eat("x") {
+            (self.take(self.rest.get(..2)?.len()), 16)
+        } else {
+            let c = self.next()?;
+            let control = "afnrtv".find(c).map(|i| char::from(b"\x07\x0c\n\r\t\x0b"[i]));
+            return control.or((c.is_ascii() && !c.is_ascii_alphanumeric()).then_some(c));
+        };
+        char::from_u32(u32::from_str_radix(digits, radix).ok()?)
+    }
+
+    fn next(&mut self) -> Option<char> {
+        self.rest.chars().next().inspect(|c| self.rest = &self.rest[c.len_utf8()..])
+    }
+
+    fn take(&mut self, bytes: usize) -> &'a str {
+        let taken;
+        (taken, self.rest) = self.rest.split_at(bytes);
+        taken
+    }
+
+    fn eat(&mut self, sign: &str) -> bool {
+        self.rest.strip_prefix(sign).map(|rest| self.rest = rest).is_some()
+    }
+}
+
+fn by_number(c: char) -> String {
+    format!(r"\x{{{:x}}}", u32::from(c))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn expressions_mean_what_they_mean_in_go() {
+        for (text, matching, other) in [
+            (r"^web[\w-.]*$", "web-1.a", "web/1"),
+            (r"^\Qgo.micro\E+$", "go.microo", "goxmicro"),
+            ("^web-{env}$", "web-{env}", "web-env"),
+            ("^a{2}b{,2}c{01}$", "aab{,2}c{01}", "aabbc"),
+            ("^[^[]+$", "a]", "a["),
+            ("^[a&&b]$", "&", "c"),
+            (r"\<a\>", "<a>", "a"),
+            (r"^\w\b", "aé", "é"),
+            (r"^(?P<1>a(?i)b)c\101", "aBcA", "aBCA"),
+            (r"^[]\p{^Greek}]$", "]", "α"),
+        ] {
+            let regexp = compile(text).expect(text);
+            assert!(regexp.is_match(matching) && !regexp.is_match(other), "{text}");
+        }
+    }
+
+    #[test]
+    fn what_only_our_library_knows_still_works_and_a_mistake_is_named() {
+        assert!(compile(r"(?x) ^ w \u0065 b").unwrap().is_match("web"));
+        assert_eq!(compile("(").unwrap_err(), "unclosed group");
+        assert!(compile("a(?=b)").unwrap_err().contains("look-around"));
+        assert!(compile(&"(".repeat(100_000)).is_err());
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn no_text_panics(text in r"[\[\]{}()\\^$:?*,<>=QEpPx01aé-]{0,12}") {
+            drop(compile(&text));
+        }
+    }
+}
