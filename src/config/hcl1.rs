@@ -9,9 +9,11 @@
 //! body   = { item [","] }
 //! item   = key ( "=" value | { key } object )
 //! key    = identifier | string
-//! value  = number | true | false | string | heredoc | object | ( "file" | "env" ) "(" string ")" | "[" [ value { "," value } [","] ] "]"
+//! value  = number | true | false | string | heredoc | object | ( "file" | "env" ) "(" string ")" | "[" { value | "," } "]"
 //! object = "{" body "}"
 //! ```
+//!
+//! Two values of a list need a comma between them, unless the first is a list.
 //!
 //! # Not here
 //!
@@ -25,16 +27,28 @@ use std::sync::Arc;
 use super::diagnostic::Diagnostic;
 use super::span::{SourceFile, Span};
 use super::tree::{Entry, Kind, Object, Value};
-use lexer::{Lexer, Token};
+use lexer::{Lexer, Reading, Token};
 
-/// Deepest nesting; keeps hostile text from exhausting the stack. A real configuration has about six levels.
+/// Deepest nesting, where each label is a level; keeps hostile text from exhausting the stack.
+/// A real configuration has about six levels.
 const DEPTH_MAX: usize = 64;
 
 /// Parses a whole file. It stops at the first syntax error, because errors after it would be misleading.
+///
+/// A text that CTS can read has the meaning that it has there. Only another one is read [`Reading::Leniently`].
 pub(super) fn parse(file: &Arc<SourceFile>) -> Result<Object, Diagnostic> {
-    let mut parser = Parser { lexer: Lexer::new(file), token: (Token::End, 0..0) };
-    parser.advance()?;
-    parser.body(&Token::End, 0)
+    // CTS takes JSON whatever the name of the file.
+    if file.text.trim_start_matches('\u{feff}').trim_start().starts_with('{') {
+        return super::json::parse(file);
+    }
+    let read = |reading| {
+        let mut parser = Parser { lexer: Lexer::new(file, reading), token: (Token::End, 0..0) };
+        let object = parser.advance().and_then(|()| parser.body(&Token::End, 0));
+        object.map_err(|error| (parser.token.1.end, error))
+    };
+    read(Reading::AsCts).or_else(|(far, strict)| {
+        read(Reading::Leniently).map_err(|(further, lenient)| if further >= far { lenient } else { strict })
+    })
 }
 
 struct Parser<'a> {
@@ -77,20 +91,17 @@ impl Parser<'_> {
                     self.advance()?;
                     break;
                 }
-                Token::Identifier(_) | Token::Text(_) if self.same_line(&keys) => keys.push(self.key()?),
-                other => {
-                    let (name, range) = keys.pop().unwrap_or_default();
-                    let message = format!("expected `=` or `{{` after `{name}`, found {}", other.describe());
-                    return Err(self
-                        .wrong(range, message, "this key has no value")
-                        .help(format!("write `{name} = ..` for a value, `{name} {{ .. }}` for a block")));
+                Token::Identifier(_) | Token::Text(_) if depth + keys.len() > DEPTH_MAX => {
+                    return Err(self.too_deep(self.token.1.clone()));
                 }
+                Token::Identifier(_) | Token::Text(_) => keys.push(self.key()?),
+                Token::Number(_) | Token::Sign(_) | Token::End => return Err(self.no_value(&keys)),
             }
         }
         // Diagnostics about a block point to its head, which is one line.
         let start = keys.first().map_or(0, |(_, range)| range.start);
         let end = keys.last().map_or(0, |(_, range)| range.end);
-        let mut value = self.value(depth, &(start..end))?;
+        let mut value = self.value(depth + keys.len() - 1, &(start..end))?;
         while keys.len() > 1 {
             if let Some((key, range)) = keys.pop() {
                 let entry = Entry { key, key_span: self.span(range), label: true, value };
@@ -101,9 +112,28 @@ impl Parser<'_> {
         Ok(Entry { key, key_span: self.span(range), label: false, value })
     }
 
-    fn same_line(&self, keys: &[(String, Range<usize>)]) -> bool {
-        let end = keys.last().map_or(0, |(_, range)| range.end);
-        !self.lexer.file.text.get(end..self.token.1.start).is_some_and(|between| between.contains('\n'))
+    fn too_deep(&self, range: Range<usize>) -> Diagnostic {
+        self.wrong(range, format!("nested more than {DEPTH_MAX} levels deep"), "this level; each label is one")
+    }
+
+    /// The error for keys that neither `=` nor a block follows. A line that ends after them is the likely mistake. Only
+    /// the first key is named, because the others may be values that lack their `=`.
+    fn no_value(&self, keys: &[(String, Range<usize>)]) -> Diagnostic {
+        let file = self.lexer.file;
+        let first = keys.first().map_or(0..0, |(_, range)| range.clone());
+        let name = file.shown.get(first.clone()).unwrap_or_default().trim_matches('"');
+        let on_line =
+            |(_, range): &&(String, Range<usize>)| !file.text[first.end.min(range.start)..range.start].contains('\n');
+        let (labels, end) =
+            keys.iter().skip(1).take_while(on_line).fold((0, first.end), |(n, _), it| (n + 1, it.1.end));
+        let found = if labels + 1 < keys.len() { "the end of the line".to_owned() } else { self.token.0.describe() };
+        let message = if labels == 0 {
+            format!("expected `=` or `{{` after `{name}`, found {found}")
+        } else {
+            format!("expected `=` after `{name}`, or `{{` after its labels, found {found}")
+        };
+        self.wrong(first.start..end, message, "this key has no value")
+            .help(format!("write `{name} = ..` for a value, `{name} {{ .. }}` for a block"))
     }
 
     fn key(&mut self) -> Result<(String, Range<usize>), Diagnostic> {
@@ -127,7 +157,7 @@ impl Parser<'_> {
     fn value(&mut self, depth: usize, head: &Range<usize>) -> Result<Value, Diagnostic> {
         let (token, range) = self.token.clone();
         if depth >= DEPTH_MAX {
-            return Err(self.wrong(range, format!("nested more than {DEPTH_MAX} levels deep"), "this level"));
+            return Err(self.too_deep(range));
         }
         let mut span = range.clone();
         let kind = match token {
@@ -165,15 +195,15 @@ impl Parser<'_> {
     fn list(&mut self, depth: usize) -> Result<Vec<Value>, Diagnostic> {
         let mut items = Vec::new();
         while self.token.0 != Token::Sign(']') {
-            let head = self.token.1.clone();
+            if self.token.0 == Token::Sign(',') {
+                self.advance()?;
+                continue;
+            }
+            let (head, is_list) = (self.token.1.clone(), self.token.0 == Token::Sign('['));
             items.push(self.value(depth, &head)?);
-            match &self.token.0 {
-                Token::Sign(',') => self.advance()?,
-                Token::Sign(']') => {}
-                other => {
-                    let message = format!("expected `,` or `]` in a list, found {}", other.describe());
-                    return Err(self.wrong(self.token.1.clone(), message, "a comma is missing before this"));
-                }
+            if !is_list && !matches!(self.token.0, Token::Sign(',' | ']')) {
+                let message = format!("expected `,` or `]` in a list, found {}", self.token.0.describe());
+                return Err(self.wrong(self.token.1.clone(), message, "a comma is missing before this"));
             }
         }
         Ok(items)
@@ -224,14 +254,43 @@ mod tests {
     }
 
     #[test]
+    fn a_text_is_read_as_by_the_scanner_of_hcl_1() {
+        for (text, expected) in [
+            (
+                "a = [.5, 1., 01.5, 1.e2, -0X1f, -9223372036854775808]",
+                r#"{"a":[0.5,1.0,1.5,100.0,-31,-9223372036854775808]}"#,
+            ),
+            ("a = [,1,,2] b = [[1] [2]]", r#"{"a":[1,2],"b":[[1],[2]]}"#),
+            ("a\n\"b\"\n{\n}", r#"{"a":{"b":{}}}"#),
+            ("/*/ a = 1 */", "{}"),
+            (r#"a = "\xc3\xbc\303\274\ud800""#, "{\"a\":\"üü\u{fffd}\"}"),
+            ("a = \"${f(\"x\",\r\n y)}\"", r#"{"a":"${f(\"x\",\n y)}"}"#),
+            ("a = <<E\r\nx\r\nE\r\n", r#"{"a":"x\n"}"#),
+            ("a = <<E\n x\n  E\nb = <<E\nE\n", r#"{"a":" x\n  ","b":""}"#),
+            ("a = <<-E\n  x\n\n  y\n  E\n", r#"{"a":"  x\n\n  y\n"}"#),
+            (" {\"a\": 1}", r#"{"a":1}"#),
+        ] {
+            assert_eq!(json(text), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_text_that_cts_refuses_is_read_leniently() {
+        assert_eq!(json("a {\n b = \"x${y\"\n}"), r#"{"a":{"b":"x${y"}}"#);
+        assert_eq!(json("a = <<E\n  E\nE"), r#"{"a":"  E\n"}"#);
+        assert_eq!(json(r#"a = "\xfc""#), r#"{"a":"ü"}"#);
+        assert!(message("a = <<E\n E\nb = c").starts_with("test.hcl:3:5: "), "the reading that came further");
+    }
+
+    #[test]
     fn errors_have_a_location_and_a_reason() {
         for (text, expected) in [
             ("a", "test.hcl:1:1: error: expected `=` or `{` after `a`, found the end of the file"),
-            ("a\nb = 1", "test.hcl:1:1: error: expected `=` or `{` after `a`, found `b`"),
-            ("a \"b\" = 1", "test.hcl:1:3: error: expected `=` or `{` after `b`, found `=`"),
+            ("a\nb = 1", "test.hcl:1:1: error: expected `=` or `{` after `a`, found the end of the line"),
+            ("a \"b\" = 1", "test.hcl:1:1: error: expected `=` after `a`, or `{` after its labels, found `=`"),
             ("a = b", "test.hcl:1:5: error: `b` is not a value"),
             ("a = 5s", "test.hcl:1:5: error: `5s` is not a number"),
-            ("a = [1 2]", "test.hcl:1:8: error: expected `,` or `]` in a list, found the number 2"),
+            ("a = [1 2]", "test.hcl:1:8: error: expected `,` or `]` in a list, found a number"),
             ("a = \"x\nb = 1", "test.hcl:1:5: error: a string that does not end"),
             ("a {\n b = 1\n", "test.hcl:3:1: error: expected `}`, found the end of the file"),
             ("a = 1\n}", "test.hcl:2:1: error: a `}` that closes nothing"),
@@ -252,5 +311,7 @@ mod tests {
     fn deep_nesting_is_refused_rather_than_overflowing() {
         assert!(message(&format!("a = {}", "[".repeat(100_000))).contains("nested more than 64 levels deep"));
         assert!(message(&"a {".repeat(100_000)).contains("nested more than 64 levels deep"));
+        assert!(message(&("a ".repeat(100_000) + "{}")).contains("nested more than 64 levels deep"));
+        assert!(message(&"a b c d e f g h {".repeat(9)).contains("nested more than 64 levels deep"));
     }
 }

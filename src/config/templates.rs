@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use super::diagnostic::{Diagnostic, Problems};
 use super::settings::EnvNames;
 use super::tree::{Kind, Object, Value};
-use crate::terraform::template::{is_template, variables};
+use crate::terraform::template::{is_template, is_template_variable, looks_like_template, variables};
 
 /// Keys with the agent's own secrets. Templates in them are filled in when the agent starts. `*` is any label.
 const AGENT_SECRET_KEYS: [&[&str]; 8] = [
@@ -52,12 +52,15 @@ fn text_at(text: &str, of: &Value, path: &[&str], names: &mut EnvNames, problems
         path.len() >= with.len()
             && path.iter().zip(with.iter()).all(|(is, should)| *should == "*" || is.eq_ignore_ascii_case(should))
     };
+    if begins(&&["task", "variables"][..]) && !is_template_variable(text) {
+        return;
+    }
     let taken: BTreeSet<String> = variables(text).into_iter().collect();
     if AGENT_SECRET_KEYS.iter().any(|own| begins(own) && own.len() == path.len()) {
         names.own.extend(taken);
     } else if RUN_TEMPLATE_KEYS.iter().any(begins) {
         names.of_runs.extend(taken);
-    } else {
+    } else if looks_like_template(text) {
         let message = "a template has no meaning here";
         problems.add(Diagnostic::error(message).at(&of.span, "a template").help(
             "write the value itself; file(\"PATH\"), env(\"NAME\") and templates are for secrets: `token` and `auth` of \

@@ -83,6 +83,7 @@ impl TemplateClients {
                     (Lookup::Secret(path), Some(Ok(vault))) => {
                         vault.read(&path).await.map_err(|error| error.to_string())
                     }
+                    (Lookup::SecretWrite(..), _) => Err("`secret` takes no arguments behind its path".to_owned()),
                     (Lookup::Secret(_), Some(Err(why))) => Err(why),
                     (Lookup::Secret(_) | Lookup::File(_), _) => Ok(Value::Null),
                 }

@@ -4,10 +4,9 @@
 //! with `${`, `%{`, a quote or a newline as the same value, never as an expression. So this module never joins pieces
 //! of HCL text: it builds a [`Body`], and [`Body::to_text`] escapes every string.
 //!
-//! # Not here
-//!
-//! Reading HCL: hcl-edit does that, and the tests use it to check this writer.
+//! [`reader`] reads HCL 2. The tests check the writer with hcl-edit, which shares no code with it.
 
+pub mod reader;
 mod writer;
 
 pub use writer::quote as quoted;
@@ -52,6 +51,8 @@ pub enum Expr {
     Entries(Vec<(String, Expr)>),
     /// `var.a.b[0]`: a reference, made of checked parts.
     Reference(Reference),
+    /// One expression as a user wrote it, which [`reader`] has checked. It can only be the whole value of an attribute.
+    Source(String),
     /// A type: `string`, `map(..)`.
     Type(Type),
 }
@@ -115,7 +116,7 @@ impl Type {
         Self::Of("list", Box::new(of))
     }
 
-    /// The type of a literal. A reference or a type has none and counts as `any`. So does an
+    /// The type of a literal. What is not a literal has none and counts as `any`. So does an
     /// object with a key such as `b.c`: Terraform accepts only names in `object({..})`.
     pub fn of(value: &Expr) -> Self {
         match value {
@@ -128,9 +129,13 @@ impl Type {
             {
                 Self::Object(items.iter().map(|(key, value)| (key.clone(), Self::of(value))).collect())
             }
-            Expr::Object(_) | Expr::Map(_) | Expr::Entries(_) | Expr::Null | Expr::Reference(_) | Expr::Type(_) => {
-                Self::Word("any")
-            }
+            Expr::Object(_)
+            | Expr::Map(_)
+            | Expr::Entries(_)
+            | Expr::Null
+            | Expr::Reference(_)
+            | Expr::Source(_)
+            | Expr::Type(_) => Self::Word("any"),
         }
     }
 }

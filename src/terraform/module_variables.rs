@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use hcl_edit::structure::Body;
 use serde_json::Value;
 
+use super::hcl::reader::{self, Content};
 use super::inputs::agents_own;
 use crate::task::spec::{TaskSpec, Work};
 
@@ -70,10 +70,12 @@ fn declared(dir: &Path) -> Option<Declared> {
 }
 
 fn from_hcl(text: &str) -> Option<Declared> {
-    let body: Body = text.parse().ok()?;
-    let variables = body.get_blocks("variable");
+    let variables = reader::file(text).ok()?.into_iter().filter(|item| item.name == "variable");
     variables
-        .map(|block| Some((block.labels.first()?.as_str().to_owned(), !block.body.has_attribute("default"))))
+        .map(|item| {
+            let Content::Block(labels, inside) = item.content else { return None };
+            Some((labels.into_iter().next()?, inside.iter().all(|item| item.name != "default")))
+        })
         .collect()
 }
 
@@ -134,6 +136,14 @@ mod tests {
         let json = r#"{"variable": {"services": {}, "size": {"default": 1}}}"#;
         let list = r#"{"variable": [{"members": [{"type": "any"}]}]}"#;
         assert_eq!(check(&[("a.tf.json", json), ("b.tf.json", list), ("README.md", "{")], &[]), [""; 0]);
+    }
+
+    #[test]
+    fn the_whole_language_is_read() {
+        let text = "\u{feff}locals {\n a = <<E\nE\n b = [for x in var.l[*].a : provider::p::f(x...) if !x.0]\n}\n\
+                    variable services {\n type = map(object({ a = string }))\n}\nlocals {\n c = <<E\nx\nE\n}\n";
+        let found = check(&[("a.tf", text)], &[]);
+        assert!(found.len() == 1 && found[0].contains("declare the variable \"members\""), "{found:?}");
     }
 
     #[test]

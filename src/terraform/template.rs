@@ -2,13 +2,16 @@
 //! }}` and `{{ with secret "path" }}{{ .Data.password }}{{ end }}`. `env("X")` and
 //! `file("..")` in a configuration are the same.
 //!
-//! It takes three steps: parse all templates, fetch all values at the same time and each only once, and build the
-//! texts. Each run does this again, so it has the current values, and nothing is stored.
+//! The language is that of Go's templates. A template is evaluated until it needs a value that is not there. The values
+//! that all templates need then are fetched at the same time, each only once, and the evaluation begins again. So
+//! nothing is fetched for a branch that is not taken. Each run does this anew, and nothing is stored.
 //!
 //! # Not here
 //!
-//! The rest of Go's template language. An unknown word is an error that lists the known ones.
+//! `define`, and the functions that list services, nodes and keys. An unknown word is an error that lists the known ones.
 
+mod evaluate;
+mod functions;
 mod parse;
 mod texts;
 
@@ -17,13 +20,18 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use parse::{Node, Word};
+use super::literal;
+use evaluate::{Stop, evaluate};
 pub use texts::{RunTexts, TextLocation, Texts, Visit};
 
 /// How long one value may take to fetch.
 pub const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Largest file that is a value, in bytes: a key with its chain of certificates fits.
 const FILE_MAX: u64 = 256 * 1024;
+/// Longest text that a template makes, in bytes.
+const TEXT_MAX: usize = 1024 * 1024;
+/// The most values that one template fetches.
+const LOOKUPS_MAX: usize = 100;
 
 /// Something to fetch.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,15 +40,35 @@ pub enum Lookup {
     Key(String),
     /// The whole answer of Vault about a path: an object with `data`.
     Secret(String),
+    /// The whole answer of Vault when this is written to a path, such as a new certificate.
+    SecretWrite(String, Box<WriteData>),
     /// The text of a file on this agent's machine, without the end of its last line.
     File(String),
+}
+
+/// The arguments of `secret` behind the path. They may be secrets.
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct WriteData(pub BTreeMap<String, String>);
+
+impl std::fmt::Debug for WriteData {
+    /// Without the values.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_list().entries(self.0.keys()).finish()
+    }
+}
+
+impl Lookup {
+    /// Whether Vault has this value.
+    pub fn is_of_vault(&self) -> bool {
+        matches!(self, Self::Secret(_) | Self::SecretWrite(..))
+    }
 }
 
 impl std::fmt::Display for Lookup {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Key(path) => write!(f, "key {path:?} of Consul"),
-            Self::Secret(path) => write!(f, "secret {path:?} of Vault"),
+            Self::Secret(path) | Self::SecretWrite(path, _) => write!(f, "secret {path:?} of Vault"),
             Self::File(path) => write!(f, "file {path:?}"),
         }
     }
@@ -76,7 +104,17 @@ pub struct Filled<T> {
 
 /// Whether the text is a template.
 pub fn is_template(text: &str) -> bool {
-    parse::is_template(text)
+    !matches!(parse::template(text), Ok(None))
+}
+
+/// Whether the text begins an action as nearly all templates do. Where templates have no meaning, only these are refused.
+pub fn looks_like_template(text: &str) -> bool {
+    parse::has_usual_form(text)
+}
+
+/// Whether the text of a task's variable is a template. A constant never is one, whatever its strings hold.
+pub fn is_template_variable(text: &str) -> bool {
+    text.contains("{{") && !literal::is_constant(text) && is_template(text)
 }
 
 /// Fills in all templates. `fetch` gets one value, and its errors are for people. It is called once for each value.
@@ -111,7 +149,9 @@ where
                 let read = tokio::time::timeout(limit, read).await;
                 read.map(|read| read.unwrap_or_else(|error| Err(format!("cannot be read: {error}"))))
             }
-            Lookup::Key(_) | Lookup::Secret(_) => tokio::time::timeout(limit, fetch(lookup.clone())).await,
+            Lookup::Key(_) | Lookup::Secret(_) | Lookup::SecretWrite(..) => {
+                tokio::time::timeout(limit, fetch(lookup.clone())).await
+            }
         };
         match found {
             Ok(Ok(value)) => Ok((lookup, value)),
@@ -119,174 +159,150 @@ where
             Err(_) => Err(DynamicError::TimedOut(place, lookup)),
         }
     };
-    let fetched = futures_util::future::join_all(lookups(texts, has_vault)?.into_iter().map(one)).await;
-    let fetched: BTreeMap<Lookup, Value> = fetched.into_iter().collect::<Result<_, _>>()?;
-    put_together(texts, env, &fetched)
+    lookups(texts, has_vault)?;
+    let mut fetched = BTreeMap::new();
+    let mut round = 0;
+    loop {
+        let needed = match put_together(texts, env, &fetched, round)? {
+            Round::Done(filled) => return Ok(filled),
+            Round::Needs(needed) => needed,
+        };
+        let found = futures_util::future::join_all(needed.into_iter().map(one)).await;
+        fetched.extend(found.into_iter().collect::<Result<Vec<_>, _>>()?);
+        round += 1;
+    }
 }
 
 /// The same for texts that need only the environment and files.
 pub fn fill_here<T: Texts>(texts: &T, env: &BTreeMap<String, String>) -> Result<Filled<T>, DynamicError> {
     let mut fetched = BTreeMap::new();
-    for (lookup, place) in lookups(texts, true)? {
-        match &lookup {
-            Lookup::File(path) => match read_file(path) {
-                Ok(value) => drop(fetched.insert(lookup, value)),
-                Err(why) => return Err(DynamicError::Fetch(place, lookup, why)),
-            },
-            Lookup::Key(_) | Lookup::Secret(_) => {
+    let mut round = 0;
+    loop {
+        let needed = match put_together(texts, env, &fetched, round)? {
+            Round::Done(filled) => return Ok(filled),
+            Round::Needs(needed) => needed,
+        };
+        for (lookup, place) in needed {
+            let Lookup::File(path) = &lookup else {
                 let why = "is not available here: use {{ env \"NAME\" }} or {{ file \"PATH\" }}";
                 return Err(DynamicError::Template(place, format!("{lookup} {why}")));
+            };
+            match read_file(path) {
+                Ok(value) => drop(fetched.insert(lookup, value)),
+                Err(why) => return Err(DynamicError::Fetch(place, lookup, why)),
             }
         }
+        round += 1;
     }
-    put_together(texts, env, &fetched)
 }
 
+/// The result of one evaluation of all templates.
+enum Round<T> {
+    Done(Filled<T>),
+    /// The next value of each template that is not finished, with the first place that needs it.
+    Needs(BTreeMap<Lookup, TextLocation>),
+}
+
+/// `round`: how often values were fetched so far.
 fn put_together<T: Texts>(
     texts: &T,
     env: &BTreeMap<String, String>,
     fetched: &BTreeMap<Lookup, Value>,
-) -> Result<Filled<T>, DynamicError> {
+    round: usize,
+) -> Result<Round<T>, DynamicError> {
     let mut filled = texts.clone();
-    let (mut secrets, mut missing) = (Vec::new(), Vec::new());
+    let (mut secrets, mut missing, mut needed) = (Vec::new(), Vec::new(), BTreeMap::new());
     filled.each(&mut |place, text| {
-        if let Some(nodes) = parse::template(text)? {
-            let mut keys = Vec::new();
-            let is_strict = place.is_strict;
-            let mut filler = Filler { env, fetched, is_strict, secrets: &mut secrets, missing: &mut keys };
-            *text = filler.evaluate(&nodes, None)?;
-            missing.extend(keys.into_iter().map(|key| (place.clone(), key)));
+        let Some(nodes) = parse::template(text)? else { return Ok(()) };
+        match evaluate(&nodes, env, fetched, place.is_strict) {
+            Ok(output) => {
+                *text = output.text;
+                secrets.extend(output.secrets);
+                missing.extend(output.missing.into_iter().map(|key| (place.clone(), key)));
+            }
+            Err(Stop::Needs(_)) if round == LOOKUPS_MAX => {
+                return Err(format!("the template reads more than {LOOKUPS_MAX} values"));
+            }
+            Err(Stop::Needs(lookup)) => {
+                needed.entry(lookup).or_insert_with(|| place.clone());
+            }
+            Err(Stop::Failed(why)) => return Err(why),
         }
         Ok(())
     })?;
-    Ok(Filled { texts: filled, secrets, missing })
+    Ok(if needed.is_empty() { Round::Done(Filled { texts: filled, secrets, missing }) } else { Round::Needs(needed) })
 }
 
-/// The values that the templates need, each with the first place that needs it. Fetches nothing.
+/// The values that the templates may need, each with the first place that names it. Fetches nothing, so a path that a
+/// template computes is `..` here, and a write has no data.
 pub fn lookups<T: Texts>(texts: &T, has_vault: bool) -> Result<BTreeMap<Lookup, TextLocation>, DynamicError> {
     let mut found = BTreeMap::new();
     texts.clone().each(&mut |place, text| {
-        if let Some(nodes) = parse::template(text)? {
-            parse::lookups(&nodes, &mut |lookup| {
-                found.entry(lookup).or_insert_with(|| place.clone());
-            });
+        for lookup in lookups_of(text)? {
+            found.entry(lookup).or_insert_with(|| place.clone());
         }
         Ok(())
     })?;
-    if !has_vault && found.keys().any(|lookup| matches!(lookup, Lookup::Secret(_))) {
+    if !has_vault && found.keys().any(Lookup::is_of_vault) {
         return Err(DynamicError::NoVault);
     }
     Ok(found)
 }
 
-/// Names of the variables that a text takes from the environment; none if it is no template.
+/// The same for one text. The error says what is wrong with its template.
+pub fn lookups_of(text: &str) -> Result<Vec<Lookup>, String> {
+    let nodes = parse::template(text)?.unwrap_or_default();
+    let lookup = |call: &parse::Call| {
+        let path = call.subject().unwrap_or("..").to_owned();
+        match call.function.name {
+            "file" => Some(Lookup::File(path)),
+            "key" | "keyExists" | "keyOrDefault" => Some(Lookup::Key(path)),
+            "secret" if call.arguments.len() > 1 => Some(Lookup::SecretWrite(path, Box::default())),
+            "secret" => Some(Lookup::Secret(path)),
+            _ => None,
+        }
+    };
+    Ok(parse::calls(&nodes).into_iter().filter_map(lookup).collect())
+}
+
+/// The variables of the environment that a text names; none if it is no template.
 pub fn variables(text: &str) -> Vec<String> {
-    let mut found = Vec::new();
-    if let Ok(Some(nodes)) = parse::template(text) {
-        parse::variables(&nodes, &mut found);
+    let nodes = parse::template(text).ok().flatten().unwrap_or_default();
+    let calls = parse::calls(&nodes).into_iter().filter(|call| call.function.name.starts_with("env"));
+    calls.filter_map(|call| call.subject().map(ToOwned::to_owned)).collect()
+}
+
+/// Reads the escape behind a backslash in a string of Go, and returns its length. HCL 1 has the same escapes.
+/// `\xfc` and `\374` are bytes, not characters.
+pub fn go_escape(text: &str, out: &mut Vec<u8>) -> Option<usize> {
+    let first = text.chars().next()?;
+    if let Some(i) = "abfnrtv\\\"".find(first) {
+        out.push(b"\x07\x08\x0c\n\r\t\x0b\\\""[i]);
+        return Some(1);
     }
-    found
+    let (digits, radix) = match first {
+        'x' => (1..3, 16),
+        'u' => (1..5, 16),
+        'U' => (1..9, 16),
+        _ => (0..3, 8),
+    };
+    let code =
+        text.get(digits.clone())?.chars().try_fold(0, |code, digit| Some(code * radix + digit.to_digit(radix)?))?;
+    if digits.end == 3 {
+        out.push(u8::try_from(code).ok()?);
+    } else {
+        let c = char::from_u32(code).or((code <= 0xffff).then_some(char::REPLACEMENT_CHARACTER))?;
+        out.extend(c.encode_utf8(&mut [0; 4]).as_bytes());
+    }
+    Some(digits.end)
 }
 
 fn read_file(path: &str) -> Result<Value, String> {
-    use std::io::Read as _;
-    use std::os::unix::fs::OpenOptionsExt as _;
-    // A pipe without a writer would never open.
-    let flags = rustix::fs::OFlags::NONBLOCK.bits().cast_signed();
-    let file = std::fs::OpenOptions::new().read(true).custom_flags(flags).open(path);
-    let file = file.map_err(|error| format!("cannot be read: {error}"))?;
-    if !file.metadata().is_ok_and(|about| about.is_file()) {
-        return Err("is not a regular file".to_owned());
-    }
-    let mut bytes = Vec::new();
-    file.take(FILE_MAX + 1).read_to_end(&mut bytes).map_err(|error| format!("cannot be read: {error}"))?;
-    if bytes.len() as u64 > FILE_MAX {
-        return Err(format!("is larger than {} KiB", FILE_MAX >> 10));
-    }
-    let mut text = String::from_utf8(bytes).map_err(|_| "is not text (UTF-8)".to_owned())?;
+    let mut text = crate::text_file::read(path.as_ref(), FILE_MAX).map_err(|error| error.to_string())?;
     if text.ends_with('\n') {
         text.truncate(text.len() - if text.ends_with("\r\n") { 2 } else { 1 });
     }
     Ok(Value::String(text))
-}
-
-/// Puts one text together.
-struct Filler<'a> {
-    env: &'a BTreeMap<String, String>,
-    fetched: &'a BTreeMap<Lookup, Value>,
-    /// A missing variable or key is an error. Otherwise it is empty, as in CTS.
-    is_strict: bool,
-    secrets: &'a mut Vec<String>,
-    /// Missing keys that are empty now.
-    missing: &'a mut Vec<String>,
-}
-
-impl Filler<'_> {
-    /// `dot`: the secret of the block around these nodes, with its path.
-    fn evaluate(&mut self, nodes: &[Node], dot: Option<(&str, &Value)>) -> Result<String, String> {
-        let fetched = self.fetched;
-        let mut out = String::new();
-        for node in nodes {
-            match node {
-                Node::Text(text) => out.push_str(text),
-                Node::Print(word, pipes) => {
-                    let text = self.word(word, dot)?;
-                    let text = pipes.iter().try_fold(text, |text, pipe| pipe.apply(&text))?;
-                    if !matches!(word, Word::Key(..)) && !text.is_empty() {
-                        self.secrets.push(text.clone());
-                    }
-                    out.push_str(&text);
-                }
-                Node::With(path, inner) => {
-                    let secret = fetched.get(&Lookup::Secret(path.clone())).unwrap_or(&Value::Null);
-                    out.push_str(&self.evaluate(inner, Some((path, secret)))?);
-                }
-            }
-        }
-        Ok(out)
-    }
-
-    fn word(&mut self, word: &Word, dot: Option<(&str, &Value)>) -> Result<String, String> {
-        match word {
-            Word::Env(name) => match self.env.get(name) {
-                None if self.is_strict => Err(format!("the environment of the agent has no variable {name}")),
-                value => Ok(value.cloned().unwrap_or_default()),
-            },
-            Word::File(path) => match self.fetched.get(&Lookup::File(path.clone())) {
-                Some(Value::String(text)) => Ok(text.clone()),
-                _ => Err(format!("file {path:?} was not read")),
-            },
-            Word::Key(path, default) => match (self.fetched.get(&Lookup::Key(path.clone())), default) {
-                (Some(Value::String(text)), _) => Ok(text.clone()),
-                (_, Some(default)) => Ok(default.clone()),
-                _ if !self.is_strict => {
-                    self.missing.push(path.clone());
-                    Ok(String::new())
-                }
-                _ => Err(format!("there is no key {path:?} in Consul")),
-            },
-            Word::Field(names) => field(names, dot),
-        }
-    }
-}
-
-/// `.Data.a.b`: the answer's `data`, then the value inside. A missing field is an error, not `<no value>`.
-fn field(names: &[String], dot: Option<(&str, &Value)>) -> Result<String, String> {
-    let shown = format!(".{}", names.join("."));
-    let Some((path, secret)) = dot else { return Err(format!("`{shown}` is outside of {{{{ with secret }}}}")) };
-    let Some(("Data", rest)) = names.split_first().map(|(first, rest)| (first.as_str(), rest)) else {
-        return Err(format!("`{shown}` is not supported: only `.Data` of a secret is"));
-    };
-    let found = rest.iter().try_fold(&secret["data"], |value, name| value.get(name));
-    match found {
-        Some(Value::String(text)) => Ok(text.clone()),
-        Some(value @ (Value::Number(_) | Value::Bool(_))) => Ok(value.to_string()),
-        Some(Value::Object(inner)) if inner.contains_key("data") => Err(format!(
-            "secret {path:?}: `{shown}` is not a string; a KV version 2 secret has its values in `.Data.data`"
-        )),
-        Some(Value::Null) | None => Err(format!("secret {path:?} has no `{shown}`")),
-        Some(_) => Err(format!("secret {path:?}: `{shown}` is not a string")),
-    }
 }
 
 #[cfg(test)]

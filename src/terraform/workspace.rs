@@ -27,9 +27,10 @@ use crate::task::spec::{TaskSpec, TerraformWork};
 
 use super::backend::Chosen;
 use super::directory::{Directory, DirectoryError};
-use super::hcl::Body;
+use super::hcl::{Body, quoted};
 use super::inputs::Inputs;
 use super::literal::LiteralError;
+use super::template::is_template_variable;
 use super::{Binary, Settings, last_backend};
 
 /// The oldest Terraform that a workspace accepts. There is no ceiling: see [`super::binary`].
@@ -197,7 +198,10 @@ fn without_data(
 /// Checks the names of variables, providers and arguments, without which each run of the task fails.
 pub fn check_names(task: &TaskSpec, work: &TerraformWork, settings: &Settings) -> Result<(), WorkspaceError> {
     let default = Chosen::default().backend;
-    names::check(task, work, settings, settings.backend.as_ref().unwrap_or(&default)).map(drop)
+    // In a run, each template has become a string.
+    let mut work = work.clone();
+    work.variables.values_mut().filter(|text| is_template_variable(text)).for_each(|text| *text = quoted(""));
+    names::check(task, &work, settings, settings.backend.as_ref().unwrap_or(&default)).map(drop)
 }
 
 /// The values that Terraform gets in its environment, so that they are on no disk: sensitive variables of the task, and

@@ -22,6 +22,7 @@ use quorate::terraform::{
 };
 
 mod consul;
+mod dialects;
 mod inspect;
 mod state;
 

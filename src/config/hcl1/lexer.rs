@@ -5,6 +5,18 @@ use std::sync::Arc;
 
 use crate::config::diagnostic::Diagnostic;
 use crate::config::span::{SourceFile, Span};
+use crate::terraform::template::go_escape;
+
+/// How far a lenient reading looks for the end of a `${`, in characters.
+const INTERPOLATION_MAX: usize = 1024;
+
+/// The two ways to read a text.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reading {
+    AsCts,
+    /// A `${` without a `}` on its line is plain text, and an indented marker does not end a heredoc without `-`.
+    Leniently,
+}
 
 /// One token.
 #[derive(Debug, Clone, PartialEq)]
@@ -20,9 +32,9 @@ impl Token {
     /// The token for messages such as "found ..".
     pub(super) fn describe(&self) -> String {
         match self {
-            Self::Identifier(name) => format!("`{name}`"),
+            Self::Identifier(_) => "a word".to_owned(),
             Self::Text(_) => "a string".to_owned(),
-            Self::Number(text) => format!("the number {text}"),
+            Self::Number(_) => "a number".to_owned(),
             Self::Sign(sign) => format!("`{sign}`"),
             Self::End => "the end of the file".to_owned(),
         }
@@ -32,13 +44,14 @@ impl Token {
 /// Walks over a text.
 pub(super) struct Lexer<'a> {
     pub(super) file: &'a Arc<SourceFile>,
+    reading: Reading,
     at: usize,
 }
 
 impl<'a> Lexer<'a> {
     /// Starts at the beginning of a file, after a byte order mark if there is one.
-    pub(super) fn new(file: &'a Arc<SourceFile>) -> Self {
-        Self { file, at: if file.text.starts_with('\u{feff}') { 3 } else { 0 } }
+    pub(super) fn new(file: &'a Arc<SourceFile>, reading: Reading) -> Self {
+        Self { file, reading, at: if file.text.starts_with('\u{feff}') { 3 } else { 0 } }
     }
 
     /// An error at a place.
@@ -73,7 +86,7 @@ impl<'a> Lexer<'a> {
                     None => Token::Identifier(word),
                 }
             }
-            Some(c) if c.is_ascii_digit() || c == '-' => Token::Number(self.number()?),
+            Some(c) if c.is_ascii_digit() || c == '-' || c == '.' => Token::Number(self.number()?),
             Some(c @ ('{' | '}' | '[' | ']' | '=' | ',')) => {
                 self.at += 1;
                 Token::Sign(c)
@@ -123,9 +136,9 @@ impl<'a> Lexer<'a> {
                 self.at += blank;
             } else if rest.starts_with('#') || rest.starts_with("//") {
                 self.at += rest.find('\n').unwrap_or(rest.len());
-            } else if rest.starts_with("/*") {
-                match rest.find("*/") {
-                    Some(length) => self.at += length + 2,
+            } else if let Some(comment) = rest.strip_prefix("/*") {
+                match comment.find("*/") {
+                    Some(length) => self.at += length + 4,
                     None => return Err(self.wrong(self.at..self.at + 2, "a comment that does not end", "opened here")),
                 }
             } else {
@@ -138,7 +151,7 @@ impl<'a> Lexer<'a> {
         let start = self.at;
         let rest = self.rest();
         let mut previous = ' ';
-        let hex = rest.trim_start_matches('-').starts_with("0x");
+        let hex = rest.strip_prefix('-').unwrap_or(rest).get(..2).is_some_and(|it| it.eq_ignore_ascii_case("0x"));
         let length = rest
             .char_indices()
             .find(|&(i, c)| {
@@ -150,115 +163,59 @@ impl<'a> Lexer<'a> {
             .map_or(rest.len(), |(i, _)| i);
         let text = rest.get(..length).unwrap_or_default().to_owned();
         self.at += length;
-        let (sign, digits) = text.strip_prefix('-').map_or(("", text.as_str()), |digits| ("-", digits));
-        // As in Go: 0x is hexadecimal, a leading zero octal.
-        let whole = match digits.strip_prefix("0x").or_else(|| digits.strip_prefix("0X")) {
-            Some(hex) => i64::from_str_radix(hex, 16).ok(),
-            None if digits.len() > 1 && digits.starts_with('0') && digits.bytes().all(|b| b.is_ascii_digit()) => {
-                i64::from_str_radix(digits, 8).ok()
-            }
-            None => digits.parse::<i64>().ok(),
-        };
-        let starts_well = digits.starts_with(|c: char| c.is_ascii_digit()) && !digits.ends_with('.');
-        match (whole, digits.parse::<f64>()) {
-            (Some(whole), _) if starts_well && !digits.contains('+') => Ok(format!("{sign}{whole}")),
-            (None, Ok(value)) if value.is_finite() && starts_well && digits.contains(['.', 'e', 'E']) => Ok(text),
-            _ => Err(self
-                .wrong(start..self.at, format!("`{}` is not a number", self.shown(start)), "not a number")
-                .help(format!("text, a duration or an address is written in quotes: \"{}\"", self.shown(start)))),
-        }
+        decimal(&text).ok_or_else(|| {
+            self.wrong(start..self.at, format!("`{}` is not a number", self.shown(start)), "not a number")
+                .help(format!("text, a duration or an address is written in quotes: \"{}\"", self.shown(start)))
+        })
     }
 
     fn string(&mut self) -> Result<String, Diagnostic> {
         let start = self.at;
         self.at += 1;
-        let mut out = String::new();
-        // HCL 1 keeps the text inside `${ .. }` unchanged, including quotes.
+        let mut out = Vec::new();
+        // HCL 1 keeps the text inside `${ .. }` unchanged, including quotes and line ends.
         let mut braces = 0_usize;
         loop {
             let Some(c) = self.rest().chars().next().filter(|c| *c != '\n' || braces > 0) else {
-                let line = start..self.at.max(start + 1);
-                return Err(self.wrong(line, "a string that does not end", "the closing quote is missing"));
+                let line = self.file.text[start..].find('\n').map_or(self.at, |length| start + length);
+                return Err(self.wrong(start..line, "a string that does not end", "the closing quote is missing"));
             };
             let from = self.at;
             self.at += c.len_utf8();
             match c {
-                '"' if braces == 0 => return Ok(out),
-                '$' if braces == 0 && self.rest().starts_with('{') && self.closes() => {
+                '"' if braces == 0 => return Ok(text_of(&out)),
+                '$' if braces == 0 && self.rest().starts_with('{') && self.interpolates() => {
                     braces = 1;
                     self.at += 1;
-                    out.push_str("${");
-                    continue;
                 }
                 '{' if braces > 0 => braces += 1,
                 '}' if braces > 0 => braces -= 1,
+                '\r' if self.rest().starts_with('\n') => continue,
                 '\\' if braces == 0 => {
-                    out.push(self.escape(from)?);
+                    self.at += go_escape(self.rest(), &mut out).ok_or_else(|| {
+                        self.wrong(from..self.at, "an escape that does not exist", "not an escape")
+                            .help("a backslash itself is written \\\\")
+                    })?;
                     continue;
                 }
                 _ => {}
             }
-            out.push(c);
+            out.extend(&self.file.text.as_bytes()[from..self.at]);
         }
     }
 
-    /// Whether the `${` before this place is closed on the same line. If not, it is plain text.
-    fn closes(&self) -> bool {
-        let line = self.rest().split('\n').next().unwrap_or_default();
-        let mut depth = 0_usize;
-        for c in line.chars() {
-            match c {
-                '{' => depth += 1,
-                '}' if depth == 1 => return true,
-                '}' => depth -= 1,
-                _ => {}
-            }
-        }
-        false
+    /// Whether the `{` at this place, behind a `$`, begins a part that is kept unchanged.
+    fn interpolates(&self) -> bool {
+        let mut depth = 0;
+        self.reading == Reading::AsCts
+            || self.rest().chars().take(INTERPOLATION_MAX).take_while(|c| *c != '\n').any(|c| {
+                depth += i32::from(c == '{') - i32::from(c == '}');
+                depth == 0
+            })
     }
 
-    fn escape(&mut self, from: usize) -> Result<char, Diagnostic> {
-        let Some(c) = self.rest().chars().next() else {
-            return Err(self.wrong(from..self.at, "a string that does not end", "the closing quote is missing"));
-        };
-        self.at += c.len_utf8();
-        let (digits, radix) = match c {
-            'x' => (2, 16),
-            'u' => (4, 16),
-            'U' => (8, 16),
-            '0'..='7' => {
-                self.at -= 1;
-                (3, 8)
-            }
-            _ => (0, 0),
-        };
-        let simple = match c {
-            'n' => Some('\n'),
-            't' => Some('\t'),
-            'r' => Some('\r'),
-            'a' => Some('\u{7}'),
-            'b' => Some('\u{8}'),
-            'f' => Some('\u{c}'),
-            'v' => Some('\u{b}'),
-            '\\' | '"' => Some(c),
-            _ if digits > 0 => {
-                let code = self.rest().get(..digits).and_then(|text| u32::from_str_radix(text, radix).ok());
-                let found = code.and_then(char::from_u32);
-                if found.is_some() {
-                    self.at += digits;
-                }
-                found
-            }
-            _ => None,
-        };
-        simple.ok_or_else(|| {
-            self.wrong(from..self.at, "an escape that does not exist", "not an escape")
-                .help("a backslash itself is written \\\\")
-        })
-    }
-
-    /// Reads `<<NAME`, the lines and `NAME`. With `<<-`, the indentation of the closing line is removed from every
-    /// line.
+    /// Reads `<<NAME`, the lines and `NAME`. With `<<-`, the indentation of the closing line is removed if every line
+    /// has it, even an empty one. Without `-`, that indentation is the end of the text.
     fn heredoc(&mut self) -> Result<String, Diagnostic> {
         let start = self.at;
         let head = self.rest().split('\n').next().unwrap_or_default();
@@ -275,19 +232,41 @@ impl<'a> Lexer<'a> {
             self.file.text.get(at..).filter(|rest| !rest.is_empty()).and_then(|r| r.split('\n').next())
         {
             let word = line.trim_end();
-            if word == anchor || (indented && word.trim_start() == anchor) {
-                let indent = word.len() - word.trim_start().len();
-                let margin = word.get(..indent).unwrap_or_default();
-                let all = lines.iter().all(|line: &&str| line.is_empty() || line.starts_with(margin));
-                let cut = |line: &str| {
-                    if all { line.strip_prefix(margin).unwrap_or(line).to_owned() } else { line.to_owned() }
-                };
+            let margin = &word[..word.len() - word.trim_start().len()];
+            if word.trim_start() == anchor && (indented || margin.is_empty() || self.reading == Reading::AsCts) {
+                let is_cut = indented && lines.iter().all(|line: &&str| line.starts_with(margin));
+                let cut = if is_cut { margin.len() } else { 0 };
                 self.at = at + word.len();
-                return Ok(lines.iter().map(|line| cut(line) + "\n").collect());
+                let lines = lines.iter().flat_map(|line| [&line[cut..], "\n"]);
+                return Ok(lines.chain((!indented).then_some(margin)).collect());
             }
-            lines.push(line);
+            lines.push(line.strip_suffix('\r').unwrap_or(line));
             at += line.len() + 1;
         }
         Err(self.wrong(opening, format!("a heredoc that does not end: no line `{anchor}` follows"), "opened here"))
     }
+}
+
+/// A number in the form of JSON. As in Go, 0x is hexadecimal, and a whole number with a leading zero is octal.
+fn decimal(text: &str) -> Option<String> {
+    let (sign, digits) = text.strip_prefix('-').map_or(("", text), |digits| ("-", digits));
+    let whole =
+        |digits: &str, radix| i64::from_str_radix(&format!("{sign}{digits}"), radix).ok().map(|n| n.to_string());
+    if let Some(hex) = digits.strip_prefix("0x").or_else(|| digits.strip_prefix("0X")) {
+        return whole(hex, 16);
+    }
+    if !digits.contains(['.', 'e', 'E']) {
+        return whole(digits, if digits.starts_with('0') { 8 } else { 10 });
+    }
+    digits.parse::<f64>().ok().filter(|number| number.is_finite())?;
+    let (mantissa, exponent) = digits.split_at(digits.find(['e', 'E']).unwrap_or(digits.len()));
+    let mantissa = mantissa.trim_start_matches('0');
+    let before = if mantissa.starts_with(|c: char| c.is_ascii_digit()) { "" } else { "0" };
+    Some(format!("{sign}{before}{mantissa}{}{exponent}", if mantissa.ends_with('.') { "0" } else { "" }))
+}
+
+/// The bytes of a string as text. An escaped byte that is not part of a character of UTF-8 counts as Latin-1.
+fn text_of(bytes: &[u8]) -> String {
+    let chunks = bytes.utf8_chunks();
+    chunks.flat_map(|chunk| chunk.valid().chars().chain(chunk.invalid().iter().copied().map(char::from))).collect()
 }

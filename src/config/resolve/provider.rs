@@ -10,6 +10,7 @@ use crate::config::span::Span;
 use crate::config::tree::{Entry, Kind, Object, Value};
 use crate::task::TaskSpec;
 use crate::task::spec::Work;
+use crate::terraform::template::{Lookup, is_template_variable, lookups_of};
 use crate::terraform::{Provider, Settings};
 
 /// All instances in the order of the files.
@@ -109,7 +110,10 @@ pub(super) fn asks(raw: &RawRoot) -> TemplateSources {
     backends.for_each(|driver| scan_value(&driver.value, &mut asks));
     let tasks = raw.task.iter().flat_map(|tasks| &tasks.value.0).map(|task| &task.value);
     let sets = tasks.clone().filter_map(|task| task.run_env.as_ref()).chain(&raw.run_env);
-    let texts = tasks.flat_map(|task| &task.variables).chain(sets.filter_map(|env| env.value.set.as_ref()));
+    let variables = tasks.flat_map(|task| &task.variables).flat_map(|map| map.value.values());
+    let variables = variables.filter(|raw| is_template_variable(&raw.value));
+    variables.for_each(|raw| scan_text(&raw.value, &raw.span, &mut asks));
+    let texts = sets.filter_map(|env| env.value.set.as_ref());
     texts.flat_map(|map| map.value.values()).for_each(|raw| scan_text(&raw.value, &raw.span, &mut asks));
     if let Some(consul) = raw.consul.as_ref().map(|consul| &consul.value) {
         let auth = consul.auth.as_ref().map(|auth| [&auth.value.username, &auth.value.password]);
@@ -132,12 +136,11 @@ fn scan_value(value: &Value, asks: &mut TemplateSources) {
 }
 
 fn scan_text(text: &str, span: &Span, asks: &mut TemplateSources) {
-    for after in text.split("{{").skip(1) {
-        let words = after.trim_start_matches('-').trim_start();
-        if words.starts_with("with secret") {
+    // A template with a mistake asks for nothing. The start reports it.
+    for lookup in lookups_of(text).unwrap_or_default() {
+        asks.consul |= matches!(lookup, Lookup::Key(_));
+        if lookup.is_of_vault() {
             asks.vault.get_or_insert_with(|| span.clone());
-        } else if words.starts_with("key ") || words.starts_with("keyOrDefault ") {
-            asks.consul = true;
         }
     }
 }

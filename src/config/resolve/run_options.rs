@@ -12,7 +12,7 @@ use crate::config::span::Span;
 use crate::config::tree::{Kind, Value};
 use crate::task::duration::show;
 use crate::task::spec::{Approval, Drift, Inherit, Limits, Review, RunAs, RunEnv, RunOptions, Work};
-use crate::terraform::template::is_template;
+use crate::terraform::template::is_template_variable;
 
 /// Minimum memory limit. With less, programs cannot start.
 const MEMORY_MIN: u64 = 8 << 20;
@@ -239,6 +239,6 @@ fn sensitive(task: &RawTask, work: &Work, problems: &mut Problems) -> BTreeSet<S
             None => "name variables of `variables` or of `variable_files`".to_owned(),
         }));
     }
-    found.extend(work.variables.iter().filter(|(_, text)| is_template(text)).map(|(name, _)| name.clone()));
+    found.extend(work.variables.iter().filter(|(_, text)| is_template_variable(text)).map(|(name, _)| name.clone()));
     found
 }

@@ -18,8 +18,7 @@ pub(super) fn text(
         return raw.value.clone();
     }
     let texts = (TextLocation { block: block.to_owned(), key: key.to_owned(), is_strict: true }, raw.value.clone());
-    let asks = |lookup: &Lookup| matches!(lookup, Lookup::Secret(_));
-    if with_vault && lookups(&texts, true).is_ok_and(|all| all.keys().any(asks)) {
+    if with_vault && lookups(&texts, true).is_ok_and(|all| all.keys().any(Lookup::is_of_vault)) {
         return raw.value.clone();
     }
     match fill_here(&texts, world.env) {

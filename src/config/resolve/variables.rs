@@ -1,21 +1,23 @@
-//! `variable_files` and `variables` of a task: names and the literal text of their values.
+//! `variable_files` and `variables` of a task: names and the text of their values.
 //!
-//! The values are constants in Terraform's language, HCL 2, unlike the rest of the configuration.
+//! The values are constants in Terraform's language, HCL 2, unlike the rest of the configuration. No message quotes one.
 
 use std::collections::BTreeMap;
 use std::path::Path;
-
-use hcl_edit::Span as _;
-use hcl_edit::expr::Expression;
-use hcl_edit::parser;
+use std::sync::Arc;
 
 use super::ConfigContext;
 use crate::config::diagnostic::{Diagnostic, Problems};
+use crate::config::json;
 use crate::config::raw::task::RawTask;
 use crate::config::read::Spanned;
 use crate::config::source::text;
 use crate::config::span::{Format, SourceFile, Span};
-use crate::terraform::template::{DynamicError, TextLocation, is_template, lookups};
+use crate::config::tree::{Kind, Value};
+use crate::terraform::hcl::quoted;
+use crate::terraform::hcl::reader::{self, Content};
+use crate::terraform::literal;
+use crate::terraform::template::{is_template_variable, lookups_of};
 
 /// All variables. Later files have priority over earlier ones, and `variables` over files.
 pub(super) fn variables(
@@ -25,26 +27,24 @@ pub(super) fn variables(
 ) -> BTreeMap<String, String> {
     let mut all = BTreeMap::new();
     for file in task.variable_files.iter().flat_map(|files| &files.value) {
-        from_file(file, world, &mut all, problems);
+        all.extend(from_file(file, world, problems));
     }
     for (name, raw) in task.variables.iter().flat_map(|map| &map.value) {
-        if is_template(&raw.value) {
-            match template(&raw.value) {
-                Ok(()) => drop(all.insert(name.clone(), raw.value.trim().to_owned())),
-                Err((why, help)) => {
-                    let message = format!("variable `{name}`: {why}");
-                    problems.add(Diagnostic::error(message).at(&raw.span, "a template").help(help));
-                }
-            }
-            continue;
-        }
-        match parser::parse_expr(&raw.value) {
-            Ok(value) if constant(&value) => drop(all.insert(name.clone(), raw.value.trim().to_owned())),
-            Ok(_) | Err(_) => problems.add(
-                Diagnostic::error(format!("variable `{name}` is not the literal text of a value"))
+        let text = raw.value.trim();
+        let checked = if is_template_variable(text) {
+            template(text).map_err(|(why, help)| {
+                Diagnostic::error(format!("variable `{name}`: {why}")).at(&raw.span, "a template").help(help)
+            })
+        } else {
+            literal::from_text(text).map(drop).map_err(|why| {
+                Diagnostic::error(format!("variable `{name}` is not the literal text of a value: {why}"))
                     .at(&raw.span, "expected a constant as Terraform writes it")
-                    .help(format!("text needs quotes of its own: {name} = \"\\\"{}\\\"\"", raw.value.escape_default())),
-            ),
+                    .help(format!("text needs quotes of its own: {name} = \"\\\"TEXT\\\"\""))
+            })
+        };
+        match checked {
+            Ok(()) => drop(all.insert(name.clone(), text.to_owned())),
+            Err(diagnostic) => problems.add(diagnostic),
         }
     }
     all
@@ -52,73 +52,85 @@ pub(super) fn variables(
 
 /// Checks whether a template is the whole value, without quotes. Its result is checked when it is filled in.
 fn template(text: &str) -> Result<(), (String, &'static str)> {
-    if text.trim_start().starts_with(['"', '[', '{']) && !text.trim_start().starts_with("{{") {
+    if text.starts_with(['"', '[', '{']) && !text.starts_with("{{") {
         let help = "write only the template, or file(\"PATH\") or env(\"NAME\"): it gets its quotes by itself";
         return Err(("a template stands for a whole text, without quotes of its own".to_owned(), help));
     }
-    let place = TextLocation { block: String::new(), key: String::new(), is_strict: true };
-    match lookups(&(place, text.to_owned()), true) {
-        Ok(_) => Ok(()),
-        Err(DynamicError::Template(_, why)) => Err((why, "see `terraform_provider` for what a template may hold")),
-        Err(error) => Err((error.to_string(), "see `terraform_provider` for what a template may hold")),
-    }
+    lookups_of(text).map(drop).map_err(|why| (why, "see `terraform_provider` for what a template may hold"))
 }
 
-fn from_file(
-    file: &Spanned<String>,
-    world: &ConfigContext<'_>,
-    all: &mut BTreeMap<String, String>,
-    problems: &mut Problems,
-) {
+/// A variable of a file.
+struct Variable {
+    name: String,
+    text: String,
+    /// The place of its value.
+    span: Span,
+}
+
+fn from_file(file: &Spanned<String>, world: &ConfigContext<'_>, problems: &mut Problems) -> BTreeMap<String, String> {
     let mut unread = Problems::default();
     let Some(text) = text(Path::new(&file.value), &world.path(&file.value), &mut unread) else {
         let why = unread.into_sorted().first().map_or_else(String::new, |it| it.message.clone());
         let diagnostic = Diagnostic::error(why).at(&file.span, "`variable_files` names this");
         problems.add(diagnostic.help("a relative path starts at the directory in which the agent is started"));
-        return;
+        return BTreeMap::new();
     };
+    let is_json = text.trim_start_matches('\u{feff}').trim_start().starts_with('{');
     let source = SourceFile::new(&file.value, text, Format::Plain);
-    let body = match parser::parse_body(&source.text) {
-        Ok(body) => body,
-        Err(error) => {
-            let at = error.location().offset().min(source.text.len());
-            let rest = source.text.get(at..).and_then(|rest| rest.lines().next()).unwrap_or_default();
-            let place = Span::new(&source, at..at + rest.len());
-            let message = format!("not a file of variables: {}", error.message());
-            problems.add(Diagnostic::error(message).at(&place, "noticed here").at(&file.span, "named here"));
-            return;
+    let mut refuse = |diagnostic: Diagnostic| problems.add(diagnostic.at(&file.span, "named here"));
+    let found = if is_json { from_json(&source) } else { from_hcl(&source) };
+    let mut all = BTreeMap::new();
+    for Variable { name, text, span } in found.map_err(&mut refuse).unwrap_or_default() {
+        if let Err(why) = literal::from_text(&text) {
+            refuse(
+                Diagnostic::error(format!("variable `{name}` is not a constant"))
+                    .at(&span, "here")
+                    .help(why.to_string()),
+            );
+        } else if all.insert(name.clone(), text).is_some() {
+            let message = format!("variable `{name}` is set twice in one file");
+            refuse(
+                Diagnostic::error(message).at(&span, "the second value").help("remove one: Terraform refuses it too"),
+            );
         }
-    };
-    for structure in &body {
-        let whole = structure.span().unwrap_or_default();
-        let Some(attribute) = structure.as_attribute() else {
-            let message = "a file of variables holds attributes only";
-            problems
-                .add(Diagnostic::error(message).at(&Span::new(&source, whole), "a block").at(&file.span, "named here"));
-            continue;
-        };
-        let range = attribute.value.span().unwrap_or(whole);
-        if !constant(&attribute.value) {
-            let message = format!("variable `{}` is not a constant", attribute.key.as_str());
-            let diagnostic = Diagnostic::error(message).at(&Span::new(&source, range), "expected a literal value");
-            problems.add(diagnostic.at(&file.span, "named here"));
-            continue;
-        }
-        let literal = source.text.get(range).unwrap_or_default().trim();
-        all.insert(attribute.key.as_str().to_owned(), literal.to_owned());
     }
+    all
 }
 
-fn constant(value: &Expression) -> bool {
-    match value {
-        Expression::Null(_) | Expression::Bool(_) | Expression::Number(_) | Expression::String(_) => true,
-        Expression::Array(items) => items.iter().all(constant),
-        Expression::Object(object) => {
-            object.iter().all(|(key, value)| constant(value.expr()) && key.as_expr().is_none_or(constant))
+fn from_hcl(source: &Arc<SourceFile>) -> Result<Vec<Variable>, Diagnostic> {
+    let items = reader::file(&source.text).map_err(|error| {
+        let rest = source.text[error.at..].lines().next().unwrap_or_default();
+        let place = Span::new(source, error.at..error.at + rest.len());
+        Diagnostic::error(format!("not a file of variables: {}", error.mistake)).at(&place, "noticed here")
+    })?;
+    let variable = |item: reader::Item| match item.content {
+        Content::Attribute(value) => {
+            let text = source.text[value.range.clone()].to_owned();
+            Ok(Variable { name: item.name, text, span: Span::new(source, value.range) })
         }
-        Expression::Parenthesis(inner) => constant(inner.inner()),
-        Expression::UnaryOp(op) => matches!(op.expr, Expression::Number(_)),
-        Expression::HeredocTemplate(heredoc) => heredoc.template.iter().all(|part| part.as_literal().is_some()),
-        _ => false,
+        Content::Block(..) => Err(Diagnostic::error("a file of variables holds attributes only")
+            .at(&Span::new(source, item.range), "a block")
+            .help("write NAME = VALUE")),
+    };
+    items.into_iter().map(variable).collect()
+}
+
+/// As in Terraform, strings are plain text, and the key `//` is a comment.
+fn from_json(source: &Arc<SourceFile>) -> Result<Vec<Variable>, Diagnostic> {
+    let entries = json::parse(source)?.entries.into_iter().filter(|entry| entry.key != "//");
+    Ok(entries.map(|entry| Variable { name: entry.key, text: as_hcl(&entry.value), span: entry.value.span }).collect())
+}
+
+fn as_hcl(value: &Value) -> String {
+    match &value.kind {
+        Kind::Null => "null".to_owned(),
+        Kind::Bool(yes) => yes.to_string(),
+        Kind::Number(digits) => digits.clone(),
+        Kind::Text(text) => quoted(text),
+        Kind::List(items) => format!("[{}]", items.iter().map(as_hcl).collect::<Vec<_>>().join(",")),
+        Kind::Object(object) => {
+            let entries = object.entries.iter().map(|entry| format!("{}:{}", quoted(&entry.key), as_hcl(&entry.value)));
+            format!("{{{}}}", entries.collect::<Vec<_>>().join(","))
+        }
     }
 }

@@ -146,7 +146,8 @@ impl Runner {
         if let Work::Terraform(work) = &mut spec.work {
             work.variables = texts.variables;
             let hidden = work.variables.iter().filter(|(name, _)| spec.run.sensitive.contains(*name));
-            hidden.filter_map(|(_, text)| literal::from_text(text).ok()).for_each(|value| leaves(&value, &mut secrets));
+            let hidden = hidden.filter_map(|(_, text)| literal::from_text(text).ok());
+            secrets.extend(hidden.flat_map(literal::Constant::into_leaves));
         }
         for provider in texts.settings.providers.iter_mut().filter(|provider| providers.contains(&provider.name)) {
             provider.by_env = true;
@@ -192,15 +193,4 @@ pub(super) fn unfilled(spec: &TaskSpec, settings: &terraform::Settings) -> (Task
         }
     }
     (spec, texts.settings)
-}
-
-/// Collects all texts and numbers in a value.
-fn leaves(value: &serde_json::Value, found: &mut Vec<String>) {
-    match value {
-        serde_json::Value::String(text) => found.push(text.clone()),
-        serde_json::Value::Number(number) => found.push(number.to_string()),
-        serde_json::Value::Array(items) => items.iter().for_each(|item| leaves(item, found)),
-        serde_json::Value::Object(items) => items.values().for_each(|item| leaves(item, found)),
-        serde_json::Value::Null | serde_json::Value::Bool(_) => {}
-    }
 }

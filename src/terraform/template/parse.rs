@@ -1,246 +1,420 @@
-//! Parses templates.
+//! Parses Go's template language.
+//!
+//! Errors quote only names, because the arguments in a template may be secrets.
 
 use std::sync::LazyLock;
 
-use base64::Engine as _;
 use regex::Regex;
+use serde_json::Value;
 
-use super::Lookup;
+use super::functions::Function;
 
-/// Deepest nesting of blocks.
-const DEPTH_MAX: usize = 8;
+/// Deepest nesting of blocks and parentheses.
+const DEPTH_MAX: usize = 32;
+/// The most variables that are known at one place.
+const VARIABLES_MAX: usize = 100;
+const BLANKS: [char; 4] = [' ', '\t', '\r', '\n'];
+const NOT_CLOSED: &str = "`{{` without `}}`";
 
 /// A part of a template.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub(super) enum Node {
     Text(String),
-    Print(Word, Vec<Pipe>),
-    /// `{{ with secret "path" }} .. {{ end }}`.
-    With(String, Vec<Node>),
+    /// Its value is printed, unless it is given to a variable.
+    Action(Pipeline),
+    /// `if` or `with`, each `else if` and `else with`, and what stands after `else`.
+    Choice(Vec<Arm>, Vec<Node>),
+    /// `range`, its body, and what stands after `else`.
+    Range(Pipeline, Vec<Node>, Vec<Node>),
+    Break,
+    Continue,
 }
 
-/// A value that is printed.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Word {
-    Env(String),
-    File(String),
-    /// With a default: `keyOrDefault`.
-    Key(String, Option<String>),
-    /// `.Data.x`.
-    Field(Vec<String>),
+/// A condition with its nodes.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Arm {
+    /// `with`: the value becomes the dot.
+    pub(super) sets_dot: bool,
+    pub(super) condition: Pipeline,
+    pub(super) nodes: Vec<Node>,
 }
 
-/// A change to a printed value, such as `| trimSpace`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Pipe {
-    TrimSpace,
-    ToLower,
-    ToUpper,
-    Base64Decode,
+/// `$name := first | second`.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Pipeline {
+    pub(super) variables: Vec<String>,
+    /// `:=`, not `=`.
+    pub(super) declares: bool,
+    pub(super) first: Command,
+    /// Each gets the value before it as its last argument.
+    pub(super) then: Vec<Call>,
 }
 
-impl Pipe {
-    pub(super) fn apply(self, text: &str) -> Result<String, String> {
-        match self {
-            Self::TrimSpace => Ok(text.trim().to_owned()),
-            Self::ToLower => Ok(text.to_lowercase()),
-            Self::ToUpper => Ok(text.to_uppercase()),
-            Self::Base64Decode => base64::engine::general_purpose::STANDARD
-                .decode(text.trim())
-                .ok()
-                .and_then(|bytes| String::from_utf8(bytes).ok())
-                .ok_or_else(|| "the input of `base64Decode` is not valid base64 text".to_owned()),
-        }
-    }
+#[derive(Debug, Clone, PartialEq)]
+pub(super) enum Command {
+    Call(Call),
+    Operand(Operand),
 }
 
-/// This pattern recognises templates, as in CTS. Any other text with braces is a plain text.
-static DYNAMIC: LazyLock<Option<Regex>> =
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Call {
+    pub(super) function: Function,
+    pub(super) arguments: Vec<Operand>,
+}
+
+/// A term and the fields behind it: `$secret.Data.password`.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Operand {
+    pub(super) term: Term,
+    pub(super) fields: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub(super) enum Term {
+    Dot,
+    Variable(String),
+    Literal(Value),
+    Group(Box<Pipeline>),
+}
+
+/// The usual beginnings of a template, by which CTS recognises one.
+static USUAL: LazyLock<Option<Regex>> =
     LazyLock::new(|| Regex::new(r#"\{\{-?\s*(env|file|key|keyOrDefault|with secret)\s+["`]"#).ok());
 
-/// Whether a text is a template.
-pub(super) fn is_template(text: &str) -> bool {
-    DYNAMIC.as_ref().is_some_and(|pattern| pattern.is_match(text))
+/// Whether a text is meant as a template, even if it has mistakes.
+pub(super) fn has_usual_form(text: &str) -> bool {
+    text.contains("{{") && USUAL.as_ref().is_some_and(|pattern| pattern.is_match(text))
 }
 
-/// The parts of a template; `None`: it is a plain text.
+/// The parts of a template; `None`: it is a plain text. A text of an unusual form is a template if it is valid and
+/// reads a value from outside. So the placeholders of other languages stay text.
 pub(super) fn template(text: &str) -> Result<Option<Vec<Node>>, String> {
-    if !is_template(text) {
+    if !text.contains("{{") {
         return Ok(None);
     }
-    let mut tokens = tokens(text)?.into_iter();
-    nodes(&mut tokens, 0).map(Some)
+    let mut parser = Parser { rest: text, depth: 0, loops: 0, variables: vec!["$"] };
+    let nodes = parser.nodes().and_then(|(nodes, end)| match end {
+        End::Text => Ok(nodes),
+        End::Block => Err("{{ end }} without a block".to_owned()),
+        End::Else => Err("{{ else }} without a block".to_owned()),
+    });
+    if has_usual_form(text) {
+        return nodes.map(Some);
+    }
+    Ok(nodes.ok().filter(|nodes| calls(nodes).iter().any(|call| call.function.reads())))
 }
 
-/// The values that the parts need.
-pub(super) fn lookups(nodes: &[Node], found: &mut dyn FnMut(Lookup)) {
+/// All calls of functions, also in branches that are not taken.
+pub(super) fn calls(nodes: &[Node]) -> Vec<&Call> {
+    let mut found = Vec::new();
     for node in nodes {
         match node {
-            Node::Print(Word::Key(path, _), _) => found(Lookup::Key(path.clone())),
-            Node::Print(Word::File(path), _) => found(Lookup::File(path.clone())),
-            Node::With(path, inner) => {
-                found(Lookup::Secret(path.clone()));
-                lookups(inner, found);
+            Node::Action(pipeline) => found.extend(pipeline.calls()),
+            Node::Choice(arms, otherwise) => {
+                found.extend(arms.iter().flat_map(|arm| [arm.condition.calls(), calls(&arm.nodes)].concat()));
+                found.extend(calls(otherwise));
             }
-            Node::Text(_) | Node::Print(..) => {}
+            Node::Range(over, body, otherwise) => found.extend([over.calls(), calls(body), calls(otherwise)].concat()),
+            Node::Text(_) | Node::Break | Node::Continue => {}
         }
     }
+    found
 }
 
-/// Which variables of the environment the parts take.
-pub(super) fn variables(nodes: &[Node], found: &mut Vec<String>) {
-    for node in nodes {
-        match node {
-            Node::Print(Word::Env(name), _) => found.push(name.clone()),
-            Node::With(_, inner) => variables(inner, found),
-            Node::Text(_) | Node::Print(..) => {}
-        }
-    }
-}
-
-enum Token {
-    Text(String),
-    Action(String),
-}
-
-fn tokens(text: &str) -> Result<Vec<Token>, String> {
-    let mut tokens = Vec::new();
-    let (mut rest, mut trim) = (text, false);
-    loop {
-        let (before, after) = rest.split_once("{{").map_or((rest, None), |(before, after)| (before, Some(after)));
-        let before = if trim { before.trim_start() } else { before };
-        let Some(after) = after else {
-            tokens.push(Token::Text(before.to_owned()));
-            return Ok(tokens);
+impl Pipeline {
+    fn calls(&self) -> Vec<&Call> {
+        let (first, operand) = match &self.first {
+            Command::Call(call) => (Some(call), None),
+            Command::Operand(operand) => (None, Some(operand)),
         };
-        let trims_before = after.starts_with("- ");
-        tokens.push(Token::Text(if trims_before { before.trim_end() } else { before }.to_owned()));
-        let after = if trims_before { &after[1..] } else { after };
-        let end = end_of_action(after).ok_or("`{{` without `}}`")?;
-        let action = &after[..end];
-        trim = action.ends_with(" -");
-        tokens.push(Token::Action(action.strip_suffix(" -").unwrap_or(action).trim().to_owned()));
-        rest = &after[end + 2..];
+        let own = || first.into_iter().chain(&self.then);
+        let groups = own().flat_map(|call| &call.arguments).chain(operand).filter_map(|operand| match &operand.term {
+            Term::Group(inner) => Some(inner.calls()),
+            Term::Dot | Term::Variable(_) | Term::Literal(_) => None,
+        });
+        own().chain(groups.flatten()).collect()
     }
 }
 
-/// Where `}}` stands outside of quotes.
-fn end_of_action(text: &str) -> Option<usize> {
-    let mut quote = None;
-    let mut escaped = false;
-    for (index, c) in text.char_indices() {
-        match (quote, c) {
-            (Some('"'), '\\') if !escaped => {
-                escaped = true;
-                continue;
-            }
-            (Some(open), c) if c == open && !escaped => quote = None,
-            (None, '"' | '`') => quote = Some(c),
-            (None, '}') if text[index..].starts_with("}}") => return Some(index),
-            _ => {}
-        }
-        escaped = false;
+impl Call {
+    /// The first argument, if it is a text in quotes.
+    pub(super) fn subject(&self) -> Option<&str> {
+        if let Term::Literal(value) = &self.arguments.first()?.term { value.as_str() } else { None }
     }
-    None
 }
 
-fn nodes(tokens: &mut std::vec::IntoIter<Token>, depth: usize) -> Result<Vec<Node>, String> {
-    let mut found = Vec::new();
-    while let Some(token) = tokens.next() {
-        match token {
-            Token::Text(text) if text.is_empty() => {}
-            Token::Text(text) => found.push(Node::Text(text)),
-            Token::Action(action) if action == "end" => {
-                return if depth > 0 { Ok(found) } else { Err("{{ end }} without a block".to_owned()) };
+/// What ends a list of nodes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum End {
+    Text,
+    Block,
+    /// The rest of this action is not read yet.
+    Else,
+}
+
+struct Parser<'a> {
+    rest: &'a str,
+    depth: usize,
+    /// The number of `range` blocks around this place.
+    loops: usize,
+    /// The variables that are known here.
+    variables: Vec<&'a str>,
+}
+
+impl<'a> Parser<'a> {
+    fn nodes(&mut self) -> Result<(Vec<Node>, End), String> {
+        let mut nodes = Vec::new();
+        while let Some((before, action)) = self.rest.split_once("{{") {
+            let trimmed = action.strip_prefix('-').filter(|rest| rest.starts_with(BLANKS));
+            nodes.push(Node::Text(if trimmed.is_some() { before.trim_end_matches(BLANKS) } else { before }.to_owned()));
+            self.rest = trimmed.unwrap_or(action);
+            if self.eat("/*") {
+                self.rest = self.rest.split_once("*/").ok_or("a comment that does not end")?.1;
+                self.close()?;
+            } else if self.eat_word("end") {
+                return self.close().map(|()| (nodes, End::Block));
+            } else if self.eat_word("else") {
+                return Ok((nodes, End::Else));
+            } else {
+                nodes.push(self.action()?);
             }
-            Token::Action(action) => match words(&action)?.as_slice() {
-                [Piece::Bare(with), Piece::Bare(secret), Piece::Quoted(path)]
-                    if with == "with" && secret == "secret" =>
-                {
-                    if depth == DEPTH_MAX {
-                        return Err(format!("blocks are nested deeper than {DEPTH_MAX}"));
-                    }
-                    found.push(Node::With(path.clone(), nodes(tokens, depth + 1)?));
-                }
-                words => found.push(print(words, &action)?),
-            },
+        }
+        nodes.push(Node::Text(std::mem::take(&mut self.rest).to_owned()));
+        Ok((nodes, End::Text))
+    }
+
+    fn action(&mut self) -> Result<Node, String> {
+        if let Some(sets_dot) = self.condition_word() {
+            return self.nested(|it| it.choice(sets_dot));
+        }
+        if self.eat_word("range") {
+            return self.nested(Self::range);
+        }
+        let node = if self.loops > 0 && self.eat_word("break") {
+            Node::Break
+        } else if self.loops > 0 && self.eat_word("continue") {
+            Node::Continue
+        } else {
+            Node::Action(self.pipeline(1)?)
+        };
+        self.close().map(|()| node)
+    }
+
+    fn nested<T>(&mut self, inside: impl FnOnce(&mut Self) -> Result<T, String>) -> Result<T, String> {
+        if self.depth == DEPTH_MAX {
+            return Err(format!("blocks and parentheses are nested deeper than {DEPTH_MAX}"));
+        }
+        let known = self.variables.len();
+        self.depth += 1;
+        let found = inside(self)?;
+        self.depth -= 1;
+        self.variables.truncate(known);
+        Ok(found)
+    }
+
+    /// Reads `if` or `with`, and says whether it was `with`.
+    fn condition_word(&mut self) -> Option<bool> {
+        if self.eat_word("with") { Some(true) } else { self.eat_word("if").then_some(false) }
+    }
+
+    fn choice(&mut self, sets_dot: bool) -> Result<Node, String> {
+        let (mut arms, mut next, mut end) = (Vec::new(), Some(sets_dot), End::Text);
+        while let Some(sets_dot) = next {
+            let condition = self.pipeline(1)?;
+            self.close()?;
+            let nodes;
+            (nodes, end) = self.nodes()?;
+            arms.push(Arm { sets_dot, condition, nodes });
+            next = if end == End::Else { self.condition_word() } else { None };
+        }
+        Ok(Node::Choice(arms, self.otherwise(end)?))
+    }
+
+    fn range(&mut self) -> Result<Node, String> {
+        let over = self.pipeline(2)?;
+        self.close()?;
+        self.loops += 1;
+        let (body, end) = self.nodes()?;
+        self.loops -= 1;
+        Ok(Node::Range(over, body, self.otherwise(end)?))
+    }
+
+    /// Reads the rest of a block whose body has ended.
+    fn otherwise(&mut self, end: End) -> Result<Vec<Node>, String> {
+        let (nodes, end) = if end == End::Else { self.close().and_then(|()| self.nodes())? } else { (Vec::new(), end) };
+        if end == End::Block { Ok(nodes) } else { Err("a block without {{ end }}".to_owned()) }
+    }
+
+    fn pipeline(&mut self, variables_max: usize) -> Result<Pipeline, String> {
+        let (variables, declares) = self.targets(variables_max);
+        if !declares {
+            variables.iter().try_for_each(|name| self.check_known(name))?;
+        }
+        let is_call = word(self.rest.trim_start_matches(BLANKS)).is_some_and(|word| literal(word).is_none());
+        let first = if is_call { Command::Call(self.call(0)?) } else { Command::Operand(self.operand()?) };
+        let mut then = Vec::new();
+        while self.eat("|") {
+            then.push(self.call(1)?);
+        }
+        if declares {
+            self.variables.extend(&variables);
+        }
+        if self.variables.len() > VARIABLES_MAX {
+            return Err(format!("more than {VARIABLES_MAX} variables"));
+        }
+        Ok(Pipeline { variables: variables.into_iter().map(ToOwned::to_owned).collect(), declares, first, then })
+    }
+
+    /// Reads `$a :=`, `$a =` or `$a, $b :=`, if that follows. Also says whether it was `:=`.
+    fn targets(&mut self, most: usize) -> (Vec<&'a str>, bool) {
+        let (start, mut names) = (self.rest, Vec::new());
+        while let Some(name) = self.variable().filter(|_| names.len() < most) {
+            names.push(name);
+            let declares = self.eat(":=");
+            if declares || self.eat("=") {
+                return (names, declares);
+            }
+            if !self.eat(",") {
+                break;
+            }
+        }
+        self.rest = start;
+        (Vec::new(), false)
+    }
+
+    /// `piped`: the number of arguments that the call gets besides its own.
+    fn call(&mut self, piped: usize) -> Result<Call, String> {
+        self.rest = self.rest.trim_start_matches(BLANKS);
+        let name = word(self.rest).ok_or("a function must follow `|`")?;
+        self.rest = &self.rest[name.len()..];
+        let function =
+            Function::named(name).map_err(|why| if self.rest.contains("}}") { why } else { NOT_CLOSED.into() })?;
+        let mut arguments = Vec::new();
+        loop {
+            let next = self.rest.trim_start_matches(BLANKS);
+            if next.is_empty() || next.starts_with(['|', ')', '}']) || next.starts_with("-}}") {
+                break;
+            }
+            arguments.push(self.operand()?);
+        }
+        function.check_arguments(arguments.len() + piped)?;
+        Ok(Call { function, arguments })
+    }
+
+    fn operand(&mut self) -> Result<Operand, String> {
+        let term = self.term()?;
+        let mut fields = Vec::new();
+        while let Some(rest) = self.rest.strip_prefix('.') {
+            // Go takes no dash in a name, and needs `index` for it. We take both.
+            let length = rest.find(|c: char| c.is_whitespace() || "\"`|().}".contains(c)).unwrap_or(rest.len());
+            fields.extend((length > 0).then(|| rest[..length].to_owned()));
+            self.rest = &rest[length..];
+        }
+        Ok(Operand { term, fields })
+    }
+
+    fn term(&mut self) -> Result<Term, String> {
+        if let Some(name) = self.variable() {
+            return self.check_known(name).map(|()| Term::Variable(name.to_owned()));
+        }
+        if self.eat("(") {
+            let inner = self.nested(|it| it.pipeline(0))?;
+            return if self.eat(")") { Ok(Term::Group(Box::new(inner))) } else { Err("`(` without `)`".to_owned()) };
+        }
+        if self.eat("`") {
+            let text;
+            (text, self.rest) = self.rest.split_once('`').ok_or("a quote is not closed")?;
+            return Ok(Term::Literal(text.replace('\r', "").into()));
+        }
+        if self.eat("\"") {
+            return self.string().map(|text| Term::Literal(text.into()));
+        }
+        let is_part = |c: char| c.is_alphanumeric() || "_.+-".contains(c);
+        let token = &self.rest[..self.rest.find(|c| !is_part(c)).unwrap_or(self.rest.len())];
+        if let Some(value) = literal(token) {
+            self.rest = &self.rest[token.len()..];
+            return Ok(Term::Literal(value));
+        }
+        match self.rest.chars().next() {
+            Some('.') => Ok(Term::Dot),
+            None => Err(NOT_CLOSED.to_owned()),
+            Some(_) => {
+                Err("expected a value: a text in quotes, a number, a field, a variable, or a call in (..)".into())
+            }
         }
     }
-    if depth > 0 { Err("{{ with secret }} without {{ end }}".to_owned()) } else { Ok(found) }
-}
 
-fn print(words: &[Piece], action: &str) -> Result<Node, String> {
-    let unknown = || {
-        format!(
-            "`{{{{ {action} }}}}` is not supported; supported are env \"NAME\", file \"PATH\", key \"PATH\", \
-             keyOrDefault \"PATH\" \"VALUE\", with secret \"PATH\" and .Data.NAME inside of it, \
-             each with | trimSpace, toLower, toUpper, base64Decode"
-        )
-    };
-    let mut parts = words.split(|piece| *piece == Piece::Bare("|".to_owned()));
-    let word = match parts.next() {
-        Some([Piece::Bare(name), Piece::Quoted(variable)]) if name == "env" => Word::Env(variable.clone()),
-        Some([Piece::Bare(name), Piece::Quoted(path)]) if name == "file" => Word::File(path.clone()),
-        Some([Piece::Bare(name), Piece::Quoted(path)]) if name == "key" => Word::Key(path.clone(), None),
-        Some([Piece::Bare(name), Piece::Quoted(path), Piece::Quoted(default)]) if name == "keyOrDefault" => {
-            Word::Key(path.clone(), Some(default.clone()))
-        }
-        Some([Piece::Bare(name)]) if name.starts_with('.') && name.len() > 1 => {
-            Word::Field(name[1..].split('.').map(ToOwned::to_owned).collect())
-        }
-        _ => return Err(unknown()),
-    };
-    let pipe = |part: &[Piece]| match part {
-        [Piece::Bare(name)] => match name.as_str() {
-            "trimSpace" => Ok(Pipe::TrimSpace),
-            "toLower" => Ok(Pipe::ToLower),
-            "toUpper" => Ok(Pipe::ToUpper),
-            "base64Decode" => Ok(Pipe::Base64Decode),
-            _ => Err(unknown()),
-        },
-        _ => Err(unknown()),
-    };
-    Ok(Node::Print(word, parts.map(pipe).collect::<Result<_, _>>()?))
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Piece {
-    Bare(String),
-    Quoted(String),
-}
-
-fn words(action: &str) -> Result<Vec<Piece>, String> {
-    let mut found = Vec::new();
-    let mut chars = action.chars().peekable();
-    while let Some(c) = chars.next() {
-        match c {
-            c if c.is_whitespace() => {}
-            '|' => found.push(Piece::Bare("|".to_owned())),
-            '"' | '`' => {
-                let mut text = String::new();
-                loop {
-                    match chars.next() {
-                        Some(end) if end == c => break,
-                        Some('\\') if c == '"' => match chars.next() {
-                            Some('n') => text.push('\n'),
-                            Some('t') => text.push('\t'),
-                            Some(other @ ('"' | '\\')) => text.push(other),
-                            _ => return Err(format!("an unknown escape in `{{{{ {action} }}}}`")),
-                        },
-                        Some(other) => text.push(other),
-                        None => return Err(format!("a quote is not closed in `{{{{ {action} }}}}`")),
-                    }
-                }
-                found.push(Piece::Quoted(text));
+    /// Reads what follows an opening quote.
+    fn string(&mut self) -> Result<String, String> {
+        let mut bytes = Vec::new();
+        loop {
+            let length = self.rest.find(['"', '\\']).ok_or("a quote is not closed")?;
+            let (plain, rest) = self.rest.split_at(length);
+            bytes.extend(plain.as_bytes());
+            self.rest = &rest[1..];
+            if rest.starts_with('"') {
+                return String::from_utf8(bytes).map_err(|_| "the escapes in a text are not UTF-8".to_owned());
             }
-            c => {
-                let mut text = String::from(c);
-                while let Some(next) = chars.next_if(|c| !c.is_whitespace() && !matches!(c, '"' | '`' | '|')) {
-                    text.push(next);
-                }
-                found.push(Piece::Bare(text));
-            }
+            let length = super::go_escape(self.rest, &mut bytes);
+            self.rest = &self.rest[length.ok_or(r"an unknown escape; a backslash itself is written \\")?..];
         }
     }
-    Ok(found)
+
+    fn variable(&mut self) -> Option<&'a str> {
+        self.rest = self.rest.trim_start_matches(BLANKS);
+        let behind = self.rest.strip_prefix('$')?.trim_start_matches(|c: char| c.is_alphanumeric() || c == '_');
+        let name = &self.rest[..self.rest.len() - behind.len()];
+        self.rest = behind;
+        Some(name)
+    }
+
+    fn check_known(&self, name: &str) -> Result<(), String> {
+        if self.variables.contains(&name) { Ok(()) } else { Err(format!("the variable {name} is not defined")) }
+    }
+
+    /// Reads the end of an action.
+    fn close(&mut self) -> Result<(), String> {
+        if self.eat("-}}") {
+            self.rest = self.rest.trim_start_matches(BLANKS);
+        } else if !self.eat("}}") {
+            return Err(if self.rest.contains("}}") { "expected `|` or `}}` after a value" } else { NOT_CLOSED }.into());
+        }
+        Ok(())
+    }
+
+    /// Skips blanks, and reads the sign if it follows.
+    fn eat(&mut self, sign: &str) -> bool {
+        self.rest = self.rest.trim_start_matches(BLANKS);
+        self.rest.strip_prefix(sign).map(|rest| self.rest = rest).is_some()
+    }
+
+    fn eat_word(&mut self, expected: &str) -> bool {
+        word(self.rest.trim_start_matches(BLANKS)) == Some(expected) && self.eat(expected)
+    }
+}
+
+/// The name with which a text begins.
+fn word(text: &str) -> Option<&str> {
+    let length = text.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(text.len());
+    text.starts_with(|c: char| c.is_alphabetic() || c == '_').then(|| &text[..length])
+}
+
+/// `true`, `false`, `nil` or a number.
+fn literal(token: &str) -> Option<Value> {
+    match token {
+        "true" | "false" => return Some(Value::Bool(token == "true")),
+        "nil" => return Some(Value::Null),
+        _ => {}
+    }
+    let unsigned = token.strip_prefix(['+', '-']).unwrap_or(token);
+    if !unsigned.strip_prefix('.').unwrap_or(unsigned).starts_with(|c: char| c.is_ascii_digit()) {
+        return None;
+    }
+    let digits = unsigned.replace('_', "").to_ascii_lowercase();
+    let bases = [("0x", 16), ("0b", 2), ("0o", 8), ("0", 8), ("", 10)];
+    let whole = bases.iter().find_map(|(prefix, base)| i64::from_str_radix(digits.strip_prefix(prefix)?, *base).ok());
+    match whole {
+        Some(whole) => if token.starts_with('-') { whole.checked_neg() } else { Some(whole) }.map(Value::from),
+        None => token.parse::<f64>().ok().filter(|number| number.is_finite()).map(Value::from),
+    }
 }

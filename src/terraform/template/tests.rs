@@ -33,6 +33,79 @@ async fn every_source_is_filled_in_wherever_it_stands() {
 }
 
 #[tokio::test]
+async fn the_language_is_that_of_go() {
+    for (text, expected) in [
+        (
+            r#"{{ with secret "v2" }}{{ index .Data.data "api-key" }}/{{ .Data.data.api-key | urlquery }}{{ end }}"#,
+            "k 1/k+1",
+        ),
+        (r#"{{ with $s := secret "kv/fw" }}{{ index $s "Data" "port" | printf "%04d" }}{{ end }}"#, "0007"),
+        (r#"{{ (secret "kv/fw").Data.password | printf "%s:%q" "me" | base64Encode }}"#, "bWU6Imh1bnRlcjIi"),
+        (
+            r#"{{ with secret "kv/fw" }}{{ if .Data.no }}a{{ else if gt .Data.port 6 }}b{{ else }}c{{ end }}{{ end }}"#,
+            "b",
+        ),
+        (
+            r#"{{ with secret "kv/fw" }}{{ range $k, $v := .Data }}{{ $k }}={{ $v }};{{ end }}{{ end }}"#,
+            "password=hunter2;port=7;",
+        ),
+        (r#"{{ if eq (env "FW_HOST") "a" "fw.example" }}yes{{ else }}{{ secret "down" }}{{ end }}"#, "yes"),
+        (r#"{{ or (env "ABSENT") (envOrDefault "ABSENT" "b") (secret "down") }}{{ and 1 "" }}{{ not 0 }}"#, "btrue"),
+        (r#"{{ with env "ABSENT" }}a{{ else with "FW_HOST" | env }}{{ slice . 0 2 }}{{ len . }}{{ end }}"#, "fw10"),
+        (r#"{{ key (printf "%s/user" (index (split "." (env "FW_HOST")) 0)) | trimSpace }}"#, "admin"),
+        (r#"{{ keyExists "fw/user" }} {{ keyExists "absent" }}"#, "true false"),
+        (
+            r#"{{ with secret "pki/issue/x" "cn = a=b" "" }}{{ .Data | toJSON }}{{ .Auth.ClientToken }}{{ end }}"#,
+            r#"{"cn":"a=b"}made"#,
+        ),
+        ("a \n{{-\n/* }} */ -}} {{env \"ABSENT\"}}{{ \"}}\\x41\\u00fc\" }}{{ print 1 -2 `x` 0x10 }}", "a}}Aü1 -2x16"),
+        (
+            r#"{{ $n := env "X" }}{{ range 9 }}{{ if eq . 1 }}{{ continue }}{{ end }}{{ $n = print $n . }}{{ if eq . 3 }}{{ break }}{{ end }}{{ end }}{{ $n }}"#,
+            "023",
+        ),
+    ] {
+        let resolved = resolve(&with(&json!({"a": text})), true).await.expect(text);
+        assert_eq!(resolved.providers[0].args["a"], expected, "{text}");
+    }
+}
+
+#[test]
+fn placeholders_of_other_languages_are_text() {
+    for text in ["{{ key }}", "{{env}}", "{{ .Name }}", "{{ name | env }}", "{{ if .A }}x{{ end }}", "{{{{"] {
+        assert!(!is_template(text), "{text}");
+    }
+}
+
+#[test]
+fn a_constant_is_no_template_whatever_it_holds() {
+    let constants =
+        ["<<E\n{{ env \"FW_HOST\" }}\nE", "\"{{ file `/no/such` }}\"", "[<<E\n{{ key \"a\" }}{{ end }}\nE\n]"];
+    for text in constants {
+        let texts = RunTexts { variables: [("a".to_owned(), text.to_owned())].into(), ..RunTexts::default() };
+        assert_eq!(texts.templated_variables().len(), 0, "{text}");
+        assert_eq!(fill_here(&texts, &env()).unwrap().texts.variables["a"], text);
+    }
+}
+
+#[test]
+fn what_is_computed_from_a_secret_is_a_secret_and_a_condition_may_ask_for_a_missing_value() {
+    let text = r#"{{ if not (env "ABSENT") }}{{ printf "me:%s" (env "FW_HOST") | toUpper }}{{ "plain" }}{{ end }}"#;
+    let texts = RunTexts { set: [("A".to_owned(), text.to_owned())].into(), ..RunTexts::default() };
+    assert_eq!(fill_here(&texts, &env()).unwrap().secrets, ["ME:FW.EXAMPLE", "fw.example"]);
+    assert_eq!(variables(text), ["ABSENT", "FW_HOST"]);
+}
+
+proptest::proptest! {
+    #[test]
+    fn no_text_panics(
+        text in r#"(\{\{|\}\}|[ "`\\|().$=,é1%-]|:=|if |else |end|range |printf |index |slice |"%5.2s"){0,20}"#,
+    ) {
+        let set = [("A".to_owned(), format!("{{{{ env \"FW_HOST\" }}}}{{{{ {text} }}}}"))].into();
+        drop(fill_here(&RunTexts { set, ..RunTexts::default() }, &env()));
+    }
+}
+
+#[tokio::test]
 async fn a_value_used_twice_is_fetched_once() {
     let settings = with(&json!({"a": "{{ key \"fw/user\" }}", "b": "{{ key \"fw/user\" }}"}));
     let asked = Mutex::new(Vec::new());
@@ -59,7 +132,15 @@ async fn an_unresolved_template_is_an_error_with_its_location() {
     refuse("{{ env \"X\" }}{{ end }}", "without a block").await;
     refuse("{{ env \"X\" }}{{ .Data.x }}", "outside of").await;
     refuse("{{ env \"X\" }}{{ range services }}{{ end }}", "is not supported; supported are env").await;
-    refuse("{{ env \"X\" | printf }}", "is not supported").await;
+    refuse("{{ env \"X\" | printf \"%s %s\" }}", "one fitting value for each").await;
+    refuse("{{ env \"X\" \"Y\" }}", "`env` takes 1 argument(s) and has 2").await;
+    refuse("{{ env \"X\" }}{{ if 1 }}{{ $a := 1 }}{{ end }}{{ $a }}", "$a is not defined").await;
+    refuse("{{ with secret \"kv/fw\" }}{{ index .Data \"a-b\" }}{{ end }}", "has no `.Data.a-b`").await;
+    refuse("{{ with secret \"pki\" \"name\" }}{{ end }}", "takes arguments such as").await;
+    refuse("{{ env \"X\" }}{{ range 1000000000 }}{{ end }}", "too many steps").await;
+    refuse("{{ $a := env \"FW_HOST\" }}{{ range 99 }}{{ $a = print $a $a }}{{ end }}", "too many steps").await;
+    refuse("{{ range 999 }}{{ key (print .) }}{{ end }}", "more than 100 values").await;
+    refuse(&format!("{{{{ env \"X\" }}}}{{{{ {}", "(".repeat(100_000)), "nested deeper").await;
     refuse("{{ env \"X\" }}{{ oops", "without `}}`").await;
     refuse("{{ with secret \"down\" }}{{ end }}", "secret \"down\" of Vault: sealed").await;
     refuse(&"{{ with secret \"kv/fw\" }}".repeat(50), "nested deeper").await;
@@ -91,7 +172,7 @@ async fn files_lose_the_end_of_their_last_line_and_what_was_put_in_is_known() {
     assert_eq!((&args["a"], &args["b"]), (&json!("x-hunter2"), &json!("x-a\nb\n")));
     assert_eq!(filled.secrets, ["hunter2", "a\nb\n", "fw.example"], "Consul's values are no secrets");
     for (path, why) in [
-        (file("binary", b"\xff"), "is not text (UTF-8)"),
+        (file("binary", b"\xff"), "is not UTF-8"),
         (dir.path().display().to_string(), "is not a regular file"),
         (file("large", &vec![b'x'; 257 << 10]), "is larger than 256 KiB"),
         ("/no/such".to_owned(), "cannot be read: No such file"),
@@ -147,8 +228,9 @@ async fn resolve(settings: &Settings, has_vault: bool) -> Result<Settings, Dynam
         Lookup::Key(_) => Ok(Value::Null),
         Lookup::Secret(path) if path == "kv/fw" => Ok(json!({"data": {"password": "hunter2", "port": 7}})),
         Lookup::Secret(path) if path == "down" => Err("sealed".to_owned()),
+        Lookup::SecretWrite(_, data) => Ok(json!({"data": data.0, "auth": {"client_token": "made"}})),
         Lookup::File(path) => Err(format!("nobody asks for {path}")),
-        Lookup::Secret(_) => Ok(json!({"data": {"data": {"token": "b3Blbg=="}, "metadata": {}}})),
+        Lookup::Secret(_) => Ok(json!({"data": {"data": {"token": "b3Blbg==", "api-key": "k 1"}, "metadata": {}}})),
     };
     fill(settings, &env(), has_vault, fetch).await.map(|filled| filled.texts)
 }

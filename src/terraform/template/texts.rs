@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::super::Settings;
 use super::super::hcl::quoted;
-use super::{DynamicError, is_template};
+use super::{DynamicError, is_template, is_template_variable};
 
 /// Where a text stands, for people.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -116,7 +116,7 @@ impl RunTexts {
 
     /// Names of the variables that are templates.
     pub fn templated_variables(&self) -> BTreeSet<String> {
-        self.variables.iter().filter(|(_, text)| is_template(text)).map(|(name, _)| name.clone()).collect()
+        self.variables.iter().filter(|(_, text)| is_template_variable(text)).map(|(name, _)| name.clone()).collect()
     }
 
     /// Quotes variables whose templates were filled in. A template gives a plain text, but a variable is an HCL value.
@@ -132,7 +132,7 @@ impl Texts for RunTexts {
         self.settings.each(visit)?;
         let block = format!("task {:?}", self.task);
         let place = |key: String| TextLocation { block: block.clone(), key, is_strict: true };
-        for (name, text) in &mut self.variables {
+        for (name, text) in self.variables.iter_mut().filter(|(_, text)| is_template_variable(text)) {
             at(&place(format!("variables.{name}")), text, visit)?;
         }
         for (name, text) in &mut self.set {

@@ -7,6 +7,7 @@ use serde_json::{Map, Value};
 use super::super::arguments::{blocks, is_backend_block};
 use super::super::hcl::{DEPTH_MAX, is_identifier};
 use super::super::inputs::agents_own;
+use super::super::literal::Constant;
 use super::super::{Backend, Provider, Settings, directory, literal};
 use super::WorkspaceError;
 use crate::task::spec::{TaskSpec, TerraformWork};
@@ -21,7 +22,7 @@ pub(super) struct CheckedTask<'a> {
     /// Its providers by name, sorted; `None`: not configured, so an empty block.
     pub(super) providers: Vec<(&'a str, Option<&'a Provider>)>,
     /// Its own variables, sorted.
-    pub(super) variables: Vec<(&'a str, Value)>,
+    pub(super) variables: Vec<(&'a str, Constant)>,
 }
 
 pub(super) fn check<'a>(

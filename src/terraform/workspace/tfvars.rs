@@ -37,7 +37,7 @@ pub(super) fn provider_value(provider: &Provider) -> Expr {
 pub(super) fn own(parts: &CheckedTask<'_>, sensitive: &BTreeSet<String>) -> Body {
     let mut body = Body::default();
     for (name, value) in parts.variables.iter().filter(|(name, _)| !sensitive.contains(*name)) {
-        body.attribute(name, sorted(value));
+        body.attribute(name, value.to_expr());
     }
     body
 }
@@ -45,11 +45,13 @@ pub(super) fn own(parts: &CheckedTask<'_>, sensitive: &BTreeSet<String>) -> Body
 /// The values that are written to no file: `TF_VAR_name` with the value as Terraform reads it from the environment.
 pub(super) fn by_env(parts: &CheckedTask<'_>, sensitive: &BTreeSet<String>) -> BTreeMap<String, String> {
     let own = parts.variables.iter().filter(|(name, _)| sensitive.contains(*name));
-    let own = own.map(|(name, value)| match value {
+    let own = own.map(|(name, constant)| match constant.value() {
         // A variable of a plain type is read as it stands, every other one as an expression.
-        Value::String(text) => (*name, text.clone()),
-        Value::Null | Value::Bool(_) | Value::Number(_) => (*name, value.to_string()),
-        Value::Array(_) | Value::Object(_) => (*name, expression(sorted(value))),
+        Some(Value::String(text)) => (*name, text.clone()),
+        Some(value @ (Value::Null | Value::Bool(_) | Value::Number(_))) => (*name, value.to_string()),
+        Some(Value::Array(_) | Value::Object(_)) => (*name, expression(constant.to_expr())),
+        // A heredoc needs the end of its last line.
+        None => (*name, expression(constant.to_expr()) + "\n"),
     });
     let providers = parts.providers.iter().filter_map(|(name, provider)| Some((*name, (*provider)?)));
     let providers = providers.filter(|(_, provider)| provider.by_env);

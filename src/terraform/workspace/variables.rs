@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use super::super::Binary;
-use super::super::arguments::sorted;
 use super::super::hcl::{Body, Expr, Type};
 use super::super::inputs::{extra, members_type, services_type};
 use super::names::CheckedTask;
@@ -69,7 +68,7 @@ pub(super) fn own(parts: &CheckedTask<'_>, sensitive: &BTreeSet<String>, binary:
         if sensitive.contains(*name) && binary.version.at_least(0, 14) {
             variable.attribute("sensitive", Expr::Bool(true));
         }
-        variable.attribute("type", Expr::Type(Type::of(&sorted(value))));
+        variable.attribute("type", Expr::Type(Type::of(&value.to_expr())));
         if index > 0 {
             body.blank();
         }

@@ -153,7 +153,7 @@ proptest! {
         prop_assert_eq!(parsed.attributes().count(), 3);
         prop_assert_eq!(parsed.blocks().count(), 0);
         let read = |name| -> Value {
-            super::super::super::literal::from_expression(&parsed.get_attribute(name).unwrap().value).unwrap()
+            crate::terraform::testing::literal(&parsed.get_attribute(name).unwrap().value)
         };
         let sorted = |tags: &[String]| { let mut tags = tags.to_vec(); tags.sort(); tags };
         prop_assert_eq!(read("consul_kv"), json!(map));

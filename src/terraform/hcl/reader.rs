@@ -1,0 +1,475 @@
+//! Reads HCL 2, the language of Terraform, in time proportional to the text.
+//!
+//! It finds where each expression ends, and what it refers to. It gives a value only to plain literals. It computes
+//! nothing: Terraform gets every other expression as it was written.
+//!
+//! Errors never quote the text, which may be a secret.
+
+mod number;
+mod text;
+
+use std::ops::Range;
+
+use serde_json::{Map, Value};
+
+use super::DEPTH_MAX;
+
+pub use number::exact as exact_number;
+
+/// Why a text is not HCL.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SyntaxError {
+    /// Where it was noticed, in bytes.
+    pub at: usize,
+    /// What is wrong.
+    pub mistake: Mistake,
+}
+
+/// What is wrong with a text.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Mistake {
+    /// Something else belongs here.
+    #[error("expected {0}")]
+    Expected(&'static str),
+    /// A string, heredoc or comment begins here and has no end.
+    #[error("{0} that does not end")]
+    Open(&'static str),
+    /// Too deep.
+    #[error("nested deeper than {DEPTH_MAX}")]
+    Depth,
+}
+
+/// An expression that was read.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Expression {
+    /// Its place in the text.
+    pub range: Range<usize>,
+    /// Its value, if it is a literal that JSON carries exactly.
+    pub value: Option<Value>,
+    /// Why it is not a constant: "a reference" or "a function call".
+    pub not_constant: Option<&'static str>,
+    /// The strings and numbers in it.
+    pub leaves: Vec<String>,
+}
+
+/// An attribute or a block.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Item {
+    /// The first word.
+    pub name: String,
+    /// The place of that word.
+    pub range: Range<usize>,
+    /// What follows it.
+    pub content: Content,
+}
+
+/// What follows the name of an item.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Content {
+    /// `= value`.
+    Attribute(Expression),
+    /// Labels and a body.
+    Block(Vec<String>, Vec<Item>),
+}
+
+/// Reads a whole file.
+pub fn file(text: &str) -> Result<Vec<Item>, SyntaxError> {
+    let read = |is_lenient| {
+        let mut reader = Reader::new(text, is_lenient);
+        let items = reader.body(0)?;
+        if reader.rest().is_empty() { Ok(items) } else { Err(reader.expected("a name")) }
+    };
+    read(false).or_else(|error| read(true).or(Err(error)))
+}
+
+/// Reads a text that is one expression.
+pub fn expression(text: &str) -> Result<Expression, SyntaxError> {
+    let read = |is_lenient| {
+        let mut reader = Reader::new(text, is_lenient);
+        reader.skip_lines()?;
+        let expression = reader.whole_expression()?;
+        reader.skip_lines()?;
+        if reader.rest().is_empty() { Ok(expression) } else { Err(reader.expected("the end of the value")) }
+    };
+    // Terraform must not get a text that only we can read.
+    read(false).or_else(|error| read(true).ok().filter(|expression| expression.value.is_some()).ok_or(error))
+}
+
+/// The value of what was read; `None`: it is not a literal.
+type Read = Result<Option<Value>, SyntaxError>;
+
+/// Longer ones first.
+const OPERATORS: [&str; 13] = ["==", "!=", "<=", ">=", "&&", "||", "<", ">", "+", "-", "*", "/", "%"];
+
+struct Reader<'a> {
+    text: &'a str,
+    at: usize,
+    /// The end of the last token.
+    end: usize,
+    /// Whether line ends are blanks here. They are in brackets and parentheses, but not in braces.
+    joins_lines: bool,
+    /// Also takes what Terraform refuses and stored tasks may have: a comma or bracket behind the marker that ends a
+    /// heredoc, and `for` as the first key.
+    is_lenient: bool,
+    depth: usize,
+    /// The variables of the `for` expressions around this place.
+    bound: Vec<&'a str>,
+    not_constant: Option<&'static str>,
+    leaves: Vec<String>,
+}
+
+impl<'a> Reader<'a> {
+    fn new(text: &'a str, is_lenient: bool) -> Self {
+        let at = text.len() - text.strip_prefix('\u{feff}').unwrap_or(text).len();
+        Self {
+            text,
+            at,
+            end: at,
+            joins_lines: false,
+            is_lenient,
+            depth: 0,
+            bound: Vec::new(),
+            not_constant: None,
+            leaves: Vec::new(),
+        }
+    }
+
+    /// Reads up to a `}` or the end of the text.
+    fn body(&mut self, depth: usize) -> Result<Vec<Item>, SyntaxError> {
+        let mut items = Vec::new();
+        loop {
+            self.skip_lines()?;
+            if self.rest().is_empty() || self.rest().starts_with('}') {
+                return Ok(items);
+            }
+            let start = self.at;
+            let name = self.name("a name")?.to_owned();
+            let range = start..self.at;
+            let content =
+                if self.eat("=")? { Content::Attribute(self.whole_expression()?) } else { self.block(depth)? };
+            items.push(Item { name, range, content });
+            self.skip()?;
+            if !self.rest().is_empty() && !self.rest().starts_with(['\n', '}']) {
+                return Err(self.expected("the end of the line"));
+            }
+        }
+    }
+
+    fn block(&mut self, depth: usize) -> Result<Content, SyntaxError> {
+        let mut labels = Vec::new();
+        while !self.eat("{")? {
+            labels.push(if self.rest().starts_with('"') {
+                let Some(Value::String(label)) = self.quoted()? else { return Err(self.expected("a plain label")) };
+                label
+            } else {
+                self.name("`=`")?.to_owned()
+            });
+        }
+        if depth == DEPTH_MAX {
+            return Err(SyntaxError { at: self.at, mistake: Mistake::Depth });
+        }
+        let items = self.body(depth + 1)?;
+        self.expect("}", "`}`")?;
+        Ok(Content::Block(labels, items))
+    }
+
+    fn whole_expression(&mut self) -> Result<Expression, SyntaxError> {
+        self.skip()?;
+        self.leaves.clear();
+        let start = self.at;
+        let value = self.expression()?;
+        let (not_constant, leaves) = (self.not_constant.take(), std::mem::take(&mut self.leaves));
+        Ok(Expression { range: start..self.end, value, not_constant, leaves })
+    }
+
+    /// The precedence of operators does not matter, because nothing is computed.
+    fn expression(&mut self) -> Read {
+        if self.depth > DEPTH_MAX {
+            return Err(SyntaxError { at: self.at, mistake: Mistake::Depth });
+        }
+        self.depth += 1;
+        let mut value = self.operand()?;
+        while let Some(operator) = OPERATORS.iter().find(|operator| self.rest().starts_with(**operator)) {
+            self.advance(operator.len());
+            self.operand()?;
+            value = None;
+        }
+        if self.eat("?")? {
+            self.expression()?;
+            self.expect(":", "`:` and the second value of the condition")?;
+            self.expression()?;
+            value = None;
+        }
+        self.depth -= 1;
+        Ok(value)
+    }
+
+    /// A term with its signs, attributes and indexes, and the blanks behind it.
+    fn operand(&mut self) -> Read {
+        let (mut minuses, mut is_literal) = (0_usize, true);
+        loop {
+            if self.eat("-")? {
+                minuses += 1;
+            } else if self.eat("!")? {
+                is_literal = false;
+            } else {
+                break;
+            }
+        }
+        let value = if self.rest().starts_with(|c: char| c.is_ascii_digit()) {
+            let digits = self.number()?;
+            let signed = format!("{}{digits}", if minuses == 1 { "-" } else { "" });
+            let number = number::exact(&signed);
+            self.leaves.push(number.as_ref().map_or(signed, ToString::to_string));
+            number.filter(|_| minuses < 2).map(Value::Number)
+        } else {
+            self.term()?.filter(|_| minuses == 0)
+        };
+        while self.step()? {
+            is_literal = false;
+        }
+        Ok(value.filter(|_| is_literal))
+    }
+
+    /// Reads `.name`, `.0`, `.*`, `[index]` or `[*]`, if one follows.
+    fn step(&mut self) -> Result<bool, SyntaxError> {
+        if self.eat("[")? {
+            self.enclosed(true, ("]", "`]`"), |it| if it.eat("*")? { Ok(None) } else { it.expression() })?;
+        } else if self.rest().starts_with("...") || !self.eat(".")? {
+            return Ok(false);
+        } else if !self.eat("*")? {
+            if self.rest().starts_with(|c: char| c.is_ascii_digit()) {
+                self.number()?;
+            } else {
+                self.name("the name of an attribute")?;
+            }
+        }
+        Ok(true)
+    }
+
+    fn number(&mut self) -> Result<&'a str, SyntaxError> {
+        let digits = number::token(self.rest()).ok_or_else(|| self.expected("a number"))?;
+        self.advance(digits.len());
+        Ok(digits)
+    }
+
+    fn term(&mut self) -> Read {
+        if self.rest().starts_with('"') {
+            self.quoted()
+        } else if self.rest().starts_with("<<") {
+            self.heredoc()
+        } else if self.eat("(")? {
+            self.enclosed(true, (")", "`)`"), Self::expression)
+        } else if self.eat("[")? {
+            self.enclosed(true, ("]", "`,` or `]`"), Self::list)
+        } else if self.eat("{")? {
+            self.enclosed(false, ("}", "`,`, a new line or `}`"), Self::object)
+        } else {
+            self.word()
+        }
+    }
+
+    /// Reads what stands between brackets, and the closing one: its text, and how an error names it.
+    fn enclosed(
+        &mut self,
+        joins_lines: bool,
+        close: (&str, &'static str),
+        inside: impl FnOnce(&mut Self) -> Read,
+    ) -> Read {
+        let outside = std::mem::replace(&mut self.joins_lines, joins_lines);
+        let value = inside(self)?;
+        self.expect(close.0, close.1)?;
+        self.joins_lines = outside;
+        Ok(value)
+    }
+
+    fn word(&mut self) -> Read {
+        let name = self.name("a value")?;
+        self.skip()?;
+        if self.rest().starts_with('(') || self.rest().starts_with("::") {
+            self.not_constant.get_or_insert("a function call");
+            while self.eat("::")? {
+                self.name("the name of a function")?;
+            }
+            self.expect("(", "`(`")?;
+            return self.enclosed(true, (")", "`,` or `)`"), |it| {
+                it.items(')')?;
+                it.eat("...").map(|_| None)
+            });
+        }
+        if !matches!(name, "true" | "false" | "null") && !self.bound.contains(&name) {
+            self.not_constant.get_or_insert("a reference");
+        }
+        Ok(if name == "null" { Some(Value::Null) } else { name.parse().ok().map(Value::Bool) })
+    }
+
+    fn list(&mut self) -> Read {
+        if self.eat_word("for")? { self.repetition(false) } else { self.items(']') }
+    }
+
+    fn items(&mut self, close: char) -> Read {
+        let mut items = Some(Vec::new());
+        loop {
+            self.skip()?;
+            if self.rest().starts_with(close) {
+                break;
+            }
+            match (self.expression()?, &mut items) {
+                (Some(item), Some(items)) => items.push(item),
+                _ => items = None,
+            }
+            if !self.eat(",")? {
+                break;
+            }
+        }
+        Ok(items.map(Value::Array))
+    }
+
+    /// Of a key that is repeated, the last value counts.
+    fn object(&mut self) -> Read {
+        self.skip_lines()?;
+        let is_key = |rest: &str| rest.trim_start_matches("for").trim_start().starts_with(['=', ':']);
+        if !(self.is_lenient && is_key(self.rest())) && self.eat_word("for")? {
+            self.joins_lines = true;
+            return self.repetition(true);
+        }
+        let mut entries = Some(Map::new());
+        while !self.rest().starts_with('}') {
+            let key = self.key()?;
+            if !self.eat(":")? {
+                self.expect("=", "`=` or `:` after the key")?;
+            }
+            match (key, self.expression()?, &mut entries) {
+                (Some(key), Some(value), Some(entries)) => drop(entries.insert(key, value)),
+                _ => entries = None,
+            }
+            if !self.eat(",")? && !self.eat("\n")? {
+                break;
+            }
+            self.skip_lines()?;
+        }
+        Ok(entries.map(Value::Object))
+    }
+
+    /// A name alone is the key itself, even `true` and `null`.
+    fn key(&mut self) -> Result<Option<String>, SyntaxError> {
+        let (start, leaves) = (self.at, self.leaves.len());
+        if let Some(name) = identifier(self.rest()) {
+            self.advance(name.len());
+            self.skip()?;
+            if self.rest().starts_with(['=', ':']) && !self.rest().starts_with("==") && !self.rest().starts_with("::") {
+                return Ok(Some(name.to_owned()));
+            }
+            self.at = start;
+        }
+        let key = self.expression()?;
+        self.leaves.truncate(leaves);
+        Ok(match key {
+            Some(Value::String(key)) => Some(key),
+            // Terraform writes a number without an exponent.
+            Some(Value::Number(key)) => Some(key.to_string()).filter(|key| !key.contains('e')),
+            Some(Value::Null | Value::Bool(_) | Value::Array(_) | Value::Object(_)) | None => None,
+        })
+    }
+
+    /// What follows `for` in a list or an object.
+    fn repetition(&mut self, has_keys: bool) -> Read {
+        let outside = self.bound.len();
+        self.bind()?;
+        self.expect(":", "`:`")?;
+        self.expression()?;
+        if has_keys {
+            self.expect("=>", "`=>`")?;
+            self.expression()?;
+            self.eat("...")?;
+        }
+        if self.eat_word("if")? {
+            self.expression()?;
+        }
+        self.bound.truncate(outside);
+        Ok(None)
+    }
+
+    /// Reads `key, value in collection`. The names are known afterwards.
+    fn bind(&mut self) -> Result<(), SyntaxError> {
+        let mut names = vec![self.name("a name")?];
+        if self.eat(",")? {
+            names.push(self.name("a name")?);
+        }
+        if !self.eat_word("in")? {
+            return Err(self.expected("`in`"));
+        }
+        self.expression()?;
+        self.bound.extend(names);
+        Ok(())
+    }
+
+    fn rest(&self) -> &'a str {
+        &self.text[self.at..]
+    }
+
+    fn advance(&mut self, bytes: usize) {
+        self.at += bytes;
+        self.end = self.at;
+    }
+
+    fn expected(&self, what: &'static str) -> SyntaxError {
+        SyntaxError { at: self.at, mistake: Mistake::Expected(what) }
+    }
+
+    /// Skips blanks, and reads the sign if it follows.
+    fn eat(&mut self, sign: &str) -> Result<bool, SyntaxError> {
+        self.skip()?;
+        let follows = self.rest().starts_with(sign);
+        if follows {
+            self.advance(sign.len());
+        }
+        Ok(follows)
+    }
+
+    fn eat_word(&mut self, word: &str) -> Result<bool, SyntaxError> {
+        self.skip()?;
+        Ok(identifier(self.rest()) == Some(word) && self.eat(word)?)
+    }
+
+    fn expect(&mut self, sign: &str, what: &'static str) -> Result<(), SyntaxError> {
+        if self.eat(sign)? { Ok(()) } else { Err(self.expected(what)) }
+    }
+
+    fn name(&mut self, what: &'static str) -> Result<&'a str, SyntaxError> {
+        self.skip()?;
+        let name = identifier(self.rest()).ok_or_else(|| self.expected(what))?;
+        self.advance(name.len());
+        Ok(name)
+    }
+
+    fn skip_lines(&mut self) -> Result<(), SyntaxError> {
+        let outside = std::mem::replace(&mut self.joins_lines, true);
+        self.skip()?;
+        self.joins_lines = outside;
+        Ok(())
+    }
+
+    /// Skips blanks and comments.
+    fn skip(&mut self) -> Result<(), SyntaxError> {
+        loop {
+            self.at += match self.text.as_bytes()[self.at..] {
+                [b' ' | b'\t' | b'\r', ..] => 1,
+                [b'\n', ..] if self.joins_lines => 1,
+                [b'#', ..] | [b'/', b'/', ..] => self.rest().find('\n').unwrap_or(self.rest().len()),
+                [b'/', b'*', ..] => {
+                    let open = SyntaxError { at: self.at, mistake: Mistake::Open("a comment") };
+                    self.rest()[2..].find("*/").ok_or(open)? + 4
+                }
+                _ => return Ok(()),
+            };
+        }
+    }
+}
+
+/// The name with which a text begins.
+fn identifier(text: &str) -> Option<&str> {
+    let is_part = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-') || !(c.is_ascii() || c.is_whitespace());
+    let begins = text.starts_with(|c: char| c.is_alphabetic() || c == '_');
+    begins.then(|| &text[..text.find(|c| !is_part(c)).unwrap_or(text.len())])
+}

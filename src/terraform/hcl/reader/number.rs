@@ -1,0 +1,40 @@
+//! Numbers. Terraform keeps about 150 digits of them, JSON as we write it 17.
+
+use serde_json::Number;
+
+/// The number with which a text begins; `None`: it has two points or two exponents.
+pub(super) fn token(text: &str) -> Option<&str> {
+    let mut length = 0;
+    loop {
+        length += match text.as_bytes()[length..] {
+            [b'0'..=b'9' | b'.', ..] => 1,
+            [b'e' | b'E', b'0'..=b'9', ..] => 2,
+            [b'e' | b'E', b'+' | b'-', b'0'..=b'9', ..] => 3,
+            _ => break,
+        };
+    }
+    Some(text[..length].trim_end_matches('.')).filter(|token| token.parse::<f64>().is_ok())
+}
+
+/// The number of a decimal text, if it is written again with exactly the same value.
+pub fn exact(text: &str) -> Option<Number> {
+    let whole = |text: &str| text.parse::<u64>().map(Number::from).or_else(|_| text.parse::<i64>().map(Number::from));
+    let number = whole(text).ok().or_else(|| {
+        let float: f64 = text.parse().ok()?;
+        let digits = (float.fract() == 0.0).then(|| format!("{float:.0}"));
+        digits.and_then(|digits| whole(&digits).ok()).or_else(|| Number::from_f64(float))
+    })?;
+    (scientific(text)? == scientific(&number.to_string())?).then_some(number)
+}
+
+/// Whether it is negative, its digits without zeros at the ends, and the power of ten of the last one.
+fn scientific(text: &str) -> Option<(bool, String, i64)> {
+    let unsigned = text.trim_start_matches('-');
+    let (mantissa, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let all = format!("{whole}{fraction}");
+    let digits = all.trim_end_matches('0');
+    let shift = i64::try_from(digits.len()).ok()? - i64::try_from(whole.len()).ok()?;
+    let power = if digits.is_empty() { 0 } else { exponent.parse::<i64>().ok()?.checked_sub(shift)? };
+    Some((text.starts_with('-'), digits.trim_start_matches('0').to_owned(), power))
+}

@@ -1,0 +1,152 @@
+//! Strings in quotes and heredocs, with their interpolations and directives.
+
+use serde_json::Value;
+
+use super::{DEPTH_MAX, Mistake, Read, Reader, SyntaxError, identifier};
+
+/// A string while it is read.
+#[derive(Default)]
+struct Text {
+    /// What was read since the last interpolation or directive.
+    literal: String,
+    is_computed: bool,
+    /// The open directives: the word that ends each, and the number of names that were known before it.
+    open: Vec<(&'static str, usize)>,
+}
+
+impl Reader<'_> {
+    pub(super) fn quoted(&mut self) -> Read {
+        let open = SyntaxError { at: self.at, mistake: Mistake::Open("a string") };
+        self.advance(1);
+        let mut text = Text::default();
+        loop {
+            match self.rest().chars().next() {
+                None => return Err(open),
+                Some('"') => break,
+                Some('\\') => text.literal.push(self.escape()?),
+                Some(c) => self.piece(c, &mut text)?,
+            }
+        }
+        self.advance(1);
+        self.finish(text)
+    }
+
+    /// It ends at the first line that holds nothing but its marker and blanks.
+    pub(super) fn heredoc(&mut self) -> Read {
+        let open = SyntaxError { at: self.at, mistake: Mistake::Open("a heredoc") };
+        let is_indented = self.rest().starts_with("<<-");
+        self.advance(2 + usize::from(is_indented));
+        let marker = identifier(self.rest()).ok_or_else(|| self.expected("the marker of the heredoc"))?;
+        self.advance(marker.len());
+        let line_end = ["\n", "\r\n"].into_iter().find(|end| self.rest().starts_with(end));
+        self.advance(line_end.ok_or_else(|| self.expected("a new line after the marker"))?.len());
+        let mut text = Text::default();
+        loop {
+            let line = self.rest().split('\n').next().unwrap_or_default();
+            let ends = |behind: &&str| {
+                behind.trim().is_empty()
+                    || self.is_lenient && behind.trim_start().starts_with([',', ']', '}', ')', '#'])
+            };
+            if let Some(behind) = line.trim_start().strip_prefix(marker).filter(ends) {
+                self.advance(line.len() - behind.len());
+                self.at += behind.len() - behind.trim_start().len();
+                break;
+            }
+            loop {
+                let Some(c) = self.rest().chars().next() else { return Err(open) };
+                self.piece(c, &mut text)?;
+                if c == '\n' {
+                    break;
+                }
+            }
+        }
+        if is_indented {
+            text.literal = unindented(&text.literal);
+        }
+        self.finish(text)
+    }
+
+    fn finish(&mut self, text: Text) -> Read {
+        if !text.open.is_empty() {
+            return Err(self.expected("`%{ endif }` or `%{ endfor }` before the end of the string"));
+        }
+        self.leaves.push(text.literal.clone());
+        Ok((!text.is_computed).then_some(Value::String(text.literal)))
+    }
+
+    /// Reads the character `c`, or the interpolation or directive that it begins.
+    fn piece(&mut self, c: char, text: &mut Text) -> Result<(), SyntaxError> {
+        match self.rest().as_bytes() {
+            [b'$', b'$', b'{', ..] | [b'%', b'%', b'{', ..] => {
+                text.literal.extend([c, '{']);
+                self.advance(3);
+            }
+            [b'$' | b'%', b'{', behind @ ..] => {
+                text.is_computed = true;
+                self.leaves.push(std::mem::take(&mut text.literal));
+                self.advance(2 + usize::from(behind.starts_with(b"~")));
+                self.enclosed(true, ("}", "`}`"), |it| {
+                    if c == '$' { it.expression().map(drop) } else { it.directive(text) }?;
+                    it.eat("~").map(|_| None)
+                })?;
+            }
+            _ => {
+                text.literal.push(c);
+                self.advance(c.len_utf8());
+            }
+        }
+        Ok(())
+    }
+
+    fn directive(&mut self, text: &mut Text) -> Result<(), SyntaxError> {
+        let (at, known) = (self.at, self.bound.len());
+        match (self.name("`if` or `for`")?, text.open.last().copied()) {
+            _ if text.open.len() > DEPTH_MAX => return Err(SyntaxError { at, mistake: Mistake::Depth }),
+            ("if", _) => {
+                self.expression()?;
+                text.open.push(("endif", known));
+            }
+            ("for", _) => {
+                self.bind()?;
+                text.open.push(("endfor", known));
+            }
+            ("else", Some(("endif", _))) => {}
+            (word, Some((end, known))) if word == end => {
+                self.bound.truncate(known);
+                text.open.pop();
+            }
+            _ => return Err(SyntaxError { at, mistake: Mistake::Expected("`if`, `for` or the end of the last one") }),
+        }
+        Ok(())
+    }
+
+    /// Takes the escapes of JSON too, because the API takes values as JSON.
+    fn escape(&mut self) -> Result<char, SyntaxError> {
+        let rest = self.rest();
+        let code = |digits: usize| {
+            let hex = rest.get(2..2 + digits).filter(|hex| hex.bytes().all(|digit| digit.is_ascii_hexdigit()))?;
+            Some((char::from_u32(u32::from_str_radix(hex, 16).ok()?)?, 2 + digits))
+        };
+        let found = match rest.as_bytes().get(1) {
+            Some(b'n') => Some(('\n', 2)),
+            Some(b'r') => Some(('\r', 2)),
+            Some(b't') => Some(('\t', 2)),
+            Some(b'b') => Some(('\u{8}', 2)),
+            Some(b'f') => Some(('\u{c}', 2)),
+            Some(sign @ (b'"' | b'\\' | b'/')) => Some((char::from(*sign), 2)),
+            Some(b'u') => code(4),
+            Some(b'U') => code(8),
+            Some(_) | None => None,
+        };
+        let (c, length) = found.ok_or_else(|| self.expected(r"an escape such as \n; a backslash itself is \\"))?;
+        self.advance(length);
+        Ok(c)
+    }
+}
+
+/// Removes the indentation that all lines have. Lines of blanks do not count, and stay as they are.
+fn unindented(text: &str) -> String {
+    let indent = |line: &str| line.chars().position(|c| !c.is_whitespace());
+    let common = text.split_inclusive('\n').filter_map(indent).min().unwrap_or(0);
+    text.split_inclusive('\n').flat_map(|line| line.chars().skip(indent(line).map_or(0, |_| common))).collect()
+}
