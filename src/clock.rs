@@ -1,12 +1,16 @@
 //! The one place that reads clocks.
 #![expect(clippy::disallowed_methods, reason = "this is the home of the clocks")]
 
+mod zone;
+
 use std::time::Duration;
 
 use chrono::{DateTime, Local, Utc};
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::cluster::Now;
+
+pub use zone::{LocalZone, local_zone};
 
 /// Reads both clocks of the core. The first one has the rate of the hardware: time daemons change that of the others by
 /// several percent when they correct the time, which is more than leases allow for.

@@ -137,6 +137,9 @@ buffer_period {
   max     = "20s"
 }
 
+# The time zone of schedules that name none. Without it, each leader uses its local time.
+# timezone = "Europe/Berlin"
+
 # ---- Terraform
 
 driver "terraform" {
@@ -318,7 +321,7 @@ driver "terraform" {
 #   # When it runs, one of: when the members of the cluster change, or on a schedule (5 fields; 6 with the year; 7 with
 #   # seconds first). Without a condition it runs each time an agent becomes leader.
 #   condition "members" { use_as_module_input = true }
-#   # condition "schedule" { cron = "*/5 * * * *" }
+#   # condition "schedule" { cron = "*/5 * * * *" timezone = "UTC" }
 #
 #   # Gives the members to a scheduled task as input.
 #   # module_input "members" {}

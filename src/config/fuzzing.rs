@@ -36,6 +36,7 @@ pub fn configuration(bytes: &[u8]) -> bool {
 pub fn task_object(bytes: &[u8]) -> bool {
     let context = ObjectContext {
         buffer: None,
+        timezone: None,
         working_dir: MISSING_DIR.into(),
         cwd: MISSING_DIR.into(),
         in_cluster: true,

@@ -10,6 +10,8 @@ use crate::terraform;
 pub struct ObjectContext {
     /// `buffer_period` of the top level; `None`: off.
     pub buffer: Option<Buffer>,
+    /// `timezone` of the top level; `None`: local time.
+    pub timezone: Option<String>,
     /// Parent of the tasks' directories; absolute.
     pub working_dir: PathBuf,
     /// The process directory: relative paths start here.

@@ -44,6 +44,7 @@ raw! {
         insecure: bool = "insecure",
         driver: Labelled = "driver",
         buffer_period: RawBuffer = "buffer_period",
+        timezone: String = "timezone",
         high_availability: cluster::RawHighAvailability = "high_availability",
         task: Many<task::RawTask> = "task",
         terraform_provider: Many<Value> = "terraform_provider",

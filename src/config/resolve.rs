@@ -25,6 +25,7 @@ mod query;
 mod role;
 mod run_options;
 mod runs;
+mod schedule;
 mod seal;
 mod secret;
 mod service;
@@ -94,6 +95,7 @@ pub(super) fn settings(raw: &RawRoot, world: &ConfigContext<'_>, problems: &mut 
     terraform.providers = provider::providers(raw, problems);
     let context = ObjectContext {
         buffer: buffer::global(raw.buffer_period.as_ref(), problems),
+        timezone: schedule::timezone(raw.timezone.as_ref(), problems),
         working_dir: working_dir.clone(),
         cwd: world.cwd.to_owned(),
         in_cluster: cluster.is_some(),

@@ -47,6 +47,7 @@ pub fn task_file(path: &Path, cwd: &Path) -> Result<(Value, Vec<Diagnostic>), St
     deprecated(task)?;
     let context = ObjectContext {
         buffer: None,
+        timezone: None,
         working_dir: cwd.to_owned(),
         cwd: cwd.to_owned(),
         in_cluster: true,

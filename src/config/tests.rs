@@ -6,6 +6,7 @@ use super::*;
 use crate::cluster::settings::{LeadershipMode, Profile};
 use crate::task::spec::{Buffer, Condition, Work};
 
+mod dialects;
 mod telemetry;
 
 const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
@@ -242,6 +243,8 @@ fn variables_are_constants_of_terraform() {
     std::fs::write(dir.path().join("a.tfvars"), "zone = \n").expect("written");
     assert!(bad(&text)[0].contains("not a file of variables"));
     assert_eq!(bad(&task("module = \"x/y\"\n condition \"members\" {}\n variables = { z = \"dmz\" }")).len(), 2);
+    std::fs::write(dir.path().join("a.tfvars"), "a = 1\na = 2\n").expect("written");
+    assert!(bad(&text)[0].ends_with("a.tfvars:2:5: error: variable `a` is set twice in one file"));
 }
 
 #[test]

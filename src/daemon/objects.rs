@@ -8,7 +8,6 @@ use crate::agent::handle::TaskObjects;
 use crate::config::ObjectContext;
 use crate::config::task_object::{from_object, to_object};
 use crate::task::TaskSpec;
-use crate::task::spec::Buffer;
 
 /// Converts task objects with the settings of this agent.
 #[derive(Debug, Clone)]
@@ -23,9 +22,11 @@ impl Objects {
         Self { context: Arc::new(RwLock::new(context)), has_consul }
     }
 
-    /// Changes the global `buffer_period` after a reload.
-    pub(super) fn set_buffer(&self, buffer: Option<Buffer>) {
-        self.context.write().unwrap_or_else(PoisonError::into_inner).buffer = buffer;
+    /// Changes the global `buffer_period` and `timezone` after a reload.
+    pub(super) fn set_defaults(&self, reloaded: &ObjectContext) {
+        let mut context = self.context.write().unwrap_or_else(PoisonError::into_inner);
+        context.buffer = reloaded.buffer;
+        context.timezone.clone_from(&reloaded.timezone);
     }
 
     fn context(&self) -> RwLockReadGuard<'_, ObjectContext> {

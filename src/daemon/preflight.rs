@@ -38,7 +38,7 @@ pub(crate) fn start_problems(
     env: &BTreeMap<String, String>,
     uses: StartResources,
 ) -> Vec<StartProblem> {
-    let mut found = Vec::new();
+    let mut found = Vec::from_iter(crate::clock::local_zone().problem.map(StartProblem::note));
     let mut add = |outcome: Result<(), StartProblem>| found.extend(outcome.err());
     if uses.data_dir {
         add(check::data_dir(&settings.data_dir, &settings.id).map_err(|error| StartProblem::of(&error)));
@@ -74,7 +74,7 @@ pub(crate) fn start_problems(
     }
     let asked = template::lookups(&settings.terraform, settings.sources.vault.is_some());
     if let Some(vault) = &settings.sources.vault {
-        let needed = asked.as_ref().is_ok_and(|all| all.keys().any(|it| matches!(it, Lookup::Secret(_))));
+        let needed = asked.as_ref().is_ok_and(|all| all.keys().any(Lookup::is_of_vault));
         add(vault::Client::check(vault).map_err(|error| StartProblem {
             text: error.to_string(),
             // Vault is needed only if there is a secret to read.

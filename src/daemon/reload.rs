@@ -48,16 +48,17 @@ impl Files {
             settings.id = self.running.id.clone(); // A restart would keep it too.
         }
         let tasks = settings.tasks.clone();
-        self.objects.set_buffer(settings.api.objects.buffer);
+        self.objects.set_defaults(&settings.api.objects);
         Ok(Reloaded { tasks, needs_restart: changed(&self.running, &without_tasks(settings)) })
     }
 }
 
-/// The settings that a reload does not change: those of tasks are missing, and the global buffer period, which is a
-/// default of tasks.
+/// The settings that a reload does not change: those of tasks are missing, and the global buffer period and time
+/// zone, which are defaults of tasks.
 fn without_tasks(mut settings: Settings) -> Settings {
     settings.tasks = Vec::new();
     settings.api.objects.buffer = None;
+    settings.api.objects.timezone = None;
     settings.metadata.warnings = Vec::new();
     settings.metadata.is_id_given = false;
     settings

@@ -7,8 +7,10 @@ use quorate_proto::identity::AgentRole;
 use serde::Serialize;
 
 use crate::api::tls::Tls;
+use crate::clock;
 use crate::cluster::settings::LeadershipMode;
 use crate::config::settings::{AtRest, HighAvailability, Settings};
+use crate::task::cron::Upcoming;
 use crate::task::duration::show;
 use crate::task::spec::{Condition, Executors, RunOn, TaskSpec, Work};
 
@@ -89,10 +91,14 @@ pub struct TaskSummary {
     pub buffer: String,
     /// Which members may run it.
     pub run_on: RunOn,
+    /// The next times of its schedule, if it has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<Upcoming>,
 }
 
 impl From<&Settings> for Summary {
     fn from(settings: &Settings) -> Self {
+        let local_zone = clock::local_zone().name;
         Self {
             id: settings.id.to_string(),
             role: settings.role().as_str(),
@@ -113,7 +119,7 @@ impl From<&Settings> for Summary {
                 Executors::Leader => "leader",
                 Executors::Members => "members",
             },
-            tasks: settings.tasks.iter().map(TaskSummary::from).collect(),
+            tasks: settings.tasks.iter().map(|task| TaskSummary::new(task, &local_zone)).collect(),
         }
     }
 }
@@ -142,13 +148,13 @@ impl From<&HighAvailability> for ClusterSummary {
     }
 }
 
-impl From<&TaskSpec> for TaskSummary {
-    fn from(task: &TaskSpec) -> Self {
+impl TaskSummary {
+    fn new(task: &TaskSpec, local_zone: &str) -> Self {
         Self {
             name: task.name.clone(),
             enabled: task.enabled,
             condition: match &task.condition {
-                Condition::Schedule { cron } => format!("schedule {cron}"),
+                Condition::Schedule { cron, .. } => format!("schedule {cron}"),
                 Condition::Members { .. } => "members change".to_owned(),
                 Condition::Services { .. } => "services change".to_owned(),
                 Condition::CatalogServices { .. } => "catalog changes".to_owned(),
@@ -163,6 +169,7 @@ impl From<&TaskSpec> for TaskSummary {
                 .buffer
                 .map_or_else(|| "none".to_owned(), |buffer| format!("{} to {}", show(buffer.min), show(buffer.max))),
             run_on: task.run.run_on.clone(),
+            schedule: Upcoming::of(task, local_zone, &clock::wall()),
         }
     }
 }
@@ -206,6 +213,10 @@ impl Summary {
             let head = if i == 0 { "tasks" } else { "" };
             let off = if task.enabled { "" } else { " (disabled)" };
             writeln!(out, "{head:8} {:width$}  {:middle$}  {}{off}", task.name, task.condition, task.runs)?;
+            if let Some(schedule) = &task.schedule {
+                writeln!(out, "{:8} {:width$}  {}", "", "", schedule.zone())?;
+                writeln!(out, "{:8} {:width$}  next: {}", "", "", schedule.times())?;
+            }
             if shared && task.run_on != RunOn::default() {
                 let spread = if task.run_on.spread { ", on the one with the fewest runs" } else { "" };
                 writeln!(out, "{:8} {:width$}  on {}{spread}", "", "", task.run_on)?;

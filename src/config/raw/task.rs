@@ -69,7 +69,7 @@ raw! {
         command: Vec<Spanned<String>> = "command",
     }
     /// `condition "schedule"`
-    RawSchedule { cron: String = "cron" }
+    RawSchedule { cron: String = "cron", timezone: String = "timezone" }
     /// `condition "members"`
     RawMembers { use_as_module_input: bool = "use_as_module_input" }
     /// `services` as condition; as input without the last two.

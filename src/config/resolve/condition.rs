@@ -1,21 +1,23 @@
 //! `condition` and `module_input` of a task.
 
-use std::ops::Range;
-
 use super::query::{self, QueryUse};
+use super::schedule::schedule;
 use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::raw::task::{RawMembers, RawSchedule, RawTask};
+use crate::config::raw::task::{RawMembers, RawTask};
 use crate::config::read::{Labelled, Many, Read, Spanned, known, nearest, object};
 use crate::config::span::Span;
 use crate::config::tree::Entry;
-use crate::task::Cron;
 use crate::task::spec::{Condition, ModuleInput};
 
 const CONDITIONS: [&str; 5] = ["services", "catalog-services", "consul-kv", "schedule", "members"];
 const INPUTS: [&str; 3] = ["services", "consul-kv", "members"];
 
-/// The condition, with the place of its label.
-pub(super) fn condition(task: &RawTask, problems: &mut Problems) -> (Condition, Option<Span>) {
+/// The condition, with the place of its label. `default_zone`: the `timezone` of the top level.
+pub(super) fn condition(
+    task: &RawTask,
+    default_zone: Option<&str>,
+    problems: &mut Problems,
+) -> (Condition, Option<Span>) {
     let entries = entries(task.condition.as_ref());
     let Some((first, more)) = entries.split_first() else {
         // A condition that could not be read is already reported.
@@ -34,7 +36,7 @@ pub(super) fn condition(task: &RawTask, problems: &mut Problems) -> (Condition, 
     }
     let (value, path) = (&first.value, format!("condition.{}", first.key));
     let condition = match first.key.as_str() {
-        "schedule" => schedule(first, &path, problems),
+        "schedule" => schedule(first, default_zone, problems),
         "members" => {
             let raw = RawMembers::read(value, &path, problems).unwrap_or_default();
             Condition::Members { use_as_module_input: raw.use_as_module_input.is_none_or(|it| it.value) }
@@ -104,48 +106,6 @@ pub(super) fn inputs(task: &RawTask, condition: &Condition, problems: &mut Probl
 
 fn entries(blocks: Option<&Spanned<Many<Labelled>>>) -> Vec<&Entry> {
     blocks.iter().flat_map(|blocks| &blocks.value.0).flat_map(|block| &block.value.0).collect()
-}
-
-fn schedule(entry: &Entry, path: &str, problems: &mut Problems) -> Condition {
-    let raw = RawSchedule::read(&entry.value, path, problems).unwrap_or_default();
-    let Some(cron) = raw.cron else {
-        if !raw.broken.contains(&"cron") {
-            let diagnostic =
-                Diagnostic::error("`cron` is required for a schedule").at(&entry.key_span, "no `cron` here");
-            problems.add(diagnostic.help("for example cron = \"*/5 * * * *\" for every five minutes"));
-        }
-        return Condition::None;
-    };
-    if let Err(BadCron { why, part }) = check_cron(&cron.value) {
-        let (span, label) = match part.and_then(|part| inside(&cron, part)) {
-            Some(span) => (span, "this field"),
-            None => (cron.span.clone(), "expected 5, 6 or 7 fields"),
-        };
-        problems
-            .add(Diagnostic::error(format!("`cron` {:?} is not a schedule: {why}", cron.value)).at(&span, label).help(
-            "min hour dom month dow [year], or sec min hour dom month dow year; \"*/5 * * * *\" is every five minutes",
-        ));
-    }
-    Condition::Schedule { cron: cron.value }
-}
-
-/// The position of a part of a text, if the file has the text in quotes and without escapes.
-fn inside(text: &Spanned<String>, part: Range<usize>) -> Option<Span> {
-    let Span { file, range } = &text.span;
-    let plain = file.text.get(range.clone())?.strip_prefix('"')?.strip_suffix('"')? == text.value;
-    let start = range.start + 1;
-    (plain && part.end <= text.value.len()).then(|| Span::new(file, start + part.start..start + part.end))
-}
-
-/// Why a text is not a valid cron expression, and which part of it is wrong.
-struct BadCron {
-    why: String,
-    part: Option<Range<usize>>,
-}
-
-/// Parses the expression with the parser of the module `task`.
-fn check_cron(text: &str) -> Result<(), BadCron> {
-    Cron::parse(text).map(drop).map_err(|error| BadCron { why: error.to_string(), part: error.span() })
 }
 
 fn unsupported(keyword: &str, found: &str, entry: &Entry, known: &[&str]) -> Diagnostic {

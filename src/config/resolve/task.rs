@@ -10,7 +10,7 @@ use crate::config::raw::task::RawTask;
 use crate::config::read::Spanned;
 use crate::config::span::Span;
 use crate::task::spec::{Condition, ModuleInput, TaskSpec, Work};
-use crate::terraform::template::is_template;
+use crate::terraform::template::looks_like_template;
 
 /// Longest task name: it names a directory and a Terraform workspace.
 const NAME_MAX: usize = 64;
@@ -66,7 +66,7 @@ pub(in crate::config) fn one(
     refuse_old(task, problems);
     refuse_templates(task, problems);
     let name = name(block, problems);
-    let (mut condition, kind) = condition::condition(task, problems);
+    let (mut condition, kind) = condition::condition(task, context.timezone.as_deref(), problems);
     if let (Condition::Members { .. }, Some(kind), false) = (&condition, &kind, context.in_cluster) {
         let message = "the members of a single agent never change";
         let warning = Diagnostic::warning(message).at(kind, "runs when the agent starts");
@@ -141,7 +141,7 @@ fn refuse_old(task: &RawTask, problems: &mut Problems) {
 /// Refuses templates in keys where they would silently be used as plain text.
 fn refuse_templates(task: &RawTask, problems: &mut Problems) {
     let texts = [&task.name, &task.description, &task.module, &task.version, &task.working_dir];
-    for text in texts.into_iter().flatten().filter(|text| is_template(&text.value)) {
+    for text in texts.into_iter().flatten().filter(|text| looks_like_template(&text.value)) {
         problems.add(
             Diagnostic::error("a template has no meaning here")
                 .at(&text.span, "a template")

@@ -6,7 +6,7 @@ use crate::config::object_context::ObjectContext;
 use crate::task::consul_data::KvQuery;
 use crate::task::duration;
 use crate::task::spec::{Approval, Condition, HIDDEN, ModuleInput, Services, TaskSpec, Work};
-use crate::terraform::template::is_template;
+use crate::terraform::template::is_template_variable;
 
 /// The object of a task, without the settings that the API does not have (directories, times, retries).
 ///
@@ -16,7 +16,8 @@ use crate::terraform::template::is_template;
 pub fn to_object(spec: &TaskSpec, context: &ObjectContext) -> Value {
     let mut object = whole(spec, context);
     for name in &spec.run.sensitive {
-        if let Some(value) = object["variables"].get_mut(name).filter(|value| !value.as_str().is_some_and(is_template))
+        if let Some(value) =
+            object["variables"].get_mut(name).filter(|value| !value.as_str().is_some_and(is_template_variable))
         {
             *value = HIDDEN.into();
         }
@@ -66,7 +67,8 @@ fn condition(condition: &Condition) -> Value {
         body
     };
     match condition {
-        Condition::Schedule { cron } => json!({"schedule": {"cron": cron}}),
+        Condition::Schedule { cron, timezone: None } => json!({"schedule": {"cron": cron}}),
+        Condition::Schedule { cron, timezone } => json!({"schedule": {"cron": cron, "timezone": timezone}}),
         Condition::Members { use_as_module_input } => json!({"members": with(json!({}), *use_as_module_input)}),
         Condition::Services { services: it, use_as_module_input } => {
             json!({"services": with(services(it), *use_as_module_input)})

@@ -9,6 +9,7 @@ use crate::terraform;
 fn context() -> ObjectContext {
     ObjectContext {
         buffer: Some(Buffer { min: Duration::from_secs(5), max: Duration::from_secs(20) }),
+        timezone: None,
         working_dir: "/srv/sync-tasks".into(),
         cwd: "/srv".into(),
         in_cluster: true,

@@ -38,14 +38,17 @@ pub struct Record {
 pub struct Schedule {
     /// The times.
     pub cron: String,
+    /// Their time zone, if one is named.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timezone: Option<String>,
     /// In seconds since 1970.
     pub since: i64,
 }
 
 impl Schedule {
     pub(super) fn of(spec: &TaskSpec, at: i64) -> Option<Self> {
-        let Condition::Schedule { cron } = &spec.condition else { return None };
-        Some(Self { cron: cron.clone(), since: at })
+        let Condition::Schedule { cron, timezone } = &spec.condition else { return None };
+        Some(Self { cron: cron.clone(), timezone: timezone.clone(), since: at })
     }
 }
 
@@ -126,7 +129,13 @@ impl Record {
         let (enabled, enabled_at) = if stands { (self.enabled, self.enabled_at) } else { (None, None) };
         let changed = self.changed.clone().filter(|_| enabled.is_some());
         let next = Self::of_files(spec, at);
-        let is_same = |now: &Schedule| stands && self.schedule.as_ref().is_some_and(|before| before.cron == now.cron);
+        let is_same = |now: &Schedule| {
+            stands
+                && self
+                    .schedule
+                    .as_ref()
+                    .is_some_and(|before| before.cron == now.cron && before.timezone == now.timezone)
+        };
         let schedule = if next.schedule.as_ref().is_some_and(is_same) { self.schedule.clone() } else { next.schedule };
         Self { enabled, enabled_at, schedule, changed, ..next }
     }

@@ -162,7 +162,10 @@ fn records_are_read_back_as_they_were_written() {
 
 #[test]
 fn a_schedule_counts_from_the_moment_at_which_the_task_has_it() {
-    let at = |cron: &str| TaskSpec { condition: Condition::Schedule { cron: cron.to_owned() }, ..task("a", "1") };
+    let at = |cron: &str| TaskSpec {
+        condition: Condition::Schedule { cron: cron.to_owned(), timezone: None },
+        ..task("a", "1")
+    };
     let since = |roster: &Roster| roster.records()["a"].due_since();
     let mut roster = Roster::new(vec![at("30 3 * * *")], BTreeMap::new());
     roster.adopt(100);

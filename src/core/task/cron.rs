@@ -13,11 +13,11 @@
 //! `@yearly @annually @monthly @weekly @daily @hourly` are shorthands. Years run from 1970 to 2099.
 //!
 //! When both day fields are restricted (anything but `*` and `?`; `*/2` restricts), a day matches if **either** does.
-//! For CTS's parser a range that runs backwards is empty. Here it is an error, like a schedule that never matches.
+//! For CTS's parser a range that runs backwards is empty. Here it is an error.
 //!
 //! # When clocks change
 //!
-//! A schedule is in local time, so an hour can come twice or not at all.
+//! A schedule is in the time of its [`Zone`], or else in local time. So an hour can come twice or not at all.
 //!
 //! - If the schedule names hours (`30 2 * * *`), a repeated moment counts only the first time. A skipped moment comes
 //!   once, at the first moment after the gap.
@@ -29,17 +29,26 @@
 //! Clocks that somebody sets: `tasks.rs` handles that.
 
 mod calendar;
+mod doubt;
 mod field;
 #[cfg(test)]
 mod tests;
+mod upcoming;
+mod zone;
 
 use std::fmt;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::str::FromStr;
 
-use chrono::{DateTime, MappedLocalTime, NaiveDate, NaiveDateTime, TimeDelta, TimeZone, Timelike};
+use chrono::{DateTime, FixedOffset, Offset as _, TimeZone};
 
 use calendar::Calendar;
+pub use doubt::{Doubt, doubts, with_second_first};
+pub use upcoming::Upcoming;
+pub use zone::Zone;
+
+/// In seconds. No zone has moved its clocks by more, or twice within it.
+const DAY: i64 = 24 * 60 * 60;
 
 /// Why a text is not a schedule. Nothing changed; the text must be corrected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -72,9 +81,9 @@ pub enum CronError {
         /// Where, in bytes.
         at: Range<usize>,
     },
-    /// The syntax is correct, but no date matches, such as the 30th of February.
-    #[error("no date ever matches: that day does not exist in that month, up to the year 2099")]
-    Never,
+    /// The program does not know the time zone.
+    #[error("unknown time zone {0:?}")]
+    Zone(String),
 }
 
 impl CronError {
@@ -82,7 +91,7 @@ impl CronError {
     pub fn span(&self) -> Option<Range<usize>> {
         match self {
             Self::Syntax { at, .. } | Self::Shorthand { at, .. } => Some(at.clone()),
-            Self::MissingFields { .. } | Self::Never => None,
+            Self::MissingFields { .. } | Self::Zone(_) => None,
         }
     }
 }
@@ -92,15 +101,20 @@ impl CronError {
 pub struct Cron {
     text: String,
     calendar: Calendar,
+    /// `None`: local time.
+    zone: Option<Zone>,
 }
 
 impl Cron {
-    /// Reads a schedule.
+    /// Reads a schedule in local time.
     pub fn parse(text: &str) -> Result<Self, CronError> {
-        let calendar = field::calendar(text)?;
-        let cron = Self { text: text.trim().to_owned(), calendar };
-        let origin = NaiveDate::from_ymd_opt(1970, 1, 1).unwrap_or_default().and_time(chrono::NaiveTime::MIN);
-        cron.calendar.at_or_after(origin).map(|_| cron).ok_or(CronError::Never)
+        Self::in_zone(text, None)
+    }
+
+    /// Reads a schedule in the zone with this name; `None`: in local time.
+    pub fn in_zone(text: &str, zone: Option<&str>) -> Result<Self, CronError> {
+        let zone = zone.map(|name| Zone::named(name).ok_or_else(|| CronError::Zone(name.to_owned()))).transpose()?;
+        Ok(Self { text: text.trim().to_owned(), calendar: field::calendar(text)?, zone })
     }
 
     /// As written.
@@ -108,58 +122,56 @@ impl Cron {
         &self.text
     }
 
-    /// The first time of the schedule after `after`, in the same time zone. `None`: there is none.
+    /// The first time of the schedule after `after`, whose zone is the local one. `None`: there is none.
     pub fn next_after<Tz: TimeZone>(&self, after: &DateTime<Tz>) -> Option<DateTime<Tz>> {
-        if self.calendar.every_hour() { self.next_in_real_time(after) } else { self.next_of_hours(after) }
+        let local = after.timezone();
+        let next = self.next(after.timestamp(), &|at| self.offset(&local, at))?;
+        Some(DateTime::from_timestamp(next, 0)?.with_timezone(&local))
     }
 
-    /// For schedules that name hours: each local time once, at its first pass or right after the gap that skipped it.
-    fn next_of_hours<Tz: TimeZone>(&self, after: &DateTime<Tz>) -> Option<DateTime<Tz>> {
-        let zone = after.timezone();
-        let mut from = second_after(after.naive_local())?;
+    /// All times after `after`, as the clocks of the schedule's zone show them.
+    pub fn times_after<Tz: TimeZone>(&self, after: &DateTime<Tz>) -> impl Iterator<Item = DateTime<FixedOffset>> {
+        std::iter::successors(self.next_after(after), |at| self.next_after(at)).filter_map(|at| {
+            let offset = self.offset(&at.timezone(), at.timestamp());
+            Some(at.with_timezone(&FixedOffset::east_opt(offset.try_into().ok()?)?))
+        })
+    }
+
+    /// The seconds by which the schedule's clocks are ahead of UTC.
+    fn offset(&self, local: &impl TimeZone, at: i64) -> i64 {
+        let of_local = || {
+            let at = DateTime::from_timestamp(at, 0).unwrap_or_default().naive_utc();
+            local.offset_from_utc_datetime(&at).fix().local_minus_utc()
+        };
+        i64::from(self.zone.as_ref().map_or_else(of_local, |zone| zone.offset(at)))
+    }
+
+    /// Walks from one change of the clocks to the next. It asks only for the offset at an instant, which has one answer.
+    /// Times are seconds since 1970.
+    fn next(&self, after: i64, offset_at: &dyn Fn(i64) -> i64) -> Option<i64> {
+        let names_hours = !self.calendar.every_hour();
+        let (mut from, mut offset) = (after + 1, offset_at(after));
         loop {
-            let local = self.calendar.at_or_after(from)?;
-            let instant = match zone.from_local_datetime(&local) {
-                MappedLocalTime::Single(instant) | MappedLocalTime::Ambiguous(instant, _) => Some(instant),
-                MappedLocalTime::None => after_gap(&zone, local),
-            };
-            // If it is not later, this is the second pass of a repeated hour. Its times all came in the first pass.
-            if let Some(instant) = instant.filter(|instant| instant > after) {
-                return Some(instant);
-            }
-            from = second_after(local)?;
-        }
-    }
-
-    /// For schedules with every hour: they follow real time.
-    fn next_in_real_time<Tz: TimeZone>(&self, after: &DateTime<Tz>) -> Option<DateTime<Tz>> {
-        let zone = after.timezone();
-        let here = after.naive_local();
-        let mut from = second_after(here)?;
-        let in_first_pass =
-            matches!(zone.from_local_datetime(&here), MappedLocalTime::Ambiguous(_, second) if *after < second);
-        loop {
-            let local = self.calendar.at_or_after(from)?;
-            match zone.from_local_datetime(&local) {
-                MappedLocalTime::Ambiguous(first, second) => {
-                    return Some(if first > *after { first } else { second });
+            let local = DateTime::from_timestamp(from + offset, 0)?.naive_utc();
+            let local = self.calendar.at_or_after(local)?.and_utc().timestamp();
+            let (found, horizon) = (local - offset, (local - offset).min(from + DAY));
+            if let Some(change) = first_change(from..=horizon, offset, offset_at) {
+                (from, offset) = (change, offset_at(change));
+                if names_hours && local < change + offset {
+                    return Some(change);
                 }
-                MappedLocalTime::Single(instant) => {
-                    let repeated = in_first_pass.then(|| self.in_second_pass(&zone, here)).flatten();
-                    return Some(repeated.unwrap_or(instant));
+            } else if found > horizon {
+                // A change can matter only on the last two days before the time.
+                from = horizon.max(found - 2 * DAY);
+                offset = offset_at(from);
+            } else {
+                let before = offset_at(found - DAY);
+                let is_second_pass = before > offset && offset_at(local - before) == before;
+                if !(names_hours && is_second_pass) {
+                    return Some(found);
                 }
-                MappedLocalTime::None => from = after_gap(&zone, local)?.naive_local(),
+                from = found + 1;
             }
-        }
-    }
-
-    /// The first match in the second pass of the repeated time that contains `local`.
-    fn in_second_pass<Tz: TimeZone>(&self, zone: &Tz, local: NaiveDateTime) -> Option<DateTime<Tz>> {
-        let repeated = |at: &NaiveDateTime| matches!(zone.from_local_datetime(at), MappedLocalTime::Ambiguous(..));
-        let start = minutes(local, -1).take_while(repeated).last()?;
-        match zone.from_local_datetime(&self.calendar.at_or_after(start)?) {
-            MappedLocalTime::Ambiguous(_, second) => Some(second),
-            MappedLocalTime::Single(_) | MappedLocalTime::None => None,
         }
     }
 }
@@ -178,20 +190,15 @@ impl FromStr for Cron {
     }
 }
 
-/// The longest time that a zone has ever skipped or repeated is a day. Two days are searched.
-const STRETCH_MINUTES: usize = 2 * 24 * 60;
-
-fn second_after(local: NaiveDateTime) -> Option<NaiveDateTime> {
-    local.with_nanosecond(0)?.checked_add_signed(TimeDelta::seconds(1))
-}
-
-/// The first full minute after a local time that does not exist.
-fn after_gap<Tz: TimeZone>(zone: &Tz, local: NaiveDateTime) -> Option<DateTime<Tz>> {
-    minutes(local, 1).find_map(|at| zone.from_local_datetime(&at).earliest())
-}
-
-/// The full minute of `local`, and those after (`step` 1) or before it (`step` -1).
-fn minutes(local: NaiveDateTime, step: i64) -> impl Iterator<Item = NaiveDateTime> {
-    let first = local.with_second(0).and_then(|at| at.with_nanosecond(0));
-    std::iter::successors(first, move |at| at.checked_add_signed(TimeDelta::minutes(step))).take(STRETCH_MINUTES)
+/// The first second of at most a day at which the offset is another one.
+fn first_change(within: RangeInclusive<i64>, offset: i64, offset_at: &dyn Fn(i64) -> i64) -> Option<i64> {
+    let (mut first, mut last) = within.into_inner();
+    if offset_at(last) == offset {
+        return None;
+    }
+    while first < last {
+        let middle = first + (last - first) / 2;
+        if offset_at(middle) == offset { first = middle + 1 } else { last = middle }
+    }
+    Some(first)
 }

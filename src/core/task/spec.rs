@@ -100,10 +100,13 @@ impl TaskSpec {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Condition {
-    /// A cron schedule in CTS's dialect, local time.
+    /// A cron schedule in CTS's dialect.
     Schedule {
         /// As configured, checked.
         cron: String,
+        /// The name of its time zone; `None`: the local time of the leader.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        timezone: Option<String>,
     },
     /// A change of the cluster's own membership.
     Members {
@@ -259,7 +262,7 @@ pub struct TerraformWork {
     pub version: String,
     /// `name` or `name.alias` of providers.
     pub providers: Vec<String>,
-    /// Variables: name to the literal text of an HCL/JSON value, or to a template, whose text is the value.
+    /// Variables: name to the text of a constant in HCL or JSON, or to a template, whose text is the value.
     pub variables: BTreeMap<String, String>,
 }
 

@@ -36,7 +36,7 @@ fn on_members(name: &str, buffer: Option<(u64, u64)>) -> TaskSpec {
 }
 
 fn on_schedule(name: &str, cron: &str) -> TaskSpec {
-    TaskSpec { condition: Condition::Schedule { cron: cron.to_owned() }, ..command(name) }
+    TaskSpec { condition: Condition::Schedule { cron: cron.to_owned(), timezone: None }, ..command(name) }
 }
 
 /// The same task, but with a module.

@@ -1,10 +1,11 @@
-use chrono::{FixedOffset, NaiveDateTime, Offset, Utc};
+use chrono::{NaiveDateTime, TimeDelta, Utc};
 use proptest::prelude::*;
 
 use super::*;
 
 /// 1 November 2026 is a Sunday.
 const START: &str = "2026-11-01 00:00:00";
+const BERLIN: Option<&str> = Some("Europe/Berlin");
 
 #[test]
 fn every_form_of_the_dialect_names_the_right_moments() {
@@ -66,6 +67,7 @@ fn shorthands_expand_to_their_schedules() {
 #[test]
 fn a_schedule_whose_years_are_over_has_no_next_moment() {
     check("0 0 1 1 * 2026", START, &[]);
+    check("0 0 30 2 *", START, &[]);
     check("* * * * *", "2099-12-31 23:59:00", &[]);
 }
 
@@ -88,7 +90,7 @@ fn an_error_is_reported_with_its_location() {
     refuse("0 0 , * *", "syntax error in day-of-month field: ','", Some(&(4..5)));
     refuse("0 0 é * *", "syntax error in day-of-month field: 'é'", Some(&(4..6)));
     refuse(" @often", "unknown shorthand '@often'", Some(&(1..7)));
-    refuse("0 0 30 2 *", "no date ever matches", None);
+    assert_eq!(Cron::in_zone("@daily", Some("Mars/Base")), Err(CronError::Zone("Mars/Base".to_owned())));
 }
 
 #[test]
@@ -132,13 +134,81 @@ fn an_interval_keeps_its_pace_when_clocks_change() {
     let found = in_zone("30 * * * *", (2026, 3, 29, 0), 3);
     assert_eq!(found, ["2026-03-29 01:30:00 +01:00", "2026-03-29 03:30:00 +02:00", "2026-03-29 04:30:00 +02:00"]);
     for (year, month, day) in [(2026, 10, 24), (2026, 3, 28)] {
-        let cron = Cron::parse("*/10 * * * * * *").unwrap();
-        let mut at = Utc.with_ymd_and_hms(year, month, day, 23, 0, 0).unwrap().with_timezone(&CentralEurope);
+        let cron = Cron::in_zone("*/10 * * * * * *", BERLIN).unwrap();
+        let mut at = Utc.with_ymd_and_hms(year, month, day, 23, 0, 0).unwrap();
         for _ in 0..(4 * 360) {
             let next = cron.next_after(&at).unwrap();
             assert_eq!((next - at).num_seconds(), 10, "before {next:?}");
             at = next;
         }
+    }
+}
+
+/// Compares with a clock that is watched minute by minute, in zones that change at midnight, by half an hour, by two
+/// hours and by a day.
+#[test]
+fn every_kind_of_change_gives_the_times_of_a_watched_clock() {
+    for (name, year) in [
+        ("Europe/Berlin", 2061),
+        ("America/New_York", 2024),
+        ("America/Santiago", 2024),
+        ("America/Havana", 2024),
+        ("Australia/Lord_Howe", 2024),
+        ("Antarctica/Troll", 2024),
+        ("Pacific/Apia", 2011),
+    ] {
+        let zone = Zone::named(name).unwrap();
+        let local = |at: i64| at + i64::from(zone.offset(at));
+        let first = Utc.with_ymd_and_hms(year, 1, 1, 0, 0, 0).unwrap().timestamp();
+        let days = (0..365).map(|day| first + day * DAY);
+        let changes: Vec<i64> = days.filter(|day| zone.offset(*day) != zone.offset(day + DAY)).collect();
+        assert!(changes.len() >= 2, "{name}");
+        for text in ["* * * * *", "15 * * * *", "30 2 * * *", "0 0 * * *", "*/20 0-3,23 * * *", "45 1,2 * * 0"] {
+            let (cron, plain) = (Cron::in_zone(text, Some(name)).unwrap(), Cron::parse(text).unwrap());
+            let at = |seconds| DateTime::from_timestamp(seconds, 0).unwrap();
+            let names = |from: i64, to: i64| plain.next_after(&at(from)).unwrap().timestamp() <= to;
+            for day in &changes {
+                let (start, end) = (day - 4 * DAY, day + 2 * DAY);
+                let mut latest = local(start);
+                let expected = (start + 60..end).step_by(60).filter(|minute| {
+                    let now = local(*minute);
+                    let since = if cron.calendar.every_hour() { now - 1 } else { latest };
+                    latest = latest.max(now);
+                    names(since, now)
+                });
+                let found: Vec<_> =
+                    cron.times_after(&at(start)).map(|at| at.timestamp()).take_while(|at| *at < end).collect();
+                assert_eq!(found, expected.collect::<Vec<_>>(), "{text} in {name}");
+            }
+        }
+    }
+}
+
+#[test]
+fn every_zone_can_be_read() {
+    assert_eq!(Zone::names().find(|name| Zone::named(name).is_none()), None);
+    assert_eq!(Zone::named("asia/tokyo").map(|zone| (zone.name(), zone.offset(0))), Some(("Asia/Tokyo", 9 * 3600)));
+}
+
+#[test]
+fn a_schedule_that_never_runs_or_looks_like_another_dialect_is_doubted() {
+    let now = Utc.with_ymd_and_hms(2026, 11, 1, 0, 0, 0).unwrap();
+    let said = |text: &str| -> String {
+        doubts(&Cron::parse(text).unwrap(), &now).iter().map(|it| [it.message, ": ", &it.help].concat()).collect()
+    };
+    for (text, expected) in [
+        ("0 9, 17 * * *", "write \"0 9,17 * * *\""),
+        ("0 0 12 * * ?", "write \"0 0 12 * * ? *\" if the first is the second"),
+        ("0 */5 * * * *", "or \"0 */5 * * *\" if it is the minute"),
+        ("0 0 12 ? * 2-6 *", "names of the days"),
+        ("0 0 1 * * * * /bin/backup", "the rest is ignored"),
+        ("0 0 1 1 * 2020", "never runs"),
+        ("0 0 31 2 *", "never runs"),
+    ] {
+        assert!(said(text).contains(expected), "{text}: {}", said(text));
+    }
+    for text in ["0 9,17 * * 1", "*/10 * * * * * *", "0 12 * * ? *", "0 12 ? * MON *", "0 0 1 1 * 2030", "@daily"] {
+        assert_eq!(said(text), "", "{text}");
     }
 }
 
@@ -161,8 +231,8 @@ proptest! {
         text in "(\\*/[1-9]|[0-5]|\\*) (\\*|[0-9]|1-4) (\\*|1|L|15W) \\* (\\*|[0-6])",
         start in 1_767_225_600_i64..1_800_000_000,
     ) {
-        let cron = Cron::parse(&text).unwrap();
-        let start = DateTime::from_timestamp(start, 500).unwrap().with_timezone(&CentralEurope);
+        let cron = Cron::in_zone(&text, BERLIN).unwrap();
+        let start = DateTime::from_timestamp(start, 500).unwrap();
         let next = cron.next_after(&start).unwrap();
         prop_assert!(next > start);
         // Asked again from just before its own answer, it gives the same answer.
@@ -190,53 +260,8 @@ fn refuse(text: &str, expected: &str, span: Option<&Range<usize>>) {
 }
 
 fn in_zone(text: &str, from: (i32, u32, u32, u32), count: usize) -> Vec<String> {
-    let cron = Cron::parse(text).unwrap();
+    let cron = Cron::in_zone(text, BERLIN).unwrap();
     let (year, month, day, hour) = from;
-    let start = Utc.with_ymd_and_hms(year, month, day, hour, 0, 0).unwrap().with_timezone(&CentralEurope);
-    std::iter::successors(cron.next_after(&start), |at| cron.next_after(at))
-        .take(count)
-        .map(|at| format!("{} {}", at.naive_local(), at.offset()))
-        .collect()
-}
-
-/// A zone with the rules of central Europe in 2026: +01:00, and +02:00 from 29 March to 25 October, 01:00 UTC each.
-#[derive(Debug, Clone)]
-struct CentralEurope;
-
-fn hours_east(hours: i32) -> FixedOffset {
-    FixedOffset::east_opt(hours * 3600).unwrap()
-}
-
-impl TimeZone for CentralEurope {
-    type Offset = FixedOffset;
-
-    fn from_offset(_: &FixedOffset) -> Self {
-        Self
-    }
-
-    fn offset_from_local_date(&self, local: &NaiveDate) -> MappedLocalTime<FixedOffset> {
-        self.offset_from_local_datetime(&local.and_time(chrono::NaiveTime::MIN))
-    }
-
-    fn offset_from_local_datetime(&self, local: &NaiveDateTime) -> MappedLocalTime<FixedOffset> {
-        let fits = |hours| {
-            let offset = hours_east(hours);
-            self.offset_from_utc_datetime(&(*local - offset)).fix() == offset
-        };
-        match (fits(2), fits(1)) {
-            (true, true) => MappedLocalTime::Ambiguous(hours_east(2), hours_east(1)),
-            (true, false) => MappedLocalTime::Single(hours_east(2)),
-            (false, true) => MappedLocalTime::Single(hours_east(1)),
-            (false, false) => MappedLocalTime::None,
-        }
-    }
-
-    fn offset_from_utc_date(&self, utc: &NaiveDate) -> FixedOffset {
-        self.offset_from_utc_datetime(&utc.and_time(chrono::NaiveTime::MIN))
-    }
-
-    fn offset_from_utc_datetime(&self, utc: &NaiveDateTime) -> FixedOffset {
-        let change = |month, day| NaiveDate::from_ymd_opt(2026, month, day).unwrap().and_hms_opt(1, 0, 0).unwrap();
-        hours_east(if (change(3, 29)..change(10, 25)).contains(utc) { 2 } else { 1 })
-    }
+    let start = Utc.with_ymd_and_hms(year, month, day, hour, 0, 0).unwrap();
+    cron.times_after(&start).take(count).map(|at| format!("{} {}", at.naive_local(), at.offset())).collect()
 }

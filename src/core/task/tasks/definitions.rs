@@ -118,8 +118,8 @@ impl Tasks {
     }
 
     fn cron_of(&mut self, spec: &TaskSpec) -> Option<Cron> {
-        let Condition::Schedule { cron } = &spec.condition else { return None };
-        match Cron::parse(cron) {
+        let Condition::Schedule { cron, timezone } = &spec.condition else { return None };
+        match Cron::in_zone(cron, timezone.as_deref()) {
             Ok(cron) => Some(cron),
             Err(error) => {
                 self.log(Level::Error, &spec.name, None, format!("has an invalid schedule: {error}"));

@@ -1,0 +1,66 @@
+//! The local time zone of this process. chrono takes another zone without a word when it cannot read the one of `TZ`.
+
+use std::ffi::OsStr;
+use std::path::Path;
+
+use chrono::{Datelike as _, Local, Offset as _, TimeZone as _, Utc};
+
+use crate::task::cron::Zone;
+
+const SYSTEM_ZONE: &str = "/etc/localtime";
+
+/// The zone of schedules that name none.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LocalZone {
+    /// Its name, or its offset if it has no name.
+    pub name: String,
+    /// Its offsets from UTC in each month of this year, in seconds. Zones with other names may have the same.
+    pub offsets: Vec<i32>,
+    /// Why it is not the zone that was asked for, and what to do.
+    pub problem: Option<String>,
+}
+
+/// Finds the zone. Reads small files.
+pub fn local_zone() -> LocalZone {
+    let now = super::wall();
+    let months = (1..=12).filter_map(|month| Utc.with_ymd_and_hms(now.year(), month, 1, 0, 0, 0).single());
+    let offsets: Vec<i32> = months.map(|at| at.with_timezone(&Local).offset().fix().local_minus_utc()).collect();
+    let by_offset =
+        if offsets.iter().all(|offset| *offset == 0) { "UTC".to_owned() } else { format!("UTC{}", now.offset()) };
+    let Some((source, name, is_readable)) = asked(std::env::var_os("TZ").as_deref()) else {
+        return LocalZone { name: by_offset, offsets, problem: None };
+    };
+    let known = Zone::named(&name);
+    // UTC needs no data.
+    if is_readable || by_offset == "UTC" && known.as_ref().is_some_and(is_utc) {
+        return LocalZone { name, offsets, problem: None };
+    }
+    let fix = match known {
+        Some(zone) => format!("write timezone = {:?} in the configuration, which needs no zone data", zone.name()),
+        None => "correct it, or write a name such as timezone = \"Europe/Berlin\" in the configuration".to_owned(),
+    };
+    let problem = format!(
+        "{source} names the time zone {name:?}, which this machine does not have, so schedules without a `timezone` use \
+         {by_offset}: {fix}"
+    );
+    LocalZone { name: by_offset, offsets, problem: Some(problem) }
+}
+
+/// What names the zone, the name, and whether the zone can be read. `None`: it has no name.
+fn asked(variable: Option<&OsStr>) -> Option<(&'static str, String, bool)> {
+    let name = |path: &str| path.rsplit("zoneinfo/").next().unwrap_or(path).trim_start_matches(':').to_owned();
+    match variable.map(OsStr::to_string_lossy).as_deref() {
+        Some("") => None,
+        None | Some("localtime" | SYSTEM_ZONE | ":/etc/localtime") => {
+            let target = std::fs::read_link(SYSTEM_ZONE).ok()?;
+            Some((SYSTEM_ZONE, name(&target.to_string_lossy()), Path::new(SYSTEM_ZONE).exists()))
+        }
+        Some(text) => Some(("TZ", name(text), tz::TimeZone::from_posix_tz(text).is_ok())),
+    }
+}
+
+fn is_utc(zone: &Zone) -> bool {
+    const HALF_A_YEAR: i64 = 182 * 24 * 60 * 60;
+    let now = super::utc().timestamp();
+    zone.offset(now) == 0 && zone.offset(now + HALF_A_YEAR) == 0
+}

@@ -1,0 +1,53 @@
+//! Finds schedules that are valid and probably do not mean what their authors think.
+
+use chrono::{DateTime, TimeZone};
+
+use super::Cron;
+
+/// A reason to look at a schedule again.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Doubt {
+    /// What is odd. It follows the words "the schedule".
+    pub message: &'static str,
+    /// What to write instead.
+    pub help: String,
+}
+
+/// The doubts about a schedule at this time.
+pub fn doubts<Tz: TimeZone>(cron: &Cron, now: &DateTime<Tz>) -> Vec<Doubt> {
+    let never = cron.next_after(now).is_none().then(|| Doubt {
+        message: "never runs",
+        help: "no day to come matches it; of 6 or 7 fields, the last is the year".to_owned(),
+    });
+    never.into_iter().chain(other_dialect(cron.text())).collect()
+}
+
+/// The same times in our dialect, if six fields can be read as Spring and Quartz do: with the second first.
+pub fn with_second_first(text: &str) -> Option<String> {
+    let fields: Vec<&str> = text.split_whitespace().collect();
+    let [_, _, hour, _, month, _] = fields[..] else { return None };
+    Some(format!("{} *", fields.join(" "))).filter(|text| hour != "?" && month != "?" && Cron::parse(text).is_ok())
+}
+
+fn other_dialect(text: &str) -> Option<Doubt> {
+    let fields: Vec<&str> = text.split_whitespace().collect();
+    let (message, help) = match fields[..] {
+        _ if fields.windows(2).any(|pair| pair[0].ends_with(',') || pair[1].starts_with(',')) => {
+            let joined = fields.join(" ").replace(", ", ",").replace(" ,", ",");
+            ("has a blank beside a comma, and a blank begins the next field", format!("for a list, write {joined:?}"))
+        }
+        [_, _, _, _, _, _, _, _, ..] => {
+            ("has more than 7 fields, and the rest is ignored", format!("write {:?}", fields[..7].join(" ")))
+        }
+        [.., "*" | "?"] if let Some(seven) = with_second_first(text) => (
+            "has 6 fields, so the first is the minute and the last the year; in Spring and Quartz the first is the second",
+            format!("write {seven:?} if the first is the second, or {:?} if it is the minute", fields[..5].join(" ")),
+        ),
+        [.., _, _, "?", _, weekday, _] if weekday.starts_with(|c: char| c.is_ascii_digit()) => (
+            "looks like one of Quartz or AWS, where day 1 of the week is Sunday; here it is Monday",
+            "write the names of the days, such as MON-FRI".to_owned(),
+        ),
+        _ => return None,
+    };
+    Some(Doubt { message, help })
+}
