@@ -3,7 +3,9 @@
 //! The modules are listed by layer, the lowest first (see ARCHITECTURE.md).
 
 // Layer 1: pure logic, a crate of its own.
-pub use quorate_core::{access, cluster, delegation, journal, keyring, roster, state, task};
+pub use quorate_core::{
+    access, cluster, commit, coordinator, delegation, journal, keyring, records, roster, rules, state, task,
+};
 
 // Layer 1: the clocks, users' text and secrets, and trust in certificates.
 pub mod clock;

@@ -5,7 +5,6 @@ pub mod address;
 pub mod api_request;
 pub mod at_rest;
 pub mod blobs;
-pub mod caller;
 pub mod control;
 pub mod fetch;
 pub mod gossip;

@@ -1,7 +1,6 @@
 //! Carries out runs, here or on another member, and stores what they leave: Terraform state, logs, plans, events and traces.
 
 pub(crate) mod delegation;
-pub(crate) mod history;
 pub mod logs;
 pub mod plans;
 pub(crate) mod runner;

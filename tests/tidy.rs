@@ -8,13 +8,17 @@ use std::path::{Path, PathBuf};
 /// A module of `src/core`, and the others there that it may use.
 const CORE: &[(&str, &[&str])] = &[
     ("cluster", &[]),
-    ("task", &["cluster"]),       // Only `cluster::Now`, see below.
-    ("delegation", &["cluster"]), // Its clock, its lease and its timing.
-    ("journal", &["cluster", "task"]),
+    ("rules", &[]),
+    ("task", &["cluster", "rules"]),      // Only `cluster::Now`, see below.
+    ("delegation", &["cluster", "task"]), // Its clock, its lease and its timing.
+    ("journal", &["cluster", "records", "task"]),
     ("roster", &["task"]),
     ("state", &[]),
     ("keyring", &[]),
     ("access", &[]),
+    ("records", &["access", "cluster", "journal", "keyring", "roster", "task"]),
+    ("commit", &["cluster", "records", "rules"]),
+    ("coordinator", &["access", "cluster", "commit", "delegation", "journal", "records", "roster", "rules", "task"]),
 ];
 
 /// The modules of the agent by layer, the lowest first. Each may use the core and the modules of lower layers.

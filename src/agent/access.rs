@@ -22,11 +22,11 @@ use tokio::time::MissedTickBehavior;
 use tracing::{debug, info, warn};
 
 pub use self::token_store::{CreatedToken, NewToken, TokenStoreError};
+use crate::access::Caller;
 use crate::access::{Identity, Locked, Lockout, Record, Rules, ScopedRoles, TokenTable, Unknown};
 use crate::clock;
 use crate::cluster::{Lease, View};
 use crate::peer::api_request::ApiRequest;
-use crate::peer::caller::Caller;
 use crate::peer::control::Control;
 use crate::peer::replica::Replica;
 

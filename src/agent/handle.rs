@@ -19,8 +19,8 @@ pub use super::request::{CancelledReport, ChangeError, InputsView, LastKnown, Pl
 pub use super::settings::TaskObjects;
 pub use super::snapshot::ClusterSnapshot;
 pub use super::tasks_snapshot::{ConsulFault, ConsulReport, ExecutorView, TasksSnapshot};
+pub use crate::access::Caller;
 pub use crate::peer::api_request::{ApiRequest, ApiResponse, ForwardError, Forwarded};
-pub use crate::peer::caller::Caller;
 pub use crate::report::health::{Check, Health};
 pub use crate::report::metrics::text::MetricsText;
 

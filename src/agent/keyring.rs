@@ -14,6 +14,7 @@ use quorate_proto::seal::{Fingerprint, Key};
 use quorate_proto::{Epoch, MemberId};
 use tokio::sync::{mpsc, watch};
 
+use crate::access::Caller;
 use crate::clock;
 use crate::cluster::member::MemberState;
 use crate::cluster::settings::LeadershipMode;
@@ -22,7 +23,6 @@ use crate::cluster::{Lease, View};
 use crate::keyring::{Agreed, Change, MemberKeyState, MemberKeyStates, REGISTER, Refusal, decide, find};
 use crate::peer::api_request::{ApiRequest, ApiResponse};
 use crate::peer::at_rest::AtRest;
-use crate::peer::caller::Caller;
 use crate::peer::control::Control;
 use crate::peer::gossip::command::{Command, ProposeError};
 use crate::peer::replica::{Replica, keep_sealed};

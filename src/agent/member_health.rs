@@ -15,12 +15,12 @@ use tokio::sync::{Mutex, watch};
 
 use super::epochs;
 use super::leadership::Leadership;
+use crate::access::Caller;
 use crate::clock;
 use crate::cluster::View;
 use crate::cluster::member::MemberState;
 use crate::cluster::view::MemberView;
 use crate::peer::api_request::{ApiRequest, ApiResponse};
-use crate::peer::caller::Caller;
 use crate::peer::control::Control;
 use crate::peer::replica::Replica;
 use crate::report::health::Health;

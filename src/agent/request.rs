@@ -1,15 +1,15 @@
 //! The requests of the API to the agent, and their answers.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use chrono::{DateTime, Utc};
 use quorate_proto::MemberId;
 use tokio::sync::oneshot;
 
 use super::tasks_snapshot::TasksSnapshot;
+use crate::access::Caller;
+pub use crate::coordinator::{CancelledReport, ChangeError, InputsView, Plan, RunMode};
 use crate::peer::api_request::{ApiRequest, ApiResponse, ForwardError};
-use crate::peer::caller::Caller;
 use crate::roster::{self, Differs};
 use crate::run::plans::{PlanDetail, PlanView};
 use crate::task::TaskSpec;
@@ -25,82 +25,6 @@ pub struct ReloadReport {
     pub differs: BTreeMap<String, Differs>,
     /// Changed settings, other than tasks, that need a restart.
     pub needs_restart: Vec<String>,
-}
-
-/// How to run a task that is created, enabled or disabled.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum RunMode {
-    /// Do not run it now.
-    #[default]
-    Later,
-    /// Run it now and wait for the end.
-    Now,
-    /// Plan only: nothing changes.
-    Inspect,
-}
-
-/// The current inputs of a task.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub struct InputsView {
-    /// The inputs by the name of the variable that a module gets.
-    pub inputs: serde_json::Map<String, serde_json::Value>,
-    /// Queries that Consul has not answered yet.
-    pub missing: Vec<String>,
-}
-
-/// The plan of a trial run.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Plan {
-    /// Whether the plan has any changes.
-    pub changes_present: bool,
-    /// The plan as Terraform prints it, for people.
-    pub text: String,
-}
-
-/// Why a change of a task was refused.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ChangeError {
-    /// This agent does not lead. Nothing changed.
-    #[error("this agent does not lead")]
-    NotLeading,
-    /// There is already a task with this name.
-    #[error("task with name {0} already exists")]
-    Exists(String),
-    /// There is no task with this name.
-    #[error("a task with name '{0}' does not exist or has not been initialized yet")]
-    Unknown(String),
-    /// The definition of the task cannot work. The text is for people.
-    #[error("{0}")]
-    Invalid(String),
-    /// The trial run or another step failed, for this reason.
-    #[error("{0}")]
-    Failed(String),
-    /// The task is busy, or has nothing that the request could apply to. Nothing changed; ask again later.
-    #[error("{0}")]
-    Conflict(String),
-    /// Somebody cancelled the trial run. The text says who.
-    #[error("{0}")]
-    Cancelled(String),
-    /// The leadership ended before the answer, so it is unknown whether the change took effect.
-    #[error("leadership ended before the change was acknowledged; whether it took effect is unknown")]
-    Lost,
-}
-
-/// A cancelled run, which a majority has stored.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CancelledReport {
-    /// The run.
-    pub run: uuid::Uuid,
-    /// When the run was decided.
-    pub start_time: DateTime<chrono::Local>,
-    /// The trigger.
-    pub trigger: String,
-    /// The caller that cancelled it.
-    pub by: String,
-    /// Time for its process to end by itself; `None`: no process was running, and the run is over.
-    pub ends_within: Option<Duration>,
-    /// The trigger that runs the task again afterwards.
-    pub queued: Option<&'static str>,
 }
 
 /// The last known tasks, while there is no leader.

@@ -5,11 +5,11 @@ use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use quorate_proto::MemberId;
 use quorate_proto::seal::Ring;
 
+pub use crate::coordinator::Mode;
 use crate::peer::{at_rest, tiebreaker};
 use crate::run::Secrets;
 use crate::task::LogBounds;
@@ -50,18 +50,6 @@ pub struct Network {
     /// The keys of the configuration. They encrypt and decrypt all traffic until the cluster agrees on others. `None`:
     /// nothing is encrypted.
     pub ring: Option<Ring>,
-}
-
-/// The mode of an agent.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum Mode {
-    /// It watches and runs tasks until it is stopped.
-    #[default]
-    Daemon,
-    /// It runs every task once and stops.
-    Once,
-    /// It plans these tasks (empty: all), changes nothing, and stops.
-    Inspect(BTreeSet<String>),
 }
 
 /// Settings of an agent.
@@ -168,6 +156,3 @@ pub struct Reporting {
     /// The collector of traces.
     pub telemetry: Option<crate::report::telemetry::Settings>,
 }
-
-/// Time for which a shutdown waits for the successor.
-pub const SUCCESSOR_WAIT: Duration = Duration::from_secs(2);

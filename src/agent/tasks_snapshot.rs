@@ -6,6 +6,7 @@ use std::sync::Arc;
 use chrono::{DateTime, Utc};
 use quorate_proto::MemberId;
 
+pub use crate::coordinator::ExecutorView;
 use crate::roster::{self, Differs};
 use crate::run::plans::PlanView;
 use crate::task::TaskSpec;
@@ -34,23 +35,6 @@ pub struct TasksSnapshot {
     pub plans: BTreeMap<String, Arc<PlanView>>,
     /// Members that execute runs, sorted by id; empty if only the leader executes runs.
     pub executors: Vec<ExecutorView>,
-}
-
-/// A member that executes runs, as the leader sees it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ExecutorView {
-    /// The member.
-    pub id: MemberId,
-    /// Its configured `labels`.
-    pub labels: BTreeMap<String, String>,
-    /// Its configured `capacity`, the number of simultaneous runs.
-    pub capacity: usize,
-    /// The number of its current runs.
-    pub running: usize,
-    /// It gets no new runs.
-    pub drained: bool,
-    /// It is available. An unavailable member is listed only if it is drained.
-    pub here: bool,
 }
 
 /// The state of Consul, as the leader sees it.

@@ -24,7 +24,7 @@ use super::state::{self, is_state_path};
 use super::time::{nanos, rfc3339};
 use super::{access, approve, body, cancel, create, events, executors, keyring, patch, reload, runs, tokens};
 use crate::agent::access::USED_PATH;
-use crate::agent::driver::roster::DIFFERENCES_PATH;
+use crate::agent::driver::files::DIFFERENCES_PATH;
 use crate::agent::handle::{
     ApiRequest, ApiResponse, ClusterSnapshot, ConsulFault, ConsulReport, Handle, Request, TasksSnapshot,
 };

@@ -15,6 +15,7 @@
 //!
 //! Clocks (time is an argument), randomness (likewise), paths of the API, registers.
 
+mod caller;
 mod identity;
 mod lockout;
 mod pattern;
@@ -24,6 +25,7 @@ mod rules;
 mod token;
 mod token_table;
 
+pub use self::caller::Caller;
 pub use self::identity::{Identity, NAME_MAX, NAMES_MAX, TokenIdentity};
 pub use self::lockout::{Locked, Lockout};
 pub use self::pattern::{PATTERN_MAX, check_pattern, matches};

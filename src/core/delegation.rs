@@ -22,8 +22,9 @@
 //!
 //! # Not here
 //!
-//! Messages and waiting (`runtime/delegation`), which member takes a task (`task`: the assigner), ending processes (`guardian`).
+//! The leader's answers (`coordinator`), the executor's messages and waiting (`run/delegation`), which member takes a task (`task`: the assigner), ending processes (`guardian`).
 
+pub mod calls;
 mod executor;
 mod inherited;
 mod leader;

@@ -9,10 +9,10 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use quorate_proto::bincode_derive::{Decode, Encode};
-use quorate_proto::message::Entry;
-use quorate_proto::{BootNonce, Epoch, MemberId, codec};
+use quorate_proto::{BootNonce, Epoch, MemberId};
 
 use crate::cluster::leadership::Released;
+use crate::records::{RUN, RUN_INPUTS, RUN_PLACE, RUN_START, Values};
 use crate::task::Outcome;
 
 /// Clock bound ρ, as in `cluster::leadership`.
@@ -38,13 +38,6 @@ pub struct Entered {
     pub interrupted: bool,
 }
 
-impl Entered {
-    /// The register with this value.
-    pub fn entry(&self, task: &str) -> Option<Entry> {
-        Some(Entry { key: format!("run/{task}"), value: Some(codec::encode(self).ok()?) })
-    }
-}
-
 /// More data about a delegated run, besides [`Entered`]: register `placed/<task>`.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
@@ -56,16 +49,6 @@ pub struct Placed {
     /// How long the run can continue after its leader has stopped acting, in milliseconds (`delegation`, D4).
     pub outlives_ms: u64,
 }
-
-impl Placed {
-    /// The register with this value.
-    pub fn entry(&self, task: &str) -> Option<Entry> {
-        Some(Entry { key: format!("{PLACED_PREFIX}{task}"), value: Some(codec::encode(self).ok()?) })
-    }
-}
-
-/// Register prefix of [`Placed`].
-pub const PLACED_PREFIX: &str = "placed/";
 
 /// The start of a run in the journal, for a leader that finds the run interrupted: register `begun/<task>`.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -81,16 +64,6 @@ pub struct Begun {
     pub only_looks: bool,
 }
 
-impl Begun {
-    /// The register with this value.
-    pub fn entry(&self, task: &str) -> Option<Entry> {
-        Some(Entry { key: format!("{BEGUN_PREFIX}{task}"), value: Some(codec::encode(self).ok()?) })
-    }
-}
-
-/// Register prefix of [`Begun`].
-pub const BEGUN_PREFIX: &str = "begun/";
-
 /// The inputs of a delegated run, for a leader that adopts it: register `inputs/<task>`.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
@@ -103,49 +76,49 @@ pub struct InputsHash {
     pub hash: [u8; 32],
 }
 
-impl InputsHash {
-    /// The register with this value.
-    pub fn entry(&self, task: &str) -> Option<Entry> {
-        Some(Entry { key: format!("{INPUTS_PREFIX}{task}"), value: Some(codec::encode(self).ok()?) })
-    }
-}
-
-/// Register prefix of [`InputsHash`].
-pub const INPUTS_PREFIX: &str = "inputs/";
-
 /// Processes whose guardian has said that nothing of their runs is left.
 pub type EndedProcesses = BTreeSet<(MemberId, BootNonce)>;
 
-/// The journal entries that a new leader reads, by register.
+/// The journal as a new leader finds it, by task.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Journal {
-    /// `run/<task>`.
-    pub runs: BTreeMap<String, Vec<u8>>,
-    /// `placed/<task>`.
-    pub placed: BTreeMap<String, Vec<u8>>,
-    /// `begun/<task>`.
-    pub begun: BTreeMap<String, Vec<u8>>,
+pub struct Journal(pub BTreeMap<String, NewestRun>);
+
+/// All that the journal says about the newest run of a task.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NewestRun {
+    /// Its entry.
+    pub entered: Entered,
+    /// Its process, if it was delegated.
+    pub placed: Option<Placed>,
+    /// Its start, if its leader stored that.
+    pub begun: Option<Begun>,
+    /// Its inputs, if it was delegated.
+    pub inputs: Option<InputsHash>,
+}
+
+impl NewestRun {
+    /// Whether it was stopped, or nobody saw its end.
+    pub fn is_interrupted(&self) -> bool {
+        !self.entered.finished || self.entered.interrupted
+    }
+
+    /// Whether it only checks or plans.
+    pub fn only_looks(&self) -> bool {
+        self.begun.as_ref().is_some_and(|begun| begun.only_looks)
+    }
 }
 
 impl Journal {
-    /// The register with the executor of a task's run.
-    pub fn placed(&self, task: &str, entered: &Entered) -> Option<Placed> {
-        let placed: Placed = codec::decode_frame(self.placed.get(&format!("{PLACED_PREFIX}{task}"))?).ok()?;
-        Some(placed).filter(|placed| placed.run == entered.run)
+    /// The journal among these values. Registers about older runs are left out.
+    pub fn read(values: &Values) -> Self {
+        let newest = |(task, entered): (String, Entered)| {
+            let placed = RUN_PLACE.get(values, &task).filter(|it| it.run == entered.run);
+            let begun = RUN_START.get(values, &task).filter(|it| it.run == entered.run);
+            let inputs = RUN_INPUTS.get(values, &task).filter(|it| it.run == entered.run);
+            (task, NewestRun { entered, placed, begun, inputs })
+        };
+        Self(RUN.all(values).into_iter().map(newest).collect())
     }
-
-    /// The start of the newest run of a task, if it is known.
-    pub fn begun(&self, task: &str, entered: &Entered) -> Option<Begun> {
-        let begun: Begun = codec::decode_frame(self.begun.get(&format!("{BEGUN_PREFIX}{task}"))?).ok()?;
-        Some(begun).filter(|begun| begun.run == entered.run)
-    }
-}
-
-/// The writes that remove the registers of a deleted task. Only for a task that has no run left.
-pub fn forget(task: &str) -> Vec<Entry> {
-    ["run/", PLACED_PREFIX, BEGUN_PREFIX, INPUTS_PREFIX]
-        .map(|prefix| Entry::new(format!("{prefix}{task}"), None))
-        .into()
 }
 
 /// A run of a former leader that may still be alive: its task waits.
@@ -191,14 +164,10 @@ pub fn unfinished(
     epoch: Epoch,
     over_for: impl Fn(Epoch) -> Duration,
 ) -> Vec<Unfinished> {
-    let entered = journal
-        .runs
-        .iter()
-        .filter_map(|(key, value)| Some((key.strip_prefix("run/")?, codec::decode_frame::<Entered>(value).ok()?)));
-    let open = entered.filter(|(_, e)| !e.finished && e.epoch < epoch);
-    let unfinished = open.filter_map(|(task, e)| {
+    let open = journal.0.iter().filter(|(_, run)| !run.entered.finished && run.entered.epoch < epoch);
+    let unfinished = open.filter_map(|(task, NewestRun { entered: e, placed, .. })| {
         let wait = wait(Duration::from_millis(e.grace_ms));
-        let (wait, what) = match journal.placed(task, &e) {
+        let (wait, what) = match placed {
             Some(placed) if ended.contains(&(e.agent.clone(), placed.boot)) => return None,
             Some(placed) => (wait + Duration::from_millis(placed.outlives_ms), "run"),
             None if released.contains(&(e.epoch, e.agent.clone())) => return None,
@@ -206,39 +175,9 @@ pub fn unfinished(
         };
         let wait = wait.checked_sub(over_for(e.epoch)).filter(|left| !left.is_zero())?;
         let text = format!("waiting for the {what} of {} (epoch {})", e.agent, e.epoch);
-        Some(Unfinished { task: task.to_owned(), wait, text })
+        Some(Unfinished { task: task.clone(), wait, text })
     });
     unfinished.collect()
-}
-
-/// The last executor of each task.
-pub fn homes(journal: &Journal) -> BTreeMap<String, MemberId> {
-    let entered = journal.runs.iter().filter_map(|(key, value)| {
-        let entered = codec::decode_frame::<Entered>(value).ok()?;
-        Some((key.strip_prefix("run/")?.to_owned(), entered.agent))
-    });
-    entered.collect()
-}
-
-/// The newest run of each task.
-pub fn newest(journal: &Journal) -> BTreeMap<String, uuid::Uuid> {
-    let entered = journal.runs.iter().filter_map(|(key, value)| {
-        let entered = codec::decode_frame::<Entered>(value).ok()?;
-        Some((key.strip_prefix("run/")?.to_owned(), uuid::Uuid::from_bytes(entered.run)))
-    });
-    entered.collect()
-}
-
-/// Tasks whose newest run was interrupted: they run again, even if nothing has changed since. Runs that only check or
-/// plan are not among them.
-pub fn interrupted(journal: &Journal) -> BTreeSet<String> {
-    let entered = journal.runs.iter().filter_map(|(key, value)| {
-        let entered = codec::decode_frame::<Entered>(value).ok()?;
-        Some((key.strip_prefix("run/")?, entered))
-    });
-    let cut_off = entered.filter(|(_, e)| !e.finished || e.interrupted);
-    let changes = cut_off.filter(|(task, e)| journal.begun(task, e).is_none_or(|begun| !begun.only_looks));
-    changes.map(|(task, _)| task.to_owned()).collect()
 }
 
 #[cfg(test)]
@@ -250,14 +189,17 @@ mod tests {
         Entered { epoch: Epoch(epoch), run: [7; 16], agent, grace_ms: 10_000, finished, interrupted: false }
     }
 
+    fn read<const N: usize>(entries: [quorate_proto::message::Entry; N]) -> Journal {
+        Journal::read(&entries.into_iter().map(|entry| (entry.key, entry.value.unwrap())).collect())
+    }
+
     fn journal(epoch: u64, finished: bool) -> Journal {
-        let entry = entered(epoch, finished).entry("fw").unwrap();
-        Journal { runs: BTreeMap::from([(entry.key, entry.value.unwrap())]), ..Journal::default() }
+        read([RUN.put("fw", &entered(epoch, finished))])
     }
 
     fn placed(run: u8) -> Journal {
-        let placed = Placed { run: [run; 16], boot: BootNonce([3; 16]), outlives_ms: 2_500 }.entry("fw").unwrap();
-        Journal { placed: BTreeMap::from([(placed.key, placed.value.unwrap())]), ..journal(6, false) }
+        let placed = Placed { run: [run; 16], boot: BootNonce([3; 16]), outlives_ms: 2_500 };
+        read([RUN.put("fw", &entered(6, false)), RUN_PLACE.put("fw", &placed)])
     }
 
     fn released(by: &[(u64, &str)]) -> Released {
@@ -308,12 +250,11 @@ mod tests {
         assert!(waits[0].wait > Duration::from_millis(13_500) && waits[0].wait < Duration::from_secs(15), "{waits:?}");
         assert!(found(&placed(7), &[], &[3]).is_empty());
         assert_eq!(found(&placed(8), &[], &[3]).len(), 1, "that was about another run");
-        assert_eq!(homes(&placed(7))["fw"].as_str(), "a1");
     }
 
     #[test]
     fn an_unreadable_entry_is_no_run() {
-        let odd = Journal { runs: BTreeMap::from([("run/x".to_owned(), vec![1, 2])]), ..Journal::default() };
+        let odd = Journal::read(&Values::from([("run/x".to_owned(), vec![1, 2])]));
         assert!(found(&odd, &[], &[]).is_empty());
     }
 }

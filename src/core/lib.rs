@@ -1,14 +1,19 @@
 //! All decisions of Quorate, without input or output. Time, randomness and received messages are arguments, so that a
 //! simulator can run this code thousands of times per second.
 //!
-//! `cluster` knows who is alive and who leads, `task` when a task is due, `delegation` which member runs it, and `journal`
-//! what a majority knows of its runs.
+//! `cluster` knows who is alive and who leads, and `commit` is the one path to the `records` that it stores. `coordinator`
+//! makes the decisions of a leader: it asks `roster` which tasks exist, `task` when one is due, and `delegation` how long
+//! another member may run it.
 
 pub mod access;
 pub mod cluster;
+pub mod commit;
+pub mod coordinator;
 pub mod delegation;
 pub mod journal;
 pub mod keyring;
+pub mod records;
 pub mod roster;
+pub mod rules;
 pub mod state;
 pub mod task;

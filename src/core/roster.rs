@@ -17,7 +17,7 @@
 //!
 //! # Not here
 //!
-//! Replication of records (`runtime`), running tasks (`task`).
+//! Replication of records (`coordinator`), running tasks (`task`).
 
 mod record;
 #[cfg(test)]
@@ -166,6 +166,11 @@ impl Roster {
     /// Whether there is a task of this name.
     pub fn has(&self, name: &str) -> bool {
         self.find(name).is_some()
+    }
+
+    /// Whether this agent or the files of another have a task of this name.
+    pub fn is_known(&self, name: &str) -> bool {
+        self.has(name) || self.records.get(name).is_some_and(|record| !record.deleted)
     }
 
     /// A task as it is defined, with its record.

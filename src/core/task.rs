@@ -1,7 +1,7 @@
 //! Decides when a task runs, and what the result of a run means. Pure.
 //!
 //! The inputs of [`Tasks`] are leases, changed data, the time and the ends of runs. Its outputs are [`Output`]s, most
-//! importantly [`Start`]. The runtime combines each `Start` with the current lease, runs it, and reports its end
+//! importantly [`Start`]. The coordinator has each `Start` carried out, and reports its end
 //! exactly once.
 //!
 //! # Invariants
@@ -46,7 +46,7 @@ pub use history::{CancelledRun, SavedHistory};
 pub use input_changes::{ChangedKind, InputChange, InputChanges, InputHashes};
 pub use log_bounds::LogBounds;
 pub use members::MemberInput;
-pub use output::{Inputs, Level, Log, Outcome, Output, RunId, Start, Trigger, TriggerTimes};
+pub use output::{Inputs, Level, Log, Outcome, Output, Purpose, RunId, Start, Trigger, TriggerTimes};
 pub use report::TaskReport;
 pub use spec::TaskSpec;
-pub use tasks::{AdoptedRun, Cancelling, Conclusion, Settings, TaskError, Tasks, Unfinished};
+pub use tasks::{AdoptedRun, Cancelling, Settings, TaskError, Tasks, Unfinished};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_proto::MemberId;
 use tokio::sync::oneshot;
 
-use super::caller::Caller;
+use crate::access::Caller;
 
 /// A request that only the leader can answer, as the client sent it.
 #[derive(Clone, PartialEq, Eq, quorate_proto::bincode_derive::Encode, quorate_proto::bincode_derive::Decode)]

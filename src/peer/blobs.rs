@@ -10,12 +10,12 @@
 use std::collections::BTreeMap;
 use std::sync::mpsc;
 
+use quorate_proto::BlobHash;
 use quorate_proto::message::{Entry, INLINE_MAX, Put, VALUE_MAX, Value};
-use quorate_proto::{BlobHash, Epoch, Stamp};
-use tokio::sync::oneshot;
 
-use super::gossip::command::{Command, ProposeError};
+use super::gossip::command::Command;
 use super::persist;
+use crate::commit::Place;
 use crate::store::{self, StoreError, Whole};
 
 /// Limit of the keys and inline values of one proposal in bytes. They must fit into one message, with room to spare.
@@ -29,30 +29,17 @@ pub struct Blobs {
     pub files: store::Blobs,
 }
 
-/// Entries whose large values have to be stored before they can be proposed.
-#[derive(Debug)]
-pub struct Proposal {
-    /// The epoch of the leadership.
-    pub epoch: Epoch,
-    /// The entries to write.
-    pub entries: Vec<Entry>,
-    /// These keys are written only if their newest write is still the given one. Otherwise they stay as they are.
-    pub only: BTreeMap<String, Stamp>,
-    /// Gets the answer.
-    pub reply: oneshot::Sender<Result<(), ProposeError>>,
-}
-
 #[derive(Debug)]
 enum Job {
-    Put(Proposal),
+    Put(Place, Vec<Entry>),
     Keep(Whole),
     Drop { hash: BlobHash, seen: u64 },
 }
 
 impl Blobs {
-    /// Stores the large values of a proposal. `Command::Prepared` follows, or the caller gets an error.
-    pub fn put(&self, proposal: Proposal) {
-        drop(self.jobs.send(Job::Put(proposal)));
+    /// Stores the large values of a write. `Command::Prepared` follows.
+    pub fn put(&self, place: Place, entries: Vec<Entry>) {
+        drop(self.jobs.send(Job::Put(place, entries)));
     }
 
     /// Gives fetched contents their name; `Command::Blob` follows.
@@ -119,18 +106,17 @@ struct Work {
 impl Work {
     fn job(&mut self, job: Job) -> Result<Option<Command>, StoreError> {
         match job {
-            Job::Put(Proposal { epoch, entries, only, reply }) => match self.prepare(entries) {
-                Ok((puts, blobs)) => {
-                    let install = self.installs;
-                    Ok(Some(Command::Prepared { epoch, puts, only, blobs, install, reply }))
-                }
-                Err(error) if error.is_disk_full() => {
-                    drop(reply.send(Err(ProposeError::Refused(error.to_string()))));
-                    self.full(&error);
-                    Ok(None)
-                }
-                Err(error) => Err(error),
-            },
+            Job::Put(place, entries) => {
+                let (puts, blobs) = match self.prepare(entries) {
+                    Ok((puts, blobs)) => (Ok(puts), blobs),
+                    Err(error) if error.is_disk_full() => {
+                        self.full(&error);
+                        (Err(error.to_string()), Vec::new())
+                    }
+                    Err(error) => return Err(error),
+                };
+                Ok(Some(Command::Prepared { place, puts, blobs, install: self.installs }))
+            }
             Job::Keep(whole) => match self.files.keep(whole) {
                 Ok(hash) => {
                     self.installed(&[hash]);

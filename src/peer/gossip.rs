@@ -24,7 +24,7 @@ use quorate_proto::seal::PLAIN_MAX;
 use tokio::sync::{mpsc, watch};
 use tracing::debug;
 
-use super::blobs::{self, Blobs};
+use super::blobs::Blobs;
 use super::control::Outgoing;
 use super::fetch::Fetch;
 use super::persist::Store;
@@ -33,15 +33,15 @@ use crate::clock;
 use crate::cluster::leadership::{Leaderships, Released};
 use crate::cluster::membership::Stats;
 use crate::cluster::{Cluster, Event, Lease, Output, View};
-use crate::journal::{BEGUN_PREFIX, Journal, PLACED_PREFIX};
 use crate::report::metrics::{Direction, Metrics};
+use crate::rules::Rules;
 
 use addresses::Addresses;
 use command::{Command, ProposeError};
 use death_notice::DeathNotices;
 use encryption::Encryption;
 use poller::Poller;
-use registers::{Waiting, Write};
+use registers::Waiting;
 pub use ring::KeyRegister;
 use thread::Drift;
 pub use thread::{bind, start};
@@ -59,8 +59,6 @@ pub enum Notice {
     Led {
         /// Its lease.
         lease: Lease,
-        /// The journal of runs.
-        journal: Journal,
         /// The register of the cluster's keys.
         keyring: Option<Vec<u8>>,
         /// The released epochs, by agent: their runs have ended.
@@ -131,10 +129,10 @@ pub struct LargeValues {
 }
 
 impl Core {
-    /// Runs until `Command::Leave` is carried out, until `Command::Halt`, or until the agent is gone.
+    /// Runs until the goodbye is sent, until `Command::Halt`, or until the agent is gone.
     fn run(mut self, poller: &Poller) {
         let mut buffer = vec![0_u8; 65_536];
-        let mut waiting = Waiting::default();
+        let mut waiting = Waiting::new(Rules::default());
         let mut drift = Drift::new();
         self.obey(&mut waiting);
         let mut context = Context::from_waker(&poller.waker);
@@ -163,8 +161,7 @@ impl Core {
                 self.metrics.timer_lateness(now.mono.saturating_sub(at));
                 self.cluster.handle_timeout(now);
             }
-            self.send_queued(&mut waiting);
-            self.obey(&mut waiting);
+            self.settle(&mut waiting);
             if self.cluster.has_left() {
                 drop(self.notices.send(Notice::Left));
                 return;
@@ -192,20 +189,18 @@ impl Core {
                 self.cluster.handle_persisted(ticket, now);
             }
             Command::Generation(generation) => self.cluster.handle_generation(generation, now),
-            Command::Propose(epoch, entries, reply) => {
-                self.proposed(blobs::Proposal { epoch, entries, only: BTreeMap::new(), reply }, waiting);
-            }
+            Command::Propose(epoch, entries, reply) => self.write(epoch, entries, BTreeMap::new(), reply, waiting),
             Command::Replace(epoch, entries, reply) => {
                 let only = entries.iter().map(|(stamp, entry)| (entry.key.clone(), *stamp)).collect();
                 let entries = entries.into_iter().map(|(_, entry)| entry).collect();
-                self.proposed(blobs::Proposal { epoch, entries, only, reply }, waiting);
+                self.write(epoch, entries, only, reply, waiting);
             }
-            Command::Prepared { epoch, puts, only, blobs, install, reply } => {
+            Command::Prepared { place, puts, blobs, install } => {
                 self.storage.large_values.installs = install;
                 for hash in blobs {
                     self.cluster.handle_blob(hash, now);
                 }
-                self.propose(Write { epoch, puts, only, reply }, waiting);
+                waiting.handle_prepared(place, puts);
             }
             Command::Blob { hash, install } => {
                 self.storage.large_values.installs = install;
@@ -216,17 +211,12 @@ impl Core {
             Command::DiskFull(why) => self.cluster.handle_disk_full(&why, now),
             Command::DiskOk => self.cluster.handle_disk_ok(now),
             Command::Damaged(text) => drop(self.notices.send(Notice::Event(Event::Fatal { text }))),
-            Command::Read { prefix, most, reply } => drop(reply.send(self.read(&prefix, most))),
-            Command::StepDown { why, leaving } => self.cluster.step_down(&why, leaving, now),
-            Command::ActiveRuns(active) => self.cluster.handle_active_runs(active, now),
-            Command::RunsStopped => self.cluster.runs_stopped(now),
-            Command::EndLease(why) => self.cluster.end_lease(&why, now),
-            Command::RunsEnded(epoch) => self.cluster.runs_ended(epoch, now),
+            Command::Read { prefix, most, freshness, reply } => waiting.read(prefix, freshness, (most, reply)),
+            Command::Cluster(command) => command.apply(&mut self.cluster, now),
             Command::NothingRuns => self.cluster.tell_runs_ended(now),
             Command::RemoveVoter(id, reply) => {
                 drop(reply.send(self.cluster.remove_voter(&id, now).map_err(str::to_owned)));
             }
-            Command::Leave => self.cluster.leave(now),
             // `run` handles this.
             Command::Halt => {}
         }
@@ -249,28 +239,17 @@ impl Core {
                     self.storage.large_values.blobs.remove(hash, self.storage.large_values.installs);
                 }
                 Output::Ask { id, request } => drop(self.asks.send(Ask { id, request })),
-                Output::Event(Event::Committed(id)) => {
-                    if let Some(reply) = waiting.sent.remove(&id) {
-                        drop(reply.send(Ok(())));
-                    }
-                }
-                Output::Event(Event::Unknown(id)) => {
-                    if let Some(reply) = waiting.sent.remove(&id) {
-                        drop(reply.send(Err(ProposeError::Unknown)));
-                    }
-                }
+                Output::Event(Event::Committed(id)) => waiting.handle_outcome(id, Ok(())),
+                Output::Event(Event::Unknown(id)) => waiting.handle_outcome(id, Err(ProposeError::Unknown)),
                 Output::Event(Event::LeaseGained(lease)) => {
-                    let journal = Journal {
-                        runs: self.small("run/"),
-                        placed: self.small(PLACED_PREFIX),
-                        begun: self.small(BEGUN_PREFIX),
-                    };
+                    // The coordinator must begin with the view of this leadership.
+                    self.publish();
                     let keyring = self.cluster.registers().get(crate::keyring::REGISTER);
                     let keyring = keyring.and_then(|(_, value)| Some(value.as_ref()?.inline()?.to_vec()));
                     let released = self.cluster.released().clone();
                     let leaderships = self.cluster.leaderships().clone();
                     self.death_notices.renew(&self.cluster, &mut self.network.encryption);
-                    drop(self.notices.send(Notice::Led { lease, journal, keyring, released, leaderships }));
+                    drop(self.notices.send(Notice::Led { lease, keyring, released, leaderships }));
                 }
                 Output::Event(Event::Odd { number, text: None, .. }) => self.metrics.odd_message(number),
                 Output::Event(event) => {
@@ -288,13 +267,6 @@ impl Core {
         }
         self.storage.key_register.watch(self.cluster.registers().get(crate::keyring::REGISTER));
         self.publish();
-    }
-
-    /// The small registers with this prefix, in their stored form.
-    fn small(&self, prefix: &str) -> BTreeMap<String, Vec<u8>> {
-        let begins = self.cluster.registers().range(prefix.to_owned()..);
-        let here = begins.take_while(|(key, _)| key.starts_with(prefix));
-        here.filter_map(|(key, (_, value))| Some((key.clone(), value.as_ref()?.inline()?.to_vec()))).collect()
     }
 
     /// Adds the growth of the gossip counters since the last call to the metrics.

@@ -1,7 +1,8 @@
 //! Access to the registers: reads this agent's copy, writes through the leadership.
 //!
 //! The copy is current while this agent leads (R11: read while it may act, after recovery). On other agents it can be
-//! behind.
+//! behind. On the leader a read returns committed values only, and by default it first waits for earlier writes of its
+//! keys ([`crate::commit`]).
 //!
 //! Only this module encrypts values on their way to the registers and decrypts them when they are read ([`AtRest`]). If
 //! one value cannot be decrypted, the whole answer is an error, so that nobody treats the value as missing.
@@ -13,12 +14,15 @@ pub(crate) mod testing;
 use std::future::Future;
 use std::io;
 
+use futures_util::future::try_join_all;
 use quorate_proto::message::{Entry, Value};
 use quorate_proto::{Epoch, Stamp};
 use tokio::sync::{mpsc, oneshot};
 
 use super::at_rest::{AtRest, HEADER_SIZE, Unreadable};
 use super::gossip::command::{Command, ProposeError, Reading};
+use crate::commit::Freshness;
+use crate::records::{Register, Values};
 use crate::store;
 
 pub use reseal::keep_sealed;
@@ -31,6 +35,7 @@ const READ_ATTEMPTS: usize = 3;
 pub struct Replica {
     commands: mpsc::Sender<Command>,
     at_rest: AtRest,
+    freshness: Freshness,
 }
 
 /// A register without its contents.
@@ -45,7 +50,13 @@ pub struct Indexed {
 impl Replica {
     /// Creates it with the queue of the core.
     pub fn new(commands: mpsc::Sender<Command>, at_rest: AtRest) -> Self {
-        Self { commands, at_rest }
+        Self { commands, at_rest, freshness: Freshness::AfterWrites }
+    }
+
+    /// The same, for reads that are only shown. They do not wait for writes that are under way.
+    #[must_use]
+    pub fn committed(&self) -> Self {
+        Self { freshness: Freshness::Committed, ..self.clone() }
     }
 
     /// The encryption of stored values.
@@ -88,6 +99,18 @@ impl Replica {
         self.opened(prefix, move |key| key.starts_with(&begins)).await
     }
 
+    /// All registers of these kinds. The reads together take as long as one.
+    pub async fn values(&self, kinds: &[Register]) -> Result<Values, Unreadable> {
+        Ok(try_join_all(kinds.iter().map(|kind| self.list(kind.name))).await?.into_iter().flatten().collect())
+    }
+
+    /// The registers of these kinds for one task.
+    pub async fn values_of(&self, kinds: &[Register], task: &str) -> Result<Values, Unreadable> {
+        let keys: Vec<String> = kinds.iter().map(|kind| kind.key(task)).collect();
+        let values = try_join_all(keys.iter().map(|key| self.get(key))).await?;
+        Ok(keys.into_iter().zip(values).filter_map(|(key, value)| Some((key, value?))).collect())
+    }
+
     /// The value of one register.
     pub async fn get(&self, key: &str) -> Result<Option<Vec<u8>>, Unreadable> {
         let wanted = key.to_owned();
@@ -115,7 +138,10 @@ impl Replica {
     /// `most`: maximum number of bytes of a small value.
     async fn read(&self, prefix: &str, most: usize) -> Option<Reading> {
         let (reply, answer) = oneshot::channel();
-        self.commands.send(Command::Read { prefix: prefix.to_owned(), most, reply }).await.ok()?;
+        self.commands
+            .send(Command::Read { prefix: prefix.to_owned(), most, freshness: self.freshness, reply })
+            .await
+            .ok()?;
         answer.await.ok()
     }
 

@@ -63,6 +63,8 @@ struct State {
     text: Text,
     /// The log is complete, unless another attempt begins.
     over: bool,
+    /// A later run of the task has begun.
+    is_followed: bool,
     /// The number of jobs of the writer for this log.
     pending: usize,
     /// Whether the text ends with a complete line.
@@ -83,7 +85,14 @@ struct GrowingLog {
 
 impl Live {
     pub(crate) fn new(task: String, run: RunId, max_size: usize) -> Self {
-        let state = State { text: Text::new(max_size), over: false, pending: 0, at_line: true, grown: None };
+        let state = State {
+            text: Text::new(max_size),
+            over: false,
+            is_followed: false,
+            pending: 0,
+            at_line: true,
+            grown: None,
+        };
         Self { task, run, state: Mutex::new(state) }
     }
 
@@ -175,10 +184,14 @@ impl Logs {
     }
 
     /// Starts the log of a run, or continues it for another attempt. An older log of the task is removed, unless it
-    /// waits to be written.
+    /// waits to be written, or is that of the run before, whose end may not be reported yet.
     pub(crate) fn begin(&self, task: &str, run: RunId) -> Arc<Live> {
         let mut lives = self.lives();
-        lives.retain(|other, live| live.task != task || *other == run || live.state().pending > 0);
+        lives.retain(|other, live| {
+            let mut state = live.state();
+            let is_kept = live.task != task || *other == run || state.pending > 0;
+            is_kept || !state.over && !std::mem::replace(&mut state.is_followed, true)
+        });
         let fresh = || Arc::new(Live::new(task.to_owned(), run, self.bounds.max_size));
         let live = lives.entry(run).or_insert_with(fresh).clone();
         live.state().over = false;

@@ -1,13 +1,12 @@
-//! Executes a run: write the journal, check the lease, pass the run to the guardian, wait for its end, write the
-//! journal again.
+//! Executes one attempt of a run: asks the leader to write the journal, checks the lease, passes the processes to the
+//! guardian, and waits for their end.
 //!
 //! The order follows docs/protocol.md, "Runs and fencing": a majority has the journal entry before anything starts. The
-//! lease is checked after that, and again in the guardian immediately before the start. A majority has the result
-//! before it is reported. Files are written and hashed while the journal is being written.
+//! lease is checked after that, and again in the guardian immediately before the start. Files are written and hashed
+//! while the journal is being written.
 
 mod authority;
 mod command;
-mod delegated;
 mod exec;
 mod fingerprint;
 mod interruption;
@@ -31,34 +30,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_proto::MemberId;
-use quorate_proto::message::Entry;
 use tokio::sync::watch;
 use tracing::{debug, info};
 
 pub(crate) use self::authority::Authority;
-pub(crate) use self::delegated::DelegatedRun;
 pub(crate) use self::exec::Exits;
 pub(crate) use self::interruption::Interruptions;
-use self::module_run::RunPurpose;
 pub(crate) use self::progress::ProgressTable;
 pub(crate) use self::secrets::{Environment, SecretsByRun};
 use self::stopped::Stopped;
 pub(crate) use self::terraform_tools::TerraformTools;
-use super::delegation;
 use super::logs::Logs;
-use super::plans::Plans;
 use super::traces::Traces;
-use crate::agent::request::{ChangeError, Plan};
 use crate::clock;
+use crate::coordinator::Plan;
+use crate::delegation::calls::RunEnd;
 use crate::guardian::{Guardian, Spawn};
-use crate::journal::{self, Begun, Entered};
-use crate::peer::gossip::command::ProposeError;
-use crate::peer::replica::Replica;
 use crate::report::metrics::{Metrics, Outcome as Counted};
 use crate::run::state::RunCredentials;
 use crate::run::state::service::ClusterState;
 use crate::task::spec::Work;
-use crate::task::{Fingerprint, Outcome, RunId, Start, Trigger};
+use crate::task::{Fingerprint, Outcome, Purpose, RunId, Start};
 use crate::terraform::{self, ConsulAccess};
 
 /// Executes runs. All runs share it.
@@ -66,16 +58,10 @@ pub(crate) struct Runner {
     pub(crate) me: MemberId,
     pub(crate) processes: Processes,
     pub(crate) authority: Authority,
-    /// For the journal.
-    pub(crate) replica: Replica,
     pub(crate) environment: Environment,
     pub(crate) terraform: TerraformTools,
     pub(crate) observers: Observers,
     pub(crate) state: StateAccess,
-    /// The waiting plans.
-    pub(crate) plans: Arc<Plans>,
-    /// The leader's side of delegation on this agent.
-    pub(crate) leader: Arc<delegation::Leader>,
 }
 
 /// Starts the processes of runs, interrupts them, and receives their exits.
@@ -108,63 +94,52 @@ pub(crate) struct StateAccess {
 }
 
 impl Runner {
-    /// Executes a run, including both journal entries. Returns the fingerprint of its inputs too, if that is known.
-    pub(crate) async fn run(&self, start: &Start) -> (Outcome, Option<Fingerprint>) {
-        let RunOutcome { outcome, fingerprint, end, begun, .. } = self.carry_out(start).await;
-        let journalled = self.journal_end(start, end).await;
-        let outcome = journal::outcome(outcome, journalled);
-        self.report_end(&start.task, start.run, begun, &outcome);
-        self.observers.traces.close(|run| run != start.run);
-        (outcome, fingerprint)
-    }
-
-    /// Executes a run, including the journal entry for its start. The caller must journal the end, then call
-    /// [`Runner::report_end`].
+    /// Executes an attempt. The leader stores its end.
     pub(crate) async fn carry_out(&self, start: &Start) -> RunOutcome {
-        let mut carried = self.execute(start).await;
-        carried.exit_code = self.processes.exits.take_code(start.run);
-        let mask = self.mask(start.run);
-        if let Outcome::Failure(why) | Outcome::Interrupted(why) = &mut carried.outcome {
+        let Attempted { mut outcome, plan, fingerprint, counts, is_lost } = self.attempt(start).await;
+        let exit_code = self.processes.exits.take_code(start.run);
+        if let Outcome::Failure(why) | Outcome::Interrupted(why) = &mut outcome {
             // Secrets in the output of programs are already hidden, but this text may also contain values from the
             // agent.
-            *why = mask.hide_text(why);
+            *why = self.mask(start.run).hide_text(why);
         }
         self.environment.known.forget(start.run);
         if let Some(live) = self.observers.logs.of(start.run) {
-            live.note(&ended(&carried.outcome));
+            live.note(&ended(&outcome));
         }
-        carried
+        if !counts {
+            self.observers.traces.over(start.run, &outcome);
+        }
+        let interrupted = start.must_be_repeated(&outcome);
+        let exit_code = exit_code.filter(|_| !interrupted);
+        let end = RunEnd { outcome: outcome.into(), fingerprint, counts, interrupted, exit_code };
+        RunOutcome { end: Some(end).filter(|_| !is_lost), plan }
     }
 
-    async fn execute(&self, start: &Start) -> RunOutcome {
-        let (task, begun) = (start.task.clone(), clock::now().mono);
-        if let Err(stopped) = self.secrets(start).await {
-            self.count_start(start);
+    async fn attempt(&self, start: &Start) -> Attempted {
+        let (task, begun) = (&start.task, clock::now().mono);
+        // An inspection is for its caller alone: it has no log and does not count as a run.
+        let counts = matches!(start.purpose, Purpose::Apply | Purpose::Drift);
+        if let (Work::Command { argv }, false) = (&start.spec.work, counts) {
+            let text = format!("runs {}; its changes cannot be predicted", argv.join(" "));
+            return Attempted { plan: Some(Plan { changes_present: true, text }), ..Outcome::Success.into() };
+        }
+        let open = || {
+            if counts {
+                self.count_start(start);
+            }
             self.observers.traces.open(start, begun);
-            return RunOutcome {
-                task,
-                outcome: stopped.into(),
-                fingerprint: None,
-                end: None,
-                begun: Some(begun),
-                exit_code: None,
-            };
+        };
+        if let Err(stopped) = self.secrets(start).await {
+            open();
+            return Attempted { counts, ..Outcome::from(stopped).into() };
         }
         // The fingerprint is needed before the start only if the run is skipped when nothing has changed.
-        let is_drift_check = start.trigger == Trigger::DriftCheck;
-        let known = match start.unless.filter(|_| !is_drift_check) {
+        let applies = start.purpose == Purpose::Apply;
+        let known = match start.unless.filter(|_| applies) {
             Some(_) => match self.interruptible(start, async { Ok(self.fingerprint(start).await) }).await {
                 Ok(fingerprint) => Some(fingerprint),
-                Err(stopped) => {
-                    return RunOutcome {
-                        task,
-                        outcome: stopped.into(),
-                        fingerprint: None,
-                        end: None,
-                        begun: None,
-                        exit_code: None,
-                    };
-                }
+                Err(stopped) => return Outcome::from(stopped).into(),
             },
             None => None,
         };
@@ -172,32 +147,17 @@ impl Runner {
             && fingerprint == start.unless
         {
             info!(task, "not run: nothing has changed since its last successful run");
-            return RunOutcome {
-                task,
-                outcome: Outcome::Unchanged,
-                fingerprint,
-                end: None,
-                begun: None,
-                exit_code: None,
-            };
+            return Attempted { fingerprint, ..Outcome::Unchanged.into() };
         }
-        self.count_start(start);
-        self.observers.traces.open(start, begun);
-        let trigger = start.trigger.as_str();
-        let tried = if start.attempt == 0 { String::new() } else { format!(", retry {}", start.attempt) };
-        let began = format!("run {} of {task} by {}, epoch {}: {trigger}{tried}", start.run, self.me, start.epoch);
-        self.observers.logs.begin(&task, start.run).note(&began);
-        let purpose = if is_drift_check { RunPurpose::Drift } else { RunPurpose::Apply };
-        let journalled = self.journalled(start, purpose, known.is_none() && !is_drift_check).await;
-        let fingerprint = known.unwrap_or(journalled.fingerprint);
-        RunOutcome {
-            task,
-            outcome: journalled.outcome,
-            fingerprint,
-            end: journalled.end,
-            begun: Some(begun),
-            exit_code: None,
+        open();
+        if counts {
+            let trigger = start.trigger.as_str();
+            let tried = if start.attempt == 0 { String::new() } else { format!(", retry {}", start.attempt) };
+            let began = format!("run {} of {task} by {}, epoch {}: {trigger}{tried}", start.run, self.me, start.epoch);
+            self.observers.logs.begin(task, start.run).note(&began);
         }
+        let attempted = self.journalled(start, known.is_none() && applies).await;
+        Attempted { fingerprint: known.unwrap_or(attempted.fingerprint), counts, ..attempted }
     }
 
     /// Counts a started run. Only the leader counts, even if another member executes the run.
@@ -230,67 +190,21 @@ impl Runner {
         }
     }
 
-    /// Plans a task and changes nothing. With `prepare` it only initialises and validates the task. It is journalled
-    /// like any run, because it may hold Terraform's lock.
-    pub(crate) async fn inspect(&self, start: &Start, prepare: bool) -> Result<Plan, ChangeError> {
-        if let Work::Command { argv } = &start.spec.work {
-            let text = format!("runs {}; its changes cannot be predicted", argv.join(" "));
-            return Ok(Plan { changes_present: true, text });
-        }
-        let purpose = if prepare { RunPurpose::Prepare } else { RunPurpose::Inspect };
-        let outcome = self.inspected(start, purpose).await;
-        self.processes.exits.take_code(start.run);
-        self.environment.known.forget(start.run);
-        outcome
-    }
-
-    async fn inspected(&self, start: &Start, purpose: RunPurpose) -> Result<Plan, ChangeError> {
-        if let Err(stopped) = self.secrets(start).await {
-            return Err(ChangeError::Failed(stopped.text().to_owned()));
-        }
-        self.observers.traces.open(start, clock::now().mono);
-        let JournalledRun { mut outcome, plan, end, .. } = self.journalled(start, purpose, false).await;
-        if let Outcome::Failure(why) | Outcome::Interrupted(why) = &mut outcome {
-            *why = self.mask(start.run).hide_text(why);
-        }
-        let journalled = self.journal_end(start, end).await;
-        let outcome = journal::outcome(outcome, journalled);
-        self.observers.traces.over(start.run, &outcome);
-        self.observers.traces.close(|run| run != start.run);
-        match outcome {
-            Outcome::Success | Outcome::Unchanged | Outcome::Planned(_) | Outcome::Drifted(_) => {
-                Ok(plan.map_or_else(Plan::default, |plan| Plan { changes_present: plan.changes, text: plan.text }))
-            }
-            Outcome::Failure(why) | Outcome::TimedOut(why) => Err(ChangeError::Failed(why)),
-            Outcome::Interrupted(why) => Err(ChangeError::Failed(format!("it was interrupted: {why}"))),
-            Outcome::Cancelled(by) => Err(ChangeError::Cancelled(by)),
-        }
-    }
-
     /// Journals the start and prepares the run at the same time. No process starts before a majority has the journal
     /// entry.
-    async fn journalled(&self, start: &Start, purpose: RunPurpose, asks_fingerprint: bool) -> JournalledRun {
-        let over = |outcome| JournalledRun { outcome, plan: None, end: None, fingerprint: None };
+    async fn journalled(&self, start: &Start, asks_fingerprint: bool) -> Attempted {
         let interruption = self.processes.interruptions.of(start.run);
         interruption.begin(start.spec.timeout);
         let is_lent = self.authority.is_lent(start.run);
         let live = if is_lent { Ok(()) } else { self.authority.own_lease(start.epoch).map(|_| ()) };
         if let Err(stopped) = interruption.check().and(live) {
-            return over(stopped.into());
+            return Outcome::from(stopped).into();
         }
-        let entered = Entered {
-            epoch: start.epoch,
-            run: start.run.0.into_bytes(),
-            agent: self.me.clone(),
-            grace_ms: u64::try_from(start.spec.grace.as_millis()).unwrap_or(u64::MAX),
-            finished: false,
-            interrupted: false,
-        };
         let begun = clock::now().mono;
         let since = || clock::now().mono.saturating_sub(begun);
         let journal = async {
             let span = self.observers.traces.span(start.run, "journal");
-            let entered = self.begin(start, &entered, purpose != RunPurpose::Apply, is_lent).await;
+            let entered = self.authority.lent.begin(start.run, start.attempt).await;
             span.end(entered.as_ref().err().map(String::as_str));
             (entered, since())
         };
@@ -306,13 +220,13 @@ impl Runner {
         let ((written, journal), (ready, prepared), fingerprint) = tokio::join!(journal, ready, fingerprint);
         if let Err(why) = written {
             self.discard(start, ready);
-            return over(Outcome::Interrupted(why));
+            return Outcome::Interrupted(why).into();
         }
         debug!(task = start.task, run = %start.run, ?journal, ?prepared, all = ?since(), "journalled and ready");
         let mut plan = None;
-        let outcome = match Box::pin(self.work(start, purpose, ready)).await {
+        let outcome = match Box::pin(self.work(start, ready)).await {
             Ok(done) => {
-                plan = done.plan;
+                plan = done.plan.map(|plan| Plan { changes_present: plan.changes, text: plan.text });
                 match (done.waits, done.drift) {
                     (Some(text), _) => Outcome::Planned(text),
                     (None, Some(text)) => Outcome::Drifted(text),
@@ -320,42 +234,10 @@ impl Runner {
                 }
             }
             // The next leader finds the run unfinished, and waits until it is certainly over.
-            Err(lost @ Stopped::Lost(_)) => return over(lost.into()),
+            Err(lost @ Stopped::Lost(_)) => return Attempted { is_lost: true, ..Outcome::from(lost).into() },
             Err(stopped) => stopped.into(),
         };
-        // A run that only checks or plans changes nothing, so the next leader need not run the task because of it.
-        let is_cut_short = match &outcome {
-            Outcome::Interrupted(_) | Outcome::Cancelled(_) => true,
-            // A backup that took too long waits for its next time.
-            Outcome::TimedOut(_) => !start.spec.runs_only_on_schedule(),
-            _ => false,
-        };
-        let interrupted = purpose == RunPurpose::Apply && is_cut_short;
-        let end = Some(Entered { finished: true, interrupted, ..entered });
-        JournalledRun { outcome, plan, end, fingerprint }
-    }
-
-    /// Writes the start to the journal on a majority. For a run with lent authority, the leader does that.
-    async fn begin(&self, start: &Start, entered: &Entered, only_looks: bool, is_lent: bool) -> Result<(), String> {
-        if is_lent {
-            return self.authority.lent.begin(start.run).await;
-        }
-        let entries = entered.entry(&start.task).into_iter().chain(begun(start, only_looks).entry(&start.task));
-        self.replica.propose(entered.epoch, entries.collect()).await.map_err(|error| error.to_string())
-    }
-
-    /// Journals the end of a run separately from its event.
-    async fn journal_end(&self, start: &Start, end: Option<Entered>) -> Result<(), ProposeError> {
-        let Some(end) = end else { return Ok(()) };
-        let span = self.observers.traces.span(start.run, "event");
-        let entered = self.write_journal(&end, &start.task).await;
-        span.end(entered.as_ref().err().map(ToString::to_string).as_deref());
-        entered
-    }
-
-    async fn write_journal(&self, entered: &Entered, task: &str) -> Result<(), ProposeError> {
-        let entries: Vec<Entry> = entered.entry(task).into_iter().collect();
-        self.replica.propose(entered.epoch, entries).await
+        Attempted { plan, fingerprint, ..outcome.into() }
     }
 
     /// Prepares everything before the run may start. The files are only on this agent, and have no effect until a
@@ -374,25 +256,14 @@ impl Runner {
         }
     }
 
-    async fn work(
-        &self,
-        start: &Start,
-        purpose: RunPurpose,
-        ready: Result<Ready, Stopped>,
-    ) -> Result<FinishedRun, Stopped> {
-        let (task, run, epoch, trigger) = (&start.task, &start.run, start.epoch, &start.trigger);
+    async fn work(&self, start: &Start, ready: Result<Ready, Stopped>) -> Result<FinishedRun, Stopped> {
+        let Start { task, run, epoch, trigger, purpose, .. } = start;
         info!(task, %run, %epoch, trigger = trigger.as_str(), attempt = start.attempt, "{} task", purpose.as_str());
         match ready? {
             Ready::Command(spawn) => self.command(start, spawn).await.map(|()| FinishedRun::default()),
-            Ready::Module(ready) => self.module(start, *ready, purpose).await,
+            Ready::Module(ready) => self.module(start, *ready, *purpose).await,
         }
     }
-}
-
-/// The journal entry for a run that starts now.
-pub(crate) fn begun(start: &Start, only_looks: bool) -> Begun {
-    let (run, trigger) = (start.run.0.into_bytes(), start.trigger.as_str().to_owned());
-    Begun { run, trigger, at: clock::utc().timestamp_micros(), only_looks }
 }
 
 /// The last line of a log: the result and the beginning of the reason.
@@ -415,38 +286,29 @@ fn ended(outcome: &Outcome) -> String {
     }
 }
 
-/// The result of a run, before its end is journalled.
+/// The result of an attempt, for its leader.
 #[derive(Debug)]
 pub(crate) struct RunOutcome {
-    pub(crate) task: String,
-    pub(crate) outcome: Outcome,
-    pub(crate) fingerprint: Option<Fingerprint>,
-    /// The journal entry for the end; `None`: nothing started, or a process may still be alive.
-    pub(crate) end: Option<Entered>,
-    /// When it began; `None`: it was not needed.
-    pub(crate) begun: Option<Duration>,
-    /// The exit code of its last process, if that was not stopped or killed.
-    pub(crate) exit_code: Option<i32>,
+    /// `None`: the guardian is gone, so a process may still be alive.
+    pub(crate) end: Option<RunEnd>,
+    /// What an inspection has found.
+    pub(crate) plan: Option<Plan>,
 }
 
-impl RunOutcome {
-    /// The result of a run whose code in this agent panicked.
-    pub(crate) fn broken(task: String, why: &tokio::task::JoinError) -> Self {
-        Self::not_begun(task, why.to_string())
-    }
-
-    /// Nothing of the run has begun; the reason is for people.
-    pub(crate) fn not_begun(task: String, why: String) -> Self {
-        Self { task, outcome: Outcome::Interrupted(why), fingerprint: None, end: None, begun: None, exit_code: None }
-    }
-}
-
-/// The result of a run with any purpose, before its end is journalled.
-struct JournalledRun {
+/// The result of an attempt, before secrets are hidden in it.
+struct Attempted {
     outcome: Outcome,
-    plan: Option<terraform::Plan>,
-    end: Option<Entered>,
+    plan: Option<Plan>,
     fingerprint: Option<Fingerprint>,
+    /// See [`RunEnd::counts`].
+    counts: bool,
+    is_lost: bool,
+}
+
+impl From<Outcome> for Attempted {
+    fn from(outcome: Outcome) -> Self {
+        Self { outcome, plan: None, fingerprint: None, counts: false, is_lost: false }
+    }
 }
 
 /// The result of a run that was not interrupted.

@@ -1,8 +1,9 @@
 //! Answers requests about Terraform state as the leader: reads the registers, lets the module `state` decide, and
 //! writes the result. Also has the credentials of this agent's runs.
 //!
-//! Each task has one request at a time: the next one is decided when the writes of the last are durable. A run's first
-//! request is `LOCK`, so earlier writes of the previous run are either stored already or refused.
+//! Each task has one request at a time: the next one is decided when the writes of the last have an outcome, also if
+//! its caller has given up, because its reads wait for them. A run's first request is `LOCK`, so earlier writes of the
+//! previous run are either stored already or refused.
 //!
 //! # Not here
 //!
@@ -15,17 +16,17 @@ pub mod service;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::future::BoxFuture;
-use quorate_proto::codec::{self, CodecError};
+use quorate_proto::codec::CodecError;
 use quorate_proto::message::Entry;
 use quorate_proto::{Epoch, MemberId};
 use tokio::sync::Mutex as AsyncMutex;
 
 use crate::clock;
 use crate::cluster::settings::LeadershipMode;
-use crate::journal::Entered;
 use crate::peer::at_rest::Unreadable;
 use crate::peer::gossip::command::ProposeError;
 use crate::peer::replica::Replica;
+use crate::records::RUN;
 use crate::state::{
     ALIVE_MODE, Credential, Credentials, Decision, Denied, Document, Fence, INDEX_PREFIX, Leadership, Request,
     StateAccess, StateAnswer, StateCall, Summary, Token, decide, index_key, needs, slot_key, summary,
@@ -154,7 +155,7 @@ impl<R: Registers> StateHandler<R> {
             Some(key) => read(&key).await?,
             None => None,
         };
-        let fence = read(&format!("run/{task}")).await?.and_then(|value| fence(&value));
+        let fence = read(&RUN.register.key(&task)).await?.and_then(|value| fence(&value));
         let Decision { answer, writes } = decide(call, document, content, fence, leadership, now_ms());
         let written = !writes.is_empty();
         if written {
@@ -198,7 +199,7 @@ fn document(task: &str, index: Option<&[u8]>) -> Result<Document, StateAnswer> {
 
 /// The newest run, from its register in the journal.
 pub fn fence(value: &[u8]) -> Option<Fence> {
-    let entered: Entered = codec::decode_frame(value).ok()?;
+    let entered = RUN.decode(value)?;
     Some(Fence { token: Token { epoch: entered.epoch, run: entered.run }, finished: entered.finished })
 }
 
@@ -265,6 +266,7 @@ mod tests {
     use quorate_proto::at_rest::{KeyId, OpenError};
 
     use super::*;
+    use crate::journal::Entered;
     use crate::state::Caller;
 
     /// Slow registers, whose leadership ends after a number of checks.
@@ -287,7 +289,7 @@ mod tests {
                 finished: false,
                 interrupted: false,
             };
-            let entry = entered.entry("fw").unwrap();
+            let entry = RUN.put("fw", &entered);
             let registers = Mutex::new(BTreeMap::from([(entry.key, entry.value.unwrap())]));
             Self { registers, looks: Mutex::new(looks), ..Self::default() }
         }

@@ -1,35 +1,11 @@
 //! Reads a plan from `terraform show -json`: how much it changes, and the parts that may be shown.
 
-use std::fmt;
-
 use serde_json::{Map, Value};
+
+pub use crate::records::plans::Summary;
 
 /// Replaces a sensitive value.
 const HIDDEN: &str = "(sensitive value)";
-
-/// How many resources a plan changes. A replacement counts as one to add and one to destroy, as Terraform counts.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Summary {
-    /// Created.
-    pub add: u64,
-    /// Changed in place.
-    pub change: u64,
-    /// Destroyed.
-    pub destroy: u64,
-    /// Outputs that get another value.
-    pub outputs: u64,
-}
-
-impl fmt::Display for Summary {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { add, change, destroy, outputs } = self;
-        write!(f, "+{add} ~{change} -{destroy}")?;
-        if (*add, *change, *destroy) == (0, 0, 0) && *outputs > 0 {
-            write!(f, ", {outputs} output{}", if *outputs == 1 { "" } else { "s" })?;
-        }
-        Ok(())
-    }
-}
 
 /// The parts of a plan that are used.
 #[derive(Debug, Clone, PartialEq)]

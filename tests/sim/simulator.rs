@@ -6,6 +6,7 @@
 #![expect(clippy::print_stdout, reason = "counts, seeds and traces are for the person who runs it")]
 #![expect(clippy::unwrap_used, reason = "the simulator's own mistakes shall stop it")]
 
+mod agent;
 mod cluster;
 mod event_queue;
 mod gossip;

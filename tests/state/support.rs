@@ -111,7 +111,7 @@ impl Cluster {
             finished,
             interrupted: false,
         };
-        let entry = entered.entry("edge").unwrap();
+        let entry = quorate::records::RUN.put("edge", &entered);
         self.fake.0.lock().unwrap().registers.insert(entry.key, entry.value.unwrap());
     }
 

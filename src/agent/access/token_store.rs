@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 use tracing::info;
 
 use super::{Authorizer, Registers, TOKEN, now, records};
+use crate::access::Caller;
 use crate::access::{Identity, Record, Role, Secret};
 use crate::clock;
 use crate::cluster::Lease;
 use crate::peer::at_rest::Unreadable;
-use crate::peer::caller::Caller;
 use crate::peer::gossip::command::ProposeError;
 
 /// Register that says that the first token was created.

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
-use std::time::Duration;
 
 use quorate_proto::identity::Versions;
 use quorate_proto::message::Value;
@@ -54,8 +53,6 @@ pub(super) struct Base {
     pub(super) lease: watch::Sender<Option<Lease>>,
     /// The address on which gossip listens.
     pub(super) bound: SocketAddr,
-    /// The start of the core, by `Now::mono`.
-    pub(super) began: Duration,
 }
 
 /// The channels from these parts.
@@ -240,18 +237,7 @@ fn start_core(
     if settings.network.is_some() {
         tokio::spawn(resolve::run(settings.cluster.seeds.clone(), commands.clone()));
     }
-    let base = Base {
-        metrics,
-        keys,
-        control,
-        commands,
-        store,
-        replica,
-        views,
-        lease: watch::Sender::new(None),
-        bound,
-        began: now.mono,
-    };
+    let base = Base { metrics, keys, control, commands, store, replica, views, lease: watch::Sender::new(None), bound };
     let queues =
         FromBase { notices: notice_queue, failed: failed_queue, death_notice: newest_death_notices, forwarded, runs };
     Ok((base, queues))

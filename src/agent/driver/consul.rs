@@ -1,14 +1,12 @@
-//! Connects Consul with the loop: it watches the queries of the tasks while this agent leads, passes answers to the
-//! tasks, and reports the state of Consul. Followers watch nothing.
+//! The watches of Consul: those that the coordinator asks for, and their errors. Followers watch nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 
-use super::Loop;
 use crate::agent::tasks_snapshot::{ConsulFault, ConsulReport};
 use crate::clock;
-use crate::source::consul::{Health, Update, Watcher};
+use crate::source::consul::{Health, Watcher};
 use crate::task::consul_data::Query;
 
 /// The watches of this agent.
@@ -18,11 +16,17 @@ pub(super) struct ConsulWatches {
     /// The watched queries; none while another agent leads.
     asked: BTreeSet<Query>,
     report: ConsulReport,
+    is_reported: bool,
 }
 
 impl ConsulWatches {
     pub(super) fn new(watcher: Watcher, address: String) -> Self {
-        Self { watcher, asked: BTreeSet::new(), report: ConsulReport { address, ..ConsulReport::default() } }
+        Self {
+            watcher,
+            asked: BTreeSet::new(),
+            is_reported: false,
+            report: ConsulReport { address, ..ConsulReport::default() },
+        }
     }
 
     /// The state of Consul, if a task uses it.
@@ -30,60 +34,33 @@ impl ConsulWatches {
         (!self.asked.is_empty()).then(|| self.report.clone())
     }
 
-    /// The client, for single requests.
-    pub(super) fn client(&self) -> crate::source::consul::Client {
-        self.watcher.client().clone()
-    }
-}
-
-impl Loop {
-    /// Watches exactly the queries of the tasks. To be called after every change of the tasks.
-    pub(super) fn watch(&mut self) {
-        let queries = self.tasks.queries();
-        if let Some(consul) = self.sources.consul.as_mut().filter(|consul| consul.asked != queries) {
-            consul.watcher.set_queries(queries.clone());
-            consul.asked = queries;
+    /// Watches exactly these queries.
+    pub(super) fn watch(&mut self, queries: BTreeSet<Query>) {
+        if self.asked != queries {
+            self.watcher.set_queries(queries.clone());
+            self.asked = queries;
         }
+        // The faults are reported again, to a task that has just begun to need one of these queries.
+        self.is_reported = false;
     }
 
-    /// Ends all watches, because another agent leads. The known data is forgotten, as it would become outdated.
-    pub(super) fn unwatch(&mut self) {
-        self.tasks.forget_data();
-        if let Some(consul) = &mut self.sources.consul {
-            consul.watcher.set_queries(BTreeSet::new());
-            consul.asked.clear();
-        }
+    pub(super) fn watches(&self, query: &Query) -> bool {
+        self.asked.contains(query)
     }
 
-    /// Handles an answer or an error of a watch.
-    pub(super) fn handle_consul(&mut self, update: Update) {
-        // This answer is from a watch that has ended. A new watch asks again.
-        if !self.sources.consul.as_ref().is_some_and(|consul| consul.asked.contains(&update.query)) {
-            return;
+    /// The queries that fail and why, if that has changed. Logs new errors and their end.
+    pub(super) fn changed_faults(&mut self) -> Option<BTreeMap<Query, String>> {
+        if self.asked.is_empty() {
+            return None;
         }
-        match update.data {
-            Ok(data) => {
-                debug!(query = %update.query, took = ?update.answered.elapsed(), "the tasks have new data from Consul");
-                self.tasks.handle_data(&update.query, &data, clock::now(), clock::wall());
-            }
-            Err(_) => self.check_consul(),
+        let Health { faults, waiting } = self.watcher.health();
+        let before = self.report.clone();
+        self.report.faults = by_text(&faults, &before.faults);
+        (self.report.watched, self.report.waiting) = (self.asked.len(), waiting);
+        if std::mem::replace(&mut self.is_reported, true) && self.report == before {
+            return None;
         }
-    }
-
-    /// Reports new errors of Consul, and their end.
-    pub(super) fn check_consul(&mut self) {
-        let Some(consul) = &mut self.sources.consul else { return };
-        if consul.asked.is_empty() {
-            return;
-        }
-        let Health { faults, waiting } = consul.watcher.health();
-        let before = consul.report.clone();
-        consul.report.faults = by_text(&faults, &before.faults);
-        (consul.report.watched, consul.report.waiting) = (consul.asked.len(), waiting);
-        if consul.report == before {
-            return;
-        }
-        let (report, before) = (consul.report.clone(), before.faults);
+        let (report, before) = (self.report.clone(), before.faults);
         let told: BTreeSet<&str> = before.iter().map(|fault| fault.error.as_str()).collect();
         for fault in report.faults.iter().filter(|fault| !told.contains(fault.error.as_str())) {
             let what: Vec<&str> = fault.queries.iter().take(3).map(String::as_str).collect();
@@ -99,8 +76,7 @@ impl Loop {
         if report.faults.is_empty() && !before.is_empty() {
             info!(address = report.address, "Consul answers again");
         }
-        self.tasks.handle_faults(faults.into_iter().map(|(query, error)| (query, error.to_string())).collect());
-        self.publish();
+        Some(faults.into_iter().map(|(query, error)| (query, error.to_string())).collect())
     }
 }
 

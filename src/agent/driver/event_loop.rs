@@ -1,307 +1,527 @@
-//! The event loop of an agent. It passes leases to the tasks, runs to the guardian, and results back. The end of the loop
-//! is in `shutdown`, requests from outside are in `requests`, and `publish` shows the state to others.
+//! The event loop of an agent. It passes each input to the [`Coordinator`] and carries out its outputs, in order. It
+//! decides nothing.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{mpsc, watch};
+use quorate_proto::{Epoch, MemberId};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, error, info, warn};
+use tracing::{error, info};
 
-use super::{Internal, Loop};
+use super::base::Base;
+use super::consul::ConsulWatches;
+use super::execution::Execution;
+use super::files::{Files, ReloadReply};
+use super::publish::Published;
+use super::requests::{self, Callers, Routed};
+use super::{Seeds, coordinator_settings, forward, last_known};
+use crate::agent::access::Authorizer;
 use crate::agent::event_log;
 use crate::agent::request::Request;
+use crate::agent::settings::{Mode, Reloaded, Settings};
 use crate::clock;
 use crate::cluster::Event;
+use crate::cluster::member::MemberState;
+use crate::cluster::view::MemberView;
+use crate::coordinator::{self, CallId, ClusterCommand, Coordinator, Output, Stored, Time};
+use crate::delegation::calls::{Call, Reply, RunEnd};
 use crate::guardian::{self, Datagram, OnDeath};
 use crate::peer::gossip::Notice;
-use crate::peer::gossip::command::Command;
+use crate::peer::gossip::command::{Command, ProposeError};
 use crate::peer::gossip::death_notice::{Datagrams, DeathNotice};
 use crate::peer::persist::ADDRESS_BOOK_PERIOD;
-use crate::run::delegation::DelegationEvent;
+use crate::peer::replica::keep_sealed;
+use crate::peer::traffic_keys;
+use crate::records;
+use crate::run::delegation::LeaderCall;
 use crate::run::runner::RunOutcome;
 use crate::source::consul::Update;
-use crate::task::{self, RunId};
+use crate::source::members;
+use crate::task::{MemberInput, RunId};
 
 /// Interval at which a follower compares its files with the leader's.
 const FILES_PERIOD: Duration = Duration::from_secs(5);
 /// Interval of the check whether Consul can be read again. Answers and errors are handled at once.
 const CONSUL_PERIOD: Duration = Duration::from_secs(1);
-
 /// Interval at which the progress of current runs is published.
 const PROGRESS_PERIOD: Duration = Duration::from_millis(500);
+/// Longest sleep of the loop.
+const IDLE_WAKE: Duration = Duration::from_mins(1);
+/// Time for which the gossip thread continues, to repeat its last messages.
+const GOSSIP_LINGER: Duration = Duration::from_millis(250);
 
 /// The inputs of the loop.
 pub(super) struct Queues {
     pub(super) notices: mpsc::UnboundedReceiver<Notice>,
     pub(super) requests: mpsc::Receiver<Request>,
-    pub(super) finished: mpsc::UnboundedReceiver<(RunId, RunOutcome)>,
-    pub(super) internal: mpsc::UnboundedReceiver<Internal>,
-    pub(super) signals: Signals,
+    pub(super) calls: mpsc::UnboundedReceiver<LeaderCall>,
+    pub(super) hang_up: mpsc::Receiver<()>,
+    pub(super) shutdown: CancellationToken,
     pub(super) failed: mpsc::UnboundedReceiver<String>,
     pub(super) guardian: mpsc::Receiver<guardian::Notice>,
     pub(super) death_notice: watch::Receiver<DeathNotice>,
     pub(super) consul: mpsc::UnboundedReceiver<Update>,
-    pub(super) delegation: mpsc::UnboundedReceiver<DelegationEvent>,
 }
 
-/// The signals of the process: read the configuration again, and stop.
-pub(super) struct Signals {
-    pub(super) hang_up: mpsc::Receiver<()>,
-    pub(super) shutdown: CancellationToken,
+/// The result of work that the loop has started and does not wait for.
+#[derive(Debug)]
+enum Completion {
+    Stored(Epoch, Result<Box<Stored>, String>),
+    Written(Epoch, Result<(), ProposeError>),
+    RunEnded(RunId, Box<RunOutcome>),
+    NotAssigned { run: RunId, attempt: u32, why: String },
+    CancelUnanswered(RunId),
+    Reloaded(Result<Reloaded, String>, ReloadReply),
 }
 
-impl Loop {
+/// Why the loop ends.
+enum End {
+    /// The goodbye is sent.
+    Left,
+    Failed(String),
+    /// Nobody watches the runs any more, so this agent must end them.
+    GuardianLost(String),
+}
+
+/// See the module.
+pub(super) struct EventLoop {
+    me: MemberId,
+    settings: coordinator::Settings,
+    cluster_name: String,
+    coordinator: Coordinator,
+    base: Base,
+    authorizer: Arc<Authorizer>,
+    execution: Execution,
+    /// `None`: no Consul is configured.
+    consul: Option<ConsulWatches>,
+    files: Files,
+    published: Published,
+    callers: Callers,
+    /// The runs that wait for a reply.
+    calls: BTreeMap<CallId, oneshot::Sender<Reply>>,
+    completed: mpsc::UnboundedSender<Completion>,
+    completions: mpsc::UnboundedReceiver<Completion>,
+    /// The members, as the tasks know them.
+    members: Vec<MemberInput>,
+    /// The addresses of the other agents, as they were last stored.
+    address_book: Vec<(MemberId, SocketAddr)>,
+}
+
+fn time() -> Time {
+    Time { now: clock::now(), wall: clock::wall() }
+}
+
+impl EventLoop {
+    pub(super) fn new(
+        all: Settings,
+        seed: &Seeds,
+        base: Base,
+        authorizer: Arc<Authorizer>,
+        execution: Execution,
+        consul: Option<ConsulWatches>,
+        published: Published,
+    ) -> Self {
+        let settings = coordinator_settings(&all, execution.is_shared);
+        let view = base.views.borrow().clone();
+        let (completed, completions) = mpsc::unbounded_channel();
+        Self {
+            coordinator: Coordinator::new(settings.clone(), all.tasks.specs, view, seed.tasks, time()),
+            files: Files::new(all.tasks.reload, &base, settings.is_witness),
+            me: all.id,
+            settings,
+            cluster_name: all.cluster.name,
+            base,
+            authorizer,
+            execution,
+            consul,
+            published,
+            callers: Callers::default(),
+            calls: BTreeMap::new(),
+            completed,
+            completions,
+            members: Vec::new(),
+            address_book: Vec::new(),
+        }
+    }
+
     pub(super) async fn run(mut self, mut queues: Queues) -> Result<(), String> {
         let mut address_book = tokio::time::interval(ADDRESS_BOOK_PERIOD);
         let mut files = tokio::time::interval(FILES_PERIOD);
         let mut consul = tokio::time::interval(CONSUL_PERIOD);
         let mut progress = tokio::time::interval(PROGRESS_PERIOD);
         progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // Results that wait until a suspended lease is renewed or lost.
-        let mut postponed = VecDeque::new();
-        self.view_changed();
-        loop {
-            while !self.leadership.is_suspended()
-                && let Some(result) = postponed.pop_front()
-            {
-                if let Some(fatal) = self.internal_result(result).await {
-                    return self.end(Err(fatal)).await;
-                }
+        self.handle_view();
+        let end = loop {
+            if let Some(end) = self.carry_out().await {
+                break end;
             }
-            self.drain();
-            self.close_interrupted().await;
-            let wake = self.poll_timeout().saturating_sub(clock::now().mono);
+            let wake = self.coordinator.poll_timeout().map_or(IDLE_WAKE, |at| at.saturating_sub(clock::now().mono));
             tokio::select! {
-                notice = queues.notices.recv() => match notice {
-                    Some(Notice::Left) => return self.end(Ok(())).await,
-                    None => return self.end(Err("the gossip thread has ended by itself".to_owned())).await,
-                    Some(notice) => {
-                        if let Some(fatal) = self.notice(notice).await {
-                            return self.end(Err(fatal)).await;
-                        }
-                    }
-                },
-                changed = self.cluster.views.changed() => {
-                    if changed.is_ok() {
-                        self.view_changed();
-                    }
+                notice = queues.notices.recv() => if let Some(end) = self.handle_notice(notice) { break end },
+                notice = queues.guardian.recv() => if let Some(end) = self.handle_guardian(notice) { break end },
+                why = queues.failed.recv() => {
+                    break End::Failed(why.unwrap_or_else(|| "the store's thread has ended by itself".to_owned()));
                 }
-                Some((run, carried)) = queues.finished.recv() => self.run_over(run, carried).await,
-                Some(result) = queues.internal.recv() => {
-                    let needs_lease = matches!(result, Internal::Recovered(_) | Internal::Reloaded(..) | Internal::Tried(_));
-                    if needs_lease && self.leadership.is_suspended() {
-                        postponed.push_back(result);
-                    } else if let Some(fatal) = self.internal_result(result).await {
-                        return self.end(Err(fatal)).await;
-                    }
+                Ok(()) = self.base.views.changed() => self.handle_view(),
+                Some(completion) = self.completions.recv() => self.handle_completion(completion),
+                Some(request) = queues.requests.recv() => self.handle_request(request),
+                Some((call, reply)) = queues.calls.recv() => self.handle_call(call, reply),
+                Some(update) = queues.consul.recv() => self.handle_consul(Some(update)),
+                Some(()) = queues.hang_up.recv() => self.begin_reload(None),
+                Ok(()) = queues.death_notice.changed() => {
+                    let notice = queues.death_notice.borrow_and_update().clone();
+                    self.prepare_death_notice(notice);
                 }
-                Some(()) = queues.signals.hang_up.recv() => self.begin_reload(None),
-                Some(request) = queues.requests.recv() => self.request(request).await,
-                failed = queues.failed.recv() => match failed {
-                    Some(why) => return self.end(Err(why)).await,
-                    // This channel ends with the gossip thread, perhaps before the last notice of that thread arrives.
-                    None if self.shutdown.has_said_goodbye() => return self.end(Ok(())).await,
-                    None => return self.end(Err("the thread of the store has ended by itself".to_owned())).await,
-                },
-                notice = queues.guardian.recv() => match notice {
-                    Some(notice) => {
-                        if let Some(fatal) = self.guardian_notice(notice) {
-                            return self.end(Err(fatal)).await;
-                        }
-                    }
-                    None => return self.end(Err("the guardian is gone".to_owned())).await,
-                },
-                changed = queues.death_notice.changed() => {
-                    if changed.is_ok() {
-                        let words = queues.death_notice.borrow_and_update().clone();
-                        let datagrams = |all: Datagrams| all.into_iter().map(|(to, bytes)| Datagram { to, bytes }).collect();
-                        let (lease_ended, release) = (datagrams(words.lease_ended), datagrams(words.release));
-                        let on_death = OnDeath { from: self.settings.from, lease_ended, release };
-                        self.runs.runner.processes.guardian.on_death(on_death);
-                    }
-                }
-                () = queues.signals.shutdown.cancelled(), if !self.shutdown.is_stopping() => self.begin_stop().await,
-                _ = address_book.tick() => self.cluster.remember_addresses(&self.settings.me),
-                _ = files.tick() => self.check_files(),
-                Some(told) = queues.delegation.recv() => self.handle_delegation_event(told).await,
-                Some(update) = queues.consul.recv() => self.handle_consul(update),
-                _ = consul.tick(), if self.sources.consul.is_some() => self.check_consul(),
-                _ = progress.tick(), if !self.runs.current.is_empty() => self.check_progress(),
-                () = tokio::time::sleep(wake) => self.timeout().await,
-            }
-        }
-    }
-
-    /// Handles the result of work outside this loop. Returns a fatal error, if there is one.
-    async fn internal_result(&mut self, result: Internal) -> Option<String> {
-        match result {
-            Internal::Recovered(found) => self.recovered(*found),
-            Internal::Unreadable(epoch, why) => return self.cannot_read(epoch, &why).await,
-            Internal::Written(reply, outcome) => drop(reply.send(outcome)),
-            Internal::Kept(task, is_kept) => self.kept_on_majority(&task, is_kept),
-            Internal::RunEnded(ended) => self.run_ended(*ended).await,
-            Internal::Adopted(adopting) => self.adopted(adopting),
-            Internal::Tried(tried) => {
-                self.tried(*tried);
-                self.check_lost().await;
-                self.check_hand_over().await;
-            }
-            Internal::Reloaded(loaded, reply) => self.reloaded(loaded, reply),
-            Internal::Sequence(Ok(())) => self.begin_stop().await,
-            Internal::Sequence(Err(why)) => return Some(why),
-        }
-        None
-    }
-
-    // The core.
-
-    pub(super) async fn notice(&mut self, notice: Notice) -> Option<String> {
-        match notice {
-            Notice::Led { lease, journal, keyring, released, leaderships } => {
-                event_log::log(&Event::LeaseGained(lease));
-                // This must come before anything is read or written under this lease.
-                self.learn_keys(keyring);
-                // The core may have noted runs of an earlier leadership.
-                self.cluster.command(Command::ActiveRuns(false)).await;
-                self.lead(lease, &journal, &released, &leaderships);
-            }
-            Notice::Event(Event::HandOver { successor, after_runs: true, .. })
-                if let Some(until) = self.keeps_leading(successor.as_ref()) =>
-            {
-                self.postpone_hand_back(successor, until).await;
-            }
-            // A single agent that stops has no successor, so this is no reason for a warning.
-            Notice::Event(Event::LeaderChanged { leader: None, .. })
-                if self.shutdown.is_stopping() && !self.settings.clustered => {}
-            Notice::Event(event) => {
-                event_log::log(&event);
-                match event {
-                    Event::LeaseExtended(lease) if !self.leadership.is_released => {
-                        let resumes = !self.leadership.has_lease();
-                        self.extend(lease);
-                        if resumes {
-                            self.record_late();
-                            self.publish();
-                        }
-                    }
-                    Event::LeaseSuspended { .. } => {
-                        self.leadership.set_lease(None);
+                () = queues.shutdown.cancelled(), if !self.coordinator.tenure().is_stopping() => self.coordinator.stop(time()),
+                _ = address_book.tick() => self.remember_addresses(),
+                _ = files.tick() => self.files.check(&self.coordinator),
+                _ = consul.tick(), if self.consul.is_some() => self.handle_consul(None),
+                _ = progress.tick(), if self.coordinator.has_runs() => {
+                    if self.published.lacks_progress(&self.execution.runner.observers.progress) {
                         self.publish();
                     }
-                    Event::LeaseLost { epoch, why } => {
-                        self.lose(&why);
-                        self.leadership.lost = Some(epoch);
-                        self.check_lost().await;
-                    }
-                    Event::HandOver { .. } => self.begin_hand_over().await,
-                    Event::Released { epoch, by } => self.runs_released(epoch, &by),
-                    Event::RunsEnded { id, boot } => self.process_ended(&id, boot),
-                    Event::DiskFull { why } => self.disk_is_full(Some(why)),
-                    Event::DiskOk => self.disk_is_full(None),
-                    Event::Claiming { .. } => self.published.metrics.election(),
-                    Event::MemberSuspect { .. } => self.published.metrics.suspicion(),
-                    Event::MemberRefuted { .. } => self.published.metrics.refutation(),
-                    Event::Fatal { text } => return Some(text),
-                    _ => {}
+                }
+                () = tokio::time::sleep(wake.min(IDLE_WAKE)) => self.coordinator.handle_timeout(time()),
+            }
+        };
+        self.end(end).await
+    }
+
+    // Inputs.
+
+    fn handle_notice(&mut self, notice: Option<Notice>) -> Option<End> {
+        match notice {
+            None => return Some(End::Failed("the gossip thread has ended by itself".to_owned())),
+            Some(Notice::Left) => return Some(End::Left),
+            Some(Notice::Led { lease, keyring, released, leaderships }) => {
+                event_log::log(&Event::LeaseGained(lease));
+                // This must come before anything is read or written under this lease. If the register cannot be read,
+                // that is logged, and the agent keeps the keys that it knows.
+                if let Some(agreed) = keyring.map_or(Some(None), |value| traffic_keys::read(&value).map(Some)) {
+                    self.base.replica.at_rest().learn(agreed, true);
+                }
+                self.handle_view();
+                self.coordinator.handle_lease(lease, released, leaderships, time());
+            }
+            Some(Notice::Event(event)) => {
+                let was_handing_over = self.coordinator.tenure().is_handing_over();
+                self.coordinator.handle_event(&event, time());
+                let tenure = self.coordinator.tenure();
+                match &event {
+                    // The coordinator has logged why the successor waits.
+                    Event::HandOver { after_runs: true, .. } if was_handing_over == tenure.is_handing_over() => {}
+                    // A single agent that stops has no successor, so this is no reason for a warning.
+                    Event::LeaderChanged { leader: None, .. } if tenure.is_stopping() && !self.settings.clustered => {}
+                    event => event_log::log(event),
+                }
+                if let Event::Fatal { text } = event {
+                    return Some(End::Failed(text));
+                }
+                if self.published.observe(&event) {
+                    self.publish();
                 }
             }
-            Notice::Left => {}
         }
         None
     }
 
-    fn disk_is_full(&mut self, why: Option<String>) {
-        self.published.disk_full = why;
+    fn handle_view(&mut self) {
+        let view = self.base.views.borrow_and_update().clone();
+        let before = std::mem::replace(&mut self.members, members::members(&view));
+        self.coordinator.handle_view(view, (before != self.members).then_some(&self.members), time());
         self.publish();
     }
 
-    pub(super) fn view_changed(&mut self) {
-        if let Some(members) = self.cluster.changed_members() {
-            self.tasks.handle_members(members, clock::now(), clock::wall());
+    fn handle_guardian(&mut self, notice: Option<guardian::Notice>) -> Option<End> {
+        let exits = &self.execution.runner.processes.exits;
+        match notice {
+            None => return Some(End::Failed("the guardian is gone".to_owned())),
+            Some(guardian::Notice::Ready { cgroups }) => info!(cgroups, "the guardian is up"),
+            Some(guardian::Notice::Lost { why }) => {
+                exits.clear();
+                return Some(End::GuardianLost(format!(
+                    "the guardian is gone ({why}): runs cannot be watched any more"
+                )));
+            }
+            Some(notice) => {
+                if let guardian::Notice::Output { run, .. } | guardian::Notice::Exited { run, .. } = &notice {
+                    exits.handle(&run.clone(), notice);
+                }
+            }
         }
-        self.publish();
+        None
     }
 
-    // Runs.
+    fn handle_completion(&mut self, completion: Completion) {
+        let coordinator = &mut self.coordinator;
+        match completion {
+            Completion::Stored(epoch, stored) => coordinator.handle_stored(epoch, stored.map(|stored| *stored), time()),
+            Completion::Written(epoch, outcome) => coordinator.handle_written(epoch, outcome, time()),
+            Completion::RunEnded(run, outcome) => {
+                self.execution.note_end(run, &outcome);
+                // Without an end a process may be alive. The loss of the guardian then ends this agent.
+                if let RunOutcome { end: Some(end), plan, .. } = *outcome {
+                    coordinator.handle_run_ended(run, end, plan, time());
+                }
+            }
+            Completion::NotAssigned { run, attempt, why } => coordinator.handle_not_assigned(run, attempt, why, time()),
+            Completion::CancelUnanswered(run) => coordinator.handle_cancel_unanswered(run, time()),
+            Completion::Reloaded(loaded, reply) => {
+                if let Some((tasks, answer)) = self.files.reloaded(loaded, reply, coordinator.roster()) {
+                    let id = self.callers.add(answer);
+                    coordinator.handle_request(id, coordinator::Request::Reload(tasks), time());
+                }
+            }
+        }
+    }
 
-    /// Carries out what the tasks have decided: starts runs, stores events, writes the log.
-    pub(super) fn drain(&mut self) {
-        while let Some(output) = self.tasks.poll_output() {
+    fn handle_request(&mut self, request: Request) {
+        match requests::route(request) {
+            Routed::Coordinator(request, answer) => {
+                let id = self.callers.add(answer);
+                self.coordinator.handle_request(id, request, time());
+            }
+            Routed::Reload(reply) => self.begin_reload(Some(reply)),
+            Routed::Differences(agent, differs) => {
+                if self.coordinator.tenure().lease().is_some() && self.published.note_differences(agent, differs) {
+                    self.publish();
+                }
+            }
+            Routed::Forward(request, reply) => {
+                let view = Published::shown_view(&self.base.views.borrow(), self.coordinator.tenure());
+                forward::forward(&self.base, &view, self.authorizer.rules().is_some(), request, reply);
+            }
+            Routed::ShowPlan(task, reply) => {
+                requests::show_plan(self.coordinator.snapshot(), &self.base.replica, task, reply);
+            }
+            Routed::LastKnown(reply) => {
+                let roster = (!self.settings.is_witness).then(|| self.coordinator.roster().clone());
+                last_known::answer(&self.base.replica, roster, self.published.history.current_until(), reply);
+            }
+            // The answer shows that this loop works.
+            Routed::Pulse(reply) => drop(reply.send(())),
+        }
+    }
+
+    fn handle_call(&mut self, call: Call, reply: oneshot::Sender<Reply>) {
+        match &call {
+            Call::ApprovedPlan { from, run } => {
+                let approved = self.coordinator.approved_plan(from, RunId(uuid::Uuid::from_bytes(*run)));
+                return requests::send_approved_plan(approved, &self.base.replica, reply);
+            }
+            Call::Ask { runs, .. } => {
+                for run in runs.iter().filter(|run| self.coordinator.is_open(RunId(uuid::Uuid::from_bytes(run.run)))) {
+                    self.execution.runner.observers.progress.show(&run.task, run.progress.as_ref());
+                }
+            }
+            _ => {}
+        }
+        let id = self.callers.next_id();
+        self.calls.insert(id, reply);
+        self.coordinator.handle_call(id, call, time());
+    }
+
+    /// Passes on an answer of Consul. Without one, or after an error, it passes on what fails.
+    fn handle_consul(&mut self, update: Option<Update>) {
+        let Some(consul) = &mut self.consul else { return };
+        match update {
+            // This is from a watch that has ended. A new watch asks again.
+            Some(update) if !consul.watches(&update.query) => {}
+            Some(Update { query, data: Ok(data), answered, .. }) => {
+                tracing::debug!(%query, took = ?answered.elapsed(), "the tasks have new data from Consul");
+                self.coordinator.handle_data(&query, &data, time());
+            }
+            Some(_) | None => {
+                if let Some(faults) = consul.changed_faults() {
+                    self.coordinator.handle_faults(faults);
+                    self.publish();
+                }
+            }
+        }
+    }
+
+    fn begin_reload(&self, reply: ReloadReply) {
+        let load = self.files.load();
+        self.spawn(async move { Some(Completion::Reloaded(load.await, reply)) });
+    }
+
+    // Outputs.
+
+    /// Carries out all that the coordinator has decided.
+    async fn carry_out(&mut self) -> Option<End> {
+        let mut end = None;
+        while let Some(output) = self.coordinator.poll_output(|| self.execution.load()) {
             match output {
-                task::Output::Start(mut start) => {
-                    self.runs.current.begin(start.run, start.spec.grace);
-                    self.settle_interrupted(&start.task);
-                    if let Some(executor) = start.executor.take() {
-                        self.runs.start_delegated(start, executor);
-                    } else if let Some(why) = self.runs.runs_elsewhere(&start.task) {
-                        let carried = RunOutcome::not_begun(start.task, why);
-                        drop(self.runs.current.finished.send((start.run, carried)));
-                    } else {
-                        let (runner, run, task) = (self.runs.runner.clone(), start.run, start.task.clone());
-                        self.runs.current.wait_for(run, task, async move { runner.carry_out(&start).await });
-                    }
-                    self.publish_later();
+                Output::Cluster(command) => self.command(Command::Cluster(command)).await,
+                Output::Propose(epoch, entries) => {
+                    let (command, outcome) = self.base.replica.proposal(epoch, entries);
+                    self.command(command).await;
+                    self.spawn(async move { Some(Completion::Written(epoch, outcome.await)) });
                 }
-                task::Output::Changed => self.publish_later(),
-                task::Output::Served { ticket, task, error } => self.runs.requested.run_ended(ticket, &task, error),
-                task::Output::Recorded(task) => self.record(&task),
-                task::Output::Log(line) => match line.level {
-                    // The run itself has already logged its success and its duration.
-                    task::Level::Info if line.run.is_some() => debug!(task = line.task, "{}", line.text),
-                    task::Level::Info => info!(task = line.task, "{}", line.text),
-                    task::Level::Warn => warn!(task = line.task, "{}", line.text),
-                    task::Level::Error => error!(task = line.task, "{}", line.text),
-                },
+                Output::AskForRemoval(leader) => self.base.control.ask_to_be_removed(leader, self.me.clone()).await,
+                Output::Finished(Ok(())) => self.coordinator.stop(time()),
+                Output::Finished(Err(why)) => end = Some(End::Failed(why)),
+                output => self.carry_out_at_once(output),
             }
         }
-        if self.published.is_outdated {
-            self.publish();
-        }
-        let leases = &self.runs.runner.authority.lent;
-        self.runs
-            .runner
-            .observers
-            .traces
-            .close(|run| self.runs.current.contains(run) || self.tasks.is_open(run) || leases.holds(run));
+        self.execution.close_traces(|run| self.coordinator.is_open(run));
+        end
     }
 
-    pub(super) fn guardian_notice(&mut self, notice: guardian::Notice) -> Option<String> {
-        match &notice {
-            guardian::Notice::Ready { cgroups } => info!(cgroups, "the guardian is up"),
-            guardian::Notice::Lost { why } => {
-                self.runs.runner.processes.exits.clear();
-                self.shutdown.guardian_is_lost = true;
-                return Some(format!("the guardian is gone ({why}): runs cannot be watched any more"));
+    fn carry_out_at_once(&mut self, output: Output) {
+        match output {
+            Output::Recover(epoch) => self.recover(epoch),
+            Output::TookOver { epoch, since, tasks, unfinished } => {
+                self.published.take_over(epoch, &self.base);
+                if self.settings.mode == Mode::Daemon {
+                    self.execution.runner.observers.traces.took_over(
+                        &self.cluster_name,
+                        epoch,
+                        since,
+                        tasks,
+                        unfinished,
+                    );
+                    tokio::spawn(keep_sealed(self.base.replica.clone(), epoch));
+                }
             }
-            guardian::Notice::Output { run, .. } | guardian::Notice::Exited { run, .. } => {
-                let run = run.clone();
-                self.runs.runner.processes.exits.handle(&run, notice);
+            Output::Lease(lease) => {
+                self.base.lease.send_replace(lease);
+                self.base.metrics.set_lease_end(lease.map(|lease| lease.ends_boot()));
+                if let Some(lease) = &lease {
+                    self.execution.runner.processes.guardian.deadline(lease);
+                }
             }
+            Output::Publish => self.publish(),
+            Output::Watch(queries) => {
+                if let Some(consul) = &mut self.consul {
+                    consul.watch(queries);
+                }
+            }
+            Output::Answer(id, result) => self.callers.answer(id, result),
+            Output::Reply(id, reply) => drop(self.calls.remove(&id).map(|caller| caller.send(reply))),
+            Output::Run(start) => {
+                let (runner, run) = (self.execution.runner.clone(), start.run);
+                let refusal = self.execution.executes_for_another(&start.task).map(RunEnd::not_begun);
+                self.spawn(async move {
+                    let outcome = match refusal {
+                        Some(end) => RunOutcome { end: Some(end), plan: None },
+                        None => runner.carry_out(&start).await,
+                    };
+                    Some(Completion::RunEnded(run, Box::new(outcome)))
+                });
+            }
+            Output::Assign(start, member) => {
+                let transport = self.execution.transport.clone();
+                self.spawn(async move {
+                    let why = transport.assign(&start, &member).await.err()?;
+                    Some(Completion::NotAssigned { run: start.run, attempt: start.attempt, why })
+                });
+            }
+            Output::CancelAt { member, run, by, grace } => {
+                let transport = self.execution.transport.clone();
+                self.spawn(async move {
+                    (!transport.cancel(&member, run, by, grace).await).then_some(Completion::CancelUnanswered(run))
+                });
+            }
+            output => self.execution.carry_out(output),
         }
-        None
     }
 
-    // Time.
-
-    pub(super) fn poll_timeout(&self) -> Duration {
-        let now = clock::now().mono;
-        let tasks = self.tasks.poll_timeout().map(|(at, _)| at);
-        let shutdown = self.shutdown.check_period(self.leadership.waits_for_writes()).map(|period| now + period);
-        let hand_back = self.leadership.hand_back.poll_timeout(now);
-        let all = [tasks, self.leadership.stop_runs_at(), hand_back, shutdown, Some(now + Duration::from_mins(1))];
-        all.into_iter().flatten().min().unwrap_or(now)
+    fn spawn(&self, work: impl Future<Output = Option<Completion>> + Send + 'static) {
+        let completed = self.completed.clone();
+        tokio::spawn(async move { drop(work.await.map(|completion| completed.send(completion))) });
     }
 
-    pub(super) async fn timeout(&mut self) {
-        let now = clock::now();
-        self.tasks.handle_timeout(now, clock::wall());
-        if self.leadership.stop_runs_at().is_some_and(|end| now.mono >= end) {
-            self.stop_runs("leadership is handed over");
+    /// Sends a command to the gossip thread. Commands arrive in order.
+    async fn command(&mut self, command: Command) {
+        // This fails only when the thread has ended: after the goodbye, or after `Command::Halt`.
+        drop(self.base.commands.send(command).await);
+    }
+
+    fn recover(&self, epoch: Epoch) {
+        let (replica, authorizer) = (self.base.replica.clone(), self.authorizer.clone());
+        self.spawn(async move {
+            // This leader must not accept tokens that were revoked under the previous leader.
+            authorizer.refresh().await;
+            let stored = match replica.values(records::OF_COORDINATOR).await {
+                Ok(values) => Ok(tokio::task::spawn_blocking(move || Box::new(Stored::decode(&values))).await.ok()?),
+                Err(why) => Err(why.to_string()),
+            };
+            Some(Completion::Stored(epoch, stored))
+        });
+    }
+
+    fn publish(&mut self) {
+        let (view, consul) = (self.base.views.borrow().clone(), self.consul.as_ref().and_then(ConsulWatches::report));
+        self.published.publish(&view, &self.coordinator, consul, &self.execution.runner.observers.progress);
+    }
+
+    fn prepare_death_notice(&self, notice: DeathNotice) {
+        let datagrams = |all: Datagrams| all.into_iter().map(|(to, bytes)| Datagram { to, bytes }).collect();
+        let from: Option<IpAddr> = Some(self.base.bound.ip()).filter(|ip| !ip.is_unspecified());
+        let on_death = OnDeath { from, lease_ended: datagrams(notice.lease_ended), release: datagrams(notice.release) };
+        self.execution.runner.processes.guardian.on_death(on_death);
+    }
+
+    /// Stores the addresses of the other agents if they have changed.
+    fn remember_addresses(&mut self) {
+        let view = self.base.views.borrow().clone();
+        let is_worth_it =
+            |m: &&MemberView| m.id != self.me && m.state != MemberState::Left && m.gossip_addr.port() != 0;
+        let peers: Vec<_> = view.members.iter().filter(is_worth_it).map(|m| (m.id.clone(), m.gossip_addr)).collect();
+        if peers != self.address_book {
+            self.address_book.clone_from(&peers);
+            self.base.store.remember(peers);
         }
-        self.check_hand_over().await;
-        self.check_leave().await;
-        self.check_stop().await;
+    }
+
+    // The end.
+
+    async fn end(mut self, end: End) -> Result<(), String> {
+        let guardian = self.execution.runner.processes.guardian.clone();
+        let result = match end {
+            End::Left => {
+                guardian.bye().await;
+                Ok(())
+            }
+            End::Failed(why) => {
+                error!(reason = why, why, "the agent stops");
+                // An agent that is about to end must neither vote nor renew its lease, even if its runs take long to end.
+                self.command(Command::Halt).await;
+                self.drop_leadership(&why);
+                guardian.bye().await;
+                Err(why)
+            }
+            // First the agent gives up the lease. Then it ends the runs, and tells the others when nothing is left of them.
+            End::GuardianLost(why) => {
+                error!(reason = why, why, "the agent stops");
+                let epoch = self.coordinator.tenure().epoch();
+                self.drop_leadership(&why);
+                self.command(Command::Cluster(ClusterCommand::EndLease(why.clone()))).await;
+                if self.execution.end_orphans().await {
+                    if let Some(epoch) = epoch {
+                        self.command(Command::Cluster(ClusterCommand::RunsEnded(epoch))).await;
+                    }
+                    self.command(Command::NothingRuns).await;
+                }
+                tokio::time::sleep(GOSSIP_LINGER).await;
+                self.command(Command::Halt).await;
+                Err(why)
+            }
+        };
+        self.execution.runner.observers.traces.flush().await;
+        result
+    }
+
+    /// Ends the leadership here, without a word to the cluster: processes of its runs may still be alive.
+    fn drop_leadership(&mut self, why: &str) {
+        self.coordinator.handle_lease_lost(why, time());
+        while let Some(output) = self.coordinator.poll_output(|| self.execution.load()) {
+            self.carry_out_at_once(output);
+        }
     }
 }

@@ -1,11 +1,14 @@
-//! The parts with which an agent executes runs: the runner, both sides of delegation, and the storage of logs.
+//! The parts with which an agent executes runs: the runner, the executor of delegated runs, and the storage of logs.
+//! They carry out the coordinator's outputs about runs.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use quorate_proto::identity::AgentRole;
 use tokio::sync::{mpsc, watch};
+use tracing::{error, warn};
 
 use super::base::Base;
 use super::publish::Published;
@@ -13,23 +16,27 @@ use super::services::Services;
 use super::start::{Seeds, StartError};
 use crate::agent::settings::{Mode, Settings};
 use crate::cluster::settings::LeadershipMode;
+use crate::coordinator::{Load, LogEnd, Output, RunReport};
 use crate::delegation::DelegationTiming;
 use crate::guardian::{self, Guardian};
 use crate::peer::api_request::Forwarded;
-use crate::run::delegation::{self, DelegatedLeases, DelegationEvent, Executor};
+use crate::run::delegation::{self, DelegatedLeases, Executor, LeaderCall, Transport};
 use crate::run::logs::{self, LogWriter};
-use crate::run::plans::Plans;
 use crate::run::runner::{
-    Authority, Environment, Exits, Interruptions, Observers, Processes, ProgressTable, Runner, SecretsByRun,
-    StateAccess, TerraformTools,
+    Authority, Environment, Exits, Interruptions, Observers, Processes, ProgressTable, RunOutcome, Runner,
+    SecretsByRun, StateAccess, TerraformTools,
 };
-use crate::run::traces::Traces;
+use crate::run::traces::{Span, Traces};
+use crate::task::RunId;
 use crate::task::spec::Executors;
 
 /// See the module.
-pub(super) struct RunServices {
+pub(super) struct Execution {
     pub(super) runner: Arc<Runner>,
-    pub(super) executor: Arc<Executor>,
+    executor: Arc<Executor>,
+    pub(super) transport: Transport,
+    /// The spans of runs whose end is being stored.
+    storing: BTreeMap<RunId, Span>,
     /// Members execute runs, and this agent is one of them.
     pub(super) is_shared: bool,
 }
@@ -37,13 +44,13 @@ pub(super) struct RunServices {
 /// The channels from these parts, and the data that other parts need.
 pub(super) struct RunChannels {
     pub(super) guardian: mpsc::Receiver<guardian::Notice>,
-    pub(super) delegation: mpsc::UnboundedReceiver<DelegationEvent>,
+    pub(super) calls: mpsc::UnboundedReceiver<LeaderCall>,
     pub(super) log_reader: logs::LogReader,
     /// The address of the listener for runs, when it is ready.
     pub(super) state_listener_addr: watch::Sender<Option<SocketAddr>>,
 }
 
-impl RunServices {
+impl Execution {
     /// `runs`: the requests of other members about runs.
     pub(super) fn start(
         settings: &Settings,
@@ -66,28 +73,13 @@ impl RunServices {
         let keeps_logs = settings.mode == Mode::Daemon && settings.cluster.mode == LeadershipMode::Quorum;
         let kept_by = keeps_logs.then(|| base.replica.clone());
         let logs = LogWriter::start(settings.runs.logs, kept_by, base.lease.subscribe(), published.tasks.subscribe());
-        let log_reader = logs::LogReader::new(logs.clone(), base.replica.clone());
+        let log_reader = logs::LogReader::new(logs.clone(), base.replica.committed());
         let timing = DelegationTiming::of(&settings.cluster.timing.lease);
-        let (plans, progress) = (Arc::<Plans>::default(), Arc::<ProgressTable>::default());
-        let (events, delegation) = mpsc::unbounded_channel();
-        let leader = Arc::new(delegation::Leader::new(delegation::Dependencies {
-            me: settings.id.clone(),
-            lease: base.lease.subscribe(),
-            views: base.views.clone(),
-            control: base.control.clone(),
-            replica: base.replica.clone(),
-            timing,
-            observers: delegation::Observers {
-                logs: logs.clone(),
-                progress: progress.clone(),
-                metrics: base.metrics.clone(),
-            },
-            plans: plans.clone(),
-            events,
-        }));
+        let progress = Arc::<ProgressTable>::default();
+        let (coordinator, calls) = mpsc::unbounded_channel();
         let (views, control) = (base.views.clone(), base.control.clone());
-        let leases =
-            Arc::new(DelegatedLeases::new(settings.id.clone(), seed.boot, timing, views, control, leader.clone()));
+        let transport = Transport { me: settings.id.clone(), views, control, coordinator };
+        let leases = Arc::new(DelegatedLeases::new(seed.boot, timing, transport.clone()));
         let (state_listener_addr, address) = watch::channel(None);
         let runner = Arc::new(Runner {
             me: settings.id.clone(),
@@ -97,7 +89,6 @@ impl RunServices {
                 lent: leases.clone(),
                 start_margin: settings.cluster.timing.lease.start_margin,
             },
-            replica: base.replica.clone(),
             environment: Environment {
                 own: settings.runs.environment.inherited.clone(),
                 own_secrets: settings.runs.environment.own_secrets.clone(),
@@ -108,8 +99,6 @@ impl RunServices {
             terraform: TerraformTools::new(settings.runs.terraform.clone()),
             observers: Observers { metrics: base.metrics.clone(), logs, progress, traces },
             state: state_of_runs(settings, services, address),
-            plans,
-            leader: leader.clone(),
         });
         let executor = Arc::new(Executor {
             leases,
@@ -119,9 +108,94 @@ impl RunServices {
             stopping: AtomicBool::new(false),
         });
         let is_shared = settings.runs.executors == Executors::Members && settings.cluster.role != AgentRole::Witness;
-        delegation::start(is_shared, &executor, &leader, runs);
-        let execution = Self { runner, executor, is_shared };
-        Ok((execution, RunChannels { guardian: guardian_notices, delegation, log_reader, state_listener_addr }))
+        delegation::start(is_shared, &executor, runs);
+        let execution = Self { runner, executor, transport, storing: BTreeMap::new(), is_shared };
+        Ok((execution, RunChannels { guardian: guardian_notices, calls, log_reader, state_listener_addr }))
+    }
+
+    /// The work for which a hand-over or the end of the agent waits.
+    pub(super) fn load(&self) -> Load {
+        let writes_logs = !self.runner.observers.logs.are_written();
+        Load { writes_logs, executes_for_others: !self.executor.leases.is_idle() }
+    }
+
+    /// Why no run of this task may start here: a former leader has delegated one to this agent.
+    pub(super) fn executes_for_another(&self, task: &str) -> Option<String> {
+        let run = self.executor.leases.of_task(task)?;
+        Some(format!("the run {run} of the task, which a former leader delegated to this agent, is not over"))
+    }
+
+    /// An attempt has ended here. Its end is stored next.
+    pub(super) fn note_end(&mut self, run: RunId, outcome: &RunOutcome) {
+        self.runner.processes.interruptions.forget(run);
+        if outcome.end.is_some() {
+            self.storing.insert(run, self.runner.observers.traces.span(run, "event"));
+        }
+    }
+
+    /// Carries out an output about runs, their logs or their traces.
+    pub(super) fn carry_out(&mut self, output: Output) {
+        let (runner, logs) = (&self.runner, &self.runner.observers.logs);
+        match output {
+            Output::Cancel { task, run, by, grace } => runner.cancel(&task, run, &by, grace),
+            Output::StopRuns { epoch, why } => {
+                runner.processes.guardian.stop_all_but(self.executor.leases.keys(), epoch, &why, None);
+            }
+            Output::StopExecuting(why) => self.executor.stop(&why),
+            Output::Delegated { task, run, is_adopted } => {
+                logs.begin(&task, run);
+                if !is_adopted {
+                    runner.observers.metrics.run_started(&task);
+                }
+            }
+            Output::Log(run, text) => drop(logs.of(run).map(|live| live.push(&text))),
+            Output::RunEnded(report) => self.report_end(&report),
+            Output::RunFound { task, run, agent, epoch } => {
+                runner.observers.traces.interrupted(&task, run, &agent, epoch)
+            }
+            Output::CloseLog { epoch, task, run, line } => logs.cut_off(epoch, &task, run, &line),
+            Output::ForgetLogs(epoch, task) => logs.forget(epoch, &task),
+            Output::PrepareDisabled(tasks) => {
+                let runner = runner.clone();
+                tokio::spawn(async move { runner.prepare_disabled(tasks).await });
+            }
+            // The loop carries out the others.
+            _ => {}
+        }
+    }
+
+    fn report_end(&mut self, report: &RunReport) {
+        let (run, observers) = (report.run, &self.runner.observers);
+        match self.storing.remove(&run) {
+            Some(span) => span.end(None),
+            None => observers.progress.show(&report.task, None),
+        }
+        self.runner.report_end(&report.task, run, report.begun, &report.outcome);
+        match report.log {
+            LogEnd::Store { epoch, is_over } => observers.logs.ended(run, epoch, is_over),
+            LogEnd::Continue => {}
+            LogEnd::Close => observers.logs.close(run),
+            LogEnd::Discard => observers.logs.discard(run),
+        }
+    }
+
+    /// Sends the traces of the runs that are over.
+    pub(super) fn close_traces(&self, is_open: impl Fn(RunId) -> bool) {
+        self.runner.observers.traces.close(|run| is_open(run) || self.executor.leases.holds(run));
+    }
+
+    /// Kills the processes of the lost guardian, which this agent has inherited as a subreaper. Returns whether none is
+    /// left.
+    pub(super) async fn end_orphans(&mut self) -> bool {
+        let guardian = self.runner.processes.guardian.clone();
+        let swept = tokio::task::spawn_blocking(move || guardian.sweep_orphans().map_err(|error| error.to_string()));
+        let swept = swept.await.unwrap_or_else(|error| Err(error.to_string()));
+        match &swept {
+            Ok(0) => {}
+            Ok(killed) => warn!(killed, "ended the runs of the lost guardian"),
+            Err(error) => error!(%error, "could not end the runs of the lost guardian"),
+        }
+        swept.is_ok()
     }
 }
 

@@ -5,37 +5,35 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use chrono::{DateTime, Utc};
-use quorate_proto::codec;
 use tokio::sync::oneshot;
 
-use super::Loop;
-use super::roster::{TASK, records};
 use crate::agent::request::LastKnown;
 use crate::agent::tasks_snapshot::TasksSnapshot;
-use crate::journal::Entered;
+use crate::coordinator::Stored;
+use crate::journal::Journal;
 use crate::peer::at_rest::Unreadable;
 use crate::peer::replica::Replica;
+use crate::records::{RUN, TASK, history};
 use crate::roster::Roster;
-use crate::run::history;
 use crate::task::report::{Activity, TaskReport};
 use crate::task::{self, SavedHistory, Tasks};
 
-impl Loop {
-    /// Reads the registers without blocking this loop.
-    pub(super) fn answer_last_known(&self, reply: oneshot::Sender<Result<LastKnown, String>>) {
-        if self.settings.is_witness {
-            // A witness has never read the files of the other agents. Its list would be incomplete and look complete.
-            let why = "this agent is a witness: it has no tasks, and only agents with the files know them";
-            drop(reply.send(Err(why.to_owned())));
-            return;
-        }
-        let (replica, roster) = (self.cluster.replica.clone(), self.sources.roster.clone());
-        let (current, began) = self.published.history.current_until();
-        tokio::spawn(async move {
-            let known = last_known(&replica, roster, current, began).await;
-            drop(reply.send(known.map_err(|why| why.to_string())));
-        });
-    }
+/// Answers without blocking the loop. `roster` is `None` on a witness. `until`: see [`last_known`].
+pub(super) fn answer(
+    replica: &Replica,
+    roster: Option<Roster>,
+    until: (Option<DateTime<Utc>>, DateTime<Utc>),
+    reply: oneshot::Sender<Result<LastKnown, String>>,
+) {
+    let Some(roster) = roster else {
+        // A witness has never read the files of the other agents. Its list would be incomplete and look complete.
+        let why = "this agent is a witness: it has no tasks, and only agents with the files know them";
+        return drop(reply.send(Err(why.to_owned())));
+    };
+    let (replica, (current, began)) = (replica.committed(), until);
+    tokio::spawn(async move {
+        drop(reply.send(last_known(&replica, roster, current, began).await.map_err(|why| why.to_string())));
+    });
 }
 
 /// `current`: the last moment at which a leader was known; `None`: none since this process `began`.
@@ -45,10 +43,11 @@ async fn last_known(
     current: Option<DateTime<Utc>>,
     began: DateTime<Utc>,
 ) -> Result<LastKnown, Unreadable> {
-    roster.set_records(records(replica.list(TASK).await?));
-    let kept = history::all(replica).await?;
+    let values = replica.values(&[&history::REGISTERS[..], &[TASK.register, RUN.register]].concat()).await?;
+    let Stored { records, histories: kept, journal, .. } = Stored::decode(&values);
+    roster.set_records(records);
     let since = current.unwrap_or_else(|| newest(&kept).map_or(began, |newest| newest.min(began)));
-    let active_runs = active_runs(replica.list("run/").await?);
+    let active_runs = active_runs(journal);
     let (specs, changed) = (roster.tasks(), Arc::new(roster.last_changes().clone()));
     // No run starts here, so the seed is never used.
     let mut tasks = Tasks::new(specs.clone(), task::Settings::default(), [0; 32]);
@@ -65,12 +64,9 @@ fn newest(kept: &BTreeMap<String, SavedHistory>) -> Option<DateTime<Utc>> {
 }
 
 /// The last known runs, by task.
-fn active_runs(journal: Vec<(String, Vec<u8>)>) -> BTreeMap<String, String> {
-    let entered = journal.into_iter().filter_map(|(key, value)| {
-        let entered = codec::decode_frame::<Entered>(&value).ok().filter(|entered| !entered.finished)?;
-        Some((key.strip_prefix("run/")?.to_owned(), entered.agent.to_string()))
-    });
-    entered.collect()
+fn active_runs(journal: Journal) -> BTreeMap<String, String> {
+    let active = journal.0.into_iter().filter(|(_, run)| !run.entered.finished);
+    active.map(|(task, run)| (task, run.entered.agent.to_string())).collect()
 }
 
 /// The report of a task while there is no leader. Nothing runs then.

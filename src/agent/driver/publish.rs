@@ -1,22 +1,28 @@
-//! Publishes the state of the loop to the other parts of this agent: the API, the metrics, and the notices.
+//! Publishes the state of the agent to its other parts: the API, the metrics, and the notices.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_proto::MemberId;
+use quorate_proto::{Epoch, MemberId};
 use tokio::sync::watch;
+use tracing::{info, warn};
 
 use super::base::Base;
-use super::consul::ConsulWatches;
-use super::{Loop, drain};
+use super::readiness;
+use crate::agent::epochs;
+use crate::agent::leadership::Leadership;
 use crate::agent::settings::Settings;
 use crate::agent::snapshot::{ClusterHistory, ClusterSnapshot};
-use crate::agent::tasks_snapshot::TasksSnapshot;
+use crate::agent::tasks_snapshot::{ConsulReport, TasksSnapshot};
+use crate::clock;
+use crate::cluster::settings::LeadershipMode;
+use crate::cluster::{Event, View};
+use crate::coordinator::{Coordinator, Snapshot, Tenure};
 use crate::report::health::Health;
 use crate::report::metrics::Metrics;
-use crate::roster::{Differs, LastChanges, Roster};
+use crate::roster::Differs;
+use crate::run::runner::ProgressTable;
 use crate::task::report::TaskReport;
-use crate::task::{TaskSpec, Tasks};
 
 /// The published state, and the data that only it needs.
 pub(super) struct Published {
@@ -24,40 +30,13 @@ pub(super) struct Published {
     pub(super) cluster: watch::Sender<Arc<ClusterSnapshot>>,
     pub(super) tasks: watch::Sender<Arc<TasksSnapshot>>,
     pub(super) health: watch::Sender<Health>,
-    pub(super) metrics: Arc<Metrics>,
+    metrics: Arc<Metrics>,
     /// Agents whose files define tasks differently, while this agent leads.
-    pub(super) differences: BTreeMap<MemberId, BTreeMap<String, Differs>>,
+    differences: BTreeMap<MemberId, BTreeMap<String, Differs>>,
     /// The error of the disk, while it is full.
-    pub(super) disk_full: Option<String>,
-    /// The state has changed. The loop publishes it before its next input.
-    pub(super) is_outdated: bool,
+    disk_full: Option<String>,
     /// The last published progress of runs.
     moves: u64,
-    definitions: Definitions,
-}
-
-/// The published data that changes only with the roster. Runs publish much more often.
-#[derive(Default)]
-struct Definitions {
-    /// The version of the roster.
-    version: Option<u64>,
-    specs: Vec<Arc<TaskSpec>>,
-    changed: Arc<LastChanges>,
-    deleted: Vec<String>,
-}
-
-impl Definitions {
-    fn update(&mut self, roster: &Roster, tasks: &Tasks) {
-        let version = Some(roster.version());
-        if self.version != version {
-            *self = Self {
-                version,
-                specs: tasks.specs().collect(),
-                changed: Arc::new(roster.last_changes().clone()),
-                deleted: roster.deleted(),
-            };
-        }
-    }
 }
 
 impl Published {
@@ -74,60 +53,95 @@ impl Published {
             metrics: base.metrics.clone(),
             differences: BTreeMap::new(),
             disk_full: None,
-            is_outdated: false,
             moves: 0,
-            definitions: Definitions::default(),
         }
-    }
-}
-
-impl Loop {
-    /// Publishes the state before the next input, once for all changes of this input.
-    pub(super) fn publish_later(&mut self) {
-        self.published.is_outdated = true;
     }
 
     /// Publishes the current state.
-    pub(super) fn publish(&mut self) {
-        self.published.is_outdated = false;
-        let view = self.shown_view();
-        let leading = self.leadership.epoch().is_some();
-        self.published.metrics.observe_view(&view, leading);
-        self.published.cluster.send_replace(self.published.history.snapshot(&view, leading));
-        // A single agent also shows its tasks before it leads, as CTS does, and while its lease is suspended. There is
-        // no other agent that could show them.
-        let snapshot = if leading || !self.settings.clustered {
-            self.published.definitions.update(&self.sources.roster, &self.tasks);
-            TasksSnapshot {
-                leading,
-                tasks: self.task_reports(),
-                specs: self.published.definitions.specs.iter().chain(self.tasks.being_removed()).cloned().collect(),
-                differences: self.published.differences.clone(),
-                consul: self.sources.consul.as_ref().and_then(ConsulWatches::report),
-                trials: self.runs.current.trials().collect(),
-                changed: self.published.definitions.changed.clone(),
-                deleted: self.published.definitions.deleted.clone(),
-                plans: self.runs.runner.plans.all(),
-                executors: drain::shown(self.tasks.assigner()),
+    pub(super) fn publish(
+        &mut self,
+        view: &Arc<View>,
+        coordinator: &Coordinator,
+        consul: Option<ConsulReport>,
+        progress: &ProgressTable,
+    ) {
+        let (view, shown) = (Self::shown_view(view, coordinator.tenure()), coordinator.snapshot());
+        let leading = shown.is_some();
+        self.moves = progress.moves();
+        let tasks = shown.map(|shown| {
+            let Snapshot { mut tasks, specs, trials, changed, deleted, plans, executors } = Snapshot::clone(shown);
+            let progress = progress.all();
+            for task in tasks.iter_mut().filter(|task| task.run.is_some()) {
+                if let Some(progress) = progress.get(&task.name) {
+                    *task = Arc::new(TaskReport { progress: Some(*progress), ..TaskReport::clone(task) });
+                }
             }
-        } else {
-            TasksSnapshot::default()
-        };
-        self.published.tasks.send_replace(Arc::new(snapshot));
-        self.published.health.send_replace(self.health_now(&view));
+            let differences = self.differences.clone();
+            TasksSnapshot { leading, tasks, specs, differences, consul, trials, changed, deleted, plans, executors }
+        });
+        self.metrics.observe_view(&view, leading);
+        self.tasks.send_replace(Arc::new(tasks.unwrap_or_default()));
+        self.cluster.send_replace(self.history.snapshot(&view, leading));
+        self.health.send_replace(readiness::health(&view, coordinator.tenure(), leading, self.disk_full.as_deref()));
     }
 
-    /// The reports of the tasks, with the progress of their runs.
-    fn task_reports(&mut self) -> Vec<Arc<TaskReport>> {
-        self.published.moves = self.runs.runner.observers.progress.moves();
-        let progress = self.runs.runner.observers.progress.all();
-        self.tasks.reports(|task| progress.get(task).copied())
-    }
-
-    /// Publishes the progress of runs, if there is any.
-    pub(super) fn check_progress(&mut self) {
-        if self.runs.runner.observers.progress.moves() != self.published.moves {
-            self.publish();
+    /// The view to publish. If this agent cannot lead, it contains the reason.
+    pub(super) fn shown_view(view: &Arc<View>, tenure: &Tenure) -> Arc<View> {
+        let Some(why) = tenure.unreadable() else { return view.clone() };
+        let mut shown = View::clone(view);
+        if shown.leader.is_none() {
+            why.clone_into(&mut shown.reason);
         }
+        shown.alarms.push(why.to_owned());
+        Arc::new(shown)
+    }
+
+    /// Whether a run has made progress since the last publication.
+    pub(super) fn lacks_progress(&self, progress: &ProgressTable) -> bool {
+        progress.moves() != self.moves
+    }
+
+    /// Counts an event of the cluster. Returns whether the state must be published again.
+    pub(super) fn observe(&mut self, event: &Event) -> bool {
+        match event {
+            Event::DiskFull { why } => self.disk_full = Some(why.clone()),
+            Event::DiskOk => self.disk_full = None,
+            Event::Claiming { .. } => self.metrics.election(),
+            Event::MemberSuspect { .. } => self.metrics.suspicion(),
+            Event::MemberRefuted { .. } => self.metrics.refutation(),
+            _ => {}
+        }
+        matches!(event, Event::DiskFull { .. } | Event::DiskOk)
+    }
+
+    /// This agent leads. It is added to the stored list of past leaders.
+    pub(super) fn take_over(&mut self, epoch: Epoch, base: &Base) {
+        self.differences.clear();
+        let view = base.views.borrow().clone();
+        if view.mode != LeadershipMode::Quorum {
+            return;
+        }
+        self.cluster.send_replace(self.history.snapshot(&view, false));
+        let (me, seen) = (view.observer.clone(), self.history.leaderships());
+        let newest = seen.last().filter(|of| of.leader == me && of.until.is_none());
+        let (from, why) = newest.map_or((clock::utc(), String::new()), |of| (of.from, of.why.clone()));
+        let own = Leadership { leader: me, epoch, from, until: None, why, end: String::new() };
+        tokio::spawn(epochs::begin(base.replica.clone(), own, seen));
+    }
+
+    /// Notes how the files of another agent differ from this leader's. Returns whether that is new.
+    pub(super) fn note_differences(&mut self, agent: MemberId, differs: BTreeMap<String, Differs>) -> bool {
+        if self.differences.get(&agent).map_or(differs.is_empty(), |known| *known == differs) {
+            return false;
+        }
+        if differs.is_empty() {
+            info!(member = %agent, %agent, "the files of a member define the same tasks as the leader's again");
+            self.differences.remove(&agent);
+        } else {
+            let tasks: Vec<&str> = differs.keys().map(String::as_str).collect();
+            warn!(member = %agent, %agent, tasks = tasks.join(","), "the files of a member define tasks differently from the leader's");
+            self.differences.insert(agent, differs);
+        }
+        true
     }
 }

@@ -2,9 +2,9 @@
 
 use quorate_proto::identity::AgentRole;
 
-use super::Loop;
 use crate::cluster::View;
 use crate::cluster::settings::LeadershipMode;
+use crate::coordinator::Tenure;
 use crate::report::health::{Check, Health};
 
 fn check(name: &'static str, failure: Option<String>, success: impl Into<String>) -> Check {
@@ -15,61 +15,48 @@ fn check(name: &'static str, failure: Option<String>, success: impl Into<String>
 const WAITS_FOR_VOTE: &str =
     "this agent gets its vote when it has been alive for `settle`; wait before you stop another one";
 
-impl Loop {
-    /// The health of this process, with this view of the cluster.
-    pub(super) fn health_now(&self, view: &View) -> Health {
-        let stopping = if self.shutdown.is_stopping() {
-            Some("stopping".to_owned())
-        } else {
-            self.shutdown.leaving.is_some().then(|| "leaving the cluster for good".to_owned())
-        };
-        let founding = (!view.formed).then(|| view.reason.clone());
-        let not_ready = self.shutdown.is_stopping().then(|| "stopping".to_owned());
-        let no_vote = waits_for_vote(view).then(|| WAITS_FOR_VOTE.to_owned());
-        let checks = vec![
-            majority(view, founding.clone()),
-            check("leader", self.no_leader(view), leader(view)),
-            check("caught-up", self.behind(view), "this agent has the leader's data"),
-            check("vote", no_vote, "this agent has its vote, or needs none"),
-            check("disk", self.published.disk_full.clone(), "the disk is writable"),
-            check("stopping", stopping, "not stopping"),
-        ];
-        Health {
-            not_ready: not_ready
-                .or_else(|| self.published.disk_full.clone())
-                .or_else(|| self.leadership.recovery.unreadable.clone())
-                .or(founding),
-            checks,
-        }
-    }
+/// The health of this process. `shows_tasks`: it leads and has read the stored tasks.
+pub(super) fn health(view: &View, tenure: &Tenure, shows_tasks: bool, disk_full: Option<&str>) -> Health {
+    let stopping = tenure.is_stopping().then_some("stopping");
+    let ending = stopping.or(tenure.is_leaving().then_some("leaving the cluster for good"));
+    let founding = (!view.formed).then(|| view.reason.clone());
+    let no_vote = waits_for_vote(view).then(|| WAITS_FOR_VOTE.to_owned());
+    let checks = vec![
+        majority(view, founding.clone()),
+        check("leader", no_leader(view, tenure), leader(view)),
+        check("caught-up", behind(view, tenure, shows_tasks).map(str::to_owned), "this agent has the leader's data"),
+        check("vote", no_vote, "this agent has its vote, or needs none"),
+        check("disk", disk_full.map(str::to_owned), "the disk is writable"),
+        check("stopping", ending.map(str::to_owned), "not stopping"),
+    ];
+    Health { not_ready: stopping.or(disk_full).or(tenure.unreadable()).map(str::to_owned).or(founding), checks }
+}
 
-    /// Why no leader would accept a change from clients of this agent.
-    fn no_leader(&self, view: &View) -> Option<String> {
-        let Some(leader) = &view.leader else {
-            let why = if view.reason.is_empty() { "an election is under way" } else { &view.reason };
-            return Some(format!("no leader is known: {why}"));
-        };
-        if *leader != self.settings.me {
-            return None;
-        }
-        if self.leadership.hand_over.is_some() || self.leadership.is_released {
-            return Some("this leader is handing leadership over".to_owned());
-        }
-        if !self.leadership.has_lease() {
-            return Some("the lease of this leader is suspended".to_owned());
-        }
-        (!view.reason.is_empty()).then(|| view.reason.clone())
+/// Why no leader would accept a change from clients of this agent.
+fn no_leader(view: &View, tenure: &Tenure) -> Option<String> {
+    let Some(leader) = &view.leader else {
+        let why = if view.reason.is_empty() { "an election is under way" } else { &view.reason };
+        return Some(format!("no leader is known: {why}"));
+    };
+    if *leader != view.observer {
+        return None;
     }
+    if tenure.is_handing_over() {
+        return Some("this leader is handing leadership over".to_owned());
+    }
+    if tenure.lease().is_none() {
+        return Some("the lease of this leader is suspended".to_owned());
+    }
+    (!view.reason.is_empty()).then(|| view.reason.clone())
+}
 
-    /// Why this agent's data is not complete yet.
-    fn behind(&self, view: &View) -> Option<String> {
-        if let Some(epoch) = self.leadership.lease_epoch() {
-            let reading = "this new leader is still reading the stored tasks";
-            return (!self.leadership.has_read_for(epoch)).then(|| reading.to_owned());
-        }
-        let follows = view.leader.is_some() && view.mode == LeadershipMode::Quorum;
-        (follows && !view.caught_up).then(|| "this agent is still fetching data from the leader".to_owned())
+/// Why this agent's data is not complete yet.
+fn behind(view: &View, tenure: &Tenure, shows_tasks: bool) -> Option<&'static str> {
+    if tenure.lease().is_some() {
+        return (!shows_tasks).then_some("this new leader is still reading the stored tasks");
     }
+    let follows = view.leader.is_some() && view.mode == LeadershipMode::Quorum;
+    (follows && !view.caught_up).then_some("this agent is still fetching data from the leader")
 }
 
 /// Whether this agent has no vote yet, although it will get one. An operator who replaces the data of one agent after the

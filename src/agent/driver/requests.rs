@@ -1,185 +1,160 @@
-//! Requests to a running agent: to step down, to leave for good, to forward a request to the leader.
+//! Translates the requests of the API for the coordinator, and its answers back. Reads plans for those who ask.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
-use quorate_proto::MemberId;
-use quorate_proto::identity::AgentRole;
+use quorate_proto::{MemberId, codec};
 use tokio::sync::oneshot;
-use tracing::{info, warn};
 
-use super::Loop;
-use crate::agent::request::Request;
-use crate::clock;
-use crate::cluster::member::MemberState;
-use crate::cluster::settings::LeadershipMode;
-use crate::cluster::view::{MemberView, View};
+use crate::agent::request::{ChangeError, LastKnown, Plan, ReloadReport, Request};
+use crate::coordinator::{self, Answer, CallId, Snapshot};
+use crate::delegation::calls::Reply;
 use crate::peer::api_request::{ApiRequest, ApiResponse, ForwardError};
-use crate::peer::control::TooOld;
-use crate::peer::gossip::command::Command;
+use crate::peer::replica::Replica;
+use crate::roster::Differs;
+use crate::run::plans::{self, PlanDetail, PlanView};
 
-/// Timeout for a former leader to answer earlier requests: a leader that hands over still reports their results.
-const FORMER_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Timeout for the removal from the voters when leaving for good.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Gives the coordinator's answer to a caller.
+pub(super) type Answerer = Box<dyn FnOnce(Result<Answer, ChangeError>) + Send + Sync>;
 
-/// The current request to leave for good.
-pub(super) struct Leaving {
-    /// Until when this agent waits for its removal from the voters.
-    pub(super) until: Duration,
-    /// The caller.
-    pub(super) reply: Option<oneshot::Sender<Result<(), String>>>,
+/// The callers that wait for the coordinator.
+#[derive(Default)]
+pub(super) struct Callers {
+    last: u64,
+    waiting: BTreeMap<CallId, Answerer>,
 }
 
-impl Loop {
-    pub(super) async fn request(&mut self, request: Request) {
-        match request {
-            Request::StepDown(reply) => match self.step_down().await {
-                // `lose` answers this when the leadership has ended.
-                Ok(successor) => self.leadership.stepping_down.push((successor, reply)),
-                Err(why) => drop(reply.send(Err(why))),
-            },
-            Request::Leave(reply) => self.begin_leave(reply).await,
-            Request::Forward(request, reply) => self.forward(request, reply),
-            Request::Reload(reply) => self.begin_reload(Some(reply)),
-            Request::Differences { agent, differs } => self.note_differences(agent, differs),
-            Request::SetEnabled { by, task, enabled, run, reply } => self.set_enabled(&task, enabled, run, &by, reply),
-            Request::Create { by, spec, run, reply } => self.create(*spec, run, by, reply),
-            Request::Delete { by, task, reply } => self.delete(&task, &by, reply),
-            Request::Run { by, task, reply } => self.run_task(&task, &by, reply),
-            Request::Cancel { task, by, force, reply } => self.cancel(&task, by, force, reply),
-            Request::ShowPlan { task, reply } => self.show_plan(&task, reply),
-            Request::ShowInputs { task, reply } => drop(reply.send(self.inputs_now(&task))),
-            Request::Decide { task, plan, approved, by, reply } => self.decide(&task, plan, approved, &by, reply),
-            Request::Drain { member, drained, by, reply } => self.drain_member(&member, drained, &by, reply),
-            Request::Pulse(reply) => drop(reply.send(())),
-            Request::LastKnown(reply) => self.answer_last_known(reply),
+impl Callers {
+    pub(super) fn next_id(&mut self) -> CallId {
+        self.last += 1;
+        CallId(self.last)
+    }
+
+    pub(super) fn add(&mut self, answerer: Answerer) -> CallId {
+        let id = self.next_id();
+        self.waiting.insert(id, answerer);
+        id
+    }
+
+    pub(super) fn answer(&mut self, id: CallId, result: Result<Answer, ChangeError>) {
+        if let Some(answerer) = self.waiting.remove(&id) {
+            answerer(result);
         }
     }
+}
 
-    pub(super) async fn step_down(&mut self) -> Result<Option<MemberId>, String> {
-        let Some(epoch) = self.leadership.current else {
-            return Err(match &self.cluster.views.borrow().leader {
-                Some(leader) => format!("{} does not lead, {leader} does: ask there", self.settings.me),
-                None => format!("{} does not lead, and there is no leader", self.settings.me),
-            });
-        };
-        let view = self.cluster.view();
-        if view.mode == LeadershipMode::Alive {
-            return Err(
-                "leadership = \"alive\": the lowest id alive leads, so it would only lead again; stop it instead"
-                    .to_owned(),
-            );
+/// A request, by who serves it.
+pub(super) enum Routed {
+    Coordinator(coordinator::Request, Answerer),
+    Reload(oneshot::Sender<Result<ReloadReport, String>>),
+    Differences(MemberId, BTreeMap<String, Differs>),
+    Forward(ApiRequest, oneshot::Sender<Result<ApiResponse, ForwardError>>),
+    ShowPlan(String, oneshot::Sender<Result<PlanDetail, ChangeError>>),
+    LastKnown(oneshot::Sender<Result<LastKnown, String>>),
+    Pulse(oneshot::Sender<()>),
+}
+
+pub(super) fn route(request: Request) -> Routed {
+    use coordinator::Request as Of;
+    let done = |_| Some(());
+    let plan =
+        |answer| -> Option<Option<Plan>> { Some(if let Answer::Plan(plan) = answer { Some(plan) } else { None }) };
+    let (request, answerer) = match request {
+        Request::Reload(reply) => return Routed::Reload(reply),
+        Request::Differences { agent, differs } => return Routed::Differences(agent, differs),
+        Request::Forward(request, reply) => return Routed::Forward(request, reply),
+        Request::ShowPlan { task, reply } => return Routed::ShowPlan(task, reply),
+        Request::LastKnown(reply) => return Routed::LastKnown(reply),
+        Request::Pulse(reply) => return Routed::Pulse(reply),
+        Request::Create { by, spec, run, reply } => (Of::Create { by, spec, run }, answerer(reply, plan)),
+        Request::Delete { by, task, reply } => (Of::Delete { by, task }, answerer(reply, done)),
+        Request::SetEnabled { by, task, enabled, run, reply } => {
+            (Of::SetEnabled { by, task, enabled, run }, answerer(reply, plan))
         }
-        let voter = |m: &&MemberView| m.id != self.settings.me && m.voter && m.state == MemberState::Alive;
-        let may = |m: &&MemberView| voter(m) && m.role == AgentRole::Agent;
-        let Some(successor) = view.members.iter().find(may).map(|m| m.id.clone()) else {
-            let which = if view.members.iter().any(|m| voter(&m)) { "that can lead " } else { "" };
-            return Err(format!("no other voter {which}is alive, so the leadership cannot be handed over"));
-        };
-        self.record_step_down(epoch).await;
-        self.cluster.command(Command::StepDown { why: "an operator asked for it".to_owned(), leaving: false }).await;
-        Ok(Some(successor))
+        Request::Run { by, task, reply } => (Of::Run { by, task }, answerer(reply, done)),
+        Request::Cancel { task, by, force, reply } => {
+            let report = |answer| if let Answer::Cancelled(report) = answer { Some(report) } else { None };
+            (Of::Cancel { by, task, force }, answerer(reply, report))
+        }
+        Request::ShowInputs { task, reply } => {
+            let inputs = |answer| if let Answer::Inputs(inputs) = answer { Some(inputs) } else { None };
+            (Of::ShowInputs { task }, answerer(reply, inputs))
+        }
+        Request::Decide { task, plan, approved, by, reply } => {
+            let decided = |answer| if let Answer::Decided(plan) = answer { Some(plan) } else { None };
+            (Of::Decide { by, task, plan, approved }, answerer(reply, decided))
+        }
+        Request::Drain { member, drained, by, reply } => (Of::Drain { by, member, drained }, answerer(reply, done)),
+        Request::StepDown(reply) => {
+            let successor = |answer| if let Answer::SteppedDown(member) = answer { Some(member) } else { None };
+            (Of::StepDown, with_text(reply, successor))
+        }
+        Request::Leave(reply) => (Of::Leave, with_text(reply, drop)),
+    };
+    Routed::Coordinator(request, answerer)
+}
+
+/// `take`: the part of the answer that belongs to the request.
+fn answerer<T: Send + 'static>(
+    reply: oneshot::Sender<Result<T, ChangeError>>,
+    take: fn(Answer) -> Option<T>,
+) -> Answerer {
+    Box::new(move |result| {
+        let result = result.map(|answer| take(answer).expect("each request has its kind of answer"));
+        drop(reply.send(result));
+    })
+}
+
+fn with_text<T: Send + 'static>(reply: oneshot::Sender<Result<T, String>>, take: fn(Answer) -> T) -> Answerer {
+    Box::new(move |result| drop(reply.send(result.map(take).map_err(|error| error.to_string()))))
+}
+
+/// Answers with the plan of a task and its text. `shown`: the committed tasks, if this agent leads.
+pub(super) fn show_plan(
+    shown: Option<&Arc<Snapshot>>,
+    replica: &Replica,
+    task: String,
+    reply: oneshot::Sender<Result<PlanDetail, ChangeError>>,
+) {
+    match shown {
+        None => return drop(reply.send(Err(ChangeError::NotLeading))),
+        Some(shown) if !shown.tasks.iter().any(|it| it.name == task && !it.deleted) => {
+            return drop(reply.send(Err(ChangeError::Unknown(task))));
+        }
+        Some(_) => {}
     }
-
-    /// Forwards a request from this follower to the leader over the encrypted control connection. The answer may take
-    /// long, because a change can run Terraform. It is awaited until the leader or the connection is lost.
-    pub(super) fn forward(&self, request: ApiRequest, reply: oneshot::Sender<Result<ApiResponse, ForwardError>>) {
-        let view = self.shown_view();
-        let leader = view.members.iter().find(|m| m.leader && m.id != self.settings.me);
-        let Some(leader) = leader.cloned() else {
-            let why = if view.reason.is_empty() { "leadership is changing".to_owned() } else { view.reason.clone() };
-            drop(reply.send(Err(ForwardError::NoLeader { why, retry_after: Duration::from_secs(1) })));
-            return;
-        };
-        let control = self.cluster.control.clone();
-        let must = self.cluster.authorizer.rules().is_some();
-        let mut views = self.cluster.views.clone();
-        tokio::spawn(async move {
-            let begun = clock::now().mono;
-            let lost = async {
-                let leads = |view: &Arc<View>| view.members.iter().any(|m| m.leader && m.id == leader.id);
-                // When this agent stops, its connection to the leader ends.
-                drop(views.wait_for(|view| !leads(view)).await);
-                tokio::time::sleep(FORMER_LEADER_TIMEOUT).await;
-            };
-            let answer = tokio::select! {
-                answer = control.forward(leader.gossip_addr, request, must) => answer,
-                () = lost => return drop(reply.send(Err(ForwardError::Lost { leader: leader.id }))),
-            };
-            let answer = match answer {
-                Err(TooOld) => Err(ForwardError::TooOld { leader: leader.id }),
-                Ok(answer) => {
-                    let waited = clock::now().mono.saturating_sub(begun);
-                    answer.ok_or(ForwardError::NoAnswer { leader: leader.id, waited })
-                }
-            };
-            drop(reply.send(answer));
-        });
-    }
-
-    // Leaving for good.
-
-    pub(super) async fn begin_leave(&mut self, reply: oneshot::Sender<Result<(), String>>) {
-        let voters: Vec<_> = self.cluster.views.borrow().members.iter().filter(|m| m.voter).cloned().collect();
-        let votes = voters.iter().any(|m| m.id == self.settings.me);
-        let others_lead =
-            self.settings.is_witness || voters.iter().any(|m| m.id != self.settings.me && m.role == AgentRole::Agent);
-        let last = match (votes, voters.len()) {
-            (true, 1) => Some("the last voter cannot leave: stop it instead"),
-            (true, _) if !others_lead => {
-                Some("the last voter that can lead cannot leave, the others are witnesses: stop it instead")
+    let replica = replica.committed();
+    tokio::spawn(async move {
+        drop(reply.send(match plans::read(&replica, &task).await {
+            Ok(Some((record, decision))) => {
+                Ok(PlanDetail { shown: record.shown(decision), text: record.text, changes: record.changes })
             }
-            _ => None,
-        };
-        if let Some(why) = last {
-            drop(reply.send(Err(why.to_owned())));
-            return;
-        }
-        if self.shutdown.leaving.is_some() {
-            drop(reply.send(Err("this agent is leaving already".to_owned())));
-            return;
-        }
-        info!("leaving for good: leadership is handed over, then this agent is removed from the voters");
-        self.shutdown.leaving = Some(Leaving { until: clock::now().mono + LEAVE_TIMEOUT, reply: Some(reply) });
-        self.cluster.command(Command::StepDown { why: "this agent leaves".to_owned(), leaving: true }).await;
-    }
+            Ok(None) => Err(ChangeError::no_plan(&task)),
+            Err(why) => Err(ChangeError::Failed(why.to_string())),
+        }));
+    });
+}
 
-    /// Asks the leader to remove this agent from the voters, until that is done. Then the agent stops.
-    pub(super) async fn check_leave(&mut self) {
-        let view = self.cluster.view();
-        let leads = self.leadership.current.is_some();
-        let Some(Leaving { until, reply }) = &mut self.shutdown.leaving else { return };
-        if leads {
-            // The hand-over waits for runs, and there is no other leader to ask before it ends.
-            *until = clock::now().mono + LEAVE_TIMEOUT;
-        }
-        // In mode `alive` there is no list of voters to be removed from.
-        let listed =
-            view.mode == LeadershipMode::Quorum && view.members.iter().any(|m| m.id == self.settings.me && m.voter);
-        let removed = view.formed && !leads && !listed;
-        let late = clock::now().mono >= *until;
-        if removed || late {
-            if let Some(reply) = reply.take() {
-                let answer = if removed {
-                    Ok(())
-                } else {
-                    let text = "the leader did not remove this agent from the voters in time: it has not left, and it will \
-                                not lead before it is restarted; ask again when there is a leader";
-                    warn!("{text}");
-                    Err(text.to_owned())
-                };
-                drop(reply.send(answer));
+/// Sends a run the plan that it must apply, and who approved it.
+pub(super) fn send_approved_plan(
+    approved: Result<Option<(String, Arc<PlanView>)>, Reply>,
+    replica: &Replica,
+    reply: oneshot::Sender<Reply>,
+) {
+    let (task, shown) = match approved {
+        Ok(Some(approved)) => approved,
+        Ok(None) => return drop(reply.send(Reply::Plan(None))),
+        Err(refusal) => return drop(reply.send(refusal)),
+    };
+    let replica = replica.clone();
+    tokio::spawn(async move {
+        drop(reply.send(match plans::read(&replica, &task).await {
+            Ok(found) => {
+                let record = found.filter(|(record, _)| record.run == shown.id.into_bytes());
+                let by = shown.decision.as_ref().map(|decision| decision.by.clone());
+                Reply::Plan(record.and_then(|(record, _)| codec::encode(&record).ok()).zip(by))
             }
-            self.shutdown.leaving = None;
-            if removed && !self.shutdown.is_stopping() {
-                self.shutdown.begin();
-                self.publish();
-            }
-            return;
-        }
-        if let Some(leader) = view.members.iter().find(|m| m.leader && m.id != self.settings.me) {
-            self.cluster.control.ask_to_be_removed(leader.gossip_addr, self.settings.me.clone()).await;
-        }
-    }
+            Err(why) => Reply::Refused(why.to_string()),
+        }));
+    });
 }

@@ -4,7 +4,7 @@ use uuid::Uuid;
 
 use super::*;
 use crate::cluster::View;
-use crate::run::plans::{self, Decision};
+use crate::records::plans::{self, Decision};
 use crate::task::report::{Activity, Status};
 
 fn id(name: &str) -> MemberId {

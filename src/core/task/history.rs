@@ -101,13 +101,6 @@ impl History {
         self.kept.events.truncate(EVENTS_MAX);
     }
 
-    /// The history with this event.
-    pub(super) fn kept_with(&self, event: RunEvent, basis: Basis) -> SavedHistory {
-        let mut with = Self { kept: self.kept.clone(), revision: 0 };
-        with.record(event, basis);
-        with.kept
-    }
-
     /// Stores the result of a drift check.
     pub(super) fn record_drift(&mut self, drift: DriftState) {
         self.kept.drift = Some(drift);

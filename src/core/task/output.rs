@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chrono::{DateTime, SecondsFormat, Utc};
 use quorate_proto::{Epoch, MemberId};
 use serde_json::{Map, Value};
 use uuid::Uuid;
@@ -13,8 +14,9 @@ use super::consul_data::{Data, Instance, Query};
 use super::fingerprint::Fingerprint;
 use super::run_data::{Subject, parts};
 use super::spec::{Services, TaskSpec};
+use crate::rules::{Rule, Rules};
 
-/// An action for the runtime, in order.
+/// An action for the coordinator, in order.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Output {
     /// Start this now, under the lease of this epoch; report its end once to `handle_run_finished`.
@@ -33,6 +35,13 @@ pub enum Output {
         /// Why it was not successful, for people.
         error: Option<String>,
     },
+    /// A trial run of [`super::Tasks::begin_trial`] is over.
+    Tried {
+        /// The run.
+        run: RunId,
+        /// Its result.
+        outcome: Outcome,
+    },
     /// A line for the log.
     Log(Log),
 }
@@ -48,6 +57,10 @@ pub struct Start {
     pub epoch: Epoch,
     /// Why it runs.
     pub trigger: Trigger,
+    /// What it does.
+    pub purpose: Purpose,
+    /// The time of the schedule that it serves. A repeat of an interrupted run has the same.
+    pub tick: Option<DateTime<Utc>>,
     /// 0, then the number of the retry.
     pub attempt: u32,
     /// The definition of the task at this time.
@@ -65,6 +78,36 @@ pub struct Start {
     pub tickets: Vec<u64>,
 }
 
+/// What a run does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    /// Apply the changes.
+    Apply,
+    /// Only plan the changes.
+    Inspect,
+    /// Check whether the resources still are as the last run made them.
+    Drift,
+    /// Initialise and validate.
+    Prepare,
+}
+
+impl Purpose {
+    /// The purpose of a run that is no trial run.
+    pub fn of(trigger: Trigger) -> Self {
+        if trigger == Trigger::DriftCheck { Self::Drift } else { Self::Apply }
+    }
+
+    /// The word for the log.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Apply => "running",
+            Self::Inspect => "inspecting",
+            Self::Drift => "looking for drift of",
+            Self::Prepare => "preparing",
+        }
+    }
+}
+
 /// When a run was triggered, by `Now::mono`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TriggerTimes {
@@ -75,15 +118,39 @@ pub struct TriggerTimes {
 }
 
 impl Start {
-    /// The input of a command: one JSON object with `task`, `epoch`, `run_id`, `trigger` and what [`Inputs::document`] holds.
+    /// The input of a command: one JSON object with `task`, `epoch`, `run_id`, `trigger`, `scheduled_time` for a
+    /// tick, and what [`Inputs::document`] holds.
     pub fn document(&self) -> Value {
         let mut fields = Map::new();
         fields.insert("task".to_owned(), self.task.clone().into());
         fields.insert("epoch".to_owned(), self.epoch.0.into());
         fields.insert("run_id".to_owned(), self.run.to_string().into());
         fields.insert("trigger".to_owned(), self.trigger.as_str().into());
+        fields.extend(self.scheduled_time().map(|time| ("scheduled_time".to_owned(), time.into())));
         fields.extend(self.inputs.document(&self.spec));
         Value::Object(fields)
+    }
+
+    /// [`Start::tick`] as a command gets it.
+    pub fn scheduled_time(&self) -> Option<String> {
+        self.tick.map(|tick| tick.to_rfc3339_opts(SecondsFormat::Secs, true))
+    }
+
+    /// Whether a command that was told to stop, and ended with this status within its grace, has done its work. Only a
+    /// scheduled command is taken at its word. Others run again, because a repeat with the newest inputs does no harm.
+    pub fn succeeds_although_stopped(&self, status: i32, rules: Rules) -> bool {
+        status == 0 && self.spec.runs_only_on_schedule() && rules.keep(Rule::SuccessWithinGrace)
+    }
+
+    /// Whether the task must run again after this outcome, even if nothing has changed.
+    pub fn must_be_repeated(&self, outcome: &Outcome) -> bool {
+        let is_cut_short = match outcome {
+            Outcome::Interrupted(_) | Outcome::Cancelled(_) => true,
+            // A backup that took too long waits for its next time.
+            Outcome::TimedOut(_) => !self.spec.runs_only_on_schedule(),
+            _ => false,
+        };
+        self.purpose == Purpose::Apply && is_cut_short
     }
 }
 
@@ -302,6 +369,8 @@ mod tests {
             run: RunId(Uuid::nil()),
             epoch: Epoch(7),
             trigger: Trigger::TakeOver,
+            purpose: Purpose::Apply,
+            tick: None,
             attempt: 0,
             spec: Arc::new(TaskSpec { inputs: vec![ModuleInput::Members], ..command("render") }),
             inputs: Inputs::default(),

@@ -25,7 +25,7 @@ use super::drift::DriftState;
 use super::fingerprint::Fingerprint;
 use super::history::{Basis, History, failure_text};
 use super::input_changes::InputChanges;
-use super::output::{RunId, Trigger, TriggerTimes};
+use super::output::{Purpose, RunId, Trigger, TriggerTimes};
 use super::report::{CutShort, RunEvent};
 use super::spec::{Buffer, TaskSpec};
 use super::unplaced::Unplaced;
@@ -82,11 +82,25 @@ pub(super) struct Hold {
     pub(super) text: String,
 }
 
+/// A trial run that has not started.
+#[derive(Debug)]
+pub(super) struct Trial {
+    pub(super) id: RunId,
+    pub(super) purpose: Purpose,
+    pub(super) trigger: Trigger,
+    /// The definition to try.
+    pub(super) spec: Arc<TaskSpec>,
+    pub(super) by: Option<String>,
+    pub(super) since: Duration,
+}
+
 /// A current run: one attempt after another, until one is successful or none is left.
 #[derive(Debug)]
 pub(super) struct Run {
     pub(super) id: RunId,
     pub(super) trigger: Trigger,
+    pub(super) purpose: Purpose,
+    pub(super) is_trial: bool,
     pub(super) epoch: Epoch,
     pub(super) began: DateTime<Local>,
     pub(super) attempt: Attempt,
@@ -123,6 +137,24 @@ pub(super) struct RunRequest {
 }
 
 impl Run {
+    /// A run whose first process starts.
+    pub(super) fn new(id: RunId, trigger: Trigger, epoch: Epoch, began: DateTime<Local>) -> Self {
+        Self {
+            id,
+            trigger,
+            purpose: Purpose::of(trigger),
+            is_trial: false,
+            epoch,
+            began,
+            attempt: Attempt::default(),
+            causes: Vec::new(),
+            request: RunRequest::default(),
+            changed: None,
+            cancelled: None,
+            step: Step::Started,
+        }
+    }
+
     /// The event of its end.
     pub(super) fn event(&self, error: Option<String>, cut_short: Option<CutShort>, at: DateTime<Local>) -> RunEvent {
         RunEvent {
@@ -156,6 +188,8 @@ pub(super) enum Step {
 #[derive(Debug, Default)]
 pub(super) struct Obstacles {
     pub(super) hold: Option<Hold>,
+    /// Why nothing of it may run under this leader, for people.
+    pub(super) blocked: Option<String>,
     /// It has failed too often. Nothing starts before this time.
     pub(super) parked: Option<Moment>,
     /// Why its guards prevent a start, for people. This is logged once.
@@ -172,6 +206,7 @@ pub(super) struct Slot {
     pub(super) inputs: KnownInputs,
     pub(super) requests: Requests,
     pub(super) pending: Option<PendingTrigger>,
+    pub(super) trial: Option<Trial>,
     pub(super) obstacles: Obstacles,
     pub(super) run: Option<Run>,
     pub(super) last_run: LastRun,
@@ -186,6 +221,8 @@ pub(super) struct Definition {
     pub(super) enabled: bool,
     /// No longer configured; stays until its process has ended.
     pub(super) removed: bool,
+    /// It is tried before its creation, and hidden.
+    pub(super) provisional: bool,
 }
 
 impl Definition {
@@ -196,7 +233,12 @@ impl Definition {
 
     /// Whether it shall run when something triggers it.
     pub(super) fn is_wanted(&self) -> bool {
-        self.enabled && !self.removed
+        self.enabled && self.exists()
+    }
+
+    /// Whether it is one of the tasks.
+    pub(super) fn exists(&self) -> bool {
+        !self.removed && !self.provisional
     }
 }
 
@@ -225,9 +267,10 @@ impl Slot {
         Self {
             schedule: Schedule::new(cron),
             inputs: KnownInputs::new(spec.queries()),
-            definition: Definition { enabled: spec.enabled, removed: false, spec: Arc::new(spec) },
+            definition: Definition { enabled: spec.enabled, removed: false, provisional: false, spec: Arc::new(spec) },
             requests: Requests::default(),
             pending: None,
+            trial: None,
             obstacles: Obstacles::default(),
             run: None,
             last_run: LastRun::default(),
@@ -251,7 +294,14 @@ impl Slot {
     /// Whether somebody waits for its next or present run. Such a run starts even if nothing has changed, and neither a
     /// guard nor parking prevents it.
     pub(super) fn is_requested(&self) -> bool {
-        !self.requests.tickets.is_empty() || self.run.as_ref().is_some_and(|run| !run.request.tickets.is_empty())
+        self.trial.is_some()
+            || !self.requests.tickets.is_empty()
+            || self.run.as_ref().is_some_and(|run| !run.request.tickets.is_empty())
+    }
+
+    /// The current run, unless it is a trial run.
+    pub(super) fn own_run(&self) -> Option<&Run> {
+        self.run.as_ref().filter(|run| !run.is_trial)
     }
 
     pub(super) fn is_started(&self) -> bool {
@@ -319,7 +369,13 @@ impl Slot {
     /// Since when it could start, if it can.
     pub(super) fn ready(&self) -> Option<Duration> {
         let parked = self.obstacles.parked.is_some() && !self.is_requested();
-        if !self.definition.is_wanted() || self.obstacles.hold.is_some() || parked {
+        if self.obstacles.hold.is_some() || self.obstacles.blocked.is_some() {
+            return None;
+        }
+        if let Some(trial) = &self.trial {
+            return Some(trial.since);
+        }
+        if !self.definition.is_wanted() || parked {
             return None;
         }
         match (&self.run, &self.pending) {
@@ -347,7 +403,7 @@ impl Slot {
 
     /// Forgets all that came with a lease. A process under way stays known until its end is reported.
     pub(super) fn forget(&mut self) {
-        self.pending = None;
+        (self.pending, self.trial) = (None, None);
         self.obstacles = Obstacles::default();
         self.last_run.adopted_inputs = None;
         self.inputs.forget_runs();
@@ -401,6 +457,19 @@ impl Slot {
         let newest = self.history.newest().map(|event| event.end_time);
         let since = newest.max(self.history.kept().due_since.and_then(|at| Local.timestamp_opt(at, 0).single()))?;
         self.schedule.cron.as_ref()?.next_after(&since).filter(|tick| *tick <= now)
+    }
+
+    /// The tick that a run serves: its own, or that of the interrupted run that it repeats.
+    pub(super) fn tick_of(&self, run: &Run) -> Option<DateTime<Local>> {
+        let began = match run.trigger {
+            Trigger::Schedule => run.began,
+            Trigger::TakeOver => {
+                let mut interrupted = self.history.kept().events.iter().take_while(|event| event.is_interrupted());
+                interrupted.find(|event| event.trigger == Trigger::Schedule.as_str())?.start_time
+            }
+            _ => return None,
+        };
+        self.schedule.last_until(began)
     }
 
     /// An adopted run serves the ticks before it, and ticks during a run are skipped. So a command with a schedule

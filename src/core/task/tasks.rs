@@ -26,6 +26,7 @@ mod holds;
 mod placement;
 mod reports;
 mod requests;
+mod trials;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -38,11 +39,9 @@ use rand::rngs::StdRng;
 use serde_json::Value;
 
 pub use self::cancel::Cancelling;
-pub use self::flow::Conclusion;
 pub use self::placement::AdoptedRun;
 use super::assigner::Assigner;
 use super::consul_data::{Data, Query};
-use super::fingerprint::Fingerprint;
 use super::history::SavedHistory;
 use super::members::{self, MemberInput};
 use super::output::{Level, Log, Outcome, Output, RunId, Trigger};
@@ -50,6 +49,7 @@ use super::report::CutShort;
 use super::slot::{Hold, Moment, Slot};
 use super::spec::{Condition, TaskSpec};
 use crate::cluster::Now;
+use crate::rules::Rules;
 
 /// How often the wall clock is checked while a schedule waits. Timers do not notice when somebody sets it.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -105,10 +105,12 @@ pub enum TaskError {
 #[derive(Debug)]
 pub struct Tasks {
     pub(super) settings: Settings,
+    pub(crate) rules: Rules,
     rng: StdRng,
     slots: Vec<Slot>,
     lease: Option<Epoch>,
     stopping: bool,
+    only_trials: bool,
     pub(super) sources: Sources,
     outputs: VecDeque<Output>,
     /// Chooses executors; `None`: this agent runs everything.
@@ -134,25 +136,42 @@ impl Tasks {
     pub fn new(specs: Vec<TaskSpec>, settings: Settings, seed: [u8; 32]) -> Self {
         let mut tasks = Self {
             settings,
+            rules: Rules::default(),
             rng: StdRng::from_seed(seed),
             slots: Vec::new(),
             lease: None,
             stopping: false,
+            only_trials: false,
             sources: Sources::default(),
             outputs: VecDeque::new(),
             assigner: None,
             tickets: 0,
             last: None,
         };
-        tasks.replace(specs);
+        tasks.define_all(specs);
         tasks
     }
 
     /// This agent leads from now on: every enabled task runs once, unless nothing it depends on has changed. A command
     /// with a schedule does not. A task that was due while there was no leader runs in any case.
     pub fn handle_lease(&mut self, epoch: Epoch, unfinished: Vec<Unfinished>, now: Now, wall: DateTime<Local>) {
+        self.handle_lease_with(epoch, unfinished, BTreeMap::new(), now, wall);
+    }
+
+    /// The same, but these tasks are blocked from the start, each for its reason: see [`Tasks::block`].
+    pub fn handle_lease_with(
+        &mut self,
+        epoch: Epoch,
+        unfinished: Vec<Unfinished>,
+        blocked: BTreeMap<String, String>,
+        now: Now,
+        wall: DateTime<Local>,
+    ) {
         let at = Moment { mono: now.mono, wall };
         self.handle_lease_lost();
+        for (task, why) in blocked {
+            self.block(&task, Some(why));
+        }
         self.lease = Some(epoch);
         // Every leader gives different tickets.
         self.tickets = self.tickets.max(epoch.0.wrapping_shl(32));
@@ -165,6 +184,9 @@ impl Tasks {
                 }
                 None => self.log(Level::Warn, &task, None, "has an unfinished run but is not configured".to_owned()),
             }
+        }
+        if self.only_trials {
+            return self.settle(true, at);
         }
         for index in 0..self.slots.len() {
             let slot = &mut self.slots[index];
@@ -211,15 +233,7 @@ impl Tasks {
 
     /// The history of a task, to be stored for the next leader; `None`: there is no such task.
     pub fn kept(&self, task: &str) -> Option<&SavedHistory> {
-        self.slots.iter().find(|slot| slot.name() == task && !slot.definition.removed).map(|slot| slot.history.kept())
-    }
-
-    /// Sets the fingerprint of the current attempt of a run, if the runtime knows it.
-    pub fn note_fingerprint(&mut self, run: RunId, fingerprint: Option<Fingerprint>) {
-        let here = self.slots.iter_mut().filter_map(|slot| slot.run.as_mut()).find(|here| here.id == run);
-        if let Some(here) = here {
-            here.attempt.basis.fingerprint = fingerprint;
-        }
+        self.slots.iter().find(|slot| slot.name() == task && slot.definition.exists()).map(|slot| slot.history.kept())
     }
 
     /// This agent leads no longer: nothing starts until the next `handle_lease`.
@@ -227,6 +241,10 @@ impl Tasks {
         self.lease = None;
         self.stopping = false;
         self.slots.iter_mut().for_each(Slot::forget);
+        let provisional = self.slots.iter().filter(|slot| slot.definition.provisional);
+        for task in provisional.map(|slot| slot.name().to_owned()).collect::<Vec<_>>() {
+            self.undefine(&task);
+        }
         self.changed();
     }
 
@@ -288,6 +306,7 @@ impl Tasks {
             return;
         };
         match self.slots[index].after_cancel(outcome) {
+            outcome if self.slots[index].own_run().is_none() => self.tried(index, run, outcome, at),
             Outcome::Cancelled(by) => self.cut_short(index, run, CutShort::Cancelled, &by, at),
             outcome if self.slots[index].is_checking() => self.checked(index, run, outcome, at),
             Outcome::Success | Outcome::Drifted(_) => {
@@ -340,7 +359,7 @@ impl Tasks {
     }
 
     fn index(&self, task: &str) -> Result<usize, TaskError> {
-        let found = self.slots.iter().position(|slot| slot.name() == task && !slot.definition.removed);
+        let found = self.slots.iter().position(|slot| slot.name() == task && slot.definition.exists());
         found.ok_or_else(|| TaskError::Unknown(task.to_owned()))
     }
 

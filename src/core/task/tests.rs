@@ -8,6 +8,7 @@ mod model;
 mod retry;
 mod schedule;
 mod sharing;
+mod trials;
 mod trigger;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -121,6 +122,15 @@ impl World {
         self.drain();
     }
 
+    fn replace(&mut self, specs: Vec<TaskSpec>) {
+        self.tasks.replace(specs, self.now(), self.wall);
+    }
+
+    /// The process of this attempt had begun, and has ended now.
+    fn note_end(&mut self, start: &Start, fingerprint: Option<Fingerprint>) {
+        self.tasks.note_end(start.run, quorate_proto::MemberId::new("a").unwrap(), None, fingerprint, self.wall);
+    }
+
     fn lose(&mut self) {
         self.tasks.handle_lease_lost();
         self.drain();
@@ -175,7 +185,7 @@ impl World {
         while let Some(output) = self.tasks.poll_output() {
             match output {
                 Output::Start(start) => self.starts.push(start),
-                Output::Changed | Output::Recorded(_) => self.changes += 1,
+                Output::Changed | Output::Recorded(_) | Output::Tried { .. } => self.changes += 1,
                 Output::Served { ticket, error, .. } => self.served.push((ticket, error)),
                 Output::Log(log) => self.logs.push(log),
             }

@@ -11,8 +11,8 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::IDLE_TIMEOUT;
+use crate::access::Caller;
 use crate::peer::api_request::{ApiRequest, ApiResponse};
-use crate::peer::caller::Caller;
 
 /// The content of a frame.
 #[derive(Debug, Encode, Decode)]

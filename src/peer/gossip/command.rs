@@ -10,6 +10,9 @@ use tokio::sync::oneshot;
 
 use crate::cluster::Ticket;
 use crate::cluster::tiebreaker::Answer;
+pub use crate::commit::ProposeError;
+use crate::commit::{Freshness, Place};
+use crate::coordinator::ClusterCommand;
 use crate::store;
 
 /// Commands to the core.
@@ -33,20 +36,16 @@ pub enum Command {
     /// The same, but only for registers whose newest write is still the given one. The others stay as they are, which
     /// is no error.
     Replace(Epoch, Vec<(Stamp, Entry)>, oneshot::Sender<Result<(), ProposeError>>),
-    /// The large values of a proposal are on disk.
+    /// The large values of a write are on disk, or cannot be stored.
     Prepared {
-        /// The epoch of the leadership.
-        epoch: Epoch,
-        /// The entries to propose.
-        puts: Vec<Put>,
-        /// See `peer::blobs::Proposal::only`.
-        only: BTreeMap<String, Stamp>,
+        /// The write.
+        place: Place,
+        /// Its entries, or the error of the disk.
+        puts: Result<Vec<Put>, String>,
         /// The stored contents.
         blobs: Vec<BlobHash>,
         /// Number of this message, see `peer::blobs`.
         install: u64,
-        /// Gets the answer.
-        reply: oneshot::Sender<Result<(), ProposeError>>,
     },
     /// These contents have arrived from another member and are on disk.
     Blob {
@@ -77,54 +76,28 @@ pub enum Command {
     DiskOk,
     /// Stored data cannot be read: the process ends (rule R6).
     Damaged(String),
-    /// The registers with this prefix, without tombstones, as this agent has them on its disk.
+    /// The registers with this prefix, without tombstones, as this agent has them. The leader leaves out
+    /// what is not committed.
     Read {
         /// The prefix of the keys.
         prefix: String,
         /// Maximum number of bytes of a small value.
         most: usize,
+        /// Whether it waits for writes that are under way.
+        freshness: Freshness,
         /// The caller.
         reply: oneshot::Sender<Reading>,
     },
-    /// Hand over the leadership.
-    StepDown {
-        /// A text for people.
-        why: String,
-        /// This process never leads again.
-        leaving: bool,
-    },
-    /// Whether this leader has active runs, for which a hand-over to a lower id waits.
-    ActiveRuns(bool),
-    /// The hand-over may continue, because no run is alive here.
-    RunsStopped,
-    /// Give up the lease for good, for this reason. Runs may still be ending.
-    EndLease(String),
-    /// No run of the lost epoch is alive.
-    RunsEnded(Epoch),
+    /// A decision of the coordinator.
+    Cluster(ClusterCommand),
     /// No run is alive here, and none will start.
     NothingRuns,
     /// Encrypt and decrypt with these keys from now on.
     Ring(Ring),
     /// Remove a voter that leaves for good.
     RemoveVoter(MemberId, oneshot::Sender<Result<(), String>>),
-    /// Say goodbye and end the thread.
-    Leave,
     /// End the thread at once without a goodbye: the process must neither vote nor lead any more (rule R6).
     Halt,
-}
-
-/// Why a write was not acknowledged.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ProposeError {
-    /// Nothing was written.
-    #[error("this agent does not lead under that epoch any more")]
-    NotLeader,
-    /// Nothing was written: too large, or the disk is full.
-    #[error("refused: {0}")]
-    Refused(String),
-    /// The write may or may not have taken effect.
-    #[error("the leadership ended before a majority had acknowledged the write; its outcome is unknown")]
-    Unknown,
 }
 
 /// Registers as the core has them, and the files with their large values.

@@ -59,7 +59,7 @@ pub(crate) fn leading(at_rest: AtRest) -> (Replica, Arc<Mutex<FakeRegisters>>) {
         while let Some(command) = core.recv().await {
             let mut fake = shared.lock().unwrap();
             match command {
-                Command::Read { prefix, most, reply } => {
+                Command::Read { prefix, most, reply, .. } => {
                     let registers = fake.kept.iter().filter(|(key, _)| key.starts_with(&prefix));
                     let registers = registers.map(|(key, (at, value))| {
                         let value = value.iter().copied().take(most).collect();

@@ -9,13 +9,13 @@ use quorate_proto::{Epoch, MemberId};
 use tracing::{debug, info, warn};
 use uuid::Uuid;
 
-use super::calls::{Call, Reply, RunEnd, RunQuery, WireOutcome, progress_out};
 use super::leases::{DelegatedLeases, ExecutorRun, lock};
 use super::start::StartRecord;
 use crate::clock;
+use crate::delegation::calls::{Call, Reply, RunEnd, RunQuery, WireOutcome};
 use crate::delegation::{Answer, RunDecision, Taken};
 use crate::guardian::RunKey;
-use crate::run::runner::Runner;
+use crate::run::runner::{RunOutcome, Runner};
 use crate::task::spec;
 use crate::task::{RunId, Start};
 
@@ -102,21 +102,15 @@ impl Executor {
         shipping.abort();
         let begun = self.leases.has_begun(run.0);
         let end = match carried {
-            Ok(carried) if carried.end.is_none() && begun => {
+            Ok(RunOutcome { end: None, .. }) => {
                 // A process of the run may be alive. This agent ends everything that its guardian left behind, before
                 // it ends itself.
                 warn!(task, %run, "the result of a run is unknown");
                 return;
             }
-            Ok(carried) => {
-                self.runner.observers.traces.over(run, &carried.outcome);
-                RunEnd {
-                    outcome: carried.outcome.into(),
-                    fingerprint: carried.fingerprint,
-                    counts: carried.begun.is_some(),
-                    interrupted: carried.end.is_some_and(|end| end.interrupted),
-                    exit_code: carried.exit_code,
-                }
+            Ok(RunOutcome { end: Some(end), .. }) => {
+                self.runner.observers.traces.over(run, &end.outcome.clone().into());
+                end
             }
             Err(error) => {
                 warn!(task, %run, %error, "a run failed unexpectedly");
@@ -206,7 +200,7 @@ impl Executor {
 
     /// Asks the leader for authority regularly, for ever.
     pub(crate) async fn run(self: Arc<Self>) {
-        let mut views = self.leases.views.clone();
+        let mut views = self.leases.transport.views.clone();
         let mut leader = views.borrow_and_update().leader.clone();
         let mut is_known = true;
         loop {
@@ -265,7 +259,7 @@ impl Executor {
         let asked = clock::now();
         let limit = self.leases.timing.keep.max(HEARTBEAT_INTERVAL);
         let Some(Reply::Authority { epoch, left, keep, runs, undecided }) =
-            self.leases.call_member(leader, &call, limit).await
+            self.leases.transport.call_leader(leader, &call, limit).await
         else {
             return false;
         };
@@ -309,7 +303,7 @@ impl Executor {
             grace: it.grace,
             begun: delegated.lease(*run).is_some(),
             tickets: it.tickets.clone(),
-            progress: self.runner.observers.progress.of(&it.task).map(progress_out),
+            progress: self.runner.observers.progress.of(&it.task).map(|it| (it.step.to_owned(), it.done, it.total)),
         });
         asked.collect()
     }

@@ -1,22 +1,20 @@
-//! The authority for delegated runs that this agent has from leaders, as the runs use it.
+//! The authority for delegated runs that this agent has from leaders, as the runs use it, and the calls of all
+//! runs to their leader.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_proto::{BootNonce, MemberId, codec};
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use uuid::Uuid;
 
-use super::calls::{Call, ExecutorProcess, Reply};
-use super::leader::Leader;
+use super::Transport;
 use crate::clock;
 use crate::cluster::Lease;
-use crate::cluster::View;
+use crate::delegation::calls::{Call, ExecutorProcess, Reply};
 use crate::delegation::{Answer, DelegatedRuns, DelegationTiming, Rules};
 use crate::guardian::RunKey;
-use crate::peer::control::Control;
 use crate::run::plans::Record;
 use crate::task::RunId;
 
@@ -42,13 +40,9 @@ pub(super) struct ExecutorRun {
 
 /// The authority of this agent for delegated runs, by run. The runs and the code that asks the leader share it.
 pub(crate) struct DelegatedLeases {
-    me: MemberId,
     boot: BootNonce,
     pub(super) timing: DelegationTiming,
-    pub(super) views: watch::Receiver<Arc<View>>,
-    control: Control,
-    /// This agent's own side as a leader, because it can be both.
-    leader: Arc<Leader>,
+    pub(super) transport: Transport,
     pub(super) delegated: Mutex<DelegatedRuns>,
     pub(super) runs: Mutex<BTreeMap<Uuid, ExecutorRun>>,
     /// Authority has changed.
@@ -59,7 +53,7 @@ pub(crate) struct DelegatedLeases {
 
 impl std::fmt::Debug for DelegatedLeases {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Lent").field("me", &self.me).finish_non_exhaustive()
+        f.debug_struct("Lent").field("me", &self.transport.me).finish_non_exhaustive()
     }
 }
 
@@ -70,17 +64,10 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl DelegatedLeases {
     /// Without any runs.
-    pub(crate) fn new(
-        me: MemberId,
-        boot: BootNonce,
-        timing: DelegationTiming,
-        views: watch::Receiver<Arc<View>>,
-        control: Control,
-        leader: Arc<Leader>,
-    ) -> Self {
+    pub(crate) fn new(boot: BootNonce, timing: DelegationTiming, transport: Transport) -> Self {
         let delegated = Mutex::new(DelegatedRuns::new(Rules::default(), timing.keep));
         let (runs, changed, ask) = (Mutex::default(), Notify::new(), Notify::new());
-        Self { me, boot, timing, views, control, leader, delegated, runs, changed, ask }
+        Self { boot, timing, transport, delegated, runs, changed, ask }
     }
 
     /// Whether this run is executed for a leader that has delegated it.
@@ -121,7 +108,7 @@ impl DelegatedLeases {
             // newer epoch alone does not prove a new leader: somebody may have claimed it without success.
             let is_newest = lease.is_some_and(|lease| {
                 let giver = self.giver(run.0);
-                let view = self.views.borrow();
+                let view = self.transport.views.borrow();
                 view.epoch <= lease.epoch() || giver.is_some() && view.leader == giver
             });
             match lease.filter(|_| !stopped) {
@@ -136,10 +123,12 @@ impl DelegatedLeases {
 
     /// Requests the leader to write the run to the journal, and to give it authority. `Err`: it refuses; the reason is
     /// for people.
-    pub(crate) async fn begin(&self, run: RunId) -> Result<(), String> {
+    pub(crate) async fn begin(&self, run: RunId, attempt: u32) -> Result<(), String> {
         let asked = clock::now();
-        let attempt = lock(&self.runs).get(&run.0).map_or(0, |it| it.attempt);
         let call = Call::Begin { from: self.from(), run: run.0.into_bytes(), attempt };
+        if !self.holds(run) {
+            return done(Some(self.transport.call_here(call).await));
+        }
         let answer = tokio::select! {
             answer = self.call_delegator(run.0, &call, WRITE_TIMEOUT) => answer,
             () = self.stopped(run) => return Err("another agent leads now and decides about the task".to_owned()),
@@ -196,11 +185,7 @@ impl DelegatedLeases {
     }
 
     pub(super) fn from(&self) -> ExecutorProcess {
-        ExecutorProcess { id: self.me.clone(), boot: self.boot }
-    }
-
-    fn address(&self, id: &MemberId) -> Option<SocketAddr> {
-        self.views.borrow().members.iter().find(|member| member.id == *id).map(|member| member.gossip_addr)
+        ExecutorProcess { id: self.transport.me.clone(), boot: self.boot }
     }
 
     fn giver(&self, run: Uuid) -> Option<MemberId> {
@@ -210,6 +195,9 @@ impl DelegatedLeases {
     /// Repeats the request while no leader knows the run, as long as the run may go on. Meanwhile the next leader takes
     /// the run over.
     async fn call_with_retries(&self, run: Uuid, call: &Call) -> Option<Reply> {
+        if !self.holds(RunId(run)) {
+            return Some(self.transport.call_here(call.clone()).await);
+        }
         loop {
             let answer = self.send_call(run, call, WRITE_TIMEOUT).await;
             let may_go_on = {
@@ -227,24 +215,14 @@ impl DelegatedLeases {
 
     async fn call_delegator(&self, run: Uuid, call: &Call, limit: Duration) -> Option<Reply> {
         let giver = self.giver(run)?;
-        self.call_member(&giver, call, limit).await
+        self.transport.call_leader(&giver, call, limit).await
     }
 
     /// Sends a request to the current leader, or to the leader that delegated the run if no leader is known.
     pub(super) async fn send_call(&self, run: Uuid, call: &Call, limit: Duration) -> Option<Reply> {
-        let leader = self.views.borrow().leader.clone();
+        let leader = self.transport.views.borrow().leader.clone();
         let to = leader.or_else(|| self.giver(run))?;
-        self.call_member(&to, call, limit).await
-    }
-
-    pub(super) async fn call_member(&self, to: &MemberId, call: &Call, limit: Duration) -> Option<Reply> {
-        if *to == self.me {
-            // Boxed, because the leader's side may send requests to this side again.
-            let answer = Box::pin(self.leader.handle(call.clone()));
-            return tokio::time::timeout(limit, answer).await.ok();
-        }
-        let response = self.control.ask(self.address(to)?, call.request(&self.me), limit).await?;
-        Reply::read(&response)
+        self.transport.call_leader(&to, call, limit).await
     }
 }
 
@@ -252,7 +230,7 @@ fn done(reply: Option<Reply>) -> Result<(), String> {
     match reply {
         Some(Reply::Done) => Ok(()),
         Some(Reply::Refused(why)) => Err(why),
-        Some(_) => Err("no leader knows the run".to_owned()),
+        Some(_) => Err("the leadership ended, and no leader knows the run".to_owned()),
         None => Err("the leader did not answer".to_owned()),
     }
 }

@@ -10,7 +10,7 @@ use serde_json::Value;
 use uuid::Uuid;
 
 use crate::task::spec::{TaskSpec, Work};
-use crate::task::{Data, Fingerprint, Inputs, Query, RunId, Start, Trigger};
+use crate::task::{Data, Fingerprint, Inputs, Purpose, Query, RunId, Start, Trigger};
 use crate::terraform;
 
 /// A run as the leader sends it to an executor. It is JSON, so that an executor understands a leader whose version
@@ -20,6 +20,9 @@ pub(super) struct StartRecord {
     run: Uuid,
     epoch: u64,
     trigger: String,
+    /// [`Start::tick`], in seconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    tick: Option<i64>,
     attempt: u32,
     spec: TaskSpec,
     members: Option<Value>,
@@ -42,6 +45,7 @@ impl StartRecord {
             run: start.run.0,
             epoch: start.epoch.0,
             trigger: start.trigger.as_str().to_owned(),
+            tick: start.tick.map(|tick| tick.timestamp()),
             attempt: start.attempt,
             by_name: spec.working_dir.file_name().is_some_and(|name| name == spec.name.as_str()),
             spec,
@@ -51,11 +55,6 @@ impl StartRecord {
             tickets: start.tickets.clone(),
             began,
         }
-    }
-
-    /// The epoch under which the run was decided.
-    pub(super) fn epoch(&self) -> Epoch {
-        Epoch(self.epoch)
     }
 
     /// The run for this executor. `working_dir`: the directory for the tasks of this agent. `Err`: why it cannot
@@ -80,6 +79,8 @@ impl StartRecord {
             run: RunId(self.run),
             epoch: Epoch(self.epoch),
             trigger,
+            purpose: Purpose::of(trigger),
+            tick: self.tick.and_then(|tick| chrono::DateTime::from_timestamp(tick, 0)),
             attempt: self.attempt,
             spec: Arc::new(spec),
             inputs: Inputs { members: self.members, data },

@@ -12,7 +12,7 @@ use super::text::{Piece, Text};
 use super::{INDEX_PREFIX, Live, Logs, index_key, slot_key};
 use crate::peer::at_rest::Unreadable;
 use crate::peer::replica::Replica;
-use crate::run::history;
+use crate::records::history;
 use crate::task::RunId;
 use crate::task::report::RunEvent;
 
@@ -66,20 +66,11 @@ impl LogReader {
 
     /// The events of the runs that have ended, of one task or of all, newest first.
     pub async fn ended(&self, task: Option<&str>) -> Result<BTreeMap<String, VecDeque<RunEvent>>, Unreadable> {
-        let Some(task) = task else {
-            let kept = history::all(&self.replica).await?;
-            return Ok(kept.into_iter().map(|(task, kept)| (task, kept.events)).collect());
+        let values = match task {
+            None => self.replica.values(&history::REGISTERS).await?,
+            Some(task) => self.replica.values_of(&history::REGISTERS, task).await?,
         };
-        let Some(newest) = self.replica.get(&format!("{}{task}", history::PREFIX)).await? else {
-            return Ok(BTreeMap::new());
-        };
-        let mut others = BTreeMap::new();
-        for entry in history::forget(task) {
-            if let Some(value) = self.replica.get(&entry.key).await? {
-                others.insert(entry.key, value);
-            }
-        }
-        Ok(BTreeMap::from([(task.to_owned(), history::read(task, &newest, &others).events)]))
+        Ok(history::all(&values).into_iter().map(|(task, kept)| (task, kept.events)).collect())
     }
 
     /// The states of the logs of these runs.

@@ -7,6 +7,7 @@ use super::Runner;
 use super::exec::{OutputKind, ProcessResult, end_span, join_trace};
 use super::stopped::Stopped;
 use crate::guardian::{Cause, Exit, RunKey, Spawn};
+use crate::rules::Rules;
 use crate::task::Start;
 use crate::terraform::directory::Directory;
 
@@ -34,6 +35,7 @@ impl Runner {
         let mut spawn = Spawn::new(RunKey::new(start.task.as_str(), start.run.0), argv.iter().map(OsString::from), ".");
         spawn.env = self.environment.of_run(&start.spec, &secrets);
         spawn.env.push(("QUORATE_INPUT".into(), absolute(&file).into()));
+        spawn.env.extend(start.scheduled_time().map(|time| ("QUORATE_SCHEDULED_TIME".into(), time.into())));
         spawn.launch = secrets.launch();
         spawn.stdin = input;
         spawn.grace = start.spec.grace;
@@ -51,6 +53,7 @@ impl Runner {
         match (&ended.by, ended.exit) {
             (Cause::Itself, Exit::Code(0)) => Ok(()),
             (Cause::Itself, exit) => Err(Stopped::Failed(with_tail(&format!("{program} ended with {exit}"), &ended))),
+            (_, Exit::Code(status)) if start.succeeds_although_stopped(status, Rules::default()) => Ok(()),
             (by, _) => Err(Stopped::Interrupted(by.to_string())),
         }
     }

@@ -89,11 +89,12 @@ impl Exits {
         }
     }
 
-    /// Stores the exit code of an ended process. A process that was stopped or killed has none.
+    /// Stores the exit code of an ended process. A process that was stopped has none, unless it is 0.
     fn note_code(&self, run: RunId, ended: &Result<ProcessResult, Stopped>) {
         let Ok(mut codes) = self.codes.lock() else { return };
         match ended {
             Ok(ProcessResult { by: Cause::Itself, exit: Exit::Code(code), .. }) => codes.insert(run, *code),
+            Ok(ProcessResult { exit: Exit::Code(0), .. }) => codes.insert(run, 0),
             _ => codes.remove(&run),
         };
     }

@@ -9,7 +9,7 @@ use tracing::{debug, warn};
 use super::FinishedRun;
 use super::Runner;
 use super::exec::{OutputKind, ProcessResult, end_span, join_trace};
-use super::module_run::{PreparedWorkspace, RunPurpose};
+use super::module_run::PreparedWorkspace;
 use super::progress::Listener;
 use super::review::ReviewDecision;
 use super::state_migration::Migration;
@@ -17,6 +17,7 @@ use super::stopped::Stopped;
 use crate::guardian::{Cause, Exit, RunKey, Spawn};
 use crate::journal;
 use crate::state::{StateAccess, Token};
+use crate::task::Purpose;
 use crate::task::Start;
 use crate::task::spec::TerraformWork;
 use crate::terraform::{self, Chosen, DefaultBackend, backend, backend_http, initialised, workspace};
@@ -84,7 +85,7 @@ impl Runner {
         &self,
         start: &Start,
         ready: PreparedWorkspace,
-        purpose: RunPurpose,
+        purpose: Purpose,
     ) -> Result<FinishedRun, Stopped> {
         if ready.kept {
             self.report_unsaved_of_the_past(&start.spec, false).await;
@@ -106,9 +107,9 @@ impl Runner {
         start: &Start,
         ready: &PreparedWorkspace,
         migration: Migration,
-        purpose: RunPurpose,
+        purpose: Purpose,
     ) -> Result<FinishedRun, Stopped> {
-        let is_reviewed = purpose == RunPurpose::Apply && start.spec.run.review.is_on();
+        let is_reviewed = purpose == Purpose::Apply && start.spec.run.review.is_on();
         if !is_reviewed {
             return self.steps(start, ready, migration, purpose, None).await;
         }
@@ -136,7 +137,7 @@ impl Runner {
         if let Some(record) = &approved {
             self.put_plan(start, record).await?;
         }
-        let outcome = self.steps(start, ready, migration, RunPurpose::Apply, Some(approved.is_some())).await;
+        let outcome = self.steps(start, ready, migration, Purpose::Apply, Some(approved.is_some())).await;
         // An older waiting plan is out of date now, unless the effect of this run is unknown.
         match &outcome {
             Ok(FinishedRun { waits: Some(_), .. }) | Err(Stopped::Interrupted(_) | Stopped::Lost(_)) => {}
@@ -151,7 +152,7 @@ impl Runner {
         start: &Start,
         ready: &PreparedWorkspace,
         migration: Migration,
-        purpose: RunPurpose,
+        purpose: Purpose,
         reviewed: Option<bool>,
     ) -> Result<FinishedRun, Stopped> {
         let PreparedWorkspace { state, binary, env, handlers, is_initialised, .. } = ready;
@@ -161,18 +162,18 @@ impl Runner {
             steps = steps.with_earlier_state();
         }
         steps = match purpose {
-            RunPurpose::Apply => match reviewed {
+            Purpose::Apply => match reviewed {
                 None => steps,
                 Some(false) => steps.reviewed(),
                 Some(true) => steps.approved(),
             },
-            RunPurpose::Inspect => steps.inspecting(),
+            Purpose::Inspect => steps.inspecting(),
             // If the inputs differ from those of the newest run, the differences are no drift.
-            RunPurpose::Drift => {
+            Purpose::Drift => {
                 let now = self.interruptible(start, async { Ok(self.fingerprint(start).await) }).await?;
                 steps.looking_for_drift(now.is_some() && now == start.unless)
             }
-            RunPurpose::Prepare => steps.preparing(),
+            Purpose::Prepare => steps.preparing(),
         };
         if !state.has_workspaces() || migration.is_copy {
             steps = steps.without_workspaces();
@@ -222,7 +223,7 @@ impl Runner {
                 }
             }
         }
-        for handler in handlers.iter().filter(|_| purpose == RunPurpose::Apply && waits.is_none()) {
+        for handler in handlers.iter().filter(|_| purpose == Purpose::Apply && waits.is_none()) {
             self.authority.of(start).await?;
             let call = async { handler.run(&self.terraform.called).await.map_err(Stopped::Failed) };
             self.interruptible(start, call).await?;

@@ -12,7 +12,7 @@ use super::exec::{OutputKind, ProcessResult, end_span, join_trace};
 use super::stopped::Stopped;
 use crate::clock;
 use crate::guardian::{Cause, Exit, RunKey, Spawn, Stream};
-use crate::run::plans::{self, Record};
+use crate::run::plans::Record;
 use crate::task::Start;
 use crate::terraform::directory::Directory;
 use crate::terraform::{self, PLAN_FILE, plan_json};
@@ -37,11 +37,7 @@ impl Runner {
     /// The approved plan that this run must apply. There is none if the inputs of the task have changed since it was
     /// made.
     pub(super) async fn approved_plan(&self, start: &Start) -> Result<Option<Record>, Stopped> {
-        let found = if self.authority.is_lent(start.run) {
-            self.authority.lent.approved_plan(start.run).await
-        } else {
-            plans::approved(&self.plans, &self.replica, &start.task).await
-        };
+        let found = self.authority.lent.approved_plan(start.run).await;
         let Some((record, by)) = found.map_err(Stopped::Failed)? else { return Ok(None) };
         let now = self.interruptible(start, async { Ok(self.fingerprint(start).await) }).await?;
         if let (Some(then), Some(now)) = (record.fingerprint, now)
@@ -139,7 +135,9 @@ impl Runner {
             changes,
             file,
         };
-        self.keep_plan(start, &record)
+        self.authority
+            .lent
+            .keep_plan(start.run, &record)
             .await
             .map_err(|why| Stopped::Interrupted(format!("the plan could not be stored: {why}")))?;
         let task = &start.task;
@@ -149,27 +147,9 @@ impl Runner {
         Ok(ReviewDecision::Waits(text))
     }
 
-    async fn keep_plan(&self, start: &Start, record: &Record) -> Result<(), String> {
-        if self.authority.is_lent(start.run) {
-            return self.authority.lent.keep_plan(start.run, record).await;
-        }
-        let kept = self.replica.propose(start.epoch, plans::keep(&start.task, record)).await;
-        kept.map_err(|error| error.to_string())?;
-        self.plans.set(&start.task, Some(record.shown(None)));
-        Ok(())
-    }
-
     /// Deletes the stored plan, because it was applied or this run has made it out of date.
     pub(super) async fn forget_plan(&self, start: &Start) {
-        let forgotten = if self.authority.is_lent(start.run) {
-            self.authority.lent.forget_plan(start.run).await
-        } else if self.plans.of(&start.task).is_none() {
-            return;
-        } else {
-            let forgotten = self.replica.propose(start.epoch, plans::forget(&start.task)).await;
-            forgotten.map(|()| self.plans.set(&start.task, None)).map_err(|error| error.to_string())
-        };
-        if let Err(why) = forgotten {
+        if let Err(why) = self.authority.lent.forget_plan(start.run).await {
             // The next run of the task deletes it.
             warn!(task = start.task, reason = why, "the old plan could not be deleted and stays for now");
         }

@@ -22,10 +22,11 @@ use quorate_proto::hex;
 use tracing::{info, warn};
 
 use super::Runner;
-use super::module_run::{PreparedWorkspace, RunPurpose};
+use super::module_run::PreparedWorkspace;
 use super::stopped::Stopped;
 use crate::guardian::Exit;
 use crate::state::{Caller, Content, Request, StateAnswer, StateCall, StateService as _, Summary, Token};
+use crate::task::Purpose;
 use crate::task::Start;
 use crate::terraform::directory::DirectoryError;
 use crate::terraform::{Backend, Chosen, DefaultBackend, StepKind, backend, backend_http, last_backend, steps};
@@ -59,7 +60,7 @@ impl Runner {
         &self,
         start: &Start,
         ready: &PreparedWorkspace,
-        purpose: RunPurpose,
+        purpose: Purpose,
     ) -> Result<Migration, Stopped> {
         let stored = self.stored_state(start).await?;
         self.unlock_after_kill(start, &stored).await?;
@@ -80,7 +81,7 @@ impl Runner {
             (false, false) => self.find_for_backend(start, ready, &stored, last.as_ref()).await?,
         };
         let origin = found.as_ref().map(|(_, origin)| *origin);
-        let is_copy = found.is_some() && purpose != RunPurpose::Apply;
+        let is_copy = found.is_some() && purpose != Purpose::Apply;
         if let Some(origin) = origin {
             let state = match origin {
                 Origin::Cluster => "the state in the cluster",

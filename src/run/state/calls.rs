@@ -5,8 +5,8 @@ use std::time::Duration;
 use quorate_proto::MemberId;
 use quorate_proto::codec::{self, CodecError};
 
+use crate::access::Caller;
 use crate::peer::api_request::{ApiRequest, ApiResponse};
-use crate::peer::caller;
 use crate::state::{StateAnswer, StateCall};
 
 /// Path on which an agent asks the leader. Only over the control connection.
@@ -17,7 +17,7 @@ pub(super) const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The request of `agent` to the leader.
 pub(super) fn request(call: &StateCall, agent: &MemberId) -> Result<ApiRequest, CodecError> {
     let (method, target, body) = ("POST".to_owned(), PATH.to_owned(), codec::encode(call)?);
-    Ok(ApiRequest { method, target, body, request_id: String::new(), caller: caller::Caller::member(agent) })
+    Ok(ApiRequest { method, target, body, request_id: String::new(), caller: Caller::member(agent) })
 }
 
 /// Reads the leader's answer.

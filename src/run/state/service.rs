@@ -48,7 +48,9 @@ impl ClusterState {
         let leading: Box<dyn Fn() -> Option<Leadership> + Send + Sync> = Box::new(move || {
             let lease = *lease.borrow();
             let lease = lease.filter(|lease| lease.is_live(Duration::ZERO, clock::now()))?;
-            let cluster = own_view.borrow().cluster?;
+            // The view is the first to show that a leadership is lost, with its writes of unknown outcome.
+            let view = own_view.borrow();
+            let cluster = view.cluster.filter(|_| view.leader.as_ref() == Some(&me))?;
             Some(Leadership { leader: me.clone(), epoch: lease.epoch(), cluster })
         });
         Self { handler: StateHandler::new(LocalRegisters { replica, leading }, mode), views, control }

@@ -20,6 +20,8 @@ fn start(trigger: Trigger, attempt: u32, asked: Option<TriggerTimes>) -> Start {
         run: RunId(Uuid::from_u128(7)),
         epoch: Epoch(3),
         trigger,
+        purpose: crate::task::Purpose::of(trigger),
+        tick: None,
         attempt,
         spec: Arc::new(TaskSpec::new("edge", Work::Command { argv: vec!["true".to_owned()] })),
         inputs: Inputs::default(),

@@ -116,7 +116,7 @@ impl World {
         let mut id = [0; 16];
         id[..8].copy_from_slice(&run.to_be_bytes());
         let entered = Entered { epoch: held.epoch, run: id, agent, grace_ms: GRACE / MS, finished, interrupted: false };
-        let entry = entered.entry(&format!("t{}", held.task)).unwrap();
+        let entry = quorate_core::records::RUN.put(&format!("t{}", held.task), &entered);
         let purpose = if finished { Purpose::Ended(run) } else { Purpose::Started(run) };
         let key = entry.key.clone();
         let Some(write) = process.cluster.propose(&[Put::from(&entry)], now) else { return false };

@@ -25,6 +25,8 @@ pub(crate) enum Op {
     Change(u64),
     Enable(bool),
     Delete,
+    /// A deletion that succeeds also if the task is already being deleted.
+    Remove,
     /// Writes a state. This needs the lock, and works only on the serial that the client knows.
     Store {
         holder: Holder,
@@ -56,7 +58,7 @@ impl Op {
             Self::Change(_) | Self::Enable(_) | Self::Delete if !object.exists => (Answer::Missing, object),
             Self::Change(value) => (Answer::Done, Object { value, ..object }),
             Self::Enable(enabled) => (Answer::Done, Object { enabled, ..object }),
-            Self::Delete => (Answer::Done, Object::default()),
+            Self::Delete | Self::Remove => (Answer::Done, Object::default()),
             Self::Store { holder, .. } if object.lock != Some(holder) => (Answer::Locked, object),
             Self::Store { serial, .. } if object.serial != serial => (Answer::Conflict, object),
             Self::Store { value, .. } => {

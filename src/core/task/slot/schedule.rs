@@ -42,6 +42,14 @@ impl Schedule {
         (self.next, self.next_check) = (None, None);
     }
 
+    /// The last tick at or before this time, within about eight years.
+    pub(super) fn last_until(&self, time: DateTime<Local>) -> Option<DateTime<Local>> {
+        let cron = self.cron.as_ref()?;
+        let next = |after: &DateTime<Local>| cron.next_after(after).filter(|tick| *tick <= time);
+        let first = (0..29).find_map(|doublings| next(&(time - TimeDelta::seconds(1 << doublings))))?;
+        std::iter::successors(Some(first), next).last()
+    }
+
     /// Finds the next tick, if it is not known.
     pub(super) fn find_next(&mut self, at: Moment) {
         if self.next.is_none()

@@ -82,8 +82,10 @@ impl Tasks {
     /// since its newest run was cancelled. Then its trigger is dropped.
     pub(super) fn stays_cancelled(&mut self, index: usize) -> bool {
         let slot = &self.slots[index];
-        let pending =
-            slot.pending.as_ref().filter(|pending| slot.run.is_none() && pending.trigger == Trigger::TakeOver);
+        let pending = slot
+            .pending
+            .as_ref()
+            .filter(|pending| slot.run.is_none() && slot.trial.is_none() && pending.trigger == Trigger::TakeOver);
         let Some(cancelled) = slot.history.cancelled().filter(|_| pending.is_some()) else { return false };
         let wanted = slot.is_requested() || slot.last_run.interrupted || cancelled.queued;
         if wanted || cancelled.watched != self.watched(&slot.definition.spec) {

@@ -46,6 +46,7 @@ impl Tasks {
     /// Sets the queries that fail at the moment, and why, for people. Their last answers stay valid.
     pub fn handle_faults(&mut self, faults: BTreeMap<Query, String>) {
         self.sources.faults = faults;
+        self.fail_stuck_trials();
         self.changed();
     }
 

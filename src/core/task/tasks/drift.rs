@@ -12,11 +12,6 @@ impl Slot {
 }
 
 impl Tasks {
-    /// Whether this current run is a drift check.
-    pub fn is_drift_check(&self, run: RunId) -> bool {
-        self.slots.iter().any(|slot| slot.is_checking() && slot.run.as_ref().is_some_and(|here| here.id == run))
-    }
-
     /// A drift check has ended. It is no event of the task. Its result is stored separately.
     pub(super) fn checked(&mut self, index: usize, run: RunId, outcome: Outcome, at: Moment) {
         let leads = self.lease.is_some();

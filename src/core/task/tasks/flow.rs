@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chrono::{DateTime, Local};
+use chrono::{DateTime, Local, Utc};
 use quorate_proto::{Epoch, MemberId};
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt};
@@ -11,24 +11,15 @@ use rand::{Rng, RngExt};
 use super::data::instances;
 use super::{Tasks, report_served};
 use crate::task::fingerprint::{Fingerprint, MODULE_HASH};
-use crate::task::history::{Basis, SavedHistory, failure_text};
+use crate::task::history::Basis;
 use crate::task::input_changes::{ChangedKind, RunInputs};
-use crate::task::output::{Level, Outcome, Output, RunId, Start, Trigger};
+use crate::task::output::{Level, Output, Purpose, RunId, Start, Trigger};
 use crate::task::report::{CutShort, RunEvent};
 use crate::task::slot::{Attempt, CLOCK_STEP_MAX, Moment, PendingTrigger, Run, RunRequest, Slot, Step};
 use crate::task::spec::{Buffer, Retry};
 
 /// Pause before an interrupted run starts again under the same lease, so that the cause has time to disappear.
 const INTERRUPTED_PAUSE: Duration = Duration::from_secs(1);
-
-/// The data to store before the end of a run is reported.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Conclusion {
-    /// The history of the task, with the event of this run.
-    pub kept: SavedHistory,
-    /// The tickets of the requests for the run.
-    pub tickets: Vec<u64>,
-}
 
 impl Tasks {
     /// A former leader promised a run of this task under this ticket; the next lease starts it. `by` is for people.
@@ -38,21 +29,10 @@ impl Tasks {
         }
     }
 
-    /// Adds a successful run that this machine did not start: the trial run of a new task.
-    pub fn note_run(&mut self, task: &str, event: RunEvent, fingerprint: Option<Fingerprint>) {
-        if let Some(slot) = self.slots.iter_mut().find(|slot| slot.name() == task && !slot.definition.removed) {
-            let compares = slot.definition.spec.guards.max_change_percent.is_some();
-            let instances = compares.then(|| instances(&slot.definition.spec, &self.sources.data));
-            slot.history.record(event, Basis { fingerprint, instances, run_inputs: None });
-            self.outputs.push_back(Output::Recorded(task.to_owned()));
-            self.changed();
-        }
-    }
-
     /// A run of a former leader is over, and nobody saw its end. Adds it to the events of its task. Returns whether it
     /// is new.
     pub fn note_cut_off(&mut self, task: &str, event: RunEvent) -> bool {
-        let slot = self.slots.iter_mut().find(|slot| slot.name() == task && !slot.definition.removed);
+        let slot = self.slots.iter_mut().find(|slot| slot.name() == task && slot.definition.exists());
         let is_news = slot.is_some_and(|slot| slot.history.record_cut_off(event, Basis::default()));
         if is_news {
             self.outputs.push_back(Output::Recorded(task.to_owned()));
@@ -61,60 +41,34 @@ impl Tasks {
         is_news
     }
 
-    /// Sets the executor of the newest attempt of a current run, and the exit code of its last process. Call this
-    /// before [`Tasks::conclusion`].
-    pub fn set_executor(&mut self, run: RunId, agent: MemberId, exit_code: Option<i32>) {
-        let here = self.slots.iter_mut().filter_map(|slot| slot.run.as_mut()).find(|here| here.id == run);
-        if let Some(here) = here {
-            (here.attempt.executor, here.attempt.exit_code) = (Some(agent), exit_code);
-        }
-    }
-
-    /// The process of this run has ended with this outcome, at `wall`. Returns the data to store before
-    /// [`Tasks::handle_run_finished`]; `None`: there is no event.
-    pub fn conclusion(
+    /// The present attempt of a run was in the journal and has ended. Call this before [`Tasks::handle_run_finished`];
+    /// without it an interrupted run counts as never begun.
+    pub fn note_end(
         &mut self,
         run: RunId,
-        outcome: &Outcome,
+        executor: MemberId,
+        exit_code: Option<i32>,
         fingerprint: Option<Fingerprint>,
         wall: DateTime<Local>,
-    ) -> Option<Conclusion> {
-        let lease = self.lease;
+    ) {
         let is_it = |slot: &&mut Slot| slot.is_started() && slot.run.as_ref().is_some_and(|here| here.id == run);
-        let slot = self.slots.iter_mut().find(is_it)?;
-        let outcome = slot.after_cancel(outcome.clone());
-        if slot.is_checking() && !matches!(outcome, Outcome::Cancelled(_)) {
-            return None;
-        }
-        let is_wanted = slot.definition.is_wanted();
-        let (before, module) = (slot.history.unchanged_since(), slot.definition.spec.module().map(str::to_owned));
-        let here = slot.run.as_mut()?;
-        here.attempt.ended = Some(wall);
-        here.attempt.basis.fingerprint = fingerprint;
+        let Some(slot) = self.slots.iter_mut().find(is_it) else { return };
+        let (before, module) = (slot.history.unchanged_since(), slot.definition.spec.module());
+        let Some(here) = &mut slot.run else { return };
+        (here.attempt.executor, here.attempt.exit_code) = (Some(executor), exit_code);
+        (here.attempt.ended, here.attempt.basis.fingerprint) = (Some(wall), fingerprint);
         if let (Some(changed), Some(module), Some(before), Some(now)) = (&here.changed, module, before, fingerprint)
             && before[..MODULE_HASH] != now[..MODULE_HASH]
             && !changed.names.iter().any(|change| change.kind == ChangedKind::Module)
         {
-            here.changed = Some(Arc::new(changed.and_module(&module)));
+            here.changed = Some(Arc::new(changed.and_module(module)));
         }
-        let (error, cut_short) = match outcome {
-            Outcome::Success => (None, None),
-            Outcome::Planned(_) => (None, Some(CutShort::Planned)),
-            Outcome::Failure(_) if is_tried_again(lease, is_wanted, here, slot.definition.spec.retry) => return None,
-            Outcome::Failure(cause) => {
-                let causes: Vec<String> = here.causes.iter().cloned().chain([cause]).collect();
-                (Some(failure_text(&causes)), None)
-            }
-            Outcome::Cancelled(by) => (Some(failure_text(&[by])), Some(CutShort::Cancelled)),
-            Outcome::TimedOut(text) => (Some(failure_text(&[text])), Some(CutShort::TimedOut)),
-            Outcome::Interrupted(why) => (Some(failure_text(&[why])), Some(CutShort::Interrupted)),
-            Outcome::Unchanged | Outcome::Drifted(_) => return None,
-        };
-        if slot.definition.removed {
-            return None;
-        }
-        let kept = slot.history.kept_with(here.event(error, cut_short, wall), here.attempt.basis.clone());
-        Some(Conclusion { kept, tickets: here.request.tickets.clone() })
+    }
+
+    /// [`Start::tick`] of a current run. Ask after [`Tasks::note_cut_off`] has added the run that it repeats.
+    pub fn tick_of(&self, run: RunId) -> Option<DateTime<Utc>> {
+        let tick = |slot: &Slot| slot.tick_of(slot.own_run().filter(|here| here.id == run)?);
+        self.slots.iter().find_map(tick).map(|tick| tick.to_utc())
     }
 
     pub(super) fn interrupted(&mut self, index: usize, run: RunId, why: &str, at: Moment) {
@@ -164,6 +118,39 @@ impl Tasks {
 
     /// The work after each input: handles timers and ticks, starts runs, finds the next ticks, and reports changes.
     pub(super) fn settle(&mut self, mut changed: bool, at: Moment) {
+        changed |= self.pass_time(at);
+        let leads = self.lease.is_some();
+        if leads {
+            changed |= self.check_guards();
+        }
+        if leads && !self.stopping {
+            while let Some((index, place)) = self.next_to_start(at) {
+                if !self.stays_cancelled(index) {
+                    self.start(index, place, at);
+                }
+                changed = true;
+            }
+            self.fail_stuck_trials();
+            changed |= self.log_unplaced();
+        }
+        if leads && !self.only_trials {
+            for slot in &mut self.slots {
+                let before = slot.schedule.next;
+                slot.update_schedule(at);
+                changed |= slot.schedule.next != before;
+            }
+        }
+        for slot in &mut self.slots {
+            report_served(slot, &mut self.outputs);
+        }
+        if changed {
+            self.changed();
+        }
+    }
+
+    /// Handles the timers and ticks up to this time, and starts nothing. Returns whether anything changed.
+    pub(super) fn pass_time(&mut self, at: Moment) -> bool {
+        let mut changed = false;
         let set_back = self.last.replace(at).is_some_and(|last| is_set_back(last, at));
         let leads = self.lease.is_some();
         for index in 0..self.slots.len() {
@@ -186,37 +173,13 @@ impl Tasks {
             }
             changed |= self.compare_adopted(index);
         }
-        if leads {
-            changed |= self.check_guards();
-        }
-        if leads && !self.stopping {
-            while let Some((index, place)) = self.next_to_start(at) {
-                if !self.stays_cancelled(index) {
-                    self.start(index, place, at);
-                }
-                changed = true;
-            }
-            changed |= self.log_unplaced();
-        }
-        if leads {
-            for slot in &mut self.slots {
-                let before = slot.schedule.next;
-                slot.update_schedule(at);
-                changed |= slot.schedule.next != before;
-            }
-        }
-        for slot in &mut self.slots {
-            report_served(slot, &mut self.outputs);
-        }
-        if changed {
-            self.changed();
-        }
+        changed
     }
 
     fn tick(&mut self, index: usize, tick: DateTime<Local>, at: Moment) {
         let slot = &mut self.slots[index];
         slot.schedule.last_tick = Some(tick);
-        if let Some(run) = &slot.run {
+        if let Some(run) = slot.own_run() {
             let (run, name) = (run.id, slot.name().to_owned());
             let text = format!("task '{name}' is active and cannot be run at this time");
             self.log(Level::Error, &name, Some(run), text);
@@ -254,38 +217,40 @@ impl Tasks {
     fn start(&mut self, index: usize, place: Option<MemberId>, at: Moment) {
         let Some(epoch) = self.lease else { return };
         let slot = &mut self.slots[index];
-        // Each attempt has the newest inputs, so it serves all triggers so far.
-        let pending = slot.pending.take();
+        let trial = slot.trial.take();
+        // Each attempt has the newest inputs, so it serves all triggers so far, unless it only looks for a caller.
+        let serves = trial.as_ref().is_none_or(|trial| trial.purpose == Purpose::Apply);
+        let pending = slot.pending.take_if(|_| serves);
         slot.last_run.adopted_inputs = None;
         let asked = pending.as_ref().map(PendingTrigger::times);
         let trigger = pending.map_or(Trigger::Request, |pending| pending.trigger);
-        let rng = &mut self.rng;
-        let run = slot.run.get_or_insert_with(|| Run {
-            id: run_id(rng),
-            trigger,
-            epoch,
-            began: at.wall,
-            attempt: Attempt::default(),
-            causes: Vec::new(),
-            request: RunRequest::default(),
-            changed: None,
-            cancelled: None,
-            step: Step::Started,
+        let spec = trial.as_ref().map_or(&slot.definition.spec, |trial| &trial.spec).clone();
+        let run = slot.run.get_or_insert_with(|| match trial {
+            Some(trial) => Run {
+                purpose: trial.purpose,
+                is_trial: true,
+                request: RunRequest { tickets: Vec::new(), asked_by: trial.by },
+                ..Run::new(trial.id, trial.trigger, epoch, at.wall)
+            },
+            None => Run::new(run_id(&mut self.rng), trigger, epoch, at.wall),
         });
         run.step = Step::Started;
         let compares = slot.definition.spec.guards.max_change_percent.is_some();
         let instances = compares.then(|| instances(&slot.definition.spec, &self.sources.data));
         let basis = Basis { fingerprint: None, instances, run_inputs: None };
         run.attempt = Attempt { number: run.attempt.number, basis, ..Attempt::default() };
-        run.request.tickets.append(&mut slot.requests.tickets);
-        run.request.asked_by = slot.requests.asked_by.take().or(run.request.asked_by.take());
-        if trigger != Trigger::DriftCheck {
+        if !run.is_trial {
+            run.request.tickets.append(&mut slot.requests.tickets);
+            run.request.asked_by = slot.requests.asked_by.take().or(run.request.asked_by.take());
+        }
+        let purpose = run.purpose;
+        if purpose == Purpose::Apply {
             slot.inputs.stale = false;
         }
         slot.schedule.next_check = None;
         let (id, trigger, attempt, tickets) = (run.id, run.trigger, run.attempt.number, run.request.tickets.clone());
         // A retry follows an attempt that may have done half of its work.
-        let first = attempt == 0 && !slot.last_run.interrupted && tickets.is_empty();
+        let first = attempt == 0 && !run.is_trial && !slot.last_run.interrupted && tickets.is_empty();
         let may_skip = match trigger {
             Trigger::TakeOver => first && !self.settings.take_over_all,
             Trigger::Reload => first,
@@ -293,13 +258,27 @@ impl Tasks {
             _ => false,
         };
         let unless = slot.history.unchanged_since().filter(|_| may_skip);
-        let (task, spec) = (slot.name().to_owned(), slot.definition.spec.clone());
+        let task = slot.name().to_owned();
         let inputs = self.inputs_for(&spec);
         let executor = self.assign(&task, id, place);
-        if trigger != Trigger::DriftCheck {
+        if purpose == Purpose::Apply {
             self.note_inputs(index, attempt == 0, RunInputs { spec: spec.clone(), inputs: inputs.clone() });
         }
-        let start = Start { task, run: id, epoch, trigger, attempt, spec, inputs, unless, executor, asked, tickets };
+        let start = Start {
+            task,
+            run: id,
+            epoch,
+            trigger,
+            purpose,
+            tick: None,
+            attempt,
+            spec,
+            inputs,
+            unless,
+            executor,
+            asked,
+            tickets,
+        };
         self.outputs.push_back(Output::Start(start));
     }
 
@@ -332,7 +311,7 @@ fn pause(retry: Retry, n: u32, rng: &mut StdRng) -> Duration {
     (step + (step / 2).mul_f64(rng.random::<f64>())).min(retry.cap)
 }
 
-fn run_id(rng: &mut StdRng) -> RunId {
+pub(super) fn run_id(rng: &mut StdRng) -> RunId {
     let mut bytes = [0; 16];
     rng.fill_bytes(&mut bytes);
     RunId(uuid::Builder::from_random_bytes(bytes).into_uuid())

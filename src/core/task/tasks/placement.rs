@@ -14,7 +14,7 @@ use crate::task::history::Basis;
 use crate::task::output::{Level, Outcome, RunId, Trigger};
 use crate::task::report::RunEvent;
 use crate::task::run_on::Executor;
-use crate::task::slot::{Attempt, BufferState, Hold, Moment, PendingTrigger, Run, RunRequest, Slot, Step};
+use crate::task::slot::{Attempt, BufferState, Hold, Moment, PendingTrigger, Run, RunRequest, Slot};
 use crate::task::unplaced::Unplaced;
 
 /// A run of a former leader that goes on under this one.
@@ -116,16 +116,9 @@ impl Tasks {
         // Its instances are unknown here. Its guard goes on with the instances of the run before.
         let basis = Basis { instances: slot.history.applied().cloned(), ..Basis::default() };
         slot.run = Some(Run {
-            id: run,
-            trigger,
-            epoch,
-            began,
             attempt: Attempt { number: attempt, basis, ..Attempt::default() },
-            causes: Vec::new(),
             request: RunRequest { tickets: own, asked_by },
-            cancelled: None,
-            changed: None,
-            step: Step::Started,
+            ..Run::new(run, trigger, epoch, began)
         });
         if trigger != Trigger::DriftCheck {
             slot.skip_ticks();
@@ -160,17 +153,7 @@ impl Tasks {
         slot.pending.take_if(|pending| is_served && pending.trigger == Trigger::TakeOver).is_some()
     }
 
-    /// This leader may soon take over a run of a former leader. The task waits until that is decided.
-    pub fn hold_for_adoption(&mut self, task: &str, executor: &MemberId) {
-        if let Some(hold) =
-            self.slots.iter_mut().find(|slot| slot.name() == task).and_then(|slot| slot.obstacles.hold.as_mut())
-        {
-            hold.until = Duration::MAX;
-            hold.text = format!("taking over the run that continues on {executor}");
-        }
-    }
-
-    /// The run is not taken over. It may be alive until `until`, so its task waits.
+    /// A run of a former leader may be alive until `until`, so its task waits.
     pub fn hold_until(&mut self, task: &str, executor: &MemberId, until: Duration, now: Now, wall: DateTime<Local>) {
         let slot = self.slots.iter_mut().find(|slot| slot.name() == task && slot.run.is_none());
         if let Some(slot) = slot {
@@ -183,6 +166,10 @@ impl Tasks {
     /// part. Then those that were due first, at equal times in order of configuration. A task without an executor does
     /// not block others.
     pub(super) fn next_to_start(&mut self, at: Moment) -> Option<(usize, Option<MemberId>)> {
+        let trial = self.next_local_trial();
+        if trial.is_some() || self.only_trials {
+            return trial.map(|index| (index, None));
+        }
         if self.assigner.is_none() && self.running() >= self.settings.max_parallel.max(1) {
             return None;
         }

@@ -17,7 +17,7 @@ impl Tasks {
             let progress = progress(slot.name());
             slot.report(|slot| self.waits_for(slot), progress, last)
         };
-        let reports = slots.iter_mut().map(report).collect();
+        let reports = slots.iter_mut().filter(|slot| !slot.definition.provisional).map(report).collect();
         self.slots = slots;
         reports
     }
@@ -25,7 +25,7 @@ impl Tasks {
     /// `Err`: this task has a run or is about to start one, or it is disabled.
     pub fn check_idle(&self, task: &str) -> Result<(), TaskError> {
         let slot = &self.slots[self.index(task)?];
-        if slot.run.is_some() || slot.pending.is_some() || slot.obstacles.hold.is_some() {
+        if slot.run.is_some() || slot.trial.is_some() || slot.pending.is_some() || slot.obstacles.hold.is_some() {
             return Err(TaskError::Active(task.to_owned()));
         }
         if slot.definition.enabled { Ok(()) } else { Err(TaskError::Disabled(task.to_owned())) }
@@ -33,7 +33,12 @@ impl Tasks {
 
     /// Whether this task has an active run.
     pub fn is_running(&self, task: &str) -> bool {
-        self.slots.iter().any(|slot| slot.name() == task && slot.run.is_some())
+        self.slots.iter().any(|slot| slot.name() == task && slot.own_run().is_some())
+    }
+
+    /// Whether this task has a run of any kind, or waits for a trial run.
+    pub fn has_run(&self, task: &str) -> bool {
+        self.slots.iter().any(|slot| slot.name() == task && (slot.run.is_some() || slot.trial.is_some()))
     }
 
     /// Whether this run is not over: it has a process, or another attempt follows.

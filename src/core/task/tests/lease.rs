@@ -206,7 +206,7 @@ fn a_task_that_is_disabled_between_two_attempts_has_failed() {
     let mut world = World::new(vec![command("a")]);
     world.lead(1);
     let start = world.started();
-    let refusal = world.tasks.hold_back("a", "it is being inspected").unwrap_err();
+    let refusal = world.tasks.begin_trial(command("a"), Purpose::Inspect, None, world.now(), world.wall).unwrap_err();
     assert_eq!(refusal.to_string(), "task 'a' is active and cannot be updated at this time");
     world.fail(&start, "no");
     world.enable("a", false).unwrap();
@@ -232,7 +232,7 @@ fn a_new_configuration_keeps_events_and_never_runs_a_task_twice_at_once() {
     let mut world = World::calm(vec![command("kept"), command("removed")]);
     world.request("removed").unwrap();
     let running = world.started();
-    world.tasks.replace(vec![command("new"), on_schedule("kept", "* * * * *")]);
+    world.replace(vec![command("new"), on_schedule("kept", "* * * * *")]);
     world.drain();
     let names =
         |world: &World| world.tasks.uncached_reports().into_iter().map(|report| report.name).collect::<Vec<_>>();
@@ -242,14 +242,14 @@ fn a_new_configuration_keeps_events_and_never_runs_a_task_twice_at_once() {
     assert_eq!(world.events("kept").len(), 1);
     assert!(world.report("kept").next_run.is_some());
     // It comes back while its process still runs: its next run waits for that.
-    world.tasks.replace(vec![command("kept"), command("removed")]);
+    world.replace(vec![command("kept"), command("removed")]);
     world.drain();
     assert_eq!(world.report("kept").next_run, None);
     let ticket = world.request("removed").unwrap();
     assert_eq!(world.take_starts(), [""; 0]);
     world.finish(&running, Outcome::Success);
     let again = world.started();
-    world.tasks.replace(vec![command("kept")]);
+    world.replace(vec![command("kept")]);
     world.drain();
     world.finish(&again, Outcome::Success);
     assert!(world.served.contains(&(ticket, None)), "the waiting caller is told");
@@ -263,7 +263,7 @@ fn a_task_configured_off_by_a_new_configuration_stops_trying() {
     world.lead(1);
     let start = world.started();
     world.fail(&start, "no");
-    world.tasks.replace(vec![TaskSpec { enabled: false, ..command("a") }]);
+    world.replace(vec![TaskSpec { enabled: false, ..command("a") }]);
     world.drain();
     world.pass(60.0);
     assert_eq!((world.take_starts(), world.activity("a")), (vec![], Activity::Idle));
@@ -274,9 +274,9 @@ fn a_task_configured_off_by_a_new_configuration_stops_trying() {
 fn a_reload_disables_a_task_that_was_enabled_at_run_time() {
     let disabled = || vec![TaskSpec { enabled: false, ..command("a") }];
     let mut world = World::calm(vec![command("a")]);
-    world.tasks.replace(disabled());
+    world.replace(disabled());
     world.enable("a", true).unwrap();
-    world.tasks.replace(disabled());
+    world.replace(disabled());
     assert!(!world.report("a").enabled);
 }
 
@@ -287,11 +287,11 @@ fn single_tasks_are_added_and_removed_while_others_run() {
     world.request("a").unwrap();
     let running = world.started();
     world.enable("b", false).unwrap();
-    world.tasks.remove("a");
-    world.tasks.add(command("c"));
+    world.tasks.remove("a", world.now(), world.wall);
+    world.tasks.add(command("c"), world.now(), world.wall);
     assert_eq!(specs(&world), ["b false", "c true"]);
     assert_eq!(world.tasks.uncached_reports().last().unwrap().name, "a", "it is there until its run has ended");
-    world.tasks.add(command("a"));
+    world.tasks.add(command("a"), world.now(), world.wall);
     world.request("a").unwrap();
     assert_eq!(world.take_starts(), [""; 0], "the new task waits for the run of the old one");
     world.finish(&running, Outcome::Success);
@@ -304,10 +304,8 @@ fn an_interrupted_run_that_had_begun_is_an_event_and_runs_again() {
     let mut world = World::new(vec![command("a")]);
     world.lead(1);
     let start = world.started();
-    let (outcome, wall) = (Outcome::Interrupted("SIGINT".to_owned()), world.wall);
-    let known = world.tasks.conclusion(start.run, &outcome, None, wall).unwrap();
-    world.finish(&start, outcome);
-    assert_eq!(world.tasks.kept("a"), Some(&known.kept), "as it was kept");
+    world.note_end(&start, None);
+    world.finish(&start, Outcome::Interrupted("SIGINT".to_owned()));
     assert_eq!((world.events("a").len(), world.events("a")[0].outcome()), (1, "interrupted"));
     world.pass(1.0);
     assert_eq!(world.take_starts(), ["a take-over 0"]);
@@ -321,7 +319,7 @@ fn a_returning_leader_respects_flags_set_by_another_leader() {
     world.lose();
     // The next leader disabled it; it was disabled too when this agent led before.
     world.take_starts();
-    world.tasks.replace(vec![TaskSpec { enabled: false, ..command("a") }]);
+    world.replace(vec![TaskSpec { enabled: false, ..command("a") }]);
     world.lead(3);
     assert_eq!((world.take_starts(), world.report("a").enabled), (vec![], false));
 }
@@ -333,8 +331,7 @@ fn an_interrupted_run_skips_the_queue_and_a_failed_one_does_not() {
     world.lead(1);
     let first = world.started();
     let cut_off = Outcome::Interrupted("its machine is gone".to_owned());
-    let wall = world.wall;
-    world.tasks.conclusion(first.run, &cut_off, None, wall).unwrap();
+    world.note_end(&first, None);
     world.finish(&first, cut_off);
     let second = world.started();
     world.pass(60.0);

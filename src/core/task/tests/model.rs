@@ -126,7 +126,7 @@ impl Model {
             }
             Step::Reload => {
                 let with_flag = |spec: TaskSpec| TaskSpec { enabled: self.enabled.contains(&spec.name), ..spec };
-                self.world.tasks.replace(specs().into_iter().map(with_flag).collect());
+                self.world.replace(specs().into_iter().map(with_flag).collect());
                 self.world.drain();
             }
         }

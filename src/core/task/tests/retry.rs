@@ -44,34 +44,20 @@ fn a_retry_that_succeeds_is_one_good_event() {
 }
 
 #[test]
-fn the_record_of_a_run_is_known_before_it_is_reported() {
-    let mut world = World::calm(vec![without_retry(command("once")), command("a")]);
+fn only_the_last_attempt_makes_the_event() {
+    let mut world = World::calm(vec![command("a")]);
     let ticket = world.request("a").unwrap();
     let first = world.started();
-    let conclusion = |world: &mut World, start: &Start, outcome: &Outcome| {
-        let ended = world.wall;
-        let known = world.tasks.conclusion(start.run, outcome, Some([7; 32]), ended);
-        world.pass(0.2);
-        known
-    };
-    let failure = Outcome::Failure("one".to_owned());
-    assert_eq!(conclusion(&mut world, &first, &failure), None, "it is tried again");
-    world.finish(&first, failure);
+    world.note_end(&first, Some([7; 32]));
+    world.fail(&first, "one");
+    assert!(world.tasks.is_open(first.run) && world.events("a").len() == 1, "it is tried again");
     world.pass(1.5);
     let second = world.started();
-    let interrupted = conclusion(&mut world, &second, &Outcome::Interrupted("lease".to_owned())).unwrap();
-    assert!(interrupted.kept.events[0].is_interrupted());
-    let known = conclusion(&mut world, &second, &Outcome::Success).unwrap();
-    assert_eq!((known.tickets.clone(), world.events("a").len()), (vec![ticket], 1), "not told yet");
+    world.note_end(&second, Some([8; 32]));
     world.finish(&second, Outcome::Success);
-    assert_eq!(world.tasks.kept("a"), Some(&known.kept));
-    world.request("once").unwrap();
-    let start = world.started();
-    let failure = Outcome::Failure("no".to_owned());
-    let known = conclusion(&mut world, &start, &failure).unwrap();
-    world.finish(&start, failure);
-    assert_eq!(world.tasks.kept("once"), Some(&known.kept));
-    assert_eq!(known.kept.events[0].error.as_deref(), Some("no"));
+    let kept = world.tasks.kept("a").unwrap();
+    assert_eq!((kept.count, kept.events[0].id, kept.last_success), (2, first.run.0, Some([8; 32])));
+    assert_eq!(world.served, [(ticket, None)]);
 }
 
 #[test]

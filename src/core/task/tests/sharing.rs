@@ -91,11 +91,16 @@ fn a_run_that_is_taken_over_keeps_the_promise_that_it_was_made_for() {
         world.tasks.note_promise("t", 41, Some("token b".to_owned()));
         let until = world.mono + Duration::from_secs(30);
         world.lead_after(2, vec![Unfinished { task: "t".to_owned(), until, text: String::new() }]);
-        world.tasks.hold_for_adoption("t", &id("a2"));
         assert!(world.tasks.adopt(adopted("t", &of_run), Epoch(2), world.now(), world.wall));
         world.drain();
         assert_eq!(world.starts, []);
-        world.tasks.note_fingerprint(RunId(uuid::Uuid::from_u128(7)), Some([7; 32]));
+        world.tasks.note_end(
+            RunId(uuid::Uuid::from_u128(7)),
+            MemberId::new("a2").unwrap(),
+            None,
+            Some([7; 32]),
+            world.wall,
+        );
         world.tasks.handle_run_finished(RunId(uuid::Uuid::from_u128(7)), Outcome::Success, world.now(), world.wall);
         world.drain();
         assert_eq!(world.served == [(41, None)], served);
@@ -110,11 +115,8 @@ fn a_run_that_is_taken_over_keeps_the_promise_that_it_was_made_for() {
 #[test]
 fn a_task_whose_run_was_not_taken_over_waits_until_that_is_over() {
     let mut world = shared(vec![command("t")], &["a2", "a3"]);
-    let until = world.mono + Duration::from_secs(30);
+    let until = world.mono + Duration::from_secs(1);
     world.lead_after(2, vec![Unfinished { task: "t".to_owned(), until, text: String::new() }]);
-    world.tasks.hold_for_adoption("t", &id("a2"));
-    world.pass(60.0);
-    assert_eq!(world.starts, [], "however long that takes");
     let until = world.mono + Duration::from_secs(5);
     world.tasks.hold_until("t", &id("a2"), until, world.now(), world.wall);
     world.pass(4.9);

@@ -37,7 +37,7 @@ impl World {
                 if self.has_quorum() {
                     self.record_check(found);
                 }
-                let journal = journal::Journal { runs: journal, ..journal::Journal::default() };
+                let journal = journal::Journal::read(&journal);
                 let ended = journal::EndedProcesses::new();
                 let over_for = |epoch| leaderships.over_for(epoch, now.mono);
                 let waits: Vec<(usize, u64)> =

@@ -1,0 +1,411 @@
+//! The decisions of an agent about its tasks and its leadership. Pure: inputs and the time go in, [`Output`]s come out.
+//!
+//! | machine | decides |
+//! |---|---|
+//! | [`tenure`] | when this agent acts as the leader, hands over, leaves and stops |
+//! | [`recovery`] | what a new leader takes over, and how long it waits for runs of former leaders |
+//! | [`changes`] | requests of operators that wait for a run; [`context`] has those that are decided at once |
+//! | [`runs`] | the journal entries and the event of each run |
+//! | [`delegator`] | the answers to members that execute runs |
+//! | [`sequence`] | the modes that run or inspect each task once |
+//! | [`recorder`] | the order of writes, and what must wait for them |
+//!
+//! Each machine has its own fields and borrows the [`State`] that they share. This file only routes.
+//!
+//! A decision changes the memory at once and queues its write. Everything that shows a decision to the outside waits until
+//! that write and all earlier ones are committed: answers, the [`Snapshot`], the permission to start a process. When the
+//! leadership ends, the memory is dropped, and the next leader reads what a majority has.
+//!
+//! The driver passes an input, then calls [`Coordinator::poll_output`] until it returns nothing.
+
+mod changes;
+mod context;
+mod delegator;
+mod messages;
+mod recorder;
+mod recovery;
+mod runs;
+mod sequence;
+mod snapshot;
+mod state;
+mod tenure;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_proto::Epoch;
+use tracing::{debug, error, info, warn};
+
+use self::changes::Changes;
+use self::context::Context;
+use self::delegator::Delegator;
+pub use self::messages::{
+    Answer, CallId, CancelledReport, ChangeError, ClusterCommand, InputsView, Load, LogEnd, Mode, Output, Plan,
+    Request, RunMode, RunReport, Settings, Time,
+};
+use self::recorder::Held;
+use self::recovery::Recovery;
+pub use self::recovery::Stored;
+use self::runs::Runs;
+use self::sequence::Sequence;
+pub use self::snapshot::{ExecutorView, Snapshot};
+use self::state::State;
+pub use self::tenure::{SUCCESSOR_WAIT, Tenure};
+use crate::cluster::leadership::{Leaderships, Released};
+use crate::cluster::{Event, Lease, View};
+use crate::commit::ProposeError;
+use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd};
+use crate::records::plans::PlanView;
+use crate::roster::Roster;
+use crate::rules::Rule;
+use crate::task::{self, Data, MemberInput, Query, RunId, TaskSpec};
+
+/// See the module.
+#[derive(Debug)]
+pub struct Coordinator {
+    state: State,
+    tenure: Tenure,
+    recovery: Recovery,
+    changes: Changes,
+    runs: Runs,
+    delegator: Delegator,
+    sequence: Sequence,
+    /// The committed tasks, while this agent leads.
+    shown: Option<Arc<Snapshot>>,
+}
+
+impl Coordinator {
+    /// A follower with the tasks of its files. `seed` makes run ids and jitter: it must differ between processes.
+    pub fn new(settings: Settings, files: Vec<TaskSpec>, view: Arc<View>, seed: [u8; 32], time: Time) -> Self {
+        let mut state = State::new(settings, files, view, seed, time);
+        let shows_files = !state.settings.clustered && !state.settings.rules.keep(Rule::ShowAfterRecovery);
+        Self {
+            shown: shows_files.then(|| state.snapshot()),
+            state,
+            tenure: Tenure::default(),
+            recovery: Recovery::default(),
+            changes: Changes::default(),
+            runs: Runs::default(),
+            delegator: Delegator::default(),
+            sequence: Sequence::default(),
+        }
+    }
+
+    // The cluster.
+
+    /// This agent leads. `released` and `leaderships` are those of the cluster at that moment.
+    pub fn handle_lease(&mut self, lease: Lease, released: Released, leaderships: Leaderships, time: Time) {
+        self.state.time = time;
+        self.tenure.begin(lease, &mut self.state);
+        self.recovery.begin(lease.epoch(), released, leaderships, &mut self.state);
+    }
+
+    /// The answer to [`Output::Recover`]. `Err`: why this agent cannot decrypt the stored data.
+    pub fn handle_stored(&mut self, epoch: Epoch, stored: Result<Stored, String>, time: Time) {
+        self.state.time = time;
+        if self.tenure.epoch() != Some(epoch) {
+            return;
+        }
+        match stored {
+            Err(why) => self.tenure.give_up(&why, &mut self.state),
+            Ok(_) if self.tenure.is_handing_over() => {}
+            Ok(mut stored) => {
+                self.tenure.note_stepped_down(stored.stepped_down.take(), &mut self.state);
+                self.changes.begin(&stored.requests);
+                self.recovery.take_over(epoch, stored, self.delegator.members(), &mut self.state);
+                self.sequence.begin(&mut self.state);
+            }
+        }
+    }
+
+    /// Any other event of the cluster.
+    pub fn handle_event(&mut self, event: &Event, time: Time) {
+        let state = &mut self.state;
+        state.time = time;
+        match event {
+            Event::LeaseExtended(lease) => self.tenure.extend(*lease, state),
+            Event::LeaseSuspended { .. } => self.tenure.suspend(state),
+            Event::LeaseLost { why, .. } => self.handle_lease_lost(why, time),
+            Event::HandOver { successor, after_runs, .. } => {
+                self.tenure.hand_over(successor.as_ref(), *after_runs, &self.runs, state);
+            }
+            Event::Released { epoch, by } => self.recovery.handle_released(*epoch, by, state),
+            Event::RunsEnded { id, boot } => {
+                let process = ExecutorProcess { id: id.clone(), boot: *boot };
+                self.delegator.handle_process_ended(&process, &mut self.runs, state);
+                self.recovery.handle_process_ended(&process, state);
+            }
+            _ => {}
+        }
+    }
+
+    /// The leadership is over, or this agent must end because of an error.
+    pub fn handle_lease_lost(&mut self, why: &str, time: Time) {
+        self.state.time = time;
+        self.shown = None;
+        let held = self.state.end_leadership();
+        self.tenure.end(why, &mut self.state);
+        for held in held {
+            self.abandon(held);
+        }
+        self.recovery.end();
+        self.delegator.end(&mut self.runs, &mut self.state);
+        self.changes.end(&mut self.state);
+        self.sequence.end(why, &mut self.state);
+    }
+
+    /// The view of the cluster has changed. `members`: what tasks get as their input, if that has changed too.
+    pub fn handle_view(&mut self, view: Arc<View>, members: Option<&[MemberInput]>, time: Time) {
+        (self.state.view, self.state.time) = (view, time);
+        if let Some(members) = members {
+            self.state.tasks.handle_members(members, time.now, time.wall);
+        }
+    }
+
+    /// The outcome of the last [`Output::Propose`] of this epoch.
+    pub fn handle_written(&mut self, epoch: Epoch, outcome: Result<(), ProposeError>, time: Time) {
+        self.state.time = time;
+        for held in self.state.recorder.handle_written(epoch, outcome, time.now) {
+            self.release(held);
+        }
+    }
+
+    // Consul.
+
+    /// A complete new answer to a query of [`Output::Watch`].
+    pub fn handle_data(&mut self, query: &Query, data: &Arc<Data>, time: Time) {
+        self.state.time = time;
+        self.state.tasks.handle_data(query, data, time.now, time.wall);
+    }
+
+    /// The queries that fail at the moment, and why, for people.
+    pub fn handle_faults(&mut self, faults: BTreeMap<Query, String>) {
+        self.state.tasks.handle_faults(faults);
+    }
+
+    // People.
+
+    /// A request, which gets exactly one [`Output::Answer`].
+    pub fn handle_request(&mut self, id: CallId, request: Request, time: Time) {
+        let state = &mut self.state;
+        state.time = time;
+        match request {
+            Request::StepDown => self.tenure.step_down(id, state),
+            Request::Leave => self.tenure.leave(id, state),
+            Request::Reload(files) if !self.tenure.takes_changes(state) => {
+                state.roster.set_files(files);
+                state.emit(Output::Answer(id, Ok(Answer::Done)));
+            }
+            Request::Reload(files) => {
+                Context { tenure: &self.tenure, recovery: &self.recovery, runs: &mut self.runs, state }
+                    .reload(id, files);
+            }
+            request if self.tenure.may_answer(&request, state) => {
+                let context = Context { tenure: &self.tenure, recovery: &self.recovery, runs: &mut self.runs, state };
+                self.changes.handle(id, request, context);
+            }
+            _ => state.emit(Output::Answer(id, Err(ChangeError::NotLeading))),
+        }
+    }
+
+    /// This agent shall hand over and end.
+    pub fn stop(&mut self, time: Time) {
+        self.state.time = time;
+        self.tenure.stop(&mut self.state);
+    }
+
+    // Runs.
+
+    /// A call of a run, here or on another member. It gets exactly one [`Output::Reply`].
+    pub fn handle_call(&mut self, id: CallId, call: Call, time: Time) {
+        let state = &mut self.state;
+        state.time = time;
+        match self.tenure.live_lease(time.now) {
+            // The lease of a local run is checked before each process starts. Its plan must not be lost to a suspension.
+            _ if self.runs.is_local(&call) => self.runs.handle_call(id, call, state),
+            Some(lease) => {
+                let recovery = (state.is_recovered && !self.tenure.is_handing_over()).then_some(&mut self.recovery);
+                self.delegator.handle_call(id, call, lease, recovery, &mut self.runs, state);
+            }
+            None => state.emit(Output::Reply(id, Reply::NotLeading)),
+        }
+    }
+
+    /// No process is left of the attempt of an [`Output::Run`]. `plan`: what an inspection has found.
+    pub fn handle_run_ended(&mut self, run: RunId, end: RunEnd, plan: Option<Plan>, time: Time) {
+        self.state.time = time;
+        self.changes.note_plan(run, plan);
+        self.runs.end(run, end, &mut self.state);
+    }
+
+    /// The member of an [`Output::Assign`] has refused the run or has not answered. The reason is for people.
+    pub fn handle_not_assigned(&mut self, run: RunId, attempt: u32, why: String, time: Time) {
+        self.state.time = time;
+        self.delegator.handle_not_assigned(run, attempt, why, &mut self.runs, &mut self.state);
+    }
+
+    /// The member of an [`Output::CancelAt`] has not answered.
+    pub fn handle_cancel_unanswered(&mut self, run: RunId, time: Time) {
+        self.state.time = time;
+        self.delegator.withdraw(run, "it was cancelled before it began".to_owned(), &mut self.runs, &mut self.state);
+    }
+
+    // Time and outputs.
+
+    /// Time has passed.
+    pub fn handle_timeout(&mut self, time: Time) {
+        self.state.time = time;
+        self.state.tasks.handle_timeout(time.now, time.wall);
+        self.state.recorder.handle_timeout(time.now);
+        let is_live = self.tenure.live_lease(time.now).is_some();
+        self.delegator.handle_timeout(is_live, &mut self.runs, &mut self.state);
+    }
+
+    /// When [`Self::handle_timeout`] is due, by `Now::mono`.
+    pub fn poll_timeout(&self) -> Option<Duration> {
+        let state = &self.state;
+        let tasks = state.tasks.poll_timeout().map(|(at, _)| at);
+        let (recovery, delegator) = (self.recovery.poll_timeout(), self.delegator.poll_timeout());
+        let all = [tasks, state.recorder.poll_timeout(), self.tenure.poll_timeout(state.time.now), recovery, delegator];
+        all.into_iter().flatten().min()
+    }
+
+    /// The next output. `load`: the work of the driver, after it has carried out the outputs so far.
+    pub fn poll_output(&mut self, load: impl FnOnce() -> Load) -> Option<Output> {
+        if !self.state.has_outputs() {
+            self.advance();
+        }
+        if !self.state.has_outputs() {
+            self.tenure.advance(load, &self.runs, &mut self.state);
+            self.advance();
+        }
+        self.state.poll_output()
+    }
+
+    /// Carries the decisions of the tasks to the other machines, and proposes what all of them have written.
+    fn advance(&mut self) {
+        loop {
+            self.drain_tasks();
+            if self.recovery.close_ended(&mut self.state) {
+                continue;
+            }
+            let state = &mut self.state;
+            if state.is_recovered && state.recorder.is_ready() && std::mem::take(&mut state.is_outdated) {
+                let snapshot = state.snapshot();
+                state.recorder.hold_first(Held::Show(snapshot));
+            }
+            let released = state.flush();
+            if released.is_empty() {
+                return;
+            }
+            for held in released {
+                self.release(held);
+            }
+        }
+    }
+
+    fn drain_tasks(&mut self) {
+        let state = &mut self.state;
+        while let Some(output) = state.tasks.poll_output() {
+            match output {
+                task::Output::Start(mut start) => {
+                    self.recovery.settle(&start.task, state);
+                    start.tick = state.tasks.tick_of(start.run);
+                    self.delegator.start(start, &mut self.runs, state);
+                }
+                task::Output::Changed => state.is_outdated = true,
+                task::Output::Served { ticket, task, error } => self.changes.handle_served(ticket, &task, error, state),
+                task::Output::Recorded(task) => state.record_history(&task),
+                task::Output::Tried { run, outcome } if self.sequence.has(run) => {
+                    self.sequence.handle_tried(outcome, self.changes.take_plan(run), state);
+                }
+                task::Output::Tried { run, outcome } => {
+                    let context =
+                        Context { tenure: &self.tenure, recovery: &self.recovery, runs: &mut self.runs, state };
+                    self.changes.handle_tried(run, outcome, context);
+                }
+                task::Output::Log(line) => log(&line),
+            }
+        }
+    }
+
+    /// The writes before this are committed.
+    fn release(&mut self, held: Held) {
+        let state = &mut self.state;
+        match held {
+            Held::Show(snapshot) => {
+                self.shown = Some(snapshot);
+                state.emit(Output::Publish);
+            }
+            Held::Output(output) => state.emit(output),
+            Held::Answer { id, result, .. } => state.emit(Output::Answer(id, result)),
+            Held::Reply(id, reply) => state.emit(Output::Reply(id, reply)),
+            Held::Entered(id, run) => {
+                let lease = self.tenure.live_lease(state.time.now);
+                self.delegator.handle_entered(id, run, lease, &mut self.runs, state);
+            }
+            Held::Adopted(run) => self.delegator.handle_adopted(run),
+            Held::Ended(report) => self.runs.report(report, true, state),
+        }
+    }
+
+    /// This leader will never know whether the writes before this are committed.
+    fn abandon(&mut self, held: Held) {
+        let state = &mut self.state;
+        match held {
+            Held::Show(_) | Held::Adopted(_) => {}
+            Held::Output(Output::Finished(_)) => {
+                state.emit(Output::Finished(Err(ProposeError::Unknown.to_string())));
+            }
+            Held::Output(output) => state.emit(output),
+            Held::Answer { id, otherwise, .. } => state.emit(Output::Answer(id, Err(otherwise))),
+            Held::Reply(id, _) | Held::Entered(id, _) => state.emit(Output::Reply(id, Reply::NotLeading)),
+            Held::Ended(report) => self.runs.report(report, false, state),
+        }
+    }
+
+    // What the driver shows.
+
+    /// The committed tasks. `None`: this agent does not lead, or has not read them yet.
+    pub fn snapshot(&self) -> Option<&Arc<Snapshot>> {
+        self.shown.as_ref().filter(|_| self.tenure.lease().is_some() || self.tenure.epoch().is_none())
+    }
+
+    /// The leadership of this agent, and its end.
+    pub fn tenure(&self) -> &Tenure {
+        &self.tenure
+    }
+
+    /// The files of this agent, with the records that it last knew as the leader.
+    pub fn roster(&self) -> &Roster {
+        &self.state.roster
+    }
+
+    /// Whether this agent follows a run that is not over.
+    pub fn has_runs(&self) -> bool {
+        !self.runs.is_empty()
+    }
+
+    /// Whether this run has a process, another attempt, or an end that is not reported yet.
+    pub fn is_open(&self, run: RunId) -> bool {
+        self.runs.has(run) || self.state.tasks.is_open(run)
+    }
+
+    /// The approved plan that a current run must apply. `Err`: this leader does not know the run at that process.
+    pub fn approved_plan(&self, from: &ExecutorProcess, run: RunId) -> Result<Option<(String, Arc<PlanView>)>, Reply> {
+        let task = self.runs.task_at(from, run).ok_or(Reply::NotLeading)?;
+        let is_approved = |plan: &&Arc<PlanView>| plan.decision.as_ref().is_some_and(|decision| decision.approved);
+        Ok(self.state.plans.get(task).filter(is_approved).map(|plan| (task.to_owned(), plan.clone())))
+    }
+}
+
+fn log(line: &task::Log) {
+    match line.level {
+        // The run itself has already logged its success and its duration.
+        task::Level::Info if line.run.is_some() => debug!(task = line.task, "{}", line.text),
+        task::Level::Info => info!(task = line.task, "{}", line.text),
+        task::Level::Warn => warn!(task = line.task, "{}", line.text),
+        task::Level::Error => error!(task = line.task, "{}", line.text),
+    }
+}

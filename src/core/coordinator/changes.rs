@@ -1,0 +1,245 @@
+//! The requests of operators, and the callers that wait for a run.
+//!
+//! As in CTS, a module is initialised and validated before it is created or enabled. With `run=now` a new task must also
+//! have run successfully. A requested run is stored until it is over, so that the next leader starts it if this one does
+//! not.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::context::Context;
+use super::state::State;
+use super::{Answer, CallId, ChangeError, Output, Plan, Request, RunMode};
+use crate::access::Caller;
+use crate::records::{RUN_REQUEST, RunRequest};
+use crate::task::{Outcome, Purpose, RunId, TaskError, TaskSpec};
+
+/// A request that waits for its trial run.
+#[derive(Debug)]
+struct Trial {
+    caller: CallId,
+    task: String,
+    purpose: Purpose,
+    next: Next,
+    /// The task was changed meanwhile. The older request must not undo that.
+    is_outdated: bool,
+}
+
+/// What follows a successful trial run.
+#[derive(Debug)]
+enum Next {
+    ShowPlan,
+    Create(Box<TaskSpec>, Caller),
+    Enable(Caller),
+}
+
+/// The state of a request after its first step.
+enum Progress {
+    Changed(Answer),
+    Unchanged(Answer),
+    WaitsForRun,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Changes {
+    trials: BTreeMap<RunId, Trial>,
+    /// What the inspections that have just ended have found.
+    plans: BTreeMap<RunId, Plan>,
+    /// The tickets of the stored requests whose run is not over, by task.
+    stored: BTreeMap<String, BTreeSet<u64>>,
+    /// The callers that wait for the end of a run, by ticket.
+    waiting: BTreeMap<u64, CallId>,
+}
+
+impl Changes {
+    /// A new leader has found these requests.
+    pub(super) fn begin(&mut self, requests: &BTreeMap<String, RunRequest>) {
+        self.stored = requests.iter().map(|(task, request)| (task.clone(), [request.ticket].into())).collect();
+    }
+
+    /// The next leader starts the stored requests, but it does not know who waits.
+    pub(super) fn end(&mut self, state: &mut State) {
+        let Self { trials, waiting, .. } = std::mem::take(self);
+        for Trial { caller, purpose, .. } in trials.into_values() {
+            // After a run with effects the client must not repeat the request by itself.
+            let error = if purpose == Purpose::Apply { ChangeError::Lost } else { ChangeError::NotLeading };
+            state.emit(Output::Answer(caller, Err(error)));
+        }
+        for caller in waiting.into_values() {
+            state.emit(Output::Answer(caller, Err(ChangeError::Lost)));
+        }
+    }
+
+    /// Serves a request as the leader.
+    pub(super) fn handle(&mut self, id: CallId, request: Request, mut cx: Context<'_>) {
+        let done = |()| Progress::Changed(Answer::Done);
+        let progress = match request {
+            Request::Create { by, spec, run } => self.create(id, *spec, run, by, &mut cx),
+            Request::Delete { by, task } => cx.delete(&task, &by).map(|()| self.outdate(&task)).map(done),
+            Request::SetEnabled { by, task, enabled, run } => self.set_enabled(id, &task, enabled, run, by, &mut cx),
+            Request::Run { by, task } => cx.task(&task).and_then(|_| self.request_run(&task, &by, cx.state)).map(done),
+            Request::Cancel { by, task, force } => {
+                cx.cancel(&task, by, force).map(Answer::Cancelled).map(Progress::Changed)
+            }
+            Request::Decide { by, task, plan, approved } => cx.decide(&task, plan, approved, &by).and_then(|decided| {
+                if approved {
+                    self.request_run(&task, &by, cx.state)?;
+                }
+                Ok(Progress::Changed(Answer::Decided(decided)))
+            }),
+            Request::Drain { by, member, drained } => cx.drain(&member, drained, &by).map(done),
+            Request::ShowInputs { task } => cx.inputs(&task).map(Answer::Inputs).map(Progress::Unchanged),
+            Request::Reload(_) | Request::StepDown | Request::Leave => unreachable!("any agent handles these"),
+        };
+        match progress {
+            Ok(Progress::Changed(answer)) => cx.state.answer(id, Ok(answer)),
+            Ok(Progress::Unchanged(answer)) => cx.state.answer_unchanged(id, Ok(answer)),
+            Ok(Progress::WaitsForRun) => {}
+            Err(error) => cx.state.answer_unchanged(id, Err(error)),
+        }
+    }
+
+    fn create(
+        &mut self,
+        id: CallId,
+        spec: TaskSpec,
+        run: RunMode,
+        by: Caller,
+        cx: &mut Context<'_>,
+    ) -> Result<Progress, ChangeError> {
+        cx.check_new(&spec)?;
+        let purpose = match run {
+            RunMode::Inspect => return self.try_out(id, spec, Purpose::Inspect, Next::ShowPlan, cx),
+            RunMode::Now if spec.enabled => Purpose::Apply,
+            _ if spec.module().is_some() => Purpose::Prepare,
+            // Another definition is tried under this name, or its process has not ended.
+            _ if cx.state.tasks.all_specs().any(|other| other.name == spec.name) => {
+                return Err(TaskError::Active(spec.name).into());
+            }
+            _ => return cx.create(spec, &by).map(|()| Progress::Changed(Answer::Done)),
+        };
+        self.try_out(id, spec.clone(), purpose, Next::Create(Box::new(spec), by), cx)
+    }
+
+    fn set_enabled(
+        &mut self,
+        id: CallId,
+        task: &str,
+        enabled: bool,
+        run: RunMode,
+        by: Caller,
+        cx: &mut Context<'_>,
+    ) -> Result<Progress, ChangeError> {
+        let before = cx.task(task)?;
+        let needs_check = enabled && !before.enabled && before.module().is_some();
+        let spec = TaskSpec { enabled, ..before };
+        match run {
+            RunMode::Inspect if !enabled => return Ok(Progress::Unchanged(Answer::Plan(Plan::default()))),
+            RunMode::Inspect => return self.try_out(id, spec, Purpose::Inspect, Next::ShowPlan, cx),
+            RunMode::Later if needs_check => return self.try_out(id, spec, Purpose::Prepare, Next::Enable(by), cx),
+            // The answer would wait for a run that may hang.
+            RunMode::Now if enabled && cx.state.tasks.is_running(task) => {
+                return Err(TaskError::Active(task.to_owned()).into());
+            }
+            RunMode::Now if enabled && cx.tenure.is_handing_over() => return Err(ChangeError::NotLeading),
+            RunMode::Now | RunMode::Later => {}
+        }
+        cx.set_enabled(task, enabled, &by)?;
+        self.outdate(task);
+        if run == RunMode::Later || !enabled {
+            return Ok(Progress::Changed(Answer::Done));
+        }
+        let time = cx.state.time;
+        self.waiting.insert(cx.state.tasks.trigger_by(task, Some(by.kept()), time.now, time.wall)?, id);
+        Ok(Progress::WaitsForRun)
+    }
+
+    // Requested runs.
+
+    fn request_run(&mut self, task: &str, by: &Caller, state: &mut State) -> Result<(), ChangeError> {
+        let by = Some(by.kept());
+        let ticket = state.tasks.trigger_by(task, by.clone(), state.time.now, state.time.wall)?;
+        self.stored.entry(task.to_owned()).or_default().insert(ticket);
+        state.recorder.write([RUN_REQUEST.put(task, &RunRequest { ticket, by })]);
+        Ok(())
+    }
+
+    /// The run with this ticket has ended, with all its attempts, or will not start.
+    pub(super) fn handle_served(&mut self, ticket: u64, task: &str, error: Option<String>, state: &mut State) {
+        if self.stored.get_mut(task).is_some_and(|tickets| tickets.remove(&ticket) && tickets.is_empty()) {
+            self.stored.remove(task);
+            state.recorder.write([RUN_REQUEST.delete(task)]);
+        }
+        if let Some(caller) = self.waiting.remove(&ticket) {
+            let error = error.map(|error| ChangeError::Failed(format!("Unable to run the task: {error}")));
+            state.answer(caller, error.map_or(Ok(Answer::Done), Err));
+        }
+    }
+
+    // Trial runs.
+
+    fn try_out(
+        &mut self,
+        caller: CallId,
+        spec: TaskSpec,
+        purpose: Purpose,
+        next: Next,
+        cx: &mut Context<'_>,
+    ) -> Result<Progress, ChangeError> {
+        let (task, state) = (spec.name.clone(), &mut *cx.state);
+        // A task that was deleted after the death of a leader may still have a run.
+        if cx.recovery.alive(&task, state).is_some() {
+            return Err(TaskError::Active(task).into());
+        }
+        if !state.settings.has_consul && !spec.queries().is_empty() {
+            return Err(ChangeError::Invalid("the task uses Consul, but this agent has no `consul` block".to_owned()));
+        }
+        let by = if let Next::Create(_, by) | Next::Enable(by) = &next { Some(by.kept()) } else { None };
+        let run = state.tasks.begin_trial(spec, purpose, by, state.time.now, state.time.wall)?;
+        self.trials.insert(run, Trial { caller, task, purpose, next, is_outdated: false });
+        state.watch();
+        Ok(Progress::WaitsForRun)
+    }
+
+    fn outdate(&mut self, task: &str) {
+        for trial in self.trials.values_mut().filter(|trial| trial.task == task) {
+            trial.is_outdated = true;
+        }
+    }
+
+    pub(super) fn note_plan(&mut self, run: RunId, plan: Option<Plan>) {
+        self.plans.extend(plan.map(|plan| (run, plan)));
+    }
+
+    pub(super) fn take_plan(&mut self, run: RunId) -> Plan {
+        self.plans.remove(&run).unwrap_or_default()
+    }
+
+    /// A trial run is over.
+    pub(super) fn handle_tried(&mut self, run: RunId, outcome: Outcome, mut cx: Context<'_>) {
+        let plan = self.take_plan(run);
+        let Some(Trial { caller, task, purpose, next, is_outdated }) = self.trials.remove(&run) else { return };
+        let only_looked = purpose != Purpose::Apply;
+        let result = ChangeError::of_trial(outcome).and_then(|()| match next {
+            Next::ShowPlan => Ok(Answer::Plan(plan)),
+            Next::Create(spec, by) => cx.create(*spec, &by).map(|()| Answer::Done),
+            Next::Enable(_) if is_outdated => Err(ChangeError::Conflict(format!(
+                "task '{task}' was changed while it was inspected, so it was not enabled: try again"
+            ))),
+            Next::Enable(by) => cx.set_enabled(&task, true, &by).map(|()| Answer::Done),
+        });
+        if cx.state.tasks.is_provisional(&task) {
+            cx.state.tasks.remove(&task, cx.state.time.now, cx.state.time.wall);
+            cx.state.watch();
+            // The files of another agent may have a task of this name, whose events stay.
+            if !cx.state.roster.is_known(&task) {
+                cx.forget(&task);
+            }
+        }
+        if only_looked && result != Ok(Answer::Done) {
+            cx.state.answer_unchanged(caller, result);
+        } else {
+            cx.state.answer(caller, result);
+        }
+    }
+}

@@ -1,0 +1,292 @@
+//! The changes that a request makes at once: to the list of tasks, to a run, a plan or a member.
+
+use std::time::Duration;
+
+use quorate_proto::MemberId;
+use tracing::info;
+use uuid::Uuid;
+
+use super::recovery::Recovery;
+use super::runs::Runs;
+use super::state::State;
+use super::{Answer, CallId, CancelledReport, ChangeError, InputsView, Tenure};
+use crate::access::Caller;
+use crate::records::plans::{Decision, PlanView};
+use crate::records::{self, APPROVAL, CANCELLATION, Cancellation, DRAINED, Owner, RUN_REQUEST, TASK};
+use crate::roster::{Difference, Write};
+use crate::rules::Rule;
+use crate::task::{RunId, TaskError, TaskSpec, Trigger};
+
+/// Limit of tasks that the API lets grow the store. Each has up to 20 registers besides its logs and its state.
+const TASKS_MAX: usize = 20_000;
+
+/// The parts of the coordinator that a request reads and changes. An error of a method means that nothing has changed.
+pub(super) struct Context<'a> {
+    pub(super) tenure: &'a Tenure,
+    pub(super) recovery: &'a Recovery,
+    pub(super) runs: &'a mut Runs,
+    pub(super) state: &'a mut State,
+}
+
+impl Context<'_> {
+    /// The definition of a task that may be changed.
+    pub(super) fn task(&self, task: &str) -> Result<TaskSpec, ChangeError> {
+        self.state.check_decodable(task)?;
+        self.state.roster.task(task).ok_or_else(|| ChangeError::Unknown(task.to_owned()))
+    }
+
+    /// Checks that this task may be created, and returns its record.
+    pub(super) fn check_new(&self, spec: &TaskSpec) -> Result<Write, ChangeError> {
+        let state = &*self.state;
+        state.check_decodable(&spec.name)?;
+        if state.tasks.being_removed().any(|removed| removed.name == spec.name) {
+            return Err(ChangeError::Exists(spec.name.clone()));
+        }
+        let write = state.roster.create(spec.clone(), state.time.wall.timestamp())?;
+        if state.roster.records().len() >= TASKS_MAX {
+            return Err(ChangeError::Conflict(format!("there are {TASKS_MAX} tasks, which is the limit: delete some")));
+        }
+        let providers = state.tasks.all_specs().map(|other| state.shared_provider([other, spec]));
+        let conflict = providers.take_while(|_| !state.settings.committing_providers.is_empty()).flatten().next();
+        conflict.map_or(Ok(write), |conflict| Err(ChangeError::Invalid(conflict)))
+    }
+
+    /// Creates a task, which may be provisional.
+    pub(super) fn create(&mut self, spec: TaskSpec, by: &Caller) -> Result<(), ChangeError> {
+        let (now, wall) = (self.state.time.now, self.state.time.wall);
+        let write = self.check_new(&spec)?.noting("created", &by.kept(), wall.timestamp());
+        info!(task = write.task, by = by.kept(), "task created through the API");
+        self.state.record_task(&write);
+        self.state.roster.apply(write);
+        let task = spec.name.clone();
+        if self.state.tasks.is_provisional(&task) {
+            self.state.tasks.confirm(&task, now, wall);
+            self.state.record_history(&task);
+        } else {
+            self.state.tasks.add(spec, now, wall);
+            self.wait_for_former_run(&task);
+            self.state.watch();
+        }
+        Ok(())
+    }
+
+    /// A new task waits for the run of a deleted one with its name, whose leader has died.
+    fn wait_for_former_run(&mut self, task: &str) {
+        let time = self.state.time;
+        if let Some(it) = self.recovery.alive(task, self.state) {
+            self.state.tasks.hold_until(task, &it.run.entered.agent, it.until, time.now, time.wall);
+        }
+    }
+
+    pub(super) fn delete(&mut self, task: &str, by: &Caller) -> Result<(), ChangeError> {
+        let time = self.state.time;
+        match self.state.roster.delete(task) {
+            Ok(write) => {
+                let write = write.noting("deleted", &by.kept(), time.wall.timestamp());
+                self.state.record_task(&write);
+                self.state.roster.apply(write);
+                self.state.tasks.remove(task, time.now, time.wall);
+                self.state.watch();
+            }
+            Err(_) if self.state.undecodable.contains_key(task) => self.state.recorder.write([TASK.delete(task)]),
+            Err(_) if self.state.tasks.being_removed().any(|removed| removed.name == task) => return Ok(()),
+            Err(error) => return Err(error.into()),
+        }
+        info!(task, by = by.kept(), "task deleted through the API");
+        self.forget(task);
+        Ok(())
+    }
+
+    /// Deletes what is stored about a task that does not exist. Its fence stays until its run is certainly over (O5).
+    pub(super) fn forget(&mut self, task: &str) {
+        self.state.forget_task(task);
+        let may_run = self.runs.has_task(task) || self.recovery.has(task);
+        if !may_run || !self.state.settings.rules.keep(Rule::FenceOutlivesTask) {
+            self.state.recorder.write(records::forget(Owner::Run, task));
+        }
+    }
+
+    pub(super) fn set_enabled(&mut self, task: &str, enabled: bool, by: &Caller) -> Result<(), ChangeError> {
+        let state = &mut *self.state;
+        let (what, at) = (if enabled { "enabled" } else { "disabled" }, state.time.wall.timestamp());
+        let write = state.roster.set_enabled(task, enabled, at)?.noting(what, &by.kept(), at);
+        state.tasks.set_enabled(task, enabled, state.time.now, state.time.wall)?;
+        state.record_task(&write);
+        state.roster.apply(write);
+        Ok(())
+    }
+
+    /// The files of this leader have these tasks now.
+    pub(super) fn reload(mut self, id: CallId, files: Vec<TaskSpec>) {
+        let (now, wall) = (self.state.time.now, self.state.time.wall);
+        let mut roster = self.state.roster.clone();
+        let (difference, writes) = roster.reload(files, wall.timestamp());
+        let tasks = roster.tasks();
+        // The tasks of the API come last, and had the provider first.
+        if let Some(conflict) = self.state.shared_provider(tasks.iter().rev()) {
+            return self.state.answer_unchanged(id, Err(ChangeError::Invalid(conflict)));
+        }
+        log_reload(&difference);
+        self.state.roster = roster;
+        self.state.tasks.replace(tasks, now, wall);
+        for write in writes {
+            if write.record.is_none() {
+                self.forget(&write.task);
+            }
+            if !self.state.undecodable.contains_key(&write.task) {
+                self.state.record_task(&write);
+            }
+            self.state.recorder.end_decision();
+        }
+        for task in &difference.added {
+            self.wait_for_former_run(task);
+            let why = self.state.check_decodable(task).err();
+            self.state.tasks.block(task, why.map(|why| why.to_string()));
+        }
+        self.state.tasks.handle_reload(difference.added.iter().chain(&difference.changed), now, wall);
+        self.state.watch();
+        self.state.prepare_disabled();
+        self.state.answer(id, Ok(Answer::Reloaded(difference)));
+    }
+
+    /// Stops the run of a task at once, and stores that, so that no later leader starts it again.
+    pub(super) fn cancel(&mut self, task: &str, by: Caller, force: bool) -> Result<CancelledReport, ChangeError> {
+        let state = &mut *self.state;
+        let (text, grace) = (format!("cancelled by {by}"), force.then_some(Duration::ZERO));
+        // The next leader does not repeat trial runs, so nothing is stored.
+        if let Some((run, started)) = state.tasks.cancel_trial(task, &text) {
+            info!(task, %run, by = %by, "the trial run is cancelled");
+            let ends_within = started.then(|| self.runs.cancel(run, &text, grace, state));
+            let (start_time, trigger) = (state.time.wall, Trigger::Request.as_str().to_owned());
+            return Ok(CancelledReport { run: run.0, start_time, trigger, by: text, ends_within, queued: None });
+        }
+        let cancelling = state.tasks.cancel(task, &text, state.time.now, state.time.wall)?;
+        let event = &cancelling.event;
+        let text = event.error.clone().unwrap_or(text);
+        info!(task, run = %event.id, by = %by, force, "the run is cancelled");
+        let ends_within = cancelling.started.then(|| self.runs.cancel(RunId(event.id), &text, grace, state));
+        if !cancelling.deleted {
+            state.recorder.write([CANCELLATION.put(task, &Cancellation::new(&cancelling, by))]);
+        }
+        if !cancelling.promised {
+            // The requested run, if there is one, is the cancelled one.
+            state.recorder.write([RUN_REQUEST.delete(task)]);
+        }
+        let (start_time, trigger, queued) =
+            (event.start_time, event.trigger.clone(), cancelling.queued.map(Trigger::as_str));
+        Ok(CancelledReport { run: event.id, start_time, trigger, by: text, ends_within, queued })
+    }
+
+    /// Stores the decision about the waiting plan. `plan` is its id, so that nobody decides about one that they have not
+    /// read. The caller requests the run that applies it.
+    pub(super) fn decide(
+        &mut self,
+        task: &str,
+        plan: Uuid,
+        approved: bool,
+        by: &Caller,
+    ) -> Result<PlanView, ChangeError> {
+        self.task(task)?;
+        let state = &mut *self.state;
+        let shown = state.plans.get(task).ok_or_else(|| ChangeError::no_plan(task))?;
+        may_decide(task, shown, plan)?;
+        match state.tasks.check_idle(task) {
+            Err(TaskError::Active(_)) if approved => {
+                return Err(ChangeError::Conflict(format!(
+                    "task '{task}' has a current or waiting run, which may make a new plan: check again (quorate task \
+                     plan {task})"
+                )));
+            }
+            Err(error) if approved => return Err(error.into()),
+            _ => {}
+        }
+        let by = by.kept();
+        info!(task, %plan, by, "{}", if approved { "the plan is approved" } else { "the plan is rejected" });
+        let decision = Decision { plan, approved, by, at: state.time.wall.timestamp() };
+        state.recorder.write([APPROVAL.put(task, &decision)]);
+        let decided = PlanView { decision: Some(decision), ..PlanView::clone(shown) };
+        state.plans.insert(task.to_owned(), decided.clone().into());
+        Ok(decided)
+    }
+
+    pub(super) fn drain(&mut self, member: &MemberId, drained: bool, by: &Caller) -> Result<(), ChangeError> {
+        let state = &mut *self.state;
+        if state.tasks.assigner().is_none() {
+            let text = "the leader alone executes runs here, so no member can be drained: set executors = \"members\" in the \
+                        `cluster` block of all agents, or let the leader step down";
+            return Err(ChangeError::Invalid(text.to_owned()));
+        }
+        if drained && !state.view.members.iter().any(|it| it.id == *member) {
+            return Err(ChangeError::Invalid(format!("there is no member {member}")));
+        }
+        info!(%member, drained, %by, "the member {}", if drained { "takes no new runs" } else { "takes runs again" });
+        state.tasks.drain(member, drained, state.time.now, state.time.wall);
+        let member = member.as_str();
+        state.recorder.write([if drained { DRAINED.put(member, &by.kept()) } else { DRAINED.delete(member) }]);
+        Ok(())
+    }
+
+    /// The inputs of a run that would start now.
+    pub(super) fn inputs(&self, task: &str) -> Result<InputsView, ChangeError> {
+        let spec = self.task(task)?;
+        let inputs = self.state.tasks.inputs_for(&spec);
+        let missing = spec.queries().into_iter().filter(|query| !inputs.data.contains_key(query));
+        Ok(InputsView { missing: missing.map(|query| query.to_string()).collect(), inputs: inputs.document(&spec) })
+    }
+}
+
+/// Checks that this is the newest plan and that it is not decided yet.
+fn may_decide(task: &str, shown: &PlanView, plan: Uuid) -> Result<(), ChangeError> {
+    let conflict = match &shown.decision {
+        _ if shown.id != plan => format!(
+            "the plan {plan} of task '{task}' is not the newest: {} replaced it. Read that one first (quorate task plan \
+             {task})",
+            shown.id
+        ),
+        None => return Ok(()),
+        Some(Decision { approved: true, by, .. }) => {
+            format!("the plan {plan} of task '{task}' is approved already, by {by}")
+        }
+        Some(Decision { by, .. }) => {
+            format!("the plan {plan} of task '{task}' was rejected by {by}: `quorate task run {task}` makes a new one")
+        }
+    };
+    Err(ChangeError::Conflict(conflict))
+}
+
+fn log_reload(difference: &Difference) {
+    let Difference { added, changed, removed, still_deleted } = difference;
+    if difference.is_empty() {
+        info!("configuration reloaded: no task changed");
+    } else {
+        info!(
+            added = added.join(","),
+            changed = changed.join(","),
+            removed = removed.join(","),
+            "configuration reloaded"
+        );
+    }
+    if !still_deleted.is_empty() {
+        info!(tasks = still_deleted.join(","), "the files define tasks that the API deleted: they stay deleted");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::records::plans;
+
+    #[test]
+    fn only_the_plan_that_waits_can_be_decided() {
+        let waits = plans::sample(1).shown(None);
+        let decided = |approved| {
+            let decision = Decision { plan: waits.id, approved, by: "token b".to_owned(), at: 9 };
+            PlanView { decision: Some(decision), ..waits.clone() }
+        };
+        let refused = |shown: &PlanView, plan| may_decide("web", shown, plan).unwrap_err().to_string();
+        assert_eq!(may_decide("web", &waits, waits.id), Ok(()));
+        assert!(refused(&waits, Uuid::from_u128(2)).contains("is not the newest"));
+        assert!(refused(&decided(true), waits.id).contains("approved already, by token b"));
+        assert!(refused(&decided(false), waits.id).contains("was rejected by token b"));
+    }
+}

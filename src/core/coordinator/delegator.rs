@@ -1,0 +1,354 @@
+//! The leader's side of delegation: which members execute runs, and the answers to their calls. The rules D1 to D7 are in
+//! [`crate::delegation`].
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use chrono::{Local, TimeZone};
+use quorate_proto::{BootNonce, MemberId};
+use tracing::{debug, info, warn};
+use uuid::Uuid;
+
+use super::recorder::Held;
+use super::recovery::{FormerRun, Recovery};
+use super::runs::{Attempt, Runs};
+use super::state::State;
+use super::{CallId, Output};
+use crate::cluster::Lease;
+use crate::cluster::member::MemberState;
+use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd, RunQuery};
+use crate::delegation::{self, Assignment, Delegations};
+use crate::journal;
+use crate::task::spec::Executor;
+use crate::task::{AdoptedRun, Purpose, RunId, Start, Trigger};
+
+/// Interval of the check for runs that are certainly over, and for silent members.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// A member that has asked nothing for so long executes no runs.
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The number of remembered ends. With them the leader can answer again if an executor did not get the first answer.
+const ENDS_MAX: usize = 1024;
+const NOT_NEEDED: &str = "the run is not needed any more";
+const UNKNOWN: &str = "the run is unknown here";
+
+/// A member that executes runs.
+#[derive(Debug)]
+struct Member {
+    executor: Executor,
+    boot: BootNonce,
+    /// When it last asked.
+    heard: Duration,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Delegator {
+    delegations: Delegations,
+    members: BTreeMap<MemberId, Member>,
+    /// Adopted runs that get no authority before the journal has them under this epoch.
+    adopting: BTreeSet<RunId>,
+    /// The number of bytes of each run's log that this leader has.
+    logs: BTreeMap<RunId, u64>,
+    /// The newest attempts whose end was reported.
+    ends: VecDeque<(Uuid, u32)>,
+    next_check: Option<Duration>,
+}
+
+impl Delegator {
+    /// The other members that execute runs.
+    pub(super) fn members(&self) -> BTreeMap<MemberId, Executor> {
+        self.members.iter().map(|(id, member)| (id.clone(), member.executor.clone())).collect()
+    }
+
+    /// The leadership is over: the next leader decides about these runs.
+    pub(super) fn end(&mut self, runs: &mut Runs, state: &mut State) {
+        *self = Self::default();
+        for run in runs.delegated() {
+            runs.abandon(run, state);
+        }
+    }
+
+    /// Starts an attempt where its task has placed it. This is the only way in which one starts.
+    pub(super) fn start(&mut self, mut start: Start, runs: &mut Runs, state: &mut State) {
+        let (run, member) = (start.run, start.executor.take());
+        let process =
+            member.as_ref().and_then(|id| Some(ExecutorProcess { id: id.clone(), boot: self.members.get(id)?.boot }));
+        runs.begin(run, Attempt::new(&start, process.clone(), state));
+        let refusal = match (member, process) {
+            _ if self.delegations.has_task(&start.task) => "a run of the task on another member is not over".to_owned(),
+            (None, _) => return state.emit(Output::Run(Box::new(start))),
+            (Some(member), None) => format!("{member} is not available any more"),
+            (Some(member), Some(process)) => {
+                let (task, epoch, trigger) = (&start.task, start.epoch, start.trigger.as_str());
+                let tried = if start.attempt == 0 { String::new() } else { format!(", retry {}", start.attempt) };
+                info!(task, %run, %epoch, %member, trigger, "{member} executes the run{tried}");
+                self.delegations.assign(assignment(task, run, start.attempt, process, start.spec.grace));
+                return state.emit(Output::Assign(Box::new(start), member));
+            }
+        };
+        runs.end(run, RunEnd::not_begun(refusal), state);
+    }
+
+    pub(super) fn handle_not_assigned(
+        &mut self,
+        run: RunId,
+        attempt: u32,
+        why: String,
+        runs: &mut Runs,
+        state: &mut State,
+    ) {
+        let Some(it) = self.delegations.executor(run.0).filter(|it| it.attempt == attempt) else { return };
+        state.tasks.handle_refusal(&it.task, &it.executor, why.clone(), state.time.now, state.time.wall);
+        debug!(%run, refused = why, "the run is withdrawn; it may have begun even so");
+        self.withdraw(run, why, runs, state);
+    }
+
+    /// The run gets no more authority. If it has begun, its end is still awaited.
+    pub(super) fn withdraw(&mut self, run: RunId, why: String, runs: &mut Runs, state: &mut State) {
+        if self.delegations.withdraw(run.0) {
+            runs.end_unseen(run, why, state);
+        }
+    }
+
+    /// Answers an executor out of this live lease (D3). Without `recovery`, no run of a former leader is adopted now.
+    pub(super) fn handle_call(
+        &mut self,
+        id: CallId,
+        call: Call,
+        lease: Lease,
+        recovery: Option<&mut Recovery>,
+        runs: &mut Runs,
+        state: &mut State,
+    ) {
+        let reply = match call {
+            Call::Ask { from, labels, capacity, runs: asked } => {
+                let capacity = usize::try_from(capacity).unwrap_or(usize::MAX);
+                self.note_member(&from, Executor { labels: labels.into_iter().collect(), capacity }, state);
+                self.answer(&from, &asked, lease, recovery, runs, state)
+            }
+            Call::Begin { from, run, attempt } => {
+                let run = RunId(Uuid::from_bytes(run));
+                if self.delegations.enter(&from.attempt(run.0, attempt)) {
+                    runs.enter(run, state);
+                    return state.recorder.hold(Held::Entered(id, run));
+                }
+                Reply::Refused(NOT_NEEDED.to_owned())
+            }
+            Call::Ended { from, run, attempt, end } => {
+                if self.ended(&from.attempt(Uuid::from_bytes(run), attempt), end, runs, state) {
+                    // Until this answer the executor keeps the end for the next leader.
+                    return state.recorder.hold(Held::Reply(id, Reply::Done));
+                }
+                // The executor then asks about the run, and learns whether it may go on.
+                Reply::Refused(UNKNOWN.to_owned())
+            }
+            Call::Log { from, run, at, next, text } => {
+                let run = RunId(Uuid::from_bytes(run));
+                match self.logs.get_mut(&run).filter(|_| runs.task_at(&from, run).is_some()) {
+                    Some(have) if *have == at => {
+                        state.emit(Output::Log(run, text));
+                        *have = next;
+                        Reply::Have(next)
+                    }
+                    Some(have) => Reply::Have(*have),
+                    None => Reply::Refused(UNKNOWN.to_owned()),
+                }
+            }
+            call => return runs.handle_call(id, call, state),
+        };
+        state.emit(Output::Reply(id, reply));
+    }
+
+    fn note_member(&mut self, from: &ExecutorProcess, executor: Executor, state: &mut State) {
+        let now = state.time.now.mono;
+        self.next_check.get_or_insert(now + CHECK_INTERVAL);
+        // A member that is leaving asks about its runs until they have ended, but it gets no new runs.
+        if !is_up(&from.id, state) {
+            return;
+        }
+        let before =
+            self.members.insert(from.id.clone(), Member { executor: executor.clone(), boot: from.boot, heard: now });
+        if before.is_none_or(|before| before.executor != executor || before.boot != from.boot) {
+            info!(member = %from.id, capacity = executor.capacity, "a member is available as an executor");
+            self.report_members(state);
+        }
+    }
+
+    fn report_members(&self, state: &mut State) {
+        state.tasks.handle_executors(self.members(), state.time.now, state.time.wall);
+    }
+
+    /// Says which of these runs may go on (D5). An undecided one is neither extended nor stopped.
+    fn answer(
+        &mut self,
+        from: &ExecutorProcess,
+        asked: &[RunQuery],
+        lease: Lease,
+        mut recovery: Option<&mut Recovery>,
+        runs: &mut Runs,
+        state: &mut State,
+    ) -> Reply {
+        let (mut undecided, mut attempts) = (Vec::new(), Vec::new());
+        for query in asked {
+            let run = RunId(Uuid::from_bytes(query.run));
+            let has_ended = self.ends.contains(&(run.0, query.attempt));
+            let is_former = query.begun && !has_ended && self.delegations.executor(run.0).is_none();
+            if is_former
+                && let Some(former) = recovery.as_mut().and_then(|it| it.adopt(&query.task, run.0, from, state))
+            {
+                self.adopt(query, from, former, lease, runs, state);
+            }
+            if has_ended || self.adopting.contains(&run) || is_former && recovery.is_none() {
+                undecided.push(query.run);
+            } else {
+                attempts.push(from.attempt(run.0, query.attempt));
+            }
+        }
+        let (left, keep) = (lease.left(state.time.now), state.settings.delegation.keep);
+        let answer = self.delegations.answer(&attempts, left + keep, state.time.now.mono);
+        undecided.extend(answer.undecided.into_iter().map(Uuid::into_bytes));
+        let runs = answer.go_on.into_iter().map(Uuid::into_bytes).collect();
+        Reply::Authority { epoch: lease.epoch(), left, keep, runs, undecided }
+    }
+
+    /// Continues a run of a former leader under this epoch (D7).
+    fn adopt(
+        &mut self,
+        query: &RunQuery,
+        from: &ExecutorProcess,
+        former: FormerRun,
+        lease: Lease,
+        runs: &mut Runs,
+        state: &mut State,
+    ) {
+        let (task, run, epoch) = (query.task.clone(), RunId(Uuid::from_bytes(query.run)), lease.epoch());
+        let (now, wall, grace) = (state.time.now, state.time.wall, query.grace);
+        // The former leader's authority counts until this one gives its own.
+        let lasts = former.until.saturating_sub(now.mono + journal::wait(grace));
+        self.delegations.adopt(assignment(&task, run, query.attempt, from.clone(), grace), lasts, now.mono);
+        let trigger = Trigger::parse(&query.trigger).unwrap_or(Trigger::TakeOver);
+        let (purpose, executor) = (Purpose::of(trigger), Some(from.clone()));
+        runs.begin(run, Attempt { task: task.clone(), epoch, purpose, grace, executor, since: now.mono, start: None });
+        runs.enter(run, state);
+        let adopted = AdoptedRun {
+            task: task.clone(),
+            run,
+            executor: from.id.clone(),
+            trigger,
+            began: Local.timestamp_micros(query.began).single().unwrap_or(wall),
+            attempt: query.attempt,
+            tickets: query.tickets.clone(),
+            inputs: former.run.inputs.filter(|stored| stored.attempt == query.attempt).map(|stored| stored.hash),
+        };
+        let is_adopted = state.tasks.adopt(adopted, epoch, now, wall);
+        debug_assert!(is_adopted, "the task exists and has no run");
+        info!(task, %run, member = %from.id, %epoch, "the run of the former leader continues");
+        self.adopting.insert(run);
+        self.logs.insert(run, 0);
+        state.recorder.hold(Held::Adopted(run));
+        state.emit(Output::Delegated { task, run, is_adopted });
+    }
+
+    /// The journal has an adopted run under this epoch.
+    pub(super) fn handle_adopted(&mut self, run: RunId) {
+        self.adopting.remove(&run);
+    }
+
+    /// The journal has the start of a run, so it gets its first authority (D1).
+    pub(super) fn handle_entered(
+        &mut self,
+        id: CallId,
+        run: RunId,
+        lease: Option<Lease>,
+        runs: &mut Runs,
+        state: &mut State,
+    ) {
+        let (now, keep) = (state.time.now, state.settings.delegation.keep);
+        let reply = match (lease, runs.get(run)) {
+            (None, _) => {
+                // The lease may be missing only for a moment. In that case this leader must know that the run is over.
+                self.delegations.not_entered(run.0);
+                runs.end_unseen(run, "the leader had no lease when the run was about to begin".to_owned(), state);
+                Reply::NotLeading
+            }
+            (Some(lease), Some(attempt)) if self.delegations.entered(run.0, lease.left(now) + keep, now.mono) => {
+                self.logs.insert(run, 0);
+                state.emit(Output::Delegated { task: attempt.task.clone(), run, is_adopted: false });
+                let runs = vec![run.0.into_bytes()];
+                Reply::Authority { epoch: lease.epoch(), left: lease.left(now), keep, runs, undecided: Vec::new() }
+            }
+            (Some(_), _) => {
+                runs.end_unseen(run, "it was withdrawn before it began".to_owned(), state);
+                Reply::Refused(NOT_NEEDED.to_owned())
+            }
+        };
+        state.emit(Output::Reply(id, reply));
+    }
+
+    /// An executor reports the end of an attempt. Returns whether this leader knows the attempt.
+    fn ended(&mut self, attempt: &delegation::Attempt, end: RunEnd, runs: &mut Runs, state: &mut State) -> bool {
+        if self.delegations.ended(attempt) {
+            if self.ends.len() >= ENDS_MAX {
+                self.ends.pop_front();
+            }
+            self.ends.push_back((attempt.run, attempt.number));
+            runs.end(RunId(attempt.run), end, state);
+        }
+        self.ends.contains(&(attempt.run, attempt.number))
+    }
+
+    /// A guardian says that nothing is left of the runs of a process.
+    pub(super) fn handle_process_ended(&mut self, process: &ExecutorProcess, runs: &mut Runs, state: &mut State) {
+        let ExecutorProcess { id, boot } = process;
+        // A new process of that member may already be here.
+        if self.members.get(id).is_some_and(|member| member.boot == *boot) {
+            self.members.remove(id);
+        }
+        // This comes first, because the tasks then run elsewhere at once.
+        self.report_members(state);
+        for Assignment { task, run, .. } in self.delegations.process_ended(id, *boot) {
+            warn!(task, %run, member = %id, "the run ended because the process of its agent ended");
+            runs.end_unseen(RunId(run), format!("the process of {id} has ended"), state);
+        }
+    }
+
+    /// Looks for runs that are certainly over, and for members that are missing.
+    pub(super) fn handle_timeout(&mut self, has_lease: bool, runs: &mut Runs, state: &mut State) {
+        let now = state.time.now.mono;
+        let Some(next_check) = self.next_check.as_mut().filter(|at| **at <= now) else { return };
+        *next_check = now + CHECK_INTERVAL;
+        if !has_lease {
+            return;
+        }
+        let before = self.members.len();
+        self.members.retain(|id, member| now.saturating_sub(member.heard) < HEARTBEAT_TIMEOUT && is_up(id, state));
+        if self.members.len() != before {
+            self.report_members(state);
+        }
+        for Assignment { task, run, executor, .. } in self.delegations.take_over(now) {
+            info!(task, %run, member = %executor, "the run is certainly over: its member has been silent for too long");
+            runs.end_unseen(RunId(run), format!("{executor} is silent"), state);
+        }
+        let is_gone = |it: &&Assignment| self.members.get(&it.executor).is_none_or(|member| member.boot != it.boot);
+        let gone: Vec<Assignment> = self.delegations.not_begun().filter(is_gone).cloned().collect();
+        for Assignment { run, executor, .. } in gone {
+            self.withdraw(RunId(run), format!("{executor} is gone before it began"), runs, state);
+        }
+        self.logs.retain(|run, _| runs.get(*run).is_some());
+        runs.repeat_cancels(state);
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Duration> {
+        self.next_check
+    }
+}
+
+/// Whether a member is neither down nor has left, as far as this agent knows.
+fn is_up(id: &MemberId, state: &State) -> bool {
+    state.view.members.iter().any(|it| it.id == *id && matches!(it.state, MemberState::Alive | MemberState::Suspect))
+}
+
+fn assignment(task: &str, run: RunId, attempt: u32, from: ExecutorProcess, grace: Duration) -> Assignment {
+    let ExecutorProcess { id: executor, boot } = from;
+    Assignment { task: task.to_owned(), run: run.0, attempt, executor, boot, wait: journal::wait(grace) }
+}

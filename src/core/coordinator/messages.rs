@@ -1,0 +1,362 @@
+//! What goes into the coordinator and what comes out.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use chrono::{DateTime, Local};
+use quorate_proto::message::Entry;
+use quorate_proto::{Epoch, MemberId};
+use uuid::Uuid;
+
+use crate::access::Caller;
+use crate::cluster::{Lease, Now};
+use crate::delegation::DelegationTiming;
+use crate::delegation::calls::Reply;
+use crate::records::plans::PlanView;
+use crate::roster::{Difference, RosterError};
+use crate::rules::Rules;
+use crate::task::spec::Executor;
+use crate::task::{self, Outcome, Query, RunId, Start, TaskError, TaskSpec};
+
+/// The time of an input.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Time {
+    /// For leases and timers.
+    pub now: Now,
+    /// For schedules and people.
+    pub wall: DateTime<Local>,
+}
+
+/// The settings of the coordinator. They never change.
+#[derive(Debug, Clone)]
+pub struct Settings {
+    /// This agent.
+    pub me: MemberId,
+    /// What it does with its tasks.
+    pub mode: Mode,
+    /// There are, or may be, other agents.
+    pub clustered: bool,
+    /// It votes and never leads.
+    pub is_witness: bool,
+    /// Its configuration has a Consul.
+    pub has_consul: bool,
+    /// When tasks start.
+    pub tasks: task::Settings,
+    /// This agent as one of the members that execute runs. `None`: the leader executes all.
+    pub executor: Option<Executor>,
+    /// The times of delegated runs.
+    pub delegation: DelegationTiming,
+    /// The ids of the providers with `auto_commit`.
+    pub committing_providers: BTreeSet<String>,
+    /// The rules in force.
+    pub rules: Rules,
+}
+
+/// What an agent does with its tasks.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum Mode {
+    /// It watches and runs tasks until it is stopped.
+    #[default]
+    Daemon,
+    /// It runs every task once and stops.
+    Once,
+    /// It plans these tasks (empty: all), changes nothing, and stops.
+    Inspect(BTreeSet<String>),
+}
+
+/// The work of the driver for which a hand-over or the end of the agent waits.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Load {
+    /// Logs of runs are on their way to a majority.
+    pub writes_logs: bool,
+    /// This agent executes runs for another leader.
+    pub executes_for_others: bool,
+}
+
+/// Connects a request or call with its answer. The driver chooses it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CallId(pub u64);
+
+/// A request of an operator. Only the leader serves it, unless it says otherwise.
+#[derive(Debug, Clone)]
+#[expect(missing_docs, reason = "`by` is the caller; the other fields are named as in the API")]
+pub enum Request {
+    /// Create a task. With [`RunMode::Inspect`] the answer is its plan, and nothing changes.
+    Create { by: Caller, spec: Box<TaskSpec>, run: RunMode },
+    /// Delete a task. It is removed when its last run has ended.
+    Delete { by: Caller, task: String },
+    /// Enable or disable a task.
+    SetEnabled { by: Caller, task: String, enabled: bool, run: RunMode },
+    /// Run a task. The answer does not wait for the run.
+    Run { by: Caller, task: String },
+    /// Cancel the run of a task. The answer does not wait for its end.
+    Cancel { by: Caller, task: String, force: bool },
+    /// Approve or reject the waiting plan, if it has this id.
+    Decide { by: Caller, task: String, plan: Uuid, approved: bool },
+    /// Give a member no new runs, or end that.
+    Drain { by: Caller, member: MemberId, drained: bool },
+    /// The inputs of a run that would start now.
+    ShowInputs { task: String },
+    /// Any agent: these are the tasks of its files now. A follower answers [`Answer::Done`] and uses them when it leads.
+    Reload(Vec<TaskSpec>),
+    /// Hand over the leadership. The answer comes when it has ended.
+    StepDown,
+    /// Any agent: leave the cluster for good, then stop.
+    Leave,
+}
+
+/// How to run a task that is created, enabled or disabled.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum RunMode {
+    /// Do not run it now.
+    #[default]
+    Later,
+    /// Run it now and wait for the end.
+    Now,
+    /// Plan only: nothing changes.
+    Inspect,
+}
+
+/// The answer to a [`Request`] that was served.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Answer {
+    /// It is done.
+    Done,
+    /// To [`RunMode::Inspect`].
+    Plan(Plan),
+    /// To [`Request::Cancel`].
+    Cancelled(CancelledReport),
+    /// To [`Request::Decide`].
+    Decided(PlanView),
+    /// To [`Request::ShowInputs`].
+    Inputs(InputsView),
+    /// To [`Request::Reload`], on the leader.
+    Reloaded(Difference),
+    /// To [`Request::StepDown`]: the expected successor.
+    SteppedDown(MemberId),
+}
+
+/// The plan of a trial run.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Plan {
+    /// Whether the plan has any changes.
+    pub changes_present: bool,
+    /// The plan as Terraform prints it, for people.
+    pub text: String,
+}
+
+/// The current inputs of a task.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct InputsView {
+    /// The inputs by the name of the variable that a module gets.
+    pub inputs: serde_json::Map<String, serde_json::Value>,
+    /// Queries that Consul has not answered yet.
+    pub missing: Vec<String>,
+}
+
+/// A cancelled run, which a majority has stored.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CancelledReport {
+    /// The run.
+    pub run: Uuid,
+    /// When the run was decided.
+    pub start_time: DateTime<Local>,
+    /// The trigger.
+    pub trigger: String,
+    /// The caller that cancelled it.
+    pub by: String,
+    /// Time for its process to end by itself; `None`: no process was running, and the run is over.
+    pub ends_within: Option<Duration>,
+    /// The trigger that runs the task again afterwards.
+    pub queued: Option<&'static str>,
+}
+
+/// Why a request was refused.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ChangeError {
+    /// This agent does not lead. Nothing changed.
+    #[error("this agent does not lead")]
+    NotLeading,
+    /// There is already a task with this name.
+    #[error("task with name {0} already exists")]
+    Exists(String),
+    /// There is no task with this name.
+    #[error("a task with name '{0}' does not exist or has not been initialized yet")]
+    Unknown(String),
+    /// The definition of the task cannot work. The text is for people.
+    #[error("{0}")]
+    Invalid(String),
+    /// The trial run or another step failed, for this reason.
+    #[error("{0}")]
+    Failed(String),
+    /// The task is busy, or has nothing that the request could apply to. Nothing changed; ask again later.
+    #[error("{0}")]
+    Conflict(String),
+    /// Somebody cancelled the trial run. The text says who.
+    #[error("{0}")]
+    Cancelled(String),
+    /// The leadership ended before the answer, so it is unknown whether the change took effect.
+    #[error("leadership ended before the change was acknowledged; whether it took effect is unknown")]
+    Lost,
+}
+
+impl ChangeError {
+    /// The error for a task without a plan that waits.
+    pub fn no_plan(task: &str) -> Self {
+        Self::Conflict(format!("no plan of task '{task}' waits for approval"))
+    }
+
+    /// The error of a trial run, if it has failed.
+    pub(super) fn of_trial(outcome: Outcome) -> Result<(), Self> {
+        match outcome {
+            Outcome::Success | Outcome::Unchanged | Outcome::Planned(_) | Outcome::Drifted(_) => Ok(()),
+            Outcome::Failure(why) | Outcome::TimedOut(why) => Err(Self::Failed(why)),
+            Outcome::Interrupted(why) => Err(Self::Failed(format!("it was interrupted: {why}"))),
+            Outcome::Cancelled(by) => Err(Self::Cancelled(by)),
+        }
+    }
+}
+
+impl From<RosterError> for ChangeError {
+    fn from(error: RosterError) -> Self {
+        match error {
+            RosterError::Exists(task) => Self::Exists(task),
+            RosterError::Unknown(task) => Self::Unknown(task),
+        }
+    }
+}
+
+impl From<TaskError> for ChangeError {
+    fn from(error: TaskError) -> Self {
+        match error {
+            TaskError::Unknown(task) => Self::Unknown(task),
+            TaskError::NotLeading => Self::NotLeading,
+            TaskError::Active(_) | TaskError::Idle(..) => Self::Conflict(error.to_string()),
+            TaskError::Disabled(_) => Self::Failed(error.to_string()),
+        }
+    }
+}
+
+/// An action for the driver, in order.
+#[derive(Debug, Clone)]
+#[expect(missing_docs, reason = "the text of each variant explains its fields")]
+pub enum Output {
+    /// Pass this to the cluster.
+    Cluster(ClusterCommand),
+    /// Write this batch under this epoch, then call `handle_written`.
+    Propose(Epoch, Vec<Entry>),
+    /// Read `records::OF_COORDINATOR`, then call `handle_stored`.
+    Recover(Epoch),
+    /// The tasks start under this epoch. `since`: when its lease began. `unfinished`: runs that may still be alive.
+    TookOver { epoch: Epoch, since: Duration, tasks: usize, unfinished: usize },
+    /// The lease for runs and services from now on.
+    Lease(Option<Lease>),
+    /// The snapshot or the tenure has changed. Show that before the next output.
+    Publish,
+    /// Watch exactly these queries.
+    Watch(BTreeSet<Query>),
+    /// The answer to a request.
+    Answer(CallId, Result<Answer, ChangeError>),
+    /// The reply to a call.
+    Reply(CallId, Reply),
+    /// Execute this attempt here, then call `handle_run_ended`. No process starts before its `Call::Begin` is granted.
+    Run(Box<Start>),
+    /// Send this attempt to a member. Call `handle_not_assigned` unless it accepts.
+    Assign(Box<Start>, MemberId),
+    /// End a run of this agent, with this grace if it is not the run's own.
+    Cancel { task: String, run: RunId, by: String, grace: Option<Duration> },
+    /// Ask a member to end a run. Call `handle_cancel_unanswered` if it does not answer.
+    CancelAt { member: MemberId, run: RunId, by: String, grace: Option<Duration> },
+    /// End all runs of this agent under this epoch, except those that it executes for another leader.
+    StopRuns { epoch: Epoch, why: String },
+    /// End the runs that this agent executes for another leader, and accept none.
+    StopExecuting(String),
+    /// A run on another member has begun or is adopted. Its log arrives with [`Output::Log`].
+    Delegated { task: String, run: RunId, is_adopted: bool },
+    /// The next part of the log of a run on another member.
+    Log(RunId, String),
+    /// An attempt is over. Its end is committed, or this leader will not store it.
+    RunEnded(Box<RunReport>),
+    /// A new leader has found this run of `agent` without an end.
+    RunFound { task: String, run: RunId, agent: MemberId, epoch: Epoch },
+    /// End the log of a run whose leader was lost, with this last line.
+    CloseLog { epoch: Epoch, task: String, run: RunId, line: String },
+    /// Delete the logs of a deleted task.
+    ForgetLogs(Epoch, String),
+    /// The files apply. Write the directories of these disabled tasks, so that operators can look at them.
+    PrepareDisabled(Vec<TaskSpec>),
+    /// Ask the leader at this address to remove this agent from the voters.
+    AskForRemoval(SocketAddr),
+    /// The agent's work is done: stop it cleanly, or end it with this error.
+    Finished(Result<(), String>),
+}
+
+/// The calls of the same names of `Cluster`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ClusterCommand {
+    /// Hand over the leadership.
+    StepDown {
+        /// A text for people.
+        why: String,
+        /// This process never leads again.
+        leaving: bool,
+    },
+    /// Whether this leader has active runs, for which a hand-over to a lower id waits.
+    ActiveRuns(bool),
+    /// The hand-over may continue, because no run is alive here.
+    RunsStopped,
+    /// Give up the lease for good, for this reason. Runs may still be ending.
+    EndLease(String),
+    /// No run of the lost epoch is alive.
+    RunsEnded(Epoch),
+    /// Say goodbye.
+    Leave,
+}
+
+impl ClusterCommand {
+    /// Carries the command out.
+    pub fn apply(self, cluster: &mut crate::cluster::Cluster, now: Now) {
+        match self {
+            Self::StepDown { why, leaving } => cluster.step_down(&why, leaving, now),
+            Self::ActiveRuns(active) => cluster.handle_active_runs(active, now),
+            Self::RunsStopped => cluster.runs_stopped(now),
+            Self::EndLease(why) => cluster.end_lease(&why, now),
+            Self::RunsEnded(epoch) => cluster.runs_ended(epoch, now),
+            Self::Leave => cluster.leave(now),
+        }
+    }
+}
+
+/// The end of an attempt, for metrics, traces and logs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RunReport {
+    /// The task.
+    pub task: String,
+    /// The run.
+    pub run: RunId,
+    /// Its outcome. It is an interruption if a majority may not know the real one.
+    pub outcome: Outcome,
+    /// When it began, by `Now::mono`. `None`: it does not count, because it was not needed or only looked for a caller.
+    pub begun: Option<Duration>,
+    /// What happens to its log.
+    pub log: LogEnd,
+}
+
+/// What happens to the log of a run when an attempt ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LogEnd {
+    /// Store it under this epoch.
+    Store {
+        /// The epoch.
+        epoch: Epoch,
+        /// No attempt follows.
+        is_over: bool,
+    },
+    /// Leave it for the next attempt.
+    Continue,
+    /// End it without storing more.
+    Close,
+    /// Delete it.
+    Discard,
+}

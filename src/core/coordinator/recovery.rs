@@ -1,0 +1,328 @@
+//! What a new leader takes over: the stored tasks, and the runs whose end nobody saw.
+//!
+//! Nothing starts before the stored data is read (R8). The task of an interrupted run waits until that run is certainly
+//! over, also if the task is deleted and created again. Then the journal says so, and the run becomes an event.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use chrono::{DateTime, Local};
+use quorate_proto::identity::AgentRole;
+use quorate_proto::{Epoch, MemberId};
+use tracing::{debug, error, info, warn};
+use uuid::Uuid;
+
+use super::Output;
+use super::recorder::Held;
+use super::state::{State, undecodable};
+use crate::cluster::leadership::{Leaderships, Released};
+use crate::cluster::member::MemberState;
+use crate::delegation::calls::ExecutorProcess;
+use crate::delegation::{self, Inherited};
+use crate::journal::{self, EndedProcesses, Entered, Journal, NewestRun};
+use crate::records::plans::{self, PlanView};
+use crate::records::{self, Cancellation, Owner, Record, RunRequest, SteppedDown, Values, history};
+use crate::records::{CANCELLATION, DRAINED, HISTORY, HISTORY_BLOCKS, RUN, RUN_REQUEST, STEPPED_DOWN, TASK};
+use crate::roster;
+use crate::task::report::{CutShort, RunEvent};
+use crate::task::spec::Executor;
+use crate::task::{self, RunId, SavedHistory, Trigger};
+
+/// Limit of remembered processes that have ended.
+const ENDED_MAX: usize = 64;
+
+/// The stored data about the tasks, decoded.
+#[derive(Debug)]
+pub struct Stored {
+    /// The records of the tasks.
+    pub records: BTreeMap<String, roster::Record>,
+    /// Their events.
+    pub histories: BTreeMap<String, SavedHistory>,
+    /// Their newest runs.
+    pub journal: Journal,
+    pub(super) requests: BTreeMap<String, RunRequest>,
+    pub(super) stepped_down: Option<SteppedDown>,
+    cancellations: BTreeMap<String, Cancellation>,
+    plans: BTreeMap<String, PlanView>,
+    drained: BTreeSet<MemberId>,
+    /// Tasks with a record that cannot be decoded, and its key.
+    undecodable: BTreeMap<String, String>,
+}
+
+impl Stored {
+    /// Decodes the values of `records::OF_COORDINATOR`. With many tasks this takes long, so it is no input.
+    pub fn decode(values: &Values) -> Self {
+        let mut undecodable = BTreeMap::new();
+        let records = decode_all(&TASK, values, &mut undecodable);
+        let cancellations = decode_all(&CANCELLATION, values, &mut undecodable);
+        decode_all(&RUN, values, &mut undecodable);
+        for block in &HISTORY_BLOCKS {
+            decode_all(block, values, &mut undecodable);
+        }
+        let newest = decode_all(&HISTORY, values, &mut undecodable).into_iter();
+        Self {
+            records,
+            histories: newest.map(|(task, newest)| (task.clone(), history::read(&task, newest, values))).collect(),
+            journal: Journal::read(values),
+            requests: RUN_REQUEST.all(values),
+            stepped_down: STEPPED_DOWN.get(values, ""),
+            cancellations,
+            plans: plans::all(values),
+            drained: DRAINED.each(values).filter_map(|(member, _)| MemberId::new(member).ok()).collect(),
+            undecodable,
+        }
+    }
+}
+
+/// The values of one kind, by task. The keys of those that cannot be decoded are added to `undecodable`.
+fn decode_all<T>(
+    record: &Record<T>,
+    values: &Values,
+    undecodable: &mut BTreeMap<String, String>,
+) -> BTreeMap<String, T> {
+    let mut decoded = BTreeMap::new();
+    for (task, value) in record.each(values) {
+        match value {
+            Some(value) => drop(decoded.insert(task.to_owned(), value)),
+            None => drop(undecodable.insert(task.to_owned(), record.register.key(task))),
+        }
+    }
+    decoded
+}
+
+/// An interrupted run of a former leader.
+#[derive(Debug)]
+pub(super) struct FormerRun {
+    pub(super) run: NewestRun,
+    /// It is certainly over at this time of `Now::mono`.
+    pub(super) until: Duration,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Recovery {
+    /// When the newest lease began.
+    since: Duration,
+    released: Released,
+    leaderships: Leaderships,
+    /// Processes that have ended with all their runs; the newest reports.
+    ended: EndedProcesses,
+    /// Runs without an event, by task.
+    former: BTreeMap<String, FormerRun>,
+}
+
+impl Recovery {
+    pub(super) fn begin(&mut self, epoch: Epoch, released: Released, leaderships: Leaderships, state: &mut State) {
+        (self.since, self.released, self.leaderships) = (state.time.now.mono, released, leaderships);
+        state.emit(Output::Recover(epoch));
+    }
+
+    pub(super) fn end(&mut self) {
+        self.former.clear();
+    }
+
+    /// The tasks are now those of this agent's files, changed by the stored records. `executors`: the members that have
+    /// reported to this leader so far.
+    pub(super) fn take_over(
+        &mut self,
+        epoch: Epoch,
+        stored: Stored,
+        executors: BTreeMap<MemberId, Executor>,
+        state: &mut State,
+    ) {
+        let Stored { records, mut histories, journal, requests, cancellations, plans, drained, .. } = stored;
+        let (now, wall) = (state.time.now, state.time.wall);
+        (state.is_recovered, state.is_outdated, state.undecodable) = (true, true, stored.undecodable);
+        state.plans = plans.into_iter().map(|(task, plan)| (task, plan.into())).collect();
+        state.stored_events = histories.iter().map(|(task, history)| (task.clone(), history.count)).collect();
+        adopt_files(records, state);
+        for (task, record) in state.roster.records() {
+            histories.entry(task.clone()).or_default().due_since = record.due_since();
+        }
+        let homes = journal.0.iter().map(|(task, run)| (task.clone(), run.entered.agent.clone())).collect();
+        let members = state.view.members.iter();
+        let alive = members.filter(|it| it.state == MemberState::Alive && it.role == AgentRole::Agent);
+        state.tasks.begin_delegation(homes, drained, alive.map(|it| it.id.clone()).collect(), executors, now);
+
+        // These tasks run even if nothing has changed: their run was interrupted and not cancelled, or is requested.
+        let interrupted = journal.0.iter().filter(|(_, run)| run.is_interrupted() && !run.only_looks());
+        let mut due: BTreeSet<String> = interrupted.map(|(task, _)| task.clone()).collect();
+        for (task, cancellation) in cancellations {
+            let newest = journal.0.get(&task).map(|run| Uuid::from_bytes(run.entered.run));
+            if let Some(cancelled) = cancellation.in_force(newest) {
+                due.remove(&task);
+                histories.entry(task).or_default().cancelled = Some(cancelled);
+            }
+        }
+        due.extend(requests.keys().cloned());
+        state.tasks.restore(histories, &due);
+        for (task, RunRequest { ticket, by }) in requests {
+            state.tasks.note_promise(&task, ticket, by);
+        }
+
+        let unfinished = self.note_former_runs(epoch, journal, state);
+        let (since, tasks) = (self.since, state.tasks.all_specs().count());
+        state.emit(Output::TookOver { epoch, since, tasks, unfinished: unfinished.len() });
+        let blocked = state.undecodable.iter().map(|(task, key)| (task.clone(), undecodable(task, key)));
+        state.tasks.handle_lease_with(epoch, unfinished, blocked.collect(), now, wall);
+        state.watch();
+        state.prepare_disabled();
+    }
+
+    /// Takes over the journal. Returns the runs that may still be alive.
+    fn note_former_runs(&mut self, epoch: Epoch, journal: Journal, state: &mut State) -> Vec<task::Unfinished> {
+        let over_for = |epoch| self.leaderships.over_for(epoch, self.since);
+        let unfinished = journal::unfinished(&journal, &self.released, &self.ended, epoch, over_for).into_iter();
+        let unfinished = unfinished.map(|journal::Unfinished { task, wait, text }| {
+            debug!(task, ?wait, "{text}");
+            task::Unfinished { task, until: self.since + wait, text }
+        });
+        let mut unfinished: Vec<_> = unfinished.collect();
+        let ends: BTreeMap<&String, Duration> = unfinished.iter().map(|it| (&it.task, it.until)).collect();
+        // A run whose end is in the journal may have no event, because its next attempt never started.
+        for (task, run) in journal.0.into_iter().filter(|(_, run)| run.is_interrupted() && run.entered.epoch < epoch) {
+            if !run.entered.finished {
+                let (id, agent) = (RunId(Uuid::from_bytes(run.entered.run)), run.entered.agent.clone());
+                state.emit(Output::RunFound { task: task.clone(), run: id, agent, epoch });
+            }
+            let until = ends.get(&task).copied().unwrap_or(self.since);
+            self.former.insert(task, FormerRun { run, until });
+        }
+        unfinished.retain(|it| it.until > state.time.now.mono);
+        unfinished
+    }
+
+    /// The run of a former leader for which a task of this name must wait.
+    pub(super) fn alive(&self, task: &str, state: &State) -> Option<&FormerRun> {
+        self.former.get(task).filter(|it| it.until > state.time.now.mono)
+    }
+
+    /// Whether the journal entry of this name is still needed for a run of a former leader.
+    pub(super) fn has(&self, task: &str) -> bool {
+        self.former.contains_key(task)
+    }
+
+    /// Gives up the wait for a run that goes on under this leader, if its task waits for exactly that run (D7).
+    pub(super) fn adopt(&mut self, task: &str, run: Uuid, from: &ExecutorProcess, state: &State) -> Option<FormerRun> {
+        let FormerRun { run: NewestRun { entered, placed, .. }, until } = self.former.get(task)?;
+        let (id, executor) = (Uuid::from_bytes(entered.run), entered.agent.clone());
+        let inherited = Inherited { run: id, executor, boot: placed.as_ref()?.boot, until: *until };
+        let is_it =
+            inherited.may_be_adopted(delegation::Rules::default(), run, &from.id, from.boot, state.time.now.mono);
+        let can_go_on = state.roster.has(task) && !state.tasks.has_run(task) && !state.undecodable.contains_key(task);
+        if is_it && can_go_on { self.former.remove(task) } else { None }
+    }
+
+    /// An agent reports that no run that it started under this epoch is alive.
+    pub(super) fn handle_released(&mut self, epoch: Epoch, by: &MemberId, state: &mut State) {
+        self.released.insert((epoch, by.clone()));
+        self.end_wait(by, state, |run| run.placed.is_none() && run.entered.epoch == epoch);
+    }
+
+    /// A guardian reports that nothing is left of the runs that a process executed.
+    pub(super) fn handle_process_ended(&mut self, process: &ExecutorProcess, state: &mut State) {
+        if self.ended.len() >= ENDED_MAX {
+            self.ended.pop_first();
+        }
+        self.ended.insert((process.id.clone(), process.boot));
+        self.end_wait(&process.id, state, |run| run.placed.as_ref().is_some_and(|it| it.boot == process.boot));
+    }
+
+    fn end_wait(&mut self, by: &MemberId, state: &mut State, is_over: impl Fn(&NewestRun) -> bool) {
+        let now = state.time.now;
+        for (task, it) in &mut self.former {
+            if it.run.entered.agent == *by && is_over(&it.run) && it.until > now.mono {
+                it.until = now.mono;
+                let epoch = it.run.entered.epoch;
+                info!(task, %epoch, member = %by, agent = %by, "the interrupted run has ended, as its agent reports");
+                state.tasks.handle_unfinished_over(task, now, state.time.wall);
+            }
+        }
+    }
+
+    /// Closes the runs that are certainly over by now. Returns whether there were any.
+    pub(super) fn close_ended(&mut self, state: &mut State) -> bool {
+        let now = state.time.now.mono;
+        let over: Vec<(String, FormerRun)> = self.former.extract_if(.., |_, it| it.until <= now).collect();
+        for (task, it) in &over {
+            close(task, &it.run, state);
+            state.recorder.end_decision();
+        }
+        !over.is_empty()
+    }
+
+    /// A task starts again, so its former run is over.
+    pub(super) fn settle(&mut self, task: &str, state: &mut State) {
+        if let Some(it) = self.former.remove(task) {
+            close(task, &it.run, state);
+        }
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Duration> {
+        self.former.values().map(|it| it.until).min()
+    }
+}
+
+/// Makes the stored records agree with this agent's files, and defines the tasks.
+fn adopt_files(records: BTreeMap<String, roster::Record>, state: &mut State) {
+    state.roster.set_records(records);
+    for write in state.roster.adopt(state.time.wall.timestamp()) {
+        if !state.undecodable.contains_key(&write.task) {
+            state.record_task(&write);
+            state.recorder.end_decision();
+        }
+    }
+    for key in state.undecodable.values() {
+        warn!(key, "a record of a task cannot be read; a newer version may have written it");
+    }
+    let tasks = state.roster.tasks();
+    // The tasks of the API come last, and had the provider first.
+    if let Some(conflict) = state.shared_provider(tasks.iter().rev()) {
+        error!("the files of this agent conflict with a task of the API: {conflict}");
+    }
+    state.tasks.replace(tasks, state.time.now, state.time.wall);
+}
+
+/// Ends an interrupted run in the journal, and gives it its event.
+fn close(task: &str, run: &NewestRun, state: &mut State) {
+    let Some(epoch) = state.recorder.epoch().filter(|_| !state.undecodable.contains_key(task)) else { return };
+    if !state.roster.is_known(task) {
+        return state.recorder.write(records::forget(Owner::Run, task));
+    }
+    if !run.entered.finished {
+        let closed = Entered { finished: true, interrupted: !run.only_looks(), ..run.entered.clone() };
+        state.recorder.write([RUN.put(task, &closed)]);
+    }
+    let Some(event) = event_of(run, state.time.wall) else { return };
+    let (id, line) = (RunId(event.id), format!("interrupted: {LEADER_LOST}"));
+    // A run that changes nothing causes no event. Of these runs only drift checks have a log, which gets its end too.
+    let has_log = if run.only_looks() {
+        Trigger::parse(&event.trigger) == Some(Trigger::DriftCheck) && !run.entered.finished
+    } else {
+        state.tasks.note_cut_off(task, event)
+    };
+    if has_log {
+        state.recorder.hold(Held::Output(Output::CloseLog { epoch, task: task.to_owned(), run: id, line }));
+    }
+}
+
+const LEADER_LOST: &str = "its leader was lost before the run was over";
+
+/// The event of an interrupted run, if its start is known.
+fn event_of(run: &NewestRun, end_time: DateTime<Local>) -> Option<RunEvent> {
+    let begun = run.begun.as_ref()?;
+    Some(RunEvent {
+        id: Uuid::from_bytes(run.entered.run),
+        success: false,
+        start_time: DateTime::from_timestamp_micros(begun.at)?.with_timezone(&Local),
+        end_time,
+        error: Some(LEADER_LOST.to_owned()),
+        epoch: run.entered.epoch.0,
+        trigger: begun.trigger.clone(),
+        cut_short: Some(CutShort::Interrupted),
+        asked_by: None,
+        changed: None,
+        agent: Some(run.entered.agent.clone()),
+        exit_code: None,
+    })
+}

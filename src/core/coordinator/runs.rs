@@ -1,0 +1,288 @@
+//! The attempts that this agent follows as their leader, here or on other members: their journal entries, their plans and
+//! their ends.
+//!
+//! No process starts before a majority has the journal entry. The end of an attempt is written together with its event
+//! (docs/protocol.md, "Runs and fencing").
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_proto::message::Entry;
+use quorate_proto::{Epoch, MemberId};
+use uuid::Uuid;
+
+use super::recorder::Held;
+use super::state::State;
+use super::{CallId, LogEnd, Output, RunReport};
+use crate::commit::ProposeError;
+use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd};
+use crate::journal::{self, Begun, Entered, InputsHash, Placed};
+use crate::records::{self, Owner, PLAN, RUN, RUN_INPUTS, RUN_PLACE, RUN_START, plans};
+use crate::task::{Outcome, Purpose, RunId, Start};
+
+/// Interval at which the request to end a run on another member is repeated.
+const CANCEL_PERIOD: Duration = Duration::from_secs(1);
+
+/// One attempt.
+#[derive(Debug)]
+pub(super) struct Attempt {
+    pub(super) task: String,
+    pub(super) epoch: Epoch,
+    pub(super) purpose: Purpose,
+    pub(super) grace: Duration,
+    /// `None`: this agent executes it under its own lease.
+    pub(super) executor: Option<ExecutorProcess>,
+    /// When this leader began to follow it.
+    pub(super) since: Duration,
+    /// What is written with its journal entry. `None`: the journal has it, or may have it.
+    pub(super) start: Option<Vec<Entry>>,
+}
+
+/// The request to end a run on another member.
+#[derive(Debug)]
+struct Cancel {
+    by: String,
+    grace: Option<Duration>,
+    again_at: Duration,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Runs {
+    attempts: BTreeMap<RunId, Attempt>,
+    cancels: BTreeMap<RunId, Cancel>,
+    /// Attempts whose end is being stored, and whether this agent executed them.
+    ending: Vec<(RunId, bool)>,
+}
+
+impl Attempt {
+    pub(super) fn new(start: &Start, executor: Option<ExecutorProcess>, state: &State) -> Self {
+        let (task, run) = (&start.task, start.run.0.into_bytes());
+        let (trigger, at) = (start.trigger.as_str().to_owned(), state.time.wall.timestamp_micros());
+        let mut entries =
+            vec![RUN_START.put(task, &Begun { run, trigger, at, only_looks: start.purpose != Purpose::Apply })];
+        if executor.is_some() {
+            let hash = start.inputs.hash(&start.spec);
+            entries.push(RUN_INPUTS.put(task, &InputsHash { run, attempt: start.attempt, hash }));
+        }
+        Self {
+            task: task.clone(),
+            epoch: start.epoch,
+            purpose: start.purpose,
+            grace: start.spec.grace,
+            executor,
+            since: state.time.now.mono,
+            start: Some(entries),
+        }
+    }
+
+    fn agent(&self, state: &State) -> MemberId {
+        self.executor.as_ref().map_or(&state.settings.me, |process| &process.id).clone()
+    }
+
+    fn entered(&self, run: RunId, state: &State) -> Entered {
+        let (agent, grace_ms) = (self.agent(state), millis(self.grace));
+        Entered { epoch: self.epoch, run: run.0.into_bytes(), agent, grace_ms, finished: false, interrupted: false }
+    }
+}
+
+impl Runs {
+    pub(super) fn begin(&mut self, run: RunId, attempt: Attempt) {
+        self.attempts.insert(run, attempt);
+    }
+
+    pub(super) fn get(&self, run: RunId) -> Option<&Attempt> {
+        self.attempts.get(&run)
+    }
+
+    pub(super) fn has(&self, run: RunId) -> bool {
+        self.attempts.contains_key(&run) || self.ending.iter().any(|(ending, _)| *ending == run)
+    }
+
+    pub(super) fn has_task(&self, task: &str) -> bool {
+        self.attempts.values().any(|attempt| attempt.task == task)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.attempts.is_empty() && self.ending.is_empty()
+    }
+
+    fn here(&self) -> impl Iterator<Item = &Attempt> {
+        self.attempts.values().filter(|attempt| attempt.executor.is_none())
+    }
+
+    /// Whether no run under this agent's own lease has a process or an end that is not stored.
+    pub(super) fn none_here(&self) -> bool {
+        self.here().next().is_none() && !self.ending.iter().any(|(_, is_here)| *is_here)
+    }
+
+    pub(super) fn longest_grace_here(&self) -> Duration {
+        self.here().map(|attempt| attempt.grace).max().unwrap_or_default()
+    }
+
+    /// The attempts on other members.
+    pub(super) fn delegated(&self) -> Vec<RunId> {
+        self.attempts.iter().filter(|(_, attempt)| attempt.executor.is_some()).map(|(run, _)| *run).collect()
+    }
+
+    /// The task of a run, if that process executes it.
+    pub(super) fn task_at(&self, from: &ExecutorProcess, run: RunId) -> Option<&str> {
+        let attempt = self.get(run).filter(|attempt| attempt.executor.as_ref().is_none_or(|process| process == from));
+        attempt.map(|attempt| attempt.task.as_str())
+    }
+
+    /// Whether this is the call of a run under this agent's own lease.
+    pub(super) fn is_local(&self, call: &Call) -> bool {
+        let (Call::Begin { run, .. } | Call::KeepPlan { run, .. } | Call::ForgetPlan { run, .. }) = call else {
+            return false;
+        };
+        self.get(RunId(Uuid::from_bytes(*run))).is_some_and(|attempt| attempt.executor.is_none())
+    }
+
+    /// Writes the start of a local run, or the plan of any run.
+    pub(super) fn handle_call(&mut self, id: CallId, call: Call, state: &mut State) {
+        let (Call::Begin { from, run, .. } | Call::KeepPlan { from, run, .. } | Call::ForgetPlan { from, run }) = &call
+        else {
+            return state.emit(Output::Reply(id, Reply::Refused("that is for executors".to_owned())));
+        };
+        let run = RunId(Uuid::from_bytes(*run));
+        let is_ours = self.get(run).is_some_and(|attempt| state.recorder.epoch() == Some(attempt.epoch));
+        let Some(task) = self.task_at(from, run).filter(|_| is_ours).map(str::to_owned) else {
+            return state.emit(Output::Reply(id, Reply::NotLeading));
+        };
+        match call {
+            Call::KeepPlan { plan, .. } => {
+                let Some(record) = PLAN.decode(&plan) else {
+                    return state.emit(Output::Reply(id, Reply::Refused("the plan cannot be read".to_owned())));
+                };
+                // If only the answer was lost, there may already be a decision about the plan.
+                if state.plans.get(&task).is_none_or(|kept| kept.id.into_bytes() != record.run) {
+                    state.recorder.write(plans::keep(&task, &record));
+                    state.plans.insert(task, record.shown(None).into());
+                    state.is_outdated = true;
+                }
+            }
+            Call::ForgetPlan { .. } => {
+                if state.plans.remove(&task).is_some() {
+                    state.recorder.write(plans::forget(&task));
+                    state.is_outdated = true;
+                }
+            }
+            _ => self.enter(run, state),
+        }
+        state.recorder.hold(Held::Reply(id, Reply::Done));
+    }
+
+    /// Writes an attempt to the journal under this leader's epoch.
+    pub(super) fn enter(&mut self, run: RunId, state: &mut State) {
+        let Some(attempt) = self.attempts.get_mut(&run) else { return };
+        let mut entries = attempt.start.take().unwrap_or_default();
+        entries.push(RUN.put(&attempt.task, &attempt.entered(run, state)));
+        if let Some(ExecutorProcess { boot, .. }) = attempt.executor {
+            let outlives_ms = millis(state.settings.delegation.outlives);
+            entries.push(RUN_PLACE.put(&attempt.task, &Placed { run: run.0.into_bytes(), boot, outlives_ms }));
+        }
+        state.recorder.write(entries);
+    }
+
+    /// Ends a run early, with this grace if it is not the run's own. Returns the time that it has to end.
+    pub(super) fn cancel(&mut self, run: RunId, by: &str, grace: Option<Duration>, state: &mut State) -> Duration {
+        let Some(attempt) = self.attempts.get(&run) else { return Duration::ZERO };
+        let ends_within = grace.unwrap_or(attempt.grace);
+        if attempt.executor.is_some() {
+            let grace = grace.or(self.cancels.get(&run).and_then(|before| before.grace));
+            self.cancels.insert(run, Cancel { by: by.to_owned(), grace, again_at: Duration::ZERO });
+            self.repeat_cancels(state);
+        } else {
+            state.emit(Output::Cancel { task: attempt.task.clone(), run, by: by.to_owned(), grace });
+        }
+        ends_within
+    }
+
+    /// Asks members to end their cancelled runs, as long as those last.
+    pub(super) fn repeat_cancels(&mut self, state: &mut State) {
+        let now = state.time.now.mono;
+        for (run, cancel) in self.cancels.iter_mut().filter(|(_, cancel)| cancel.again_at <= now) {
+            cancel.again_at = now + CANCEL_PERIOD;
+            if let Some(process) = self.attempts.get(run).and_then(|attempt| attempt.executor.as_ref()) {
+                let (member, by) = (process.id.clone(), cancel.by.clone());
+                state.emit(Output::CancelAt { member, run: *run, by, grace: cancel.grace });
+            }
+        }
+    }
+
+    /// Nothing is left of an attempt, and it is unknown what it did. The reason is for people.
+    pub(super) fn end_unseen(&mut self, run: RunId, why: String, state: &mut State) {
+        let counts = self.get(run).is_some_and(|attempt| attempt.start.is_none());
+        self.end(run, RunEnd { counts, interrupted: true, ..RunEnd::not_begun(why) }, state);
+    }
+
+    /// The next leader decides about an attempt on another member, which may go on.
+    pub(super) fn abandon(&mut self, run: RunId, state: &mut State) {
+        if let Some(attempt) = self.attempts.get_mut(&run) {
+            attempt.start = Some(Vec::new());
+        }
+        self.end(run, RunEnd::not_begun("the leadership ended; the next leader decides".to_owned()), state);
+    }
+
+    /// Nothing is left of an attempt. Its end goes to the journal and to its task.
+    pub(super) fn end(&mut self, run: RunId, end: RunEnd, state: &mut State) {
+        self.cancels.remove(&run);
+        let Some(attempt) = self.attempts.remove(&run) else { return };
+        let (now, wall) = (state.time.now, state.time.wall);
+        let (is_entered, is_ours) = (attempt.start.is_none(), state.recorder.epoch() == Some(attempt.epoch));
+        let mut outcome = Outcome::from(end.outcome);
+        if is_entered {
+            outcome = journal::outcome(outcome, if is_ours { Ok(()) } else { Err(ProposeError::NotLeader) });
+            state.tasks.note_end(run, attempt.agent(state), end.exit_code, end.fingerprint, wall);
+        }
+        let is_first_run = state.tasks.is_provisional(&attempt.task);
+        let is_trial = state.tasks.trials().any(|trial| trial == run);
+        state.tasks.handle_run_finished(run, outcome.clone(), now, wall);
+        let is_open = state.tasks.is_open(run);
+        let exists = state.roster.has(&attempt.task);
+        if is_entered && is_ours {
+            // After a failed attempt the next leader makes the next attempt. After a check it has nothing to do.
+            let interrupted = (end.interrupted || is_open) && attempt.purpose == Purpose::Apply;
+            let finished = Entered { finished: true, interrupted, ..attempt.entered(run, state) };
+            state.recorder.write([RUN.put(&attempt.task, &finished)]);
+        }
+        if is_ours && !exists && !is_first_run {
+            state.forget_task(&attempt.task);
+            state.recorder.write(records::forget(Owner::Run, &attempt.task));
+        }
+        let has_succeeded = matches!(outcome, Outcome::Success | Outcome::Planned(_));
+        let has_event = match attempt.purpose {
+            Purpose::Apply if is_trial => is_first_run && has_succeeded,
+            Purpose::Apply => exists,
+            // Hundreds of drift checks without a difference would displace the useful logs.
+            Purpose::Drift => exists && outcome != Outcome::Success,
+            Purpose::Inspect | Purpose::Prepare => false,
+        };
+        let log = match is_entered {
+            true if has_event => LogEnd::Store { epoch: attempt.epoch, is_over: !is_open },
+            false if is_open => LogEnd::Continue,
+            false if !is_trial => LogEnd::Close,
+            _ => LogEnd::Discard,
+        };
+        let begun = end.counts.then_some(attempt.since);
+        self.ending.push((run, attempt.executor.is_none()));
+        let report = RunReport { task: attempt.task, run, outcome, begun, log };
+        if is_ours { state.recorder.hold(Held::Ended(report)) } else { self.report(report, true, state) }
+    }
+
+    /// Reports an end. If a majority may not know it, the next leader repeats the run, so it is not reported as done.
+    pub(super) fn report(&mut self, mut report: RunReport, is_committed: bool, state: &mut State) {
+        if let Some(place) = self.ending.iter().position(|(run, _)| *run == report.run) {
+            self.ending.swap_remove(place);
+        }
+        if !is_committed {
+            report.outcome = journal::outcome(report.outcome, Err(ProposeError::Unknown));
+        }
+        state.emit(Output::RunEnded(Box::new(report)));
+    }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,95 @@
+//! CTS's modes `-once` and `-inspect`. The agent runs or inspects each task once, in the order of the configuration, and
+//! ends. There are no retries and no buffer periods. The first error ends the agent.
+
+use std::collections::VecDeque;
+
+use tracing::info;
+
+use super::recorder::Held;
+use super::state::State;
+use super::{ChangeError, Mode, Output, Plan};
+use crate::task::{Outcome, Purpose, RunId, TaskSpec};
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Sequence {
+    /// The tasks that have not had their turn.
+    tasks: VecDeque<TaskSpec>,
+    current: Option<(RunId, String, Purpose)>,
+}
+
+impl Sequence {
+    /// Starts the first task, unless the agent is a daemon.
+    pub(super) fn begin(&mut self, state: &mut State) {
+        self.tasks = match &state.settings.mode {
+            Mode::Daemon => return,
+            Mode::Inspect(names) if !names.is_empty() => {
+                state.roster.tasks().into_iter().filter(|task| names.contains(&task.name)).collect()
+            }
+            Mode::Once | Mode::Inspect(_) => state.roster.tasks().into(),
+        };
+        if self.tasks.is_empty() {
+            info!("no tasks configured");
+        }
+        self.start_next(state);
+    }
+
+    /// The leadership is over.
+    pub(super) fn end(&mut self, why: &str, state: &mut State) {
+        if let Some((_, task, _)) = self.current.take() {
+            fail(&task, &format!("it was interrupted: {why}"), state);
+        }
+    }
+
+    pub(super) fn has(&self, run: RunId) -> bool {
+        self.current.as_ref().is_some_and(|(current, ..)| *current == run)
+    }
+
+    pub(super) fn handle_tried(&mut self, outcome: Outcome, plan: Plan, state: &mut State) {
+        let Some((_, task, purpose)) = self.current.take() else { return };
+        match ChangeError::of_trial(outcome) {
+            Err(error) => return fail(&task, &error.to_string(), state),
+            Ok(()) if purpose == Purpose::Prepare => info!(task_name = task, "task is disabled, not run"),
+            Ok(()) if purpose == Purpose::Inspect => {
+                info!(task_name = task, "inspection results, plan:\n{}", plan.text)
+            }
+            Ok(()) => {}
+        }
+        self.start_next(state);
+    }
+
+    fn start_next(&mut self, state: &mut State) {
+        let once = state.settings.mode == Mode::Once;
+        while let Some(spec) = self.tasks.pop_front() {
+            let task = spec.name.clone();
+            let purpose = match (once, spec.enabled) {
+                (true, true) => {
+                    info!(task_name = task, "running task once");
+                    Purpose::Apply
+                }
+                // This finds errors in the disabled task now.
+                (true, false) => Purpose::Prepare,
+                (false, true) => Purpose::Inspect,
+                (false, false) => {
+                    info!(task_name = task, plan = "Task is disabled, inspection was skipped.", "inspection results");
+                    continue;
+                }
+            };
+            let (now, wall) = (state.time.now, state.time.wall);
+            let begun = state
+                .check_decodable(&task)
+                .and_then(|()| Ok(state.tasks.begin_trial(spec, purpose, None, now, wall)?));
+            return match begun {
+                Ok(run) => self.current = Some((run, task, purpose)),
+                Err(error) => fail(&task, &error.to_string(), state),
+            };
+        }
+        info!("{}", if once { "all tasks completed once" } else { "all tasks are inspected" });
+        state.recorder.hold(Held::Output(Output::Finished(Ok(()))));
+    }
+}
+
+fn fail(task: &str, why: &str, state: &mut State) {
+    let doing = if state.settings.mode == Mode::Once { "running" } else { "inspecting" };
+    state.recorder.hold(Held::Output(Output::Finished(Err(format!("error {doing} task {task}: {why}")))));
+}

@@ -1,0 +1,71 @@
+//! The tasks as a leader shows them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use quorate_proto::MemberId;
+use uuid::Uuid;
+
+use crate::records::plans::PlanView;
+use crate::roster::LastChanges;
+use crate::task::{Assigner, TaskReport, TaskSpec};
+
+/// The tasks after some decision, all of whose writes are committed.
+#[derive(Debug, Clone, Default)]
+pub struct Snapshot {
+    /// The tasks in the order of the configuration.
+    pub tasks: Vec<Arc<TaskReport>>,
+    /// Their definitions, with the current enabled flag.
+    pub specs: Vec<Arc<TaskSpec>>,
+    /// The trial runs. No task's report has them.
+    pub trials: BTreeSet<Uuid>,
+    /// The last change of each task at run time.
+    pub changed: Arc<LastChanges>,
+    /// Tasks of the leader's files that were deleted at run time.
+    pub deleted: Vec<String>,
+    /// Plans that wait for a decision or were decided and not applied yet, by task.
+    pub plans: BTreeMap<String, Arc<PlanView>>,
+    /// Members that execute runs, sorted by id; empty if only the leader executes runs.
+    pub executors: Vec<ExecutorView>,
+}
+
+/// A member that executes runs, as the leader sees it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ExecutorView {
+    /// The member.
+    pub id: MemberId,
+    /// Its configured `labels`.
+    pub labels: BTreeMap<String, String>,
+    /// Its configured `capacity`, the number of simultaneous runs.
+    pub capacity: usize,
+    /// The number of its current runs.
+    pub running: usize,
+    /// It gets no new runs.
+    pub drained: bool,
+    /// It is available. An unavailable member is listed only if it is drained.
+    pub here: bool,
+}
+
+impl ExecutorView {
+    /// The members that this assigner knows.
+    pub(super) fn all(assigner: &Assigner) -> Vec<Self> {
+        let away = |id: &MemberId| Self {
+            id: id.clone(),
+            labels: BTreeMap::new(),
+            capacity: 0,
+            running: 0,
+            drained: true,
+            here: false,
+        };
+        let here = assigner.load().map(|(id, candidate, running)| Self {
+            id: id.clone(),
+            labels: candidate.executor.labels.clone(),
+            capacity: candidate.executor.capacity,
+            running,
+            drained: candidate.drained,
+            here: true,
+        });
+        let all = assigner.drained().iter().map(away).chain(here);
+        all.map(|it| (it.id.clone(), it)).collect::<BTreeMap<_, _>>().into_values().collect()
+    }
+}

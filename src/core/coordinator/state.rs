@@ -1,0 +1,216 @@
+//! What the machines of the coordinator share: the tasks in memory, their way to the registers, and the outputs.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use super::recorder::{Held, Recorder};
+use super::{Answer, CallId, ChangeError, ExecutorView, Mode, Output, Settings, Snapshot, Time};
+use crate::cluster::View;
+use crate::records::plans::PlanView;
+use crate::records::{self, Owner, TASK, history};
+use crate::roster::{LastChanges, Roster, Write};
+use crate::task::spec::Work;
+use crate::task::{Assigner, Query, TaskSpec, Tasks};
+
+/// See the module.
+#[derive(Debug)]
+pub(super) struct State {
+    pub(super) settings: Settings,
+    /// The time of the present input.
+    pub(super) time: Time,
+    pub(super) view: Arc<View>,
+    /// This leader has read the stored data. Before that its memory may be old, so it neither shows nor writes it.
+    pub(super) is_recovered: bool,
+    /// Which tasks exist.
+    pub(super) roster: Roster,
+    /// When they run.
+    pub(super) tasks: Tasks,
+    pub(super) plans: BTreeMap<String, Arc<PlanView>>,
+    /// Tasks with a record that this agent cannot decode, and its key. They do not run, so nothing overwrites it.
+    pub(super) undecodable: BTreeMap<String, String>,
+    /// The number of events of each task when its history was last written.
+    pub(super) stored_events: BTreeMap<String, u64>,
+    pub(super) recorder: Recorder,
+    /// The tasks have changed since the last snapshot.
+    pub(super) is_outdated: bool,
+    definitions: Definitions,
+    outputs: VecDeque<Output>,
+}
+
+/// The part of a snapshot that changes only with the roster.
+#[derive(Debug, Default)]
+struct Definitions {
+    /// The version of the roster.
+    version: Option<u64>,
+    specs: Vec<Arc<TaskSpec>>,
+    changed: Arc<LastChanges>,
+    deleted: Vec<String>,
+}
+
+impl State {
+    pub(super) fn new(settings: Settings, files: Vec<TaskSpec>, view: Arc<View>, seed: [u8; 32], time: Time) -> Self {
+        let mut tasks = Tasks::new(files.clone(), settings.tasks, seed);
+        tasks.rules = settings.rules;
+        if let Some(executor) = &settings.executor {
+            tasks.delegate_with(Assigner::new(settings.me.clone(), executor.clone()));
+        }
+        if settings.mode != Mode::Daemon {
+            tasks.start_only_trials();
+        }
+        Self {
+            recorder: Recorder::new(settings.rules),
+            settings,
+            time,
+            view,
+            is_recovered: false,
+            roster: Roster::new(files, BTreeMap::new()),
+            tasks,
+            plans: BTreeMap::new(),
+            undecodable: BTreeMap::new(),
+            stored_events: BTreeMap::new(),
+            is_outdated: false,
+            definitions: Definitions::default(),
+            outputs: VecDeque::new(),
+        }
+    }
+
+    /// Drops what came with the leadership. Returns what waited for its writes.
+    pub(super) fn end_leadership(&mut self) -> VecDeque<Held> {
+        self.is_recovered = false;
+        self.plans.clear();
+        self.tasks.handle_lease_lost();
+        // Without a watch the data would become outdated unnoticed.
+        self.tasks.forget_data();
+        self.emit(Output::Watch(BTreeSet::new()));
+        self.recorder.end()
+    }
+
+    // Outputs.
+
+    /// An output that shows no decision about the tasks, so it need not wait.
+    pub(super) fn emit(&mut self, output: Output) {
+        self.outputs.push_back(output);
+    }
+
+    pub(super) fn has_outputs(&self) -> bool {
+        !self.outputs.is_empty()
+    }
+
+    pub(super) fn poll_output(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
+    /// Proposes the next batch if it is its turn. Returns what need not wait any longer.
+    pub(super) fn flush(&mut self) -> VecDeque<Held> {
+        let (batch, released) = self.recorder.flush();
+        self.outputs.extend(batch);
+        released
+    }
+
+    /// Answers a request that may have changed something, when that is committed.
+    pub(super) fn answer(&mut self, id: CallId, result: Result<Answer, ChangeError>) {
+        self.is_outdated = true;
+        self.recorder.hold(Held::Answer { id, result, otherwise: ChangeError::Lost });
+    }
+
+    /// Answers a request that has changed nothing. This waits too, because the answer may show an earlier decision.
+    pub(super) fn answer_unchanged(&mut self, id: CallId, result: Result<Answer, ChangeError>) {
+        self.recorder.hold(Held::Answer { id, result, otherwise: ChangeError::NotLeading });
+    }
+
+    /// Watches exactly the queries of the tasks. To be called after every change of them.
+    pub(super) fn watch(&mut self) {
+        let queries: BTreeSet<Query> = self.tasks.queries();
+        self.emit(Output::Watch(queries));
+    }
+
+    /// The files of this leader apply.
+    pub(super) fn prepare_disabled(&mut self) {
+        let disabled: Vec<TaskSpec> = self.roster.tasks().into_iter().filter(|task| !task.enabled).collect();
+        if !disabled.is_empty() && self.settings.mode == Mode::Daemon {
+            self.emit(Output::PrepareDisabled(disabled));
+        }
+    }
+
+    pub(super) fn snapshot(&mut self) -> Arc<Snapshot> {
+        let version = Some(self.roster.version());
+        if self.definitions.version != version {
+            self.definitions = Definitions {
+                version,
+                specs: self.tasks.specs().collect(),
+                changed: Arc::new(self.roster.last_changes().clone()),
+                deleted: self.roster.deleted(),
+            };
+        }
+        Arc::new(Snapshot {
+            tasks: self.tasks.reports(|_| None),
+            specs: self.definitions.specs.iter().chain(self.tasks.being_removed()).cloned().collect(),
+            trials: self.tasks.trials().map(|run| run.0).collect(),
+            changed: self.definitions.changed.clone(),
+            deleted: self.definitions.deleted.clone(),
+            plans: self.plans.clone(),
+            executors: self.tasks.assigner().map(ExecutorView::all).unwrap_or_default(),
+        })
+    }
+
+    // Writes.
+
+    /// Writes the record of a task that the roster has applied.
+    pub(super) fn record_task(&mut self, write: &Write) {
+        let entry = write.record.as_ref().map_or_else(|| TASK.delete(&write.task), |it| TASK.put(&write.task, it));
+        self.recorder.write([entry]);
+    }
+
+    /// Writes the changed history of a task.
+    pub(super) fn record_history(&mut self, task: &str) {
+        let may_write = self.is_recovered && !self.undecodable.contains_key(task);
+        let Some(kept) = self.tasks.kept(task).filter(|kept| may_write && kept.count > 0) else { return };
+        let stored = self.stored_events.insert(task.to_owned(), kept.count).unwrap_or_default();
+        self.recorder.write(history::entries(task, kept, stored));
+    }
+
+    /// Deletes what is stored about a task that does not exist, except its journal entry.
+    pub(super) fn forget_task(&mut self, task: &str) {
+        self.plans.remove(task);
+        self.stored_events.remove(task);
+        self.undecodable.remove(task);
+        self.recorder.write(records::forget(Owner::Task, task));
+        if let Some(epoch) = self.recorder.epoch() {
+            self.recorder.hold(Held::Output(Output::ForgetLogs(epoch, task.to_owned())));
+        }
+    }
+
+    // Checks.
+
+    /// Refuses a change of a task that has a record which this agent cannot decode.
+    pub(super) fn check_decodable(&self, task: &str) -> Result<(), ChangeError> {
+        self.undecodable.get(task).map_or(Ok(()), |key| Err(ChangeError::Conflict(undecodable(task, key))))
+    }
+
+    /// A provider with `auto_commit` can have only one task, as in CTS: a commit would include half of the changes of
+    /// another. Describes the first such provider that two of these tasks use. Of the two, the earlier one had it first.
+    pub(super) fn shared_provider<'a>(&self, tasks: impl IntoIterator<Item = &'a TaskSpec>) -> Option<String> {
+        let mut users = BTreeMap::new();
+        for task in tasks {
+            let Work::Terraform(work) = &task.work else { continue };
+            for provider in work.providers.iter().filter(|id| self.settings.committing_providers.contains(*id)) {
+                if let Some(first) = users.insert(provider, &task.name).filter(|first| **first != task.name) {
+                    return Some(format!(
+                        "provider {provider:?} has `auto_commit`, so only one task may use it, and task '{first}' does: \
+                         give task '{}' a provider of its own, with an `alias`",
+                        task.name
+                    ));
+                }
+            }
+        }
+        None
+    }
+}
+
+/// Why a task with such a record does not run, for people.
+pub(super) fn undecodable(task: &str, key: &str) -> String {
+    format!(
+        "the stored record {key:?} cannot be read, so task '{task}' is left as it is: a newer version may have written \
+         it. Upgrade this agent, or delete the task"
+    )
+}

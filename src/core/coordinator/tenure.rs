@@ -1,0 +1,436 @@
+//! The leadership of this agent from its lease to its end, and the end of the agent itself.
+//!
+//! A hand-over starts nothing new, waits for the runs here, stores their ends, and only then lets the successor lead. A
+//! lower id that returns interrupts no run: it waits for a moment without one.
+
+use std::time::Duration;
+
+use quorate_proto::identity::AgentRole;
+use quorate_proto::{Epoch, MemberId};
+use tracing::{error, info, warn};
+
+use super::runs::Runs;
+use super::state::State;
+use super::{Answer, CallId, ChangeError, ClusterCommand, Load, Mode, Output, Request};
+use crate::cluster::member::MemberState;
+use crate::cluster::settings::LeadershipMode;
+use crate::cluster::view::MemberView;
+use crate::cluster::{Lease, Now};
+use crate::records::{STEPPED_DOWN, SteppedDown};
+
+/// How long a stopping agent waits until its successor leads.
+pub const SUCCESSOR_WAIT: Duration = Duration::from_secs(2);
+/// Interval at which a hand-over or shutdown looks at the [`Load`].
+const STOP_PERIOD: Duration = Duration::from_millis(10);
+/// Limit of the time for which a hand-over waits for changes and logs. Only a leader can store them.
+const WRITES_WAIT: Duration = Duration::from_secs(2);
+/// Interval at which an agent that leaves for good asks for its removal from the voters.
+const LEAVE_PERIOD: Duration = Duration::from_millis(50);
+/// Timeout for that removal.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Time for which a member that was asked to step down does not get the leadership back. If the leader fails, it leads at
+/// once. `cli/leave.rs` and `docs/` name this time.
+const STEP_DOWN_COOLDOWN: Duration = Duration::from_mins(10);
+const STOPS: &str = "this agent stops";
+
+/// See the module.
+#[derive(Debug, Default)]
+pub struct Tenure {
+    leading: Option<Leading>,
+    /// The epoch of a lost leadership whose runs may still be alive.
+    lost: Option<Epoch>,
+    /// Why this agent cannot read the stored data. It then never leads again.
+    unreadable: Option<String>,
+    leaving: Option<Leaving>,
+    stopping: Option<Stopping>,
+}
+
+#[derive(Debug)]
+struct Leading {
+    epoch: Epoch,
+    /// `None`: it is suspended, or the hand-over is complete.
+    lease: Option<Lease>,
+    hand_over: Option<HandOver>,
+    /// The lower id that was last told to wait, and until when, for people. This is logged once.
+    postponed: Option<(MemberId, &'static str)>,
+    /// That member still waits. The cluster offers the hand-over again when this is over.
+    is_postponed: bool,
+    /// A member that was asked to step down, and until when it does not get the leadership back.
+    stepped_down: Option<(MemberId, Duration)>,
+    /// The requests to step down, each with the expected successor.
+    callers: Vec<(CallId, MemberId)>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum HandOver {
+    /// It waits for runs. Those that have not ended by this time are stopped; `None`: they are.
+    Runs(Option<Duration>),
+    /// No run is left. Until this time the leadership is kept to finish its writes.
+    Writes(Duration),
+    /// The successor may lead before the cluster reports the end of the lease (R11).
+    Released,
+}
+
+/// The request to leave for good.
+#[derive(Debug)]
+struct Leaving {
+    caller: CallId,
+    /// Until when this agent waits for its removal from the voters.
+    until: Duration,
+    next_ask: Duration,
+}
+
+#[derive(Debug, Default)]
+struct Stopping {
+    /// After this time the agent stops without a successor.
+    until: Option<Duration>,
+    said_goodbye: bool,
+}
+
+impl Tenure {
+    /// The epoch of the leadership, also while its lease is suspended.
+    pub fn epoch(&self) -> Option<Epoch> {
+        self.leading.as_ref().map(|leading| leading.epoch)
+    }
+
+    /// The newest lease. It may have run out since.
+    pub fn lease(&self) -> Option<Lease> {
+        self.leading.as_ref()?.lease
+    }
+
+    /// Whether this leader gives the leadership to another.
+    pub fn is_handing_over(&self) -> bool {
+        self.hand_over_step().is_some()
+    }
+
+    /// Why this agent never leads again, if it cannot read the stored data.
+    pub fn unreadable(&self) -> Option<&str> {
+        self.unreadable.as_deref()
+    }
+
+    /// Whether this agent leaves the cluster for good.
+    pub fn is_leaving(&self) -> bool {
+        self.leaving.is_some()
+    }
+
+    /// Whether this agent is about to end.
+    pub fn is_stopping(&self) -> bool {
+        self.stopping.is_some()
+    }
+
+    /// Whether it has told the cluster so.
+    pub fn has_said_goodbye(&self) -> bool {
+        self.stopping.as_ref().is_some_and(|stopping| stopping.said_goodbye)
+    }
+
+    fn hand_over_step(&self) -> Option<HandOver> {
+        self.leading.as_ref()?.hand_over
+    }
+
+    pub(super) fn live_lease(&self, now: Now) -> Option<Lease> {
+        self.lease().filter(|lease| lease.is_live(Duration::ZERO, now))
+    }
+
+    /// Whether changes are stored. A hand-over takes them while it waits for runs, which can last a minute. The next leader
+    /// starts the runs that follow from them.
+    pub(super) fn takes_changes(&self, state: &State) -> bool {
+        state.is_recovered && matches!(self.hand_over_step(), None | Some(HandOver::Runs(_)))
+    }
+
+    /// Whether this agent may answer as the leader (R11). A single agent has no rival whose changes it could miss.
+    pub(super) fn may_answer(&self, request: &Request, state: &State) -> bool {
+        let lease = if state.settings.clustered { self.live_lease(state.time.now) } else { self.lease() };
+        let is_about_a_run = matches!(request, Request::Cancel { .. } | Request::ShowInputs { .. });
+        lease.is_some() && (self.takes_changes(state) || state.is_recovered && is_about_a_run)
+    }
+
+    // The lease.
+
+    pub(super) fn begin(&mut self, lease: Lease, state: &mut State) {
+        self.leading = Some(Leading {
+            epoch: lease.epoch(),
+            lease: None,
+            hand_over: None,
+            postponed: None,
+            is_postponed: false,
+            stepped_down: None,
+            callers: Vec::new(),
+        });
+        state.recorder.begin(lease.epoch());
+        // The cluster may have noted runs of an earlier leadership.
+        state.emit(Output::Cluster(ClusterCommand::ActiveRuns(false)));
+        self.extend(lease, state);
+    }
+
+    pub(super) fn extend(&mut self, lease: Lease, state: &mut State) {
+        let Some(leading) = self.leading.as_mut().filter(|it| it.hand_over != Some(HandOver::Released)) else { return };
+        state.emit(Output::Lease(Some(lease)));
+        if leading.lease.replace(lease).is_none() {
+            state.emit(Output::Publish);
+        }
+    }
+
+    pub(super) fn suspend(&mut self, state: &mut State) {
+        if let Some(leading) = &mut self.leading {
+            leading.lease = None;
+        }
+        state.emit(Output::Lease(None));
+        state.emit(Output::Publish);
+    }
+
+    pub(super) fn end(&mut self, why: &str, state: &mut State) {
+        self.suspend(state);
+        let epoch = self.epoch();
+        state.emit(Output::StopRuns { epoch: epoch.unwrap_or_default(), why: why.to_owned() });
+        self.lost = epoch.or(self.lost);
+        for (caller, successor) in self.leading.take().map(|leading| leading.callers).unwrap_or_default() {
+            state.emit(Output::Answer(caller, Ok(Answer::SteppedDown(successor))));
+        }
+    }
+
+    /// This leader has no key for the stored data. It still votes, because encrypted data is replicated without a key.
+    pub(super) fn give_up(&mut self, why: &str, state: &mut State) {
+        let why = format!("this agent gives up the leadership for good: {why}");
+        if state.settings.mode != Mode::Daemon {
+            return state.emit(Output::Finished(Err(why)));
+        }
+        error!("{why}");
+        state.emit(Output::Cluster(ClusterCommand::EndLease(why.clone())));
+        state.emit(Output::Publish);
+        self.unreadable = Some(why);
+    }
+
+    // Hand-over.
+
+    /// The cluster asks for a hand-over. `after_runs`: it is to a lower id, and no run may be interrupted for it.
+    pub(super) fn hand_over(&mut self, successor: Option<&MemberId>, after_runs: bool, runs: &Runs, state: &mut State) {
+        let Some(leading) = &mut self.leading else { return };
+        let now = state.time.now.mono;
+        if let Some(until) = leading.keeps_leading(successor, runs, now).filter(|_| after_runs) {
+            let postponed = successor.map(|member| (member.clone(), until));
+            if let Some((member, until)) = postponed.as_ref().filter(|_| leading.postponed != postponed) {
+                info!(%member, "the member with the lower id gets the leadership {until}");
+            }
+            (leading.postponed, leading.is_postponed) = (postponed, true);
+            return state.emit(Output::Cluster(ClusterCommand::ActiveRuns(true)));
+        }
+        state.tasks.stop_starting();
+        leading.hand_over.get_or_insert(HandOver::Runs(Some(now + runs.longest_grace_here())));
+        if self.stopping.is_some() {
+            leading.stop_runs(STOPS, state);
+        }
+        state.emit(Output::Publish);
+    }
+
+    pub(super) fn step_down(&mut self, caller: CallId, state: &mut State) {
+        let (me, view) = (&state.settings.me, &state.view);
+        let others = || view.members.iter().filter(|it| it.id != *me && it.voter && it.state == MemberState::Alive);
+        let refusal = match (&mut self.leading, others().find(|it| it.role == AgentRole::Agent)) {
+            (None, _) => match &view.leader {
+                Some(leader) => format!("{me} does not lead, {leader} does: ask there"),
+                None => format!("{me} does not lead, and there is no leader"),
+            },
+            _ if view.mode == LeadershipMode::Alive => {
+                "leadership = \"alive\": the lowest id alive leads, so it would only lead again; stop it instead"
+                    .to_owned()
+            }
+            (Some(_), None) => {
+                let which = if others().next().is_some() { "that can lead " } else { "" };
+                format!("no other voter {which}is alive, so the leadership cannot be handed over")
+            }
+            (Some(leading), Some(successor)) => {
+                leading.callers.push((caller, successor.id.clone()));
+                let record = SteppedDown { member: me.to_string(), at: state.time.wall.timestamp() };
+                state.recorder.write([STEPPED_DOWN.put("", &record)]);
+                let why = "an operator asked for it".to_owned();
+                return state.emit(Output::Cluster(ClusterCommand::StepDown { why, leaving: false }));
+            }
+        };
+        state.emit(Output::Answer(caller, Err(ChangeError::Failed(refusal))));
+    }
+
+    /// This agent leads now, after such a request or a long time after it. The clocks of the machines may differ.
+    pub(super) fn note_stepped_down(&mut self, record: Option<SteppedDown>, state: &mut State) {
+        let (Some(leading), Some(SteppedDown { member, at })) = (&mut self.leading, record) else { return };
+        match MemberId::new(member) {
+            Ok(member) if member != state.settings.me => {
+                let left = cooldown_left(at, state.time.wall.timestamp());
+                leading.stepped_down = Some((member, state.time.now.mono + left));
+            }
+            // It leads again, so the request is over, unless there is a new one.
+            _ if leading.callers.is_empty() => state.recorder.write([STEPPED_DOWN.delete("")]),
+            _ => {}
+        }
+    }
+
+    // The end of the agent.
+
+    pub(super) fn stop(&mut self, state: &mut State) {
+        if self.stopping.is_some() {
+            return;
+        }
+        info!("stopping: leadership is handed over first");
+        self.stopping = Some(Stopping::default());
+        state.emit(Output::Publish);
+        state.emit(Output::StopExecuting(STOPS.to_owned()));
+        if let Some(leading) = &mut self.leading {
+            leading.stop_runs(STOPS, state);
+        }
+        state.emit(Output::Cluster(ClusterCommand::StepDown { why: STOPS.to_owned(), leaving: true }));
+    }
+
+    pub(super) fn leave(&mut self, caller: CallId, state: &mut State) {
+        let (me, voters) = (&state.settings.me, || state.view.members.iter().filter(|member| member.voter));
+        let votes = voters().any(|member| member.id == *me);
+        let others_lead = state.settings.is_witness || voters().any(|it| it.id != *me && it.role == AgentRole::Agent);
+        let refusal = if votes && voters().count() == 1 {
+            "the last voter cannot leave: stop it instead"
+        } else if votes && !others_lead {
+            "the last voter that can lead cannot leave, the others are witnesses: stop it instead"
+        } else if self.leaving.is_some() {
+            "this agent is leaving already"
+        } else {
+            info!("leaving for good: leadership is handed over, then this agent is removed from the voters");
+            let now = state.time.now.mono;
+            self.leaving = Some(Leaving { caller, until: now + LEAVE_TIMEOUT, next_ask: now + LEAVE_PERIOD });
+            state.emit(Output::Publish);
+            let why = "this agent leaves".to_owned();
+            return state.emit(Output::Cluster(ClusterCommand::StepDown { why, leaving: true }));
+        };
+        state.emit(Output::Answer(caller, Err(ChangeError::Failed(refusal.to_owned()))));
+    }
+
+    // Progress.
+
+    /// Takes the next steps that nothing prevents any more.
+    pub(super) fn advance(&mut self, load: impl FnOnce() -> Load, runs: &Runs, state: &mut State) {
+        let load = if self.is_handing_over() || self.is_stopping() { load() } else { Load::default() };
+        if let Some(leading) = &mut self.leading {
+            leading.advance(load, runs, state);
+        }
+        // The next leader need not wait for the runs of a lost epoch any longer.
+        if let Some(epoch) = self.lost.take_if(|_| runs.none_here()) {
+            state.emit(Output::Cluster(ClusterCommand::RunsEnded(epoch)));
+        }
+        self.advance_leaving(state);
+        if self.leading.is_none() && runs.is_empty() && !load.executes_for_others {
+            self.say_goodbye(state);
+        }
+    }
+
+    /// Asks the leader to remove this agent from the voters, until that is done. Then the agent stops.
+    fn advance_leaving(&mut self, state: &mut State) {
+        let (now, view) = (state.time.now.mono, state.view.clone());
+        let Some(leaving) = self.leaving.as_mut().filter(|leaving| now >= leaving.next_ask) else { return };
+        leaving.next_ask = now + LEAVE_PERIOD;
+        if self.leading.is_some() {
+            // The hand-over waits for runs, and there is no other leader to ask before it ends.
+            leaving.until = now + LEAVE_TIMEOUT;
+            return;
+        }
+        let me = &state.settings.me;
+        // In mode `alive` there is no list of voters to be removed from.
+        let votes = view.mode == LeadershipMode::Quorum && view.members.iter().any(|it| it.id == *me && it.voter);
+        let answer = if view.formed && !votes {
+            self.stopping.get_or_insert_default();
+            Ok(Answer::Done)
+        } else if now >= leaving.until {
+            let text = "the leader did not remove this agent from the voters in time: it has not left, and it will not \
+                        lead before it is restarted; ask again when there is a leader";
+            warn!("{text}");
+            Err(ChangeError::Failed(text.to_owned()))
+        } else {
+            if let Some(leader) = view.members.iter().find(|it| it.leader && it.id != *me) {
+                state.emit(Output::AskForRemoval(leader.gossip_addr));
+            }
+            return;
+        };
+        state.emit(Output::Answer(leaving.caller, answer));
+        state.emit(Output::Publish);
+        self.leaving = None;
+    }
+
+    /// Leaves the gossip when another agent leads, or none can.
+    fn say_goodbye(&mut self, state: &mut State) {
+        let Some(stopping) = self.stopping.as_mut().filter(|stopping| !stopping.said_goodbye) else { return };
+        let (me, view, now) = (&state.settings.me, &state.view, state.time.now.mono);
+        let can_lead = |it: &MemberView| it.voter && it.role == AgentRole::Agent && it.state == MemberState::Alive;
+        let others = view.members.iter().any(|it| it.id != *me && can_lead(it));
+        let needs_me = view.tiebreaker.as_ref().is_some_and(|witness| witness.leader_needs_me);
+        let is_succeeded = view.leader.as_ref().is_some_and(|leader| leader != me) && !needs_me;
+        if is_succeeded || !others || now >= *stopping.until.get_or_insert(now + SUCCESSOR_WAIT) {
+            stopping.said_goodbye = true;
+            state.emit(Output::Cluster(ClusterCommand::Leave));
+        }
+    }
+
+    pub(super) fn poll_timeout(&self, now: Now) -> Option<Duration> {
+        let hand_over = match self.hand_over_step() {
+            Some(HandOver::Runs(stop_at)) => stop_at,
+            Some(HandOver::Writes(_)) => Some(now.mono + STOP_PERIOD),
+            Some(HandOver::Released) | None => None,
+        };
+        let postponed = self.leading.as_ref().filter(|leading| leading.is_postponed);
+        let cooldown = postponed.and_then(|it| it.stepped_down.as_ref()).map(|(_, until)| *until);
+        let stopping = self.stopping.as_ref().map(|_| now.mono + STOP_PERIOD);
+        let leaving = self.leaving.as_ref().map(|leaving| leaving.next_ask);
+        [hand_over, cooldown.filter(|until| *until > now.mono), stopping, leaving].into_iter().flatten().min()
+    }
+}
+
+impl Leading {
+    /// Until when a lower id has to wait for the leadership, for people.
+    fn keeps_leading(&self, successor: Option<&MemberId>, runs: &Runs, now: Duration) -> Option<&'static str> {
+        if self.stepped_down.as_ref().is_some_and(|(member, until)| Some(member) == successor && now < *until) {
+            return Some("some minutes after it was asked to step down");
+        }
+        (!runs.none_here()).then_some("when no run is active here")
+    }
+
+    /// Stops the runs for which a hand-over waits.
+    fn stop_runs(&mut self, why: &str, state: &mut State) {
+        if let Some(HandOver::Runs(stop_at)) = &mut self.hand_over {
+            *stop_at = None;
+            state.emit(Output::StopRuns { epoch: self.epoch, why: why.to_owned() });
+        }
+    }
+
+    fn advance(&mut self, load: Load, runs: &Runs, state: &mut State) {
+        let now = state.time.now.mono;
+        let waiting = self.postponed.as_ref().map(|(member, _)| member);
+        if self.is_postponed && self.keeps_leading(waiting, runs, now).is_none() {
+            self.is_postponed = false;
+            state.emit(Output::Cluster(ClusterCommand::ActiveRuns(false)));
+        }
+        match self.hand_over {
+            Some(HandOver::Runs(_)) if runs.none_here() => self.hand_over = Some(HandOver::Writes(now + WRITES_WAIT)),
+            Some(HandOver::Runs(Some(stop_at))) if now >= stop_at => self.stop_runs("leadership is handed over", state),
+            _ => {}
+        }
+        let is_stored = self.lease.is_some() && state.recorder.is_idle() && !load.writes_logs;
+        if matches!(self.hand_over, Some(HandOver::Writes(until)) if is_stored || now >= until) {
+            (self.hand_over, self.lease) = (Some(HandOver::Released), None);
+            state.emit(Output::Lease(None));
+            state.emit(Output::Publish);
+            state.emit(Output::Cluster(ClusterCommand::RunsStopped));
+        }
+    }
+}
+
+/// For how long a member that stepped down `at` does not get the leadership back. Times are seconds since 1970.
+fn cooldown_left(at: i64, now: i64) -> Duration {
+    STEP_DOWN_COOLDOWN.saturating_sub(Duration::from_secs(u64::try_from(now - at).unwrap_or_default()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_step_down_lasts_ten_minutes_despite_clock_differences() {
+        let at = 1_793_491_200;
+        let left = |now| cooldown_left(at, now).as_secs();
+        assert_eq!((left(at), left(at + 60), left(at + 600), left(at + 86_400)), (600, 540, 0, 0));
+        assert_eq!(left(at - 86_400), 600, "the clock of the new leader is a day behind");
+    }
+}

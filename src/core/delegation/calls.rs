@@ -1,0 +1,167 @@
+//! The messages between leader and executor. The leader's own runs use the same ones to reach its coordinator.
+
+use std::time::Duration;
+
+use quorate_proto::bincode_derive::{Decode, Encode};
+use quorate_proto::{BootNonce, Epoch, MemberId};
+use uuid::Uuid;
+
+use super::Attempt;
+use crate::task::{Fingerprint, Outcome};
+
+/// The process that sends the request.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+pub struct ExecutorProcess {
+    /// The member.
+    pub id: MemberId,
+    /// Its process.
+    pub boot: BootNonce,
+}
+
+/// A run that an executor asks about.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+pub struct RunQuery {
+    /// The run.
+    pub run: [u8; 16],
+    /// Its task.
+    pub task: String,
+    /// The epoch under which it runs now.
+    pub epoch: Epoch,
+    /// Its trigger, as in [`crate::task::Trigger`].
+    pub trigger: String,
+    /// When it was decided, in microseconds since 1970.
+    pub began: i64,
+    /// 0, or the number of the retry.
+    pub attempt: u32,
+    /// The time between SIGINT and SIGKILL.
+    pub grace: Duration,
+    /// The run has got its first authority.
+    pub begun: bool,
+    /// The tickets of the requests that this run fulfils.
+    pub tickets: Vec<u64>,
+    /// Its progress: the step, finished changes, planned changes.
+    pub progress: Option<(String, u64, u64)>,
+}
+
+impl ExecutorProcess {
+    /// An attempt of a run that this process executes.
+    pub fn attempt(&self, run: Uuid, number: u32) -> Attempt {
+        Attempt { run, number, executor: self.id.clone(), boot: self.boot }
+    }
+}
+
+/// The end of a run at its executor.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+pub struct RunEnd {
+    /// How it ended.
+    pub outcome: WireOutcome,
+    /// The fingerprint of its inputs, if that is known.
+    pub fingerprint: Option<Fingerprint>,
+    /// It did something, or would have without an error of its own.
+    pub counts: bool,
+    /// It is unknown what the run did, so the task runs again even if nothing has changed.
+    pub interrupted: bool,
+    /// The exit code of its last process, if that was not stopped or killed.
+    pub exit_code: Option<i32>,
+}
+
+impl RunEnd {
+    /// The end of a run of which nothing has begun. The reason is for people.
+    pub fn not_begun(why: String) -> Self {
+        let outcome = WireOutcome::Interrupted(why);
+        Self { outcome, fingerprint: None, counts: false, interrupted: false, exit_code: None }
+    }
+}
+
+/// [`Outcome`] in the form of the messages.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+#[expect(missing_docs, reason = "the variants are those of `Outcome`")]
+pub enum WireOutcome {
+    Success,
+    Unchanged,
+    Planned(String),
+    Drifted(String),
+    Failure(String),
+    Interrupted(String),
+    Cancelled(String),
+    TimedOut(String),
+}
+
+impl std::convert::From<Outcome> for WireOutcome {
+    fn from(outcome: Outcome) -> Self {
+        match outcome {
+            Outcome::Success => Self::Success,
+            Outcome::Unchanged => Self::Unchanged,
+            Outcome::Planned(text) => Self::Planned(text),
+            Outcome::Drifted(text) => Self::Drifted(text),
+            Outcome::Failure(text) => Self::Failure(text),
+            Outcome::Interrupted(text) => Self::Interrupted(text),
+            Outcome::Cancelled(text) => Self::Cancelled(text),
+            Outcome::TimedOut(text) => Self::TimedOut(text),
+        }
+    }
+}
+
+impl std::convert::From<WireOutcome> for Outcome {
+    fn from(ended: WireOutcome) -> Self {
+        match ended {
+            WireOutcome::Success => Self::Success,
+            WireOutcome::Unchanged => Self::Unchanged,
+            WireOutcome::Planned(text) => Self::Planned(text),
+            WireOutcome::Drifted(text) => Self::Drifted(text),
+            WireOutcome::Failure(text) => Self::Failure(text),
+            WireOutcome::Interrupted(text) => Self::Interrupted(text),
+            WireOutcome::Cancelled(text) => Self::Cancelled(text),
+            WireOutcome::TimedOut(text) => Self::TimedOut(text),
+        }
+    }
+}
+
+/// A request.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+#[expect(missing_docs, reason = "the text of each variant explains its fields")]
+pub enum Call {
+    /// Executor: I am available and execute these runs. How long may they go on?
+    Ask { from: ExecutorProcess, labels: Vec<(String, String)>, capacity: u32, runs: Vec<RunQuery> },
+    /// Executor: everything is ready. Enter this run into the journal and give me authority.
+    Begin { from: ExecutorProcess, run: [u8; 16], attempt: u32 },
+    /// Executor: nothing of this attempt is left. The answer is `Done` when a majority has stored the end.
+    Ended { from: ExecutorProcess, run: [u8; 16], attempt: u32, end: RunEnd },
+    /// Executor: this is the next part of the log of this run, from byte `at` to byte `next`.
+    Log { from: ExecutorProcess, run: [u8; 16], at: u64, next: u64, text: String },
+    /// Executor: store this plan, which waits for a person. The plan is [`crate::records::plans::Record`], encoded.
+    KeepPlan { from: ExecutorProcess, run: [u8; 16], plan: Vec<u8> },
+    /// Executor: the waiting plan was applied or replaced.
+    ForgetPlan { from: ExecutorProcess, run: [u8; 16] },
+    /// Executor: send the approved plan that this run must apply.
+    ApprovedPlan { from: ExecutorProcess, run: [u8; 16] },
+    /// Leader: execute this run. The start is `StartRecord` as JSON.
+    Assign { epoch: Epoch, leader: MemberId, start: Vec<u8> },
+    /// Leader: end this run.
+    Cancel { run: [u8; 16], by: String, grace: Option<Duration> },
+}
+
+/// An answer.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+#[expect(missing_docs, reason = "the text of each variant explains its fields")]
+pub enum Reply {
+    /// To [`Call::Ask`] and [`Call::Begin`]: the remaining lease. `runs` may go on for this time and `keep` more; the
+    /// leader has not decided about `undecided` yet.
+    Authority { epoch: Epoch, left: Duration, keep: Duration, runs: Vec<[u8; 16]>, undecided: Vec<[u8; 16]> },
+    /// To [`Call::Log`]: the leader has this many bytes of the log.
+    Have(u64),
+    /// To [`Call::ApprovedPlan`]: the encoded plan, and who approved it; `None`: there is none.
+    Plan(Option<(Vec<u8>, String)>),
+    /// Done.
+    Done,
+    /// The request is refused, for this reason.
+    Refused(String),
+    /// This agent does not lead.
+    NotLeading,
+}

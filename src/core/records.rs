@@ -1,0 +1,302 @@
+//! The list of everything that the cluster stores: the name of each kind of register, its type, its encoding, the
+//! cluster version that brought it, and whether it is encrypted. docs/storage.md has the same list for operators.
+//!
+//! A new record needs one constant here and its place in [`ALL`]. Stored names and bytes never change.
+
+pub mod history;
+pub mod plans;
+mod requests;
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use quorate_proto::codec::{self, Wire};
+use quorate_proto::message::{Entry, VOTERS_KEY};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+pub use self::requests::{Cancellation, RunRequest, SteppedDown};
+use crate::cluster::leadership::registers::TIEBREAKER_KEY;
+use crate::journal::{Begun, Entered, InputsHash, Placed};
+use crate::roster;
+
+/// The definition of a task of the API, and the changes of any task at run time.
+pub const TASK: Record<roster::Record> = Record::json("task/", 1);
+/// The newest run of a task, which is its fence.
+pub const RUN: Record<Entered> = Record::binary("run/", 1).unencrypted().owned_by(Owner::Run);
+/// The process that executes a delegated run.
+pub const RUN_PLACE: Record<Placed> = Record::binary("placed/", 5).unencrypted().owned_by(Owner::Run);
+/// The start of the newest run.
+pub const RUN_START: Record<Begun> = Record::binary("begun/", 5).unencrypted().owned_by(Owner::Run);
+/// The inputs of a delegated run.
+pub const RUN_INPUTS: Record<InputsHash> = Record::binary("inputs/", 5).owned_by(Owner::Run);
+/// The newest events of a task.
+pub const HISTORY: Record<history::Newest> = Record::binary("history/", 1).owned_by(Owner::Task);
+/// Blocks of older events.
+pub const HISTORY_BLOCKS: [Record<history::Block>; 3] = [
+    Record::binary("history-0/", 5).owned_by(Owner::Task),
+    Record::binary("history-1/", 5).owned_by(Owner::Task),
+    Record::binary("history-2/", 5).owned_by(Owner::Task),
+];
+/// Older events as cluster version 1 stores them.
+pub const HISTORY_OLD: Record<Vec<history::Stored>> = Record::binary("history-old/", 1).owned_by(Owner::Task);
+/// Hashed names of the instances that were applied last.
+pub const APPLIED: Record<Vec<u64>> = Record::binary("applied/", 1).owned_by(Owner::Task);
+/// The changed inputs of the newest runs.
+pub const INPUT_CHANGES: Record<Vec<history::StoredChanges>> = Record::binary("changed/", 5).owned_by(Owner::Task);
+/// The executors and exit codes of the newest runs.
+pub const RUN_EXECUTORS: Record<history::StoredExecutors> = Record::binary("made/", 5).owned_by(Owner::Task);
+/// Names and hashes of the inputs of the newest run.
+pub const INPUT_HASHES: Record<history::StoredInputHashes> = Record::binary("fed/", 5).owned_by(Owner::Task);
+/// The result of the newest drift check.
+pub const DRIFT: Record<history::StoredDrift> = Record::json("drift/", 5).owned_by(Owner::Task);
+/// A requested run that is not over.
+pub const RUN_REQUEST: Record<RunRequest> =
+    Record::new("asked/", 1, Encoding::Own, |it| Some(RunRequest::encode(it)), |it| Some(RunRequest::decode(it)))
+        .owned_by(Owner::Task);
+/// The last cancelled run.
+pub const CANCELLATION: Record<Cancellation> = Record::json("cancelled/", 5).owned_by(Owner::Task);
+/// A plan that needs approval.
+pub const PLAN: Record<plans::Record> = Record::binary("plan/", 5).owned_by(Owner::Task);
+/// The decision about that plan.
+pub const APPROVAL: Record<plans::Decision> = Record::json("approval/", 5).owned_by(Owner::Task);
+/// A drained member, and who drained it.
+pub const DRAINED: Record<String> = Record::new(
+    "drained/",
+    5,
+    Encoding::Own,
+    |by| Some(String::as_bytes(by).to_vec()),
+    |by| Some(String::from_utf8_lossy(by).into_owned()),
+);
+/// The last request to a leader to step down.
+pub const STEPPED_DOWN: Record<SteppedDown> = Record::json("stepped-down", 5);
+
+// The modules that own the following registers encode them.
+
+/// The index of a task's Terraform state: `state::Document`.
+pub const STATE: Register = Register::new("state/", 1, Encoding::Binary);
+/// One version of a Terraform state.
+pub const STATE_CONTENT: Register = Register::new("state-content/", 1, Encoding::Own);
+/// The index of a task's logs.
+pub const LOG_INDEX: Register = Register::new("logs/", 5, Encoding::Binary);
+/// The log of one run.
+pub const LOG: Register = Register::new("log/", 5, Encoding::Binary);
+/// A past leader.
+pub const PAST_LEADER: Register = Register::new("epochs/", 5, Encoding::Json);
+/// The last event that a `notify` block has delivered.
+pub const NOTIFIED: Register = Register::new("notified/", 5, Encoding::Json);
+/// A token, as a hash. An agent without the key must still know who may ask it what is wrong.
+pub const TOKEN: Register = Register::new("token/", 5, Encoding::Json).unencrypted();
+/// The bootstrap of access control, its resets, and the cluster version, which older agents must find unencrypted.
+pub const ACCESS: Register = Register::new("access/", 5, Encoding::Json).unencrypted();
+/// The keys of the cluster, which decrypt the rest.
+pub const KEYRING: Register = Register::new(crate::keyring::REGISTER, 5, Encoding::Own).unencrypted();
+/// The voters.
+pub const VOTERS: Register = Register::new(VOTERS_KEY, 1, Encoding::Binary).unencrypted();
+/// Since when the witness in Consul counts.
+pub const TIEBREAKER: Register = Register::new(TIEBREAKER_KEY, 4, Encoding::Binary).unencrypted();
+
+/// The registers that the coordinator writes, and reads when it begins to lead.
+pub const OF_COORDINATOR: &[Register] = &[
+    TASK.register,
+    RUN.register,
+    RUN_PLACE.register,
+    RUN_START.register,
+    RUN_INPUTS.register,
+    HISTORY.register,
+    HISTORY_BLOCKS[0].register,
+    HISTORY_BLOCKS[1].register,
+    HISTORY_BLOCKS[2].register,
+    HISTORY_OLD.register,
+    APPLIED.register,
+    INPUT_CHANGES.register,
+    RUN_EXECUTORS.register,
+    INPUT_HASHES.register,
+    DRIFT.register,
+    RUN_REQUEST.register,
+    CANCELLATION.register,
+    PLAN.register,
+    APPROVAL.register,
+    DRAINED.register,
+    STEPPED_DOWN.register,
+];
+
+/// Every kind of register.
+pub const ALL: [&[Register]; 2] = [
+    OF_COORDINATOR,
+    &[STATE, STATE_CONTENT, LOG_INDEX, LOG, PAST_LEADER, NOTIFIED, TOKEN, ACCESS, KEYRING, VOTERS, TIEBREAKER],
+];
+
+/// Decrypted values, by key.
+pub type Values = BTreeMap<String, Vec<u8>>;
+
+/// Whether the value of this key is encrypted when `at_rest` is on. Unknown keys are.
+pub fn is_encrypted(key: &str) -> bool {
+    ALL.iter().copied().flatten().find(|register| register.has(key)).is_none_or(|register| register.is_encrypted)
+}
+
+/// The deletions of all registers of a task that have this owner.
+pub fn forget(owner: Owner, task: &str) -> Vec<Entry> {
+    let owned = OF_COORDINATOR.iter().filter(|register| register.owner == owner);
+    owned.map(|register| Entry::new(register.key(task), None)).collect()
+}
+
+/// A kind of register.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Register {
+    /// The key, or the prefix of the keys if it ends with a slash.
+    pub name: &'static str,
+    /// The cluster version that brought it.
+    pub version: u8,
+    /// The form of its values.
+    pub encoding: Encoding,
+    /// Whether `at_rest` applies to it.
+    pub is_encrypted: bool,
+    /// When it is deleted.
+    pub owner: Owner,
+}
+
+/// The form of a value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Encoding {
+    /// The codec of the wire format.
+    Binary,
+    /// JSON.
+    Json,
+    /// Its type describes it.
+    Own,
+}
+
+/// What a register belongs to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Owner {
+    /// It stays until it is deleted by name.
+    Cluster,
+    /// It is deleted with its task.
+    Task,
+    /// It is deleted when its task is gone and the last run is certainly over.
+    Run,
+}
+
+impl Register {
+    const fn new(name: &'static str, version: u8, encoding: Encoding) -> Self {
+        Self { name, version, encoding, is_encrypted: true, owner: Owner::Cluster }
+    }
+
+    const fn unencrypted(self) -> Self {
+        Self { is_encrypted: false, ..self }
+    }
+
+    /// The key for a task or member.
+    pub fn key(&self, name: &str) -> String {
+        format!("{}{name}", self.name)
+    }
+
+    /// Whether the key is of this kind.
+    pub fn has(&self, key: &str) -> bool {
+        if self.name.ends_with('/') { key.starts_with(self.name) } else { key == self.name }
+    }
+}
+
+/// A kind of register with the type of its values.
+#[derive(Debug)]
+pub struct Record<T> {
+    /// The registers.
+    pub register: Register,
+    encode: fn(&T) -> Option<Vec<u8>>,
+    decode: fn(&[u8]) -> Option<T>,
+}
+
+impl<T: Wire> Record<T> {
+    const fn binary(name: &'static str, version: u8) -> Self {
+        Self::new(name, version, Encoding::Binary, |it| codec::encode(it).ok(), |it| codec::decode_frame(it).ok())
+    }
+}
+
+impl<T: Serialize + DeserializeOwned> Record<T> {
+    const fn json(name: &'static str, version: u8) -> Self {
+        Self::new(name, version, Encoding::Json, |it| serde_json::to_vec(it).ok(), |it| serde_json::from_slice(it).ok())
+    }
+}
+
+impl<T> Record<T> {
+    const fn new(
+        name: &'static str,
+        version: u8,
+        encoding: Encoding,
+        encode: fn(&T) -> Option<Vec<u8>>,
+        decode: fn(&[u8]) -> Option<T>,
+    ) -> Self {
+        Self { register: Register::new(name, version, encoding), encode, decode }
+    }
+
+    const fn unencrypted(self) -> Self {
+        Self { register: self.register.unencrypted(), ..self }
+    }
+
+    const fn owned_by(self, owner: Owner) -> Self {
+        Self { register: Register { owner, ..self.register }, ..self }
+    }
+
+    /// The write of a value.
+    pub fn put(&self, name: &str, value: &T) -> Entry {
+        // A missing value would delete the register.
+        let value = (self.encode)(value).expect("plain data can be encoded");
+        Entry::new(self.register.key(name), Some(value))
+    }
+
+    /// The deletion of a value.
+    pub fn delete(&self, name: &str) -> Entry {
+        Entry::new(self.register.key(name), None)
+    }
+
+    /// Decodes a value. `None`: it is damaged, or a newer version wrote it.
+    pub fn decode(&self, bytes: &[u8]) -> Option<T> {
+        (self.decode)(bytes)
+    }
+
+    /// The value for one name, if there is one that can be decoded.
+    pub fn get(&self, values: &Values, name: &str) -> Option<T> {
+        self.decode(values.get(&self.register.key(name))?)
+    }
+
+    /// All values of this kind by name. `None`: it cannot be decoded.
+    pub fn each<'a>(&self, values: &'a Values) -> impl Iterator<Item = (&'a str, Option<T>)> + use<'a, T> {
+        let (prefix, decode) = (self.register.name, self.decode);
+        let from = values.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+        from.map_while(move |(key, value)| Some((key.strip_prefix(prefix)?, decode(value))))
+    }
+
+    /// The values of this kind that can be decoded, by name.
+    pub fn all(&self, values: &Values) -> BTreeMap<String, T> {
+        self.each(values).filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_key_is_of_one_kind() {
+        for register in ALL.iter().copied().flatten() {
+            let key = register.key(if register.name.ends_with('/') { "web" } else { "" });
+            assert_eq!(ALL.iter().copied().flatten().filter(|other| other.has(&key)).count(), 1, "{key}");
+        }
+    }
+
+    #[test]
+    fn only_what_is_needed_without_a_key_is_unencrypted() {
+        let plain = ["run/a", "placed/a", "begun/a", "token/a", "access/bootstrap", "keyring", "voters", "tiebreaker"];
+        assert!(!plain.into_iter().any(is_encrypted));
+        assert!(["task/a", "inputs/a", "state-content/a/1", "voters2", "new/a"].into_iter().all(is_encrypted));
+    }
+
+    #[test]
+    fn a_value_that_cannot_be_decoded_is_not_absent() {
+        let entry = APPLIED.put("a", &vec![7]);
+        let odd = [("applied/b", vec![9]), ("approval/a", vec![])].map(|(key, value)| (key.to_owned(), value));
+        let values: Values = odd.into_iter().chain([(entry.key, entry.value.unwrap())]).collect();
+        assert_eq!(APPLIED.each(&values).collect::<Vec<_>>(), [("a", Some(vec![7])), ("b", None)]);
+    }
+}

@@ -1,0 +1,155 @@
+//! Additional data about the runs of a task: changed inputs, executors, and the inputs of the newest run. Each has its
+//! own register, so that older agents can still read the events.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use quorate_proto::bincode_derive::{Decode, Encode};
+use quorate_proto::message::Entry;
+use quorate_proto::{MemberId, codec};
+
+use crate::records::{INPUT_CHANGES, RUN_EXECUTORS, Values};
+use crate::task::report::RunEvent;
+use crate::task::{ChangedKind, InputChange, InputChanges, InputHashes, SavedHistory};
+
+/// The largest size of one of these registers in bytes, before encryption. The newest runs come first.
+const REGISTER_SIZE_MAX: usize = 1536;
+
+/// The changed inputs of one run.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+pub struct StoredChanges {
+    run: [u8; 16],
+    /// Number of the kind in [`ChangedKind::ALL`], name, added, removed, changed.
+    names: Vec<(u8, String, u32, u32, u32)>,
+    more: u32,
+}
+
+impl StoredChanges {
+    fn of(event: &RunEvent) -> Option<Self> {
+        let changed = event.changed.as_deref()?;
+        let kind = |kind: ChangedKind| ChangedKind::ALL.iter().position(|known| *known == kind);
+        let name = |of: &InputChange| {
+            let kind = u8::try_from(kind(of.kind)?).ok()?;
+            Some((kind, of.name.clone(), of.added, of.removed, of.changed))
+        };
+        Some(Self {
+            run: event.id.into_bytes(),
+            names: changed.names.iter().filter_map(name).collect(),
+            more: changed.more,
+        })
+    }
+
+    fn read(self) -> InputChanges {
+        let name = |(kind, name, added, removed, changed): (u8, String, u32, u32, u32)| {
+            let kind = *ChangedKind::ALL.get(usize::from(kind))?;
+            Some(InputChange { kind, name, added, removed, changed })
+        };
+        InputChanges { names: self.names.into_iter().filter_map(name).collect(), more: self.more }
+    }
+}
+
+/// The register with the changed inputs of the newest runs, as many as fit. `None`: the newest run has none.
+pub(super) fn changed_entry(task: &str, kept: &SavedHistory) -> Option<Entry> {
+    // Only the newest event can be new.
+    kept.events.front()?.changed.as_ref()?;
+    let (mut fit, mut size) = (Vec::new(), 0);
+    for stored in kept.events.iter().filter_map(StoredChanges::of) {
+        size += codec::encode(&stored).map_or(usize::MAX, |bytes| bytes.len());
+        if size > REGISTER_SIZE_MAX {
+            break;
+        }
+        fit.push(stored);
+    }
+    Some(INPUT_CHANGES.put(task, &fit))
+}
+
+/// Adds the changed inputs to the events.
+pub(super) fn add_changes(task: &str, events: &mut VecDeque<RunEvent>, values: &Values) {
+    let Some(all) = INPUT_CHANGES.get(values, task) else { return };
+    let mut by_run: BTreeMap<[u8; 16], StoredChanges> = all.into_iter().map(|stored| (stored.run, stored)).collect();
+    for event in events {
+        event.changed = by_run.remove(event.id.as_bytes()).map(|stored| Arc::new(stored.read()));
+    }
+}
+
+/// The executors of runs, and the exit codes of their last processes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+pub struct StoredExecutors {
+    agents: Vec<MemberId>,
+    /// The beginning of the run's id, the index of its agent in `agents`, and its exit code.
+    pub(super) runs: Vec<([u8; 8], u8, Option<i32>)>,
+}
+
+fn short(run: uuid::Uuid) -> [u8; 8] {
+    let (mut short, id) = ([0; 8], run.into_bytes());
+    short.copy_from_slice(&id[..8]);
+    short
+}
+
+impl StoredExecutors {
+    /// Those of the newest runs, as many as fit.
+    pub(super) fn of(events: &VecDeque<RunEvent>) -> Self {
+        /// The size of one run in bytes: its id, an index, an option, and an exit code of at most 255.
+        const RUN_SIZE: usize = 8 + 1 + 1 + 3;
+        let (mut made, mut size) = (Self::default(), 0);
+        for event in events {
+            let Some(agent) = &event.agent else { continue };
+            let known = made.agents.iter().position(|known| known == agent);
+            size += RUN_SIZE + if known.is_none() { agent.as_str().len() + 1 } else { 0 };
+            let place = known.unwrap_or(made.agents.len());
+            let Some(place) = u8::try_from(place).ok().filter(|_| size <= REGISTER_SIZE_MAX) else { break };
+            if known.is_none() {
+                made.agents.push(agent.clone());
+            }
+            made.runs.push((short(event.id), place, event.exit_code));
+        }
+        made
+    }
+}
+
+/// Adds the executors to the events.
+pub(super) fn add_executors(task: &str, events: &mut VecDeque<RunEvent>, values: &Values) {
+    let Some(StoredExecutors { agents, runs }) = RUN_EXECUTORS.get(values, task) else { return };
+    let runs: BTreeMap<[u8; 8], (u8, Option<i32>)> =
+        runs.into_iter().map(|(run, by, code)| (run, (by, code))).collect();
+    for event in events {
+        if let Some((by, code)) = runs.get(&short(event.id)) {
+            (event.agent, event.exit_code) = (agents.get(usize::from(*by)).cloned(), *code);
+        }
+    }
+}
+
+/// A kind and a name, with the hashes of the inputs.
+type NamedHashes = (u8, String, Vec<(u32, u32)>);
+
+/// [`InputHashes`]: index of the kind in [`ChangedKind::ALL`], name, hashes. `None`: there were too many.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+pub struct StoredInputHashes(Option<Vec<NamedHashes>>);
+
+impl From<&InputHashes> for StoredInputHashes {
+    fn from(run_inputs: &InputHashes) -> Self {
+        let number = |kind: ChangedKind| ChangedKind::ALL.iter().position(|known| *known == kind);
+        let stored = run_inputs.things.iter().flatten().filter_map(|((kind, name), of)| {
+            let of = of.iter().map(|(which, what)| (*which, *what)).collect();
+            Some((u8::try_from(number(*kind)?).ok()?, name.clone(), of))
+        });
+        let stored = Self(run_inputs.things.is_some().then(|| stored.collect()));
+        let fits = codec::encode(&stored).is_ok_and(|bytes| bytes.len() <= REGISTER_SIZE_MAX);
+        if fits { stored } else { Self(None) }
+    }
+}
+
+impl StoredInputHashes {
+    pub(super) fn read(self) -> InputHashes {
+        let things = self.0.map(|all| {
+            let things = all.into_iter().filter_map(|(kind, name, of)| {
+                Some(((*ChangedKind::ALL.get(usize::from(kind))?, name), of.into_iter().collect()))
+            });
+            things.collect()
+        });
+        InputHashes { things }
+    }
+}

@@ -1,0 +1,197 @@
+//! The stored form of plans that wait for a person.
+//!
+//! A reviewed run ([`crate::task::spec::Review`]) that stops at its plan stores it in `plan/<task>`: Terraform's file,
+//! its text, and a summary of the changes. `approval/<task>` has the decision and who made it. The next run applies an
+//! approved plan; then both registers are deleted. A new plan replaces the old one, whatever was decided about that.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use chrono::{DateTime, Utc};
+use quorate_proto::bincode_derive::{Decode, Encode};
+use quorate_proto::message::Entry;
+use serde::{Deserialize, Serialize};
+use tracing::warn;
+use uuid::Uuid;
+
+use super::{APPROVAL, PLAN, Values};
+use crate::task::Fingerprint;
+
+/// How many resources a plan changes. A replacement counts as one to add and one to destroy, as Terraform counts.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Summary {
+    /// Created.
+    pub add: u64,
+    /// Changed in place.
+    pub change: u64,
+    /// Destroyed.
+    pub destroy: u64,
+    /// Outputs that get another value.
+    pub outputs: u64,
+}
+
+impl fmt::Display for Summary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { add, change, destroy, outputs } = self;
+        write!(f, "+{add} ~{change} -{destroy}")?;
+        if (*add, *change, *destroy) == (0, 0, 0) && *outputs > 0 {
+            write!(f, ", {outputs} output{}", if *outputs == 1 { "" } else { "s" })?;
+        }
+        Ok(())
+    }
+}
+
+/// A plan in its stored form.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+pub struct Record {
+    /// The run that made the plan. It is the id of the plan.
+    pub run: [u8; 16],
+    /// The agent that made it.
+    pub agent: String,
+    /// The epoch under which it was made.
+    pub epoch: u64,
+    /// When it was made, in microseconds since 1970.
+    pub made: i64,
+    /// The trigger of the run.
+    pub trigger: String,
+    /// [`Summary`]: add, change, destroy, outputs.
+    pub counts: [u64; 4],
+    /// The fingerprint of its inputs, if known.
+    pub fingerprint: Option<Fingerprint>,
+    /// Terraform's text for people.
+    pub text: String,
+    /// Its changes as JSON, without sensitive values.
+    pub changes: String,
+    /// The plan file. It contains secrets in plain text.
+    pub file: Vec<u8>,
+}
+
+impl Record {
+    /// What it changes.
+    pub fn summary(&self) -> Summary {
+        let [add, change, destroy, outputs] = self.counts;
+        Summary { add, change, destroy, outputs }
+    }
+
+    /// The plan without its contents. A decision about another plan does not count.
+    pub fn shown(&self, decision: Option<Decision>) -> PlanView {
+        let id = Uuid::from_bytes(self.run);
+        PlanView {
+            id,
+            made: DateTime::from_timestamp_micros(self.made).unwrap_or_default(),
+            agent: self.agent.clone(),
+            epoch: self.epoch,
+            trigger: self.trigger.clone(),
+            summary: self.summary(),
+            decision: decision.filter(|decision| decision.plan == id),
+        }
+    }
+}
+
+/// The decision about a plan, in the stored form.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Decision {
+    /// The id of the plan.
+    pub plan: Uuid,
+    /// True: approved; false: rejected.
+    pub approved: bool,
+    /// The caller that decided.
+    pub by: String,
+    /// When, in seconds since 1970.
+    pub at: i64,
+}
+
+/// A plan without its contents.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PlanView {
+    /// The run that made it.
+    pub id: Uuid,
+    /// When it was made.
+    pub made: DateTime<Utc>,
+    /// The agent that made it.
+    pub agent: String,
+    /// The epoch under which it was made.
+    pub epoch: u64,
+    /// The trigger of that run.
+    pub trigger: String,
+    /// A summary of its changes.
+    pub summary: Summary,
+    /// The decision; `None`: it still waits.
+    pub decision: Option<Decision>,
+}
+
+/// A plan with its text and changes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PlanDetail {
+    /// The plan itself.
+    pub shown: PlanView,
+    /// Terraform's text.
+    pub text: String,
+    /// Its changes as JSON, without sensitive values.
+    pub changes: String,
+}
+
+/// The entries that store a new plan. It has no decision yet.
+pub fn keep(task: &str, record: &Record) -> Vec<Entry> {
+    vec![PLAN.put(task, record), APPROVAL.delete(task)]
+}
+
+/// The entries that delete the plan of a task.
+pub fn forget(task: &str) -> Vec<Entry> {
+    vec![PLAN.delete(task), APPROVAL.delete(task)]
+}
+
+/// All plans among these values, by task.
+pub fn all(values: &Values) -> BTreeMap<String, PlanView> {
+    let mut decisions: BTreeMap<&str, Option<Decision>> = APPROVAL.each(values).collect();
+    let mut plans = BTreeMap::new();
+    for (task, record) in PLAN.each(values) {
+        let decision = decisions.remove(task);
+        if decision == Some(None) {
+            warn!(task, "the decision about the plan cannot be read: the plan waits");
+        }
+        match record {
+            Some(record) => drop(plans.insert(task.to_owned(), record.shown(decision.flatten()))),
+            None => warn!(task, "the waiting plan cannot be read: the next run makes a new one"),
+        }
+    }
+    plans
+}
+
+/// A plan for tests.
+#[cfg(feature = "testing")]
+pub fn sample(run: u128) -> Record {
+    Record {
+        run: *Uuid::from_u128(run).as_bytes(),
+        agent: "a1".to_owned(),
+        epoch: 7,
+        made: 1_000_000,
+        trigger: "services".to_owned(),
+        counts: [3, 1, 0, 2],
+        fingerprint: Some([7; 32]),
+        text: "Plan: 3 to add, 1 to change, 0 to destroy.".to_owned(),
+        changes: "{}".to_owned(),
+        file: b"PK".to_vec(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_plan_is_read_back_and_a_decision_is_of_one_plan_only() {
+        let record = sample(1);
+        let entries = keep("web", &record);
+        assert_eq!((entries[0].key.as_str(), entries[1].key.as_str()), ("plan/web", "approval/web"));
+        assert_eq!(PLAN.decode(entries[0].value.as_ref().unwrap()), Some(record.clone()));
+        assert_eq!((PLAN.decode(b"odd"), APPROVAL.decode(b"odd")), (None, None));
+        let decision = |plan: u128| Decision { plan: Uuid::from_u128(plan), approved: true, by: "b".to_owned(), at: 9 };
+        let kept = APPROVAL.put("web", &decision(1));
+        let read = APPROVAL.decode(kept.value.as_ref().unwrap());
+        assert_eq!(record.shown(read).decision, Some(decision(1)));
+        assert_eq!(record.shown(Some(decision(2))).decision, None, "it was of the plan before");
+        assert_eq!(record.shown(None).summary.to_string(), "+3 ~1 -0");
+    }
+}

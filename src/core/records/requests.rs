@@ -1,0 +1,155 @@
+//! The stored requests of operators: to run a task, to cancel a run, to step down.
+
+use chrono::{DateTime, Local, TimeZone};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use crate::access::Caller;
+use crate::task::report::{CutShort, RunEvent};
+use crate::task::{CancelledRun, Cancelling};
+
+/// A requested run that was acknowledged and is not over: eight bytes of ticket, then the name of the caller.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RunRequest {
+    /// The ticket of the module `task`.
+    pub ticket: u64,
+    /// Who asked. Cluster version 1 does not store that.
+    pub by: Option<String>,
+}
+
+impl RunRequest {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        [&self.ticket.to_be_bytes(), self.by.as_deref().unwrap_or_default().as_bytes()].concat()
+    }
+
+    pub(super) fn decode(value: &[u8]) -> Self {
+        let Some((ticket, by)) = value.split_first_chunk() else { return Self { ticket: 0, by: None } };
+        let by = std::str::from_utf8(by).ok().filter(|by| !by.is_empty()).map(str::to_owned);
+        Self { ticket: u64::from_be_bytes(*ticket), by }
+    }
+}
+
+/// A cancelled run. It applies while that run is the newest in the journal, or if the run was cancelled before the
+/// journal had it. So it never needs to be deleted.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Cancellation {
+    run: Uuid,
+    /// The run before it. The journal has that run until it has this one.
+    before: Option<Uuid>,
+    epoch: u64,
+    trigger: String,
+    /// Microseconds since 1970.
+    began: i64,
+    /// Microseconds since 1970.
+    at: i64,
+    by: Requester,
+    /// The reason, for people.
+    text: String,
+    /// [`CancelledRun::watched`]
+    watched: [u8; 32],
+    queued: bool,
+}
+
+/// The caller, in the stored form.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct Requester {
+    address: String,
+    agent: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    identity: Option<String>,
+}
+
+impl Cancellation {
+    /// The record of a run that this caller cancels.
+    pub fn new(cancelling: &Cancelling, by: Caller) -> Self {
+        let event = &cancelling.event;
+        let identity = (!by.identity.is_anonymous()).then(|| by.identity.to_string());
+        Self {
+            run: event.id,
+            before: cancelling.before,
+            epoch: event.epoch,
+            trigger: event.trigger.clone(),
+            began: event.start_time.timestamp_micros(),
+            at: event.end_time.timestamp_micros(),
+            by: Requester { address: by.address, agent: by.agent, identity },
+            text: event.error.clone().unwrap_or_default(),
+            watched: cancelling.watched,
+            queued: cancelling.queued.is_some(),
+        }
+    }
+
+    /// The cancelled run, unless another has followed it. `newest`: the newest run of its task in the journal.
+    pub fn in_force(self, newest: Option<Uuid>) -> Option<CancelledRun> {
+        (newest == Some(self.run) || newest == self.before).then(|| CancelledRun {
+            event: RunEvent {
+                id: self.run,
+                success: false,
+                start_time: moment(self.began),
+                end_time: moment(self.at),
+                error: Some(self.text),
+                epoch: self.epoch,
+                trigger: self.trigger,
+                cut_short: Some(CutShort::Cancelled),
+                asked_by: None,
+                changed: None,
+                agent: None,
+                exit_code: None,
+            },
+            watched: self.watched,
+            queued: self.queued,
+        })
+    }
+}
+
+fn moment(micros: i64) -> DateTime<Local> {
+    Local.timestamp_micros(micros).single().unwrap_or_default()
+}
+
+/// A leader was asked to step down.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SteppedDown {
+    /// The leader.
+    pub member: String,
+    /// When, in seconds since 1970.
+    pub at: i64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_requester_is_read_back_and_is_absent_in_older_records() {
+        let request = RunRequest { ticket: 7, by: Some("token 1f2e".to_owned()) };
+        assert_eq!(RunRequest::decode(&request.encode()), request);
+        for value in [&7_u64.to_be_bytes()[..], b"short", &[0xff; 12]] {
+            assert_eq!(RunRequest::decode(value).by, None);
+        }
+    }
+
+    /// Whether the record of this cancelled run applies if `newest` is the newest run in the journal.
+    fn counts(run: u128, before: Option<u128>, newest: Option<u128>) -> bool {
+        let record = Cancellation {
+            run: Uuid::from_u128(run),
+            before: before.map(Uuid::from_u128),
+            epoch: 1,
+            trigger: "request".to_owned(),
+            began: 1,
+            at: 2,
+            by: Requester { address: "127.0.0.1:1".to_owned(), agent: "a1".to_owned(), identity: None },
+            text: "cancelled by somebody".to_owned(),
+            watched: [7; 32],
+            queued: false,
+        };
+        record.in_force(newest.map(Uuid::from_u128)).is_some_and(|found| found.event.outcome() == "cancelled")
+    }
+
+    #[test]
+    fn a_cancelled_run_counts_until_another_has_followed_it() {
+        assert!(counts(2, Some(1), Some(2)), "it is the newest");
+        assert!(counts(2, Some(1), Some(1)), "it never came into the journal");
+        assert!(counts(2, None, None), "nor did any before it");
+        assert!(!counts(2, Some(1), Some(3)), "another one ran after it");
+        assert!(!counts(2, Some(1), None));
+    }
+}

@@ -1,0 +1,48 @@
+//! The rules of the agent that the simulator can remove, one at a time, to prove that its checkers notice.
+
+/// A rule of docs/protocol.md, "One order of writes".
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Rule {
+    /// O1: the coordinator's writes take effect in the order of its decisions.
+    OneOrder,
+    /// O2: answers and the shown tasks wait for the writes that were decided before them.
+    ShowCommitted,
+    /// O3: reads and writes of a register wait for its earlier writes.
+    WaitForEarlierWrites,
+    /// O4: an agent shows tasks as current only after it has read the stored ones.
+    ShowAfterRecovery,
+    /// O5: the journal entry of a deleted task stays until its run is certainly over.
+    FenceOutlivesTask,
+    /// O6: a change during the first run of a new task triggers the next run.
+    FirstRunSeesChanges,
+    /// O7: a new schedule starts at the present time.
+    ScheduleFromNow,
+    /// O8: a scheduled command that ends with status 0 within its grace has succeeded.
+    SuccessWithinGrace,
+}
+
+/// The rules in force.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Rules {
+    #[cfg(feature = "testing")]
+    removed: Option<Rule>,
+}
+
+impl Rules {
+    /// All rules except one. Only in builds for tests.
+    #[cfg(feature = "testing")]
+    pub fn without(rule: Rule) -> Self {
+        Self { removed: Some(rule) }
+    }
+
+    /// Whether the rule is in force: `true` in every build that users get.
+    pub fn keep(self, rule: Rule) -> bool {
+        #[cfg(feature = "testing")]
+        return self.removed != Some(rule);
+        #[cfg(not(feature = "testing"))]
+        {
+            let _: (Self, Rule) = (self, rule);
+            true
+        }
+    }
+}

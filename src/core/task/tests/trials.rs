@@ -1,0 +1,76 @@
+//! Trial runs, provisional tasks, and the ticks that runs serve.
+
+use super::*;
+
+fn try_out(world: &mut World, spec: TaskSpec, purpose: Purpose) -> Start {
+    world.tasks.begin_trial(spec, purpose, None, world.now(), world.wall).unwrap();
+    world.drain();
+    world.started()
+}
+
+#[test]
+fn a_provisional_task_is_hidden_and_keeps_its_first_run_and_its_triggers() {
+    let mut world = World::calm(Vec::new());
+    let first = try_out(&mut world, on_members("new", None), Purpose::Apply);
+    world.members(&["a", "b"]);
+    world.finish(&first, Outcome::Success);
+    assert_eq!((world.take_starts(), world.tasks.reports(|_| None).len()), (vec![], 0));
+    world.tasks.confirm("new", world.now(), world.wall);
+    world.drain();
+    assert_eq!(world.events("new")[0].id, first.run.0);
+    assert_eq!(world.take_starts(), ["new members 0"]);
+}
+
+#[test]
+fn an_inspection_is_no_event_has_no_retry_and_serves_no_trigger() {
+    let mut world = World::calm(vec![on_members("a", None)]);
+    let inspection = try_out(&mut world, on_members("a", None), Purpose::Inspect);
+    world.members(&["a", "b"]);
+    assert_eq!((world.take_starts(), world.report("a").run), (vec![], None));
+    world.fail(&inspection, "no");
+    assert_eq!(world.events("a").len(), 1);
+    assert_eq!(world.take_starts(), ["a members 0"]);
+}
+
+#[test]
+fn a_provisional_task_ends_with_the_lease_and_keeps_its_name_while_its_process_lives() {
+    let mut world = World::calm(Vec::new());
+    let first = try_out(&mut world, command("new"), Purpose::Apply);
+    world.lose();
+    world.lead(2);
+    let again = world.tasks.begin_trial(command("new"), Purpose::Apply, None, world.now(), world.wall);
+    assert_eq!(again, Err(TaskError::Active("new".to_owned())));
+    world.finish(&first, Outcome::Success);
+    assert_eq!(world.tasks.all_specs().count(), 0);
+}
+
+#[test]
+fn a_new_schedule_starts_now_and_not_at_the_last_input() {
+    let mut world = World::calm(vec![command("quiet")]);
+    world.pass(90.0);
+    world.tasks.add(on_schedule("new", "* * * * *"), world.now(), world.wall);
+    world.pass(29.0);
+    assert_eq!(world.take_starts(), [""; 0]);
+    world.pass(2.0);
+    assert_eq!(world.take_starts(), ["new schedule 0"]);
+}
+
+#[test]
+fn the_repeat_of_an_interrupted_run_has_its_tick() {
+    let mut world = World::calm(vec![on_schedule("backup", "* * * * *")]);
+    let tick = (world.wall + TimeDelta::minutes(1)).to_utc();
+    world.pass(60.5);
+    let first = world.started();
+    assert_eq!(world.tasks.tick_of(first.run), Some(tick));
+    world.note_end(&first, None);
+    world.lose();
+    world.finish(&first, Outcome::Interrupted("the lease ended".to_owned()));
+    world.pass(20.0);
+    world.lead(2);
+    let again = world.started();
+    assert_eq!((again.trigger, world.tasks.tick_of(again.run)), (Trigger::TakeOver, Some(tick)));
+    world.finish(&again, Outcome::Success);
+    world.request("backup").unwrap();
+    let requested = world.started();
+    assert_eq!(world.tasks.tick_of(requested.run), None);
+}

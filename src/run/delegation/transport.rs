@@ -1,0 +1,87 @@
+//! Carries calls about runs: to another member over the control connection, or to this agent's own coordinator.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_proto::{MemberId, codec};
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::start::StartRecord;
+use crate::access::Caller;
+use crate::clock;
+use crate::cluster::View;
+use crate::delegation::calls::{Call, Reply};
+use crate::peer::api_request::{ApiRequest, ApiResponse};
+use crate::peer::control::{Control, RUNS_PATH};
+use crate::task::{RunId, Start};
+
+/// Timeout for an executor to accept a run. It starts nothing before it has answered.
+const ASSIGN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for one request to cancel a run. The request is repeated.
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A call for the coordinator of this agent, and who gets the reply.
+pub(crate) type LeaderCall = (Call, oneshot::Sender<Reply>);
+
+/// See the module. Cheap to clone.
+#[derive(Debug, Clone)]
+pub(crate) struct Transport {
+    pub(crate) me: MemberId,
+    pub(crate) views: watch::Receiver<Arc<View>>,
+    pub(crate) control: Control,
+    pub(crate) coordinator: mpsc::UnboundedSender<LeaderCall>,
+}
+
+impl Transport {
+    /// Calls this agent as the leader.
+    pub(super) async fn call_here(&self, call: Call) -> Reply {
+        let (reply, answer) = oneshot::channel();
+        drop(self.coordinator.send((call, reply)));
+        answer.await.unwrap_or(Reply::NotLeading)
+    }
+
+    /// Calls a member as the leader, which can be this agent. `None`: no answer came in time.
+    pub(super) async fn call_leader(&self, to: &MemberId, call: &Call, limit: Duration) -> Option<Reply> {
+        if *to == self.me {
+            return tokio::time::timeout(limit, self.call_here(call.clone())).await.ok();
+        }
+        self.send(to, call, limit).await
+    }
+
+    /// Delegates an attempt to a member. `Err`: it has refused, or has not answered. The reason is for people.
+    pub(crate) async fn assign(&self, start: &Start, member: &MemberId) -> Result<(), String> {
+        let record = serde_json::to_vec(&StartRecord::new(start, clock::utc().timestamp_micros())).unwrap_or_default();
+        let call = Call::Assign { epoch: start.epoch, leader: self.me.clone(), start: record };
+        match self.send(member, &call, ASSIGN_TIMEOUT).await {
+            Some(Reply::Done) => Ok(()),
+            Some(Reply::Refused(why)) => Err(format!("{member} refuses the run: {why}")),
+            Some(_) => Err(format!("{member} gave an unexpected answer; does it have another version?")),
+            None => Err(format!("{member} does not answer")),
+        }
+    }
+
+    /// Asks a member to end a run. Returns whether it has answered.
+    pub(crate) async fn cancel(&self, member: &MemberId, run: RunId, by: String, grace: Option<Duration>) -> bool {
+        self.send(member, &Call::Cancel { run: run.0.into_bytes(), by, grace }, CANCEL_TIMEOUT).await.is_some()
+    }
+
+    async fn send(&self, to: &MemberId, call: &Call, limit: Duration) -> Option<Reply> {
+        let address = self.views.borrow().members.iter().find(|member| member.id == *to)?.gossip_addr;
+        let request = ApiRequest {
+            method: "POST".to_owned(),
+            target: RUNS_PATH.to_owned(),
+            body: codec::encode(call).unwrap_or_default(),
+            request_id: String::new(),
+            caller: Caller::member(&self.me),
+        };
+        let response = self.control.ask(address, request, limit).await?;
+        // Another version answers differently, or not at all.
+        if response.status == 200 { codec::decode_frame(&response.body).ok() } else { None }
+    }
+}
+
+/// Encodes a reply.
+pub(super) fn response(reply: &Reply) -> ApiResponse {
+    let body = codec::encode(reply).unwrap_or_default();
+    ApiResponse { status: 200, content_type: "application/octet-stream".to_owned(), body }
+}

@@ -1,0 +1,80 @@
+//! The whole agent under simulated faults: the real coordinator, commit queue, state decisions and cluster core.
+//!
+//! Only the world is simulated. `host` drives the pure parts as `peer::gossip` and `agent::driver` do, `runs` is the runner
+//! with its guardian, `executor` the messages of a member that executes runs, and `terraform` a Terraform whose resources
+//! are not idempotent, with the handler of its state. `clients` and `faults` make things happen, `checks` judges them.
+//! The environment is that of `cluster`.
+//!
+//! # Not here
+//!
+//! Encryption, logs of runs, plans that wait for a person, drift checks, tokens, and machines that freeze.
+
+mod checks;
+mod clients;
+mod executor;
+mod faults;
+mod host;
+mod runs;
+mod scenario;
+mod terraform;
+mod world;
+
+use quorate_core::rules::{Rule, Rules};
+
+use self::scenario::Scenario;
+use self::world::run;
+use crate::leadership::{fresh_seed, number, wanted};
+use crate::seeds::run_band;
+
+#[test]
+fn a_band_of_seeds_keeps_every_promise_of_the_agent() {
+    let from = number("SIM_SEED").or_else(|| number("SIM_FROM")).unwrap_or_else(fresh_seed);
+    let (trace, keep_going) = (number("SIM_SEED").is_some(), number("SIM_KEEP_GOING").is_some());
+    for scenario in Scenario::ALL.iter().filter(|scenario| wanted().is_none_or(|name| name == scenario.name)) {
+        let seeds = if trace { 1 } else { number("SIM_SEEDS").unwrap_or(30) };
+        let run = |seed| run(scenario, Rules::default(), seed, trace);
+        let band = run_band(scenario.name, from..from + seeds, run, |_| !keep_going);
+        println!("{}: {band}; {}", scenario.name, band.stats);
+        for failure in &band.failures {
+            println!("{failure}");
+        }
+        assert!(band.failures.is_empty(), "{}: {} of {} runs failed", scenario.name, band.failures.len(), band.runs);
+        // A band in which nothing happened proves nothing.
+        let due = ["processes", "ticks", "first runs", "changes acknowledged", "reads", "states stored"];
+        assert!(trace || due.iter().all(|what| band.stats.get(what) > 0), "{}: {}", scenario.name, band.stats);
+    }
+}
+
+#[test]
+fn a_run_of_the_agent_is_a_function_of_its_seed() {
+    let stats = |seed| run(&Scenario::MIXED, Rules::default(), seed, false).stats.to_string();
+    assert_eq!(stats(5), stats(5));
+    assert_ne!(stats(5), stats(6));
+}
+
+#[test]
+fn removing_any_rule_of_the_agent_breaks_a_promise() {
+    let mutations: [(Rule, &Scenario, &[&str]); 8] = [
+        (Rule::OneOrder, &Scenario::STALLS, &["linearizable", "overlap", "one event"]),
+        (Rule::ShowCommitted, &Scenario::STALLS, &["linearizable"]),
+        (Rule::WaitForEarlierWrites, &Scenario::STALLS, &["state"]),
+        (Rule::ShowAfterRecovery, &Scenario::SINGLE, &["linearizable"]),
+        (Rule::FenceOutlivesTask, &Scenario::STALLS, &["overlap"]),
+        (Rule::FirstRunSeesChanges, &Scenario::CALM, &["newest inputs"]),
+        (Rule::ScheduleFromNow, &Scenario::CALM, &["tick"]),
+        (Rule::SuccessWithinGrace, &Scenario::HAND_OVERS, &["tick"]),
+    ];
+    let mut unnoticed = Vec::new();
+    for (rule, scenario, breaks) in mutations {
+        let run_without = |seed| run(scenario, Rules::without(rule), seed, false);
+        let band = run_band(scenario.name, 1..1_500, run_without, |found| breaks.contains(&found.invariant));
+        let Some(found) = band.failures.iter().find(|found| breaks.contains(&found.violation.invariant)) else {
+            unnoticed.push(rule);
+            continue;
+        };
+        println!("without {rule:?}: {} (seed {} of {})", found.violation, found.seed, scenario.name);
+        let kept = run(scenario, Rules::default(), found.seed, false);
+        assert_eq!(kept.result, Ok(()), "{} {} fails with all rules", scenario.name, found.seed);
+    }
+    assert_eq!(unnoticed, [], "the rule is not in force, or no checker bites");
+}

@@ -1,0 +1,144 @@
+//! The promises of docs/guarantees.md, as the world outside sees them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use chrono::{DateTime, Utc};
+use quorate_core::coordinator::{RunReport, Stored};
+use quorate_core::records::Values;
+use quorate_core::task::{Data, Outcome, Purpose, RunId, Start, TaskSpec};
+
+use super::scenario::{BACKUP, CALM_FROM, MANUAL, MODULE, OF_API, query};
+use super::world::{Life, World};
+use crate::history::{self, Call};
+use crate::leadership::clock::Real;
+
+/// A broken promise, and a description.
+type Broken = (&'static str, String);
+/// One definition of a task: its name and its description.
+type Definition = (String, String);
+
+#[derive(Debug, Default)]
+pub(super) struct Checks {
+    /// When each task of the API was asked for.
+    created: BTreeMap<Definition, DateTime<Utc>>,
+    /// The tasks of the API that must follow Consul: they had a first run, and nobody disabled or cancelled them.
+    following: BTreeSet<Definition>,
+    /// The value in Consul with which each task last succeeded.
+    applied: BTreeMap<Definition, u64>,
+    ticks: BTreeMap<RunId, (Definition, DateTime<Utc>)>,
+    /// The ticks that must not come again.
+    served: BTreeSet<(Definition, DateTime<Utc>)>,
+    /// The runs of the tasks in the files that had a process before the calm.
+    runs: BTreeMap<RunId, String>,
+    /// When the newest acknowledged request for a run was sent, and when the newest such process began.
+    pub(super) requested_at: Option<Real>,
+    manual_run_at: Option<Real>,
+    /// The resources whose creation was acknowledged to Terraform.
+    pub(super) resources: BTreeSet<u64>,
+}
+
+fn definition(spec: &TaskSpec) -> Definition {
+    (spec.name.clone(), spec.description.clone())
+}
+
+impl Checks {
+    pub(super) fn note_created(&mut self, spec: &TaskSpec, at: DateTime<Utc>, has_first_run: bool) {
+        self.created.insert(definition(spec), at);
+        self.following.extend((has_first_run && !spec.queries().is_empty()).then(|| definition(spec)));
+    }
+
+    /// An operator keeps a task from following Consul.
+    pub(super) fn excuse(&mut self, task: &str) {
+        self.following.retain(|(name, _)| name != task);
+    }
+
+    /// A process has done its work. `must_count`: nothing can keep that from a majority.
+    pub(super) fn note_success(&mut self, start: &Start, must_count: bool) {
+        if let (Purpose::Apply, Some(Data::Kv(pairs))) =
+            (start.purpose, start.inputs.data.get(&query()).map(AsRef::as_ref))
+        {
+            self.applied.insert(definition(&start.spec), pairs["k"].parse().unwrap());
+        }
+        self.served.extend(self.ticks.get(&start.run).filter(|_| must_count).cloned());
+    }
+
+    pub(super) fn note_report(&mut self, report: &RunReport) {
+        self.served.extend(self.ticks.get(&report.run).filter(|_| report.outcome == Outcome::Success).cloned());
+    }
+}
+
+impl World {
+    /// A process begins.
+    pub(super) fn check_spawn(&mut self, life: Life, start: &Start) {
+        self.stats.count("processes");
+        self.trace(|| format!("n{} spawns {} {}", life.host + 1, start.task, start.run));
+        if let Some(other) = self.children.values().find(|child| child.start.task == start.task) {
+            let (run, host) = (other.start.run, other.life.host + 1);
+            return self
+                .fail("overlap", format!("{} of {} begins while {run} lives on n{host}", start.run, start.task));
+        }
+        if [MODULE, BACKUP, MANUAL].contains(&start.task.as_str()) && self.now < CALM_FROM {
+            self.checks.runs.insert(start.run, start.task.clone());
+        }
+        if start.task == MANUAL {
+            self.checks.manual_run_at = Some(self.now);
+        }
+        let Some(tick) = start.tick else { return };
+        self.stats.count("ticks");
+        let task = definition(&start.spec);
+        if tick > self.wall() || self.checks.created.get(&task).is_some_and(|created| tick < *created) {
+            self.fail("tick", format!("{task:?} runs for {tick}, which was not due"));
+        } else if self.checks.served.contains(&(task.clone(), tick)) {
+            self.fail("tick", format!("{task:?} runs again for {tick}, which has succeeded"));
+        }
+        self.checks.ticks.insert(start.run, (task, tick));
+    }
+
+    /// What must hold some time after the faults, without another trigger.
+    pub(super) fn check_outcome(&mut self) -> Result<(), Broken> {
+        let leader = self
+            .leader()
+            .filter(|_| self.is_whole())
+            .ok_or(("healing", "no leader, or an agent is down".to_owned()))?;
+        let process = self.process(leader).unwrap();
+        let shown = process.shown.clone().ok_or(("healing", "the leader shows no tasks".to_owned()))?;
+        let registers = process.cluster.registers().clone().into_iter();
+        let values: Values =
+            registers.filter_map(|(key, (_, value))| Some((key, self.load(leader, value?)?))).collect();
+
+        let stored = self.stored_resources(leader, &values).map_err(|why| ("state", why))?;
+        if let Some(lost) = self.checks.resources.iter().find(|resource| !stored.contains(resource)) {
+            return Err(("state", format!("the acknowledged resource {lost} is not in the state")));
+        }
+        for task in shown.specs.iter().map(|spec| definition(spec)) {
+            let applied = self.checks.applied.get(&task);
+            if (task.0 == MODULE || self.checks.following.contains(&task)) && applied != Some(&self.consul) {
+                return Err((
+                    "newest inputs",
+                    format!("{task:?} has applied {applied:?}, and Consul has {}", self.consul),
+                ));
+            }
+        }
+        if self.checks.manual_run_at < self.checks.requested_at {
+            return Err(("request", format!("no run follows the request of {:?}", self.checks.requested_at)));
+        }
+        let histories = Stored::decode(&values).histories;
+        for (run, task) in &self.checks.runs {
+            let events = histories.get(task).map_or(0, |it| it.events.iter().filter(|event| event.id == run.0).count());
+            if events != 1 {
+                return Err(("one event", format!("the run {run} of {task} has {events} events")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether one order of the changes explains all answers of the API.
+    pub(super) fn check_histories(&mut self) -> Result<(), Broken> {
+        for task in OF_API {
+            self.read_task(self.leader().unwrap(), task);
+            let calls: Vec<Call> = self.clients.histories[task].iter().flatten().cloned().collect();
+            history::check(&calls).map_err(|text| ("linearizable", format!("{task}: {text}")))?;
+        }
+        Ok(())
+    }
+}

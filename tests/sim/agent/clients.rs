@@ -1,0 +1,136 @@
+//! The clients of the API, and the people who change Consul.
+
+use std::collections::BTreeMap;
+
+use quorate_core::access::Caller;
+use quorate_core::coordinator::{Answer as Served, ChangeError, Request, RunMode};
+use quorate_core::task::TaskSpec;
+
+use super::scenario::{self, MANUAL, MS, OF_API};
+use super::world::{Life, World};
+use crate::history::{Answer, Call, Object, Op};
+
+/// A history gets no more calls when it has so many, so that its check stays fast.
+const CALLS_MAX: usize = 100;
+
+#[derive(Debug, Default)]
+pub(super) struct Clients {
+    /// The calls about each task of the API. `None`: it had no effect and says nothing.
+    pub(super) histories: BTreeMap<&'static str, Vec<Option<Call>>>,
+}
+
+impl World {
+    pub(super) fn change_consul(&mut self) {
+        if self.is_calm() {
+            return;
+        }
+        self.consul += 1;
+        for life in (0..self.hosts.len()).filter_map(|host| self.life_of(host)).collect::<Vec<_>>() {
+            self.answer_watch(life);
+        }
+        self.soon(1_600 * MS, Self::change_consul);
+    }
+
+    /// The next request, mostly to the leader.
+    pub(super) fn ask(&mut self) {
+        if self.is_calm() {
+            return;
+        }
+        self.soon(130 * MS, Self::ask);
+        let any = self.rng.index(self.hosts.len());
+        let Some(life) = self.leader().filter(|_| self.rng.percent(90)).or(self.life_of(any)) else { return };
+        let task = OF_API[self.rng.index(OF_API.len())];
+        if self.clients.histories.entry(task).or_default().len() < CALLS_MAX {
+            self.later(life, 0, move |world| world.send_any(life, task));
+        }
+    }
+
+    fn send_any(&mut self, life: Life, name: &'static str) {
+        let (by, task) = (Caller::member(&self.hosts[life.host].id), name.to_owned());
+        let run = [RunMode::Later, RunMode::Now][self.rng.index(2)];
+        let (request, op) = match self.rng.index(40) {
+            0..=11 => return self.read_task(life, name),
+            12..=22 => {
+                let (spec, id) = self.any_task(name, run);
+                (Request::Create { by, spec: Box::new(spec), run }, Some(Op::Create(id)))
+            }
+            23..=28 => (Request::Delete { by, task }, Some(Op::Delete)),
+            29..=31 => {
+                let enabled = self.rng.percent(50);
+                self.checks.excuse(name);
+                (Request::SetEnabled { by, task, enabled, run }, Some(Op::Enable(enabled)))
+            }
+            32..=34 => (Request::Run { by, task }, None),
+            35 => {
+                self.checks.excuse(name);
+                (Request::Cancel { by, task, force: false }, None)
+            }
+            36 => (Request::SetEnabled { by, task, enabled: true, run: RunMode::Inspect }, None),
+            37 => (Request::Drain { by, member: self.hosts[0].id.clone(), drained: self.rng.percent(30) }, None),
+            _ => return self.request_run(life, by),
+        };
+        self.trace(|| format!("a client asks n{} about {name}: {op:?} {run:?}", life.host + 1));
+        let calls = self.clients.histories.entry(name).or_default();
+        let place = calls.len();
+        calls.push(op.map(|op| Call { op, asked: self.now, answered: None }));
+        self.request(life, request, Box::new(move |world, result| world.note_answer(name, place, &result)));
+    }
+
+    /// A new definition. Its description is its number.
+    fn any_task(&mut self, name: &str, run: RunMode) -> (TaskSpec, u64) {
+        let spec = match self.rng.index(5) {
+            0 => scenario::command(name, scenario::on_schedule("* * * * * * *")),
+            1 => scenario::module(name, scenario::on_consul()),
+            _ => scenario::command(name, scenario::on_consul()),
+        };
+        let id = self.number();
+        let spec = TaskSpec { description: id.to_string(), ..spec };
+        self.checks.note_created(&spec, self.wall().to_utc(), run == RunMode::Now);
+        self.stats.add("first runs", u64::from(run == RunMode::Now));
+        (spec, id)
+    }
+
+    fn note_answer(&mut self, name: &str, place: usize, result: &Result<Served, ChangeError>) {
+        let slot = &mut self.clients.histories.get_mut(name).unwrap()[place];
+        let Some(call) = slot else { return };
+        match (call.op, result) {
+            (op, Ok(_)) => {
+                (call.op, call.answered) =
+                    (if op == Op::Delete { Op::Remove } else { op }, Some((self.now, Answer::Done)));
+                self.stats.count("changes acknowledged");
+            }
+            (_, Err(ChangeError::Unknown(_))) => call.answered = Some((self.now, Answer::Missing)),
+            // The task may have been enabled for a run that failed.
+            (_, Err(ChangeError::Lost)) | (Op::Enable(_), Err(ChangeError::Failed(_))) => {
+                self.stats.count("outcomes unknown")
+            }
+            // `Exists` is also the answer while the last run of a deleted task ends.
+            _ => *slot = None,
+        }
+    }
+
+    /// As the API: it answers from the published tasks while the lease is live. A single agent needs no lease.
+    pub(super) fn read_task(&mut self, life: Life, name: &'static str) {
+        let is_current = self.hosts.len() == 1 || self.leader() == Some(life);
+        let Some(shown) = self.process(life).and_then(|process| process.shown.clone()).filter(|_| is_current) else {
+            return;
+        };
+        let exists = shown.tasks.iter().any(|task| task.name == name && !task.deleted);
+        let object = shown.specs.iter().find(|spec| exists && spec.name == name).map_or_else(Object::default, |spec| {
+            Object { exists, value: spec.description.parse().unwrap(), enabled: spec.enabled, ..Object::default() }
+        });
+        self.stats.count("reads");
+        let call = Call { op: Op::Read, asked: self.now, answered: Some((self.now, Answer::Is(object))) };
+        self.clients.histories.entry(name).or_default().push(Some(call));
+    }
+
+    fn request_run(&mut self, life: Life, by: Caller) {
+        let asked = self.now;
+        let then = move |world: &mut Self, result: Result<Served, ChangeError>| {
+            if result.is_ok() {
+                world.checks.requested_at = world.checks.requested_at.max(Some(asked));
+            }
+        };
+        self.request(life, Request::Run { by, task: MANUAL.to_owned() }, Box::new(then));
+    }
+}

@@ -1,0 +1,184 @@
+//! The messages of a member that executes runs for the leader. The real `DelegatedRuns` keeps its authority.
+
+use std::collections::BTreeMap;
+
+use quorate_core::delegation::calls::{Call, Reply, RunEnd, RunQuery};
+use quorate_core::delegation::{Answer, DelegatedRuns, DelegationTiming, Rules, Taken};
+use quorate_core::task::{Outcome, RunId, Start};
+use quorate_proto::MemberId;
+use uuid::Uuid;
+
+use super::host::Then;
+use super::scenario::{MS, SECOND};
+use super::world::{Life, World};
+use crate::leadership::clock::Real;
+
+/// The time after which a call counts as unanswered.
+const TIMEOUT: Real = 1_500 * MS;
+
+pub(super) struct Executor {
+    pub(super) runs: DelegatedRuns,
+    /// What it says about each run, until the leader has its end.
+    queries: BTreeMap<Uuid, RunQuery>,
+    is_stopping: bool,
+}
+
+impl Executor {
+    pub(super) fn new(timing: DelegationTiming) -> Self {
+        Self { runs: DelegatedRuns::new(Rules::default(), timing.keep), queries: BTreeMap::new(), is_stopping: false }
+    }
+
+    pub(super) fn stop(&mut self) {
+        self.is_stopping = true;
+        for run in self.queries.keys() {
+            self.runs.stop(*run);
+        }
+    }
+}
+
+impl World {
+    /// Lets `serve` run on another process. `then` gets its answer, or nothing after the timeout.
+    fn exchange<T: 'static>(&mut self, from: Life, to: Option<Life>, serve: Then<Then<T>>, then: Then<Option<T>>) {
+        let then = std::rc::Rc::new(std::cell::Cell::new(Some(then)));
+        let late = then.clone();
+        self.later(from, TIMEOUT, move |world| {
+            if let Some(then) = late.take() {
+                then(world, None);
+            }
+        });
+        let Some(to) = to else { return };
+        let answer = move |world: &mut Self, answer| {
+            world.send(to.host, from, move |world| {
+                if let Some(then) = then.take() {
+                    then(world, Some(answer));
+                }
+            });
+        };
+        self.send(from.host, to, move |world| serve(world, Box::new(answer)));
+    }
+
+    fn call_leader(&mut self, life: Life, leader: Option<Life>, call: Call, then: Then<Option<Reply>>) {
+        self.exchange(life, leader, Box::new(move |world, answer| world.call(leader.unwrap(), call, answer)), then);
+    }
+
+    fn known_leader(&mut self, life: Life) -> Option<Life> {
+        let leader = self.process(life)?.cluster.view().leader.clone()?;
+        self.life_of_member(&leader)
+    }
+
+    pub(super) fn assign(&mut self, leader: Life, start: Start, member: &MemberId) {
+        let (run, attempt, to) = (start.run, start.attempt, self.life_of_member(member));
+        let serve = move |world: &mut Self, answer: Then<bool>| {
+            let is_taken = world.take(to.unwrap(), leader, start);
+            answer(world, is_taken);
+        };
+        let then = move |world: &mut Self, is_taken| {
+            if is_taken != Some(true) {
+                world.with_coordinator(leader, |it, time| {
+                    it.handle_not_assigned(run, attempt, "refused".to_owned(), time)
+                });
+            }
+        };
+        self.exchange(leader, to, Box::new(serve), Box::new(then));
+    }
+
+    fn take(&mut self, life: Life, leader: Life, start: Start) -> bool {
+        let (began, asked) = (self.wall().timestamp_micros(), self.time(life.host).now);
+        let executor = &mut self.process(life).unwrap().executor;
+        let Start { run, attempt, epoch, .. } = start;
+        if executor.is_stopping || executor.runs.assigned(&start.task, run.0, attempt, epoch) != Taken::New {
+            return false;
+        }
+        let query = RunQuery {
+            run: run.0.into_bytes(),
+            task: start.task.clone(),
+            epoch,
+            trigger: start.trigger.as_str().to_owned(),
+            began,
+            attempt,
+            grace: start.spec.grace,
+            begun: false,
+            tickets: start.tickets.clone(),
+            progress: None,
+        };
+        executor.queries.insert(run.0, query);
+        self.stats.count("runs delegated");
+        let Some(begin) = self.prepare(life, start, true) else { return true };
+        let then = move |world: &mut Self, reply| match authority(reply) {
+            Some(answer) => {
+                let now = world.time(life.host).now;
+                world.process(life).unwrap().executor.runs.handle_answer(&answer, &[(run.0, attempt)], asked, now);
+                world.spawn(life, run);
+            }
+            None => world.end(life, run, Outcome::Interrupted("the leader has not let it begin".to_owned())),
+        };
+        self.call_leader(life, Some(leader), begin, Box::new(then));
+        true
+    }
+
+    pub(super) fn cancel_at(&mut self, leader: Life, member: &MemberId, run: RunId, by: String) {
+        let to = self.life_of_member(member);
+        let serve = move |world: &mut Self, answer: Then<()>| {
+            world.cancel(to.unwrap(), run, by);
+            answer(world, ());
+        };
+        let then = move |world: &mut Self, answer: Option<()>| {
+            if answer.is_none() {
+                world.with_coordinator(leader, |coordinator, time| coordinator.handle_cancel_unanswered(run, time));
+            }
+        };
+        self.exchange(leader, to, Box::new(serve), Box::new(then));
+    }
+
+    /// Asks the leader which runs may go on, again and again.
+    pub(super) fn poll_leader(&mut self, life: Life) {
+        let (from, asked, leader) = (self.me(life), self.time(life.host).now, self.known_leader(life));
+        let Executor { runs, queries, is_stopping } = &self.process(life).unwrap().executor;
+        let queries = queries.iter().filter(|(run, _)| !runs.is_stopped(**run)).map(|(run, query)| RunQuery {
+            epoch: runs.epoch(*run).unwrap_or_default(),
+            begun: runs.lease(*run).is_some(),
+            ..query.clone()
+        });
+        let queries: Vec<RunQuery> = queries.collect();
+        let about: Vec<_> =
+            queries.iter().filter(|it| it.begun).map(|it| (Uuid::from_bytes(it.run), it.attempt)).collect();
+        let call = Call::Ask { from, labels: Vec::new(), capacity: if *is_stopping { 0 } else { 2 }, runs: queries };
+        let then = move |world: &mut Self, reply| {
+            let (now, Some(answer)) = (world.time(life.host).now, authority(reply)) else { return };
+            let runs = &mut world.process(life).unwrap().executor.runs;
+            runs.handle_leader(answer.epoch);
+            runs.handle_answer(&answer, &about, asked, now);
+        };
+        self.call_leader(life, leader, call, Box::new(then));
+        self.later(life, 150 * MS, move |world| world.poll_leader(life));
+    }
+
+    /// Reports an end until a leader has it, or none needs it. `stopped_at`: since when nobody confirms the run.
+    pub(super) fn report_end(&mut self, life: Life, run: RunId, attempt: u32, end: RunEnd, stopped_at: Option<Real>) {
+        let call = Call::Ended { from: self.me(life), run: run.0.into_bytes(), attempt, end: end.clone() };
+        let then = move |world: &mut Self, reply| {
+            let now = world.now;
+            let executor = &mut world.process(life).unwrap().executor;
+            let stopped_at = executor.runs.is_stopped(run.0).then(|| stopped_at.unwrap_or(now));
+            let is_over = match reply {
+                Some(Reply::Done) => true,
+                Some(Reply::Refused(_)) => stopped_at.is_some() || executor.runs.lease(run.0).is_none(),
+                _ => stopped_at.is_some_and(|at| now >= at + 5 * SECOND),
+            };
+            if is_over {
+                executor.queries.remove(&run.0);
+                executor.runs.forget(run.0);
+            } else {
+                world.later(life, 50 * MS, move |world| world.report_end(life, run, attempt, end, stopped_at));
+            }
+        };
+        let leader = self.known_leader(life);
+        self.call_leader(life, leader, call, Box::new(then));
+    }
+}
+
+fn authority(reply: Option<Reply>) -> Option<Answer> {
+    let Reply::Authority { epoch, left, keep, runs, undecided } = reply? else { return None };
+    let [runs, undecided] = [runs, undecided].map(|runs| runs.into_iter().map(Uuid::from_bytes).collect());
+    Some(Answer { epoch, left, keep, runs, undecided })
+}

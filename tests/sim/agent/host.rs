@@ -1,0 +1,544 @@
+//! One machine and its agent. The cluster and the coordinator are on two threads, so each hears of the other a little later.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_core::cluster::settings::{LeadershipMode, Profile};
+use quorate_core::cluster::{self, Cluster, Durable, Event, Lease, Now, leadership, version};
+use quorate_core::commit::{CommitQueue, Finished, Freshness, ProposeError};
+use quorate_core::coordinator::{
+    self, Answer, CallId, ChangeError, Coordinator, Load, Mode, Output, Snapshot, Stored, Time,
+};
+use quorate_core::delegation::DelegationTiming;
+use quorate_core::delegation::calls::{Call, Reply};
+use quorate_core::records::Values;
+use quorate_core::task::spec::Executor as Capacity;
+use quorate_core::task::{self, Data, RunId};
+use quorate_proto::identity::{AgentRole, Versions};
+use quorate_proto::message::{Entry, INLINE_MAX, Put, Value};
+use quorate_proto::seal::{KIND_CONTROL, KIND_RENEWAL, PLAIN_MAX};
+use quorate_proto::{BlobHash, BootNonce, Epoch, Generation, Identity, Instance, MemberId};
+
+use super::executor::Executor;
+use super::runs::{Attempt, Guardian};
+use super::scenario::{self, MS, SECOND};
+use super::world::{Life, World};
+use crate::leadership::clock::{HostClock, Real};
+use crate::leadership::disk::Disk;
+use crate::leadership::rng::Rng;
+
+/// Something that a process does.
+pub(super) type Input = Box<dyn FnOnce(&mut World)>;
+/// What a process does with a result.
+pub(super) type Then<T> = Box<dyn FnOnce(&mut World, T)>;
+
+pub(super) struct Host {
+    pub(super) id: MemberId,
+    pub(super) clock: HostClock,
+    pub(super) disk: Disk,
+    generation: Generation,
+    pub(super) has_extra_task: bool,
+    pub(super) process: Option<Process>,
+}
+
+pub(super) struct Process {
+    pub(super) life: Life,
+    pub(super) boot: BootNonce,
+    pub(super) cluster: Cluster,
+    commits: CommitQueue<Then<Result<(), ProposeError>>, Then<Values>>,
+    pub(super) coordinator: Coordinator,
+    /// The lease and the tasks as the loop has published them.
+    pub(super) lease: Option<Lease>,
+    pub(super) shown: Option<Arc<Snapshot>>,
+    pub(super) guardian: Guardian,
+    pub(super) attempts: BTreeMap<RunId, Attempt>,
+    pub(super) executor: Executor,
+    /// The tasks with a request about their state, and the number of that request.
+    pub(super) state_locks: BTreeMap<String, u64>,
+    watches: bool,
+    answers: BTreeMap<CallId, Then<Result<Answer, ChangeError>>>,
+    replies: BTreeMap<CallId, Then<Reply>>,
+    /// The inputs that wait while the process is stopped.
+    pub(super) stopped: Option<Vec<Input>>,
+    seen_view: u64,
+    /// For the way to the loop and the way back: when the last message arrives.
+    queues: [Real; 2],
+    /// For the cluster and the coordinator: the earliest wake-up that is scheduled.
+    wakes: [Option<Real>; 2],
+}
+
+const LOOP: usize = 0;
+const GOSSIP: usize = 1;
+
+pub(super) fn address(host: usize) -> SocketAddr {
+    SocketAddr::from(([10, 0, 0, u8::try_from(host + 1).unwrap()], 8559))
+}
+
+fn host_of(address: SocketAddr) -> usize {
+    let SocketAddr::V4(address) = address else { panic!("{address} is no host") };
+    usize::from(address.ip().octets()[3]) - 1
+}
+
+impl Host {
+    pub(super) fn new(host: usize, rng: &mut Rng) -> Self {
+        let id = MemberId::new(format!("n{}", host + 1)).unwrap();
+        let number = u8::try_from(host + 1).unwrap();
+        Self {
+            clock: HostClock::new(1.0 + 0.0009 * rng.signed_unit(), Duration::from_millis(rng.range(0, 5_000_000))),
+            disk: Disk::new(number.into(), Durable::fresh(id.clone(), Instance([number; 16]))),
+            id,
+            generation: Generation(0),
+            has_extra_task: false,
+            process: None,
+        }
+    }
+}
+
+impl World {
+    pub(super) fn process(&mut self, life: Life) -> Option<&mut Process> {
+        self.hosts[life.host].process.as_mut().filter(|process| process.life == life)
+    }
+
+    pub(super) fn life_of(&self, host: usize) -> Option<Life> {
+        self.hosts[host].process.as_ref().map(|process| process.life)
+    }
+
+    pub(super) fn life_of_member(&self, id: &MemberId) -> Option<Life> {
+        self.life_of(self.hosts.iter().position(|host| host.id == *id)?)
+    }
+
+    /// The process that has a live lease.
+    pub(super) fn leader(&self) -> Option<Life> {
+        let leads = |host: &&Host| {
+            let lease = host.process.as_ref().and_then(|process| process.lease);
+            lease.is_some_and(|lease| lease.is_live(Duration::ZERO, host.clock.now(self.now)))
+        };
+        Some(self.hosts.iter().find(leads)?.process.as_ref()?.life)
+    }
+
+    pub(super) fn start(&mut self, host: usize) {
+        if self.hosts[host].process.is_some() {
+            return;
+        }
+        let life = Life { host, number: u32::try_from(self.number()).unwrap() };
+        let (time, agents, timing) = (self.time(host), self.hosts.len(), Profile::Local.timing());
+        let (seeds, boot) = ([self.rng.seed32(), self.rng.seed32()], BootNonce(u128::from(life.number).to_le_bytes()));
+        let machine = &mut self.hosts[host];
+        machine.generation = Generation(machine.generation.0 + 1);
+        let identity = Identity {
+            id: machine.id.clone(),
+            instance: machine.disk.durable.instance,
+            generation: machine.generation,
+            bump: 0,
+            gossip_addr: address(host),
+            api_addr: address(host),
+            address: String::new(),
+            versions: Versions::OURS,
+            software: (0, 2, 0),
+            role: AgentRole::Agent,
+        };
+        let delegation = DelegationTiming::of(&timing.lease);
+        let settings = cluster::Settings {
+            name: "sim".to_owned(),
+            expect: u16::try_from(agents).unwrap(),
+            seeds: (0..agents).map(|other| address(other).to_string()).collect(),
+            mode: LeadershipMode::Quorum,
+            timing,
+            max_voters: 5,
+            replace_after: Duration::from_mins(5),
+            role: AgentRole::Agent,
+            tiebreaker: false,
+            version: version::NEWEST,
+        };
+        let rules = leadership::Rules::default();
+        let cluster = Cluster::new(settings, machine.disk.open(), identity, boot, rules, seeds[0], time.now);
+        let settings = coordinator::Settings {
+            me: machine.id.clone(),
+            mode: Mode::Daemon,
+            clustered: agents > 1,
+            is_witness: false,
+            has_consul: true,
+            tasks: task::Settings::default(),
+            executor: self.scenario.delegates.then(|| Capacity { labels: BTreeMap::new(), capacity: 2 }),
+            delegation,
+            committing_providers: BTreeSet::new(),
+            rules: self.rules,
+        };
+        let (files, view) = (scenario::files(machine.has_extra_task), Arc::new(cluster.view().clone()));
+        let coordinator = Coordinator::new(settings, files, view, seeds[1], time);
+        machine.process = Some(Process {
+            life,
+            boot,
+            cluster,
+            commits: CommitQueue::new(self.rules),
+            shown: coordinator.snapshot().cloned(),
+            coordinator,
+            lease: None,
+            guardian: Guardian::default(),
+            attempts: BTreeMap::new(),
+            executor: Executor::new(delegation),
+            state_locks: BTreeMap::new(),
+            watches: false,
+            answers: BTreeMap::new(),
+            replies: BTreeMap::new(),
+            stopped: None,
+            seen_view: 0,
+            queues: [0; 2],
+            wakes: [None; 2],
+        });
+        self.trace(|| format!("n{} starts", host + 1));
+        self.resolve_seeds(life);
+        if self.scenario.delegates {
+            self.poll_leader(life);
+        }
+    }
+
+    fn resolve_seeds(&mut self, life: Life) {
+        let seeds = (0..self.hosts.len()).map(|host| (address(host).to_string(), vec![address(host)])).collect();
+        self.with_cluster(life, |cluster, now| cluster.handle_seeds(seeds, now));
+        self.later(life, 5 * SECOND, move |world| world.resolve_seeds(life));
+    }
+
+    pub(super) fn deliver(&mut self, life: Life, input: Input) {
+        match self.process(life).map(|process| &mut process.stopped) {
+            Some(Some(waiting)) => waiting.push(input),
+            Some(None) => input(self),
+            None => {}
+        }
+    }
+
+    /// Passes something to the other thread, after all that was passed before.
+    fn pass(&mut self, life: Life, to: usize, input: impl FnOnce(&mut Self) + 'static) {
+        let (now, delay) = (self.now, self.rng.range(0, 400));
+        let Some(process) = self.process(life) else { return };
+        process.queues[to] = process.queues[to].max(now + delay);
+        let delay = process.queues[to] - now;
+        self.later(life, delay, input);
+    }
+
+    /// Schedules the next timeout of a thread, unless an earlier one is scheduled.
+    fn wake(&mut self, life: Life, thread: usize, at: Option<Duration>) {
+        let now = self.now;
+        let Some(at) = at.and_then(|at| self.hosts[life.host].clock.real_at(at, now).max(now).checked_add(20)) else {
+            return;
+        };
+        let Some(process) = self.process(life).filter(|it| it.wakes[thread].is_none_or(|had| at < had)) else { return };
+        process.wakes[thread] = Some(at);
+        self.later(life, at - now, move |world| {
+            if world.process(life).and_then(|it| it.wakes[thread].take_if(|wanted| *wanted == at)).is_none() {
+                return;
+            }
+            if thread == GOSSIP {
+                world.with_cluster(life, Cluster::handle_timeout);
+            } else {
+                world.with_coordinator(life, Coordinator::handle_timeout);
+            }
+        });
+    }
+
+    // The gossip thread.
+
+    fn with_cluster(&mut self, life: Life, call: impl FnOnce(&mut Cluster, Now)) {
+        let now = self.hosts[life.host].clock.now(self.now);
+        let Some(process) = self.process(life) else { return };
+        call(&mut process.cluster, now);
+        self.settle_cluster(life, now);
+    }
+
+    fn settle_cluster(&mut self, life: Life, now: Now) {
+        loop {
+            let Some(process) = self.process(life) else { return };
+            if let Some(output) = process.cluster.poll_output() {
+                self.obey(life, output);
+            } else if !process.commits.advance(&mut process.cluster, now) {
+                break;
+            }
+        }
+        self.publish_view(life);
+        while let Some(finished) = self.process(life).and_then(|process| process.commits.poll_finished()) {
+            let delay = self.rng.range(0, 400);
+            match finished {
+                Finished::Write(then, outcome) => self.later(life, delay, move |world| then(world, outcome)),
+                Finished::Read(then, registers) => {
+                    let values =
+                        registers.into_iter().filter_map(|(key, _, value)| Some((key, self.load(life, value)?)));
+                    let values: Values = values.collect();
+                    self.later(life, delay, move |world| then(world, values));
+                }
+            }
+        }
+        let Some(process) = self.process(life) else { return };
+        let (adopted, timeout) = (process.cluster.adopt(), process.cluster.poll_timeout().map(|(at, _)| at));
+        if process.cluster.has_left() {
+            self.stats.count("goodbyes");
+            return self.kill(life.host, false);
+        }
+        if let Some(generation) = adopted {
+            self.hosts[life.host].generation = generation;
+            self.later(life, MS, move |world| {
+                world.with_cluster(life, |it, now| it.handle_generation(generation, now))
+            });
+        }
+        self.wake(life, GOSSIP, timeout);
+    }
+
+    /// A value, if this disk has its contents.
+    pub(super) fn load(&self, life: Life, value: Value) -> Option<Vec<u8>> {
+        match value {
+            Value::Inline(bytes) => Some(bytes),
+            Value::Blob { hash, .. } => {
+                self.hosts[life.host].disk.durable.blobs.get(&hash).map(|hash| self.contents[hash].clone())
+            }
+        }
+    }
+
+    fn publish_view(&mut self, life: Life) {
+        let Some(process) = self.process(life).filter(|it| it.seen_view != it.cluster.view().index) else { return };
+        let view = Arc::new(process.cluster.view().clone());
+        process.seen_view = view.index;
+        process.guardian.death_notice = process.cluster.death_notice();
+        process.guardian.runs_ended = process.cluster.runs_ended_message();
+        self.pass(life, LOOP, move |world| world.with_coordinator(life, |it, time| it.handle_view(view, None, time)));
+    }
+
+    fn obey(&mut self, life: Life, output: cluster::Output) {
+        let host = life.host;
+        match output {
+            cluster::Output::Transmit { to, plain } => self.transmit(host, to, plain),
+            cluster::Output::Persist { ticket, changes } => {
+                let (now, delay) = (self.now, self.rng.range(200, 4 * MS));
+                let disk = &mut self.hosts[host].disk;
+                disk.busy_until = disk.busy_until.max(now) + delay;
+                disk.pending.push_back((ticket, changes));
+                let delay = disk.busy_until - now;
+                self.after(delay, move |world| {
+                    if world.process(life).is_some() {
+                        assert_eq!(world.hosts[host].disk.complete(), Some(ticket));
+                        world.later(life, 0, move |it| {
+                            it.with_cluster(life, |it, now| it.handle_persisted(ticket, now))
+                        });
+                    }
+                });
+            }
+            cluster::Output::Fetch { hash, from, .. } => self.later(life, 5 * MS, move |world| {
+                let is_connected = world.is_connected(host, host_of(from)) && world.life_of(host_of(from)).is_some();
+                if is_connected && world.hosts[host_of(from)].disk.durable.blobs.contains(&hash) {
+                    world.store_blob(life, hash);
+                } else {
+                    world.with_cluster(life, |cluster, now| cluster.handle_blob_failed(hash, from, is_connected, now));
+                }
+            }),
+            cluster::Output::DropBlob { hash } => drop(self.hosts[host].disk.durable.blobs.remove(&hash)),
+            cluster::Output::Ask { .. } => {}
+            cluster::Output::Event(event) => self.handle_event(life, event),
+        }
+    }
+
+    fn store_blob(&mut self, life: Life, hash: BlobHash) {
+        self.hosts[life.host].disk.durable.blobs.insert(hash);
+        self.with_cluster(life, |cluster, now| cluster.handle_blob(hash, now));
+    }
+
+    pub(super) fn transmit(&mut self, host: usize, to: SocketAddr, plain: Vec<u8>) {
+        let (from, is_frame) = (address(host), plain.len() > PLAIN_MAX);
+        let Some(to) = self.life_of(host_of(to)) else { return };
+        let receive = move |world: &mut Self| {
+            world.with_cluster(to, |cluster, now| match plain[0] {
+                KIND_CONTROL => cluster.handle_control(from, &plain[1..], now).unwrap(),
+                KIND_RENEWAL => drop(cluster.handle_renewal(from, &plain[1..], now)),
+                _ => drop(cluster.handle_gossip(from, &plain[1..], now)),
+            });
+        };
+        if is_frame {
+            self.send(host, to, receive);
+        } else if !self.cuts.contains(&(host, to.host)) && self.rng.index(500) > 0 {
+            let delay = self.rng.range(150, 2 * MS);
+            self.later(to, delay, receive);
+        }
+    }
+
+    fn handle_event(&mut self, life: Life, event: Event) {
+        if !matches!(event, Event::LeaseExtended(_) | Event::Committed(_)) {
+            self.trace(|| format!("n{} {event:?}", life.host + 1));
+        }
+        let Some(process) = self.process(life) else { return };
+        match event {
+            Event::Committed(id) => process.commits.handle_outcome(id, Ok(())),
+            Event::Unknown(id) => process.commits.handle_outcome(id, Err(ProposeError::Unknown)),
+            Event::Fatal { text } => self.fail("fatal", text),
+            Event::LeaseGained(lease) => {
+                let (released, leaderships) =
+                    (process.cluster.released().clone(), process.cluster.leaderships().clone());
+                process.seen_view = 0;
+                self.stats.count("leaders");
+                self.publish_view(life);
+                self.pass(life, LOOP, move |world| {
+                    world.with_coordinator(life, |it, time| it.handle_lease(lease, released, leaderships, time));
+                });
+            }
+            event => self
+                .pass(life, LOOP, move |world| world.with_coordinator(life, |it, time| it.handle_event(&event, time))),
+        }
+    }
+
+    /// Writes through the commit queue. Large values go to the disk first.
+    pub(super) fn propose(
+        &mut self,
+        life: Life,
+        epoch: Epoch,
+        entries: Vec<Entry>,
+        then: Then<Result<(), ProposeError>>,
+    ) {
+        let put = |Entry { key, value }| {
+            let value = value.map(|bytes: Vec<u8>| {
+                if bytes.len() <= INLINE_MAX {
+                    return Value::Inline(bytes);
+                }
+                let (hash, len) = (BlobHash(*blake3::hash(&bytes).as_bytes()), u32::try_from(bytes.len()).unwrap());
+                self.contents.insert(hash, bytes);
+                Value::Blob { hash, len }
+            });
+            Put { key, value }
+        };
+        let puts: Vec<Put> = entries.into_iter().map(put).collect();
+        self.pass(life, GOSSIP, move |world| {
+            let (keys, Some(process)) = (puts.iter().map(|put| put.key.clone()).collect(), world.process(life)) else {
+                return;
+            };
+            let place = process.commits.write(epoch, keys, BTreeMap::new(), then);
+            let blobs: Vec<BlobHash> = puts.iter().filter_map(|put| Some(put.value.as_ref()?.blob()?.0)).collect();
+            world.later(life, if blobs.is_empty() { 0 } else { 6 * MS }, move |world| {
+                for hash in blobs {
+                    world.store_blob(life, hash);
+                }
+                if let Some(process) = world.process(life) {
+                    process.commits.handle_prepared(place, Ok(puts));
+                }
+                world.with_cluster(life, |_, _| {});
+            });
+        });
+    }
+
+    pub(super) fn read(&mut self, life: Life, prefix: String, then: Then<Values>) {
+        self.pass(life, GOSSIP, move |world| {
+            if let Some(process) = world.process(life) {
+                process.commits.read(prefix, Freshness::AfterWrites, then);
+            }
+            world.with_cluster(life, |_, _| {});
+        });
+    }
+
+    // The event loop.
+
+    pub(super) fn request(
+        &mut self,
+        life: Life,
+        request: coordinator::Request,
+        then: Then<Result<Answer, ChangeError>>,
+    ) {
+        let id = self.call_id();
+        if let Some(process) = self.process(life) {
+            process.answers.insert(id, then);
+            self.with_coordinator(life, |coordinator, time| coordinator.handle_request(id, request, time));
+        }
+    }
+
+    pub(super) fn call(&mut self, life: Life, call: Call, then: Then<Reply>) {
+        let id = self.call_id();
+        if let Some(process) = self.process(life) {
+            process.replies.insert(id, then);
+            self.with_coordinator(life, |coordinator, time| coordinator.handle_call(id, call, time));
+        }
+    }
+
+    /// Gives a leader the present value in Consul.
+    pub(super) fn answer_watch(&mut self, life: Life) {
+        let delay = self.rng.range(MS, 20 * MS);
+        self.later(life, delay, move |world| {
+            let data = Arc::new(Data::Kv([("k".to_owned(), world.consul.to_string())].into()));
+            if world.process(life).is_some_and(|process| process.watches) {
+                world.with_coordinator(life, |it, time| it.handle_data(&scenario::query(), &data, time));
+            }
+        });
+    }
+
+    pub(super) fn with_coordinator(&mut self, life: Life, call: impl FnOnce(&mut Coordinator, Time)) {
+        let time = self.time(life.host);
+        let Some(process) = self.process(life) else { return };
+        call(&mut process.coordinator, time);
+        while let Some(process) = self.process(life) {
+            let load = || Load { writes_logs: false, executes_for_others: !process.executor.runs.is_empty() };
+            let Some(output) = process.coordinator.poll_output(load) else {
+                let timeout = process.coordinator.poll_timeout();
+                return self.wake(life, LOOP, timeout);
+            };
+            self.carry_out(life, output);
+        }
+    }
+
+    fn carry_out(&mut self, life: Life, output: Output) {
+        self.trace(|| match &output {
+            Output::Propose(_, entries) => {
+                let keys: Vec<_> = entries.iter().filter(|it| it.value.is_some()).map(|it| &it.key).collect();
+                format!("n{} writes {keys:?} and {} deletions", life.host + 1, entries.len() - keys.len())
+            }
+            Output::Run(start) | Output::Assign(start, _) => {
+                format!("n{} starts {} {} {:?} {:?}", life.host + 1, start.task, start.run, start.trigger, start.tick)
+            }
+            Output::Lease(_) | Output::Publish | Output::Watch(_) => String::new(),
+            other => format!("n{} {other:?}", life.host + 1),
+        });
+        let Some(process) = self.process(life) else { return };
+        match output {
+            Output::Cluster(command) => {
+                self.pass(life, GOSSIP, move |world| {
+                    world.with_cluster(life, |cluster, now| command.apply(cluster, now))
+                });
+            }
+            Output::Propose(epoch, entries) => {
+                let then = move |world: &mut Self, outcome| {
+                    world.with_coordinator(life, |it, time| it.handle_written(epoch, outcome, time))
+                };
+                self.propose(life, epoch, entries, Box::new(then));
+            }
+            Output::Recover(epoch) => {
+                let then = move |world: &mut Self, values: Values| {
+                    world.with_coordinator(life, |it, time| it.handle_stored(epoch, Ok(Stored::decode(&values)), time));
+                };
+                self.read(life, String::new(), Box::new(then));
+            }
+            Output::Lease(lease) => {
+                process.lease = lease;
+                process.guardian.lease = lease.or(process.guardian.lease);
+            }
+            Output::Publish => process.shown = process.coordinator.snapshot().cloned(),
+            Output::Watch(queries) => {
+                if !std::mem::replace(&mut process.watches, !queries.is_empty()) {
+                    self.answer_watch(life);
+                }
+            }
+            Output::Answer(id, result) => {
+                let then = process.answers.remove(&id).expect("a request gets one answer");
+                self.after(100, move |world| then(world, result));
+            }
+            Output::Reply(id, reply) => {
+                let then = process.replies.remove(&id).expect("a call gets one reply");
+                self.later(life, 100, move |world| then(world, reply));
+            }
+            Output::Run(start) => self.later(life, 100, move |world| world.execute(life, *start)),
+            Output::Assign(start, member) => self.assign(life, *start, &member),
+            Output::Cancel { run, by, .. } => self.cancel(life, run, by),
+            Output::CancelAt { member, run, by, .. } => self.cancel_at(life, &member, run, by),
+            Output::StopRuns { epoch, .. } => {
+                process.guardian.stopped_until = process.guardian.stopped_until.max(epoch)
+            }
+            Output::StopExecuting(_) => process.executor.stop(),
+            Output::RunEnded(report) => self.checks.note_report(&report),
+            Output::Delegated { is_adopted: true, .. } => self.stats.count("adoptions"),
+            Output::RunFound { .. } => self.stats.count("runs found interrupted"),
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,246 @@
+//! The runner, the guardian and the processes of runs.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use quorate_core::cluster::settings::Profile;
+use quorate_core::cluster::{DeathNotice, Lease};
+use quorate_core::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd};
+use quorate_core::task::{Fingerprint, Outcome, Purpose, RunId, Start};
+use quorate_proto::Epoch;
+
+use super::scenario::{MODULE, MS, SECOND};
+use super::terraform::Apply;
+use super::world::{Life, World};
+use crate::leadership::clock::Real;
+
+/// How often a guardian looks at a process.
+const LOOK: Real = 25 * MS;
+
+/// What a guardian knows. It outlives its agent.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Guardian {
+    pub(super) lease: Option<Lease>,
+    /// The agent has stopped the runs of this epoch and of earlier ones.
+    pub(super) stopped_until: Epoch,
+    pub(super) death_notice: Option<DeathNotice>,
+    pub(super) runs_ended: Option<(Vec<u8>, Vec<SocketAddr>)>,
+}
+
+/// An attempt that an agent executes.
+pub(super) struct Attempt {
+    pub(super) start: Start,
+    /// It runs under the authority of another leader.
+    pub(super) is_delegated: bool,
+    cancelled: Option<String>,
+}
+
+/// The process of an attempt.
+pub(super) struct Child {
+    pub(super) life: Life,
+    pub(super) start: Start,
+    /// When it is done, unless it is a Terraform.
+    ends_at: Real,
+    /// It finishes its work after SIGINT, if its grace allows.
+    is_stubborn: bool,
+    /// When SIGKILL follows the SIGINT that it got.
+    kill_at: Option<Real>,
+    pub(super) apply: Option<Apply>,
+    /// What its guardian knew when the agent died.
+    orphaned: Option<Guardian>,
+}
+
+impl World {
+    pub(super) fn me(&mut self, life: Life) -> ExecutorProcess {
+        ExecutorProcess { id: self.hosts[life.host].id.clone(), boot: self.process(life).unwrap().boot }
+    }
+
+    /// As for the real runner, that of a command depends on its machine.
+    fn fingerprint(life: Life, start: &Start) -> Fingerprint {
+        let mut fingerprint = start.inputs.hash(&start.spec);
+        fingerprint[31] ^= if start.spec.module().is_some() { 0 } else { u8::try_from(life.host).unwrap() };
+        fingerprint
+    }
+
+    /// Executes an attempt under this agent's own lease.
+    pub(super) fn execute(&mut self, life: Life, start: Start) {
+        let run = start.run;
+        if self.process(life).unwrap().executor.runs.of_task(&start.task).is_some() {
+            let end = RunEnd::not_begun("a delegated run of the task is here".to_owned());
+            return self.with_coordinator(life, |coordinator, time| coordinator.handle_run_ended(run, end, None, time));
+        }
+        let Some(begin) = self.prepare(life, start, false) else { return };
+        let then = move |world: &mut Self, reply| match reply {
+            Reply::Done => world.spawn(life, run),
+            _ => world.end(life, run, Outcome::Interrupted("the journal does not have it".to_owned())),
+        };
+        self.call(life, begin, Box::new(then));
+    }
+
+    /// Takes an attempt. Returns the call that enters it in the journal, unless it is not needed.
+    pub(super) fn prepare(&mut self, life: Life, start: Start, is_delegated: bool) -> Option<Call> {
+        let (run, attempt, is_needed) =
+            (start.run, start.attempt, start.unless != Some(Self::fingerprint(life, &start)));
+        self.process(life)?.attempts.insert(run, Attempt { start, is_delegated, cancelled: None });
+        if !is_needed {
+            self.stats.count("runs not needed");
+            self.end(life, run, Outcome::Unchanged);
+            return None;
+        }
+        Some(Call::Begin { from: self.me(life), run: run.0.into_bytes(), attempt })
+    }
+
+    /// Starts the process, if the attempt still has authority.
+    pub(super) fn spawn(&mut self, life: Life, run: RunId) {
+        let (now, margin) = (self.time(life.host).now, Profile::Local.timing().lease.start_margin);
+        let process = self.process(life).unwrap();
+        let Attempt { start, is_delegated, cancelled } = &process.attempts[&run];
+        let lease = if *is_delegated {
+            process.executor.runs.lease(run.0).filter(|_| !process.executor.runs.is_stopped(run.0))
+        } else {
+            process.lease.filter(|lease| lease.epoch() == start.epoch && start.epoch > process.guardian.stopped_until)
+        };
+        if let Some(by) = cancelled.clone() {
+            return self.end(life, run, Outcome::Cancelled(by));
+        }
+        if !lease.is_some_and(|lease| lease.is_live(margin, now)) {
+            return self.end(life, run, Outcome::Interrupted("no lease".to_owned()));
+        }
+        let start = start.clone();
+        self.check_spawn(life, &start);
+        let length = if self.rng.percent(25) && !self.is_calm() {
+            self.rng.range(SECOND, 3 * SECOND)
+        } else {
+            self.rng.around(120 * MS)
+        };
+        let apply = (start.task == MODULE && start.purpose == Purpose::Apply).then(Apply::default);
+        let (number, is_stubborn) = (self.number(), self.rng.percent(60));
+        let child =
+            Child { life, start, ends_at: self.now + length, is_stubborn, kill_at: None, apply, orphaned: None };
+        self.children.insert(number, child);
+        self.look_at(number);
+    }
+
+    pub(super) fn cancel(&mut self, life: Life, run: RunId, by: String) {
+        // The attempt may be on its way to the runner.
+        self.later(life, 200, move |world| {
+            if let Some(attempt) = world.process(life).unwrap().attempts.get_mut(&run) {
+                attempt.cancelled.get_or_insert(by);
+            }
+        });
+    }
+
+    /// Whether the guardian must end a process.
+    fn has_lost_authority(&self, child: &Child) -> bool {
+        let host = &self.hosts[child.life.host];
+        let Some(process) = host.process.as_ref().filter(|process| process.life == child.life) else { return true };
+        let (run, attempt, now) = (child.start.run, &process.attempts[&child.start.run], host.clock.now(self.now));
+        let may_go_on = if attempt.is_delegated {
+            let runs = &process.executor.runs;
+            !runs.is_stopped(run.0) && runs.lease(run.0).is_some_and(|lease| lease.keeps_until().boot > now.boot)
+        } else {
+            let lease = process.guardian.lease.filter(|lease| lease.epoch() == child.start.epoch);
+            child.start.epoch > process.guardian.stopped_until
+                && lease.is_some_and(|it| it.is_live(Duration::ZERO, now))
+        };
+        !may_go_on || attempt.cancelled.is_some()
+    }
+
+    fn look_at(&mut self, number: u64) {
+        let now = self.now;
+        let Some(must_end) = self.children.get(&number).map(|child| self.has_lost_authority(child)) else { return };
+        let child = self.children.get_mut(&number).unwrap();
+        if must_end {
+            let grace =
+                if child.is_stubborn || child.apply.is_some() { child.start.spec.grace } else { Duration::ZERO };
+            child.kill_at.get_or_insert(now + Real::try_from(grace.as_micros()).unwrap());
+        }
+        let is_done = child.apply.as_ref().map_or((now >= child.ends_at).then_some(true), Apply::result);
+        // Only a first attempt fails by itself, so that each trigger leads to a success.
+        let may_fail = child.start.attempt == 0 && child.apply.is_none();
+        match is_done {
+            Some(succeeded) => {
+                let succeeded = succeeded && !(may_fail && self.rng.percent(8));
+                self.exit(number, Some(i32::from(!succeeded)));
+            }
+            None if child.kill_at.is_some_and(|at| now >= at) => self.exit(number, None),
+            None => {
+                self.step_terraform(number);
+                self.after(LOOK, move |world| world.look_at(number));
+            }
+        }
+    }
+
+    /// A process ends with this status, or by a signal.
+    fn exit(&mut self, number: u64, status: Option<i32>) {
+        let Child { life, start, kill_at, orphaned, .. } = self.children.remove(&number).unwrap();
+        self.trace(|| format!("n{} the process of {} {} ends with {status:?}", life.host + 1, start.task, start.run));
+        if let Some(guardian) = orphaned {
+            return self.release(life, guardian);
+        }
+        let cancelled =
+            self.process(life).unwrap().attempts[&start.run].cancelled.clone().filter(|_| kill_at.is_some());
+        if status == Some(0) && cancelled.is_none() {
+            self.checks.note_success(&start, self.scenario.loses_no_result());
+        }
+        let outcome = match (cancelled, kill_at, status) {
+            (Some(by), ..) => Outcome::Cancelled(by),
+            (_, None, Some(0)) => Outcome::Success,
+            (_, None, _) => Outcome::Failure("exit status 1".to_owned()),
+            (.., Some(status)) if start.succeeds_although_stopped(status, self.rules) => Outcome::Success,
+            _ => Outcome::Interrupted("stopped".to_owned()),
+        };
+        self.later(life, 300, move |world| world.end(life, start.run, outcome));
+    }
+
+    /// Reports the end of an attempt to its leader.
+    pub(super) fn end(&mut self, life: Life, run: RunId, outcome: Outcome) {
+        let Attempt { start, is_delegated, .. } = self.process(life).unwrap().attempts.remove(&run).unwrap();
+        let (fingerprint, interrupted) = (Some(Self::fingerprint(life, &start)), start.must_be_repeated(&outcome));
+        let end = RunEnd {
+            counts: outcome != Outcome::Unchanged,
+            outcome: outcome.into(),
+            fingerprint,
+            interrupted,
+            exit_code: None,
+        };
+        if is_delegated {
+            self.report_end(life, run, start.attempt, end, None);
+        } else {
+            self.with_coordinator(life, |coordinator, time| coordinator.handle_run_ended(run, end, None, time));
+        }
+    }
+
+    /// Ends an agent, with or without its machine, and starts it again later.
+    pub(super) fn kill(&mut self, host: usize, with_machine: bool) {
+        let Some(process) = self.hosts[host].process.take() else { return };
+        self.trace(|| format!("n{} ends; with its machine: {with_machine}", host + 1));
+        self.hosts[host].disk.crash(&mut self.rng);
+        self.soon(2 * SECOND, move |world| world.start(host));
+        if with_machine {
+            return self.children.retain(|_, child| child.life.host != host);
+        }
+        for child in self.children.values_mut().filter(|child| child.life == process.life) {
+            child.orphaned = Some(process.guardian.clone());
+        }
+        if let Some(notice) = &process.guardian.death_notice {
+            for to in &notice.to {
+                self.transmit(host, *to, notice.lease_ended.clone());
+            }
+        }
+        self.release(process.life, process.guardian);
+    }
+
+    /// The guardian of a dead agent tells the others when none of its processes is left.
+    fn release(&mut self, life: Life, guardian: Guardian) {
+        if self.children.values().any(|child| child.life == life) {
+            return;
+        }
+        let release = guardian.death_notice.map(|notice| (notice.release, notice.to));
+        for (message, members) in release.into_iter().chain(guardian.runs_ended) {
+            for to in members {
+                self.transmit(life.host, to, message.clone());
+            }
+        }
+    }
+}

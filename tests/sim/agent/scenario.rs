@@ -1,0 +1,112 @@
+//! The clusters, their faults and their tasks.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_core::task::consul_data::KvQuery;
+use quorate_core::task::spec::{Condition, Retry, TerraformWork, Work};
+use quorate_core::task::{Query, TaskSpec};
+
+use super::faults::Fault;
+use crate::leadership::clock::Real;
+
+pub(super) const MS: Real = 1_000;
+pub(super) const SECOND: Real = 1_000_000;
+/// Faults, requests and changes in Consul end at this time.
+pub(super) const CALM_FROM: Real = 12 * SECOND;
+
+/// A module that follows the key in Consul.
+pub(super) const MODULE: &str = "net";
+/// A command that runs every two seconds.
+pub(super) const BACKUP: &str = "backup";
+/// A command that runs only on request.
+pub(super) const MANUAL: &str = "manual";
+/// The names that clients create and delete.
+pub(super) const OF_API: [&str; 2] = ["t0", "t1"];
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Scenario {
+    pub(super) name: &'static str,
+    pub(super) agents: usize,
+    /// Members execute runs.
+    pub(super) delegates: bool,
+    pub(super) faults: &'static [Fault],
+}
+
+const ANY: &[Fault] = &[
+    Fault::Kill,
+    Fault::KillLeader,
+    Fault::PowerLoss,
+    Fault::Partition,
+    Fault::Stall,
+    Fault::LoseTcp,
+    Fault::StopLeader,
+    Fault::SlowDisk,
+    Fault::StepDown,
+    Fault::Terminate,
+    Fault::Reload,
+];
+
+impl Scenario {
+    pub(super) const MIXED: Self = Self { name: "agent-mixed", agents: 3, delegates: false, faults: ANY };
+    const DELEGATED: Self = Self { name: "agent-delegated", delegates: true, ..Self::MIXED };
+    /// Writes wait for less than a lease, and leaders die meanwhile.
+    pub(super) const STALLS: Self =
+        Self { name: "agent-stalls", faults: &[Fault::Stall, Fault::LoseTcp, Fault::KillLeader], ..Self::MIXED };
+    /// Nobody dies, so no result of a run may be lost.
+    pub(super) const HAND_OVERS: Self =
+        Self { name: "agent-hand-overs", faults: &[Fault::StepDown, Fault::Terminate], ..Self::MIXED };
+    pub(super) const SINGLE: Self = Self {
+        name: "agent-single",
+        agents: 1,
+        delegates: false,
+        faults: &[Fault::Kill, Fault::PowerLoss, Fault::SlowDisk, Fault::Terminate, Fault::Reload],
+    };
+    pub(super) const CALM: Self = Self { name: "agent-calm", faults: &[], ..Self::SINGLE };
+    pub(super) const ALL: [Self; 6] =
+        [Self::MIXED, Self::DELEGATED, Self::STALLS, Self::HAND_OVERS, Self::SINGLE, Self::CALM];
+
+    /// Whether the end of every run reaches a majority.
+    pub(super) fn loses_no_result(&self) -> bool {
+        self.faults.iter().all(|fault| matches!(fault, Fault::StepDown | Fault::Terminate))
+    }
+}
+
+fn key() -> KvQuery {
+    KvQuery { path: "k".to_owned(), ..KvQuery::default() }
+}
+
+pub(super) fn query() -> Query {
+    Query::Kv(key())
+}
+
+pub(super) fn on_consul() -> Condition {
+    Condition::ConsulKv { kv: key(), use_as_module_input: true }
+}
+
+pub(super) fn on_schedule(cron: &str) -> Condition {
+    serde_json::from_value(serde_json::json!({"schedule": {"cron": cron}})).unwrap()
+}
+
+pub(super) fn command(name: &str, condition: Condition) -> TaskSpec {
+    let retry = Retry { retries: 1, base: Duration::from_millis(100), cap: Duration::from_secs(1) };
+    let work = Work::Command { argv: vec!["work".to_owned()] };
+    TaskSpec { condition, retry, grace: Duration::from_secs(2), ..TaskSpec::new(name, work) }
+}
+
+pub(super) fn module(name: &str, condition: Condition) -> TaskSpec {
+    let (module, version) = ("./module".to_owned(), String::new());
+    let work = Work::Terraform(TerraformWork { module, version, providers: Vec::new(), variables: BTreeMap::new() });
+    TaskSpec { work, ..command(name, condition) }
+}
+
+/// The tasks of the configuration files. Reloads add and remove the last one.
+pub(super) fn files(has_extra: bool) -> Vec<TaskSpec> {
+    let mut files = vec![
+        module(MODULE, on_consul()),
+        command(BACKUP, on_schedule("*/2 * * * * * *")),
+        command(MANUAL, on_schedule("0 0 1 1 * 2090")),
+    ];
+    files.extend(has_extra.then(|| command("extra", on_consul())));
+    files
+}

@@ -1,0 +1,188 @@
+//! The machines, the network, Consul and the clients, in one order of virtual time.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use chrono::{DateTime, Local};
+use quorate_core::coordinator::{CallId, Time};
+use quorate_core::rules::Rules;
+use quorate_proto::BlobHash;
+
+use super::checks::Checks;
+use super::clients::Clients;
+use super::host::{Host, Input};
+use super::runs::Child;
+use super::scenario::{CALM_FROM, MS, SECOND, Scenario};
+use crate::event_queue::EventQueue;
+use crate::leadership::clock::Real;
+use crate::leadership::facts::Violation;
+use crate::leadership::rng::Rng;
+use crate::leadership::stats::Stats;
+use crate::seeds::Outcome;
+
+/// The wall clock at the start, in microseconds since 1970.
+const WALL: i64 = 1_793_491_200_000_000;
+/// The time within which all must be well after the faults.
+const HEALS_WITHIN: Real = 60 * SECOND;
+
+/// Something that will happen.
+pub(super) type Event = Box<dyn FnOnce(&mut World)>;
+
+/// One process of an agent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Life {
+    pub(super) host: usize,
+    pub(super) number: u32,
+}
+
+pub(super) struct World {
+    pub(super) scenario: Scenario,
+    pub(super) rules: Rules,
+    pub(super) rng: Rng,
+    pub(super) now: Real,
+    queue: EventQueue<Event>,
+    pub(super) hosts: Vec<Host>,
+    /// Directions in which nothing arrives, and those in which only datagrams do.
+    pub(super) cuts: BTreeSet<(usize, usize)>,
+    pub(super) tcp_cuts: BTreeSet<(usize, usize)>,
+    /// The contents of large values. A disk says which of them it has.
+    pub(super) contents: BTreeMap<BlobHash, Vec<u8>>,
+    /// The value of the key in Consul. It only grows.
+    pub(super) consul: u64,
+    /// The living processes of runs, by a number.
+    pub(super) children: BTreeMap<u64, Child>,
+    pub(super) clients: Clients,
+    pub(super) checks: Checks,
+    pub(super) stats: Stats,
+    numbers: u64,
+    tracing: bool,
+    broken: Option<Violation>,
+}
+
+/// One seed from the founding to the last checks.
+pub(super) fn run(scenario: &Scenario, rules: Rules, seed: u64, tracing: bool) -> Outcome {
+    let mut world = World::new(*scenario, rules, seed, tracing);
+    // A panic of the product is reported like any other failure, with its seed.
+    let lived = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| world.live()));
+    let result = lived.unwrap_or_else(|cause| {
+        let text = cause.downcast_ref::<String>().map_or("a panic", String::as_str).to_owned();
+        Err(Violation { invariant: "panic", text, at: world.now })
+    });
+    Outcome { stats: world.stats, result, simulated: world.now, gap: 0 }
+}
+
+impl World {
+    fn new(scenario: Scenario, rules: Rules, seed: u64, tracing: bool) -> Self {
+        let mut rng = Rng::new(seed);
+        Self {
+            hosts: (0..scenario.agents).map(|host| Host::new(host, &mut rng)).collect(),
+            scenario,
+            rules,
+            rng,
+            now: 0,
+            queue: EventQueue::new(),
+            cuts: BTreeSet::new(),
+            tcp_cuts: BTreeSet::new(),
+            contents: BTreeMap::new(),
+            consul: 1,
+            children: BTreeMap::new(),
+            clients: Clients::default(),
+            checks: Checks::default(),
+            stats: Stats::default(),
+            numbers: 0,
+            tracing,
+            broken: None,
+        }
+    }
+
+    fn live(&mut self) -> Result<(), Violation> {
+        for host in 0..self.hosts.len() {
+            self.soon(200 * MS, move |world| world.start(host));
+        }
+        self.after(SECOND, Self::ask);
+        self.after(SECOND, Self::change_consul);
+        self.after(2 * SECOND, Self::inject_fault);
+        self.run_until(CALM_FROM)?;
+        let mut unmet = Ok(());
+        while self.now < CALM_FROM + HEALS_WITHIN {
+            self.run_until(self.now + 700 * MS)?;
+            unmet = self.check_outcome();
+            if unmet.is_ok() {
+                unmet = self.check_histories();
+                break;
+            }
+        }
+        unmet.map_err(|(invariant, text)| Violation { invariant, text, at: self.now })
+    }
+
+    fn run_until(&mut self, end: Real) -> Result<(), Violation> {
+        while let Some((at, event)) = self.queue.pop_until(end) {
+            self.now = at;
+            event(self);
+            if let Some(violation) = self.broken.take() {
+                return Err(violation);
+            }
+        }
+        self.now = end;
+        Ok(())
+    }
+
+    pub(super) fn after(&mut self, delay: Real, event: impl FnOnce(&mut Self) + 'static) {
+        self.queue.push(self.now + delay, Box::new(event));
+    }
+
+    /// Within this time.
+    pub(super) fn soon(&mut self, within: Real, event: impl FnOnce(&mut Self) + 'static) {
+        let delay = self.rng.range(50, within);
+        self.after(delay, event);
+    }
+
+    /// Lets a process do something later, if it still lives. A stopped process does it when it continues.
+    pub(super) fn later(&mut self, life: Life, delay: Real, input: impl FnOnce(&mut Self) + 'static) {
+        let input: Input = Box::new(input);
+        self.after(delay, move |world| world.deliver(life, input));
+    }
+
+    /// Sends over a control connection, which needs both directions.
+    pub(super) fn send(&mut self, from: usize, to: Life, input: impl FnOnce(&mut Self) + 'static) {
+        if self.is_connected(from, to.host) {
+            let delay = self.rng.range(200, 4 * MS);
+            self.later(to, delay, input);
+        }
+    }
+
+    pub(super) fn is_connected(&self, a: usize, b: usize) -> bool {
+        [(a, b), (b, a)].iter().all(|link| !self.cuts.contains(link) && !self.tcp_cuts.contains(link))
+    }
+
+    pub(super) fn wall(&self) -> DateTime<Local> {
+        DateTime::from_timestamp_micros(WALL + i64::try_from(self.now).unwrap()).unwrap().with_timezone(&Local)
+    }
+
+    pub(super) fn time(&self, host: usize) -> Time {
+        Time { now: self.hosts[host].clock.now(self.now), wall: self.wall() }
+    }
+
+    /// A number that nothing else has.
+    pub(super) fn number(&mut self) -> u64 {
+        self.numbers += 1;
+        self.numbers
+    }
+
+    pub(super) fn call_id(&mut self) -> CallId {
+        CallId(self.number())
+    }
+
+    pub(super) fn is_calm(&self) -> bool {
+        self.now >= CALM_FROM
+    }
+
+    pub(super) fn fail(&mut self, invariant: &'static str, text: String) {
+        self.broken.get_or_insert(Violation { invariant, text, at: self.now });
+    }
+
+    pub(super) fn trace(&self, text: impl FnOnce() -> String) {
+        if let Some(text) = self.tracing.then(text).filter(|text| !text.is_empty()) {
+            println!("{:>3}.{:06} {text}", self.now / SECOND, self.now % SECOND);
+        }
+    }
+}
