@@ -47,6 +47,7 @@ impl MembershipMetrics {
             metrics.renewals.clone(),
         );
         registry.register("gossip_errors", "Errors of the gossip library, by kind", metrics.foca_errors.clone());
+        registry.register("foca_errors", "Deprecated: use quorate_gossip_errors_total", metrics.foca_errors.clone());
         registry.register(
             "gossip_health_score",
             "How slow this agent is by its own measurement: 0 is good, 8 the worst",
@@ -82,6 +83,11 @@ impl LeadershipMetrics {
         registry.register(
             "lease_remaining_seconds",
             "Remaining lease of this agent, 0 without one",
+            metrics.lease_left.clone(),
+        );
+        registry.register(
+            "lease_seconds_left",
+            "Deprecated: use quorate_lease_remaining_seconds",
             metrics.lease_left.clone(),
         );
         registry.register("elections", "Claims of an epoch by this agent", metrics.elections.clone());

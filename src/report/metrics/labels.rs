@@ -141,9 +141,9 @@ impl Outcome {
 pub(super) struct RunSeconds;
 
 impl MetricConstructor<Histogram> for RunSeconds {
-    /// From a script of 100 ms to an apply of half an hour. There are only a few buckets, because each task has a
-    /// series for each.
+    /// From a script of 50 ms to an apply of an hour. Queries name buckets, so none can be removed; each task has a
+    /// series for each, so add none.
     fn new_metric(&self) -> Histogram {
-        Histogram::new([0.1, 0.5, 2.5, 10.0, 60.0, 300.0, 1800.0])
+        Histogram::new([0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0, 900.0, 1800.0, 3600.0])
     }
 }

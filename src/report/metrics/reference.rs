@@ -32,7 +32,7 @@ This page is generated from the code. Alerts are in
 
 - Counters begin at 0 with each process. Times are in seconds, sizes in bytes.
 - Only the leader has metrics marked *leader*.
-- A task has at most 24 series on the agent that runs it, until it is deleted. All others together are a few hundred, whatever
+- A task has at most 31 series on the agent that runs it, until it is deleted. All others together are a few hundred, whatever
   clients and unknown senders send.
 - `process_*` is the agent's process, without its guardian and the runs.
 
@@ -44,7 +44,8 @@ This page is generated from the code. Alerts are in
 const OPEN_ENDED: [&str; 6] = ["task", "endpoint", "status", "version", "notify", "member"];
 
 /// Metrics with words of the cluster core or of a library as values. The example has one word for each.
-const OPEN_WORDS: [&str; 2] = ["quorate_messages_refused_total", "quorate_gossip_errors_total"];
+const OPEN_WORDS: [&str; 3] =
+    ["quorate_messages_refused_total", "quorate_gossip_errors_total", "quorate_foca_errors_total"];
 
 /// Whether only the leader has this metric.
 fn is_leaders(name: &str) -> bool {
