@@ -1,5 +1,7 @@
 //! Logs the events of the cluster: one line per event, with values as fields. The log of any one agent is enough to
 //! understand a failover.
+//!
+//! The fields `why`, `by` and `to` are deprecated names of `reason` and `member`. They stay in the lines that had them.
 
 use tracing::{debug, error, info, warn};
 
@@ -23,17 +25,17 @@ pub(super) fn log(event: &Event) {
             let voters: Vec<&str> = voters.iter().map(quorate_proto::MemberId::as_str).collect();
             info!(voters = voters.join(","), "the cluster is formed");
         }
-        Event::Claiming { epoch, why } => info!(%epoch, reason = why, "claiming leadership"),
-        Event::Granted { epoch, by } => info!(%epoch, member = %by, "claim granted"),
-        Event::GrantGiven { epoch, to } => info!(%epoch, member = %to, "granted a claim"),
-        Event::ClaimFailed { epoch, why } => info!(%epoch, reason = why, "claim failed"),
+        Event::Claiming { epoch, why } => info!(%epoch, reason = why, why, "claiming leadership"),
+        Event::Granted { epoch, by } => info!(%epoch, member = %by, %by, "claim granted"),
+        Event::GrantGiven { epoch, to } => info!(%epoch, member = %to, %to, "granted a claim"),
+        Event::ClaimFailed { epoch, why } => info!(%epoch, reason = why, why, "claim failed"),
         Event::ClaimGivenUp { epoch, why } => info!(%epoch, reason = why, "claim given up"),
         Event::LeaseGained(lease) => info!(epoch = %lease.epoch(), "this agent leads"),
         Event::LeaseExtended(lease) => debug!(epoch = %lease.epoch(), "lease extended"),
         Event::LeaseSuspended { epoch } => {
             warn!(%epoch, "the wall clock jumped: nothing starts until the lease is renewed");
         }
-        Event::LeaseLost { epoch, why } => warn!(%epoch, reason = why, "this agent does not lead any more"),
+        Event::LeaseLost { epoch, why } => warn!(%epoch, reason = why, why, "this agent does not lead any more"),
         Event::LeaderChanged { leader: Some(leader), epoch, gap } => {
             // Milliseconds are enough; nothing is said of a gap that this agent did not see.
             let leaderless_seconds = gap.map(|gap| (gap.as_secs_f64() * 1000.0).round() / 1000.0);
@@ -42,9 +44,9 @@ pub(super) fn log(event: &Event) {
         Event::LeaderChanged { leader: None, epoch, .. } => warn!(%epoch, "no leader is known"),
         Event::HandOver { successor, why, .. } => {
             let successor = successor.as_ref().map_or("nobody", |id| id.as_str());
-            info!(successor, reason = why, "handing leadership over");
+            info!(successor, reason = why, why, "handing leadership over");
         }
-        Event::Released { epoch, by } => debug!(%epoch, member = %by, "the runs of that epoch have ended there"),
+        Event::Released { epoch, by } => debug!(%epoch, member = %by, %by, "the runs of that epoch have ended there"),
         Event::DecidesAlone => {
             warn!("the other agent is lost: this one continues without it, with the vote of the witness in Consul");
         }

@@ -121,7 +121,7 @@ impl LocalResources {
         metrics.set_gossip(bound);
         let own = advertise(settings, bound).await?;
         info!(
-            member = %settings.id, role = settings.cluster.role.as_str(), gossip = %own,
+            member = %settings.id, id = %settings.id, role = settings.cluster.role.as_str(), gossip = %own,
             data_dir = %settings.storage.data_dir.display(),
             fresh = opened.fresh, generation = %opened.generation, sealed = keys.ring().is_some(), "agent starts"
         );

@@ -82,7 +82,7 @@ impl Control {
                 let (reply, answer) = oneshot::channel();
                 drop(self.shared.handlers.commands.send(Command::RemoveVoter(id.clone(), reply)).await);
                 if let Ok(Err(why)) = answer.await {
-                    debug!(member = %id, reason = why, "not removed from the voters");
+                    debug!(member = %id, %id, reason = why, why, "not removed from the voters");
                 }
             }
             Frame::Answer(..) | Frame::Fetch(..) | Frame::Chunk(_) | Frame::Gone => {
