@@ -445,6 +445,8 @@ fn read(db: &Database) -> Result<Contents, Cause> {
     }
     let (id, instance) = owner.ok_or_else(|| Cause::damaged("it does not name its agent"))?;
     let generation = generation.ok_or_else(|| Cause::damaged("it has no generation"))?;
+    // The first files of the oldest format do not count their commits.
+    let commits = commits.or((format == FORMAT_OLDEST).then_some(0));
     let commits = commits.ok_or_else(|| Cause::damaged("it has no number of commits"))?;
     let mut durable = Durable::fresh(id, instance);
     for change in changes {
