@@ -1,7 +1,7 @@
 //! Timers of gossip and lease: the values of a profile, changes of single timers, and the relations between them.
 //!
 //! P is the probe period, rtt the round trip of a probe, S the time of suspicion, D the length of a grant, R the
-//! renewal. D and R are computed from P and S unless they are given.
+//! renewal. D and R are computed from P and S unless they are given; D grows, up to P + S, to fit the other timers.
 
 use std::time::Duration;
 
@@ -39,12 +39,14 @@ pub(super) fn timing(gossip: &RawGossip, profile: Profile, head: &Span, problems
     let millis =
         |millis: f64| Duration::try_from_secs_f64((millis * 1_000.0).round() / 1_000.0).unwrap_or(Duration::MAX);
     let follows = if same { base.lease.grant } else { millis(detection(&swim).as_secs_f64() * share) };
-    let grant = or(&raw.grant, follows);
+    let (retry, start_margin) = (or(&raw.retry, base.lease.retry), or(&raw.start_margin, base.lease.start_margin));
+    let needed = or(&raw.renew, Duration::ZERO).max(retry).saturating_mul(4).max(start_margin.saturating_mul(3));
+    let grant = or(&raw.grant, follows.max(needed.min(detection(&swim))));
     let lease = LeaseTiming {
         grant,
         renew: or(&raw.renew, grant / 4),
-        retry: or(&raw.retry, base.lease.retry),
-        start_margin: or(&raw.start_margin, base.lease.start_margin),
+        retry,
+        start_margin,
         settle: or(&gossip.settle, base.lease.settle),
     };
     let timing = Timing { gossip: swim, lease };
@@ -227,6 +229,27 @@ fn check_lease(timing: &Timing, base: &Timing, broken: &mut Broken) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::tests::{bad, good};
+
+    #[test]
+    fn a_lease_that_is_not_given_fits_the_timers_that_are() {
+        let text = |timers: &str| format!("high_availability {{ cluster {{ gossip {{ timing {{ {timers} }} }} }} }}");
+        for (timers, grant_ms) in [
+            ("", 840),
+            (r#"renew = "100ms""#, 840),
+            (r#"renew = "250ms""#, 1_000),
+            (r#"retry = "250ms""#, 1_000),
+            (r#"start_margin = "300ms""#, 900),
+            (r#"start_margin = "350ms" renew = "250ms""#, 1_050),
+            (r#"probe_rtt = "30ms" probe_period = "100ms" suspect_to_down = "200ms""#, 300),
+        ] {
+            let grant = good(&text(timers)).cluster.unwrap().cluster.timing.lease.grant;
+            assert_eq!(grant, Duration::from_millis(grant_ms), "{timers}");
+        }
+        for timers in [r#"renew = "263ms""#, r#"start_margin = "351ms""#, r#"grant = "840ms" retry = "250ms""#] {
+            assert!(bad(&text(timers))[0].contains("the timers do not fit together"), "{timers}");
+        }
+    }
 
     #[test]
     fn every_profile_satisfies_its_own_relations() {
