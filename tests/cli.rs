@@ -269,12 +269,21 @@ fn a_leave_needs_a_yes_and_names_the_agent() {
     assert_eq!(code(&no), 0, "{no:?}");
     assert!(stdout(&no).starts_with("==> Do you want to remove 'cts-02' from the cluster for good?\n"), "{no:?}");
     assert!(stdout(&no).ends_with("==> Cancelled removing 'cts-02' from the cluster\n"), "{no:?}");
-    let nobody = agent.answer(&["leave"], "");
+    let nobody = agent.answer(&["leave"], "yes");
     assert_eq!(code(&nobody), 11, "{nobody:?}");
     assert!(stderr(&nobody).contains("nobody approved removing 'cts-02'"), "{nobody:?}");
     assert!(agent.seen().iter().all(|request| request.line() == "GET /v1/cluster"), "nothing was done");
     let yes = agent.answer(&["leave"], "yes\n");
     assert!(stdout(&yes).ends_with("==> cts-02 has left the cluster and stops\n"), "{yes:?}");
+    let script = agent.command(&["leave", "-json"]).stdin(Stdio::null()).output().unwrap();
+    assert_eq!(serde_json::from_slice::<Value>(&script.stdout).unwrap()["left"], "cts-02", "not asked: {script:?}");
+}
+
+#[test]
+fn the_warning_about_a_pushed_state_is_shown() {
+    let agent = Agent::start(|_| (200, json!({"warning": "there is no task 'wep'", "request_id": "r"})));
+    let pushed = agent.answer(&["state", "push", "wep", "/dev/stdin"], "{}");
+    assert_eq!((code(&pushed), stderr(&pushed).trim()), (0, "==> Warning: there is no task 'wep'"));
 }
 
 #[test]

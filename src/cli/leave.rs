@@ -1,6 +1,9 @@
 //! `quorate leave` and `quorate step-down`.
 
+use std::io::{BufRead as _, IsTerminal as _};
+
 use clap::Args;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::Value;
 
 use super::address::Address;
@@ -34,7 +37,7 @@ pub(super) struct StepDownArgs {
 
 pub(super) fn run_leave(args: &LeaveArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
-    if !args.approval.is_given() && !confirmed(&client, &args.approval)? {
+    if !args.approval.is_given() && !has_no_input() && !confirmed(&client, &args.approval)? {
         return Ok(());
     }
     let value = with_context(client.post("/v1/cluster/leave"), "unable to leave")?;
@@ -44,6 +47,16 @@ pub(super) fn run_leave(args: &LeaveArgs) -> Result<(), Failure> {
     } else {
         format!("==> {} has left the cluster and stops\n", clean(&left.left))
     })
+}
+
+/// Whether a script calls the command without an answer. Such scripts are older than the question, so they are not asked.
+fn has_no_input() -> bool {
+    let input = std::io::stdin();
+    // A program at the other end of a pipe may wait for the question before it answers.
+    let patience = Timespec { tv_sec: 1, tv_nsec: 0 };
+    !input.is_terminal()
+        && poll(&mut [PollFd::new(&input, PollFlags::IN)], Some(&patience)).is_ok_and(|ready| ready > 0)
+        && input.lock().fill_buf().is_ok_and(<[u8]>::is_empty)
 }
 
 /// Asks for confirmation, with the name of the agent, because the address may be that of another one.

@@ -11,7 +11,7 @@ use super::address::Address;
 use super::client::Client;
 use super::color::{Color, Style, clean};
 use super::list_args::ListArgs;
-use super::output::{Failure, pretty, print_stdout};
+use super::output::{Failure, pretty, print_stderr, print_stdout};
 use super::table::{Table, cell, plain};
 use super::task::encode;
 use super::time;
@@ -63,7 +63,7 @@ pub(super) struct PullArgs {
 pub(super) struct PushArgs {
     #[command(flatten)]
     address: Address,
-    /// Skip the checks of lineage and serial, and whether the task exists
+    /// Skip the checks of lineage and serial
     #[arg(long)]
     force: bool,
     /// Name of the task
@@ -163,7 +163,10 @@ fn push(args: &PushArgs) -> Result<(), Failure> {
     let content = read(&args.file).map_err(failed)?;
     let client = Client::new(&args.address)?;
     let query = if args.force { "?force=true" } else { "" };
-    client.put_bytes(&format!("{}{query}", path(&args.task)), &content).map_err(|error| failed(error.to_string()))?;
+    let answer = client.put_bytes(&format!("{}{query}", path(&args.task)), &content);
+    if let Some(warning) = answer.map_err(|error| failed(error.to_string()))?["warning"].as_str() {
+        print_stderr(&format!("==> Warning: {}", clean(warning)));
+    }
     print_stdout(&format!("==> the state of '{task}' is pushed\n"))
 }
 
