@@ -154,6 +154,18 @@ pub fn state_path(kv_path: &str) -> String {
     format!("{root}{}", parts.join("/"))
 }
 
+/// The same backend in Consul at the path that the first release made of `kv_path`: without a slash between the parts.
+/// `None`: that is the same path, or the path of the backend is not the one of `kv_path`.
+pub fn at_former_path(chosen: &Chosen, access: &ConsulAccess) -> Option<Chosen> {
+    let (path, former) = (state_path(&access.kv_path), format!("{}terraform", access.kv_path));
+    let has_moved = chosen.backend.kind == "consul" && chosen.backend.body.get("path")? == &path && former != path;
+    has_moved.then(|| {
+        let mut chosen = chosen.clone();
+        chosen.backend.body.insert("path".to_owned(), former.into());
+        chosen
+    })
+}
+
 fn text(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
@@ -231,6 +243,22 @@ mod tests {
             let access = ConsulAccess { kv_path: kv_path.to_owned(), ..access() };
             let chosen = choose(None, Some(&access), &DefaultBackend::Consul(access.clone()));
             assert_eq!(chosen.backend.body["path"], expected, "{kv_path:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_path_that_comes_from_kv_path_has_a_former_one() {
+        for (kv_path, own, former) in [
+            ("team", json!({}), Some("teamterraform")),
+            ("", json!({"gzip": false}), Some("terraform")),
+            ("team/terraform", json!({}), Some("team/terraformterraform")),
+            ("team/", json!({}), None),
+            ("team", json!({"path": "mine"}), None),
+        ] {
+            let access = ConsulAccess { kv_path: kv_path.to_owned(), ..access() };
+            let chosen = choose(Some(&backend("consul", &own)), Some(&access), &DefaultBackend::Local);
+            let found = at_former_path(&chosen, &access).map(|it| it.backend.body["path"].clone());
+            assert_eq!(found, former.map(Value::from), "{kv_path:?} {own}");
         }
     }
 

@@ -146,6 +146,29 @@ fn the_state_follows_the_configuration_from_every_directory() {
     assert_eq!(made(&sandbox), 1);
 }
 
+/// The first release joined `kv_path` and `terraform` without a slash. Each run has a new directory, as on another agent.
+#[test]
+fn a_state_at_the_path_of_the_first_release_is_found() {
+    let consul = Consul::start();
+    consul.register("api", "api-1", "10.0.0.1");
+    let mut sandbox = Sandbox::new(&consul);
+    let single = task("edge", "counted", SERVICES);
+    sandbox.more = "kv_path = \"team\"".to_owned();
+    sandbox.driver = in_consul("teamterraform", "");
+    runs(&sandbox, &single, "the state is where the first release put it");
+
+    sandbox.driver = "driver \"terraform\" {\n  backend \"consul\" {}\n}\n".to_owned();
+    fs::remove_dir_all(directory(&sandbox)).unwrap();
+    runs(&sandbox, &single, "the backend in Consul gets it");
+    assert_eq!(consul.keys("team"), ["team/terraform-env:edge", "teamterraform-env:edge"]);
+
+    consul.delete_key("team/terraform-env:edge");
+    sandbox.driver.clear();
+    fs::remove_dir_all(directory(&sandbox)).unwrap();
+    fs::remove_dir_all(sandbox.path().join("quorate-data")).unwrap();
+    assert_eq!(runs(&sandbox, &cluster(&single), "a cluster gets it"), Some(1));
+}
+
 fn replace(dir: &Path, by: &Path) {
     fs::remove_dir_all(dir).unwrap();
     let copied = std::process::Command::new("cp").arg("-a").args([by, dir]).status().unwrap();

@@ -7,6 +7,8 @@
 //! | another | yes | in the cluster, from before the backend was configured |
 //! | another | no | in the backend of the last `init` in this directory, or already in the new one |
 //!
+//! The last place to look is the path in Consul that the first release made of a `kv_path` without a slash at its end.
+//!
 //! The found state is stored in the backend of the task, by Terraform if that is not the cluster
 //! ([`crate::terraform::last_backend`]). When a run has taken a state out of the cluster, it deletes the current
 //! version there, so that no agent uses the old state later. The older versions stay. A run that changes nothing moves
@@ -40,6 +42,8 @@ pub(super) enum Origin {
     Directory,
     /// In Consul, at the path of CTS.
     Consul,
+    /// In Consul, at the path of the first release ([`backend::at_former_path`]).
+    FormerPath,
 }
 
 /// The steps that a run must take before it uses the state.
@@ -70,16 +74,21 @@ impl Runner {
         let other = last.as_ref().filter(|last| !last_backend::is_same(last, own));
         // CTS may have used the directory since.
         let is_initialised = ready.is_initialised && other.is_none_or(|other| other.kind == own.kind);
-        let found = match (ready.kept, stored.current.is_some()) {
+        let former = self.former_path(ready).filter(|_| stored.versions.is_empty());
+        let mut found = match (ready.kept, stored.current.is_some()) {
             (true, true) if other.is_none() => return Ok(Migration::default()),
             (true, true) => None,
             (false, true) => Some((self.content(start).await?, Origin::Cluster)),
             (true, false) if is_initialised && !moved_out(&stored) => return Ok(Migration::default()),
             (true, false) => self.find_for_cluster(start, ready, &stored, other).await?,
             (false, false) if is_initialised => return Ok(Migration::default()),
+            (false, false) if other.is_none() && former.is_some() => None,
             (false, false) if other.is_none() && !moved_out(&stored) => return Ok(Migration::default()),
             (false, false) => self.find_for_backend(start, ready, &stored, last.as_ref()).await?,
         };
+        if let (None, Some(former)) = (&found, &former) {
+            found = self.find_at_former_path(start, ready, former).await?;
+        }
         let origin = found.as_ref().map(|(_, origin)| *origin);
         let is_copy = found.is_some() && purpose != Purpose::Apply;
         if let Some(origin) = origin {
@@ -87,6 +96,7 @@ impl Runner {
                 Origin::Cluster => "the state in the cluster",
                 Origin::Directory => "the state in the backend of the last run",
                 Origin::Consul => "the state that CTS or a single agent has left in Consul",
+                Origin::FormerPath => "the state that an earlier release has left at another path in Consul",
             };
             let to = match (is_copy, ready.kept) {
                 (true, _) => "a file for this run, which changes nothing".to_owned(),
@@ -192,6 +202,35 @@ impl Runner {
         let is_it =
             |here: &[u8]| is_current(here, stored) || is_noted && has_resources(here) && !is_older(here, stored);
         if here.is_some_and(|here| is_it(&here)) { Ok(None) } else { Err(lost(&start.task, stored)) }
+    }
+
+    /// Where the first release kept the state of this task in Consul, if that is another place than today.
+    fn former_path(&self, ready: &PreparedWorkspace) -> Option<Chosen> {
+        let access = self.state.consul.as_ref()?;
+        if ready.kept {
+            backend::at_former_path(&backend::choose(None, None, &DefaultBackend::Consul(access.clone())), access)
+        } else {
+            backend::at_former_path(&ready.state, access)
+        }
+    }
+
+    /// The state at that place, unless the backend of the task has one that was ever used.
+    async fn find_at_former_path(
+        &self,
+        start: &Start,
+        ready: &PreparedWorkspace,
+        former: &Chosen,
+    ) -> Result<Option<(Vec<u8>, Origin)>, Stopped> {
+        let found = self.pull(start, ready, former, Origin::FormerPath).await?;
+        let Some(content) = found.filter(|content| is_of_task(content, &start.task)) else { return Ok(None) };
+        if ready.kept {
+            Content::of(&content).map_err(|error| Stopped::Failed(error.to_string()))?;
+        } else if let Some(here) = self.pull(start, ready, &ready.state, Origin::Directory).await?
+            && (has_resources(&here) || continues(&here, &content))
+        {
+            return Ok(None);
+        }
+        Ok(Some((content, Origin::FormerPath)))
     }
 
     /// A backend of the last `init`, with what this agent knows about the access to it.
@@ -310,9 +349,13 @@ impl Runner {
         if let Err(said) = self.old_step(start, ready, StepKind::Init, &env).await? {
             let dir = start.spec.working_dir.clone();
             let noted = blocking(move || last_backend::recorded(&dir)).await?;
-            if origin == Origin::Consul && said.contains("403") && said.contains("ermission denied") {
-                let text =
-                    "this agent may not look in Consul for a state that CTS has left: the task begins without one";
+            let is_guess = matches!(origin, Origin::Consul | Origin::FormerPath);
+            if is_guess && said.contains("403") && said.contains("ermission denied") {
+                let text = if origin == Origin::Consul {
+                    "this agent may not look in Consul for a state that CTS has left: the task begins without one"
+                } else {
+                    "this agent may not look in Consul for a state that an earlier release has left at another path"
+                };
                 warn!(task = start.task, "{text}");
                 self.note(start, text);
                 return Ok(None);
@@ -375,6 +418,20 @@ fn is_older(found: &[u8], stored: &Summary) -> bool {
     newest.is_some_and(|newest| head(found).is_some_and(|(id, serial)| newest.lineage == id && newest.serial > serial))
 }
 
+/// Whether a state is the other one, or a later version of it.
+fn continues(state: &[u8], other: &[u8]) -> bool {
+    head(state).zip(head(other)).is_some_and(|(state, other)| state.0 == other.0 && state.1 >= other.1)
+}
+
+/// Whether a state has resources, and all of them are in the module of the task. A run would destroy any others.
+fn is_of_task(content: &[u8], task: &str) -> bool {
+    let state = serde_json::from_slice::<serde_json::Value>(content).unwrap_or_default();
+    let is_inside = |resource: &serde_json::Value| {
+        resource["module"].as_str().is_some_and(|module| module.split('.').take(2).eq(["module", task]))
+    };
+    state["resources"].as_array().is_some_and(|resources| !resources.is_empty() && resources.iter().all(is_inside))
+}
+
 /// Lineage and serial of a state of any size.
 fn head(content: &[u8]) -> Option<(String, u64)> {
     let state = serde_json::from_slice::<serde_json::Value>(content).ok()?;
@@ -395,6 +452,8 @@ fn has_resources(content: &[u8]) -> bool {
 fn unreadable(start: &Start, old: &Chosen, origin: Origin, step: StepKind, said: &str) -> Stopped {
     let way = if origin == Origin::Consul {
         "CTS may have left one there, and without it everything would be created again".to_owned()
+    } else if origin == Origin::FormerPath {
+        "an earlier release may have left one there, and without it everything would be created again".to_owned()
     } else {
         let noted = start.spec.working_dir.join(".terraform");
         format!(
@@ -462,6 +521,18 @@ mod tests {
             (r#"{"encrypted_data": "x"}"#, true),
         ] {
             assert_eq!(has_resources(content.as_bytes()), has, "{content}");
+        }
+    }
+
+    #[test]
+    fn a_state_with_resources_outside_the_module_is_not_that_of_the_task() {
+        for (resources, is) in [
+            (r#"{"module": "module.web"}, {"module": "module.web.module.inner"}"#, true),
+            (r#"{"module": "module.web"}, {"type": "aws_vpc"}"#, false),
+            (r#"{"module": "module.web2"}"#, false),
+            ("", false),
+        ] {
+            assert_eq!(is_of_task(format!(r#"{{"resources": [{resources}]}}"#).as_bytes(), "web"), is, "{resources}");
         }
     }
 
