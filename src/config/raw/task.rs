@@ -4,8 +4,22 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::RawBuffer;
-use crate::config::read::{Labelled, Many, Spanned, raw};
-use crate::config::tree::Value;
+use crate::config::diagnostic::Problems;
+use crate::config::read::{Labelled, Many, Read, Spanned, raw};
+use crate::config::tree::{Kind, Value};
+
+/// The value of a variable, as text in Terraform's language. Unlike in other texts, `true` stays `true`.
+#[derive(Debug, Clone, PartialEq)]
+pub(in crate::config) struct Literal(pub(in crate::config) String);
+
+impl Read for Literal {
+    fn read(value: &Value, path: &str, problems: &mut Problems) -> Option<Self> {
+        match value.kind {
+            Kind::Bool(yes) => Some(Self(yes.to_string())),
+            _ => String::read(value, path, problems).map(Self),
+        }
+    }
+}
 
 raw! {
     /// `task`
@@ -20,7 +34,7 @@ raw! {
         condition: Many<Labelled> = "condition",
         module_input: Many<Labelled> = "module_input",
         variable_files: Vec<Spanned<String>> = "variable_files",
-        variables: BTreeMap<String, Spanned<String>> = "variables",
+        variables: BTreeMap<String, Spanned<Literal>> = "variables",
         buffer_period: RawBuffer = "buffer_period",
         working_dir: String = "working_dir",
         grace: Duration = "grace",

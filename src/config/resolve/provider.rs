@@ -111,8 +111,8 @@ pub(super) fn asks(raw: &RawRoot) -> TemplateSources {
     let tasks = raw.task.iter().flat_map(|tasks| &tasks.value.0).map(|task| &task.value);
     let sets = tasks.clone().filter_map(|task| task.run_env.as_ref()).chain(&raw.run_env);
     let variables = tasks.flat_map(|task| &task.variables).flat_map(|map| map.value.values());
-    let variables = variables.filter(|raw| is_template_variable(&raw.value));
-    variables.for_each(|raw| scan_text(&raw.value, &raw.span, &mut asks));
+    let variables = variables.filter(|raw| is_template_variable(&raw.value.0));
+    variables.for_each(|raw| scan_text(&raw.value.0, &raw.span, &mut asks));
     let texts = sets.filter_map(|env| env.value.set.as_ref());
     texts.flat_map(|map| map.value.values()).for_each(|raw| scan_text(&raw.value, &raw.span, &mut asks));
     if let Some(consul) = raw.consul.as_ref().map(|consul| &consul.value) {

@@ -30,7 +30,7 @@ pub(super) fn variables(
         all.extend(from_file(file, world, problems));
     }
     for (name, raw) in task.variables.iter().flat_map(|map| &map.value) {
-        let text = raw.value.trim();
+        let text = raw.value.0.trim();
         let checked = if is_template_variable(text) {
             template(text).map_err(|(why, help)| {
                 Diagnostic::error(format!("variable `{name}`: {why}")).at(&raw.span, "a template").help(help)
