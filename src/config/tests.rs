@@ -7,6 +7,7 @@ use crate::cluster::settings::{LeadershipMode, Profile};
 use crate::task::spec::{Buffer, Condition, Work};
 
 mod dialects;
+mod releases;
 mod telemetry;
 
 const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";

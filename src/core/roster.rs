@@ -29,7 +29,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::task::TaskSpec;
-pub use record::{Changed, Hash, Origin, Record, Schedule, hash};
+pub use record::{Changed, Hash, Origin, Record, Schedule, hash, is_hash_of};
 
 /// One record to write; `None` deletes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -341,8 +341,8 @@ impl Roster {
         let mut differences = BTreeMap::new();
         for spec in &self.files {
             match self.records.get(&spec.name).map(|record| &record.origin) {
-                Some(Origin::Files { hash: known, .. }) if *known == hash(spec) => {}
-                Some(Origin::Api { shadow: Some(known), .. }) if *known == hash(spec) => {}
+                Some(Origin::Files { hash: known, .. }) if is_hash_of(known, spec) => {}
+                Some(Origin::Api { shadow: Some(known), .. }) if is_hash_of(known, spec) => {}
                 Some(_) => drop(differences.insert(spec.name.clone(), Differs::Changed)),
                 None => drop(differences.insert(spec.name.clone(), Differs::OnlyHere)),
             }

@@ -9,6 +9,9 @@
 //!
 //! It includes secrets, so it must stay in the cluster's own storage.
 //!
+//! It is stored, and agents of other releases compare it. A change of the hash, or of one byte of a generated file, makes
+//! every module run again after an upgrade. `config/tests/releases.rs` has the values that must stay.
+//!
 //! # Not here
 //!
 //! Data that a module reads while it runs: data sources, files with absolute paths, the time.
@@ -39,36 +42,38 @@ pub fn fingerprint(
     settings: &Settings,
     state: &Chosen,
 ) -> Result<[u8; 32], String> {
-    let mut sum = Sum::default();
-    sum.add("program", format!("{} {}", binary.kind, binary.version).as_bytes());
     let files = workspace::files(task, work, inputs, binary, settings, state).map_err(|error| error.to_string())?;
-    for (name, text) in files {
-        sum.add(name, text.unwrap_or_default().as_bytes());
-    }
-    for (name, value) in &state.env {
-        sum.add(name, value.as_bytes());
-    }
-    for provider in work.providers.iter().filter_map(|id| settings.provider(id)) {
-        for (name, value) in &provider.task_env {
-            sum.add(name, value.as_bytes());
-        }
-    }
-    let mut module = Sum::default();
-    if work.module.starts_with(['/', '.']) {
-        let mut waiting = vec![PathBuf::from(&work.module)];
-        let mut seen = BTreeSet::new();
-        while let Some(dir) = waiting.pop() {
-            let real = dir.canonicalize().map_err(|error| format!("{}: {error}", dir.display()))?;
-            if seen.insert(real.clone()) {
-                module.directory(&real, Path::new(""), 0, &mut waiting)?;
-            }
-        }
-    }
+    let (mut sum, mut module) = (Sum::of_run(files, work, binary, settings, state), Sum::default());
+    module.local_modules(work)?;
     let module = module.hash.finalize();
     sum.add("module", module.as_bytes());
     let mut whole = *sum.hash.finalize().as_bytes();
     whole[..MODULE_HASH].copy_from_slice(&module.as_bytes()[..MODULE_HASH]);
     Ok(whole)
+}
+
+/// The hash that the first release stored for the same run. That release wrote the values of all providers to a file, so
+/// `state` is without [`workspace::by_env`].
+pub fn of_first_release(
+    task: &TaskSpec,
+    work: &TerraformWork,
+    inputs: &Inputs,
+    binary: &Binary,
+    settings: &Settings,
+    state: &Chosen,
+) -> Result<[u8; 32], String> {
+    let mut settings = settings.clone();
+    for provider in &mut settings.providers {
+        provider.by_env = false;
+    }
+    let mut files =
+        workspace::files(task, work, inputs, binary, &settings, state).map_err(|error| error.to_string())?;
+    if let Some((_, Some(text))) = files.iter_mut().find(|(name, _)| *name == "variables.tf") {
+        *text = text.replacen("Services that are inputs of the task", "Services that the task is fed with", 1);
+    }
+    let mut sum = Sum::of_run(files, work, binary, &settings, state);
+    sum.local_modules(work)?;
+    Ok(*sum.hash.finalize().as_bytes())
 }
 
 /// The call of a module by a relative path. Any other `../` is for a file that the hash does not include.
@@ -82,6 +87,46 @@ struct Sum {
 }
 
 impl Sum {
+    /// The sum of everything but the files of the module.
+    fn of_run(
+        files: Vec<(&str, Option<String>)>,
+        work: &TerraformWork,
+        binary: &Binary,
+        settings: &Settings,
+        state: &Chosen,
+    ) -> Self {
+        let mut sum = Self::default();
+        sum.add("program", format!("{} {}", binary.kind, binary.version).as_bytes());
+        for (name, text) in files {
+            sum.add(name, text.unwrap_or_default().as_bytes());
+        }
+        for (name, value) in &state.env {
+            sum.add(name, value.as_bytes());
+        }
+        for provider in work.providers.iter().filter_map(|id| settings.provider(id)) {
+            for (name, value) in &provider.task_env {
+                sum.add(name, value.as_bytes());
+            }
+        }
+        sum
+    }
+
+    /// Adds the module, if it is local, and the local modules that it calls.
+    fn local_modules(&mut self, work: &TerraformWork) -> Result<(), String> {
+        if !work.module.starts_with(['/', '.']) {
+            return Ok(());
+        }
+        let mut waiting = vec![PathBuf::from(&work.module)];
+        let mut seen = BTreeSet::new();
+        while let Some(dir) = waiting.pop() {
+            let real = dir.canonicalize().map_err(|error| format!("{}: {error}", dir.display()))?;
+            if seen.insert(real.clone()) {
+                self.directory(&real, Path::new(""), 0, &mut waiting)?;
+            }
+        }
+        Ok(())
+    }
+
     fn add(&mut self, name: &str, content: &[u8]) {
         for part in [name.as_bytes(), content] {
             self.hash.update(&(part.len() as u64).to_le_bytes());

@@ -2,11 +2,12 @@
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::task::TaskSpec;
-use crate::task::spec::Condition;
+use crate::task::spec::{Condition, Work};
 
 /// Names one definition of a task: 16 bytes of a hash, as hexadecimal text.
 pub type Hash = String;
@@ -137,7 +138,12 @@ impl Record {
                     .is_some_and(|before| before.cron == now.cron && before.timezone == now.timezone)
         };
         let schedule = if next.schedule.as_ref().is_some_and(is_same) { self.schedule.clone() } else { next.schedule };
-        Self { enabled, enabled_at, schedule, changed, ..next }
+        // Agents of the release that wrote this hash know no other one.
+        let origin = match &self.origin {
+            Origin::Files { hash, .. } if is_hash_of(hash, spec) => self.origin.clone(),
+            Origin::Files { .. } | Origin::Api { .. } => next.origin,
+        };
+        Self { origin, enabled, enabled_at, schedule, changed, deleted: false }
     }
 
     pub(super) fn order(&self) -> Option<u64> {
@@ -150,6 +156,8 @@ impl Record {
 
 /// The hash of a definition. A working directory with the name of the task does not count, because agents may keep
 /// their working directories in different places.
+///
+/// Agents of different releases compare it. So a new field of [`TaskSpec`] must not be serialised while it has its default.
 pub fn hash(spec: &TaskSpec) -> Hash {
     let by_name = spec.working_dir.file_name().is_some_and(|name| name == spec.name.as_str());
     let working_dir = if by_name { PathBuf::new() } else { spec.working_dir.clone() };
@@ -161,4 +169,13 @@ pub fn hash(spec: &TaskSpec) -> Hash {
         let _written = write!(hex, "{byte:02x}");
     }
     hex
+}
+
+/// Whether some release gives this hash to the definition. The first one had no timeout where today's default applies.
+pub fn is_hash_of(known: &str, spec: &TaskSpec) -> bool {
+    let default = match spec.work {
+        Work::Command { .. } => Duration::from_mins(10),
+        Work::Terraform(_) => Duration::from_hours(1),
+    };
+    known == hash(spec) || spec.timeout == Some(default) && known == hash(&TaskSpec { timeout: None, ..spec.clone() })
 }

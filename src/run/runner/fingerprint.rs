@@ -1,5 +1,9 @@
 //! One hash of everything that a run depends on. If it is the same as in the last successful run, a take-over does not
 //! run the task.
+//!
+//! The first release hashed a module in another way. While its stored hash fits the run, that hash is the fingerprint, so
+//! that neither an upgrade nor the next leader of that release runs the task. It did not cover data that only triggers
+//! a task, so a task with such data runs once.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,7 +15,8 @@ use super::Runner;
 use crate::task::spec::{TerraformWork, Work};
 use crate::task::{Fingerprint, MODULE_HASH, Start};
 use crate::terraform::directory::open_regular;
-use crate::terraform::{self, Chosen, DefaultBackend, backend, backend_http, workspace};
+use crate::terraform::fingerprint::{fingerprint, of_first_release};
+use crate::terraform::{Chosen, DefaultBackend, backend, backend_http, workspace};
 
 /// Programs up to this size are hashed. With a larger program the fingerprint is unknown.
 const PROGRAM_MAX: u64 = 64 << 20;
@@ -19,12 +24,15 @@ const PROGRAM_MAX: u64 = 64 << 20;
 impl Runner {
     /// The fingerprint of a run. `None`: it is unknown, so the task must run.
     pub(super) async fn fingerprint(&self, start: &Start) -> Option<Fingerprint> {
+        let watched = start.inputs.only_watched(&start.spec);
         let found = match &start.spec.work {
             Work::Command { argv } => self.of_command(start, argv).await,
-            Work::Terraform(work) => self.of_module(start, work).await,
+            Work::Terraform(work) => self.of_module(start, work, start.unless.filter(|_| watched.is_none())).await,
         };
-        let found = found.map(|found| with_watched(found, start.inputs.only_watched(&start.spec).as_ref()));
-        found.inspect_err(|why| debug!(task = start.task, reason = why, "the inputs of the run cannot be hashed")).ok()
+        let found = found.map(|found| with_watched(found, watched.as_ref()));
+        found
+            .inspect_err(|why| debug!(task = start.task, reason = why, why, "the inputs of the run cannot be hashed"))
+            .ok()
     }
 
     /// The fingerprint of a command includes the agent, because the effect of a command may be only on its machine. So
@@ -52,7 +60,13 @@ impl Runner {
         tokio::task::spawn_blocking(hash).await.map_err(|error| error.to_string())?
     }
 
-    async fn of_module(&self, start: &Start, work: &TerraformWork) -> Result<Fingerprint, String> {
+    /// `stored`: the fingerprint of the last successful run, which the first release may have made.
+    async fn of_module(
+        &self,
+        start: &Start,
+        work: &TerraformWork,
+        stored: Option<Fingerprint>,
+    ) -> Result<Fingerprint, String> {
         let secrets = self.secrets(start).await.map_err(|stopped| stopped.text().to_owned())?;
         let configured = secrets.settings.backend.as_ref();
         let in_files = configured.map_or(!self.state.kept && self.state.consul.is_none(), |own| own.kind == "local");
@@ -64,7 +78,8 @@ impl Runner {
             (Some(access), false) => DefaultBackend::Consul(access.clone()),
             (None, false) => DefaultBackend::Local,
         };
-        let mut state = backend::choose(configured, self.state.consul.as_ref(), &default);
+        let plain = backend::choose(configured, self.state.consul.as_ref(), &default);
+        let mut state = plain.clone();
         let work = secrets.work(work).clone();
         state
             .env
@@ -73,7 +88,11 @@ impl Runner {
             self.terraform.binary(&self.environment.own).await.map_err(|_| "there is no Terraform".to_owned())?;
         let inputs = Self::inputs(start);
         let (spec, settings) = (secrets.spec.clone(), secrets.settings.clone());
-        let hash = move || terraform::fingerprint::fingerprint(&spec, &work, &inputs, &binary, &settings, &state);
+        let hash = move || {
+            let now = fingerprint(&spec, &work, &inputs, &binary, &settings, &state)?;
+            let first = || of_first_release(&spec, &work, &inputs, &binary, &settings, &plain);
+            Ok(stored.filter(|stored| *stored != now && first() == Ok(*stored)).unwrap_or(now))
+        };
         tokio::task::spawn_blocking(hash).await.map_err(|error| error.to_string())?
     }
 }
