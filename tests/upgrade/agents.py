@@ -1,0 +1,302 @@
+"""Real agents of any release, driven from outside.
+
+Each site has a loopback address of its own, so sites need no free ports, and the peers that a recorded data directory remembers are
+nobody else's agents.
+"""
+
+from __future__ import annotations
+
+import base64
+import http.client
+import json
+import os
+import random
+import shutil
+import signal
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+HERE = Path(__file__).resolve().parent
+#: The beginning of the name of a site's directory.
+PREFIX = "quorate-upgrade-"
+#: A schedule that no test lives to see.
+NEVER = "0 0 0 1 1 * 2099"
+#: Below the ports of the other tests (tests/ports).
+FIRST_PORT = 11_500
+#: Seconds. Only a failure waits that long.
+PATIENCE = 120
+
+
+class CheckError(Exception):
+    """The program did not do what the check expects."""
+
+
+def until(what: str, probe: Callable[[], T | None]) -> T:
+    """Waits until the probe gives a true value, and returns it."""
+    deadline = time.monotonic() + PATIENCE
+    while time.monotonic() < deadline:
+        found = probe()
+        if found:
+            return found
+        time.sleep(0.1)
+    raise CheckError(f"waited {PATIENCE} s for {what}")
+
+
+def new_key() -> str:
+    """A key for gossip or for stored data."""
+    return base64.b64encode(os.urandom(32)).decode()
+
+
+def command_task(name: str, script: str = "true", more: str = "", cron: str = NEVER) -> str:
+    """A task of the files that runs a line of shell, by default only on request."""
+    return f"""
+task {{
+  name    = "{name}"
+  command = ["sh", "-c", {json.dumps(script)}]
+  grace   = "1s"
+  policy {{ retries = 0 }}
+  condition "schedule" {{ cron = "{cron}" }}
+  {more}
+}}
+"""
+
+
+def api_task(name: str, **more: object) -> dict[str, Any]:
+    """The request that creates a task which runs only on request."""
+    return {"task": {"name": name, "command": ["true"], "condition": {"schedule": {"cron": NEVER}}, **more}}
+
+
+def terraform_state(serial: int, size: int = 1) -> dict[str, Any]:
+    """A state without resources, with an output of this size."""
+    output = {"type": "string", "value": str(serial % 10) * size}
+    return {"version": 4, "serial": serial, "lineage": "upgrade", "outputs": {"text": output}, "resources": []}
+
+
+@dataclass
+class Answer:
+    """An answer of the API. Status 0: there was none."""
+
+    status: int
+    media: str = ""
+    body: bytes = b""
+    stale: bool = False
+
+    @property
+    def ok(self) -> bool:
+        return 200 <= self.status < 300 and not self.stale
+
+    def json(self) -> Any:
+        return json.loads(self.body)
+
+
+class Agent:
+    """One agent with its directory, which is also the directory of its process."""
+
+    def __init__(self, site: Site, number: int) -> None:
+        self.site = site
+        self.id = f"a{number}"
+        self.dir = site.dir / self.id
+        self.port = FIRST_PORT + 2 * number
+        self.gossip = f"{site.host}:{self.port + 1}"
+        self.program = Path()
+        self.process: subprocess.Popen[bytes] | None = None
+        self.dir.mkdir()
+
+    def start(self, program: Path, in_cluster: str = "") -> None:
+        """Starts the program. `in_cluster`: more text for the block `cluster`."""
+        site = self.site
+        text = f'id = "{self.id}"\nhttp_addr = "{site.host}:{self.port}"\ndata_dir = "data"\nlog_format = "json"\n'
+        if len(site.agents) > 1:
+            # The lease outlasts the pauses of a busy machine, and the leadership moves only when a check moves it.
+            text += f"""
+high_availability {{
+  cluster {{
+    {site.in_cluster}
+    {in_cluster}
+    gossip {{
+      bind         = "{self.gossip}"
+      join         = {json.dumps([agent.gossip for agent in site.agents])}
+      expect       = {len(site.agents)}
+      encrypt_file = "../gossip.key"
+      profile      = "calm"
+      settle       = "1h"
+      timing {{
+        suspect_to_down = "4s"
+        grant           = "4s"
+      }}
+    }}
+  }}
+}}
+"""
+        (self.dir / "agent.hcl").write_text(text + site.configuration)
+        self.program = program
+        with (self.dir / "log").open("ab") as log:
+            self.process = subprocess.Popen(
+                [program, "start", "-config-file", "agent.hcl"],
+                cwd=self.dir,
+                env=site.environment,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+            )
+
+    def stop(self, how: signal.Signals = signal.SIGTERM) -> int:
+        """Ends the process, and returns its exit code."""
+        if self.process is None:
+            return 0
+        self.process.send_signal(how)
+        code = self.process.wait(PATIENCE)
+        self.process = None
+        return code
+
+    def log(self) -> list[dict[str, Any]]:
+        lines = (self.dir / "log").read_text().splitlines()
+        return [json.loads(line) for line in lines if line.startswith("{") and line.endswith("}")]
+
+    def request(self, method: str, path: str, body: object = None, **headers: str) -> Answer:
+        connection = http.client.HTTPConnection(self.site.host, self.port, timeout=PATIENCE)
+        if self.site.token:
+            headers.setdefault("Authorization", f"Bearer {self.site.token}")
+        if body is not None:
+            headers["Content-Type"] = "application/json"
+        try:
+            connection.request(method, path, None if body is None else json.dumps(body), headers)
+            got = connection.getresponse()
+            return Answer(got.status, got.headers.get_content_type(), got.read(), "X-Quorate-Stale" in got.headers)
+        except (OSError, http.client.HTTPException):
+            return Answer(0)
+        finally:
+            connection.close()
+
+    def expect(self, method: str, path: str, body: object = None) -> Answer:
+        """A request that must succeed. It is repeated while there is no leader, or the task is busy."""
+
+        def attempt() -> Answer | None:
+            answer = self.request(method, path, body)
+            if not answer.ok and not answer.stale and answer.status not in (409, 503):
+                raise CheckError(f"{self.id}: {method} {path}: {answer.status} {answer.body.decode()}")
+            return answer if answer.ok else None
+
+        return until(f"{self.id} to answer {method} {path}", attempt)
+
+    def get(self, path: str) -> Any:
+        return self.expect("GET", path).json()
+
+    def command(self, *words: str) -> subprocess.CompletedProcess[str]:
+        """Runs a command of this agent's program against it, without a terminal and without input."""
+        env = {**self.site.environment, "QUORATE_HTTP_ADDR": f"{self.site.host}:{self.port}"}
+        if self.site.token:
+            env["QUORATE_TOKEN"] = self.site.token
+        return run(self.program, *words, cwd=self.dir, env=env)
+
+    def bootstrap(self) -> None:
+        """Creates the first token. All requests of the site use it from now on."""
+        done = self.command("token", "bootstrap", "-json", "-config-file", "agent.hcl")
+        if done.returncode != 0:
+            raise CheckError(f"token bootstrap: {done.stderr}")
+        self.site.token = json.loads(done.stdout)["secret"]
+
+    def events(self, task: str) -> list[dict[str, Any]]:
+        """The newest five."""
+        events: list[dict[str, Any]] = self.get(f"/v1/status/tasks/{task}?include=events")[task].get("events") or []
+        return events
+
+    def run_task(self, task: str) -> dict[str, Any]:
+        """Requests a run, and returns its event."""
+        known = {event["id"] for event in self.events(task)}
+        self.expect("POST", f"/v1/tasks/{task}/run")
+        return until(f"a run of {task}", lambda: next((it for it in self.events(task) if it["id"] not in known), None))
+
+    def wait_for_rest(self, but: str = "") -> None:
+        """Waits until no task runs or is about to."""
+
+        def rests() -> bool:
+            tasks = self.get("/v1/cluster/tasks")["tasks"]
+            return all(task["activity"]["state"] in ("idle", "disabled") for task in tasks if task["name"] != but)
+
+        until("all tasks to rest", rests)
+
+
+class Site:
+    """A single agent or a cluster, in a temporary directory. The directory stays after a failure."""
+
+    def __init__(self, size: int) -> None:
+        self.dir = Path(tempfile.mkdtemp(prefix=PREFIX))
+        self.host = ".".join(["127", *(str(random.randint(1, 254)) for _ in range(3))])
+        self.environment = {"PATH": os.environ["PATH"], "HOME": str(self.dir), "TZ": "UTC", "CHECKPOINT_DISABLE": "1"}
+        #: Text for the files of all agents: at the top level, and in the block `cluster`.
+        self.configuration = ""
+        self.in_cluster = ""
+        self.token = ""
+        self.agents = [Agent(self, number) for number in range(1, size + 1)]
+        self.write_key("gossip.key")
+
+    def __enter__(self) -> Site:
+        return self
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        for agent in self.agents:
+            agent.stop(signal.SIGKILL)
+        if error is None:
+            shutil.rmtree(self.dir, ignore_errors=True)
+        else:
+            print(f"the files and logs of the agents are in {self.dir}", flush=True)
+
+    def write_key(self, name: str) -> None:
+        (self.dir / name).touch(0o600)
+        (self.dir / name).write_text(new_key() + "\n")
+
+    def running(self) -> list[Agent]:
+        return [agent for agent in self.agents if agent.process]
+
+    def start(self, program: Path) -> Agent:
+        """Starts all agents, and returns the leader."""
+        for agent in self.agents:
+            agent.start(program)
+        return self.leader()
+
+    def stop(self) -> None:
+        """Stops the followers first, so that no other agent begins to lead."""
+        leader = self.leader()
+        for agent in sorted(self.running(), key=lambda agent: agent is leader):
+            agent.stop()
+
+    def leader(self) -> Agent:
+        """Waits until all running agents are ready and one of them leads."""
+
+        def found() -> Agent | None:
+            for agent in self.running():
+                if agent.process and agent.process.poll() is not None:
+                    raise CheckError(f"{agent.id} has ended:\n{(agent.dir / 'log').read_text()[-1500:]}")
+                if not (agent.request("GET", "/readyz").ok and agent.request("GET", "/v1/status").ok):
+                    return None
+            return next((agent for agent in self.running() if agent.request("GET", "/leader").ok), None)
+
+        return until("a leader", found)
+
+
+def run(program: Path, *words: str, cwd: Path, env: dict[str, str]) -> subprocess.CompletedProcess[str]:
+    """Runs a command without a terminal and without input."""
+    return subprocess.run(
+        [program, *words],
+        cwd=cwd,
+        env=env,
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        timeout=PATIENCE,
+        check=False,
+    )
+
+
+def has_command(program: Path, *words: str) -> bool:
+    """Whether the program has a command. Older releases lack some."""
+    listing = run(program, *words[:-1], "-help", cwd=HERE, env={})
+    return f"\n  {words[-1]}" in listing.stdout + listing.stderr

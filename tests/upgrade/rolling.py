@@ -1,0 +1,195 @@
+"""Takes a cluster from a release to a newer program and back, while clients write and a task runs each second.
+
+    rolling.py OLD NEW
+
+After each step it checks that no acknowledged change, event or state is lost, that no two runs overlapped, that the module did not run
+again, and that no agent takes the equal files for different ones. Needs Terraform or OpenTofu.
+"""
+
+from __future__ import annotations
+
+import itertools
+import signal
+import sys
+import threading
+from pathlib import Path
+
+from agents import Agent, CheckError, Site, api_task, command_task, terraform_state, until
+from stored import module_task, write_module
+
+#: Notes the epoch of each run, and whether another run still has the lock.
+BEAT = "exec 9>$HOME/lock; flock -n 9 || echo $QUORATE_EPOCH >>$HOME/overlaps; echo $QUORATE_EPOCH >>$HOME/beats; sleep 0.4"
+
+
+class Clients(threading.Thread):
+    """Creates, disables and deletes tasks through all agents in turn."""
+
+    def __init__(self, site: Site) -> None:
+        super().__init__(daemon=True)
+        self.site = site
+        #: What each task may be now: enabled, disabled or absent. A request without a clear answer leaves two of them.
+        self.possible: dict[str, set[str]] = {}
+        self.acknowledged = 0
+        self.pause = threading.Lock()
+        self.done = threading.Event()
+
+    def run(self) -> None:
+        agents = itertools.cycle(self.site.agents)
+        for number in itertools.count():
+            name = f"client-{number}"
+            changes = [
+                ("enabled", "POST", "/v1/tasks", api_task(name)),
+                ("disabled", "PATCH", f"/v1/tasks/{name}", {"enabled": False}),
+                ("absent", "DELETE", f"/v1/tasks/{name}", None),
+            ]
+            with self.pause:
+                self.possible[name] = {"absent"}
+                for result, method, path, body in changes[: min(number % 6 + 1, 3)]:
+                    if not next(agents).request(method, path, body).ok:
+                        self.possible[name].add(result)
+                        break
+                    self.possible[name] = {result}
+                    self.acknowledged += 1
+            if self.done.wait(0.5):
+                return
+
+    def are_served(self, leader: Agent) -> bool:
+        found = {it["name"]: "enabled" if it["enabled"] else "disabled" for it in leader.get("/v1/tasks")["tasks"]}
+        return all(found.get(name, "absent") in possible for name, possible in self.possible.items())
+
+
+class Trial:
+    def __init__(self, site: Site, old: Path, new: Path) -> None:
+        self.site, self.old, self.new = site, old, new
+        self.clients = Clients(site)
+        #: The ids of all events of the task `often`, oldest first.
+        self.events: list[str] = []
+        self.states = 0
+        #: Text for the block `cluster` of new agents.
+        self.hold = ""
+
+    def run(self) -> None:
+        site, old, new = self.site, self.old, self.new
+        a1, a2, a3 = site.agents
+        site.configuration = (
+            command_task("beat", BEAT, cron="* * * * * * *")
+            + command_task("often", "if rm $HOME/hold 2>/dev/null; then sleep 60; fi")
+            + module_task("applied")
+        )
+        write_module(site, ("applied",))
+        leader = site.start(old)
+        until("the run of the module", lambda: leader.events("applied"))
+        self.clients.start()
+        self.check("all old", self.lead(a1))
+
+        self.check("one new follower", self.replace(a3, new))
+        self.check("two new followers", self.replace(a2, new))
+        self.check("a new leader", self.lead(a2))
+        self.cancel_a_run(a2)
+        self.check("the old leader again", self.lead(a1))
+        self.check("the old leader is killed", self.kill(a1))
+        self.lead(a2)
+        self.kill(a2)
+        self.check("the new leader is killed", self.lead(a1))
+
+        before = cluster_version(self.lead(a2))
+        self.hold = f"version = {before}"
+        for agent in (a3, a2, a1):
+            self.replace(agent, new)
+        self.check(f"all new, held at version {before}", site.leader())
+        for agent in (a3, a2, a1):
+            self.check(f"back to the release on {agent.id}", self.replace(agent, old))
+
+        self.hold = ""
+        for agent in (a3, a2, a1):
+            self.replace(agent, new)
+        until("the cluster version to rise", lambda: cluster_version(site.leader()) > before)
+        self.check("all new", site.leader())
+        self.check("the leader is killed", self.kill(site.leader()))
+        self.clients.done.set()
+        print(f"ok: {self.clients.acknowledged} acknowledged changes, {len(self.beats())} runs of the schedule")
+
+    def start(self, agent: Agent, program: Path) -> Agent:
+        agent.start(program, self.hold if program == self.new else "")
+        return self.site.leader()
+
+    def replace(self, agent: Agent, program: Path) -> Agent:
+        agent.stop()
+        return self.start(agent, program)
+
+    def kill(self, agent: Agent) -> Agent:
+        """Kills an agent, and starts it again when another one leads."""
+        agent.stop(signal.SIGKILL)
+        self.site.leader()
+        return self.start(agent, agent.program)
+
+    def lead(self, agent: Agent) -> Agent:
+        """Hands over until this agent leads. The successor is the other one with the lowest id."""
+
+        def leads() -> bool:
+            leader = self.site.leader()
+            if leader is not agent:
+                leader.request("POST", "/v1/cluster/step-down")
+            return leader is agent
+
+        until(f"{agent.id} to lead", leads)
+        return agent
+
+    def cancel_a_run(self, leader: Agent) -> None:
+        """Its event has an outcome that the first release does not know."""
+        (self.site.dir / "hold").touch()
+        leader.expect("POST", "/v1/tasks/often/run")
+        until("the run to begin", lambda: not (self.site.dir / "hold").exists())
+        leader.expect("POST", "/v1/tasks/often/cancel")
+        until("the event of the run", lambda: not leader.events("often")[0]["success"])
+        self.events.append(leader.events("often")[0]["id"])
+
+    def beats(self) -> list[int]:
+        file = self.site.dir / "beats"
+        return [int(epoch) for epoch in file.read_text().split()] if file.exists() else []
+
+    def check(self, step: str, leader: Agent) -> None:
+        """Checks what the steps so far have stored, and stores more."""
+        beats, acknowledged = len(self.beats()), self.clients.acknowledged
+        until(f"{step}: runs of the schedule", lambda: len(self.beats()) > beats + 1)
+        until(f"{step}: changes to be accepted", lambda: self.clients.acknowledged > acknowledged + 3)
+        with self.clients.pause:
+            until(f"{step}: all acknowledged changes to apply", lambda: self.clients.are_served(leader))
+            leader.wait_for_rest(but="beat")
+        if problems := self.problems(leader):
+            raise CheckError(f"{step}: " + "; ".join(problems))
+        self.events += [leader.run_task("often")["id"] for _ in range(5)]
+        self.states += 1
+        self.site.agents[-1].expect("PUT", "/v1/cluster/state/often", terraform_state(self.states, 3_000))
+        print(f"ok: {step} ({leader.id} leads)", flush=True)
+
+    def problems(self, leader: Agent) -> list[str]:
+        problems = []
+        if (self.site.dir / "overlaps").exists() or self.beats() != sorted(self.beats()):
+            problems.append("runs overlapped, or one had an older epoch than the one before")
+        if [event["success"] for event in leader.events("applied")] != [True]:
+            problems.append(f"the module did not run exactly once: {leader.events('applied')}")
+        if differences := leader.get("/v1/cluster/tasks").get("differences"):
+            problems.append(f"equal files are reported as different: {differences}")
+        # The first release stores a hundred events, but shows five.
+        runs = leader.request("GET", "/v1/runs?task=often&limit=100")
+        shown = [it["id"] for it in (runs.json()["runs"] if runs.ok else leader.events("often"))]
+        if lost := set(self.events if runs.ok else self.events[-1:]) - set(shown):
+            problems.append(f"{len(lost)} of {len(self.events)} events are lost")
+        if self.states and leader.get("/v1/cluster/state/often") != terraform_state(self.states, 3_000):
+            problems.append("the newest state is lost")
+        return problems
+
+
+def cluster_version(agent: Agent) -> int:
+    return int(agent.get("/v1/cluster")["cluster_version"]["version"])
+
+
+if __name__ == "__main__":
+    if len(sys.argv) != 3:
+        sys.exit(__doc__)
+    try:
+        with Site(3) as cluster:
+            Trial(cluster, Path(sys.argv[1]).resolve(), Path(sys.argv[2]).resolve()).run()
+    except CheckError as failure:
+        sys.exit(f"FAILED: {failure}")

@@ -1,0 +1,333 @@
+"""Checks that a program opens the data directories that the releases wrote, loses nothing, and runs nothing by itself.
+
+    stored.py check PROGRAM [NAME...]
+    stored.py record PROGRAM COMMIT      writes data/COMMIT-*.tar.xz; needs Terraform
+
+An archive has the data directories of a site, its keys and its module, and in site.json its configuration and all that the release showed
+before it stopped.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import re
+import shutil
+import signal
+import sys
+import tarfile
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+from agents import (
+    HERE,
+    PREFIX,
+    Agent,
+    CheckError,
+    Site,
+    api_task,
+    command_task,
+    has_command,
+    new_key,
+    run,
+    terraform_state,
+    until,
+)
+
+ARCHIVES = HERE / "data"
+
+#: Fields of answers that describe the request, or the agents of the moment.
+NOT_STORED = {"request_id", "answered_by", "observed_by", "members"}
+
+MODULE = """\
+variable "services" { type = any }
+variable "size" { type = number }
+variable "zones" { type = list(string) }
+
+resource "terraform_data" "text" {
+  input = [for zone in var.zones : format("%${var.size}s", zone)]
+}
+"""
+
+#: The fingerprint of a run includes the path of its module. This path is the same wherever the site is.
+MODULE_PATH = "/proc/self/cwd/module"
+
+
+def module_task(name: str, more: str = "") -> str:
+    return f"""
+task {{
+  name        = "{name}"
+  description = "a module"
+  module      = "{MODULE_PATH}"
+  variables   = {{ size = "1500" zones = "[\\"east\\", \\"west\\"]" }}
+  {more}
+}}
+"""
+
+
+def link_module(site: Site, tasks: tuple[str, ...] = ()) -> None:
+    """Makes MODULE_PATH valid for the agents, and for Terraform in the directories of these tasks."""
+    for agent in site.agents:
+        for place in [agent.dir, *(agent.dir / "sync-tasks" / task for task in tasks)]:
+            place.mkdir(parents=True, exist_ok=True)
+            (place / "module").symlink_to(site.dir / "module")
+
+
+def write_module(site: Site, tasks: tuple[str, ...]) -> None:
+    (site.dir / "module").mkdir()
+    (site.dir / "module/main.tf").write_text(MODULE)
+    link_module(site, tasks)
+
+
+def shown(agent: Agent, paths: list[str]) -> dict[str, Any]:
+    """The answers to these requests, without the place of the site."""
+
+    def portable(value: Any) -> Any:
+        if isinstance(value, dict):
+            return {key: portable(inner) for key, inner in value.items()}
+        if isinstance(value, list):
+            return [portable(inner) for inner in value]
+        if isinstance(value, str):
+            # Times are stored in microseconds.
+            return re.sub(rf"^/.*/{PREFIX}\w+|(?<=:\d\d\.\d{{6}})\d+", "", value)
+        return value
+
+    answers = {}
+    for path in paths:
+        answer = agent.expect("GET", path)
+        is_content = "?version=" in path or path.endswith("/log")
+        answers[path] = hashlib.sha256(answer.body).hexdigest() if is_content else portable(answer.json())
+    return answers
+
+
+def differences(before: Any, now: Any, at: str) -> Iterator[str]:
+    """What is lost or changed. New fields are fine."""
+    if isinstance(before, dict) and isinstance(now, dict):
+        for key in sorted(before.keys() - NOT_STORED):
+            yield from differences(before[key], now.get(key, "(absent)"), f"{at} {key}")
+    elif isinstance(before, list) and isinstance(now, list) and len(before) == len(now):
+        for number, pair in enumerate(zip(before, now, strict=True)):
+            yield from differences(*pair, f"{at}[{number}]")
+    elif before != now:
+        yield f"{at} was {json.dumps(before)[:300]}, is {json.dumps(now)[:300]}"
+
+
+class Recording:
+    """Lets a release store a bit of everything that it can."""
+
+    def __init__(self, site: Site, program: Path) -> None:
+        self.site = site
+        self.program = program
+        self.is_cluster = len(site.agents) > 1
+        #: Tokens, key ring, approval, cancelling and the list of runs came together.
+        self.has_tokens = has_command(program, "token")
+        #: The ids of all events of the task `often`, which has more of them than a status shows.
+        self.older_events: list[str] = []
+
+    def fill(self) -> Agent:
+        site = self.site
+        site.configuration = "".join(
+            [
+                command_task("often", "echo fine"),
+                command_task("fails", "echo broken >&2; exit 3"),
+                command_task("late", "sleep 60", 'timeout = "1s"'),
+                command_task("held", "if rm $HOME/hold 2>/dev/null; then sleep 60; fi"),
+                command_task("disabled"),
+                command_task("enabled", more="enabled = false"),
+                command_task("deleted"),
+                module_task("applied"),
+                "" if self.is_cluster else 'task { name = "plain" command = ["true"] }\n',
+                module_task("planned", 'approval = "always"') if self.has_tokens else "",
+                'access { default = "read" }\n' if self.has_tokens else "",
+            ]
+        )
+        write_module(site, ("applied", "planned"))
+        leader = site.start(self.program)
+        if self.has_tokens:
+            leader.bootstrap()
+            leader = self.cut_runs_short(leader)
+            self.add_secrets(leader)
+        until("the run of the module", lambda: leader.events("applied"))
+        if not leader.events("applied")[0]["success"]:
+            raise CheckError(f"the module failed: {leader.events('applied')}")
+        self.change_tasks(leader)
+        for task in ("fails", "late", "made"):
+            leader.run_task(task)
+        self.older_events = [leader.run_task("often")["id"] for _ in range(25)]
+        if self.is_cluster:
+            # Values above 2 KiB are files of their own.
+            for serial, size in enumerate((10, 3_000, 100_000), 1):
+                leader.expect("PUT", "/v1/cluster/state/made", terraform_state(serial, size))
+        leader.wait_for_rest()
+        return leader
+
+    def change_tasks(self, leader: Agent) -> None:
+        leader.expect("POST", "/v1/tasks", api_task("made", description="Zürich, 東京 " * 200))
+        for name in ("made-disabled", "made-deleted"):
+            leader.expect("POST", "/v1/tasks", api_task(name))
+        for name, enabled in (("disabled", False), ("made-disabled", False), ("enabled", True)):
+            leader.expect("PATCH", f"/v1/tasks/{name}", {"enabled": enabled})
+        for name in ("deleted", "made-deleted"):
+            leader.expect("DELETE", f"/v1/tasks/{name}")
+
+    def cut_runs_short(self, leader: Agent) -> Agent:
+        """One run is interrupted by the death of its leader, and one is cancelled. Returns the next leader."""
+
+        def hold() -> None:
+            leader.wait_for_rest()
+            (self.site.dir / "hold").touch()
+            leader.expect("POST", "/v1/tasks/held/run")
+            until("the run to begin", lambda: not (self.site.dir / "hold").exists())
+
+        hold()
+        leader.stop(signal.SIGKILL)
+        leader.start(self.program)
+        leader = self.site.leader()
+        until("the run after the interrupted one", lambda: len(leader.events("held")) == 2)
+        hold()
+        leader.expect("POST", "/v1/tasks/held/cancel")
+        return leader
+
+    def add_secrets(self, leader: Agent) -> None:
+        leader.expect("POST", "/v1/tokens", {"description": "some", "role": "operate", "tasks": ["made*"]})
+        revoked = leader.expect("POST", "/v1/tokens", {"description": "revoked", "role": "read"}).json()
+        leader.expect("DELETE", f"/v1/tokens/{revoked['token']['accessor']}")
+        if self.is_cluster:
+            key = new_key()
+            for step in ("install", "use"):
+                leader.expect("POST", f"/v1/keyring/{step}", {"key": key})
+
+    def forget_deletions(self, leader: Agent) -> None:
+        """Deletes tasks until the cluster forgets their keys, which gives the store format 3."""
+        most = 0
+        for number in range(2_000):
+            leader.expect("POST", "/v1/tasks", api_task(f"t{number}"))
+            leader.expect("DELETE", f"/v1/tasks/t{number}")
+            found = re.search(rb'quorate_store_keys{state="deleted"} (\d+)', leader.expect("GET", "/metrics").body)
+            deleted = int(found[1]) if found else 0
+            if deleted < most / 2:
+                return
+            most = max(most, deleted)
+        raise CheckError("no deletion was forgotten")
+
+    def paths(self, leader: Agent) -> list[str]:
+        """The requests that show everything."""
+        paths = ["/v1/tasks", "/v1/status/tasks?include=events"]
+        if self.is_cluster:
+            paths.append("/v1/cluster/state")
+            for state in leader.get("/v1/cluster/state")["states"]:
+                paths += [f"/v1/cluster/state/{state['task']}?version={it['version']}" for it in state["versions"]]
+        if self.has_tokens:
+            paths += ["/v1/tokens", "/v1/tasks/planned/plan", "/v1/runs?limit=100"]
+            paths += [f"/v1/runs/{leader.events(task)[0]['id']}/log" for task in ("often", "fails", "applied")]
+            paths += ["/v1/keyring"] if self.is_cluster else []
+        return paths
+
+
+def save(site: Site, name: str, about: dict[str, Any]) -> None:
+    about = {"agents": len(site.agents), "configuration": site.configuration, "cluster": site.in_cluster, **about}
+    (site.dir / "site.json").write_text(json.dumps({**about, "token": site.token}, indent=1))
+
+    def anonymous(entry: tarfile.TarInfo) -> tarfile.TarInfo:
+        entry.uid, entry.gid, entry.uname, entry.gname, entry.mtime = 0, 0, "", "", 0
+        return entry
+
+    with tarfile.open(ARCHIVES / f"{name}.tar.xz", "w:xz") as archive:
+        for pattern in ("site.json", "*.key", "module", "a?/data"):
+            for path in sorted(site.dir.glob(pattern)):
+                archive.add(path, path.relative_to(site.dir), filter=anonymous)
+
+
+def record(program: Path, commit: str) -> None:
+    if not has_command(program, "start"):
+        record_store(program, commit)
+        return
+    for kind in ("single", "cluster", "encrypted") if has_command(program, "token") else ("single", "cluster"):
+        with Site(1 if kind == "single" else 3) as site:
+            if kind == "encrypted":
+                site.write_key("stored.key")
+                site.in_cluster = 'at_rest { key_file = "../stored.key" }'
+            recording = Recording(site, program)
+            leader = recording.fill()
+            if kind == "cluster" and recording.has_tokens:
+                recording.forget_deletions(leader)
+            terraform = run(Path("terraform"), "version", "-json", cwd=site.dir, env=site.environment)
+            about = {
+                "terraform": json.loads(terraform.stdout)["terraform_version"],
+                "epoch": leader.get("/v1/cluster")["epoch"],
+                "events": recording.older_events,
+                "answers": shown(leader, recording.paths(leader)),
+            }
+            site.stop()
+            save(site, f"{commit}-{kind}", about)
+
+
+def record_store(writer: Path, commit: str) -> None:
+    """A commit without an agent: write_format_1.rs fills its store, and prints what an agent must show."""
+    with Site(1) as site:
+        site.configuration = command_task("often") + command_task("deleted") + command_task("disabled")
+        done = run(writer, "write", "data", cwd=site.agents[0].dir, env={})
+        save(site, f"{commit}-store", {"terraform": "", "events": [], **json.loads(done.stdout)})
+
+
+def check(program: Path, archive: Path) -> list[str]:
+    """Opens an archive, and again what the program has made of it. Returns the problems."""
+    with tarfile.open(archive) as files:
+        about = json.load(files.extractfile("site.json") or sys.exit(f"{archive} has no site.json"))
+    try:
+        with Site(about["agents"]) as site:
+            shutil.unpack_archive(archive, site.dir)
+            site.configuration, site.in_cluster, site.token = about["configuration"], about["cluster"], about["token"]
+            link_module(site)
+            pretend_terraform(site, about["terraform"])
+            for _ in range(2):
+                leader = site.start(program)
+                compare(leader, about)
+                site.stop()
+            if not site.start(program).run_task("often")["success"]:
+                raise CheckError("a new run fails")
+    except CheckError as failure:
+        return str(failure).splitlines()
+    return []
+
+
+def pretend_terraform(site: Site, version: str) -> None:
+    """The fingerprint of a run includes the version of Terraform. Nothing must run, so all other calls fail."""
+    program = site.dir / "bin/terraform"
+    program.parent.mkdir()
+    program.write_text(f"""#!/bin/sh\n[ "$1" = version ] && echo '{json.dumps({"terraform_version": version})}'\n""")
+    program.chmod(0o755)
+    site.environment["PATH"] = f"{program.parent}:{site.environment['PATH']}"
+
+
+def compare(leader: Agent, about: dict[str, Any]) -> None:
+    leader.wait_for_rest()
+    problems = list(differences(about["answers"], shown(leader, list(about["answers"])), "GET"))
+    kept = {run["id"] for run in leader.get("/v1/runs?task=often&limit=100")["runs"]}
+    problems += [f"the event {event} is lost" for event in about["events"] if event not in kept]
+    if leader.get("/v1/cluster")["epoch"] <= about["epoch"]:
+        problems.append(f"the epoch is not above {about['epoch']}")
+    if problems:
+        raise CheckError("\n".join(problems))
+
+
+def check_all(program: Path, names: list[str]) -> None:
+    archives = [ARCHIVES / f"{name}.tar.xz" for name in names] or sorted(ARCHIVES.glob("*.tar.xz"))
+    with ThreadPoolExecutor(3) as pool:
+        results = list(pool.map(lambda archive: check(program, archive), archives))
+    for archive, problems in zip(archives, results, strict=True):
+        print(f"{'FAILED' if problems else 'ok'}: {archive.name}", *problems, sep="\n    ")
+    if any(results) or not results:
+        sys.exit(1)
+
+
+if __name__ == "__main__":
+    match sys.argv[1:]:
+        case ["check", path, *chosen]:
+            check_all(Path(path).resolve(), chosen)
+        case ["record", path, release]:
+            record(Path(path).resolve(), release)
+        case _:
+            sys.exit(__doc__)
