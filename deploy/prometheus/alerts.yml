@@ -17,6 +17,23 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: no agent leads, so no task runs"
           runbook: docs/operations.md#quoratenoleader
+      - alert: QuorateClusterDown
+        # The other rules need the series of an agent. With service discovery even `up` disappears, so this one remembers it.
+        expr: >-
+          (count by (job) (last_over_time(up{job=~"quorate.*"}[1d])) or count by (job) (last_over_time(quorate_is_leader[1d])))
+          unless count by (job) (quorate_is_leader)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: no agent answers, so probably no task runs"
+          runbook: docs/operations.md#quorateclusterdown
+      - alert: QuorateNotScraped
+        expr: absent_over_time(up{job=~"quorate.*"}[1d]) and absent_over_time(quorate_is_leader[1d])
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus knows no agent of Quorate, so no other alert can fire"
+          runbook: docs/operations.md#quoratenotscraped
       - alert: QuorateTwoLeaders
         # Agents are scraped at different moments, so a short overlap can be a normal change of the leader.
         expr: sum by (job) (quorate_is_leader) > 1
@@ -52,6 +69,15 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: the API of {{ $labels.instance }} does not answer"
           runbook: docs/operations.md#quorateagentdown
+      - alert: QuorateAgentMissing
+        # Service discovery removes a stopped agent instead of reporting it as down.
+        expr: >-
+          max_over_time((count by (job) (up{job=~"quorate.*"}))[6h:15m]) - count by (job) (up{job=~"quorate.*"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: Prometheus finds {{ $value }} agents less than before"
+          runbook: docs/operations.md#quorateagentmissing
       - alert: QuorateAgentNotReady
         expr: quorate_readiness_check_passed{check=~"leader|caught-up"} == 0
         for: 5m
@@ -176,7 +202,12 @@ groups:
           summary: "{{ $labels.job }}: {{ $value }} queries to Consul fail"
           runbook: docs/operations.md#quorateconsulunreadable
       - alert: QuorateNoticesFail
-        expr: sum by (job, instance, notify) (increase(quorate_notices_total{outcome="failed"}[30m])) > 3
+        # The series begins with its first failures, which `increase` does not count.
+        expr: >-
+          sum by (job, instance, notify) (
+            (quorate_notices_total{outcome="failed"} unless last_over_time(quorate_notices_total[1h] offset 30m))
+            or increase(quorate_notices_total{outcome="failed"}[30m])
+          ) > 3
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: notices of {{ $labels.notify }} cannot be delivered"
@@ -192,13 +223,21 @@ groups:
   - name: quorate-access
     rules:
       - alert: QuorateAuditLinesLost
-        expr: increase(quorate_audit_lines_lost_total[15m]) > 0
+        # `increase` does not count what was lost before the first scrape.
+        expr: >-
+          increase(quorate_audit_lines_lost_total[15m]) > 0
+          or (quorate_audit_lines_lost_total > 0 unless last_over_time(quorate_audit_lines_lost_total[1h] offset 15m))
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }}: {{ $labels.instance }} has lost lines of the audit trail"
           runbook: docs/operations.md#quorateauditlineslost
       - alert: QuorateAuditSinkFails
-        expr: sum by (job, instance, sink) (increase(quorate_audit_sink_failures_total[15m])) > 0
+        # The series begins with its first failures, which `increase` does not count.
+        expr: >-
+          sum by (job, instance, sink) (
+            (quorate_audit_sink_failures_total unless last_over_time(quorate_audit_sink_failures_total[1h] offset 15m))
+            or increase(quorate_audit_sink_failures_total[15m])
+          ) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: the audit target {{ $labels.sink }} of {{ $labels.instance }} fails"

@@ -629,3 +629,151 @@ tests:
       - eval_time: 5m
         alertname: QuorateApiCrowded
         exp_alerts: []
+  # all agents are down, and another cluster is not
+  - interval: 30s
+    input_series:
+      - series: 'up{job="quorate-edge", instance="a1"}'
+        values: "1 1 0x8"
+      - series: 'quorate_is_leader{job="quorate-edge", instance="a1"}'
+        values: "1 1 stale"
+      - series: 'up{job="quorate-core", instance="a1"}'
+        values: "1x9"
+      - series: 'quorate_is_leader{job="quorate-core", instance="a1"}'
+        values: "1x9"
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: QuorateClusterDown
+        exp_alerts: []
+      - eval_time: 3m
+        alertname: QuorateClusterDown
+        exp_alerts:
+          - exp_labels: {severity: critical, job: quorate-edge}
+            exp_annotations:
+              summary: "quorate-edge: no agent answers, so probably no task runs"
+              runbook: docs/operations.md#quorateclusterdown
+      - eval_time: 3m
+        alertname: QuorateNotScraped
+        exp_alerts: []
+  # no agent has ever answered
+  - interval: 30s
+    input_series:
+      - series: 'up{job="quorate-edge", instance="a1"}'
+        values: "0x8"
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: QuorateClusterDown
+        exp_alerts:
+          - exp_labels: {severity: critical, job: quorate-edge}
+            exp_annotations:
+              summary: "quorate-edge: no agent answers, so probably no task runs"
+              runbook: docs/operations.md#quorateclusterdown
+  # service discovery has removed all agents
+  - interval: 30s
+    input_series:
+      - series: 'up{job="quorate-edge", instance="a1"}'
+        values: "1 1 stale"
+      - series: 'quorate_is_leader{job="quorate-edge", instance="a1"}'
+        values: "1 1 stale"
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: QuorateClusterDown
+        exp_alerts:
+          - exp_labels: {severity: critical, job: quorate-edge}
+            exp_annotations:
+              summary: "quorate-edge: no agent answers, so probably no task runs"
+              runbook: docs/operations.md#quorateclusterdown
+      - eval_time: 8m
+        alertname: QuorateNotScraped
+        exp_alerts: []
+  # one agent still answers
+  - interval: 30s
+    input_series:
+      - series: 'up{job="quorate-edge", instance="a1"}'
+        values: "1 0x8"
+      - series: 'up{job="quorate-edge", instance="a2"}'
+        values: "1x9"
+      - series: 'quorate_is_leader{job="quorate-edge", instance="a2"}'
+        values: "1x9"
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: QuorateClusterDown
+        exp_alerts: []
+  # no job scrapes an agent
+  - interval: 30s
+    input_series:
+      - series: 'up{job="node", instance="a1"}'
+        values: "1x8"
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: QuorateNotScraped
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: "Prometheus knows no agent of Quorate, so no other alert can fire"
+              runbook: docs/operations.md#quoratenotscraped
+  # service discovery has removed one agent
+  - interval: 30s
+    input_series:
+      - series: 'up{job="quorate-edge", instance="a1"}'
+        values: "1x12 stale"
+      - series: 'up{job="quorate-edge", instance="a2"}'
+        values: "1x40"
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: QuorateAgentMissing
+        exp_alerts: []
+      - eval_time: 18m
+        alertname: QuorateAgentMissing
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate-edge}
+            exp_annotations:
+              summary: "quorate-edge: Prometheus finds 1 agents less than before"
+              runbook: docs/operations.md#quorateagentmissing
+  # an agent has another address
+  - interval: 30s
+    input_series:
+      - series: 'up{job="quorate-edge", instance="a1"}'
+        values: "1x12 stale"
+      - series: 'up{job="quorate-edge", instance="a2"}'
+        values: "_x13 1x27"
+    alert_rule_test:
+      - eval_time: 18m
+        alertname: QuorateAgentMissing
+        exp_alerts: []
+  # counters that begin above zero
+  - interval: 30s
+    input_series:
+      - series: 'quorate_audit_lines_lost_total{job="quorate-edge", instance="a1"}'
+        values: "_ 2x40"
+      - series: 'quorate_audit_sink_failures_total{job="quorate-edge", instance="a1", sink="file"}'
+        values: "_ 1x40"
+      - series: 'quorate_notices_total{job="quorate-edge", instance="a1", notify="ops", outcome="failed"}'
+        values: "_ 4x40"
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: QuorateAuditLinesLost
+        exp_alerts:
+          - exp_labels: {severity: critical, job: quorate-edge, instance: a1}
+            exp_annotations:
+              summary: "quorate-edge: a1 has lost lines of the audit trail"
+              runbook: docs/operations.md#quorateauditlineslost
+      - eval_time: 3m
+        alertname: QuorateAuditSinkFails
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate-edge, instance: a1, sink: file}
+            exp_annotations:
+              summary: "quorate-edge: the audit target file of a1 fails"
+              runbook: docs/operations.md#quorateauditsinkfails
+      - eval_time: 3m
+        alertname: QuorateNoticesFail
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate-edge, instance: a1, notify: ops}
+            exp_annotations:
+              summary: "quorate-edge: notices of ops cannot be delivered"
+              runbook: docs/operations.md#quoratenoticesfail
+      - eval_time: 17m
+        alertname: QuorateAuditLinesLost
+        exp_alerts: []
+      - eval_time: 17m
+        alertname: QuorateAuditSinkFails
+        exp_alerts: []
