@@ -3,6 +3,7 @@
 #   docker compose up --build -d
 #   docker compose exec a2 quorate status
 #   docker compose kill a1        # then ask again
+#   docker compose down           # keeps the cluster in its volumes; --volumes deletes it
 #
 # Status of each agent on the host: http://localhost:8558/status/cluster, :8568, :8578.
 # scripts/compose-test uses this very file; where no image can be pulled it sets the two image variables.
@@ -14,9 +15,15 @@ x-agent: &agent
       RUN_IMAGE: ${QUORATE_RUN_IMAGE:-debian:bookworm-slim}
   image: quorate
   networks: [quorate]
-  volumes:
-    - ./examples/compose:/etc/quorate:ro
   restart: "no"
+  # An agent that stops gives its runs their grace, then hands the leadership over.
+  stop_grace_period: 2m
+  healthcheck:
+    test: ["CMD", "quorate", "ready"]
+    interval: 5s
+    timeout: 5s
+    retries: 3
+    start_period: 30s
 
 services:
   a1:
@@ -24,16 +31,24 @@ services:
     hostname: a1
     command: ["start", "-config-dir", "/etc/quorate", "-id", "a1"]
     ports: ["127.0.0.1:8558:8558"]
+    volumes: ["./examples/compose:/etc/quorate:ro", "a1:/quorate/data"]
   a2:
     <<: *agent
     hostname: a2
     command: ["start", "-config-dir", "/etc/quorate", "-id", "a2"]
     ports: ["127.0.0.1:8568:8558"]
+    volumes: ["./examples/compose:/etc/quorate:ro", "a2:/quorate/data"]
   a3:
     <<: *agent
     hostname: a3
     command: ["start", "-config-dir", "/etc/quorate", "-id", "a3"]
     ports: ["127.0.0.1:8578:8558"]
+    volumes: ["./examples/compose:/etc/quorate:ro", "a3:/quorate/data"]
+
+volumes:
+  a1:
+  a2:
+  a3:
 
 networks:
   quorate:
