@@ -1,5 +1,5 @@
-# Three agents on three machines of a Nomad cluster, with the programs of the package. Set the values in `locals`. The driver
-# raw_exec must be enabled: with it the guardian outlives a killed agent; with docker it would not.
+# Three agents on three machines of a Nomad cluster, with the programs of the package. Set the values in `locals`, and
+# first add client.hcl to the configuration of Nomad on these machines.
 #
 #   nomad job plan deploy/nomad/quorate.nomad.hcl
 #   nomad job run  deploy/nomad/quorate.nomad.hcl
@@ -10,6 +10,9 @@ locals {
   machines = ["edge-1", "edge-2", "edge-3"]
   # A file on each machine with the key of the traffic: quorate keygen
   gossip_key = "/etc/quorate/secrets/gossip.key"
+  # In MB, for the agent and all its runs together. Terraform and each provider need 100 MB or more, for each of
+  # max_parallel runs. Above this limit the kernel kills one of them.
+  memory = 2048
 }
 
 job "quorate" {
@@ -35,6 +38,12 @@ job "quorate" {
       attribute = "${node.unique.name}"
       operator  = "set_contains_any"
       value     = join(",", local.machines)
+    }
+    # A client shortens `kill_timeout` to its `max_kill_timeout` without a word, and would kill runs within their grace.
+    constraint {
+      attribute = "${meta.max_kill_timeout_seconds}"
+      operator  = ">="
+      value     = "120"
     }
 
     # An agent needs the data directory of its machine, so it does not move to another one.
@@ -108,7 +117,7 @@ job "quorate" {
 
       resources {
         cpu    = 200
-        memory = 256
+        memory = local.memory
       }
     }
   }

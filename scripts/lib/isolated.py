@@ -1,0 +1,80 @@
+"""Runs real programs for a test, in namespaces that have only a loopback and that end with the test."""
+
+import os
+import subprocess
+import sys
+import tempfile
+import time
+import urllib.request
+from collections.abc import Callable
+from pathlib import Path
+from typing import NoReturn
+
+REPO = Path(__file__).resolve().parents[2]
+# The variable that holds the test's directory, once it is in its namespaces.
+WORK = "QUORATE_TEST_WORK"
+
+
+def fail(why: str) -> NoReturn:
+    sys.exit(f"{Path(sys.argv[0]).name}: {why}")
+
+
+def isolate(packages: list[str]) -> Path:
+    """Fetches the packages, and starts this script again in its namespaces. Returns a directory for its files."""
+    if WORK in os.environ:
+        run("ip", "link", "set", "lo", "up")
+        urllib.request.install_opener(urllib.request.build_opener(urllib.request.ProxyHandler({})))
+        return Path(os.environ[WORK])
+    if os.geteuid() != 0:
+        fail("this test needs root")
+    programs = [run(REPO / "scripts/fetch-conda", package).strip() + "/bin" for package in packages]
+    env = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
+    env["PATH"] = ":".join([*programs, env["PATH"]])
+    with tempfile.TemporaryDirectory(prefix="quorate-test-") as work:
+        os.chmod(work, 0o755)
+        unshare = ["unshare", "--net", "--pid", "--mount-proc", "--kill-child"]
+        env |= {WORK: work, "HOME": work}
+        status = subprocess.run([*unshare, sys.executable, "-B", *sys.argv], env=env, check=False).returncode
+        for log in sorted(Path(work).glob("*.log")) if status else []:
+            print(f"--- {log.name}", *log.read_text(errors="replace").splitlines()[-15:], sep="\n", file=sys.stderr)
+    sys.exit(status)
+
+
+def attempt(*words: str | Path) -> tuple[bool, str]:
+    """Whether a command succeeded, and all that it printed."""
+    done = subprocess.run(words, text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False)
+    return done.returncode == 0, done.stdout
+
+
+def run(*words: str | Path) -> str:
+    """The standard output of a command that must succeed."""
+    done = subprocess.run(words, text=True, capture_output=True, check=False)
+    if done.returncode != 0:
+        fail(f"{' '.join(map(str, words))}\n{done.stdout}{done.stderr}")
+    return done.stdout
+
+
+def start(work: Path, *words: str) -> subprocess.Popen[bytes]:
+    """Starts a server, with its output in a file."""
+    with (work / f"{words[0]}.log").open("ab") as log:
+        return subprocess.Popen(words, stdout=log, stderr=log)
+
+
+def check(holds: bool, what: str, seen: object = "") -> None:
+    if not holds:
+        fail(f"not true: {what}\n{seen}")
+    print(f"ok: {what}", flush=True)
+
+
+def wait_until(what: str, condition: Callable[[], object], limit: float = 300) -> None:
+    """Waits for a condition. A server that does not answer yet counts as false."""
+    end = time.monotonic() + limit
+    while time.monotonic() < end:
+        try:
+            if condition():
+                check(True, what)
+                return
+        except OSError:
+            pass
+        time.sleep(0.5)
+    fail(f"not within {limit} s: {what}")
