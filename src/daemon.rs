@@ -5,6 +5,7 @@
 //!
 //! Flags and the output of commands: those are in `cli`.
 
+mod auto_reload;
 mod credentials;
 mod descriptors;
 pub(crate) mod env;
@@ -33,6 +34,7 @@ use quorate_proto::{BootNonce, Instance};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use self::auto_reload::AutoReload;
 use self::env::Environment;
 use self::exit::Exit;
 use self::objects::Objects;
@@ -73,10 +75,11 @@ pub enum Refused {
     Mode(String),
 }
 
-/// Starts an agent with the configuration in `files`, and runs it to its end.
-pub fn run(files: &[PathBuf], overrides: config::Overrides, mode: Mode) -> Result<Exit, Refused> {
+/// Starts an agent with the configuration in `files`, and runs it to its end. `auto_reload`: it reloads when they change.
+pub fn run(files: &[PathBuf], overrides: config::Overrides, mode: Mode, auto_reload: bool) -> Result<Exit, Refused> {
     let dumps = core_dumps::forbid(None);
     env::take_over();
+    let auto_reload = auto_reload.then(|| AutoReload::new(files.to_vec()));
     let world = Environment::read();
     let mut settings =
         config::load(files, &overrides, &world.env, &world.hostname, &world.cwd).map_err(Refused::Configuration)?;
@@ -121,7 +124,7 @@ pub fn run(files: &[PathBuf], overrides: config::Overrides, mode: Mode) -> Resul
     let exit = match runtime {
         Ok(runtime) => {
             let exit = match mode {
-                Mode::Daemon => runtime.block_on(serve(settings, objects, reload, manager)),
+                Mode::Daemon => runtime.block_on(serve(settings, objects, reload, auto_reload, manager)),
                 mode => runtime.block_on(sequence(settings, objects, mode)),
             };
             runtime.shutdown_timeout(Duration::from_secs(1));
@@ -155,7 +158,13 @@ fn stopped_by(problems: &[StartProblem]) -> Option<Exit> {
 }
 
 /// Runs a daemon until it ends.
-async fn serve(settings: config::Settings, objects: Objects, reload: Files, manager: ServiceManager) -> Exit {
+async fn serve(
+    settings: config::Settings,
+    objects: Objects,
+    reload: Files,
+    auto_reload: Option<AutoReload>,
+    manager: ServiceManager,
+) -> Exit {
     announce(&settings);
     let (settings, asked) = match providers::fetched(settings, &env::texts()).await {
         Ok(fetched) => fetched,
@@ -198,6 +207,9 @@ async fn serve(settings: config::Settings, objects: Objects, reload: Files, mana
             return Exit::Config;
         }
     };
+    if let Some(auto_reload) = auto_reload {
+        tokio::spawn(auto_reload.run(agent.reload.clone()));
+    }
     // Signals must be caught before the agent is reported as ready.
     let shutdown = agent.shutdown.clone();
     let signals = tokio::spawn(signals::wait(shutdown, agent.reload.clone(), audit, manager.clone()));

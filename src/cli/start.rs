@@ -28,6 +28,9 @@ pub struct StartArgs {
     /// Plan this task only; repeatable
     #[arg(long, value_name = "NAME")]
     pub inspect_task: Vec<String>,
+    /// Reload the tasks when a configuration file has changed
+    #[arg(long)]
+    pub auto_reload_config: bool,
     /// A flag of CTS Enterprise that has no effect here
     #[arg(long, hide = true, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub reset_storage: Option<String>,
@@ -55,7 +58,7 @@ pub fn run(args: &StartArgs) -> ExitCode {
             print_stderr(&format!("==> Warning: {flag} has no effect: it is only for CTS"));
         }
     }
-    let exit = match daemon::run(&args.config.files, args.config.overrides(), args.mode()) {
+    let exit = match daemon::run(&args.config.files, args.config.overrides(), args.mode(), args.auto_reload_config) {
         Ok(exit) => exit,
         Err(Refused::Configuration(report)) => {
             print_stderr(&report.render(std::io::stderr().is_terminal(), REPORT_WIDTH));
