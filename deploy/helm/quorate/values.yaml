@@ -26,7 +26,13 @@ access:
   # Lets Prometheus read /metrics without a token.
   openMetrics: true
 
-# Tasks and all other settings, as HCL. src/config/default.hcl explains them.
+# Listens on IPv6 and IPv4. Needed where the first address of a pod is an IPv6 address.
+ipv6: false
+
+# Settings other than tasks, as HCL: consul, vault, driver. A change needs new pods, which the script `rollout` makes.
+settings: ""
+
+# The tasks, as HCL. The agents reload them when Kubernetes has updated their files, usually within two minutes.
 config: |
   task {
     name    = "hello"
@@ -40,13 +46,17 @@ secrets: []
 env: []
 
 storage:
+  # After a change, `rollout` enlarges the volumes, if their class allows it.
   size: 1Gi
-  # Default: the default class of the cluster.
+  # The first `size` of this release. Needed for a change of `size` only where Helm cannot ask the cluster (helm template, Argo CD).
+  installedSize: ""
+  # Default: the default class of the cluster. It cannot change.
   className: ""
 
+# These include all runs of an agent: Terraform and each provider need 100 MiB or more, for each of max_parallel runs.
 resources:
-  requests: {cpu: 50m, memory: 64Mi}
-  limits: {memory: 512Mi}
+  requests: {cpu: 50m, memory: 256Mi}
+  limits: {memory: 2Gi}
 
 # Must be longer than the longest grace of a task and the hand-over together.
 terminationGracePeriodSeconds: 120

@@ -8,29 +8,8 @@ metadata:
   name: {{ $name }}
   labels: {{- include "quorate.labels" . | nindent 4 }}
 data:
-  # Settings of the chart. Flags set the id and the address of each agent.
-  quorate.hcl: |
-    http_addr   = "0.0.0.0:8558"
-    data_dir    = "/var/lib/quorate/data"
-    working_dir = "/var/lib/quorate/sync-tasks"
-    access {
-      default = {{ .Values.access.default | quote }}
-      open    = ["/livez", "/readyz", "/leader", "/v1/health"{{ if .Values.access.openMetrics }}, "/metrics"{{ end }}]
-    }
-    high_availability {
-      cluster {
-        name = {{ .Values.cluster.name | quote }}
-        gossip {
-          bind         = "0.0.0.0:8559"
-          profile      = {{ .Values.cluster.profile | quote }}
-          expect       = {{ .Values.founders }}
-          encrypt_file = "/etc/quorate/secrets/gossip/key"
-          join = [
-          {{- range $i := until (int .Values.founders) }}
-            "{{ $name }}-{{ $i }}.{{ $name }}-gossip.{{ $.Release.Namespace }}.svc:8559",
-          {{- end }}
-          ]
-        }
-      }
-    }
-  tasks.hcl: | {{- .Values.config | nindent 4 }}
+  quorate.hcl: | {{- include "quorate.settings" . | nindent 4 }}
+  {{- with .Values.settings }}
+  settings.hcl: |2 {{- . | nindent 4 }}
+  {{- end }}
+  tasks.hcl: |2 {{- .Values.config | nindent 4 }}

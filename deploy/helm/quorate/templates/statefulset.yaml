@@ -1,17 +1,25 @@
 {{- $name := include "quorate.name" . -}}
+{{- $secrets := .Values.secrets | default list | uniq -}}
+{{- if has "gossip" $secrets }}
+{{- fail "secrets: /etc/quorate/secrets/gossip holds the key of the traffic, so give the secret \"gossip\" another name" }}
+{{- end -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
   labels: {{- include "quorate.labels" . | nindent 4 }}
+  annotations:
+    quorate/storage-size: {{ .Values.storage.size | quote }}
 spec:
   serviceName: {{ $name }}-gossip
   replicas: {{ .Values.replicas }}
-  # Founders wait for each other, so they must start together. Updates still replace one pod at a time.
+  # Founders wait for each other, so they must start together.
   podManagementPolicy: Parallel
+  # With that policy, RollingUpdate deletes a pod while another one is not ready. The script `rollout` of this chart
+  # replaces the pods instead, and the disruption budget guards each of its steps.
   updateStrategy:
-    type: RollingUpdate
-  # Waits after each update until the leadership is stable again.
+    type: OnDelete
+  # `rollout` waits after each pod until the leadership is stable again.
   minReadySeconds: 20
   selector:
     matchLabels: {{- include "quorate.selector" . | nindent 6 }}
@@ -19,7 +27,8 @@ spec:
     metadata:
       labels: {{- include "quorate.labels" . | nindent 8 }}
       annotations:
-        checksum/config: {{ include (print $.Template.BasePath "/configmap.yaml") . | sha256sum }}
+        # Only of what needs a restart. The agents reload their tasks.
+        checksum/config: {{ print (include "quorate.settings" .) (.Values.settings | default "") | sha256sum | quote }}
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{- end }}
     spec:
       automountServiceAccountToken: false
@@ -48,7 +57,7 @@ spec:
         - name: agent
           image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          args: ["start", "-config-dir", "/etc/quorate/config", "-id", "$(POD_NAME)", "-advertise", "$(POD_IP):8559"]
+          args: ["start", "-config-dir", "/etc/quorate/config", "-auto-reload-config", "-id", "$(POD_NAME)", "-advertise", "$(POD_IP)"]
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -78,27 +87,23 @@ spec:
             - {name: data, mountPath: /var/lib/quorate}
             - {name: config, mountPath: /etc/quorate/config, readOnly: true}
             - {name: gossip-key, mountPath: /etc/quorate/secrets/gossip, readOnly: true}
-            {{- range .Values.secrets }}
-            - {name: "secret-{{ . }}", mountPath: "/etc/quorate/secrets/{{ . }}", readOnly: true}
+            {{- range $number, $secret := $secrets }}
+            - {name: secret-{{ $number }}, mountPath: "/etc/quorate/secrets/{{ $secret }}", readOnly: true}
             {{- end }}
             - {name: tmp, mountPath: /tmp}
       volumes:
         - name: config
           configMap: {name: {{ $name }}}
         - name: gossip-key
-          secret: {secretName: {{ .Values.gossip.keySecret }}, defaultMode: 0440}
-        {{- range .Values.secrets }}
-        - name: "secret-{{ . }}"
-          secret: {secretName: {{ . | quote }}, defaultMode: 0440}
+          secret: {secretName: {{ .Values.gossip.keySecret | quote }}, defaultMode: 0440}
+        # The name of a secret may be longer than that of a volume, and may have dots.
+        {{- range $number, $secret := $secrets }}
+        - name: secret-{{ $number }}
+          secret: {secretName: {{ $secret | quote }}, defaultMode: 0440}
         {{- end }}
         - name: tmp
           emptyDir: {}
   volumeClaimTemplates:
     - metadata:
         name: data
-      spec:
-        accessModes: [ReadWriteOnce]
-        {{- with .Values.storage.className }}
-        storageClassName: {{ . }}
-        {{- end }}
-        resources: {requests: {storage: {{ .Values.storage.size }}}}
+      spec: {{- include "quorate.claim" . | nindent 8 }}
