@@ -40,7 +40,8 @@
 //! was started with SIGINT ignored, as shells do for background jobs).
 //!
 //! Only SIGKILL ends it early. Then the agent gets [`Notice::Lost`]. It is a subreaper too, so it inherits the runs,
-//! and [`Guardian::sweep_orphans`] kills them.
+//! and [`Guardian::sweep_orphans`] kills them. The kernel has interrupted the first process of each run by then. If the
+//! agent dies too, the [`reaper`] kills the runs at once, and the next agent checks that again ([`end_leftovers`]).
 //!
 //! # Not here
 //!
@@ -55,10 +56,12 @@ pub mod core_dumps;
 mod environment;
 mod frames;
 mod launch;
+mod leftovers;
 mod limits;
 mod message;
 mod orphans;
 mod program;
+pub mod reaper;
 mod server;
 mod signals;
 mod spawn_request;
@@ -67,6 +70,7 @@ mod tree;
 
 pub use client::{Containment, Guardian, GuardianError, Notice};
 pub use environment::{RUN_ID, run_env};
+pub use leftovers::end_leftovers;
 pub use message::{Bounds, Cause, Datagram, Exit, Launch, OnDeath, Refusal, RunKey, Stream, User};
 pub use server::main;
 pub use spawn_request::Spawn;

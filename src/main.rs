@@ -7,6 +7,9 @@ fn main() -> ExitCode {
     if std::env::args_os().nth(1).is_some_and(|word| word == "guardian") {
         return quorate::guardian::main();
     }
+    if std::env::args_os().nth(1).is_some_and(|word| word == quorate::guardian::reaper::COMMAND) {
+        return quorate::guardian::reaper::main();
+    }
     if std::env::args_os().nth(1).is_some_and(|word| word == "state-relay") {
         return quorate::daemon::state_relay::main();
     }

@@ -5,7 +5,7 @@
 //! but never the end of a run.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::io;
+use std::io::{self, PipeWriter};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
@@ -23,11 +23,12 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use super::core_dumps;
 use super::frames::{FRAME_MAX, Frames, frame};
+use super::leftovers::{Record, RecordedRun};
 use super::message::{Cause, Ends, Exit, FromGuardian, OnDeath, Refusal, RunKey, StateRelay, Stream, ToGuardian};
 use super::orphans::{self, KnownRun};
-use super::program;
 use super::server::{CORE_LIMIT, NO_CGROUPS};
 use super::spawn_request::Spawn;
+use super::{program, reaper, tree};
 use crate::cluster::Lease;
 use crate::cluster::Now;
 
@@ -120,6 +121,27 @@ struct Shared {
     state: Mutex<State>,
     wake: Notify,
     ended: watch::Sender<bool>,
+    recorder: Option<Recorder>,
+}
+
+/// The agent's connections to its reaper.
+#[derive(Debug)]
+struct Recorder {
+    record: watch::Sender<Record>,
+    /// The reaper acts when this is closed here and in the guardian.
+    _pipe: PipeWriter,
+}
+
+impl Recorder {
+    /// Returns the recorder for the guardian with this process id.
+    fn start(data_dir: &Path, pid: u32, pipe: (io::PipeReader, PipeWriter)) -> io::Result<Self> {
+        let guardian = i32::try_from(pid).ok().and_then(tree::proc).ok_or(io::ErrorKind::NotFound)?;
+        let record = Record { guardian: (guardian.pid, guardian.start), runs: Vec::new() };
+        let file = record.create(data_dir)?;
+        let (record, records) = watch::channel(record);
+        tokio::spawn(reaper::keep_informed(records, file, pipe.0));
+        Ok(Self { record, _pipe: pipe.1 })
+    }
 }
 
 #[derive(Debug, Default)]
@@ -163,6 +185,15 @@ impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
         // No code panics while it holds the lock halfway through a change.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Brings the record up to date, after a change of the runs.
+    fn record(&self) {
+        let Some(recorder) = &self.recorder else { return };
+        let state = self.state();
+        let starting = state.starting.keys().map(|run| RecordedRun { id: run.id(), main: None, cgroup: None });
+        let runs = state.runs.iter().map(|(run, known)| known.recorded(run)).chain(starting).collect();
+        recorder.record.send_modify(|record| record.runs = runs);
     }
 
     /// Queues a request. `false`: the guardian is gone or does not read.
@@ -209,12 +240,31 @@ impl Guardian {
         Self::start_with(exe, Containment::Best)
     }
 
+    /// As [`Guardian::start`], and lists the runs in this directory, so that they end also if agent and guardian are both
+    /// killed. The calling program must be that of an agent, because it is started again as the [`reaper`].
+    ///
+    /// # Errors
+    /// As there.
+    pub fn start_recorded(exe: &Path, data_dir: &Path) -> io::Result<(Self, mpsc::Receiver<Notice>)> {
+        Self::launch(exe, Containment::Best, Some(data_dir))
+    }
+
     /// As [`Guardian::start`], with a choice of containment.
     ///
     /// # Errors
     /// As there.
     pub fn start_with(exe: &Path, containment: Containment) -> io::Result<(Self, mpsc::Receiver<Notice>)> {
+        Self::launch(exe, containment, None)
+    }
+
+    fn launch(
+        exe: &Path,
+        containment: Containment,
+        data_dir: Option<&Path>,
+    ) -> io::Result<(Self, mpsc::Receiver<Notice>)> {
         set_child_subreaper(Some(getpid()))?;
+        // The guardian writes nothing to it, and only holds it open.
+        let pipe = io::pipe()?;
         let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
         ours.set_nonblocking(true)?;
         let mut command = tokio::process::Command::new(program::choose(exe));
@@ -222,12 +272,17 @@ impl Guardian {
         command.args(core_dumps::word().map(|limit| [CORE_LIMIT.to_owned(), limit]).into_iter().flatten());
         command.args((containment == Containment::NoCgroups).then_some(NO_CGROUPS));
         // The guardian needs no environment, because each run has its own.
-        command.env_clear().stdin(Stdio::from(OwnedFd::from(theirs))).stdout(Stdio::null()).kill_on_drop(false);
+        command.env_clear().stdin(Stdio::from(OwnedFd::from(theirs))).stdout(pipe.1.try_clone()?).kill_on_drop(false);
         let child = command.spawn()?;
         drop(command);
+        let pid = child.id().ok_or_else(|| io::Error::other("the guardian ended at once"))?;
+        // An agent with a full disk must still start.
+        let recorder =
+            data_dir.and_then(|dir| Recorder::start(dir, pid, pipe).inspect_err(reaper::warn_unprotected).ok());
         let shared = Arc::new(Shared {
             program: exe.to_owned(),
-            pid: child.id().ok_or_else(|| io::Error::other("the guardian ended at once"))?,
+            pid,
+            recorder,
             state: Mutex::default(),
             wake: Notify::new(),
             ended: watch::Sender::new(false),
@@ -246,7 +301,7 @@ impl Guardian {
         let (silent, receiver) = mpsc::channel(1);
         let state = State { closed: true, bye: true, lost: true, ..State::default() };
         let (state, wake, ended) = (Mutex::new(state), Notify::new(), watch::Sender::new(true));
-        let shared = Arc::new(Shared { pid: 0, program: PathBuf::new(), state, wake, ended });
+        let shared = Arc::new(Shared { pid: 0, program: PathBuf::new(), state, wake, ended, recorder: None });
         let open = Open { shared: Arc::clone(&shared), _silent: Some(silent) };
         (Self { _open: Arc::new(open), shared }, receiver)
     }
@@ -284,6 +339,7 @@ impl Guardian {
             }
             state.starting.insert(run.clone(), Starting { grace, answer: sender });
         }
+        self.shared.record();
         if !self.shared.push(request) {
             self.shared.state().starting.remove(&run);
             return Err(GuardianError::Lost);
@@ -446,18 +502,21 @@ impl Listener {
                     state.runs.insert(run, KnownRun::new(pid, cgroup, grace));
                     starting
                 };
+                self.shared.record();
                 // The caller may have stopped waiting. The run goes on and is reported like any other.
                 starting.map(|asked| asked.answer.send(Ok(pid)));
                 return;
             }
             FromGuardian::Refused { run, why } => {
                 let starting = self.shared.state().starting.remove(&run);
+                self.shared.record();
                 starting.map(|asked| asked.answer.send(Err(why.into())));
                 return;
             }
             FromGuardian::Output { run, stream, bytes, lost } => return self.output(run, stream, bytes, lost),
             FromGuardian::Exited { run, exit, by, swept, out_of_memory } => {
                 self.shared.state().runs.remove(&run);
+                self.shared.record();
                 for stream in [Stream::Stdout, Stream::Stderr] {
                     if let Some(lost) = self.dropped.remove(&(run.clone(), stream)) {
                         let last = Notice::Output { run: run.clone(), stream, bytes: Vec::new(), lost };

@@ -19,7 +19,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-use rustix::process::{Gid, Uid};
+use rustix::process::{Gid, Pid, Signal, Uid, getppid, getsid, set_parent_process_death_signal};
 use rustix::thread::{set_no_new_privs, set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
 use super::core_dumps;
@@ -35,6 +35,7 @@ const CORE_LIMIT: &str = "--core-limit";
 const CGROUP: &str = "--cgroup";
 const USER: &str = "--user";
 const NO_NEW_PRIVS: &str = "--no-new-privs";
+const ENDS_WITH_GUARDIAN: &str = "--ends-with-guardian";
 /// Stands before the name of each variable of the run. No program uses such names.
 const VARIABLE_PREFIX: &[u8] = b"RUN:";
 /// The exit code of a shell for a program that it cannot run.
@@ -57,7 +58,8 @@ pub(super) fn words(launch: &Launch, directory: &Path, cgroups: &[PathBuf], repo
     if launch.no_new_privs {
         words.push(NO_NEW_PRIVS.into());
     }
-    words.push("--".into());
+    // This comes after the change of the user, which would undo it.
+    words.extend([ENDS_WITH_GUARDIAN.into(), "--".into()]);
     words
 }
 
@@ -126,6 +128,7 @@ fn become_program(mut words: impl Iterator<Item = OsString>) -> Result<std::conv
             Some(NO_NEW_PRIVS) => {
                 set_no_new_privs(true).map_err(|error| format!("cannot set no_new_privs for the run: {error}"))?;
             }
+            Some(ENDS_WITH_GUARDIAN) => end_with_guardian()?,
             Some("--") => break,
             _ => return Err(format!("--launch does not know {}", word.display())),
         }
@@ -135,6 +138,15 @@ fn become_program(mut words: impl Iterator<Item = OsString>) -> Result<std::conv
     command.args(words).env_clear().envs(environment(std::env::vars_os()));
     let error = command.exec();
     Err(format!("start {}: {error}", program.display()))
+}
+
+/// Lets the kernel interrupt this process when the guardian dies. Its children do not inherit that.
+fn end_with_guardian() -> Result<(), String> {
+    set_parent_process_death_signal(Some(Signal::INT))
+        .map_err(|error| format!("cannot tie the run to its guardian: {error}"))?;
+    // The guardian leads the session. If it has died already, this process has another parent.
+    let guardian: Option<Pid> = getsid(None).ok();
+    if getppid() == guardian { Ok(()) } else { Err("the guardian has died".to_owned()) }
 }
 
 /// Sets the groups first, then all three user ids, so that no right of the agent is left. This process has only one
@@ -162,11 +174,14 @@ mod tests {
     #[test]
     fn a_plain_run_needs_its_directory_only_and_a_user_comes_through_the_words() {
         let plain = words(&Launch::default(), Path::new("/d"), &[], 7);
-        assert_eq!(plain, ["guardian", "--launch", "--report", "7", "--directory", "/d", "--"]);
+        assert_eq!(plain, ["guardian", "--launch", "--report", "7", "--directory", "/d", "--ends-with-guardian", "--"]);
         let given = User { uid: 1000, gid: 100, groups: vec![100, 27] };
         let launch = Launch { user: Some(given.clone()), no_new_privs: true, bounds: Bounds::default() };
         let words = words(&launch, Path::new("/d"), &[PathBuf::from("/c")], 7);
-        assert_eq!(words[6..], ["--cgroup", "/c", "--user", "1000:100:100,27", "--no-new-privs", "--"]);
+        assert_eq!(
+            words[6..],
+            ["--cgroup", "/c", "--user", "1000:100:100,27", "--no-new-privs", "--ends-with-guardian", "--"]
+        );
         assert_eq!(user(&words[9]), Some(given));
         assert_eq!(user(OsStr::new("1:2:")), Some(User { uid: 1, gid: 2, groups: Vec::new() }));
         for bad in ["", "1:2", "x:1:", "1:2:a", "-1:1:"] {

@@ -18,6 +18,7 @@ use rustix::process::{Pid, Signal, WaitOptions, getpid, waitpid};
 use super::cgroup::Cgroup;
 use super::clock;
 use super::launch;
+use super::leftovers::RecordedRun;
 use super::message::RunKey;
 use super::signals;
 use super::tree::{self, Members, Proc, Table, Tree};
@@ -45,6 +46,11 @@ impl KnownRun {
     /// A run that may have been started.
     pub(super) fn perhaps(grace: Duration) -> Self {
         Self { main: None, cgroup: None, grace }
+    }
+
+    /// Its line in the record.
+    pub(super) fn recorded(&self, run: &RunKey) -> RecordedRun {
+        RecordedRun { id: run.id(), main: self.main.map(|main| (main.pid, main.start)), cgroup: self.cgroup.clone() }
     }
 }
 
@@ -128,10 +134,12 @@ fn is_guardian(pid: i32) -> bool {
     words.next() == Some(b"guardian") && words.next() != Some(launch::LAUNCH.as_bytes())
 }
 
+/// Interrupts the process group of each run. The kernel has done that for its first process, and Terraform would take a
+/// second signal as "abort".
 fn interrupt(runs: &BTreeMap<RunKey, KnownRun>, left: &[Proc]) {
     for main in runs.values().filter_map(|known| known.main) {
-        if left.iter().any(|process| process.group == main.pid) {
-            signals::send_group(main.pid, Signal::INT);
+        for process in left.iter().filter(|process| process.group == main.pid && process.pid != main.pid) {
+            signals::send(process, Signal::INT);
         }
     }
 }

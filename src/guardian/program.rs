@@ -92,7 +92,7 @@ mod tests {
         };
         let server = names(&dir.join("server")).into_iter().map(|name| format!("server/{name}"));
         // These are the agent's side.
-        let agents = ["client.rs", "orphans.rs", "program.rs"];
+        let agents = ["client.rs", "leftovers.rs", "orphans.rs", "program.rs", "reaper.rs"];
         let here = names(&dir).into_iter().filter(|name| !agents.contains(&name.as_str()));
         for file in server.chain(here) {
             assert!(own.contains(&format!("include_bytes!(\"{file}\")")), "{file} is not part of BUILT_FROM");

@@ -61,7 +61,7 @@ impl Execution {
         runs: mpsc::Receiver<Forwarded>,
     ) -> Result<(Self, RunChannels), StartError> {
         let (guardian, guardian_notices) = match settings.cluster.role {
-            AgentRole::Agent => Guardian::start(&settings.runs.exe)
+            AgentRole::Agent => Guardian::start_recorded(&settings.runs.exe, &settings.storage.data_dir)
                 .map_err(|source| StartError::Guardian { exe: settings.runs.exe.clone(), source })?,
             AgentRole::Witness => Guardian::none(),
         };

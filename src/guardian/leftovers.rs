@@ -1,0 +1,241 @@
+//! Ends the runs that an agent and its guardian left when both were killed.
+//!
+//! The agent lists its current runs in a file of its data directory, the *record*. The `reaper` reads it as soon as both
+//! are dead, and the next agent reads it again before it votes. The file is never synced: if the machine stops, so do the
+//! runs.
+//!
+//! The processes have no common ancestor any more. A process belongs to a run if it is the run's first one, is in its
+//! cgroup, or has its id in the environment. Then its descendants and the rest of the guardian's session belong to it too.
+//! A process id alone proves nothing, because it may have been used again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+use std::thread;
+use std::time::Duration;
+
+use rustix::process::{Signal, getpid};
+use uuid::Uuid;
+
+use super::cgroup::{self, Cgroup};
+use super::tree::{self, Proc, Table};
+use super::{clock, signals};
+
+/// The beginning of the name of a record. Each guardian has its own, because it may outlive the start of the next agent.
+const PREFIX: &str = "guardian-";
+/// Ends the text of a record. A longer, earlier text may follow.
+const END: &str = "end";
+/// A process that lasts longer than this hangs in the kernel, or belongs to another user.
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The id of a process and the time of its start.
+pub(super) type ProcessId = (i32, u64);
+
+/// The runs of one guardian.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Record {
+    pub(super) guardian: ProcessId,
+    pub(super) runs: Vec<RecordedRun>,
+}
+
+/// A run that the guardian was asked to start.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct RecordedRun {
+    pub(super) id: Uuid,
+    pub(super) main: Option<ProcessId>,
+    pub(super) cgroup: Option<String>,
+}
+
+/// Kills what the runs of dead guardians of this data directory left, and returns the number of processes. A guardian
+/// that lives ends its runs itself, with their grace. Blocks.
+///
+/// # Errors
+/// A record or `/proc` cannot be read, or a process cannot be killed.
+pub fn end_leftovers(data_dir: &Path) -> io::Result<usize> {
+    let mut killed = 0;
+    for entry in fs::read_dir(data_dir)? {
+        let entry = entry?;
+        if !entry.file_name().to_string_lossy().starts_with(PREFIX) || !entry.file_type()?.is_file() {
+            continue;
+        }
+        if let Some(record) = Record::parse(&fs::read(entry.path())?) {
+            let (pid, start) = record.guardian;
+            if let Some(guardian) = tree::proc(pid).filter(|process| process.start == start && !process.zombie) {
+                // A stopped guardian would end nothing.
+                signals::send(&guardian, Signal::CONT);
+                continue;
+            }
+            killed += record.kill()?;
+        }
+        // A record that stays names only processes that are gone.
+        drop(fs::remove_file(entry.path()));
+    }
+    Ok(killed)
+}
+
+impl Record {
+    /// Creates the empty file for this record.
+    pub(super) fn create(&self, data_dir: &Path) -> io::Result<File> {
+        let (pid, start) = self.guardian;
+        let path = data_dir.join(format!("{PREFIX}{pid}-{start}"));
+        OpenOptions::new().read(true).write(true).create(true).truncate(true).mode(0o600).open(path)
+    }
+
+    /// A line for the guardian, and one for each run.
+    pub(super) fn text(&self) -> String {
+        let mut text = format!("{} {}\n", self.guardian.0, self.guardian.1);
+        for RecordedRun { id, main, cgroup } in &self.runs {
+            let (pid, start) = main.unwrap_or_default();
+            writeln!(text, "{id} {pid} {start} {}", cgroup.as_deref().unwrap_or_default()).ok();
+        }
+        text + END + "\n"
+    }
+
+    /// Skips the lines that cannot be read: the writer may have been killed in the middle.
+    pub(super) fn parse(bytes: &[u8]) -> Option<Self> {
+        let text = String::from_utf8_lossy(bytes);
+        let mut lines = text.lines().take_while(|line| *line != END);
+        let (pid, start) = lines.next()?.split_once(' ')?;
+        let run = |line: &str| {
+            let mut words = line.splitn(4, ' ');
+            let id = words.next()?.parse().ok()?;
+            let main: ProcessId = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
+            let cgroup = words.next().filter(|path| !path.is_empty()).map(str::to_owned);
+            Some(RecordedRun { id, main: (main.0 != 0).then_some(main), cgroup })
+        };
+        Some(Self { guardian: (pid.parse().ok()?, start.parse().ok()?), runs: lines.filter_map(run).collect() })
+    }
+
+    /// Kills all processes of the runs, and returns their number. They get no grace: it may have begun long ago, and
+    /// nobody would take their output or their state.
+    pub(super) fn kill(&self) -> io::Result<usize> {
+        if self.runs.is_empty() {
+            return Ok(0);
+        }
+        let (own, begun) = (getpid().as_raw_nonzero().get(), clock::now());
+        let mut killed = BTreeSet::new();
+        let mut was_empty = false;
+        loop {
+            let mut table = tree::table()?;
+            table.remove(&own);
+            let cgroups = self.cgroups(&table);
+            let in_cgroups: BTreeSet<i32> = cgroups.iter().flat_map(Cgroup::pids).collect();
+            let has_id = |pid| tree::run_id(pid).is_some_and(|id| self.runs.iter().any(|run| run.id == id));
+            let left = self.find(&table, |process| {
+                killed.contains(&(process.pid, process.start))
+                    || in_cgroups.contains(&process.pid)
+                    || has_id(process.pid)
+            });
+            // One reading can miss a process that forks and exits meanwhile.
+            if left.is_empty() && was_empty {
+                cgroups.iter().for_each(Cgroup::remove);
+                return Ok(killed.len());
+            }
+            was_empty = left.is_empty();
+            if !was_empty && clock::now().since(begun) >= KILL_TIMEOUT {
+                let pids: Vec<String> = left.iter().map(|process| process.pid.to_string()).collect();
+                return Err(io::Error::other(format!("the processes {} cannot be killed: end them", pids.join(", "))));
+            }
+            if !was_empty && !in_cgroups.contains(&own) {
+                cgroups.iter().for_each(Cgroup::kill);
+            }
+            for process in left {
+                signals::send(&process, Signal::KILL);
+                killed.insert((process.pid, process.start));
+            }
+            thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Whether another process has the guardian's id now. Then the session and the cgroups of that number are not ours.
+    fn is_id_reused(&self, table: &Table) -> bool {
+        table.get(&self.guardian.0).is_some_and(|process| process.start != self.guardian.1)
+    }
+
+    fn cgroups(&self, table: &Table) -> Vec<Cgroup> {
+        let prefix = format!("{}{}-", cgroup::PREFIX, self.guardian.0);
+        let is_ours = |path: &&str| {
+            !self.is_id_reused(table) && path.rsplit('/').next().is_some_and(|name| name.starts_with(&prefix))
+        };
+        self.runs.iter().filter_map(|run| run.cgroup.as_deref()).filter(is_ours).map(Cgroup::at).collect()
+    }
+
+    /// The living processes of the runs. `is_marked`: the process is known to belong to one.
+    fn find(&self, table: &Table, is_marked: impl Fn(&Proc) -> bool) -> Vec<Proc> {
+        let (session, since) = self.guardian;
+        let in_session = |process: &Proc| process.session == session && !self.is_id_reused(table);
+        let is_main = |process: &Proc| self.runs.iter().any(|run| run.main == Some((process.pid, process.start)));
+        let later = || table.values().filter(|process| process.start >= since);
+        let mut open: Vec<&Proc> =
+            later().filter(|process| in_session(process) && is_main(process) || is_marked(process)).collect();
+        if open.iter().any(|process| in_session(process)) {
+            open.extend(later().filter(|process| in_session(process)));
+        }
+        let mut found = BTreeMap::new();
+        while let Some(process) = open.pop() {
+            if found.insert(process.pid, *process).is_none() {
+                open.extend(later().filter(|child| child.parent == process.pid));
+            }
+        }
+        found.into_values().filter(|process| !process.zombie).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Guardian 10 with one run, whose first process is 11.
+    fn record() -> Record {
+        let cgroup = Some("/sys/fs/cgroup/a b/quorate-10-1".to_owned());
+        Record {
+            guardian: (10, 100),
+            runs: vec![RecordedRun { id: Uuid::from_u128(1), main: Some((11, 110)), cgroup }],
+        }
+    }
+
+    /// Each process is its id, its parent, its session and its start.
+    fn table(processes: &[(i32, i32, i32, u64)]) -> Table {
+        let process = |&(pid, parent, session, start): &(i32, i32, i32, u64)| {
+            (pid, Proc { pid, parent, group: session, session, start, zombie: false })
+        };
+        processes.iter().map(process).collect()
+    }
+
+    fn found(processes: &[(i32, i32, i32, u64)], marked: &[i32]) -> Vec<i32> {
+        let left = record().find(&table(processes), |process| marked.contains(&process.pid));
+        left.iter().map(|process| process.pid).collect()
+    }
+
+    #[test]
+    fn a_record_is_read_as_written_also_over_a_longer_one() {
+        let mut longer = record();
+        longer.runs.push(RecordedRun { id: Uuid::from_u128(2), main: None, cgroup: None });
+        assert_eq!(Record::parse(longer.text().as_bytes()), Some(longer.clone()));
+        let shorter = Record { runs: Vec::new(), ..record() };
+        let over = shorter.text() + &longer.text()[shorter.text().len()..];
+        assert_eq!(Record::parse(over.as_bytes()), Some(shorter));
+        assert_eq!(Record::parse(b""), None);
+    }
+
+    #[test]
+    fn a_run_has_its_session_its_marked_processes_and_their_descendants() {
+        let (main, orphan, daemon, child) = ((11, 1, 10, 110), (12, 1, 10, 120), (13, 1, 13, 130), (14, 13, 14, 140));
+        let stranger = (15, 1, 15, 150);
+        assert_eq!(found(&[main, orphan, daemon, child, stranger], &[13]), [11, 12, 13, 14]);
+    }
+
+    #[test]
+    fn numbers_that_others_have_got_since_kill_nobody() {
+        let nobody: [i32; 0] = [];
+        assert_eq!(found(&[(11, 1, 10, 900), (12, 1, 10, 901)], &[]), nobody, "a daemon whose leader has ended");
+        let after_reboot = [(10, 1, 10, 101), (11, 10, 10, 110)];
+        assert_eq!(found(&after_reboot, &[]), nobody);
+        assert!(record().cgroups(&table(&after_reboot)).is_empty());
+        assert_eq!(record().cgroups(&table(&[])).len(), 1);
+    }
+}
