@@ -24,15 +24,13 @@ pub fn stored_id(path: &Path) -> Option<MemberId> {
     Store::owner(path).ok().flatten()
 }
 
-/// Checks that gossip and the control connections could listen, and that there is an address to advertise.
+/// Checks that gossip and the control connections could listen.
 pub fn network(bind: SocketAddr, advertise: Option<SocketAddr>) -> Result<(), StartError> {
+    let bind = if advertise.is_some() { address::to_bind(bind, advertise, &[]) } else { bind };
     let refused = |what| move |source| StartError::Bind { addr: bind, what, source };
     gossip::bind(bind).map_err(refused("gossip (UDP)"))?;
     TcpListener::bind(bind).map_err(refused("control (TCP)"))?;
-    match advertise.or_else(|| address::advertised(bind, &[])) {
-        Some(_) => Ok(()),
-        None => Err(StartError::Advertise(bind)),
-    }
+    Ok(())
 }
 
 /// Checks that this directory exists or can be created, so that runs can have their directories in it.

@@ -99,6 +99,14 @@ pub(super) fn one_line(mut value: Value) -> String {
     format!("{value}\n")
 }
 
+/// The addresses at which members do not answer.
+fn unanswered(cluster: &Cluster) -> Option<String> {
+    let own = cluster.members.iter().find(|member| member.id == cluster.observed_by)?;
+    let down = cluster.members.iter().filter(|member| member.state == "down" && !member.gossip_address.is_empty());
+    let down: Vec<String> = down.map(|member| format!("{} at {}", member.id, member.gossip_address)).collect();
+    (!down.is_empty()).then(|| format!("this agent at {} gets no answer from {}", own.gossip_address, down.join(", ")))
+}
+
 fn render(
     cluster: &Cluster,
     tasks: &Result<ClusterTasksBody, String>,
@@ -117,6 +125,10 @@ fn render(
     let executors = tasks.as_ref().map_or(&[][..], |tasks| &tasks.executors);
     screen.text.push_str(&members(cluster, executors, now).render(color));
     screen.text.push('\n');
+    // Without a leader, the reason names these addresses.
+    if let Some(text) = unanswered(cluster).filter(|_| cluster.leader.is_some()) {
+        screen.line("Down", Style::Warn, &text);
+    }
     for (agent, differs) in tasks.iter().flat_map(|tasks| &tasks.differences) {
         let list: Vec<String> = differs.iter().map(|(task, how)| format!("{task} {}", how.as_str())).collect();
         let text = format!("the configuration files of {agent} differ from the leader's: {}", list.join(", "));
@@ -198,7 +210,9 @@ struct StatusOutput {
 impl StatusOutput {
     /// Writes a name and its text. The text is wrapped in its own column.
     fn line(&mut self, name: &str, style: Style, text: &str) {
-        for (number, line) in wrap(&clean(text), WIDTH - INDENT, 4).iter().enumerate() {
+        // The reason why nobody leads ends with the addresses and the advice.
+        let most = if name == "Leader" { 12 } else { 4 };
+        for (number, line) in wrap(&clean(text), WIDTH - INDENT, most).iter().enumerate() {
             let name = if number == 0 { name } else { "" };
             let painted = self.color.apply(style, line);
             let name = self.color.apply(Style::Head, &format!("{name:INDENT$}"));

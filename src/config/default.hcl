@@ -222,8 +222,8 @@ driver "terraform" {
 #:       # (or encrypt = "none") the default is "0.0.0.0:8559".
 #:       bind = "127.0.0.1:8559"
 #:
-#:       # The address that other agents use. Default: bind; if that is 0.0.0.0, the first address of this machine that
-#:       # is not loopback. Needed behind address translation.
+#:       # The address that other agents use. Default: bind; if that is 0.0.0.0, the address of this machine that
+#:       # leads to the seeds. Needed behind address translation.
 #:       # advertise = "10.0.0.1:8559"
 #:
 #:       # Seeds: agents to contact at start. List all founders, including this agent, and write the same list on each.

@@ -41,7 +41,7 @@ use encoding::{Renewals, control_bytes};
 use leadership::registers::Registers;
 use leadership::{Leadership, Leaderships, Peer, Released, Rules};
 pub use lease::Lease;
-use membership::Membership;
+use membership::{Membership, Routes};
 use missing::MissingVoters;
 pub use output::{Event, Output, Ticket, WriteId};
 pub use settings::Settings;
@@ -86,7 +86,8 @@ pub struct Cluster {
     settings: Settings,
     membership: Membership,
     leadership: Leadership,
-    own_addr: SocketAddr,
+    /// The addresses of the seeds, as they resolved.
+    seeds: BTreeMap<String, Vec<SocketAddr>>,
     peers: BTreeMap<MemberId, Peer>,
     missing: MissingVoters,
     contact: Contact,
@@ -149,7 +150,7 @@ impl Cluster {
             settings,
             membership,
             leadership,
-            own_addr,
+            seeds: BTreeMap::new(),
             peers: BTreeMap::new(),
             missing,
             contact: Contact::new(now.mono),
@@ -174,6 +175,7 @@ impl Cluster {
     /// Handles a decrypted control message from a datagram or a frame. `from` is the address for answers.
     pub fn handle_control(&mut self, from: SocketAddr, bytes: &[u8], now: Now) -> Result<(), MessageError> {
         let message: Message = codec::decode_frame(bytes)?;
+        let from = self.membership.sender_address(from, &message);
         if let Body::Renewed { epoch, round, .. } = message.body {
             self.renewals.handle_answer(from, epoch, round);
         }
@@ -194,17 +196,31 @@ impl Cluster {
         let durable = self.leadership.durable();
         let promised = durable.promised.as_ref().filter(|promise| promise.epoch == renewal.epoch);
         let message = promised.and_then(|promise| renewal.expand(durable.cluster, &promise.holder));
-        self.leadership.handle_message(from, message.ok_or(MessageError::NotPromised)?, now);
+        let message = message.ok_or(MessageError::NotPromised)?;
+        self.leadership.handle_message(self.membership.sender_address(from, &message), message, now);
         self.settle(now);
         Ok(())
     }
 
     /// Sets the addresses of the configured seeds. Call this regularly, because names may resolve later or differently.
     pub fn handle_seeds(&mut self, seeds: BTreeMap<String, Vec<SocketAddr>>, now: Now) {
-        let addrs = seeds.values().flatten().copied().collect();
-        self.membership.handle_seeds(addrs, now);
-        self.leadership.handle_seeds(seeds, self.own_addr, now);
+        self.seeds = seeds;
+        self.pass_seeds_on(now);
         self.settle(now);
+    }
+
+    /// Sets the addresses that this agent may advertise. Call this regularly: the choice among them is made here.
+    pub fn handle_routes(&mut self, routes: Routes, now: Now) {
+        if self.membership.handle_routes(routes, now) {
+            self.pass_seeds_on(now);
+        }
+        self.settle(now);
+    }
+
+    fn pass_seeds_on(&mut self, now: Now) {
+        let seeds = self.membership.with_own_address(&self.seeds);
+        self.membership.handle_seeds(seeds.values().flatten().copied().collect(), now);
+        self.leadership.handle_seeds(seeds, self.membership.advertised(), now);
     }
 
     /// Adds addresses remembered from before the last restart.

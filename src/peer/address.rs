@@ -1,20 +1,121 @@
-//! Finds the address that other agents use when this agent listens on all addresses, and explains why it cannot listen
-//! on an address.
+//! Asks the machine for the addresses under which this agent can be reached, and explains why it cannot listen on one.
+//! The core chooses among them (`membership/own_address.rs`).
+//!
+//! Nothing is sent: connecting a UDP socket only asks the routing table.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-/// The address to advertise. This is the bound address, unless that is "any". Then it is the address from which this
-/// machine would send to a seed, or else to the Internet. Nothing is sent: connecting a UDP socket only asks the
-/// routing table.
-pub fn advertised(bind: SocketAddr, seeds: &[SocketAddr]) -> Option<SocketAddr> {
-    if !bind.ip().is_unspecified() {
-        return Some(bind);
+use tokio::net::{TcpListener, TcpSocket};
+
+use crate::cluster::membership::{Routes, has_family};
+
+/// Addresses for documentation. No host has them, so they ask for the default routes.
+const WORLD_V4: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
+const WORLD_V6: SocketAddr = SocketAddr::new(IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 1)), 9);
+/// Most members whose routes are asked for.
+const MEMBERS_MAX: usize = 16;
+const BACKLOG: u32 = 1024;
+
+/// How this agent listens.
+#[derive(Debug, Clone, Copy)]
+pub struct Listener {
+    /// The address of its sockets.
+    pub bound: SocketAddr,
+    /// The configured address for other agents.
+    pub advertise: Option<SocketAddr>,
+    /// Whether the API listens on all addresses.
+    pub api_follows: bool,
+}
+
+impl Listener {
+    /// The address to advertise at the start. Without any route it is on the loopback, until a route appears.
+    pub fn first_address(&self, routes: &Routes) -> SocketAddr {
+        let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, self.bound.port()));
+        self.configured().or_else(|| routes.candidates().next()).unwrap_or(loopback)
     }
-    // TEST-NET-1: never a real host, so this asks for the default route.
-    let world = SocketAddr::from(([192, 0, 2, 1], 9));
-    let targets = seeds.iter().filter(|seed| !seed.ip().is_loopback()).chain([&world]).chain(seeds);
-    targets.copied().find_map(source_towards).map(|ip| SocketAddr::new(ip, bind.port()))
+
+    /// The present routes to these seeds and members.
+    pub fn routes(&self, seeds: &[SocketAddr], members: &[SocketAddr]) -> Routes {
+        self.routes_on(&Kernel, seeds, members)
+    }
+
+    fn configured(&self) -> Option<SocketAddr> {
+        self.advertise.or((!self.bound.ip().is_unspecified()).then_some(self.bound))
+    }
+
+    fn routes_on(&self, machine: &impl Machine, seeds: &[SocketAddr], members: &[SocketAddr]) -> Routes {
+        let bound = self.bound;
+        let is_own = |seed: &SocketAddr| {
+            let on_all = bound.ip().is_unspecified() && seed.port() == bound.port() && has_family(bound, *seed);
+            *seed == bound || on_all && machine.has(seed.ip())
+        };
+        let (own, remote): (Vec<SocketAddr>, Vec<SocketAddr>) = seeds.iter().copied().partition(is_own);
+        let mut routes =
+            Routes { own_seeds: own.iter().copied().collect(), api_follows: self.api_follows, ..Routes::fixed(bound) };
+        if self.configured().is_some() {
+            return routes;
+        }
+        let sources = |targets: &[SocketAddr]| -> Vec<SocketAddr> {
+            let targets = targets.iter().filter(|target| has_family(bound, **target) && !target.ip().is_loopback());
+            let sources = targets.filter_map(|target| machine.source_towards(*target));
+            sources.map(|ip| SocketAddr::new(ip, bound.port())).collect()
+        };
+        // The others use the address that `join` has for this agent. But its name may have addresses in several networks.
+        let to_remote = sources(&remote);
+        let on_their_way = own.iter().filter(|addr| to_remote.contains(addr));
+        routes.by_seeds = usable(on_their_way.chain(&own).chain(&to_remote), &[]);
+        routes.others = usable(sources(&members[..members.len().min(MEMBERS_MAX)]).iter(), &routes.by_seeds);
+        if routes.candidates().next().is_none() {
+            routes.others = usable(sources(&[WORLD_V4, WORLD_V6]).iter(), &[]);
+        }
+        routes
+    }
+}
+
+/// Those of the addresses that other machines can use, each once and without the `known` ones.
+fn usable<'a>(addrs: impl Iterator<Item = &'a SocketAddr>, known: &[SocketAddr]) -> Vec<SocketAddr> {
+    let mut found = Vec::new();
+    for addr in addrs {
+        // Gossip does not carry the interface that such an address needs.
+        let is_link_local = matches!(addr.ip(), IpAddr::V6(ip) if ip.is_unicast_link_local());
+        if !addr.ip().is_loopback() && !is_link_local && !known.contains(addr) && !found.contains(addr) {
+            found.push(*addr);
+        }
+    }
+    found
+}
+
+/// The address to listen on. `0.0.0.0` becomes `[::]`, which has both families, if the cluster uses only IPv6.
+pub fn to_bind(bind: SocketAddr, advertise: Option<SocketAddr>, seeds: &[SocketAddr]) -> SocketAddr {
+    to_bind_on(&Kernel, bind, advertise, seeds)
+}
+
+fn to_bind_on(
+    machine: &impl Machine,
+    bind: SocketAddr,
+    advertise: Option<SocketAddr>,
+    seeds: &[SocketAddr],
+) -> SocketAddr {
+    let remote: Vec<SocketAddr> = seeds.iter().copied().filter(|seed| !seed.ip().is_loopback()).collect();
+    let has_route = |target: &SocketAddr| machine.source_towards(*target).is_some();
+    let needs_v6 = || match advertise {
+        Some(advertise) => advertise.is_ipv6(),
+        None if remote.is_empty() => !has_route(&WORLD_V4) && has_route(&WORLD_V6),
+        None => remote.iter().any(has_route) && !remote.iter().any(|seed| seed.is_ipv4() && has_route(seed)),
+    };
+    if bind.ip() == Ipv4Addr::UNSPECIFIED && needs_v6() { (Ipv6Addr::UNSPECIFIED, bind.port()).into() } else { bind }
+}
+
+/// Listens for control connections. `[::]` includes IPv4, whatever the default of the machine is.
+pub fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    if addr.is_ipv6() {
+        socket2::SockRef::from(&socket).set_only_v6(false)?;
+    }
+    socket.set_reuseaddr(true)?;
+    socket.bind(addr)?;
+    socket.listen(BACKLOG)
 }
 
 /// The likely reason why it is not possible to listen on an address, as the end of a sentence; empty: unknown.
@@ -26,29 +127,106 @@ pub fn listen_hint(error: &io::Error) -> &'static str {
     }
 }
 
-fn source_towards(target: SocketAddr) -> Option<IpAddr> {
-    let any: SocketAddr = if target.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0_u16; 8], 0).into() };
-    let socket = UdpSocket::bind(any).ok()?;
+/// The addresses and routes of a machine.
+trait Machine {
+    /// The address from which it would send to `target`.
+    fn source_towards(&self, target: SocketAddr) -> Option<IpAddr>;
+    /// Whether this is one of its addresses.
+    fn has(&self, ip: IpAddr) -> bool;
+}
+
+struct Kernel;
+
+impl Machine for Kernel {
+    fn source_towards(&self, target: SocketAddr) -> Option<IpAddr> {
+        let any: IpAddr = if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+        connected(any, target).filter(|ip| !ip.is_unspecified())
+    }
+
+    /// A bind alone proves nothing: with `ip_nonlocal_bind`, which is usual beside keepalived, every address can be bound.
+    fn has(&self, ip: IpAddr) -> bool {
+        let target = SocketAddr::new(ip, WORLD_V4.port());
+        let source = if ip.is_ipv4() { connected(ip, target) } else { self.source_towards(target) };
+        source == Some(ip)
+    }
+}
+
+fn connected(from: IpAddr, target: SocketAddr) -> Option<IpAddr> {
+    let socket = UdpSocket::bind((from, 0)).ok()?;
     socket.connect(target).ok()?;
-    let ip = socket.local_addr().ok()?.ip();
-    (!ip.is_unspecified()).then_some(ip)
+    Some(socket.local_addr().ok()?.ip())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_bound_address_is_advertised_as_it_is() {
-        let bind = "127.0.0.1:8559".parse().unwrap();
-        assert_eq!(advertised(bind, &[]), Some(bind));
+    /// A machine with these addresses. Each route is the beginning of its targets and its source; the first one wins.
+    struct Fake(&'static [&'static str], &'static [(&'static str, &'static str)]);
+
+    impl Machine for Fake {
+        fn source_towards(&self, target: SocketAddr) -> Option<IpAddr> {
+            let route = self.1.iter().find(|(prefix, _)| target.to_string().starts_with(prefix));
+            route.map(|(_, source)| source.parse().unwrap())
+        }
+
+        fn has(&self, ip: IpAddr) -> bool {
+            self.0.contains(&ip.to_string().as_str())
+        }
+    }
+
+    /// Two IPv4 networks, the second with the default route; a secondary address; IPv6.
+    const HOST: Fake = Fake(
+        &["10.1.0.1", "10.1.0.101", "172.30.0.1", "fd00::1"],
+        &[("10.1.", "10.1.0.1"), ("[", "fd00::1"), ("", "172.30.0.1")],
+    );
+    const ONLY_V6: Fake = Fake(&["fd00::1"], &[("[", "fd00::1")]);
+
+    fn addrs(ips: &[&str]) -> Vec<SocketAddr> {
+        ips.iter().map(|ip| SocketAddr::new(ip.parse().unwrap(), 8559)).collect()
+    }
+
+    fn listener(bind: &str) -> Listener {
+        Listener { bound: addrs(&[bind])[0], advertise: None, api_follows: false }
+    }
+
+    #[track_caller]
+    fn check(bind: &str, seeds: &[&str], expected: &[&str]) {
+        let routes = listener(bind).routes_on(&HOST, &addrs(seeds), &[]);
+        assert_eq!(routes.candidates().collect::<Vec<_>>(), addrs(expected));
     }
 
     #[test]
-    fn any_is_replaced_by_the_address_towards_a_seed() {
-        let found = advertised("0.0.0.0:8559".parse().unwrap(), &["127.0.0.1:1".parse().unwrap()]).unwrap();
-        assert_eq!(found.port(), 8559);
-        assert!(!found.ip().is_unspecified());
+    fn the_seeds_decide_and_without_them_the_default_route() {
+        check("0.0.0.0", &["10.1.0.2"], &["10.1.0.1"]);
+        check("0.0.0.0", &["10.1.0.2", "10.1.0.101"], &["10.1.0.101", "10.1.0.1"]);
+        check("0.0.0.0", &["172.30.0.1", "10.1.0.1", "10.1.0.2"], &["10.1.0.1", "172.30.0.1"]);
+        check("0.0.0.0", &["127.0.1.1"], &["172.30.0.1"]);
+    }
+
+    #[test]
+    fn only_addresses_on_which_the_agent_listens_are_possible() {
+        check("0.0.0.0", &["fd00::1", "fd00::2", "10.1.0.2"], &["10.1.0.1"]);
+        check("::", &["fd00::2", "10.1.0.2"], &["fd00::1", "10.1.0.1"]);
+        let bound = listener("10.1.0.101");
+        let routes = bound.routes_on(&HOST, &addrs(&["10.1.0.1", "10.1.0.2"]), &[]);
+        assert_eq!((bound.first_address(&routes), routes), (bound.bound, Routes::fixed(bound.bound)));
+    }
+
+    #[test]
+    fn without_any_route_an_agent_begins_on_the_loopback_and_learns_from_members() {
+        let (isolated, any) = (Fake(&["10.1.0.1"], &[("10.1.", "10.1.0.1")]), listener("0.0.0.0"));
+        assert!(any.first_address(&any.routes_on(&isolated, &[], &[])).ip().is_loopback());
+        assert_eq!(any.routes_on(&isolated, &[], &addrs(&["10.1.0.2"])).others, addrs(&["10.1.0.1"]));
+    }
+
+    #[test]
+    fn ipv6_is_added_only_where_ipv4_cannot_work() {
+        let any = addrs(&["0.0.0.0"])[0];
+        let adds = |machine: &Fake, seeds: &[&str]| to_bind_on(machine, any, None, &addrs(seeds)).is_ipv6();
+        assert!(adds(&HOST, &["fd00::2"]) && adds(&ONLY_V6, &[]) && adds(&ONLY_V6, &["fd00::2", "10.1.0.2"]));
+        assert!(!adds(&HOST, &["fd00::2", "10.1.0.2"]) && !adds(&HOST, &[]));
+        assert!(to_bind_on(&HOST, any, Some(addrs(&["fd00::1"])[0]), &[]).is_ipv6());
     }
 
     #[test]

@@ -103,7 +103,7 @@ struct Shared {
     keys: TrafficKeys,
     inbound: InboundLimits,
     metrics: Arc<Metrics>,
-    own: SocketAddr,
+    own: watch::Receiver<SocketAddr>,
     outbound: Outbound,
     handlers: Handlers,
     blobs: store::Blobs,
@@ -142,7 +142,7 @@ pub struct Dependencies {
     /// The keys for the connections.
     pub keys: TrafficKeys,
     /// The gossip address that others know.
-    pub own: SocketAddr,
+    pub own: watch::Receiver<SocketAddr>,
     /// To the core.
     pub commands: mpsc::Sender<Command>,
     /// To the task that answers requests of other agents.
@@ -278,7 +278,9 @@ impl Control {
         if traffic == Traffic::Messages {
             set_peer_timeout(&stream, STALL_TIMEOUT);
         }
-        write(&mut stream, &mut channel, &Frame::Hello(self.shared.own)).await?;
+        let mut own = self.shared.own.clone();
+        let hello = Frame::Hello(*own.borrow_and_update());
+        write(&mut stream, &mut channel, &hello).await?;
         let mut buffer = vec![0; 16 * 1024];
         let mut is_used = true;
         // A caller that was cancelled has left its entry behind.
@@ -293,6 +295,10 @@ impl Control {
                     Some(frame) => write(&mut stream, &mut channel, &frame).await?,
                     None => is_used = false,
                 },
+                Ok(()) = own.changed() => {
+                    let hello = Frame::Hello(*own.borrow_and_update());
+                    write(&mut stream, &mut channel, &hello).await?;
+                }
                 Ok(()) = rings.changed() => {
                     Self::still_ours(by, &mut rings)?;
                     // The next frame uses the newest key.

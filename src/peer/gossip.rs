@@ -177,6 +177,7 @@ impl Core {
                 self.network.addresses.tell_known(self.cluster.view());
                 self.cluster.handle_seeds(seeds, now);
             }
+            Command::Routes(routes) => self.cluster.handle_routes(routes, now),
             Command::Ring(ring) => self.take_ring(ring),
             Command::Frame { from, bytes } => {
                 if let Err(error) = self.cluster.handle_control(from, &bytes, now) {

@@ -1,57 +1,158 @@
-//! Resolves the names of the configured seeds, again and again, because the answers can change. This runs beside the
-//! gossip thread, because the resolver blocks.
+//! Resolves the names of the configured seeds and reads the routes to them, again and again, because both can change.
+//! This runs beside the gossip thread, because the resolver blocks.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{sleep, timeout};
 use tracing::{debug, info};
 
+use super::address::Listener;
 use super::gossip::command::Command;
+use crate::clock;
+use crate::cluster::View;
+use crate::cluster::member::MemberState;
+use crate::cluster::membership::has_family;
 
-/// The first pause after a name did not resolve. It doubles up to [`REFRESH_INTERVAL`].
-const FIRST_RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// The pause when all names resolve.
+/// How long a name may delay the start of the agent.
+const START_TIMEOUT: Duration = Duration::from_secs(2);
+/// The shortest pause. It doubles up to [`REFRESH_INTERVAL`] while a name does not resolve.
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+/// The pause without a leader: all agents may have new addresses.
+const LEADERLESS_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause while a member is down.
+const INCOMPLETE_INTERVAL: Duration = Duration::from_secs(5);
+/// The pause when all is well.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 
+/// The addresses of those seeds that resolve at once.
+pub(crate) async fn at_start(seeds: &[String]) -> Vec<SocketAddr> {
+    let mut found = Vec::new();
+    for seed in seeds {
+        found.extend(timeout(START_TIMEOUT, look_up(seed)).await.unwrap_or_default());
+    }
+    found
+}
+
 /// Resolves the seeds regularly, for ever, and tells the core.
-pub(crate) async fn run(seeds: Vec<String>, commands: mpsc::Sender<Command>) {
-    let mut last: BTreeMap<String, Vec<SocketAddr>> = BTreeMap::new();
-    let mut wait = FIRST_RETRY_PAUSE;
+pub(crate) async fn run(
+    seeds: Vec<String>,
+    listener: Listener,
+    mut views: watch::Receiver<Arc<View>>,
+    commands: mpsc::Sender<Command>,
+) {
+    // In the order of the resolver, which begins with the family that this machine prefers.
+    let mut found: BTreeMap<String, Vec<SocketAddr>> = BTreeMap::new();
+    let mut told = BTreeMap::new();
+    let mut retry = PAUSE_MIN;
     loop {
-        let mut found = BTreeMap::new();
         let mut answered = true;
         for seed in &seeds {
-            let mut addrs = look_up(seed).await;
+            let addrs = of_own_family(look_up(seed).await, listener.bound);
+            let known = found.entry(seed.clone()).or_default();
             if addrs.is_empty() {
+                // If the name server fails, the last known addresses stay valid.
                 debug!(seed, "seed does not resolve now");
                 answered = false;
-                // If the name server fails, the last known addresses stay valid.
-                addrs = last.get(seed).cloned().unwrap_or_default();
+            } else {
+                *known = addrs;
             }
-            found.insert(seed.clone(), addrs);
         }
-        if found != last {
-            let known = found.values().filter(|addrs| !addrs.is_empty()).count();
+        let members = addresses(&views.borrow_and_update());
+        let all: Vec<SocketAddr> = found.values().flatten().copied().collect();
+        if commands.send(Command::Routes(listener.routes(&all, &members))).await.is_err() {
+            return;
+        }
+        let mut sorted = found.clone();
+        for addrs in sorted.values_mut() {
+            addrs.sort();
+            addrs.dedup();
+        }
+        if sorted != told {
+            let known = sorted.values().filter(|addrs| !addrs.is_empty()).count();
             info!(known, seeds = seeds.len(), "seeds looked up");
-            if commands.send(Command::Seeds(found.clone())).await.is_err() {
+            if commands.send(Command::Seeds(sorted.clone())).await.is_err() {
                 return;
             }
-            last = found;
-            wait = FIRST_RETRY_PAUSE;
+            told = sorted;
+            retry = PAUSE_MIN;
         }
-        wait = if answered { REFRESH_INTERVAL } else { (wait * 2).min(REFRESH_INTERVAL) };
-        tokio::time::sleep(wait).await;
+        retry = if answered { REFRESH_INTERVAL } else { (retry * 2).min(REFRESH_INTERVAL) };
+        pause(&mut views, &members, retry).await;
     }
 }
 
-async fn look_up(seed: &str) -> Vec<SocketAddr> {
-    if let Ok(addr) = seed.parse() {
-        return vec![addr];
+/// Waits for as long as the state of the cluster allows, or until the members have other addresses.
+async fn pause(views: &mut watch::Receiver<Arc<View>>, members: &[SocketAddr], longest: Duration) {
+    let begun = clock::now().mono;
+    sleep(PAUSE_MIN).await;
+    loop {
+        let view = views.borrow_and_update().clone();
+        let left = (begun + interval(&view).min(longest)).saturating_sub(clock::now().mono);
+        if left.is_zero() || addresses(&view) != members || !matches!(timeout(left, views.changed()).await, Ok(Ok(())))
+        {
+            return;
+        }
     }
-    let mut addrs: Vec<SocketAddr> = tokio::net::lookup_host(seed).await.map_or(Vec::new(), Iterator::collect);
-    addrs.sort();
-    addrs.dedup();
+}
+
+fn interval(view: &View) -> Duration {
+    if view.leader.is_none() {
+        LEADERLESS_INTERVAL
+    } else if view.members.iter().any(|member| member.state == MemberState::Down) {
+        INCOMPLETE_INTERVAL
+    } else {
+        REFRESH_INTERVAL
+    }
+}
+
+/// The addresses of the other members.
+fn addresses(view: &View) -> Vec<SocketAddr> {
+    let others = view.members.iter().filter(|member| member.id != view.observer && member.state != MemberState::Left);
+    others.map(|member| member.gossip_addr).filter(|addr| addr.port() != 0).collect()
+}
+
+/// The addresses to which this agent can send. If there are none, all stay, so that `status` can explain it.
+fn of_own_family(mut addrs: Vec<SocketAddr>, bound: SocketAddr) -> Vec<SocketAddr> {
+    if addrs.iter().any(|addr| has_family(bound, *addr)) {
+        addrs.retain(|addr| has_family(bound, *addr));
+    }
     addrs
+}
+
+async fn look_up(seed: &str) -> Vec<SocketAddr> {
+    let mut addrs: Vec<SocketAddr> = tokio::net::lookup_host(seed).await.map_or(Vec::new(), Iterator::collect);
+    for addr in &mut addrs {
+        addr.set_ip(addr.ip().to_canonical());
+    }
+    addrs
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::samples::view;
+
+    #[test]
+    fn seeds_are_looked_up_sooner_while_something_is_missing() {
+        let led = |state| {
+            let view = view(1, &[("a", MemberState::Alive), ("b", state)]);
+            View { leader: Some(view.observer.clone()), ..view }
+        };
+        assert_eq!(interval(&led(MemberState::Alive)), REFRESH_INTERVAL);
+        assert_eq!(interval(&led(MemberState::Down)), INCOMPLETE_INTERVAL);
+        assert_eq!(interval(&View { leader: None, ..led(MemberState::Alive) }), LEADERLESS_INTERVAL);
+    }
+
+    #[test]
+    fn a_name_with_both_families_is_one_seed_for_an_agent_with_one() {
+        let [v4, v6, any_v4, any_v6] =
+            ["10.0.0.1:1", "[fd00::1]:1", "0.0.0.0:1", "[::]:1"].map(|text| text.parse::<SocketAddr>().unwrap());
+        assert_eq!(of_own_family(vec![v6, v4], any_v4), [v4]);
+        assert_eq!(of_own_family(vec![v6, v4], any_v6), [v6, v4]);
+        assert_eq!(of_own_family(vec![v6], any_v4), [v6]);
+    }
 }

@@ -8,17 +8,18 @@ use quorate_proto::identity::Versions;
 use quorate_proto::message::Value;
 use quorate_proto::seal::Sealers;
 use quorate_proto::{Identity, Stamp};
-use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
 
-use super::start::{Seeds, StartError, advertise, software};
+use super::start::{Seeds, StartError, software};
 use crate::agent::keyring;
 use crate::agent::settings::Settings;
 use crate::clock;
 use crate::cluster::leadership::Rules;
-use crate::cluster::membership::Stats;
+use crate::cluster::membership::{Routes, Stats};
 use crate::cluster::{Cluster, Lease, View};
+use crate::guardian;
+use crate::peer::address::{self, Listener};
 use crate::peer::api_request::Forwarded;
 use crate::peer::at_rest::AtRest;
 use crate::peer::control::{self, Control, Outgoing};
@@ -74,9 +75,10 @@ struct LocalResources {
     /// The stamp of the stored register of the keys.
     told_ring: Option<Stamp>,
     socket: UdpSocket,
-    bound: SocketAddr,
-    /// The address and role that other agents see.
-    own: SocketAddr,
+    listener: Listener,
+    routes: Routes,
+    /// The address that other agents see.
+    own: watch::Sender<SocketAddr>,
 }
 
 /// The connections to other agents.
@@ -94,7 +96,7 @@ impl Base {
     /// Starts all of it.
     pub(super) async fn start(settings: &Settings, seed: &Seeds) -> Result<(Self, FromBase), StartError> {
         let local = LocalResources::open(settings, seed).await?;
-        let links = Links::open(settings, &local).await?;
+        let links = Links::open(settings, &local)?;
         start_core(settings, seed, local, links)
     }
 }
@@ -106,10 +108,14 @@ impl LocalResources {
         let open = Store::open(&settings.storage.data_dir, &settings.id, seed.instance, unix_ms);
         let (store, opened) =
             open.map_err(|source| StartError::Store { path: settings.storage.data_dir.clone(), source })?;
-        let (bind, configured) = match &settings.network {
-            Some(network) => (network.bind, network.ring.clone()),
-            None => (SocketAddr::from(([127, 0, 0, 1], 0)), None),
+        end_leftovers(settings).await?;
+        let (bind, advertise, configured) = match &settings.network {
+            Some(network) => (network.bind, network.advertise, network.ring.clone()),
+            None => (SocketAddr::from(([127, 0, 0, 1], 0)), None, None),
         };
+        let needs_seeds = advertise.is_none() && bind.ip().is_unspecified();
+        let seeds = if needs_seeds { resolve::at_start(&settings.cluster.seeds).await } else { Vec::new() };
+        let bind = address::to_bind(bind, advertise, &seeds);
         let stored = opened.durable.registers.get(crate::keyring::REGISTER);
         let told_ring = stored.map(|(stamp, _)| *stamp);
         let stored = stored.and_then(|(_, value)| value.as_ref().and_then(Value::inline));
@@ -119,7 +125,9 @@ impl LocalResources {
         let socket = socket.map_err(|source| StartError::Bind { addr: bind, what: "gossip (UDP)", source })?;
         let bound = socket.local_addr().unwrap_or(bind);
         metrics.set_gossip(bound);
-        let own = advertise(settings, bound).await?;
+        let listener = Listener { bound, advertise, api_follows: settings.api.addr.ip().is_unspecified() };
+        let routes = listener.routes(&seeds, &[]);
+        let own = listener.first_address(&routes);
         info!(
             member = %settings.id, id = %settings.id, role = settings.cluster.role.as_str(), gossip = %own,
             data_dir = %settings.storage.data_dir.display(),
@@ -128,12 +136,24 @@ impl LocalResources {
         if opened.damaged > 0 {
             warn!(opened.damaged, "large values are missing or damaged on this disk: fetching them from other agents");
         }
-        Ok(Self { metrics, store, opened, keys, at_rest, told_ring, socket, bound, own })
+        Ok(Self {
+            metrics,
+            store,
+            opened,
+            keys,
+            at_rest,
+            told_ring,
+            socket,
+            listener,
+            routes,
+            own: watch::Sender::new(own),
+        })
     }
 
     fn identity(&self, settings: &Settings) -> Identity {
+        let own = *self.own.borrow();
         let api_addr = match settings.api.addr {
-            addr if addr.ip().is_unspecified() => SocketAddr::new(self.own.ip(), addr.port()),
+            addr if addr.ip().is_unspecified() => SocketAddr::new(own.ip(), addr.port()),
             addr => addr,
         };
         Identity {
@@ -141,7 +161,7 @@ impl LocalResources {
             instance: self.opened.durable.instance,
             generation: self.opened.generation,
             bump: 0,
-            gossip_addr: self.own,
+            gossip_addr: own,
             api_addr,
             address: settings.api.host.clone(),
             versions: Versions::OURS,
@@ -152,7 +172,7 @@ impl LocalResources {
 }
 
 impl Links {
-    async fn open(settings: &Settings, local: &LocalResources) -> Result<Self, StartError> {
+    fn open(settings: &Settings, local: &LocalResources) -> Result<Self, StartError> {
         let (commands, command_queue) = mpsc::channel(COMMAND_QUEUE);
         let (outgoing, outgoing_queue) = mpsc::channel(CONTROL_QUEUE);
         let (forwarded, forwarded_queue) = mpsc::channel(CONTROL_QUEUE);
@@ -161,7 +181,7 @@ impl Links {
         let control = Control::new(control::Dependencies {
             name: settings.cluster.name.clone(),
             keys: local.keys.clone(),
-            own: local.own,
+            own: local.own.subscribe(),
             commands: commands.clone(),
             forwarded,
             runs,
@@ -170,14 +190,25 @@ impl Links {
             metrics: local.metrics.clone(),
         });
         if settings.network.is_some() {
-            let addr = local.bound;
-            let listener = TcpListener::bind(addr).await;
+            let addr = local.listener.bound;
+            let listener = address::listen(addr);
             let listener = listener.map_err(|source| StartError::Bind { addr, what: "control (TCP)", source })?;
             tokio::spawn(control.clone().accept(listener));
         }
         tokio::spawn(control.clone().send_outgoing(outgoing_queue));
         Ok(Self { control, commands, command_queue, outgoing, known, forwarded: forwarded_queue, runs: runs_queue })
     }
+}
+
+/// Ends the runs of an earlier agent that was killed with its guardian. This agent must not vote before that.
+async fn end_leftovers(settings: &Settings) -> Result<(), StartError> {
+    let data_dir = settings.storage.data_dir.clone();
+    let ended = tokio::task::spawn_blocking(move || guardian::end_leftovers(&data_dir)).await;
+    let killed = ended.map_err(std::io::Error::other).flatten().map_err(StartError::Leftovers)?;
+    if killed > 0 {
+        warn!(killed, "killed processes of runs that the last agent of this data directory left");
+    }
+    Ok(())
 }
 
 /// The threads of the disk, and the thread that owns the core.
@@ -188,7 +219,7 @@ fn start_core(
     links: Links,
 ) -> Result<(Base, FromBase), StartError> {
     let identity = local.identity(settings);
-    let LocalResources { metrics, store, opened, keys, at_rest, told_ring, socket, bound, .. } = local;
+    let LocalResources { metrics, store, opened, keys, at_rest, told_ring, socket, listener, routes, own } = local;
     let Links { control, commands, command_queue, outgoing, known, forwarded, runs } = links;
     let (failed, failed_queue) = mpsc::unbounded_channel();
     let files = store.blobs().clone();
@@ -203,6 +234,7 @@ fn start_core(
     let (now, rules) = (clock::now(), Rules::default());
     let mut cluster =
         Cluster::new(settings.cluster.clone(), opened.durable, identity, seed.boot, rules, seed.core, now);
+    cluster.handle_routes(routes, now);
     cluster.handle_address_book(opened.peers, now);
     let (view, views) = watch::channel(Arc::new(cluster.view().clone()));
     let (death_notice, newest_death_notices) = watch::channel(DeathNotice::default());
@@ -218,7 +250,7 @@ fn start_core(
         network: Network {
             socket,
             encryption: Encryption::new(name, ring, seed.sealing, now.mono),
-            addresses: Addresses::new(known),
+            addresses: Addresses::new(known, own),
             control: outgoing,
         },
         storage: Storage {
@@ -235,8 +267,9 @@ fn start_core(
     };
     gossip::start(core).map_err(StartError::Thread)?;
     if settings.network.is_some() {
-        tokio::spawn(resolve::run(settings.cluster.seeds.clone(), commands.clone()));
+        tokio::spawn(resolve::run(settings.cluster.seeds.clone(), listener, views.clone(), commands.clone()));
     }
+    let bound = listener.bound;
     let base = Base { metrics, keys, control, commands, store, replica, views, lease: watch::Sender::new(None), bound };
     let queues =
         FromBase { notices: notice_queue, failed: failed_queue, death_notice: newest_death_notices, forwarded, runs };

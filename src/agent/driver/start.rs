@@ -2,19 +2,14 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use quorate_proto::{BootNonce, Instance};
 use tokio::sync::mpsc;
 
 use super::consul::ConsulWatches;
-use crate::agent::settings::Settings;
 use crate::peer::address;
 use crate::source::consul::{ConsulError, Update, Watcher};
 use crate::store::OpenError;
-
-/// Timeout for resolving seeds, if the agent's own address depends on them.
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why an agent did not start. None of its parts runs.
 #[derive(Debug, thiserror::Error)]
@@ -39,9 +34,9 @@ pub enum StartError {
         #[source]
         source: std::io::Error,
     },
-    /// There is no address to advertise.
-    #[error("find an address to advertise for {0}: set gossip.advertise or -advertise")]
-    Advertise(SocketAddr),
+    /// Processes of an earlier agent's runs may still be alive.
+    #[error("end the runs that the last agent of this data directory left")]
+    Leftovers(#[source] std::io::Error),
     /// The guardian cannot be started.
     #[error("start the guardian from {}", exe.display())]
     Guardian {
@@ -98,23 +93,6 @@ pub(super) async fn watches(
     let (watcher, updates) =
         Watcher::new(settings, u64::from_le_bytes(seed.session)).await.map_err(StartError::Consul)?;
     Ok((Some(ConsulWatches::new(watcher, settings.address.clone())), updates))
-}
-
-/// The address that other agents use.
-pub(super) async fn advertise(settings: &Settings, bound: SocketAddr) -> Result<SocketAddr, StartError> {
-    let Some(network) = &settings.network else { return Ok(bound) };
-    if let Some(advertise) = network.advertise {
-        return Ok(advertise);
-    }
-    let mut seeds = Vec::new();
-    if bound.ip().is_unspecified() {
-        for seed in &settings.cluster.seeds {
-            if let Ok(Ok(found)) = tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(seed)).await {
-                seeds.extend(found);
-            }
-        }
-    }
-    address::advertised(bound, &seeds).ok_or(StartError::Advertise(bound))
 }
 
 /// The version of this program.

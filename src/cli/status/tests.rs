@@ -39,6 +39,7 @@ cts-01  alive  3m12s  yes    10.0.0.1:8558  0.1.0    leader
 cts-02  alive  6h50m  yes    10.0.0.2:8558  0.1.0    this agent
 cts-03  down   -      yes    10.0.0.3:8558  0.1.0
 
+Down     this agent at 10.0.0.2:8559 gets no answer from cts-03 at 10.0.0.3:8559
 TASK  STATUS      LAST RUN              TOOK   TRIGGER    NOW
 web   successful  04:00:02 (3m10s ago)  1.2s   take-over  idle, next at 04:05:00
 db    errored     04:01:13 (2m0s ago)   1m12s  take-over  tries again in 7s

@@ -238,7 +238,7 @@ impl ClusterSummary {
     fn write(&self, out: &mut String) -> std::fmt::Result {
         let sealed = if self.encrypted { "encrypted" } else { "not encrypted" };
         writeln!(out, "cluster  {}, gossip on {} ({sealed})", self.name, self.bind)?;
-        let advertise = self.advertise.as_deref().unwrap_or("the first address of this machine that is not loopback");
+        let advertise = self.advertise.as_deref().unwrap_or("the address of this machine that leads to the seeds");
         writeln!(out, "         others reach it at {advertise}")?;
         let founders = if self.expect == 1 { "1 founder".to_owned() } else { format!("{} founders", self.expect) };
         let join = if self.join.is_empty() { "nobody".to_owned() } else { self.join.join(", ") };

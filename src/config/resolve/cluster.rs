@@ -227,7 +227,7 @@ fn advertise(gossip: &RawGossip, bind: SocketAddr, problems: &mut Problems) -> O
     problems.add(
         Diagnostic::error(format!("`advertise` {:?} {wrong}", text.value))
             .at(&text.span, "expected the IP address and port under which others reach this agent")
-            .help("leave it out to use `bind`, or the first address of this machine when `bind` is 0.0.0.0"),
+            .help("leave it out to use `bind`, or the address that leads to the seeds when `bind` is 0.0.0.0"),
     );
     derived
 }

@@ -177,8 +177,14 @@ impl Cluster {
         views.into()
     }
 
-    /// Adds what to check if nobody answers to the reason why there is no leader.
-    fn with_advice(&self, reason: String, now: Now) -> String {
+    /// Adds who does not answer, and what to check, to the reason why there is no leader.
+    fn with_advice(&self, mut reason: String, members: &[MemberView], now: Now) -> String {
+        if !reason.is_empty()
+            && self.leadership.leader().is_none()
+            && let Some(unanswered) = self.membership.unanswered(&self.seeds, members)
+        {
+            reason = format!("{reason}; {unanswered}");
+        }
         match self.contact.advice(now.mono).filter(|_| !reason.is_empty()) {
             Some(advice) => format!("{reason}; {advice}"),
             None => reason,
@@ -211,6 +217,7 @@ impl Cluster {
             settings::LeadershipMode::Quorum => size / 2 + 1,
             settings::LeadershipMode::Alive => 1,
         };
+        let reason = self.with_advice(reason, &members, now);
         let fresh = View {
             index: self.view.index,
             name: self.view.name.clone(),
@@ -227,8 +234,14 @@ impl Cluster {
             mode: self.settings.mode,
             formed: self.leadership.is_formed(),
             cluster: self.leadership.durable().cluster,
-            reason: self.with_advice(reason, now),
-            alarms: self.leadership.alarms().cloned().chain(version.alarm()).collect(),
+            reason,
+            alarms: self
+                .leadership
+                .alarms()
+                .cloned()
+                .chain(self.membership.address_alarms(now))
+                .chain(version.alarm())
+                .collect(),
             tiebreaker,
             version,
         };

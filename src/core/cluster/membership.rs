@@ -25,6 +25,7 @@
 //! | an agent that is itself late does not accuse | `health`, `foca_calls` |
 //! | two processes with one id cause alarms, not a storm of packets | `id_conflicts`, `inbound` |
 //! | a voter keeps its id against another data directory | `owners`, `inbound` |
+//! | an advertised address at which nothing arrives is replaced, or reported | `addresses`, `own_address` |
 //!
 //! After each input, drain [`Membership::poll_output`] and then ask [`Membership::poll_timeout`]. The driver passes
 //! waiting datagrams before a timeout, so that answers that have already arrived count.
@@ -40,6 +41,8 @@
 //! Sealing and replay protection (`quorate_proto::seal`), resolving seed names (`runtime`), and which of two agents
 //! with one name must stop (`leadership`).
 
+mod addresses;
+mod arrivals;
 mod bytes;
 mod codec;
 mod effects;
@@ -52,6 +55,7 @@ mod inbound;
 mod join_addresses;
 mod maintenance;
 mod output;
+mod own_address;
 mod owners;
 mod packet_filter;
 mod peer;
@@ -78,11 +82,13 @@ use quorate_proto::{Generation, Identity, MemberId};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
+use self::arrivals::ArrivalLog;
 use self::effects::Effects;
 use self::health::Health;
 use self::id_conflicts::IdConflicts;
 use self::identity_renewals::IdentityRenewals;
 use self::maintenance::Maintenance;
+use self::own_address::OwnAddress;
 use self::owners::Owners;
 use self::peer::Peer;
 use self::rules::Rules;
@@ -95,6 +101,7 @@ use super::settings::GossipTiming;
 
 pub use self::fuzz::fuzz_datagram;
 pub use self::output::{Event, Output};
+pub use self::own_address::{Routes, has_family};
 #[doc(hidden)]
 pub use self::rules::Rule;
 pub use self::scale::PACKET_MAX;
@@ -113,6 +120,8 @@ pub struct Membership {
     stats: Stats,
     phase: Phase,
     maintenance: Maintenance,
+    own_address: OwnAddress,
+    arrivals: ArrivalLog,
 }
 
 /// The settings that this machine uses.
@@ -190,6 +199,8 @@ impl Membership {
             stats: Stats { members: [1, 0, 0, 0], standing: Phase::Alone.as_str(), ..Stats::default() },
             phase: Phase::Alone,
             maintenance: Maintenance::new(rng),
+            own_address: OwnAddress::new(identity.gossip_addr, now.mono),
+            arrivals: ArrivalLog::default(),
         }
     }
 

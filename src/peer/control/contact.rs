@@ -37,7 +37,7 @@ impl Control {
     pub fn contact(&self) -> Contact {
         let ring = self.shared.keys.ring();
         let keys = ring.iter().flat_map(Ring::keys).map(|key| *key.bytes()).collect();
-        Contact { cluster: self.shared.name.clone(), keys, own: self.shared.own }
+        Contact { cluster: self.shared.name.clone(), keys, own: *self.shared.own.borrow() }
     }
 }
 

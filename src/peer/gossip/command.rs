@@ -9,6 +9,7 @@ use quorate_proto::{BlobHash, Epoch, Generation, MemberId, Stamp};
 use tokio::sync::oneshot;
 
 use crate::cluster::Ticket;
+use crate::cluster::membership::Routes;
 use crate::cluster::tiebreaker::Answer;
 pub use crate::commit::ProposeError;
 use crate::commit::{Freshness, Place};
@@ -20,6 +21,8 @@ use crate::store;
 pub enum Command {
     /// The addresses of the seeds.
     Seeds(BTreeMap<String, Vec<SocketAddr>>),
+    /// The addresses that this agent may advertise.
+    Routes(Routes),
     /// A control message that came over a control connection; answers go to `from`.
     Frame {
         /// The peer's gossip address.

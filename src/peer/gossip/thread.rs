@@ -42,6 +42,9 @@ pub fn bind(addr: SocketAddr) -> std::io::Result<std::net::UdpSocket> {
     if let Err(error) = socket.set_recv_buffer_size(RECEIVE_BUFFER) {
         debug!(%error, "receive buffer not enlarged");
     }
+    if addr.is_ipv6() {
+        socket.set_only_v6(false)?;
+    }
     socket.set_nonblocking(true)?;
     socket.bind(&addr.into())?;
     Ok(socket.into())

@@ -20,6 +20,7 @@ use super::rules::Rule;
 use super::timers::MaintenanceTimer;
 use super::{Membership, Output, PACKET_MAX, Phase, short_probes, table};
 use crate::cluster::Now;
+use crate::cluster::member::MemberState;
 
 impl Membership {
     /// Handles a SWIM datagram, decrypted and without the byte that says its kind. `from` is its source address on the
@@ -45,6 +46,10 @@ impl Membership {
             return None;
         };
         if self.check_sender(from, &parsed, now.mono) {
+            if let Some(src) = parsed.header.src.identity() {
+                let is_down = self.member(&src.id).is_some_and(|member| member.state == MemberState::Down);
+                self.arrivals.note(from, src, parsed.header.message == Message::Announce, is_down, now.mono);
+            }
             let filtered = self.check_records(&parsed, payload, now.mono);
             let payload = filtered.as_deref().unwrap_or(payload);
             self.call(|foca, effects| foca.handle_data(payload, effects), now.mono);

@@ -41,6 +41,11 @@ impl JoinAddresses {
         !self.address_book.is_empty()
     }
 
+    /// Whether a seed has this address.
+    pub(super) fn is_seed(&self, addr: SocketAddr) -> bool {
+        self.seeds.contains(&addr)
+    }
+
     /// A packet of `id` came from `from`.
     pub(super) fn handle_answer(&mut self, from: SocketAddr, id: &MemberId) {
         if self.seeds.contains(&from) && self.answered.get(&from) != Some(id) {

@@ -1,0 +1,104 @@
+//! Notes where datagrams come from, and whether any reach the address that this agent advertises.
+//!
+//! An Announce may be sent to the address of a seed. Every other datagram is sent to the advertised address of its
+//! receiver, and so proves that this address works.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use quorate_proto::{Identity, Instance, MemberId};
+
+use super::own_address::Arrivals;
+use super::table::MEMBERS_MAX;
+
+/// Datagrams with a longer gap between them are not taken as one series. An agent looks for missing members more often.
+const GAP_MAX: Duration = Duration::from_secs(15);
+/// A member that is down and is heard comes back sooner than this, if it gets the answers.
+const COMEBACK_MAX: Duration = Duration::from_secs(8);
+
+/// The times of the first and the last of some datagrams.
+#[derive(Debug, Clone, Copy, Default)]
+struct Series(Option<(Duration, Duration)>);
+
+impl Series {
+    fn add(&mut self, now: Duration) {
+        let first = self.0.filter(|(_, last)| now < *last + GAP_MAX).map_or(now, |(first, _)| first);
+        self.0 = Some((first, now));
+    }
+
+    /// Whether it is at least so long, and goes on.
+    fn lasts(self, length: Duration, now: Duration) -> bool {
+        self.0.is_some_and(|(first, last)| last >= first + length && now < last + GAP_MAX)
+    }
+}
+
+/// What the last datagram of a member said about the member itself.
+#[derive(Debug)]
+pub(super) struct Sender {
+    pub(super) instance: Instance,
+    /// The source address on the network.
+    pub(super) from: SocketAddr,
+    pub(super) advertised: SocketAddr,
+    while_down: Series,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct ArrivalLog {
+    senders: BTreeMap<MemberId, Sender>,
+    /// The last datagram to the advertised address.
+    reached: Option<Duration>,
+    /// The Announces since then.
+    announces: Series,
+}
+
+impl ArrivalLog {
+    /// Notes a datagram. `is_down`: its sender counts as down.
+    pub(super) fn note(&mut self, from: SocketAddr, src: &Identity, is_announce: bool, is_down: bool, now: Duration) {
+        if is_announce {
+            self.announces.add(now);
+        } else {
+            (self.reached, self.announces) = (Some(now), Series::default());
+        }
+        let mut heard =
+            Sender { instance: src.instance, from, advertised: src.gossip_addr, while_down: Series::default() };
+        if is_down {
+            heard.while_down = self.senders.get(&src.id).map(|known| known.while_down).unwrap_or_default();
+            heard.while_down.add(now);
+        }
+        if let Some(known) = self.senders.get_mut(&src.id) {
+            *known = heard;
+        } else {
+            if self.senders.len() >= MEMBERS_MAX {
+                // Those that still exist are noted again with their next datagram.
+                self.senders.clear();
+            }
+            self.senders.insert(src.id.clone(), heard);
+        }
+    }
+
+    /// This agent advertises another address from now on.
+    pub(super) fn restart(&mut self) {
+        (self.reached, self.announces) = (None, Series::default());
+    }
+
+    /// What has arrived at the advertised address. `patience`: the longest silence that is no fault.
+    pub(super) fn arrivals(&self, patience: Duration, now: Duration) -> Arrivals {
+        match self.reached {
+            Some(at) if now < at + patience => Arrivals::Recent,
+            _ if self.announces.lasts(patience, now) => Arrivals::Elsewhere,
+            Some(_) => Arrivals::Ceased,
+            None => Arrivals::Never,
+        }
+    }
+
+    pub(super) fn sender(&self, id: &MemberId) -> Option<&Sender> {
+        self.senders.get(id)
+    }
+
+    /// The members that were heard again and again while they counted as down.
+    pub(super) fn heard_while_down(&self, now: Duration) -> impl Iterator<Item = (&MemberId, &Sender)> {
+        self.senders.iter().filter(move |(_, sender)| sender.while_down.lasts(COMEBACK_MAX, now))
+    }
+}

@@ -1,0 +1,133 @@
+//! Chooses the address that this agent advertises, if the configuration names none.
+//!
+//! The driver reads the possible addresses from the routing table ([`Routes`]). The agent changes its address when the
+//! first seeds resolve and the address does not lead to them, and when nothing arrives at it. An address that has worked
+//! stays through a partition, because a change is an input of tasks.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+/// What the machine knows about the addresses of this agent.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Routes {
+    /// Where the agent listens.
+    pub bound: SocketAddr,
+    /// The addresses that the seeds suggest, the best first. Empty if the address is configured.
+    pub by_seeds: Vec<SocketAddr>,
+    /// Further ones: those that lead to members, or else to the default routes. Empty if the address is configured.
+    pub others: Vec<SocketAddr>,
+    /// The addresses of seeds that are this agent.
+    pub own_seeds: BTreeSet<SocketAddr>,
+    /// The API listens on all addresses, so its advertised address follows that of gossip.
+    pub api_follows: bool,
+}
+
+impl Routes {
+    /// Those of an agent that listens on the address that it advertises.
+    pub fn fixed(bound: SocketAddr) -> Self {
+        Self { bound, by_seeds: Vec::new(), others: Vec::new(), own_seeds: BTreeSet::new(), api_follows: false }
+    }
+
+    /// All possible addresses, the best first.
+    pub fn candidates(&self) -> impl Iterator<Item = SocketAddr> {
+        self.by_seeds.iter().chain(&self.others).copied()
+    }
+}
+
+/// Whether a socket that is bound to `bound` can exchange datagrams with `peer`. `[::]` has both families.
+pub fn has_family(bound: SocketAddr, peer: SocketAddr) -> bool {
+    bound.is_ipv4() == peer.is_ipv4() || bound.is_ipv6() && bound.ip().is_unspecified()
+}
+
+/// What has arrived at the present address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Arrivals {
+    /// Datagrams, a short time ago.
+    Recent,
+    /// Nothing ever.
+    Never,
+    /// Nothing any more, and nothing else is heard either.
+    Ceased,
+    /// Nothing, although other agents are heard at another address.
+    Elsewhere,
+}
+
+/// The state of the choice.
+#[derive(Debug)]
+pub(super) struct OwnAddress {
+    pub(super) routes: Routes,
+    knows_seeds: bool,
+    chosen_at: Duration,
+}
+
+impl OwnAddress {
+    pub(super) fn new(addr: SocketAddr, now: Duration) -> Self {
+        Self { routes: Routes::fixed(addr), knows_seeds: false, chosen_at: now }
+    }
+
+    /// The address to change to, if any. Each address gets the time `patience`.
+    pub(super) fn choose(
+        &mut self,
+        current: SocketAddr,
+        arrivals: Arrivals,
+        patience: Duration,
+        now: Duration,
+    ) -> Option<SocketAddr> {
+        let candidates: Vec<SocketAddr> = self.routes.candidates().collect();
+        let first_seeds = !self.routes.by_seeds.is_empty() && !std::mem::replace(&mut self.knows_seeds, true);
+        let had_its_time = now >= self.chosen_at + patience || current.ip().is_loopback();
+        let next = match (candidates.iter().position(|addr| *addr == current), arrivals) {
+            _ if first_seeds && !self.routes.by_seeds.contains(&current) => 0,
+            (_, Arrivals::Recent) | (Some(_), Arrivals::Ceased) => return None,
+            _ if !had_its_time => return None,
+            (None, _) => 0,
+            (Some(at), _) => (at + 1) % candidates.len(),
+        };
+        let next = candidates.get(next).copied().filter(|next| *next != current)?;
+        self.chosen_at = now;
+        Some(next)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Arrivals::{Ceased, Elsewhere, Never, Recent};
+    use super::*;
+
+    fn addr(number: u8) -> SocketAddr {
+        SocketAddr::from(([10, 0, 0, number], 8559))
+    }
+
+    /// An agent at address 1 since second 0, which had the routes `before`. Returns its choice at second `at`.
+    fn choice(before: &[u8], by_seeds: &[u8], others: &[u8], arrivals: Arrivals, at: u64) -> Option<SocketAddr> {
+        let list = |numbers: &[u8]| numbers.iter().copied().map(addr).collect::<Vec<_>>();
+        let (mut own, patience) = (OwnAddress::new(addr(1), Duration::ZERO), Duration::from_secs(5));
+        own.routes.by_seeds = list(before);
+        assert_eq!(own.choose(addr(1), Never, patience, Duration::ZERO), None);
+        (own.routes.by_seeds, own.routes.others) = (list(by_seeds), list(others));
+        own.choose(addr(1), arrivals, patience, Duration::from_secs(at))
+    }
+
+    #[test]
+    fn a_guess_ends_when_the_seeds_resolve() {
+        assert_eq!(choice(&[], &[2], &[1], Recent, 1), Some(addr(2)));
+        assert_eq!(choice(&[], &[2, 1], &[], Never, 1), None, "the guess was right");
+    }
+
+    #[test]
+    fn an_address_that_works_stays_also_through_a_partition() {
+        assert_eq!(choice(&[1], &[2], &[], Recent, 60), None);
+        assert_eq!(choice(&[1], &[2, 1], &[], Ceased, 60), None);
+        assert_eq!(choice(&[1], &[], &[], Ceased, 60), None, "the link is down");
+    }
+
+    #[test]
+    fn an_address_at_which_nothing_arrives_gives_way_after_its_time() {
+        assert_eq!(choice(&[1], &[1, 2], &[], Never, 4), None);
+        assert_eq!(choice(&[1], &[1, 2], &[], Never, 5), Some(addr(2)));
+        assert_eq!(choice(&[1], &[3, 1], &[], Elsewhere, 60), Some(addr(3)));
+        assert_eq!(choice(&[1], &[2], &[], Ceased, 60), Some(addr(2)), "the machine has a new address");
+        assert_eq!(choice(&[1], &[1], &[], Never, 60), None, "there is no other");
+    }
+}
