@@ -14,7 +14,9 @@
 #![expect(clippy::disallowed_methods, reason = "tests measure on the real clocks")]
 #![expect(clippy::print_stdout, reason = "times are printed for reading")]
 
+mod addresses;
 mod approval;
+mod auto_reload;
 mod cancel;
 mod delegation;
 mod disk;
@@ -24,6 +26,7 @@ mod formation;
 mod harness;
 mod identity;
 mod interrupted;
+mod leftovers;
 mod module;
 mod notify;
 mod partition;

@@ -20,6 +20,8 @@ pub(crate) struct Agent {
     pub(crate) dir: PathBuf,
     pub(crate) gossip: SocketAddr,
     pub(crate) env: Vec<(String, String)>,
+    /// A command that gets the agent's command line as its last arguments, and becomes the agent.
+    pub(crate) launcher: Vec<String>,
     api_client: ApiClient,
     child: Option<Child>,
     /// All guardians that this agent has had. They must not outlive the test.
@@ -36,7 +38,16 @@ impl Deref for Agent {
 impl Agent {
     pub(crate) fn new(id: &str, dir: PathBuf, gossip: SocketAddr, api_client: ApiClient) -> Self {
         std::fs::create_dir_all(&dir).expect("make the agent's directory");
-        Self { id: id.to_owned(), dir, gossip, env: Vec::new(), api_client, child: None, guardians: Vec::new() }
+        Self {
+            id: id.to_owned(),
+            dir,
+            gossip,
+            env: Vec::new(),
+            launcher: Vec::new(),
+            api_client,
+            child: None,
+            guardians: Vec::new(),
+        }
     }
 
     pub(crate) fn config(&self) -> PathBuf {
@@ -90,8 +101,9 @@ impl Agent {
     pub(crate) fn start(&mut self) {
         assert!(self.child.is_none(), "{} runs already", self.id);
         let log = OpenOptions::new().create(true).append(true).open(self.log_file()).expect("open the log");
-        let mut command = Command::new(binary());
-        command.args(["start", "-config-file"]).arg(self.config()).current_dir(&self.dir);
+        let mut words = self.launcher.iter().map(Path::new).chain([binary()]);
+        let mut command = Command::new(words.next().expect("a program"));
+        command.args(words).args(["start", "-config-file"]).arg(self.config()).current_dir(&self.dir);
         command.envs(self.env.iter().map(|(name, value)| (name, value)));
         command.stdin(Stdio::null()).stdout(log.try_clone().expect("a second handle")).stderr(log);
         let mut spawn = || command.spawn().expect("start an agent");
