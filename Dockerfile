@@ -5,6 +5,7 @@ ARG RUN_IMAGE=debian:bookworm-slim
 FROM ${BUILD_IMAGE} AS build
 WORKDIR /src
 COPY . .
+ARG QUORATE_COMMIT
 RUN cargo build --release --locked --bins --config 'profile.release.strip=true'
 
 FROM ${RUN_IMAGE}

@@ -10,6 +10,7 @@ pub use quorate_core::{
 // Layer 1: the clocks, users' text and secrets, and trust in certificates.
 pub mod clock;
 pub mod plain_text;
+pub mod revision;
 pub mod secret;
 pub mod text_file;
 pub mod tls;

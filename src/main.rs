@@ -2,6 +2,11 @@
 
 use std::process::ExitCode;
 
+use quorate::revision::{self, Commit};
+
+/// `build.rs` names the file.
+const COMMIT: Option<Commit> = revision::last_in(include_bytes!(env!("QUORATE_LOG_OF_HEAD")));
+
 fn main() -> ExitCode {
     // Before anything else: the guardian is to stay small, and takes no options of ours.
     if std::env::args_os().nth(1).is_some_and(|word| word == "guardian") {
@@ -12,6 +17,9 @@ fn main() -> ExitCode {
     }
     if std::env::args_os().nth(1).is_some_and(|word| word == "state-relay") {
         return quorate::daemon::state_relay::main();
+    }
+    if let Some(ours) = COMMIT {
+        revision::set(ours);
     }
     quorate::cli::run(std::env::args_os())
 }

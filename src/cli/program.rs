@@ -4,6 +4,8 @@
 use std::ffi::OsStr;
 use std::path::Path;
 
+use crate::revision;
+
 /// The name and version of CTS that this program is compatible with.
 const CTS: &str = "consul-terraform-sync";
 const CTS_VERSION: &str = "v0.9.0";
@@ -41,12 +43,13 @@ impl Program {
         }
     }
 
-    /// Two lines, as in CTS: the version of this program, then the supported versions of Terraform.
+    /// Two lines, as in CTS: the version of this program, then the supported versions of Terraform. A third has the commit.
     pub(super) fn version(self) -> String {
         let own = concat!("quorate v", env!("CARGO_PKG_VERSION"));
+        let rest = format!("Compatible with Terraform >= 0.13.0\nCommit {}\n", revision::ours().unwrap_or("unknown"));
         match self {
-            Self::Quorate => format!("{own}\nCompatible with Terraform >= 0.13.0\n"),
-            Self::Cts => format!("{CTS} {CTS_VERSION} ({own})\nCompatible with Terraform >= 0.13.0\n"),
+            Self::Quorate => format!("{own}\n{rest}"),
+            Self::Cts => format!("{CTS} {CTS_VERSION} ({own})\n{rest}"),
         }
     }
 

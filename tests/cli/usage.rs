@@ -72,6 +72,10 @@ fn version_has_the_two_lines_of_cts() {
     let mut lines = text.lines();
     assert_eq!(lines.next(), Some(concat!("quorate v", env!("CARGO_PKG_VERSION"))));
     assert!(lines.next().unwrap().starts_with("Compatible with Terraform"));
+    let commit = lines.next().unwrap().strip_prefix("Commit ").unwrap();
+    let is_id = commit.len() == 8 && commit.bytes().all(|digit| digit.is_ascii_hexdigit());
+    let is_in_git = Command::new("git").args(["--git-dir=.git", "rev-parse", "HEAD"]).output();
+    assert!(is_id || commit == "unknown" && !is_in_git.is_ok_and(|git| git.status.success()), "{text}");
 }
 
 #[test]
