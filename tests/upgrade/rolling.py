@@ -182,7 +182,7 @@ class Trial:
 
 
 def cluster_version(agent: Agent) -> int:
-    return int(agent.get("/v1/cluster")["cluster_version"]["version"])
+    return int(agent.get("/v1/cluster")["details"]["cluster_version"]["version"])
 
 
 if __name__ == "__main__":
