@@ -15,6 +15,9 @@ pub mod secret;
 pub mod text_file;
 pub mod tls;
 
+// Between layers 1 and 2: HTTP clients.
+pub mod http_client;
+
 // Layer 2: drivers for disk, processes and network. These modules do not use each other.
 pub mod guardian;
 pub mod report;

@@ -60,13 +60,11 @@ impl Client {
             let host = url.host_str()?.to_owned();
             Some(Probe::new(&host, url.port_or_known_default()?, &host, has_client_certificate, &config))
         });
-        let mut builder = reqwest::Client::builder()
+        let mut builder = crate::http_client::builder(config)
             .connect_timeout(RESPONSE_TIMEOUT)
             // Agents are on the local network, so the environment's proxy does not apply.
             .no_proxy()
-            .redirect(reqwest::redirect::Policy::none())
-            .user_agent(concat!("quorate/", env!("CARGO_PKG_VERSION")))
-            .tls_backend_preconfigured(config);
+            .redirect(reqwest::redirect::Policy::none());
         if let Some(socket) = &place.socket {
             builder = builder.unix_socket(socket.as_path());
         }

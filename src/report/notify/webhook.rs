@@ -7,6 +7,7 @@ use reqwest::StatusCode;
 use ring::hmac;
 
 use super::{Format, Notice, Undelivered};
+use crate::http_client;
 use crate::tls::{self, Authorities};
 
 /// Header with the signature: `sha256=` and, in hex, HMAC-SHA256 of the time of [`TIME`], a dot, and the body.
@@ -23,11 +24,7 @@ const ANSWER_MAX: usize = 200;
 pub(super) fn client(ca_cert: Option<PathBuf>, timeout: Duration) -> Result<reqwest::Client, String> {
     let tls = tls::Client { verify: true, authorities: ca_cert.map(Authorities::File), identity: None };
     let config = tls.config().map_err(|error| error.to_string())?;
-    let builder = reqwest::Client::builder()
-        .timeout(timeout)
-        .redirect(reqwest::redirect::Policy::none())
-        .user_agent(concat!("quorate/", env!("CARGO_PKG_VERSION")))
-        .tls_backend_preconfigured(config);
+    let builder = http_client::builder(config).timeout(timeout).redirect(reqwest::redirect::Policy::none());
     builder.build().map_err(|error| tls::causes(&error))
 }
 
@@ -46,14 +43,15 @@ pub(super) async fn post(
         request = request.header(SIGNATURE, signature(secret, &time, &body));
     }
     let answer = request.header(TIME, time).body(body).send().await;
-    let answer = answer.map_err(|error| tls::causes(&error.without_url()))?;
+    let answer = answer.map_err(|error| http_client::reason(&error))?;
     let status = answer.status();
     if status.is_success() {
         return Ok(());
     }
+    let via = http_client::via(answer.url());
     let text = answer.text().await.unwrap_or_default();
     let said: String = text.split_whitespace().collect::<Vec<_>>().join(" ").chars().take(ANSWER_MAX).collect();
-    let why = format!("it answered {status}{}{said}", if said.is_empty() { "" } else { ": " });
+    let why = format!("it answered {status}{}{said}{via}", if said.is_empty() { "" } else { ": " });
     Err(Undelivered { why, is_final: is_final(status) })
 }
 

@@ -10,6 +10,7 @@ use reqwest::header::{HeaderMap, HeaderName, HeaderValue, RETRY_AFTER};
 use super::message;
 use super::span::SpanRecord;
 use super::{Settings, TIMEOUT};
+use crate::http_client;
 use crate::tls::{self, Authorities};
 
 /// The largest part of an answer that is read, in bytes.
@@ -54,13 +55,11 @@ impl Exporter {
             tls::Client { verify: true, authorities: settings.ca_cert.clone().map(Authorities::File), identity: None };
         let config = tls.config().map_err(|error| error.to_string())?;
         let timeout = if settings.timeout.is_zero() { TIMEOUT } else { settings.timeout };
-        let client = reqwest::Client::builder()
+        let client = http_client::builder(config)
             .timeout(timeout)
             .redirect(reqwest::redirect::Policy::none())
-            .user_agent(concat!("quorate/", env!("CARGO_PKG_VERSION")))
             .pool_max_idle_per_host(1)
             .default_headers(headers)
-            .tls_backend_preconfigured(config)
             .build()
             .map_err(|error| tls::causes(&error))?;
         let mut all = settings.resource.clone();
@@ -77,7 +76,7 @@ impl Exporter {
     pub async fn send(&self, spans: Vec<SpanRecord>) -> Result<u64, SendError> {
         let body = message::body(&self.resource, spans);
         let answer = self.client.post(&self.endpoint).body(body).send().await;
-        let mut answer = answer.map_err(|error| SendError::Later(tls::causes(&error.without_url()), None))?;
+        let mut answer = answer.map_err(|error| SendError::Later(http_client::reason(&error), None))?;
         let status = answer.status();
         let wait = answer.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.trim().parse().ok());
         let wait = wait.map(|seconds| Duration::from_secs(seconds).min(RETRY_AFTER_MAX));
@@ -92,7 +91,7 @@ impl Exporter {
             let partial = ExportTraceServiceResponse::decode(said.as_slice()).ok().and_then(|it| it.partial_success);
             return Ok(partial.map_or(0, |partial| u64::try_from(partial.rejected_spans).unwrap_or(0)));
         }
-        let text = format!("the collector answered {status}");
+        let text = format!("the collector answered {status}{}", http_client::via(answer.url()));
         // OTLP's specification allows a second attempt for these four. With any other status it would fail again.
         let again = [
             StatusCode::TOO_MANY_REQUESTS,

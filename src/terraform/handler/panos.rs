@@ -9,7 +9,7 @@ use std::time::Duration;
 use regex::Regex;
 use serde_json::{Map, Value};
 
-use crate::tls;
+use crate::{http_client, tls};
 
 /// Comment of the commit, as CTS writes it: operators filter their logs by it.
 const COMMENT: &str = "Consul-Terraform-Sync Commit";
@@ -71,14 +71,15 @@ impl Panos {
     pub(super) async fn commit(&self, retries: u32, wait: Duration) -> Result<(), String> {
         let tls = tls::Client { verify: self.verify, ..tls::Client::default() };
         let tls = tls.config().map_err(|error| format!("panos commit: {error}"))?;
-        let builder = reqwest::Client::builder().timeout(self.timeout).tls_backend_preconfigured(tls);
+        let builder = http_client::builder(tls).timeout(self.timeout);
         let http = builder.build().map_err(|error| format!("panos commit: {error}"))?;
         let mut tried = 0;
         loop {
             match self.once(&http).await {
                 Ok(()) => return Ok(()),
                 Err(error) if tried == retries => {
-                    return Err(format!("panos commit at {} failed {} times: {error}", self.url, retries + 1));
+                    let via = self.url.parse().map(|url| http_client::via(&url)).unwrap_or_default();
+                    return Err(format!("panos commit at {} failed {} times: {error}{via}", self.url, retries + 1));
                 }
                 Err(_) => tokio::time::sleep(wait * 2_u32.saturating_pow(tried)).await,
             }

@@ -1,0 +1,181 @@
+//! Chooses the proxy of a request from `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`, by the rules of Go. So one
+//! environment means the same to this program, Terraform, and the clients of Consul and Vault.
+
+use std::fmt;
+use std::net::IpAddr;
+
+use reqwest::Url;
+
+/// The proxies of an environment.
+#[derive(Debug)]
+pub(super) struct Proxies {
+    http: Option<Proxy>,
+    https: Option<Proxy>,
+    exceptions: Vec<Exception>,
+}
+
+/// One proxy.
+#[derive(Debug)]
+pub(super) struct Proxy {
+    /// May contain a user and a password.
+    pub(super) url: Url,
+    variable: &'static str,
+}
+
+impl fmt::Display for Proxy {
+    /// Without user and password.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { url, variable } = self;
+        let port = url.port().map(|port| format!(":{port}")).unwrap_or_default();
+        let (scheme, host) = (url.scheme(), url.host_str().unwrap_or_default());
+        write!(f, "the proxy {scheme}://{host}{port} of {variable} (NO_PROXY lists exceptions)")
+    }
+}
+
+/// One entry of `NO_PROXY`.
+#[derive(Debug)]
+struct Exception {
+    hosts: Hosts,
+    /// `None`: every port.
+    port: Option<u16>,
+}
+
+#[derive(Debug)]
+enum Hosts {
+    All,
+    /// An address, and how many of its first bits count.
+    Network(IpAddr, u32),
+    /// A name and all names below it.
+    Domain(String),
+    /// Only the names below it.
+    Subdomains(String),
+}
+
+impl Proxies {
+    /// `read` gives the value of a variable, or an empty text.
+    pub(super) fn of(read: impl Fn(&str) -> String) -> Self {
+        let first = |names: [&'static str; 2]| {
+            names.into_iter().map(|name| (name, read(name))).find(|(_, value)| !value.trim().is_empty())
+        };
+        let proxy = |names| {
+            let (variable, value) = first(names)?;
+            let scheme = if value.contains("://") { "" } else { "http://" };
+            Some(Proxy { url: Url::parse(&format!("{scheme}{}", value.trim())).ok()?, variable })
+        };
+        let exceptions = first(["NO_PROXY", "no_proxy"]).map(|(_, list)| list.to_lowercase()).unwrap_or_default();
+        Self {
+            http: proxy(["HTTP_PROXY", "http_proxy"]),
+            https: proxy(["HTTPS_PROXY", "https_proxy"]),
+            exceptions: exceptions.split(',').filter_map(|entry| Exception::parse(entry.trim())).collect(),
+        }
+    }
+
+    /// The proxy for a request; `None`: it is sent directly.
+    pub(super) fn for_url(&self, url: &Url) -> Option<&Proxy> {
+        let proxy = if url.scheme() == "https" { self.https.as_ref() } else { self.http.as_ref() }?;
+        let (host, port) = (url.host_str()?, url.port_or_known_default());
+        let address = address(host);
+        let is_loopback =
+            address.map_or_else(|| is_in("localhost", host.trim_end_matches('.')), |address| address.is_loopback());
+        let is_exception = |it: &Exception| (it.port.is_none() || it.port == port) && it.hosts.contain(host, address);
+        (!is_loopback && !self.exceptions.iter().any(is_exception)).then_some(proxy)
+    }
+}
+
+impl Exception {
+    /// `None`: the entry is empty or has no meaning.
+    fn parse(entry: &str) -> Option<Self> {
+        if entry == "*" {
+            return Some(Self { hosts: Hosts::All, port: None });
+        }
+        if let Some((first, bits)) = entry.split_once('/') {
+            return Some(Self { hosts: Hosts::Network(address(first)?, bits.parse().ok()?), port: None });
+        }
+        let (host, port) = match entry.rsplit_once(':') {
+            Some((host, port)) if address(entry).is_none() => (host, Some(port.parse().ok()?)),
+            _ => (entry, None),
+        };
+        let hosts = match (address(host), host.strip_prefix("*.").or_else(|| host.strip_prefix('.'))) {
+            (Some(address), _) => Hosts::Network(address, if address.is_ipv4() { 32 } else { 128 }),
+            (None, Some(domain)) => Hosts::Subdomains(ascii(domain)?),
+            (None, None) => Hosts::Domain(ascii(host)?),
+        };
+        Some(Self { hosts, port })
+    }
+}
+
+impl Hosts {
+    /// `address`: the host, if it is an address. Names are not looked up.
+    fn contain(&self, host: &str, address: Option<IpAddr>) -> bool {
+        match (self, address) {
+            (Self::All, _) => true,
+            (Self::Network(IpAddr::V4(first), bits), Some(IpAddr::V4(own))) => {
+                (first.to_bits() ^ own.to_bits()).leading_zeros() >= *bits
+            }
+            (Self::Network(IpAddr::V6(first), bits), Some(IpAddr::V6(own))) => {
+                (first.to_bits() ^ own.to_bits()).leading_zeros() >= *bits
+            }
+            (Self::Domain(domain), None) => is_in(domain, host),
+            (Self::Subdomains(domain), None) => is_in(domain, host) && domain != host,
+            _ => false,
+        }
+    }
+}
+
+fn is_in(domain: &str, host: &str) -> bool {
+    host.strip_suffix(domain).is_some_and(|front| front.is_empty() || front.ends_with('.'))
+}
+
+fn address(host: &str) -> Option<IpAddr> {
+    host.trim_matches(['[', ']']).parse().ok().map(|address: IpAddr| address.to_canonical())
+}
+
+/// A name as it is written in a URL.
+fn ascii(name: &str) -> Option<String> {
+    Url::parse(&format!("http://{name}")).ok()?.domain().map(ToOwned::to_owned)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn proxy(env: &[(&str, &str)], url: &str) -> Option<String> {
+        let read = |name: &str| env.iter().find(|(known, _)| *known == name).map_or("", |it| it.1).to_owned();
+        Proxies::of(read).for_url(&Url::parse(url).unwrap()).map(ToString::to_string)
+    }
+
+    #[test]
+    fn each_scheme_has_its_variable_and_no_password_is_shown() {
+        let env = [("http_proxy", "small:1"), ("HTTP_PROXY", "me:secret@big:2"), ("ALL_PROXY", "all:3")];
+        let shown = proxy(&env, "http://consul:8500").unwrap();
+        assert!(shown.starts_with("the proxy http://big:2 of HTTP_PROXY"), "{shown}");
+        assert_eq!(proxy(&env, "https://vault"), None);
+        let shown = proxy(&[("HTTPS_PROXY", ""), ("https_proxy", "https://p")], "https://vault").unwrap();
+        assert!(shown.starts_with("the proxy https://p of https_proxy"), "{shown}");
+    }
+
+    #[test]
+    fn the_loopback_and_the_exceptions_are_reached_directly() {
+        for (list, direct, proxied) in [
+            ("", "localhost:8500 LOCALHOST. 127.0.0.1 127.8.9.1 [::1] [::ffff:127.0.0.1]", "localhost.com 10.0.0.1"),
+            ("*", "a 10.0.0.1", ""),
+            (" A.com , ,b", "a.com x.y.a.com b:1", "xa.com com"),
+            (".a.com,*.b.com", "x.a.com x.b.com", "a.com b.com"),
+            ("a.com:8500,b.com:80", "a.com:8500 x.a.com:8500 b.com", "a.com:8501 a.com"),
+            (
+                "10.0.0.1,10.0.0.2:1,fd00::1,[fd00::2]:1",
+                "10.0.0.1:5 10.0.0.2:1 [fd00::1] [fd00::2]:1",
+                "10.0.0.2 [fd00::2]",
+            ),
+            ("10.1.0.0/16,fd00::/8", "10.1.200.3 [fd12::1]", "10.2.0.1 [fe80::1] ten"),
+            ("0.0.0.0/0", "8.8.8.8", "[fd00::1] a"),
+            ("10.*,.0.1,10.0.0.0/33,a/b,:80", "", "10.0.0.1 10.0.0.0 a"),
+            ("bücher.example", "xn--bcher-kva.example", "bucher.example"),
+        ] {
+            let is_proxied =
+                |host| proxy(&[("HTTP_PROXY", "p"), ("no_proxy", list)], &format!("http://{host}")).is_some();
+            assert_eq!(direct.split_whitespace().find(|host| is_proxied(*host)), None, "{list}");
+            assert_eq!(proxied.split_whitespace().find(|host| !is_proxied(*host)), None, "{list}");
+        }
+    }
+}
