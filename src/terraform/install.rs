@@ -1,11 +1,9 @@
 //! Downloads the configured version of Terraform, using the release index and the file with checksums.
 //!
-//! The archive is checked against `SHA256SUMS` before anything is written. The program gets its name only when it is
-//! complete.
-//!
-//! # Not here
-//!
-//! The signature of the checksums: the download trusts the TLS certificate of the server, also of a configured mirror.
+//! `SHA256SUMS` must have HashiCorp's [`signature`], and the archive is checked against it before anything is written.
+//! So a mirror need not be trusted. The program gets its name only when it is complete.
+
+mod signature;
 
 use std::io::{Cursor, Read as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -17,7 +15,7 @@ use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 
 use super::version::{VERSION_MIN, Version};
-use crate::tls;
+use crate::{http_client, tls};
 
 /// Where releases come from, unless a mirror is named.
 pub const RELEASES: &str = "https://releases.hashicorp.com";
@@ -52,6 +50,17 @@ pub enum InstallError {
         /// A description of the problem.
         why: String,
     },
+    /// HashiCorp has not signed the checksums.
+    #[error(
+        "{url} has no valid signature of HashiCorp: {why}; a mirror must have this file and its signature as HashiCorp \
+         publishes them, or put a terraform or tofu on the PATH"
+    )]
+    Signature {
+        /// The address of the checksums.
+        url: String,
+        /// The reason.
+        why: String,
+    },
     /// No release is built for this machine.
     #[error("there is no Terraform release for {0}; build it, and set `path` in driver \"terraform\" to its directory")]
     Platform(String),
@@ -67,6 +76,18 @@ pub enum InstallError {
 
 /// Installs `terraform` into a directory, made if missing: this version, or the newest release. Returns its path.
 pub async fn install(base: &str, version: Option<&str>, into: &Path) -> Result<PathBuf, InstallError> {
+    install_checked(base, version, into, signature::verify).await
+}
+
+/// Checks a signature (second) of a file (first). The error is for people.
+type Verify = fn(&[u8], &[u8]) -> Result<(), &'static str>;
+
+async fn install_checked(
+    base: &str,
+    version: Option<&str>,
+    into: &Path,
+    verify: Verify,
+) -> Result<PathBuf, InstallError> {
     let base = base.trim_end_matches('/');
     let platform = platform()?;
     let http = client(base)?;
@@ -77,6 +98,7 @@ pub async fn install(base: &str, version: Option<&str>, into: &Path) -> Result<P
     let name = format!("terraform_{version}_{platform}.zip");
     let sums_url = format!("{base}/terraform/{version}/terraform_{version}_SHA256SUMS");
     let sums = get(&http, &sums_url).await?;
+    check_signature(&http, &sums_url, &sums, verify).await?;
     let wanted = checksum(&sums, &name)
         .ok_or_else(|| InstallError::Content { url: sums_url, why: format!("it does not list {name}") })?;
     let url = format!("{base}/terraform/{version}/{name}");
@@ -88,6 +110,24 @@ pub async fn install(base: &str, version: Option<&str>, into: &Path) -> Result<P
     let into = into.to_owned();
     let unpacked = tokio::task::spawn_blocking(move || unpack(&url, archive, &into)).await;
     unpacked.map_err(|error| InstallError::Content { url: name, why: error.to_string() })?
+}
+
+/// Releases from before April 2021 have the signature of the present key only in the file with its id. Some mirrors
+/// have only the other file.
+async fn check_signature(http: &reqwest::Client, url: &str, sums: &[u8], verify: Verify) -> Result<(), InstallError> {
+    let mut reasons = Vec::new();
+    for ending in [format!(".{}.sig", signature::KEY_ID), ".sig".to_owned()] {
+        let why = match get(http, &format!("{url}{ending}")).await {
+            Ok(signature) => match verify(sums, &signature) {
+                Ok(()) => return Ok(()),
+                Err(why) => why.to_owned(),
+            },
+            Err(InstallError::Download { why, .. } | InstallError::Content { why, .. }) => why,
+            Err(error) => return Err(error),
+        };
+        reasons.push(format!("{ending}: {why}"));
+    }
+    Err(InstallError::Signature { url: url.to_owned(), why: reasons.join("; ") })
 }
 
 fn platform() -> Result<String, InstallError> {
@@ -105,13 +145,14 @@ fn platform() -> Result<String, InstallError> {
 fn client(base: &str) -> Result<reqwest::Client, InstallError> {
     let failed = |why: String| InstallError::Download { url: base.to_owned(), why };
     let tls = tls::Client::default().config().map_err(|error| failed(error.to_string()))?;
-    let builder = reqwest::Client::builder().connect_timeout(CONNECT_TIMEOUT).timeout(TIMEOUT);
-    builder.tls_backend_preconfigured(tls).build().map_err(|error| failed(error.to_string()))
+    let builder = http_client::builder(tls).connect_timeout(CONNECT_TIMEOUT).timeout(TIMEOUT);
+    builder.build().map_err(|error| failed(error.to_string()))
 }
 
 async fn get(http: &reqwest::Client, url: &str) -> Result<Vec<u8>, InstallError> {
     let failed = |error: reqwest::Error| {
-        let why = if error.is_status() { error.without_url().to_string() } else { tls::causes(&error) };
+        let via = error.url().map(http_client::via).unwrap_or_default();
+        let why = if error.is_status() { error.without_url().to_string() } else { tls::causes(&error) } + &via;
         InstallError::Download { url: url.to_owned(), why }
     };
     let mut answer = match http.get(url).send().await.and_then(reqwest::Response::error_for_status) {
@@ -138,7 +179,7 @@ async fn get(http: &reqwest::Client, url: &str) -> Result<Vec<u8>, InstallError>
 /// Whether a request failed because it sent plain HTTP to a TLS port. Servers answer that with 400, or with no HTTP at all.
 async fn needs_tls(error: &reqwest::Error) -> bool {
     let is_likely = !error.is_connect() && error.status().is_none_or(|status| status == 400);
-    let url = error.url().filter(|url| is_likely && url.scheme() == "http");
+    let url = error.url().filter(|url| is_likely && url.scheme() == "http" && http_client::via(url).is_empty());
     let probe = url.and_then(|url| tls::Probe::for_anybody(url.host_str()?, url.port_or_known_default()?));
     let Some(probe) = probe else { return false };
     tokio::task::spawn_blocking(move || probe.speaks_tls()).await.unwrap_or(false)

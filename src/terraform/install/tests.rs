@@ -40,6 +40,33 @@ async fn an_archive_with_a_wrong_checksum_or_no_program_is_not_installed() {
 }
 
 #[tokio::test]
+async fn checksums_count_only_with_the_signature_of_hashicorp() {
+    let root = tempfile::tempdir().unwrap();
+    let (sums, signature) = (signature::tests::SUMS, signature::tests::SIGNATURE);
+    let changed = [sums, b"\n"].concat();
+    for (sums, ending, why) in [
+        // This release is not Terraform, so the step after the signature fails.
+        (sums, "SUMS.72D7468F.sig", "it does not list terraform_1.9.8"),
+        (sums, "SUMS.sig", "it does not list terraform_1.9.8"),
+        (sums, "none", "no valid signature of HashiCorp: .72D7468F.sig: HTTP status client error (404"),
+        (&changed, "SUMS.sig", ".sig: it is for another file, or from another key"),
+    ] {
+        let sums = sums.to_vec();
+        let base = testing::serve(move |path, _| match path {
+            _ if path.ends_with("SUMS") => (200, sums.clone()),
+            _ if path.ends_with(ending) => (200, signature.to_vec()),
+            _ => (404, Vec::new()),
+        });
+        let error = super::install(&base.await, Some("1.9.8"), root.path()).await.unwrap_err().to_string();
+        assert!(error.contains(why), "{error}");
+    }
+    let base = serve("1.9.8", &archive("terraform"), None).await;
+    let error = super::install(&base, None, root.path()).await.unwrap_err();
+    assert!(matches!(error, InstallError::Signature { .. }), "{error}");
+    assert_eq!(std::fs::read_dir(root.path()).unwrap().count(), 0);
+}
+
+#[tokio::test]
 async fn an_offline_error_says_what_to_do() {
     let root = tempfile::tempdir().unwrap();
     refuse("http://127.0.0.1:9", root.path(), "put a terraform or tofu on the PATH").await;
@@ -64,6 +91,11 @@ async fn plain_http_to_a_tls_port_is_named() {
     refuse(&base, tempfile::tempdir().unwrap().path(), "an HTTP request to an HTTPS server").await;
 }
 
+/// Only HashiCorp can sign, so the releases of these tests have a word in place of a signature.
+async fn install(base: &str, version: Option<&str>, into: &Path) -> Result<PathBuf, InstallError> {
+    install_checked(base, version, into, |_, signature| if signature == b"signed" { Ok(()) } else { Err("no") }).await
+}
+
 async fn refuse(base: &str, into: &Path, why: &str) {
     let error = install(base, None, into).await.unwrap_err().to_string();
     assert!(error.contains(why), "{error}");
@@ -85,6 +117,7 @@ async fn serve(version: &str, archive: &[u8], sum: Option<String>) -> String {
     let files = BTreeMap::from([
         ("/terraform/index.json".to_owned(), index.as_bytes().to_vec()),
         (format!("/terraform/{version}/terraform_{version}_SHA256SUMS"), format!("{sum}  {name}\n").into_bytes()),
+        (format!("/terraform/{version}/terraform_{version}_SHA256SUMS.sig"), b"signed".to_vec()),
         (format!("/terraform/{version}/{name}"), archive.to_vec()),
     ]);
     testing::serve(move |path, _| files.get(path).map_or((404, Vec::new()), |body| (200, body.clone()))).await

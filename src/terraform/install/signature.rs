@@ -1,0 +1,142 @@
+//! Verifies HashiCorp's signature of a file.
+//!
+//! `ring` does the cryptography. This module only finds the numbers in the OpenPGP packets (RFC 9580, sections 4.2,
+//! 5.2.3 and 5.5.2), and only in the form that HashiCorp uses: version 4, RSA, SHA-2. Everything else is refused.
+//!
+//! `hashicorp.gpg` is the key `C874 011F 0AB4 0511 0D02 1055 3436 5D94 72D7 468F` of
+//! <https://www.hashicorp.com/.well-known/pgp-key.txt>, as `gpg --export` writes it, with only the subkeys that sign.
+//! All keys in it are trusted. Their dates do not count: releases outlive the subkey that signed them.
+
+use ring::signature::{
+    RSA_PKCS1_2048_8192_SHA256, RSA_PKCS1_2048_8192_SHA384, RSA_PKCS1_2048_8192_SHA512, RsaPublicKeyComponents,
+};
+
+/// The short id of the key, as in the names of signatures.
+pub(super) const KEY_ID: &str = "72D7468F";
+const KEYS: &[u8] = include_bytes!("hashicorp.gpg");
+
+/// Types of packets.
+const SIGNATURE: u8 = 2;
+const PUBLIC_KEY: u8 = 6;
+const PUBLIC_SUBKEY: u8 = 14;
+
+const VERSION: u8 = 4;
+const RSA: u8 = 1;
+/// The type of a signature that covers the bytes of a file, and not a key or a text.
+const OF_BYTES: u8 = 0;
+
+/// Checks a detached signature. The error is for people.
+pub(super) fn verify(file: &[u8], signature: &[u8]) -> Result<(), &'static str> {
+    let mut why = "it is no OpenPGP signature with RSA and SHA-2";
+    for (_, body) in packets(signature).filter(|(kind, _)| *kind == SIGNATURE) {
+        match is_valid(file, body) {
+            Some(true) => return Ok(()),
+            Some(false) => why = "it is for another file, or from another key",
+            None => {}
+        }
+    }
+    Err(why)
+}
+
+/// `None`: the packet has another form.
+fn is_valid(file: &[u8], body: &[u8]) -> Option<bool> {
+    let mut reader = Reader(body);
+    let &[VERSION, OF_BYTES, RSA, hash] = reader.take(4)? else { return None };
+    let algorithm = match hash {
+        8 => &RSA_PKCS1_2048_8192_SHA256,
+        9 => &RSA_PKCS1_2048_8192_SHA384,
+        10 => &RSA_PKCS1_2048_8192_SHA512,
+        _ => return None,
+    };
+    let hashed = reader.length(2)?;
+    reader.take(hashed)?;
+    let head = body.get(..6 + hashed)?;
+    // The subpackets that are not signed, and the first two bytes of the hash.
+    let unhashed = reader.length(2)?;
+    reader.take(unhashed + 2)?;
+    let number = reader.number()?;
+    let message = [file, head, &[VERSION, 0xff], &u32::try_from(head.len()).ok()?.to_be_bytes()].concat();
+    Some(keys().any(|key| {
+        // OpenPGP leaves out leading zeros.
+        let mut padded = vec![0; key.n.len().saturating_sub(number.len())];
+        padded.extend(number);
+        key.verify(algorithm, &message, &padded).is_ok()
+    }))
+}
+
+fn keys() -> impl Iterator<Item = RsaPublicKeyComponents<&'static [u8]>> {
+    packets(KEYS).filter(|(kind, _)| matches!(*kind, PUBLIC_KEY | PUBLIC_SUBKEY)).filter_map(|(_, body)| {
+        let mut reader = Reader(body);
+        let &[VERSION, _, _, _, _, RSA] = reader.take(6)? else { return None };
+        Some(RsaPublicKeyComponents { n: reader.number()?, e: reader.number()? })
+    })
+}
+
+/// Type and body of each packet, up to the first one that is damaged or has no definite length.
+fn packets(bytes: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
+    let mut reader = Reader(bytes);
+    std::iter::from_fn(move || {
+        let first = *reader.take(1)?.first()?;
+        let (kind, length) = match first >> 6 {
+            0b10 if first & 3 < 3 => ((first >> 2) & 0xf, reader.length(1 << (first & 3))?),
+            0b11 => match reader.length(1)? {
+                short @ ..192 => (first & 0x3f, short),
+                high @ 192..224 => (first & 0x3f, ((high - 192) << 8) + reader.length(1)? + 192),
+                255 => (first & 0x3f, reader.length(4)?),
+                _ => return None,
+            },
+            _ => return None,
+        };
+        Some((kind, reader.take(length)?))
+    })
+}
+
+struct Reader<'a>(&'a [u8]);
+
+impl<'a> Reader<'a> {
+    fn take(&mut self, count: usize) -> Option<&'a [u8]> {
+        self.0.split_off(..count)
+    }
+
+    fn length(&mut self, bytes: usize) -> Option<usize> {
+        Some(self.take(bytes)?.iter().fold(0, |length, byte| (length << 8) | usize::from(*byte)))
+    }
+
+    /// A large number, after its length in bits.
+    fn number(&mut self) -> Option<&'a [u8]> {
+        let bits = self.length(2)?;
+        self.take(bits.div_ceil(8))
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    /// The checksums of a release and their signature, as HashiCorp has published them.
+    pub(in super::super) const SUMS: &[u8] = include_bytes!("sample_SHA256SUMS");
+    pub(in super::super) const SIGNATURE: &[u8] = include_bytes!("sample_SHA256SUMS.sig");
+
+    #[test]
+    fn a_published_signature_is_valid_with_either_kind_of_header() {
+        assert_eq!(keys().map(|key| key.n.len()).collect::<Vec<_>>(), [512; 3]);
+        assert_eq!(verify(SUMS, SIGNATURE), Ok(()));
+        let as_gpg_writes_it = [&[0x89, 0x02, 0x1c], &SIGNATURE[3..]].concat();
+        assert_eq!(verify(SUMS, &as_gpg_writes_it), Ok(()));
+    }
+
+    #[test]
+    fn a_changed_file_or_signature_is_refused() {
+        assert!(verify(&SUMS[1..], SIGNATURE).is_err());
+        assert!(verify(SUMS, KEYS).is_err(), "signatures of keys are not for files");
+        for length in 0..SIGNATURE.len() {
+            assert!(verify(SUMS, &SIGNATURE[..length]).is_err(), "{length}");
+        }
+        // Bytes 27 and 28 repeat the beginning of the hash, and nothing depends on them.
+        for place in (0..27).chain([31, 200, SIGNATURE.len() - 1]) {
+            let mut changed = SIGNATURE.to_vec();
+            changed[place] ^= 1;
+            assert!(verify(SUMS, &changed).is_err(), "{place}");
+        }
+    }
+}
