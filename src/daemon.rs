@@ -39,6 +39,7 @@ use self::env::Environment;
 use self::exit::Exit;
 use self::objects::Objects;
 use self::preflight::StartResources;
+use self::providers::TemplateClients;
 use self::reload::Files;
 use self::service_manager::ServiceManager;
 use self::start_problem::{StartProblem, chain};
@@ -123,10 +124,12 @@ pub fn run(files: &[PathBuf], overrides: config::Overrides, mode: Mode, auto_rel
         .build();
     let exit = match runtime {
         Ok(runtime) => {
+            let asked = runtime.block_on(TemplateClients::of(&settings.sources));
             let exit = match mode {
-                Mode::Daemon => runtime.block_on(serve(settings, objects, reload, auto_reload, manager)),
-                mode => runtime.block_on(sequence(settings, objects, mode)),
+                Mode::Daemon => runtime.block_on(serve(settings, objects, reload, auto_reload, manager, asked.clone())),
+                mode => runtime.block_on(sequence(settings, objects, mode, asked.clone())),
             };
+            runtime.block_on(asked.close());
             runtime.shutdown_timeout(Duration::from_secs(1));
             exit
         }
@@ -164,9 +167,10 @@ async fn serve(
     reload: Files,
     auto_reload: Option<AutoReload>,
     manager: ServiceManager,
+    asked: TemplateClients,
 ) -> Exit {
     announce(&settings);
-    let (settings, asked) = match providers::fetched(settings, &env::texts()).await {
+    let (settings, asked) = match providers::fetched(settings, &env::texts(), asked).await {
         Ok(fetched) => fetched,
         Err(error) => {
             tracing::error!("{error}");
@@ -363,7 +367,7 @@ fn refused(mode: &Mode, settings: &config::Settings) -> Option<String> {
 }
 
 /// Runs or inspects the tasks once, without the API and without a registration. Removes its temporary data at the end.
-async fn sequence(mut settings: config::Settings, objects: Objects, mode: Mode) -> Exit {
+async fn sequence(mut settings: config::Settings, objects: Objects, mode: Mode, mut asked: TemplateClients) -> Exit {
     if let Some(consul) = &settings.sources.consul {
         let answers = match consul::Client::new(consul).await {
             Ok(client) => consul::watcher::wait_for_leader(&client).await,
@@ -378,8 +382,7 @@ async fn sequence(mut settings: config::Settings, objects: Objects, mode: Mode) 
         tracing::error!("error setting up driver: {error}");
         return Exit::Driver;
     }
-    let asked;
-    (settings, asked) = match providers::fetched(settings, &env::texts()).await {
+    (settings, asked) = match providers::fetched(settings, &env::texts(), asked).await {
         Ok(fetched) => fetched,
         Err(error) => {
             tracing::error!("{error}");

@@ -9,10 +9,26 @@ pub(crate) mod traces;
 
 use futures_util::future::BoxFuture;
 
+use crate::source::consul::settings::Credentials;
+use crate::source::vault::Lease;
 use crate::terraform::template::{Filled, RunTexts};
 
 /// Fills in the secrets of a run from files, the environment and Vault. Implemented where all of these are known.
 pub trait Secrets: std::fmt::Debug + Send + Sync {
     /// Replaces the templates in the texts of one run. The error is for people and names the place of the text.
-    fn fill<'a>(&'a self, texts: &'a RunTexts) -> BoxFuture<'a, Result<Filled<RunTexts>, String>>;
+    fn fill<'a>(&'a self, texts: &'a RunTexts) -> BoxFuture<'a, Result<RunValues, String>>;
+
+    /// The agent's present credentials for Consul, if Vault replaces them from time to time.
+    fn leased_for_consul(&self) -> Option<Credentials>;
+}
+
+/// The values of one run.
+#[derive(Debug)]
+pub struct RunValues {
+    /// Its texts.
+    pub filled: Filled<RunTexts>,
+    /// The same with placeholders for dynamic secrets, for comparing runs. `None`: it has no such secrets.
+    pub stable: Option<RunTexts>,
+    /// The leases of those secrets. They are revoked when they are dropped.
+    pub leases: Vec<Lease>,
 }

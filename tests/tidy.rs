@@ -26,6 +26,7 @@ const LAYERS: &[&[&str]] = &[
     &["plain_text", "secret"],
     &["text_file"],
     &["clock", "tls"],
+    &["http_client"],
     &["guardian", "report", "source", "store", "terraform"],
     &["peer"],
     &["run"],
@@ -103,6 +104,16 @@ fn the_pure_modules_are_pure() {
         }
     }
     assert!(wrong.is_empty(), "impure:\n{}", wrong.join("\n"));
+}
+
+#[test]
+fn http_clients_are_built_in_one_place() {
+    let builds = |text: &str| {
+        ["Client::builder(", "reqwest::Client::new(", "ClientBuilder::new("].iter().any(|it| text.contains(it))
+    };
+    let found = lines_of("src").into_iter().filter(|(_, _, text)| builds(text));
+    let files: Vec<_> = found.map(|(file, ..)| file).collect();
+    assert!(matches!(&files[..], [only] if only.ends_with("src/http_client.rs")), "{files:?}");
 }
 
 #[test]

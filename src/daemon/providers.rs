@@ -1,23 +1,30 @@
 //! Fills in the agent's own templates at start, and a run's templates before that run.
 
+mod stable;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use serde_json::Value;
 
 use crate::config::{Settings, Sources};
-use crate::run::Secrets;
+use crate::run::{RunValues, Secrets};
+use crate::source::consul::settings::Credentials;
 use crate::source::{consul, vault};
 use crate::terraform::template::{
     DynamicError, Filled, Lookup, RunTexts, TextLocation, Texts, Visit, fill, fill_here, lookups,
 };
 use crate::terraform::{ConsulAccess, ConsulTls};
 
+/// The wait before Vault is asked again for new credentials for Consul.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
 /// The clients that fill in templates.
 #[derive(Debug, Clone)]
 pub(super) struct TemplateClients {
-    vault: Option<Result<Arc<vault::Client>, String>>,
+    vault: Option<Result<vault::Client, String>>,
     consul: Option<Result<consul::Client, String>>,
     keys: KnownKeys,
 }
@@ -49,104 +56,113 @@ impl KnownKeys {
     }
 }
 
+/// What Consul and Vault have answered for some texts.
+#[derive(Default)]
+struct Fetched {
+    /// With placeholders for dynamic secrets.
+    stable: BTreeMap<Lookup, Value>,
+    has_dynamic: bool,
+    leases: Vec<vault::Lease>,
+}
+
 impl TemplateClients {
-    /// Connects to the Vault and the Consul of the configuration.
+    /// With the Vault of the configuration. [`fetched`] adds its Consul.
     pub(super) async fn of(sources: &Sources) -> Self {
         let vault = match &sources.vault {
-            Some(vault) => Some(vault::Client::connect(vault).await.map(Arc::new).map_err(|error| error.to_string())),
+            Some(vault) => Some(vault::Client::connect(vault).await.map_err(|error| error.to_string())),
             None => None,
         };
-        let consul = match &sources.consul {
-            Some(consul) => Some(consul::Client::new(consul).await.map_err(|error| error.to_string())),
-            None => None,
-        };
-        Self { vault, consul, keys: KnownKeys::default() }
+        Self { vault, consul: None, keys: KnownKeys::default() }
+    }
+
+    /// Revokes the leases that are left.
+    pub(super) async fn close(&self) {
+        if let Some(Ok(vault)) = &self.vault {
+            vault.close().await;
+        }
     }
 
     /// Fills in the templates of the texts.
-    pub(super) async fn fill<T: Texts>(
+    async fn fill<T: Texts>(
         &self,
         texts: &T,
         env: &BTreeMap<String, String>,
-    ) -> Result<Filled<T>, DynamicError> {
-        let fetch = |lookup: Lookup| {
-            let (vault, consul, keys) = (self.vault.clone(), self.consul.clone(), self.keys.clone());
-            async move {
-                match (lookup, vault) {
-                    (Lookup::Key(path), _) => {
-                        let value = key(consul, &path).await?;
-                        if !value.is_null() {
-                            keys.note(&path);
-                        }
-                        Ok(value)
-                    }
-                    (Lookup::Secret(path), Some(Ok(vault))) => {
-                        vault.read(&path).await.map_err(|error| error.to_string())
-                    }
-                    (Lookup::SecretWrite(..), _) => Err("`secret` takes no arguments behind its path".to_owned()),
-                    (Lookup::Secret(_), Some(Err(why))) => Err(why),
-                    (Lookup::Secret(_) | Lookup::File(_), _) => Ok(Value::Null),
-                }
-            }
-        };
-        let filled = fill(texts, env, self.vault.is_some(), fetch).await?;
+    ) -> Result<(Filled<T>, Fetched), DynamicError> {
+        let fetched = Mutex::new(Fetched::default());
+        let filled = fill(texts, env, self.vault.is_some(), |lookup| self.fetch(lookup, &fetched)).await?;
         self.keys.check_missing(&filled.missing)?;
-        Ok(filled)
+        Ok((filled, fetched.into_inner().unwrap_or_else(PoisonError::into_inner)))
+    }
+
+    async fn fetch(&self, lookup: Lookup, fetched: &Mutex<Fetched>) -> Result<Value, String> {
+        let plain = |answer| Ok(vault::Secret { answer, is_dynamic: false, lease: None });
+        let secret = match &lookup {
+            Lookup::Key(path) => {
+                let value = key(self.consul.clone(), path).await?;
+                if !value.is_null() {
+                    self.keys.note(path);
+                }
+                plain(value)
+            }
+            Lookup::Secret(path) => self.vault()?.read(path).await,
+            Lookup::SecretWrite(path, data) => self.vault()?.write(path, &data.0).await,
+            Lookup::File(_) => plain(Value::Null),
+        };
+        let vault::Secret { answer, is_dynamic, lease } = secret.map_err(|error| error.to_string())?;
+        let stable = if is_dynamic { stable::placeholder(&lookup, &answer) } else { answer.clone() };
+        let mut fetched = fetched.lock().unwrap_or_else(PoisonError::into_inner);
+        fetched.stable.insert(lookup, stable);
+        fetched.has_dynamic |= is_dynamic;
+        fetched.leases.extend(lease);
+        Ok(answer)
+    }
+
+    fn vault(&self) -> Result<&vault::Client, String> {
+        self.vault.as_ref().ok_or("there is no `vault` block")?.as_ref().map_err(Clone::clone)
     }
 }
 
 /// Fills in the templates of a run when the run starts. Vault and files are read at that moment.
-#[derive(Debug)]
 pub(super) struct AtRun {
-    vault: Option<vault::Settings>,
     env: BTreeMap<String, String>,
     asked: TemplateClients,
+    consul: consul::settings::Leased,
+}
+
+impl std::fmt::Debug for AtRun {
+    /// Without the environment.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("AtRun").field("asked", &self.asked).finish_non_exhaustive()
+    }
 }
 
 impl AtRun {
     /// `env` and `asked` are the environment and the clients of the agent's start.
     pub(super) fn new(settings: &Settings, env: BTreeMap<String, String>, asked: TemplateClients) -> Self {
-        Self { vault: settings.sources.vault.clone(), env, asked }
+        let consul = settings.sources.consul.as_ref().map(|consul| consul.leased.clone()).unwrap_or_default();
+        Self { env, asked, consul }
     }
 
-    /// The clients of the agent's start. Vault gets a new client if its token is in a file, which may have changed, or
-    /// if Vault did not answer at the start.
-    async fn clients(&self) -> TemplateClients {
-        let Some(vault) = &self.vault else { return self.asked.clone() };
-        let renewed = vault.token_file.as_ref().filter(|_| !vault.unwrap_token);
-        if renewed.is_none() && self.asked.vault.as_ref().is_some_and(Result::is_ok) {
-            return self.asked.clone();
+    async fn values(&self, texts: &RunTexts) -> Result<RunValues, DynamicError> {
+        let asks = lookups(texts, self.asked.vault.is_some())?;
+        if asks.keys().all(|lookup| matches!(lookup, Lookup::File(_))) {
+            return Ok(RunValues { filled: fill_here(texts, &self.env)?, stable: None, leases: Vec::new() });
         }
-        let token = match renewed {
-            Some(file) => tokio::fs::read_to_string(file).await.map(|text| text.trim().to_owned()),
-            None => Ok(vault.token.clone()),
-        };
-        let client = match token {
-            Ok(token) => {
-                let settings = vault::Settings { token, ..vault.clone() };
-                vault::Client::connect(&settings).await.map(Arc::new).map_err(|error| error.to_string())
-            }
-            Err(error) => Err(format!("the token of Vault cannot be read: {error}")),
-        };
-        TemplateClients { vault: Some(client), ..self.asked.clone() }
+        let (filled, Fetched { stable, has_dynamic, leases }) = self.asked.fill(texts, &self.env).await?;
+        let stable = if has_dynamic { Some(stable::texts(texts, &self.env, &stable).await?) } else { None };
+        Ok(RunValues { filled, stable, leases })
     }
 }
 
 impl Secrets for AtRun {
-    fn fill<'a>(&'a self, texts: &'a RunTexts) -> BoxFuture<'a, Result<Filled<RunTexts>, String>> {
-        Box::pin(async move {
-            let asks = lookups(texts, self.vault.is_some()).map_err(|error| error.to_string())?;
-            let elsewhere = asks.keys().any(|lookup| !matches!(lookup, Lookup::File(_)));
-            let filled =
-                if elsewhere { self.clients().await.fill(texts, &self.env).await } else { fill_here(texts, &self.env) };
-            filled.map_err(|error| error.to_string())
-        })
+    fn fill<'a>(&'a self, texts: &'a RunTexts) -> BoxFuture<'a, Result<RunValues, String>> {
+        Box::pin(async move { self.values(texts).await.map_err(|error| error.to_string()) })
+    }
+
+    fn leased_for_consul(&self) -> Option<Credentials> {
+        self.consul.get()
     }
 }
-
-/// Consul's credentials, which may be templates.
-#[derive(Clone)]
-struct Credentials(consul::Settings);
 
 impl Texts for Credentials {
     fn each(&mut self, visit: &mut Visit<'_>) -> Result<(), DynamicError> {
@@ -155,8 +171,8 @@ impl Texts for Credentials {
             let place = place(key);
             visit(&place, text).map_err(|why| DynamicError::Template(place.clone(), why))
         };
-        one("token", &mut self.0.token)?;
-        if let Some((user, password)) = &mut self.0.auth {
+        one("token", &mut self.token)?;
+        if let Some((user, password)) = &mut self.auth {
             one("auth.username", user)?;
             one("auth.password", password)?;
         }
@@ -170,22 +186,53 @@ impl Texts for Credentials {
 pub(super) async fn fetched(
     mut settings: Settings,
     env: &BTreeMap<String, String>,
+    mut asked: TemplateClients,
 ) -> Result<(Settings, TemplateClients), DynamicError> {
-    if let Some(consul) = &settings.sources.consul {
-        let credentials = Credentials(consul.clone());
-        if !lookups(&credentials, settings.sources.vault.is_some())?.is_empty() {
-            let vault_alone = TemplateClients::of(&Sources { consul: None, ..settings.sources.clone() }).await;
-            settings.sources.consul = Some(vault_alone.fill(&credentials, env).await?.texts.0);
-            // Keep the client of Vault, because a wrapping token can be used only once.
-            let mut asked = TemplateClients::of(&Sources { vault: None, ..settings.sources.clone() }).await;
-            asked.vault = vault_alone.vault;
-            asked.fill(&settings.terraform, env).await?;
-            return Ok((settings, asked));
+    if let Some(consul) = &mut settings.sources.consul {
+        let templates = Credentials { token: consul.token.clone(), auth: consul.auth.clone() };
+        if !lookups(&templates, asked.vault.is_some())?.is_empty() {
+            let (filled, Fetched { leases, .. }) = asked.fill(&templates, env).await?;
+            if !leases.is_empty() {
+                consul.leased.set(filled.texts.clone());
+                tokio::spawn(replace_expiring(asked.clone(), templates, env.clone(), consul.leased.clone(), leases));
+            }
+            (consul.token, consul.auth) = (filled.texts.token, filled.texts.auth);
         }
+        asked.consul = Some(consul::Client::new(consul).await.map_err(|error| error.to_string()));
     }
-    let asked = TemplateClients::of(&settings.sources).await;
     asked.fill(&settings.terraform, env).await?;
     Ok((settings, asked))
+}
+
+/// Holds the leases of the agent's credentials for Consul, and gets new credentials when one cannot be renewed. The old
+/// ones are not revoked, because runs may still use them.
+async fn replace_expiring(
+    asked: TemplateClients,
+    templates: Credentials,
+    env: BTreeMap<String, String>,
+    shared: consul::settings::Leased,
+    mut leases: Vec<vault::Lease>,
+) {
+    let mut old = Vec::new();
+    while !leases.is_empty() {
+        futures_util::future::select_all(leases.iter().map(|lease| Box::pin(lease.expiring()))).await;
+        let mut known_error = None;
+        let (filled, fetched) = loop {
+            match asked.fill(&templates, &env).await {
+                Ok(new) => break new,
+                Err(error) if known_error.as_ref() == Some(&error) => {}
+                Err(error) => {
+                    tracing::warn!(%error, "the credentials for Consul expire, and Vault gives no new ones; trying again");
+                    known_error = Some(error);
+                }
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        };
+        tracing::info!("the agent has new credentials for Consul from Vault");
+        shared.set(filled.texts);
+        old.extend(std::mem::replace(&mut leases, fetched.leases));
+        old.retain(|lease| !lease.is_over());
+    }
 }
 
 /// The value of a key; null when there is none.

@@ -9,6 +9,7 @@ mod query_schedule;
 pub mod register;
 pub mod registration;
 mod request;
+mod rights;
 pub mod settings;
 pub mod watcher;
 mod watches;

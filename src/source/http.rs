@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use reqwest::Url;
 
 use super::consul::settings::{Tls, Transport};
+use crate::http_client::{self, Alias};
 use crate::tls::{self, Authorities, FileError, Probe, TlsProblem};
 
 pub(super) use crate::tls::causes;
@@ -18,9 +19,6 @@ pub(super) enum HttpError {
     /// A file of the TLS settings.
     #[error(transparent)]
     File(#[from] FileError),
-    /// The name of the server could not be looked up.
-    #[error("{0}")]
-    Unreachable(String),
 }
 
 /// Where a server is.
@@ -45,8 +43,10 @@ pub(super) struct Http {
     has_client_certificate: bool,
     /// The connection uses TLS.
     uses_tls: bool,
-    /// `None`: the server is on a socket.
+    /// `None`: the server is on a socket, or behind a proxy.
     probe: Option<Probe>,
+    /// The words about the proxy that errors end with; empty: there is none.
+    pub(super) via: String,
 }
 
 impl Http {
@@ -80,40 +80,42 @@ pub(super) async fn client(
         (0, per_host) => per_host,
         (all, per_host) => all.min(per_host),
     };
-    let config = client_tls(tls).config()?;
+    let trust = client_tls(tls);
+    let config = tokio::task::spawn_blocking(move || trust.config()).await;
+    let config = config.map_err(|error| HttpError::Settings(error.to_string()))??;
+    let via = http_client::via(&place.base);
     let base = &mut place.base;
     let (host, port) = (base.host_str().unwrap_or_default().to_owned(), base.port_or_known_default().unwrap_or(port));
     let name = tls.server_name.as_deref().filter(|name| !name.is_empty());
     let (uses_tls, has_client_certificate) = (base.scheme() == "https", tls.cert.is_some());
     let probe = match place.socket {
         Some(_) => None,
+        None if !via.is_empty() => None,
         None if uses_tls => Some(Probe::new(&host, port, name.unwrap_or(&host), has_client_certificate, &config)),
         None => Probe::for_anybody(&host, port),
     };
-    let mut builder = reqwest::Client::builder()
+    let builder = match name {
+        // The name replaces the host, so that it is requested and verified. Connections still go to the host.
+        Some(name) => {
+            named(base, name)?;
+            http_client::aliased(config, &Alias { name: base.host_str().unwrap_or(name).to_owned(), host })
+        }
+        None => http_client::builder(config),
+    };
+    let mut builder = builder
         .connect_timeout(transport.dial_timeout)
         .tcp_keepalive(transport.dial_keep_alive)
         .pool_idle_timeout(transport.idle_conn_timeout)
         .pool_max_idle_per_host(idle)
-        .redirect(reqwest::redirect::Policy::limited(3))
-        .tls_backend_preconfigured(config);
-    if let Some(name) = name {
-        // The name replaces the host, so that it is requested and verified. The IP address stays the same.
-        named(base, name)?;
-        if place.socket.is_none() {
-            let found = tokio::net::lookup_host((host.trim_matches(['[', ']']), port)).await;
-            let addresses: Vec<_> = found.map_err(|error| HttpError::Unreachable(error.to_string()))?.collect();
-            builder = builder.resolve_to_addrs(name, &addresses);
-        }
-    }
+        .redirect(reqwest::redirect::Policy::limited(3));
     if let Some(socket) = &place.socket {
         builder = builder.unix_socket(socket.as_path());
     }
     let client = builder.build().map_err(|error| HttpError::Settings(causes(&error)))?;
-    Ok(Http { client, has_client_certificate, uses_tls, probe })
+    Ok(Http { client, has_client_certificate, uses_tls, probe, via })
 }
 
-/// Whether [`client`] would accept these settings and their files. Does not look up the name of the server.
+/// Whether [`client`] would accept these settings and their files.
 pub(super) fn check(tls: &Tls, place: &mut ServerAddress) -> Result<(), HttpError> {
     client_tls(tls).config()?;
     if let Some(name) = tls.server_name.as_deref().filter(|name| !name.is_empty()) {

@@ -1,8 +1,11 @@
-//! Vault: secrets for provider arguments, read once at start.
+//! Vault: reads secrets, and keeps the token and the leases of dynamic secrets alive.
 
 pub mod client;
+mod lease;
+mod renewal;
 pub mod settings;
 pub mod token;
 
-pub use client::{Client, VaultError};
+pub use client::{Client, Secret, VaultError};
+pub use lease::Lease;
 pub use settings::Settings;

@@ -1,53 +1,120 @@
-//! Serialises the use of a provider cache that tasks share.
+//! Lets tasks share a cache of providers.
 //!
-//! Terraform does not support two simultaneous `init` with the same `TF_PLUGIN_CACHE_DIR`. So tasks with the same cache
-//! run `init` one after the other; others do not wait.
+//! Terraform does not support two simultaneous `init` with the same cache. So tasks with the same cache run `init` one
+//! after the other, also those of other agents on this machine; others do not wait.
 //!
-//! # Not here
-//!
-//! A cache that is named in Terraform's own CLI configuration file, and other agents of the same host.
+//! In a directory without a lock file, `init` writes each provider into the cache again, even while another task runs
+//! it. [`REUSE`] makes it use the provider that is there.
 
 use std::collections::BTreeMap;
+use std::fs::{File, TryLockError};
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
+use regex::Regex;
 use tokio::sync::OwnedMutexGuard;
+
+use super::directory::read_regular;
 
 /// The variable that names the cache.
 const VARIABLE: &str = "TF_PLUGIN_CACHE_DIR";
+/// With this variable, `init` trusts the cache. The lock file then has checksums only for this platform.
+const REUSE: &str = "TF_PLUGIN_CACHE_MAY_BREAK_DEPENDENCY_LOCK_FILE";
+/// How often a cache is tried that another agent uses.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Largest CLI configuration that is read.
+const CONFIGURATION_MAX: u64 = 1 << 20;
 
-/// A lock for each cache directory.
+/// A queue for each cache directory.
 #[derive(Debug, Default)]
-pub struct Caches(Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>);
+pub struct Caches(Mutex<BTreeMap<PathBuf, Arc<tokio::sync::Mutex<()>>>>);
+
+/// The right to run `init` with a cache. It ends when this is dropped.
+#[derive(Debug)]
+pub struct Turn {
+    /// The locked directory; `None`: it cannot be locked.
+    _directory: Option<File>,
+    _queue: OwnedMutexGuard<()>,
+    /// The variable that `init` needs, unless the operator has set it.
+    pub variable: Option<(&'static str, &'static str)>,
+}
 
 impl Caches {
-    /// Waits until an `init` with this environment may run. Its turn ends when the result is dropped. `None`: no cache.
-    pub async fn init_lock(&self, env: &[(String, String)]) -> Option<OwnedMutexGuard<()>> {
-        let (_, directory) = env.iter().find(|(name, value)| name == VARIABLE && !value.is_empty())?;
-        let lock = {
-            let mut caches = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            Arc::clone(caches.entry(directory.clone()).or_default())
-        };
-        Some(lock.lock_owned().await)
+    /// Waits until an `init` with this environment may run. `None`: it uses no cache.
+    pub async fn init_lock(&self, env: &[(String, String)]) -> Option<Turn> {
+        let variable = value(env, REUSE).is_none().then_some((REUSE, "1"));
+        let env = env.to_vec();
+        let find = move || directory(&env).map(|path| (File::open(&path).ok(), path));
+        let (directory, path) = tokio::task::spawn_blocking(find).await.ok()??;
+        let queue = Arc::clone(self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(path).or_default());
+        let queue = queue.lock_owned().await;
+        while directory.as_ref().is_some_and(|it| matches!(it.try_lock(), Err(TryLockError::WouldBlock))) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Some(Turn { _directory: directory, _queue: queue, variable })
     }
+}
+
+fn value<'a>(env: &'a [(String, String)], name: &str) -> Option<&'a str> {
+    env.iter().find(|(known, value)| known == name && !value.is_empty()).map(|(_, value)| value.as_str())
+}
+
+/// The cache of the environment, or of the CLI configuration of Terraform or OpenTofu. Blocks on the disk.
+fn directory(env: &[(String, String)]) -> Option<PathBuf> {
+    if let Some(directory) = value(env, VARIABLE) {
+        return Some(directory.into());
+    }
+    let files: Vec<PathBuf> = match value(env, "TF_CLI_CONFIG_FILE").or_else(|| value(env, "TERRAFORM_CONFIG")) {
+        Some(file) => vec![file.into()],
+        None => {
+            let home = Path::new(value(env, "HOME")?);
+            [".tofurc", ".terraformrc", ".config/opentofu/tofurc"].map(|name| home.join(name)).into()
+        }
+    };
+    let configured = files.iter().filter_map(|file| read_regular(file, CONFIGURATION_MAX).ok()).find_map(|text| {
+        let setting = Regex::new(r#"(?m)^[\s{,]*"?plugin_cache_dir"?\s*[=:]\s*"([^"]+)""#).ok()?;
+        Some(setting.captures(&String::from_utf8_lossy(&text))?[1].to_owned())
+    })?;
+    let variables = Regex::new(r"\$\{(\w+)\}|\$(\w+)").ok()?;
+    let expanded = variables.replace_all(&configured, |found: &regex::Captures<'_>| {
+        value(env, found[0].trim_matches(['$', '{', '}'])).unwrap_or_default().to_owned()
+    });
+    Some(expanded.into_owned().into())
 }
 
 #[cfg(test)]
 mod tests {
-    use futures_util::FutureExt as _;
-
     use super::*;
+
+    fn env(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
+        pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+    }
 
     #[tokio::test]
     async fn one_at_a_time_per_directory() {
-        let env = |directory: &str| vec![(VARIABLE.to_owned(), directory.to_owned())];
-        let caches = Caches::default();
-        let (a, b) = (env("/a"), env("/b"));
-        let first = caches.init_lock(&a).await;
-        assert!(first.is_some());
-        assert!(caches.init_lock(&a).now_or_never().is_none(), "the second waits");
-        assert!(caches.init_lock(&b).now_or_never().flatten().is_some(), "another directory does not");
+        let dir = tempfile::tempdir().unwrap();
+        let (a, b) = (env(&[(VARIABLE, dir.path().to_str().unwrap())]), env(&[(VARIABLE, "/b"), (REUSE, "0")]));
+        let (caches, of_another_agent) = (Caches::default(), Caches::default());
+        let first = caches.init_lock(&a).await.unwrap();
+        assert_eq!(first.variable, Some((REUSE, "1")));
+        for second in [&caches, &of_another_agent] {
+            assert!(tokio::time::timeout(POLL_INTERVAL, second.init_lock(&a)).await.is_err(), "the second waits");
+        }
+        assert_eq!(caches.init_lock(&b).await.unwrap().variable, None, "another directory does not");
         drop(first);
-        assert!(caches.init_lock(&a).now_or_never().flatten().is_some());
+        assert!(of_another_agent.init_lock(&a).await.is_some());
         assert!(caches.init_lock(&[]).await.is_none());
+    }
+
+    #[test]
+    fn the_cli_configuration_may_name_the_cache() {
+        let home = tempfile::tempdir().unwrap();
+        let text = "# plugin_cache_dir = \"/old\"\nplugin_cache_dir = \"$HOME/cache\"\n";
+        std::fs::write(home.path().join(".terraformrc"), text).unwrap();
+        let own = ("HOME", home.path().to_str().unwrap());
+        assert_eq!(directory(&env(&[own])), Some(home.path().join("cache")));
+        assert_eq!(directory(&env(&[own, ("TF_CLI_CONFIG_FILE", "/none")])), None);
+        assert_eq!(directory(&env(&[own, (VARIABLE, "/a")])), Some("/a".into()));
     }
 }

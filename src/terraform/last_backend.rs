@@ -35,6 +35,9 @@ const WORKSPACE_FILE: &str = "environment";
 /// The states of the backend `local`, if it has no other path.
 const LOCAL: [&str; 2] = ["terraform.tfstate.d", "terraform.tfstate"];
 
+/// The state that OpenTofu writes for [`lend_output`], in [`DATA_DIR`], and the copy that it makes of it.
+const OUTPUT_FILES: [&str; 2] = ["quorate-output.tfstate", "quorate-output.tfstate.backup"];
+
 /// Largest note that is read; it has a few hundred bytes.
 const FILE_MAX: u64 = 1 << 20;
 
@@ -170,6 +173,7 @@ pub fn resume(dir: &Path) -> Result<(), DirectoryError> {
     }
     let Ok(inside) = directory.inside(DATA_DIR) else { return Ok(()) };
     let Some(moving) = read(&inside, MIGRATION_FILE)? else { return Ok(()) };
+    take_output(dir)?;
     let moving: Moving = serde_json::from_slice(&moving).map_err(|error| damaged(&inside, MIGRATION_FILE, &error))?;
     let names = directory.names().and_then(Iterator::collect::<io::Result<Vec<_>>>);
     let names = names.map_err(|source| DirectoryError::Io { what: "read", path: dir.to_owned(), source })?;
@@ -220,7 +224,28 @@ pub fn put_state(dir: &Path, content: &[u8]) -> Result<(), DirectoryError> {
 /// Writes the state, and lets the next steps use this copy and no other backend: for a run that changes nothing.
 pub fn lend_state(dir: &Path, content: &[u8], run: &str) -> Result<(), DirectoryError> {
     put_state(dir, content)?;
-    let body = Map::from_iter([("path".to_owned(), Value::from(EARLIER_FILE))]);
+    use_file(dir, EARLIER_FILE, run)
+}
+
+/// Writes the state, and lets the next `state push` store it in a new file, which [`take_output`] reads.
+pub fn lend_output(dir: &Path, content: &[u8], run: &str) -> Result<(), DirectoryError> {
+    put_state(dir, content)?;
+    take_output(dir)?;
+    use_file(dir, &format!("{DATA_DIR}/{}", OUTPUT_FILES[0]), run)
+}
+
+/// Reads and removes that file. `None`: there is none.
+pub fn take_output(dir: &Path) -> Result<Option<Vec<u8>>, DirectoryError> {
+    let Ok(inside) = Directory::open(dir)?.inside(DATA_DIR) else { return Ok(None) };
+    let content = inside.read(OUTPUT_FILES[0], u64::MAX).ok();
+    for name in OUTPUT_FILES {
+        inside.remove(name)?;
+    }
+    Ok(content)
+}
+
+fn use_file(dir: &Path, path: &str, run: &str) -> Result<(), DirectoryError> {
+    let body = Map::from_iter([("path".to_owned(), Value::from(path))]);
     let copy = Backend { kind: "local".to_owned(), body };
     let directory = Directory::open(dir)?;
     // States in other files would be copied too.

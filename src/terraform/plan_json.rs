@@ -1,6 +1,6 @@
 //! Reads a plan from `terraform show -json`: how much it changes, and the parts that may be shown.
 
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 pub use crate::records::plans::Summary;
 
@@ -47,6 +47,54 @@ pub fn read(printed: &[u8]) -> Result<ParsedPlan, String> {
     changes.insert("resource_changes".to_owned(), Value::Array(resources));
     changes.insert("output_changes".to_owned(), Value::Object(outputs));
     Ok(ParsedPlan { summary, changes: Value::Object(changes) })
+}
+
+/// Whether a plan of `-refresh-only` only writes empty values in another way. Many providers store `null` when they
+/// create a resource, and `{}`, `[]` or `""` when they read it. False for anything that is no such plan.
+pub fn only_respells(printed: &str) -> bool {
+    let Ok(plan) = serde_json::from_str::<Value>(printed) else { return false };
+    let resources: Vec<&Value> = plan["resource_drift"].as_array().into_iter().flatten().collect();
+    let is_same = |change: &Value| is_equivalent(&change["before"], &change["after"]);
+    let is_updated = |resource: &&Value| resource["change"]["actions"][0] == "update" && is_same(&resource["change"]);
+    let mut outputs = plan["output_changes"].as_object().into_iter().flatten();
+    !resources.is_empty() && resources.iter().all(is_updated) && outputs.all(|(_, change)| is_same(change))
+}
+
+fn is_equivalent(one: &Value, other: &Value) -> bool {
+    match (one, other) {
+        (Value::Null, value) | (value, Value::Null) => {
+            value.is_null() || *value == json!({}) || *value == json!([]) || value == ""
+        }
+        (Value::Object(one), Value::Object(other)) => {
+            one.len() == other.len()
+                && one.iter().all(|(name, value)| other.get(name).is_some_and(|other| is_equivalent(value, other)))
+        }
+        (Value::Array(one), Value::Array(other)) => {
+            one.len() == other.len() && one.iter().zip(other).all(|(one, other)| is_equivalent(one, other))
+        }
+        _ => one == other,
+    }
+}
+
+/// Whether two plans, as [`ParsedPlan::changes`] in JSON, make the same changes. Attributes that a plan leaves alone
+/// do not count, except for the id.
+pub fn make_same_changes(one: &str, other: &str) -> bool {
+    let essence = |text: &str| {
+        let mut plan: Value = serde_json::from_str(text).ok()?;
+        for resource in plan.get_mut("resource_changes")?.as_array_mut()? {
+            let change = resource.get_mut("change")?;
+            let before = change["before"].as_object().into_iter().flatten();
+            let kept = before.filter(|(name, value)| *name != "id" && change["after"].get(name) == Some(*value));
+            let kept: Vec<String> = kept.map(|(name, _)| name.clone()).collect();
+            for side in ["before", "after"] {
+                if let Some(Value::Object(attributes)) = change.get_mut(side) {
+                    attributes.retain(|name, _| !kept.contains(name));
+                }
+            }
+        }
+        Some(plan)
+    };
+    one == other || essence(one).is_some_and(|one| Some(one) == essence(other))
 }
 
 /// Whether these actions change anything.
@@ -114,9 +162,48 @@ fn hide(value: &Value, marks: &Value) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
+
+    #[test]
+    fn an_empty_value_in_place_of_null_is_no_drift() {
+        let respells = |action: &str, before: Value, after: Value| {
+            let drift = json!([{"change": {"actions": [action], "before": before, "after": after}}]);
+            only_respells(&json!({"resource_drift": drift}).to_string())
+        };
+        let before = json!({"meta": null, "partition": null, "check": [{"tags": null, "header": []}]});
+        assert!(respells(
+            "update",
+            before,
+            json!({"meta": {}, "partition": "", "check": [{"tags": [], "header": null}]})
+        ));
+        for (before, after) in [
+            (json!(null), json!(["a"])),
+            (json!(null), json!([{}])),
+            (json!({"a": "1"}), json!({})),
+            (json!({}), json!({"a": ""})),
+            (json!("a"), json!("")),
+        ] {
+            assert!(
+                !respells("update", json!({"meta": null, "it": before}), json!({"meta": {}, "it": after})),
+                "{after}"
+            );
+        }
+        assert!(!respells("delete", json!({}), Value::Null));
+        assert!(!only_respells("{}") && !only_respells(""));
+    }
+
+    #[test]
+    fn plans_are_compared_by_what_they_change() {
+        let plan = |id: &str, uptime: u64, port: u64| {
+            let side = |port| json!({"id": id, "uptime": uptime, "port": port});
+            json!({"resource_changes": [{"address": "a.b", "change": {"before": side(80), "after": side(port)}}]})
+                .to_string()
+        };
+        assert!(make_same_changes(&plan("i", 1, 443), &plan("i", 2, 443)));
+        assert!(!make_same_changes(&plan("i", 1, 443), &plan("i", 1, 444)));
+        assert!(!make_same_changes(&plan("i", 1, 443), &plan("j", 1, 443)));
+        assert!(!make_same_changes(r#"{"left_out": "a"}"#, r#"{"left_out": "b"}"#));
+    }
 
     #[test]
     fn a_plan_is_counted_as_terraform_counts_and_its_secrets_are_not_shown() {

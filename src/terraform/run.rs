@@ -29,8 +29,8 @@ use std::time::Duration;
 use self::step_output::StepOutput;
 use super::Binary;
 use super::diagnostics::{self, Validation};
-use super::events;
 use super::steps::{self, Step, StepKind};
+use super::{events, plan_json};
 
 /// How many bytes of Terraform's text an error contains at most. The end is kept, because the reason is there.
 pub const ERROR_TEXT_MAX: usize = 16 * 1024;
@@ -262,6 +262,11 @@ impl Run {
         Stage::At(if self.setup.pushes { StepKind::StatePush } else { StepKind::Validate })
     }
 
+    /// The stage after a check for drift has compared the state with the real resources.
+    fn refreshed(&self) -> Stage {
+        if self.asks_plan { Stage::At(StepKind::Plan) } else { Stage::Over(Ok(())) }
+    }
+
     /// The stage after everything is prepared.
     fn last(&self) -> Stage {
         match self.purpose {
@@ -350,11 +355,13 @@ impl Run {
                 Stage::Pushed(Some(tail(output.stderr)))
             }
             StepKind::Validate if ended_by_itself => self.validated(exit, &output),
-            StepKind::PlanRefresh if ok => {
-                if exit == Exit::Code(2) {
+            StepKind::PlanRefresh if exit == Exit::Code(2) => Stage::At(StepKind::ShowPlan),
+            StepKind::PlanRefresh if ok => self.refreshed(),
+            StepKind::ShowPlan if self.purpose == RunPurpose::Drift => {
+                if !(ok && plan_json::only_respells(&printed)) {
                     self.findings.drift = Some("objects have changed outside of Terraform".to_owned());
                 }
-                if self.asks_plan { Stage::At(StepKind::Plan) } else { Stage::Over(Ok(())) }
+                self.refreshed()
             }
             StepKind::Plan if ok && self.purpose == RunPurpose::Drift => {
                 if exit == Exit::Code(2) {

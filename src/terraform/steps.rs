@@ -29,7 +29,8 @@ pub enum StepKind {
     Validate,
     /// Shows what would change.
     Plan,
-    /// Shows how real resources differ from the state. The configuration does not matter.
+    /// Shows how real resources differ from the state. The configuration does not matter. Keeps the plan in
+    /// [`PLAN_FILE`].
     PlanRefresh,
     /// The same as `Plan`, and keeps the plan in [`PLAN_FILE`].
     SavePlan,
@@ -145,7 +146,7 @@ pub fn step(binary: &Binary, task: &str, kind: StepKind) -> Step {
     let program = std::iter::once(binary.path.clone().into_os_string());
     let argv = program.chain(words.iter().map(OsString::from)).chain(events.then(|| "-json".into()));
     let file: Option<OsString> = match kind {
-        StepKind::SavePlan => Some(format!("-out={PLAN_FILE}").into()),
+        StepKind::SavePlan | StepKind::PlanRefresh => Some(format!("-out={PLAN_FILE}").into()),
         // The file must be the last argument.
         StepKind::ApplyPlan => Some(PLAN_FILE.into()),
         _ => None,

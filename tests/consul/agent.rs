@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use quorate::source::consul::Settings;
 use serde_json::{Value, json};
 
+use super::newer::Newer;
 use super::ports::free_port;
 
 #[path = "../client/mod.rs"]
@@ -16,13 +17,18 @@ mod client;
 /// Longest time that a Consul on a busy machine needs to elect itself.
 const START_MAX: Duration = Duration::from_mins(1);
 
+/// The token that may do everything in a server with ACLs.
+pub(crate) const ROOT: &str = "root";
+
 /// A running server; it ends with this.
 pub(crate) struct Consul {
     child: Child,
     dir: tempfile::TempDir,
     ports: [u16; 3],
-    /// How many connections it accepts from one address.
-    connections: usize,
+    /// More of its configuration.
+    more: Value,
+    /// With `CONSUL_AS_NEWER=1`, the agent under test talks to this.
+    newer: Option<Newer>,
 }
 
 impl Drop for Consul {
@@ -38,15 +44,32 @@ impl Consul {
 
     /// Accepts only this many connections from one address.
     pub(crate) fn with_connections(connections: usize) -> Self {
+        Self::with(json!({"limits": {"http_max_conns_per_client": connections}}))
+    }
+
+    /// Allows nothing by default.
+    pub(crate) fn with_acls() -> Self {
+        let acl = json!({"enabled": true, "default_policy": "deny", "tokens": {"master": ROOT, "agent": ROOT}});
+        Self::with(json!({"primary_datacenter": "dc1", "acl": acl}))
+    }
+
+    fn with(more: Value) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let ports = [(); 3].map(|()| free_port());
-        let mut consul = Self { child: spawn(dir.path(), ports, connections), dir, ports, connections };
+        let newer = std::env::var_os("CONSUL_AS_NEWER").map(|_| Newer::before(ports[0]));
+        let mut consul = Self { child: spawn(dir.path(), ports, &more), dir, ports, more, newer };
         consul.await_leader();
         consul
     }
 
+    /// From now on the agent under test gets the answers of a newer Consul.
+    pub(crate) fn as_newer(&mut self) -> &Newer {
+        self.newer.get_or_insert_with(|| Newer::before(self.ports[0]))
+    }
+
+    /// The port for the agent under test.
     pub(crate) fn port(&self) -> u16 {
-        self.ports[0]
+        self.newer.as_ref().map_or(self.ports[0], |newer| newer.port)
     }
 
     pub(crate) fn settings(&self) -> Settings {
@@ -63,7 +86,7 @@ impl Consul {
         if is_empty {
             std::fs::remove_dir_all(self.dir.path().join("data")).unwrap();
         }
-        self.child = spawn(self.dir.path(), self.ports, self.connections);
+        self.child = spawn(self.dir.path(), self.ports, &self.more);
         self.await_leader();
     }
 
@@ -102,8 +125,8 @@ impl Consul {
 
     /// The body of a good answer.
     fn send(&self, method: &str, path: &str, body: Option<String>) -> Option<String> {
-        let url = format!("http://127.0.0.1:{}/v1/{path}", self.port());
-        let (status, _, body) = client::send(method, &url, &[], body, START_MAX)?;
+        let url = format!("http://127.0.0.1:{}/v1/{path}", self.ports[0]);
+        let (status, _, body) = client::send(method, &url, &[("x-consul-token", ROOT)], body, START_MAX)?;
         (status == 200).then_some(body)
     }
 
@@ -124,13 +147,14 @@ impl Consul {
     }
 }
 
-fn spawn(dir: &Path, [http, serf, server]: [u16; 3], connections: usize) -> Child {
-    let config = json!({
+fn spawn(dir: &Path, [http, serf, server]: [u16; 3], more: &Value) -> Child {
+    let mut config = json!({
         "ports": {"http": http, "dns": -1, "serf_lan": serf, "serf_wan": -1, "server": server},
         "server": true, "bootstrap_expect": 1, "node_name": "n1", "bind_addr": "127.0.0.1",
         "performance": {"raft_multiplier": 1}, "data_dir": dir.join("data"),
-        "limits": {"http_max_conns_per_client": connections}, "disable_update_check": true, "log_level": "WARN",
+        "disable_update_check": true, "log_level": "WARN",
     });
+    config.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
     let file = dir.join("config.json");
     std::fs::write(&file, config.to_string()).unwrap();
     let log = std::fs::File::create(dir.join("log")).unwrap();

@@ -1,14 +1,18 @@
 //! The watches against a real Consul (`scripts/fetch-consul`; `CONSUL` names another binary).
+//!
+//! `scripts/test-newer-consul` runs all of them again behind the forwarder of `newer`.
 
 #![expect(clippy::unwrap_used, reason = "a test stops where something is not as it must be")]
 #![expect(clippy::disallowed_methods, reason = "tests wait on the real clock")]
 
 mod agent;
 mod many;
+mod newer;
 mod outages;
 #[path = "../ports/mod.rs"]
 mod ports;
 mod queries;
+mod rights;
 mod watcher;
 
 use quorate::source::consul::{Registrar, settings::Registration};

@@ -9,7 +9,27 @@ use super::{key, regexp, service};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn services_by_name_and_by_regexp_follow_health() {
-    let consul = Consul::start();
+    follow_health(&Consul::start()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn answers_of_the_streaming_backend_are_used() {
+    let mut consul = Consul::start();
+    consul.as_newer();
+    follow_health(&consul).await;
+    consul.register("a", "web", "passing");
+    let (web, streamed) = (service("web"), consul.as_newer().streamed());
+    let mut watcher = TestWatcher::start(&consul.settings(), std::slice::from_ref(&web)).await;
+    // The first blocking query of a watch ends after a short time, without a change.
+    while consul.as_newer().streamed() == streamed {
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+    }
+    consul.register("b", "web", "passing");
+    watcher.until_instances(&web, &["a/web", "b/web"]).await;
+    assert_eq!((watcher.told.len(), watcher.failures.len()), (2, 0), "{:?}", watcher.told);
+}
+
+async fn follow_health(consul: &Consul) {
     consul.register("a", "web", "passing");
     consul.register("b", "web", "critical");
     let filter = "Checks.Status != \"\"".to_owned();

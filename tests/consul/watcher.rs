@@ -55,6 +55,17 @@ impl TestWatcher {
         tokio::time::timeout(TOLD_MAX, is_known).await.expect("the health names the fault");
     }
 
+    /// Waits until the health report names no fault, and takes in the updates until then.
+    pub(crate) async fn until_healthy(&mut self) {
+        let is_healthy = async {
+            while !self.inner.health().faults.is_empty() {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(TOLD_MAX, is_healthy).await.expect("the faults end");
+        self.until("the updates so far", |it| it.updates.is_empty()).await;
+    }
+
     /// Waits until the query returns these instances, as `node/id`.
     pub(crate) async fn until_instances(&mut self, query: &Query, expected: &[&str]) {
         self.until(&format!("{query:?} is {expected:?}"), |it| {

@@ -19,14 +19,18 @@ mod harness;
 
 mod api;
 mod catalog;
+mod encryption;
 mod failover;
 mod kv;
 mod moving;
 #[path = "../polling/mod.rs"]
 mod polling;
 mod process;
+mod providers;
+mod proxy;
 mod registration;
 mod schedule;
 mod secured;
 mod services;
 mod state;
+mod vault;

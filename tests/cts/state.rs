@@ -7,10 +7,10 @@ use std::path::Path;
 use crate::harness::{Consul, Sandbox, eventually, free_port, task, until};
 
 /// The state key of CTS and single agents.
-const KEY: &str = "consul-terraform-sync/terraform-env:edge";
+pub(crate) const KEY: &str = "consul-terraform-sync/terraform-env:edge";
 
 /// How often the resources of the task were created.
-fn made(sandbox: &Sandbox) -> usize {
+pub(crate) fn made(sandbox: &Sandbox) -> usize {
     fs::read_to_string(sandbox.path().join("counted")).unwrap_or_default().lines().count()
 }
 
@@ -21,7 +21,7 @@ fn directory(sandbox: &Sandbox) -> std::path::PathBuf {
 /// Starts the agent, lets the task run, and checks that this is successful and creates nothing. Returns the number of the
 /// state's current version in the cluster, if it is there.
 #[track_caller]
-fn runs(sandbox: &Sandbox, tasks: &str, what: &str) -> Option<u64> {
+pub(crate) fn runs(sandbox: &Sandbox, tasks: &str, what: &str) -> Option<u64> {
     let agent = sandbox.ready(tasks);
     let checkpoint = agent.checkpoint("edge");
     until("the run is accepted", || agent.call("POST", "tasks/edge/run", None).0 == 202);
@@ -45,14 +45,14 @@ fn fails(sandbox: &Sandbox, tasks: &str) -> String {
     event["error"]["message"].to_string()
 }
 
-fn cluster(tasks: &str) -> String {
+pub(crate) fn cluster(tasks: &str) -> String {
     format!(
         "high_availability {{\n cluster {{\n name = \"edge\"\n gossip {{\n bind = \"127.0.0.1:{}\"\n }}\n }}\n}}\n{tasks}",
         free_port()
     )
 }
 
-const SERVICES: &str = "condition \"services\" {\n names = [\"api\"]\n }";
+pub(crate) const SERVICES: &str = "condition \"services\" {\n names = [\"api\"]\n }";
 
 fn in_consul(path: &str, more: &str) -> String {
     format!("driver \"terraform\" {{\n  backend \"consul\" {{\n    path = \"{path}\"\n    {more}\n  }}\n}}\n")

@@ -164,7 +164,8 @@ fn a_deposed_run_keeps_its_state_aside_and_a_person_pushes_it() {
     cluster.journal(token(7, 2), true);
     assert_eq!(push(false).0, 200);
     let after = cluster.summary();
-    assert_eq!((&after.versions[0].lineage, after.errored), (&content.lineage, vec![]));
+    // This first run was refused before it could make a lineage, so its state gets one now.
+    assert_eq!((after.versions[0].lineage.len(), after.errored), (36, vec![]));
 
     // The next run finds the resource, so nothing is created twice.
     let next = agent.begin(&cluster, token(7, 3));
@@ -250,7 +251,7 @@ fn only_the_run_itself_gets_in() {
     wrong.password = "0".repeat(32);
     let status =
         |agent: &Agent, who, path: &str, headers: &str| call(agent.addr(), who, "GET", path, headers, b"").status;
-    assert_eq!(status(&a1, Some(&run), PATH, ""), 200, "an empty state");
+    assert_eq!(status(&a1, Some(&run), PATH, ""), 404, "there is no state yet");
     assert_eq!(status(&a1, None, PATH, ""), 401);
     assert_eq!(status(&a1, Some(&wrong), PATH, ""), 401);
     assert_eq!(status(&a2, Some(&run), PATH, ""), 401, "a2 did not start it");

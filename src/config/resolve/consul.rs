@@ -52,6 +52,7 @@ pub(super) fn consul(raw: Option<&Spanned<RawConsul>>, world: &ConfigContext<'_>
         token: token(raw, world, problems),
         kv_path: raw.kv_path.as_ref().map_or(default.kv_path, |path| path.value.clone()),
         auth: auth(raw, world, problems),
+        leased: default.leased,
         namespace: env("CONSUL_NAMESPACE", world).unwrap_or_default().to_owned(),
         partition: env("CONSUL_PARTITION", world).unwrap_or_default().to_owned(),
         tls: encrypted.then_some(tls),
@@ -189,7 +190,12 @@ pub(super) fn vault(
     tls.verify = client
         .and_then(|tls| tls.verify.as_ref())
         .map_or_else(|| env_bool("VAULT_SKIP_VERIFY", world) != Some(true), |verify| verify.value);
+    // As in CTS. Vault's agent renews the token in its file by itself.
+    let renew_token =
+        raw.renew_token.as_ref().map(|renew| renew.value).or_else(|| env_bool("VAULT_RENEW_TOKEN", world));
+    let renew_token = renew_token.unwrap_or(at.is_none() && !token.is_empty());
     Some(vault::Settings {
+        renew_token,
         address,
         namespace: or_env(raw.namespace.as_ref(), &["VAULT_NAMESPACE"], world),
         token,

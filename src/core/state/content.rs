@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use md5::{Digest, Md5};
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
 use super::CONTENT_MAX;
@@ -22,6 +23,18 @@ pub enum ContentError {
     Form(String),
 }
 
+/// What can be seen of the resources in a state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// Terraform has written it, and it has no resources and no outputs.
+    Blank,
+    /// OpenTofu has encrypted it. Lineage and serial are copies of encrypted ones and must not be changed. Early versions
+    /// leave them out.
+    Encrypted,
+    /// Any other state.
+    Plain,
+}
+
 /// Lineage, serial, size and hashes of a state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Content {
@@ -36,12 +49,34 @@ pub struct Content {
     pub md5: [u8; 16],
     /// The BLAKE3 hash. Two contents with the same hash are the same.
     pub hash: [u8; 32],
+    /// Its kind.
+    pub kind: Kind,
 }
 
 #[derive(Deserialize)]
-struct Head {
-    lineage: String,
-    serial: u64,
+struct Head<'a> {
+    lineage: Option<String>,
+    serial: Option<u64>,
+    encrypted_data: Option<IgnoredAny>,
+    encryption_version: Option<IgnoredAny>,
+    terraform_version: Option<IgnoredAny>,
+    #[serde(borrow)]
+    resources: Option<&'a RawValue>,
+    #[serde(borrow)]
+    outputs: Option<&'a RawValue>,
+}
+
+impl Head<'_> {
+    fn kind(&self) -> Kind {
+        let is_empty = |raw: Option<&RawValue>| raw.is_some_and(|raw| matches!(raw.get(), "[]" | "{}"));
+        if self.encrypted_data.is_some() && self.encryption_version.is_some() {
+            Kind::Encrypted
+        } else if self.terraform_version.is_some() && is_empty(self.resources) && is_empty(self.outputs) {
+            Kind::Blank
+        } else {
+            Kind::Plain
+        }
+    }
 }
 
 impl Content {
@@ -53,17 +88,19 @@ impl Content {
 
     /// The same for a state that is already in a file, of any size.
     pub fn of_file(bytes: &[u8]) -> Result<Self, ContentError> {
-        let head: Head = serde_json::from_slice(bytes).map_err(|error| ContentError::Form(error.to_string()))?;
-        if head.lineage.len() > LINEAGE_MAX {
-            return Err(ContentError::Form(format!("its lineage has {} characters", head.lineage.len())));
+        let head: Head<'_> = serde_json::from_slice(bytes).map_err(|error| ContentError::Form(error.to_string()))?;
+        let kind = head.kind();
+        let (lineage, serial) = match (head.lineage, head.serial) {
+            (Some(lineage), Some(serial)) => (lineage, serial),
+            (lineage, serial) if kind == Kind::Encrypted => (lineage.unwrap_or_default(), serial.unwrap_or_default()),
+            (None, _) => return Err(ContentError::Form("missing field `lineage`".to_owned())),
+            (_, None) => return Err(ContentError::Form("missing field `serial`".to_owned())),
+        };
+        if lineage.len() > LINEAGE_MAX {
+            return Err(ContentError::Form(format!("its lineage has {} characters", lineage.len())));
         }
-        Ok(Self {
-            lineage: head.lineage,
-            serial: head.serial,
-            size: bytes.len() as u64,
-            md5: md5(bytes),
-            hash: *blake3::hash(bytes).as_bytes(),
-        })
+        let hash = *blake3::hash(bytes).as_bytes();
+        Ok(Self { lineage, serial, size: bytes.len() as u64, md5: md5(bytes), hash, kind })
     }
 }
 
@@ -90,11 +127,6 @@ pub(super) fn lineage_of(hash: [u8; 32]) -> String {
     let mut bytes = [0; 16];
     bytes.copy_from_slice(&hash[..16]);
     uuid::Builder::from_random_bytes(bytes).into_uuid().to_string()
-}
-
-/// A state without resources, before its first write.
-pub(super) fn empty(lineage: &str) -> Vec<u8> {
-    format!(r#"{{"version":4,"serial":0,"lineage":"{lineage}","outputs":{{}},"resources":[]}}"#).into_bytes()
 }
 
 /// The MD5 hash, by which Terraform detects transfer errors. It does not protect against attackers.

@@ -6,10 +6,11 @@
 use quorate_proto::MemberId;
 use quorate_proto::message::Entry;
 use serde::Deserialize;
+use serde_json::Value;
 
 use super::LOCK_INFO_MAX;
 use super::call::{Caller, Fence, Leadership, Request, StateAnswer, StateCall};
-use super::content::{Content, empty, lineage_of, md5, renamed};
+use super::content::{Content, Kind, lineage_of, renamed};
 use super::document::{Document, Lock, SetAside, slot_key};
 use super::list::summary;
 use super::token::Token;
@@ -18,6 +19,8 @@ use super::token::Token;
 const LOCK_ID_MAX: usize = 128;
 /// Longest path of a file that was set aside (`PATH_MAX` of Linux).
 const PATH_MAX: usize = 4096;
+/// The field that is added to a lock info, with the number of a version that its holder must not read back.
+const PROVISIONAL: &str = "QuorateProvisionalVersion";
 
 /// An answer that is sent when the `writes` are durable on a majority, or at once if there are none.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,7 +65,7 @@ pub fn decide(
     let caller = context.of_now(caller);
     let outcome = match (caller, request) {
         (Caller::Run { token, .. }, Request::Get { version: None }) => {
-            context.admit(token).and_then(|()| context.read_for_run(content))
+            context.admit(token).and_then(|()| context.read_for_run(token, content))
         }
         (Caller::Operator, Request::Get { version }) => context.read(version, content),
         (Caller::Run { token, agent }, Request::Put { lock_id, content }) => {
@@ -149,32 +152,49 @@ impl RequestContext<'_> {
         Ok(StateAnswer::Content { md5: version.md5, content }.into())
     }
 
-    /// The state for a run. Without one, the run gets an empty state. If Terraform got no state, an interrupted first run
-    /// could lose its resources: Terraform first writes that it has none, and its next write reads this back and replaces
-    /// what it knows (`PersistState` in `states/remote`).
-    fn read_for_run(&self, content: Option<Vec<u8>>) -> Outcome {
-        if self.document.version(None).is_some() {
-            return self.read(None, content);
+    fn read_for_run(&self, token: Token, content: Option<Vec<u8>>) -> Outcome {
+        let is_holder = self.document.lock.as_ref().is_some_and(|lock| lock.token.run == token.run);
+        if is_holder && self.is_provisional() { Ok(StateAnswer::Nothing.into()) } else { self.read(None, content) }
+    }
+
+    /// Whether the apply that holds the lock began without a state and has written only one that may be blank.
+    ///
+    /// An interrupted first apply writes a blank state. Before its next write it looks for a state again, and would
+    /// replace the resources that it knows with that one (`PersistState` in `states/remote`). So it is told again that
+    /// there is none, and then begins another lineage. No other apply reads under its lock after it has written.
+    fn is_provisional(&self) -> bool {
+        let info = self.document.lock.as_ref().and_then(|lock| serde_json::from_slice::<Value>(&lock.info).ok());
+        info.zip(self.document.current).is_some_and(|(info, current)| info[PROVISIONAL] == current)
+    }
+
+    /// Notes that for the next version. The note ends with the lock.
+    fn mark_provisional(&mut self) {
+        let Some(lock) = &mut self.document.lock else { return };
+        if let Ok(mut info) = serde_json::from_slice::<Value>(&lock.info)
+            && info["Operation"] == "OperationTypeApply"
+        {
+            info[PROVISIONAL] = (self.document.newest + 1).into();
+            lock.info = info.to_string().into_bytes();
         }
-        // The same for every run until there is a state: a stored plan fits only the lineage that it was made for.
-        let mut hasher = blake3::Hasher::new();
-        hasher.update(&self.leadership.cluster.0).update(&self.document.newest.to_be_bytes());
-        hasher.update(self.task.as_bytes());
-        let content = empty(&lineage_of(*hasher.finalize().as_bytes()));
-        Ok(StateAnswer::Content { md5: md5(&content), content }.into())
     }
 
     fn put(mut self, token: Token, agent: MemberId, lock_id: Option<&str>, bytes: Vec<u8>) -> Outcome {
         self.admit(token)?;
         self.holds(token, lock_id, false)?;
         let content = head(&bytes)?;
-        if content.lineage.is_empty() {
+        if content.lineage.is_empty() && content.kind != Kind::Encrypted {
             return Err(StateAnswer::Invalid("this state has no lineage".to_owned()));
         }
         if self.has(&content) {
             return Ok(StateAnswer::Done.into());
         }
-        self.fits(&content)?;
+        let is_first = self.document.current.is_none() || self.is_provisional();
+        if !is_first && !self.is_encrypted_again(&content) {
+            self.fits(&content)?;
+        }
+        if is_first && content.kind != Kind::Plain {
+            self.mark_provisional();
+        }
         self.document.fence = Some(token);
         self.store(content, bytes, Some(token), agent)
     }
@@ -238,13 +258,15 @@ impl RequestContext<'_> {
     /// lineage or, if there is a state and with `force`, the lineage of that state.
     fn named(&self, bytes: Vec<u8>, force: bool) -> Result<(Content, Vec<u8>), StateAnswer> {
         let content = head(&bytes)?;
-        if !content.lineage.is_empty() {
+        if !content.lineage.is_empty() || content.kind == Kind::Encrypted {
             return Ok((content, bytes));
         }
         let invalid = |error: super::content::ContentError| StateAnswer::Invalid(error.to_string());
         let first = renamed(&bytes, &lineage_of(content.hash), 1).map_err(invalid)?;
         let named = match self.document.version(None) {
-            Some(current) if force && current.hash != *blake3::hash(&first).as_bytes() => {
+            Some(current)
+                if force && !current.lineage.is_empty() && current.hash != *blake3::hash(&first).as_bytes() =>
+            {
                 renamed(&bytes, &current.lineage, current.serial + 1).map_err(invalid)?
             }
             _ => first,
@@ -312,10 +334,21 @@ impl RequestContext<'_> {
         hash(one) == hash(other)
     }
 
+    /// Whether a run may write this although it does not seem newer. Encryption makes other bytes of the same state each
+    /// time, and may hide lineage and serial.
+    fn is_encrypted_again(&self, content: &Content) -> bool {
+        self.document.version(None).is_some_and(|current| {
+            let is_same = current.lineage == content.lineage && current.serial == content.serial;
+            current.lineage.is_empty() || content.kind == Kind::Encrypted && (is_same || content.lineage.is_empty())
+        })
+    }
+
     /// Terraform's own rules for pushes: the lineage stays, the serial grows.
     fn fits(&self, content: &Content) -> Result<(), StateAnswer> {
         let Some(current) = self.document.version(None) else { return Ok(()) };
-        let why = if current.lineage != content.lineage {
+        let why = if current.lineage.is_empty() && content.lineage.is_empty() {
+            format!("task {:?} has a state, and these encrypted states show no lineage or serial to compare", self.task)
+        } else if current.lineage != content.lineage {
             format!(
                 "another lineage: the state of task {:?} has {}, this one {}; they are not versions of one state",
                 self.task, current.lineage, content.lineage

@@ -74,7 +74,7 @@ pub struct Version {
 pub struct Lock {
     /// `ID` of the info.
     pub id: String,
-    /// JSON as Terraform sent it.
+    /// JSON as Terraform sent it. The leader may add a field about the first version.
     pub info: Vec<u8>,
     /// The token of the run that holds it.
     pub token: Token,
@@ -168,7 +168,7 @@ impl Document {
     /// Makes a content the current version and keeps only the newest [`VERSIONS`]. Returns the new number.
     pub(super) fn push(&mut self, content: Content, at_ms: u64, token: Option<Token>, agent: MemberId) -> u64 {
         self.newest += 1;
-        let Content { lineage, serial, size, md5, hash } = content;
+        let Content { lineage, serial, size, md5, hash, .. } = content;
         self.versions.push(Version { number: self.newest, lineage, serial, size, md5, hash, at_ms, token, agent });
         let newest = self.newest;
         self.versions.retain(|version| version.number + VERSIONS > newest);

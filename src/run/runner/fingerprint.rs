@@ -49,7 +49,7 @@ impl Runner {
         }
         let document = start.inputs.document(&start.spec);
         add(serde_json::to_string(&document).map_err(|error| error.to_string())?.as_bytes());
-        let secrets = self.secrets(start).await.map_err(|stopped| stopped.text().to_owned())?;
+        let secrets = self.secrets(start).await.map_err(|stopped| stopped.text().to_owned())?.stable();
         for (name, value) in &secrets.set {
             add(name.as_bytes());
             add(value.as_bytes());
@@ -67,18 +67,19 @@ impl Runner {
         work: &TerraformWork,
         stored: Option<Fingerprint>,
     ) -> Result<Fingerprint, String> {
-        let secrets = self.secrets(start).await.map_err(|stopped| stopped.text().to_owned())?;
+        let secrets = self.secrets(start).await.map_err(|stopped| stopped.text().to_owned())?.stable();
         let configured = secrets.settings.backend.as_ref();
         let in_files = configured.map_or(!self.state.kept && self.state.consul.is_none(), |own| own.kind == "local");
         if self.state.clustered && in_files {
             return Err("the state is in files that other agents may not have".to_owned());
         }
-        let default = match (&self.state.consul, self.state.kept) {
+        let consul = self.stable_consul_access();
+        let default = match (&consul, self.state.kept) {
             (_, true) => DefaultBackend::Cluster(Chosen { backend: backend_http::backend(), ..Chosen::default() }),
             (Some(access), false) => DefaultBackend::Consul(access.clone()),
             (None, false) => DefaultBackend::Local,
         };
-        let plain = backend::choose(configured, self.state.consul.as_ref(), &default);
+        let plain = backend::choose(configured, consul.as_ref(), &default);
         let mut state = plain.clone();
         let work = secrets.work(work).clone();
         state

@@ -11,7 +11,7 @@ use super::Runner;
 use super::exec::{OutputKind, ProcessResult, end_span, join_trace};
 use super::module_run::PreparedWorkspace;
 use super::progress::Listener;
-use super::review::ReviewDecision;
+use super::review::{Review, ReviewDecision};
 use super::state_migration::Migration;
 use super::stopped::Stopped;
 use crate::guardian::{Cause, Exit, RunKey, Spawn};
@@ -110,11 +110,14 @@ impl Runner {
         purpose: Purpose,
     ) -> Result<FinishedRun, Stopped> {
         let is_reviewed = purpose == Purpose::Apply && start.spec.run.review.is_on();
-        if !is_reviewed {
-            return self.steps(start, ready, migration, purpose, None).await;
+        let outcome = if is_reviewed {
+            Box::pin(self.reviewed_steps(start, ready, migration)).await
+        } else {
+            self.steps(start, ready, migration, purpose, None).await
+        };
+        if is_reviewed || purpose == Purpose::Drift {
+            self.remove_plan(start).await;
         }
-        let outcome = Box::pin(self.reviewed_steps(start, ready, migration)).await;
-        self.remove_plan(start).await;
         outcome
     }
 
@@ -134,10 +137,15 @@ impl Runner {
     ) -> Result<FinishedRun, Stopped> {
         // The plan names the earlier backend, and Terraform would write the state there.
         let approved = if migration.origin.is_some() { None } else { self.approved_plan(start).await? };
-        if let Some(record) = &approved {
-            self.put_plan(start, record).await?;
-        }
-        let outcome = self.steps(start, ready, migration, Purpose::Apply, Some(approved.is_some())).await;
+        let review = match &approved {
+            None => Review::New,
+            Some(record) if self.secrets(start).await?.is_dynamic() => Review::SameAs(record),
+            Some(record) => {
+                self.put_plan(start, record).await?;
+                Review::Stored
+            }
+        };
+        let outcome = self.steps(start, ready, migration, Purpose::Apply, Some(review)).await;
         // An older waiting plan is out of date now, unless the effect of this run is unknown.
         match &outcome {
             Ok(FinishedRun { waits: Some(_), .. }) | Err(Stopped::Interrupted(_) | Stopped::Lost(_)) => {}
@@ -146,14 +154,14 @@ impl Runner {
         outcome
     }
 
-    /// `reviewed`: the run stops at its plan for the review. `true`: it has an approved plan.
+    /// `reviewed`: the run stops at its plan for the review.
     async fn steps(
         &self,
         start: &Start,
         ready: &PreparedWorkspace,
         migration: Migration,
         purpose: Purpose,
-        reviewed: Option<bool>,
+        reviewed: Option<Review<'_>>,
     ) -> Result<FinishedRun, Stopped> {
         let PreparedWorkspace { state, binary, env, handlers, is_initialised, .. } = ready;
         let dir = &start.spec.working_dir;
@@ -164,14 +172,15 @@ impl Runner {
         steps = match purpose {
             Purpose::Apply => match reviewed {
                 None => steps,
-                Some(false) => steps.reviewed(),
-                Some(true) => steps.approved(),
+                Some(Review::New | Review::SameAs(_)) => steps.reviewed(),
+                Some(Review::Stored) => steps.approved(),
             },
             Purpose::Inspect => steps.inspecting(),
             // If the inputs differ from those of the newest run, the differences are no drift.
             Purpose::Drift => {
                 let now = self.interruptible(start, async { Ok(self.fingerprint(start).await) }).await?;
-                steps.looking_for_drift(now.is_some() && now == start.unless)
+                let is_dynamic = self.secrets(start).await?.is_dynamic();
+                steps.looking_for_drift(now.is_some() && now == start.unless && !is_dynamic)
             }
             Purpose::Prepare => steps.preparing(),
         };
@@ -198,7 +207,7 @@ impl Runner {
                     self.interruptible(start, pause).await?;
                 }
                 terraform::Action::Review => {
-                    match self.review(start, &ready.env, steps.plan(), std::mem::take(&mut json)).await? {
+                    match self.review(start, &ready.env, steps.plan(), std::mem::take(&mut json), reviewed).await? {
                         ReviewDecision::Apply => steps.apply_plan(),
                         ReviewDecision::Waits(text) => {
                             waits = Some(text);
@@ -207,13 +216,21 @@ impl Runner {
                     }
                 }
                 terraform::Action::Exec(step) => {
-                    let ended = self.step(start, dir, step, env, &mut json).await?;
+                    let shows_drift = purpose == Purpose::Drift && step.kind == terraform::StepKind::ShowPlan;
+                    let ended = match self.step(start, dir, step, env, &mut json).await {
+                        // The plan is too large to be read, so its differences count as they are.
+                        Err(Stopped::Failed(_)) if shows_drift => {
+                            steps.handle_exit(terraform::Exit::Code(1), &[], &[]);
+                            continue;
+                        }
+                        ended => ended?,
+                    };
                     let exit = match ended.exit {
                         Exit::Code(code) => terraform::Exit::Code(code),
                         Exit::Signal(signal) => terraform::Exit::Signal(signal),
                     };
                     let was_stale = steps.stale().is_some();
-                    steps.handle_exit(exit, &ended.stdout, &ended.stderr);
+                    steps.handle_exit(exit, if shows_drift { &json } else { &ended.stdout }, &ended.stderr);
                     if let Some(why) = steps.stale().filter(|_| !was_stale) {
                         let why = why.lines().next().unwrap_or_default();
                         let text = "the approved plan is out of date: creating a new one";
@@ -268,6 +285,11 @@ impl Runner {
             }
             _ => None,
         };
+        let variable = init_lock.as_ref().and_then(|turn| turn.variable);
+        if let Some((name, value)) = variable {
+            spawn.env.retain(|(known, _)| known != name);
+            spawn.env.push((name.into(), value.into()));
+        }
         let is_data = matches!(kind, terraform::StepKind::ShowPlan | terraform::StepKind::StatePull);
         let listener =
             Listener::new(&start.task, kind, events, self.terraform.settings.log && !is_data, &self.observers.progress);
@@ -296,7 +318,7 @@ impl Runner {
     async fn backend(&self, start: &Start) -> Result<(Chosen, bool), Stopped> {
         let secrets = self.secrets(start).await?;
         let configured = secrets.settings.backend.as_ref();
-        let kept = configured.is_none() && self.state.kept;
+        let (kept, consul) = (configured.is_none() && self.state.kept, self.consul_access());
         let default = if kept {
             // Terraform would only report that the answer was an error.
             self.state.service.can_be_read(&start.task).await.map_err(Stopped::Failed)?;
@@ -313,12 +335,12 @@ impl Runner {
             let (user, password) = (&credential.username, &credential.password);
             let env = backend_http::env_for_run(Vec::new(), address, &start.task, user, password);
             DefaultBackend::Cluster(Chosen { backend: backend_http::backend(), env: BTreeMap::from_iter(env) })
-        } else if let Some(access) = self.state.consul.clone() {
+        } else if let Some(access) = consul.clone() {
             DefaultBackend::Consul(access)
         } else {
             DefaultBackend::Local
         };
-        Ok((backend::choose(configured, self.state.consul.as_ref(), &default), kept))
+        Ok((backend::choose(configured, consul.as_ref(), &default), kept))
     }
 }
 

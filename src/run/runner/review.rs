@@ -33,6 +33,18 @@ pub(super) enum ReviewDecision {
     Waits(String),
 }
 
+/// The plan of a run whose task has reviews.
+#[derive(Clone, Copy)]
+pub(super) enum Review<'a> {
+    /// The run makes a plan.
+    New,
+    /// The run applies the approved plan.
+    Stored,
+    /// The approved plan contains dynamic secrets that were revoked when its run ended. So this run makes a plan with its
+    /// own, and applies it if it makes the same changes.
+    SameAs(&'a Record),
+}
+
 impl Runner {
     /// The approved plan that this run must apply. There is none if the inputs of the task have changed since it was
     /// made.
@@ -95,6 +107,7 @@ impl Runner {
         env: &[(String, String)],
         plan: Option<&terraform::Plan>,
         json: Vec<u8>,
+        reviewed: Option<Review<'_>>,
     ) -> Result<ReviewDecision, Stopped> {
         let review = &start.spec.run.review;
         let shown = plan_json::read(&json).map_err(Stopped::Failed)?;
@@ -110,7 +123,17 @@ impl Runner {
         let mut changes = mask.hide_text(&shown.changes.to_string());
         if changes.len() > CHANGES_MAX {
             let why = format!("{} MiB of changes are left out: read the text of the plan", changes.len() >> 20);
-            changes = serde_json::json!({"left_out": why}).to_string();
+            let hash = blake3::hash(changes.as_bytes()).to_hex();
+            changes = serde_json::json!({"left_out": why, "blake3": hash.as_str()}).to_string();
+        }
+        if let Some(Review::SameAs(approved)) = reviewed {
+            if plan_json::make_same_changes(&approved.changes, &changes) {
+                self.note(start, "with new secrets from Vault, the plan makes the approved changes");
+                return Ok(ReviewDecision::Apply);
+            }
+            let text = "the approved plan is out of date: with new secrets from Vault, the plan makes other changes";
+            warn!(task = start.task, "{text}");
+            self.note(start, text);
         }
         let dir = start.spec.working_dir.clone();
         let read = move || Directory::existing(&dir).and_then(|directory| directory.read(PLAN_FILE, VALUE_MAX as u64));

@@ -1,7 +1,7 @@
 //! The secrets of a run from files, the environment and Vault: read when it starts, and kept in memory until it ends.
 //!
 //! The workspace and the hash of the run's inputs use the same values, so each secret is read only once: Vault can
-//! create a new one for each request.
+//! create a new one for each request. The leases of such secrets end with the run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -12,11 +12,12 @@ use super::mask::Mask;
 use super::run_user::RunUser;
 use super::stopped::Stopped;
 use crate::guardian::{Bounds, Launch, run_env};
-use crate::run::Secrets;
+use crate::run::{RunValues, Secrets};
+use crate::source::vault::Lease;
 use crate::task::spec::{Inherit, Limits, RunEnv, TaskSpec, TerraformWork, Work};
 use crate::task::{RunId, Start};
 use crate::terraform::template::RunTexts;
-use crate::terraform::{self, literal};
+use crate::terraform::{self, ConsulAccess, literal};
 
 /// The secrets of one run.
 #[derive(Debug)]
@@ -31,9 +32,38 @@ pub(super) struct RunSecrets {
     pub(super) mask: Mask,
     /// The user of the run; `None`: the user of the agent.
     pub(super) account: Option<RunUser>,
+    /// The same with placeholders for dynamic secrets; `None`: the run has none.
+    stable: Option<Arc<Self>>,
+    _leases: Vec<Lease>,
 }
 
 impl RunSecrets {
+    /// Whether some values are new for each run.
+    pub(super) fn is_dynamic(&self) -> bool {
+        self.stable.is_some()
+    }
+
+    /// The values by which runs are compared. They are of no use for running.
+    pub(super) fn stable(self: Arc<Self>) -> Arc<Self> {
+        self.stable.clone().unwrap_or(self)
+    }
+
+    /// `templates`: the texts before they were filled in.
+    fn of_stable(spec: &TaskSpec, templates: &RunTexts, mut texts: RunTexts) -> Self {
+        let (variables, providers) = (templates.templated_variables(), templates.templated_providers());
+        texts.quote(&variables);
+        let mut spec = spec.clone();
+        spec.run.sensitive.extend(variables);
+        if let Work::Terraform(work) = &mut spec.work {
+            work.variables = texts.variables;
+        }
+        for provider in &mut texts.settings.providers {
+            provider.by_env |= providers.contains(&provider.name);
+        }
+        let (settings, set, mask) = (texts.settings, texts.set, Mask::default());
+        Self { settings, spec, set, mask, account: None, stable: None, _leases: Vec::new() }
+    }
+
     /// The settings for starting each process of the run.
     pub(super) fn launch(&self) -> Launch {
         let options = &self.spec.run;
@@ -137,7 +167,8 @@ impl Runner {
         let texts = self.texts(&start.spec);
         let (variables, providers) = (texts.templated_variables(), texts.templated_providers());
         let fill = async { self.environment.fill_in.fill(&texts).await.map_err(Stopped::Failed) };
-        let filled = self.interruptible(start, fill).await?;
+        let RunValues { filled, stable, leases } = self.interruptible(start, fill).await?;
+        let stable = stable.map(|stable| Arc::new(RunSecrets::of_stable(&start.spec, &texts, stable)));
         let mut texts = filled.texts;
         texts.quote(&variables);
         let mut spec = TaskSpec::clone(&start.spec);
@@ -154,9 +185,33 @@ impl Runner {
         }
         let mask =
             Mask::of(&secrets).map_err(|why| Stopped::Failed(format!("task {:?} cannot run: {why}", start.task)))?;
-        let secrets = Arc::new(RunSecrets { settings: texts.settings, spec, set: texts.set, mask, account });
+        let secrets = Arc::new(RunSecrets {
+            settings: texts.settings,
+            spec,
+            set: texts.set,
+            mask,
+            account,
+            stable,
+            _leases: leases,
+        });
         self.environment.known.set(start.run, secrets.clone());
         Ok(secrets)
+    }
+
+    /// How Terraform reaches the agent's Consul now.
+    pub(super) fn consul_access(&self) -> Option<ConsulAccess> {
+        let access = self.state.consul.clone()?;
+        Some(match self.environment.fill_in.leased_for_consul() {
+            Some(leased) => ConsulAccess { token: leased.token, auth: leased.auth, ..access },
+            None => access,
+        })
+    }
+
+    /// The same for comparing runs: without credentials that Vault replaces.
+    pub(super) fn stable_consul_access(&self) -> Option<ConsulAccess> {
+        let access = self.state.consul.clone()?;
+        let is_leased = self.environment.fill_in.leased_for_consul().is_some();
+        Some(if is_leased { ConsulAccess { token: String::new(), auth: None, ..access } } else { access })
     }
 
     /// Hides the known secrets of the run. Before they are read, it hides nothing.

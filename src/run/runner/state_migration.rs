@@ -14,6 +14,9 @@
 //! version there, so that no agent uses the old state later. The older versions stay. A run that changes nothing moves
 //! nothing: it works with a copy in a file.
 //!
+//! `state pull` prints and `state push` reads plain text, but the cluster stores what a run sends. So OpenTofu encrypts a
+//! state before it moves in, and decrypts it before it moves out, each time by way of a file.
+//!
 //! If a state was in a cluster and is not found again, the run fails. Creating everything a second time is worse.
 //!
 //! # Not here
@@ -27,9 +30,10 @@ use super::Runner;
 use super::module_run::PreparedWorkspace;
 use super::stopped::Stopped;
 use crate::guardian::Exit;
-use crate::state::{Caller, Content, Request, StateAnswer, StateCall, StateService as _, Summary, Token};
+use crate::state::{Caller, Content, ContentKind, Request, StateAnswer, StateCall, StateService as _, Summary, Token};
 use crate::task::Purpose;
 use crate::task::Start;
+use crate::terraform::binary::Kind;
 use crate::terraform::directory::DirectoryError;
 use crate::terraform::{Backend, Chosen, DefaultBackend, StepKind, backend, backend_http, last_backend, steps};
 
@@ -70,6 +74,7 @@ impl Runner {
         self.unlock_after_kill(start, &stored).await?;
         let dir = start.spec.working_dir.clone();
         let last = blocking(move || last_backend::recorded(&dir)).await?;
+        let last = self.without_old_secrets(start, ready, last).await?;
         let own = &ready.state.backend;
         let other = last.as_ref().filter(|last| !last_backend::is_same(last, own));
         // CTS may have used the directory since.
@@ -108,6 +113,10 @@ impl Runner {
             self.note(start, &text);
         }
         let is_pushed = found.is_some() && !ready.kept && !is_copy;
+        let found = match found {
+            Some((content, origin)) => Some((self.recoded(start, ready, content, is_pushed).await?, origin)),
+            None => None,
+        };
         let (dir, backend, run) = (start.spec.working_dir.clone(), own.clone(), run_name(start));
         match found {
             Some((content, _)) if is_copy => blocking(move || last_backend::lend_state(&dir, &content, &run)).await?,
@@ -118,6 +127,62 @@ impl Runner {
         }
         self.chown_directory(start).await?;
         Ok(Migration { origin, is_pushed, is_copy, init_needed: true })
+    }
+
+    /// If the backend of the last `init` differs from the task's only in dynamic secrets, it is the same backend. The
+    /// directory forgets it, because `init` would use the old secrets, which are revoked.
+    async fn without_old_secrets(
+        &self,
+        start: &Start,
+        ready: &PreparedWorkspace,
+        last: Option<Backend>,
+    ) -> Result<Option<Backend>, Stopped> {
+        let (own, stable) = (&ready.state.backend, self.secrets(start).await?.stable());
+        let (Some(old), Some(stable)) = (&last, &stable.settings.backend) else { return Ok(last) };
+        let mut renewed = old.clone();
+        let dynamic = own.body.iter().filter(|(name, value)| stable.body.get(*name).is_some_and(|it| it != *value));
+        renewed.body.extend(dynamic.map(|(name, value)| (name.clone(), value.clone())));
+        if last_backend::is_same(old, own) || !last_backend::is_same(&renewed, own) {
+            return Ok(last);
+        }
+        let (dir, backend, run) = (start.spec.working_dir.clone(), own.clone(), run_name(start));
+        blocking(move || last_backend::forget(&dir, &backend, &run).and_then(|()| last_backend::settle(&dir))).await?;
+        self.chown_directory(start).await?;
+        Ok(Some(renewed))
+    }
+
+    /// The state in plain text if it `is_pushed`, and otherwise as the program of this run would have written it.
+    async fn recoded(
+        &self,
+        start: &Start,
+        ready: &PreparedWorkspace,
+        content: Vec<u8>,
+        is_pushed: bool,
+    ) -> Result<Vec<u8>, Stopped> {
+        if ready.binary.kind != Kind::OpenTofu || is_encrypted(&content) != is_pushed {
+            return Ok(content);
+        }
+        let (lend, step): (fn(&_, &_, &_) -> _, _) = if is_pushed {
+            (last_backend::lend_state, StepKind::StatePull)
+        } else {
+            (last_backend::lend_output, StepKind::StatePush)
+        };
+        let (dir, copy, run) = (start.spec.working_dir.clone(), content.clone(), run_name(start));
+        blocking(move || lend(dir.as_path(), copy.as_slice(), run.as_str())).await?;
+        self.chown_directory(start).await?;
+        let mut printed = Vec::new();
+        for kind in [StepKind::Init, step] {
+            printed = self.old_step(start, ready, kind, &ready.env).await?.map_err(|said| {
+                let why = "OpenTofu must encrypt or decrypt the state of the task before it is moved";
+                Stopped::Failed(format!("error tf-{} for '{}': {said}\n\n{why}", kind.as_str(), start.task))
+            })?;
+        }
+        if is_pushed {
+            return Ok(printed);
+        }
+        let dir = start.spec.working_dir.clone();
+        let written = blocking(move || last_backend::take_output(&dir)).await?;
+        Ok(written.filter(|written| is_encrypted(written)).unwrap_or(content))
     }
 
     /// Stores the state in the cluster. For another backend, Terraform does it later.
@@ -147,8 +212,8 @@ impl Runner {
             places.push((self.earlier(other), Origin::Directory));
         }
         // Files may be left from before the state was in Consul.
-        if let Some(access) = self.state.consul.as_ref().filter(|_| other.is_none_or(|other| other.kind == "local")) {
-            let chosen = backend::choose(None, Some(access), &DefaultBackend::Consul(access.clone()));
+        if let Some(access) = self.consul_access().filter(|_| other.is_none_or(|other| other.kind == "local")) {
+            let chosen = backend::choose(None, Some(&access), &DefaultBackend::Consul(access.clone()));
             places.push((chosen, Origin::Consul));
         }
         for (old, origin) in places {
@@ -206,7 +271,7 @@ impl Runner {
 
     /// Where the first release kept the state of this task in Consul, if that is another place than today.
     fn former_path(&self, ready: &PreparedWorkspace) -> Option<Chosen> {
-        let access = self.state.consul.as_ref()?;
+        let access = &self.consul_access()?;
         if ready.kept {
             backend::at_former_path(&backend::choose(None, None, &DefaultBackend::Consul(access.clone())), access)
         } else {
@@ -235,7 +300,7 @@ impl Runner {
 
     /// A backend of the last `init`, with what this agent knows about the access to it.
     fn earlier(&self, last: &Backend) -> Chosen {
-        let known = backend::choose(Some(last), self.state.consul.as_ref(), &DefaultBackend::Local);
+        let known = backend::choose(Some(last), self.consul_access().as_ref(), &DefaultBackend::Local);
         Chosen { backend: last.clone(), env: known.env }
     }
 
@@ -408,6 +473,10 @@ fn moved_out(stored: &Summary) -> bool {
 
 /// Whether a state continues what the cluster had before it was moved.
 fn is_current(found: &[u8], stored: &Summary) -> bool {
+    // Some encrypted states show no lineage.
+    if stored.versions.first().is_some_and(|newest| newest.lineage.is_empty()) {
+        return has_resources(found);
+    }
     let newest = stored.versions.first();
     newest.is_none_or(|newest| head(found).is_some_and(|(id, serial)| newest.lineage == id && newest.serial <= serial))
 }
@@ -436,6 +505,10 @@ fn is_of_task(content: &[u8], task: &str) -> bool {
 fn head(content: &[u8]) -> Option<(String, u64)> {
     let state = serde_json::from_slice::<serde_json::Value>(content).ok()?;
     Some((state.get("lineage")?.as_str()?.to_owned(), state.get("serial")?.as_u64()?))
+}
+
+fn is_encrypted(content: &[u8]) -> bool {
+    Content::of_file(content).is_ok_and(|content| content.kind == ContentKind::Encrypted)
 }
 
 fn run_name(start: &Start) -> String {
@@ -540,7 +613,7 @@ mod tests {
     fn an_older_or_unrelated_state_does_not_follow_one_that_was_moved_out() {
         let state =
             |lineage: &str, serial: u64| format!(r#"{{"lineage": "{lineage}", "serial": {serial}}}"#).into_bytes();
-        let Content { lineage, serial, size, md5, hash } = Content::of(&state("l", 5)).unwrap();
+        let Content { lineage, serial, size, md5, hash, .. } = Content::of(&state("l", 5)).unwrap();
         let agent = MemberId::new("a1").unwrap();
         let version = Version { number: 1, lineage, serial, size, md5, hash, at_ms: 0, token: None, agent };
         let stored = summary("t", &Document { versions: vec![version], ..Document::default() });

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use base64::Engine as _;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::value::RawValue;
 
 use super::node_dump::NodeDump;
 use super::request::Endpoint;
@@ -51,6 +50,18 @@ pub(crate) fn parse(endpoint: &Endpoint, status: u16, body: &[u8]) -> Result<Con
     })
 }
 
+impl Content {
+    /// The number of entries that a task can get from it.
+    pub(super) fn entries(&self) -> usize {
+        match self {
+            Self::Service(all) => all.len(),
+            Self::Catalog(all) => all.len(),
+            Self::Kv(all) => all.len(),
+            Self::Checks(_) | Self::Nodes | Self::NodeDump(_) | Self::Leader(_) => 0,
+        }
+    }
+}
+
 fn json<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
     serde_json::from_slice(body).map_err(|why| why.to_string())
 }
@@ -74,6 +85,7 @@ struct Node {
     datacenter: Option<String>,
     tagged_addresses: Option<BTreeMap<String, String>>,
     meta: Option<BTreeMap<String, String>>,
+    modify_index: u64,
 }
 
 #[derive(Deserialize, Default)]
@@ -86,9 +98,19 @@ struct Service {
     kind: Option<String>,
     address: Option<String>,
     port: i64,
+    /// Since Consul 1.22, in place of `port`.
+    ports: Option<Vec<Port>>,
     tags: Option<Vec<String>>,
     meta: Option<BTreeMap<String, String>>,
     namespace: Option<String>,
+    modify_index: u64,
+}
+
+#[derive(Deserialize, Default)]
+#[serde(rename_all = "PascalCase", default)]
+struct Port {
+    port: i64,
+    default: bool,
 }
 
 #[derive(Deserialize, Default)]
@@ -99,23 +121,22 @@ struct Check {
     id: String,
     status: String,
     service_name: String,
+    output: Option<String>,
     modify_index: u64,
 }
 
 fn instances(body: &[u8]) -> Result<Vec<Instance>, String> {
-    let raw: Vec<&RawValue> = serde_json::from_slice(body).map_err(|why| why.to_string())?;
-    let mut found = Vec::with_capacity(raw.len());
-    for text in raw {
-        let entry: Entry = serde_json::from_str(text.get()).map_err(|why| why.to_string())?;
-        found.push(instance(entry, hash(text.get())));
-    }
+    let mut found: Vec<Instance> = json::<Vec<Entry>>(body)?.into_iter().map(instance).collect();
     found.sort_by(|a, b| (&a.name, &a.node, &a.id).cmp(&(&b.name, &b.node, &b.id)));
     Ok(found)
 }
 
-fn instance(entry: Entry, revision: u64) -> Instance {
+fn instance(entry: Entry) -> Instance {
+    let revision = revision(&entry);
     let Entry { node, service, checks } = entry;
     let node_address = node.address.unwrap_or_default();
+    let default_port = service.ports.iter().flatten().find(|it| it.default && service.port == 0);
+    let port = default_port.map_or(service.port, |it| it.port);
     let mut tags = service.tags.unwrap_or_default();
     tags.sort_unstable();
     Instance {
@@ -124,7 +145,7 @@ fn instance(entry: Entry, revision: u64) -> Instance {
         name: service.name,
         kind: service.kind.unwrap_or_default(),
         address: service.address.filter(|address| !address.is_empty()).unwrap_or_else(|| node_address.clone()),
-        port: u16::try_from(service.port).unwrap_or_default(),
+        port: u16::try_from(port).unwrap_or_default(),
         meta: service.meta.unwrap_or_default(),
         tags,
         namespace: service.namespace.unwrap_or_default(),
@@ -189,11 +210,15 @@ pub(super) fn differing<V: PartialEq>(old: &BTreeMap<String, V>, new: &BTreeMap<
     changed.chain(old.keys().filter(|name| !new.contains_key(*name))).cloned().collect()
 }
 
-/// All agents of one version have the same hash for the same text, as long as Consul writes it in one way.
-fn hash(text: &str) -> u64 {
-    let mut first = [0; 8];
-    first.copy_from_slice(&blake3::hash(text.as_bytes()).as_bytes()[..8]);
-    u64::from_le_bytes(first)
+/// Changes with everything that Consul knows about an instance. It does not depend on the text of the answer: the
+/// streaming backend writes empty values in another way.
+fn revision(entry: &Entry) -> u64 {
+    let checks = entry.checks.iter().flatten();
+    let checks: BTreeSet<_> =
+        checks.map(|it| (&it.id, it.modify_index, &it.status, it.output.as_deref().unwrap_or_default())).collect();
+    let mut hasher = DefaultHasher::new();
+    (entry.node.modify_index, entry.service.modify_index, checks).hash(&mut hasher);
+    hasher.finish()
 }
 
 #[cfg(test)]

@@ -2,17 +2,19 @@
 
 use std::error::Error;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use reqwest::{Method, StatusCode, Url};
 use serde_json::Value;
+use tokio::time::Instant;
 
 use super::Settings;
 use super::answer::{Content, parse};
 use super::error::ConsulError;
 use super::request::{Blocking, Endpoint};
+use super::settings::{Credentials, Leased};
 use crate::source::http::{self, Http, HttpError, ServerAddress, causes, socket_of};
 use crate::tls::TlsProblem;
 
@@ -20,18 +22,25 @@ use crate::tls::TlsProblem;
 const ANSWER_MAX: usize = 128 * 1024 * 1024;
 /// Most of an error's text that is kept.
 const ERROR_MAX: usize = 4 * 1024;
-/// Consul answers a blocking query after 30 s plus up to a sixteenth of it; one that takes much longer is lost.
+/// Consul answers a blocking query after its wait plus up to a sixteenth of it; one that takes much longer is lost.
 const BLOCKING_MAX: Duration = Duration::from_mins(1);
 /// Longest time for an answer that does not wait for a change.
-const READ_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the agent remembers that Consul has no ACLs, because Consul logs each question about them as an error.
+/// Enabling them takes a restart, and a lost connection ends this time at once.
+const NO_ACLS_TIME: Duration = Duration::from_mins(10);
 
 /// An answer and its index.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Reply {
     /// `X-Consul-Index`; 0: none.
     pub(crate) index: u64,
     /// `None`: the same as the known content.
     pub(crate) content: Option<Content>,
+    /// `X-Consul-Results-Filtered-By-ACLs`. Without it, entries may be hidden too.
+    pub(crate) is_filtered: bool,
+    /// It comes from the streaming backend: a view in Consul's agent, which knows nothing about leaders and filters.
+    pub(crate) is_streamed: bool,
 }
 
 /// A client with its token.
@@ -40,12 +49,14 @@ pub struct Client {
     http: Http,
     base: Url,
     address: String,
-    token: String,
-    auth: Option<(String, String)>,
+    credentials: Credentials,
+    leased: Leased,
     namespace: String,
     partition: String,
     /// Consul has answered once.
     has_answered: Arc<AtomicBool>,
+    /// When Consul said that it has no ACLs.
+    no_acls: Arc<Mutex<Option<Instant>>>,
 }
 
 impl std::fmt::Debug for Client {
@@ -61,16 +72,17 @@ impl Client {
         let mut place = place(settings)?;
         let tls = settings.tls.clone().unwrap_or_default();
         let http = http::client(&tls, &settings.transport, &mut place, 8500).await;
-        let http = http.map_err(|error| refused(error, settings))?;
+        let http = http.map_err(refused)?;
         Ok(Self {
             http,
             base: place.base,
             address: settings.address.clone(),
-            token: settings.token.clone(),
-            auth: settings.auth.clone(),
+            credentials: Credentials { token: settings.token.clone(), auth: settings.auth.clone() },
+            leased: settings.leased.clone(),
             namespace: settings.namespace.clone(),
             partition: settings.partition.clone(),
             has_answered: Arc::default(),
+            no_acls: Arc::default(),
         })
     }
 
@@ -79,7 +91,7 @@ impl Client {
         let mut place = place(settings)?;
         let tls = settings.tls.clone().unwrap_or_default();
         let checked = http::check(&tls, &mut place);
-        checked.map_err(|error| refused(error, settings))
+        checked.map_err(refused)
     }
 
     /// Sends a request that does not wait for a change.
@@ -95,33 +107,76 @@ impl Client {
         blocking: Option<Blocking>,
         known: Option<u64>,
     ) -> Result<Reply, ConsulError> {
-        let mut url = self.url(&endpoint.path());
-        let parameters = endpoint.parameters(blocking, &self.namespace, &self.partition);
-        if !parameters.is_empty() {
-            url.query_pairs_mut().extend_pairs(parameters);
-        }
-        let timeout = if blocking.is_some() { BLOCKING_MAX } else { READ_TIMEOUT };
-        let request = self.request(Method::GET, url).timeout(timeout);
-        let response = self.send(request).await?;
+        let response = self.send(self.get(endpoint, blocking)).await?;
         self.has_answered.store(true, Ordering::Relaxed);
         let status = response.status();
         let header = |name| response.headers().get(name).and_then(|value| value.to_str().ok());
         let index = header("X-Consul-Index").and_then(|text| text.parse().ok()).unwrap_or(0);
-        let leaderless = header("X-Consul-KnownLeader") == Some("false");
+        let is_streamed = header("X-Consul-Query-Backend") == Some("streaming");
+        let is_filtered = header("X-Consul-Results-Filtered-By-ACLs") == Some("true");
+        let leaderless = header("X-Consul-KnownLeader") == Some("false") && !is_streamed;
         let is_absent = status == StatusCode::NOT_FOUND && matches!(endpoint, Endpoint::Kv(_));
         let body = self.body(response, endpoint).await?;
-        if !(status.is_success() || is_absent && body.is_empty()) {
-            return Err(refusal(status, &body));
+        let is_good = status.is_success() || is_absent && body.is_empty();
+        // Behind a gateway, a restart of Consul shows only as an error.
+        if is_filtered || !is_good {
+            self.forget_acls();
+        }
+        if !is_good {
+            return Err(self.refusal(status, &body));
         }
         if leaderless {
             return Err(ConsulError::Leaderless);
         }
         if known == Some(index) {
-            return Ok(Reply { index, content: None });
+            return Ok(Reply { index, content: None, is_filtered, is_streamed });
         }
         let content = parse(endpoint, status.as_u16(), &body)
             .map_err(|why| ConsulError::Answer { path: format!("/{}", endpoint.path().join("/")), why })?;
-        Ok(Reply { index, content: Some(content) })
+        Ok(Reply { index, content: Some(content), is_filtered, is_streamed })
+    }
+
+    /// The request that reads an endpoint.
+    pub(super) fn get(&self, endpoint: &Endpoint, blocking: Option<Blocking>) -> reqwest::RequestBuilder {
+        let mut url = self.url(&endpoint.path());
+        let parameters = endpoint.parameters(blocking, &self.namespace, &self.partition);
+        if !parameters.is_empty() {
+            url.query_pairs_mut().extend_pairs(parameters);
+        }
+        self.request(Method::GET, url).timeout(if blocking.is_some() { BLOCKING_MAX } else { READ_TIMEOUT })
+    }
+
+    /// Sends a request. Returns the status and the body of its answer.
+    pub(super) async fn exchange(
+        &self,
+        request: reqwest::RequestBuilder,
+        endpoint: &Endpoint,
+    ) -> Result<(StatusCode, Vec<u8>), ConsulError> {
+        let response = self.send(request).await?;
+        Ok((response.status(), self.body(response, endpoint).await?))
+    }
+
+    /// Whether Consul has said recently that it has no ACLs.
+    pub(super) fn has_no_acls(&self) -> bool {
+        self.no_acls.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|said| said.elapsed() < NO_ACLS_TIME)
+    }
+
+    pub(super) fn note_no_acls(&self) {
+        *self.no_acls.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    }
+
+    fn forget_acls(&self) {
+        *self.no_acls.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    }
+
+    /// The error for rights that the token lacks.
+    pub(super) fn hidden(&self, missing: String) -> ConsulError {
+        ConsulError::Hidden { missing, has_token: !self.credentials.token.is_empty() }
+    }
+
+    /// The error for an answer that is no success.
+    pub(super) fn refusal(&self, status: StatusCode, body: &[u8]) -> ConsulError {
+        refusal(status, body, &self.http.via)
     }
 
     /// Sends a change to the API of the Consul agent. `path`: its segments.
@@ -139,10 +194,8 @@ impl Client {
         if let Some(body) = body {
             request = request.json(body);
         }
-        let response = self.send(request).await?;
-        let status = response.status();
-        let body = self.body(response, &Endpoint::Leader).await?;
-        if status.is_success() { Ok(()) } else { Err(refusal(status, &body)) }
+        let (status, body) = self.exchange(request, &Endpoint::Leader).await?;
+        if status.is_success() { Ok(()) } else { Err(self.refusal(status, &body)) }
     }
 
     /// The namespace and partition of keys.
@@ -161,10 +214,12 @@ impl Client {
 
     pub(super) fn request(&self, method: Method, url: Url) -> reqwest::RequestBuilder {
         let mut request = self.http.client.request(method, url);
-        if !self.token.is_empty() {
-            request = request.header("X-Consul-Token", &self.token);
+        let leased = self.leased.get();
+        let Credentials { token, auth } = leased.as_ref().unwrap_or(&self.credentials);
+        if !token.is_empty() {
+            request = request.header("X-Consul-Token", token);
         }
-        if let Some((user, password)) = &self.auth {
+        if let Some((user, password)) = auth {
             request = request.basic_auth(user, Some(password));
         }
         request
@@ -206,6 +261,8 @@ impl Client {
         if self.http.lacks_client_certificate() && reason == Some(TlsProblem::ClientCertificateRequired) {
             why.push_str("; no client certificate is configured (`cert` and `key` in the `tls` block)");
         }
+        self.forget_acls();
+        why.push_str(&self.http.via);
         ConsulError::Unreachable { address: self.address.clone(), why, is_closed: is_closed(error) }
     }
 }
@@ -220,13 +277,10 @@ fn is_closed(error: &reqwest::Error) -> bool {
     !error.is_timeout() && !is_unreachable
 }
 
-fn refused(error: HttpError, settings: &Settings) -> ConsulError {
+fn refused(error: HttpError) -> ConsulError {
     match error {
         HttpError::Settings(why) => ConsulError::Settings(why),
         HttpError::File(file) => ConsulError::File { path: file.path, why: file.why },
-        HttpError::Unreachable(why) => {
-            ConsulError::Unreachable { address: settings.address.clone(), why, is_closed: false }
-        }
     }
 }
 
@@ -255,9 +309,9 @@ fn place(settings: &Settings) -> Result<ServerAddress, ConsulError> {
     Ok(ServerAddress { base, socket: socket.map(ToOwned::to_owned) })
 }
 
-pub(super) fn refusal(status: StatusCode, body: &[u8]) -> ConsulError {
+fn refusal(status: StatusCode, body: &[u8], via: &str) -> ConsulError {
     let text = String::from_utf8_lossy(body.get(..ERROR_MAX).unwrap_or(body));
-    ConsulError::Response { status: status.as_u16(), body: text.trim().to_owned() }
+    ConsulError::Response { status: status.as_u16(), body: format!("{}{via}", text.trim()) }
 }
 
 #[cfg(test)]
@@ -285,7 +339,7 @@ mod tests {
 
     #[test]
     fn errors_have_the_words_of_the_go_client() {
-        let error = refusal(StatusCode::INTERNAL_SERVER_ERROR, b"No path to datacenter\n");
+        let error = refusal(StatusCode::INTERNAL_SERVER_ERROR, b"No path to datacenter\n", "");
         assert_eq!(error.to_string(), "Unexpected response code: 500 (No path to datacenter)");
     }
 

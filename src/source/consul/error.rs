@@ -53,6 +53,24 @@ pub enum ConsulError {
         /// The text from Consul.
         why: String,
     },
+    /// The answer may lack entries that the token may not read, and is not used.
+    #[error(
+        "Consul may hide data from this agent, because {} lacks {missing}; {}",
+        if *.has_token { "its token" } else { "it has no token, and the anonymous token" },
+        if *.has_token { "add that to the token's policy" } else { "set `token` in `consul`, or CONSUL_HTTP_TOKEN" }
+    )]
+    Hidden {
+        /// The rights, for people.
+        missing: String,
+        /// Whether the agent sends a token.
+        has_token: bool,
+    },
+    /// The answer has shrunk as if rights had been withdrawn, and Consul may not admit it yet.
+    #[error("Consul may have begun to hide data from this agent; waiting for its cache of ACLs to expire")]
+    Suspect,
+    /// Consul does not say which rights the token has.
+    #[error("an empty or shrunken answer is not used, because POST /v1/internal/acl/authorize fails: {0}")]
+    Rights(Box<ConsulError>),
     /// The query itself is invalid.
     #[error("invalid query: {0}")]
     Query(String),

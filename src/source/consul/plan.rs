@@ -48,7 +48,7 @@ impl Compiled {
         Ok(Self { regexp: Some(compiled) })
     }
 
-    fn matches(&self, name: &str) -> bool {
+    pub(super) fn matches(&self, name: &str) -> bool {
         self.regexp.as_ref().is_none_or(|regexp| regexp.is_match(name))
     }
 }
@@ -170,6 +170,11 @@ pub(super) fn compose<'a>(
             _ => None,
         },
     }
+}
+
+/// Whether all entries of the endpoint belong to the queries that use it. The catalog also has other services.
+pub(super) fn is_of_one_query(endpoint: &Endpoint) -> bool {
+    matches!(endpoint, Endpoint::Service { .. } | Endpoint::Kv(_))
 }
 
 /// Whether an answer is empty.

@@ -69,6 +69,10 @@ pub(super) struct LastAnswer {
     pub(super) requested_at: Option<Duration>,
     /// When the answer last changed.
     pub(super) changed: Option<Duration>,
+    /// Consul has said that it left entries out.
+    pub(super) is_filtered: bool,
+    /// When the answer shrank as if rights had been withdrawn.
+    pub(super) suspected: Option<Duration>,
 }
 
 /// The failures of an endpoint since its last answer.
@@ -86,7 +90,14 @@ impl Slot {
         Self {
             kind,
             rank: if content.is_none() { Class::Urgent } else { Class::Sweep },
-            answer: LastAnswer { index: 0, content, requested_at: None, changed: None },
+            answer: LastAnswer {
+                index: 0,
+                content,
+                requested_at: None,
+                changed: None,
+                is_filtered: false,
+                suspected: None,
+            },
             request: RequestState { ticket: None, started: now, again: None, is_plain: false, has_waited: false },
             failures: Failures::default(),
             due: None,

@@ -6,7 +6,7 @@ use base64::Engine as _;
 use reqwest::{Method, StatusCode};
 use serde::Deserialize;
 
-use super::client::{Client, refusal};
+use super::client::Client;
 use super::error::ConsulError;
 use super::request::Endpoint;
 use crate::task::consul_data::KvQuery;
@@ -41,7 +41,7 @@ impl Client {
             return Ok(None);
         }
         if !status.is_success() {
-            return Err(refusal(status, &body));
+            return Err(self.refusal(status, &body));
         }
         let held = held(&body).map_err(|why| ConsulError::Answer { path: format!("/v1/kv/{path}"), why })?;
         Ok(Some(held))
@@ -62,7 +62,7 @@ impl Client {
         let status = response.status();
         let body = self.body(response, &endpoint).await?;
         if !status.is_success() {
-            return Err(refusal(status, &body));
+            return Err(self.refusal(status, &body));
         }
         match body.trim_ascii() {
             b"true" => Ok(true),

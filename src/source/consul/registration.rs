@@ -10,7 +10,7 @@ use rand::rngs::StdRng;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::client::{Client, refusal};
+use super::client::Client;
 use super::error::ConsulError;
 use super::request::Endpoint;
 use super::settings::Registration;
@@ -91,7 +91,9 @@ impl Registrar {
         match response.status() {
             StatusCode::NOT_FOUND => Ok(false),
             status if status.is_success() => Ok(true),
-            status => Err(self.named(refusal(status, &self.client.body(response, &Endpoint::Leader).await?))),
+            status => {
+                Err(self.named(self.client.refusal(status, &self.client.body(response, &Endpoint::Leader).await?)))
+            }
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 /// `consul { .. }`.
@@ -15,6 +16,8 @@ pub struct Settings {
     pub kv_path: String,
     /// Basic authentication: user and password.
     pub auth: Option<(String, String)>,
+    /// Replaces `token` and `auth`, if they come from Vault with a lease.
+    pub leased: Leased,
     /// Namespace of the agent's own service; also the default of `CONSUL_NAMESPACE`. Empty: none.
     pub namespace: String,
     /// Admin partition; empty: none.
@@ -30,6 +33,40 @@ pub struct Settings {
     /// How this agent registers itself; `None`: it does not.
     pub registration: Option<Registration>,
 }
+
+/// What a request shows to Consul.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Credentials {
+    /// ACL token; empty: none.
+    pub token: String,
+    /// Basic authentication: user and password.
+    pub auth: Option<(String, String)>,
+}
+
+/// The newest credentials from Vault. All copies of the settings, and their clients, share them.
+#[derive(Clone, Default)]
+pub struct Leased(Arc<Mutex<Option<Credentials>>>);
+
+impl Leased {
+    /// `None`: the credentials of the settings have no lease.
+    pub fn get(&self) -> Option<Credentials> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// All further requests use these.
+    pub fn set(&self, credentials: Credentials) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(credentials);
+    }
+}
+
+impl PartialEq for Leased {
+    /// New credentials are no change of the configuration.
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for Leased {}
 
 /// TLS of a client (Consul, Vault).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -109,6 +146,7 @@ impl Default for Settings {
             token: String::new(),
             kv_path: "consul-terraform-sync/".to_owned(),
             auth: None,
+            leased: Leased::default(),
             namespace: String::new(),
             partition: String::new(),
             tls: None,

@@ -15,6 +15,7 @@ use super::client::{Client, Reply};
 use super::error::ConsulError;
 use super::plan::{self, Compiled};
 use super::request::Endpoint;
+use super::rights::{self, Clearance, Inquiry};
 use super::watches::{Output, Watches};
 use crate::task::consul_data::{Data, KvQuery, Query};
 
@@ -136,7 +137,7 @@ pub async fn kv_get(client: &Client, path: &str) -> Result<Option<String>, Consu
     }
 }
 
-/// One answer, without retries.
+/// One answer, without retries. An empty one counts only if the token may read the data.
 pub async fn fetch_once(client: &Client, query: &Query) -> Result<Data, ConsulError> {
     let compiled = Compiled::new(query)?;
     let mut found: BTreeMap<Endpoint, Content> = BTreeMap::new();
@@ -147,19 +148,31 @@ pub async fn fetch_once(client: &Client, query: &Query) -> Result<Data, ConsulEr
     }
     let asked = plan::basis(query, &compiled, |endpoint| found.get(endpoint));
     let replies = stream::iter(asked).map(|endpoint| async move {
-        let content = client.ask(&endpoint).await?;
-        Ok::<_, ConsulError>((endpoint, content))
+        let reply = client.ask_beyond(&endpoint, None, None).await?;
+        Ok::<_, ConsulError>((endpoint, reply))
     });
     let replies: Vec<_> = replies.buffer_unordered(FETCH_MAX).try_collect().await?;
-    found.extend(replies);
-    plan::compose(query, &compiled, |endpoint| found.get(endpoint))
-        .ok_or_else(|| ConsulError::Query("it has no answer".to_owned()))
+    let is_filtered = replies.iter().any(|(endpoint, reply)| reply.is_filtered && plan::is_of_one_query(endpoint));
+    found.extend(replies.into_iter().filter_map(|(endpoint, reply)| Some((endpoint, reply.content?))));
+    let data = plan::compose(query, &compiled, |endpoint| found.get(endpoint));
+    let data = data.ok_or_else(|| ConsulError::Query("it has no answer".to_owned()))?;
+    if rights::is_doubtful(query, None, &data) {
+        let inquiry = Inquiry { query: query.clone(), seen: None, data: Arc::new(data.clone()), is_filtered };
+        rights::verify(client, &inquiry).await?;
+    }
+    Ok(data)
+}
+
+/// The end of a request.
+enum Outcome {
+    Reply(Result<Reply, ConsulError>),
+    Clearance(Result<Clearance, ConsulError>),
 }
 
 struct Driver {
     client: Client,
     watches: Watches,
-    requests: JoinSet<(u64, Result<Reply, ConsulError>)>,
+    requests: JoinSet<(u64, Outcome)>,
     tickets: BTreeMap<u64, AbortHandle>,
     updates: mpsc::UnboundedSender<Update>,
     health: Arc<Mutex<Health>>,
@@ -180,13 +193,16 @@ impl Driver {
                     let now = self.now();
                     self.watches.set_queries(&queries, now);
                 }
-                Some(reply) = self.requests.join_next() => {
+                Some(ended) = self.requests.join_next() => {
                     // A cancelled request has no answer.
-                    let Ok((ticket, reply)) = reply else { continue };
+                    let Ok((ticket, outcome)) = ended else { continue };
                     self.tickets.remove(&ticket);
                     self.answered = Instant::now();
                     let now = self.now();
-                    self.watches.handle_reply(ticket, reply, now);
+                    match outcome {
+                        Outcome::Reply(reply) => self.watches.handle_reply(ticket, reply, now),
+                        Outcome::Clearance(result) => self.watches.handle_clearance(ticket, result, now),
+                    }
                 }
                 () = tokio::time::sleep_until(due) => {
                     let now = self.now();
@@ -206,7 +222,13 @@ impl Driver {
             match output {
                 Output::Ask { ticket, endpoint, blocking, known } => {
                     let client = self.client.clone();
-                    let asked = async move { (ticket, client.ask_beyond(&endpoint, blocking, known).await) };
+                    let asked =
+                        async move { (ticket, Outcome::Reply(client.ask_beyond(&endpoint, blocking, known).await)) };
+                    self.tickets.insert(ticket, self.requests.spawn(asked));
+                }
+                Output::Verify { ticket, inquiry } => {
+                    let client = self.client.clone();
+                    let asked = async move { (ticket, Outcome::Clearance(rights::verify(&client, &inquiry).await)) };
                     self.tickets.insert(ticket, self.requests.spawn(asked));
                 }
                 Output::Cancel(ticket) => {

@@ -9,8 +9,10 @@
 //!
 //! # Suspicious answers are not used
 //! An empty answer after a non-empty one is held back until a second request, after a pause, gives the same answer and
-//! Consul has a leader. The pause is longer when Consul has just failed or its index went back.
+//! Consul has a leader. The pause is longer when Consul has just failed or its index went back. An empty or
+//! shrunken answer also needs its [`clearance`].
 
+mod clearance;
 mod connection_limit;
 mod invalidation;
 mod read_gate;
@@ -22,6 +24,7 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
+use self::clearance::Held;
 use self::connection_limit::ConnectionLimit;
 use self::invalidation::Previous;
 use self::read_gate::ReadGate;
@@ -31,6 +34,7 @@ use super::error::ConsulError;
 use super::plan::{self, Compiled, Kind};
 use super::query_schedule::{Class, Failures, QuerySchedule, Slot};
 use super::request::{Blocking, Endpoint, Scope};
+use super::rights::Inquiry;
 use crate::task::consul_data::{Data, Query};
 
 /// The shortest time between two requests to one endpoint. Up to a fifth is added at random.
@@ -39,7 +43,8 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long Consul waits for a change before it answers. CTS uses Consul's default of 5 min. But if Consul restarts
 /// without its data between two requests, its index is lower than ours, and it would keep us waiting all that time.
-const WAIT: Duration = Duration::from_secs(30);
+/// And some releases of Consul 1.22 end every request after 30 s.
+const WAIT: Duration = Duration::from_secs(25);
 /// The same for the first blocking query of a watch. If Consul refuses connections, this and other watches are closed at
 /// once, but Consul counts their connections until the wait is over.
 const WAIT_FIRST: Duration = Duration::from_secs(2);
@@ -60,6 +65,8 @@ pub(super) enum Output {
     /// Send a request; the answer comes back with the ticket.
     /// `known`: an answer of this index need not be read again.
     Ask { ticket: u64, endpoint: Endpoint, blocking: Option<Blocking>, known: Option<u64> },
+    /// Ask whether the token may read what an answer lacks; the result comes back with the ticket.
+    Verify { ticket: u64, inquiry: Inquiry },
     /// The request is no longer needed.
     Cancel(u64),
     /// A new answer, or an error.
@@ -87,6 +94,8 @@ struct Queries {
     readers: BTreeMap<Endpoint, Vec<Query>>,
     /// Queries with an empty answer that is held back.
     doubted: BTreeSet<Query>,
+    /// Answers that wait for their clearance.
+    held: Held,
     /// Queries without a first answer.
     waiting: usize,
     /// The errors of the queries, or the number of queries without an answer, may have changed.
@@ -123,6 +132,10 @@ impl Watches {
 
     /// Watches these queries and no others. A new query with a known answer is reported at once.
     pub(super) fn set_queries(&mut self, queries: &BTreeSet<Query>, now: Duration) {
+        let gone: Vec<_> = self.queries.compiled.keys().filter(|it| !queries.contains(it)).cloned().collect();
+        for query in &gone {
+            self.release(query);
+        }
         self.queries.compiled.retain(|query, _| queries.contains(query));
         self.queries.topics.retain(|query, _| queries.contains(query));
         self.queries.doubted.retain(|query| queries.contains(query));
@@ -152,7 +165,7 @@ impl Watches {
     pub(super) fn handle_reply(&mut self, ticket: u64, reply: Result<Reply, ConsulError>, now: Duration) {
         let Some((endpoint, _)) = self.tickets.remove(&ticket) else { return };
         match reply {
-            Ok(reply) => self.handle_answer(&endpoint, &reply, now),
+            Ok(reply) => self.handle_answer(&endpoint, reply, now),
             Err(error) => self.handle_failure(&endpoint, &error, now),
         }
         self.handle_timeout(now);
@@ -164,6 +177,7 @@ impl Watches {
             tracing::debug!("trying again whether Consul accepts a connection for each service");
             self.replan(now);
         }
+        self.start_inquiries(now);
         let is_due = |(due, _): &(Duration, &Endpoint)| *due <= now;
         let watches = self.schedule.of(Class::Watch).take_while(is_due).map(|(_, endpoint)| endpoint.clone());
         let mut asked: Vec<Endpoint> = watches.collect();
@@ -207,7 +221,8 @@ impl Watches {
             let first = self.schedule.of(class).find(|(_, endpoint)| gate.allow(endpoint));
             first.map(|(due, _)| due)
         });
-        reads.chain(watch).chain(self.limit.poll_timeout()).min()
+        let inquiry = self.queries.held.next().map(|(due, _)| due);
+        reads.chain(watch).chain(inquiry).chain(self.limit.poll_timeout()).min()
     }
 
     pub(super) fn poll_output(&mut self) -> Option<Output> {
@@ -223,7 +238,8 @@ impl Watches {
     pub(super) fn faults(&self) -> (BTreeMap<Query, ConsulError>, usize) {
         let failing: Vec<_> =
             self.slots.iter().filter_map(|(endpoint, slot)| Some((endpoint, slot.failures.error.as_ref()?))).collect();
-        let mut faults = BTreeMap::new();
+        let mut faults: BTreeMap<_, _> =
+            self.queries.held.errors().map(|(it, why)| (it.clone(), why.clone())).collect();
         for query in self.queries.compiled.keys().filter(|_| !failing.is_empty()) {
             let why = failing.iter().find(|(endpoint, _)| self.depends(query, endpoint));
             faults.extend(why.map(|(_, error)| (query.clone(), (*error).clone())));
@@ -290,11 +306,19 @@ impl Watches {
         }
     }
 
-    fn handle_answer(&mut self, endpoint: &Endpoint, reply: &Reply, now: Duration) {
+    fn handle_answer(&mut self, endpoint: &Endpoint, mut reply: Reply, now: Duration) {
         let gap = self.spread(INTERVAL_MIN, 5);
         self.limit.handle_answer(now);
         let Some(slot) = self.slots.get_mut(endpoint) else { return };
         let is_recovered = slot.failures.attempts > 0;
+        // The streaming backend counts only the events of its view, and may lag behind. If its data differs, the next
+        // request has no index, so that a server answers it.
+        if reply.is_streamed && reply.index < slot.answer.index {
+            if reply.content.take() != slot.answer.content {
+                reply.index = 0;
+            }
+            slot.answer.index = reply.index;
+        }
         let went_back = reply.index < slot.answer.index;
         let index = slot.answer.index;
         let old = slot.answer.content.clone();
@@ -302,6 +326,17 @@ impl Watches {
         let has_changed = old != new;
         if has_changed && old.is_some() {
             slot.answer.changed = Some(now);
+        }
+        // Only a change of rights changes an answer and not its index.
+        let is_refiltered = has_changed && index > 0 && index == reply.index;
+        let [had, has] = [&old, &new].map(|content| content.as_ref().map_or(0, Content::entries));
+        if has < had && (is_refiltered || reply.is_filtered && !slot.answer.is_filtered) {
+            slot.answer.suspected = Some(now);
+        } else if has > had && is_refiltered {
+            slot.answer.suspected = None;
+        }
+        if !reply.is_streamed {
+            slot.answer.is_filtered = reply.is_filtered;
         }
         let is_leaderless = new == Some(Content::Leader(false));
         slot.answer.content = new;
@@ -313,13 +348,15 @@ impl Watches {
         let again = slot.request.again.take().map(|after| (slot.request.started + after).max(now + pause));
         let due = if slot.kind == Kind::Watch { Some(now + pause) } else { again };
         self.schedule.set_due(endpoint, slot, due);
-        if is_leaderless || went_back && slot.kind == Kind::Watch {
+        let is_all_unknown = is_refiltered && !plan::is_of_one_query(endpoint);
+        if is_leaderless || (went_back || is_all_unknown) && slot.kind == Kind::Watch {
             self.shaken = Some(now);
         }
         if is_recovered {
             self.reset_backoff(endpoint, now);
         }
-        let previous = old.filter(|_| !is_recovered && !went_back).map(|content| Previous { content, index });
+        let previous =
+            old.filter(|_| !is_recovered && !went_back && !is_all_unknown).map(|content| Previous { content, index });
         self.invalidate(endpoint, previous, now);
         if has_changed && matches!(endpoint, Endpoint::Catalog { .. }) {
             self.replan(now);
@@ -406,7 +443,7 @@ impl Watches {
         if topic.published.as_deref() == Some(&data) {
             topic.confirmation = None;
             self.queries.doubted.remove(query);
-            return;
+            return self.release(query);
         }
         let vanished = plan::is_empty(&data) && topic.published.as_deref().is_some_and(|old| !plan::is_empty(old));
         if vanished {
@@ -422,7 +459,11 @@ impl Watches {
                 return;
             }
         }
-        let data = Arc::new(data);
+        self.publish_if_cleared(query, Arc::new(data), now);
+    }
+
+    fn publish(&mut self, query: &Query, data: Arc<Data>) {
+        self.release(query);
         if let Some(topic) = self.queries.topics.get_mut(query) {
             let is_first = topic.published.is_none();
             (topic.published, topic.confirmation) = (Some(Arc::clone(&data)), None);

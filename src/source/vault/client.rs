@@ -1,12 +1,19 @@
 //! The part of Vault's HTTP API that reads secrets.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use reqwest::{Method, StatusCode, Url};
 use serde_json::{Value, json};
+use tokio::sync::{Mutex, watch};
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
-use super::Settings;
+use super::{Lease, Settings, renewal};
 use crate::source::http::{self, Http, HttpError, ServerAddress, causes, socket_of};
+use crate::text_file;
 use crate::tls::TlsProblem;
 
 /// Largest answer that is read.
@@ -17,6 +24,13 @@ const PLAIN_TO_TLS: &[u8] = b"Client sent an HTTP request to an HTTPS server";
 /// seconds.
 const ATTEMPTS_MAX: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
+/// Longest time for one answer, and for the revocations at the end of the agent.
+const TIMEOUT: Duration = Duration::from_secs(30);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The endpoints of KV version 2 that a template can read. Other paths name a secret, as in CTS.
+const KV_ENDPOINTS: [&str; 3] = ["data", "metadata", "subkeys"];
+/// Engines that give a new value for each read, without a lease.
+const CHANGING_ENGINES: [&str; 3] = ["identity", "ns_identity", "totp"];
 
 /// Why Vault gave no secret. These texts never contain a token.
 #[derive(Debug, thiserror::Error)]
@@ -24,7 +38,7 @@ pub enum VaultError {
     /// The settings cannot work.
     #[error("vault: {0}")]
     Settings(String),
-    /// A file of the TLS settings.
+    /// A file of the TLS settings, or that of the token.
     #[error("vault: cannot read {}: {why}", .path.display())]
     File {
         /// The file.
@@ -63,37 +77,67 @@ pub enum VaultError {
     },
 }
 
-/// A client with its token.
-pub struct Client {
+impl VaultError {
+    /// Whether the same request may work later.
+    pub(super) fn is_passing(&self) -> bool {
+        matches!(self, Self::Unreachable { .. } | Self::Refused { status: 412 | 429 | 500.., .. })
+    }
+}
+
+/// An answer of Vault.
+pub struct Secret {
+    /// All of it. The values are in `data`, or with KV version 2 in `data.data`.
+    pub answer: Value,
+    /// Each request gives other values.
+    pub is_dynamic: bool,
+    /// The values work while this is held.
+    pub lease: Option<Lease>,
+}
+
+impl std::fmt::Debug for Secret {
+    /// Without the values.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Secret").field("is_dynamic", &self.is_dynamic).finish_non_exhaustive()
+    }
+}
+
+/// A client with its token. An agent has one, because a wrapping token works only once.
+#[derive(Clone)]
+pub struct Client(Arc<Shared>);
+
+struct Shared {
     http: Http,
     base: Url,
-    address: String,
-    namespace: String,
-    token: String,
+    settings: Settings,
+    /// The last wrapping token, and the token that was in it.
+    unwrapped: Mutex<Option<(String, String)>>,
+    closing: CancellationToken,
+    /// Each task in the background has a receiver.
+    tasks: watch::Sender<()>,
 }
 
 impl std::fmt::Debug for Client {
     /// Without the token.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Client").field("base", &self.base.as_str()).finish_non_exhaustive()
+        f.debug_struct("Client").field("base", &self.0.base.as_str()).finish_non_exhaustive()
     }
 }
 
 impl Client {
-    /// Reads the certificates, and unwraps the token if it is a wrapping token.
+    /// Reads the certificates. Until [`Self::close`], the token is unwrapped and renewed in the background.
     pub async fn connect(settings: &Settings) -> Result<Self, VaultError> {
         let mut place = place(settings)?;
-        let http = http::client(&settings.tls, &settings.transport, &mut place, 8200).await;
-        let http = http.map_err(|error| refused(error, settings))?;
-        let mut client = Self {
+        let http = http::client(&settings.tls, &settings.transport, &mut place, 8200).await.map_err(refused)?;
+        let client = Self(Arc::new(Shared {
             http,
             base: place.base,
-            address: settings.address.clone(),
-            namespace: settings.namespace.clone(),
-            token: settings.token.clone(),
-        };
-        if settings.unwrap_token {
-            client.token = client.unwrapped().await?;
+            settings: settings.clone(),
+            unwrapped: Mutex::default(),
+            closing: CancellationToken::new(),
+            tasks: watch::Sender::new(()),
+        }));
+        if settings.renew_token || settings.unwrap_token {
+            client.spawn(client.closing().clone().run_until_cancelled_owned(renewal::keep_token(client.clone())));
         }
         Ok(client)
     }
@@ -101,49 +145,137 @@ impl Client {
     /// Whether [`Self::connect`] would accept these settings and their files. Sends no request.
     pub fn check(settings: &Settings) -> Result<(), VaultError> {
         let mut place = place(settings)?;
-        http::check(&settings.tls, &mut place).map_err(|error| refused(error, settings))
+        http::check(&settings.tls, &mut place).map_err(refused)
     }
 
-    async fn unwrapped(&self) -> Result<String, VaultError> {
-        let path = "sys/wrapping/unwrap";
-        let answer = self.ask(Method::PUT, path, None).await?;
-        let found = answer["auth"]["client_token"].as_str().or_else(|| answer["data"]["token"].as_str());
-        let missing = VaultError::Answer { path: path.to_owned(), why: "there is no token in it" };
-        found.filter(|token| !token.is_empty()).map(ToOwned::to_owned).ok_or(missing)
+    /// Revokes all leases, and waits a few seconds at most for that.
+    pub async fn close(&self) {
+        self.0.closing.cancel();
+        if tokio::time::timeout(CLOSE_TIMEOUT, self.0.tasks.closed()).await.is_err() {
+            tracing::warn!("Vault does not answer: leases that are not revoked yet stay until they expire");
+        }
     }
 
-    /// The whole answer about a secret; its values are in `data`, or with KV version 2 in `data.data`. `path` may end
-    /// in `?version=3`. A path of a KV version 2 mount may leave out `data/`, as in CTS.
-    pub async fn read(&self, path: &str) -> Result<Value, VaultError> {
-        let (path, query) = path.split_once('?').map_or((path, None), |(path, query)| (path, Some(query)));
-        let path = self.versioned(path.trim_matches('/')).await?;
-        let answer = self.ask(Method::GET, &path, query).await?;
+    /// Reads a secret. `path` may end in `?version=3`. A path of a KV version 2 mount may leave out `data/`, as in CTS.
+    pub async fn read(&self, path: &str) -> Result<Secret, VaultError> {
+        self.fetch(path, None).await
+    }
+
+    /// Writes values to a path that answers with a secret, such as `pki/issue/web`.
+    pub async fn write(&self, path: &str, values: &BTreeMap<String, String>) -> Result<Secret, VaultError> {
+        self.fetch(path, Some(json!(values))).await
+    }
+
+    async fn fetch(&self, path: &str, values: Option<Value>) -> Result<Secret, VaultError> {
+        let (client, target) = (self.clone(), path.to_owned());
+        // If the caller stops waiting, the answer still arrives, and its lease is revoked.
+        let fetched = self.spawn(async move { client.secret(&target, values).await }).await;
+        fetched.unwrap_or_else(|error| Err(self.unreachable(error.to_string())))
+    }
+
+    async fn secret(&self, path: &str, values: Option<Value>) -> Result<Secret, VaultError> {
+        let (path, query) = path.split_at(path.find('?').unwrap_or(path.len()));
+        let path = path.trim_matches('/');
+        let token = self.token().await?;
+        let mount = self.mount(&token, path).await?;
+        let versioned = versioned(&mount, path);
+        let path = versioned.as_deref().unwrap_or(path).to_owned();
+        let body = values.map(|values| if versioned.is_some() { json!({"data": values}) } else { values });
+        let (method, asked) = (if body.is_some() { Method::PUT } else { Method::GET }, Instant::now());
+        let answer = self.ask_as(&token, method, &format!("{path}{query}"), body.as_ref()).await?;
+        let lease = Lease::of(self, &path, &answer, asked);
         // This is how KV version 2 answers for a deleted version.
-        if answer["data"].is_object() && answer["data"].get("data").is_some_and(Value::is_null) {
+        if answer["data"].get("data").is_some_and(Value::is_null) {
             return Err(VaultError::Absent(path));
         }
-        let shaped = answer["data"].is_object();
-        if shaped { Ok(answer) } else { Err(VaultError::Answer { path, why: "there is no `data` in it" }) }
+        if !(answer["data"].is_object() || answer["auth"].is_object() || body.is_some()) {
+            return Err(VaultError::Answer { path, why: "there is no `data` in it" });
+        }
+        let is_changing = CHANGING_ENGINES.iter().any(|engine| mount["type"] == *engine);
+        Ok(Secret { is_dynamic: lease.is_some() || body.is_some() || is_changing, answer, lease })
     }
 
-    /// The path with `data/` after the mount, when the mount is KV version 2. A token that may not ask about mounts
-    /// uses the path as it is.
-    async fn versioned(&self, path: &str) -> Result<String, VaultError> {
-        let about = match self.ask(Method::GET, &format!("sys/internal/ui/mounts/{path}"), None).await {
-            Ok(about) => about,
-            Err(VaultError::Refused { .. } | VaultError::Absent(_)) => return Ok(path.to_owned()),
-            Err(error) => return Err(error),
+    /// What Vault says about the mount of a path; null for a token that may not ask.
+    async fn mount(&self, token: &str, path: &str) -> Result<Value, VaultError> {
+        match self.ask_as(token, Method::GET, &format!("sys/internal/ui/mounts/{path}"), None).await {
+            Ok(about) => Ok(about["data"].clone()),
+            Err(error @ (VaultError::Refused { .. } | VaultError::Absent(_))) if !error.is_passing() => Ok(Value::Null),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The token for the next request. A file is read each time, because another program may replace the token there.
+    pub(super) async fn token(&self) -> Result<String, VaultError> {
+        let client = self.clone();
+        // Only this answer of Vault has the token, so the request must not end with its caller.
+        let found = self.spawn(async move { client.find_token().await }).await;
+        found.unwrap_or_else(|error| Err(self.unreachable(error.to_string())))
+    }
+
+    async fn find_token(&self) -> Result<String, VaultError> {
+        let given = self.given_token().await;
+        if !self.0.settings.unwrap_token {
+            return given;
+        }
+        let mut unwrapped = self.0.unwrapped.lock().await;
+        let wrapping = match (given, &*unwrapped) {
+            (Ok(given), Some((used, token))) if given == *used || given.is_empty() => return Ok(token.clone()),
+            // The file of a wrapping token may be deleted after its use.
+            (Err(_), Some((_, token))) => return Ok(token.clone()),
+            (given, _) => given?,
         };
-        let mount = about["data"]["path"].as_str().unwrap_or_default();
-        let rest = path.strip_prefix(mount).unwrap_or_default();
-        let is_second = about["data"]["options"]["version"].as_str() == Some("2");
-        let is_plain =
-            is_second && !mount.is_empty() && !rest.is_empty() && rest != "data" && !rest.starts_with("data/");
-        Ok(if is_plain { format!("{mount}data/{rest}") } else { path.to_owned() })
+        let path = "sys/wrapping/unwrap";
+        let answer = self.ask_as(&wrapping, Method::PUT, path, Some(&json!({}))).await?;
+        let found = answer["auth"]["client_token"].as_str().or_else(|| answer["data"]["token"].as_str());
+        let missing = VaultError::Answer { path: path.to_owned(), why: "there is no token in it" };
+        let token = found.filter(|token| !token.is_empty()).ok_or(missing)?;
+        *unwrapped = Some((wrapping, token.to_owned()));
+        Ok(token.to_owned())
     }
 
-    async fn ask(&self, method: Method, path: &str, query: Option<&str>) -> Result<Value, VaultError> {
-        let mut url = self.base.clone();
+    async fn given_token(&self) -> Result<String, VaultError> {
+        let Some(path) = self.0.settings.token_file.clone() else { return Ok(self.0.settings.token.clone()) };
+        let file = path.clone();
+        let read = tokio::task::spawn_blocking(move || text_file::read_secret(&file).map_err(|why| why.to_string()));
+        let read = read.await.unwrap_or_else(|error| Err(error.to_string()));
+        let text = read.map_err(|why| VaultError::File { path, why: format!("the file of the token {why}") })?;
+        // Vault's agent writes a wrapping token as JSON.
+        let wrapped = serde_json::from_str::<Value>(text.expose()).unwrap_or_default();
+        Ok(wrapped["token"].as_str().unwrap_or(text.expose()).to_owned())
+    }
+
+    pub(super) fn settings(&self) -> &Settings {
+        &self.0.settings
+    }
+
+    /// Cancelled by [`Self::close`].
+    pub(super) fn closing(&self) -> &CancellationToken {
+        &self.0.closing
+    }
+
+    /// Starts a task that [`Self::close`] waits for.
+    pub(super) fn spawn<T: Send + 'static>(&self, task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+        let counted = self.0.tasks.subscribe();
+        tokio::spawn(async move {
+            let _counted = counted;
+            task.await
+        })
+    }
+
+    pub(super) async fn put(&self, path: &str, body: &Value) -> Result<Value, VaultError> {
+        self.ask_as(&self.token().await?, Method::PUT, path, Some(body)).await
+    }
+
+    /// `target`: the path below `/v1/`, with its query. An answer without a body is null.
+    pub(super) async fn ask_as(
+        &self,
+        token: &str,
+        method: Method,
+        target: &str,
+        body: Option<&Value>,
+    ) -> Result<Value, VaultError> {
+        let (path, query) = target.split_once('?').map_or((target, None), |(path, query)| (path, Some(query)));
+        let mut url = self.0.base.clone();
         if let Ok(mut segments) = url.path_segments_mut() {
             segments.pop_if_empty().push("v1").extend(path.split('/'));
         }
@@ -151,35 +283,38 @@ impl Client {
         let mut attempts = 0;
         loop {
             attempts += 1;
-            match self.once(method.clone(), url.clone(), path).await {
-                Err(VaultError::Unreachable { .. } | VaultError::Refused { status: 500.., .. })
-                    if attempts < ATTEMPTS_MAX =>
-                {
-                    tokio::time::sleep(RETRY_PAUSE).await;
-                }
+            match self.once(self.request(token, method.clone(), url.clone(), body), path).await {
+                Err(error) if error.is_passing() && attempts < ATTEMPTS_MAX => tokio::time::sleep(RETRY_PAUSE).await,
                 result => return result,
             }
         }
     }
 
-    async fn once(&self, method: Method, url: Url, path: &str) -> Result<Value, VaultError> {
-        let unreachable = |error: &reqwest::Error, reason: Option<TlsProblem>| VaultError::Unreachable {
-            address: self.address.clone(),
-            why: reason.map_or_else(|| causes(error), |tls_problem| tls_problem.to_string()),
+    fn request(&self, token: &str, method: Method, url: Url, body: Option<&Value>) -> reqwest::RequestBuilder {
+        let mut request = self.0.http.client.request(method, url).timeout(TIMEOUT).header("X-Vault-Request", "true");
+        if !token.is_empty() {
+            request = request.header("X-Vault-Token", token);
+        }
+        if !self.0.settings.namespace.is_empty() {
+            request = request.header("X-Vault-Namespace", &self.0.settings.namespace);
+        }
+        match body {
+            Some(body) => request.json(body),
+            None => request,
+        }
+    }
+
+    fn unreachable(&self, why: String) -> VaultError {
+        VaultError::Unreachable { address: self.0.settings.address.clone(), why: why + &self.0.http.via }
+    }
+
+    async fn once(&self, request: reqwest::RequestBuilder, path: &str) -> Result<Value, VaultError> {
+        let unreachable = |error: &reqwest::Error, reason: Option<TlsProblem>| {
+            self.unreachable(reason.map_or_else(|| causes(error), |tls_problem| tls_problem.to_string()))
         };
-        let mut request = self.http.client.request(method.clone(), url).header("X-Vault-Request", "true");
-        if !self.token.is_empty() {
-            request = request.header("X-Vault-Token", &self.token);
-        }
-        if !self.namespace.is_empty() {
-            request = request.header("X-Vault-Namespace", &self.namespace);
-        }
-        if method == Method::PUT {
-            request = request.json(&json!({}));
-        }
         let mut response = match request.send().await {
             Ok(response) => response,
-            Err(error) => return Err(unreachable(&error, self.http.reason(&error, true).await)),
+            Err(error) => return Err(unreachable(&error, self.0.http.reason(&error, true).await)),
         };
         let status = response.status();
         let mut body = Vec::new();
@@ -203,10 +338,22 @@ impl Client {
             } else {
                 errors
             };
+            let why = why + &self.0.http.via;
             return Err(VaultError::Refused { status: status.as_u16(), path: path.to_owned(), why });
+        }
+        if status == StatusCode::NO_CONTENT {
+            return Ok(Value::Null);
         }
         answer.ok_or(VaultError::Answer { path: path.to_owned(), why: "it is not JSON" })
     }
+}
+
+/// The path of the endpoint that has a secret of KV version 2. `None`: the mount is of another kind.
+fn versioned(mount: &Value, path: &str) -> Option<String> {
+    let front = mount["path"].as_str().filter(|_| mount["options"]["version"] == "2")?;
+    let rest = path.strip_prefix(front).filter(|rest| !rest.is_empty())?;
+    let has_endpoint = rest == "data" || rest.split_once('/').is_some_and(|(first, _)| KV_ENDPOINTS.contains(&first));
+    Some(if has_endpoint { path.to_owned() } else { format!("{front}data/{rest}") })
 }
 
 /// The address of the server: a URL, or a Unix socket with plain HTTP.
@@ -225,11 +372,10 @@ fn place(settings: &Settings) -> Result<ServerAddress, VaultError> {
     }
 }
 
-fn refused(error: HttpError, settings: &Settings) -> VaultError {
+fn refused(error: HttpError) -> VaultError {
     match error {
         HttpError::Settings(why) => VaultError::Settings(why),
         HttpError::File(file) => VaultError::File { path: file.path, why: file.why },
-        HttpError::Unreachable(why) => VaultError::Unreachable { address: settings.address.clone(), why },
     }
 }
 

@@ -17,6 +17,8 @@ pub struct Settings {
     pub token_file: Option<PathBuf>,
     /// The token is a wrapping token.
     pub unwrap_token: bool,
+    /// The agent renews the token.
+    pub renew_token: bool,
     /// TLS.
     pub tls: Tls,
     /// Connections.

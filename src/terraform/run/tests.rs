@@ -109,6 +109,9 @@ fn a_drift_check_changes_nothing_and_reports_differences() {
     let look = |asks_plan, refresh, plan| {
         let mut run = run(false).looking_for_drift(asks_plan);
         step(&mut run, StepKind::PlanRefresh, Exit::Code(refresh), "", "");
+        if refresh == 2 {
+            step(&mut run, StepKind::ShowPlan, Exit::Code(0), "{}", "");
+        }
         if asks_plan {
             step(&mut run, StepKind::Plan, Exit::Code(plan), "..\nPlan: 0 to add, 1 to change, 0 to destroy.\n", "");
         }

@@ -34,6 +34,13 @@ impl Sandbox {
         self.dir.path()
     }
 
+    /// Writes one more module.
+    pub(crate) fn module(&self, name: &str, text: &str) {
+        let dir = self.path().join("modules").join(name);
+        fs::create_dir_all(&dir).unwrap();
+        fs::write(dir.join("main.tf"), text).unwrap();
+    }
+
     /// The path of a file in the directory of a task.
     pub(crate) fn of(&self, task: &str, file: &str) -> PathBuf {
         self.path().join("sync-tasks").join(task).join(file)

@@ -32,6 +32,14 @@ pub(crate) fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     eventually(what, || is_so().then_some(()));
 }
 
+/// The directory of a package of conda-forge.
+pub(crate) fn conda(package: &str) -> std::path::PathBuf {
+    let script = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/fetch-conda");
+    let output = std::process::Command::new(script).arg(package).output().unwrap();
+    assert!(output.status.success(), "this test needs {package}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap().trim().into()
+}
+
 /// A `task` block with a module of [`modules`]; `rest` is its condition and what else it has.
 pub(crate) fn task(name: &str, module: &str, rest: &str) -> String {
     format!("task {{\n name = \"{name}\"\n module = \"./modules/{module}\"\n {rest}\n}}\n")

@@ -110,25 +110,61 @@ fn a_stored_state_is_read_back() {
 }
 
 #[test]
-fn a_first_run_gets_an_empty_state_and_writes_its_successor() {
+fn there_is_no_state_before_the_first_write_and_after_a_deletion() {
     let mut world = World::new();
-    let StateAnswer::Content { content, .. } = world.get(token(1, 1)) else { panic!("no state") };
-    let first: serde_json::Value = serde_json::from_slice(&content).unwrap();
-    assert_eq!((first["serial"].as_u64(), first["resources"].as_array().map(Vec::len)), (Some(0), Some(0)));
-    world.start(token(2, 2));
-    let next = world.get(token(2, 2));
-    assert!(
-        matches!(next, StateAnswer::Content { content: next, .. } if next == content),
-        "a plan of one run fits the next"
-    );
-    world.start(token(1, 1));
-    assert_eq!(world.current(), None, "nothing was stored");
+    assert_eq!(world.get(token(1, 1)), StateAnswer::Nothing);
     world.lock(token(1, 1), "l");
-    let lineage = first["lineage"].as_str().unwrap();
-    assert_eq!(world.put(token(1, 1), "l", state(lineage, 1, "")), StateAnswer::Done);
+    assert_eq!(world.put(token(1, 1), "l", state("a", 1, "")), StateAnswer::Done);
     assert_eq!(world.run(token(1, 1), Request::Delete { lock_id: Some("l".to_owned()) }), StateAnswer::Done);
-    let StateAnswer::Content { content: new, .. } = world.get(token(1, 1)) else { panic!("no state") };
-    assert_ne!(new, content, "after a deletion another state begins");
+    assert_eq!(world.get(token(1, 1)), StateAnswer::Nothing);
+}
+
+fn encrypted(head: &str, data: &str) -> Vec<u8> {
+    format!(r#"{{{head}"meta":{{}},"encrypted_data":"{data}","encryption_version":"v0"}}"#).into_bytes()
+}
+
+#[test]
+fn an_interrupted_first_apply_does_not_read_its_blank_state_back() {
+    let blank = br#"{"version":4,"terraform_version":"1.11.4","serial":1,"lineage":"a","outputs":{},"resources":[]}"#;
+    for first in [blank.to_vec(), encrypted(r#""serial":1,"lineage":"a","#, "x")] {
+        let (mut world, run) = (World::new(), token(1, 1));
+        world.lock(run, "l");
+        assert_eq!(world.put(run, "l", first.clone()), StateAnswer::Done);
+        assert_eq!((world.get(run), world.current()), (StateAnswer::Nothing, Some(first)));
+
+        // The next attempt of the run, and the next run, get what is stored.
+        let mut later = world.clone();
+        later.run(run, Request::Unlock { info: info("l") });
+        later.lock(run, "m");
+        assert!(matches!(later.get(run), StateAnswer::Content { .. }));
+        assert!(matches!(later.put(run, "m", state("b", 2, "")), StateAnswer::Conflict(_)));
+        let mut later = world.clone();
+        later.start(token(1, 2));
+        assert!(matches!(later.get(token(1, 2)), StateAnswer::Content { .. }));
+
+        assert_eq!(world.put(run, "l", state("b", 1, "resources")), StateAnswer::Done);
+        assert!(matches!(world.get(run), StateAnswer::Content { .. }));
+        assert!(matches!(world.put(run, "l", state("c", 2, "")), StateAnswer::Conflict(_)));
+    }
+}
+
+#[test]
+fn encrypted_states_are_stored_and_restored_byte_for_byte() {
+    let (mut world, run) = (locked(), token(1, 1));
+    let again = encrypted(r#""serial":5,"lineage":"a","#, "x");
+    assert_eq!(world.put(run, "l", again.clone()), StateAnswer::Done);
+    for head in [r#""serial":4,"lineage":"a","#, r#""serial":6,"lineage":"b","#] {
+        assert!(matches!(world.put(run, "l", encrypted(head, "x")), StateAnswer::Conflict(_)), "{head}");
+    }
+    for data in ["without", "a head"] {
+        assert_eq!(world.put(run, "l", encrypted("", data)), StateAnswer::Done);
+    }
+    world.finish();
+    assert!(matches!(world.push(encrypted("", "pushed"), false), StateAnswer::Conflict(_)));
+    assert_eq!(world.push(encrypted("", "pushed"), true), StateAnswer::Done);
+    assert_eq!(world.current(), Some(encrypted("", "pushed")));
+    assert_eq!(world.ask(Caller::Operator, Request::Restore { version: 2 }), StateAnswer::Done);
+    assert_eq!(world.current(), Some(again));
 }
 
 #[test]

@@ -54,6 +54,23 @@ fn instances_are_sorted_and_a_change_that_is_not_shown_changes_the_revision() {
 }
 
 #[test]
+fn the_way_in_which_a_backend_writes_empty_values_is_no_change() {
+    let plain =
+        json!([{"Node": {"Node": "n", "Meta": null}, "Service": {"Tags": null, "ModifyIndex": 5}, "Checks": null}]);
+    let mut streamed =
+        json!([{"Node": {"Node": "n", "Meta": {}}, "Service": {"Tags": [], "Proxy": {}, "ModifyIndex": 5}}]);
+    assert_eq!(service(&plain), service(&streamed));
+    streamed[0]["Service"]["ModifyIndex"] = json!(6);
+    assert_ne!(service(&plain), service(&streamed));
+}
+
+#[test]
+fn an_instance_with_several_ports_has_its_default_port() {
+    let ports = json!([{"Name": "metrics", "Port": 9090}, {"Name": "http", "Port": 8080, "Default": true}]);
+    assert_eq!(service(&json!([{"Node": {}, "Service": {"Port": 0, "Ports": ports}}]))[0].port, 8080);
+}
+
+#[test]
 fn an_absent_key_is_empty_and_a_value_that_is_not_text_is_replaced_where_it_is_not() {
     let kv = Endpoint::Kv(KvQuery { path: "a".into(), ..KvQuery::default() });
     assert_eq!(parse(&kv, 404, b""), Ok(Content::Kv(Arc::default())));

@@ -1,6 +1,8 @@
 use super::*;
+use crate::source::consul::rights::Clearance;
 use crate::task::consul_data::{Instance, KvQuery, RegexpQuery, ServiceQuery};
 
+mod clearance;
 mod connection_limit;
 mod node_dump;
 
@@ -14,6 +16,8 @@ struct Bench {
     /// How long the newest blocking query waits for a change.
     waits: BTreeMap<Endpoint, Duration>,
     notices: Vec<(Query, Result<Arc<Data>, ConsulError>)>,
+    /// The result of every inquiry.
+    rights: Result<Clearance, ConsulError>,
 }
 
 fn service(name: &str) -> Query {
@@ -67,6 +71,7 @@ impl Bench {
             known: BTreeMap::new(),
             waits: BTreeMap::new(),
             notices: Vec::new(),
+            rights: Ok(Clearance::NoAcls),
         };
         bench.watches.set_queries(&queries.iter().cloned().collect(), bench.now);
         bench.drain();
@@ -82,6 +87,7 @@ impl Bench {
                     assert!(self.out.insert(endpoint.clone(), (ticket, index)).is_none(), "asked twice at a time");
                     self.known.insert(endpoint, known);
                 }
+                Output::Verify { ticket, .. } => self.watches.handle_clearance(ticket, self.rights.clone(), self.now),
                 Output::Cancel(ticket) => self.out.retain(|_, (out, _)| *out != ticket),
                 Output::Notice(query, data) => self.notices.push((query, data)),
             }
@@ -100,7 +106,7 @@ impl Bench {
 
     fn reply(&mut self, endpoint: &Endpoint, reply: Result<(u64, Content), ConsulError>) {
         let (ticket, _) = self.out.remove(endpoint).unwrap_or_else(|| panic!("{endpoint:?} is not asked"));
-        let reply = reply.map(|(index, content)| Reply { index, content: Some(content) });
+        let reply = reply.map(|(index, content)| Reply { index, content: Some(content), ..Reply::default() });
         self.watches.handle_reply(ticket, reply, self.now);
         self.drain();
     }
@@ -330,7 +336,7 @@ fn a_known_index_is_not_read_again_unless_consul_has_failed() {
             let is_it = endpoint == at(&service(changed));
             let content = (is_it || bench.known[&endpoint].is_none()).then(|| instances(&["a", changed]));
             let index = if is_it { index } else { 10 };
-            bench.watches.handle_reply(ticket, Ok(Reply { index, content }), bench.now);
+            bench.watches.handle_reply(ticket, Ok(Reply { index, content, ..Reply::default() }), bench.now);
             bench.drain();
         }
         (read, goes_first)

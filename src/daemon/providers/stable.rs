@@ -1,0 +1,82 @@
+//! The texts of a run without the values that Vault makes anew for each request. Two runs with the same stable texts
+//! have the same inputs.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use crate::terraform::template::{DynamicError, Lookup, Texts, fill, is_template};
+
+/// Fills in the templates from `answers`, in which [`placeholder`] stands for each dynamic secret. A template that
+/// cannot work with a placeholder, for example because it decodes the value, stays as it is.
+pub(super) async fn texts<T: Texts>(
+    texts: &T,
+    env: &BTreeMap<String, String>,
+    answers: &BTreeMap<Lookup, Value>,
+) -> Result<T, DynamicError> {
+    let mut texts = texts.clone();
+    let mut templates = Vec::new();
+    texts.each(&mut |place, text| {
+        templates.extend(is_template(text).then(|| (place.clone(), text.clone())));
+        Ok(())
+    })?;
+    let mut filled = BTreeMap::new();
+    for template in templates {
+        let known = |lookup| std::future::ready(answers.get(&lookup).cloned().ok_or_else(String::new));
+        if let Ok(one) = fill(&template, env, true, known).await {
+            filled.insert(template.1, one.texts.1);
+        }
+    }
+    texts.each(&mut |_, text| {
+        if let Some(value) = filled.get(text.as_str()) {
+            text.clone_from(value);
+        }
+        Ok(())
+    })?;
+    Ok(texts)
+}
+
+/// An answer of the same shape, whose values depend only on the request and on their place.
+pub(super) fn placeholder(lookup: &Lookup, answer: &Value) -> Value {
+    let written = if let Lookup::SecretWrite(_, data) = lookup { Some(&data.0) } else { None };
+    replaced(answer, &format!("{lookup} {written:?}"))
+}
+
+fn replaced(value: &Value, place: &str) -> Value {
+    match value {
+        Value::Null | Value::Bool(_) => value.clone(),
+        Value::Number(_) => 0.into(),
+        Value::String(_) => blake3::hash(place.as_bytes()).to_hex().as_str().into(),
+        Value::Array(items) => items.iter().map(|item| replaced(item, place)).collect(),
+        Value::Object(items) => {
+            items.iter().map(|(name, item)| (name.clone(), replaced(item, &format!("{place}.{name}")))).collect()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::terraform::template::TextLocation;
+
+    #[tokio::test]
+    async fn only_the_dynamic_part_of_a_text_does_not_count() {
+        let stable = async |role: &str, field: &str, password: &str, host: &str| {
+            let place = TextLocation { block: String::new(), key: String::new(), is_strict: true };
+            let text = format!(
+                r#"{{{{ with secret "{role}" }}}}{{{{ .Data.{field} }}}}{{{{ end }}}}@{{{{ with secret "kv" }}}}{{{{ .Data.host }}}}{{{{ end }}}}"#
+            );
+            let dynamic = Lookup::Secret(role.to_owned());
+            let answer = placeholder(&dynamic, &json!({"data": {"user": password, "password": password}}));
+            let answers = [(dynamic, answer), (Lookup::Secret("kv".to_owned()), json!({"data": {"host": host}}))];
+            texts(&(place, text), &BTreeMap::new(), &answers.into()).await.unwrap().1
+        };
+        let first = stable("read", "password", "one", "a").await;
+        assert_eq!(first, stable("read", "password", "two", "a").await);
+        assert_ne!(first, stable("read", "password", "one", "b").await);
+        assert_ne!(first, stable("write", "password", "one", "a").await);
+        assert_ne!(first, stable("read", "user", "one", "a").await);
+    }
+}

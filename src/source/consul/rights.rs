@@ -1,0 +1,286 @@
+//! Finds out whether an empty or shrunken answer is the truth.
+//!
+//! Consul does not refuse a list that a token may not read. It leaves the entries out and answers 200. Since 1.11 a
+//! header says so, but not to the anonymous token, not from the streaming backend, and also if only entries of no
+//! interest are hidden. So the agent asks Consul for the rights of its token:
+//!
+//! - for each service, node and key that has vanished from an answer;
+//! - for the subject of the query, if its first answer is empty.
+//!
+//! What the agent has never seen does not count, so a token may be limited to some services, nodes or keys.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+
+use reqwest::{Method, StatusCode};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::answer::Content;
+use super::client::{Client, READ_TIMEOUT};
+use super::error::ConsulError;
+use super::plan::{self, Compiled};
+use super::request::{Endpoint, Scope};
+use crate::task::consul_data::{CatalogQuery, Data, Query, RegexpQuery};
+
+/// The endpoint with which Consul's web page asks for its rights. It needs none itself.
+const AUTHORIZE: [&str; 4] = ["v1", "internal", "acl", "authorize"];
+/// Consul answers for this many rights in one request.
+const BATCH: usize = 64;
+/// How many missing rights an error names.
+const NAMED_MAX: usize = 3;
+
+/// The right to read something. An empty name stands for everything that has no rule of its own.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Right {
+    Service(String),
+    Node(String),
+    Key(String),
+}
+
+impl Right {
+    fn parts(&self) -> (&'static str, &str) {
+        match self {
+            Self::Service(name) => ("service", name),
+            Self::Node(name) => ("node", name),
+            Self::Key(name) => ("key", name),
+        }
+    }
+}
+
+impl fmt::Display for Right {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (resource, name) = self.parts();
+        write!(f, "{resource}:read for {name:?}")
+    }
+}
+
+/// An answer that may lack hidden entries.
+#[derive(Debug, Clone)]
+pub(super) struct Inquiry {
+    pub(super) query: Query,
+    /// The last answer that counted.
+    pub(super) seen: Option<Arc<Data>>,
+    pub(super) data: Arc<Data>,
+    /// Consul has said that it left out instances or keys of this query.
+    pub(super) is_filtered: bool,
+}
+
+/// Why an answer counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Clearance {
+    /// Consul has no ACLs.
+    NoAcls,
+    /// The token has the rights.
+    Allowed,
+}
+
+/// Whether the answer counts only after [`verify`]. `seen`: the last one that counted.
+pub(super) fn is_doubtful(query: &Query, seen: Option<&Data>, data: &Data) -> bool {
+    // Consul refuses a single key with 403.
+    let is_list = !matches!(query, Query::Kv(query) if !query.recurse);
+    is_list && seen.map_or_else(|| plan::is_empty(data), |seen| !vanished(seen, data).is_empty())
+}
+
+/// The rights that the first answer proves and the second does not.
+fn vanished(seen: &Data, data: &Data) -> Vec<Right> {
+    fn gone<'a, I: Iterator<Item = &'a String>>(old: I, new: I, right: fn(String) -> Right) -> Vec<Right> {
+        let (old, new): (BTreeSet<_>, BTreeSet<_>) = (old.collect(), new.collect());
+        old.difference(&new).map(|name| right((*name).clone())).collect()
+    }
+    match (seen, data) {
+        (Data::Services(old), Data::Services(new)) => {
+            let [old_names, new_names] = [old, new].map(|all| all.iter().map(|it| &it.name));
+            let [old_nodes, new_nodes] = [old, new].map(|all| all.iter().map(|it| &it.node));
+            [gone(old_names, new_names, Right::Service), gone(old_nodes, new_nodes, Right::Node)].concat()
+        }
+        (Data::Catalog(old), Data::Catalog(new)) => gone(old.keys(), new.keys(), Right::Service),
+        (Data::Kv(old), Data::Kv(new)) => gone(old.keys(), new.keys(), Right::Key),
+        _ => Vec::new(),
+    }
+}
+
+/// Asks Consul. Any error means that the answer must not be used.
+pub(super) async fn verify(client: &Client, inquiry: &Inquiry) -> Result<Clearance, ConsulError> {
+    let Inquiry { query, seen, data, is_filtered } = inquiry;
+    let scope = plan::catalog(query).scope();
+    if let Some(seen) = seen {
+        let Some(denied) = denied(client, &scope, &vanished(seen, data)).await? else { return Ok(Clearance::NoAcls) };
+        return if denied.is_empty() { Ok(Clearance::Allowed) } else { Err(lacks(client, &denied)) };
+    }
+    let subjects = subjects(query);
+    let any_node = Right::Node(String::new());
+    let needs_nodes = matches!(query, Query::Service(_) | Query::Services(_));
+    let asked: Vec<Right> = subjects.iter().cloned().chain(needs_nodes.then(|| any_node.clone())).collect();
+    let denied = denied(client, &scope, &asked).await?;
+    if let Some(denied) = &denied {
+        if subjects.iter().all(|right| denied.contains(right)) {
+            let (Query::Services(RegexpQuery { regexp, .. }) | Query::Catalog(CatalogQuery { regexp, .. })) = query
+            else {
+                return Err(lacks(client, &subjects));
+            };
+            if listed(client, query).await?.is_none() {
+                return Err(client.hidden(format!("service:read for the services that match {regexp:?}")));
+            }
+        }
+        if denied.contains(&any_node) && !sees_nodes(client, query).await? {
+            return Err(client.hidden("node:read for the nodes of the instances".to_owned()));
+        }
+    }
+    if *is_filtered {
+        let what = if needs_nodes { "node:read or service:read for all instances" } else { "key:read for all keys" };
+        return Err(client.hidden(format!("{what} that exist")));
+    }
+    Ok(if denied.is_some() { Clearance::Allowed } else { Clearance::NoAcls })
+}
+
+/// One of these rights shows that the token is meant for the query.
+fn subjects(query: &Query) -> Vec<Right> {
+    match query {
+        Query::Service(query) => vec![Right::Service(query.name.clone())],
+        Query::Kv(query) => vec![Right::Key(query.path.clone())],
+        Query::Services(RegexpQuery { regexp, .. }) | Query::Catalog(CatalogQuery { regexp, .. }) => {
+            words(regexp).into_iter().map(Right::Service).collect()
+        }
+    }
+}
+
+/// The literal parts of a regexp. Rules name services or their prefixes, and `^web-.*` is for the prefix `web-`. A
+/// regexp without such a part is for all services.
+fn words(regexp: &str) -> Vec<String> {
+    let mut text = String::new();
+    let mut letters = regexp.chars();
+    while let Some(letter) = letters.next() {
+        let skip_to = |letters: &mut std::str::Chars<'_>, ends: &str| letters.find(|it| ends.contains(*it)).and(None);
+        let literal = match letter {
+            '\\' => letters.next().filter(|escaped| "-_.".contains(*escaped)),
+            '[' => skip_to(&mut letters, "]"),
+            '{' => skip_to(&mut letters, "}"),
+            '(' if letters.as_str().starts_with('?') => skip_to(&mut letters, ":)>"),
+            _ => Some(letter).filter(|it| it.is_alphanumeric() || "-_".contains(*it)),
+        };
+        text.push(literal.unwrap_or(' '));
+    }
+    let words: Vec<String> = text.split_whitespace().map(ToOwned::to_owned).collect();
+    if words.is_empty() { vec![String::new()] } else { words }
+}
+
+/// A service of the query that the token sees in the catalog. The catalog does not depend on health or on nodes.
+async fn listed(client: &Client, query: &Query) -> Result<Option<String>, ConsulError> {
+    let [catalog, ..] = plan::sentinels(&plan::catalog(query).scope());
+    let Content::Catalog(names) = client.ask(&catalog).await? else { return Ok(None) };
+    let compiled = Compiled::new(query)?;
+    let is_meant = |name: &&String| match query {
+        Query::Service(query) => query.name.eq_ignore_ascii_case(name),
+        _ => compiled.matches(name),
+    };
+    Ok(names.keys().find(is_meant).cloned())
+}
+
+/// Whether a token that may read only some nodes sees an instance of the query, healthy or not. If there is no
+/// instance, any node will do.
+async fn sees_nodes(client: &Client, query: &Query) -> Result<bool, ConsulError> {
+    let scope = plan::catalog(query).scope();
+    let endpoint = match listed(client, query).await? {
+        Some(name) => Endpoint::Service { scope, name, filter: String::new(), passing: false },
+        None => Endpoint::Nodes(scope),
+    };
+    let (status, body) = client.exchange(client.get(&endpoint, None), &endpoint).await?;
+    if status.is_success() { Ok(body.trim_ascii() != b"[]") } else { Err(client.refusal(status, &body)) }
+}
+
+/// Those of the rights that the token lacks. `None`: Consul has no ACLs.
+async fn denied(client: &Client, scope: &Scope, rights: &[Right]) -> Result<Option<Vec<Right>>, ConsulError> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "PascalCase")]
+    struct Decision {
+        allow: bool,
+    }
+    if client.has_no_acls() {
+        return Ok(None);
+    }
+    let mut url = client.url(&AUTHORIZE);
+    if !scope.datacenter.is_empty() {
+        url.query_pairs_mut().append_pair("dc", &scope.datacenter);
+    }
+    let mut denied = Vec::new();
+    for batch in rights.chunks(BATCH) {
+        let questions: Vec<Value> = batch.iter().map(|right| question(client, scope, right)).collect();
+        let request = client.request(Method::POST, url.clone()).timeout(READ_TIMEOUT).json(&questions);
+        let (status, body) = client.exchange(request, &Endpoint::Leader).await?;
+        if !status.is_success() {
+            if says_no_acls(status, &body) || is_without_acls(client).await {
+                client.note_no_acls();
+                return Ok(None);
+            }
+            return Err(ConsulError::Rights(Box::new(client.refusal(status, &body))));
+        }
+        let decisions = serde_json::from_slice::<Vec<Decision>>(&body).ok().filter(|all| all.len() == batch.len());
+        let decisions = decisions.ok_or_else(|| ConsulError::Answer {
+            path: format!("/{}", AUTHORIZE.join("/")),
+            why: "it has no decision for each right".to_owned(),
+        })?;
+        denied.extend(batch.iter().zip(decisions).filter(|(_, it)| !it.allow).map(|(right, _)| right.clone()));
+    }
+    Ok(Some(denied))
+}
+
+fn question(client: &Client, scope: &Scope, right: &Right) -> Value {
+    let (resource, name) = right.parts();
+    let mut question = json!({"Resource": resource, "Segment": name, "Access": "read"});
+    for (parameter, value) in client.key_scope() {
+        question[if parameter == "ns" { "Namespace" } else { "Partition" }] = value.into();
+    }
+    if !scope.namespace.is_empty() {
+        question["Namespace"] = scope.namespace.as_str().into();
+    }
+    question
+}
+
+/// Asks an endpoint of the documented API, for a Consul behind a gateway that passes only those, or only `GET`.
+async fn is_without_acls(client: &Client) -> bool {
+    let request = client.request(Method::GET, client.url(&["v1", "acl", "token", "self"])).timeout(READ_TIMEOUT);
+    client.exchange(request, &Endpoint::Leader).await.is_ok_and(|(status, body)| says_no_acls(status, &body))
+}
+
+fn says_no_acls(status: StatusCode, body: &[u8]) -> bool {
+    status == StatusCode::UNAUTHORIZED && String::from_utf8_lossy(body).contains("ACL support disabled")
+}
+
+fn lacks(client: &Client, rights: &[Right]) -> ConsulError {
+    let mut named: Vec<String> = rights.iter().take(NAMED_MAX).map(ToString::to_string).collect();
+    if rights.len() > NAMED_MAX {
+        named.push(format!("and {} more", rights.len() - NAMED_MAX));
+    }
+    client.hidden(named.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::task::consul_data::Instance;
+
+    #[test]
+    fn only_rights_that_the_new_answer_does_not_prove_are_asked_for() {
+        let data = |all: &[(&str, &str)]| {
+            let one = |(name, node): &(&str, &str)| Instance {
+                name: (*name).into(),
+                node: (*node).into(),
+                ..Instance::default()
+            };
+            Data::Services(all.iter().map(one).collect())
+        };
+        let seen = data(&[("web", "a"), ("web", "b"), ("db", "a")]);
+        assert_eq!(vanished(&seen, &data(&[("web", "b"), ("db", "a")])), []);
+        let expected = [Right::Service("db".into()), Right::Node("b".into())];
+        assert_eq!(vanished(&seen, &data(&[("web", "a"), ("web", "c"), ("web", "d")])), expected);
+    }
+
+    #[test]
+    fn the_words_of_a_regexp_are_its_literal_parts() {
+        assert_eq!(words(r"(?i)^(?:web|db)-[a-z]{2}\d+$"), ["web", "db", "-"]);
+        assert_eq!(words(r"^team\-a.*"), ["team-a"]);
+        assert_eq!(words(".*"), [""]);
+    }
+}

@@ -1,0 +1,164 @@
+//! Holds an empty or shrunken answer back until the token is known to have the [`rights`] for it.
+//!
+//! After a refusal the query keeps its last data, and the rights are asked for again and again. When they are back, the
+//! held answer is still the one from the time without them. So the data is read again first, and then checked again.
+//!
+//! A Consul agent caches rights, while its servers filter by the newest ones. So a "yes" does not count for a while if
+//! the answer itself looks filtered: it has shrunk although its index is the same, or Consul has begun to say so.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{BACKOFF, ConfirmationPeriod, Output, Watches};
+use crate::source::consul::error::ConsulError;
+use crate::source::consul::plan;
+use crate::source::consul::request::Endpoint;
+use crate::source::consul::rights::{self, Clearance, Inquiry};
+use crate::task::consul_data::{Data, Query};
+
+/// Inquiries at a time. Each has its own connection.
+const INQUIRIES_MAX: usize = 2;
+/// The longest wait before a refused token is asked about again.
+const RETRY_MAX: Duration = Duration::from_secs(8);
+/// Consul's agents cache tokens and policies for 30 s by default.
+pub(super) const CACHE_TIME: Duration = Duration::from_secs(35);
+
+/// The answers that are held back.
+#[derive(Debug, Default)]
+pub(super) struct Held(BTreeMap<Query, HeldAnswer>);
+
+#[derive(Debug)]
+struct HeldAnswer {
+    /// The newest answer.
+    data: Arc<Data>,
+    stage: Stage,
+    /// The data has not been read since the last refusal.
+    is_stale: bool,
+    refusals: u32,
+    error: Option<ConsulError>,
+}
+
+#[derive(Debug)]
+enum Stage {
+    Due(Duration),
+    Asked { ticket: u64, data: Arc<Data>, since: Duration },
+    ReadingAgain { since: Duration },
+}
+
+impl Held {
+    /// Why answers are held back, as far as people must know it.
+    pub(super) fn errors(&self) -> impl Iterator<Item = (&Query, &ConsulError)> {
+        self.0.iter().filter_map(|(query, held)| Some((query, held.error.as_ref()?)))
+    }
+
+    /// The next inquiry and its time, if there is room for one.
+    pub(super) fn next(&self) -> Option<(Duration, &Query)> {
+        let out = self.0.values().filter(|held| matches!(held.stage, Stage::Asked { .. })).count();
+        let due = self.0.iter().filter_map(|(query, held)| match held.stage {
+            Stage::Due(due) => Some((due, query)),
+            Stage::Asked { .. } | Stage::ReadingAgain { .. } => None,
+        });
+        due.min_by_key(|(due, _)| *due).filter(|_| out < INQUIRIES_MAX)
+    }
+}
+
+impl Watches {
+    /// Reports the data, at once or after its clearance.
+    pub(super) fn publish_if_cleared(&mut self, query: &Query, data: Arc<Data>, now: Duration) {
+        let seen = self.queries.topics.get(query).and_then(|topic| topic.published.as_deref());
+        if !rights::is_doubtful(query, seen, &data) {
+            return self.publish(query, data);
+        }
+        let Some(held) = self.queries.held.0.get_mut(query) else {
+            let held = HeldAnswer { data, stage: Stage::Due(now), is_stale: false, refusals: 0, error: None };
+            self.queries.held.0.insert(query.clone(), held);
+            return;
+        };
+        held.data = data;
+        let Stage::ReadingAgain { since } = held.stage else { return };
+        if self.is_confirmed(&self.sources(query), ConfirmationPeriod { since, until: since }, now) {
+            self.queries.held.0.entry(query.clone()).and_modify(|held| held.stage = Stage::Due(now));
+        }
+    }
+
+    /// Forgets the answer that is held back for the query.
+    pub(super) fn release(&mut self, query: &Query) {
+        let Some(held) = self.queries.held.0.remove(query) else { return };
+        self.queries.faults_moved |= held.error.is_some();
+        if let Stage::Asked { ticket, .. } = held.stage {
+            self.outputs.push_back(Output::Cancel(ticket));
+        }
+    }
+
+    /// Starts the inquiries that are due.
+    pub(super) fn start_inquiries(&mut self, now: Duration) {
+        while let Some(query) = self.queries.held.next().filter(|(due, _)| *due <= now).map(|(_, it)| it.clone()) {
+            let is_filtered = self.sources(&query).iter().any(|endpoint| {
+                plan::is_of_one_query(endpoint) && self.slots.get(endpoint).is_some_and(|slot| slot.answer.is_filtered)
+            });
+            let seen = self.queries.topics.get(&query).and_then(|topic| topic.published.clone());
+            let Some(held) = self.queries.held.0.get_mut(&query) else { return };
+            let (ticket, data) = (self.next, Arc::clone(&held.data));
+            self.next += 1;
+            held.stage = Stage::Asked { ticket, data: Arc::clone(&data), since: now };
+            self.outputs.push_back(Output::Verify { ticket, inquiry: Inquiry { query, seen, data, is_filtered } });
+        }
+    }
+
+    /// Handles the result of an inquiry. That of a cancelled one is dropped.
+    pub(in crate::source::consul) fn handle_clearance(
+        &mut self,
+        ticket: u64,
+        result: Result<Clearance, ConsulError>,
+        now: Duration,
+    ) {
+        let asked = self.queries.held.0.iter().find_map(|(query, held)| match &held.stage {
+            Stage::Asked { ticket: own, data, since } if *own == ticket => {
+                Some((query.clone(), Arc::clone(data), *since))
+            }
+            _ => None,
+        });
+        let Some((query, data, since)) = asked else { return };
+        let sources = self.sources(&query);
+        let suspected = sources.iter().filter_map(|endpoint| self.slots.get(endpoint)?.answer.suspected).max();
+        let cached_until = suspected.map(|suspected| suspected + CACHE_TIME).filter(|until| since < *until);
+        let Some(held) = self.queries.held.0.get_mut(&query) else { return };
+        match (result, cached_until) {
+            (Err(error), _) => {
+                let wait = BACKOFF.saturating_mul(1 << held.refusals.min(6)).min(RETRY_MAX);
+                self.refuse(&query, error, now + wait);
+            }
+            (Ok(_), _) if held.is_stale => {
+                (held.is_stale, held.stage) = (false, Stage::ReadingAgain { since: now });
+                self.queries.doubted.insert(query.clone());
+                self.evaluate(&query, now);
+            }
+            (Ok(Clearance::Allowed), Some(until)) => {
+                self.refuse(&query, ConsulError::Suspect, until.min(now + RETRY_MAX))
+            }
+            (Ok(_), _) => {
+                self.publish(&query, data);
+                self.evaluate(&query, now);
+            }
+        }
+        self.handle_timeout(now);
+    }
+
+    fn refuse(&mut self, query: &Query, error: ConsulError, again: Duration) {
+        let Some(held) = self.queries.held.0.get_mut(query) else { return };
+        (held.is_stale, held.stage, held.refusals) = (true, Stage::Due(again), held.refusals.saturating_add(1));
+        if held.error.replace(error.clone()).as_ref() != Some(&error) {
+            self.queries.faults_moved = true;
+            self.outputs.push_back(Output::Notice(query.clone(), Err(error)));
+        }
+    }
+
+    /// The endpoints whose answers make the data of a query.
+    fn sources(&self, query: &Query) -> Vec<Endpoint> {
+        let Some(compiled) = self.queries.compiled.get(query) else { return Vec::new() };
+        let mut all = plan::basis(query, compiled, |endpoint| self.content(endpoint));
+        all.extend(matches!(query, Query::Services(_)).then(|| plan::catalog(query)));
+        all
+    }
+}

@@ -1,0 +1,92 @@
+use super::*;
+use crate::source::consul::watches::clearance::CACHE_TIME;
+
+fn hidden() -> ConsulError {
+    ConsulError::Hidden { missing: "node:read".into(), has_token: true }
+}
+
+fn on_nodes(nodes: &[&str]) -> Content {
+    let one = |node: &&str| Instance { node: (*node).into(), ..Instance::default() };
+    Content::Service(Arc::new(nodes.iter().map(one).collect()))
+}
+
+/// A service with instances on two nodes, at index 7.
+fn watching() -> (Bench, Query) {
+    let web = service("web");
+    let mut bench = Bench::new(std::slice::from_ref(&web));
+    bench.rights = Ok(Clearance::Allowed);
+    bench.reply(&at(&web), Ok((7, on_nodes(&["a", "b"]))));
+    assert_eq!(bench.news(), [(web.clone(), 2)]);
+    bench.pass(120);
+    (bench, web)
+}
+
+impl Bench {
+    /// Lets time pass, and answers every request that does not wait for a change.
+    fn serve(&mut self, seconds: u64, endpoint: &Endpoint, index: u64, content: &Content) {
+        for _ in 0..seconds * 10 {
+            self.pass(100);
+            if self.out.contains_key(&Endpoint::Leader) {
+                self.reply(&Endpoint::Leader, Ok((0, Content::Leader(true))));
+            }
+            if self.out.get(endpoint).is_some_and(|(_, index)| index.is_none()) {
+                self.reply(endpoint, Ok((index, content.clone())));
+            }
+        }
+    }
+
+    fn reply_with(&mut self, endpoint: &Endpoint, reply: Reply) {
+        let (ticket, _) = self.out.remove(endpoint).unwrap();
+        self.watches.handle_reply(ticket, Ok(reply), self.now);
+        self.drain();
+    }
+}
+
+#[test]
+fn an_answer_from_the_time_without_rights_never_counts() {
+    let (mut bench, web) = watching();
+    bench.rights = Err(hidden());
+    bench.reply(&at(&web), Ok((8, on_nodes(&["a"]))));
+    bench.serve(60, &at(&web), 8, &on_nodes(&["a"]));
+    assert_eq!(bench.notices, [(web.clone(), Err(hidden()))], "told once");
+    assert_eq!(bench.watches.faults().0, [(web.clone(), hidden())].into());
+    bench.rights = Ok(Clearance::Allowed);
+    bench.serve(10, &at(&web), 8, &on_nodes(&["a", "b"]));
+    assert_eq!((bench.news(), bench.watches.faults().0.len()), (vec![], 0));
+}
+
+#[test]
+fn what_vanished_during_a_refusal_counts_when_the_rights_are_back() {
+    let (mut bench, web) = watching();
+    bench.rights = Err(hidden());
+    bench.reply(&at(&web), Ok((8, on_nodes(&["a"]))));
+    bench.rights = Ok(Clearance::Allowed);
+    bench.serve(3, &at(&web), 8, &on_nodes(&["a"]));
+    assert_eq!((bench.news(), bench.watches.faults().0.len()), (vec![(web, 1)], 0));
+}
+
+#[test]
+fn cached_rights_do_not_clear_an_answer_that_looks_filtered() {
+    for (index, is_filtered, is_held) in [(7, false, true), (8, true, true), (8, false, false)] {
+        let (mut bench, web) = watching();
+        let content = on_nodes(&["a"]);
+        bench.reply_with(&at(&web), Reply { index, content: Some(content.clone()), is_filtered, is_streamed: false });
+        bench.serve(CACHE_TIME.as_secs() - 1, &at(&web), index, &content);
+        assert_eq!(bench.news().is_empty(), is_held, "{index} {is_filtered}");
+        bench.serve(3, &at(&web), index, &content);
+        assert_eq!(bench.news().len(), usize::from(is_held), "{index} {is_filtered}");
+    }
+}
+
+#[test]
+fn a_lower_index_of_the_streaming_backend_is_no_restart_and_its_older_data_is_not_used() {
+    let (mut bench, web) = watching();
+    let streamed =
+        |index, nodes| Reply { index, content: Some(on_nodes(nodes)), is_filtered: false, is_streamed: true };
+    bench.reply_with(&at(&web), streamed(5, &["a", "b"]));
+    bench.pass(120);
+    assert_eq!((bench.index(&at(&web)), bench.watches.shaken), (Some(5), None));
+    bench.reply_with(&at(&web), streamed(4, &["a"]));
+    bench.pass(1100);
+    assert_eq!((bench.news(), bench.index(&at(&web))), (vec![], None));
+}

@@ -1,0 +1,188 @@
+//! The lease of a dynamic secret: renewed while it is held, and revoked when it is dropped.
+
+use std::time::Duration;
+
+use reqwest::Method;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tracing::{debug, info, warn};
+
+use super::client::{Client, VaultError};
+
+/// The shortest time between two renewals.
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+/// The longest. A lease also ends with the token that made it, and only a renewal shows that.
+const PAUSE_MAX: Duration = Duration::from_mins(1);
+/// The time between two attempts to revoke a lease while Vault is away.
+const REVOKE_PAUSE: Duration = Duration::from_secs(5);
+
+/// Holds a lease. Dropping it revokes the lease in the background; [`Client::close`] waits for that.
+#[derive(Debug)]
+pub struct Lease {
+    _release: DropGuard,
+    expiring: CancellationToken,
+    keeper: tokio::task::JoinHandle<()>,
+}
+
+impl Lease {
+    /// Starts to renew the lease in an answer for `path`, if it has one. `asked`: when the request was sent.
+    pub(super) fn of(client: &Client, path: &str, answer: &Value, asked: Instant) -> Option<Self> {
+        let text = |value: &Value| value.as_str().filter(|text| !text.is_empty()).map(ToOwned::to_owned);
+        let subject = text(&answer["lease_id"]).map(Subject::Secret);
+        let subject = subject.or_else(|| text(&answer["auth"]["client_token"]).map(Subject::Token))?;
+        let terms = subject.terms(answer);
+        // A lease without a duration does not expire.
+        let full = Some(duration(terms)).filter(|full| !full.is_zero()).unwrap_or(Duration::from_hours(24 * 365));
+        let keeper = Keeper {
+            client: client.clone(),
+            path: path.to_owned(),
+            is_renewable: terms["renewable"] == true,
+            subject,
+            full,
+            ends: asked + full,
+            expiring: CancellationToken::new(),
+        };
+        let (release, expiring) = (client.closing().child_token(), keeper.expiring.clone());
+        let keeper = client.spawn(keeper.run(release.clone()));
+        Some(Self { _release: release.drop_guard(), expiring, keeper })
+    }
+
+    /// Waits until the lease cannot be renewed any more. It usually has two thirds of its duration left then.
+    pub async fn expiring(&self) {
+        self.expiring.cancelled().await;
+    }
+
+    /// Whether it has expired or was revoked.
+    pub fn is_over(&self) -> bool {
+        self.keeper.is_finished()
+    }
+}
+
+enum Subject {
+    /// A secret, by the id of its lease.
+    Secret(String),
+    /// A token of Vault.
+    Token(String),
+}
+
+impl Subject {
+    /// The part of an answer with `lease_duration` and `renewable`.
+    fn terms<'a>(&self, answer: &'a Value) -> &'a Value {
+        match self {
+            Self::Secret(_) => answer,
+            Self::Token(_) => &answer["auth"],
+        }
+    }
+}
+
+/// The `lease_duration` of an answer or of its `auth`.
+pub(super) fn duration(terms: &Value) -> Duration {
+    Duration::from_secs(terms["lease_duration"].as_u64().unwrap_or(0).min(u32::MAX.into()))
+}
+
+/// The wait before the next renewal. Two more attempts fit into the time that is left.
+pub(super) fn pause(left: Duration) -> Duration {
+    (left / 3).clamp(PAUSE_MIN, PAUSE_MAX)
+}
+
+struct Keeper {
+    client: Client,
+    /// The path of the secret, for the log.
+    path: String,
+    subject: Subject,
+    is_renewable: bool,
+    /// The duration that Vault gave first.
+    full: Duration,
+    ends: Instant,
+    expiring: CancellationToken,
+}
+
+impl Keeper {
+    async fn run(mut self, released: CancellationToken) {
+        let has_expired = released.run_until_cancelled(self.keep()).await.is_some();
+        if has_expired {
+            self.expiring.cancel();
+            return info!(path = self.path, "the lease of a secret of Vault has expired");
+        }
+        loop {
+            match self.revoke().await {
+                Ok(()) => return debug!(path = self.path, "the lease of a secret of Vault is revoked"),
+                Err(error)
+                    if error.is_passing() && self.left() > REVOKE_PAUSE && !self.client.closing().is_cancelled() =>
+                {
+                    self.client.closing().run_until_cancelled(tokio::time::sleep(REVOKE_PAUSE)).await;
+                }
+                Err(error) => {
+                    let left = self.left();
+                    return warn!(path = self.path, %error, ?left, "the lease of a secret cannot be revoked, and stays until it expires");
+                }
+            }
+        }
+    }
+
+    fn left(&self) -> Duration {
+        self.ends.saturating_duration_since(Instant::now())
+    }
+
+    /// Renews the lease, and returns when it has expired.
+    async fn keep(&mut self) {
+        let mut has_warned = false;
+        while !self.left().is_zero() {
+            tokio::time::sleep(pause(self.left())).await;
+            let asked = Instant::now();
+            if self.is_renewable && !self.left().is_zero() {
+                match self.renew(self.full).await {
+                    Ok(granted) => (self.ends, has_warned) = (asked + granted, false),
+                    Err(error) => {
+                        if !std::mem::replace(&mut has_warned, true) {
+                            warn!(path = self.path, %error, left = ?self.left(), "the lease of a secret cannot be renewed");
+                        }
+                        // Vault does not know the lease any more.
+                        if matches!(error, VaultError::Refused { status: 400, .. }) {
+                            self.expiring.cancel();
+                        }
+                    }
+                }
+            }
+            if self.left() * 3 <= self.full * 2 {
+                self.expiring.cancel();
+            }
+        }
+    }
+
+    /// Asks that the lease ends after this time, and returns the time that Vault grants.
+    async fn renew(&self, time: Duration) -> Result<Duration, VaultError> {
+        let increment = time.as_secs();
+        let answer = match &self.subject {
+            Subject::Secret(id) => {
+                self.client.put("sys/leases/renew", &json!({"lease_id": id, "increment": increment})).await
+            }
+            Subject::Token(token) => {
+                let body = json!({"increment": increment});
+                self.client.ask_as(token, Method::PUT, "auth/token/renew-self", Some(&body)).await
+            }
+        };
+        Ok(duration(self.subject.terms(&answer?)))
+    }
+
+    async fn revoke(&self) -> Result<(), VaultError> {
+        let id = match &self.subject {
+            Subject::Secret(id) => id,
+            Subject::Token(token) => {
+                let revoked = self.client.ask_as(token, Method::PUT, "auth/token/revoke-self", Some(&json!({}))).await;
+                return revoked.map(drop);
+            }
+        };
+        let is_denied = |result: &Result<_, _>| matches!(result, Err(VaultError::Refused { status: 403, .. }));
+        // A policy may allow either form. Vault's default policy allows neither, but it lets a token shorten a lease.
+        let mut revoked = self.client.put(&format!("sys/leases/revoke/{id}"), &json!({})).await;
+        if is_denied(&revoked) {
+            revoked = self.client.put("sys/leases/revoke", &json!({"lease_id": id})).await;
+        }
+        if is_denied(&revoked) && self.is_renewable && self.renew(Duration::from_secs(1)).await.is_ok() {
+            return Ok(());
+        }
+        revoked.map(drop)
+    }
+}

@@ -1,0 +1,135 @@
+//! A forwarder that changes the answers of an old Consul to those of 1.11 and later.
+//!
+//! - Blocking queries for a service come from the streaming backend: they know no leader, never say that they are
+//!   filtered, and write some empty values in another way.
+//! - Other answers say so if ACLs have filtered them, unless the request had no token.
+
+use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use serde_json::Value;
+
+use super::agent::ROOT;
+
+/// It runs until the test program ends.
+pub(crate) struct Newer {
+    pub(crate) port: u16,
+    streamed: Arc<AtomicUsize>,
+}
+
+impl Newer {
+    /// Each connection gets one of its own to the Consul at this port.
+    pub(crate) fn before(consul: u16) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let newer = Self { port: listener.local_addr().unwrap().port(), streamed: Arc::default() };
+        let streamed = Arc::clone(&newer.streamed);
+        std::thread::spawn(move || {
+            for client in listener.incoming().flatten() {
+                let streamed = Arc::clone(&streamed);
+                std::thread::spawn(move || forward(client, consul, &streamed));
+            }
+        });
+        newer
+    }
+
+    /// How many answers of the streaming backend had instances.
+    pub(crate) fn streamed(&self) -> usize {
+        self.streamed.load(Ordering::Relaxed)
+    }
+}
+
+fn forward(client: TcpStream, consul: u16, streamed: &AtomicUsize) -> io::Result<()> {
+    let (mut client, mut server) = (BufReader::new(client), BufReader::new(TcpStream::connect(("127.0.0.1", consul))?));
+    loop {
+        let request = Message::read(&mut client)?;
+        request.write(server.get_mut())?;
+        let mut answer = Message::read(&mut server)?;
+        let target = request.first.split(' ').nth(1).unwrap_or_default();
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        if answer.header("x-consul-index").is_some() {
+            if path.starts_with("/v1/health/service/") && query.contains("index=") {
+                answer.set("x-consul-knownleader", "false");
+                answer.set("x-consul-query-backend", "streaming");
+                answer.body = String::from_utf8_lossy(&answer.body).replace("\"Meta\":null", "\"Meta\":{}").into();
+                streamed.fetch_add(usize::from(answer.entries() > 0), Ordering::Relaxed);
+            } else {
+                answer.set("x-consul-query-backend", "blocking-query");
+                if request.header("x-consul-token").is_some() {
+                    let query: Vec<_> = query.split('&').filter(|pair| !pair.starts_with("index=")).collect();
+                    let first = format!("GET {path}?{} HTTP/1.1", query.join("&"));
+                    let mut whole = Message { first, headers: request.headers.clone(), body: Vec::new() };
+                    whole.set("x-consul-token", ROOT);
+                    whole.write(server.get_mut())?;
+                    if Message::read(&mut server)?.entries() > answer.entries() {
+                        answer.set("x-consul-results-filtered-by-acls", "true");
+                    }
+                }
+            }
+        }
+        answer.write(client.get_mut())?;
+    }
+}
+
+/// A request or an answer. Names of headers are in lower case.
+struct Message {
+    first: String,
+    headers: Vec<(String, String)>,
+    body: Vec<u8>,
+}
+
+impl Message {
+    fn read(stream: &mut BufReader<TcpStream>) -> io::Result<Self> {
+        let mut message = Self { first: line(stream)?, headers: Vec::new(), body: Vec::new() };
+        while let Some((name, value)) = line(stream)?.split_once(':') {
+            message.headers.push((name.to_lowercase(), value.trim().to_owned()));
+        }
+        if message.header("transfer-encoding").is_none() {
+            let length = message.header("content-length").map_or(0, |length| length.parse().unwrap());
+            stream.take(length).read_to_end(&mut message.body)?;
+            return Ok(message);
+        }
+        loop {
+            let length = u64::from_str_radix(&line(stream)?, 16).unwrap();
+            stream.take(length).read_to_end(&mut message.body)?;
+            line(stream)?;
+            if length == 0 {
+                return Ok(message);
+            }
+        }
+    }
+
+    fn write(&self, stream: &mut TcpStream) -> io::Result<()> {
+        let headers = self.headers.iter().filter(|(name, _)| name != "transfer-encoding" && name != "content-length");
+        let headers: Vec<String> = headers.map(|(name, value)| format!("{name}: {value}\r\n")).collect();
+        let head = format!("{}\r\n{}content-length: {}\r\n\r\n", self.first, headers.concat(), self.body.len());
+        stream.write_all(&[head.as_bytes(), &self.body].concat())
+    }
+
+    fn header(&self, name: &str) -> Option<&str> {
+        self.headers.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+    }
+
+    fn set(&mut self, name: &str, value: &str) {
+        self.headers.retain(|(known, _)| known != name);
+        self.headers.push((name.to_owned(), value.to_owned()));
+    }
+
+    fn entries(&self) -> usize {
+        match serde_json::from_slice(&self.body) {
+            Ok(Value::Array(all)) => all.len(),
+            Ok(Value::Object(all)) => all.len(),
+            _ => 0,
+        }
+    }
+}
+
+fn line(stream: &mut BufReader<TcpStream>) -> io::Result<String> {
+    let mut line = String::new();
+    if stream.read_line(&mut line)? == 0 {
+        Err(io::ErrorKind::UnexpectedEof.into())
+    } else {
+        Ok(line.trim().to_owned())
+    }
+}

@@ -1,0 +1,155 @@
+//! What a token may not read is never taken for absent.
+
+use quorate::source::consul::{ConsulError, Settings};
+use quorate::task::consul_data::{CatalogQuery, Data, Query};
+use serde_json::json;
+
+use super::agent::Consul;
+use super::watcher::TestWatcher;
+use super::{key, regexp, service};
+
+const TOKEN: &str = "7d8a1f52-9f6e-4a53-8b8e-0c4f6a1d2e3b";
+/// Only some services, some nodes and some keys.
+const LIMITED: [&str; 6] = [
+    "service_prefix \"web\"",
+    "service \"api\"",
+    "node \"a\"",
+    "node \"b\"",
+    "key_prefix \"app/\"",
+    "key_prefix \"old/\"",
+];
+
+fn catalog(regexp: &str) -> Query {
+    Query::Catalog(CatalogQuery { regexp: regexp.to_owned(), ..CatalogQuery::default() })
+}
+
+/// Gives the token the right to read these, and forbids those.
+fn grant(consul: &Consul, read: &[&str], deny: &[&str]) {
+    let rules = |all: &[&str], policy: &str| -> Vec<String> {
+        all.iter().map(|rule| format!("{rule} {{ policy = \"{policy}\" }}\n")).collect()
+    };
+    let rules = [rules(read, "read"), rules(deny, "deny")].concat().concat();
+    let id = consul.get("acl/policy/name/tasks")["ID"].as_str().unwrap().to_owned();
+    consul.put(&format!("acl/policy/{id}"), &json!({"Name": "tasks", "Rules": rules}));
+}
+
+fn with_token(consul: &Consul) -> Settings {
+    Settings { token: TOKEN.to_owned(), ..consul.settings() }
+}
+
+fn fill(consul: &Consul) {
+    for (node, name) in [("a", "web"), ("b", "web"), ("a", "api"), ("a", "db")] {
+        consul.register(node, name, "passing");
+    }
+    consul.put_key("app/x", "1");
+    consul.put_key("app/y", "1");
+}
+
+async fn until_hidden(watcher: &mut TestWatcher, query: &Query, missing: &str) {
+    let is_named = |(failed, error): &(Query, ConsulError)| failed == query && error.to_string().contains(missing);
+    watcher.until(&format!("{query} lacks {missing}"), |it| it.failures.iter().any(is_named)).await;
+    watcher.until_known_as_fault(query).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hidden_data_is_a_fault_with_an_old_consul_and_with_a_newer_one() {
+    let mut consul = Consul::with_acls();
+    consul.put("acl/policy", &json!({"Name": "tasks", "Rules": ""}));
+    consul.put("acl/token", &json!({"SecretID": TOKEN, "Policies": [{"Name": "tasks"}]}));
+    for _ in 0..2 {
+        fill(&consul);
+        a_first_answer_without_rights_does_not_count(&consul).await;
+        withdrawn_rights_keep_the_last_data(&consul).await;
+        a_limited_token_follows_what_it_sees(&consul).await;
+        consul.as_newer();
+    }
+    // Only the header shows that the one node with a rule of its own has instances.
+    consul.register("a", "web", "passing");
+    grant(&consul, &["service_prefix \"\"", "node_prefix \"\""], &["node \"a\""]);
+    let mut watcher = TestWatcher::start(&with_token(&consul), &[service("web")]).await;
+    until_hidden(&mut watcher, &service("web"), "for all instances").await;
+}
+
+async fn a_first_answer_without_rights_does_not_count(consul: &Consul) {
+    let anonymous = [
+        (service("web"), "it has no token, and the anonymous token lacks service:read for \"web\""),
+        (regexp("^web"), "service:read for the services that match \"^web\""),
+        (catalog(".*"), "service:read for the services that match \".*\""),
+        (key("app/", true), "key:read for \"app/\""),
+        (key("app/x", false), "Permission denied"),
+    ];
+    let without_nodes = [(service("web"), "its token lacks node:read"), (regexp("^web"), "its token lacks node:read")];
+    grant(consul, &["service_prefix \"\"", "node \"n1\""], &[]);
+    for (settings, cases) in [(consul.settings(), &anonymous[..]), (with_token(consul), &without_nodes[..])] {
+        let queries: Vec<Query> = cases.iter().map(|(query, _)| query.clone()).collect();
+        let mut watcher = TestWatcher::start(&settings, &queries).await;
+        for (query, missing) in cases {
+            until_hidden(&mut watcher, query, missing).await;
+            let once = watcher.inner.fetch_once(query).await.unwrap_err().to_string();
+            assert!(once.contains(missing), "{once}");
+        }
+        assert_eq!(watcher.told, []);
+    }
+}
+
+async fn withdrawn_rights_keep_the_last_data(consul: &Consul) {
+    grant(consul, &LIMITED, &[]);
+    let (web, api, names, keys) = (service("web"), regexp("^api"), catalog(".*"), key("app/", true));
+    let queries = [web.clone(), api.clone(), names.clone(), keys.clone()];
+    let mut watcher = TestWatcher::start(&with_token(consul), &queries).await;
+    watcher.until("first answers", |it| it.last.len() == queries.len()).await;
+    grant(consul, &LIMITED, &["node \"b\"", "service \"api\"", "key \"app/y\""]);
+    let hidden = async {
+        until_hidden(&mut watcher, &web, "node:read for \"b\"").await;
+        until_hidden(&mut watcher, &api, "service:read for \"api\"").await;
+        until_hidden(&mut watcher, &names, "service:read for \"api\"").await;
+        until_hidden(&mut watcher, &keys, "key:read for \"app/y\"").await;
+    };
+    // Rights do not end a blocking query, and one that has begun may keep the old ones.
+    let change = |port: u16| {
+        let service = json!({"ID": "web", "Service": "web", "Port": port});
+        consul.put("catalog/register", &json!({"Node": "a", "Address": "10.0.0.1", "Service": service}));
+        consul.put_key("app/x", &port.to_string());
+    };
+    let changes = async {
+        for port in 100..u16::MAX {
+            change(port);
+            tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+        }
+    };
+    tokio::select! {
+        () = hidden => {}
+        () = changes => unreachable!(),
+    }
+    change(2);
+
+    grant(consul, &LIMITED, &[]);
+    watcher.until_pairs(&keys, &[("app/x", "2"), ("app/y", "1")]).await;
+    watcher.until("the new port", |it| it.instances(&web).unwrap()[0].port == 2).await;
+    watcher.until_healthy().await;
+    for (query, data) in &watcher.told {
+        let entries = match &**data {
+            Data::Services(all) => all.len(),
+            Data::Catalog(all) => all.len(),
+            Data::Kv(all) => all.len(),
+        };
+        assert_eq!(entries, if *query == api { 1 } else { 2 }, "{query}: {data:?}");
+    }
+}
+
+async fn a_limited_token_follows_what_it_sees(consul: &Consul) {
+    let (all, names, keys) = (regexp(".*"), catalog(".*"), key("app/", true));
+    let absent = [service("web-none"), regexp("^web-none$"), catalog("^web-none$"), key("old/", true)];
+    let queries = [&absent[..], &[all.clone(), names.clone(), keys.clone()]].concat();
+    let mut watcher = TestWatcher::start(&with_token(consul), &queries).await;
+    watcher.until("first answers", |it| it.last.len() == queries.len()).await;
+    watcher.until_instances(&all, &["a/api", "a/web", "b/web"]).await;
+    consul.deregister("b");
+    watcher.until_instances(&all, &["a/api", "a/web"]).await;
+    consul.deregister("a");
+    consul.delete_key("app/?recurse");
+    watcher.until_instances(&all, &[]).await;
+    watcher.until_pairs(&keys, &[]).await;
+    watcher.until("no names", |it| *it.last[&names] == Data::Catalog([].into())).await;
+    assert_eq!(watcher.failures, []);
+}

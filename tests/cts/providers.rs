@@ -1,0 +1,69 @@
+//! Real providers, from a mirror in a directory.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use serde_json::json;
+
+use crate::harness::{Consul, Sandbox, conda, eventually, task};
+use crate::state::SERVICES;
+
+/// A module that needs a provider of HashiCorp.
+fn module(provider: &str, resources: &str) -> String {
+    let source = format!("{provider} = {{ source = \"registry.terraform.io/hashicorp/{provider}\" }}");
+    format!("terraform {{\n required_providers {{\n {source}\n }}\n}}\nvariable \"services\" {{}}\n{resources}\n")
+}
+
+/// Lets runs find providers only in the mirror. `more` is for the CLI configuration.
+fn install_from(sandbox: &mut Sandbox, mirror: &Path, more: &str) {
+    let file = sandbox.path().join("terraformrc");
+    let text = format!("provider_installation {{\n filesystem_mirror {{\n path = {}\n }}\n}}\n{more}", json!(mirror));
+    fs::write(&file, text).unwrap();
+    sandbox.driver = format!("run_env {{\n set = {{ TF_CLI_CONFIG_FILE = {} }}\n}}\n", json!(file));
+}
+
+#[test]
+fn empty_values_that_a_refresh_fills_in_are_no_drift() {
+    let consul = Consul::start();
+    let mut sandbox = Sandbox::new(&consul);
+    install_from(&mut sandbox, &conda("terraform-provider-consul").join("plugins"), "");
+    let node = "resource \"consul_node\" \"it\" {\n name = \"router\"\n address = \"10.0.0.1\"\n}";
+    sandbox.module("node", &module("consul", node));
+    let agent = sandbox.ready(&task("edge", "node", &format!("drift {{ every = \"10s\" }}\n{SERVICES}")));
+    assert_eq!(agent.status("edge"), "successful");
+    let drift = eventually("a check", || {
+        Some(agent.get("cluster/tasks")["tasks"][0]["drift"].clone()).filter(|drift| drift["checked"].is_string())
+    });
+    assert!(drift["found"].is_null(), "{drift}");
+    assert!(sandbox.log().contains("step=\"show\""), "the refresh has found differences");
+    assert!(!sandbox.of("edge", "quorate.tfplan").exists());
+}
+
+#[test]
+fn a_new_task_does_not_write_a_cached_provider_again() {
+    let consul = Consul::start();
+    let mut sandbox = Sandbox::new(&consul);
+    let (mirror, cache) = (sandbox.path().join("mirror"), sandbox.path().join("cache"));
+    let provider = Path::new("registry.terraform.io/hashicorp/null");
+    let (name, program) = ("terraform-provider-null_v3.3.0", provider.join("3.3.0/linux_amd64"));
+    // Only a packed provider is copied. For another one the cache has a link.
+    fs::create_dir_all(mirror.join(provider)).unwrap();
+    let archive = fs::File::create(mirror.join(provider).join("terraform-provider-null_3.3.0_linux_amd64.zip"));
+    let mut archive = zip::ZipWriter::new(archive.unwrap());
+    let options = zip::write::SimpleFileOptions::default().compression_method(zip::CompressionMethod::Stored);
+    archive.start_file(name, options.unix_permissions(0o755)).unwrap();
+    let original = conda("terraform-provider-null").join("plugins").join(&program).join(name);
+    std::io::copy(&mut fs::File::open(original).unwrap(), &mut archive).unwrap();
+    archive.finish().unwrap();
+    fs::create_dir(&cache).unwrap();
+    install_from(&mut sandbox, &mirror, &format!("plugin_cache_dir = {}\n", json!(cache)));
+    sandbox.module("null", &module("null", ""));
+    let written = ["first", "second"].map(|it| {
+        let (code, log) = sandbox.start(&task(it, "null", SERVICES), &["-once"]);
+        assert_eq!(code, 0, "{log}");
+        let about = cache.join(&program).join(name).metadata().unwrap();
+        (about.ctime(), about.ctime_nsec())
+    });
+    assert_eq!(written[0], written[1]);
+}

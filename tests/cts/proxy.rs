@@ -1,0 +1,46 @@
+//! `HTTP_PROXY` is used as Go programs use it.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpListener;
+use std::sync::mpsc;
+
+use crate::harness::{Consul, Sandbox};
+
+const TASK: &str = "task {\n name = \"t\"\n command = [\"true\"]\n condition \"services\" { names = [\"api\"] }\n}\n";
+
+#[test]
+fn the_loopback_is_asked_directly_and_an_error_names_the_proxy() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let proxy = listener.local_addr().unwrap();
+    let (sender, seen) = mpsc::channel();
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let head = BufReader::new(&stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty());
+            drop(sender.send(head.collect::<Vec<_>>().join("\n")));
+            drop(stream.write_all(b"HTTP/1.1 403 Forbidden\r\ncontent-length: 0\r\nconnection: close\r\n\r\n"));
+        }
+    });
+    let consul = Consul::start();
+    let mut sandbox = Sandbox::new(&consul);
+    let mut once = |address: &str, more: &str| {
+        (sandbox.consul, sandbox.more) = (address.to_owned(), more.to_owned());
+        sandbox.configure(TASK);
+        let mut command = sandbox.command(&["start", "-once", "-config-file=config.hcl"]);
+        command.env("HTTP_PROXY", format!("me:hunter2@{proxy}")).env_remove("NO_PROXY").env_remove("no_proxy");
+        let output = command.output().unwrap();
+        (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
+    };
+    // The host decides, and not the name of its certificate.
+    for more in ["", "tls {\n enabled = false\n server_name = \"consul.invalid\"\n }"] {
+        let (is_done, log) = once(&consul.address().replace("127.0.0.1", "localhost"), more);
+        assert!(is_done, "{log}");
+    }
+    assert_eq!(seen.try_recv().ok(), None);
+
+    let (is_done, log) = once("consul.invalid:8500", "");
+    assert!(!is_done && log.contains(&format!("the proxy http://{proxy} of HTTP_PROXY")), "{log}");
+    assert!(!log.contains("hunter2"), "{log}");
+    let request = seen.recv().unwrap();
+    assert!(request.starts_with("GET http://consul.invalid:8500/v1/status/leader"), "{request}");
+    assert!(request.contains("Basic bWU6aHVudGVyMg=="), "{request}");
+}

@@ -1,0 +1,172 @@
+//! A real Vault, whose dynamic secrets are tokens of a real Consul.
+
+use std::fs;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::harness::{Agent, Consul, Sandbox, client, conda, eventually, free_port, task, until};
+use crate::state::SERVICES;
+
+/// With Vault's default policy, a token can renew its leases and cannot revoke them.
+const POLICY: &str = r#"
+path "consul/creds/*" { capabilities = ["read"] }
+path "secret/*" { capabilities = ["read"] }
+path "sys/leases/revoke/consul/creds/agent/*" { capabilities = ["update"] }
+"#;
+
+/// Runs until the file `go` is there, and then shows its token to Consul.
+const MODULE: &str = r#"
+variable "services" {}
+variable "token" {}
+resource "terraform_data" "it" {
+  provisioner "local-exec" {
+    environment = { TOKEN = var.token }
+    command     = "until [ -e ../../go ]; do sleep 0.1; done; curl -fs --noproxy '*' -H \"X-Consul-Token: $TOKEN\" $CONSUL_HTTP_ADDR/v1/acl/token/self"
+  }
+}
+"#;
+
+struct Vault {
+    child: Child,
+    port: u16,
+    root: String,
+    key: Value,
+    _dir: tempfile::TempDir,
+}
+
+impl Drop for Vault {
+    fn drop(&mut self) {
+        drop(self.child.kill());
+        drop(self.child.wait());
+    }
+}
+
+impl Vault {
+    fn start() -> Self {
+        let (dir, port) = (tempfile::tempdir().unwrap(), free_port());
+        let listener = format!("listener \"tcp\" {{\n address = \"127.0.0.1:{port}\"\n tls_disable = true\n}}");
+        let file = dir.path().join("vault.hcl");
+        fs::write(&file, format!("storage \"inmem\" {{}}\ndisable_mlock = true\n{listener}\n")).unwrap();
+        let mut command = Command::new(conda("vault").join("bin/vault"));
+        command.args(["server", "-config"]).arg(file).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        let mut vault =
+            Self { child: command.spawn().unwrap(), port, root: String::new(), key: Value::Null, _dir: dir };
+        let shares = json!({"secret_shares": 1, "secret_threshold": 1});
+        let made = eventually("Vault starts", || vault.send("PUT", "sys/init", &[], &shares));
+        (vault.root, vault.key) = (made["root_token"].as_str().unwrap().to_owned(), made["keys"][0].clone());
+        vault.unseal();
+        vault.put("sys/policies/acl/agent", &json!({"policy": POLICY}));
+        vault
+    }
+
+    fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &Value) -> Option<Value> {
+        let url = format!("http://127.0.0.1:{}/v1/{path}", self.port);
+        let headers = [&[("x-vault-token", self.root.as_str())], headers].concat();
+        let (status, _, text) = client::send(method, &url, &headers, Some(body.to_string()), Duration::from_mins(1))?;
+        (status < 300).then(|| serde_json::from_str(&text).unwrap_or_default())
+    }
+
+    /// Repeats the request while an engine is not ready.
+    #[track_caller]
+    fn put(&self, path: &str, body: &Value) -> Value {
+        eventually(path, || self.send("PUT", path, &[], body))
+    }
+
+    fn unseal(&self) {
+        self.put("sys/unseal", &json!({"key": self.key}));
+    }
+
+    /// The ids of the leases of a role.
+    fn leases(&self, role: &str) -> Vec<String> {
+        let listed = self.send("LIST", &format!("sys/leases/lookup/consul/creds/{role}"), &[], &json!({}));
+        let ids = listed.and_then(|listed| listed["data"]["keys"].as_array().cloned()).unwrap_or_default();
+        ids.iter().map(|id| format!("consul/creds/{role}/{}", id.as_str().unwrap())).collect()
+    }
+
+    fn block(&self, token: &Value, more: &str) -> String {
+        format!("vault {{\n address = \"http://127.0.0.1:{}\"\n token = {token}\n {more}\n}}\n", self.port)
+    }
+}
+
+fn template(path: &str, field: &str) -> Value {
+    json!(format!("{{{{ with secret \"{path}\" }}}}{{{{ .Data.{field} }}}}{{{{ end }}}}"))
+}
+
+#[test]
+fn tokens_and_leases_live_as_long_as_they_are_used() {
+    let acl = "acl { enabled = true default_policy = \"deny\" tokens { master = \"root\" agent = \"root\" } }";
+    let (consul, vault) = (Consul::start_with(acl, Some("root")), Vault::start());
+    a_wrapped_token_is_unwrapped_once_and_renewed(&consul, &vault);
+
+    vault.put("sys/mounts/consul", &json!({"type": "consul"}));
+    vault.put("consul/config/access", &json!({"address": consul.address(), "token": "root"}));
+    // The agent's lease cannot be extended.
+    for (role, max_ttl) in [("agent", "30s"), ("run", "1h")] {
+        let terms = json!({"consul_policies": ["global-management"], "ttl": "30s", "max_ttl": max_ttl});
+        vault.put(&format!("consul/roles/{role}"), &terms);
+    }
+    let token = vault.put("auth/token/create", &json!({"policies": ["agent"], "period": "1h"}));
+    let mut sandbox = Sandbox::new(&consul);
+    sandbox.module("token", MODULE);
+    sandbox.more = format!("token = {}", template("consul/creds/agent", "token"));
+    sandbox.driver = vault.block(&token["auth"]["client_token"], "");
+    let variables = format!("variables = {{ token = {} }}", template("consul/creds/run", "token"));
+    let agent = sandbox.serve(&task("edge", "token", &format!("approval = \"always\"\n{variables}\n{SERVICES}")));
+    let first = vault.leases("agent");
+    let plan =
+        eventually("a plan waits", || agent.get("cluster/tasks")["tasks"][0]["plan"]["id"].as_str().map(str::to_owned));
+    until("the lease of the plan is over", || vault.leases("run").is_empty());
+
+    until("the agent has another token", || sandbox.log().contains("new credentials for Consul"));
+    vault.put("sys/leases/revoke", &json!({"lease_id": first[0], "sync": true}));
+    let checkpoint = agent.checkpoint("edge");
+    assert_eq!(agent.call("POST", &format!("tasks/edge/approve?plan={plan}"), None).0, 202);
+    until("the lease of the run is renewed", || {
+        let about = |id| vault.send("PUT", "sys/leases/lookup", &[], &json!({"lease_id": id}));
+        vault.leases("run").into_iter().filter_map(about).any(|about| about["data"]["last_renewal"].is_string())
+    });
+    fs::write(sandbox.path().join("go"), "").unwrap();
+    checkpoint.wait(1);
+    until("the plan is applied", || agent.get("cluster/tasks")["tasks"][0]["events"][0]["outcome"] == "success");
+    until("the lease of the run is over", || vault.leases("run").is_empty());
+    follows_consul(&consul, &agent);
+    assert!(!vault.leases("agent").is_empty() && agent.interrupt().success());
+    assert_eq!(vault.leases("agent"), [""; 0]);
+}
+
+/// The watches use the newest token.
+fn follows_consul(consul: &Consul, agent: &Agent<'_>) {
+    consul.register("api", "api-1", "10.0.0.1");
+    until("the instance is known", || agent.sandbox.tfvars("edge").contains("api-1"));
+}
+
+fn a_wrapped_token_is_unwrapped_once_and_renewed(consul: &Consul, vault: &Vault) {
+    vault.put("sys/mounts/secret", &json!({"type": "kv", "options": {"version": "2"}}));
+    vault.put("secret/data/db", &json!({"data": {"password": "hunter2"}}));
+    let periodic = json!({"policies": ["agent"], "period": "1h"});
+    let wrapped = vault.send("PUT", "auth/token/create", &[("x-vault-wrap-ttl", "10m")], &periodic).unwrap();
+    vault.put("sys/seal", &json!({}));
+
+    let mut sandbox = Sandbox::new(consul);
+    sandbox.more = "token = \"root\"".to_owned();
+    sandbox.driver = vault.block(&wrapped["wrap_info"]["token"], "unwrap_token = true");
+    let (password, version) =
+        (template("secret/db", "data.password"), template("secret/metadata/db", "current_version"));
+    let command = json!(["sh", "-c", format!("echo $A $B >> {}/seen", sandbox.path().display())]);
+    let set = format!("run_env {{\n set = {{ A = {password}, B = {version} }}\n }}");
+    let agent = sandbox.serve(&format!("task {{\n name = \"edge\"\n command = {command}\n {set}\n {SERVICES}\n}}\n"));
+    until("Vault is sealed", || sandbox.log().contains("Vault is sealed"));
+    vault.unseal();
+    let seen = || fs::read_to_string(sandbox.path().join("seen")).unwrap_or_default();
+    until("two runs have their secrets", || {
+        agent.call("POST", "tasks/edge/run", None);
+        seen().starts_with("hunter2 1\nhunter2 1\n")
+    });
+    let accessor = json!({"accessor": wrapped["wrap_info"]["wrapped_accessor"]});
+    until("the token is renewed", || {
+        vault.put("auth/token/lookup-accessor", &accessor)["data"]["last_renewal"].is_string()
+    });
+    assert!(agent.interrupt().success());
+}
