@@ -17,50 +17,12 @@
 //!
 //! CORS: the API sends no such headers, so pages of other origins cannot read anything.
 
-mod access;
-mod answer;
-mod approve;
-mod audited;
-mod authentication;
-mod body;
-mod call;
-mod caller;
-mod cancel;
-mod cluster;
-mod connections;
-mod create;
-mod error;
-mod events;
-mod executors;
-mod follow;
-mod forward;
+pub mod bodies;
 mod fuzzing;
-mod guard;
-mod keyring;
+mod handlers;
 mod limits;
-pub mod listen;
-mod patch;
-mod path;
-mod pattern;
-mod permission;
-mod query;
-mod readiness;
-#[cfg(test)]
-mod reference;
-mod refusal;
-mod reload;
-pub mod reply;
 mod routes;
-mod runs;
-mod schema;
 mod server;
-mod stale;
-pub mod state;
-mod stream;
-mod tasks;
-mod time;
-pub mod tls;
-mod tokens;
 mod ui;
 
 use std::io;
@@ -70,12 +32,16 @@ use actix_web::{App, web};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-pub use self::forward::serve_forwarded;
+pub use self::bodies as reply;
 pub use self::fuzzing::request as fuzz_request;
+pub use self::handlers::state::answer as answer_state;
 pub use self::limits::Limits;
-pub use self::listen::Addr;
-use self::listen::Listener;
-pub use self::tasks::answer;
+pub use self::server::backend::{RunListener, serve_runs};
+use self::server::forward::serve_forwarded;
+pub use self::server::listen::Addr;
+use self::server::listen::Listener;
+use self::server::{guard, respond};
+pub use self::server::{listen, tls};
 use crate::agent::handle::{Forwarded, Handle};
 use crate::peer::address::listen_hint;
 use crate::report::audit::Trail;
@@ -257,6 +223,6 @@ async fn run(
 async fn serve_on(context: ApiContext, listening: server::Listening) -> io::Result<()> {
     let (metrics, shutdown) = (context.handle.metrics.clone(), context.shutdown.clone());
     let shared = web::Data::new(context);
-    let app = || App::new().app_data(shared.clone()).default_service(web::to(routes::respond));
+    let app = || App::new().app_data(shared.clone()).default_service(web::to(respond::respond));
     server::serve(listening, app, metrics, shutdown).await
 }

@@ -271,7 +271,7 @@ fn serve_runs(
     heard_at: &watch::Sender<Option<SocketAddr>>,
     stop: &CancellationToken,
 ) {
-    match api::state::serve_runs(0, state, credentials, stop.clone()) {
+    match api::serve_runs(0, state, credentials, stop.clone()) {
         Ok(listener) => {
             tracing::debug!(address = %listener.addr(), "the listener for Terraform state is ready");
             heard_at.send_replace(Some(listener.addr()));

@@ -7,7 +7,7 @@
 //!
 //! # Not here
 //!
-//! Revocation. Renewal of server certificates (`api/tls.rs`).
+//! Revocation. Renewal of server certificates (`api/server/tls.rs`).
 
 mod error_text;
 mod files;

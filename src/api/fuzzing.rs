@@ -1,8 +1,8 @@
 //! Feeds arbitrary bytes to the API as a request, for `fuzz/` and `tests/fuzz_brief.rs`.
 
-use super::call::{Call, name_in_path};
-use super::query::{flag, form_pairs};
-use super::{executors, patch};
+use super::handlers::call::{Call, name_in_path};
+use super::handlers::query::{flag, form_pairs};
+use super::handlers::{executors, patch};
 use crate::agent::handle::Caller;
 use crate::state::Content;
 use crate::task::duration;

@@ -4,6 +4,21 @@
 //! Everything runs on one thread: a slow or hostile client costs a socket and some memory, but no time of the gossip
 //! thread.
 
+mod audited;
+mod authentication;
+pub(super) mod backend;
+pub(super) mod body;
+mod caller;
+mod connections;
+mod follow;
+pub(super) mod forward;
+pub(super) mod guard;
+pub mod listen;
+pub(super) mod respond;
+mod stale;
+mod stream;
+pub mod tls;
+
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -24,26 +39,25 @@ use tokio::sync::Notify;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
-use super::caller;
-use super::connections::{Client, CloseReason, Id, Table};
+use self::connections::{Client, CloseReason, Id, Table};
+use self::listen::Listener;
+use self::stream::{Stream, TableEntry, Watched};
 use super::limits::{self, Limits};
-use super::listen::Listener;
-use super::stream::{Stream, TableEntry, Watched};
 use crate::agent::handle::MetricsText;
 use crate::clock;
 use crate::peer::keepalive::set_keepalive;
 
 /// A listener with its TLS settings and limits.
 #[derive(Debug)]
-pub(super) struct Listening {
-    pub(super) listener: Listener,
+pub(crate) struct Listening {
+    pub(crate) listener: Listener,
     /// `None`: plain HTTP.
-    pub(super) tls: Option<rustls::ServerConfig>,
-    pub(super) limits: Limits,
+    pub(crate) tls: Option<rustls::ServerConfig>,
+    pub(crate) limits: Limits,
 }
 
 /// The runtime for the thread of a server. It is small, because nothing on it blocks.
-pub(super) fn system() -> SystemRunner {
+pub(crate) fn system() -> SystemRunner {
     System::with_tokio_rt(|| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build();
         #[expect(clippy::expect_used, reason = "without a reactor nothing can be served; a panic ends the process")]
@@ -53,7 +67,7 @@ pub(super) fn system() -> SystemRunner {
 
 /// Serves `app` at an address until `shutdown` is cancelled. Then current requests have [`limits::DRAIN_TIMEOUT`] to
 /// end.
-pub(super) async fn serve<I, S, B>(
+pub(crate) async fn serve<I, S, B>(
     listening: Listening,
     app: impl Fn() -> I,
     metrics: Arc<dyn MetricsText>,

@@ -30,7 +30,7 @@ pub fn main() -> ExitCode {
     };
     let relay = Arc::new(StateRelay::new(&settings));
     let credentials = RunCredentials::restore(settings.agent, settings.credentials);
-    if let Err(error) = api::state::serve_runs(settings.port, relay, credentials, CancellationToken::new()) {
+    if let Err(error) = api::serve_runs(settings.port, relay, credentials, CancellationToken::new()) {
         print_stderr(format_args!("runs of the dead agent cannot save their Terraform state: {error}"));
         return ExitCode::FAILURE;
     }

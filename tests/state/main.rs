@@ -10,7 +10,7 @@ mod support;
 use std::fs;
 
 use quorate::agent::handle::{self, ApiRequest};
-use quorate::api::state::answer;
+use quorate::api::answer_state as answer;
 use quorate::cluster::settings::LeadershipMode;
 use quorate::state::{ALIVE_MODE, CONTENT_MAX, Caller, Content, Request, SetAside, StateAnswer};
 use quorate::terraform::backend_http;

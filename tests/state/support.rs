@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use quorate::api::state::{RunListener, serve_runs};
+use quorate::api::{RunListener, serve_runs};
 use quorate::cluster::settings::LeadershipMode;
 use quorate::journal::Entered;
 use quorate::peer::at_rest::Unreadable;

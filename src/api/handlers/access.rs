@@ -1,0 +1,158 @@
+//! Checks whether a caller may make a request, and how much of the answer it may see. `authentication` finds out who
+//! the caller is.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix_web::http::StatusCode;
+
+use super::answer::Answer;
+use super::error::{Shape, error};
+use crate::access::{Identity, Need, Role, Scope, ScopedRoles, Unknown};
+use crate::agent::handle::{ApiRequest, ApiResponse, Handle, TasksSnapshot};
+use crate::api::routes::permission;
+use crate::task::report::TaskReport;
+
+/// Replaces the output of a run for callers who may not read it.
+pub(crate) const HIDDEN: &str = "(the output of runs requires the role operate)";
+
+/// Why a request is refused.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Refused {
+    /// The caller is not identified.
+    Unauthenticated(String),
+    /// The caller lacks the permission.
+    Forbidden(String),
+    /// Too many wrong tokens.
+    Locked(Duration),
+    /// This agent does not know the token, and the leader did not answer whether it does.
+    Unsettled { status: u16, text: String, retry_after: Option<Duration> },
+}
+
+impl Refused {
+    pub(crate) fn response(&self, path: &str, request_id: &str) -> ApiResponse {
+        let (status, text) = match self {
+            Self::Unauthenticated(text) => (StatusCode::UNAUTHORIZED, text.clone()),
+            Self::Forbidden(text) => (StatusCode::FORBIDDEN, text.clone()),
+            Self::Locked(left) => {
+                let text = format!(
+                    "too many wrong tokens: tokens from this address are refused for another {} s",
+                    left.as_secs() + 1
+                );
+                (StatusCode::TOO_MANY_REQUESTS, text)
+            }
+            Self::Unsettled { status, text, .. } => {
+                (StatusCode::from_u16(*status).unwrap_or(StatusCode::BAD_GATEWAY), text.clone())
+            }
+        };
+        error(status, Shape::of(path), &text, request_id)
+    }
+
+    pub(crate) fn answer(&self, path: &str, request_id: &str) -> Answer {
+        let retry_after = match self {
+            Self::Locked(left) => Some(*left),
+            Self::Unsettled { retry_after, .. } => *retry_after,
+            Self::Unauthenticated(_) | Self::Forbidden(_) => None,
+        };
+        Answer { response: self.response(path, request_id), retry_after, stale: None }
+    }
+
+    pub(crate) fn wrong_token(why: &str) -> Self {
+        Self::Unauthenticated(format!("the token is refused: {why}"))
+    }
+}
+
+impl From<Unknown> for Refused {
+    fn from(_: Unknown) -> Self {
+        Self::Unauthenticated(Unknown.to_string())
+    }
+}
+
+/// Identifies the caller and checks its permission. Every agent that answers a request repeats this check.
+pub(crate) fn admit(handle: &Handle, identity: &Identity, need: &Need) -> Result<(Identity, ScopedRoles), Refused> {
+    let (identity, roles) = handle.authorizer.admit(identity)?;
+    allow(&identity, &roles, need)?;
+    Ok((identity, roles))
+}
+
+/// Checks whether these roles are sufficient.
+pub(crate) fn allow(identity: &Identity, roles: &ScopedRoles, need: &Need) -> Result<(), Refused> {
+    if roles.allow(need) {
+        return Ok(());
+    }
+    if identity.is_anonymous() {
+        return Err(Refused::Unauthenticated(format!(
+            "this needs {need}, and no token was sent: send one as `Authorization: Bearer ..`"
+        )));
+    }
+    let named = if need.named { ", by a token, a certificate or admin.sock" } else { "" };
+    Err(Refused::Forbidden(format!("this needs {need}{named}; {identity} has {roles}")))
+}
+
+/// The same for a forwarded request, or one that is answered here. Sets the caller to the identity that this agent
+/// knows.
+pub(crate) fn admit_request(handle: &Handle, request: &mut ApiRequest) -> Result<ScopedRoles, ApiResponse> {
+    let path = request.target.split('?').next().unwrap_or_default();
+    let need = permission::needed(&request.method, path);
+    let refuse = |refused: Refused| refused.response(path, &request.request_id);
+    let (identity, roles) = admit(handle, &request.caller.identity, &need).map_err(refuse)?;
+    request.caller.identity = identity;
+    Ok(roles)
+}
+
+/// The tasks that a caller may see. Outputs of runs are hidden if the caller may not read them.
+pub(crate) fn visible<'a>(tasks: &'a TasksSnapshot, roles: &ScopedRoles) -> Cow<'a, TasksSnapshot> {
+    if roles.see_all() {
+        return Cow::Borrowed(tasks);
+    }
+    let sees = |task: &str| roles.allow_task(Role::Read, task);
+    let shown = |task: &Arc<TaskReport>| {
+        if roles.allow_task(Role::Operate, &task.name) { task.clone() } else { Arc::new(without_outputs(task)) }
+    };
+    let differences = tasks.differences.iter().map(|(agent, differs)| {
+        (agent.clone(), differs.iter().filter(|(task, _)| sees(task)).map(|(t, how)| (t.clone(), *how)).collect())
+    });
+    Cow::Owned(TasksSnapshot {
+        leading: tasks.leading,
+        tasks: tasks.tasks.iter().filter(|task| sees(&task.name)).map(shown).collect(),
+        specs: tasks.specs.iter().filter(|spec| sees(&spec.name)).cloned().collect(),
+        differences: differences
+            .filter(|(_, differs): &(_, std::collections::BTreeMap<_, _>)| !differs.is_empty())
+            .collect(),
+        // The state of Consul names the queries of all tasks.
+        consul: tasks.consul.clone().filter(|_| roles.allow(&Need::new(Role::Read, Scope::Whole))),
+        trials: tasks.trials.clone(),
+        executors: tasks.executors.clone(),
+        plans: tasks.plans.iter().filter(|(task, _)| sees(task)).map(|(t, plan)| (t.clone(), plan.clone())).collect(),
+        deleted: tasks.deleted.iter().filter(|task| sees(task)).cloned().collect(),
+        changed: Arc::new(
+            tasks.changed.iter().filter(|(task, _)| sees(task)).map(|(t, by)| (t.clone(), by.clone())).collect(),
+        ),
+    })
+}
+
+fn without_outputs(task: &TaskReport) -> TaskReport {
+    let mut task = task.clone();
+    for event in &mut task.events {
+        if let Some(error) = &mut event.error {
+            HIDDEN.clone_into(error);
+        }
+    }
+    task
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_says_what_is_missing_and_to_whom() {
+        let need = Need::new(Role::Operate, Scope::Task("web".to_owned()));
+        let refused = |identity: &Identity| allow(identity, &ScopedRoles::default(), &need).unwrap_err();
+        let Refused::Unauthenticated(text) = refused(&Identity::Anonymous) else { panic!("401") };
+        assert!(text.starts_with("this needs the role operate for the task web, and no token was sent"), "{text}");
+        let Refused::Forbidden(text) = refused(&Identity::Certificate(vec!["ci".to_owned()])) else { panic!("403") };
+        assert_eq!(text, "this needs the role operate for the task web; certificate ci has no role");
+    }
+}

@@ -1,0 +1,27 @@
+//! The answer to a request, with the data for its headers.
+
+use std::time::Duration;
+
+use actix_web::http::StatusCode;
+use chrono::{DateTime, Utc};
+
+use crate::agent::handle::ApiResponse;
+
+/// Default for `Retry-After`: a failover takes about this long.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// An answer, and after how long the client should try again.
+#[derive(Debug)]
+pub(crate) struct Answer {
+    pub(crate) response: ApiResponse,
+    pub(crate) retry_after: Option<Duration>,
+    /// The answer comes from this agent's own data, which was current at this time.
+    pub(crate) stale: Option<DateTime<Utc>>,
+}
+
+impl From<ApiResponse> for Answer {
+    fn from(response: ApiResponse) -> Self {
+        let retry_after = (response.status == StatusCode::SERVICE_UNAVAILABLE.as_u16()).then_some(RETRY_AFTER);
+        Self { response, retry_after, stale: None }
+    }
+}

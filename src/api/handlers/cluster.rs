@@ -1,0 +1,236 @@
+//! The cluster as this agent sees it: every agent answers this, also without a leader.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use actix_web::http::StatusCode;
+use chrono::{DateTime, SecondsFormat, Utc};
+use quorate_proto::identity::AgentRole;
+
+use super::error::{Shape, error, json};
+use super::query::form_pairs;
+use crate::agent::handle::{ApiResponse, ClusterSnapshot, Leadership};
+use crate::agent::member_health::MemberHealth;
+use crate::api::bodies::{AccessBody, Cluster, Details, LeadershipBody, Member, MemberHealthBody, Quorum, WitnessBody};
+use crate::api::{ApiContext, limits};
+use crate::cluster::member::MemberState;
+use crate::cluster::settings::LeadershipMode;
+use crate::cluster::view::{MemberView, TiebreakerView};
+use crate::task::duration;
+
+/// `GET /v1/status/cluster`: 405 without high availability, as in CTS.
+pub(crate) async fn status(context: &ApiContext, query: &str, request_id: &str) -> ApiResponse {
+    if !context.handle.cluster().high_availability {
+        let text = "this endpoint is only available with high availability configured";
+        return error(StatusCode::METHOD_NOT_ALLOWED, Shape::WithId, text, request_id);
+    }
+    poll(context, query, request_id, false).await
+}
+
+/// `GET /v1/cluster`: the same with details, also for a single agent.
+pub(crate) async fn overview(context: &ApiContext, query: &str, request_id: &str) -> ApiResponse {
+    poll(context, query, request_id, true).await
+}
+
+async fn poll(context: &ApiContext, query: &str, request_id: &str, is_detailed: bool) -> ApiResponse {
+    let snapshot = match LongPoll::parse(query) {
+        Err(text) => return error(StatusCode::BAD_REQUEST, Shape::WithId, &text, request_id),
+        Ok(None) => context.handle.cluster(),
+        Ok(Some(LongPoll { index, wait })) => tokio::select! {
+            snapshot = context.handle.cluster_after(index, wait) => snapshot,
+            () = context.shutdown.cancelled() => context.handle.cluster(),
+        },
+    };
+    let mut answer = body(&snapshot, &context.service_name, request_id);
+    if is_detailed {
+        let mut details = details(context, &snapshot);
+        add_leader_account(context, &snapshot, &mut details).await;
+        if form_pairs(query).iter().any(|(key, value)| key == "full" && value == "true") {
+            add_full(context, &snapshot, &mut details).await;
+        }
+        answer.details = Some(details);
+    }
+    if answer.details.is_some() && context.insecure {
+        answer.alarms.push(format!(
+            "everybody who reaches the API of {} may run and change everything: it is not limited to the loopback \
+             and requires no credentials (insecure = true)",
+            snapshot.view.observer
+        ));
+    }
+    json(StatusCode::OK, &answer)
+}
+
+/// The parameters of a long poll.
+#[derive(Debug, PartialEq, Eq)]
+struct LongPoll {
+    index: u64,
+    wait: Duration,
+}
+
+impl LongPoll {
+    /// `None`: the request does not wait. As in Consul, `wait` has no effect without `index`.
+    fn parse(query: &str) -> Result<Option<Self>, String> {
+        let (mut index, mut wait) = (None, limits::WAIT_DEFAULT);
+        for (key, value) in form_pairs(query) {
+            match key.as_str() {
+                "index" => {
+                    let parsed = value.parse().map_err(|_| format!("index must be a number, not {value:?}"))?;
+                    index = Some(parsed);
+                }
+                "wait" => {
+                    wait = duration::parse(&value)
+                        .map_err(|_| format!("wait must be a duration such as 30s or 1m30s, not {value:?}"))?;
+                }
+                _ => {}
+            }
+        }
+        Ok(index.map(|index| Self { index, wait: wait.min(limits::WAIT_MAX) }))
+    }
+}
+
+fn details(context: &ApiContext, snapshot: &ClusterSnapshot) -> Details {
+    let rules = context.handle.authorizer.rules();
+    let lease_left = context.handle.metrics.lease_left().filter(|_| snapshot.leading);
+    Details {
+        high_availability: snapshot.high_availability,
+        formed: snapshot.view.formed,
+        leading: snapshot.leading,
+        leader_since: snapshot.leader_since.map(rfc3339),
+        leader_why: snapshot.leader_why.clone(),
+        lease_left_ms: lease_left.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX)),
+        leaderships: snapshot.leaderships.iter().map(leadership).collect(),
+        leaderships_kept: false,
+        vitals: BTreeMap::new(),
+        vitals_age_ms: None,
+        not_ready: context.handle.health().not_ready,
+        access: Some(AccessBody {
+            enabled: rules.is_some(),
+            anonymous: rules.map_or("write", |rules| rules.default.as_str()).to_owned(),
+            insecure: context.insecure,
+        }),
+        state_encrypted: snapshot.state_at_rest,
+        witness: snapshot.view.tiebreaker.as_ref().map(witness),
+    }
+}
+
+fn witness(of: &TiebreakerView) -> WitnessBody {
+    let names = of.names.iter().map(ToString::to_string).collect();
+    WitnessBody { names, alone: of.alone, error: of.last_error.clone() }
+}
+
+/// Replaces when and why the leader leads by what the leader itself has stored. This agent may have heard of it later,
+/// for example after a partition.
+async fn add_leader_account(context: &ApiContext, snapshot: &ClusterSnapshot, details: &mut Details) {
+    let (Some(service), Some(leader)) = (&context.handle.member_health, &snapshot.view.leader) else { return };
+    if let Some(own) = service.leadership(leader, snapshot.view.epoch).await {
+        details.leader_since = Some(rfc3339(own.from));
+        details.leader_why = own.why;
+    }
+}
+
+/// Adds data that comes from the other members and the registers.
+async fn add_full(context: &ApiContext, snapshot: &ClusterSnapshot, details: &mut Details) {
+    let Some(service) = &context.handle.member_health else { return };
+    let millis = |of: Duration| u64::try_from(of.as_millis()).unwrap_or(u64::MAX);
+    let (all, leaderships) = tokio::join!(service.all(), service.leaderships(&snapshot.leaderships));
+    let shown = |vitals: &MemberHealth| MemberHealthBody {
+        health_score: vitals.health_score,
+        lease_left_ms: vitals.lease_left_ms,
+        not_ready: vitals.not_ready.clone(),
+    };
+    details.vitals = all.members.iter().map(|(id, vitals)| (id.to_string(), shown(vitals))).collect();
+    details.vitals_age_ms = Some(millis(all.age));
+    details.leaderships = leaderships.iter().map(leadership).collect();
+    details.leaderships_kept = true;
+}
+
+fn leadership(of: &Leadership) -> LeadershipBody {
+    LeadershipBody {
+        leader: of.leader.to_string(),
+        epoch: of.epoch.0,
+        from: rfc3339(of.from),
+        until: of.until.map(rfc3339),
+        why: of.why.clone(),
+        end: of.end.clone(),
+    }
+}
+
+/// `service_name`: all agents of a cluster have the same configuration, so the others register with the same name.
+fn body(snapshot: &ClusterSnapshot, service_name: &str, request_id: &str) -> Cluster {
+    let view = &snapshot.view;
+    Cluster {
+        cluster_name: view.name.clone(),
+        members: view.members.iter().map(|member| member_body(snapshot, member, service_name)).collect(),
+        leader: view.leader.as_ref().map(ToString::to_string),
+        epoch: view.epoch.0,
+        quorum: Quorum {
+            mode: match view.mode {
+                LeadershipMode::Quorum => "quorum".to_owned(),
+                LeadershipMode::Alive => "alive".to_owned(),
+            },
+            voters: view.voters,
+            alive: view.voters_alive,
+            needed: view.needed,
+            held: view.held,
+        },
+        observed_by: view.observer.to_string(),
+        index: view.index,
+        request_id: request_id.to_owned(),
+        reason: view.reason.clone(),
+        alarms: view.alarms.clone(),
+        details: None,
+    }
+}
+
+fn member_body(snapshot: &ClusterSnapshot, member: &MemberView, service_name: &str) -> Member {
+    // Port 0 means a Unix socket, which only its own machine can reach, or that the address is unknown.
+    let reachable = |addr: SocketAddr| if addr.port() == 0 { String::new() } else { addr.to_string() };
+    Member {
+        id: member.id.to_string(),
+        service_name: service_name.to_owned(),
+        address: member.address.clone(),
+        healthy: member.state == MemberState::Alive,
+        leader: member.leader,
+        state: member.state.as_str().to_owned(),
+        voter: member.voter,
+        incarnation: member.incarnation,
+        gossip_address: reachable(member.gossip_addr),
+        api_address: reachable(member.api_addr),
+        version: match member.software {
+            (0, 0, 0) => String::new(),
+            (major, minor, patch) => format!("{major}.{minor}.{patch}"),
+        },
+        state_since: snapshot.since.get(&member.id).copied().map(rfc3339),
+        role: match member.role {
+            AgentRole::Agent => String::new(),
+            AgentRole::Witness => member.role.as_str().to_owned(),
+        },
+    }
+}
+
+fn rfc3339(at: DateTime<Utc>) -> String {
+    at.to_rfc3339_opts(SecondsFormat::Millis, true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_poll_is_bounded() {
+        let wait = |query| LongPoll::parse(query).unwrap().map(|poll| (poll.index, poll.wait.as_secs()));
+        assert_eq!(wait(""), None);
+        assert_eq!(wait("wait=30s"), None);
+        assert_eq!(wait("index=7"), Some((7, 300)));
+        assert_eq!(wait("index=7&wait=30s"), Some((7, 30)));
+        assert_eq!(wait("index=7&wait=9h"), Some((7, 600)));
+    }
+
+    #[test]
+    fn a_bad_long_poll_is_explained() {
+        for query in ["index=x", "index=-1", "index=1&wait=30", "wait=soon"] {
+            assert!(LongPoll::parse(query).is_err(), "{query}");
+        }
+    }
+}

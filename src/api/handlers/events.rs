@@ -1,0 +1,165 @@
+//! `/v1/events`: events of the cluster. The leader has them. Each caller gets only those that it may see.
+//! [`crate::api::server::follow`] makes a stream of them.
+
+use actix_web::http::StatusCode;
+
+use super::approve;
+use super::call::Call;
+use super::error::{Shape, json};
+use super::query::form_pairs;
+use super::refusal::no_leader;
+use super::runs::{self, RunsContext};
+use super::time::rfc3339;
+use crate::access::Role;
+use crate::agent::event_stream::{Batch, ClusterEvent, Entry};
+use crate::agent::handle::ApiResponse;
+use crate::api::bodies::{EventBody, EventsBody, RunBody};
+
+pub(crate) const PATH: &str = "/v1/events";
+/// Maximum number of events in one answer.
+const BATCH: usize = 500;
+/// All kinds of events.
+const KINDS: [&str; 5] = ["run", "member", "leadership", "approval", "drift"];
+
+/// The events that a client wants.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Filter {
+    /// Empty: all.
+    tasks: Vec<String>,
+    /// Empty: all.
+    kinds: Vec<String>,
+    /// Epoch and number of the last event that the client has.
+    after: Option<(u64, u64)>,
+}
+
+impl Filter {
+    fn parse(query: &str) -> Result<Self, String> {
+        let mut filter = Self::default();
+        for (key, value) in form_pairs(query) {
+            match key.as_str() {
+                "task" => filter.tasks.push(value),
+                "kind" => {
+                    for kind in value.split(',') {
+                        if !KINDS.contains(&kind) {
+                            return Err(format!(
+                                "unknown kind of events '{kind}', expected one of: {}",
+                                KINDS.join(", ")
+                            ));
+                        }
+                        filter.kinds.push(kind.to_owned());
+                    }
+                }
+                "after" => {
+                    let place = value.split_once('-').and_then(|(a, b)| Some((a.parse().ok()?, b.parse().ok()?)));
+                    filter.after = Some(place.ok_or_else(|| format!("'{value}' is not the id of an event"))?);
+                }
+                _ => {}
+            }
+        }
+        Ok(filter)
+    }
+
+    fn wants(&self, shown: &EventBody) -> bool {
+        let kind = self.kinds.is_empty() || self.kinds.contains(&shown.kind);
+        // Events of the cluster have no task. A client that filters by task gets them only if it names their kind.
+        let task = match &shown.task {
+            Some(task) => self.tasks.is_empty() || self.tasks.contains(task),
+            None => self.tasks.is_empty() || !self.kinds.is_empty(),
+        };
+        kind && task
+    }
+}
+
+/// Answers with the events after a given one, as the leader.
+pub(crate) fn answer(known: &RunsContext<'_>, call: &Call<'_>) -> ApiResponse {
+    if call.method != "GET" {
+        let text = format!("'{}' is not a method of {}", call.method, call.path);
+        return call.error(StatusCode::METHOD_NOT_ALLOWED, Shape::WithId, &text);
+    }
+    let filter = match Filter::parse(call.query) {
+        Ok(filter) => filter,
+        Err(text) => return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text),
+    };
+    let Some(batch) = known.handle.event_stream.after(filter.after, BATCH) else {
+        return no_leader(call, known.cluster);
+    };
+    let Batch { epoch, entries, gap, upto } = batch;
+    let may_see = |shown: &EventBody| {
+        shown.task.as_ref().is_none_or(|task| known.roles.allow_task(Role::Read, task)) && filter.wants(shown)
+    };
+    let body = EventsBody {
+        events: entries.iter().map(|entry| shown(known, epoch, entry)).filter(may_see).collect(),
+        gap,
+        next: format!("{epoch}-{upto}"),
+        request_id: call.request_id.to_owned(),
+    };
+    json(StatusCode::OK, &body)
+}
+
+fn shown(known: &RunsContext<'_>, epoch: u64, entry: &Entry) -> EventBody {
+    let head = EventBody {
+        id: Some(format!("{epoch}-{}", entry.number)),
+        at: rfc3339(entry.at),
+        epoch: Some(epoch),
+        ..EventBody::default()
+    };
+    let of_run = |what: &str, task: &String, run: RunBody| EventBody {
+        kind: "run".to_owned(),
+        what: what.to_owned(),
+        task: Some(task.clone()),
+        run: Some(run),
+        ..head.clone()
+    };
+    match &entry.happened {
+        ClusterEvent::Started { task, run } => of_run("started", task, runs::active(task, run, known.cluster)),
+        ClusterEvent::Cancelled { task, run } => of_run("cancelled", task, runs::active(task, run, known.cluster)),
+        ClusterEvent::Ended { task, event } => of_run("ended", task, runs::of_event(task, event, known.roles)),
+        ClusterEvent::Drift { task, state } => EventBody {
+            kind: "drift".to_owned(),
+            what: if state.found.is_some() { "found" } else { "gone" }.to_owned(),
+            task: Some(task.clone()),
+            why: state.found.as_ref().map(|found| found.text.clone()),
+            ..head
+        },
+        ClusterEvent::Plan { task, what, plan } => EventBody {
+            kind: "approval".to_owned(),
+            what: what.as_str().to_owned(),
+            task: Some(task.clone()),
+            plan: Some(approve::shown(plan)),
+            ..head
+        },
+        ClusterEvent::Leads { leader, why } => EventBody {
+            kind: "leadership".to_owned(),
+            what: "gained".to_owned(),
+            agent: Some(leader.to_string()),
+            why: Some(why.clone()),
+            ..head
+        },
+        ClusterEvent::Member { id, state, voter } => EventBody {
+            kind: "member".to_owned(),
+            what: state.map_or("removed", crate::cluster::member::MemberState::as_str).to_owned(),
+            agent: Some(id.to_string()),
+            voter: Some(*voter),
+            ..head
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_filter_is_by_task_and_kind() {
+        let of = |query: &str| Filter::parse(query).unwrap();
+        let run =
+            |task: &str| EventBody { kind: "run".to_owned(), task: Some(task.to_owned()), ..EventBody::default() };
+        let member = EventBody { kind: "member".to_owned(), ..EventBody::default() };
+        assert!(of("").wants(&run("a")) && of("").wants(&member));
+        assert!(of("task=a").wants(&run("a")) && !of("task=a").wants(&run("b")) && !of("task=a").wants(&member));
+        assert!(of("kind=member,run&task=a").wants(&member) && of("kind=run&kind=member").wants(&run("b")));
+        assert!(!of("kind=leadership").wants(&run("a")));
+        assert_eq!(of("after=7-12").after, Some((7, 12)));
+        assert!(Filter::parse("kind=x").is_err() && Filter::parse("after=7").is_err());
+    }
+}

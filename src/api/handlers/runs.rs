@@ -1,0 +1,285 @@
+//! Runs and their logs: `/v1/runs`, `/v1/runs/{run}`, and single pieces of `/v1/runs/{run}/log`; [`crate::api::server::follow`]
+//! combines the pieces to streams.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use actix_web::http::StatusCode;
+use chrono::{DateTime, Local, Utc};
+use uuid::Uuid;
+
+use super::access;
+use super::call::Call;
+use super::error::{Shape, json};
+use super::query::form_pairs;
+use super::time::{nanos, rfc3339};
+use crate::access::{Role, ScopedRoles};
+use crate::agent::handle::{ApiResponse, ClusterSnapshot, Handle, TasksSnapshot};
+use crate::api::bodies::{ChangedInputsBody, InputChanged, LogBody, LogPiece, RunBody, RunText, Runs};
+use crate::peer::at_rest::Unreadable;
+use crate::run::logs::{LogReader, LogState, NoLog};
+use crate::task::report::{ActiveRun, RunEvent};
+use crate::task::{InputChange, InputChanges};
+
+/// The path of the collection.
+pub(crate) const PATH: &str = "/v1/runs";
+/// Maximum and default number of runs in an answer.
+const LIMIT_MAX: usize = 1000;
+const LIMIT: usize = 100;
+/// Approximate maximum of log bytes in one answer.
+const LOG_BYTES_MAX: usize = 256 * 1024;
+
+/// Whether a path is about runs.
+pub(crate) fn is_run_path(path: &str) -> bool {
+    path == PATH || path.starts_with("/v1/runs/")
+}
+
+/// The id of the run in the path of its log.
+pub(crate) fn log_of(path: &str) -> Option<&str> {
+    path.strip_prefix("/v1/runs/")?.strip_suffix("/log")
+}
+
+/// The data with which a request is answered.
+pub(crate) struct RunsContext<'a> {
+    pub(crate) handle: &'a Handle,
+    pub(crate) cluster: &'a ClusterSnapshot,
+    /// Only the tasks that the caller may see.
+    pub(crate) tasks: &'a TasksSnapshot,
+    pub(crate) roles: &'a ScopedRoles,
+    /// Without a leader: the time until which the tasks were known to be current.
+    pub(crate) stale: Option<DateTime<Utc>>,
+}
+
+/// Answers a request about runs.
+pub(crate) async fn answer(known: &RunsContext<'_>, call: &Call<'_>) -> ApiResponse {
+    if call.method != "GET" {
+        let text = format!("'{}' is not a method of {}", call.method, call.path);
+        return call.error(StatusCode::METHOD_NOT_ALLOWED, Shape::WithId, &text);
+    }
+    let Some(rest) = call.path.strip_prefix("/v1/runs/") else { return list(known, call).await };
+    let (id, is_log) = rest.strip_suffix("/log").map_or((rest, false), |id| (id, true));
+    let Ok(id) = Uuid::parse_str(id) else {
+        let text = format!("{id:?} is not the id of a run: it is a UUID, as `/v1/runs` and events have it");
+        return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text);
+    };
+    if is_log { log(known, call, id).await } else { one(known, call, id).await }
+}
+
+async fn list(known: &RunsContext<'_>, call: &Call<'_>) -> ApiResponse {
+    let (mut wanted, mut limit) = (None, LIMIT);
+    for (key, value) in form_pairs(call.query) {
+        match key.as_str() {
+            "task" => wanted = Some(value),
+            "limit" => {
+                let Ok(number) = value.parse() else {
+                    let text = format!("limit must be a number, not {value:?}");
+                    return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text);
+                };
+                limit = LIMIT_MAX.min(number);
+            }
+            _ => {}
+        }
+    }
+    let sees = |task: &str| known.tasks.tasks.iter().any(|report| report.name == task);
+    let mut runs: Vec<RunBody> = Vec::new();
+    for report in known.tasks.tasks.iter().filter(|report| wanted.as_ref().is_none_or(|task| *task == report.name)) {
+        runs.extend(report.run.as_ref().map(|run| active(&report.name, run, known.cluster)));
+    }
+    let reader = known.handle.logs.as_deref();
+    let ended: BTreeMap<String, VecDeque<RunEvent>> = match reader {
+        Some(reader) => match reader.ended(wanted.as_deref()).await {
+            Ok(ended) => ended,
+            Err(error) => return unreadable(call, &error),
+        },
+        None => BTreeMap::new(),
+    };
+    let mut ended: Vec<(&str, &RunEvent)> = ended
+        .iter()
+        .filter(|(task, _)| sees(task))
+        .flat_map(|(task, all)| all.iter().map(|it| (&**task, it)))
+        .collect();
+    // The end of a run is stored shortly before the snapshot shows it.
+    let active: BTreeSet<Uuid> = known.tasks.tasks.iter().filter_map(|report| Some(report.run.as_ref()?.id)).collect();
+    ended.retain(|(_, event)| !active.contains(&event.id));
+    ended.sort_by_key(|(task, event)| (Reverse(event.start_time), *task));
+    runs.truncate(limit);
+    ended.truncate(limit - runs.len());
+    runs.extend(ended.into_iter().map(|(task, event)| of_event(task, event, known.roles)));
+    if let Some(reader) = reader
+        && let Err(error) = add_logs(reader, &mut runs).await
+    {
+        return unreadable(call, &error);
+    }
+    let body = Runs {
+        answered_by: known.cluster.view.observer.to_string(),
+        stale_since: known.stale.map(rfc3339),
+        runs,
+        request_id: call.request_id.to_owned(),
+    };
+    json(StatusCode::OK, &body)
+}
+
+fn unreadable(call: &Call<'_>, error: &Unreadable) -> ApiResponse {
+    call.error(StatusCode::INTERNAL_SERVER_ERROR, Shape::WithId, &error.to_string())
+}
+
+async fn add_logs(reader: &LogReader, runs: &mut [RunBody]) -> Result<(), Unreadable> {
+    let mut of_task: BTreeMap<String, Vec<Uuid>> = BTreeMap::new();
+    for run in &*runs {
+        of_task.entry(run.task.clone()).or_default().extend(Uuid::parse_str(&run.id));
+    }
+    let mut found = BTreeMap::new();
+    for (task, ids) in &of_task {
+        found.extend(reader.logs(task, ids).await?.into_iter().map(|(run, log)| (run.to_string(), log)));
+    }
+    for run in runs {
+        run.log = found.get(&run.id).map(log_body);
+    }
+    Ok(())
+}
+
+/// The task and the data of an active run, if the caller may see it.
+fn active_run<'a>(known: &'a RunsContext<'_>, id: Uuid) -> Option<(&'a str, &'a ActiveRun)> {
+    let mut runs = known.tasks.tasks.iter().filter_map(|task| Some((task.name.as_str(), task.run.as_ref()?)));
+    runs.find(|(_, run)| run.id == id)
+}
+
+async fn find(known: &RunsContext<'_>, id: Uuid) -> Result<Option<RunBody>, Unreadable> {
+    let now = active_run(known, id);
+    let found = match &known.handle.logs {
+        Some(reader) => reader.find(id, now.map(|(task, _)| task)).await?,
+        None => None,
+    };
+    let log = found.as_ref().and_then(|run| run.log.as_ref()).map(log_body);
+    if let Some((task, run)) = now {
+        return Ok(Some(RunBody { log, ..active(task, run, known.cluster) }));
+    }
+    let is_shown = |task: &str| known.tasks.tasks.iter().any(|report| report.name == task);
+    let Some(found) = found.filter(|run| is_shown(&run.task)) else { return Ok(None) };
+    let shown = match &found.event {
+        Some(event) => of_event(&found.task, event, known.roles),
+        // The run is a drift check, or its result is being stored.
+        None => RunBody { state: "ended".to_owned(), ..RunBody::of(&id.to_string(), &found.task) },
+    };
+    Ok(Some(RunBody { log, ..shown }))
+}
+
+fn unknown(call: &Call<'_>, id: Uuid) -> ApiResponse {
+    let text = NoLog::NoRun(id).to_string();
+    call.error(StatusCode::NOT_FOUND, Shape::WithId, &text)
+}
+
+async fn one(known: &RunsContext<'_>, call: &Call<'_>, id: Uuid) -> ApiResponse {
+    let run = match find(known, id).await {
+        Ok(Some(run)) => run,
+        Ok(None) => return unknown(call, id),
+        Err(error) => return unreadable(call, &error),
+    };
+    let stale_since = known.stale.map(rfc3339);
+    json(StatusCode::OK, &RunText { run, stale_since, request_id: call.request_id.to_owned() })
+}
+
+async fn log(known: &RunsContext<'_>, call: &Call<'_>, id: Uuid) -> ApiResponse {
+    let offset = form_pairs(call.query).into_iter().find(|(key, _)| key == "offset").map(|(_, value)| value);
+    let Ok(offset) = offset.as_deref().unwrap_or("0").parse::<u64>() else {
+        let text = "offset must be a number of bytes: the `next` of the piece before";
+        return call.error(StatusCode::BAD_REQUEST, Shape::WithId, text);
+    };
+    let found = match find(known, id).await {
+        Ok(found) => found,
+        Err(error) => return unreadable(call, &error),
+    };
+    let (Some(reader), Some(run)) = (&known.handle.logs, found) else { return unknown(call, id) };
+    if !known.roles.allow_task(Role::Operate, &run.task) {
+        let text = format!(
+            "this needs the role operate for the task {}; {} has {}",
+            run.task, call.caller.identity, known.roles
+        );
+        return call.error(StatusCode::FORBIDDEN, Shape::WithId, &text);
+    }
+    match reader.read(&run.task, id, offset, LOG_BYTES_MAX).await {
+        Ok((piece, over)) => {
+            let body = LogPiece {
+                run: id.to_string(),
+                task: run.task,
+                offset: piece.from,
+                left_out: piece.left_out,
+                text: piece.text,
+                next: piece.next,
+                bytes: piece.whole,
+                over,
+                request_id: call.request_id.to_owned(),
+            };
+            json(StatusCode::OK, &body)
+        }
+        Err(error @ (NoLog::NoRun(_) | NoLog::NotKept(_))) => {
+            call.error(StatusCode::NOT_FOUND, Shape::WithId, &error.to_string())
+        }
+        Err(error @ NoLog::Unreadable(_)) => {
+            call.error(StatusCode::INTERNAL_SERVER_ERROR, Shape::WithId, &error.to_string())
+        }
+    }
+}
+
+fn log_body(log: &LogState) -> LogBody {
+    LogBody { bytes: log.bytes, left_out: log.left_out, open: log.open }
+}
+
+pub(crate) fn active(task: &str, run: &ActiveRun, cluster: &ClusterSnapshot) -> RunBody {
+    RunBody {
+        state: "running".to_owned(),
+        start_time: Some(nanos(run.start_time)),
+        epoch: Some(cluster.view.epoch.0),
+        trigger: Some(run.trigger.clone()),
+        error: run.cancelled_by.clone(),
+        // Without delegation, the leader executes the runs.
+        agent: run.agent.as_ref().or(cluster.leading.then_some(&cluster.view.observer)).map(ToString::to_string),
+        changed: run.changed.as_deref().map(changed),
+        ..RunBody::of(&run.id.to_string(), task)
+    }
+}
+
+fn changed(all: &InputChanges) -> ChangedInputsBody {
+    let shown = |of: &InputChange| InputChanged {
+        kind: of.kind.as_str().to_owned(),
+        name: of.name.clone(),
+        added: of.added,
+        removed: of.removed,
+        changed: of.changed,
+    };
+    ChangedInputsBody { inputs: all.names.iter().map(shown).collect(), more: all.more }
+}
+
+/// The output of a run is only for callers who may operate its task.
+pub(crate) fn of_event(task: &str, event: &RunEvent, roles: &ScopedRoles) -> RunBody {
+    let took = |from: DateTime<Local>, to: DateTime<Local>| u64::try_from((to - from).num_milliseconds()).ok();
+    let may_read = roles.allow_task(Role::Operate, task);
+    let error = event.error.as_ref().map(|error| if may_read { error.clone() } else { access::HIDDEN.to_owned() });
+    RunBody {
+        state: "ended".to_owned(),
+        outcome: Some(event.outcome().to_owned()),
+        start_time: Some(nanos(event.start_time)),
+        end_time: Some(nanos(event.end_time)),
+        took_ms: took(event.start_time, event.end_time),
+        error,
+        epoch: Some(event.epoch),
+        trigger: Some(event.trigger.clone()),
+        asked_by: event.asked_by.clone(),
+        agent: event.agent.as_ref().map(ToString::to_string),
+        exit_code: event.exit_code,
+        changed: event.changed.as_deref().map(changed),
+        ..RunBody::of(&event.id.to_string(), task)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_log_is_below_its_run() {
+        assert!(is_run_path("/v1/runs") && is_run_path("/v1/runs/x/log") && !is_run_path("/v1/runsx"));
+        assert_eq!(log_of("/v1/runs/x/log"), Some("x"));
+        assert_eq!(log_of("/v1/runs/x"), None);
+    }
+}

@@ -1,0 +1,120 @@
+//! Generates `docs/api.md` from the OpenAPI document and the required roles.
+
+use std::fmt::Write as _;
+
+use serde_json::{Map, Value};
+
+use super::pattern;
+use super::permission::needed;
+use crate::access::{OPEN_BY_DEFAULT, OPENABLE, Scope};
+use crate::api::handlers::schema;
+use crate::api::handlers::tasks::is_task_path;
+use crate::generated;
+
+const HEAD: &str = "\
+# The HTTP API
+
+Every path works on every agent. Followers forward requests that only the leader can answer (with `follower_requests = \"redirect\"` they name the
+leader instead). `/v1` is the API of Consul-Terraform-Sync with additions; [cts-differences.md](cts-differences.md) lists the differences.
+Every agent serves `/openapi.json`, which describes all bodies ([`src/api/openapi.json`](../src/api/openapi.json)).
+
+This page is generated from the code.
+
+- **Role**: the role that a caller needs if there is an [`access`](configuration.md#access) block. *of the task*: for that task; *unlimited*: a role
+  that is not limited to some tasks; *by name*: the rights of `default` are not enough. *open*: no role is needed by default (key `open`). Lists show
+  each caller only its tasks.
+- **Answered by**: the leader, or the agent that gets the request.
+- A change of state is sent with `Content-Type: application/json`. `HEAD` works where `GET` does.
+- Errors are `{\"error\": {\"message\": ..}, \"request_id\": ..}`, as in CTS. `/leader` and paths that do not exist answer in plain text, `/readyz` with its reasons.
+
+| request | role | answered by | what it does |
+|---|---|---|---|
+";
+
+fn role(method: &str, path: &str) -> String {
+    let need = needed(method, path);
+    let scope = match need.scope {
+        Scope::Any => "",
+        Scope::Task(_) => " of the task",
+        Scope::Whole => " unlimited",
+    };
+    let name = if need.named { ", by name" } else { "" };
+    let open = match path {
+        _ if OPEN_BY_DEFAULT.contains(&path) => "; open",
+        _ if OPENABLE.contains(&path) => "; may be open",
+        _ => "",
+    };
+    format!("{}{scope}{name}{open}", need.role)
+}
+
+fn operations(document: &Value) -> Vec<(String, &String, &Map<String, Value>)> {
+    let mut all = Vec::new();
+    for (path, operations) in document["paths"].as_object().unwrap() {
+        for (method, operation) in operations.as_object().unwrap() {
+            all.push((method.to_uppercase(), path, operation.as_object().unwrap()));
+        }
+    }
+    all.sort_by_key(|(_, path, _)| (*path).clone());
+    all
+}
+
+fn words(value: &Value) -> String {
+    value.as_str().unwrap_or_default().replace('|', "\\|")
+}
+
+/// A query parameter with its description from the document.
+fn parameter(document: &Value, parameter: &Value) -> Option<String> {
+    let parameter = match parameter["$ref"].as_str() {
+        Some(place) => document.pointer(place.trim_start_matches('#')).unwrap(),
+        None => parameter,
+    };
+    if parameter["in"] != "query" {
+        return None;
+    }
+    let values = parameter["schema"]["enum"].as_array();
+    let values = values.into_iter().flatten().filter(|value| *value != "").map(|value| format!("`{}`", words(value)));
+    let said = [values.collect::<Vec<_>>().join(" or "), words(&parameter["description"])];
+    let said: Vec<String> = said.into_iter().filter(|text| !text.is_empty()).collect();
+    let said = if said.is_empty() { String::new() } else { format!(": {}", said.join(". ")) };
+    Some(format!("- `?{}`{said}", words(&parameter["name"])))
+}
+
+fn statuses(operation: &Map<String, Value>) -> String {
+    operation["responses"].as_object().unwrap().keys().cloned().collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn the_page_of_the_api_is_current() {
+    let document: Value = serde_json::from_str(schema::DOCUMENT).unwrap();
+    let (mut table, mut details) = (HEAD.to_owned(), String::new());
+    for (method, path, operation) in operations(&document) {
+        let who = if is_task_path(path) { "leader" } else { "agent" };
+        let role = role(&method, path);
+        writeln!(table, "| `{method} {path}` | {role} | {who} | {} |", words(&operation["summary"])).unwrap();
+        writeln!(details, "\n### `{method} {path}`\n\n{}.", words(&operation["summary"])).unwrap();
+        if let Some(description) = operation.get("description") {
+            writeln!(details, "{}", words(description)).unwrap();
+        }
+        writeln!(details, "Answers: {}.", statuses(operation)).unwrap();
+        let parameters = operation.get("parameters").and_then(Value::as_array).into_iter().flatten();
+        let parameters: Vec<String> = parameters.filter_map(|found| parameter(&document, found)).collect();
+        if !parameters.is_empty() {
+            writeln!(details, "\n{}", parameters.join("\n")).unwrap();
+        }
+    }
+    generated::check("docs/api.md", &format!("{table}\n## Each request\n{details}"));
+}
+
+/// Compares the labels of the router with the paths of the document.
+#[test]
+fn every_route_is_in_the_document() {
+    let document: Value = serde_json::from_str(schema::DOCUMENT).unwrap();
+    let source = include_str!("pattern.rs");
+    let patterns = source.split("fn pattern(").nth(1).unwrap().split("_ => \"other\"").next().unwrap();
+    let labels: Vec<&str> = patterns.lines().filter_map(|line| line.split("=> \"").nth(1)?.split('"').next()).collect();
+    assert!(labels.len() > 25, "only {labels:?} were found: has their form changed?");
+    for label in labels {
+        assert!(document["paths"].get(label).is_some(), "{label} is answered and not in the document");
+        assert_eq!(pattern::pattern(label), label);
+    }
+}

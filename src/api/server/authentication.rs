@@ -1,0 +1,172 @@
+//! Finds out who sends a request, from its token, certificate or socket, and checks the permission of that caller.
+
+use actix_web::HttpRequest;
+use actix_web::http::header::AUTHORIZATION;
+
+use super::{caller, forward};
+use crate::access::{Identity, Locked, Secret, TokenError, TokenIdentity, Unknown};
+use crate::agent::handle::{ApiRequest, Caller, Handle};
+use crate::api::handlers::access::{Refused, allow};
+use crate::api::handlers::answer::Answer;
+use crate::api::handlers::error::message;
+use crate::api::routes::permission;
+use crate::api::{ApiContext, limits};
+
+/// The header that Consul clients use for a token.
+const CONSUL_TOKEN: &str = "x-consul-token";
+
+/// Checks a request before its body is read. `leads_to_another`: the request will be forwarded to the leader, which
+/// checks it again. `Err` also has the caller, as far as it is known.
+pub(crate) async fn check_request(
+    request: &HttpRequest,
+    context: &ApiContext,
+    path: &str,
+    leads_to_another: bool,
+) -> Result<Caller, Box<(Refused, Caller)>> {
+    let mut caller = caller::of(request, context);
+    match identify(request, context, path, leads_to_another, &mut caller).await {
+        Ok(()) => Ok(caller),
+        Err(refused) => Err(Box::new((refused, caller))),
+    }
+}
+
+/// Does the work of `look` and stores the identity in `caller`.
+async fn identify(
+    request: &HttpRequest,
+    context: &ApiContext,
+    path: &str,
+    leads_to_another: bool,
+    caller: &mut Caller,
+) -> Result<(), Refused> {
+    let authorizer = &context.handle.authorizer;
+    let Some(rules) = authorizer.rules() else { return Ok(()) };
+    let method = request.method().as_str();
+    if matches!(method, "GET" | "HEAD") && rules.open.contains(path) {
+        return Ok(());
+    }
+    // The local administrator needs no token, so a wrong one must not lock it out.
+    let text = if context.admin { None } else { token(request)? };
+    let Some(text) = text else { return admit_known(context, method, path, caller) };
+    let address = request.peer_addr().map(|peer| peer.ip());
+    let secret = Secret::parse(&text);
+    let shown = secret.as_ref().map_or_else(|_| short(&text), |secret| secret.hash().short());
+    let failed = || address.into_iter().for_each(|address| authorizer.failed(address, shown));
+    if let Some(address) = address {
+        authorizer.listens_to(address, shown).map_err(|Locked(left)| Refused::Locked(left))?;
+    }
+    let hash = match secret {
+        Ok(secret) => secret.hash(),
+        Err(error) => {
+            failed();
+            return Err(Refused::wrong_token(&error.to_string()));
+        }
+    };
+    let (accessor, description) = (String::new(), String::new());
+    caller.identity = Identity::Token(TokenIdentity { hash, accessor, description });
+    if authorizer.admit(&caller.identity).is_err() {
+        // The token may be new, created on another agent.
+        let is_new = !address.is_some_and(|address| authorizer.is_wrong(address, shown));
+        if is_new && leads_to_another {
+            return match ask_leader(&context.handle, caller).await {
+                Ok(()) => Ok(()),
+                Err(refused) => {
+                    if matches!(refused, Refused::Unauthenticated(_)) {
+                        failed();
+                    }
+                    Err(refused)
+                }
+            };
+        }
+        let cluster = context.handle.cluster();
+        if is_new && cluster.high_availability && !cluster.leading {
+            tokio::time::sleep(limits::UNKNOWN_TOKEN_TIMEOUT).await;
+        }
+    }
+    let outcome = authorizer.admit(&caller.identity);
+    match (&outcome, address) {
+        (Ok(_), Some(address)) => authorizer.succeeded(address, shown),
+        (Ok(_), None) => {}
+        (Err(Unknown), _) => failed(),
+    }
+    admit_known(context, method, path, caller)
+}
+
+/// Checks the permission of a known caller.
+fn admit_known(context: &ApiContext, method: &str, path: &str, caller: &mut Caller) -> Result<(), Refused> {
+    let (identity, roles) = context.handle.authorizer.admit(&caller.identity)?;
+    caller.identity = identity;
+    allow(&caller.identity, &roles, &permission::needed(method, path))
+}
+
+/// Asks the leader about a token that this agent does not know. This happens before the body is read, so that attackers
+/// cannot make two agents store their data.
+async fn ask_leader(handle: &Handle, caller: &Caller) -> Result<(), Refused> {
+    let request = ApiRequest {
+        method: "GET".to_owned(),
+        target: "/v1/tokens/self".to_owned(),
+        body: Vec::new(),
+        request_id: uuid::Uuid::new_v4().to_string(),
+        caller: caller.clone(),
+    };
+    let Answer { response, retry_after, .. } = forward::send(handle, request).await;
+    match response.status {
+        200 => Ok(()),
+        401 => Err(Unknown.into()),
+        status => {
+            let text = message(&response.body)
+                .unwrap_or_else(|| "the leader did not answer whether the token is valid".to_owned());
+            Err(Refused::Unsettled { status, text, retry_after })
+        }
+    }
+}
+
+/// The token of the request, if there is one. Other kinds of `Authorization` are ignored.
+fn token(request: &HttpRequest) -> Result<Option<String>, Refused> {
+    let read = |name: &str| -> Result<Option<String>, Refused> {
+        let Some(value) = request.headers().get(name) else { return Ok(None) };
+        let text = value.to_str().map_err(|_| Refused::wrong_token(&TokenError::Foreign.to_string()))?;
+        Ok(Some(text.trim().to_owned()))
+    };
+    let bearer = read(AUTHORIZATION.as_str())?.and_then(|text| {
+        let (scheme, token) = text.split_once(' ')?;
+        scheme.eq_ignore_ascii_case("bearer").then(|| token.trim().to_owned())
+    });
+    let consul = read(CONSUL_TOKEN)?;
+    Ok(bearer.or(consul).filter(|token| !token.is_empty()))
+}
+
+/// A short hash, to distinguish texts without storing them.
+fn short(text: &str) -> u64 {
+    blake3::hash(text.as_bytes()).as_bytes().iter().take(8).fold(0, |all, byte| (all << 8) | u64::from(*byte))
+}
+
+#[cfg(test)]
+mod tests {
+    use actix_web::test::TestRequest;
+
+    use super::*;
+
+    fn sent(headers: &[(&'static str, &str)]) -> Result<Option<String>, Refused> {
+        let request = headers.iter().fold(TestRequest::get(), |request, header| request.insert_header(*header));
+        token(&request.to_http_request())
+    }
+
+    #[test]
+    fn a_token_comes_in_either_header() {
+        assert_eq!(sent(&[]), Ok(None));
+        assert_eq!(sent(&[("authorization", "Bearer qrt_1")]), Ok(Some("qrt_1".to_owned())));
+        assert_eq!(sent(&[("authorization", "bearer  qrt_1 ")]), Ok(Some("qrt_1".to_owned())));
+        assert_eq!(sent(&[("x-consul-token", "qrt_2")]), Ok(Some("qrt_2".to_owned())));
+        assert_eq!(
+            sent(&[("authorization", "Bearer qrt_1"), ("x-consul-token", "qrt_2")]),
+            Ok(Some("qrt_1".to_owned()))
+        );
+        assert_eq!(
+            sent(&[("authorization", "Basic cm9vdDo="), ("x-consul-token", "qrt_2")]),
+            Ok(Some("qrt_2".to_owned()))
+        );
+        assert_eq!(sent(&[("authorization", "Basic cm9vdDo=")]), Ok(None));
+        assert_eq!(sent(&[("authorization", "Bearer ")]), Ok(None));
+        assert!(sent(&[("authorization", "Bearer \u{e9}")]).is_err());
+    }
+}

@@ -1,0 +1,275 @@
+//! Terraform's `http` backend for the runs of this agent: `GET`, `POST`, `DELETE`, `LOCK` and `UNLOCK` of
+//! `/v1/state/<task>`.
+//!
+//! It has a separate listener on the loopback, whatever address the API has: only processes of this machine can
+//! connect, and only the run that knows its secret gets an answer. It outlives the API, so that runs can still save
+//! their state while the agent stops.
+//!
+//! Terraform (1.4 to 1.14) treats 200 and 204 as success; for `GET`, 204 and 404 mean "no state"; for `LOCK`, 423 and
+//! 409 are a refusal with lock information in the body. It retries after 5xx and broken connections, twice by default.
+//! Everything else is an error. After a refused `POST` it writes `errored.tfstate` to its directory.
+
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use std::{fmt, io};
+
+use actix_web::http::{Method, StatusCode, header};
+use actix_web::{App, HttpRequest, HttpResponse, web};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::json;
+use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
+
+use super::body;
+use super::guard::Guard;
+use super::listen::Listener;
+use super::stream::{Busy, TableEntry};
+use crate::agent::handle::MetricsText;
+use crate::api::handlers::error::JSON;
+use crate::api::handlers::query::form_pairs;
+use crate::api::handlers::state::refusal;
+use crate::api::{ServeError, limits, server};
+use crate::clock;
+use crate::run::state::RunCredentials;
+use crate::state::{Caller, Denied, Request, StateAccess, StateAnswer, StateCall, StateService, content_md5};
+
+const PREFIX: &str = "/v1/state/";
+/// The header for a checksum. Terraform 1.x sends it with states and lock infos only; the base64 MD5 has 24 characters.
+const CONTENT_MD5: &str = "content-md5";
+
+/// The listener for runs.
+#[derive(Debug)]
+pub struct RunListener {
+    addr: SocketAddr,
+    stopped: oneshot::Receiver<io::Result<()>>,
+}
+
+impl RunListener {
+    /// Its address for runs.
+    pub fn addr(&self) -> SocketAddr {
+        self.addr
+    }
+
+    /// Waits until the listener has stopped, at most five seconds after the start of the shutdown.
+    pub async fn stopped(self) -> io::Result<()> {
+        self.stopped.await.unwrap_or_else(|_| Err(io::Error::other("the state thread ended unexpectedly")))
+    }
+}
+
+/// The context that all handlers share.
+struct RunApiContext {
+    service: Arc<dyn StateService>,
+    credentials: RunCredentials,
+    guard: Guard,
+    shutdown: CancellationToken,
+    /// For each run that waits: since when no leader has answered it (monotonic clock).
+    unanswered: Mutex<BTreeMap<[u8; 16], Duration>>,
+}
+
+impl RunApiContext {
+    fn unanswered_since(&self, access: &StateAccess) -> Duration {
+        let mut unanswered = self.unanswered.lock().unwrap_or_else(PoisonError::into_inner);
+        *unanswered.entry(access.token.run).or_insert_with(|| clock::now().mono)
+    }
+
+    fn answered(&self, access: &StateAccess) {
+        self.unanswered.lock().unwrap_or_else(PoisonError::into_inner).remove(&access.token.run);
+    }
+}
+
+impl fmt::Debug for RunApiContext {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RunFace").finish_non_exhaustive()
+    }
+}
+
+/// Listens on a port of 127.0.0.1 (0: a free one) and serves in a separate thread until `shutdown` is cancelled. Cancel it only
+/// after the end of the agent's runs.
+pub fn serve_runs(
+    port: u16,
+    service: Arc<dyn StateService>,
+    credentials: RunCredentials,
+    shutdown: CancellationToken,
+) -> Result<RunListener, ServeError> {
+    let wanted = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    let bind = |source| ServeError::Bind { addr: wanted.into(), source };
+    let listener = TcpListener::bind(wanted).map_err(bind)?;
+    let addr = listener.local_addr().map_err(bind)?;
+    let context = RunApiContext {
+        service,
+        credentials,
+        guard: Guard::new(Some(addr), &[]),
+        shutdown,
+        unanswered: Mutex::default(),
+    };
+    let (report, stopped) = oneshot::channel();
+    std::thread::Builder::new()
+        .name("state".to_owned())
+        .spawn(move || {
+            let outcome = server::system().block_on(run(context, listener));
+            if let Err(error) = &outcome {
+                tracing::error!(%error, "the state listener stopped");
+            }
+            // The receiver is gone if the process ends in another way.
+            drop(report.send(outcome));
+        })
+        .map_err(ServeError::Thread)?;
+    Ok(RunListener { addr, stopped })
+}
+
+async fn run(context: RunApiContext, listener: TcpListener) -> io::Result<()> {
+    let shutdown = context.shutdown.clone();
+    let shared = web::Data::new(context);
+    let app = || App::new().app_data(shared.clone()).default_service(web::to(respond));
+    let listening = server::Listening { listener: Listener::Tcp(listener), tls: None, limits: limits::RUNS };
+    server::serve(listening, app, Arc::new(NoConnectionMetrics), shutdown).await
+}
+
+/// No metrics, because the metrics of connections are for the API only.
+#[derive(Debug)]
+struct NoConnectionMetrics;
+
+impl MetricsText for NoConnectionMetrics {
+    fn text(&self) -> String {
+        String::new()
+    }
+}
+
+async fn respond(request: HttpRequest, payload: web::Payload, context: web::Data<RunApiContext>) -> HttpResponse {
+    let busy = request.conn_data::<TableEntry>().map(TableEntry::busy);
+    let response = match admit(&request, &context) {
+        Err(refused) => *refused,
+        Ok((task, access)) => match ask(&request, payload).await {
+            Err((status, why)) => refused(status, &why),
+            Ok(asked) => {
+                let caller = Caller::Run { token: access.token, agent: context.credentials.agent().clone() };
+                let call = StateCall { task, caller, request: asked };
+                // Reads of runs are protected like changes, because Terraform would fail if one was ended.
+                busy.iter().for_each(Busy::changes);
+                write(call_with_retries(&context, call, &access).await)
+            }
+        },
+    };
+    tracing::debug!(method = %request.method(), path = request.path(), status = response.status().as_u16(), "answered a run");
+    response
+}
+
+/// The run that sends the request, and its task.
+fn admit(request: &HttpRequest, context: &RunApiContext) -> Result<(String, StateAccess), Box<HttpResponse>> {
+    context.guard.check(request).map_err(|why| Box::new(refused(StatusCode::FORBIDDEN, &why)))?;
+    let Some(task) = request.path().strip_prefix(PREFIX).filter(|task| !task.is_empty()) else {
+        return Err(
+            refused(StatusCode::NOT_FOUND, "this listener has only the state of tasks: /v1/state/<task>").into()
+        );
+    };
+    let (username, password) = basic(request).unwrap_or_default();
+    match context.credentials.check(&username, &password, task) {
+        Ok(access) => Ok((task.to_owned(), access)),
+        Err(denied @ Denied::Unknown) => {
+            let mut response = refused(StatusCode::UNAUTHORIZED, &denied.to_string());
+            let challenge = header::HeaderValue::from_static("Basic realm=\"runs of this agent\"");
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
+            Err(response.into())
+        }
+        Err(denied @ Denied::OtherTask) => Err(refused(StatusCode::FORBIDDEN, &denied.to_string()).into()),
+    }
+}
+
+/// The user name and password of the request.
+fn basic(request: &HttpRequest) -> Option<(String, String)> {
+    let value = request.headers().get(header::AUTHORIZATION)?.to_str().ok()?;
+    let (scheme, encoded) = value.split_once(' ')?;
+    if !scheme.eq_ignore_ascii_case("basic") {
+        return None;
+    }
+    let text = String::from_utf8(STANDARD.decode(encoded.trim()).ok()?).ok()?;
+    text.split_once(':').map(|(username, password)| (username.to_owned(), password.to_owned()))
+}
+
+/// Reads the request of a run and checks the MD5 of its body.
+async fn ask(request: &HttpRequest, payload: web::Payload) -> Result<Request, (StatusCode, String)> {
+    let method = request.method().as_str();
+    let lock_id = form_pairs(request.query_string()).into_iter().find(|(key, _)| key == "ID").map(|(_, id)| id);
+    match method {
+        "GET" => return Ok(Request::Get { version: None }),
+        "DELETE" => return Ok(Request::Delete { lock_id }),
+        "POST" | "LOCK" | "UNLOCK" => {}
+        _ => return Err((StatusCode::METHOD_NOT_ALLOWED, format!("'{method}' is not a method of a state"))),
+    }
+    let limit = if *request.method() == Method::POST { limits::STATE_BODY } else { limits::BODY };
+    let body = body::read(request, payload, limit).await?;
+    if let Some(given) = request.headers().get(CONTENT_MD5)
+        && given.as_bytes() != STANDARD.encode(content_md5(&body)).as_bytes()
+    {
+        return Err((StatusCode::BAD_REQUEST, "the body does not match its Content-MD5".to_owned()));
+    }
+    Ok(match method {
+        "POST" => Request::Put { lock_id, content: body },
+        "LOCK" => Request::Lock { info: body },
+        _ => Request::Unlock { info: body },
+    })
+}
+
+/// Repeats the request until a leader answers, so that a run can save its state through the next leader. Every request may
+/// be repeated.
+///
+/// Without a leader the run is interrupted, and killed after its `grace`. So after half of that time all its requests are
+/// refused with 409, which Terraform does not repeat. It then has time to write the state to a file.
+async fn call_with_retries(context: &RunApiContext, call: StateCall, access: &StateAccess) -> StateAnswer {
+    let retry_window = (access.retry_window.min(limits::RETRY_WINDOW_MAX) / 2).max(limits::RETRY_WINDOW_MIN);
+    let gives_up = context.unanswered_since(access) + retry_window;
+    loop {
+        let left = gives_up.saturating_sub(clock::now().mono);
+        let answer =
+            tokio::time::timeout(left.max(limits::STATE_ATTEMPT_TIMEOUT), context.service.handle(call.clone())).await;
+        let why = match answer {
+            Ok(StateAnswer::NoLeader(why) | StateAnswer::Unknown(why)) => why,
+            Ok(answer) => {
+                context.answered(access);
+                return answer;
+            }
+            Err(_) => "the leader did not answer".to_owned(),
+        };
+        if clock::now().mono >= gives_up {
+            return StateAnswer::Conflict(format!("the state cannot be stored: {why}"));
+        }
+        tokio::select! {
+            () = context.shutdown.cancelled() => return StateAnswer::NoLeader(why),
+            () = tokio::time::sleep(limits::RETRY_PAUSE) => {}
+        }
+    }
+}
+
+fn write(answer: StateAnswer) -> HttpResponse {
+    match answer {
+        StateAnswer::Content { md5, content } => HttpResponse::Ok()
+            .content_type(JSON)
+            .insert_header((CONTENT_MD5, STANDARD.encode(md5)))
+            .insert_header((header::CACHE_CONTROL, "no-store"))
+            .body(content),
+        StateAnswer::Nothing => HttpResponse::NotFound().finish(),
+        StateAnswer::Done => HttpResponse::Ok().finish(),
+        StateAnswer::Locked { info } => HttpResponse::build(StatusCode::LOCKED).content_type(JSON).body(info),
+        StateAnswer::Fenced { leader, epoch, why } => {
+            // Terraform reads the body of a refused LOCK as lock info and shows its ID.
+            let body = json!({
+                "ID": format!("none: {why}"),
+                "error": {"message": why},
+                "leader": leader.to_string(),
+                "epoch": epoch.0,
+            });
+            HttpResponse::Conflict().json(body)
+        }
+        other => {
+            let (status, why) = refusal(&other);
+            refused(status, &why)
+        }
+    }
+}
+
+fn refused(status: StatusCode, why: &str) -> HttpResponse {
+    HttpResponse::build(status).json(json!({"ID": format!("none: {why}"), "error": {"message": why}}))
+}

@@ -1,0 +1,380 @@
+//! The table of connections, and the choice of the one to close when a limit is reached. No I/O and no clock.
+//!
+//! A client is an IPv4 address or an IPv6 /64. Each client can have a limited number of connections, and so can all
+//! clients together. When a limit is reached, a new connection replaces an idle one: of the same client at its own
+//! limit, otherwise of the client with the most connections. So a flooding client loses its own connections. The
+//! connection that has been idle longest is closed first, then the read request that has waited longest. Requests that
+//! change something are never ended.
+//!
+//! # Not here
+//!
+//! The limits of a request's body (`body`), closing a connection (`server`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv6Addr};
+use std::time::Duration;
+
+use crate::api::limits;
+
+/// The client of a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Client {
+    /// An IPv4 address, or the first 64 bits of an IPv6 address.
+    Net(IpAddr),
+    /// A user of this machine, over a Unix socket.
+    User(u32),
+}
+
+impl Client {
+    /// The client for an address.
+    pub(crate) fn of(addr: IpAddr) -> Self {
+        Self::Net(match addr.to_canonical() {
+            IpAddr::V6(addr) => IpAddr::V6(Ipv6Addr::from_bits(addr.to_bits() & !u128::from(u64::MAX))),
+            addr @ IpAddr::V4(_) => addr,
+        })
+    }
+}
+
+impl std::fmt::Display for Client {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Net(addr @ IpAddr::V6(_)) => write!(f, "{addr}/64"),
+            Self::Net(addr) => addr.fmt(f),
+            Self::User(uid) => write!(f, "the user {uid}"),
+        }
+    }
+}
+
+/// The id of a connection. Newer connections have higher ids.
+pub(crate) type Id = u64;
+
+/// The activity of a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Phase {
+    /// It is new and has sent nothing.
+    New,
+    /// A part of a request's head has arrived.
+    Head,
+    /// A request is being answered that changes nothing, or whose body has not arrived yet.
+    Reading,
+    /// A request that changes something is being answered.
+    Changing,
+    /// The last request is answered, and the next one has not begun.
+    Resting,
+}
+
+/// Why a connection is ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CloseReason {
+    /// A new connection needed its place.
+    Evicted,
+    /// It did not send a complete request head in time.
+    SlowHead,
+    /// It did not read its answer.
+    SlowReader,
+    /// It sent no request for a long time.
+    Idle,
+}
+
+impl CloseReason {
+    /// The reason as a label for metrics.
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Evicted => "evicted",
+            Self::SlowHead => "slow-head",
+            Self::SlowReader => "slow-reader",
+            Self::Idle => "idle",
+        }
+    }
+}
+
+/// Why a new connection is refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RefuseReason {
+    /// The client has reached its limit, and all its connections are busy.
+    Client,
+    /// The limit for all clients is reached, and no connection may be closed for the new one.
+    Total,
+}
+
+impl RefuseReason {
+    /// The reason as a label for metrics.
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Client => "client",
+            Self::Total => "total",
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Entry {
+    client: Client,
+    phase: Phase,
+    /// The start of the phase.
+    since: Duration,
+    /// When writing to it became impossible, because the client does not read.
+    blocked: Option<Duration>,
+    /// The kernel has given up the connection.
+    given_up: bool,
+}
+
+impl Entry {
+    /// The order in which connections are closed; `None`: never.
+    fn rank(&self) -> Option<(bool, Duration)> {
+        match self.phase {
+            Phase::Changing => None,
+            Phase::Reading => Some((true, self.since)),
+            Phase::New | Phase::Head | Phase::Resting => Some((false, self.since)),
+        }
+    }
+
+    fn late(&self, now: Duration) -> Option<CloseReason> {
+        // While an answer cannot be written, the server does not read the next request. So its head is not late.
+        if let Some(since) = self.blocked {
+            return (now.saturating_sub(since) > limits::RESPONSE_TIMEOUT).then_some(CloseReason::SlowReader);
+        }
+        let (limit, ended) = match self.phase {
+            // The server itself answers 408 to a slow first request. It does not see the others, which are closed here.
+            Phase::New | Phase::Head => (limits::REQUEST_HEAD_TIMEOUT + limits::CLOSE_MARGIN, CloseReason::SlowHead),
+            Phase::Resting => (limits::KEEP_ALIVE + limits::CLOSE_MARGIN, CloseReason::Idle),
+            Phase::Reading | Phase::Changing => return None,
+        };
+        (now.saturating_sub(self.since) > limit).then_some(ended)
+    }
+}
+
+/// The connections of one listener. All times must come from the same clock.
+#[derive(Debug)]
+pub(crate) struct Table {
+    max: usize,
+    max_per_client: usize,
+    next: Id,
+    entries: BTreeMap<Id, Entry>,
+    clients: BTreeMap<Client, BTreeSet<Id>>,
+}
+
+impl Table {
+    /// Creates an empty table.
+    pub(crate) fn new(max: usize, max_per_client: usize) -> Self {
+        Self { max, max_per_client, next: 0, entries: BTreeMap::new(), clients: BTreeMap::new() }
+    }
+
+    /// The number of connections.
+    pub(crate) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Adds a new connection. Returns its id, and the connection to close for it.
+    pub(crate) fn admit(&mut self, client: Client, now: Duration) -> Result<(Id, Option<Id>), RefuseReason> {
+        let held = self.clients.get(&client).map_or(0, BTreeSet::len);
+        let instead = if held >= self.max_per_client {
+            Some(self.idlest(client).ok_or(RefuseReason::Client)?)
+        } else if self.entries.len() >= self.max {
+            let other = self.idlest_of_the_greatest(held);
+            Some(other.or_else(|| self.idlest(client)).ok_or(RefuseReason::Total)?)
+        } else {
+            None
+        };
+        if let Some(id) = instead {
+            self.remove(id);
+        }
+        let id = self.next;
+        self.next += 1;
+        self.entries.insert(id, Entry { client, phase: Phase::New, since: now, blocked: None, given_up: false });
+        self.clients.entry(client).or_default().insert(id);
+        Ok((id, instead))
+    }
+
+    /// Removes and returns a connection to close when the process has no descriptors left. It belongs to the client
+    /// with the most connections.
+    pub(crate) fn give_way(&mut self) -> Option<Id> {
+        let id = self.idlest_of_the_greatest(0)?;
+        self.remove(id);
+        Some(id)
+    }
+
+    fn idlest(&self, client: Client) -> Option<Id> {
+        let ids = self.clients.get(&client)?.iter();
+        let ranked = ids.filter_map(|id| Some((self.entries.get(id)?.rank()?, *id)));
+        ranked.min().map(|(_, id)| id)
+    }
+
+    /// The connection to close. It belongs to the client with the most connections, which must be more than `held`.
+    fn idlest_of_the_greatest(&self, held: usize) -> Option<Id> {
+        let mut clients: Vec<_> = self.clients.iter().map(|(client, ids)| (ids.len(), *client)).collect();
+        clients.sort_unstable_by(|a, b| b.cmp(a));
+        clients.into_iter().take_while(|(count, _)| *count > held).find_map(|(_, client)| self.idlest(client))
+    }
+
+    /// Sets the phase of a connection.
+    pub(crate) fn set(&mut self, id: Id, phase: Phase, now: Duration) {
+        if let Some(entry) = self.entries.get_mut(&id) {
+            entry.phase = phase;
+            entry.since = now;
+        }
+    }
+
+    /// The phase of a connection; `None`: it is closing or closed.
+    pub(crate) fn phase(&self, id: Id) -> Option<Phase> {
+        self.entries.get(&id).map(|entry| entry.phase)
+    }
+
+    /// Notes whether writing to the connection is blocked.
+    pub(crate) fn set_blocked(&mut self, id: Id, blocked: bool, now: Duration) {
+        if let Some(entry) = self.entries.get_mut(&id) {
+            if blocked {
+                entry.blocked = entry.blocked.or(Some(now));
+            } else if entry.blocked.take().is_some() {
+                entry.since = now;
+            }
+        }
+    }
+
+    /// Notes that the kernel has given up the connection after a timeout.
+    pub(crate) fn give_up(&mut self, id: Id) {
+        if let Some(entry) = self.entries.get_mut(&id) {
+            entry.given_up = entry.blocked.is_some();
+        }
+    }
+
+    /// Removes a closed connection. Returns the reason if the kernel has given it up, because that is not counted yet.
+    pub(crate) fn remove(&mut self, id: Id) -> Option<CloseReason> {
+        let entry = self.entries.remove(&id)?;
+        if let Some(ids) = self.clients.get_mut(&entry.client) {
+            ids.remove(&id);
+            if ids.is_empty() {
+                self.clients.remove(&entry.client);
+            }
+        }
+        entry.given_up.then_some(CloseReason::SlowReader)
+    }
+
+    /// Removes and returns the connections that take too long, with the reasons.
+    pub(crate) fn take_late(&mut self, now: Duration) -> Vec<(Id, CloseReason)> {
+        let late: Vec<_> = self.entries.iter().filter_map(|(id, entry)| Some((*id, entry.late(now)?))).collect();
+        for (id, _) in &late {
+            self.remove(*id);
+        }
+        late
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn client(text: &str) -> Client {
+        Client::of(text.parse().unwrap())
+    }
+
+    fn at(secs: u64) -> Duration {
+        Duration::from_secs(secs)
+    }
+
+    #[test]
+    fn a_client_is_an_address_or_a_network() {
+        assert_eq!(client("10.0.0.1"), client("::ffff:10.0.0.1"));
+        assert_ne!(client("10.0.0.1"), client("10.0.0.2"));
+        assert_eq!(client("2001:db8::1"), client("2001:db8::ffff:1"));
+        assert_ne!(client("2001:db8::1"), client("2001:db8:0:1::1"));
+        assert_eq!(client("2001:db8::1").to_string(), "2001:db8::/64");
+    }
+
+    #[test]
+    fn a_client_at_its_limit_loses_its_longest_idle_connection() {
+        let mut table = Table::new(10, 2);
+        let (first, _) = table.admit(client("10.0.0.1"), at(0)).unwrap();
+        let (second, _) = table.admit(client("10.0.0.1"), at(1)).unwrap();
+        table.set(first, Phase::Resting, at(2));
+        let (third, instead) = table.admit(client("10.0.0.1"), at(3)).unwrap();
+        assert_eq!(instead, Some(second));
+        table.set(third, Phase::Changing, at(3));
+        table.set(first, Phase::Reading, at(4));
+        assert_eq!(table.admit(client("10.0.0.1"), at(5)).unwrap().1, Some(first), "a read gives way to a newcomer");
+        assert_eq!(table.len(), 2);
+    }
+
+    #[test]
+    fn a_connection_with_a_change_is_never_evicted() {
+        let mut table = Table::new(2, 1);
+        let (id, _) = table.admit(client("10.0.0.1"), at(0)).unwrap();
+        table.set(id, Phase::Changing, at(0));
+        assert_eq!(table.admit(client("10.0.0.1"), at(1)), Err(RefuseReason::Client));
+        let (other, _) = table.admit(client("10.0.0.2"), at(1)).unwrap();
+        table.set(other, Phase::Changing, at(1));
+        assert_eq!(table.admit(client("10.0.0.3"), at(1)), Err(RefuseReason::Total));
+        table.remove(id);
+        assert!(table.admit(client("10.0.0.1"), at(2)).is_ok());
+    }
+
+    #[test]
+    fn the_largest_client_loses_a_connection_at_the_global_limit() {
+        let mut table = Table::new(6, 4);
+        for n in 0..4 {
+            table.admit(client("10.0.0.1"), at(n)).unwrap();
+        }
+        for _ in 0..2 {
+            table.admit(client("10.0.0.2"), at(4)).unwrap();
+        }
+        assert_eq!(table.admit(client("10.0.0.3"), at(5)).unwrap().1, Some(0), "the oldest of the greatest");
+        assert_eq!(table.admit(client("10.0.0.3"), at(6)).unwrap().1, Some(1));
+        assert_eq!(table.admit(client("10.0.0.3"), at(7)).unwrap().1, Some(6), "nobody holds more: its own");
+        assert_eq!(table.len(), 6);
+        assert!(table.give_way().is_some());
+        assert_eq!(table.len(), 5);
+    }
+
+    #[test]
+    fn a_slow_connection_is_closed() {
+        let mut table = Table::new(10, 10);
+        let ids: Vec<Id> = (0..5).map(|_| table.admit(client("10.0.0.1"), at(0)).unwrap().0).collect();
+        table.set(ids[1], Phase::Reading, at(0));
+        table.set(ids[2], Phase::Resting, at(0));
+        table.set(ids[3], Phase::Resting, at(0));
+        table.set_blocked(ids[3], true, at(0));
+        table.set(ids[3], Phase::Head, at(1));
+        table.set(ids[4], Phase::Head, at(5));
+        assert_eq!(table.take_late(at(5)), []);
+        assert_eq!(table.take_late(at(8)), [(ids[0], CloseReason::SlowHead)]);
+        assert_eq!(table.take_late(at(12)), [(ids[4], CloseReason::SlowHead)]);
+        table.set(ids[2], Phase::Resting, at(30));
+        table.set_blocked(ids[3], true, at(30));
+        assert_eq!(
+            table.take_late(at(61)),
+            [(ids[3], CloseReason::SlowReader)],
+            "asked again, it is blocked since the first"
+        );
+        assert_eq!(table.take_late(at(92)), [(ids[2], CloseReason::Idle)]);
+        assert_eq!(table.take_late(at(9999)), [], "an answer takes as long as it takes");
+        assert_eq!(table.len(), 1);
+    }
+    #[test]
+    fn a_client_that_the_kernel_gives_up_was_a_slow_reader_if_an_answer_waited() {
+        let mut table = Table::new(10, 10);
+        let (waits, _) = table.admit(client("10.0.0.1"), at(0)).unwrap();
+        let (rests, _) = table.admit(client("10.0.0.1"), at(0)).unwrap();
+        let (reads_again, _) = table.admit(client("10.0.0.1"), at(0)).unwrap();
+        table.set_blocked(waits, true, at(1));
+        table.set_blocked(reads_again, true, at(1));
+        table.set_blocked(reads_again, false, at(2));
+        for id in [waits, rests, reads_again] {
+            table.give_up(id);
+        }
+        assert_eq!(table.remove(waits), Some(CloseReason::SlowReader));
+        assert_eq!((table.remove(rests), table.remove(reads_again)), (None, None));
+        assert_eq!(table.remove(waits), None, "once");
+    }
+
+    #[test]
+    fn a_head_is_not_late_while_an_answer_before_it_waits() {
+        let mut table = Table::new(10, 10);
+        let (id, _) = table.admit(client("10.0.0.1"), at(0)).unwrap();
+        table.set(id, Phase::Head, at(1));
+        table.set_blocked(id, true, at(1));
+        assert_eq!(table.take_late(at(40)), []);
+        table.set_blocked(id, false, at(40));
+        assert_eq!(table.take_late(at(44)), [], "its time begins now");
+        assert_eq!(table.take_late(at(50)), [(id, CloseReason::SlowHead)]);
+    }
+}

@@ -1,0 +1,188 @@
+//! Streams of logs and events. They ask the current leader for one piece after the other, so a stream survives a change
+//! of the leader.
+
+mod events;
+mod log;
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use actix_web::HttpRequest;
+use actix_web::http::header::ACCEPT;
+use bytes::Bytes;
+use futures_util::Stream;
+use tokio_util::sync::CancellationToken;
+
+use super::forward;
+use super::stream::Busy;
+use crate::agent::handle::{ApiRequest, ApiResponse, Handle};
+use crate::api::handlers::answer::Answer;
+use crate::api::handlers::events::PATH as EVENTS_PATH;
+use crate::api::handlers::runs;
+use crate::api::{ApiContext, FollowerRequests, limits};
+use crate::clock;
+
+/// The source of a stream.
+pub(crate) trait Source {
+    /// The request for the next piece.
+    fn target(&self) -> String;
+    /// Whether the stream consists of server-sent events.
+    fn is_events(&self) -> bool;
+    /// Processes a piece. `Err`: it is not valid.
+    fn take(&mut self, body: &[u8], out: &mut StreamOutput) -> Result<(), serde_json::Error>;
+    /// The request for a piece failed. `silent` is the time since the last piece.
+    fn handle_refusal(&mut self, response: &ApiResponse, silent: Duration, out: &mut StreamOutput);
+    /// This agent is stopping.
+    fn stop(&mut self, out: &mut StreamOutput);
+}
+
+/// The chunks to send, and the pause before the next request.
+#[derive(Debug)]
+pub(crate) struct StreamOutput {
+    pub(crate) chunks: VecDeque<Bytes>,
+    pub(crate) pause: Duration,
+    pub(crate) is_over: bool,
+}
+
+impl StreamOutput {
+    /// Doubles the pause after a request without news.
+    pub(crate) fn back_off(&mut self) {
+        self.pause = (self.pause * 2).clamp(limits::STREAM_PAUSE, limits::STREAM_PAUSE_MAX);
+    }
+}
+
+/// A server-sent event. Its data is one line, because JSON escapes line breaks.
+pub(crate) fn event(kind: &str, id: Option<&str>, body: &impl serde::Serialize) -> Bytes {
+    let id = id.map_or_else(String::new, |id| format!("id: {id}\n"));
+    let body = serde_json::to_string(body).unwrap_or_default();
+    Bytes::from(format!("event: {kind}\n{id}data: {body}\n\n"))
+}
+
+/// Answers a request for a stream with the head of the answer and the open stream, which has the first piece. `None`:
+/// it is not a stream.
+pub(crate) async fn begin(
+    request: &HttpRequest,
+    context: &ApiContext,
+    asked: &ApiRequest,
+) -> Option<(Answer, Option<OpenStream>)> {
+    let header = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok());
+    let (path, query) = asked.target.split_once('?').unwrap_or((&asked.target, ""));
+    let last = header("last-event-id");
+    let source: Box<dyn Source> = if runs::log_of(path).is_some() {
+        Box::new(log::Log::new(path, query, header(ACCEPT.as_str()).unwrap_or_default(), last)?)
+    } else if path == EVENTS_PATH {
+        Box::new(events::Events::new(query, last)?)
+    } else {
+        return None;
+    };
+    let (handle, mode, shutdown) = (context.handle.clone(), context.follower_requests, context.shutdown.clone());
+    let now = clock::now().mono;
+    let out = StreamOutput { chunks: VecDeque::new(), pause: limits::STREAM_PAUSE, is_over: false };
+    // The requests for pieces have no body.
+    let request = ApiRequest { body: Vec::new(), ..asked.clone() };
+    let mut rest =
+        OpenStream { handle, mode, request, source, out, last_sent: now, last_received: now, shutdown, busy: None };
+    let mut answer = rest.ask().await;
+    if answer.response.status != 200 {
+        return Some((answer, None));
+    }
+    if rest.source.is_events() {
+        rest.out.chunks.push_back(Bytes::from_static(b"retry: 1000\n\n"));
+    }
+    rest.source.take(&answer.response.body, &mut rest.out).ok()?;
+    let media = if rest.source.is_events() { "text/event-stream" } else { "text/plain; charset=utf-8" };
+    media.clone_into(&mut answer.response.content_type);
+    answer.response.body.clear();
+    Some((answer, Some(rest)))
+}
+
+/// An open stream.
+pub(crate) struct OpenStream {
+    handle: Handle,
+    mode: FollowerRequests,
+    /// The original request. The caller is checked again for every piece.
+    request: ApiRequest,
+    source: Box<dyn Source>,
+    out: StreamOutput,
+    /// When the client last received data.
+    last_sent: Duration,
+    /// When a piece last arrived.
+    last_received: Duration,
+    shutdown: CancellationToken,
+    busy: Option<Busy>,
+}
+
+impl std::fmt::Debug for OpenStream {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Rest").field("target", &self.source.target()).finish_non_exhaustive()
+    }
+}
+
+impl OpenStream {
+    /// The body of the answer. The connection counts as busy while it exists.
+    pub(crate) fn into_stream(mut self, busy: Option<Busy>) -> impl Stream<Item = Result<Bytes, actix_web::Error>> {
+        self.busy = busy;
+        futures_util::stream::unfold(self, async |mut rest| {
+            let chunk = rest.next_chunk().await?;
+            Some((Ok(chunk), rest))
+        })
+    }
+
+    async fn next_chunk(&mut self) -> Option<Bytes> {
+        loop {
+            if let Some(chunk) = self.out.chunks.pop_front() {
+                self.last_sent = clock::now().mono;
+                return Some(chunk);
+            }
+            if self.out.is_over {
+                return None;
+            }
+            let (stops, pause) = (self.shutdown.clone(), self.out.pause);
+            let look = async {
+                tokio::time::sleep(pause).await;
+                self.fetch_next().await;
+            };
+            let stopped = tokio::select! {
+                () = look => false,
+                () = stops.cancelled() => true,
+            };
+            if stopped {
+                self.source.stop(&mut self.out);
+                self.out.is_over = true;
+                continue;
+            }
+            if self.source.is_events() && clock::now().mono.saturating_sub(self.last_sent) >= limits::STREAM_KEEPALIVE {
+                self.out.chunks.push_back(Bytes::from_static(b": still here\n\n"));
+            }
+        }
+    }
+
+    async fn ask(&self) -> Answer {
+        let target = self.source.target();
+        forward::resolve(&self.handle, self.mode, ApiRequest { target, ..self.request.clone() }).await
+    }
+
+    /// Requests the next piece.
+    async fn fetch_next(&mut self) {
+        let response = self.ask().await.response;
+        let now = clock::now().mono;
+        if response.status == 200 && self.source.take(&response.body, &mut self.out).is_ok() {
+            self.last_received = now;
+        } else {
+            self.source.handle_refusal(&response, now.saturating_sub(self.last_received), &mut self.out);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_event_is_one_line_of_data() {
+        let text = event("log", Some("3"), &json!({"offset": 0, "text": "a\nb"}));
+        assert_eq!(&text[..], b"event: log\nid: 3\ndata: {\"offset\":0,\"text\":\"a\\nb\"}\n\n");
+    }
+}

@@ -1,0 +1,123 @@
+//! The events of the cluster as server-sent events.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::{Source, StreamOutput, event};
+use crate::agent::handle::ApiResponse;
+use crate::api::bodies::{EventBody, EventsBody, Failure};
+use crate::api::handlers::events::PATH;
+use crate::api::handlers::query::form_pairs;
+use crate::api::handlers::time::rfc3339;
+use crate::api::limits;
+
+/// A stream of events.
+#[derive(Debug)]
+pub(super) struct Events {
+    /// The parameters `task` and `kind`, unchanged.
+    filter: String,
+    after: Option<String>,
+    /// The client was told that there is no leader.
+    is_lost: bool,
+}
+
+impl Events {
+    /// `None`: the client wants a single answer in JSON.
+    pub(super) fn new(query: &str, last: Option<&str>) -> Option<Self> {
+        let pairs = form_pairs(query);
+        let of = |name: &str| pairs.iter().find(|(key, _)| key == name).map(|(_, value)| value.clone());
+        if of("format").is_some_and(|format| format == "json") {
+            return None;
+        }
+        let is_filter = |part: &&str| part.starts_with("task=") || part.starts_with("kind=");
+        let filter: String = query.split('&').filter(is_filter).flat_map(|part| ["&", part]).collect();
+        let is_event_id =
+            |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
+        let last = last.map(|last| last.trim().to_owned()).filter(|last| is_event_id(last));
+        Some(Self { filter, after: last.or_else(|| of("after").filter(|after| is_event_id(after))), is_lost: false })
+    }
+}
+
+impl Source for Events {
+    fn target(&self) -> String {
+        let after = self.after.as_ref().map_or_else(String::new, |after| format!("&after={after}"));
+        format!("{PATH}?format=json{}{after}", self.filter)
+    }
+
+    fn is_events(&self) -> bool {
+        true
+    }
+
+    fn take(&mut self, body: &[u8], out: &mut StreamOutput) -> Result<(), serde_json::Error> {
+        let EventsBody { events, gap, next, .. } = serde_json::from_slice(body)?;
+        self.is_lost = false;
+        if gap {
+            out.chunks.push_back(event("gap", None, &serde_json::json!({"after": self.after})));
+        }
+        let last = events.last().and_then(|event| event.id.clone());
+        for shown in &events {
+            out.chunks.push_back(event(&shown.kind, shown.id.as_deref(), shown));
+        }
+        // Send the position even without events, so that the client can continue from there.
+        if last.as_ref() != Some(&next) && self.after.as_ref() != Some(&next) {
+            out.chunks.push_back(Bytes::from(format!("id: {next}\n\n")));
+        }
+        if self.after.replace(next.clone()) == Some(next) {
+            out.back_off();
+        } else {
+            out.pause = limits::STREAM_PAUSE;
+        }
+        Ok(())
+    }
+
+    fn handle_refusal(&mut self, response: &ApiResponse, _: Duration, out: &mut StreamOutput) {
+        if response.status < 500 {
+            let may_not = matches!(response.status, 401 | 403);
+            let why = if may_not { "the caller no longer has permission" } else { "another agent leads now: ask it" };
+            out.chunks.push_back(event("end", None, &serde_json::json!({"why": why})));
+            out.is_over = true;
+            return;
+        }
+        out.back_off();
+        if !std::mem::replace(&mut self.is_lost, true) {
+            let error: Option<Failure> = serde_json::from_slice(&response.body).ok();
+            let at = rfc3339(crate::clock::utc());
+            let (kind, what) = ("leadership".to_owned(), "lost".to_owned());
+            let lost = EventBody { kind, what, at, why: error.map(|it| it.error.message), ..EventBody::default() };
+            out.chunks.push_back(event(&lost.kind, None, &lost));
+        }
+    }
+
+    fn stop(&mut self, out: &mut StreamOutput) {
+        out.chunks.push_back(event("end", None, &serde_json::json!({"why": "this agent is stopping: ask again"})));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stream_goes_on_where_the_client_was() {
+        let events = Events::new("kind=run&after=1-2&x=y&task=a%20b", Some("7-12")).unwrap();
+        assert_eq!(events.target(), "/v1/events?format=json&kind=run&task=a%20b&after=7-12");
+        assert_eq!(Events::new("after=1-2", Some("x&y")).unwrap().target(), "/v1/events?format=json&after=1-2");
+        assert!(Events::new("format=json", None).is_none());
+        let mut out = StreamOutput { chunks: std::collections::VecDeque::new(), pause: Duration::ZERO, is_over: false };
+        let mut events = Events::new("", None).unwrap();
+        let body = br#"{"events":[],"gap":false,"next":"7-3","request_id":"r"}"#;
+        events.take(body, &mut out).unwrap();
+        assert_eq!(
+            (events.target(), &out.chunks[0][..]),
+            ("/v1/events?format=json&after=7-3".to_owned(), &b"id: 7-3\n\n"[..])
+        );
+        events.take(body, &mut out).unwrap();
+        assert_eq!(out.chunks.len(), 1, "it is there already");
+        let refused = ApiResponse { status: 503, content_type: String::new(), body: Vec::new() };
+        events.handle_refusal(&refused, Duration::ZERO, &mut out);
+        events.handle_refusal(&refused, Duration::ZERO, &mut out);
+        assert_eq!(out.chunks.len(), 2, "that nobody leads is told once");
+        assert!(out.chunks[1].starts_with(b"event: leadership\ndata: ") && !out.is_over);
+    }
+}

@@ -1,0 +1,166 @@
+//! The log of a run, as text or as server-sent events.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde_json::json;
+
+use super::{Source, StreamOutput, event};
+use crate::agent::handle::ApiResponse;
+use crate::api::bodies::LogPiece;
+use crate::api::handlers::query::form_pairs;
+use crate::api::limits;
+
+/// The parameters of a log stream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct LogQuery {
+    /// As server-sent events.
+    events: bool,
+    /// Continue to the end of the run.
+    follow: bool,
+    /// Start at this byte.
+    offset: u64,
+}
+
+impl LogQuery {
+    /// `None`: the client wants a single piece in JSON, or the parameters are invalid.
+    fn of(query: &str, accept: &str, last: Option<&str>) -> Option<Self> {
+        let mut wanted = Self { events: accept.contains("text/event-stream"), follow: false, offset: 0 };
+        for (key, value) in form_pairs(query) {
+            match key.as_str() {
+                "format" if value == "json" => return None,
+                "follow" => wanted.follow = matches!(value.as_str(), "" | "true" | "1"),
+                "offset" => wanted.offset = value.parse().ok()?,
+                _ => {}
+            }
+        }
+        // A client that reconnects sends its last position.
+        if let Some(last) = last.and_then(|last| last.trim().parse().ok()) {
+            wanted.offset = last;
+        }
+        Some(wanted)
+    }
+}
+
+/// The stream of a log.
+#[derive(Debug)]
+pub(super) struct Log {
+    path: String,
+    wanted: LogQuery,
+    next: u64,
+    /// The end of the text at the first request: without `follow`, the stream ends there.
+    until: Option<u64>,
+    /// The end of the log was lost together with its executor.
+    is_cut: bool,
+}
+
+impl Log {
+    /// `None`: the client does not want a stream.
+    pub(super) fn new(path: &str, query: &str, accept: &str, last: Option<&str>) -> Option<Self> {
+        let wanted = LogQuery::of(query, accept, last)?;
+        Some(Self { path: path.to_owned(), wanted, next: wanted.offset, until: None, is_cut: false })
+    }
+
+    /// Ends the stream. `why`: the reason, if the log is not complete.
+    fn end(&self, why: Option<&str>, out: &mut StreamOutput) {
+        out.is_over = true;
+        if self.wanted.events {
+            out.chunks.push_back(event("end", None, &json!({"why": why})));
+        } else if let Some(why) = why {
+            out.chunks.push_back(Bytes::from(format!("\n[... the log breaks off here: {why} ...]\n")));
+        }
+    }
+
+    /// The client has more of the log than the cluster has stored, because the leader was lost.
+    fn lost(&self, bytes: u64) -> Bytes {
+        if self.wanted.events {
+            return event("lost", None, &json!({"bytes": bytes}));
+        }
+        Bytes::from(format!(
+            "\n[... the agent that ran it was lost: the last {bytes} bytes above are not stored ...]\n"
+        ))
+    }
+
+    fn left_out(&self, bytes: u64) -> Bytes {
+        if self.wanted.events {
+            return event("left-out", None, &json!({"bytes": bytes}));
+        }
+        Bytes::from(format!("\n[... {bytes} bytes are left out here: the log was larger than runs.max_size ...]\n"))
+    }
+}
+
+impl Source for Log {
+    fn target(&self) -> String {
+        format!("{}?format=json&offset={}", self.path, self.next)
+    }
+
+    fn is_events(&self) -> bool {
+        self.wanted.events
+    }
+
+    fn take(&mut self, body: &[u8], out: &mut StreamOutput) -> Result<(), serde_json::Error> {
+        let piece: LogPiece = serde_json::from_slice(body)?;
+        if piece.bytes < self.next && !std::mem::replace(&mut self.is_cut, true) {
+            out.chunks.push_back(self.lost(self.next - piece.bytes));
+        }
+        self.next = piece.next;
+        let until = *self.until.get_or_insert(piece.bytes);
+        if piece.left_out > 0 {
+            out.chunks.push_back(self.left_out(piece.left_out));
+        }
+        let length = piece.text.len();
+        if length > 0 {
+            out.chunks.push_back(if self.wanted.events {
+                let body = json!({"offset": piece.offset, "text": piece.text});
+                event("log", Some(&piece.next.to_string()), &body)
+            } else {
+                Bytes::from(piece.text)
+            });
+        }
+        if piece.over || !self.wanted.follow && (length == 0 || piece.next >= until) {
+            self.end(None, out);
+        } else if length == 0 {
+            out.back_off();
+        } else {
+            // A full piece may have a successor already. Otherwise wait a moment for new output.
+            out.pause = if self.wanted.follow && length < 4096 { limits::STREAM_PAUSE } else { Duration::ZERO };
+        }
+        Ok(())
+    }
+
+    fn handle_refusal(&mut self, response: &ApiResponse, silent: Duration, out: &mut StreamOutput) {
+        match response.status {
+            // There is no leader, or a new one. The next leader has the stored part of the log, or at least writes how
+            // the run ended.
+            404 | 500.. if silent < limits::LOG_LEADER_TIMEOUT => out.pause = limits::STREAM_PAUSE_MAX,
+            500.. => self.end(Some("there is no leader to provide the rest"), out),
+            404 => {
+                self.end(Some("the agent that executed the run is lost, and its part of the log was not stored"), out);
+            }
+            401 | 403 => self.end(Some("the caller no longer has permission"), out),
+            _ => self.end(Some("another agent leads now: ask it"), out),
+        }
+    }
+
+    fn stop(&mut self, out: &mut StreamOutput) {
+        self.end(Some("this agent is stopping: ask again"), out);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn options_are_read_from_the_query_and_the_headers() {
+        let of = |query: &str, accept: &str, last| LogQuery::of(query, accept, last);
+        let plain = LogQuery { events: false, follow: false, offset: 0 };
+        assert_eq!(of("", "*/*", None), Some(plain));
+        assert_eq!(of("follow&offset=7", "*/*", None), Some(LogQuery { follow: true, offset: 7, ..plain }));
+        assert_eq!(of("follow=false", "", None), Some(plain));
+        let events = LogQuery { events: true, follow: true, offset: 9 };
+        assert_eq!(of("follow=true&offset=7", "text/event-stream", Some("9")), Some(events));
+        assert_eq!(of("format=json&offset=7", "", None), None);
+        assert_eq!(of("offset=x", "", None), None, "it is told so");
+    }
+}
