@@ -1,17 +1,16 @@
 //! The HTTP API of an agent. It reads and asks the agent through the [`Handle`] only.
 //!
-//! `routes` distinguishes three kinds of requests (besides the files of the web page, `ui`):
+//! - `server` accepts connections, checks the caller, forwards requests to the leader and writes the audit trail;
+//! - `routes` has the table of all routes, and parses a request into an operation;
+//! - `handlers` answer the operations;
+//! - [`bodies`] are the types of requests and answers;
+//! - `ui` is the web page.
 //!
-//! - *views* of the cluster: every agent answers from what it sees;
-//! - requests about *what the cluster agreed on* (tasks, runs, Terraform state, tokens, keys): only the leader answers,
-//!   through [`answer()`]; a follower forwards them (`forward`);
-//! - *commands to this very agent* (leave, reload).
-//!
-//! A forwarded request arrives at the leader over a control connection as [`Forwarded`] and is answered by the same
-//! [`answer()`]. So one function defines the meaning of a task request.
+//! A forwarded request arrives at the leader over a control connection as [`Forwarded`]. It is parsed with the same table,
+//! and answered by the same handler as a request of the leader's own clients.
 //!
 //! The server has its own thread: a slow or hostile client costs a socket and some memory, but no time of the gossip
-//! thread. `limits` has the limits per client; `connections` decides who can connect.
+//! thread. `limits` has the limits per client; `server::connections` decides who can connect.
 //!
 //! # Not here
 //!
@@ -34,10 +33,10 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::bodies as reply;
 pub use self::fuzzing::request as fuzz_request;
-pub use self::handlers::state::answer as answer_state;
 pub use self::limits::Limits;
 pub use self::server::backend::{RunListener, serve_runs};
 use self::server::forward::serve_forwarded;
+pub use self::server::leader::answer_state;
 pub use self::server::listen::Addr;
 use self::server::listen::Listener;
 use self::server::{guard, respond};
@@ -138,7 +137,7 @@ impl Server {
 
 /// The context that all handlers share.
 #[derive(Debug, Clone)]
-struct ApiContext {
+pub(crate) struct ApiContext {
     handle: Handle,
     follower_requests: FollowerRequests,
     guard: guard::Guard,

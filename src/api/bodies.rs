@@ -1,4 +1,5 @@
-//! The bodies of answers. The server writes and the command line reads the same types.
+//! The bodies of requests and answers. The server and the command line use the same types, and `openapi.json` is generated
+//! from them, with their comments. A type with `schemars(inline)` has no name there.
 //!
 //! Other programs use [`Cluster`] and [`TaskStatus`], so their fields and the order of these never change. Data for our
 //! own command line is in [`Details`] and [`ClusterTaskBody`], on separate paths.
@@ -10,26 +11,36 @@ use serde::{Deserialize, Serialize};
 
 mod access;
 mod executors;
+mod health;
 mod inputs;
 mod keyring;
 mod leadership;
 mod plans;
 mod runs;
+mod tasks;
 
-pub use self::access::{AccessBody, TokenBody, TokenMade, TokenRevoked, TokenRole, TokenSelf, TokenText, Tokens};
+pub use self::access::{
+    AccessBody, TokenBody, TokenMade, TokenRevoked, TokenRole, TokenSelf, TokenText, TokenWanted, Tokens,
+};
 pub use self::executors::{DrainWanted, Drained, ExecutorBody, Executors};
+pub use self::health::{Check, Health, Liveness, Readiness, Reason};
 pub use self::inputs::InputsBody;
-pub use self::keyring::{Keyring, KeyringChanged, KeyringKey, KeyringMember};
+pub use self::keyring::{Keyring, KeyringChanged, KeyringKey, KeyringMember, NamedKey};
 pub use self::leadership::{LeadershipBody, MemberHealthBody, WitnessBody};
-pub use self::plans::{DriftBody, DriftSeen, PlanBody, PlanDecision, PlanSummary, PlanText};
+pub use self::plans::{DriftBody, DriftSeen, PlanBody, PlanDecided, PlanDecision, PlanSummary, PlanText};
 pub use self::runs::{
     ChangedInputsBody, EventBody, EventsBody, InputChanged, LogBody, LogPiece, RunBody, RunText, Runs,
+};
+pub use self::tasks::{
+    AffectedRuns, Cancelled, CurrentRun, Deleted, PatchResponse, Queued, TaskObject, TaskResponse, TasksResponse,
+    TrialPlan,
 };
 pub use crate::roster::Differs;
 use crate::state::Summary;
 
 /// `GET /v1/status/cluster`; with `details`, `GET /v1/cluster`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "ClusterStatus"))]
 pub struct Cluster {
     /// `cluster { name }`.
     pub cluster_name: String,
@@ -60,6 +71,7 @@ pub struct Cluster {
 
 /// One member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Member {
     /// Name.
     pub id: String,
@@ -73,6 +85,7 @@ pub struct Member {
     /// It holds a live lease, as far as the answering agent knows.
     pub leader: bool,
     /// `alive`, `suspect`, `down` or `left`.
+    #[cfg_attr(test, schemars(extend("enum" = ["alive", "suspect", "down", "left"])))]
     pub state: String,
     /// It is a voter.
     pub voter: bool,
@@ -85,9 +98,11 @@ pub struct Member {
     /// Its software version; empty: unknown.
     pub version: String,
     /// RFC 3339 in UTC with milliseconds; null when not known.
+    #[cfg_attr(test, schemars(extend("format" = "date-time")))]
     pub state_since: Option<String>,
     /// `witness`: it votes, but never leads or runs tasks. Absent: an ordinary agent.
     #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[cfg_attr(test, schemars(extend("enum" = ["witness"])))]
     pub role: String,
 }
 
@@ -100,6 +115,7 @@ impl Member {
 
 /// Whether there are enough voters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 pub struct Quorum {
     /// `quorum` or `alive`.
     pub mode: String,
@@ -115,6 +131,7 @@ pub struct Quorum {
 
 /// Further data of the answering agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 pub struct Details {
     /// False: a single agent without a `gossip` block.
     pub high_availability: bool,
@@ -123,13 +140,15 @@ pub struct Details {
     /// The answering agent leads.
     pub leading: bool,
     /// RFC 3339 in UTC with milliseconds.
+    #[cfg_attr(test, schemars(extend("format" = "date-time")))]
     pub leader_since: Option<String>,
     /// Why it leads.
     pub leader_why: String,
     /// The remaining lease of the answering agent in milliseconds; null: it does not lead.
     #[serde(default)]
     pub lease_left_ms: Option<u64>,
-    /// Past leaders since the answering agent started, oldest first.
+    /// Past leaders, oldest first: the newest 100 since the answering agent started; with `full=true` also the stored list
+    /// of the newest 64 epochs.
     #[serde(default)]
     pub leaderships: Vec<LeadershipBody>,
     /// With `full=true`: `leaderships` also has the past leaders that are stored on a majority.
@@ -156,10 +175,12 @@ pub struct Details {
 
 /// One task at `GET /v1/status/tasks`: CTS's fields, no others.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TaskStatus {
     /// Name.
     pub task_name: String,
     /// The status, as in CTS.
+    #[cfg_attr(test, schemars(extend("enum" = ["successful", "errored", "critical", "unknown"])))]
     pub status: String,
     /// Whether it may run.
     pub enabled: bool,
@@ -176,14 +197,18 @@ pub struct TaskStatus {
 
 /// One run in CTS's words.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Event {
     /// UUID.
+    #[cfg_attr(test, schemars(extend("format" = "uuid")))]
     pub id: String,
     /// Whether it ended well.
     pub success: bool,
     /// RFC 3339 with nanoseconds and offset.
+    #[cfg_attr(test, schemars(extend("format" = "date-time")))]
     pub start_time: String,
     /// The end, in the same format.
+    #[cfg_attr(test, schemars(extend("format" = "date-time")))]
     pub end_time: String,
     /// The task.
     pub task_name: String,
@@ -195,6 +220,7 @@ pub struct Event {
 
 /// A text in an object.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 pub struct Message {
     /// The text.
     pub message: String,
@@ -202,6 +228,7 @@ pub struct Message {
 
 /// A task's configuration in an event, as in CTS.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 pub struct EventConfig {
     /// Provider ids.
     pub providers: Vec<String>,
@@ -213,6 +240,7 @@ pub struct EventConfig {
 
 /// `GET /v1/status`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "OverallStatus"))]
 pub struct Overall {
     /// The counts.
     pub task_summary: TaskSummary,
@@ -220,6 +248,7 @@ pub struct Overall {
 
 /// Counts of tasks. Both maps always have all their keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 pub struct TaskSummary {
     /// By status.
     pub status: StatusCounts,
@@ -229,6 +258,7 @@ pub struct TaskSummary {
 
 /// Counts by status.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline, extend("additionalProperties" = {"type": "integer"})))]
 pub struct StatusCounts {
     /// The newest run succeeded.
     pub successful: usize,
@@ -242,6 +272,7 @@ pub struct StatusCounts {
 
 /// Counts by whether enabled.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline, extend("additionalProperties" = {"type": "integer"})))]
 pub struct EnabledCounts {
     /// Enabled.
     #[serde(rename = "true")]
@@ -253,16 +284,19 @@ pub struct EnabledCounts {
 
 /// `GET /v1/cluster/tasks`: the tasks with what they do now, for our own command line.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ClusterTasksBody {
     /// The agent that answered: the leader.
     pub answered_by: String,
     /// The time until which this was known to be current, RFC 3339; absent: the leader answered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(extend("format" = "date-time")))]
     pub stale_since: Option<String>,
     /// In order of configuration.
     pub tasks: Vec<ClusterTaskBody>,
     /// Agents whose files define tasks differently from the leader's: agent to task to how.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[cfg_attr(test, schemars(with = "BTreeMap<String, BTreeMap<String, String>>"))]
     pub differences: BTreeMap<String, BTreeMap<String, Differs>>,
     /// The state of Consul; absent if no task uses it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -275,6 +309,7 @@ pub struct ClusterTasksBody {
     pub deleted: Vec<String>,
     /// Ids of trial runs: an inspection, or the first run of a task that is being created.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(test, schemars(extend("items" = {"type": "string", "format": "uuid"})))]
     pub trials: Vec<String>,
     /// Id of the request.
     pub request_id: String,
@@ -282,6 +317,7 @@ pub struct ClusterTasksBody {
 
 /// The state of Consul.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 pub struct ConsulBody {
     /// As configured.
     pub address: String,
@@ -295,6 +331,7 @@ pub struct ConsulBody {
 
 /// Queries that cannot be read for the same reason.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 pub struct ConsulFaultBody {
     /// The reason as text.
     pub error: String,
@@ -306,16 +343,19 @@ pub struct ConsulFaultBody {
 
 /// One task with what it does now.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ClusterTaskBody {
     /// Name.
     pub name: String,
     /// The status, as in CTS.
+    #[cfg_attr(test, schemars(extend("enum" = ["successful", "errored", "critical", "unknown"])))]
     pub status: String,
     /// Whether it may run.
     pub enabled: bool,
     /// Its activity.
     pub activity: Activity,
     /// The next scheduled moment, RFC 3339.
+    #[cfg_attr(test, schemars(extend("format" = "date-time")))]
     pub next_run: Option<String>,
     /// The module or the command.
     pub source: String,
@@ -348,17 +388,20 @@ pub struct ClusterTaskBody {
 
 /// The last change of a task at run time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 pub struct TaskChange {
     /// `created`, `enabled` or `disabled`.
     pub what: String,
     /// The author of the change.
     pub by: String,
     /// RFC 3339 in UTC.
+    #[cfg_attr(test, schemars(extend("format" = "date-time")))]
     pub at: String,
 }
 
 /// The progress of a Terraform run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 pub struct Progress {
     /// `init`, `apply` and the like.
     pub step: String,
@@ -370,14 +413,18 @@ pub struct Progress {
 
 /// The activity of a task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 pub struct Activity {
     /// `idle`, `buffering`, `running`, `retrying` or `waiting`.
+    #[cfg_attr(test, schemars(extend("enum" = ["idle", "buffering", "running", "retrying", "waiting"])))]
     pub state: String,
     /// `running`: since when.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(extend("format" = "date-time")))]
     pub since: Option<String>,
     /// `buffering`, `retrying`: until when.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(extend("format" = "date-time")))]
     pub until: Option<String>,
     /// `running`: the progress, for a module.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -389,17 +436,22 @@ pub struct Activity {
 
 /// A run with data that CTS does not have.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ActiveRunBody {
     /// UUID.
+    #[cfg_attr(test, schemars(extend("format" = "uuid")))]
     pub id: String,
     /// Whether it ended well.
     pub success: bool,
     /// `success`, `failure`, `cancelled`, `timed-out`, `planned` or `interrupted`.
     #[serde(default)]
+    #[cfg_attr(test, schemars(extend("enum" = ["success", "failure", "cancelled", "timed-out", "planned", "interrupted"])))]
     pub outcome: String,
     /// RFC 3339.
+    #[cfg_attr(test, schemars(extend("format" = "date-time")))]
     pub start_time: String,
     /// The end, in the same format.
+    #[cfg_attr(test, schemars(extend("format" = "date-time")))]
     pub end_time: String,
     /// Why it failed.
     pub error: Option<String>,
@@ -420,6 +472,7 @@ pub struct ActiveRunBody {
 
 /// `POST /v1/cluster/step-down`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SteppedDown {
     /// The old leader.
     pub former: String,
@@ -431,6 +484,7 @@ pub struct SteppedDown {
 
 /// `POST /v1/cluster/reload`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Reloaded {
     /// The agent that reloaded its files.
     pub agent: String,
@@ -445,6 +499,7 @@ pub struct Reloaded {
     /// In the files, but deleted at run time.
     pub still_deleted: Vec<String>,
     /// Follower: how its files differ from the leader's.
+    #[cfg_attr(test, schemars(with = "BTreeMap<String, String>"))]
     pub differs: BTreeMap<String, Differs>,
     /// Settings that need a restart.
     pub needs_restart: Vec<String>,
@@ -454,6 +509,7 @@ pub struct Reloaded {
 
 /// `POST /v1/cluster/leave`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Left {
     /// The agent that left.
     pub left: String,
@@ -463,11 +519,12 @@ pub struct Left {
 
 /// An error in either shape.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Error"))]
 pub struct Failure {
     /// The text.
     pub error: Message,
     /// Id of the request; not in all answers.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_id: Option<String>,
 }
 
@@ -476,8 +533,10 @@ pub type TaskStatuses = BTreeMap<String, TaskStatus>;
 
 /// `GET /v1/cluster/state`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct States {
     /// Sorted by task.
+    #[cfg_attr(test, schemars(schema_with = "state_summaries"))]
     pub states: Vec<Summary>,
     /// Id of the request.
     pub request_id: String,
@@ -485,16 +544,31 @@ pub struct States {
 
 /// `GET /v1/cluster/state/<task>/history`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TaskState {
     /// Without contents.
+    #[cfg_attr(test, schemars(schema_with = "state_summary"))]
     pub state: Summary,
     /// Id of the request.
     pub request_id: String,
 }
 
-/// The answer to `PUT /v1/cluster/state/<task>` and other changes. The change is stored on a majority.
+/// The answer to a change that has no further result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StateChanged {
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct RequestId {
     /// Id of the request.
+    #[cfg_attr(test, schemars(extend("format" = "uuid")))]
     pub request_id: String,
+}
+
+/// The core does not depend on `schemars`, so this schema is written in `bodies/schemas.json`.
+#[cfg(test)]
+fn state_summary(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+    schemars::json_schema!({"$ref": "#/components/schemas/StateSummary"})
+}
+
+#[cfg(test)]
+fn state_summaries(generator: &mut schemars::SchemaGenerator) -> schemars::Schema {
+    schemars::json_schema!({"type": "array", "items": state_summary(generator)})
 }

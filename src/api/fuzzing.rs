@@ -1,9 +1,9 @@
 //! Feeds arbitrary bytes to the API as a request, for `fuzz/` and `tests/fuzz_brief.rs`.
 
-use super::handlers::call::{Call, name_in_path};
 use super::handlers::query::{flag, form_pairs};
 use super::handlers::{executors, patch};
-use crate::agent::handle::Caller;
+use super::routes::Operation;
+use crate::agent::handle::{ApiRequest, Caller};
 use crate::state::Content;
 use crate::task::duration;
 
@@ -15,12 +15,15 @@ pub fn request(bytes: &[u8]) -> bool {
     let body = body.get(1..).unwrap_or_default();
     let Ok(head) = std::str::from_utf8(head) else { return false };
     let (method, target) = head.split_once(' ').unwrap_or(("GET", head));
-    let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    let call = Call { method, path, query, body, request_id: "fuzz", caller: &Caller::unknown() };
+    let (method, target) = (method.to_owned(), target.to_owned());
+    let request = ApiRequest { method, target, body: Vec::new(), request_id: String::new(), caller: Caller::unknown() };
+    let operation = Operation::of_forwarded(&request);
+    let call = operation.call(&request);
+    let query = call.query;
     for (_, value) in form_pairs(query) {
         drop(duration::parse(&value));
     }
-    drop(name_in_path(&call, path.rsplit('/').next().unwrap_or_default()));
+    drop((operation.need(), call.task_name()));
     drop(flag(call.query, "force"));
     drop(patch::run_mode(form_pairs(query).into_iter().map(|(_, value)| value)));
     drop(executors::wanted(body));

@@ -1,24 +1,29 @@
-//! The functions that answer requests, and what they have in common.
+//! The functions that answer requests. The table of routes names each, and has checked the caller's permission.
+//!
+//! A handler gets the request as a [`call::Call`], and what the answering agent knows as [`call::AtLeader`] or
+//! [`call::AtAgent`].
 
 pub(super) mod access;
-pub(super) mod answer;
+mod activity;
+pub(super) mod agent;
 pub(super) mod approve;
 pub(super) mod call;
 pub(super) mod cancel;
 pub(super) mod cluster;
-pub(super) mod create;
 pub(super) mod error;
 pub(super) mod events;
 pub(super) mod executors;
+pub(super) mod health;
 pub(super) mod keyring;
 pub(super) mod patch;
+pub(super) mod path;
+pub(super) mod peers;
 pub(super) mod query;
-pub(super) mod readiness;
 pub(super) mod refusal;
-pub(super) mod reload;
 pub(super) mod runs;
 pub(super) mod schema;
 pub(super) mod state;
+pub(super) mod status;
 pub(super) mod tasks;
 pub(super) mod time;
 pub(super) mod tokens;

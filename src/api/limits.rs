@@ -56,7 +56,7 @@ pub(super) const REQUEST_HEAD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The limits of a body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Body {
+pub(crate) struct Body {
     /// The size, chunked or not.
     pub(super) bytes: usize,
     /// Timeout for sending it.
@@ -68,6 +68,9 @@ pub(super) const BODY: Body = Body { bytes: 1 << 20, within: Duration::from_secs
 
 /// The limits for a Terraform state.
 pub(super) const STATE_BODY: Body = Body { bytes: crate::state::CONTENT_MAX, within: Duration::from_mins(1) };
+
+/// The limits for a call between agents about a state. It has the same content, and the caller and purpose.
+pub(super) const STATE_CALL_BODY: Body = Body { bytes: STATE_BODY.bytes + (64 << 10), ..STATE_BODY };
 
 /// Longest time for which a request of a run is repeated while there is no leader, whatever its own `retry_window` is.
 pub(super) const RETRY_WINDOW_MAX: Duration = Duration::from_mins(10);

@@ -1,7 +1,349 @@
-//! What the method and the path of a request mean.
+//! The table of routes: all that the server, the metrics, the audit trail and the documents know of a method and a path.
+//!
+//! A row is `METHOD path => who handler, permission, [columns] => description`:
+//!
+//! - *who* answers is `agent` (each one by itself), `leader` (followers forward), `state` (the leader's service for
+//!   Terraform state) or `peer` (calls between agents);
+//! - the *permission* is a [`Permission`](route::Permission), and the *columns* are methods of [`Route`];
+//! - the *description* exists only in test builds, which generate `openapi.json` and `docs/api.md` from it.
+//!
+//! The first row that fits a request is its [`Operation`]. Rows with `ANY` refuse what the rows before them leave, where
+//! that needs another permission or text than usual. Without such a row, another method on a known path gets 405.
 
-pub(super) mod path;
-pub(super) mod pattern;
-pub(super) mod permission;
+#[cfg(test)]
+mod description;
+#[cfg(test)]
+mod openapi;
+mod operation;
 #[cfg(test)]
 mod reference;
+mod route;
+
+pub(crate) use self::operation::Operation;
+use self::route::{
+    ADMIN, ADMIN_NAMED, ADMIN_TASK, ADMIN_WHOLE, BY_METHOD, OPERATE, OPERATE_TASK, OPERATE_WHOLE, READ, READ_TASK,
+    READ_WHOLE, Route, handler, routes,
+};
+pub(crate) use self::route::{Handler, Streamed, WithoutLeader};
+use super::handlers::{
+    agent, approve, cancel, cluster, events, executors, health, keyring, patch, peers, refusal, runs, state, status,
+    tasks, tokens,
+};
+use super::limits::{STATE_BODY, STATE_CALL_BODY};
+use super::ui;
+use crate::agent::access::USED_PATH;
+use crate::agent::driver::files::DIFFERENCES_PATH;
+use crate::agent::keyring::PATH as KEYRING_PATH;
+use crate::agent::member_health::PATH as VITALS_PATH;
+use crate::run::state::service::PATH as STATE_PATH;
+
+/// The label of all requests about one Terraform state.
+const STATE: &str = "/v1/cluster/state/{name}";
+
+routes! {
+    // The cluster as each agent sees it.
+    GET "/status/cluster" => agent async cluster::status, READ, [label("/v1/status/cluster")] =>
+        describe("getClusterStatusShort", "The same as /v1/status/cluster")
+            .long_poll()
+            .ok::<Cluster>()
+            .fails(&[400, 405]);
+    GET "/v1/status/cluster" => agent async cluster::status, READ =>
+        describe("getClusterStatus", "The cluster as this agent sees it")
+            .long_poll()
+            .ok::<Cluster>()
+            .fails(&[400, 405]);
+    GET "/v1/cluster" => agent async cluster::overview, READ =>
+        describe("getClusterDetails", "The cluster with details, also of a single agent")
+            .long_poll()
+            .one_of("full", &["true"],
+                "Also ask the members for their health (vitals), and return the stored list of past leaders \
+                 (leaderships).")
+            .ok::<Cluster>()
+            .fails(&[400]);
+
+    // This agent.
+    GET "/livez" => agent fn health::live, READ =>
+        describe("getLive", "Whether the process answers")
+            .flag("verbose", "List every check, passed or not.")
+            .answers::<Liveness>(200, "It answers.").or_text("text/plain");
+    GET "/readyz" => agent fn health::ready, READ =>
+        describe("getReady", "Whether this agent can process changes")
+            .flag("verbose", "List every check, passed or not.")
+            .answers::<Readiness>(200, "It can; also on a follower.")
+            .answers::<Readiness>(503, "It cannot; with the reasons.");
+    GET "/leader" => agent fn health::leader, READ =>
+        describe("getLeader", "200 only on the agent that leads")
+            .answers_text(200, "It leads.")
+            .answers_text(503, "It does not lead; with the reason.");
+    GET "/v1/health" => agent fn health::healthy, READ =>
+        describe("getHealth", "Health of this agent, as CTS").answers::<Health>(200, "Healthy.").fails(&[503]);
+    // The metrics name every task.
+    GET "/metrics" => agent fn agent::metrics, READ_WHOLE =>
+        describe("getMetrics", "Metrics, as text for Prometheus")
+            .about("OpenMetrics when the header Accept names it, else the older text format of Prometheus (0.0.4).")
+            .answers_text(200, "The metrics.").or_text("application/openmetrics-text");
+    GET "/openapi.json" => agent fn agent::openapi, READ =>
+        describe("getOpenapi", "This document").answers::<Object>(200, "This document.");
+    POST "/v1/cluster/leave" => agent async agent::leave, ADMIN_WHOLE, [audit("cluster.leave")] =>
+        describe("leave", "Remove this agent from the cluster and stop it").ok::<Left>().fails(&[409, 503, 504]);
+    POST "/v1/cluster/reload" => agent async agent::reload, ADMIN_WHOLE, [audit("cluster.reload")] =>
+        describe("reload", "Reload the configuration files of this agent").ok::<Reloaded>().fails(&[400, 503, 504]);
+
+    // The status of tasks.
+    GET "/v1/status" => leader fn status::overall, READ, [stale, plain_errors] =>
+        describe("getOverallStatus", "Counts of tasks by status").ok::<Overall>().fails(&[405]);
+    ANY "/v1/status" => leader fn refusal::unsupported_overall, BY_METHOD;
+    GET "/v1/status/tasks" => leader fn status::statuses, READ, [stale, plain_errors] =>
+        describe("getAllTaskStatuses", "Status of every task").status_filter().ok::<StatusByTask>().fails(&[405]);
+    ANY "/v1/status/tasks" => leader fn refusal::unsupported_status, BY_METHOD;
+    GET "/v1/status/tasks/{name}" => leader fn status::statuses, READ_TASK, [slashes, stale, plain_errors] =>
+        describe("getTaskStatus", "Status of one task").status_filter().ok::<StatusByTask>().fails(&[404, 405]);
+    ANY "/v1/status/tasks/{name}" => leader fn refusal::unsupported_status, ADMIN_TASK, [slashes];
+    // `quorate status` needs this on every agent, and CTS does not have it.
+    GET "/v1/cluster/tasks" => leader fn status::cluster_tasks, READ, [stale, never_redirected] =>
+        describe("getClusterTasks", "The tasks with their current activity")
+            .text("task", "Only this task; can be repeated.")
+            .ok::<ClusterTasksBody>();
+
+    // Tasks.
+    GET "/v1/tasks" => leader fn tasks::list, READ, [stale] =>
+        describe("getAllTasks", "The definitions of all tasks").ok::<TasksResponse>();
+    // The task is named in the body, so the handler checks the permission again.
+    POST "/v1/tasks" => leader async tasks::create, ADMIN, [audit("task.create"), json_only] =>
+        describe("createTask", "Create a task")
+            .run_mode()
+            .takes_written("TaskRequest")
+            .answers::<TaskResponse>(200, "The plan; nothing was created.")
+            .answers::<TaskResponse>(201, "Created.")
+            .fails(&[409, 500]);
+    PATCH "/v1/tasks" => leader async patch::patch, OPERATE_WHOLE;
+    DELETE "/v1/tasks" => leader async tasks::delete, ADMIN_WHOLE;
+    ANY "/v1/tasks" => leader fn refusal::unsupported_task, BY_METHOD;
+    POST "/v1/tasks/{name}/run" => leader async tasks::run, OPERATE_TASK, [slashes, audit("task.run")] =>
+        describe("runTask", "Run a task now; an addition to CTS")
+            .answers::<RequestId>(202, "It runs, or runs next.")
+            .fails(&[404, 409, 500]);
+    POST "/v1/tasks/{name}/cancel" => leader async cancel::cancel, OPERATE_TASK, [slashes, audit("task.cancel")] =>
+        describe("cancelTask", "Cancel the current run of a task; an addition to CTS")
+            .about(
+                "The run gets SIGINT, and SIGKILL after its grace. Its event has the outcome cancelled. It is not \
+                 retried, and later leaders do not start it again. Triggers that came during the run start a new one. \
+                 The answer comes when a majority has stored the request, not at the end of the run.")
+            .flag("force", "true: SIGKILL at once.")
+            .answers::<Cancelled>(202, "A majority has stored the request; the run is ending.")
+            .fails(&[404, 409, 500]);
+    POST "/v1/tasks/{name}/approve" => leader async approve::approve, OPERATE_TASK, [slashes, audit("task.approve")] =>
+        describe("approvePlan", "Apply the waiting plan; an addition to CTS")
+            .about(
+                "Exactly this plan is applied. If its inputs have changed, or Terraform refuses it as stale, a new \
+                 plan is made and waits. The answer comes when a majority has stored the approval; if this leader \
+                 does not apply the plan, the next one does.")
+            .query("plan", json!({"type": "string", "format": "uuid"}), "Id of the plan; 409 if another plan waits.")
+            .required()
+            .answers::<PlanDecided>(202, "A majority has stored the approval; the plan is being applied.")
+            .fails(&[404, 409, 500]);
+    POST "/v1/tasks/{name}/reject" => leader async approve::reject, OPERATE_TASK, [slashes, audit("task.reject")] =>
+        describe("rejectPlan", "Reject the waiting plan; an addition to CTS")
+            .about("Nothing is changed. The next trigger of the task makes a new plan; a take-over does not.")
+            .query("plan", json!({"type": "string", "format": "uuid"}), "Id of the plan; 409 if another plan waits.")
+            .required()
+            .answers::<PlanDecided>(200, "A majority has stored the decision.")
+            .fails(&[404, 409, 500]);
+    // A plan shows values of the task's variables and resources.
+    GET "/v1/tasks/{name}/plan" => leader async approve::show, OPERATE_TASK, [slashes, read_timeout] =>
+        describe("showPlan", "The plan that waits for approval; an addition to CTS")
+            .about(
+                "Terraform's text and the changes as in terraform show -json, without sensitive values. 404: there is \
+                 no plan.")
+            .answers::<PlanText>(200, "The plan.")
+            .fails(&[404, 500]);
+    // Inputs have values of keys and metadata of services.
+    GET "/v1/tasks/{name}/inputs" => leader async approve::inputs, OPERATE_TASK, [slashes, read_timeout] =>
+        describe("showInputs", "The current inputs of a task; an addition to CTS")
+            .about(
+                "The inputs of a run that would start now, by the names of the module's variables: services, \
+                 catalog_services, consul_kv, members. missing: queries that Consul has not answered yet.")
+            .answers::<InputsBody>(200, "The inputs.")
+            .fails(&[404, 500]);
+    GET "/v1/tasks/{name}" => leader fn tasks::get, READ_TASK, [slashes, stale] =>
+        describe("getTask", "The definition of a task").ok::<TaskResponse>().fails(&[404]);
+    PATCH "/v1/tasks/{name}" => leader async patch::patch, OPERATE_TASK, [slashes, audit("task.update"), repeatable] =>
+        describe("updateTask", "Enable or disable a task")
+            .run_mode()
+            .flag("cancel", "true, with enabled false: cancel the current run and wait up to 40 s for its end.")
+            .takes_written("TaskPatch")
+            .ok::<PatchResponse>()
+            .fails(&[404, 409, 500]);
+    DELETE "/v1/tasks/{name}" => leader async tasks::delete, ADMIN_TASK, [slashes, audit("task.delete")] =>
+        describe("deleteTask", "Delete a task when it does not run")
+            .flag("cancel", "true: cancel the current run and wait up to 40 s for its end.")
+            .answers::<Deleted>(202, "Marked for deletion.")
+            .fails(&[404, 409, 500]);
+    ANY "/v1/tasks/{name}/run" => leader fn refusal::unsupported_task, OPERATE_TASK;
+    ANY "/v1/tasks/{name}/cancel" => leader fn refusal::unsupported_task, OPERATE_TASK;
+    ANY "/v1/tasks/{name}/approve" => leader fn refusal::unsupported_task, OPERATE_TASK;
+    ANY "/v1/tasks/{name}/reject" => leader fn refusal::unsupported_task, OPERATE_TASK;
+    ANY "/v1/tasks/{name}" => leader fn refusal::unsupported_task, ADMIN_TASK, [slashes];
+
+    // Runs and events. The task of a run is not known yet, so the handler checks the permission again.
+    GET "/v1/runs" => leader async runs::list, READ, [stale_if_found] =>
+        describe("getRuns", "Runs of all tasks, newest first; an addition to CTS")
+            .about(
+                "Current runs, and the last 100 runs of each task. Errors of runs are shown to callers with the role \
+                 operate for their task.")
+            .text("task", "Of this task only.")
+            .query("limit", json!({"type": "integer", "minimum": 0, "maximum": 1000, "default": 100}),
+                "The largest number of runs in the answer.")
+            .ok::<Runs>()
+            .fails(&[500]);
+    ANY "/v1/runs" => leader fn refusal::at_leader, ADMIN;
+    GET "/v1/runs/{run}/log" => leader async runs::log, OPERATE, [slashes, stale_if_found, stream(Streamed::Log)] =>
+        describe("getRunLog", "The log of a run; an addition to CTS")
+            .about(
+                "Plain text; with Accept: text/event-stream server-sent events (log, left-out, lost, end, each with \
+                 JSON data; Last-Event-ID continues after an event); with format=json one piece. Secrets that the \
+                 agent knows are removed. Requires the role operate for the task of the run.")
+            .flag("follow", "Continue until the end of the run, also when the leader changes.").may_be_empty()
+            .query("offset", json!({"type": "integer", "minimum": 0, "default": 0}), "Start at this byte of the text.")
+            .one_of("format", &["json"], "One piece of up to about 256 KiB, as JSON; the next piece begins at `next`.")
+            .answers::<LogPiece>(200, "The log.").or_text("text/plain").or_text("text/event-stream")
+            .fails(&[404, 500]);
+    GET "/v1/runs/{run}" => leader async runs::one, READ, [slashes, stale_if_found] =>
+        describe("getRun", "One run; an addition to CTS").ok::<RunText>().fails(&[404, 500]);
+    ANY "/v1/runs/{run}" => leader fn refusal::at_leader, ADMIN, [slashes];
+    GET "/v1/events" => leader fn events::answer, READ, [read_timeout, stream(Streamed::Events)] =>
+        describe("getEvents", "Events of the cluster, as server-sent events; an addition to CTS")
+            .about(
+                "The events are run (started, cancelled, ended), member (alive, suspect, down, left, removed), \
+                 leadership (gained, lost), approval and drift, each with an Event as JSON data. With Last-Event-ID \
+                 (or after) the stream continues after that event, on any agent; otherwise it has only new events. A \
+                 new leader repeats the newest results, so compare the ids of runs. The event gap means that earlier \
+                 events are missing. Callers get only events of tasks that they may see.")
+            .text("task", "Only events of this task; can be repeated.")
+            .text("kind", "Only events of these kinds, separated by commas: run, member, leadership, approval, drift.")
+            .query("after", json!({"type": "string", "pattern": "^[0-9]+-[0-9]+$"}),
+                "Same as the header Last-Event-ID.")
+            .one_of("format", &["json"], "Return the existing events, at most 500, instead of a stream.")
+            .answers::<EventsBody>(200, "Events.").or_text("text/event-stream")
+            .fails(&[500]);
+
+    // The leadership and the executors.
+    POST "/v1/cluster/step-down" => leader async cluster::step_down, OPERATE_WHOLE, [audit("cluster.step-down")] =>
+        describe("stepDown", "Hand over the leadership").ok::<SteppedDown>().fails(&[409]);
+    ANY "/v1/cluster/step-down" => leader fn refusal::at_leader, OPERATE_WHOLE;
+    GET "/v1/cluster/executors" => leader fn executors::list, READ =>
+        describe("getExecutors", "The executors with their load; an addition to CTS")
+            .about("Only with delegation (executors = \"members\").")
+            .ok::<Executors>();
+    PUT "/v1/cluster/drain" => leader async executors::drain, OPERATE_WHOLE, [audit("cluster.drain")] =>
+        describe("drainMember", "Drain a member (give it no new runs), or end the drain; an addition to CTS")
+            .about(
+                "Current runs there finish. A majority stores the drain, so it survives restarts of the member and a \
+                 new leader.")
+            .takes::<DrainWanted>()
+            .answers::<Drained>(200, "A majority has stored the decision.")
+            .fails(&[404, 409, 500]);
+    ANY "/v1/cluster/drain" => leader fn refusal::at_leader, OPERATE_WHOLE;
+
+    // The keys of the cluster's traffic.
+    GET "/v1/keyring" => agent async keyring::list, READ =>
+        describe("getKeyring", "The keys of the cluster's traffic by fingerprint, with the members that have them")
+            .answers::<Keyring>(200, "The keys.")
+            .answers::<Failure>(409, "The traffic of the cluster is not encrypted.")
+            .fails(&[501]);
+    POST "/v1/keyring/install" => leader async keyring::install, ADMIN_WHOLE, [audit("keyring.install")] =>
+        describe("installKey", "Add a new key, with which every member can decrypt")
+            .takes_written("NewKey")
+            .ok::<KeyringChanged>()
+            .answers::<Failure>(409,
+                "The change would not be safe, or the traffic of the cluster is not encrypted. Nothing changed.")
+            .fails(&[501]);
+    POST "/v1/keyring/use" => leader async keyring::make_primary, ADMIN_WHOLE, [audit("keyring.use")] =>
+        describe("useKey", "Make a key the primary one, with which every member encrypts")
+            .flag("force", "Continue although some connected members are not ready.")
+            .takes::<NamedKey>()
+            .ok::<KeyringChanged>()
+            .answers::<Failure>(404, "There is no key with that fingerprint.")
+            .answers::<Failure>(409,
+                "The change would not be safe, or the traffic of the cluster is not encrypted. Nothing changed.")
+            .fails(&[501]);
+    POST "/v1/keyring/remove" => leader async keyring::remove, ADMIN_WHOLE, [audit("keyring.remove")] =>
+        describe("removeKey", "Remove a key")
+            .flag("force", "Continue although some connected members are not ready.")
+            .takes::<NamedKey>()
+            .ok::<KeyringChanged>()
+            .answers::<Failure>(404, "There is no key with that fingerprint.")
+            .answers::<Failure>(409,
+                "The change would not be safe, or the traffic of the cluster is not encrypted. Nothing changed.")
+            .fails(&[501]);
+
+    // Terraform state. Its content has secrets in plain text.
+    GET "/v1/cluster/state" => state fn state::list, READ, [body(STATE_BODY)] =>
+        describe("getStates", "All Terraform states that the cluster stores, without their contents")
+            .about("The same path with a slash at its end works too, and is deprecated.")
+            .ok::<States>()
+            .fails(&[500, 501]);
+    GET "/v1/cluster/state/{name}" => state fn state::get, ADMIN_TASK, [body(STATE_BODY)] =>
+        describe("getState", "The exact content of a Terraform state")
+            .query("version", json!({"type": "integer", "minimum": 0}), "As the history counts them.")
+            .answers::<Object>(200, "The content.")
+            .fails(&[404, 500, 501]);
+    PUT "/v1/cluster/state/{name}" => state fn state::push, ADMIN_TASK, [body(STATE_BODY), audit("state.push")] =>
+        describe("putState", "Replace a Terraform state")
+            .query("force", json!({"type": "boolean"}),
+                "Skip the checks of lineage and serial, and whether the task exists.")
+            .takes::<Object>()
+            .answers::<RequestId>(200, "A majority has stored it.")
+            .fails(&[404, 409, 423, 500, 501]);
+    GET "/v1/cluster/state/{name}/history" => state fn state::history, READ_TASK, [body(STATE_BODY), label(STATE)] =>
+        describe("getStateHistory", "The versions of one Terraform state").ok::<TaskState>().fails(&[404, 500, 501]);
+    POST "/v1/cluster/state/{name}/restore" => state fn state::restore, ADMIN_TASK,
+        [body(STATE_BODY), label(STATE), audit("state.restore")] =>
+        describe("restoreState", "Make an old version the current one")
+            .query("version", json!({"type": "integer", "minimum": 0}), "As the history counts them.").required()
+            .answers::<RequestId>(200, "A majority has stored it.")
+            .fails(&[404, 409, 423, 500, 501]);
+    POST "/v1/cluster/state/{name}/dismiss" => state fn state::dismiss, ADMIN_TASK,
+        [body(STATE_BODY), label(STATE), audit("state.dismiss")] =>
+        describe("dismissState", "Remove the note about a state that a run could not write")
+            .answers::<RequestId>(200, "A majority has stored it.")
+            .fails(&[404, 409, 500, 501]);
+    ANY "/v1/cluster/state/{name}" => leader fn state::refuse, ADMIN_TASK, [slashes, body(STATE_BODY)];
+
+    // Tokens.
+    GET "/v1/tokens" => leader async tokens::list, ADMIN_NAMED =>
+        describe("getTokens", "All tokens, without their secrets").ok::<Tokens>().fails(&[409]);
+    POST "/v1/tokens" => leader async tokens::create, ADMIN_NAMED, [audit("token.create")] =>
+        describe("createToken", "Create a token; only this answer has its secret")
+            .takes::<TokenWanted>()
+            .answers::<TokenMade>(201, "Done.")
+            .fails(&[409]);
+    ANY "/v1/tokens" => leader fn refusal::at_leader, ADMIN_NAMED;
+    GET "/v1/tokens/self" => leader fn tokens::who, READ =>
+        describe("getTokenSelf", "The identity and rights of the caller").ok::<TokenSelf>().fails(&[409]);
+    ANY "/v1/tokens/self" => leader fn refusal::at_leader, ADMIN_NAMED;
+    POST "/v1/tokens/bootstrap" => leader async tokens::bootstrap, ADMIN_NAMED, [audit("token.bootstrap")] =>
+        describe("bootstrapToken", "Create the first token, once, over admin.sock in an agent's data directory")
+            .answers::<TokenMade>(201, "Done.")
+            .fails(&[409]);
+    ANY "/v1/tokens/bootstrap" => leader fn refusal::at_leader, ADMIN_NAMED;
+    GET "/v1/tokens/{accessor}" => leader async tokens::show, ADMIN_NAMED =>
+        describe("getToken", "One token").ok::<TokenText>().fails(&[404, 409]);
+    DELETE "/v1/tokens/{accessor}" => leader async tokens::revoke, ADMIN_NAMED, [audit("token.revoke")] =>
+        describe("revokeToken", "Revoke a token").ok::<TokenRevoked>().fails(&[404, 409]);
+    POST "/v1/tokens/{accessor}/rotate" => leader async tokens::rotate, ADMIN_NAMED, [audit("token.rotate")] =>
+        describe("rotateToken", "Replace the secret of a token").ok::<TokenMade>().fails(&[404, 409]);
+    ANY "/v1/tokens/{accessor}" => leader fn refusal::at_leader, ADMIN_NAMED, [slashes];
+
+    // The web page. Its files are served before a request is routed.
+    ANY "/" => agent fn refusal::at_agent, BY_METHOD, [label(ui::PATH)];
+    ANY ui::PATH => agent fn refusal::at_agent, BY_METHOD;
+    ANY "/ui/{file}" => agent fn refusal::at_agent, BY_METHOD, [slashes, label(ui::PATH)];
+
+    // Calls between agents. They arrive only over control connections, whose key is the permission.
+    ANY STATE_PATH => peer async peers::state, ADMIN_WHOLE, [body(STATE_CALL_BODY)];
+    PUT DIFFERENCES_PATH => peer async peers::differences, ADMIN_WHOLE;
+    ANY KEYRING_PATH => peer fn peers::keyring, ADMIN_WHOLE;
+    ANY VITALS_PATH => peer fn peers::health, ADMIN_WHOLE;
+    PUT USED_PATH => peer fn peers::tokens_used, ADMIN_WHOLE;
+}

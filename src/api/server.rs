@@ -4,15 +4,17 @@
 //! Everything runs on one thread: a slow or hostile client costs a socket and some memory, but no time of the gossip
 //! thread.
 
+mod answer;
 mod audited;
 mod authentication;
 pub(super) mod backend;
-pub(super) mod body;
+mod body;
 mod caller;
 mod connections;
 mod follow;
 pub(super) mod forward;
 pub(super) mod guard;
+pub(super) mod leader;
 pub mod listen;
 pub(super) mod respond;
 mod stale;

@@ -2,14 +2,39 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::access::Role;
+
+/// The request `POST /v1/tokens`.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct TokenWanted {
+    /// What it may do.
+    #[cfg_attr(test, schemars(with = "String", extend("enum" = ["read", "operate", "admin"])))]
+    pub role: Role,
+    /// Patterns of task names; empty: no limit, also requests about other things than tasks.
+    #[serde(default)]
+    #[cfg_attr(test, schemars(length(max = 10), inner(length(max = 128))))]
+    pub tasks: Vec<String>,
+    /// Its purpose.
+    #[serde(default)]
+    #[cfg_attr(test, schemars(length(max = 200)))]
+    pub description: String,
+    /// Lifetime, such as `720h`; null: until it is revoked.
+    #[serde(default)]
+    pub ttl: Option<String>,
+}
+
 /// A token without its secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TokenBody {
     /// Its id, which is not secret.
     pub accessor: String,
     /// Its purpose.
     pub description: String,
     /// `read`, `operate` or `admin`.
+    #[cfg_attr(test, schemars(extend("enum" = ["read", "operate", "admin"])))]
     pub role: String,
     /// Patterns of the tasks that it is for; empty: all.
     pub tasks: Vec<String>,
@@ -27,6 +52,7 @@ pub struct TokenBody {
 
 /// `GET /v1/tokens`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Tokens {
     /// Sorted by accessor.
     pub tokens: Vec<TokenBody>,
@@ -36,6 +62,7 @@ pub struct Tokens {
 
 /// `GET /v1/tokens/{accessor}`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TokenText {
     /// The token.
     pub token: TokenBody,
@@ -45,6 +72,7 @@ pub struct TokenText {
 
 /// A token that was created or has a new secret.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TokenMade {
     /// The token.
     pub token: TokenBody,
@@ -62,6 +90,7 @@ impl std::fmt::Debug for TokenMade {
 
 /// `DELETE /v1/tokens/{accessor}`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TokenRevoked {
     /// The accessor of the revoked token.
     pub revoked: String,
@@ -71,6 +100,7 @@ pub struct TokenRevoked {
 
 /// A role for some tasks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 pub struct TokenRole {
     /// `read`, `operate` or `admin`.
     pub role: String,
@@ -80,8 +110,10 @@ pub struct TokenRole {
 
 /// `GET /v1/tokens/self`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TokenSelf {
     /// `anonymous`, `token`, `certificate` or `socket`.
+    #[cfg_attr(test, schemars(extend("enum" = ["anonymous", "token", "certificate", "socket", "agent"])))]
     pub kind: String,
     /// The identity as text.
     pub name: String,
@@ -92,6 +124,7 @@ pub struct TokenSelf {
     /// Whether there is an `access` block.
     pub access: bool,
     /// Rights of anonymous callers: `deny`, `read` or `write`.
+    #[cfg_attr(test, schemars(extend("enum" = ["deny", "read", "write"])))]
     pub anonymous: String,
     /// The other rights of this caller.
     pub roles: Vec<TokenRole>,
@@ -103,10 +136,12 @@ pub struct TokenSelf {
 
 /// The access control of an agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 pub struct AccessBody {
     /// Whether there is an `access` block.
     pub enabled: bool,
     /// Rights of anonymous callers: `deny`, `read` or `write`.
+    #[cfg_attr(test, schemars(extend("enum" = ["deny", "read", "write"])))]
     pub anonymous: String,
     /// Every caller on another machine may change everything (`insecure = true`).
     pub insecure: bool,

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// `GET /v1/cluster/executors`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Executors {
     /// The agent that answered: the leader.
     pub answered_by: String,
@@ -19,6 +20,7 @@ pub struct Executors {
 
 /// A member that executes runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Executor"))]
 pub struct ExecutorBody {
     /// Name.
     pub id: String,
@@ -50,6 +52,7 @@ impl ExecutorBody {
 
 /// The request `PUT /v1/cluster/drain`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct DrainWanted {
     /// The member.
@@ -60,6 +63,7 @@ pub struct DrainWanted {
 
 /// The answer to `PUT /v1/cluster/drain`. A majority has stored the change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Drained {
     /// The member.
     pub member: String,

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// `GET /v1/keyring`. It contains no key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Keyring {
     /// `cluster { name }`.
     pub cluster_name: String,
@@ -19,6 +20,7 @@ pub struct Keyring {
 
 /// A key, and who has it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 pub struct KeyringKey {
     /// A short hash of it.
     pub fingerprint: String,
@@ -37,6 +39,7 @@ impl KeyringKey {
 
 /// A member, and its keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 pub struct KeyringMember {
     /// Name.
     pub id: String,
@@ -56,6 +59,7 @@ pub struct KeyringMember {
 
 /// `POST /v1/keyring/install|use|remove`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct KeyringChanged {
     /// The fingerprint of the key.
     pub fingerprint: String,
@@ -67,4 +71,14 @@ pub struct KeyringChanged {
     pub warnings: Vec<String>,
     /// Id of the request.
     pub request_id: String,
+}
+
+/// A request about an installed key. It has one of the two fields.
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct NamedKey {
+    /// Fingerprint from the list; the first four digits are enough if they are unique.
+    pub fingerprint: Option<String>,
+    /// 32 bytes in base64.
+    pub key: Option<String>,
 }

@@ -4,14 +4,17 @@ use serde::{Deserialize, Serialize};
 
 /// An agent that led, as the observer saw it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 pub struct LeadershipBody {
     /// The agent.
     pub leader: String,
     /// The epoch.
     pub epoch: u64,
     /// RFC 3339 in UTC with milliseconds.
+    #[cfg_attr(test, schemars(extend("format" = "date-time")))]
     pub from: String,
     /// The end, in the same format; null: it still leads.
+    #[cfg_attr(test, schemars(extend("format" = "date-time")))]
     pub until: Option<String>,
     /// Why it led, as text.
     pub why: String,
@@ -21,8 +24,10 @@ pub struct LeadershipBody {
 
 /// The health that a member reports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 pub struct MemberHealthBody {
     /// How slow it is by its own measurement (Lifeguard's local health): 0 is good, 8 the worst.
+    #[cfg_attr(test, schemars(range(max = 8)))]
     pub health_score: u8,
     /// Its remaining lease in milliseconds; absent: it does not lead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -34,6 +39,7 @@ pub struct MemberHealthBody {
 
 /// The register in Consul that has the third vote of two agents (`witness "consul"`), as the observer last read it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 pub struct WitnessBody {
     /// The agents that can continue without the other one.
     pub names: Vec<String>,

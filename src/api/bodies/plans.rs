@@ -4,8 +4,10 @@ use serde::{Deserialize, Serialize};
 
 /// The result of a drift check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Drift"))]
 pub struct DriftBody {
     /// When it ended, RFC 3339.
+    #[cfg_attr(test, schemars(extend("format" = "date-time")))]
     pub checked: String,
     /// The difference; null: none.
     pub found: Option<DriftSeen>,
@@ -16,10 +18,13 @@ pub struct DriftBody {
 
 /// A difference between real resources and what the last run made.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 pub struct DriftSeen {
     /// When it was first seen, RFC 3339.
+    #[cfg_attr(test, schemars(extend("format" = "date-time")))]
     pub since: String,
     /// UUID of the last drift check. Its log has the whole plan.
+    #[cfg_attr(test, schemars(extend("format" = "uuid")))]
     pub run: String,
     /// The difference as text.
     pub text: String,
@@ -27,10 +32,13 @@ pub struct DriftSeen {
 
 /// A plan without its contents.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Plan"))]
 pub struct PlanBody {
     /// UUID of the run that made it.
+    #[cfg_attr(test, schemars(extend("format" = "uuid")))]
     pub id: String,
     /// When it was made, RFC 3339 in UTC.
+    #[cfg_attr(test, schemars(extend("format" = "date-time")))]
     pub made: String,
     /// Its creator.
     pub agent: String,
@@ -47,6 +55,7 @@ pub struct PlanBody {
 
 /// How many resources a plan changes; a replacement is one to add and one to destroy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 pub struct PlanSummary {
     /// Created.
     pub add: u64,
@@ -62,18 +71,23 @@ pub struct PlanSummary {
 
 /// The decision about a plan.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 pub struct PlanDecision {
     /// False: rejected.
     pub approved: bool,
     /// The caller that decided.
     pub by: String,
     /// When, RFC 3339 in UTC.
+    #[cfg_attr(test, schemars(extend("format" = "date-time")))]
     pub at: String,
 }
 
 /// `GET /v1/tasks/{name}/plan`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PlanText {
+    /// Id of the request.
+    pub request_id: String,
     /// The task.
     pub task: String,
     /// Data about the plan.
@@ -81,7 +95,16 @@ pub struct PlanText {
     /// Terraform's text for people.
     pub text: String,
     /// The changes in the format of `terraform show -json`, without sensitive values.
+    #[cfg_attr(test, schemars(extend("type" = "object")))]
     pub changes: serde_json::Value,
+}
+
+/// `POST /v1/tasks/{name}/approve` and `/reject`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct PlanDecided {
     /// Id of the request.
     pub request_id: String,
+    /// The plan with the decision.
+    pub plan: PlanBody,
 }

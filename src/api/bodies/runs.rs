@@ -6,11 +6,13 @@ use super::PlanBody;
 
 /// `GET /v1/runs`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Runs {
     /// The agent that answered.
     pub answered_by: String,
     /// Without a leader: the time until which this was known to be current, RFC 3339.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(extend("format" = "date-time")))]
     pub stale_since: Option<String>,
     /// Newest first.
     pub runs: Vec<RunBody>,
@@ -20,11 +22,13 @@ pub struct Runs {
 
 /// `GET /v1/runs/{run}`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RunText {
     /// The run.
     pub run: RunBody,
     /// Without a leader: the time until which this was known to be current, RFC 3339.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(extend("format" = "date-time")))]
     pub stale_since: Option<String>,
     /// Id of the request.
     pub request_id: String,
@@ -32,18 +36,24 @@ pub struct RunText {
 
 /// A run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RunBody {
     /// Its id, also that of its event.
+    #[cfg_attr(test, schemars(extend("format" = "uuid")))]
     pub id: String,
     /// The task.
     pub task: String,
     /// `running` or `ended`.
+    #[cfg_attr(test, schemars(extend("enum" = ["running", "ended"])))]
     pub state: String,
     /// `success`, `failure`, `cancelled`, `timed-out`, `planned` or `interrupted`; null: it runs.
+    #[cfg_attr(test, schemars(extend("enum" = ["success", "failure", "cancelled", "timed-out", "planned", "interrupted", null])))]
     pub outcome: Option<String>,
     /// When it started, RFC 3339; null: not known.
+    #[cfg_attr(test, schemars(extend("format" = "date-time")))]
     pub start_time: Option<String>,
     /// When it ended.
+    #[cfg_attr(test, schemars(extend("format" = "date-time")))]
     pub end_time: Option<String>,
     /// Its duration in milliseconds.
     pub took_ms: Option<u64>,
@@ -63,6 +73,7 @@ pub struct RunBody {
     pub exit_code: Option<i32>,
     /// Inputs that have changed since the run before; null: unknown.
     #[serde(default)]
+    #[cfg_attr(test, schemars(with = "ChangedInputsBody"))]
     pub changed: Option<ChangedInputsBody>,
     /// Its log; null: none is kept.
     pub log: Option<LogBody>,
@@ -93,6 +104,7 @@ impl RunBody {
 
 /// The changed inputs of a run: names and counts, never values.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "InputsChanged", extend("type" = ["object", "null"])))]
 pub struct ChangedInputsBody {
     /// The first twelve, by kind and name; empty: nothing has changed.
     pub inputs: Vec<InputChanged>,
@@ -102,8 +114,10 @@ pub struct ChangedInputsBody {
 
 /// A changed input.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 pub struct InputChanged {
     /// `service`, `catalog-service`, `key`, `member`, `variable`, `definition` or `module`.
+    #[cfg_attr(test, schemars(extend("enum" = ["service", "catalog-service", "key", "member", "variable", "definition", "module"])))]
     pub kind: String,
     /// Its name.
     pub name: String,
@@ -117,6 +131,7 @@ pub struct InputChanged {
 
 /// The size and state of a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct LogBody {
     /// Bytes of the whole text.
     pub bytes: u64,
@@ -128,8 +143,10 @@ pub struct LogBody {
 
 /// `GET /v1/runs/{run}/log?format=json`: a piece of a log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct LogPiece {
     /// The run.
+    #[cfg_attr(test, schemars(extend("format" = "uuid")))]
     pub run: String,
     /// The task.
     pub task: String,
@@ -151,15 +168,18 @@ pub struct LogPiece {
 
 /// An event of `GET /v1/events`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct EventBody {
     /// Epoch and number; null: the event comes from the agent that was asked, not from the leader.
     pub id: Option<String>,
     /// `run`, `member`, `leadership`, `approval` or `drift`.
+    #[cfg_attr(test, schemars(extend("enum" = ["run", "member", "leadership", "approval", "drift"])))]
     pub kind: String,
     /// For a run: `started`, `cancelled` or `ended`. For a member: its state, or `removed`. For leadership: `gained` or
     /// `lost`. For a plan: `waits`, `approved`, `rejected` or `gone`. For drift: `found` or `gone`.
     pub what: String,
     /// RFC 3339 in UTC.
+    #[cfg_attr(test, schemars(extend("format" = "date-time")))]
     pub at: String,
     /// The epoch of the leader that reported it.
     pub epoch: Option<u64>,
@@ -185,6 +205,7 @@ pub struct EventBody {
 
 /// `GET /v1/events?format=json`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct EventsBody {
     /// In order.
     pub events: Vec<EventBody>,

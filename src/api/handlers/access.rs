@@ -7,11 +7,9 @@ use std::time::Duration;
 
 use actix_web::http::StatusCode;
 
-use super::answer::Answer;
-use super::error::{Shape, error};
+use super::call::Call;
 use crate::access::{Identity, Need, Role, Scope, ScopedRoles, Unknown};
-use crate::agent::handle::{ApiRequest, ApiResponse, Handle, TasksSnapshot};
-use crate::api::routes::permission;
+use crate::agent::handle::{ApiResponse, TasksSnapshot};
 use crate::task::report::TaskReport;
 
 /// Replaces the output of a run for callers who may not read it.
@@ -31,7 +29,7 @@ pub(crate) enum Refused {
 }
 
 impl Refused {
-    pub(crate) fn response(&self, path: &str, request_id: &str) -> ApiResponse {
+    pub(crate) fn response(&self, call: &Call<'_>) -> ApiResponse {
         let (status, text) = match self {
             Self::Unauthenticated(text) => (StatusCode::UNAUTHORIZED, text.clone()),
             Self::Forbidden(text) => (StatusCode::FORBIDDEN, text.clone()),
@@ -46,16 +44,16 @@ impl Refused {
                 (StatusCode::from_u16(*status).unwrap_or(StatusCode::BAD_GATEWAY), text.clone())
             }
         };
-        error(status, Shape::of(path), &text, request_id)
+        call.error(status, call.shape, &text)
     }
 
-    pub(crate) fn answer(&self, path: &str, request_id: &str) -> Answer {
-        let retry_after = match self {
+    /// After how long the client should try again.
+    pub(crate) fn retry_after(&self) -> Option<Duration> {
+        match self {
             Self::Locked(left) => Some(*left),
             Self::Unsettled { retry_after, .. } => *retry_after,
             Self::Unauthenticated(_) | Self::Forbidden(_) => None,
-        };
-        Answer { response: self.response(path, request_id), retry_after, stale: None }
+        }
     }
 
     pub(crate) fn wrong_token(why: &str) -> Self {
@@ -67,13 +65,6 @@ impl From<Unknown> for Refused {
     fn from(_: Unknown) -> Self {
         Self::Unauthenticated(Unknown.to_string())
     }
-}
-
-/// Identifies the caller and checks its permission. Every agent that answers a request repeats this check.
-pub(crate) fn admit(handle: &Handle, identity: &Identity, need: &Need) -> Result<(Identity, ScopedRoles), Refused> {
-    let (identity, roles) = handle.authorizer.admit(identity)?;
-    allow(&identity, &roles, need)?;
-    Ok((identity, roles))
 }
 
 /// Checks whether these roles are sufficient.
@@ -88,17 +79,6 @@ pub(crate) fn allow(identity: &Identity, roles: &ScopedRoles, need: &Need) -> Re
     }
     let named = if need.named { ", by a token, a certificate or admin.sock" } else { "" };
     Err(Refused::Forbidden(format!("this needs {need}{named}; {identity} has {roles}")))
-}
-
-/// The same for a forwarded request, or one that is answered here. Sets the caller to the identity that this agent
-/// knows.
-pub(crate) fn admit_request(handle: &Handle, request: &mut ApiRequest) -> Result<ScopedRoles, ApiResponse> {
-    let path = request.target.split('?').next().unwrap_or_default();
-    let need = permission::needed(&request.method, path);
-    let refuse = |refused: Refused| refused.response(path, &request.request_id);
-    let (identity, roles) = admit(handle, &request.caller.identity, &need).map_err(refuse)?;
-    request.caller.identity = identity;
-    Ok(roles)
 }
 
 /// The tasks that a caller may see. Outputs of runs are hidden if the caller may not read them.

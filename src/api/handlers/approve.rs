@@ -2,16 +2,15 @@
 //! a task, `GET /v1/tasks/{name}/inputs`.
 
 use actix_web::http::StatusCode;
-use serde_json::{Value, json as object};
 use uuid::Uuid;
 
-use super::call::{Call, handle_request, name_in_path};
+use super::call::{AtLeader, Call, handle_request};
 use super::error::{Shape, json};
 use super::query::form_pairs;
 use super::refusal::refused_change;
 use super::time::rfc3339;
 use crate::agent::handle::{ApiResponse, Handle, InputsView, Request, RunMode};
-use crate::api::bodies::{InputsBody, PlanBody, PlanDecision, PlanSummary};
+use crate::api::bodies::{InputsBody, PlanBody, PlanDecided, PlanDecision, PlanSummary, PlanText};
 use crate::run::plans::PlanView;
 
 /// Converts a plan for answers.
@@ -39,20 +38,18 @@ pub(crate) fn shown(plan: &PlanView) -> PlanBody {
 }
 
 /// `GET /v1/tasks/{name}/plan`.
-pub(crate) async fn show(handle: &Handle, call: &Call<'_>, raw_name: &str) -> ApiResponse {
-    let name = match name_in_path(call, raw_name) {
-        Ok(name) => name.into_owned(),
+pub(crate) async fn show(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
+    let handle = at.handle;
+    let name = match call.task_name() {
+        Ok(name) => name,
         Err(text) => return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text),
     };
     match handle_request(handle, |reply| Request::ShowPlan { task: name.clone(), reply }).await {
         Ok(Ok(detail)) => {
             // It was valid JSON when it was stored.
-            let changes: Value = serde_json::from_str(&detail.changes).unwrap_or_default();
-            let body = object!({
-                "request_id": call.request_id, "task": name, "plan": shown(&detail.shown), "text": detail.text,
-                "changes": changes,
-            });
-            json(StatusCode::OK, &body)
+            let changes = serde_json::from_str(&detail.changes).unwrap_or_default();
+            let (request_id, plan) = (call.request_id.to_owned(), shown(&detail.shown));
+            json(StatusCode::OK, &PlanText { request_id, task: name, plan, text: detail.text, changes })
         }
         Ok(Err(crate::agent::handle::ChangeError::Conflict(text))) => {
             call.error(StatusCode::NOT_FOUND, Shape::WithId, &text)
@@ -63,9 +60,10 @@ pub(crate) async fn show(handle: &Handle, call: &Call<'_>, raw_name: &str) -> Ap
 }
 
 /// `GET /v1/tasks/{name}/inputs`.
-pub(crate) async fn inputs(handle: &Handle, call: &Call<'_>, raw_name: &str) -> ApiResponse {
-    let name = match name_in_path(call, raw_name) {
-        Ok(name) => name.into_owned(),
+pub(crate) async fn inputs(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
+    let handle = at.handle;
+    let name = match call.task_name() {
+        Ok(name) => name,
         Err(text) => return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text),
     };
     match handle_request(handle, |reply| Request::ShowInputs { task: name.clone(), reply }).await {
@@ -79,17 +77,26 @@ pub(crate) async fn inputs(handle: &Handle, call: &Call<'_>, raw_name: &str) -> 
     }
 }
 
-/// `POST /v1/tasks/{name}/approve?plan=ID`, or `/reject`.
-pub(crate) async fn decide(handle: &Handle, call: &Call<'_>, raw_name: &str, approved: bool) -> ApiResponse {
-    let (name, plan) = match (name_in_path(call, raw_name), plan_in(call.query)) {
-        (Ok(name), Ok(plan)) => (name.into_owned(), plan),
+/// `POST /v1/tasks/{name}/approve?plan=ID`.
+pub(crate) async fn approve(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
+    decide(at.handle, call, true).await
+}
+
+/// `POST /v1/tasks/{name}/reject?plan=ID`.
+pub(crate) async fn reject(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
+    decide(at.handle, call, false).await
+}
+
+async fn decide(handle: &Handle, call: &Call<'_>, approved: bool) -> ApiResponse {
+    let (name, plan) = match (call.task_name(), plan_in(call.query)) {
+        (Ok(name), Ok(plan)) => (name, plan),
         (Err(text), _) | (_, Err(text)) => return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text),
     };
     let by = call.caller.clone();
     match handle_request(handle, |reply| Request::Decide { task: name, plan, approved, by, reply }).await {
         Ok(Ok(plan)) => {
             let status = if approved { StatusCode::ACCEPTED } else { StatusCode::OK };
-            json(status, &object!({"request_id": call.request_id, "plan": shown(&plan)}))
+            json(status, &PlanDecided { request_id: call.request_id.to_owned(), plan: shown(&plan) })
         }
         Ok(Err(error)) => refused_change(handle, call, &error, RunMode::Later),
         Err(silence) => call.error(silence.status(), Shape::WithId, silence.text()),

@@ -1,51 +1,63 @@
-//! A task request in its parts, and the requests to the agent that answer it.
+//! What a handler gets, and how it asks the agent.
 
 use std::borrow::Cow;
 
 use actix_web::http::StatusCode;
+use actix_web::http::header::HeaderMap;
+use chrono::{DateTime, Utc};
 
 use super::error::{Shape, error};
-use crate::agent::handle::{ApiRequest, ApiResponse, Caller, Handle, Request};
-use crate::api::limits;
-use crate::api::routes::path::percent_decode;
+use super::path::percent_decode;
+use crate::access::ScopedRoles;
+use crate::agent::handle::{ApiResponse, Caller, ClusterSnapshot, Handle, Request, TasksSnapshot};
+use crate::api::{ApiContext, limits};
 
-/// The parts of a task request. None of them is trusted, because they may come from another agent.
+/// The parts of a request. None of them is trusted, because they may come from another agent.
 #[derive(Debug)]
 pub(crate) struct Call<'a> {
     pub(crate) method: &'a str,
     pub(crate) path: &'a str,
+    /// The parameter in the path, not decoded; empty: there is none.
+    pub(crate) parameter: &'a str,
     pub(crate) query: &'a str,
     pub(crate) body: &'a [u8],
     pub(crate) request_id: &'a str,
     pub(crate) caller: &'a Caller,
+    /// The shape of errors that all methods of the path share.
+    pub(crate) shape: Shape,
+    /// The API offers some method on this path.
+    pub(crate) is_known_path: bool,
 }
 
-impl<'a> Call<'a> {
-    pub(crate) fn new(request: &'a ApiRequest) -> Self {
-        let (path, query) = request.target.split_once('?').unwrap_or((&request.target, ""));
-        let ApiRequest { method, body, request_id, caller, .. } = request;
-        Self { method, path, query, body, request_id, caller }
-    }
-
+impl Call<'_> {
     pub(crate) fn error(&self, status: StatusCode, shape: Shape, message: &str) -> ApiResponse {
         error(status, shape, message, self.request_id)
     }
 
-    /// CTS's answer 405 for the paths of its first API.
-    pub(crate) fn unsupported(&self, api: &str, method: &str) -> ApiResponse {
-        let text = format!(
-            "'{}' in an unsupported method. The {api} API currently supports the method(s): '{method}'",
-            self.method
-        );
-        self.error(StatusCode::METHOD_NOT_ALLOWED, Shape::Plain, &text)
+    /// The name of the task in the path. `Err`: it contains a slash or is not text.
+    pub(crate) fn task_name(&self) -> Result<String, String> {
+        let name = percent_decode(self.parameter).filter(|name| !name.contains('/')).map(Cow::into_owned);
+        name.ok_or_else(|| format!("unsupported path '{}': the name of a task has no '/'", self.path))
     }
 }
 
-/// The name of a task from a path. `Err`: it contains a slash or is not text.
-pub(crate) fn name_in_path<'a>(call: &Call<'_>, raw: &'a str) -> Result<Cow<'a, str>, String> {
-    let bad = || format!("unsupported path '{}': the name of a task has no '/'", call.path);
-    let name = percent_decode(raw).ok_or_else(bad)?;
-    if name.contains('/') { Err(bad()) } else { Ok(name) }
+/// What the leader knows when it answers. Without a leader, it is the last known data of this agent.
+#[derive(Debug)]
+pub(crate) struct AtLeader<'a> {
+    pub(crate) handle: &'a Handle,
+    pub(crate) cluster: &'a ClusterSnapshot,
+    /// Only the tasks that the caller may see.
+    pub(crate) tasks: &'a TasksSnapshot,
+    pub(crate) roles: &'a ScopedRoles,
+    /// Without a leader: the time until which the tasks were known to be current.
+    pub(crate) stale: Option<DateTime<Utc>>,
+}
+
+/// What an agent knows when it answers its own client.
+#[derive(Debug)]
+pub(crate) struct AtAgent<'a> {
+    pub(crate) api: &'a ApiContext,
+    pub(crate) headers: &'a HeaderMap,
 }
 
 /// CTS's message for an unknown task.

@@ -1,22 +1,22 @@
 //! Cancelling runs: `POST /v1/tasks/{name}/cancel`, and `?cancel=true` when a task is disabled or deleted.
 
 use actix_web::http::StatusCode;
-use serde_json::{Value, json as object};
 
-use super::call::{Call, NoAnswer, handle_request, name_in_path};
+use super::call::{AtLeader, Call, NoAnswer, handle_request};
 use super::error::{Shape, json};
 use super::query::flag;
 use super::refusal::refused_change;
 use super::time::nanos;
 use crate::agent::handle::{ApiResponse, CancelledReport, ChangeError, Handle, Request, RunMode};
+use crate::api::bodies::{AffectedRuns, Cancelled, CurrentRun, Queued};
 use crate::api::limits;
 use crate::task::duration;
-use crate::task::report::ActiveRun;
 
 /// `POST /v1/tasks/{name}/cancel[?force=true]`.
-pub(crate) async fn cancel(handle: &Handle, call: &Call<'_>, raw_name: &str) -> ApiResponse {
+pub(crate) async fn cancel(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
+    let handle = at.handle;
     let refuse = |text: &str| call.error(StatusCode::BAD_REQUEST, Shape::WithId, text);
-    let (name, force) = match (name_in_path(call, raw_name), flag(call.query, "force")) {
+    let (name, force) = match (call.task_name(), flag(call.query, "force")) {
         (Ok(name), Ok(force)) => (name, force),
         (Err(text), _) | (_, Err(text)) => return refuse(&text),
     };
@@ -37,7 +37,7 @@ async fn ask(
     handle_request(handle, |reply| Request::Cancel { task: name.to_owned(), by, force, reply }).await
 }
 
-fn shown(report: &CancelledReport, request_id: &str) -> Value {
+fn shown(report: &CancelledReport, request_id: &str) -> Cancelled {
     let CancelledReport { run, start_time, trigger, by, ends_within, queued } = report;
     let message = match ends_within {
         None => "the run has ended: it was between two attempts",
@@ -48,33 +48,35 @@ fn shown(report: &CancelledReport, request_id: &str) -> Value {
         Some(trigger) => format!("another run is queued (trigger {trigger}) and starts when this one has ended"),
         None => "no other run is queued".to_owned(),
     };
-    object!({
-        "request_id": request_id,
-        "run": {"id": run, "start_time": nanos(*start_time), "trigger": trigger, "cancelled_by": by},
-        "ends_within": duration::show(ends_within.unwrap_or_default()),
-        "queued": queued.map(|trigger| object!({"trigger": trigger})),
-        "message": format!("{message}; {next}"),
-    })
+    Cancelled {
+        request_id: request_id.to_owned(),
+        run: CurrentRun {
+            id: run.to_string(),
+            start_time: nanos(*start_time),
+            trigger: trigger.clone(),
+            cancelled_by: Some(by.clone()),
+        },
+        ends_within: duration::show(ends_within.unwrap_or_default()),
+        queued: queued.map(|trigger| Queued { trigger: trigger.to_owned() }),
+        message: format!("{message}; {next}"),
+    }
 }
 
 /// The current run of a task, for answers.
-fn active(handle: &Handle, name: &str) -> Option<Value> {
+fn active(handle: &Handle, name: &str) -> Option<CurrentRun> {
     let tasks = handle.tasks();
     let run = tasks.tasks.iter().find(|task| task.name == name)?.run.as_ref()?;
-    Some(run_body(run))
-}
-
-fn run_body(run: &ActiveRun) -> Value {
-    let mut body = object!({"id": run.id, "start_time": nanos(run.start_time), "trigger": run.trigger});
-    if let Some(by) = &run.cancelled_by {
-        body["cancelled_by"] = by.clone().into();
-    }
-    body
+    Some(CurrentRun {
+        id: run.id.to_string(),
+        start_time: nanos(run.start_time),
+        trigger: run.trigger.clone(),
+        cancelled_by: run.cancelled_by.clone(),
+    })
 }
 
 /// Ends the run of a task that was just disabled or deleted, and waits for its end for a limited time. `Ok`: the
 /// cancelled run, if there was one.
-async fn end(handle: &Handle, call: &Call<'_>, name: &str) -> Result<Option<Value>, ApiResponse> {
+async fn end(handle: &Handle, call: &Call<'_>, name: &str) -> Result<Option<CurrentRun>, ApiResponse> {
     let report = match ask(handle, call, name, false).await {
         Ok(Ok(report)) => report,
         // Nothing runs, so nothing is to be cancelled.
@@ -93,22 +95,16 @@ async fn end(handle: &Handle, call: &Call<'_>, name: &str) -> Result<Option<Valu
     });
     // A run that has not ended by then is reported as still active.
     drop(tokio::time::timeout(limits::RUN_END_TIMEOUT, over).await);
-    Ok(Some(shown(&report, call.request_id)["run"].clone()))
+    Ok(Some(shown(&report, call.request_id).run))
 }
 
-/// Ends the run if that was requested. Adds the cancelled run and the run that is still active to `body`.
+/// Ends the run if that was requested. Returns the cancelled run and the run that is still active.
 pub(crate) async fn and_end(
     handle: &Handle,
     call: &Call<'_>,
     name: &str,
     cancels: bool,
-    body: &mut Value,
-) -> Result<(), ApiResponse> {
-    if cancels && let Some(ended) = end(handle, call, name).await? {
-        body["cancelled_run"] = ended;
-    }
-    if let Some(run) = active(handle, name) {
-        body["active_run"] = run;
-    }
-    Ok(())
+) -> Result<AffectedRuns, ApiResponse> {
+    let cancelled_run = if cancels { end(handle, call, name).await? } else { None };
+    Ok(AffectedRuns { cancelled_run, active_run: active(handle, name) })
 }

@@ -1,18 +1,22 @@
-//! The cluster as this agent sees it: every agent answers this, also without a leader.
+//! The cluster as this agent sees it: every agent answers this, also without a leader. Also the hand-over of the
+//! leadership.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use actix_web::http::StatusCode;
-use chrono::{DateTime, SecondsFormat, Utc};
 use quorate_proto::identity::AgentRole;
 
+use super::call::{AtAgent, AtLeader, Call, handle_request};
 use super::error::{Shape, error, json};
 use super::query::form_pairs;
-use crate::agent::handle::{ApiResponse, ClusterSnapshot, Leadership};
+use super::time::rfc3339;
+use crate::agent::handle::{ApiResponse, ClusterSnapshot, Leadership, Request};
 use crate::agent::member_health::MemberHealth;
-use crate::api::bodies::{AccessBody, Cluster, Details, LeadershipBody, Member, MemberHealthBody, Quorum, WitnessBody};
+use crate::api::bodies::{
+    AccessBody, Cluster, Details, LeadershipBody, Member, MemberHealthBody, Quorum, SteppedDown, WitnessBody,
+};
 use crate::api::{ApiContext, limits};
 use crate::cluster::member::MemberState;
 use crate::cluster::settings::LeadershipMode;
@@ -20,17 +24,17 @@ use crate::cluster::view::{MemberView, TiebreakerView};
 use crate::task::duration;
 
 /// `GET /v1/status/cluster`: 405 without high availability, as in CTS.
-pub(crate) async fn status(context: &ApiContext, query: &str, request_id: &str) -> ApiResponse {
-    if !context.handle.cluster().high_availability {
+pub(crate) async fn status(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResponse {
+    if !at.api.handle.cluster().high_availability {
         let text = "this endpoint is only available with high availability configured";
-        return error(StatusCode::METHOD_NOT_ALLOWED, Shape::WithId, text, request_id);
+        return call.error(StatusCode::METHOD_NOT_ALLOWED, Shape::WithId, text);
     }
-    poll(context, query, request_id, false).await
+    poll(at.api, call.query, call.request_id, false).await
 }
 
 /// `GET /v1/cluster`: the same with details, also for a single agent.
-pub(crate) async fn overview(context: &ApiContext, query: &str, request_id: &str) -> ApiResponse {
-    poll(context, query, request_id, true).await
+pub(crate) async fn overview(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResponse {
+    poll(at.api, call.query, call.request_id, true).await
 }
 
 async fn poll(context: &ApiContext, query: &str, request_id: &str, is_detailed: bool) -> ApiResponse {
@@ -209,8 +213,21 @@ fn member_body(snapshot: &ClusterSnapshot, member: &MemberView, service_name: &s
     }
 }
 
-fn rfc3339(at: DateTime<Utc>) -> String {
-    at.to_rfc3339_opts(SecondsFormat::Millis, true)
+/// `POST /v1/cluster/step-down`.
+pub(crate) async fn step_down(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
+    let handle = at.handle;
+    match handle_request(handle, Request::StepDown).await {
+        Ok(Ok(successor)) => {
+            let body = SteppedDown {
+                former: handle.cluster().view.observer.to_string(),
+                successor: successor.map(|id| id.to_string()),
+                request_id: call.request_id.to_owned(),
+            };
+            json(StatusCode::OK, &body)
+        }
+        Ok(Err(why)) => call.error(StatusCode::CONFLICT, Shape::WithId, &why),
+        Err(silence) => call.error(silence.status(), Shape::WithId, silence.text()),
+    }
 }
 
 #[cfg(test)]

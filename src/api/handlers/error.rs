@@ -1,9 +1,9 @@
 //! Errors as CTS clients expect them: two shapes of body, chosen by the path.
 
 use actix_web::http::StatusCode;
-use serde_json::json;
 
 use crate::agent::handle::ApiResponse;
+use crate::api::bodies::{Failure, Message};
 
 /// The `Content-Type` of most answers.
 pub(crate) const JSON: &str = "application/json";
@@ -15,17 +15,6 @@ pub(crate) enum Shape {
     Plain,
     /// The same with `request_id`.
     WithId,
-}
-
-impl Shape {
-    /// The shape of errors that do not depend on the task: no leader, too large, ...
-    pub(crate) fn of(path: &str) -> Self {
-        if path == "/v1/status" || path == "/v1/status/tasks" || path.starts_with("/v1/status/tasks/") {
-            Self::Plain
-        } else {
-            Self::WithId
-        }
-    }
 }
 
 /// An answer with a JSON body.
@@ -47,10 +36,8 @@ pub(crate) fn text(status: StatusCode, body: &str) -> ApiResponse {
 
 /// An error in one of the shapes.
 pub(crate) fn error(status: StatusCode, shape: Shape, message: &str, request_id: &str) -> ApiResponse {
-    match shape {
-        Shape::Plain => json(status, &json!({"error": {"message": message}})),
-        Shape::WithId => json(status, &json!({"error": {"message": message}, "request_id": request_id})),
-    }
+    let request_id = (shape == Shape::WithId).then(|| request_id.to_owned());
+    json(status, &Failure { error: Message { message: message.to_owned() }, request_id })
 }
 
 /// The message in the body of an error.

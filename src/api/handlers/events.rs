@@ -1,21 +1,20 @@
 //! `/v1/events`: events of the cluster. The leader has them. Each caller gets only those that it may see.
-//! [`crate::api::server::follow`] makes a stream of them.
+//! `server::follow` makes a stream of them.
 
 use actix_web::http::StatusCode;
 
 use super::approve;
-use super::call::Call;
+use super::call::{AtLeader, Call};
 use super::error::{Shape, json};
 use super::query::form_pairs;
 use super::refusal::no_leader;
-use super::runs::{self, RunsContext};
+use super::runs;
 use super::time::rfc3339;
 use crate::access::Role;
 use crate::agent::event_stream::{Batch, ClusterEvent, Entry};
 use crate::agent::handle::ApiResponse;
 use crate::api::bodies::{EventBody, EventsBody, RunBody};
 
-pub(crate) const PATH: &str = "/v1/events";
 /// Maximum number of events in one answer.
 const BATCH: usize = 500;
 /// All kinds of events.
@@ -71,11 +70,7 @@ impl Filter {
 }
 
 /// Answers with the events after a given one, as the leader.
-pub(crate) fn answer(known: &RunsContext<'_>, call: &Call<'_>) -> ApiResponse {
-    if call.method != "GET" {
-        let text = format!("'{}' is not a method of {}", call.method, call.path);
-        return call.error(StatusCode::METHOD_NOT_ALLOWED, Shape::WithId, &text);
-    }
+pub(crate) fn answer(known: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
     let filter = match Filter::parse(call.query) {
         Ok(filter) => filter,
         Err(text) => return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text),
@@ -96,7 +91,7 @@ pub(crate) fn answer(known: &RunsContext<'_>, call: &Call<'_>) -> ApiResponse {
     json(StatusCode::OK, &body)
 }
 
-fn shown(known: &RunsContext<'_>, epoch: u64, entry: &Entry) -> EventBody {
+fn shown(known: &AtLeader<'_>, epoch: u64, entry: &Entry) -> EventBody {
     let head = EventBody {
         id: Some(format!("{epoch}-{}", entry.number)),
         at: rfc3339(entry.at),

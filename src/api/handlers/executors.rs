@@ -3,16 +3,11 @@
 use actix_web::http::StatusCode;
 use quorate_proto::MemberId;
 
-use super::call::{Call, handle_request};
+use super::call::{AtLeader, Call, handle_request};
 use super::error::{Shape, json};
 use super::refusal::refused_change;
-use crate::agent::handle::{ApiResponse, ClusterSnapshot, ExecutorView, Handle, Request, RunMode, TasksSnapshot};
+use crate::agent::handle::{ApiResponse, ExecutorView, Request, RunMode};
 use crate::api::bodies::{DrainWanted, Drained, ExecutorBody, Executors};
-
-/// Path of the list.
-pub(crate) const LIST: &str = "/v1/cluster/executors";
-/// Path of the switch.
-pub(crate) const DRAIN: &str = "/v1/cluster/drain";
 
 /// Converts a member for answers.
 pub(crate) fn shown(executor: &ExecutorView) -> ExecutorBody {
@@ -27,7 +22,8 @@ pub(crate) fn shown(executor: &ExecutorView) -> ExecutorBody {
 }
 
 /// `GET /v1/cluster/executors`, as the leader.
-pub(crate) fn list(call: &Call<'_>, cluster: &ClusterSnapshot, tasks: &TasksSnapshot) -> ApiResponse {
+pub(crate) fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
+    let AtLeader { cluster, tasks, .. } = *at;
     let body = Executors {
         answered_by: cluster.view.observer.to_string(),
         shared: !tasks.executors.is_empty(),
@@ -38,11 +34,8 @@ pub(crate) fn list(call: &Call<'_>, cluster: &ClusterSnapshot, tasks: &TasksSnap
 }
 
 /// `PUT /v1/cluster/drain`, as the leader.
-pub(crate) async fn drain(handle: &Handle, call: &Call<'_>) -> ApiResponse {
-    if call.method != "PUT" {
-        let text = format!("'{}' is not a method of {}", call.method, call.path);
-        return call.error(StatusCode::METHOD_NOT_ALLOWED, Shape::WithId, &text);
-    }
+pub(crate) async fn drain(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
+    let handle = at.handle;
     let (member, drained) = match wanted(call.body) {
         Ok(wanted) => wanted,
         Err(text) => return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text),

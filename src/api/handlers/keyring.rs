@@ -3,25 +3,21 @@
 use std::collections::BTreeMap;
 
 use actix_web::http::StatusCode;
-use serde::Deserialize;
+use quorate_proto::seal::Key;
 
-use super::call::{Call, NoAnswer};
+use super::call::{AtAgent, AtLeader, Call, NoAnswer};
 use super::error::{Shape, error, json};
 use super::query::flag;
 use super::refusal::no_leader;
 use crate::agent::handle::{ApiResponse, Handle};
 use crate::agent::keyring::{Changed, KeyReference, KeyringError, KeyringRequest, Listed};
-use crate::api::bodies::{Keyring, KeyringChanged, KeyringKey, KeyringMember};
+use crate::api::bodies::{Keyring, KeyringChanged, KeyringKey, KeyringMember, NamedKey};
 use crate::api::limits;
 use crate::keyring::{MemberKeyState, Refusal, key_of_text};
 
-/// Whether only the leader answers this path. Every agent answers the list.
-pub(crate) fn is_keyring_path(path: &str) -> bool {
-    matches!(path, "/v1/keyring/install" | "/v1/keyring/use" | "/v1/keyring/remove")
-}
-
 /// `GET /v1/keyring`.
-pub(crate) async fn list(handle: &Handle, request_id: &str) -> ApiResponse {
+pub(crate) async fn list(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResponse {
+    let (handle, request_id) = (&at.api.handle, call.request_id);
     let Some(service) = &handle.keyring else {
         return error(
             StatusCode::NOT_IMPLEMENTED,
@@ -74,20 +70,24 @@ fn shown(handle: &Handle, listed: &[Listed], request_id: &str) -> Keyring {
     }
 }
 
-#[derive(Deserialize)]
-struct Body {
-    key: Option<String>,
-    fingerprint: Option<String>,
+/// `POST /v1/keyring/install`.
+pub(crate) async fn install(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
+    change(at.handle, call, new_key(call.body).map(KeyringRequest::Install)).await
 }
 
-/// `POST /v1/keyring/install|use|remove[?force=true]`, as the leader.
-pub(crate) async fn change(handle: &Handle, call: &Call<'_>) -> ApiResponse {
+/// `POST /v1/keyring/use`.
+pub(crate) async fn make_primary(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
+    change(at.handle, call, named_key(call.body).map(KeyringRequest::Use)).await
+}
+
+/// `POST /v1/keyring/remove`.
+pub(crate) async fn remove(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
+    change(at.handle, call, named_key(call.body).map(KeyringRequest::Remove)).await
+}
+
+async fn change(handle: &Handle, call: &Call<'_>, wanted: Result<KeyringRequest, String>) -> ApiResponse {
     let refuse = |text: &str| call.error(StatusCode::BAD_REQUEST, Shape::WithId, text);
-    if call.method != "POST" {
-        let text = format!("'{}' is not a method of {}", call.method, call.path);
-        return call.error(StatusCode::METHOD_NOT_ALLOWED, Shape::WithId, &text);
-    }
-    let (wanted, force) = match (wanted(call), flag(call.query, "force")) {
+    let (wanted, force) = match (wanted, flag(call.query, "force")) {
         (Ok(wanted), Ok(force)) => (wanted, force),
         (Err(text), _) | (_, Err(text)) => return refuse(&text),
     };
@@ -106,28 +106,23 @@ pub(crate) async fn change(handle: &Handle, call: &Call<'_>) -> ApiResponse {
     }
 }
 
-/// The requested change. Errors do not repeat the input, because it may be a key.
-fn wanted(call: &Call<'_>) -> Result<KeyringRequest, String> {
-    let body: Body = serde_json::from_slice(call.body)
+/// The key and the fingerprint in a body. Errors do not repeat the input, because it may be a key.
+fn read(body: &[u8]) -> Result<(Option<Key>, Option<String>), String> {
+    let NamedKey { key, fingerprint } = serde_json::from_slice(body)
         .map_err(|_| "a JSON object with \"key\" or \"fingerprint\" is expected".to_owned())?;
-    let key = match &body.key {
-        Some(text) => {
-            Some(key_of_text(text).ok_or("\"key\" must be 32 bytes in base64, as `quorate keygen` prints them")?)
-        }
-        None => None,
-    };
-    let named = match (key.clone(), body.fingerprint) {
-        (Some(key), None) => Some(KeyReference::Key(key)),
-        (None, Some(print)) => Some(KeyReference::Fingerprint(print)),
-        _ => None,
-    };
-    let either = || "exactly one of \"key\" and \"fingerprint\" is expected".to_owned();
-    match call.path {
-        "/v1/keyring/install" => {
-            key.map(KeyringRequest::Install).ok_or_else(|| "\"key\" is missing: the new key".to_owned())
-        }
-        "/v1/keyring/use" => named.map(KeyringRequest::Use).ok_or_else(either),
-        _ => named.map(KeyringRequest::Remove).ok_or_else(either),
+    let wrong = "\"key\" must be 32 bytes in base64, as `quorate keygen` prints them";
+    Ok((key.map(|text| key_of_text(&text).ok_or(wrong)).transpose()?, fingerprint))
+}
+
+fn new_key(body: &[u8]) -> Result<Key, String> {
+    read(body)?.0.ok_or_else(|| "\"key\" is missing: the new key".to_owned())
+}
+
+fn named_key(body: &[u8]) -> Result<KeyReference, String> {
+    match read(body)? {
+        (Some(key), None) => Ok(KeyReference::Key(key)),
+        (None, Some(print)) => Ok(KeyReference::Fingerprint(print)),
+        _ => Err("exactly one of \"key\" and \"fingerprint\" is expected".to_owned()),
     }
 }
 
@@ -155,31 +150,19 @@ fn done(changed: &Changed, request_id: &str) -> KeyringChanged {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::agent::handle::Caller;
-
-    fn ask(path: &'static str, body: &'static str) -> Result<KeyringRequest, String> {
-        wanted(&Call {
-            method: "POST",
-            path,
-            query: "",
-            body: body.as_bytes(),
-            request_id: "r",
-            caller: &Caller::unknown(),
-        })
-    }
 
     #[test]
     fn bodies_are_read_and_errors_repeat_nothing_of_them() {
-        const KEY: &str = r#"{"key": "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8="}"#;
-        assert!(matches!(ask("/v1/keyring/install", KEY), Ok(KeyringRequest::Install(_))));
-        assert!(matches!(ask("/v1/keyring/use", KEY), Ok(KeyringRequest::Use(KeyReference::Key(_)))));
-        let named = ask("/v1/keyring/remove", r#"{"fingerprint": "ab12"}"#);
-        assert!(matches!(named, Ok(KeyringRequest::Remove(KeyReference::Fingerprint(_)))));
+        const KEY: &[u8] = br#"{"key": "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8="}"#;
+        assert!(new_key(KEY).is_ok());
+        assert!(matches!(named_key(KEY), Ok(KeyReference::Key(_))));
+        let named = named_key(br#"{"fingerprint": "ab12"}"#);
+        assert!(matches!(named, Ok(KeyReference::Fingerprint(_))));
         for body in ["", "[]", r#"{"key": "c2VjcmV0"}"#, r#"{"key": 7}"#, r#"{"fingerprint": "c2VjcmV0"}"#, "c2VjcmV0"]
         {
-            let why = ask("/v1/keyring/install", body).unwrap_err();
+            let why = new_key(body.as_bytes()).unwrap_err();
             assert!(!why.contains("c2VjcmV0"), "{why}");
         }
-        assert!(ask("/v1/keyring/use", "{}").is_err());
+        assert!(named_key(b"{}").is_err());
     }
 }

@@ -3,16 +3,18 @@
 use actix_web::http::StatusCode;
 use serde_json::Value;
 
-use super::call::{Call, ask_for_change, name_in_path, unknown_task};
+use super::call::{AtLeader, Call, ask_for_change, unknown_task};
 use super::cancel;
 use super::error::{Shape, json};
 use super::query::{flag, form_pairs};
 use super::refusal::refused_change;
-use crate::agent::handle::{ApiResponse, ChangeError, Handle, Plan, Request, RunMode, TasksSnapshot};
+use crate::agent::handle::{ApiResponse, ChangeError, Plan, Request, RunMode};
+use crate::api::bodies::{PatchResponse, TrialPlan};
 
-pub(crate) async fn patch(handle: &Handle, call: &Call<'_>, tasks: &TasksSnapshot, raw_name: &str) -> ApiResponse {
+pub(crate) async fn patch(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
+    let AtLeader { handle, tasks, .. } = *at;
     let refuse = |text: &str| call.error(StatusCode::BAD_REQUEST, Shape::Plain, text);
-    let name = match name_in_path(call, raw_name) {
+    let name = match call.task_name() {
         Ok(name) if name.is_empty() => return refuse("the name of a task is required: PATCH /v1/tasks/{name}"),
         Ok(name) => name,
         Err(text) => return refuse(&text),
@@ -37,18 +39,15 @@ pub(crate) async fn patch(handle: &Handle, call: &Call<'_>, tasks: &TasksSnapsho
         tracing::warn!(task = %name, "'enabled' of a request is not a boolean and is read as {enabled}; write true or false");
     }
     let by = call.caller.clone();
-    let set = |reply| Request::SetEnabled { by, task: name.to_string(), enabled, run, reply };
+    let set = |reply| Request::SetEnabled { by, task: name.clone(), enabled, run, reply };
     match ask_for_change(handle, set).await {
-        Ok(Ok(None)) => {
-            let mut body = serde_json::json!({});
-            match cancel::and_end(handle, call, &name, cancels && !enabled, &mut body).await {
-                Ok(()) => json(StatusCode::OK, &body),
-                Err(refused) => refused,
-            }
-        }
+        Ok(Ok(None)) => match cancel::and_end(handle, call, &name, cancels && !enabled).await {
+            Ok(runs) => json(StatusCode::OK, &PatchResponse { inspect: None, runs }),
+            Err(refused) => refused,
+        },
         Ok(Ok(Some(Plan { changes_present, text }))) => {
-            let plan = serde_json::json!({"changes_present": changes_present, "plan": text});
-            json(StatusCode::OK, &serde_json::json!({"inspect": plan}))
+            let inspect = Some(TrialPlan { plan: text, changes_present });
+            json(StatusCode::OK, &PatchResponse { inspect, ..PatchResponse::default() })
         }
         Ok(Err(error @ (ChangeError::NotLeading | ChangeError::Unknown(_) | ChangeError::Lost))) => {
             refused_change(handle, call, &error, run)

@@ -1,71 +1,33 @@
-//! Runs and their logs: `/v1/runs`, `/v1/runs/{run}`, and single pieces of `/v1/runs/{run}/log`; [`crate::api::server::follow`]
+//! Runs and their logs: `/v1/runs`, `/v1/runs/{run}`, and single pieces of `/v1/runs/{run}/log`; `server::follow`
 //! combines the pieces to streams.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use actix_web::http::StatusCode;
-use chrono::{DateTime, Local, Utc};
+use chrono::{DateTime, Local};
 use uuid::Uuid;
 
 use super::access;
-use super::call::Call;
+use super::call::{AtLeader, Call};
 use super::error::{Shape, json};
 use super::query::form_pairs;
 use super::time::{nanos, rfc3339};
 use crate::access::{Role, ScopedRoles};
-use crate::agent::handle::{ApiResponse, ClusterSnapshot, Handle, TasksSnapshot};
+use crate::agent::handle::{ApiResponse, ClusterSnapshot};
 use crate::api::bodies::{ChangedInputsBody, InputChanged, LogBody, LogPiece, RunBody, RunText, Runs};
 use crate::peer::at_rest::Unreadable;
 use crate::run::logs::{LogReader, LogState, NoLog};
 use crate::task::report::{ActiveRun, RunEvent};
 use crate::task::{InputChange, InputChanges};
 
-/// The path of the collection.
-pub(crate) const PATH: &str = "/v1/runs";
 /// Maximum and default number of runs in an answer.
 const LIMIT_MAX: usize = 1000;
 const LIMIT: usize = 100;
 /// Approximate maximum of log bytes in one answer.
 const LOG_BYTES_MAX: usize = 256 * 1024;
 
-/// Whether a path is about runs.
-pub(crate) fn is_run_path(path: &str) -> bool {
-    path == PATH || path.starts_with("/v1/runs/")
-}
-
-/// The id of the run in the path of its log.
-pub(crate) fn log_of(path: &str) -> Option<&str> {
-    path.strip_prefix("/v1/runs/")?.strip_suffix("/log")
-}
-
-/// The data with which a request is answered.
-pub(crate) struct RunsContext<'a> {
-    pub(crate) handle: &'a Handle,
-    pub(crate) cluster: &'a ClusterSnapshot,
-    /// Only the tasks that the caller may see.
-    pub(crate) tasks: &'a TasksSnapshot,
-    pub(crate) roles: &'a ScopedRoles,
-    /// Without a leader: the time until which the tasks were known to be current.
-    pub(crate) stale: Option<DateTime<Utc>>,
-}
-
-/// Answers a request about runs.
-pub(crate) async fn answer(known: &RunsContext<'_>, call: &Call<'_>) -> ApiResponse {
-    if call.method != "GET" {
-        let text = format!("'{}' is not a method of {}", call.method, call.path);
-        return call.error(StatusCode::METHOD_NOT_ALLOWED, Shape::WithId, &text);
-    }
-    let Some(rest) = call.path.strip_prefix("/v1/runs/") else { return list(known, call).await };
-    let (id, is_log) = rest.strip_suffix("/log").map_or((rest, false), |id| (id, true));
-    let Ok(id) = Uuid::parse_str(id) else {
-        let text = format!("{id:?} is not the id of a run: it is a UUID, as `/v1/runs` and events have it");
-        return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text);
-    };
-    if is_log { log(known, call, id).await } else { one(known, call, id).await }
-}
-
-async fn list(known: &RunsContext<'_>, call: &Call<'_>) -> ApiResponse {
+pub(crate) async fn list(known: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
     let (mut wanted, mut limit) = (None, LIMIT);
     for (key, value) in form_pairs(call.query) {
         match key.as_str() {
@@ -139,12 +101,12 @@ async fn add_logs(reader: &LogReader, runs: &mut [RunBody]) -> Result<(), Unread
 }
 
 /// The task and the data of an active run, if the caller may see it.
-fn active_run<'a>(known: &'a RunsContext<'_>, id: Uuid) -> Option<(&'a str, &'a ActiveRun)> {
+fn active_run<'a>(known: &'a AtLeader<'_>, id: Uuid) -> Option<(&'a str, &'a ActiveRun)> {
     let mut runs = known.tasks.tasks.iter().filter_map(|task| Some((task.name.as_str(), task.run.as_ref()?)));
     runs.find(|(_, run)| run.id == id)
 }
 
-async fn find(known: &RunsContext<'_>, id: Uuid) -> Result<Option<RunBody>, Unreadable> {
+async fn find(known: &AtLeader<'_>, id: Uuid) -> Result<Option<RunBody>, Unreadable> {
     let now = active_run(known, id);
     let found = match &known.handle.logs {
         Some(reader) => reader.find(id, now.map(|(task, _)| task)).await?,
@@ -169,7 +131,19 @@ fn unknown(call: &Call<'_>, id: Uuid) -> ApiResponse {
     call.error(StatusCode::NOT_FOUND, Shape::WithId, &text)
 }
 
-async fn one(known: &RunsContext<'_>, call: &Call<'_>, id: Uuid) -> ApiResponse {
+fn run_in_path(call: &Call<'_>) -> Result<Uuid, ApiResponse> {
+    let id = call.parameter;
+    Uuid::parse_str(id).map_err(|_| {
+        let text = format!("{id:?} is not the id of a run: it is a UUID, as `/v1/runs` and events have it");
+        call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text)
+    })
+}
+
+pub(crate) async fn one(known: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
+    let id = match run_in_path(call) {
+        Ok(id) => id,
+        Err(refused) => return refused,
+    };
     let run = match find(known, id).await {
         Ok(Some(run)) => run,
         Ok(None) => return unknown(call, id),
@@ -179,7 +153,11 @@ async fn one(known: &RunsContext<'_>, call: &Call<'_>, id: Uuid) -> ApiResponse 
     json(StatusCode::OK, &RunText { run, stale_since, request_id: call.request_id.to_owned() })
 }
 
-async fn log(known: &RunsContext<'_>, call: &Call<'_>, id: Uuid) -> ApiResponse {
+pub(crate) async fn log(known: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
+    let id = match run_in_path(call) {
+        Ok(id) => id,
+        Err(refused) => return refused,
+    };
     let offset = form_pairs(call.query).into_iter().find(|(key, _)| key == "offset").map(|(_, value)| value);
     let Ok(offset) = offset.as_deref().unwrap_or("0").parse::<u64>() else {
         let text = "offset must be a number of bytes: the `next` of the piece before";
@@ -269,17 +247,5 @@ pub(crate) fn of_event(task: &str, event: &RunEvent, roles: &ScopedRoles) -> Run
         exit_code: event.exit_code,
         changed: event.changed.as_deref().map(changed),
         ..RunBody::of(&event.id.to_string(), task)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_log_is_below_its_run() {
-        assert!(is_run_path("/v1/runs") && is_run_path("/v1/runs/x/log") && !is_run_path("/v1/runsx"));
-        assert_eq!(log_of("/v1/runs/x/log"), Some("x"));
-        assert_eq!(log_of("/v1/runs/x"), None);
     }
 }

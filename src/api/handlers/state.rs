@@ -1,62 +1,109 @@
-//! Terraform state over HTTP: for runs (`runs`, Terraform's `http` backend on a listener of its own) and for people
-//! (`/v1/cluster/state`, task paths that the leader answers).
-//!
-//! | method and path | |
-//! |---|---|
-//! | `GET /v1/cluster/state` | all tasks, without contents |
-//! | `GET /v1/cluster/state/<task>[?version=N]` | a content, byte for byte |
-//! | `PUT /v1/cluster/state/<task>[?force=true]` | puts a content in place; the task must exist, unless it is forced |
-//! | `GET /v1/cluster/state/<task>/history` | one task, without contents |
-//! | `POST /v1/cluster/state/<task>/restore?version=N` | an old version becomes the current one |
-//! | `POST /v1/cluster/state/<task>/dismiss` | forgets what was set aside |
+//! Terraform state for people: `/v1/cluster/state`. Runs use `server::backend`.
 
 use actix_web::http::StatusCode;
 
-use super::call::{Call, name_in_path};
+use super::call::{AtLeader, Call};
 use super::error::{JSON, Shape, json};
 use super::query::form_pairs;
+use super::refusal::at_leader;
 use crate::access::{Role, ScopedRoles};
-use crate::agent::handle::{ApiRequest, ApiResponse, TasksSnapshot};
-use crate::api::bodies::{StateChanged, States, TaskState};
-use crate::api::routes::path::below;
+use crate::agent::handle::{ApiResponse, TasksSnapshot};
+use crate::api::bodies::{RequestId, States, TaskState};
 use crate::state::{Caller, Request, StateAnswer, StateCall, StateService};
 
-const COLLECTION: &str = "/v1/cluster/state";
 /// How many similar names an error lists.
 const SIMILAR_MAX: usize = 5;
 
-/// Whether a path is one of the table above.
-pub(crate) fn is_state_path(path: &str) -> bool {
-    below(path, COLLECTION).is_some()
+/// Reads what an operator wants of a state. `Err`: a parameter is wrong.
+pub(crate) type Reader = fn(&Call<'_>) -> Result<Request, String>;
+
+#[expect(clippy::unnecessary_wraps, reason = "it is a `Reader`")]
+pub(crate) fn list(_: &Call<'_>) -> Result<Request, String> {
+    Ok(Request::List)
 }
 
-/// Answers an operator's request on the leader, with one call of `service`. A list has only the states that the caller
-/// may see.
-pub async fn answer(service: &dyn StateService, request: &ApiRequest, roles: &ScopedRoles) -> ApiResponse {
-    let call = Call::new(request);
-    match parse(&call) {
-        Ok(asked) => {
-            let mut answer = service.handle(asked).await;
-            if let StateAnswer::Listed(states) = &mut answer {
-                states.retain(|state| roles.allow_task(Role::Read, &state.task));
-            }
-            write(&call, answer)
-        }
-        Err((status, why)) => call.error(status, Shape::WithId, &why),
+pub(crate) fn get(call: &Call<'_>) -> Result<Request, String> {
+    Ok(Request::Get { version: version(call)? })
+}
+
+pub(crate) fn push(call: &Call<'_>) -> Result<Request, String> {
+    Ok(Request::Push { content: call.body.to_vec(), force: force(call)? })
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "it is a `Reader`")]
+pub(crate) fn history(_: &Call<'_>) -> Result<Request, String> {
+    Ok(Request::Show)
+}
+
+pub(crate) fn restore(call: &Call<'_>) -> Result<Request, String> {
+    let version = version(call)?.ok_or("the parameter version is missing: restore?version=N (see history)")?;
+    Ok(Request::Restore { version })
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "it is a `Reader`")]
+pub(crate) fn dismiss(_: &Call<'_>) -> Result<Request, String> {
+    Ok(Request::Dismiss)
+}
+
+/// Refuses another method or path below the state of a task.
+pub(crate) fn refuse(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
+    match (Call { parameter: call.parameter.split('/').next().unwrap_or_default(), ..*call }).task_name() {
+        Ok(_) => at_leader(at, call),
+        Err(why) => call.error(StatusCode::BAD_REQUEST, Shape::WithId, &why),
     }
+}
+
+/// Answers an operator's request as the leader.
+pub(crate) async fn as_leader(at: &AtLeader<'_>, call: &Call<'_>, read: Reader) -> ApiResponse {
+    let Some(service) = &at.handle.state else {
+        return call.error(StatusCode::NOT_IMPLEMENTED, Shape::WithId, "this agent stores no Terraform state");
+    };
+    let asked = match parse(call, read) {
+        Ok(asked) => asked,
+        Err(refused) => return refused,
+    };
+    match refuse_unknown_task(call, &asked, at.tasks, at.roles) {
+        Some(refused) => refused,
+        None => answer(&**service, call, asked, at.roles).await,
+    }
+}
+
+/// The request of an operator.
+pub(crate) fn parse(call: &Call<'_>, read: Reader) -> Result<StateCall, ApiResponse> {
+    let asked =
+        call.task_name().and_then(|task| Ok(StateCall { task, caller: Caller::Operator, request: read(call)? }));
+    asked.map_err(|why| call.error(StatusCode::BAD_REQUEST, Shape::WithId, &why))
+}
+
+/// Answers with one call of `service`. A list has only the states that the caller may see.
+pub(crate) async fn answer(
+    service: &dyn StateService,
+    call: &Call<'_>,
+    asked: StateCall,
+    roles: &ScopedRoles,
+) -> ApiResponse {
+    let mut answer = service.handle(asked).await;
+    if let StateAnswer::Listed(states) = &mut answer {
+        states.retain(|state| roles.allow_task(Role::Read, &state.task));
+    }
+    write(call, answer)
 }
 
 /// Refuses to store a state for a task that does not exist, because its name may be a typing error. `force=true` allows
 /// it, so that a state can be there before its task.
-pub(crate) fn refuse_unknown_task(call: &Call<'_>, tasks: &TasksSnapshot, roles: &ScopedRoles) -> Option<ApiResponse> {
-    let raw = below(call.path, COLLECTION).filter(|raw| call.method == "PUT" && !raw.contains('/'))?;
-    // Errors in the name or in `force` are answered later.
-    let name = name_in_path(call, raw).ok().filter(|name| !name.is_empty())?;
-    if force(call) != Ok(false) || tasks.specs.iter().any(|spec| spec.name == name) {
+fn refuse_unknown_task(
+    call: &Call<'_>,
+    asked: &StateCall,
+    tasks: &TasksSnapshot,
+    roles: &ScopedRoles,
+) -> Option<ApiResponse> {
+    let name = &asked.task;
+    if !matches!(asked.request, Request::Push { force: false, .. }) || tasks.specs.iter().any(|spec| spec.name == *name)
+    {
         return None;
     }
     let known = tasks.specs.iter().map(|spec| spec.name.as_str()).filter(|task| roles.allow_task(Role::Read, task));
-    let near = similar(&name, known);
+    let near = similar(name, known);
     let near = if near.is_empty() { String::new() } else { format!("; similar names: {}", near.join(", ")) };
     let text = format!(
         "there is no task '{name}'{near}; force=true (-force) stores a state for a task that does not exist yet"
@@ -78,33 +125,6 @@ fn similar<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Vec<&'a str>
     near.into_iter().take(SIMILAR_MAX).map(|(_, task)| task).collect()
 }
 
-/// The request of an operator.
-fn parse(call: &Call<'_>) -> Result<StateCall, (StatusCode, String)> {
-    let bad = |why: String| (StatusCode::BAD_REQUEST, why);
-    let rest = below(call.path, COLLECTION).unwrap_or_default();
-    let (raw, verb) = rest.split_once('/').unwrap_or((rest, ""));
-    let task = name_in_path(call, raw).map_err(bad)?.into_owned();
-    let request = match (call.method, task.as_str(), verb) {
-        ("GET", "", "") => Request::List,
-        ("GET", _, "") => Request::Get { version: version(call).map_err(bad)? },
-        ("PUT", name, "") if !name.is_empty() => {
-            Request::Push { content: call.body.to_vec(), force: force(call).map_err(bad)? }
-        }
-        ("GET", _, "history") => Request::Show,
-        ("POST", _, "restore") => {
-            let why = || "the parameter version is missing: restore?version=N (see history)".to_owned();
-            Request::Restore { version: version(call).and_then(|number| number.ok_or_else(why)).map_err(bad)? }
-        }
-        ("POST", _, "dismiss") => Request::Dismiss,
-        (_, _, "" | "history" | "restore" | "dismiss") => {
-            let why = format!("'{}' is not a method of {}", call.method, call.path);
-            return Err((StatusCode::METHOD_NOT_ALLOWED, why));
-        }
-        _ => return Err((StatusCode::NOT_FOUND, format!("there is no {}", call.path))),
-    };
-    Ok(StateCall { task, caller: Caller::Operator, request })
-}
-
 fn version(call: &Call<'_>) -> Result<Option<u64>, String> {
     let given = form_pairs(call.query).into_iter().find(|(key, _)| key == "version");
     given.map(|(_, text)| text.parse().map_err(|_| format!("version must be a number, not {text:?}"))).transpose()
@@ -123,7 +143,7 @@ fn write(call: &Call<'_>, answer: StateAnswer) -> ApiResponse {
         StateAnswer::Content { content, .. } => {
             ApiResponse { status: 200, content_type: JSON.to_owned(), body: content }
         }
-        StateAnswer::Done => json(StatusCode::OK, &StateChanged { request_id }),
+        StateAnswer::Done => json(StatusCode::OK, &RequestId { request_id }),
         StateAnswer::Shown(summary) => json(StatusCode::OK, &TaskState { state: *summary, request_id }),
         StateAnswer::Listed(states) => json(StatusCode::OK, &States { states, request_id }),
         other => {
@@ -153,6 +173,8 @@ pub(crate) fn refusal(answer: &StateAnswer) -> (StatusCode, String) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::agent::handle::ApiRequest;
+    use crate::api::routes::{Handler, Operation};
     use crate::task::TaskSpec;
     use crate::task::spec::Work;
 
@@ -166,9 +188,19 @@ mod tests {
         }
     }
 
-    fn parsed(method: &str, target: &str) -> Result<(String, Request), u16> {
+    /// What `then` makes of the parsed request. `Err`: the status of the refusal.
+    fn parsed_and<T>(method: &str, target: &str, then: impl Fn(&Call<'_>, StateCall) -> T) -> Result<T, u16> {
         let request = request(method, target);
-        parse(&Call::new(&request)).map(|call| (call.task, call.request)).map_err(|(status, _)| status.as_u16())
+        let operation = Operation::of_forwarded(&request);
+        let call = operation.call(&request);
+        let Handler::State(read) = operation.route.handler else {
+            return Err(if call.is_known_path { 405 } else { 404 });
+        };
+        parse(&call, read).map(|asked| then(&call, asked)).map_err(|refused| refused.status)
+    }
+
+    fn parsed(method: &str, target: &str) -> Result<(String, Request), u16> {
+        parsed_and(method, target, |_, asked| (asked.task, asked.request))
     }
 
     #[test]
@@ -176,6 +208,7 @@ mod tests {
         let ok = |task: &str, request| Ok((task.to_owned(), request));
         for (method, target, expected) in [
             ("GET", "/v1/cluster/state", ok("", Request::List)),
+            ("GET", "/v1/cluster/state/", ok("", Request::List)),
             ("GET", "/v1/cluster/state/fw", ok("fw", Request::Get { version: None })),
             ("GET", "/v1/cluster/state/fw?version=3", ok("fw", Request::Get { version: Some(3) })),
             ("PUT", "/v1/cluster/state/fw", ok("fw", Request::Push { content: b"x".to_vec(), force: false })),
@@ -200,8 +233,9 @@ mod tests {
         let spec = |name: &str| std::sync::Arc::new(TaskSpec::new(name, Work::Command { argv: Vec::new() }));
         let tasks = TasksSnapshot { specs: vec![spec("fw"), spec("web")], ..TasksSnapshot::default() };
         let refused = |method: &str, target: &str| {
-            let request = request(method, target);
-            let refused = refuse_unknown_task(&Call::new(&request), &tasks, &ScopedRoles::everything())?;
+            let roles = ScopedRoles::everything();
+            let refused =
+                parsed_and(method, target, |call, asked| refuse_unknown_task(call, &asked, &tasks, &roles)).unwrap()?;
             Some((refused.status, String::from_utf8(refused.body).unwrap()))
         };
         let (status, text) = refused("PUT", "/v1/cluster/state/wep").unwrap();
@@ -224,17 +258,5 @@ mod tests {
         assert_eq!(near("Web"), ["web"]);
         assert_eq!(near("fire"), ["firewall", "firewall-2"]);
         assert!(near("nosuch").is_empty());
-    }
-
-    #[test]
-    fn state_paths_are_recognised() {
-        for (path, is) in [
-            ("/v1/cluster/state", true),
-            ("/v1/cluster/state/fw/history", true),
-            ("/v1/cluster/states", false),
-            ("/v1/state/fw", false),
-        ] {
-            assert_eq!(is_state_path(path), is, "{path}");
-        }
     }
 }

@@ -1,97 +1,81 @@
 //! Creates, shows, revokes and rotates tokens on the leader. A secret is only in the answer that creates it.
-//!
-//! | method and path | |
-//! |---|---|
-//! | `GET /v1/tokens` | all, without secrets |
-//! | `POST /v1/tokens` | makes one |
-//! | `POST /v1/tokens/bootstrap` | makes the first one, once, over `admin.sock` |
-//! | `GET /v1/tokens/self` | who the caller is, and what it may do |
-//! | `GET /v1/tokens/<accessor>` | one |
-//! | `DELETE /v1/tokens/<accessor>` | revokes it |
-//! | `POST /v1/tokens/<accessor>/rotate` | gives it another secret |
 
 use actix_web::http::StatusCode;
 use chrono::{DateTime, SecondsFormat};
-use serde::Deserialize;
 
-use super::call::Call;
+use super::call::{AtLeader, Call};
 use super::error::{Shape, json};
 use super::refusal::no_leader;
-use crate::access::{Identity, Record, Role, ScopedRoles};
+use crate::access::{Identity, Record};
 use crate::agent::access::{Authorizer, CreatedToken, NewToken, TokenStoreError};
 use crate::agent::handle::{ApiResponse, Handle};
-use crate::api::bodies::{TokenBody, TokenMade, TokenRevoked, TokenRole, TokenSelf, TokenText, Tokens};
-use crate::api::routes::path::below;
+use crate::api::bodies::{TokenBody, TokenMade, TokenRevoked, TokenRole, TokenSelf, TokenText, TokenWanted, Tokens};
 use crate::task::duration;
 
-const COLLECTION: &str = "/v1/tokens";
-
-/// Whether a path is one of the table above.
-pub(crate) fn is_token_path(path: &str) -> bool {
-    below(path, COLLECTION).is_some()
+/// `GET /v1/tokens`.
+pub(crate) async fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
+    with_tokens(at, call, async |authorizer| {
+        let tokens =
+            authorizer.token_table().tokens().iter().map(|(accessor, record)| shown(accessor, record)).collect();
+        Ok(json(StatusCode::OK, &Tokens { tokens, request_id: call.request_id.to_owned() }))
+    })
+    .await
 }
 
-/// Body of `POST /v1/tokens`.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct CreateTokenBody {
-    role: Role,
-    #[serde(default)]
-    tasks: Vec<String>,
-    #[serde(default)]
-    description: String,
-    #[serde(default)]
-    ttl: Option<String>,
+/// `POST /v1/tokens`.
+pub(crate) async fn create(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
+    with_tokens(at, call, async |authorizer| {
+        let wanted = wanted(call.body).map_err(TokenStoreError::Invalid)?;
+        Ok(created_response(call, StatusCode::CREATED, &authorizer.create(wanted, call.caller).await?))
+    })
+    .await
 }
 
-/// Answers as the leader. The caller's permission is already checked.
-pub(crate) async fn answer(handle: &Handle, call: &Call<'_>, roles: &ScopedRoles) -> ApiResponse {
-    let authorizer = &handle.authorizer;
-    let rest = below(call.path, COLLECTION).unwrap_or_default();
-    let place = rest.split_once('/').unwrap_or((rest, ""));
-    // A path has the same methods whether access is controlled or not.
-    let Some(methods) = methods_of(place) else {
-        return call.error(StatusCode::NOT_FOUND, Shape::WithId, &format!("there is no {}", call.path));
-    };
-    if !methods.contains(&call.method) {
-        let text = format!("'{}' is not a method of {}", call.method, call.path);
-        return call.error(StatusCode::METHOD_NOT_ALLOWED, Shape::WithId, &text);
-    }
-    let outcome = match (call.method, place) {
-        ("GET", ("self", "")) => Ok(who(authorizer, call, roles)),
-        (_, _) if authorizer.rules().is_none() => Err(TokenStoreError::Off),
-        ("GET", ("", "")) => Ok(list(authorizer, call)),
-        ("POST", ("", "")) => match wanted(call.body) {
-            Ok(wanted) => authorizer
-                .create(wanted, call.caller)
-                .await
-                .map(|made| created_response(call, StatusCode::CREATED, &made)),
-            Err(why) => Err(TokenStoreError::Invalid(why)),
-        },
-        ("POST", ("bootstrap", "")) => {
-            authorizer.bootstrap(call.caller).await.map(|made| created_response(call, StatusCode::CREATED, &made))
-        }
-        ("GET", (accessor, "")) => show(authorizer, call, accessor),
-        ("DELETE", (accessor, _)) => authorizer.revoke(accessor, call.caller).await.map(|()| {
-            let (revoked, request_id) = (accessor.to_owned(), call.request_id.to_owned());
-            json(StatusCode::OK, &TokenRevoked { revoked, request_id })
-        }),
-        (_, (accessor, _)) => {
-            authorizer.rotate(accessor, call.caller).await.map(|made| created_response(call, StatusCode::OK, &made))
-        }
-    };
-    outcome.unwrap_or_else(|error| refusal(handle, call, &error))
+/// `POST /v1/tokens/bootstrap`.
+pub(crate) async fn bootstrap(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
+    with_tokens(at, call, async |authorizer| {
+        Ok(created_response(call, StatusCode::CREATED, &authorizer.bootstrap(call.caller).await?))
+    })
+    .await
 }
 
-/// The methods of what follows [`COLLECTION`], in two parts; `None`: there is no such path.
-fn methods_of(place: (&str, &str)) -> Option<&'static [&'static str]> {
-    match place {
-        ("", "") => Some(&["GET", "POST"]),
-        ("self", "") => Some(&["GET"]),
-        ("bootstrap", "") | (_, "rotate") => Some(&["POST"]),
-        (_, "") => Some(&["GET", "DELETE"]),
-        _ => None,
-    }
+/// `GET /v1/tokens/{accessor}`.
+pub(crate) async fn show(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
+    with_tokens(at, call, async |authorizer| {
+        let (accessor, token_table) = (call.parameter, authorizer.token_table());
+        let record = token_table.get(accessor).ok_or_else(|| TokenStoreError::Unknown(accessor.to_owned()))?;
+        Ok(json(StatusCode::OK, &TokenText { token: shown(accessor, record), request_id: call.request_id.to_owned() }))
+    })
+    .await
+}
+
+/// `DELETE /v1/tokens/{accessor}`.
+pub(crate) async fn revoke(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
+    with_tokens(at, call, async |authorizer| {
+        authorizer.revoke(call.parameter, call.caller).await?;
+        let (revoked, request_id) = (call.parameter.to_owned(), call.request_id.to_owned());
+        Ok(json(StatusCode::OK, &TokenRevoked { revoked, request_id }))
+    })
+    .await
+}
+
+/// `POST /v1/tokens/{accessor}/rotate`.
+pub(crate) async fn rotate(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
+    with_tokens(at, call, async |authorizer| {
+        Ok(created_response(call, StatusCode::OK, &authorizer.rotate(call.parameter, call.caller).await?))
+    })
+    .await
+}
+
+/// Answers with `work` if access is controlled. Otherwise there are no tokens.
+async fn with_tokens(
+    at: &AtLeader<'_>,
+    call: &Call<'_>,
+    work: impl AsyncFnOnce(&Authorizer) -> Result<ApiResponse, TokenStoreError>,
+) -> ApiResponse {
+    let authorizer = &at.handle.authorizer;
+    let outcome = if authorizer.rules().is_some() { work(authorizer).await } else { Err(TokenStoreError::Off) };
+    outcome.unwrap_or_else(|error| refusal(at.handle, call, &error))
 }
 
 fn refusal(handle: &Handle, call: &Call<'_>, error: &TokenStoreError) -> ApiResponse {
@@ -106,7 +90,7 @@ fn refusal(handle: &Handle, call: &Call<'_>, error: &TokenStoreError) -> ApiResp
 }
 
 fn wanted(body: &[u8]) -> Result<NewToken, String> {
-    let read: CreateTokenBody = serde_json::from_slice(body).map_err(|error| {
+    let read: TokenWanted = serde_json::from_slice(body).map_err(|error| {
         format!(
             "the request's body must be like {{\"role\": \"read\", \"tasks\": [\"web-*\"], \"ttl\": \"720h\"}}: {error}"
         )
@@ -119,24 +103,14 @@ fn wanted(body: &[u8]) -> Result<NewToken, String> {
     Ok(NewToken { role: read.role, tasks: read.tasks, description: read.description, ttl })
 }
 
-fn list(authorizer: &Authorizer, call: &Call<'_>) -> ApiResponse {
-    let tokens = authorizer.token_table().tokens().iter().map(|(accessor, record)| shown(accessor, record)).collect();
-    json(StatusCode::OK, &Tokens { tokens, request_id: call.request_id.to_owned() })
-}
-
-fn show(authorizer: &Authorizer, call: &Call<'_>, accessor: &str) -> Result<ApiResponse, TokenStoreError> {
-    let token_table = authorizer.token_table();
-    let record = token_table.get(accessor).ok_or_else(|| TokenStoreError::Unknown(accessor.to_owned()))?;
-    let body = TokenText { token: shown(accessor, record), request_id: call.request_id.to_owned() };
-    Ok(json(StatusCode::OK, &body))
-}
-
 fn created_response(call: &Call<'_>, status: StatusCode, made: &CreatedToken) -> ApiResponse {
     let token = shown(&made.accessor, &made.record);
     json(status, &TokenMade { token, secret: made.secret.reveal(), request_id: call.request_id.to_owned() })
 }
 
-fn who(authorizer: &Authorizer, call: &Call<'_>, roles: &ScopedRoles) -> ApiResponse {
+/// `GET /v1/tokens/self`: who the caller is, and what it may do. It works without access control too.
+pub(crate) fn who(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
+    let (authorizer, roles) = (&at.handle.authorizer, at.roles);
     let identity = &call.caller.identity;
     let token = match identity {
         Identity::Token(token) => {
@@ -183,6 +157,7 @@ fn shown(accessor: &str, record: &Record) -> TokenBody {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::access::Role;
 
     #[test]
     fn a_request_is_parsed_or_its_error_explained() {
@@ -205,15 +180,6 @@ mod tests {
         ] {
             let text = wanted(body).unwrap_err();
             assert!(text.contains(part), "{text}");
-        }
-    }
-
-    #[test]
-    fn token_paths_are_recognised() {
-        for (path, is) in
-            [("/v1/tokens", true), ("/v1/tokens/self", true), ("/v1/tokensx", false), ("/v1/token", false)]
-        {
-            assert_eq!(is_token_path(path), is, "{path}");
         }
     }
 }

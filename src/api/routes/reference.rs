@@ -4,11 +4,8 @@ use std::fmt::Write as _;
 
 use serde_json::{Map, Value};
 
-use super::pattern;
-use super::permission::needed;
+use super::{Operation, openapi};
 use crate::access::{OPEN_BY_DEFAULT, OPENABLE, Scope};
-use crate::api::handlers::schema;
-use crate::api::handlers::tasks::is_task_path;
 use crate::generated;
 
 const HEAD: &str = "\
@@ -32,7 +29,7 @@ This page is generated from the code.
 ";
 
 fn role(method: &str, path: &str) -> String {
-    let need = needed(method, path);
+    let need = Operation::parse(method, path).need();
     let scope = match need.scope {
         Scope::Any => "",
         Scope::Task(_) => " of the task",
@@ -85,10 +82,10 @@ fn statuses(operation: &Map<String, Value>) -> String {
 
 #[test]
 fn the_page_of_the_api_is_current() {
-    let document: Value = serde_json::from_str(schema::DOCUMENT).unwrap();
+    let document = openapi::document();
     let (mut table, mut details) = (HEAD.to_owned(), String::new());
     for (method, path, operation) in operations(&document) {
-        let who = if is_task_path(path) { "leader" } else { "agent" };
+        let who = if Operation::parse(&method, path).route.is_of_leader() { "leader" } else { "agent" };
         let role = role(&method, path);
         writeln!(table, "| `{method} {path}` | {role} | {who} | {} |", words(&operation["summary"])).unwrap();
         writeln!(details, "\n### `{method} {path}`\n\n{}.", words(&operation["summary"])).unwrap();
@@ -103,18 +100,4 @@ fn the_page_of_the_api_is_current() {
         }
     }
     generated::check("docs/api.md", &format!("{table}\n## Each request\n{details}"));
-}
-
-/// Compares the labels of the router with the paths of the document.
-#[test]
-fn every_route_is_in_the_document() {
-    let document: Value = serde_json::from_str(schema::DOCUMENT).unwrap();
-    let source = include_str!("pattern.rs");
-    let patterns = source.split("fn pattern(").nth(1).unwrap().split("_ => \"other\"").next().unwrap();
-    let labels: Vec<&str> = patterns.lines().filter_map(|line| line.split("=> \"").nth(1)?.split('"').next()).collect();
-    assert!(labels.len() > 25, "only {labels:?} were found: has their form changed?");
-    for label in labels {
-        assert!(document["paths"].get(label).is_some(), "{label} is answered and not in the document");
-        assert_eq!(pattern::pattern(label), label);
-    }
 }

@@ -9,16 +9,14 @@ use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
 use serde_json::{Value, json as object};
 
-use super::caller;
 use crate::access::Identity;
 use crate::agent::handle::{ApiRequest, ApiResponse, Caller, Handle, LastKnown, Request};
-use crate::api::handlers::call::handle_request;
+use crate::api::handlers::call::{Call, handle_request};
 use crate::api::handlers::error::{Shape, error, message};
-use crate::api::handlers::executors;
+use crate::api::handlers::path::percent_decode;
 use crate::api::handlers::query::form_pairs;
-use crate::api::handlers::tasks::is_internal;
-use crate::api::routes::path::percent_decode;
-use crate::api::routes::pattern::pattern;
+use crate::api::handlers::{executors, patch};
+use crate::api::routes::Operation;
 use crate::api::{ApiContext, limits};
 use crate::clock;
 use crate::report::audit::{Line, Outcome, Stage, Trail};
@@ -49,6 +47,7 @@ struct Inner {
     handle: Handle,
     line: Line,
     change: Change,
+    shape: Shape,
     /// The address of the client, if there is one.
     client: Option<IpAddr>,
     /// The new value of a flag. It is recorded only after a success.
@@ -59,31 +58,31 @@ struct Inner {
 
 impl Draft {
     /// Creates the draft for a request of a client of this agent.
-    pub(crate) fn new(context: &ApiContext, request: &HttpRequest, request_id: &str) -> Self {
+    pub(crate) fn new(context: &ApiContext, http: &HttpRequest, operation: &Operation, request: &ApiRequest) -> Self {
         let Some(trail) = &context.audit else { return Self(None) };
-        let (method, path) = (request.method().as_str(), request.path());
-        let caller = caller::of(request, context);
-        let mut draft = Self::draw(trail, &context.handle, &caller, [method, path, request.query_string(), request_id]);
+        let mut draft = Self::draw(trail, &context.handle, operation, request);
         if let Some(inner) = &mut draft.0 {
-            inner.client = request.peer_addr().map(|peer| peer.ip());
+            inner.client = http.peer_addr().map(|peer| peer.ip());
+            http.method().as_str().clone_into(&mut inner.line.method);
         }
         draft
     }
 
     /// Creates the draft for a forwarded request without a caller, from an older agent without an audit trail.
-    pub(crate) fn of_forwarded(trail: Option<&Trail>, handle: &Handle, request: &ApiRequest) -> Self {
-        let Some(trail) = trail.filter(|_| request.caller == Caller::unknown()) else { return Self(None) };
-        let (path, query) = request.target.split_once('?').unwrap_or((&request.target, ""));
-        // Agents send these requests by themselves.
-        if is_internal(path) {
-            return Self(None);
-        }
-        Self::draw(trail, handle, &request.caller, [&request.method, path, query, &request.request_id])
+    pub(crate) fn of_forwarded(
+        trail: Option<&Trail>,
+        handle: &Handle,
+        operation: &Operation,
+        request: &ApiRequest,
+    ) -> Self {
+        let trail = trail.filter(|_| request.caller == Caller::unknown() && !operation.route.is_of_peers());
+        trail.map_or(Self(None), |trail| Self::draw(trail, handle, operation, request))
     }
 
-    fn draw(trail: &Trail, handle: &Handle, caller: &Caller, [method, path, query, request_id]: [&str; 4]) -> Self {
+    fn draw(trail: &Trail, handle: &Handle, operation: &Operation, request: &ApiRequest) -> Self {
+        let Call { method, query, request_id, caller, shape, .. } = operation.call(request);
         let flags = flags(query);
-        let (change, action, task) = change(method, path, &flags);
+        let (change, action) = change(operation, &flags);
         let cluster = handle.cluster();
         let line = Line {
             time: clock::utc(),
@@ -93,10 +92,12 @@ impl Draft {
             who: who(&caller.identity),
             from: caller.address.clone(),
             method: method.to_owned(),
-            path: pattern(path).to_owned(),
+            path: operation.route.label.to_owned(),
             action: action.to_owned(),
-            task: task.map(|raw| percent_decode(raw).map_or_else(|| raw.to_owned(), std::borrow::Cow::into_owned)),
-            token: token_in(path).map(str::to_owned),
+            task: operation
+                .task()
+                .map(|raw| percent_decode(raw).map_or_else(|| raw.to_owned(), std::borrow::Cow::into_owned)),
+            token: operation.token().map(str::to_owned),
             key: None,
             flags,
             before: None,
@@ -108,7 +109,7 @@ impl Draft {
             unwritten: 0,
         };
         let (trail, handle) = (trail.clone(), handle.clone());
-        Self(Some(Box::new(Inner { trail, handle, line, change, client: None, after: None, begun: false })))
+        Self(Some(Box::new(Inner { trail, handle, line, change, shape, client: None, after: None, begun: false })))
     }
 
     /// Sets the identity of the caller.
@@ -126,7 +127,7 @@ impl Draft {
 
     /// Call this when the whole request has arrived and is permitted. `Err`: the trail is required but cannot be
     /// written, so refuse the request with this answer.
-    pub(crate) async fn begin(&mut self, path: &str, body: &[u8]) -> Result<(), ApiResponse> {
+    pub(crate) async fn begin(&mut self, body: &[u8]) -> Result<(), ApiResponse> {
         // Unknown requests are recorded too, because they may change something.
         let Some(inner) = self.0.as_mut().filter(|inner| inner.change != Change::None) else { return Ok(()) };
         inner.add_from_body(body).await;
@@ -134,7 +135,7 @@ impl Draft {
             let asked = Line { stage: Stage::Asked, time: clock::utc(), ..inner.line.clone() };
             if let Err(lost) = inner.trail.write(&asked).await {
                 let text = format!("nothing was done: this agent must {lost}");
-                return Err(error(StatusCode::SERVICE_UNAVAILABLE, Shape::of(path), &text, &inner.line.request_id));
+                return Err(error(StatusCode::SERVICE_UNAVAILABLE, inner.shape, &text, &inner.line.request_id));
             }
         }
         inner.begun = true;
@@ -198,7 +199,7 @@ impl Inner {
                 self.line.task = body.and_then(|body| body["task"]["name"].as_str().map(str::to_owned));
             }
             "task.update" => {
-                let Ok(enabled) = crate::api::handlers::patch::enabled_in(body) else { return };
+                let Ok(enabled) = patch::enabled_in(body) else { return };
                 if !self.line.flags.contains(&"run=inspect") {
                     if enabled { "task.enable" } else { "task.disable" }.clone_into(&mut self.line.action);
                     self.after = Some(object!({"enabled": enabled}));
@@ -230,64 +231,14 @@ impl Inner {
     }
 }
 
-/// The kind of change that a request asks for, the name of the action, and the task in the path.
-fn change<'a>(method: &str, path: &'a str, flags: &[&str]) -> (Change, &'static str, Option<&'a str>) {
-    if matches!(method, "GET" | "HEAD" | "OPTIONS") {
-        let state = path.strip_prefix("/v1/cluster/state/");
-        let task = path.strip_prefix("/v1/tasks/").or_else(|| path.strip_prefix("/v1/status/tasks/")).or(state);
-        return (Change::None, "read", task.map(|rest| rest.split('/').next().unwrap_or(rest)));
+/// The kind of change that a request asks for, and the name of the action.
+fn change(operation: &Operation, flags: &[&str]) -> (Change, &'static str) {
+    match operation.action() {
+        Some("task.create" | "task.update") if flags.contains(&"run=inspect") => (Change::Known, "task.inspect"),
+        Some(action) => (Change::Known, action),
+        None if operation.reads => (Change::None, "read"),
+        None => (Change::Unknown, "unknown"),
     }
-    let inspects = flags.contains(&"run=inspect");
-    let part = |prefix: &str| path.strip_prefix(prefix).filter(|rest| !rest.is_empty());
-    let named = |rest: &'a str| rest.split_once('/').map_or((rest, ""), |(name, verb)| (name, verb));
-    let known = |name, task| (Change::Known, name, task);
-    if let Some((name, verb)) = part("/v1/tasks/").map(named) {
-        return match (method, verb) {
-            ("PATCH", "") if inspects => known("task.inspect", Some(name)),
-            ("PATCH", "") => known("task.update", Some(name)),
-            ("DELETE", "") => known("task.delete", Some(name)),
-            ("POST", "run") => known("task.run", Some(name)),
-            ("POST", "cancel") => known("task.cancel", Some(name)),
-            ("POST", "approve") => known("task.approve", Some(name)),
-            ("POST", "reject") => known("task.reject", Some(name)),
-            _ => (Change::Unknown, "unknown", Some(name)),
-        };
-    }
-    if let Some((name, verb)) = part("/v1/cluster/state/").map(named) {
-        return match (method, verb) {
-            ("PUT", "") => known("state.push", Some(name)),
-            ("POST", "restore") => known("state.restore", Some(name)),
-            ("POST", "dismiss") => known("state.dismiss", Some(name)),
-            _ => (Change::Unknown, "unknown", Some(name)),
-        };
-    }
-    if let Some((_, verb)) = part("/v1/tokens/").map(named) {
-        return match (method, verb) {
-            ("POST", "") if path == "/v1/tokens/bootstrap" => known("token.bootstrap", None),
-            ("POST", "rotate") => known("token.rotate", None),
-            ("DELETE", "") => known("token.revoke", None),
-            _ => (Change::Unknown, "unknown", None),
-        };
-    }
-    match (method, path) {
-        ("POST", "/v1/tokens") => known("token.create", None),
-        ("POST", "/v1/tasks") if inspects => known("task.inspect", None),
-        ("POST", "/v1/tasks") => known("task.create", None),
-        ("POST", "/v1/cluster/step-down") => known("cluster.step-down", None),
-        ("PUT", executors::DRAIN) => known("cluster.drain", None),
-        ("POST", "/v1/cluster/leave") => known("cluster.leave", None),
-        ("POST", "/v1/cluster/reload") => known("cluster.reload", None),
-        ("POST", "/v1/keyring/install") => known("keyring.install", None),
-        ("POST", "/v1/keyring/use") => known("keyring.use", None),
-        ("POST", "/v1/keyring/remove") => known("keyring.remove", None),
-        _ => (Change::Unknown, "unknown", None),
-    }
-}
-
-/// The accessor in a path about one token.
-fn token_in(path: &str) -> Option<&str> {
-    let accessor = path.strip_prefix("/v1/tokens/")?.split('/').next()?;
-    (!accessor.is_empty() && !matches!(accessor, "bootstrap" | "self")).then_some(accessor)
 }
 
 /// Adds the token or key that only the answer names.
@@ -347,11 +298,6 @@ mod tests {
 
     #[test]
     fn the_token_and_the_key_it_is_about_are_named_and_no_secret() {
-        assert_eq!(token_in("/v1/tokens/1f2e/rotate"), Some("1f2e"));
-        assert_eq!(
-            (token_in("/v1/tokens/bootstrap"), token_in("/v1/tokens"), token_in("/v1/tokens/")),
-            (None, None, None)
-        );
         let mut line = Line { action: "token.create".to_owned(), ..Line::sample() };
         add_from_response(&mut line, br#"{"token": {"accessor": "1f2e"}, "secret": "qrt_5"}"#);
         assert_eq!((line.token.as_deref(), line.text().contains("qrt_")), (Some("1f2e"), false));
@@ -361,36 +307,9 @@ mod tests {
     }
 
     #[test]
-    fn every_change_of_the_document_has_a_name() {
-        let document: Value = serde_json::from_str(crate::api::handlers::schema::DOCUMENT).unwrap();
-        for (path, methods) in document["paths"].as_object().unwrap() {
-            for method in methods.as_object().unwrap().keys().filter(|key| key.as_str() != "parameters") {
-                let path_of_web = path.replace("{name}", "web");
-                let (change, action, task) = change(&method.to_uppercase(), &path_of_web, &[]);
-                if method == "get" {
-                    assert_eq!((change, action), (Change::None, "read"), "{path}");
-                } else {
-                    assert_eq!(change, Change::Known, "{method} {path}");
-                    assert_eq!(task.is_some(), path.contains("{name}"), "{method} {path}");
-                    assert!(action.contains('.'), "{method} {path}");
-                }
-            }
-        }
-    }
-
-    #[test]
     fn only_the_switches_of_a_query_are_kept() {
         assert_eq!(flags("run=now&cancel=true&secret=x&force=maybe&cancel=1"), ["cancel", "run=now"]);
         assert_eq!(flags("run=s3cret"), Vec::<&str>::new());
-        assert_eq!(change("POST", "/v1/tasks", &["run=inspect"]).1, "task.inspect");
-    }
-
-    #[test]
-    fn an_unknown_route_is_no_change() {
-        for (method, path) in
-            [("POST", "/v1/status"), ("DELETE", "/x"), ("PUT", "/v1/tasks/a"), ("POST", "/v1/tasks/a/b")]
-        {
-            assert_eq!(change(method, path, &[]).0, Change::Unknown, "{method} {path}");
-        }
+        assert_eq!(change(&Operation::parse("POST", "/v1/tasks"), &["run=inspect"]).1, "task.inspect");
     }
 }

@@ -3,50 +3,33 @@
 use actix_web::HttpRequest;
 use actix_web::http::header::AUTHORIZATION;
 
-use super::{caller, forward};
+use super::answer::Answer;
+use super::forward;
 use crate::access::{Identity, Locked, Secret, TokenError, TokenIdentity, Unknown};
 use crate::agent::handle::{ApiRequest, Caller, Handle};
 use crate::api::handlers::access::{Refused, allow};
-use crate::api::handlers::answer::Answer;
 use crate::api::handlers::error::message;
-use crate::api::routes::permission;
-use crate::api::{ApiContext, limits};
+use crate::api::routes::Operation;
+use crate::api::{ApiContext, FollowerRequests, limits};
 
 /// The header that Consul clients use for a token.
 const CONSUL_TOKEN: &str = "x-consul-token";
 
-/// Checks a request before its body is read. `leads_to_another`: the request will be forwarded to the leader, which
-/// checks it again. `Err` also has the caller, as far as it is known.
+/// Checks a request before its body is read. Stores the identity in `caller` as far as it is known, also after a refusal.
 pub(crate) async fn check_request(
     request: &HttpRequest,
     context: &ApiContext,
-    path: &str,
-    leads_to_another: bool,
-) -> Result<Caller, Box<(Refused, Caller)>> {
-    let mut caller = caller::of(request, context);
-    match identify(request, context, path, leads_to_another, &mut caller).await {
-        Ok(()) => Ok(caller),
-        Err(refused) => Err(Box::new((refused, caller))),
-    }
-}
-
-/// Does the work of `look` and stores the identity in `caller`.
-async fn identify(
-    request: &HttpRequest,
-    context: &ApiContext,
-    path: &str,
-    leads_to_another: bool,
+    operation: &Operation,
     caller: &mut Caller,
 ) -> Result<(), Refused> {
     let authorizer = &context.handle.authorizer;
     let Some(rules) = authorizer.rules() else { return Ok(()) };
-    let method = request.method().as_str();
-    if matches!(method, "GET" | "HEAD") && rules.open.contains(path) {
+    if operation.reads && rules.open.contains(request.path()) {
         return Ok(());
     }
     // The local administrator needs no token, so a wrong one must not lock it out.
     let text = if context.admin { None } else { token(request)? };
-    let Some(text) = text else { return admit_known(context, method, path, caller) };
+    let Some(text) = text else { return admit_known(context, operation, caller) };
     let address = request.peer_addr().map(|peer| peer.ip());
     let secret = Secret::parse(&text);
     let shown = secret.as_ref().map_or_else(|_| short(&text), |secret| secret.hash().short());
@@ -66,7 +49,11 @@ async fn identify(
     if authorizer.admit(&caller.identity).is_err() {
         // The token may be new, created on another agent.
         let is_new = !address.is_some_and(|address| authorizer.is_wrong(address, shown));
-        if is_new && leads_to_another {
+        let cluster = context.handle.cluster();
+        let follows = cluster.high_availability && !cluster.leading;
+        // The leader checks a forwarded request again.
+        let is_forwarded = operation.route.is_of_leader() && context.follower_requests == FollowerRequests::Forward;
+        if is_new && follows && is_forwarded {
             return match ask_leader(&context.handle, caller).await {
                 Ok(()) => Ok(()),
                 Err(refused) => {
@@ -77,8 +64,7 @@ async fn identify(
                 }
             };
         }
-        let cluster = context.handle.cluster();
-        if is_new && cluster.high_availability && !cluster.leading {
+        if is_new && follows {
             tokio::time::sleep(limits::UNKNOWN_TOKEN_TIMEOUT).await;
         }
     }
@@ -88,14 +74,14 @@ async fn identify(
         (Ok(_), None) => {}
         (Err(Unknown), _) => failed(),
     }
-    admit_known(context, method, path, caller)
+    admit_known(context, operation, caller)
 }
 
 /// Checks the permission of a known caller.
-fn admit_known(context: &ApiContext, method: &str, path: &str, caller: &mut Caller) -> Result<(), Refused> {
+fn admit_known(context: &ApiContext, operation: &Operation, caller: &mut Caller) -> Result<(), Refused> {
     let (identity, roles) = context.handle.authorizer.admit(&caller.identity)?;
     caller.identity = identity;
-    allow(&caller.identity, &roles, &permission::needed(method, path))
+    allow(&caller.identity, &roles, &operation.need())
 }
 
 /// Asks the leader about a token that this agent does not know. This happens before the body is read, so that attackers
@@ -108,7 +94,8 @@ async fn ask_leader(handle: &Handle, caller: &Caller) -> Result<(), Refused> {
         request_id: uuid::Uuid::new_v4().to_string(),
         caller: caller.clone(),
     };
-    let Answer { response, retry_after, .. } = forward::send(handle, request).await;
+    let operation = Operation::of_forwarded(&request);
+    let Answer { response, retry_after, .. } = forward::send(handle, &operation, request).await;
     match response.status {
         200 => Ok(()),
         401 => Err(Unknown.into()),

@@ -1,37 +1,25 @@
 //! Reads the body of a request within its limits, chunked or not.
 
 use actix_web::HttpRequest;
-use actix_web::http::{Method, StatusCode, header};
+use actix_web::http::{StatusCode, header};
 use actix_web::web::Payload;
 use futures_util::StreamExt;
 
-use crate::api::handlers::state::is_state_path;
-use crate::api::limits::{BODY, Body, STATE_BODY};
+use crate::api::limits::Body;
 
 /// Why a body is refused, as status and text.
 pub(crate) type Refusal = (StatusCode, String);
 
-/// `POST /v1/tasks` accepts only the content type for JSON, as in CTS. Pages of other origins cannot send that without
-/// permission.
-pub(crate) fn is_json(request: &HttpRequest, path: &str) -> Result<(), String> {
-    if path != "/v1/tasks" || *request.method() != Method::POST {
-        return Ok(());
-    }
+/// Accepts only the content type for JSON, as CTS does. Pages of other origins cannot send that without permission.
+pub(crate) fn is_json(request: &HttpRequest) -> Result<(), Refusal> {
     let said = request.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let media = said.split(';').next().unwrap_or_default().trim();
     if media.eq_ignore_ascii_case("application/json") {
         return Ok(());
     }
-    Err(format!("request body has an error: header Content-Type has unexpected value {said:?}: send application/json"))
-}
-
-/// The limits for this path.
-pub(crate) fn limits_of(path: &str) -> Body {
-    if path == crate::run::state::service::PATH {
-        // The body has the same content, and the caller and purpose.
-        return Body { bytes: STATE_BODY.bytes + (64 << 10), ..STATE_BODY };
-    }
-    if is_state_path(path) { STATE_BODY } else { BODY }
+    let why =
+        format!("request body has an error: header Content-Type has unexpected value {said:?}: send application/json");
+    Err((StatusCode::BAD_REQUEST, why))
 }
 
 /// The whole body, within its limits.

@@ -13,12 +13,11 @@ use bytes::Bytes;
 use futures_util::Stream;
 use tokio_util::sync::CancellationToken;
 
+use super::answer::Answer;
 use super::forward;
 use super::stream::Busy;
 use crate::agent::handle::{ApiRequest, ApiResponse, Handle};
-use crate::api::handlers::answer::Answer;
-use crate::api::handlers::events::PATH as EVENTS_PATH;
-use crate::api::handlers::runs;
+use crate::api::routes::{Operation, Streamed};
 use crate::api::{ApiContext, FollowerRequests, limits};
 use crate::clock;
 
@@ -63,25 +62,33 @@ pub(crate) fn event(kind: &str, id: Option<&str>, body: &impl serde::Serialize) 
 pub(crate) async fn begin(
     request: &HttpRequest,
     context: &ApiContext,
+    operation: &Operation,
     asked: &ApiRequest,
 ) -> Option<(Answer, Option<OpenStream>)> {
     let header = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok());
     let (path, query) = asked.target.split_once('?').unwrap_or((&asked.target, ""));
     let last = header("last-event-id");
-    let source: Box<dyn Source> = if runs::log_of(path).is_some() {
-        Box::new(log::Log::new(path, query, header(ACCEPT.as_str()).unwrap_or_default(), last)?)
-    } else if path == EVENTS_PATH {
-        Box::new(events::Events::new(query, last)?)
-    } else {
-        return None;
+    let source: Box<dyn Source> = match operation.route.stream? {
+        Streamed::Log => Box::new(log::Log::new(path, query, header(ACCEPT.as_str()).unwrap_or_default(), last)?),
+        Streamed::Events => Box::new(events::Events::new(query, last)?),
     };
     let (handle, mode, shutdown) = (context.handle.clone(), context.follower_requests, context.shutdown.clone());
     let now = clock::now().mono;
     let out = StreamOutput { chunks: VecDeque::new(), pause: limits::STREAM_PAUSE, is_over: false };
     // The requests for pieces have no body.
     let request = ApiRequest { body: Vec::new(), ..asked.clone() };
-    let mut rest =
-        OpenStream { handle, mode, request, source, out, last_sent: now, last_received: now, shutdown, busy: None };
+    let mut rest = OpenStream {
+        handle,
+        mode,
+        operation: operation.clone(),
+        request,
+        source,
+        out,
+        last_sent: now,
+        last_received: now,
+        shutdown,
+        busy: None,
+    };
     let mut answer = rest.ask().await;
     if answer.response.status != 200 {
         return Some((answer, None));
@@ -100,6 +107,7 @@ pub(crate) async fn begin(
 pub(crate) struct OpenStream {
     handle: Handle,
     mode: FollowerRequests,
+    operation: Operation,
     /// The original request. The caller is checked again for every piece.
     request: ApiRequest,
     source: Box<dyn Source>,
@@ -159,7 +167,7 @@ impl OpenStream {
 
     async fn ask(&self) -> Answer {
         let target = self.source.target();
-        forward::resolve(&self.handle, self.mode, ApiRequest { target, ..self.request.clone() }).await
+        forward::resolve(&self.handle, self.mode, &self.operation, ApiRequest { target, ..self.request.clone() }).await
     }
 
     /// Requests the next piece.

@@ -5,34 +5,38 @@ use futures_util::StreamExt;
 use futures_util::stream;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
+use super::answer::Answer;
 use super::audited::Draft;
-use super::stale;
+use super::{leader, stale};
 use crate::agent::handle::{ApiRequest, ApiResponse, ClusterSnapshot, ForwardError, Forwarded, Handle, Request};
-use crate::api::handlers::answer::Answer;
 use crate::api::handlers::call::{Call, NoAnswer};
 use crate::api::handlers::error::Shape;
-use crate::api::handlers::events;
-use crate::api::handlers::tasks;
+use crate::api::routes::{Operation, WithoutLeader};
 use crate::api::{FollowerRequests, limits};
 use crate::report::audit::Trail;
 use crate::run::state::service::PATH as STATE_PATH;
 
-/// Answers a task request of a local client. A follower forwards or redirects it, as configured.
-pub(crate) async fn resolve(handle: &Handle, mode: FollowerRequests, request: ApiRequest) -> Answer {
+/// Answers a request for the leader of a local client. A follower forwards or redirects it, as configured.
+pub(crate) async fn resolve(
+    handle: &Handle,
+    mode: FollowerRequests,
+    operation: &Operation,
+    request: ApiRequest,
+) -> Answer {
     let cluster = handle.cluster();
     if !cluster.high_availability {
-        return tasks::answer(handle, request).await.into();
+        return leader::answer(handle, operation, request).await.into();
     }
-    let copy = stale::is_read(&request).then(|| request.clone());
-    // `quorate status` needs this path on every agent, and CTS does not have it.
-    let is_status = request.target.split('?').next() == Some("/v1/cluster/tasks");
+    let copy = operation.route.may_be_stale().then(|| request.clone());
     let answer = match mode {
-        _ if cluster.leading => tasks::answer(handle, request).await.into(),
-        FollowerRequests::Redirect if !is_status => redirect(&Call::new(&request), &cluster).into(),
-        FollowerRequests::Redirect | FollowerRequests::Forward => send(handle, request).await,
+        _ if cluster.leading => leader::answer(handle, operation, request).await.into(),
+        FollowerRequests::Redirect if !operation.route.never_redirected => {
+            redirect(&operation.call(&request), &cluster).into()
+        }
+        FollowerRequests::Redirect | FollowerRequests::Forward => send(handle, operation, request).await,
     };
     match copy {
-        Some(request) if stale::lacks_leader(&answer) => stale::instead(handle, &request, answer).await,
+        Some(request) if stale::lacks_leader(&answer) => stale::instead(handle, operation, &request, answer).await,
         Some(_) | None => answer,
     }
 }
@@ -56,34 +60,26 @@ fn redirect(call: &Call<'_>, cluster: &ClusterSnapshot) -> ApiResponse {
 type ForwardResult = Result<Result<ApiResponse, ForwardError>, NoAnswer>;
 
 /// Sends the request to the leader once.
-async fn ask(handle: &Handle, request: &ApiRequest) -> ForwardResult {
+async fn ask(handle: &Handle, operation: &Operation, request: &ApiRequest) -> ForwardResult {
     let (reply, answer) = oneshot::channel();
     let ask = async {
         let message = Request::Forward(request.clone(), reply);
         handle.requests.send(message).await.map_err(|_| NoAnswer::Stopping)?;
         answer.await.map_err(|_| NoAnswer::Unknown)
     };
-    let is_event = request.target.split('?').next() == Some(events::PATH);
-    if is_event || stale::is_read(request) {
-        return tokio::time::timeout(limits::READ_TIMEOUT, ask).await.unwrap_or(Err(NoAnswer::Unknown));
+    match operation.route.timeout {
+        Some(timeout) => tokio::time::timeout(timeout, ask).await.unwrap_or(Err(NoAnswer::Unknown)),
+        None => ask.await,
     }
-    // A change may run Terraform, which may take long. The leader has limits for everything else.
-    ask.await
-}
-
-/// Whether a request may be repeated: it only enables or disables a task and starts nothing.
-fn may_repeat(request: &ApiRequest) -> bool {
-    let call = Call::new(request);
-    call.method == "PATCH" && call.path.starts_with("/v1/tasks/") && call.query.is_empty()
 }
 
 /// Sends the request to the next leader, which can be this agent.
-async fn ask_next(handle: &Handle, request: &ApiRequest) -> ForwardResult {
+async fn ask_next(handle: &Handle, operation: &Operation, request: &ApiRequest) -> ForwardResult {
     loop {
         if handle.cluster().leading {
-            return Ok(Ok(tasks::answer(handle, request.clone()).await));
+            return Ok(Ok(leader::answer(handle, operation, request.clone()).await));
         }
-        match ask(handle, request).await {
+        match ask(handle, operation, request).await {
             Ok(Err(ForwardError::NoLeader { .. } | ForwardError::Lost { .. })) => {
                 tokio::time::sleep(limits::RETRY_PAUSE).await;
             }
@@ -94,14 +90,15 @@ async fn ask_next(handle: &Handle, request: &ApiRequest) -> ForwardResult {
 
 /// Sends the request to the leader. If the leader is lost, the request goes to the next one if a repetition is
 /// harmless.
-pub(crate) async fn send(handle: &Handle, request: ApiRequest) -> Answer {
-    let mut outcome = ask(handle, &request).await;
-    if matches!(outcome, Ok(Err(ForwardError::Lost { .. }))) && may_repeat(&request) {
-        let next = tokio::time::timeout(limits::NEXT_LEADER_TIMEOUT, ask_next(handle, &request)).await;
+pub(crate) async fn send(handle: &Handle, operation: &Operation, request: ApiRequest) -> Answer {
+    let call = operation.call(&request);
+    let may_repeat = operation.route.without_leader == WithoutLeader::NextLeader && call.query.is_empty();
+    let mut outcome = ask(handle, operation, &request).await;
+    if matches!(outcome, Ok(Err(ForwardError::Lost { .. }))) && may_repeat {
+        let next = tokio::time::timeout(limits::NEXT_LEADER_TIMEOUT, ask_next(handle, operation, &request)).await;
         outcome = next.unwrap_or(outcome);
     }
-    let call = Call::new(&request);
-    let shape = Shape::of(call.path);
+    let shape = call.shape;
     match outcome {
         Ok(Ok(response)) => response.into(),
         Ok(Err(error @ ForwardError::Lost { .. })) => Answer {
@@ -134,10 +131,10 @@ pub(crate) async fn serve_forwarded(handle: &Handle, audit: Option<&Trail>, requ
         .for_each_concurrent(limits::FORWARDED_MAX * 8, async |Forwarded { request, reply }| {
             let is_of_run = request.target == STATE_PATH;
             let _room = if is_of_run { None } else { clients.acquire().await.ok() };
-            let mut draft = Draft::of_forwarded(audit, handle, &request);
-            let path = Call::new(&request).path.to_owned();
-            let response = match draft.begin(&path, &request.body).await {
-                Ok(()) => tasks::answer(handle, request).await,
+            let operation = Operation::of_forwarded(&request);
+            let mut draft = Draft::of_forwarded(audit, handle, &operation, &request);
+            let response = match draft.begin(&request.body).await {
+                Ok(()) => leader::answer(handle, &operation, request).await,
                 Err(refused) => refused,
             };
             draft.finish(&response).await;

@@ -14,7 +14,7 @@ use crate::clock;
 use crate::cluster::member::MemberState;
 use crate::cluster::view::MemberView;
 use crate::cluster::{Lease, View};
-use crate::peer::api_request::{ApiRequest, ApiResponse};
+use crate::peer::api_request::ApiResponse;
 use crate::peer::control::Control;
 use crate::peer::replica::Replica;
 use crate::state::{Answering, Caller, Leadership, Request, StateAnswer, StateCall, StateService};
@@ -62,8 +62,8 @@ impl ClusterState {
     }
 
     /// Answers the request of another agent as the leader. It never forwards the request again.
-    pub async fn as_leader(&self, request: &ApiRequest) -> ApiResponse {
-        let answer = match codec::decode_frame::<StateCall>(&request.body) {
+    pub async fn as_leader(&self, body: &[u8]) -> ApiResponse {
+        let answer = match codec::decode_frame::<StateCall>(body) {
             Ok(call) => self.handler.handle(call).await,
             Err(error) => StateAnswer::Invalid(error.to_string()),
         };

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use super::{Source, StreamOutput, event};
 use crate::agent::handle::ApiResponse;
 use crate::api::bodies::{EventBody, EventsBody, Failure};
-use crate::api::handlers::events::PATH;
 use crate::api::handlers::query::form_pairs;
 use crate::api::handlers::time::rfc3339;
 use crate::api::limits;
@@ -42,7 +41,7 @@ impl Events {
 impl Source for Events {
     fn target(&self) -> String {
         let after = self.after.as_ref().map_or_else(String::new, |after| format!("&after={after}"));
-        format!("{PATH}?format=json{}{after}", self.filter)
+        format!("/v1/events?format=json{}{after}", self.filter)
     }
 
     fn is_events(&self) -> bool {

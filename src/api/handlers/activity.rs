@@ -2,13 +2,13 @@
 
 use chrono::DateTime;
 
+use super::approve;
+use super::time::{nanos, rfc3339};
 use crate::agent::handle::TasksSnapshot;
 use crate::api::bodies::{
     ActiveRunBody, Activity as ActivityBody, ClusterTaskBody, DriftBody, DriftSeen, Progress as ProgressBody,
     TaskChange,
 };
-use crate::api::handlers::approve;
-use crate::api::handlers::time::{nanos, rfc3339};
 use crate::roster::Changed;
 use crate::task::drift::DriftState;
 use crate::task::duration;

@@ -1,0 +1,60 @@
+//! Requests about the process that gets them: its metrics and its description, and the commands to reload and to leave.
+
+use actix_web::http::{StatusCode, header};
+
+use super::call::{AtAgent, Call, handle_request};
+use super::error::{JSON, Shape, json};
+use super::schema;
+use crate::agent::handle::{ApiResponse, Request};
+use crate::api::bodies::{Left, Reloaded};
+use crate::report::audit::Trail;
+use crate::report::metrics::{CLASSIC_CONTENT_TYPE, CONTENT_TYPE};
+
+/// The metrics, in OpenMetrics for clients that ask for it.
+pub(crate) fn metrics(at: &AtAgent<'_>, _: &Call<'_>) -> ApiResponse {
+    let mut accepted = at.headers.get_all(header::ACCEPT).filter_map(|value| value.to_str().ok());
+    let metrics = &at.api.handle.metrics;
+    let (content_type, text) = if accepted.any(|value| value.contains("application/openmetrics-text")) {
+        (CONTENT_TYPE, metrics.text())
+    } else {
+        (CLASSIC_CONTENT_TYPE, metrics.classic_text())
+    };
+    ApiResponse { status: 200, content_type: content_type.to_owned(), body: text.into_bytes() }
+}
+
+pub(crate) fn openapi(_: &AtAgent<'_>, _: &Call<'_>) -> ApiResponse {
+    ApiResponse { status: 200, content_type: JSON.to_owned(), body: schema::DOCUMENT.as_bytes().to_vec() }
+}
+
+pub(crate) async fn leave(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResponse {
+    match handle_request(&at.api.handle, Request::Leave).await {
+        Ok(Ok(())) => {
+            let left = at.api.handle.cluster().view.observer.to_string();
+            json(StatusCode::OK, &Left { left, request_id: call.request_id.to_owned() })
+        }
+        Ok(Err(why)) => call.error(StatusCode::CONFLICT, Shape::WithId, &why),
+        Err(silence) => call.error(silence.status(), Shape::WithId, silence.text()),
+    }
+}
+
+/// This agent reloads its own files.
+pub(crate) async fn reload(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResponse {
+    at.api.audit.iter().for_each(Trail::reopen);
+    let report = match handle_request(&at.api.handle, Request::Reload).await {
+        Ok(Ok(report)) => report,
+        Ok(Err(why)) => return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &why),
+        Err(silence) => return call.error(silence.status(), Shape::WithId, silence.text()),
+    };
+    let body = Reloaded {
+        agent: at.api.handle.cluster().view.observer.to_string(),
+        leading: report.leading,
+        added: report.difference.added,
+        changed: report.difference.changed,
+        removed: report.difference.removed,
+        still_deleted: report.difference.still_deleted,
+        differs: report.differs,
+        needs_restart: report.needs_restart,
+        request_id: call.request_id.to_owned(),
+    };
+    json(StatusCode::OK, &body)
+}

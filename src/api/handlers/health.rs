@@ -1,0 +1,82 @@
+//! Health checks for load balancers and process managers.
+
+use actix_web::http::StatusCode;
+
+use super::call::{AtAgent, Call};
+use super::error::{Shape, json, text};
+use super::query::form_pairs;
+use crate::agent::handle::{ApiResponse, TasksSnapshot};
+use crate::api::bodies::{Check, Health, Liveness, Readiness, Reason};
+
+fn is_verbose(query: &str) -> bool {
+    form_pairs(query).iter().any(|(key, value)| key == "verbose" && !matches!(value.as_str(), "false" | "0"))
+}
+
+fn check(name: &str, passed: bool, text: &str) -> Check {
+    Check { check: name.to_owned(), passed, text: text.to_owned(), advisory: false }
+}
+
+/// Whether a change can be served now: 200, or 503 with the reasons. `?verbose` lists every check.
+pub(crate) fn ready(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResponse {
+    let health = at.api.handle.health();
+    let reasons: Vec<_> =
+        health.reasons().map(|it| Reason { check: it.name.to_owned(), reason: it.text.clone() }).collect();
+    let status = if reasons.is_empty() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let checks = is_verbose(call.query).then(|| {
+        let own = health.checks.iter().map(|it| check(it.name, it.passed, &it.text));
+        own.chain(places(&at.api.handle.tasks())).collect()
+    });
+    json(status, &Readiness { ready: reasons.is_empty(), reasons, checks })
+}
+
+/// An advisory check: whether every task that could run has a member that may run it. It does not make the agent
+/// unready, because other tasks run. Only the leader knows the result. It has no names of tasks, because not all
+/// callers may see them.
+fn places(tasks: &TasksSnapshot) -> Option<Check> {
+    if !tasks.leading || tasks.executors.is_empty() {
+        return None;
+    }
+    let count = tasks.tasks.iter().filter(|task| task.unplaced.is_some()).count();
+    let text = match count {
+        0 => "every task has a member that may run it".to_owned(),
+        1 => "1 task waits for a member that may run it: see `quorate task list`".to_owned(),
+        _ => format!("{count} tasks wait for members that may run them: see `quorate task list`"),
+    };
+    Some(Check { advisory: true, ..check("placement", count == 0, &text) })
+}
+
+/// Answers that the process works. A restart would not help against other problems.
+pub(crate) fn live(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResponse {
+    if !is_verbose(call.query) {
+        return text(StatusCode::OK, "alive");
+    }
+    let loop_runs = !at.api.handle.requests.is_closed();
+    let checks = vec![
+        check("api", true, "the API answers"),
+        check("agent", loop_runs, if loop_runs { "the agent runs" } else { "the agent is ending" }),
+    ];
+    json(StatusCode::OK, &Liveness { alive: true, checks })
+}
+
+/// `GET /v1/health`, as in CTS.
+pub(crate) fn healthy(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResponse {
+    match at.api.handle.health().not_ready {
+        None => json(StatusCode::OK, &Health {}),
+        Some(why) => call.error(StatusCode::SERVICE_UNAVAILABLE, Shape::Plain, &why),
+    }
+}
+
+/// For load balancers: 200 on the agent whose own lease is live.
+pub(crate) fn leader(at: &AtAgent<'_>, _: &Call<'_>) -> ApiResponse {
+    let snapshot = at.api.handle.cluster();
+    let view = &snapshot.view;
+    if snapshot.leading {
+        return text(StatusCode::OK, &format!("{} leads with epoch {}", view.observer, view.epoch));
+    }
+    let why = match (&view.leader, view.reason.as_str()) {
+        (Some(leader), _) if *leader != view.observer => format!("{} follows {leader}", view.observer),
+        (_, "") => format!("{} does not lead", view.observer),
+        (_, reason) => format!("{} does not lead: {reason}", view.observer),
+    };
+    text(StatusCode::SERVICE_UNAVAILABLE, &why)
+}

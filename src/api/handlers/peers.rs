@@ -1,0 +1,62 @@
+//! Calls that agents send to each other by themselves.
+
+use std::collections::BTreeMap;
+
+use actix_web::http::StatusCode;
+use quorate_proto::MemberId;
+
+use super::call::Call;
+use super::error::{Shape, json};
+use super::query::form_pairs;
+use super::refusal::no_leader;
+use crate::agent::handle::{ApiResponse, Handle, Request};
+use crate::roster::Differs;
+
+/// A request about Terraform state, for a run on the other agent.
+pub(crate) async fn state(handle: &Handle, call: &Call<'_>) -> ApiResponse {
+    match &handle.state {
+        Some(service) => service.as_leader(call.body).await,
+        None => missing(call, "this agent stores no Terraform state"),
+    }
+}
+
+pub(crate) fn keyring(handle: &Handle, call: &Call<'_>) -> ApiResponse {
+    match &handle.keyring {
+        Some(service) => service.answer_peer(),
+        None => missing(call, "this agent has no keys: the cluster's traffic is not encrypted"),
+    }
+}
+
+pub(crate) fn health(handle: &Handle, call: &Call<'_>) -> ApiResponse {
+    match &handle.member_health {
+        Some(service) => service.answer_peer(),
+        None => missing(call, "this agent does not report its health"),
+    }
+}
+
+/// Another agent reports which tokens its clients have used.
+pub(crate) fn tokens_used(handle: &Handle, call: &Call<'_>) -> ApiResponse {
+    handle.authorizer.note_used(call.body);
+    json(StatusCode::OK, &serde_json::json!({}))
+}
+
+/// Another agent reports how its files differ.
+pub(crate) async fn differences(handle: &Handle, call: &Call<'_>) -> ApiResponse {
+    let cluster = handle.cluster();
+    if cluster.high_availability && !handle.tasks().leading {
+        return no_leader(call, &cluster);
+    }
+    let agent = form_pairs(call.query).into_iter().find_map(|(key, value)| (key == "agent").then_some(value));
+    let agent = agent.and_then(|agent| MemberId::new(agent).ok());
+    let differs = serde_json::from_slice::<BTreeMap<String, Differs>>(call.body).ok();
+    let (Some(agent), Some(differs)) = (agent, differs) else {
+        return call.error(StatusCode::BAD_REQUEST, Shape::WithId, "an agent and how its files differ is expected");
+    };
+    let sent = handle.requests.send(Request::Differences { agent, differs }).await;
+    let status = if sent.is_ok() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    json(status, &serde_json::json!({}))
+}
+
+fn missing(call: &Call<'_>, why: &str) -> ApiResponse {
+    call.error(StatusCode::NOT_FOUND, Shape::WithId, why)
+}

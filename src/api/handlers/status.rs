@@ -1,0 +1,167 @@
+//! The status of tasks: in the form of CTS, and with their current activity.
+
+use actix_web::http::StatusCode;
+
+use super::activity::now_body;
+use super::call::{AtLeader, Call, unknown_task};
+use super::error::{Shape, json};
+use super::executors;
+use super::query::form_pairs;
+use super::time::{nanos, rfc3339};
+use crate::agent::handle::{ApiResponse, ConsulFault, ConsulReport};
+use crate::api::bodies::{
+    ClusterTasksBody, ConsulBody, ConsulFaultBody, EnabledCounts, Event, EventConfig, Message, Overall, StatusCounts,
+    TaskStatus, TaskStatuses, TaskSummary,
+};
+use crate::task::report::{RunEvent, Status, TaskReport};
+
+/// `GET /v1/cluster/tasks`.
+pub(crate) fn cluster_tasks(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
+    let AtLeader { cluster, tasks, stale, .. } = *at;
+    let pairs = form_pairs(call.query);
+    let wanted: Vec<&str> = pairs.iter().filter(|(key, _)| key == "task").map(|(_, name)| &**name).collect();
+    let is_wanted = |name: &str| wanted.is_empty() || wanted.contains(&name);
+    let shown = tasks.tasks.iter().filter(|task| is_wanted(&task.name));
+    let body = ClusterTasksBody {
+        answered_by: cluster.view.observer.to_string(),
+        stale_since: stale.map(rfc3339),
+        tasks: shown.map(|task| now_body(task, tasks)).collect(),
+        differences: tasks.differences.iter().map(|(agent, how)| (agent.to_string(), how.clone())).collect(),
+        consul: tasks.consul.as_ref().map(consul_body),
+        executors: tasks.executors.iter().map(executors::shown).collect(),
+        deleted: tasks.deleted.clone(),
+        trials: tasks.trials.iter().map(ToString::to_string).collect(),
+        request_id: call.request_id.to_owned(),
+    };
+    json(StatusCode::OK, &body)
+}
+
+fn consul_body(report: &ConsulReport) -> ConsulBody {
+    let fault = |fault: &ConsulFault| ConsulFaultBody {
+        error: fault.error.clone(),
+        queries: fault.queries.clone(),
+        since: rfc3339(fault.since),
+    };
+    ConsulBody {
+        address: report.address.clone(),
+        watched: report.watched,
+        waiting: report.waiting,
+        faults: report.faults.iter().map(fault).collect(),
+    }
+}
+
+/// `GET /v1/status`.
+pub(crate) fn overall(at: &AtLeader<'_>, _: &Call<'_>) -> ApiResponse {
+    let mut status = StatusCounts::default();
+    let mut enabled = EnabledCounts::default();
+    for task in &at.tasks.tasks {
+        *match task.status {
+            Status::Successful => &mut status.successful,
+            Status::Errored => &mut status.errored,
+            Status::Critical => &mut status.critical,
+            Status::Unknown => &mut status.unknown,
+        } += 1;
+        *if task.enabled { &mut enabled.yes } else { &mut enabled.no } += 1;
+    }
+    json(StatusCode::OK, &Overall { task_summary: TaskSummary { status, enabled } })
+}
+
+/// The filter for the statuses of tasks.
+#[derive(Debug, Default)]
+struct Filter {
+    events: bool,
+    status: Option<Status>,
+}
+
+impl Filter {
+    fn parse(query: &str) -> Result<Self, String> {
+        let mut filter = Self::default();
+        let (mut includes, mut statuses) = (0, 0);
+        for (key, value) in form_pairs(query) {
+            match key.as_str() {
+                "include" => {
+                    includes += 1;
+                    if value != "events" {
+                        return Err(format!("unsupported include value '{value}': only 'events' is supported"));
+                    }
+                    filter.events = true;
+                }
+                "status" => {
+                    statuses += 1;
+                    let known = [Status::Successful, Status::Errored, Status::Critical, Status::Unknown];
+                    filter.status = known.into_iter().find(|status| value.eq_ignore_ascii_case(status.as_str()));
+                    if filter.status.is_none() {
+                        return Err(format!(
+                            "unsupported status value '{value}': only 'successful', 'errored', 'critical' and 'unknown' \
+                             are supported"
+                        ));
+                    }
+                }
+                _ => {}
+            }
+        }
+        if includes > 1 {
+            return Err("cannot support more than one include parameter".to_owned());
+        }
+        if statuses > 1 {
+            return Err("cannot support more than one status query parameter".to_owned());
+        }
+        Ok(filter)
+    }
+
+    fn keeps(&self, task: &TaskReport) -> bool {
+        self.status.is_none_or(|status| status == task.status)
+    }
+}
+
+/// `GET /v1/status/tasks`, and the same for one task.
+pub(crate) fn statuses(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
+    let tasks = at.tasks;
+    let bad = |text: &str| call.error(StatusCode::BAD_REQUEST, Shape::Plain, text);
+    let name = match call.task_name() {
+        Ok(name) => name,
+        Err(text) => return bad(&text),
+    };
+    let filter = match Filter::parse(call.query) {
+        Ok(filter) => filter,
+        Err(text) => return bad(&text),
+    };
+    let body: TaskStatuses = if name.is_empty() {
+        let kept = tasks.tasks.iter().filter(|task| filter.keeps(task));
+        kept.map(|task| (task.name.clone(), status_body(task, filter.events))).collect()
+    } else {
+        let Some(task) = tasks.tasks.iter().find(|task| task.name == name) else {
+            let text = unknown_task(&name);
+            return call.error(StatusCode::NOT_FOUND, Shape::Plain, &text);
+        };
+        // CTS ignores the filter for a single task that has not run yet.
+        let kept = task.events.is_empty() || filter.keeps(task);
+        kept.then(|| (task.name.clone(), status_body(task, filter.events))).into_iter().collect()
+    };
+    json(StatusCode::OK, &body)
+}
+
+fn status_body(task: &TaskReport, events: bool) -> TaskStatus {
+    let ran = !task.events.is_empty();
+    TaskStatus {
+        task_name: task.name.clone(),
+        status: task.status.as_str().to_owned(),
+        enabled: task.enabled,
+        providers: if ran { task.providers.clone() } else { Vec::new() },
+        services: Vec::new(),
+        events_url: if ran { format!("/v1/status/tasks/{}?include=events", task.name) } else { String::new() },
+        events: (events && ran).then(|| task.events.iter().map(|event| event_body(task, event)).collect()),
+    }
+}
+
+fn event_body(task: &TaskReport, event: &RunEvent) -> Event {
+    Event {
+        id: event.id.to_string(),
+        success: event.success,
+        start_time: nanos(event.start_time),
+        end_time: nanos(event.end_time),
+        task_name: task.name.clone(),
+        error: event.error.clone().map(|message| Message { message }),
+        config: EventConfig { providers: task.providers.clone(), services: Vec::new(), source: task.source.clone() },
+    }
+}

@@ -1,0 +1,139 @@
+//! What `openapi.json` says of one route, beyond its columns.
+
+use std::collections::BTreeMap;
+
+use schemars::{JsonSchema, Schema, SchemaGenerator};
+use serde_json::{Map, Value, json};
+
+use crate::api::bodies::TaskStatus;
+
+/// Any JSON object.
+pub(super) type Object = Map<String, Value>;
+
+/// The status of tasks, by their names.
+#[derive(JsonSchema)]
+#[schemars(rename = "TaskStatuses")]
+#[expect(dead_code, reason = "it only gives the map a name")]
+pub(super) struct StatusByTask(BTreeMap<String, TaskStatus>);
+
+type SchemaOf = fn(&mut SchemaGenerator) -> Schema;
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct Description {
+    pub(super) id: &'static str,
+    pub(super) summary: &'static str,
+    pub(super) about: Option<&'static str>,
+    pub(super) query: Vec<Value>,
+    pub(super) takes: Option<Takes>,
+    pub(super) answers: Vec<Answer>,
+    /// Statuses of shared errors, besides those that all routes of its kind have.
+    pub(super) fails: &'static [u16],
+}
+
+/// The body of a request.
+pub(super) enum Takes {
+    Type(SchemaOf),
+    /// A schema of `bodies/schemas.json`.
+    Written(&'static str),
+}
+
+/// One status with its bodies.
+pub(super) struct Answer {
+    pub(super) status: u16,
+    pub(super) text: &'static str,
+    pub(super) json: Option<SchemaOf>,
+    /// The media types of bodies that are text.
+    pub(super) texts: Vec<&'static str>,
+}
+
+/// `id` is the name of the operation in generated clients, so it never changes.
+pub(super) fn describe(id: &'static str, summary: &'static str) -> Description {
+    Description { id, summary, ..Description::default() }
+}
+
+impl Description {
+    pub(super) fn about(self, text: &'static str) -> Self {
+        Self { about: Some(text), ..self }
+    }
+
+    /// A parameter of the query.
+    pub(super) fn query(mut self, name: &str, schema: Value, text: &str) -> Self {
+        let mut parameter = json!({"name": name, "in": "query"});
+        parameter["schema"] = schema;
+        if !text.is_empty() {
+            parameter["description"] = text.into();
+        }
+        self.query.push(parameter);
+        self
+    }
+
+    pub(super) fn text(self, name: &str, text: &str) -> Self {
+        self.query(name, json!({"type": "string"}), text)
+    }
+
+    pub(super) fn one_of(self, name: &str, values: &[&str], text: &str) -> Self {
+        self.query(name, json!({"type": "string", "enum": values}), text)
+    }
+
+    pub(super) fn flag(self, name: &str, text: &str) -> Self {
+        self.one_of(name, &["", "true", "false", "1", "0"], text)
+    }
+
+    /// Says so of the last parameter.
+    pub(super) fn required(mut self) -> Self {
+        self.query.last_mut().unwrap()["required"] = true.into();
+        self
+    }
+
+    /// Says so of the last parameter.
+    pub(super) fn may_be_empty(mut self) -> Self {
+        self.query.last_mut().unwrap()["allowEmptyValue"] = true.into();
+        self
+    }
+
+    pub(super) fn long_poll(self) -> Self {
+        self.query("index", json!({"type": "integer", "minimum": 0}), "Wait until the index is higher than this.")
+            .text("wait", "Longest wait, such as 30s.")
+    }
+
+    pub(super) fn status_filter(self) -> Self {
+        self.one_of("include", &["events"], "").text("status", "successful, errored, critical or unknown, in any case.")
+    }
+
+    pub(super) fn run_mode(self) -> Self {
+        self.one_of("run", &["", "now", "inspect"], "now: run it and wait; inspect: only plan.")
+    }
+
+    pub(super) fn takes<T: JsonSchema>(self) -> Self {
+        Self { takes: Some(Takes::Type(SchemaGenerator::subschema_for::<T>)), ..self }
+    }
+
+    pub(super) fn takes_written(self, schema: &'static str) -> Self {
+        Self { takes: Some(Takes::Written(schema)), ..self }
+    }
+
+    pub(super) fn ok<T: JsonSchema>(self) -> Self {
+        self.answers::<T>(200, "Done.")
+    }
+
+    pub(super) fn answers<T: JsonSchema>(mut self, status: u16, text: &'static str) -> Self {
+        self.answers.push(Answer { status, text, json: Some(SchemaGenerator::subschema_for::<T>), texts: Vec::new() });
+        self
+    }
+
+    pub(super) fn answers_text(mut self, status: u16, text: &'static str) -> Self {
+        self.answers.push(Answer { status, text, json: None, texts: vec!["text/plain"] });
+        self
+    }
+
+    /// The last answer may also be text of this media type.
+    pub(super) fn or_text(mut self, media: &'static str) -> Self {
+        self.answers.last_mut().unwrap().texts.push(media);
+        self
+    }
+
+    pub(super) fn fails(self, statuses: &'static [u16]) -> Self {
+        Self { fails: statuses, ..self }
+    }
+}

@@ -1,0 +1,289 @@
+//! Generates `openapi.json` from the table of routes and the types of the bodies.
+//!
+//! The program serves the file as it is checked in, so it contains neither the generator nor the descriptions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use schemars::generate::SchemaSettings;
+use schemars::transform::RecursiveTransform;
+use schemars::{Schema, SchemaGenerator};
+use serde_json::{Map, Value, json};
+
+use super::description::{Answer, Description, Takes};
+use super::{Route, TABLE, descriptions};
+use crate::api::bodies::Failure;
+use crate::api::handlers::schema;
+use crate::generated;
+
+const SCHEMAS: &str = "/components/schemas";
+
+/// The errors that routes share: status, name and meaning.
+const ERRORS: &[(u16, &str, &str)] = &[
+    (
+        400,
+        "BadRequest",
+        "The request is not valid; or, with follower_requests = \"redirect\", this agent does not lead.",
+    ),
+    (401, "Unauthorized", "A token is required, and there is none or it is unknown; the text says what is needed."),
+    (
+        403,
+        "Forbidden",
+        "The page has another origin, the host name is not allowed, or the caller lacks a role; the text says \
+         which.",
+    ),
+    (404, "NotFound", "Not found."),
+    (405, "NotLeading", "Not available without high availability, or with this method."),
+    (408, "Timeout", "The request did not arrive in time."),
+    (409, "Conflict", "Not possible now; the text says why."),
+    (413, "TooLarge", "The request's body is larger than allowed."),
+    (423, "Locked", "A run holds the lock of the state."),
+    (429, "TooManyAttempts", "Too many wrong tokens came from this address."),
+    (500, "Failed", "It failed."),
+    (501, "NotKept", "The cluster does not store Terraform state or keys."),
+    (
+        503,
+        "NoLeader",
+        "No agent leads at the moment, or this one is not ready; see Retry-After. Without that header, the leader \
+         was lost before it answered, and the outcome is unknown.",
+    ),
+    (504, "NoAnswer", "The leader did not answer in time; the outcome is unknown."),
+];
+/// The errors of every route.
+const ERRORS_OF_ALL: [u16; 3] = [401, 403, 429];
+/// The further errors of every route that the leader answers.
+const ERRORS_OF_LEADER: [u16; 5] = [400, 408, 413, 503, 504];
+
+/// Old names of schemas, each with its present name. Generated clients have types with the old names.
+const DEPRECATED: [(&str, &str); 4] = [
+    ("TaskShown", "TaskBody"),
+    ("TasksNow", "ClusterTasksBody"),
+    ("TaskNow", "ClusterTaskBody"),
+    ("RunNow", "ActiveRunBody"),
+];
+
+/// The rows with a description.
+pub(super) fn documented() -> impl Iterator<Item = (Route, Description)> {
+    TABLE.iter().zip(descriptions()).filter_map(|(route, description)| Some((*route, description?)))
+}
+
+/// The whole document.
+pub(super) fn document() -> Value {
+    let settings = SchemaSettings::draft2020_12()
+        .with(|settings| settings.definitions_path = SCHEMAS.into())
+        .with_transform(RecursiveTransform(simplify));
+    let mut requests = settings.clone().for_deserialize().into_generator();
+    let mut answers = settings.for_serialize().into_generator();
+    let mut paths = json!({});
+    for (route, description) in documented() {
+        paths[route.path][route.method.to_lowercase()] = operation(&route, description, &mut requests, &mut answers);
+    }
+    let errors = errors(&mut answers);
+    let mut schemas: BTreeMap<String, Value> = serde_json::from_str(schema::WRITTEN).unwrap();
+    for (name, schema) in requests.take_definitions(true).into_iter().chain(answers.take_definitions(true)) {
+        assert!(schemas.insert(name.clone(), schema).is_none(), "two schemas are called {name}");
+    }
+    for (old, present) in DEPRECATED {
+        schemas.insert(old.to_owned(), deprecated(&schemas[present], present));
+    }
+    json!({
+        "openapi": "3.1.0",
+        "info": {
+            "title": "Quorate",
+            "version": "1",
+            "description": "The HTTP API of a Quorate agent. /v1 is the API of Consul-Terraform-Sync with additions. Every \
+                path works on every agent; followers forward requests that only the leader can answer.",
+            "license": {"name": "MPL-2.0"},
+        },
+        "servers": [{"url": "http://localhost:8558"}],
+        "security": [{}, {"bearer": []}, {"consul": []}],
+        "paths": paths,
+        "components": {
+            "schemas": schemas,
+            "responses": errors,
+            "securitySchemes": {
+                "bearer": {
+                    "type": "http",
+                    "scheme": "bearer",
+                    "description": "A token of `quorate token create`; required if the configuration has an `access` block.",
+                },
+                "consul": {
+                    "type": "apiKey",
+                    "in": "header",
+                    "name": "X-Consul-Token",
+                    "description": "The same token in Consul's header.",
+                },
+            },
+        },
+    })
+}
+
+fn operation(
+    route: &Route,
+    description: Description,
+    requests: &mut SchemaGenerator,
+    answers: &mut SchemaGenerator,
+) -> Value {
+    let mut operation = json!({"operationId": description.id, "summary": description.summary});
+    if let Some(about) = description.about {
+        operation["description"] = about.into();
+    }
+    let parameters: Vec<Value> = path_parameter(route.path).into_iter().chain(description.query).collect();
+    if !parameters.is_empty() {
+        operation["parameters"] = parameters.into();
+    }
+    if let Some(takes) = description.takes {
+        let schema = match takes {
+            Takes::Type(schema) => schema(requests).to_value(),
+            Takes::Written(name) => json!({"$ref": format!("#{SCHEMAS}/{name}")}),
+        };
+        operation["requestBody"] = json!({"required": true, "content": {"application/json": {"schema": schema}}});
+    }
+    let of_leader = ERRORS_OF_LEADER.iter().filter(|_| route.is_of_leader());
+    let mut responses = BTreeMap::new();
+    for status in ERRORS_OF_ALL.iter().chain(of_leader).chain(description.fails) {
+        let (_, name, _) = ERRORS.iter().find(|(shared, ..)| shared == status).unwrap();
+        responses.insert(*status, json!({"$ref": format!("#/components/responses/{name}")}));
+    }
+    responses.extend(description.answers.iter().map(|answer| (answer.status, response(route, answer, answers))));
+    operation["responses"] = json!(responses);
+    operation
+}
+
+fn path_parameter(path: &str) -> Option<Value> {
+    let (name, _) = path.split_once('{')?.1.split_once('}')?;
+    let (schema, text) = match name {
+        "name" => (json!({"type": "string"}), "Name of the task."),
+        "run" => (json!({"type": "string", "format": "uuid"}), "Id of the run, as in its event."),
+        "accessor" => (json!({"type": "string"}), "Accessor of the token."),
+        other => panic!("the parameter {other} has no description"),
+    };
+    Some(json!({"name": name, "in": "path", "required": true, "schema": schema, "description": text}))
+}
+
+fn response(route: &Route, answer: &Answer, generator: &mut SchemaGenerator) -> Value {
+    let mut response = json!({"description": answer.text});
+    if route.may_be_stale() && answer.status == 200 {
+        let stale =
+            "With the header X-Quorate-Stale there is no leader, and this is the last known data of this agent.";
+        response["description"] = format!("{} {stale}", answer.text).into();
+        response["headers"] = json!({
+            "X-Quorate-Stale": {
+                "schema": {"type": "string", "enum": ["true"]},
+                "description": "There is no leader: this is this agent's own data.",
+            },
+            "X-Quorate-Stale-Since": {
+                "schema": {"type": "string", "format": "date-time"},
+                "description": "When the data was last known to be current.",
+            },
+            "Age": {"schema": {"type": "integer"}, "description": "Seconds since then."},
+        });
+    }
+    for media in &answer.texts {
+        response["content"][media] = json!({"schema": {"type": "string"}});
+    }
+    if let Some(schema) = answer.json {
+        response["content"]["application/json"] = json!({"schema": schema(generator)});
+    }
+    response
+}
+
+/// The shared responses.
+fn errors(generator: &mut SchemaGenerator) -> Value {
+    let content = json!({"application/json": {"schema": generator.subschema_for::<Failure>()}});
+    let mut errors = json!({});
+    for (_, name, text) in ERRORS {
+        errors[name] = json!({"description": text, "content": content});
+    }
+    errors["Unauthorized"]["headers"]["WWW-Authenticate"] =
+        json!({"schema": {"type": "string"}, "description": "Bearer realm=\"quorate\""});
+    errors["TooManyAttempts"]["headers"]["Retry-After"] =
+        json!({"schema": {"type": "integer"}, "description": "Seconds until its tokens are accepted again."});
+    errors["NoLeader"]["headers"]["Retry-After"] =
+        json!({"schema": {"type": "integer", "minimum": 1}, "description": "Seconds."});
+    errors
+}
+
+/// A copy of a schema for its old name. It refers to other schemas by their old names too.
+fn deprecated(schema: &Value, present: &str) -> Value {
+    let reference = |name| format!("\"#{SCHEMAS}/{name}\"");
+    let text =
+        DEPRECATED.iter().fold(schema.to_string(), |text, (old, new)| text.replace(&reference(new), &reference(old)));
+    let mut copy: Value = serde_json::from_str(&text).unwrap();
+    copy["deprecated"] = true.into();
+    copy["description"] = format!("The old name of {present}.").into();
+    copy
+}
+
+/// Makes a schema say what clients see, instead of how Rust stores it.
+fn simplify(schema: &mut Schema) {
+    let Some(schema) = schema.as_object_mut() else { return };
+    if schema.get("format").and_then(Value::as_str).is_some_and(|format| format.contains("int")) {
+        schema.shift_remove("format");
+    }
+    if let Some(Value::String(text)) = schema.get_mut("description") {
+        *text = text.replace('\n', " ");
+    }
+    let mut required = schema.shift_remove("required").and_then(|it| it.as_array().cloned()).unwrap_or_default();
+    for (name, field) in schema.get_mut("properties").and_then(Value::as_object_mut).into_iter().flatten() {
+        let Some(field) = field.as_object_mut() else { continue };
+        if field.shift_remove("default").is_some() {
+            // A field has a default because an older leader does not send it.
+            required.retain(|other| other != name);
+        } else if !required.iter().any(|other| other == name) {
+            without_null(field);
+        }
+    }
+    if !required.is_empty() {
+        schema.insert("required".to_owned(), required.into());
+    }
+}
+
+/// A field that is left out without a value is never null.
+fn without_null(field: &mut Map<String, Value>) {
+    if let Some([kind, null]) = field.get("type").and_then(Value::as_array).map(Vec::as_slice)
+        && null == "null"
+    {
+        field.insert("type".to_owned(), kind.clone());
+    }
+    if let Some([Value::Object(other), null]) = field.get("anyOf").and_then(Value::as_array).map(Vec::as_slice)
+        && null["type"] == "null"
+    {
+        let other = other.clone();
+        field.shift_remove("anyOf");
+        field.extend(other);
+    }
+}
+
+#[test]
+fn the_reference_in_openapi_is_current() {
+    generated::check("src/api/openapi.json", &format!("{:#}\n", document()));
+}
+
+#[test]
+fn every_operation_has_its_own_name_and_an_answer() {
+    let mut ids = BTreeSet::new();
+    for (route, description) in documented() {
+        assert!(ids.insert(description.id), "{}: not the only one", description.id);
+        assert!(description.answers.iter().any(|answer| answer.status < 300), "{}", route.path);
+    }
+}
+
+#[test]
+fn old_names_of_schemas_stay_as_deprecated() {
+    let schemas = &document()["components"]["schemas"];
+    for name in ["TaskShown", "TasksNow", "TaskNow", "RunNow"] {
+        assert_eq!((&schemas[name]["deprecated"], &schemas[name]["type"]), (&json!(true), &json!("object")), "{name}");
+    }
+    assert_eq!(schemas["TasksNow"]["properties"]["tasks"]["items"]["$ref"], "#/components/schemas/TaskNow");
+    assert_eq!(schemas["ClusterTasksBody"].get("deprecated"), None);
+}
+
+#[test]
+fn a_field_is_required_nullable_or_left_out_as_it_is_written() {
+    let task = &document()["components"]["schemas"]["ClusterTaskBody"];
+    let of =
+        |name: &str| (task["required"].as_array().unwrap().contains(&json!(name)), &task["properties"][name]["type"]);
+    assert_eq!(of("next_run"), (true, &json!(["string", "null"])));
+    assert_eq!(of("unplaced"), (false, &json!("string")));
+    assert_eq!(of("timeout"), (false, &json!(["string", "null"])), "older leaders do not send it");
+}

@@ -1,0 +1,296 @@
+//! The meaning of a request: its row of the table, and the parameter in its path.
+
+use super::TABLE;
+use super::route::{BY_METHOD, Handler, Permission, Route, handler};
+use crate::access::{Need, Role, Scope};
+use crate::agent::handle::ApiRequest;
+use crate::api::handlers::call::Call;
+use crate::api::handlers::path::percent_decode;
+use crate::api::handlers::refusal;
+
+/// The row of a request that the table does not have.
+const UNKNOWN: Route = Route::new("", "other", handler!(agent fn refusal::at_agent), BY_METHOD);
+/// The same on a path of the leader.
+const UNKNOWN_AT_LEADER: Route = Route::new("", "other", handler!(leader fn refusal::at_leader), BY_METHOD);
+
+/// A parsed request. Every method and path has one; those that the API does not offer have a handler that refuses.
+#[derive(Debug, Clone)]
+pub(crate) struct Operation {
+    pub(crate) route: Route,
+    /// The parameter in the path, not decoded; empty: there is none.
+    parameter: String,
+    /// The method changes nothing.
+    pub(crate) reads: bool,
+    /// No part of the path is empty. Other paths could be read in two ways, so they are refused.
+    pub(crate) is_plain: bool,
+    /// The API offers some method on this path.
+    is_known_path: bool,
+}
+
+impl Operation {
+    /// Parses the request of a client.
+    pub(crate) fn parse(method: &str, path: &str) -> Self {
+        Self::among(&TABLE.iter().filter(|route| !route.is_of_peers()), method, path)
+    }
+
+    /// Parses a request that another agent has sent.
+    pub(crate) fn of_forwarded(request: &ApiRequest) -> Self {
+        Self::among(&TABLE.iter(), &request.method, request.target.split('?').next().unwrap_or_default())
+    }
+
+    fn among(rows: &(impl Iterator<Item = &'static Route> + Clone), method: &str, given: &str) -> Self {
+        let reads = matches!(method, "GET" | "HEAD" | "OPTIONS");
+        let method = if reads { "GET" } else { method };
+        // The first row of a path says what all its methods have in common.
+        let first = rows.clone().find(|route| route.parameter_in(given).is_some()).unwrap_or(&UNKNOWN);
+        let path = without_allowed_slash(method, given);
+        let mut of_method = rows.clone().filter(|route| route.has_every_method() || route.method == method);
+        let unknown = if first.is_of_leader() { UNKNOWN_AT_LEADER } else { UNKNOWN };
+        let (mut route, parameter) =
+            of_method.find_map(|route| Some((*route, route.parameter_in(path)?))).unwrap_or((unknown, ""));
+        (route.label, route.shape, route.body) = (first.label, first.shape, first.body);
+        route.never_redirected = first.never_redirected;
+        Self {
+            route,
+            parameter: parameter.to_owned(),
+            reads,
+            is_plain: path == "/" || !(path.contains("//") || path.ends_with('/')),
+            is_known_path: !first.method.is_empty() && !first.has_every_method(),
+        }
+    }
+
+    /// The request for the handler.
+    pub(crate) fn call<'a>(&'a self, request: &'a ApiRequest) -> Call<'a> {
+        let (path, query) = request.target.split_once('?').unwrap_or((&request.target, ""));
+        let ApiRequest { method, body, request_id, caller, .. } = request;
+        let (parameter, shape, is_known_path) = (&self.parameter, self.route.shape, self.is_known_path);
+        Call { method, path, parameter, query, body, request_id, caller, shape, is_known_path }
+    }
+
+    /// The permission that the caller needs.
+    pub(crate) fn need(&self) -> Need {
+        match self.route.permission {
+            Permission::Any(role) => Need::new(role, Scope::Any),
+            Permission::Task(role) => {
+                let raw = if self.route.has_every_method() { self.first_part() } else { &self.parameter };
+                // An empty or invalid name is nobody's, so it needs a role for all tasks.
+                let name = percent_decode(raw).filter(|name| !name.is_empty());
+                Need::new(role, name.map_or(Scope::Whole, |name| Scope::Task(name.into_owned())))
+            }
+            Permission::Whole(role) => Need::new(role, Scope::Whole),
+            Permission::Named(role) => Need::new(role, Scope::Whole).named(),
+            Permission::ByMethod if self.reads => Need::new(Role::Read, Scope::Any),
+            Permission::ByMethod => Need::new(Role::Admin, Scope::Whole),
+        }
+    }
+
+    /// The name of the change in the audit trail. `None`: it only reads, or the API does not offer it.
+    pub(crate) fn action(&self) -> Option<&'static str> {
+        self.route.action.filter(|_| !self.parameter.trim_end_matches('/').contains('/'))
+    }
+
+    /// The task that the path names, not decoded.
+    pub(crate) fn task(&self) -> Option<&str> {
+        self.route.path.contains("{name}").then(|| self.first_part())
+    }
+
+    /// The accessor of the token that the path names.
+    pub(crate) fn token(&self) -> Option<&str> {
+        let is_accessor = |part: &&str| !matches!(*part, "" | "bootstrap" | "self");
+        self.route.path.contains("{accessor}").then(|| self.first_part()).filter(is_accessor)
+    }
+
+    fn first_part(&self) -> &str {
+        self.parameter.split('/').next().unwrap_or_default()
+    }
+}
+
+/// CTS's collections may end in a slash, except to create something. So may the list of states, which is deprecated.
+fn without_allowed_slash<'a>(method: &str, path: &'a str) -> &'a str {
+    let is_allowed = match path {
+        "/v1/tasks/" | "/v1/status/tasks/" => method != "POST",
+        "/v1/cluster/state/" => method == "GET",
+        _ => false,
+    };
+    if is_allowed { path.trim_end_matches('/') } else { path }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::routes::openapi::documented;
+
+    /// Every operation of the API with its required permission. The test below fails if one is missing.
+    const NEEDS: &[(&str, &str, &str)] = &[
+        ("GET", "/livez", "read any"),
+        ("GET", "/readyz", "read any"),
+        ("GET", "/leader", "read any"),
+        ("GET", "/metrics", "read whole"),
+        ("GET", "/openapi.json", "read any"),
+        ("GET", "/v1/health", "read any"),
+        ("GET", "/v1/status", "read any"),
+        ("GET", "/v1/status/tasks", "read any"),
+        ("GET", "/v1/status/tasks/{name}", "read task"),
+        ("GET", "/v1/status/cluster", "read any"),
+        ("GET", "/status/cluster", "read any"),
+        ("GET", "/v1/cluster", "read any"),
+        ("GET", "/v1/cluster/tasks", "read any"),
+        ("GET", "/v1/tasks", "read any"),
+        ("POST", "/v1/tasks", "admin any"),
+        ("GET", "/v1/tasks/{name}", "read task"),
+        ("PATCH", "/v1/tasks/{name}", "operate task"),
+        ("DELETE", "/v1/tasks/{name}", "admin task"),
+        ("POST", "/v1/tasks/{name}/run", "operate task"),
+        ("POST", "/v1/tasks/{name}/cancel", "operate task"),
+        ("GET", "/v1/tasks/{name}/plan", "operate task"),
+        ("GET", "/v1/tasks/{name}/inputs", "operate task"),
+        ("POST", "/v1/tasks/{name}/approve", "operate task"),
+        ("POST", "/v1/tasks/{name}/reject", "operate task"),
+        ("GET", "/v1/events", "read any"),
+        ("GET", "/v1/runs", "read any"),
+        ("GET", "/v1/runs/{run}", "read any"),
+        ("GET", "/v1/runs/{run}/log", "operate any"),
+        ("POST", "/v1/cluster/step-down", "operate whole"),
+        ("GET", "/v1/cluster/executors", "read any"),
+        ("PUT", "/v1/cluster/drain", "operate whole"),
+        ("POST", "/v1/cluster/leave", "admin whole"),
+        ("POST", "/v1/cluster/reload", "admin whole"),
+        ("GET", "/v1/keyring", "read any"),
+        ("POST", "/v1/keyring/install", "admin whole"),
+        ("POST", "/v1/keyring/use", "admin whole"),
+        ("POST", "/v1/keyring/remove", "admin whole"),
+        ("GET", "/v1/cluster/state", "read any"),
+        ("GET", "/v1/cluster/state/{name}", "admin task"),
+        ("PUT", "/v1/cluster/state/{name}", "admin task"),
+        ("GET", "/v1/cluster/state/{name}/history", "read task"),
+        ("POST", "/v1/cluster/state/{name}/restore", "admin task"),
+        ("POST", "/v1/cluster/state/{name}/dismiss", "admin task"),
+        ("GET", "/v1/tokens", "admin whole named"),
+        ("POST", "/v1/tokens", "admin whole named"),
+        ("GET", "/v1/tokens/self", "read any"),
+        ("POST", "/v1/tokens/bootstrap", "admin whole named"),
+        ("GET", "/v1/tokens/{accessor}", "admin whole named"),
+        ("DELETE", "/v1/tokens/{accessor}", "admin whole named"),
+        ("POST", "/v1/tokens/{accessor}/rotate", "admin whole named"),
+    ];
+
+    fn words(need: &Need) -> String {
+        let scope = match &need.scope {
+            Scope::Any => "any",
+            Scope::Task(name) => {
+                assert_eq!(name, "web-1");
+                "task"
+            }
+            Scope::Whole => "whole",
+        };
+        format!("{} {scope}{}", need.role, if need.named { " named" } else { "" })
+    }
+
+    #[test]
+    fn every_operation_needs_its_permission() {
+        for (method, path, need) in NEEDS {
+            let operation = Operation::parse(method, &path.replace("{name}", "web%2D1"));
+            assert_eq!(words(&operation.need()), *need, "{method} {path}");
+        }
+        for (Route { method, path, .. }, _) in documented() {
+            assert!(NEEDS.iter().any(|(m, p, _)| (m, p) == (&method, &path)), "{method} {path} is not in NEEDS");
+        }
+    }
+
+    #[test]
+    fn no_row_is_hidden_by_an_earlier_one() {
+        for route in TABLE {
+            let found = Operation::among(&TABLE.iter(), route.method, route.path).route;
+            assert_eq!((found.method, found.path), (route.method, route.path));
+        }
+    }
+
+    #[test]
+    fn the_rows_of_a_path_agree_on_what_they_have_in_common() {
+        for (route, _) in documented() {
+            let found = Operation::parse(route.method, route.path).route;
+            let common = |route: &Route| (route.label, route.shape, route.body, route.never_redirected);
+            assert_eq!(common(&found), common(&route), "{} {}", route.method, route.path);
+        }
+    }
+
+    #[test]
+    fn every_change_has_a_name_for_the_audit_trail() {
+        for (Route { method, path, .. }, _) in documented() {
+            let operation = Operation::parse(method, &path.replace("{name}", "web"));
+            assert_eq!(operation.action().is_some_and(|it| it.contains('.')), method != "GET", "{method} {path}");
+            assert_eq!(operation.task(), path.contains("{name}").then_some("web"), "{method} {path}");
+        }
+        let token = |path| Operation::parse("POST", path).token().map(str::to_owned);
+        assert_eq!(token("/v1/tokens/1f2e/rotate").as_deref(), Some("1f2e"));
+        assert_eq!(["/v1/tokens/bootstrap", "/v1/tokens", "/v1/tokens/"].map(token), [None, None, None]);
+    }
+
+    #[test]
+    fn what_the_api_does_not_offer_has_a_permission_a_label_and_no_action() {
+        for (method, path, need, label, is_of_leader) in [
+            ("GET", "/x", "read any", "other", false),
+            ("DELETE", "/y", "admin whole", "other", false),
+            ("POST", "/", "admin whole", "/ui", false),
+            ("POST", "/v1/keyring", "admin whole", "/v1/keyring", false),
+            ("GET", "/v1/cluster/leave", "read any", "/v1/cluster/leave", false),
+            ("POST", "/v1/statusx", "admin whole", "other", false),
+            ("GET", "/v1/tasksx", "read any", "other", false),
+            ("GET", "/v1/tokensx", "read any", "other", false),
+            ("GET", "/v1/cluster/states", "read any", "other", false),
+            ("POST", "/v1/cluster/force-leave", "admin whole", "other", false),
+            ("POST", "/internal/state", "admin whole", "other", false),
+            ("PUT", "/v1/cluster/files", "admin whole", "other", false),
+            ("POST", "/v1/status", "admin whole", "/v1/status", true),
+            ("POST", "/v1/events", "admin whole", "/v1/events", true),
+            ("GET", "/v1/cluster/drain", "operate whole", "/v1/cluster/drain", true),
+            ("PUT", "/v1/tasks/web-1", "admin task", "/v1/tasks/{name}", true),
+            ("PUT", "/v1/tasks/web-1/run", "operate task", "/v1/tasks/{name}/run", true),
+            ("POST", "/v1/tasks/web-1/erase", "admin task", "/v1/tasks/{name}", true),
+            ("GET", "/v1/cluster/state/web-1/x", "admin task", "/v1/cluster/state/{name}", true),
+            ("GET", "/v1/tokens/a/b", "admin whole named", "/v1/tokens/{accessor}", true),
+            ("DELETE", "/v1/tokens/self", "admin whole named", "/v1/tokens/self", true),
+        ] {
+            let it = Operation::parse(method, path);
+            let found = (words(&it.need()), it.route.label, it.route.is_of_leader(), it.action());
+            assert_eq!(found, (need.to_owned(), label, is_of_leader, None), "{method} {path}");
+        }
+    }
+
+    #[test]
+    fn a_name_is_decoded_as_the_handlers_decode_it() {
+        let scope = |method, path| Operation::parse(method, path).need().scope;
+        assert_eq!(scope("GET", "/v1/tasks/"), Scope::Any);
+        assert_eq!(scope("GET", "/v1/tasks/%ff"), Scope::Whole);
+        assert_eq!(scope("GET", "/v1/tasks/web%2D1"), Scope::Task("web-1".to_owned()));
+        assert_eq!(scope("POST", "/v1/tasks/web-1/x/run"), Scope::Task("web-1/x".to_owned()));
+        for (method, path) in [
+            ("POST", "/v1/tasks//run"),
+            ("PATCH", "/v1/tasks/"),
+            ("GET", "/v1/cluster/state//db"),
+            ("GET", "/v1/cluster/state//history"),
+            ("PUT", "/v1/cluster/state/"),
+        ] {
+            assert_eq!(scope(method, path), Scope::Whole, "an empty name is nobody's: {method} {path}");
+        }
+    }
+
+    #[test]
+    fn a_path_with_an_empty_part_is_not_plain() {
+        let is_plain = |method, path| Operation::parse(method, path).is_plain;
+        for path in ["/v1/cluster/state//db", "//v1/status", "/v1/tokens/", "/v1/tasks//run", "/v1/tasks/web/"] {
+            assert!(!is_plain("GET", path) && !is_plain("POST", path), "{path}");
+        }
+        assert!(is_plain("GET", "/v1/tasks/") && is_plain("PATCH", "/v1/tasks/") && !is_plain("POST", "/v1/tasks/"));
+        for path in ["/", "/livez", "/v1/status/tasks/web", "/v1/tokens"] {
+            assert!(is_plain("GET", path) && is_plain("POST", path), "{path}");
+        }
+    }
+
+    #[test]
+    fn the_list_of_states_may_end_in_a_slash() {
+        let list = Operation::parse("GET", "/v1/cluster/state/");
+        assert_eq!((list.is_plain, list.route.path, list.need().scope), (true, "/v1/cluster/state", Scope::Any));
+        assert!(!Operation::parse("PUT", "/v1/cluster/state/").is_plain);
+    }
+}

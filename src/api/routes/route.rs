@@ -1,0 +1,245 @@
+//! One row of the table of routes.
+
+use std::time::Duration;
+
+use futures_util::future::LocalBoxFuture;
+
+use crate::access::Role;
+use crate::agent::handle::{ApiResponse, Handle};
+use crate::api::handlers::call::{AtAgent, AtLeader, Call};
+use crate::api::handlers::error::Shape;
+use crate::api::handlers::state;
+use crate::api::limits::{self, Body};
+
+/// The method of rows that fit every method.
+const ANY: &str = "ANY";
+
+/// See the module.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Route {
+    pub(super) method: &'static str,
+    /// It has at most one parameter, in braces.
+    pub(super) path: &'static str,
+    /// The parameter may contain slashes.
+    slashes: bool,
+    pub(super) permission: Permission,
+    pub(crate) handler: Handler,
+    /// The name of the change in the audit trail.
+    pub(super) action: Option<&'static str>,
+    /// The path in metrics and in the audit trail. The number of labels is limited, whatever clients send.
+    pub(crate) label: &'static str,
+    /// The shape of errors that do not come from the handler: no leader, too large, ...
+    pub(crate) shape: Shape,
+    pub(crate) body: Body,
+    /// The content type must be that of JSON.
+    pub(crate) json_only: bool,
+    /// How long a follower waits for the leader. `None`: without end, because a change may run Terraform.
+    pub(crate) timeout: Option<Duration>,
+    pub(crate) without_leader: WithoutLeader,
+    /// A follower forwards it even with `follower_requests = "redirect"`.
+    pub(crate) never_redirected: bool,
+    pub(crate) stream: Option<Streamed>,
+}
+
+type Answering<'a> = LocalBoxFuture<'a, ApiResponse>;
+
+/// Who answers, and with which function.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Handler {
+    /// The agent that gets the request.
+    Agent(for<'a> fn(&'a AtAgent<'a>, &'a Call<'a>) -> Answering<'a>),
+    /// The leader.
+    Leader(for<'a> fn(&'a AtLeader<'a>, &'a Call<'a>) -> Answering<'a>),
+    /// The leader's service for Terraform state.
+    State(state::Reader),
+    /// The agent that another agent asks. Clients cannot reach it.
+    Peer(for<'a> fn(&'a Handle, &'a Call<'a>) -> Answering<'a>),
+}
+
+/// What a caller needs.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Permission {
+    /// The role for any task. Lists show each caller only its tasks.
+    Any(Role),
+    /// The role for the task in the path.
+    Task(Role),
+    /// The role, not limited to some tasks.
+    Whole(Role),
+    /// The same, and the rights of anonymous callers do not count.
+    Named(Role),
+    /// [`READ`] to read, [`ADMIN_WHOLE`] to change.
+    ByMethod,
+}
+
+pub(super) const READ: Permission = Permission::Any(Role::Read);
+pub(super) const READ_TASK: Permission = Permission::Task(Role::Read);
+pub(super) const READ_WHOLE: Permission = Permission::Whole(Role::Read);
+pub(super) const OPERATE: Permission = Permission::Any(Role::Operate);
+pub(super) const OPERATE_TASK: Permission = Permission::Task(Role::Operate);
+pub(super) const OPERATE_WHOLE: Permission = Permission::Whole(Role::Operate);
+pub(super) const ADMIN: Permission = Permission::Any(Role::Admin);
+pub(super) const ADMIN_TASK: Permission = Permission::Task(Role::Admin);
+pub(super) const ADMIN_WHOLE: Permission = Permission::Whole(Role::Admin);
+pub(super) const ADMIN_NAMED: Permission = Permission::Named(Role::Admin);
+pub(super) const BY_METHOD: Permission = Permission::ByMethod;
+
+/// What an agent does if no leader answers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WithoutLeader {
+    /// It says so.
+    Fails,
+    /// It answers from its own data, with headers that say how old that is.
+    OwnCopy,
+    /// The same, but only with a success: the missing leader may have data that this agent does not have.
+    OwnCopyIfFound,
+    /// It asks the next leader, if the request has no query: then it starts nothing, so a repetition is harmless.
+    NextLeader,
+}
+
+/// What a stream consists of.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Streamed {
+    Log,
+    Events,
+}
+
+impl Route {
+    pub(super) const fn new(
+        method: &'static str,
+        path: &'static str,
+        handler: Handler,
+        permission: Permission,
+    ) -> Self {
+        Self {
+            method,
+            path,
+            slashes: false,
+            permission,
+            handler,
+            action: None,
+            label: path,
+            shape: Shape::WithId,
+            body: limits::BODY,
+            json_only: false,
+            timeout: None,
+            without_leader: WithoutLeader::Fails,
+            never_redirected: false,
+            stream: None,
+        }
+    }
+
+    /// The parameter may contain slashes. As in CTS, the handler then refuses it with 400.
+    pub(super) const fn slashes(self) -> Self {
+        Self { slashes: true, ..self }
+    }
+
+    pub(super) const fn audit(self, action: &'static str) -> Self {
+        Self { action: Some(action), ..self }
+    }
+
+    pub(super) const fn label(self, label: &'static str) -> Self {
+        Self { label, ..self }
+    }
+
+    /// Errors have no `request_id`, as on the paths of CTS's first API.
+    pub(super) const fn plain_errors(self) -> Self {
+        Self { shape: Shape::Plain, ..self }
+    }
+
+    pub(super) const fn body(self, body: Body) -> Self {
+        Self { body, ..self }
+    }
+
+    pub(super) const fn json_only(self) -> Self {
+        Self { json_only: true, ..self }
+    }
+
+    pub(super) const fn read_timeout(self) -> Self {
+        Self { timeout: Some(limits::READ_TIMEOUT), ..self }
+    }
+
+    /// See [`WithoutLeader::OwnCopy`].
+    pub(super) const fn stale(self) -> Self {
+        Self { without_leader: WithoutLeader::OwnCopy, ..self.read_timeout() }
+    }
+
+    /// See [`WithoutLeader::OwnCopyIfFound`].
+    pub(super) const fn stale_if_found(self) -> Self {
+        Self { without_leader: WithoutLeader::OwnCopyIfFound, ..self.read_timeout() }
+    }
+
+    /// See [`WithoutLeader::NextLeader`].
+    pub(super) const fn repeatable(self) -> Self {
+        Self { without_leader: WithoutLeader::NextLeader, ..self }
+    }
+
+    pub(super) const fn never_redirected(self) -> Self {
+        Self { never_redirected: true, ..self }
+    }
+
+    /// Unless the client asks for JSON, the answers of the handler are combined to a stream.
+    pub(super) const fn stream(self, of: Streamed) -> Self {
+        Self { stream: Some(of), ..self }
+    }
+
+    /// Whether only the leader answers it.
+    pub(crate) fn is_of_leader(&self) -> bool {
+        matches!(self.handler, Handler::Leader(_) | Handler::State(_))
+    }
+
+    /// Whether only agents use it.
+    pub(crate) fn is_of_peers(&self) -> bool {
+        matches!(self.handler, Handler::Peer(_))
+    }
+
+    /// Whether an agent without a leader answers it from its own data.
+    pub(crate) fn may_be_stale(&self) -> bool {
+        matches!(self.without_leader, WithoutLeader::OwnCopy | WithoutLeader::OwnCopyIfFound)
+    }
+
+    pub(super) fn has_every_method(&self) -> bool {
+        self.method == ANY
+    }
+
+    /// The parameter in a path of this route; empty if the route has none. `None`: it is another path.
+    pub(super) fn parameter_in<'a>(&self, path: &'a str) -> Option<&'a str> {
+        let Some((before, rest)) = self.path.split_once('{') else { return (path == self.path).then_some("") };
+        let (_, after) = rest.split_once('}')?;
+        path.strip_prefix(before)?.strip_suffix(after).filter(|parameter| self.slashes || !parameter.contains('/'))
+    }
+}
+
+/// A function as a [`Handler`].
+macro_rules! handler {
+    (state fn $function:path) => { Handler::State($function) };
+    (agent $($rest:tt)+) => { handler!(Agent: $($rest)+) };
+    (leader $($rest:tt)+) => { handler!(Leader: $($rest)+) };
+    (peer $($rest:tt)+) => { handler!(Peer: $($rest)+) };
+    ($who:ident: fn $function:path) => { Handler::$who(|at, call| Box::pin(std::future::ready($function(at, call)))) };
+    ($who:ident: async $function:path) => { Handler::$who(|at, call| Box::pin($function(at, call))) };
+}
+pub(super) use handler;
+
+/// Defines `TABLE`, and in test builds `descriptions`, which has one item for each row.
+macro_rules! routes {
+    ($(
+        $method:ident $path:expr => $who:ident $form:tt $function:path, $permission:ident
+        $(, [$($column:ident $(($value:expr))?),*])? $(=> $description:expr)?;
+    )*) => {
+        static TABLE: &[Route] = &[$(
+            Route::new(stringify!($method), $path, handler!($who $form $function), $permission)
+                $($(.$column($($value)?))*)?
+        ),*];
+
+        #[cfg(test)]
+        fn descriptions() -> Vec<Option<description::Description>> {
+            use serde_json::json;
+
+            use self::description::*;
+            use crate::api::bodies::*;
+
+            vec![$(Vec::from([$($description)?]).pop()),*]
+        }
+    };
+}
+pub(super) use routes;

@@ -1,0 +1,73 @@
+//! Answers a request as the leader, both of its own clients and a forwarded one.
+//!
+//! If this agent does not lead (any more), the answer is 503; the request is not forwarded a second time.
+
+use actix_web::http::StatusCode;
+
+use crate::access::ScopedRoles;
+use crate::agent::handle::{ApiRequest, ApiResponse, Handle};
+use crate::api::handlers::access::{self, Refused};
+use crate::api::handlers::call::{AtLeader, Call};
+use crate::api::handlers::{refusal, state};
+use crate::api::routes::{Handler, Operation};
+use crate::state::StateService;
+
+/// Errors are part of the answer.
+pub(super) async fn answer(handle: &Handle, operation: &Operation, mut request: ApiRequest) -> ApiResponse {
+    let call = operation.call(&request);
+    let limit = operation.route.body.bytes;
+    if request.body.len() > limit {
+        let text = format!("the request's body may have {limit} bytes at most");
+        return call.error(StatusCode::PAYLOAD_TOO_LARGE, call.shape, &text);
+    }
+    if !operation.is_plain {
+        return refusal::empty_part(&call);
+    }
+    if let Handler::Peer(handler) = operation.route.handler {
+        return handler(handle, &call).await;
+    }
+    let admitted = admit(handle, operation, &mut request);
+    let call = operation.call(&request);
+    let roles = match admitted {
+        Ok(roles) => roles,
+        Err(refused) => return refused.response(&call),
+    };
+    let cluster = handle.cluster();
+    // One snapshot for the whole request. It also says whether it comes from a leader.
+    let tasks = handle.tasks();
+    if cluster.high_availability && !tasks.leading {
+        return refusal::no_leader(&call, &cluster);
+    }
+    let tasks = access::visible(&tasks, &roles);
+    dispatch(operation, &AtLeader { handle, cluster: &cluster, tasks: &tasks, roles: &roles, stale: None }, &call).await
+}
+
+/// Checks the permission, and sets the caller to the identity that this agent knows. Every agent that answers a request
+/// repeats this check.
+pub(super) fn admit(handle: &Handle, operation: &Operation, request: &mut ApiRequest) -> Result<ScopedRoles, Refused> {
+    let (identity, roles) = handle.authorizer.admit(&request.caller.identity)?;
+    access::allow(&identity, &roles, &operation.need())?;
+    request.caller.identity = identity;
+    Ok(roles)
+}
+
+/// Calls the handler of a permitted request.
+pub(super) async fn dispatch(operation: &Operation, at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
+    match operation.route.handler {
+        Handler::Leader(handler) => handler(at, call).await,
+        Handler::State(read) => state::as_leader(at, call, read).await,
+        // No agent of this version forwards such a request.
+        Handler::Agent(_) | Handler::Peer(_) => refusal::no_path(call),
+    }
+}
+
+/// Answers an operator's request about Terraform state with `service`, without an agent.
+pub async fn answer_state(service: &dyn StateService, request: &ApiRequest, roles: &ScopedRoles) -> ApiResponse {
+    let operation = Operation::of_forwarded(request);
+    let call = operation.call(request);
+    let Handler::State(read) = operation.route.handler else { return refusal::no_path(&call) };
+    match state::parse(&call, read) {
+        Ok(asked) => state::answer(service, &call, asked, roles).await,
+        Err(refused) => refused,
+    }
+}
