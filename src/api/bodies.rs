@@ -553,6 +553,18 @@ pub struct TaskState {
     pub request_id: String,
 }
 
+/// `PUT /v1/cluster/state/{name}`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct StatePushed {
+    /// Id of the request.
+    #[cfg_attr(test, schemars(extend("format" = "uuid")))]
+    pub request_id: String,
+    /// There is no task with this name yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
+}
+
 /// The answer to a change that has no further result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]

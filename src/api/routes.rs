@@ -290,10 +290,9 @@ routes! {
             .fails(&[404, 500, 501]);
     PUT "/v1/cluster/state/{name}" => state fn state::push, ADMIN_TASK, [body(STATE_BODY), audit("state.push")] =>
         describe("putState", "Replace a Terraform state")
-            .query("force", json!({"type": "boolean"}),
-                "Skip the checks of lineage and serial, and whether the task exists.")
+            .query("force", json!({"type": "boolean"}), "Skip the checks of lineage and serial.")
             .takes::<Object>()
-            .answers::<RequestId>(200, "A majority has stored it.")
+            .answers::<StatePushed>(200, "A majority has stored it.")
             .fails(&[404, 409, 423, 500, 501]);
     GET "/v1/cluster/state/{name}/history" => state fn state::history, READ_TASK, [body(STATE_BODY), label(STATE)] =>
         describe("getStateHistory", "The versions of one Terraform state").ok::<TaskState>().fails(&[404, 500, 501]);

@@ -8,10 +8,10 @@ use super::query::form_pairs;
 use super::refusal::at_leader;
 use crate::access::{Role, ScopedRoles};
 use crate::agent::handle::{ApiResponse, TasksSnapshot};
-use crate::api::bodies::{RequestId, States, TaskState};
+use crate::api::bodies::{RequestId, StatePushed, States, TaskState};
 use crate::state::{Caller, Request, StateAnswer, StateCall, StateService};
 
-/// How many similar names an error lists.
+/// How many similar names a warning lists.
 const SIMILAR_MAX: usize = 5;
 
 /// Reads what an operator wants of a state. `Err`: a parameter is wrong.
@@ -62,10 +62,12 @@ pub(crate) async fn as_leader(at: &AtLeader<'_>, call: &Call<'_>, read: Reader) 
         Ok(asked) => asked,
         Err(refused) => return refused,
     };
-    match refuse_unknown_task(call, &asked, at.tasks, at.roles) {
-        Some(refused) => refused,
-        None => answer(&**service, call, asked, at.roles).await,
+    let warning = unknown_task(&asked, at.tasks, at.roles);
+    let response = answer(&**service, call, asked, at.roles).await;
+    if warning.is_none() || response.status != StatusCode::OK.as_u16() {
+        return response;
     }
+    json(StatusCode::OK, &StatePushed { request_id: call.request_id.to_owned(), warning })
 }
 
 /// The request of an operator.
@@ -89,26 +91,17 @@ pub(crate) async fn answer(
     write(call, answer)
 }
 
-/// Refuses to store a state for a task that does not exist, because its name may be a typing error. `force=true` allows
-/// it, so that a state can be there before its task.
-fn refuse_unknown_task(
-    call: &Call<'_>,
-    asked: &StateCall,
-    tasks: &TasksSnapshot,
-    roles: &ScopedRoles,
-) -> Option<ApiResponse> {
+/// The warning about a state for a task that does not exist. A state may be there before its task, but the name may
+/// also be a typing error.
+fn unknown_task(asked: &StateCall, tasks: &TasksSnapshot, roles: &ScopedRoles) -> Option<String> {
     let name = &asked.task;
-    if !matches!(asked.request, Request::Push { force: false, .. }) || tasks.specs.iter().any(|spec| spec.name == *name)
-    {
+    if !matches!(asked.request, Request::Push { .. }) || tasks.specs.iter().any(|spec| spec.name == *name) {
         return None;
     }
     let known = tasks.specs.iter().map(|spec| spec.name.as_str()).filter(|task| roles.allow_task(Role::Read, task));
     let near = similar(name, known);
     let near = if near.is_empty() { String::new() } else { format!("; similar names: {}", near.join(", ")) };
-    let text = format!(
-        "there is no task '{name}'{near}; force=true (-force) stores a state for a task that does not exist yet"
-    );
-    Some(call.error(StatusCode::NOT_FOUND, Shape::WithId, &text))
+    Some(format!("the state is stored, but there is no task '{name}'{near}"))
 }
 
 /// The names that were probably meant, the most similar first: a third of the letters differ, or one contains the other.
@@ -229,24 +222,20 @@ mod tests {
     }
 
     #[test]
-    fn a_state_for_an_unknown_task_must_be_forced() {
+    fn a_state_for_an_unknown_task_gets_a_warning() {
         let spec = |name: &str| std::sync::Arc::new(TaskSpec::new(name, Work::Command { argv: Vec::new() }));
         let tasks = TasksSnapshot { specs: vec![spec("fw"), spec("web")], ..TasksSnapshot::default() };
-        let refused = |method: &str, target: &str| {
-            let roles = ScopedRoles::everything();
-            let refused =
-                parsed_and(method, target, |call, asked| refuse_unknown_task(call, &asked, &tasks, &roles)).unwrap()?;
-            Some((refused.status, String::from_utf8(refused.body).unwrap()))
+        let warning = |method: &str, target: &str| {
+            parsed_and(method, target, |_, asked| unknown_task(&asked, &tasks, &ScopedRoles::everything())).unwrap()
         };
-        let (status, text) = refused("PUT", "/v1/cluster/state/wep").unwrap();
-        assert!(status == 404 && text.contains("there is no task 'wep'; similar names: web; force=true"), "{text}");
+        let text = warning("PUT", "/v1/cluster/state/wep").unwrap();
+        assert_eq!(text, "the state is stored, but there is no task 'wep'; similar names: web");
         for (method, target) in [
             ("PUT", "/v1/cluster/state/web"),
-            ("PUT", "/v1/cluster/state/wep?force=true"),
             ("GET", "/v1/cluster/state/wep"),
             ("POST", "/v1/cluster/state/wep/dismiss"),
         ] {
-            assert_eq!(refused(method, target), None, "{method} {target}");
+            assert_eq!(warning(method, target), None, "{method} {target}");
         }
     }
 
