@@ -56,6 +56,21 @@ fn without_a_leader_a_follower_says_so_and_when_to_come_back() {
 }
 
 #[test]
+fn a_single_agent_that_does_not_lead_answers_reads_from_its_disk_and_refuses_changes() {
+    let mut agent = Agent::following();
+    agent.change(|snapshot| (snapshot.high_availability, snapshot.view.leader) = (false, None));
+    agent.tasks.send_replace(Arc::default());
+    let client = agent.spawn("GET", "/v1/tasks/web", "");
+    let Request::LastKnown(reply) = agent.asked() else { panic!("there is nobody else to ask") };
+    let tasks = TasksSnapshot { specs: vec![Arc::new(spec("web"))], ..TasksSnapshot::default() };
+    drop(reply.send(Ok(LastKnown { tasks, since: at("2026-11-23T04:00:00Z") })));
+    let answer = client.join().unwrap();
+    assert_eq!((answer.status, answer.header("x-quorate-stale")), (200, Some("true")));
+    let answer = agent.call("PATCH", "/v1/tasks/web", r#"{"enabled": false}"#);
+    assert_eq!((answer.status, answer.header("retry-after")), (503, Some("1")));
+}
+
+#[test]
 fn reads_without_a_leader_are_answered_from_the_copy_and_say_how_old_it_is() {
     let mut paths = vec!["/v1/status", "/v1/status/tasks?include=events", "/v1/status/tasks/web", "/v1/cluster/tasks"];
     paths.extend(["/v1/tasks", "/v1/tasks/web"]);

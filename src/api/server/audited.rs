@@ -221,7 +221,7 @@ impl Inner {
     async fn enabled(&self) -> Option<bool> {
         let name = self.line.task.as_deref()?;
         let mut tasks = self.handle.tasks();
-        if self.handle.cluster().high_availability && !tasks.leading {
+        if !tasks.leading {
             let known = handle_request(&self.handle, Request::LastKnown);
             let LastKnown { tasks: copy, .. } =
                 tokio::time::timeout(limits::READ_TIMEOUT, known).await.ok()?.ok()?.ok()?;

@@ -24,12 +24,9 @@ pub(crate) async fn resolve(
     request: ApiRequest,
 ) -> Answer {
     let cluster = handle.cluster();
-    if !cluster.high_availability {
-        return leader::answer(handle, operation, request).await.into();
-    }
     let copy = operation.route.may_be_stale().then(|| request.clone());
     let answer = match mode {
-        _ if cluster.leading => leader::answer(handle, operation, request).await.into(),
+        _ if cluster.leading || !cluster.high_availability => leader::answer(handle, operation, request).await.into(),
         FollowerRequests::Redirect if !operation.route.never_redirected => {
             redirect(&operation.call(&request), &cluster).into()
         }

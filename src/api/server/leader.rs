@@ -35,7 +35,7 @@ pub(super) async fn answer(handle: &Handle, operation: &Operation, mut request: 
     let cluster = handle.cluster();
     // One snapshot for the whole request. It also says whether it comes from a leader.
     let tasks = handle.tasks();
-    if cluster.high_availability && !tasks.leading {
+    if !tasks.leading {
         return refusal::no_leader(&call, &cluster);
     }
     let tasks = access::visible(&tasks, &roles);
