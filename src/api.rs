@@ -26,6 +26,7 @@ mod ui;
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use actix_web::{App, web};
 use tokio::sync::{mpsc, oneshot};
@@ -33,6 +34,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::bodies as reply;
 pub use self::fuzzing::request as fuzz_request;
+use self::handlers::rendered::Rendered;
 pub use self::limits::Limits;
 pub use self::server::backend::{RunListener, serve_runs};
 use self::server::forward::serve_forwarded;
@@ -41,7 +43,7 @@ pub use self::server::listen::Addr;
 use self::server::listen::Listener;
 use self::server::{guard, respond};
 pub use self::server::{listen, tls};
-use crate::agent::handle::{Forwarded, Handle};
+use crate::agent::handle::{ClusterSnapshot, Forwarded, Handle};
 use crate::peer::address::listen_hint;
 use crate::report::audit::Trail;
 
@@ -146,6 +148,8 @@ pub(crate) struct ApiContext {
     admin: bool,
     insecure: bool,
     service_name: String,
+    /// The last answer to `GET /status/cluster`.
+    cluster_status: Arc<Rendered<ClusterSnapshot>>,
     shutdown: CancellationToken,
 }
 
@@ -170,6 +174,7 @@ pub fn serve(
         admin: false,
         insecure: settings.insecure,
         service_name: settings.service_name.clone(),
+        cluster_status: Arc::new(Rendered::new()),
         follower_requests: settings.follower_requests,
         guard: guard::Guard::new(addr.tcp(), &settings.allowed_hosts),
         audit: settings.audit.clone(),

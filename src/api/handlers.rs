@@ -20,6 +20,7 @@ pub(super) mod path;
 pub(super) mod peers;
 pub(super) mod query;
 pub(super) mod refusal;
+pub(super) mod rendered;
 pub(super) mod runs;
 pub(super) mod schema;
 pub(super) mod state;

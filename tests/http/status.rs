@@ -61,6 +61,18 @@ fn cluster_status_without_high_availability_is_refused_as_in_cts() {
 }
 
 #[test]
+fn answers_about_the_same_cluster_differ_only_in_their_id() {
+    let agent = Agent::following();
+    let (mut first, second) = (agent.get("/status/cluster").json(), agent.get("/v1/status/cluster?index=1").json());
+    assert_ne!(first["request_id"], second["request_id"]);
+    first["request_id"] = second["request_id"].clone();
+    assert_eq!(first, second);
+    // Not every change raises the index.
+    agent.change(|snapshot| snapshot.since.clear());
+    assert_eq!(agent.get("/status/cluster").json()["members"][0]["state_since"], Value::Null);
+}
+
+#[test]
 fn a_long_poll_ends_with_the_change() {
     let agent = Agent::following();
     let addr = agent.addr;

@@ -3,13 +3,14 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use actix_web::http::StatusCode;
 use quorate_proto::identity::AgentRole;
 
 use super::call::{AtAgent, AtLeader, Call, handle_request};
-use super::error::{Shape, error, json};
+use super::error::{Shape, json};
 use super::query::form_pairs;
 use super::time::rfc3339;
 use crate::agent::handle::{ApiResponse, ClusterSnapshot, Leadership, Request};
@@ -29,33 +30,29 @@ pub(crate) async fn status(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResponse {
         let text = "this endpoint is only available with high availability configured";
         return call.error(StatusCode::METHOD_NOT_ALLOWED, Shape::WithId, text);
     }
-    poll(at.api, call.query, call.request_id, false).await
+    match poll(at.api, call).await {
+        Ok(snapshot) => {
+            let render = || json(StatusCode::OK, &body(&snapshot, &at.api.service_name, call.request_id));
+            at.api.cluster_status.answer(&snapshot, call.request_id, render)
+        }
+        Err(refused) => refused,
+    }
 }
 
 /// `GET /v1/cluster`: the same with details, also for a single agent.
 pub(crate) async fn overview(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResponse {
-    poll(at.api, call.query, call.request_id, true).await
-}
-
-async fn poll(context: &ApiContext, query: &str, request_id: &str, is_detailed: bool) -> ApiResponse {
-    let snapshot = match LongPoll::parse(query) {
-        Err(text) => return error(StatusCode::BAD_REQUEST, Shape::WithId, &text, request_id),
-        Ok(None) => context.handle.cluster(),
-        Ok(Some(LongPoll { index, wait })) => tokio::select! {
-            snapshot = context.handle.cluster_after(index, wait) => snapshot,
-            () = context.shutdown.cancelled() => context.handle.cluster(),
-        },
+    let context = at.api;
+    let snapshot = match poll(context, call).await {
+        Ok(snapshot) => snapshot,
+        Err(refused) => return refused,
     };
-    let mut answer = body(&snapshot, &context.service_name, request_id);
-    if is_detailed {
-        let mut details = details(context, &snapshot);
-        add_leader_account(context, &snapshot, &mut details).await;
-        if form_pairs(query).iter().any(|(key, value)| key == "full" && value == "true") {
-            add_full(context, &snapshot, &mut details).await;
-        }
-        answer.details = Some(details);
+    let mut details = details(context, &snapshot);
+    add_leader_account(context, &snapshot, &mut details).await;
+    if form_pairs(call.query).iter().any(|(key, value)| key == "full" && value == "true") {
+        add_full(context, &snapshot, &mut details).await;
     }
-    if answer.details.is_some() && context.insecure {
+    let mut answer = Cluster { details: Some(details), ..body(&snapshot, &context.service_name, call.request_id) };
+    if context.insecure {
         answer.alarms.push(format!(
             "everybody who reaches the API of {} may run and change everything: it is not limited to the loopback \
              and requires no credentials (insecure = true)",
@@ -63,6 +60,16 @@ async fn poll(context: &ApiContext, query: &str, request_id: &str, is_detailed: 
         ));
     }
     json(StatusCode::OK, &answer)
+}
+
+/// The cluster now, or at the end of a long poll.
+async fn poll(context: &ApiContext, call: &Call<'_>) -> Result<Arc<ClusterSnapshot>, ApiResponse> {
+    let poll = LongPoll::parse(call.query).map_err(|why| call.error(StatusCode::BAD_REQUEST, Shape::WithId, &why))?;
+    let Some(LongPoll { index, wait }) = poll else { return Ok(context.handle.cluster()) };
+    Ok(tokio::select! {
+        snapshot = context.handle.cluster_after(index, wait) => snapshot,
+        () = context.shutdown.cancelled() => context.handle.cluster(),
+    })
 }
 
 /// The parameters of a long poll.

@@ -1,0 +1,79 @@
+//! Keeps the answer for the newest snapshot, so that all who poll it or wait for it share one rendering.
+
+use std::ops::Range;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use crate::agent::handle::ApiResponse;
+
+/// The last answer about a `T`. Answers about the same snapshot differ only in the id of their request.
+#[derive(Debug)]
+pub(crate) struct Rendered<T>(Mutex<Option<Last<T>>>);
+
+#[derive(Debug)]
+struct Last<T> {
+    /// While it is held here, no other snapshot has its address, and nobody changes it.
+    snapshot: Arc<T>,
+    response: ApiResponse,
+    /// The place of the id in the body.
+    id: Range<usize>,
+}
+
+impl<T> Rendered<T> {
+    pub(crate) fn new() -> Self {
+        Self(Mutex::new(None))
+    }
+
+    /// The answer that `render` gives or would give. `request_id` is a new UUID, so nothing else in the body equals it.
+    pub(crate) fn answer(
+        &self,
+        snapshot: &Arc<T>,
+        request_id: &str,
+        render: impl FnOnce() -> ApiResponse,
+    ) -> ApiResponse {
+        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let id = request_id.as_bytes();
+        if let Some(last) =
+            last.as_ref().filter(|last| Arc::ptr_eq(&last.snapshot, snapshot) && last.id.len() == id.len())
+        {
+            let mut response = last.response.clone();
+            response.body[last.id.clone()].copy_from_slice(id);
+            return response;
+        }
+        let response = render();
+        let start = std::str::from_utf8(&response.body).ok().and_then(|body| body.rfind(request_id));
+        *last = start.map(|start| Last {
+            snapshot: snapshot.clone(),
+            response: response.clone(),
+            id: start..start + id.len(),
+        });
+        response
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use actix_web::http::StatusCode;
+
+    use super::*;
+    use crate::api::handlers::error::text;
+
+    #[test]
+    fn a_snapshot_is_rendered_once_and_each_request_gets_its_own_id() {
+        let (rendered, renderings) = (Rendered::new(), Cell::new(0));
+        let ask = |snapshot: &Arc<u32>, id: &str| {
+            let render = || {
+                renderings.set(renderings.get() + 1);
+                text(StatusCode::OK, &format!("{snapshot} {id}."))
+            };
+            (String::from_utf8(rendered.answer(snapshot, id, render).body).unwrap(), renderings.get())
+        };
+        let mut snapshot = Arc::new(1);
+        assert_eq!(ask(&snapshot, "aa"), ("1 aa.\n".to_owned(), 1));
+        assert_eq!(ask(&snapshot, "bb"), ("1 bb.\n".to_owned(), 1));
+        *Arc::make_mut(&mut snapshot) = 2;
+        assert_eq!(ask(&snapshot, "cc"), ("2 cc.\n".to_owned(), 2));
+        assert_eq!(ask(&snapshot, "dd"), ("2 dd.\n".to_owned(), 2));
+    }
+}
