@@ -221,6 +221,7 @@ mod tests {
             assert_eq!(operation.action().is_some_and(|it| it.contains('.')), method != "GET", "{method} {path}");
             assert_eq!(operation.task(), path.contains("{name}").then_some("web"), "{method} {path}");
         }
+        assert_eq!(Operation::parse("PUT", "/v1/cluster/state/web/").action(), Some("state.push"));
         let token = |path| Operation::parse("POST", path).token().map(str::to_owned);
         assert_eq!(token("/v1/tokens/1f2e/rotate").as_deref(), Some("1f2e"));
         assert_eq!(["/v1/tokens/bootstrap", "/v1/tokens", "/v1/tokens/"].map(token), [None, None, None]);

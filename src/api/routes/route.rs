@@ -205,7 +205,9 @@ impl Route {
     pub(super) fn parameter_in<'a>(&self, path: &'a str) -> Option<&'a str> {
         let Some((before, rest)) = self.path.split_once('{') else { return (path == self.path).then_some("") };
         let (_, after) = rest.split_once('}')?;
-        path.strip_prefix(before)?.strip_suffix(after).filter(|parameter| self.slashes || !parameter.contains('/'))
+        // A slash at the end is refused later, but the audit trail names what was tried.
+        let fits = |parameter: &&str| self.slashes || !parameter.trim_end_matches('/').contains('/');
+        path.strip_prefix(before)?.strip_suffix(after).filter(fits)
     }
 }
 
