@@ -17,7 +17,6 @@ mod notices;
 pub mod request;
 pub mod settings;
 mod snapshot;
-pub mod tasks_snapshot;
 mod watchdog;
 
 pub use driver::{Agent, StartError};

@@ -6,5 +6,6 @@ pub mod logging;
 pub mod metrics;
 pub mod notify;
 pub mod syslog;
+pub mod tasks_snapshot;
 pub mod telemetry;
 mod udp_queue;

@@ -37,9 +37,6 @@ const LAYERS: &[&[&str]] = &[
     &["cli"],
 ];
 
-/// Modules that still use a higher one.
-const UPWARD: &[(&str, &str)] = &[("report", "agent"), ("report", "run"), ("run", "agent")];
-
 /// Words that pure modules must not have outside comments.
 const IMPURE: &[&str] = &[
     "Instant::now",
@@ -68,7 +65,7 @@ fn modules_use_only_lower_layers() {
     for (layer, modules) in LAYERS.iter().enumerate() {
         let is_not_lower = |named: &str| LAYERS[layer..].iter().any(|modules| modules.contains(&named));
         for module in *modules {
-            wrong.extend(uses_of("src", module, |named| is_not_lower(named) && !UPWARD.contains(&(module, named))));
+            wrong.extend(uses_of("src", module, is_not_lower));
         }
     }
     assert!(wrong.is_empty(), "a module uses a higher layer:\n{}", wrong.join("\n"));

@@ -13,9 +13,9 @@ use quorate_proto::MemberId;
 use tokio::sync::watch;
 
 use super::snapshot::ClusterSnapshot;
-use super::tasks_snapshot::TasksSnapshot;
 use crate::clock;
 use crate::cluster::member::MemberState;
+use crate::report::tasks_snapshot::TasksSnapshot;
 use crate::run::plans::PlanView;
 use crate::task::drift::DriftState;
 use crate::task::report::{ActiveRun, CutShort, EVENTS_SHOWN, RunEvent};

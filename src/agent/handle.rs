@@ -18,11 +18,11 @@ pub use super::leadership::{LEADERSHIPS_MAX, Leadership};
 pub use super::request::{CancelledReport, ChangeError, InputsView, LastKnown, Plan, ReloadReport, Request, RunMode};
 pub use super::settings::TaskObjects;
 pub use super::snapshot::ClusterSnapshot;
-pub use super::tasks_snapshot::{ConsulFault, ConsulReport, ExecutorView, TasksSnapshot};
 pub use crate::access::Caller;
 pub use crate::peer::api_request::{ApiRequest, ApiResponse, ForwardError, Forwarded};
 pub use crate::report::health::{Check, Health};
 pub use crate::report::metrics::text::MetricsText;
+pub use crate::report::tasks_snapshot::{ConsulFault, ConsulReport, ExecutorView, TasksSnapshot};
 
 /// The access of the API and the command line to the agent. Cheap to clone.
 #[derive(Debug, Clone)]

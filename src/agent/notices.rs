@@ -19,7 +19,6 @@ use tracing::{debug, info, warn};
 use super::event_stream::{ClusterEvent, Entry, EventStream, PlanEvent};
 use super::settings::{Mode, Settings};
 use super::snapshot::ClusterSnapshot;
-use super::tasks_snapshot::TasksSnapshot;
 use crate::clock;
 use crate::cluster::Lease;
 use crate::cluster::member::MemberState;
@@ -27,6 +26,7 @@ use crate::guardian::run_env;
 use crate::peer::replica::Replica;
 use crate::report::metrics::Metrics;
 use crate::report::notify::{self, Kind, Notice, Sender, Subject, Undelivered};
+use crate::report::tasks_snapshot::TasksSnapshot;
 use crate::task::Trigger;
 use crate::task::report::{CutShort, RunEvent};
 

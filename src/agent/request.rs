@@ -6,10 +6,10 @@ use chrono::{DateTime, Utc};
 use quorate_proto::MemberId;
 use tokio::sync::oneshot;
 
-use super::tasks_snapshot::TasksSnapshot;
 use crate::access::Caller;
 pub use crate::coordinator::{CancelledReport, ChangeError, InputsView, Plan, RunMode};
 use crate::peer::api_request::{ApiRequest, ApiResponse, ForwardError};
+use crate::report::tasks_snapshot::TasksSnapshot;
 use crate::roster::{self, Differs};
 use crate::run::plans::{PlanDetail, PlanView};
 use crate::task::TaskSpec;

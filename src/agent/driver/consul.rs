@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tracing::{info, warn};
 
-use crate::agent::tasks_snapshot::{ConsulFault, ConsulReport};
 use crate::clock;
+use crate::report::tasks_snapshot::{ConsulFault, ConsulReport};
 use crate::source::consul::{Health, Watcher};
 use crate::task::consul_data::Query;
 

@@ -8,12 +8,12 @@ use chrono::{DateTime, Utc};
 use tokio::sync::oneshot;
 
 use crate::agent::request::LastKnown;
-use crate::agent::tasks_snapshot::TasksSnapshot;
 use crate::coordinator::Stored;
 use crate::journal::Journal;
 use crate::peer::at_rest::Unreadable;
 use crate::peer::replica::Replica;
 use crate::records::{RUN, TASK, history};
+use crate::report::tasks_snapshot::TasksSnapshot;
 use crate::roster::Roster;
 use crate::task::report::{Activity, TaskReport};
 use crate::task::{self, SavedHistory, Tasks};

@@ -11,11 +11,11 @@ use tokio::sync::watch;
 
 use super::*;
 use crate::access::{Record, TokenTable};
-use crate::agent::tasks_snapshot::{ConsulReport, ExecutorView, TasksSnapshot};
 use crate::cluster::member::MemberState;
 use crate::generated;
+use crate::records::plans::PlanView;
 use crate::report::health::{Check, Health};
-use crate::run::plans::PlanView;
+use crate::report::tasks_snapshot::{ConsulReport, ExecutorView, TasksSnapshot};
 use crate::task::drift::DriftState;
 use crate::task::report::{ActiveRun, Activity, RunEvent, Status, TaskReport};
 use crate::terraform::Summary;

@@ -15,8 +15,8 @@ use quorate_proto::identity::AgentRole;
 use tokio::sync::watch;
 
 use crate::access::TokenTable;
-use crate::agent::tasks_snapshot::TasksSnapshot;
 use crate::report::health::Health;
+use crate::report::tasks_snapshot::TasksSnapshot;
 use crate::task::report::TaskReport;
 
 /// The sources of the values.

@@ -15,12 +15,12 @@ use tracing::{debug, warn};
 use super::index::Index;
 use super::text::Text;
 use super::{INDEX_PREFIX, Job, Live, Logs, index_key, line, slot_key};
-use crate::agent::tasks_snapshot::TasksSnapshot;
 use crate::clock;
 use crate::cluster::Lease;
 use crate::peer::at_rest::Unreadable;
 use crate::peer::gossip::command::ProposeError;
 use crate::peer::replica::Replica;
+use crate::report::tasks_snapshot::TasksSnapshot;
 use crate::task::{LogBounds as Bounds, RunId};
 
 /// Limit of logs in one batch. With `max_size` each, the batch is in memory twice.

@@ -7,8 +7,8 @@ use chrono::{DateTime, Utc};
 use quorate_proto::MemberId;
 
 pub use crate::coordinator::ExecutorView;
+use crate::records::plans::PlanView;
 use crate::roster::{self, Differs};
-use crate::run::plans::PlanView;
 use crate::task::TaskSpec;
 use crate::task::report::TaskReport;
 
