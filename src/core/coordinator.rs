@@ -157,7 +157,8 @@ impl Coordinator {
 
     /// The view of the cluster has changed. `members`: what tasks get as their input, if that has changed too.
     pub fn handle_view(&mut self, view: Arc<View>, members: Option<&[MemberInput]>, time: Time) {
-        (self.state.view, self.state.time) = (view, time);
+        self.state.time = time;
+        self.state.set_view(view);
         if let Some(members) = members {
             self.state.tasks.handle_members(members, time.now, time.wall);
         }

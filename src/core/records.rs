@@ -40,6 +40,8 @@ pub const HISTORY_BLOCKS: [Record<history::Block>; 3] = [
 ];
 /// Older events as cluster version 1 stores them.
 pub const HISTORY_OLD: Record<Vec<history::Stored>> = Record::binary("history-old/", 1).owned_by(Owner::Task);
+/// The outcomes that the events of cluster version 1 cannot hold. Older agents ignore it, so it is written for them too.
+pub const OUTCOMES: Record<history::Outcomes> = Record::binary("outcomes/", 6).owned_by(Owner::Task);
 /// Hashed names of the instances that were applied last.
 pub const APPLIED: Record<Vec<u64>> = Record::binary("applied/", 1).owned_by(Owner::Task);
 /// The changed inputs of the newest runs.
@@ -108,6 +110,7 @@ pub const OF_COORDINATOR: &[Register] = &[
     HISTORY_BLOCKS[1].register,
     HISTORY_BLOCKS[2].register,
     HISTORY_OLD.register,
+    OUTCOMES.register,
     APPLIED.register,
     INPUT_CHANGES.register,
     RUN_EXECUTORS.register,

@@ -7,19 +7,25 @@
 //! A key can be removed when no stored value needs it, and no value on its way to the registers does:
 //! [`AtRest::is_in_flight`].
 //!
+//! Nothing is encrypted before the cluster version allows it, because an agent of version 1 takes an encrypted value for a
+//! missing one.
+//!
 //! # Not here
 //!
 //! The envelope (`quorate_proto::at_rest`). Encrypting old values with a new key (`replica::reseal`).
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
+use quorate_proto::Epoch;
 use quorate_proto::at_rest::{KeyId, Keys, OpenError, START, of_cluster_key};
 use quorate_proto::message::{Entry, VOTERS_KEY};
+use tokio::sync::watch;
 use tracing::warn;
 
 use super::traffic_keys::TrafficKeys;
 use crate::cluster::leadership::registers::TIEBREAKER_KEY;
+use crate::cluster::{Feature, View};
 use crate::keyring::{Agreed, REGISTER};
 
 /// Registers that are stored unencrypted. A new leader needs the journal of runs at once. The access registers say who
@@ -117,6 +123,7 @@ struct Shared {
     source: Source,
     cluster: TrafficKeys,
     current: Mutex<CurrentKeys>,
+    views: OnceLock<watch::Receiver<Arc<View>>>,
     /// Held by the task that encrypts old values with the newest key.
     reseal_lock: tokio::sync::Mutex<()>,
 }
@@ -134,8 +141,8 @@ impl AtRest {
     /// `cluster`: the keys of the cluster; `stored`: their register on this disk.
     pub fn new(source: Source, cluster: TrafficKeys, stored: Option<&[u8]>) -> Self {
         let current = Mutex::new(CurrentKeys { keys: Arc::new(Keys::new(&[], false)), revision: 0, past: Vec::new() });
-        let all =
-            Self { shared: Arc::new(Shared { source, cluster, current, reseal_lock: tokio::sync::Mutex::default() }) };
+        let (views, reseal_lock) = (OnceLock::new(), tokio::sync::Mutex::default());
+        let all = Self { shared: Arc::new(Shared { source, cluster, current, views, reseal_lock }) };
         all.learn(stored.and_then(|value| Agreed::decode(value).ok()), true);
         all
     }
@@ -143,6 +150,23 @@ impl AtRest {
     /// Encrypts nothing.
     pub fn off() -> Self {
         Self::new(Source::Off, TrafficKeys::new(None, None), None)
+    }
+
+    /// From now on, values are encrypted only if the cluster version in these views allows it.
+    pub fn follow(&self, views: watch::Receiver<Arc<View>>) {
+        self.shared.views.get_or_init(|| views);
+    }
+
+    /// Whether values should be encrypted, but the cluster version does not allow it yet.
+    fn is_held_back(&self) -> bool {
+        self.shared.source.seals() && self.shared.views.get().is_some_and(|views| !allows(&views.borrow()))
+    }
+
+    /// Returns when the cluster version allows encryption, or when the leadership of this epoch is over.
+    pub(crate) async fn wait_for_version(&self, epoch: Epoch) {
+        let Some(mut views) = self.shared.views.get().filter(|_| self.is_held_back()).cloned() else { return };
+        let is_over = |view: &View| view.epoch > epoch && view.leader.as_ref() != Some(&view.observer);
+        drop(views.wait_for(|view| allows(view) || is_over(view)).await);
     }
 
     /// Whether values are neither encrypted nor decrypted.
@@ -181,7 +205,8 @@ impl AtRest {
     /// Encrypts the values that must be encrypted. Keep [`Sealed::in_flight`] until the write has ended.
     pub fn seal(&self, mut entries: Vec<Entry>) -> Sealed {
         let keys = self.keys();
-        for Entry { key, value } in entries.iter_mut().filter(|entry| is_sealed(&entry.key)) {
+        let is_allowed = !self.is_held_back();
+        for Entry { key, value } in entries.iter_mut().filter(|entry| is_allowed && is_sealed(&entry.key)) {
             *value = value.take().map(|value| keys.seal(key, value));
         }
         Sealed { entries, in_flight: InFlight { _keys: keys } }
@@ -205,7 +230,7 @@ impl AtRest {
 
     /// Whether a value with these first bytes must be encrypted again.
     pub fn is_stale(&self, key: &str, start: &[u8]) -> bool {
-        is_sealed(key) && !self.is_off() && !self.keys().is_current(start)
+        is_sealed(key) && !self.is_off() && !self.is_held_back() && !self.keys().is_current(start)
     }
 
     /// Whether new values are encrypted with this key, or values encrypted with it are still on their way.
@@ -227,6 +252,11 @@ impl AtRest {
     fn current(&self) -> std::sync::MutexGuard<'_, CurrentKeys> {
         self.shared.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// The stored version counts, not the one in force: data that was encrypted once never goes back to plain text by itself.
+fn allows(view: &View) -> bool {
+    view.version.stored >= Feature::AtRest.since()
 }
 
 /// The number of bytes that [`AtRest::check`] and [`AtRest::is_stale`] need.
@@ -281,6 +311,19 @@ mod tests {
         assert_ne!(kept, VALUE);
         assert_eq!(at_rest.open("task/a", kept), Ok(VALUE.to_vec()));
         assert_eq!(at_rest.seal(vec![Entry::new("task/a", None)]).entries, [Entry::new("task/a", None)]);
+    }
+
+    #[test]
+    fn nothing_is_sealed_or_unsealed_before_the_cluster_version_allows_it() {
+        let at_rest = of_cluster(&[1], None);
+        let before = sealed(&at_rest, "task/a");
+        let (view, views) = watch::channel(Arc::new(crate::samples::view(1, &[])));
+        at_rest.follow(views);
+        view.send_modify(|view| Arc::make_mut(view).version.stored = 1);
+        assert_eq!(sealed(&at_rest, "task/a"), VALUE);
+        assert!(!at_rest.is_stale("task/a", VALUE) && !at_rest.is_stale("task/a", &before));
+        view.send_modify(|view| Arc::make_mut(view).version.stored = 5);
+        assert!(at_rest.is_stale("task/a", VALUE) && sealed(&at_rest, "task/a") == before);
     }
 
     #[test]

@@ -111,6 +111,8 @@ impl Metrics {
             self.membership.members.get_or_create(&label).set(i64::try_from(count).unwrap_or(i64::MAX));
         }
         self.leadership.epoch.set(view.epoch.0);
+        self.leadership.cluster_version.set(i64::from(view.version.number));
+        self.leadership.older_agents.set(i64::try_from(view.version.behind.len()).unwrap_or(i64::MAX));
         self.leadership.quorum_held.set(i64::from(view.held));
         self.leadership.is_leader.set(i64::from(leading));
     }

@@ -237,6 +237,7 @@ fn start_core(
     cluster.handle_routes(routes, now);
     cluster.handle_address_book(opened.peers, now);
     let (view, views) = watch::channel(Arc::new(cluster.view().clone()));
+    at_rest.follow(views.clone());
     let (death_notice, newest_death_notices) = watch::channel(DeathNotice::default());
     let (agreed, newest_agreed) = watch::channel(None);
     tokio::spawn(keyring::follow(keys.clone(), at_rest.clone(), newest_agreed, commands.clone()));

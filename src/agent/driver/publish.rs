@@ -15,7 +15,7 @@ use crate::agent::settings::Settings;
 use crate::agent::snapshot::{ClusterHistory, ClusterSnapshot};
 use crate::clock;
 use crate::cluster::settings::LeadershipMode;
-use crate::cluster::{Event, View};
+use crate::cluster::{Event, Feature, View};
 use crate::coordinator::{Coordinator, Snapshot, Tenure};
 use crate::report::health::Health;
 use crate::report::metrics::Metrics;
@@ -23,6 +23,7 @@ use crate::report::tasks_snapshot::{ConsulReport, TasksSnapshot};
 use crate::roster::Differs;
 use crate::run::runner::ProgressTable;
 use crate::task::report::TaskReport;
+use crate::task::spec::Executors;
 
 /// The published state, and the data that only it needs.
 pub(super) struct Published {
@@ -37,6 +38,8 @@ pub(super) struct Published {
     disk_full: Option<String>,
     /// The last published progress of runs.
     moves: u64,
+    /// `executors = "members"`.
+    delegates: bool,
 }
 
 impl Published {
@@ -54,6 +57,7 @@ impl Published {
             differences: BTreeMap::new(),
             disk_full: None,
             moves: 0,
+            delegates: settings.runs.executors == Executors::Members,
         }
     }
 
@@ -65,7 +69,11 @@ impl Published {
         consul: Option<ConsulReport>,
         progress: &ProgressTable,
     ) {
-        let (view, shown) = (Self::shown_view(view, coordinator.tenure()), coordinator.snapshot());
+        let (mut view, shown) = (Self::shown_view(view, coordinator.tenure()), coordinator.snapshot());
+        let too_old = view.version.require(Feature::Delegation).err();
+        if let Some(why) = too_old.filter(|why| self.delegates && !why.agents.is_empty()) {
+            Arc::make_mut(&mut view).alarms.push(format!("the leader executes all runs for now: {why}"));
+        }
         let leading = shown.is_some();
         self.moves = progress.moves();
         let tasks = shown.map(|shown| {

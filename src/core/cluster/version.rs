@@ -119,6 +119,11 @@ impl ClusterVersion {
         Err(TooOld { feature, version: self.number, agents: self.below(feature.since()).cloned().collect() })
     }
 
+    /// Whether the leader may give runs to this member.
+    pub fn may_execute(&self, member: &MemberId) -> bool {
+        self.allows(Feature::Delegation) && self.too_old().all(|old| old != member)
+    }
+
     /// The agents that keep the version from rising.
     pub fn held_by(&self) -> impl Iterator<Item = &MemberId> {
         self.below(self.number.saturating_add(1).min(NEWEST))

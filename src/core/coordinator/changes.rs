@@ -77,7 +77,11 @@ impl Changes {
             Request::Create { by, spec, run } => self.create(id, *spec, run, by, &mut cx),
             Request::Delete { by, task } => cx.delete(&task, &by).map(|()| self.outdate(&task)).map(done),
             Request::SetEnabled { by, task, enabled, run } => self.set_enabled(id, &task, enabled, run, by, &mut cx),
-            Request::Run { by, task } => cx.task(&task).and_then(|_| self.request_run(&task, &by, cx.state)).map(done),
+            Request::Run { by, task } => cx
+                .task(&task)
+                .and_then(|spec| cx.state.check_runnable(&spec))
+                .and_then(|()| self.request_run(&task, &by, cx.state))
+                .map(done),
             Request::Cancel { by, task, force } => {
                 cx.cancel(&task, by, force).map(Answer::Cancelled).map(Progress::Changed)
             }
@@ -142,6 +146,7 @@ impl Changes {
                 return Err(TaskError::Active(task.to_owned()).into());
             }
             RunMode::Now if enabled && cx.tenure.is_handing_over() => return Err(ChangeError::NotLeading),
+            RunMode::Now if enabled => cx.state.check_runnable(&spec)?,
             RunMode::Now | RunMode::Later => {}
         }
         cx.set_enabled(task, enabled, &by)?;

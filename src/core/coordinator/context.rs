@@ -39,6 +39,7 @@ impl Context<'_> {
     pub(super) fn check_new(&self, spec: &TaskSpec) -> Result<Write, ChangeError> {
         let state = &*self.state;
         state.check_decodable(&spec.name)?;
+        state.check_storable(spec)?;
         if state.tasks.being_removed().any(|removed| removed.name == spec.name) {
             return Err(ChangeError::Exists(spec.name.clone()));
         }
@@ -186,7 +187,10 @@ impl Context<'_> {
         approved: bool,
         by: &Caller,
     ) -> Result<PlanView, ChangeError> {
-        self.task(task)?;
+        let spec = self.task(task)?;
+        if approved {
+            self.state.check_runnable(&spec)?;
+        }
         let state = &mut *self.state;
         let shown = state.plans.get(task).ok_or_else(|| ChangeError::no_plan(task))?;
         may_decide(task, shown, plan)?;

@@ -163,7 +163,7 @@ impl Delegator {
         let now = state.time.now.mono;
         self.next_check.get_or_insert(now + CHECK_INTERVAL);
         // A member that is leaving asks about its runs until they have ended, but it gets no new runs.
-        if !is_up(&from.id, state) {
+        if !may_execute(&from.id, state) {
             return;
         }
         let before =
@@ -321,7 +321,8 @@ impl Delegator {
             return;
         }
         let before = self.members.len();
-        self.members.retain(|id, member| now.saturating_sub(member.heard) < HEARTBEAT_TIMEOUT && is_up(id, state));
+        self.members
+            .retain(|id, member| now.saturating_sub(member.heard) < HEARTBEAT_TIMEOUT && may_execute(id, state));
         if self.members.len() != before {
             self.report_members(state);
         }
@@ -344,8 +345,9 @@ impl Delegator {
 }
 
 /// Whether a member is neither down nor has left, as far as this agent knows.
-fn is_up(id: &MemberId, state: &State) -> bool {
-    state.view.members.iter().any(|it| it.id == *id && matches!(it.state, MemberState::Alive | MemberState::Suspect))
+fn may_execute(id: &MemberId, state: &State) -> bool {
+    let is_up = |state| matches!(state, MemberState::Alive | MemberState::Suspect);
+    state.view.version.may_execute(id) && state.view.members.iter().any(|it| it.id == *id && is_up(it.state))
 }
 
 fn assignment(task: &str, run: RunId, attempt: u32, from: ExecutorProcess, grace: Duration) -> Assignment {

@@ -15,6 +15,7 @@ use uuid::Uuid;
 use super::Output;
 use super::recorder::Held;
 use super::state::{State, undecodable};
+use crate::cluster::Feature;
 use crate::cluster::leadership::{Leaderships, Released};
 use crate::cluster::member::MemberState;
 use crate::delegation::calls::ExecutorProcess;
@@ -56,6 +57,18 @@ impl Stored {
         let records = decode_all(&TASK, values, &mut undecodable);
         let cancellations = decode_all(&CANCELLATION, values, &mut undecodable);
         decode_all(&RUN, values, &mut undecodable);
+        decode_all(&records::RUN_PLACE, values, &mut undecodable);
+        decode_all(&records::RUN_START, values, &mut undecodable);
+        decode_all(&records::RUN_INPUTS, values, &mut undecodable);
+        decode_all(&records::HISTORY_OLD, values, &mut undecodable);
+        decode_all(&records::OUTCOMES, values, &mut undecodable);
+        decode_all(&records::APPLIED, values, &mut undecodable);
+        decode_all(&records::INPUT_CHANGES, values, &mut undecodable);
+        decode_all(&records::INPUT_HASHES, values, &mut undecodable);
+        decode_all(&records::RUN_EXECUTORS, values, &mut undecodable);
+        decode_all(&records::DRIFT, values, &mut undecodable);
+        decode_all(&records::PLAN, values, &mut undecodable);
+        decode_all(&records::APPROVAL, values, &mut undecodable);
         for block in &HISTORY_BLOCKS {
             decode_all(block, values, &mut undecodable);
         }
@@ -135,6 +148,10 @@ impl Recovery {
         (state.is_recovered, state.is_outdated, state.undecodable) = (true, true, stored.undecodable);
         state.plans = plans.into_iter().map(|(task, plan)| (task, plan.into())).collect();
         state.stored_events = histories.iter().map(|(task, history)| (task.clone(), history.count)).collect();
+        if !state.view.version.allows(Feature::HistoryBlocks) {
+            // A newer leader may have left blocks, so the first write of each history is a whole one.
+            state.stored_events.clear();
+        }
         adopt_files(records, state);
         for (task, record) in state.roster.records() {
             histories.entry(task.clone()).or_default().due_since = record.due_since();
@@ -142,6 +159,7 @@ impl Recovery {
         let homes = journal.0.iter().map(|(task, run)| (task.clone(), run.entered.agent.clone())).collect();
         let members = state.view.members.iter();
         let alive = members.filter(|it| it.state == MemberState::Alive && it.role == AgentRole::Agent);
+        let alive = alive.filter(|it| state.view.version.may_execute(&it.id));
         state.tasks.begin_delegation(homes, drained, alive.map(|it| it.id.clone()).collect(), executors, now);
 
         // These tasks run even if nothing has changed: their run was interrupted and not cancelled, or is requested.
@@ -325,4 +343,18 @@ fn event_of(run: &NewestRun, end_time: DateTime<Local>) -> Option<RunEvent> {
         agent: Some(run.entered.agent.clone()),
         exit_code: None,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_record_of_a_task_that_cannot_be_decoded_holds_the_task() {
+        let of_task = |it: &&records::Register| it.owner != Owner::Cluster && it.encoding != records::Encoding::Own;
+        for register in records::OF_COORDINATOR.iter().filter(of_task).chain([&TASK.register]) {
+            let stored = Stored::decode(&Values::from([(register.key("web"), vec![0xff; 3])]));
+            assert_eq!(stored.undecodable.get("web"), Some(&register.key("web")));
+        }
+    }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::recorder::{Held, Recorder};
 use super::{Answer, CallId, ChangeError, ExecutorView, Mode, Output, Settings, Snapshot, Time};
-use crate::cluster::View;
+use crate::cluster::{Feature, View};
 use crate::records::plans::PlanView;
 use crate::records::{self, Owner, TASK, history};
 use crate::roster::{LastChanges, Roster, Write};
@@ -72,6 +72,15 @@ impl State {
             definitions: Definitions::default(),
             outputs: VecDeque::new(),
         }
+    }
+
+    pub(super) fn set_view(&mut self, view: Arc<View>) {
+        if view.version.number != self.view.version.number {
+            // The form of the histories may change.
+            self.stored_events.clear();
+        }
+        self.view = view;
+        self.tasks.handle_version(&self.view.version, self.time.now, self.time.wall);
     }
 
     /// Drops what came with the leadership. Returns what waited for its writes.
@@ -166,7 +175,7 @@ impl State {
         let may_write = self.is_recovered && !self.undecodable.contains_key(task);
         let Some(kept) = self.tasks.kept(task).filter(|kept| may_write && kept.count > 0) else { return };
         let stored = self.stored_events.insert(task.to_owned(), kept.count).unwrap_or_default();
-        self.recorder.write(history::entries(task, kept, stored));
+        self.recorder.write(history::entries(task, kept, stored, &self.view.version));
     }
 
     /// Deletes what is stored about a task that does not exist, except its journal entry.
@@ -185,6 +194,18 @@ impl State {
     /// Refuses a change of a task that has a record which this agent cannot decode.
     pub(super) fn check_decodable(&self, task: &str) -> Result<(), ChangeError> {
         self.undecodable.get(task).map_or(Ok(()), |key| Err(ChangeError::Conflict(undecodable(task, key))))
+    }
+
+    /// Refuses a run that would wait for the cluster version. An older leader would start it without its options.
+    pub(super) fn check_runnable(&self, spec: &TaskSpec) -> Result<(), ChangeError> {
+        self.tasks.check_version(spec).map_err(|why| ChangeError::Conflict(why.to_string()))
+    }
+
+    /// Refuses a definition of which an older leader would drop a part when it writes the record again.
+    pub(super) fn check_storable(&self, spec: &TaskSpec) -> Result<(), ChangeError> {
+        self.check_runnable(spec)?;
+        let too_old = self.view.version.require(Feature::RunOptions).err().filter(|_| !spec.run.is_default());
+        too_old.map_or(Ok(()), |why| Err(ChangeError::Conflict(why.to_string())))
     }
 
     /// A provider with `auto_commit` can have only one task, as in CTS: a commit would include half of the changes of

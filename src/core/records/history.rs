@@ -5,6 +5,9 @@
 //! replaced by the next one. All fit into their registers, so a run costs one write. For tasks whose guards compare
 //! instances, `applied/<task>` has the hashed names of the instances. `made/<task>` has the executors of the runs and
 //! their exit codes.
+//!
+//! Agents of cluster version 1 know neither blocks nor other outcomes than success and failure. For them the newest
+//! register has at most [`FIRST_RECENT`] events, `history-old/<task>` all older ones, and `outcomes/<task>` the rest.
 
 mod run_details;
 
@@ -19,7 +22,8 @@ use serde::{Deserialize, Serialize};
 pub use self::run_details::{StoredChanges, StoredExecutors, StoredInputHashes};
 use self::run_details::{add_changes, add_executors, changed_entry};
 use super::{APPLIED, DRIFT, HISTORY, HISTORY_BLOCKS, HISTORY_OLD, INPUT_CHANGES, INPUT_HASHES, RUN_EXECUTORS};
-use super::{Record, Register, Values};
+use super::{OUTCOMES, Record, Register, Values};
+use crate::cluster::{ClusterVersion, Feature};
 use crate::task::SavedHistory;
 use crate::task::drift::{DriftFound, DriftState};
 use crate::task::report::{CutShort, EVENTS_MAX, RunEvent};
@@ -42,6 +46,8 @@ pub const REGISTERS: [Register; 10] = [
 const REQUESTER_SEPARATOR: &str = " by ";
 /// The largest number of events in the newest register, and the number in a block.
 const EVENTS_PER_BLOCK: u64 = 30;
+/// The largest number of events in the newest register under cluster version 1.
+const FIRST_RECENT: u64 = 10;
 /// The number of stored blocks.
 const BLOCKS: u64 = HISTORY_BLOCKS.len() as u64;
 
@@ -153,17 +159,9 @@ fn block(number: u64) -> &'static Record<Block> {
 /// The registers to write for a changed history with at least one event. `stored`: the number of events at the last write.
 /// The number of events in the newest register depends only on the total number of events, so a new leader starts a block
 /// at the same event.
-pub fn entries(task: &str, kept: &SavedHistory, stored: u64) -> Vec<Entry> {
-    let in_blocks = (kept.count - 1) / EVENTS_PER_BLOCK * EVENTS_PER_BLOCK;
-    let recent = usize::try_from(kept.count - in_blocks).unwrap_or(1);
-    let events = |skip, take| kept.events.iter().skip(skip).take(take).map(Stored::from).collect::<Vec<_>>();
-    let newest = Newest { count: kept.count, last_success: kept.last_success, events: events(0, recent) };
-    let mut entries = vec![HISTORY.put(task, &newest)];
-    if stored <= in_blocks && kept.events.len() > recent {
-        let number = (in_blocks / EVENTS_PER_BLOCK).saturating_sub(1);
-        let size = usize::try_from(EVENTS_PER_BLOCK).unwrap_or(usize::MAX);
-        entries.push(block(number).put(task, &Block { number, events: events(recent, size) }));
-    }
+pub fn entries(task: &str, kept: &SavedHistory, stored: u64, version: &ClusterVersion) -> Vec<Entry> {
+    let form = if version.allows(Feature::HistoryBlocks) { events_in_blocks } else { events_of_version_1 };
+    let mut entries = form(task, kept, stored);
     entries.extend(changed_entry(task, kept));
     let executors = StoredExecutors::of(&kept.events);
     if !executors.runs.is_empty() {
@@ -174,6 +172,41 @@ pub fn entries(task: &str, kept: &SavedHistory, stored: u64) -> Vec<Entry> {
     entries.extend(kept.drift.as_ref().map(|drift| DRIFT.put(task, &drift.into())));
     entries
 }
+
+fn events_in_blocks(task: &str, kept: &SavedHistory, stored: u64) -> Vec<Entry> {
+    let in_blocks = (kept.count - 1) / EVENTS_PER_BLOCK * EVENTS_PER_BLOCK;
+    let recent = usize::try_from(kept.count - in_blocks).unwrap_or(1);
+    let events = |skip, take| kept.events.iter().skip(skip).take(take).map(Stored::from).collect::<Vec<_>>();
+    let newest = Newest { count: kept.count, last_success: kept.last_success, events: events(0, recent) };
+    let mut entries = vec![HISTORY.put(task, &newest)];
+    if stored <= in_blocks && kept.events.len() > recent {
+        let number = (in_blocks / EVENTS_PER_BLOCK).saturating_sub(1);
+        let size = usize::try_from(EVENTS_PER_BLOCK).unwrap_or(usize::MAX);
+        entries.push(block(number).put(task, &Block { number, events: events(recent, size) }));
+    }
+    entries
+}
+
+fn events_of_version_1(task: &str, kept: &SavedHistory, stored: u64) -> Vec<Entry> {
+    let older = (kept.count - 1) / FIRST_RECENT * FIRST_RECENT;
+    let (mut events, mut outcomes) = (Vec::new(), Vec::new());
+    for event in &kept.events {
+        let whole = Stored::from(event);
+        let outcome = if event.success { StoredOutcome::Success } else { StoredOutcome::Failure };
+        outcomes.extend((outcome != whole.outcome).then_some((whole.id, whole.outcome)));
+        events.push(Stored { outcome, ..whole });
+    }
+    let old = events.split_off(usize::try_from(kept.count - older).unwrap_or(1).min(events.len()));
+    let mut entries = vec![HISTORY.put(task, &Newest { count: kept.count, last_success: kept.last_success, events })];
+    entries.extend((stored <= older && !old.is_empty()).then(|| HISTORY_OLD.put(task, &old)));
+    entries.extend((!outcomes.is_empty()).then(|| OUTCOMES.put(task, &Outcomes(outcomes))));
+    entries
+}
+
+/// The runs whose outcome is neither success nor failure.
+#[derive(Debug, Default, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+pub struct Outcomes(Vec<([u8; 16], StoredOutcome)>);
 
 /// The result of the newest drift check in the form that all versions read. Times are microseconds since 1970.
 #[derive(Debug, Serialize, Deserialize)]
@@ -213,16 +246,19 @@ impl From<StoredDrift> for DriftState {
 
 /// Combines the registers of a task. Unreadable parts are left out.
 pub fn read(task: &str, newest: Newest, values: &Values) -> SavedHistory {
-    let mut events: VecDeque<RunEvent> = newest.events.into_iter().map(RunEvent::from).collect();
+    let (mut events, old) = (newest.events, HISTORY_OLD.get(values, task).unwrap_or_default());
     let last = newest.count.saturating_sub(1) / EVENTS_PER_BLOCK;
-    for number in (last.saturating_sub(BLOCKS)..last).rev() {
+    // In the form of version 1, the newest events may not reach back to the last block.
+    let has_gap = !old.is_empty() && (events.len() as u64) < newest.count - last * EVENTS_PER_BLOCK;
+    for number in (last.saturating_sub(BLOCKS)..last).rev().filter(|_| !has_gap) {
         let Some(block) = block(number).get(values, task).filter(|block| block.number == number) else { break };
-        events.extend(block.events.into_iter().map(RunEvent::from));
+        events.extend(block.events);
     }
-    let known_ids: BTreeSet<uuid::Uuid> = events.iter().map(|event| event.id).collect();
-    let old = HISTORY_OLD.get(values, task).unwrap_or_default().into_iter().map(RunEvent::from);
-    events.extend(old.filter(|event| !known_ids.contains(&event.id)));
-    events.truncate(EVENTS_MAX);
+    let known_ids: BTreeSet<[u8; 16]> = events.iter().map(|event| event.id).collect();
+    events.extend(old.into_iter().filter(|event| !known_ids.contains(&event.id)));
+    let outcomes: BTreeMap<_, _> = OUTCOMES.get(values, task).unwrap_or_default().0.into_iter().collect();
+    let whole = |event: Stored| Stored { outcome: outcomes.get(&event.id).copied().unwrap_or(event.outcome), ..event };
+    let mut events: VecDeque<RunEvent> = events.into_iter().take(EVENTS_MAX).map(whole).map(RunEvent::from).collect();
     add_changes(task, &mut events, values);
     add_executors(task, &mut events, values);
     SavedHistory {
@@ -252,7 +288,7 @@ mod tests {
 
     /// The writes for one more event.
     fn entries(task: &str, kept: &SavedHistory) -> Vec<Entry> {
-        super::entries(task, kept, kept.count - 1)
+        super::entries(task, kept, kept.count - 1, &ClusterVersion::default())
     }
 
     fn read(task: &str, newest: &[u8], others: &Values) -> SavedHistory {
@@ -266,10 +302,40 @@ mod tests {
             kept.count = n;
             kept.events.push_front(event(n));
             if n % 7 == 0 {
-                values.extend(super::entries("t", &kept, n - 7).into_iter().map(|it| (it.key, it.value.unwrap())));
+                values.extend(
+                    super::entries("t", &kept, n - 7, &ClusterVersion::default())
+                        .into_iter()
+                        .map(|it| (it.key, it.value.unwrap())),
+                );
             }
         }
         assert_eq!(all(&values)["t"].events, kept.events);
+    }
+
+    #[test]
+    fn no_event_or_outcome_is_lost_whenever_the_form_changes() {
+        for period in [7, 13, 25, 41, 200] {
+            let (mut kept, mut values) = (SavedHistory::default(), Values::new());
+            for n in 1..=130 {
+                kept.count = n;
+                kept.events.push_front(event(n));
+                kept.events.truncate(EVENTS_MAX);
+                let number = if (n / period).is_multiple_of(2) { 1 } else { 5 };
+                let stored = if n.is_multiple_of(period) { 0 } else { n - 1 };
+                let written = super::entries("t", &kept, stored, &ClusterVersion { number, ..Default::default() });
+                values.extend(written.into_iter().map(|it| (it.key, it.value.unwrap())));
+                let read = all(&values).remove("t").unwrap().events;
+                assert!(read.iter().take(91).eq(kept.events.iter().take(91)), "period {period}, after {n}");
+                if number == 1 {
+                    // The first release reads these two registers, and an outcome as a boolean.
+                    let old = HISTORY_OLD.get(&values, "t").unwrap_or_default();
+                    let first = [HISTORY.get(&values, "t").unwrap().events, old].concat();
+                    assert!(first.iter().all(|it| codec::encode(&it.outcome).unwrap()[0] < 2));
+                    let ids = first.iter().take(91).map(|it| it.id);
+                    assert!(ids.eq(kept.events.iter().take(91).map(|it| it.id.into_bytes())), "after {n}");
+                }
+            }
+        }
     }
 
     fn event(n: u64) -> RunEvent {

@@ -181,6 +181,12 @@ impl Assigner {
         }
     }
 
+    /// Whether this agent itself matches.
+    pub(super) fn may_run_here(&self, run_on: &RunOn) -> bool {
+        run_on.is_default()
+            || self.members.get(&self.me).is_some_and(|own| run_on.allows(&self.me, &own.executor.labels))
+    }
+
     /// The drained members, present or not.
     pub fn drained(&self) -> &BTreeSet<MemberId> {
         &self.drained

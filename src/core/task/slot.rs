@@ -29,6 +29,7 @@ use super::output::{Purpose, RunId, Trigger, TriggerTimes};
 use super::report::{CutShort, RunEvent};
 use super::spec::{Buffer, TaskSpec};
 use super::unplaced::Unplaced;
+use crate::cluster::version::TooOld;
 
 /// A time on both clocks: the monotonic one for timers, the wall clock for people.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -190,6 +191,8 @@ pub(super) struct Obstacles {
     pub(super) hold: Option<Hold>,
     /// Why nothing of it may run under this leader, for people.
     pub(super) blocked: Option<String>,
+    /// It uses a feature that the cluster version does not allow yet.
+    pub(super) too_old: Option<TooOld>,
     /// It has failed too often. Nothing starts before this time.
     pub(super) parked: Option<Moment>,
     /// Why its guards prevent a start, for people. This is logged once.
@@ -375,7 +378,7 @@ impl Slot {
         if let Some(trial) = &self.trial {
             return Some(trial.since);
         }
-        if !self.definition.is_wanted() || parked {
+        if !self.definition.is_wanted() || parked || self.obstacles.too_old.is_some() {
             return None;
         }
         match (&self.run, &self.pending) {

@@ -27,6 +27,7 @@ mod placement;
 mod reports;
 mod requests;
 mod trials;
+mod version;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -48,7 +49,7 @@ use super::output::{Level, Log, Outcome, Output, RunId, Trigger};
 use super::report::CutShort;
 use super::slot::{Hold, Moment, Slot};
 use super::spec::{Condition, TaskSpec};
-use crate::cluster::Now;
+use crate::cluster::{ClusterVersion, Now};
 use crate::rules::Rules;
 
 /// How often the wall clock is checked while a schedule waits. Timers do not notice when somebody sets it.
@@ -111,6 +112,7 @@ pub struct Tasks {
     lease: Option<Epoch>,
     stopping: bool,
     only_trials: bool,
+    version: ClusterVersion,
     pub(super) sources: Sources,
     outputs: VecDeque<Output>,
     /// Chooses executors; `None`: this agent runs everything.
@@ -142,6 +144,7 @@ impl Tasks {
             lease: None,
             stopping: false,
             only_trials: false,
+            version: ClusterVersion::default(),
             sources: Sources::default(),
             outputs: VecDeque::new(),
             assigner: None,

@@ -10,6 +10,7 @@ mod schedule;
 mod sharing;
 mod trials;
 mod trigger;
+mod version;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

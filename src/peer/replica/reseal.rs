@@ -37,6 +37,7 @@ pub struct ResealReport {
 /// Encrypts all stored values as the keys require, and logs the result. This repeats while some writes are refused and
 /// this agent leads under this epoch.
 pub async fn keep_sealed(replica: Replica, epoch: Epoch) {
+    replica.at_rest.wait_for_version(epoch).await;
     loop {
         let report = replica.reseal(epoch).await;
         if report.written > 0 {

@@ -63,6 +63,8 @@ impl MembershipMetrics {
 pub(super) struct LeadershipMetrics {
     pub(super) is_leader: Gauge,
     pub(super) quorum_held: Gauge,
+    pub(super) cluster_version: Gauge,
+    pub(super) older_agents: Gauge,
     pub(super) epoch: Gauge<u64, AtomicU64>,
     pub(super) lease_left: Gauge<f64, AtomicU64>,
     /// When the lease ends, on `CLOCK_BOOTTIME`.
@@ -78,6 +80,12 @@ impl LeadershipMetrics {
             "quorum_held",
             "1 while this agent leads or knows a leader with a valid lease",
             metrics.quorum_held.clone(),
+        );
+        registry.register("cluster_version", "The cluster version in force", metrics.cluster_version.clone());
+        registry.register(
+            "older_agents",
+            "Voters and live members that support a lower cluster version than this program",
+            metrics.older_agents.clone(),
         );
         registry.register("epoch", "Highest epoch seen", metrics.epoch.clone());
         registry.register(

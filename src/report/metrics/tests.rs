@@ -72,6 +72,7 @@ fn a_view_sets_every_state_also_to_nothing() {
     has(&text, "quorate_is_leader 1");
     has(&text, "quorate_quorum_held 1");
     has(&text, "quorate_epoch 7");
+    has(&text, &format!("quorate_cluster_version {}", view.version.number));
     Arc::make_mut(&mut view.members)[1].state = MemberState::Down;
     metrics.observe_view(&view, false);
     let text = metrics.text();

@@ -48,7 +48,7 @@ fn short(run: [u8; 16]) -> [u8; 8] {
 }
 
 impl Index {
-    /// Decodes an index. An unreadable one counts as empty, and its slots are used again.
+    /// Decodes an index. An unreadable one has no logs to show or to delete.
     pub(super) fn decode(bytes: Option<&[u8]>) -> Self {
         bytes.and_then(|bytes| codec::decode_frame(bytes).ok()).unwrap_or_default()
     }

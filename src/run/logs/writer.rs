@@ -17,7 +17,6 @@ use super::text::Text;
 use super::{INDEX_PREFIX, Job, Live, Logs, index_key, line, slot_key};
 use crate::clock;
 use crate::cluster::Lease;
-use crate::peer::at_rest::Unreadable;
 use crate::peer::gossip::command::ProposeError;
 use crate::peer::replica::Replica;
 use crate::report::tasks_snapshot::TasksSnapshot;
@@ -194,10 +193,15 @@ impl LogWriter {
     }
 
     /// The index of a task, including changes of this batch.
-    async fn index(&self, batch: &mut Batch, task: &str) -> Result<Index, Unreadable> {
+    async fn index(&self, batch: &mut Batch, task: &str) -> Result<Index, String> {
         match batch.indexes.remove(task) {
             Some(index) => Ok(index),
-            None => Ok(Index::decode(self.replica.get(&index_key(task)).await?.as_deref())),
+            None => match self.replica.get(&index_key(task)).await.map_err(|why| why.to_string())? {
+                Some(value) => quorate_proto::codec::decode_frame(&value).map_err(|_| {
+                    "the index of its logs cannot be read; a newer version may have written it".to_owned()
+                }),
+                None => Ok(Index::default()),
+            },
         }
     }
 

@@ -83,6 +83,9 @@ impl Slot {
             _ if is_tried => Activity::Held { why: "it is being inspected".to_owned(), until: None },
             (Some(Run { step: Step::Started, began, .. }), ..) => Activity::Running(*began),
             _ if let Some(why) = &self.obstacles.blocked => Activity::Held { why: why.clone(), until: None },
+            _ if let (Some(why), true) = (&self.obstacles.too_old, self.definition.enabled) => {
+                Activity::Held { why: why.to_string(), until: None }
+            }
             (_, None, _) if let Some(until) = parked => Activity::Held {
                 why: format!("parked: its last {} runs failed", self.history.failures()),
                 until: Some(until.wall),

@@ -121,6 +121,7 @@ impl Tasks {
         changed |= self.pass_time(at);
         let leads = self.lease.is_some();
         if leads {
+            changed |= self.hold_for_version();
             changed |= self.check_guards();
         }
         if leads && !self.stopping {

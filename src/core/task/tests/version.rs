@@ -1,0 +1,26 @@
+//! Tasks that wait for the cluster version.
+
+use quorate_proto::MemberId;
+
+use super::*;
+use crate::cluster::ClusterVersion;
+
+#[test]
+fn a_task_with_approval_waits_for_the_old_agent_and_then_runs() {
+    let mut reviewed = module(command("reviewed"));
+    reviewed.run.review.approval = Approval::Always;
+    let mut world = World::new(vec![reviewed.clone(), command("plain")]);
+    let set = |world: &mut World, version: &ClusterVersion| {
+        world.tasks.handle_version(version, Now { mono: world.mono, boot: world.mono }, world.wall);
+        world.drain();
+    };
+    let behind = vec![(MemberId::new("old").unwrap(), Some(1))];
+    set(&mut world, &ClusterVersion { number: 1, stored: 1, behind });
+    world.members(&["a"]);
+    world.lead(1);
+    assert_eq!(world.starts.iter().map(|start| start.task.as_str()).collect::<Vec<_>>(), ["plain"]);
+    assert!(world.tasks.check_version(&reviewed).unwrap_err().to_string().contains("because of old"));
+
+    set(&mut world, &ClusterVersion::default());
+    assert_eq!(world.starts.last().unwrap().task, "reviewed");
+}
