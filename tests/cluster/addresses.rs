@@ -83,7 +83,9 @@ fn agents_that_start_before_their_seeds_resolve_choose_their_address_again() {
     on_host(&site, 2, "ip address add 172.30.0.3/32 dev lo; ip route add default dev lo src 172.30.0.3");
     // Then any address can be bound, also that of another seed.
     on_host(&site, 1, "echo 1 >/proc/sys/net/ipv4/ip_nonlocal_bind");
-    ALL.into_iter().for_each(|number| start(&mut site, number, ""));
+    for number in ALL {
+        start(&mut site, number, "");
+    }
     assert_eq!(site.view(2).unwrap().members[0].gossip_address, "172.30.0.3:8559");
     names(&site, "10.77.0.");
     wait_formed(&site, V4);
@@ -100,7 +102,9 @@ fn a_founder_and_leader_may_send_from_an_address_that_accepts_nothing() {
         ip route replace 10.77.0.0/24 dev eth0 src 10.77.0.101
         nft add rule inet chaos in ip daddr 10.77.0.101 tcp dport 8559 drop";
     on_host(&site, 0, translate);
-    ALL.into_iter().for_each(|number| start(&mut site, number, ""));
+    for number in ALL {
+        start(&mut site, number, "");
+    }
     wait_formed(&site, V4);
     site.wait_leader(0, &ALL);
     // The others must fetch so large a value from the leader before the change is acknowledged.
@@ -117,7 +121,9 @@ fn seeds_with_only_ipv6_need_no_bind() {
     let mut site = site_with_names();
     add_ipv6(&site);
     names(&site, "fd77::");
-    ALL.into_iter().for_each(|number| start(&mut site, number, ""));
+    for number in ALL {
+        start(&mut site, number, "");
+    }
     wait_formed(&site, ["[fd77::1]:8559", "[fd77::2]:8559", "[fd77::3]:8559"]);
     site.end();
 }
