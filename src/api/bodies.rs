@@ -26,7 +26,7 @@ pub use self::executors::{DrainWanted, Drained, ExecutorBody, Executors};
 pub use self::health::{Check, Health, Liveness, Readiness, Reason};
 pub use self::inputs::InputsBody;
 pub use self::keyring::{Keyring, KeyringChanged, KeyringKey, KeyringMember, NamedKey};
-pub use self::leadership::{LeadershipBody, MemberHealthBody, WitnessBody};
+pub use self::leadership::{ClusterVersionBody, LeadershipBody, MemberHealthBody, WitnessBody};
 pub use self::plans::{DriftBody, DriftSeen, PlanBody, PlanDecided, PlanDecision, PlanSummary, PlanText};
 pub use self::runs::{
     ChangedInputsBody, EventBody, EventsBody, InputChanged, LogBody, LogPiece, RunBody, RunText, Runs,
@@ -171,6 +171,9 @@ pub struct Details {
     /// The witness in Consul; absent: none is configured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub witness: Option<WitnessBody>,
+    /// The cluster version; absent: the cluster is not founded, or an older agent answers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_version: Option<ClusterVersionBody>,
 }
 
 /// One task at `GET /v1/status/tasks`: CTS's fields, no others.

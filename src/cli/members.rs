@@ -92,7 +92,9 @@ fn render(cluster: &Cluster, executors: &[ExecutorBody], now: DateTime<FixedOffs
             table.note(Style::Dim, &format!("labels {}", executor.labels()), 3);
         }
     }
-    table.render(color)
+    let version = status::version_line(cluster, color);
+    let gap = if version.is_empty() { "" } else { "\n" };
+    format!("{}{gap}{version}", table.render(color))
 }
 
 #[cfg(test)]
@@ -122,6 +124,16 @@ cts-02  alive  yes    no      0/4 drained  10.0.0.2:8559   10.0.0.2:8558  0.1.0 
 cts-03  down   yes    no      -            10.0.0.3:8559   10.0.0.3:8558  0.1.0    -
 ";
         assert_eq!(render(&cluster, &status::samples::executors(), now, Color { enabled: false }), expected);
+    }
+
+    #[test]
+    fn the_cluster_version_follows_with_the_agents_that_hold_it_down() {
+        let (mut cluster, now) = status::samples::sample();
+        let held_by = vec!["cts-02".to_owned(), "cts-03".to_owned()];
+        let version = crate::api::reply::ClusterVersionBody { version: 1, newest: 6, held_by, too_old: Vec::new() };
+        cluster.details.as_mut().unwrap().cluster_version = Some(version);
+        let text = render(&cluster, &[], now, Color { enabled: false });
+        assert!(text.ends_with("\n\nVersion  cluster version 1; held below 6 by cts-02, cts-03\n"), "{text}");
     }
 
     #[test]

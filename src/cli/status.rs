@@ -254,6 +254,7 @@ fn head(screen: &mut StatusOutput, cluster: &Cluster, now: DateTime<FixedOffset>
         let (style, text) = witness_line(witness);
         screen.line("Witness", style, &text);
     }
+    screen.text.push_str(&version_line(cluster, screen.color));
     if cluster.leader.is_some() && !cluster.reason.is_empty() {
         screen.line("Note", Style::Warn, &cluster.reason);
     }
@@ -278,6 +279,22 @@ fn head(screen: &mut StatusOutput, cluster: &Cluster, now: DateTime<FixedOffset>
         }
         None => {}
     }
+}
+
+/// The cluster version, and the agents that are behind. Empty for a single agent.
+pub(super) fn version_line(cluster: &Cluster, color: Color) -> String {
+    let details = cluster.details.as_ref().filter(|details| details.high_availability);
+    let Some(of) = details.and_then(|details| details.cluster_version.as_ref()) else { return String::new() };
+    let mut parts = vec![format!("cluster version {}", of.version)];
+    if !of.held_by.is_empty() {
+        parts.push(format!("held below {} by {}", of.newest, of.held_by.join(", ")));
+    }
+    if !of.too_old.is_empty() {
+        parts.push(format!("too old to lead: {}", of.too_old.join(", ")));
+    }
+    let mut screen = StatusOutput { text: String::new(), color };
+    screen.line("Version", if parts.len() == 1 { Style::Plain } else { Style::Warn }, &parts.join("; "));
+    screen.text
 }
 
 /// Whether the tasks would survive the loss of one of two agents now.

@@ -39,5 +39,6 @@ mod state;
 mod survival;
 mod traces;
 mod unknown_senders;
+mod version;
 mod voters;
 mod witness;

@@ -49,3 +49,17 @@ pub struct WitnessBody {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
+
+/// The cluster version, which decides which features and stored forms are in use.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
+pub struct ClusterVersionBody {
+    /// The version in force.
+    pub version: u8,
+    /// The highest version that the program of the answering agent has.
+    pub newest: u8,
+    /// The agents that keep it from rising: older programs, absent voters, and agents with `cluster { version }`.
+    pub held_by: Vec<String>,
+    /// The agents that are older than the cluster. They may not lead, become voters or execute runs.
+    pub too_old: Vec<String>,
+}

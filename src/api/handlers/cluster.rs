@@ -16,11 +16,13 @@ use super::time::rfc3339;
 use crate::agent::handle::{ApiResponse, ClusterSnapshot, Leadership, Request};
 use crate::agent::member_health::MemberHealth;
 use crate::api::bodies::{
-    AccessBody, Cluster, Details, LeadershipBody, Member, MemberHealthBody, Quorum, SteppedDown, WitnessBody,
+    AccessBody, Cluster, ClusterVersionBody, Details, LeadershipBody, Member, MemberHealthBody, Quorum, SteppedDown,
+    WitnessBody,
 };
 use crate::api::{ApiContext, limits};
 use crate::cluster::member::MemberState;
 use crate::cluster::settings::LeadershipMode;
+use crate::cluster::version::{ClusterVersion, Feature, NEWEST};
 use crate::cluster::view::{MemberView, TiebreakerView};
 use crate::task::duration;
 
@@ -120,9 +122,27 @@ fn details(context: &ApiContext, snapshot: &ClusterSnapshot) -> Details {
             anonymous: rules.map_or("write", |rules| rules.default.as_str()).to_owned(),
             insecure: context.insecure,
         }),
-        state_encrypted: snapshot.state_at_rest,
+        state_encrypted: snapshot.state_at_rest.map(|seals| seals && plain_text_alarm(snapshot).is_none()),
         witness: snapshot.view.tiebreaker.as_ref().map(witness),
+        cluster_version: snapshot.view.formed.then(|| cluster_version(&snapshot.view.version)),
     }
+}
+
+fn cluster_version(of: &ClusterVersion) -> ClusterVersionBody {
+    ClusterVersionBody {
+        version: of.number,
+        newest: NEWEST,
+        held_by: of.held_by().filter(|_| of.number < NEWEST).map(ToString::to_string).collect(),
+        too_old: of.too_old().map(ToString::to_string).collect(),
+    }
+}
+
+/// The alarm that `at_rest` is configured, but has no effect yet because of older agents.
+fn plain_text_alarm(snapshot: &ClusterSnapshot) -> Option<String> {
+    let version = &snapshot.view.version;
+    let waits = snapshot.state_at_rest == Some(true) && version.stored < Feature::AtRest.since();
+    let why = version.require(Feature::AtRest).err().filter(|why| waits && !why.agents.is_empty())?;
+    Some(format!("data is stored in plain text for now: {why}"))
 }
 
 fn witness(of: &TiebreakerView) -> WitnessBody {
@@ -189,7 +209,7 @@ fn body(snapshot: &ClusterSnapshot, service_name: &str, request_id: &str) -> Clu
         index: view.index,
         request_id: request_id.to_owned(),
         reason: view.reason.clone(),
-        alarms: view.alarms.clone(),
+        alarms: view.alarms.iter().cloned().chain(plain_text_alarm(snapshot)).collect(),
         details: None,
     }
 }

@@ -82,6 +82,12 @@ function troubles(cluster) {
   return said.length ? h("ul", { class: "troubles" }, said.map((text) => h("li", { key: text }, text))) : null;
 }
 
+/** Behind a proxy an older agent may answer, which knows no cluster version. */
+function version(of) {
+  if (!of) return null;
+  return of.held_by.length ? `${of.version}, held below ${of.newest} by ${of.held_by.join(", ")}` : String(of.version);
+}
+
 function overview(cluster) {
   const { details, quorum } = cluster;
   const voters = `${quorum.alive} of ${quorum.voters} alive, ${quorum.needed} needed`;
@@ -92,6 +98,7 @@ function overview(cluster) {
     ["Epoch", String(cluster.epoch)],
     ["Lease", cluster.leader ? lease(cluster) : null],
     ["Voters", details.high_availability ? voters : "a single agent, without a cluster"],
+    ["Cluster version", details.high_availability ? version(details.cluster_version) : null],
     ["Seen by", cluster.observed_by],
   ]);
 }

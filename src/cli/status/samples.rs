@@ -53,6 +53,7 @@ pub(in crate::cli) fn sample() -> (Cluster, DateTime<FixedOffset>) {
             access: None,
             state_encrypted: None,
             witness: None,
+            cluster_version: None,
         }),
     };
     (cluster, DateTime::parse_from_rfc3339("2026-11-23T04:03:13Z").unwrap())

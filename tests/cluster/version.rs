@@ -1,0 +1,64 @@
+//! The cluster version. An agent that holds it down stands for an older release; `scripts/upgrade-test` has the real
+//! ones. Profile `calm`.
+
+use serde_json::{Value, json};
+
+use crate::harness::{Site, eventually};
+
+fn details(site: &Site, number: usize) -> Value {
+    site[number].get("/v1/cluster").map_or(Value::Null, |answer| answer.json::<Value>()["details"].clone())
+}
+
+fn says(site: &Site, number: usize, command: &str) -> String {
+    let output = site.command(number, &[command]).stdout;
+    String::from_utf8_lossy(&output).split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+/// Starts three agents, of which the last holds the version at 1.
+fn held(in_cluster: &str) -> Site {
+    let mut site = Site::new(3, "calm", "1h", Vec::new());
+    in_cluster.clone_into(&mut site.shape.in_cluster);
+    let mut old = site.shape.clone();
+    old.in_cluster.push_str("\nversion = 1");
+    site.configure(0);
+    site.configure(1);
+    site.configure_as(2, &old);
+    for number in 0..3 {
+        site[number].start();
+    }
+    site.wait_leader(0, &[0, 1, 2]);
+    site
+}
+
+#[test]
+fn features_wait_for_the_last_old_agent_and_then_begin_by_themselves() {
+    let mut site = held("at_rest {}");
+    let task = json!({"task": {"name": "made", "command": ["true"], "condition": {"members": {}}}});
+    eventually("a task is created", || {
+        site[0].send("POST", "/v1/tasks", Some(&task)).is_some_and(|it| it.status == 201)
+    });
+    let reviewed = json!({"task": {"name": "reviewed", "module": site.path(), "approval": "always", "condition": {"members": {}}}});
+    let refused = site[1].send("POST", "/v1/tasks", Some(&reviewed)).unwrap();
+    assert!(refused.status == 409 && refused.body.contains("because of a3"), "{}", refused.body);
+    for command in ["status", "members"] {
+        let text = says(&site, 1, command);
+        assert!(text.contains("cluster version 1; held below 6 by a3"), "{text}");
+    }
+    let status = says(&site, 0, "status");
+    assert!(status.contains("`at_rest` needs cluster version 5, and the cluster has 1 because of a3"), "{status}");
+    assert_eq!(details(&site, 0)["state_encrypted"], false);
+    assert!(site[0].get("/metrics").unwrap().body.contains("quorate_cluster_version 1\n"));
+
+    site[2].kill();
+    site.wait_view(0, "a3 is down", |view| view.members[2].state == "down");
+    assert_eq!(details(&site, 0)["cluster_version"]["held_by"], json!(["a3"]), "an absent voter counts");
+    assert!(!site[0].log().contains("encrypted again"));
+
+    site.start(2);
+    for number in 0..3 {
+        eventually("the version has risen", || details(&site, number)["cluster_version"]["version"] == 6);
+        assert_eq!(details(&site, number)["state_encrypted"], true);
+    }
+    eventually("the stored values are encrypted", || (0..3).any(|it| site[it].log().contains("encrypted again")));
+    site.end();
+}
