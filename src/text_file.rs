@@ -41,6 +41,14 @@ pub enum ReadError {
     },
 }
 
+impl ReadError {
+    /// The error for a path that could not be opened.
+    pub fn of_opening(path: &Path, error: io::Error) -> Self {
+        let for_shell = path.iter().filter_map(|part| part.to_str()).any(is_for_shell);
+        if for_shell && error.kind() == io::ErrorKind::NotFound { Self::NotExpanded } else { Self::Io(error) }
+    }
+}
+
 /// Reads a regular file of at most `bytes_max` bytes. A pipe is refused, so this never waits for another program.
 pub fn read(path: &Path, bytes_max: u64) -> Result<String, ReadError> {
     decode(read_bytes(path, bytes_max)?)
@@ -49,7 +57,11 @@ pub fn read(path: &Path, bytes_max: u64) -> Result<String, ReadError> {
 /// The same without decoding, for a file that may have other content beside its text.
 pub fn read_bytes(path: &Path, bytes_max: u64) -> Result<Vec<u8>, ReadError> {
     let flags = (rustix::fs::OFlags::NONBLOCK | rustix::fs::OFlags::NOCTTY).bits().cast_signed();
-    let file = OpenOptions::new().read(true).custom_flags(flags).open(path).map_err(|error| not_opened(path, error))?;
+    let file = OpenOptions::new()
+        .read(true)
+        .custom_flags(flags)
+        .open(path)
+        .map_err(|error| ReadError::of_opening(path, error))?;
     if !file.metadata().map_err(ReadError::Io)?.is_file() {
         return Err(ReadError::NotRegular);
     }
@@ -58,7 +70,7 @@ pub fn read_bytes(path: &Path, bytes_max: u64) -> Result<Vec<u8>, ReadError> {
 
 /// Reads a file that a command is given. It may be a pipe, as in `-token-file <(pass show quorate)`.
 pub fn read_argument(path: &Path, bytes_max: u64) -> Result<String, ReadError> {
-    read_stream(File::open(path).map_err(|error| not_opened(path, error))?, bytes_max)
+    read_stream(File::open(path).map_err(|error| ReadError::of_opening(path, error))?, bytes_max)
 }
 
 /// Reads a stream of at most `bytes_max` bytes to its end.
@@ -69,6 +81,14 @@ pub fn read_stream(stream: impl Read, bytes_max: u64) -> Result<String, ReadErro
 /// Reads a file that holds one token, without the blanks and line ends around it.
 pub fn read_secret(path: &Path) -> Result<SecretString, ReadError> {
     Ok(read(path, SECRET_MAX)?.trim().into())
+}
+
+/// The keys of a file that has one in each line, with the numbers of their lines. Text after a `#` is a comment. A file
+/// that was joined from several has their byte order marks inside.
+pub fn key_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    let keys =
+        text.lines().map(|line| line.trim_start_matches('\u{feff}').split('#').next().unwrap_or_default().trim());
+    (1..).zip(keys).filter(|(_, key)| !key.is_empty())
 }
 
 /// The text of a file's bytes.
@@ -102,11 +122,6 @@ pub fn is_for_shell(part: &str) -> bool {
     let is_name = |rest: &str| rest.starts_with(|c: char| c.is_ascii_alphabetic() || matches!(c, '_' | '{' | '('));
     let of_windows = part.strip_prefix('%').is_some_and(|rest| is_name(rest) && rest.contains('%'));
     part.starts_with('~') || part.split('$').skip(1).any(is_name) || of_windows
-}
-
-fn not_opened(path: &Path, error: io::Error) -> ReadError {
-    let for_shell = path.iter().filter_map(|part| part.to_str()).any(is_for_shell);
-    if for_shell && error.kind() == io::ErrorKind::NotFound { ReadError::NotExpanded } else { ReadError::Io(error) }
 }
 
 fn take(stream: impl Read, bytes_max: u64) -> Result<Vec<u8>, ReadError> {
