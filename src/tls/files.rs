@@ -1,12 +1,15 @@
 //! PEM files: certificates, private keys, directories of them.
+//!
+//! The errors of the PEM parser contain lines of the file, so none of them is passed on.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::Authorities;
+use crate::text_file::{self, ReadError};
 
 /// Largest file that is read: the bundle of all public authorities has a quarter of a megabyte.
 pub const FILE_MAX: u64 = 4 << 20;
@@ -17,7 +20,7 @@ const UNSUPPORTED: &str = "the key is damaged or of an unsupported kind: make on
 
 /// A file or directory that cannot be used. Nothing was connected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{key}` {}: {why}", .path.display())]
+#[error("`{key}` {}: {why}", text_file::name(.path))]
 pub struct FileError {
     /// Its key in the configuration.
     pub key: &'static str,
@@ -51,21 +54,22 @@ pub(super) fn of(authorities: &Authorities) -> Result<Vec<PathBuf>, FileError> {
 /// All certificates of a file. Other contents are skipped. `key` is the configuration key that names the file.
 pub fn certificates(key: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
     let text = read(key, path)?;
-    let all: Result<_, _> = CertificateDer::pem_slice_iter(&text).collect();
-    all.map_err(|error| FileError::new(key, path, error.to_string()))
+    let all: Result<_, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
+    all.map_err(|error| FileError::new(key, path, why_not_pem(&error, &text).to_owned()))
 }
 
 /// The private key of a file, which is of a supported kind.
 pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, FileError> {
     let text = read("key", path)?;
-    let key = PrivateKeyDer::from_pem_slice(&text).map_err(|error| {
-        let sealed = text.windows(9).any(|word| word == b"ENCRYPTED");
+    let key = PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| {
         let why = match error {
-            _ if sealed => "the key needs a passphrase; store it without one, readable to the agent only".to_owned(),
-            rustls::pki_types::pem::Error::NoItemsFound => "there is no private key in PEM form in it".to_owned(),
-            error => error.to_string(),
+            _ if text.contains("ENCRYPTED") => {
+                "the key needs a passphrase; store it without one, readable to the agent only"
+            }
+            pem::Error::NoItemsFound => "there is no private key in PEM form in it",
+            error => why_not_pem(&error, &text),
         };
-        FileError::new("key", path, why)
+        FileError::new("key", path, why.to_owned())
     })?;
     match super::provider().key_provider.load_private_key(key.clone_key()) {
         Ok(_) => Ok(key),
@@ -73,14 +77,33 @@ pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, FileError> {
     }
 }
 
-fn read(key: &'static str, path: &Path) -> Result<Vec<u8>, FileError> {
-    let wrong = |why: String| FileError::new(key, path, why);
-    let meta = fs::metadata(path).map_err(|error| wrong(error.to_string()))?;
-    if !meta.is_file() {
-        return Err(wrong("it is not a regular file".to_owned()));
+fn why_not_pem(error: &pem::Error, text: &str) -> &'static str {
+    let is_joined = |line: &str| line.starts_with("-----BEGIN ") && line.contains("-----END ");
+    match error {
+        _ if text.lines().any(is_joined) => {
+            "its line ends are lost: in PEM, -----BEGIN and -----END have lines of their own (`echo $KEY` needs quotes, and \
+             \\n must be a real line end)"
+        }
+        pem::Error::MissingSectionEnd { .. } => "a line -----END is missing: the file is cut off",
+        pem::Error::IllegalSectionStart { .. } => "a line -----BEGIN does not end with five dashes",
+        _ => "the text between -----BEGIN and -----END is not base64",
     }
-    if meta.len() > FILE_MAX {
-        return Err(wrong(format!("it is larger than {} MiB", FILE_MAX >> 20)));
-    }
-    fs::read(path).map_err(|error| wrong(error.to_string()))
+}
+
+/// The text of a file, in lines that the parser recognises. It would skip a block whose first line is indented, has a
+/// byte order mark, or follows the last line of another file without a line end.
+fn read(key: &'static str, path: &Path) -> Result<String, FileError> {
+    let wrong = |error| match error {
+        ReadError::Io(error) => FileError::new(key, path, error.to_string()),
+        error => FileError::new(key, path, format!("it {error}")),
+    };
+    let bytes = text_file::read_bytes(path, FILE_MAX).map_err(wrong)?;
+    let text = match text_file::decode(bytes.clone()) {
+        Ok(text) => text,
+        Err(error @ ReadError::Encoding(_)) if key != "ca_path" => return Err(wrong(error)),
+        // Text outside of the blocks may have any encoding, and a directory may have other files.
+        Err(_) => String::from_utf8_lossy(&bytes).into_owned(),
+    };
+    let text = text.replace('\u{feff}', "").replace("----------BEGIN ", "-----\n-----BEGIN ");
+    Ok(text.split(['\n', '\r']).map(str::trim).collect::<Vec<_>>().join("\n"))
 }

@@ -338,3 +338,50 @@ fn an_unsupported_key_is_refused_with_the_supported_kinds() {
     let error = private_key(&path).unwrap_err().to_string();
     assert!(error.contains("ECDSA with P-256 or P-384") && error.contains("P-521 is not supported"), "{error}");
 }
+
+#[test]
+fn pem_files_are_read_as_people_save_them() {
+    let dir = TempDir::new().unwrap();
+    Own::default().write(dir.path(), "own");
+    let (cert, key) = (dir.path().join("own.pem"), dir.path().join("own.key"));
+    let expected = (super::certificates("cert", &cert).unwrap(), super::private_key(&key).unwrap());
+    let texts = [&cert, &key].map(|path| std::fs::read_to_string(path).unwrap());
+    let forms: [fn(&str) -> Vec<u8>; 5] = [
+        |text| format!("\u{feff}{}", text.replace('\n', "\r\n")).into_bytes(),
+        |text| format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        |text| format!("  {}", text.replace('\n', " \n  ")).into_bytes(),
+        |text| [b"friendlyName: caf\xe9\n", text.as_bytes()].concat(),
+        |text| text.trim_end().into(),
+    ];
+    for (number, form) in forms.into_iter().enumerate() {
+        std::fs::write(&cert, form(&texts[0]).repeat(2)).unwrap();
+        std::fs::write(&key, form(&texts[1])).unwrap();
+        assert_eq!(
+            super::certificates("cert", &cert).unwrap(),
+            [expected.0.clone(), expected.0.clone()].concat(),
+            "{number}"
+        );
+        assert_eq!(super::private_key(&key).unwrap(), expected.1, "{number}");
+    }
+}
+
+#[test]
+fn the_error_about_a_damaged_key_has_nothing_of_the_key() {
+    let dir = TempDir::new().unwrap();
+    let (text, path) = (KeyPair::generate().unwrap().serialize_pem(), dir.path().join("key"));
+    for (damaged, why) in [
+        (text.replace('\n', " "), "its line ends are lost"),
+        (text.replace('\n', "\\n"), "its line ends are lost"),
+        (text.replace('\n', ""), "its line ends are lost"),
+        (text.replacen("-----\n", "-----", 1), "a line -----BEGIN does not end"),
+        (text[..100].to_owned(), "a line -----END is missing"),
+        (text.replacen("-----\n", "-----\n!", 1), "the text between"),
+    ] {
+        std::fs::write(&path, damaged).unwrap();
+        for error in [super::private_key(&path).unwrap_err(), super::certificates("cert", &path).unwrap_err()] {
+            assert!(error.why.starts_with(why) && error.why.len() < 160, "{error}");
+        }
+    }
+    let inline = super::private_key(Path::new(&text)).unwrap_err().to_string();
+    assert!(!inline.contains(text.lines().nth(1).unwrap()), "{inline}");
+}
