@@ -24,6 +24,7 @@
 
 mod step_output;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use self::step_output::StepOutput;
@@ -45,6 +46,12 @@ const TWO_STATES: &str = "The earlier backend of this task and the configured on
 
 /// The wait before the first repetition; it grows by the same time up to eight times of it.
 const COLLISION_WAIT: Duration = Duration::from_millis(250);
+
+/// Hides secrets in text for people. A run reads Terraform's output as it is, and hides only in what it gives out.
+pub trait Hide: std::fmt::Debug + Send + Sync {
+    /// The text without secrets.
+    fn hidden(&self, text: &str) -> String;
+}
 
 /// How a step ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -118,6 +125,7 @@ pub struct Run {
     purpose: RunPurpose,
     /// A check for drift also asks what a run would change.
     asks_plan: bool,
+    hide: Option<Arc<dyn Hide>>,
 }
 
 /// Decides the steps before `validate`.
@@ -165,7 +173,19 @@ impl Run {
             collisions: Collisions::default(),
             purpose: RunPurpose::Apply,
             asks_plan: false,
+            hide: None,
         }
+    }
+
+    /// The same, but its errors, warnings and plans have no secrets.
+    #[must_use]
+    pub fn hiding(self, hide: Arc<dyn Hide>) -> Self {
+        Self { hide: Some(hide), ..self }
+    }
+
+    /// Terraform's text as it may be shown.
+    fn shown(&self, text: &str) -> String {
+        self.hide.as_ref().map_or_else(|| text.to_owned(), |hide| hide.hidden(text)).trim().to_owned()
     }
 
     /// The same, but it plans and changes nothing. [`Self::plan`] has the result.
@@ -352,7 +372,7 @@ impl Run {
             StepKind::WorkspaceSelect if ok => self.selected(),
             StepKind::StatePush if ok => Stage::Pushed(None),
             StepKind::StatePush if ended_by_itself && output.has_newer_state() => {
-                Stage::Pushed(Some(tail(output.stderr)))
+                Stage::Pushed(Some(tail(&self.shown(output.stderr))))
             }
             StepKind::Validate if ended_by_itself => self.validated(exit, &output),
             StepKind::PlanRefresh if exit == Exit::Code(2) => Stage::At(StepKind::ShowPlan),
@@ -367,17 +387,17 @@ impl Run {
                 if exit == Exit::Code(2) {
                     let would = printed.lines().find(|line| line.starts_with("Plan: ")).unwrap_or("outputs differ");
                     let outside = self.findings.drift.take().map_or_else(String::new, |text| format!("{text}; "));
-                    self.findings.drift = Some(format!("{outside}a run would change something: {}", would.trim()));
+                    self.findings.drift = Some(format!("{outside}a run would change something: {}", self.shown(would)));
                 }
                 Stage::Over(Ok(()))
             }
             StepKind::Plan if ok => {
-                self.findings.plan = Some(Plan { text: printed.trim().to_owned(), changes: exit == Exit::Code(2) });
+                self.findings.plan = Some(Plan { text: self.shown(&printed), changes: exit == Exit::Code(2) });
                 Stage::Over(Ok(()))
             }
             StepKind::SavePlan if ok => {
                 let changes = exit == Exit::Code(2);
-                self.findings.plan = Some(Plan { text: printed.trim().to_owned(), changes });
+                self.findings.plan = Some(Plan { text: self.shown(&printed), changes });
                 if changes { Stage::At(StepKind::ShowPlan) } else { Stage::Over(Ok(())) }
             }
             StepKind::ShowPlan if ok => Stage::Review,
@@ -394,7 +414,7 @@ impl Run {
                     && output.finds_plan_stale()
                     && !events::applies(output.stdout) =>
             {
-                self.findings.stale = Some(tail(output.stderr));
+                self.findings.stale = Some(tail(&self.shown(output.stderr)));
                 self.purpose = RunPurpose::Review;
                 Stage::At(StepKind::SavePlan)
             }
@@ -405,12 +425,13 @@ impl Run {
     fn validated(&mut self, exit: Exit, output: &StepOutput<'_>) -> Stage {
         match diagnostics::verdict(&self.task, output.stdout) {
             Some(Validation::Valid { warnings }) => {
-                self.findings.warnings.extend(warnings);
+                let shown: Vec<String> = warnings.iter().map(|warning| self.shown(warning)).collect();
+                self.findings.warnings.extend(shown);
                 Stage::Remember
             }
             Some(Validation::Invalid { plain_message: Some(text), .. }) => Stage::Over(Err(text)),
             Some(Validation::Invalid { plain_message: None, text }) => {
-                Stage::Over(Err(format!("error tf-validate for '{}': {}", self.task, tail(&text))))
+                Stage::Over(Err(format!("error tf-validate for '{}': {}", self.task, tail(&self.shown(&text)))))
             }
             None => Stage::Over(Err(self.failure(StepKind::Validate, exit, output))),
         }
@@ -424,7 +445,7 @@ impl Run {
         let text = if output.stderr.trim().is_empty() { output.stdout } else { output.stderr };
         let is_double = kind == StepKind::StatePush && output.has_another_state();
         let advice = if is_double { Some(TWO_STATES) } else { diagnostics::advice(text) };
-        let text = format!("error tf-{} for '{}': {how}\n\n{}", kind.as_str(), self.task, tail(text));
+        let text = format!("error tf-{} for '{}': {how}\n\n{}", kind.as_str(), self.task, tail(&self.shown(text)));
         advice.map_or_else(|| text.trim_end().to_owned(), |advice| format!("{}\n\n{advice}", text.trim_end()))
     }
 }

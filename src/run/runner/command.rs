@@ -61,10 +61,9 @@ impl Runner {
 
 /// Adds the end of the output to an error of a command.
 pub(super) fn with_tail(text: &str, ended: &ProcessResult) -> String {
-    let said = if ended.stderr.trim_ascii().is_empty() { &ended.stdout } else { &ended.stderr };
-    let said = said.trim_ascii();
-    let tail = &said[said.len().saturating_sub(ERROR_TAIL)..];
-    if tail.is_empty() { text.to_owned() } else { format!("{text}: {}", String::from_utf8_lossy(tail)) }
+    let said = ended.said();
+    let tail = &said[said.ceil_char_boundary(said.len().saturating_sub(ERROR_TAIL))..];
+    if tail.is_empty() { text.to_owned() } else { format!("{text}: {tail}") }
 }
 
 fn absolute(path: &Path) -> std::path::PathBuf {

@@ -30,26 +30,30 @@ pub(super) enum OutputKind {
     Data,
 }
 
-/// The result of a child process.
-#[derive(Debug)]
+/// The result of a child process. Its output has secrets: it is for parsers, and [`Self::said`] is for people.
 pub(super) struct ProcessResult {
     pub(super) exit: Exit,
     pub(super) by: Cause,
     pub(super) stdout: Vec<u8>,
     pub(super) stderr: Vec<u8>,
+    mask: Mask,
     /// The kernel killed a process of the run because memory was short.
     pub(super) out_of_memory: bool,
 }
 
 impl ProcessResult {
+    /// Its standard error or, if that is empty, its standard output; without secrets.
+    pub(super) fn said(&self) -> String {
+        let said = if self.stderr.trim_ascii().is_empty() { &self.stdout } else { &self.stderr };
+        String::from_utf8_lossy(&self.mask.hide(said)).trim().to_owned()
+    }
+
     /// The error of a failed process, if the kernel killed a process of the run because of the memory limit.
     fn over_the_limit(&self, limits: Limits) -> Option<String> {
         let killed = self.out_of_memory && self.by == Cause::Itself && self.exit != Exit::Code(0);
         killed.then(|| {
             let limit = limits.memory.map_or_else(String::new, |bytes| format!(" of {} MiB", bytes >> 20));
-            let said = if self.stderr.trim_ascii().is_empty() { &self.stdout } else { &self.stderr };
-            let said = String::from_utf8_lossy(said);
-            let last = said.trim().lines().last().map(|line| format!("; its last line was: {line}"));
+            let last = self.said().lines().last().map(|line| format!("; its last line was: {line}"));
             format!(
                 "out of memory: the kernel killed a process of the run, which needed more than its limit{limit} \
                  (limits.memory){}",
@@ -212,10 +216,10 @@ impl Runner {
                     kept.push(&bytes, lost);
                 }
                 Some(Notice::Exited { exit, by, out_of_memory, .. }) => {
-                    let (stdout, stderr) = (stdout.hidden(mask), stderr.hidden(mask));
+                    let (stdout, stderr) = (stdout.printed(mask).to_vec(), stderr.printed(mask).to_vec());
                     return match cut_short.filter(|_| by != Cause::Itself) {
                         Some(stopped) => Err(stopped),
-                        None => Ok(ProcessResult { exit, by, stdout, stderr, out_of_memory }),
+                        None => Ok(ProcessResult { exit, by, stdout, stderr, mask: mask.clone(), out_of_memory }),
                     };
                 }
                 Some(_) => {}

@@ -1,10 +1,13 @@
 //! Removes secrets from the output of programs before it is stored or shown.
+//!
+//! Output is parsed first and masked afterwards: a secret can be any text, also `true` or a word of Terraform's messages.
 
 use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
-use regex::bytes::{NoExpand, Regex, RegexBuilder};
+use aho_corasick::{AhoCorasick, AhoCorasickKind, Input, MatchKind};
+use serde_json::Value;
 
 use crate::task::spec::HIDDEN;
 
@@ -12,16 +15,14 @@ use crate::task::spec::HIDDEN;
 pub(super) const LENGTH_MIN: usize = 4;
 /// Lines of a value with several lines are also hidden separately if they have at least this length.
 const LINE_MIN: usize = 12;
-/// Limit of the size of the pattern: some thousand secrets.
-const PATTERN_MAX: usize = 16 << 20;
 
 /// The texts to hide. The default hides nothing.
 #[derive(Clone, Default)]
 pub(super) struct Mask(Option<Arc<Hidden>>);
 
-/// The search pattern and its texts.
+/// The texts to hide and the automaton that finds them.
 struct Hidden {
-    regex: Regex,
+    search: AhoCorasick,
     /// The texts to hide, sorted.
     forms: Vec<String>,
     /// The length of the longest text in bytes.
@@ -39,24 +40,31 @@ impl Mask {
     /// Creates it for these values and their usual encodings.
     pub(super) fn of(secrets: &[String]) -> Result<Self, String> {
         let mut forms: Vec<String> = secrets.iter().flat_map(|secret| forms(secret)).collect();
-        forms.sort_by(|a, b| b.len().cmp(&a.len()).then_with(|| a.cmp(b)));
+        forms.sort();
         forms.dedup();
         if forms.is_empty() {
             return Ok(Self(None));
         }
-        let pattern = forms.iter().map(|form| regex::escape(form)).collect::<Vec<_>>().join("|");
-        let built = RegexBuilder::new(&pattern).unicode(false).size_limit(PATTERN_MAX).build();
-        let regex = built.map_err(|_| "its secrets are too large to be looked for in outputs".to_owned())?;
-        let longest = forms.first().map_or(0, String::len);
-        forms.sort();
-        Ok(Self(Some(Arc::new(Hidden { regex, forms, longest }))))
+        // A DFA would need a kilobyte for each byte of a key.
+        let kind = Some(AhoCorasickKind::ContiguousNFA);
+        let built = AhoCorasick::builder().match_kind(MatchKind::LeftmostLongest).kind(kind).build(&forms);
+        let search = built.map_err(|_| "its secrets are too large to be looked for in outputs".to_owned())?;
+        let longest = search.max_pattern_len();
+        Ok(Self(Some(Arc::new(Hidden { search, forms, longest }))))
     }
 
     /// Replaces the secrets in these bytes.
     pub(super) fn hide<'a>(&self, bytes: &'a [u8]) -> Cow<'a, [u8]> {
         match &self.0 {
-            Some(hidden) => hidden.regex.replace_all(bytes, NoExpand(HIDDEN.as_bytes())),
-            None => Cow::Borrowed(bytes),
+            Some(hidden) if hidden.search.is_match(bytes) => {
+                let mut shown = Vec::with_capacity(bytes.len());
+                hidden.search.replace_all_with_bytes(bytes, &mut shown, |_, _, shown| {
+                    shown.extend_from_slice(HIDDEN.as_bytes());
+                    true
+                });
+                Cow::Owned(shown)
+            }
+            Some(_) | None => Cow::Borrowed(bytes),
         }
     }
 
@@ -67,7 +75,7 @@ impl Mask {
         let (mut shown, mut from) = (Vec::with_capacity(bytes.len()), 0);
         loop {
             let until = hidden.begins(bytes, from);
-            match hidden.regex.find_at(bytes, from) {
+            match hidden.search.find(Input::new(bytes.as_slice()).range(from..)) {
                 Some(found) if found.start() < until => {
                     shown.extend_from_slice(&bytes[from..found.start()]);
                     shown.extend_from_slice(HIDDEN.as_bytes());
@@ -82,20 +90,47 @@ impl Mask {
         }
     }
 
-    /// Like [`Self::hide`], for bytes whose beginning is missing. They may begin with the end of a secret, so the
-    /// longest possible end is removed.
-    pub(super) fn hide_after_cut<'a>(&self, bytes: &'a [u8]) -> Cow<'a, [u8]> {
-        let Some(hidden) = &self.0 else { return Cow::Borrowed(bytes) };
+    /// Bytes whose beginning is missing may begin with the end of a secret. This removes the longest possible end.
+    pub(super) fn after_cut<'a>(&self, bytes: &'a [u8]) -> &'a [u8] {
+        let Some(hidden) = &self.0 else { return bytes };
         let most = hidden.longest.saturating_sub(1).min(bytes.len());
         // A secret that begins in the removed part is removed completely.
-        let found = hidden.regex.find_iter(bytes).take_while(|found| found.start() < most);
+        let found = hidden.search.find_iter(bytes).take_while(|found| found.start() < most);
         let from = found.map(|found| found.end()).max().unwrap_or(0).max(most);
-        self.hide(&bytes[from..])
+        &bytes[from..]
     }
 
     /// Like [`Self::hide`], for text.
     pub(super) fn hide_text(&self, text: &str) -> String {
         String::from_utf8_lossy(&self.hide(text.as_bytes())).into_owned()
+    }
+
+    /// Hides the secrets in the changes of a plan. The result is JSON with Terraform's keys and actions.
+    pub(super) fn hide_changes(&self, changes: &Value) -> Value {
+        self.hide_json(changes, false)
+    }
+
+    /// `is_data`: the value is that of a resource, so its keys and numbers come from the module too.
+    fn hide_json(&self, value: &Value, is_data: bool) -> Value {
+        let field = |(key, value): (&String, &Value)| match key.as_str() {
+            _ if is_data => (self.hide_text(key), self.hide_json(value, true)),
+            "before" | "after" | "after_unknown" | "index" => (key.clone(), self.hide_json(value, true)),
+            "actions" if value.is_array() => (key.clone(), value.clone()),
+            _ => (key.clone(), self.hide_json(value, false)),
+        };
+        match value {
+            Value::String(text) => self.hide_text(text).into(),
+            Value::Number(number) if matches!(self.hide(number.to_string().as_bytes()), Cow::Owned(_)) => HIDDEN.into(),
+            Value::Array(items) => items.iter().map(|item| self.hide_json(item, is_data)).collect(),
+            Value::Object(fields) => Value::Object(fields.iter().map(field).collect()),
+            Value::Null | Value::Bool(_) | Value::Number(_) => value.clone(),
+        }
+    }
+}
+
+impl crate::terraform::run::Hide for Mask {
+    fn hidden(&self, text: &str) -> String {
+        self.hide_text(text)
     }
 }
 
@@ -124,13 +159,17 @@ fn forms(secret: &str) -> Vec<String> {
     found.push(secret.to_owned());
     found.push(secret.trim().to_owned());
     let json = serde_json::to_string(secret).unwrap_or_default();
-    let json = json.trim_matches('"').to_owned();
+    let json = unquoted(&json).to_owned();
     found.push(json.replace('<', "\\u003c").replace('>', "\\u003e").replace('&', "\\u0026"));
     found.push(json);
     let hcl = crate::terraform::hcl::quoted(secret);
-    found.push(hcl.trim_matches('"').to_owned());
+    found.push(unquoted(&hcl).to_owned());
     found.retain(|form| form.len() >= LENGTH_MIN);
     found
+}
+
+fn unquoted(text: &str) -> &str {
+    text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(text)
 }
 
 #[cfg(test)]
@@ -185,13 +224,29 @@ mod tests {
         let said =
             "first line\nab\nlast linehunter2 first line\nab\nlast line, and more than long enough; hunter2 it is";
         for cut in 0..said.len() {
-            let shown = String::from_utf8(mask.hide_after_cut(&said.as_bytes()[cut..]).into_owned()).unwrap();
+            let shown = String::from_utf8(mask.hide(mask.after_cut(&said.as_bytes()[cut..])).into_owned()).unwrap();
             let whole = mask.hide_text(said);
             assert!(whole.ends_with(&shown), "{cut}: {shown}");
         }
-        let shown = mask.hide_after_cut(&said.as_bytes()[25..]).into_owned();
+        let shown = mask.hide(mask.after_cut(&said.as_bytes()[25..])).into_owned();
         assert_eq!(shown, b", and more than long enough; (sensitive value) it is");
-        assert_eq!(*Mask::default().hide_after_cut(b"x"), *b"x");
+        assert_eq!(Mask::default().after_cut(b"x"), b"x");
+    }
+
+    #[test]
+    fn the_changes_of_a_plan_stay_json() {
+        let mask = Mask::of(&["true", "create", "after", "8080", "hunter2"].map(str::to_owned)).unwrap();
+        let change = |after: Value| serde_json::json!({"change": {"actions": ["create"], "after": after}});
+        let plan = change(serde_json::json!({"on": true, "port": 8080, "n": 1, "hunter2": ["pw=hunter2"]}));
+        let shown = change(serde_json::json!({"on": true, "port": HIDDEN, "n": 1, HIDDEN: [format!("pw={HIDDEN}")]}));
+        assert_eq!(mask.hide_changes(&plan), shown);
+    }
+
+    #[test]
+    fn secrets_of_any_alphabet_and_number_are_found() {
+        check(&["pässwörd€"], "a pässwörd€", "a (sensitive value)");
+        let many: Vec<String> = (0..2_000).map(|n| format!("secret-{n}-end")).collect();
+        assert_eq!(Mask::of(&many).unwrap().hide_text("a secret-1999-end"), "a (sensitive value)");
     }
 
     #[test]

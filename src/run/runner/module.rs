@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 
 use quorate_proto::codec;
 use tracing::{debug, warn};
@@ -166,6 +167,7 @@ impl Runner {
         let PreparedWorkspace { state, binary, env, handlers, is_initialised, .. } = ready;
         let dir = &start.spec.working_dir;
         let mut steps = terraform::Run::new(binary.clone(), &start.task, !is_initialised || migration.init_needed);
+        steps = steps.hiding(Arc::new(self.mask(start.run)));
         if migration.is_pushed {
             steps = steps.with_earlier_state();
         }

@@ -28,10 +28,9 @@ impl OutputTail {
         }
     }
 
-    /// The output without secrets, including parts of secrets.
-    pub(super) fn hidden(&self, mask: &Mask) -> Vec<u8> {
-        let shown = if self.cut { mask.hide_after_cut(&self.bytes) } else { mask.hide(&self.bytes) };
-        shown.into_owned()
+    /// The output as it was printed. It has whole secrets, which the mask finds, but no part of one.
+    pub(super) fn printed(&self, mask: &Mask) -> &[u8] {
+        if self.cut { mask.after_cut(&self.bytes) } else { &self.bytes }
     }
 }
 
@@ -42,20 +41,21 @@ mod tests {
     #[test]
     fn a_secret_is_not_shown_when_the_output_is_cut_in_it() {
         let mask = Mask::of(&["hunter2".to_owned()]).unwrap();
+        let shown = |kept: &OutputTail| mask.hide(kept.printed(&mask)).into_owned();
         let mut kept = OutputTail::default();
         kept.push(b"pw=hunter2", 0);
-        assert_eq!(kept.hidden(&mask), b"pw=(sensitive value)");
+        assert_eq!(shown(&kept), b"pw=(sensitive value)");
         // The last two bytes of the secret stay in the buffer. Six bytes are removed, because a cut secret can have so
         // many.
         kept.push(&vec![b'x'; OUTPUT_MAX - 2], 0);
-        let hidden = kept.hidden(&mask);
+        let hidden = shown(&kept);
         assert!(hidden.iter().all(|byte| *byte == b'x') && hidden.len() == OUTPUT_MAX - 6, "{}", hidden.len());
 
         let mut kept = OutputTail::default();
         kept.push(b"pw=hun", 0);
         kept.push(b"er2, and hunter2", 1);
-        assert_eq!(kept.hidden(&mask), b"nd (sensitive value)");
+        assert_eq!(shown(&kept), b"nd (sensitive value)");
         kept.push(b"", 1);
-        assert!(kept.hidden(&mask).is_empty());
+        assert!(shown(&kept).is_empty());
     }
 }

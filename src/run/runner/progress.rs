@@ -128,9 +128,9 @@ impl<'a> Listener<'a> {
         for line in lines {
             moved |= is_events && self.changes.handle_line(&line);
             if self.log {
-                let line = self.mask.hide(&line);
                 let line = String::from_utf8_lossy(&line);
                 let text = if is_events { events::message(&line) } else { line };
+                let text = self.mask.hide_text(&text);
                 let text = text.trim_end();
                 if !text.is_empty() {
                     info!(task = self.task, step = self.step.as_str(), "{text}");

@@ -17,18 +17,16 @@ pub(super) struct Recorder {
     mask: Mask,
     /// Whether standard output has events: one JSON object in each line.
     events: bool,
-    /// For standard output and standard error: bytes that may be the beginning of a secret, then bytes of an incomplete
-    /// character.
+    /// For standard output and standard error: an incomplete event or bytes that may be the beginning of a secret, then
+    /// bytes of an incomplete character.
     streams: [(Vec<u8>, Vec<u8>); 2],
     /// Whether output was lost. The next output may then begin with the end of a secret.
     cut: [bool; 2],
-    /// An incomplete line with an event.
-    line: String,
 }
 
 impl Recorder {
     pub(super) fn new(live: Option<Arc<Live>>, mask: Mask, events: bool) -> Self {
-        Self { live, mask, events, streams: Default::default(), cut: [false; 2], line: String::new() }
+        Self { live, mask, events, streams: Default::default(), cut: [false; 2] }
     }
 
     /// Writes output. `lost` bytes before it are missing.
@@ -39,9 +37,6 @@ impl Recorder {
         if lost > 0 {
             self.streams[number] = Default::default();
             self.cut[number] = true;
-            if stream == Stream::Stdout {
-                self.line.clear();
-            }
             live.note(&format!("{lost} bytes of output are missing here: the output came too fast"));
         }
         if self.cut[number] {
@@ -49,48 +44,51 @@ impl Recorder {
             bytes = bytes.get(end + 1..).unwrap_or_default();
             self.cut[number] = false;
         }
-        let (raw, characters) = &mut self.streams[number];
-        raw.extend_from_slice(bytes);
-        characters.extend(self.mask.take(raw));
-        let text = text(characters);
-        self.record(&live, stream, &text);
+        if self.events && stream == Stream::Stdout {
+            self.handle_events(&live, bytes);
+        } else {
+            self.streams[number].0.extend_from_slice(bytes);
+            self.record_text(&live, number);
+        }
     }
 
     /// The process has ended, so the rest of the output is written.
     pub(super) fn end(mut self) {
         let Some(live) = self.live.clone() else { return };
-        for stream in [Stream::Stdout, Stream::Stderr] {
-            let (raw, mut characters) = std::mem::take(&mut self.streams[usize::from(stream == Stream::Stderr)]);
-            characters.extend_from_slice(&self.mask.hide(&raw));
-            let text = String::from_utf8_lossy(&characters).into_owned();
-            self.record(&live, stream, &text);
+        if self.events && !self.streams[0].0.is_empty() {
+            self.record_event(&live);
         }
-        if !self.line.is_empty() {
-            let line = std::mem::take(&mut self.line);
-            self.record_event(&live, &line);
+        for (raw, mut characters) in std::mem::take(&mut self.streams) {
+            characters.extend_from_slice(&self.mask.hide(&raw));
+            live.push(&String::from_utf8_lossy(&characters));
         }
     }
 
-    fn record(&mut self, live: &Live, stream: Stream, text: &str) {
-        if !self.events || stream == Stream::Stderr {
-            live.push(text);
-            return;
-        }
-        for part in text.split_inclusive('\n') {
-            self.line.push_str(part);
-            if part.ends_with('\n') || self.line.len() > LINE_MAX {
-                let line = std::mem::take(&mut self.line);
-                self.record_event(live, &line);
+    fn handle_events(&mut self, live: &Live, bytes: &[u8]) {
+        for part in bytes.split_inclusive(|byte| *byte == b'\n') {
+            self.streams[0].0.extend_from_slice(part);
+            if part.ends_with(b"\n") {
+                self.record_event(live);
+            } else if self.streams[0].0.len() > LINE_MAX {
+                self.record_text(live, 0);
             }
         }
     }
 
-    fn record_event(&self, live: &Live, line: &str) {
-        let said = events::text(line.trim_end());
-        // JSON may encode a secret in another way than the mask expects, so the decoded text is checked too.
-        let mut said = self.mask.hide_text(said.trim_end());
-        said.push('\n');
-        live.push(&said);
+    /// Writes what can be shown of a stream now.
+    fn record_text(&mut self, live: &Live, number: usize) {
+        let (raw, characters) = &mut self.streams[number];
+        characters.extend(self.mask.take(raw));
+        live.push(&text(characters));
+    }
+
+    /// Writes the line of standard output as a sentence.
+    fn record_event(&mut self, live: &Live) {
+        let (raw, mut line) = std::mem::take(&mut self.streams[0]);
+        line.extend(raw);
+        let line = String::from_utf8_lossy(&line);
+        let said = self.mask.hide_text(&events::text(line.trim_end()));
+        live.push(&format!("{}\n", said.trim_end()));
     }
 }
 
@@ -172,5 +170,22 @@ mod tests {
             ],
         );
         assert_eq!(text, "a: Creating...\npw (sensitive value)\nno event (sensitive value)\nlast\n");
+    }
+
+    #[test]
+    fn a_secret_that_is_a_word_of_json_leaves_events_readable() {
+        let live = Arc::new(Live::new("web".to_owned(), RunId(uuid::Uuid::nil()), 1 << 20));
+        let mask = Mask::of(&["true".to_owned(), "message".to_owned()]).unwrap();
+        let mut recorder = Recorder::new(Some(live.clone()), mask, true);
+        recorder.handle(Stream::Stdout, b"{\"@message\":\"it is true\",\"sensitive\":true}\n", 0);
+        recorder.end();
+        assert_eq!(live.read(0, 1 << 20).unwrap().0.text, "it is (sensitive value)\n");
+    }
+
+    #[test]
+    fn a_secret_is_hidden_where_a_long_line_is_cut() {
+        let long = [vec![b'x'; LINE_MAX], b"hun".to_vec()].concat();
+        let text = recorded(true, &[(Stream::Stdout, &long), (Stream::Stdout, b"ter2!\n")]);
+        assert_eq!(text.trim_start_matches('x'), "(sensitive value)!\n");
     }
 }

@@ -119,8 +119,7 @@ impl Runner {
             self.note(start, &format!("the plan ({summary}) is applied"));
             return Ok(ReviewDecision::Apply);
         }
-        let mask = self.mask(start.run);
-        let mut changes = mask.hide_text(&shown.changes.to_string());
+        let mut changes = self.mask(start.run).hide_changes(&shown.changes).to_string();
         if changes.len() > CHANGES_MAX {
             let why = format!("{} MiB of changes are left out: read the text of the plan", changes.len() >> 20);
             let hash = blake3::hash(changes.as_bytes()).to_hex();

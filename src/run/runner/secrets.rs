@@ -13,6 +13,7 @@ use super::run_user::RunUser;
 use super::stopped::Stopped;
 use crate::guardian::{Bounds, Launch, run_env};
 use crate::run::{RunValues, Secrets};
+use crate::secret::is_secret_name;
 use crate::source::vault::Lease;
 use crate::task::spec::{Inherit, Limits, RunEnv, TaskSpec, TerraformWork, Work};
 use crate::task::{RunId, Start};
@@ -183,6 +184,7 @@ impl Runner {
         for provider in texts.settings.providers.iter_mut().filter(|provider| providers.contains(&provider.name)) {
             provider.by_env = true;
         }
+        secrets.extend(named_secrets(&texts.settings, &texts.set));
         let mask =
             Mask::of(&secrets).map_err(|why| Stopped::Failed(format!("task {:?} cannot run: {why}", start.task)))?;
         let secrets = Arc::new(RunSecrets {
@@ -248,4 +250,23 @@ pub(super) fn unfilled(spec: &TaskSpec, settings: &terraform::Settings) -> (Task
         }
     }
     (spec, texts.settings)
+}
+
+/// The values that are written in the configuration under a name such as `password` or `AWS_SECRET_ACCESS_KEY`.
+fn named_secrets(settings: &terraform::Settings, set: &BTreeMap<String, String>) -> Vec<String> {
+    let variables = settings.providers.iter().flat_map(|provider| &provider.task_env).chain(set);
+    let mut found: Vec<String> =
+        variables.filter(|(name, _)| is_secret_name(name)).map(|(_, text)| text.clone()).collect();
+    let blocks =
+        settings.providers.iter().map(|provider| &provider.args).chain(settings.backend.iter().map(|it| &it.body));
+    let mut open: Vec<(&String, &serde_json::Value)> = blocks.flatten().collect();
+    while let Some((name, value)) = open.pop() {
+        match value {
+            serde_json::Value::String(text) if is_secret_name(name) => found.push(text.clone()),
+            serde_json::Value::Array(items) => open.extend(items.iter().map(|item| (name, item))),
+            serde_json::Value::Object(fields) => open.extend(fields),
+            _ => {}
+        }
+    }
+    found
 }
