@@ -27,6 +27,7 @@ mod object_context;
 mod overrides;
 mod raw;
 mod read;
+mod redact;
 mod repeated;
 mod resolve;
 mod settings;

@@ -12,6 +12,8 @@ mod files;
 mod merge;
 #[path = "config/moving.rs"]
 mod moving;
+#[path = "config/paths.rs"]
+mod paths;
 #[path = "config/syntax.rs"]
 mod syntax;
 

@@ -7,6 +7,7 @@ use serde::Serialize;
 pub use self::summary::{ClusterSummary, Summary, TaskSummary};
 use super::diagnostic::{Diagnostic, Report};
 use super::settings::Settings;
+use crate::plain_text;
 
 /// The outcome of a check, for people with [`Check::render`] and for machines with serde.
 #[derive(Debug, Clone, Serialize)]
@@ -119,10 +120,12 @@ impl Check {
         let plural = |n: usize, word: &str| format!("{n} {word}{}", if n == 1 { "" } else { "s" });
         match &self.summary {
             Some(summary) => {
+                let mut text = String::new();
                 // Writing into a string does not fail.
-                summary.write(&mut out).unwrap_or_default();
+                summary.write(&mut text).unwrap_or_default();
+                out += &plain_text::lines(&text);
                 if let Some(program) = &self.terraform {
-                    out = out + "driver   " + &program.said + "\n";
+                    out = out + "driver   " + &plain_text::lines(&program.said) + "\n";
                 }
                 let on_machine = self.machine.iter().filter(|finding| finding.severity == "warning").count();
                 let odd = match (count("warning") + on_machine, count("note")) {
@@ -162,7 +165,7 @@ fn list(out: &mut String, title: &str, unplaced: &str, findings: Vec<&Finding>, 
             _ if unplaced.is_empty() => finding.severity.to_owned(),
             _ => unplaced.to_owned(),
         };
-        *out = format!("{out}  {place}\n");
+        *out = format!("{out}  {}\n", plain_text::line(&place));
         *out += &wrapped(&finding.message, "      ", width);
         if let Some(help) = &finding.help {
             *out += &wrapped(&format!("-> {help}"), "      ", width);
@@ -175,7 +178,7 @@ fn list(out: &mut String, title: &str, unplaced: &str, findings: Vec<&Finding>, 
 fn wrapped(text: &str, indent: &str, width: usize) -> String {
     let mut out = String::new();
     let mut column = 0;
-    for word in text.split_whitespace() {
+    for word in plain_text::lines(text).split_whitespace() {
         let length = word.chars().count();
         if column > 0 && column + 1 + length > width {
             out.push('\n');

@@ -1,11 +1,27 @@
 //! Diagnostics: what is wrong in a configuration, where, and how to fix it; rendered for terminals.
 
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::fmt;
+use std::sync::Arc;
 
-use miette::{GraphicalReportHandler, GraphicalTheme, LabeledSpan, NamedSource, SourceCode};
+use miette::{
+    GraphicalReportHandler, GraphicalTheme, LabeledSpan, MietteError, NamedSource, SourceCode, SourceSpan, SpanContents,
+};
 
-use super::span::Span;
+use super::span::{SourceFile, Span};
+use crate::plain_text;
+
+/// Errors that are reported at once. A file with more is probably the wrong file.
+const ERRORS_MAX: usize = 100;
+/// Warnings and notes that are reported at once.
+const WARNINGS_MAX: usize = 1_000;
+/// Longest message, help or label, in bytes. They quote values, which have any length.
+const TEXT_MAX: usize = 2_000;
+/// Most text that is shown around one place, in bytes. A generated file can be a single line.
+const EXCERPT_MAX: usize = 2_000;
+/// A shorter secret is not looked for in messages, because it may be one of their words.
+const QUOTED_SECRET_MIN: usize = 7;
 
 /// The severity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -93,6 +109,24 @@ impl Diagnostic {
         })
     }
 
+    /// Makes its texts fit to be shown: without the secrets that it points to, without control characters, and short.
+    fn clean(&mut self) {
+        let places: Vec<Span> = self.labels.iter().map(|(span, _)| span.clone()).collect();
+        let secrets = places.iter().filter_map(Span::hidden_text).filter(|secret| secret.len() >= QUOTED_SECRET_MIN);
+        let labels = self.labels.iter_mut().map(|(_, label)| label);
+        for text in labels.chain(&mut self.help).chain([&mut self.message]) {
+            for secret in secrets.clone() {
+                *text = text.replace(secret, "***");
+            }
+            if text.len() > TEXT_MAX {
+                let (head, tail) =
+                    (text.floor_char_boundary(TEXT_MAX / 2), text.ceil_char_boundary(text.len() - TEXT_MAX / 2));
+                text.replace_range(head..tail, "…");
+            }
+            *text = plain_text::lines(text).into_owned();
+        }
+    }
+
     /// Position for sorting: file, then byte.
     fn order(&self) -> (Severity, Option<(&str, usize)>) {
         (self.severity, self.labels.first().map(|(span, _)| (span.file.name.as_str(), span.range.start)))
@@ -115,7 +149,7 @@ impl fmt::Display for Diagnostic {
     /// One line: place, severity, message.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some((file, line, column)) = self.place() {
-            write!(f, "{file}:{line}:{column}: ")?;
+            write!(f, "{}:{line}:{column}: ", plain_text::line(file))?;
         }
         write!(f, "{}: {}", self.severity.as_str(), self.message)
     }
@@ -127,9 +161,30 @@ struct MietteDiagnostic {
     message: String,
     severity: miette::Severity,
     help: Option<String>,
-    source: Option<NamedSource<String>>,
+    source: Option<NamedSource<ShownText>>,
     labels: Vec<LabeledSpan>,
     related: Vec<MietteDiagnostic>,
+}
+
+/// The text of a file as it may be shown.
+#[derive(Debug)]
+struct ShownText(Arc<SourceFile>);
+
+impl ShownText {
+    fn named(file: &Arc<SourceFile>) -> NamedSource<Self> {
+        NamedSource::new(plain_text::line(&file.name), Self(Arc::clone(file)))
+    }
+}
+
+impl SourceCode for ShownText {
+    fn read_span<'a>(
+        &'a self,
+        span: &SourceSpan,
+        lines_before: usize,
+        lines_after: usize,
+    ) -> Result<Box<dyn SpanContents<'a> + 'a>, MietteError> {
+        self.0.shown.read_span(span, lines_before, lines_after)
+    }
 }
 
 impl MietteDiagnostic {
@@ -139,25 +194,29 @@ impl MietteDiagnostic {
             Severity::Warning => miette::Severity::Warning,
             Severity::Note => miette::Severity::Advice,
         };
-        let first = diagnostic.labels.first().map(|(span, _)| span.file.clone());
-        let (here, elsewhere): (Vec<_>, Vec<_>) =
-            diagnostic.labels.iter().partition(|(span, _)| Some(&span.file) == first.as_ref());
+        let (shown, named): (Vec<_>, Vec<_>) =
+            diagnostic.labels.iter().partition(|(span, _)| span.excerpt_length() <= EXCERPT_MAX);
+        let mut message = vec![diagnostic.message.clone()];
+        message.extend(named.iter().map(|(span, label)| plain_text::line(&format!("{span:?}: {label}")).into_owned()));
+        let first = shown.first().map(|(span, _)| span.file.clone());
+        let (here, elsewhere): (Vec<&(Span, String)>, Vec<_>) =
+            shown.into_iter().partition(|(span, _)| Some(&span.file) == first.as_ref());
         let related = elsewhere
             .into_iter()
             .map(|(span, label)| Self {
                 message: label.clone(),
                 severity: miette::Severity::Advice,
                 help: None,
-                source: Some(NamedSource::new(&span.file.name, span.file.shown.clone())),
+                source: Some(ShownText::named(&span.file)),
                 labels: vec![labelled(span, None)],
                 related: Vec::new(),
             })
             .collect();
         Self {
-            message: diagnostic.message.clone(),
+            message: message.join("\n"),
             severity,
             help: diagnostic.help.clone(),
-            source: first.map(|file| NamedSource::new(&file.name, file.shown.clone())),
+            source: first.as_ref().map(ShownText::named),
             labels: here.into_iter().map(|(span, label)| labelled(span, Some(label))).collect(),
             related,
         }
@@ -205,23 +264,51 @@ impl miette::Diagnostic for MietteDiagnostic {
 #[derive(Debug, Default)]
 pub(super) struct Problems {
     found: Vec<Diagnostic>,
+    /// The indexes in `found`, by the offset of their first place.
+    by_place: BTreeMap<Option<usize>, Vec<usize>>,
+    errors: usize,
+    /// Warnings and notes beyond the limit.
+    left_out: usize,
 }
 
 impl Problems {
-    pub(super) fn add(&mut self, diagnostic: Diagnostic) {
+    pub(super) fn add(&mut self, mut diagnostic: Diagnostic) {
+        let is_error = diagnostic.severity == Severity::Error;
+        if is_error && self.is_full() {
+            return;
+        }
+        if !is_error && self.found.len() - self.errors >= WARNINGS_MAX {
+            self.left_out += 1;
+            return;
+        }
+        diagnostic.clean();
         // Two rules may report the same mistake with the same message.
-        if !self.found.contains(&diagnostic) {
+        let near = self.by_place.entry(diagnostic.labels.first().map(|(span, _)| span.range.start)).or_default();
+        if !near.iter().any(|index| self.found[*index] == diagnostic) {
+            near.push(self.found.len());
             self.found.push(diagnostic);
+            self.errors += usize::from(is_error);
         }
     }
 
     pub(super) fn any_error(&self) -> bool {
-        self.found.iter().any(|diagnostic| diagnostic.severity == Severity::Error)
+        self.errors > 0
+    }
+
+    /// Whether further errors are left out.
+    pub(super) fn is_full(&self) -> bool {
+        self.errors >= ERRORS_MAX
     }
 
     /// Everything found; errors first, then by place.
     pub(super) fn into_sorted(mut self) -> Vec<Diagnostic> {
         self.found.sort_by(|a, b| a.order().cmp(&b.order()));
+        if self.is_full() {
+            self.found.push(Diagnostic::note(format!("only the first {ERRORS_MAX} errors are reported")));
+        }
+        if self.left_out > 0 {
+            self.found.push(Diagnostic::note(format!("{} more warnings and notes are left out", self.left_out)));
+        }
         self.found
     }
 }

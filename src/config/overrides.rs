@@ -5,7 +5,7 @@
 
 use super::diagnostic::Problems;
 use super::raw::RawRoot;
-use super::span::{Format, SourceFile, Span};
+use super::span::{SourceFile, Span};
 use super::tree::{Entry, Kind, Object, Value};
 
 /// The flags as given; `None` and empty mean not given. Each has priority over all files.
@@ -102,7 +102,7 @@ impl Line {
     }
 
     fn tree(self) -> Object {
-        let file = SourceFile::new("command line", self.text, Format::Plain);
+        let file = SourceFile::command_line(self.text);
         let span = |(start, end): (usize, usize)| Span::new(&file, start..end);
         let text = |at: (usize, usize)| file.text.get(at.0..at.1).unwrap_or_default().to_owned();
         let (mut root, mut gossip) = (Object::default(), Object::default());

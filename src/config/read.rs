@@ -167,7 +167,7 @@ pub(super) fn field<T: Read>(
 /// Refuses keys that are not known.
 pub(super) fn known(object: &Object, keys: &[&str], path: &str, problems: &mut Problems) {
     for entry in &object.entries {
-        if !keys.iter().any(|key| key.eq_ignore_ascii_case(&entry.key)) {
+        if !problems.is_full() && !keys.iter().any(|key| key.eq_ignore_ascii_case(&entry.key)) {
             problems.add(unknown(entry, keys, path));
         }
     }
@@ -194,6 +194,7 @@ pub(super) fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
     let word = word.to_ascii_lowercase().replace('-', "_");
     known
         .iter()
+        .filter(|name| name.len().abs_diff(word.chars().count()) <= name.len().max(3) / 3)
         .map(|name| (strsim::damerau_levenshtein(&word, &name.replace('-', "_")), *name))
         .filter(|(distance, name)| *distance <= (name.len().max(3)) / 3)
         .min()
@@ -202,7 +203,10 @@ pub(super) fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
 
 /// Declares raw blocks: every field is optional, every value has its position, and unknown keys are refused.
 macro_rules! raw {
-    ($($(#[$meta:meta])* $name:ident { $($field:ident: $ty:ty = $key:literal),* $(,)? })*) => {$(
+    ($($(#[$meta:meta])* $name:ident { $($field:ident: $ty:ty = $key:literal),* $(,)? })*) => {
+        /// The keys of all these blocks.
+        pub(in crate::config) const KEYS: &[&str] = &[$($($key,)*)*];
+        $(
         $(#[$meta])*
         #[derive(Debug, Clone, Default, PartialEq)]
         pub(in crate::config) struct $name {

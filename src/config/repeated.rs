@@ -2,6 +2,8 @@
 //!
 //! Blocks of HCL can be repeated. In JSON a repeated key always replaces the earlier one.
 
+use std::collections::BTreeMap;
+
 use super::diagnostic::{Diagnostic, Problems};
 use super::span::Format;
 use super::tree::{Entry, Kind, Object, Value};
@@ -9,19 +11,20 @@ use super::tree::{Entry, Kind, Object, Value};
 /// Keeps only the last entry of each repeated key.
 pub(super) fn settle(object: &mut Object, problems: &mut Problems) {
     let all = std::mem::take(&mut object.entries);
-    let mut counts = |i: usize, entry: &Entry| {
-        let later = all.iter().skip(i + 1).rfind(|later| later.key == entry.key && replaces(later, entry));
-        match later {
-            None => true,
-            Some(later) => {
-                let message = format!("`{}` is given twice: the last one counts", entry.key);
-                let warning = Diagnostic::weak(message).at(&later.key_span, "this one counts");
-                problems.add(warning.at(&entry.key_span, "this one does not").help("remove one of the two"));
-                false
-            }
-        }
+    let mut last: BTreeMap<&str, usize> = BTreeMap::new();
+    for (index, entry) in all.iter().enumerate().filter(|(_, entry)| is_single(entry)) {
+        last.insert(&entry.key, index);
+    }
+    let mut counts = |index: usize, entry: &Entry| {
+        let Some(later) = last.get(entry.key.as_str()).filter(|last| **last > index && is_single(entry)) else {
+            return true;
+        };
+        let message = format!("`{}` is given twice: the last one counts", entry.key);
+        let warning = Diagnostic::weak(message).at(&all[*later].key_span, "this one counts");
+        problems.add(warning.at(&entry.key_span, "this one does not").help("remove one of the two"));
+        false
     };
-    let kept: Vec<bool> = all.iter().enumerate().map(|(i, entry)| counts(i, entry)).collect();
+    let kept: Vec<bool> = all.iter().enumerate().map(|(index, entry)| counts(index, entry)).collect();
     object.entries = all.into_iter().zip(kept).filter_map(|(entry, kept)| kept.then_some(entry)).collect();
     for entry in &mut object.entries {
         within(&mut entry.value, problems);
@@ -36,7 +39,7 @@ fn within(value: &mut Value, problems: &mut Problems) {
     }
 }
 
-fn replaces(later: &Entry, entry: &Entry) -> bool {
-    let is_block = |entry: &Entry| matches!(entry.value.kind, Kind::Object(_));
-    entry.key_span.file.format == Format::Json || !is_block(later) && !is_block(entry)
+/// Whether the entry replaces an earlier one of its key, and is replaced by a later one.
+fn is_single(entry: &Entry) -> bool {
+    entry.key_span.file.format == Format::Json || !matches!(entry.value.kind, Kind::Object(_))
 }

@@ -19,6 +19,7 @@ mod http_addr;
 mod ineffective;
 mod limits;
 mod notify;
+mod paths;
 mod policy;
 mod provider;
 mod query;
@@ -51,6 +52,7 @@ use super::settings::{ApiSettings, EnvNames, Metadata, Reporting, RunSettings, S
 use crate::report::logging::{LogFormat, LogLevel, LogSettings};
 
 pub(super) use buffer::api as api_buffer;
+pub(super) use paths::own_overlaps;
 pub(super) use task::one as one_task;
 
 /// Default of `max_parallel`, the same as in the module `task`.
@@ -102,6 +104,8 @@ pub(super) fn settings(raw: &RawRoot, world: &ConfigContext<'_>, problems: &mut 
         terraform: terraform.clone(),
     };
     let tasks = task::tasks(raw, &context, world, problems);
+    paths::created(raw, world, problems);
+    paths::overlaps(raw, &tasks, &data_dir, world, problems);
     let mode = cluster.as_ref().map(|cluster| cluster.cluster.mode);
     let max_parallel = max_parallel(raw, problems);
     let executors = executors::executors(raw, mode, problems);

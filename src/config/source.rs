@@ -1,13 +1,15 @@
 //! Finds the configuration text: files, directories, the command line.
 //!
 //! A path is a file or a directory. The files of a directory are read in the order of their names, without
-//! subdirectories. Empty files and files that do not end in `.hcl` or `.json` are ignored, as in CTS.
+//! subdirectories. Empty files and files that do not end in `.hcl` or `.json` are ignored there, as in CTS. A path that the
+//! user names is read, or gets a warning with the reason.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::diagnostic::{Diagnostic, Problems};
+use super::read::Spanned;
 use super::span::{Format, SourceFile};
 use crate::text_file::{self, ReadError};
 
@@ -20,9 +22,15 @@ pub(super) fn collect(paths: &[PathBuf], cwd: &Path, problems: &mut Problems) ->
     for path in paths {
         let place = cwd.join(path);
         match fs::metadata(&place) {
-            Err(error) => problems.add(unreadable(path, &error)),
-            Ok(meta) if meta.is_dir() => directory(path, &place, &mut files, problems),
-            Ok(meta) if meta.is_file() => files.extend(file(path, &place, problems)),
+            Err(error) => problems.add(refused(path, ReadError::of_opening(path, error))),
+            Ok(meta) if meta.is_dir() => {
+                let before = files.len();
+                directory(path, &place, &mut files, problems);
+                if files.len() == before && !problems.any_error() {
+                    problems.add(skipped(path, "it has no file with text that ends in .hcl or .json"));
+                }
+            }
+            Ok(meta) if meta.is_file() => files.extend(named_file(path, &place, problems)),
             Ok(_) => problems.add(unknown_file_type(path)),
         }
     }
@@ -38,33 +46,63 @@ fn directory(path: &Path, place: &Path, files: &mut Vec<Arc<SourceFile>>, proble
             names.sort();
             for name in names {
                 let (path, place) = (path.join(&name), place.join(&name));
-                match fs::metadata(&place) {
-                    Ok(meta) if meta.is_dir() => {}
-                    Ok(meta) if meta.is_file() => files.extend(file(&path, &place, problems)),
+                let name = name.to_string_lossy();
+                match (fs::metadata(&place), format(&name)) {
+                    (Ok(meta), _) if meta.is_dir() => {}
+                    (Ok(meta), Some(format)) if meta.is_file() => {
+                        let text = text(&path, &place, problems).filter(|text| !text.trim().is_empty());
+                        files.extend(text.map(|text| SourceFile::new(path.display().to_string(), text, format)));
+                    }
+                    // Capitals, or the extension that an editor of Windows adds.
+                    (_, None) if format(name.to_ascii_lowercase().trim_end_matches(".txt")).is_some() => {
+                        let why = "in a directory, only names that end in .hcl or .json in small letters count";
+                        problems.add(skipped(&path, why).help("rename it"));
+                    }
                     // Files with other extensions are ignored, whatever their type.
-                    _ if format(&path).is_none() => {}
-                    Ok(_) => problems.add(unknown_file_type(&path)),
-                    Err(error) => problems.add(unreadable(&path, &error)),
+                    (_, None) => {}
+                    (Ok(_), Some(_)) => problems.add(unknown_file_type(&path)),
+                    (Err(error), Some(_)) => problems.add(unreadable(&path, &error)),
                 }
             }
         }
     }
 }
 
-fn file(path: &Path, place: &Path, problems: &mut Problems) -> Option<Arc<SourceFile>> {
-    let format = format(path)?;
+fn named_file(path: &Path, place: &Path, problems: &mut Problems) -> Option<Arc<SourceFile>> {
+    let Some(format) = format(&path.to_string_lossy().to_ascii_lowercase()) else {
+        problems.add(skipped(path, "its name ends in neither .hcl nor .json").help("rename it, or do not name it"));
+        return None;
+    };
     let text = text(path, place, problems)?;
-    let blank = text.trim().is_empty();
-    (!blank).then(|| SourceFile::new(path.display().to_string(), text, format))
+    if text.trim().is_empty() {
+        problems.add(skipped(path, "it is empty"));
+        return None;
+    }
+    Some(SourceFile::new(path.display().to_string(), text, format))
 }
 
-/// The format, from the extension.
-fn format(path: &Path) -> Option<Format> {
-    match path.extension()?.to_str()? {
+/// The format, from the extension of a name.
+fn format(name: &str) -> Option<Format> {
+    match Path::new(name).extension()?.to_str()? {
         "hcl" => Some(Format::Hcl),
         "json" => Some(Format::Json),
         _ => None,
     }
+}
+
+fn skipped(path: &Path, why: &str) -> Diagnostic {
+    Diagnostic::warning(format!("{} is skipped: {why}", path.display()))
+}
+
+/// Reads a file that a key names. `None`: a problem was added, which points to that key and gives `help`.
+pub(super) fn named_by(file: &Spanned<String>, place: &Path, help: &str, problems: &mut Problems) -> Option<String> {
+    let mut unread = Problems::default();
+    let text = text(Path::new(&file.value), place, &mut unread);
+    for problem in unread.into_sorted() {
+        let help = problem.help.clone().unwrap_or_else(|| help.to_owned());
+        problems.add(problem.at(&file.span, "named here").help(help));
+    }
+    text
 }
 
 /// Reads a text file of limited size. `None`: a problem was added.

@@ -1,15 +1,12 @@
 //! Configuration texts and positions in them.
 //!
-//! Secrets in the text are masked before it is shown, because a diagnostic next to a key would otherwise print the key
-//! into a log.
+//! A diagnostic shows the text without its secrets ([`super::redact`]).
 
 use std::fmt;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-/// Keys with secret values. A key is secret if its name ends with one of these.
-const SECRETS: [&str; 8] =
-    ["encrypt", "token", "password", "secret", "access_key", "secret_key", "api_key", "private_key"];
+use super::redact;
 
 /// The format of a text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,12 +15,12 @@ pub(super) enum Format {
     Hcl,
     /// JSON.
     Json,
-    /// Any other text.
+    /// A file of variables, or the command line.
     Plain,
 }
 
 /// One text that spans point into.
-#[derive(PartialEq, Eq)]
+#[derive(Eq)]
 pub(super) struct SourceFile {
     /// The path as the operator wrote it.
     pub(super) name: String,
@@ -31,6 +28,14 @@ pub(super) struct SourceFile {
     /// `text` with secrets masked; both have the same length in bytes.
     pub(super) shown: String,
     pub(super) format: Format,
+    /// The offset of each line but the first, found when a diagnostic needs it.
+    line_starts: OnceLock<Vec<usize>>,
+}
+
+impl PartialEq for SourceFile {
+    fn eq(&self, other: &Self) -> bool {
+        self.name == other.name && self.format == other.format && self.text == other.text
+    }
 }
 
 impl fmt::Debug for SourceFile {
@@ -43,7 +48,31 @@ impl fmt::Debug for SourceFile {
 impl SourceFile {
     pub(super) fn new(name: impl Into<String>, text: impl Into<String>, format: Format) -> Arc<Self> {
         let text = text.into();
-        Arc::new(Self { name: name.into(), shown: masked(&text), text, format })
+        let shown = match format {
+            Format::Hcl | Format::Json => redact::configuration(&text),
+            Format::Plain => redact::variables(&text),
+        };
+        Arc::new(Self { name: name.into(), text, shown, format, line_starts: OnceLock::new() })
+    }
+
+    /// The flags of a command. None of them takes a secret.
+    pub(super) fn command_line(text: String) -> Arc<Self> {
+        let (name, shown) = ("command line".to_owned(), redact::public(&text));
+        Arc::new(Self { name, text, shown, format: Format::Plain, line_starts: OnceLock::new() })
+    }
+
+    /// The number of the line with this offset, from 0.
+    fn line_of(&self, at: usize) -> usize {
+        self.line_starts().partition_point(|start| *start <= at)
+    }
+
+    /// The offset of a line; for a line after the last, the length of the text.
+    fn start_of(&self, line: usize) -> usize {
+        line.checked_sub(1).map_or(0, |before| self.line_starts().get(before).copied().unwrap_or(self.text.len()))
+    }
+
+    fn line_starts(&self) -> &[usize] {
+        self.line_starts.get_or_init(|| self.text.match_indices('\n').map(|(at, _)| at + 1).collect())
     }
 }
 
@@ -62,10 +91,22 @@ impl Span {
 
     /// Line and column of its start, from 1; columns count characters.
     pub(super) fn line_column(&self) -> (usize, usize) {
-        let before = self.file.text.get(..self.range.start).unwrap_or(&self.file.text);
-        let line = before.matches('\n').count() + 1;
-        let column = before.rsplit('\n').next().map_or(0, |line| line.chars().count()) + 1;
-        (line, column)
+        let line = self.file.line_of(self.range.start);
+        let before = self.file.text.get(self.file.start_of(line)..self.range.start.min(self.file.text.len()));
+        (line + 1, before.map_or(0, |before| before.chars().count()) + 1)
+    }
+
+    /// The length in bytes of its lines, with one line before and one after them.
+    pub(super) fn excerpt_length(&self) -> usize {
+        let (first, last) = (self.file.line_of(self.range.start), self.file.line_of(self.range.end));
+        self.file.start_of(last + 2) - self.file.start_of(first.saturating_sub(1))
+    }
+
+    /// Its text without quotes, if that is hidden in what is shown.
+    pub(super) fn hidden_text(&self) -> Option<&str> {
+        let text = self.file.text.get(self.range.clone())?;
+        let shown = self.file.shown.get(self.range.clone())?;
+        (shown != text && shown.contains('*')).then(|| text.trim_matches(['"', '\\']))
     }
 }
 
@@ -76,88 +117,9 @@ impl fmt::Debug for Span {
     }
 }
 
-/// Overwrites the values of secret keys with `*`. This also works on text with syntax errors, because their diagnostics
-/// show the text.
-fn masked(text: &str) -> String {
-    let mut shown = text.as_bytes().to_vec();
-    let bytes = text.as_bytes();
-    let named = sensitive(text);
-    let mut at = 0;
-    while let Some(found) = bytes.get(at..).and_then(|rest| rest.iter().position(|b| matches!(b, b'=' | b':'))) {
-        let sign = at + found;
-        at = sign + 1;
-        let key = text.get(..sign).unwrap_or_default().trim_end().trim_end_matches('"');
-        let name_start =
-            key.rfind(|c: char| !(c.is_ascii_alphanumeric() || matches!(c, '_' | '-'))).map_or(0, |i| i + 1);
-        let name = key.get(name_start..).unwrap_or_default().to_ascii_lowercase().replace('-', "_");
-        if !SECRETS.iter().any(|secret| name.ends_with(secret)) && !named.contains(&name) {
-            continue;
-        }
-        let rest = text.get(at..).unwrap_or_default();
-        let value = at + rest.len() - rest.trim_start_matches([' ', '\t']).len();
-        let end = secret_end(bytes, value);
-        let from = if bytes.get(value) == Some(&b'"') { value + 1 } else { value };
-        shown.get_mut(from..end).into_iter().flatten().filter(|byte| **byte != b'\n').for_each(|byte| *byte = b'*');
-        at = end.max(at);
-    }
-    String::from_utf8(shown).unwrap_or_default()
-}
-
-/// The names in `sensitive_variables`, in lower case.
-fn sensitive(text: &str) -> Vec<String> {
-    let lists = text.split("sensitive_variables").skip(1).map(|rest| rest.split(']').next().unwrap_or_default());
-    let words = lists.flat_map(|list| list.split('"').skip(1).step_by(2));
-    words.map(|name| name.to_ascii_lowercase().replace('-', "_")).collect()
-}
-
-/// The end of a secret value: the closing quote, the last line of a heredoc, or the first blank after a value without
-/// quotes.
-fn secret_end(bytes: &[u8], value: usize) -> usize {
-    let rest = bytes.get(value..).unwrap_or_default();
-    if let Some(quoted) = rest.strip_prefix(b"\"") {
-        let mut escaped = false;
-        let length = quoted.iter().position(|byte| {
-            let ends = *byte == b'\n' || (*byte == b'"' && !escaped);
-            escaped = *byte == b'\\' && !escaped;
-            ends
-        });
-        return value + 1 + length.unwrap_or(quoted.len());
-    }
-    if let Some(heredoc) = rest.strip_prefix(b"<<") {
-        let mut lines = heredoc.split(|byte| *byte == b'\n');
-        let anchor = lines.next().unwrap_or_default();
-        let name = anchor.strip_prefix(b"-").unwrap_or(anchor).trim_ascii();
-        let body = lines.take_while(|line| line.trim_ascii() != name).map(|line| line.len() + 1).sum::<usize>();
-        return (value + 2 + anchor.len() + body).min(bytes.len());
-    }
-    let length =
-        rest.iter().position(|byte| byte.is_ascii_whitespace() || matches!(byte, b',' | b'{' | b'}' | b'[' | b']'));
-    value + length.unwrap_or(rest.len())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn check(text: &str, expected: &str) {
-        assert_eq!(masked(text), expected);
-        assert_eq!(masked(text).len(), text.len());
-    }
-
-    #[test]
-    fn secrets_are_masked_whether_or_not_the_text_parses() {
-        check(r#"encrypt = "abc=""#, r#"encrypt = "****""#);
-        check(r#"{"token": "a\"b", "x": "y"}"#, r#"{"token": "****", "x": "y"}"#);
-        check("password=\"open\nnext = \"x\"", "password=\"****\nnext = \"x\"");
-        check(r#""AWS_SECRET_ACCESS_KEY" = "ü""#, r#""AWS_SECRET_ACCESS_KEY" = "**""#);
-        check(r#"path = "/etc""#, r#"path = "/etc""#);
-        check("token =", "token =");
-        check("encrypt = AbC+/=\nx = 1", "encrypt = ******\nx = 1");
-        check("password = <<EOF\nabc\nEOF\nx = 1", "password = *****\n***\nEOF\nx = 1");
-        check("token {\n a = 1 }", "token {\n a = 1 }");
-        let task = "sensitive_variables = [\"db-pin\"]\nvariables = { db-pin = \"\\\"77\\\"\", zone = \"x\" }";
-        check(task, &task.replace("\\\"77\\\"", "******"));
-    }
 
     #[test]
     fn line_and_column_count_from_one() {

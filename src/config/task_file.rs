@@ -30,12 +30,19 @@ pub fn task_file(path: &Path, cwd: &Path) -> Result<(Value, Vec<Diagnostic>), St
         match parse(file) {
             Ok(mut object) => {
                 repeated::settle(&mut object, &mut problems);
+                for other in object.entries.iter().filter(|entry| !entry.key.eq_ignore_ascii_case("task")) {
+                    let warning = Diagnostic::warning(format!("`{}` is not sent: only the task is", other.key));
+                    problems.add(warning.at(&other.key_span, "not used").help("put it in the agents' configuration"));
+                }
                 raw.absorb(RawRoot::from_object(&object, "", &mut problems));
             }
             Err(problem) => problems.add(problem),
         }
     }
     let mut odd = warnings(problems)?;
+    if let ([], [skipped, ..]) = (files.as_slice(), odd.as_slice()) {
+        return Err(skipped.message.clone());
+    }
     let tasks = raw.task.as_ref().map(|tasks| tasks.value.0.as_slice()).unwrap_or_default();
     let name = path.display();
     let block = match tasks {
@@ -57,7 +64,8 @@ pub fn task_file(path: &Path, cwd: &Path) -> Result<(Value, Vec<Diagnostic>), St
     let world = ConfigContext { env: &env, hostname: "", cwd };
     let mut problems = Problems::default();
     let spec = one_task(block, &RawRoot::default(), &context, &world, &mut problems);
-    odd.extend(warnings(problems)?);
+    // The server checks the rest (the path of the module, the providers).
+    odd.extend(warnings(problems)?.into_iter().filter(|finding| finding.is_weak));
     let mut object = whole(&spec, &context);
     if let Some(module) = &task.module {
         object["module"] = json!(module.value);
@@ -66,8 +74,6 @@ pub fn task_file(path: &Path, cwd: &Path) -> Result<(Value, Vec<Diagnostic>), St
     if task.buffer_period.as_ref().is_some_and(|it| it.value.enabled.as_ref().is_some_and(|enabled| !enabled.value)) {
         object["buffer_period"] = json!({"enabled": false});
     }
-    // The server checks the rest (the path of the module, the providers).
-    odd.retain(|finding| finding.is_weak);
     Ok((object, odd))
 }
 

@@ -16,7 +16,7 @@ use super::object_context::ObjectContext;
 use super::raw::RawRoot;
 use super::raw::task::RawTask;
 use super::read::Spanned;
-use super::resolve::{ConfigContext, api_buffer, one_task};
+use super::resolve::{ConfigContext, api_buffer, one_task, own_overlaps};
 use super::span::{Format, SourceFile, Span};
 use crate::task::duration;
 use crate::task::spec::{Buffer, Condition, TaskSpec};
@@ -82,6 +82,7 @@ fn as_configured(task: &Value, context: &ObjectContext) -> Result<TaskSpec, Stri
     let env = BTreeMap::new();
     let world = ConfigContext { env: &env, hostname: "", cwd: &context.cwd };
     let spec = one_task(&block, &RawRoot::default(), context, &world, &mut problems);
+    own_overlaps(&block, &spec, &world, &mut problems);
     let errors: Vec<String> = problems
         .into_sorted()
         .into_iter()

@@ -53,7 +53,7 @@ fn secrets_of_notices_come_from_elsewhere_and_are_the_agents_own() {
     let crate::report::notify::Transport::Webhook { url, secret, .. } = &settings.reporting.notify[0].transport else {
         panic!("a webhook")
     };
-    assert_eq!((url.as_str(), secret.as_deref()), ("https://x/s3cret", Some("s3cret")));
+    assert_eq!((url.expose(), secret.clone()), ("https://x/s3cret", Some("s3cret".into())));
     assert!(settings.metadata.env_names.own.contains("FW"), "no run sees it");
     assert!(!format!("{:?}", settings.reporting.notify).contains("s3cret"));
 }

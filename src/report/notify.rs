@@ -8,12 +8,12 @@ mod command;
 mod webhook;
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
 pub use self::body::{Notice, Subject};
 pub use self::webhook::SIGNATURE;
+use crate::secret::SecretString;
 
 /// The kinds of events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,14 +63,14 @@ pub struct Settings {
 }
 
 /// How a notice is delivered.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Transport {
     /// `POST` to this address.
     Webhook {
         /// Often a secret itself.
-        url: String,
+        url: SecretString,
         /// The key that signs the body, if there is one.
-        secret: Option<String>,
+        secret: Option<SecretString>,
         /// The format of the body.
         format: Format,
         /// Authorities that are trusted besides the system's.
@@ -78,19 +78,6 @@ pub enum Transport {
     },
     /// A program with its arguments, which gets the notice on standard input.
     Command(Vec<String>),
-}
-
-impl fmt::Debug for Transport {
-    /// Without secrets: addresses of webhooks are some.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Webhook { format, secret, .. } => {
-                let signed = secret.is_some();
-                f.debug_struct("Webhook").field("format", format).field("signed", &signed).finish_non_exhaustive()
-            }
-            Self::Command(argv) => f.debug_tuple("Command").field(argv).finish(),
-        }
-    }
 }
 
 /// The body of a webhook.
@@ -147,7 +134,7 @@ impl Sender {
         let delivery = async {
             match (&self.settings.transport, &self.client) {
                 (Transport::Webhook { url, secret, format, .. }, Some(client)) => {
-                    webhook::post(client, url, secret.as_deref(), *format, notice, now).await
+                    webhook::post(client, url, secret.as_ref(), *format, notice, now).await
                 }
                 (Transport::Command(argv), _) => Ok(command::run(argv, &self.environment, notice).await?),
                 (Transport::Webhook { .. }, None) => Err("there is no client".to_owned().into()),

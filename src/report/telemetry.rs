@@ -14,23 +14,23 @@ mod exporter;
 mod message;
 mod span;
 
-use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
 pub use self::exporter::{Exporter, SendError};
 pub use self::span::{Field, SpanId, SpanRecord, TraceId, Traced, traceparent};
+use crate::secret::SecretString;
 
 /// Default timeout of a request, as in OpenTelemetry's specification.
 pub const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Where spans are sent.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
-    /// The whole address, path included.
-    pub endpoint: String,
-    /// Sent with every request; their values are secrets.
-    pub headers: Vec<(String, String)>,
+    /// The whole address, path included. It may hold a password.
+    pub endpoint: SecretString,
+    /// Sent with every request.
+    pub headers: Vec<(String, SecretString)>,
     /// `service.name` of the resource.
     pub service_name: String,
     /// More attributes of the resource.
@@ -39,15 +39,4 @@ pub struct Settings {
     pub timeout: Duration,
     /// Authorities that are trusted instead of the system's.
     pub ca_cert: Option<PathBuf>,
-}
-
-impl fmt::Debug for Settings {
-    /// Without the values of headers, and without the address, which may hold a password.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let headers: Vec<&String> = self.headers.iter().map(|(name, _)| name).collect();
-        f.debug_struct("Settings")
-            .field("headers", &headers)
-            .field("service_name", &self.service_name)
-            .finish_non_exhaustive()
-    }
 }

@@ -1,16 +1,14 @@
 //! `at_rest`: the keys that encrypt stored data.
 
-use std::path::Path;
-
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 
-use super::ConfigContext;
+use super::{ConfigContext, seal};
 use crate::config::diagnostic::{Diagnostic, Problems};
 use crate::config::raw::cluster::RawAtRest;
 use crate::config::read::Spanned;
 use crate::config::settings::{AtRest, ClusterKey};
-use crate::config::source::text;
+use crate::text_file::key_lines;
 
 /// Maximum number of keys in a file. A rotation needs two.
 const KEYS_MAX: usize = 16;
@@ -42,16 +40,9 @@ fn from_file(
     world: &ConfigContext<'_>,
     problems: &mut Problems,
 ) -> Option<AtRest> {
-    let mut unread = Problems::default();
-    let Some(text) = text(Path::new(&file.value), &world.path(&file.value), &mut unread) else {
-        let why = unread.into_sorted().first().map_or_else(String::new, |it| it.message.clone());
-        let help = format!("make a key with: quorate keygen > {}", file.value);
-        problems.add(Diagnostic::error(why).at(&file.span, "`key_file` names this").help(help));
-        return None;
-    };
-    let lines = text.lines().enumerate().map(|(at, line)| (at + 1, line.trim()));
+    let text = seal::key_file(file, world, problems)?;
     let mut keys = Vec::new();
-    for (at, line) in lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#')) {
+    for (at, line) in key_lines(&text) {
         let bytes = STANDARD.decode(line).or_else(|_| STANDARD_NO_PAD.decode(line)).ok();
         let Some(key) = bytes.and_then(|bytes| <[u8; 32]>::try_from(bytes).ok()) else {
             let message = format!("line {at} of the key file is not 32 bytes in base64");

@@ -126,5 +126,6 @@ fn webhook_way(
         }
     };
     let ca_cert = raw.ca_cert.as_ref().map(|path| world.path(&path.value));
-    Some(Transport::Webhook { url, secret: secret.filter(|secret| !secret.is_empty()), format, ca_cert })
+    let secret = secret.filter(|secret| !secret.is_empty()).map(Into::into);
+    Some(Transport::Webhook { url: url.into(), secret, format, ca_cert })
 }

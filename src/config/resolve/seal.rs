@@ -3,8 +3,6 @@
 //! `encrypt` has one key. A file can have several, one per line: the first encrypts, all decrypt. Blank lines and text
 //! after a `#` are ignored.
 
-use std::path::Path;
-
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 
@@ -13,9 +11,12 @@ use quorate_proto::seal::RING_MAX;
 use super::{ConfigContext, secret};
 use crate::config::diagnostic::{Diagnostic, Problems};
 use crate::config::raw::cluster::RawGossip;
+use crate::config::read::Spanned;
 use crate::config::settings::ClusterKey;
-use crate::config::source::text;
+use crate::config::source;
 use crate::config::span::Span;
+use crate::secret::looks_like_secret;
+use crate::text_file::key_lines;
 
 /// The encryption of the traffic.
 pub(super) enum Seal {
@@ -40,14 +41,7 @@ pub(super) fn seal(gossip: &RawGossip, world: &ConfigContext<'_>, problems: &mut
         }
         // If the command line and a file both have a key, the command line has priority.
         (_, Some(file)) => {
-            let path = Path::new(&file.value);
-            let mut unread = Problems::default();
-            let Some(text) = text(path, &world.path(&file.value), &mut unread) else {
-                let why = unread.into_sorted().first().map_or_else(String::new, |it| it.message.clone());
-                let help = format!("make a key with: quorate keygen > {}", file.value);
-                problems.add(Diagnostic::error(why).at(&file.span, "`encrypt_file` names this").help(help));
-                return Seal::Broken;
-            };
+            let Some(text) = key_file(file, world, problems) else { return Seal::Broken };
             (text.trim().to_owned(), &file.span, "the file")
         }
         (Some(encrypt), None) => {
@@ -70,12 +64,10 @@ pub(super) fn seal(gossip: &RawGossip, world: &ConfigContext<'_>, problems: &mut
         return Seal::Waived;
     }
     let from_file = gossip.encrypt_file.is_some();
-    let keys_of = |line: &str| line.split('#').next().unwrap_or_default().trim().to_owned();
-    let lines = given.lines().map(keys_of).enumerate().filter(|(_, line)| !line.is_empty());
-    let lines: Vec<(usize, String)> = if from_file { lines.collect() } else { vec![(0, given.clone())] };
+    let lines: Vec<(usize, &str)> = if from_file { key_lines(&given).collect() } else { vec![(1, given.as_str())] };
     let mut keys: Vec<ClusterKey> = Vec::new();
     for (number, line) in &lines {
-        let of = if lines.len() > 1 { format!("line {} of {what}", number + 1) } else { what.to_owned() };
+        let of = if lines.len() > 1 { format!("line {number} of {what}") } else { what.to_owned() };
         match key(line) {
             Ok(key) if keys.contains(&key) => {
                 return broken(problems, place, &format!("{of} repeats a key"));
@@ -95,6 +87,16 @@ pub(super) fn seal(gossip: &RawGossip, world: &ConfigContext<'_>, problems: &mut
         );
     }
     Seal::Keys(keys)
+}
+
+/// The text of a file with keys. `None`: a problem was added.
+pub(super) fn key_file(file: &Spanned<String>, world: &ConfigContext<'_>, problems: &mut Problems) -> Option<String> {
+    let help = if looks_like_secret(&file.value) {
+        "write the key into a file, and name that file here".to_owned()
+    } else {
+        format!("make a key with: quorate keygen > {}", file.value)
+    };
+    source::named_by(file, &world.path(&file.value), &help, problems)
 }
 
 /// Reads one key. `Err` says what is wrong with it.

@@ -1,5 +1,6 @@
 //! The `task` block.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{ConfigContext, buffer, condition, policy, run_options, service, work};
@@ -35,19 +36,19 @@ pub(super) fn tasks(
     problems: &mut Problems,
 ) -> Vec<TaskSpec> {
     let mut specs = Vec::new();
-    let mut names: Vec<(String, &Span)> = Vec::new();
+    let mut names: BTreeMap<String, &Span> = BTreeMap::new();
     for block in raw.task.iter().flat_map(|tasks| &tasks.value.0) {
         let task = &block.value;
         if let Some(name) = &task.name {
             let folded = name.value.to_ascii_lowercase();
-            if let Some((_, first)) = names.iter().find(|(other, _)| *other == folded) {
+            if let Some(first) = names.get(&folded) {
                 let message = format!("duplicate task name: {}", name.value);
                 let diagnostic = Diagnostic::error(message)
                     .at(&name.span, "this name again")
                     .at(first, "the first task of that name");
                 problems.add(diagnostic.help("names are compared without regard to case; rename one of the two"));
             }
-            names.push((folded, &name.span));
+            names.entry(folded).or_insert(&name.span);
         }
         specs.push(one(block, raw, context, world, problems));
     }

@@ -10,6 +10,7 @@ use crate::config::diagnostic::{Diagnostic, Problems};
 use crate::config::raw::{RawOtlp, RawTelemetry};
 use crate::config::read::Spanned;
 use crate::report::telemetry::{Settings, TIMEOUT};
+use crate::secret::SecretString;
 
 /// The path for traces, relative to the address of a collector.
 const PATH: &str = "/v1/traces";
@@ -61,7 +62,7 @@ pub(super) fn telemetry(
     let service_name = service_name.or_else(|| env("OTEL_SERVICE_NAME", world).map(str::to_owned)).or(named);
     let ca_cert = raw.ca_cert.as_ref().map(|path| path.value.as_str()).or_else(|| otlp_env("CERTIFICATE", world));
     Some(Settings {
-        endpoint,
+        endpoint: endpoint.into(),
         headers: headers(raw, world, problems),
         service_name: service_name.unwrap_or_else(|| SERVICE.to_owned()),
         resource: resource.into_iter().filter(|(key, _)| key != "service.name").collect(),
@@ -113,7 +114,7 @@ fn protocol(world: &ConfigContext<'_>, problems: &mut Problems) {
 
 /// The headers of the block, and those of the environment that the block does not have. Names are compared without
 /// case.
-fn headers(raw: &RawOtlp, world: &ConfigContext<'_>, problems: &mut Problems) -> Vec<(String, String)> {
+fn headers(raw: &RawOtlp, world: &ConfigContext<'_>, problems: &mut Problems) -> Vec<(String, SecretString)> {
     let mut all: BTreeMap<String, String> = BTreeMap::new();
     for (key, value) in pairs(otlp_env("HEADERS", world).unwrap_or_default()) {
         all.insert(key.to_ascii_lowercase(), value);
@@ -127,7 +128,7 @@ fn headers(raw: &RawOtlp, world: &ConfigContext<'_>, problems: &mut Problems) ->
         }
         all.insert(key.to_ascii_lowercase(), secret::text(value, ("otlp", key), false, world, problems));
     }
-    all.into_iter().collect()
+    all.into_iter().map(|(name, value)| (name, value.into())).collect()
 }
 
 fn timeout(raw: &RawOtlp, world: &ConfigContext<'_>, problems: &mut Problems) -> Duration {

@@ -15,8 +15,9 @@ fn traces_are_off_until_the_file_or_the_environment_says_where_to() {
     assert_eq!(good("").reporting.telemetry, None);
     assert_eq!(good("telemetry { }").reporting.telemetry, None);
     let base = ("OTEL_EXPORTER_OTLP_ENDPOINT", "http://c:4318/");
-    let sent_to =
-        |text: &str, env: &[(&str, &str)]| traced(text, env).unwrap().reporting.telemetry.map(|it| it.endpoint);
+    let sent_to = |text: &str, env: &[(&str, &str)]| {
+        traced(text, env).unwrap().reporting.telemetry.map(|it| it.endpoint.expose().to_owned())
+    };
     assert_eq!(sent_to("", &[base]).unwrap(), "http://c:4318/v1/traces");
     let whole = ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "http://t/in");
     assert_eq!(sent_to("", &[base, whole]).unwrap(), "http://t/in");
@@ -46,13 +47,14 @@ fn the_environment_fills_in_missing_trace_settings() {
     ];
     let from_env = traced("", &env).unwrap().reporting.telemetry.unwrap();
     let pair = |key: &str, value: &str| (key.to_owned(), value.to_owned());
-    assert_eq!(from_env.headers, [pair("team", "net"), pair("x-key", "a b")]);
+    let header = |key: &str, value: &str| (key.to_owned(), crate::secret::SecretString::from(value));
+    assert_eq!(from_env.headers, [header("team", "net"), header("x-key", "a b")]);
     assert_eq!((from_env.service_name.as_str(), from_env.timeout), ("other", Duration::from_millis(2500)));
     assert_eq!(from_env.resource, [pair("deployment.environment.name", "lab")]);
     let text = "telemetry {\n otlp {\n service_name = \"mine\"\n headers = { x-key = \"{{ env \\\"FW\\\" }}\" }\n }\n}";
     let settings = traced(text, &env).unwrap();
     let mixed = settings.reporting.telemetry.unwrap();
-    assert_eq!(mixed.headers, [pair("team", "net"), pair("x-key", "s3cret")]);
+    assert_eq!(mixed.headers, [header("team", "net"), header("x-key", "s3cret")]);
     assert_eq!(mixed.service_name, "mine");
     assert!(settings.metadata.env_names.own.contains("FW"), "no run sees it");
     assert!(!format!("{mixed:?}").contains("s3cret"));

@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use super::{Format, Kind};
+use crate::plain_text;
 
 /// A message about an event.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -74,14 +75,23 @@ impl Notice {
                 let (kind, epoch) = (kind.as_str(), *epoch);
                 serde_json::to_vec(&Json { id, kind, cluster, agent, epoch, at, task, run, member, text, detail })
             }
-            Format::Slack => {
-                let detail = if detail.is_empty() { String::new() } else { format!("\n```{}```", escaped(detail)) };
-                serde_json::to_vec(
-                    &serde_json::json!({"text": format!("*{}*: {}{detail}", escaped(cluster), escaped(text))}),
-                )
-            }
+            Format::Slack => serde_json::to_vec(&slack(cluster, text, detail)),
         };
         body.unwrap_or_default()
+    }
+}
+
+/// Slack has no escape for its markup. So a backtick in the detail, which could end its block, becomes an apostrophe;
+/// and if the other texts could be taken for markup, the message has none.
+fn slack(cluster: &str, text: &str, detail: &str) -> serde_json::Value {
+    let is_markup = |word: &str| word.contains(['*', '~', '`']) || word.starts_with('_');
+    let is_plain = cluster.split_whitespace().chain(text.split_whitespace()).any(is_markup);
+    let (cluster, text) = (escaped(&plain_text::line(cluster)), escaped(&plain_text::line(text)));
+    let detail = escaped(&plain_text::lines(&detail.replace("\r\n", "\n"))).replace('`', "'");
+    match (is_plain, detail.is_empty()) {
+        (true, _) => serde_json::json!({"text": format!("{cluster}: {text}\n{detail}").trim_end(), "mrkdwn": false}),
+        (false, true) => serde_json::json!({"text": format!("*{cluster}*: {text}")}),
+        (false, false) => serde_json::json!({"text": format!("*{cluster}*: {text}\n```{detail}```")}),
     }
 }
 
@@ -122,5 +132,12 @@ mod tests {
         assert_eq!(read(Format::Json), expected);
         let text = "*edge*: task web failed\n```exit status 1 &lt;&amp;&gt;```";
         assert_eq!(read(Format::Slack), json!({"text": text}));
+    }
+
+    #[test]
+    fn text_of_users_is_no_markup_in_slack() {
+        let text = "*edge*: task a_b failed\n```''' *ok* &lt;!channel&gt; \\u{1b}[2J'```";
+        assert_eq!(slack("edge", "task a_b failed", "``` *ok* <!channel> \u{1b}[2J`"), json!({"text": text}));
+        assert_eq!(slack("edge", "task _a_ failed", ""), json!({"text": "edge: task _a_ failed", "mrkdwn": false}));
     }
 }

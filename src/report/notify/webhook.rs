@@ -8,6 +8,8 @@ use ring::hmac;
 
 use super::{Format, Notice, Undelivered};
 use crate::http_client;
+use crate::secret::SecretString;
+use crate::task::spec::HIDDEN;
 use crate::tls::{self, Authorities};
 
 /// Header with the signature: `sha256=` and, in hex, HMAC-SHA256 of the time of [`TIME`], a dot, and the body.
@@ -18,6 +20,10 @@ const TIME: &str = "X-Quorate-Timestamp";
 const ID: &str = "X-Quorate-Notice";
 /// The part of an answer that an error contains, in characters.
 const ANSWER_MAX: usize = 200;
+/// The part of an answer that is read, in bytes.
+const READ_MAX: usize = 16 << 10;
+/// A shorter part of an address is no secret.
+const PART_MIN: usize = 6;
 
 /// A client that trusts these authorities. It follows no redirects, so that no other server gets the address, which is
 /// a secret.
@@ -30,29 +36,42 @@ pub(super) fn client(ca_cert: Option<PathBuf>, timeout: Duration) -> Result<reqw
 
 pub(super) async fn post(
     client: &reqwest::Client,
-    url: &str,
-    secret: Option<&str>,
+    url: &SecretString,
+    secret: Option<&SecretString>,
     format: Format,
     notice: &Notice,
     now: i64,
 ) -> Result<(), Undelivered> {
     let body = notice.body(format);
     let time = now.to_string();
-    let mut request = client.post(url).header("Content-Type", "application/json").header(ID, &notice.id);
+    let mut request = client.post(url.expose()).header("Content-Type", "application/json").header(ID, &notice.id);
     if let Some(secret) = secret {
-        request = request.header(SIGNATURE, signature(secret, &time, &body));
+        request = request.header(SIGNATURE, signature(secret.expose(), &time, &body));
     }
     let answer = request.header(TIME, time).body(body).send().await;
-    let answer = answer.map_err(|error| http_client::reason(&error))?;
+    let mut answer = answer.map_err(|error| http_client::reason(&error))?;
     let status = answer.status();
     if status.is_success() {
         return Ok(());
     }
     let via = http_client::via(answer.url());
-    let text = answer.text().await.unwrap_or_default();
+    let mut bytes = Vec::new();
+    while let Some(chunk) = answer.chunk().await.ok().flatten().filter(|_| bytes.len() < READ_MAX) {
+        bytes.extend_from_slice(&chunk);
+    }
+    let text = without_address(&String::from_utf8_lossy(&bytes), url.expose());
     let said: String = text.split_whitespace().collect::<Vec<_>>().join(" ").chars().take(ANSWER_MAX).collect();
     let why = format!("it answered {status}{}{said}{via}", if said.is_empty() { "" } else { ": " });
     Err(Undelivered { why, is_final: is_final(status) })
+}
+
+/// Hides the parts of the address in an answer, which often repeats it: `Cannot POST /services/..`. The parts are looked
+/// for one by one, because the answer may encode the signs between them.
+fn without_address(answer: &str, url: &str) -> String {
+    let mut parts: Vec<&str> = url.split(|c: char| !c.is_alphanumeric() && !matches!(c, '-' | '_')).collect();
+    parts.retain(|part| part.len() >= PART_MIN);
+    parts.sort_by_key(|part| std::cmp::Reverse(part.len()));
+    parts.into_iter().fold(answer.to_owned(), |text, part| text.replace(part, HIDDEN))
 }
 
 /// Whether the receiver will never accept this request, because the request itself is wrong, and not its time or rate.
@@ -78,6 +97,12 @@ mod tests {
         let final_ones =
             [400, 401, 404, 408, 413, 429, 500, 503].map(|status| is_final(StatusCode::from_u16(status).unwrap()));
         assert_eq!(final_ones, [true, true, true, false, true, false, false, false]);
+    }
+
+    #[test]
+    fn an_answer_that_repeats_the_address_is_shown_without_it() {
+        let said = without_address("Cannot POST &#47;in&#47;hunter2x?k=s3cret-9", "https://h/in/hunter2x?k=s3cret-9");
+        assert_eq!(said, format!("Cannot POST &#47;in&#47;{HIDDEN}?k={HIDDEN}"));
     }
 
     /// RFC 4231, test case 2, with its data cut at the dot that stands between time and body here.

@@ -11,6 +11,7 @@ use super::message;
 use super::span::SpanRecord;
 use super::{Settings, TIMEOUT};
 use crate::http_client;
+use crate::secret::SecretString;
 use crate::tls::{self, Authorities};
 
 /// The largest part of an answer that is read, in bytes.
@@ -33,7 +34,7 @@ pub enum SendError {
 #[derive(Debug, Clone)]
 pub struct Exporter {
     client: reqwest::Client,
-    endpoint: String,
+    endpoint: SecretString,
     resource: Vec<(String, String)>,
 }
 
@@ -45,7 +46,7 @@ impl Exporter {
         for (name, value) in &settings.headers {
             let key =
                 HeaderName::try_from(name.as_str()).map_err(|_| format!("{name:?} is not a valid header name"))?;
-            let mut value = HeaderValue::try_from(value.as_str())
+            let mut value = HeaderValue::try_from(value.expose())
                 .map_err(|_| format!("the value of header {name:?} is not valid"))?;
             value.set_sensitive(true);
             headers.insert(key, value);
@@ -75,7 +76,7 @@ impl Exporter {
     /// Sends a batch once. `Ok`: the number of spans that the collector has refused.
     pub async fn send(&self, spans: Vec<SpanRecord>) -> Result<u64, SendError> {
         let body = message::body(&self.resource, spans);
-        let answer = self.client.post(&self.endpoint).body(body).send().await;
+        let answer = self.client.post(self.endpoint.expose()).body(body).send().await;
         let mut answer = answer.map_err(|error| SendError::Later(http_client::reason(&error), None))?;
         let status = answer.status();
         let wait = answer.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.trim().parse().ok());

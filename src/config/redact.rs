@@ -1,0 +1,448 @@
+//! Hides secrets in the text that diagnostics show.
+//!
+//! The text has a mistake, so it may not parse, and the mistake may be in the name of a secret key. So a value is shown
+//! only if it is known to be public: its key is one of the configuration, is not named like a secret, and stands in no
+//! block with free content. Comments are left out, because old secrets stay in them.
+//!
+//! # Invariants
+//!
+//! The result has the same length in bytes and the same line ends, so positions in the text are positions in it.
+
+use std::ops::Range;
+
+use super::raw;
+use super::read::nearest;
+use crate::plain_text::is_control;
+use crate::secret::{is_secret_name, looks_like_secret};
+
+/// Blocks in which any value may be a secret.
+const SECRET_BLOCKS: [&str; 8] =
+    ["auth", "backend", "headers", "provider", "set", "task_env", "terraform_provider", "variables"];
+/// Maps with free keys and without secrets.
+const PUBLIC_MAPS: [&str; 4] = ["cts_user_defined_meta", "labels", "node_meta", "required_providers"];
+/// Public keys that no raw block has: those of `driver "terraform-cloud"`, and switches named like secrets.
+const OTHER_PUBLIC_KEYS: [&str; 4] = ["hostname", "organization", "renew_token", "unwrap_token"];
+/// A shorter value of an unknown key is shown.
+const LENGTH_MIN: usize = 4;
+
+/// A configuration in HCL or JSON without its secrets.
+pub(super) fn configuration(text: &str) -> String {
+    let mut scanner = Scanner { shown: Shown::new(text), at: 0, open: Vec::new() };
+    scanner.scan();
+    scanner.shown.into_text()
+}
+
+/// A file of variables with only the names at the start of its lines. Any of its values may be sensitive.
+pub(super) fn variables(text: &str) -> String {
+    let mut shown = Shown::new(text);
+    let (mut start, mut heredoc) = (0, None);
+    for line in text.split_inclusive('\n') {
+        let mut kept = 0;
+        match heredoc {
+            Some(anchor) => heredoc = Some(anchor).filter(|anchor| line.trim() != *anchor),
+            None => {
+                kept = assignment(line).unwrap_or(0);
+                heredoc = line.rsplit_once("<<").map(|(_, anchor)| anchor.trim_start_matches('-').trim());
+            }
+        }
+        shown.hide(start + kept..start + line.len());
+        start += line.len();
+    }
+    shown.into_text()
+}
+
+/// A text without secrets, as it is.
+pub(super) fn public(text: &str) -> String {
+    Shown::new(text).into_text()
+}
+
+/// The length of `name =` at the start of a line, with its blanks. A line of base64 that ends in `=` has none.
+fn assignment(line: &str) -> Option<usize> {
+    let (name, value) = line.split_once('=')?;
+    let is_name = name.trim().chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | '-'));
+    let has_value = !value.trim_matches(|c: char| c.is_whitespace() || matches!(c, '=' | '"')).is_empty();
+    (is_name && has_value).then(|| line.len() - value.trim_start().len())
+}
+
+/// The text while parts of it are overwritten.
+struct Shown<'a> {
+    text: &'a str,
+    bytes: Vec<u8>,
+}
+
+impl<'a> Shown<'a> {
+    /// Control characters become `?`, so that they do not reach a terminal.
+    fn new(text: &'a str) -> Self {
+        let mut shown = Self { text, bytes: text.as_bytes().to_vec() };
+        for (at, c) in text.char_indices().filter(|(_, c)| is_control(*c) && !matches!(c, '\n' | '\t')) {
+            if !text[at..].starts_with("\r\n") {
+                shown.overwrite(at..at + c.len_utf8(), b'?');
+            }
+        }
+        shown
+    }
+
+    fn hide(&mut self, range: Range<usize>) {
+        self.overwrite(range, b'*');
+    }
+
+    fn overwrite(&mut self, range: Range<usize>, with: u8) {
+        for at in range {
+            if !matches!(self.text.as_bytes()[at..], [b'\n', ..] | [b'\r', b'\n', ..]) {
+                self.bytes[at] = with;
+            }
+        }
+    }
+
+    fn into_text(self) -> String {
+        String::from_utf8(self.bytes).expect("only whole characters are overwritten")
+    }
+}
+
+/// What is known about a value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Privacy {
+    Public,
+    Unknown,
+    Secret,
+}
+
+/// What a key says about the text after it.
+#[derive(Debug, Clone, Copy)]
+struct Scope {
+    /// Of its value, or of the items of its list.
+    value: Privacy,
+    /// Of the values in its block. `Unknown`: their own keys decide.
+    block: Privacy,
+}
+
+impl Scope {
+    /// After a sign that no key explains.
+    const STRAY: Self = Self { value: Privacy::Secret, block: Privacy::Unknown };
+
+    /// `around`: the privacy of the values in the block that has this key.
+    fn of(key: &str, around: Privacy) -> Self {
+        if around == Privacy::Secret {
+            return Self { value: around, block: around };
+        }
+        let is_in = |names: &[&str]| names.iter().any(|name| name.eq_ignore_ascii_case(key));
+        let is_known = is_known(key);
+        let block = if is_in(&SECRET_BLOCKS) || !is_known && nearest(key, &SECRET_BLOCKS).is_some() {
+            Privacy::Secret
+        } else if is_in(&PUBLIC_MAPS) {
+            Privacy::Public
+        } else {
+            around
+        };
+        let value = if block == Privacy::Secret || is_secret_name(key) && !is_in(&OTHER_PUBLIC_KEYS) {
+            Privacy::Secret
+        } else if is_known {
+            Privacy::Public
+        } else {
+            around
+        };
+        Self { value, block }
+    }
+}
+
+fn is_known(key: &str) -> bool {
+    let keys = [raw::KEYS, raw::access::KEYS, raw::cluster::KEYS, raw::consul::KEYS, raw::task::KEYS];
+    keys.into_iter().flatten().chain(&OTHER_PUBLIC_KEYS).any(|known| known.eq_ignore_ascii_case(key))
+}
+
+/// A `{` or `[` that is not closed yet.
+struct Open {
+    is_list: bool,
+    scope: Scope,
+}
+
+/// Walks over HCL or JSON, whatever its mistakes are.
+struct Scanner<'a> {
+    shown: Shown<'a>,
+    at: usize,
+    open: Vec<Open>,
+}
+
+impl<'a> Scanner<'a> {
+    fn scan(&mut self) {
+        // The key that waits for its value or block, and whether its `=` has come.
+        let mut key: Option<(Scope, bool)> = None;
+        while let Some(next) = self.peek() {
+            let list = self.open.last().filter(|open| open.is_list).map(|open| open.scope);
+            let waiting = key.take();
+            if matches!(next, '{' | '[' | '}' | ']' | '=' | ':' | ',') {
+                self.at += 1;
+            }
+            match (next, waiting, list) {
+                ('{' | '[', ..) => {
+                    let inner = Scope { block: self.around(), ..Scope::STRAY };
+                    let scope = waiting.map(|(scope, _)| scope).or(list).unwrap_or(inner);
+                    self.open.push(Open { is_list: next == '[', scope });
+                }
+                ('}' | ']', ..) => drop(self.open.pop()),
+                (',', ..) => {}
+                ('=' | ':', Some((scope, false)), _) => key = Some((scope, true)),
+                ('=' | ':', ..) => key = Some((Scope { value: Privacy::Secret, block: Privacy::Secret }, true)),
+                (_, Some((scope, true)), _) | (_, _, Some(scope)) => self.value(scope.value),
+                _ => key = self.key().map(|scope| (scope, false)),
+            }
+        }
+    }
+
+    fn rest(&self) -> &'a str {
+        &self.shown.text[self.at..]
+    }
+
+    fn line_end(&self) -> usize {
+        self.at + self.rest().find('\n').unwrap_or(self.rest().len())
+    }
+
+    /// The privacy of the values in the innermost block.
+    fn around(&self) -> Privacy {
+        self.open.last().map_or(Privacy::Unknown, |open| open.scope.block)
+    }
+
+    /// Skips blanks and comments, and returns the next character.
+    fn peek(&mut self) -> Option<char> {
+        loop {
+            self.at += self.rest().len() - self.rest().trim_start().len();
+            let (mark, end) = match self.rest().as_bytes() {
+                [b'#', ..] => (1, self.line_end()),
+                [b'/', b'/', ..] => (2, self.line_end()),
+                [b'/', b'*', ..] => (2, self.at + self.rest()[2..].find("*/").map_or(self.rest().len(), |at| at + 4)),
+                _ => return self.rest().chars().next(),
+            };
+            self.shown.overwrite(self.at + mark..end, b' ');
+            self.at = end;
+        }
+    }
+
+    /// The next character of this line that is no blank.
+    fn next_on_line(&mut self) -> Option<char> {
+        self.at += self.rest().len() - self.rest().trim_start_matches([' ', '\t']).len();
+        self.rest().chars().next().filter(|c| !c.is_whitespace() && *c != '#')
+    }
+
+    /// Reads a string or a word. Returns its content, and `false` for a string without its closing quote.
+    fn token(&mut self, ends_word: &[char]) -> (Range<usize>, bool) {
+        let (start, rest) = (self.at, self.rest());
+        let Some(quoted) = rest.strip_prefix('"') else {
+            let ends = |(at, c): &(usize, char)| *at > 0 && (c.is_whitespace() || ends_word.contains(c));
+            self.at += rest.char_indices().find(ends).map_or(rest.len(), |(at, _)| at);
+            return (start..self.at, true);
+        };
+        let mut escaped = false;
+        let length = quoted.bytes().position(|byte| {
+            let ends = byte == b'\n' || (byte == b'"' && !escaped);
+            escaped = byte == b'\\' && !escaped;
+            ends
+        });
+        let end = start + 1 + length.unwrap_or(quoted.len());
+        let is_closed = self.shown.text[end..].starts_with('"');
+        self.at = end + usize::from(is_closed);
+        (start + 1..end, is_closed)
+    }
+
+    /// Reads a key with its labels. `None`: it is no key, and may be a value that has lost its own.
+    fn key(&mut self) -> Option<Scope> {
+        const ENDS: [char; 8] = ['{', '}', '[', ']', ',', '"', '=', ':'];
+        let is_word = |c: &char| *c == '"' || !ENDS.contains(c);
+        let is_quoted = self.rest().starts_with('"');
+        let (range, is_closed) = self.token(&ENDS);
+        let key = &self.shown.text[range.clone()];
+        let next = self.next_on_line();
+        let is_key = matches!(next, Some('=' | ':' | '{' | '[')) || !is_quoted && next.as_ref().is_some_and(is_word);
+        let holds_value = key.contains(['=', ':']) && self.around() == Privacy::Secret;
+        if !is_closed || holds_value || looks_like_secret(key) || !is_key && !is_known(key) && key.len() >= LENGTH_MIN {
+            self.shown.hide(range);
+            return None;
+        }
+        let mut scope = Scope::of(key, self.around());
+        let mut labels = Vec::new();
+        while self.next_on_line().as_ref().is_some_and(is_word) && !self.rest().starts_with(['/', '<']) {
+            labels.push(self.token(&ENDS).0);
+        }
+        if self.rest().starts_with("<<") {
+            self.value(scope.value);
+        }
+        let is_block = self.rest().starts_with('{') && !is_secret_name(key);
+        if !is_block && !labels.is_empty() {
+            for label in labels {
+                if scope.value == Privacy::Public && !looks_like_secret(&self.shown.text[label.clone()]) {
+                    self.hide_credentials(label);
+                } else {
+                    self.shown.hide(label);
+                }
+            }
+            // The last word may be the next key.
+            scope = Scope { value: Privacy::Secret, block: Privacy::Secret };
+        }
+        Some(scope)
+    }
+
+    fn value(&mut self, privacy: Privacy) {
+        if self.rest().starts_with("<<") {
+            return self.heredoc(privacy);
+        }
+        if let Some(length) = call(self.rest()) {
+            let range = self.at..self.at + length;
+            self.at = range.end;
+            if looks_like_secret(self.shown.text[range.clone()].trim_end_matches([')', '"', ' '])) {
+                self.shown.hide(range);
+            }
+            return;
+        }
+        let is_quoted = self.rest().starts_with('"');
+        let (range, is_closed) = self.token(&['{', '}', '[', ']', ',', '"']);
+        let text = &self.shown.text[range.clone()];
+        let is_shown = match privacy {
+            _ if looks_like_secret(text) => false,
+            _ if !is_quoted && matches!(text, "true" | "false" | "null") => true,
+            Privacy::Public => true,
+            Privacy::Unknown => text.len() < LENGTH_MIN,
+            Privacy::Secret => false,
+        };
+        let is_joined = self.rest().starts_with(|c: char| !c.is_whitespace() && !"{}[],#/".contains(c));
+        let is_number = text.bytes().all(|byte| byte.is_ascii_digit() || matches!(byte, b'.' | b'-'));
+        if !is_shown && !is_closed {
+            // The secret goes on in the next lines, and nothing says where it ends.
+            self.at = self.shown.text.len();
+        } else if is_joined || !is_shown && !is_quoted && !is_number {
+            // A quote is missing or not escaped, so strings and keys cannot be told apart in the rest of the line.
+            self.at = self.line_end();
+        }
+        let end = if self.at > range.end + 1 { self.at } else { range.end };
+        if is_shown {
+            self.hide_credentials(range.clone());
+            self.shown.hide(range.end..end);
+        } else {
+            self.shown.hide(range.start..end);
+        }
+    }
+
+    /// Hides the user, the password and the query of an address.
+    fn hide_credentials(&mut self, range: Range<usize>) {
+        let Some((_, rest)) = self.shown.text[range.clone()].split_once("://") else { return };
+        let start = range.end - rest.len();
+        let host = rest.rfind('@').unwrap_or(0);
+        self.shown.hide(start..start + host);
+        if let Some(query) = rest.find('?') {
+            self.shown.hide(start + query + 1..range.end);
+        }
+    }
+
+    fn heredoc(&mut self, privacy: Privacy) {
+        let start = self.line_end();
+        let anchor = self.shown.text[self.at..start].trim_start_matches(['<', '-']).trim();
+        let body = &self.shown.text[start..];
+        let length: usize = body.split_inclusive('\n').take_while(|line| line.trim() != anchor).map(str::len).sum();
+        let is_name = !anchor.is_empty() && anchor.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | '-'));
+        if !is_name {
+            self.shown.hide(self.at + 2..self.shown.text.len());
+            self.at = self.shown.text.len();
+            return;
+        }
+        if privacy != Privacy::Public || length == body.len() || looks_like_secret(&body[..length]) {
+            self.shown.hide(start..start + length);
+        }
+        self.at = start + length;
+        self.at = self.line_end();
+    }
+}
+
+/// The length of `file("..")` or `env("..")` at the start of a text. They name a secret without containing it.
+fn call(text: &str) -> Option<usize> {
+    let argument = text.strip_prefix("file(\"").or_else(|| text.strip_prefix("env(\""))?;
+    let after = argument[argument.find(['"', '\n'])?..].strip_prefix("\")")?;
+    Some(text.len() - after.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn public_values_are_shown() {
+        for text in [
+            "port = 8558\r\nconsul { address = \"https://c:8501\", tls { key = \"k.pem\" } }",
+            "task {\n command = [\"a\", \"b\"]\n condition \"schedule\" { cron = \"@daily\" }\n timeout = 5s\n}",
+            r#"{"task": [{"condition": {"services": {"names": ["web"], "cts_user_defined_meta": {"site": "fra1"}}}}]}"#,
+            "terraform_provider \"aws\" { insecure = true }\nid = \"after\"",
+            "vault { token = file(\"/run/token\") vault_agent_token_file = \"/run/token\" }",
+            "description = <<EOF\nsome text\nEOF\nid = \"after\"",
+            "a = b\nhttp_addr 127.0.0.1\ntoken =",
+        ] {
+            assert_eq!(configuration(text), text);
+        }
+    }
+
+    #[test]
+    fn a_secret_is_hidden_whatever_the_mistake_beside_it() {
+        for text in [
+            r#"token = "hunter2""#,
+            r#"{"token": "a\"hunter2", "id": "x"}"#,
+            r#"token "hunter2""#,
+            r#"token "hunter2" {}"#,
+            "token hunter2",
+            r#"token: "hunter2""#,
+            r#"token == "hunter2""#,
+            "token =\n \"hunter2\"",
+            r#"tokn = "hunter2""#,
+            r#"tokn "hunter2""#,
+            r#""hunter2""#,
+            r#"= "hunter2""#,
+            "token = 'a hunter2'",
+            "token = “a hunter2”",
+            r#"token = "a"hunter2""#,
+            r#"token = "a" + "hunter2""#,
+            r#"token = ["hunter2"]"#,
+            "token = \"a\nhunter2 = b\"",
+            "token = <<EOF\nhunter2 = 1\nEOF",
+            "token <<EOF\nhunter2 = 1\nEOF",
+            "webhook = https://hooks.example.com/x?hunter2",
+            r#"address = "abc, token = "hunter2""#,
+            r#"address = abc", token = "hunter2""#,
+            "address =\ntoken = \"hunter2\"",
+            r#"address token = "hunter2""#,
+            "join = [\"a\"\ntoken = \"hunter2\"",
+            "description = <<EOF\ntoken = \"hunter2\"",
+            "# token = \"hunter2\"\n// hunter2\n/* hunter2 */ id = 1 # hunter2",
+            r#"variables { name = "hunter2" }"#,
+            r#"varaibles = { name = ["hunter2"] }"#,
+            r#"terraform_provider "x" { a { address = "hunter2" } }"#,
+            r#"{"terraform_provider": [{"x": {"path": "hunter2"}}]}"#,
+            r#"headers { "Authorization: hunter2" = "" }"#,
+            r#"auth = "me:hunter2""#,
+            r#"endpoint "https://me:hunter2@collector""#,
+            r#"address = "https://me:hunter2@consul/?token=hunter2""#,
+            "key = <<EOF\n-----BEGIN PRIVATE KEY-----\nhunter2\nEOF",
+            r#"encrypt_file = "hunter2AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBka=""#,
+        ] {
+            let shown = configuration(text);
+            assert!(!shown.contains("hunter2"), "{shown}");
+        }
+        assert_eq!(configuration("token = \"ü\" id = \"a\u{1b}\""), "token = \"**\" id = \"a?\"");
+    }
+
+    #[test]
+    fn a_file_of_variables_shows_only_names() {
+        let text = "pin = 1234\nkey = <<-EOT\n a=b\n EOT\nzone = dmz\nYWJj==\n# old = 1";
+        assert_eq!(variables(text), "pin = ****\nkey = ******\n****\n****\nzone = ***\n******\n*********");
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: 256, failure_persistence: None, ..ProptestConfig::default() })]
+
+        #[test]
+        fn positions_stay_in_any_text(
+            text in r#"(token|id|set|é|file\("|"\)|<<|E|a://|/\*|\*/|//|[ \n\r"\\=:,{}\[\]#@?\u{9b}]){0,24}"#,
+        ) {
+            let line_ends = |text: &str| text.match_indices('\n').map(|(at, _)| at).collect::<Vec<_>>();
+            for shown in [configuration(&text), variables(&text)] {
+                prop_assert_eq!((shown.len(), line_ends(&shown)), (text.len(), line_ends(&text)));
+            }
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! Checks the directories that the agent writes to: paths written for a shell, and paths that overlap.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use super::ConfigContext;
+use crate::config::diagnostic::{Diagnostic, Problems};
+use crate::config::raw::RawRoot;
+use crate::config::raw::task::RawTask;
+use crate::config::read::Spanned;
+use crate::config::span::Span;
+use crate::task::spec::{TaskSpec, Work};
+use crate::terraform::workspace::is_generated_name;
+use crate::text_file::is_for_shell;
+
+/// The advice for every overlap.
+const OWN_DIRECTORY: &str =
+    "give the tasks directories of their own, for example working_dir = \"sync-tasks\" at the top level";
+
+/// Checks the paths that the agent creates. A path that it only reads fails when it is read.
+pub(super) fn created(raw: &RawRoot, world: &ConfigContext<'_>, problems: &mut Problems) {
+    let audit = raw.audit.as_ref().and_then(|audit| audit.value.file.as_ref());
+    let mut paths =
+        vec![("data_dir", raw.data_dir.as_ref()), ("working_dir", raw.working_dir.as_ref()), ("file", audit)];
+    paths.extend(blocks(raw).map(|task| ("working_dir", task.value.working_dir.as_ref())));
+    for (key, path) in paths.into_iter().filter_map(|(key, path)| Some((key, path?))) {
+        literal(key, path, world, problems);
+    }
+}
+
+/// A path with `~` or `$HOME` is refused, unless a directory of that very name exists: an agent may have its data there.
+fn literal(key: &str, path: &Spanned<String>, world: &ConfigContext<'_>, problems: &mut Problems) {
+    let text = &path.value;
+    if text.trim() != text {
+        let warning = Diagnostic::warning(format!("`{key}` {text:?} begins or ends with a blank"));
+        problems.add(warning.at(&path.span, "the blank is part of the name"));
+    }
+    let parts: Vec<&str> = text.split('/').collect();
+    let Some(at) = parts.iter().position(|part| is_for_shell(part)) else { return };
+    let message = format!("`{key}` is not expanded as in a shell: {text:?} means {}", world.path(text).display());
+    let diagnostic = if world.path(&parts[..=at].join("/")).exists() {
+        Diagnostic::warning(message)
+            .help("to use another place, stop the agent, move it there and write the whole path")
+    } else {
+        Diagnostic::error(message).help("write the whole path; if you mean this very name, create it first")
+    };
+    problems.add(diagnostic.at(&path.span, format!("`{}` is taken as it stands", parts[at])));
+}
+
+fn blocks(raw: &RawRoot) -> impl Iterator<Item = &Spanned<RawTask>> {
+    raw.task.iter().flat_map(|tasks| &tasks.value.0)
+}
+
+/// Checks the directories of all tasks against each other, their modules and variable files, and the data directory.
+pub(super) fn overlaps(
+    raw: &RawRoot,
+    specs: &[TaskSpec],
+    data_dir: &Path,
+    world: &ConfigContext<'_>,
+    problems: &mut Problems,
+) {
+    let mut directories: BTreeMap<PathBuf, Owner<'_>> = BTreeMap::new();
+    let data_dir = real(data_dir);
+    for (block, spec) in blocks(raw).zip(specs) {
+        let (dir, owner) = (real(&spec.working_dir), Owner::new(block, spec));
+        holds_data(&owner, &dir, &data_dir, problems);
+        match directories.get(&dir) {
+            // Tasks of the same name have their own error.
+            Some(first) if first.spec.name != spec.name => shared(first, &owner, &dir, problems),
+            Some(_) => {}
+            None => drop(directories.insert(dir, owner)),
+        }
+    }
+    for (block, spec) in blocks(raw).zip(specs) {
+        sources(block, spec, &directories, world, problems);
+    }
+}
+
+/// Checks a task of the API against its own module.
+pub(in crate::config) fn own_overlaps(
+    block: &Spanned<RawTask>,
+    spec: &TaskSpec,
+    world: &ConfigContext<'_>,
+    problems: &mut Problems,
+) {
+    let directories = BTreeMap::from([(real(&spec.working_dir), Owner::new(block, spec))]);
+    sources(block, spec, &directories, world, problems);
+}
+
+/// The task that writes to a directory.
+struct Owner<'a> {
+    spec: &'a TaskSpec,
+    /// The text that decides its directory.
+    place: &'a Span,
+}
+
+impl<'a> Owner<'a> {
+    fn new(block: &'a Spanned<RawTask>, spec: &'a TaskSpec) -> Self {
+        let named = block.value.working_dir.as_ref().or(block.value.name.as_ref());
+        Self { spec, place: named.map_or(&block.key, |named| &named.span) }
+    }
+
+    fn generates(&self) -> bool {
+        matches!(self.spec.work, Work::Terraform(_))
+    }
+}
+
+fn holds_data(owner: &Owner<'_>, dir: &Path, data_dir: &Path, problems: &mut Problems) {
+    let message = || format!("the directory of task {:?}, {}, overlaps `data_dir`", owner.spec.name, dir.display());
+    // `run_as` gives the whole directory to the user of the run, and the store removes unknown files from its own.
+    let diagnostic = match data_dir.starts_with(dir) {
+        true if owner.spec.run.run_as.is_some() => Diagnostic::error(message()),
+        true => Diagnostic::warning(message()),
+        false if dir.starts_with(data_dir.join("blobs")) => Diagnostic::error(message()),
+        false => return,
+    };
+    problems.add(diagnostic.at(owner.place, "this task").help(OWN_DIRECTORY));
+}
+
+fn shared(first: &Owner<'_>, second: &Owner<'_>, dir: &Path, problems: &mut Problems) {
+    let (one, other) = (&first.spec.name, &second.spec.name);
+    let message = format!("the tasks {one:?} and {other:?} overwrite each other's files in {}", dir.display());
+    let diagnostic = match (first.generates(), second.generates()) {
+        (true, true) => Diagnostic::error(message),
+        (false, false) => Diagnostic::warning(message),
+        _ => return,
+    };
+    problems.add(diagnostic.at(second.place, "this directory again").at(first.place, "first here").help(OWN_DIRECTORY));
+}
+
+/// Checks the module and the variable files of a task against the directories that tasks write to.
+fn sources(
+    block: &Spanned<RawTask>,
+    spec: &TaskSpec,
+    directories: &BTreeMap<PathBuf, Owner<'_>>,
+    world: &ConfigContext<'_>,
+    problems: &mut Problems,
+) {
+    let Work::Terraform(work) = &spec.work else { return };
+    let generated_in = |dir: &Path| directories.get(dir).filter(|owner| owner.generates());
+    let overwrites = |owner: &Owner<'_>, what: &str, path: &Path, place: &Span| {
+        let message = format!("task {:?} would overwrite the {what} {}", owner.spec.name, path.display());
+        let diagnostic = Diagnostic::error(message).at(place, format!("this {what}"));
+        diagnostic.at(owner.place, "its files are generated in the same directory").help(OWN_DIRECTORY)
+    };
+    for file in block.value.variable_files.iter().flat_map(|files| &files.value) {
+        let path = real(&world.path(&file.value));
+        let is_generated = path.file_name().and_then(|name| name.to_str()).is_some_and(is_generated_name);
+        if let Some(owner) = path.parent().and_then(generated_in).filter(|_| is_generated) {
+            problems.add(overwrites(owner, "variable file", &path, &file.span));
+        }
+    }
+    let Some(given) = block.value.module.as_ref().or(block.value.source.as_ref()) else { return };
+    if given.value.split('/').next().is_some_and(is_for_shell) {
+        let warning = Diagnostic::warning(format!("`module` is not expanded as in a shell: {:?}", given.value));
+        problems.add(warning.at(&given.span, "Terraform gets this text").help("write the whole path"));
+    }
+    let local = Path::new(work.module.strip_prefix("file://").unwrap_or(&work.module));
+    if !local.is_absolute() {
+        return;
+    }
+    let module = real(local);
+    if let Some(owner) = generated_in(&module) {
+        problems.add(overwrites(owner, "module", &module, &given.span));
+    } else if let Some(owner) = module.ancestors().find_map(generated_in) {
+        let message = format!("the module {} is inside the directory of task {:?}", module.display(), owner.spec.name);
+        let warning = Diagnostic::warning(message).at(&given.span, "it is lost when that directory is deleted");
+        problems.add(warning.help(OWN_DIRECTORY));
+    }
+}
+
+/// The path with its links resolved, as far as it exists.
+fn real(path: &Path) -> PathBuf {
+    let resolved = |above: &Path| Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?));
+    let found = path.ancestors().find_map(resolved).unwrap_or_else(|| path.to_owned());
+    found.components().collect()
+}
