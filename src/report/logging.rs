@@ -3,12 +3,15 @@
 //! syslog.
 
 use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::fmt::time::ChronoLocal;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer as _, fmt, registry};
 
 use super::syslog::{Message, Socket, Syslog};
+use crate::plain_text;
 
 /// Maximum number of lines that wait for a slow reader.
 const QUEUED_LINES_MAX: usize = 8_192;
@@ -74,7 +77,7 @@ pub fn start(settings: &LogSettings) -> Vec<WorkerGuard> {
         LogFormat::Json => base.json().flatten_event(true).boxed(),
         LogFormat::Text => {
             let colour = std::io::IsTerminal::is_terminal(&std::io::stderr());
-            base.with_target(false).with_ansi(colour).boxed()
+            base.fmt_fields(OneLine).with_target(false).with_ansi(colour).boxed()
         }
     };
     let mut silent = None;
@@ -83,7 +86,7 @@ pub fn start(settings: &LogSettings) -> Vec<WorkerGuard> {
         silent = socket.connect().err();
         let (writer, guard) = in_a_thread("syslog", socket);
         guards.push(guard);
-        fmt::layer().event_format(Message::new(syslog)).with_writer(writer)
+        fmt::layer().fmt_fields(OneLine).event_format(Message::new(syslog)).with_writer(writer)
     });
     // This fails only in tests that start two agents in one process. Both then use the first one's log.
     drop(registry().with(EnvFilter::new(filter)).with(own).with(copy).try_init());
@@ -91,6 +94,18 @@ pub fn start(settings: &LogSettings) -> Vec<WorkerGuard> {
         tracing::warn!(%error, "syslog does not answer: the log is not copied until it does");
     }
     guards
+}
+
+/// Writes the message and the fields of an event with escapes for line ends and other control characters. They have text
+/// of users and programs, which must not pass for another event or act on a terminal.
+struct OneLine;
+
+impl<'writer> FormatFields<'writer> for OneLine {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> std::fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&plain_text::line(&text))
+    }
 }
 
 fn in_a_thread(name: &str, writer: impl std::io::Write + Send + 'static) -> (NonBlocking, WorkerGuard) {
