@@ -1,6 +1,7 @@
 //! Colours for terminals, and removal of control characters from text of other machines.
 
 use super::{env, output};
+use crate::plain_text::is_control;
 
 /// The meaning of a text, from which its colour follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -48,13 +49,13 @@ impl Color {
 
 /// One line without control characters, so that text from other machines cannot control the terminal.
 pub(super) fn clean(text: &str) -> String {
-    let harmless = text.chars().map(|c| if c.is_control() || is_format(c) { ' ' } else { c }).collect::<String>();
+    let harmless = text.chars().map(|c| if is_control(c) { ' ' } else { c }).collect::<String>();
     harmless.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 /// The same for text with several lines; keeps the indentation.
 pub(super) fn clean_lines(text: &str) -> String {
-    let harmless = |line: &str| line.chars().map(|c| if c.is_control() || is_format(c) { ' ' } else { c }).collect();
+    let harmless = |line: &str| line.chars().map(|c| if is_control(c) { ' ' } else { c }).collect();
     text.lines().map(harmless).collect::<Vec<String>>().join("\n")
 }
 
@@ -65,7 +66,7 @@ pub(super) fn clean_shown(text: &str) -> String {
     while let Some(c) = rest.chars().next() {
         let length = colour(rest).unwrap_or(c.len_utf8());
         let (now, later) = rest.split_at(length);
-        let harmless = length > 1 && c == '\x1b' || c == '\n' || c == '\t' || !c.is_control() && !is_format(c);
+        let harmless = length > 1 && c == '\x1b' || c == '\n' || c == '\t' || !is_control(c);
         shown.push_str(if harmless { now } else { " " });
         rest = later;
     }
@@ -77,11 +78,6 @@ fn colour(text: &str) -> Option<usize> {
     let codes = text.strip_prefix("\x1b[")?;
     let end = codes.find(|c: char| !c.is_ascii_digit() && c != ';').filter(|end| *end <= 16)?;
     codes[end..].starts_with('m').then_some(end + 3)
-}
-
-/// Invisible characters that turn the direction of text or join lines.
-fn is_format(c: char) -> bool {
-    matches!(c, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}')
 }
 
 /// The style for the state of a member.

@@ -2,7 +2,7 @@
 //! standard input, never from the command line, which every user of the machine can see.
 
 use std::fs::OpenOptions;
-use std::io::{Read as _, Write as _};
+use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -18,9 +18,7 @@ use super::output::{Failure, pretty, print_stdout};
 use super::table::{Table, cell, plain};
 use crate::api::reply::{Keyring, KeyringChanged, KeyringMember};
 use crate::keyring::{key_of_text, key_text};
-
-/// Maximum size of a key file.
-const FILE_MAX: u64 = 64 * 1024;
+use crate::text_file::{self, SECRET_MAX};
 
 /// Commands about keys.
 #[derive(Debug, Subcommand)]
@@ -188,16 +186,13 @@ fn render(keyring: &Keyring, color: Color) -> String {
 
 /// Reads a file with exactly one key.
 fn read(file: &Path) -> Result<String, String> {
-    let mut text = String::new();
-    let (name, outcome) = if file.as_os_str() == "-" {
-        ("standard input".to_owned(), std::io::stdin().lock().take(FILE_MAX).read_to_string(&mut text))
+    let (name, text) = if file.as_os_str() == "-" {
+        ("standard input".to_owned(), text_file::read_stream(std::io::stdin().lock(), SECRET_MAX))
     } else {
-        let open = std::fs::File::open(file);
-        (file.display().to_string(), open.and_then(|open| open.take(FILE_MAX).read_to_string(&mut text)))
+        (text_file::name(file), text_file::read_argument(file, SECRET_MAX))
     };
-    outcome.map_err(|error| format!("cannot read {name}: {error}"))?;
-    let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
-    let keys: Vec<&str> = lines.filter(|line| !line.is_empty()).collect();
+    let text = text.map_err(|error| format!("{name} {error}"))?;
+    let keys: Vec<&str> = text_file::key_lines(&text).map(|(_, key)| key).collect();
     match keys[..] {
         [] => Err(format!("{name} contains no key; create one with `quorate keygen`, or use -generate")),
         [key] => {

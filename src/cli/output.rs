@@ -2,8 +2,10 @@
 
 use std::io::{ErrorKind, IsTerminal, Write};
 
+use super::color::clean_shown;
 use super::exit::Exit;
 use super::program::Program;
+use crate::plain_text;
 
 /// The error of a command.
 #[derive(Debug)]
@@ -41,7 +43,7 @@ fn framed(text: &str) -> String {
     let mut framed = String::from("==> Error: ");
     for (number, line) in text.lines().enumerate() {
         framed.push_str(if number == 0 { "" } else { "    " });
-        framed.push_str(line);
+        framed.push_str(&plain_text::lines(line));
         framed.push('\n');
     }
     framed
@@ -49,8 +51,15 @@ fn framed(text: &str) -> String {
 
 /// Prints on standard output. If the reader has closed the pipe, the command ends without a message.
 pub(super) fn print_stdout(text: &str) -> Result<(), Failure> {
+    print_stdout_bytes(text.as_bytes())
+}
+
+/// The same for stored content. A file or a pipe gets it byte for byte; a terminal gets no control characters but
+/// colours.
+pub(super) fn print_stdout_bytes(bytes: &[u8]) -> Result<(), Failure> {
+    let cleaned = on_terminal().then(|| clean_shown(&String::from_utf8_lossy(bytes)));
     let mut stdout = std::io::stdout().lock();
-    match stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()) {
+    match stdout.write_all(cleaned.as_ref().map_or(bytes, String::as_bytes)).and_then(|()| stdout.flush()) {
         Ok(()) => Ok(()),
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Err(Failure::new("")),
         Err(error) => Err(Failure::new(format!("cannot write to standard output: {error}"))),
@@ -60,7 +69,7 @@ pub(super) fn print_stdout(text: &str) -> Result<(), Failure> {
 /// Prints on standard error. Errors of this are ignored.
 pub(super) fn print_stderr(text: &str) {
     let end = if text.ends_with('\n') { "" } else { "\n" };
-    drop(write!(std::io::stderr().lock(), "{text}{end}"));
+    drop(write!(std::io::stderr().lock(), "{}{end}", clean_shown(text)));
 }
 
 /// Whether a person reads standard output.

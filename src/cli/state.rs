@@ -1,8 +1,6 @@
 //! `quorate state list|pull|push|history|restore|dismiss`: manages the Terraform state that the cluster stores.
 
-use std::fs::File;
-use std::io::Read as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use chrono::{DateTime, FixedOffset};
 use clap::{Args, Subcommand};
@@ -11,13 +9,14 @@ use super::address::Address;
 use super::client::Client;
 use super::color::{Color, Style, clean};
 use super::list_args::ListArgs;
-use super::output::{Failure, pretty, print_stderr, print_stdout};
+use super::output::{Failure, pretty, print_stderr, print_stdout, print_stdout_bytes};
 use super::table::{Table, cell, plain};
 use super::task::encode;
 use super::time;
 use crate::api::reply::{States, TaskState};
 use crate::clock;
 use crate::state::{CONTENT_MAX, Summary, VersionSummary};
+use crate::text_file::{self, ReadError};
 
 /// Lines of the note about a state that was not saved. It contains a command, which must not be cut.
 const ERRORED_LINES: usize = 8;
@@ -152,9 +151,7 @@ fn pull(args: &PullArgs) -> Result<(), Failure> {
     let content = client
         .get_bytes(&format!("{}{query}", path(&args.task)))
         .map_err(|error| Failure::new(format!("unable to pull the state of '{task}'\n{error}")))?;
-    let text = String::from_utf8(content)
-        .map_err(|_| Failure::new(format!("unable to pull the state of '{task}'\nthe agent's answer is not text")))?;
-    print_stdout(&text)
+    print_stdout_bytes(&content)
 }
 
 fn push(args: &PushArgs) -> Result<(), Failure> {
@@ -170,16 +167,16 @@ fn push(args: &PushArgs) -> Result<(), Failure> {
     print_stdout(&format!("==> the state of '{task}' is pushed\n"))
 }
 
-/// Reads the file; fails if it is too large.
-fn read(file: &PathBuf) -> Result<Vec<u8>, String> {
-    let mut content = Vec::new();
-    File::open(file)
-        .and_then(|open| open.take(CONTENT_MAX as u64 + 1).read_to_end(&mut content))
-        .map_err(|error| format!("cannot read {}: {error}", file.display()))?;
-    if content.len() > CONTENT_MAX {
-        return Err(format!("{} has more than {CONTENT_MAX} bytes, the maximum", file.display()));
+/// Reads the file as UTF-8, in which Terraform reads a state; fails if it is too large.
+fn read(file: &Path) -> Result<Vec<u8>, String> {
+    // UTF-16 has two bytes for each one of the state.
+    match text_file::read_argument(file, 2 * CONTENT_MAX as u64 + 2) {
+        Ok(text) if text.len() <= CONTENT_MAX => Ok(text.into_bytes()),
+        Ok(_) | Err(ReadError::TooLarge(_)) => {
+            Err(format!("{} has more than {CONTENT_MAX} bytes, the maximum", file.display()))
+        }
+        Err(error) => Err(format!("{} {error}", file.display())),
     }
-    Ok(content)
 }
 
 fn restore(args: &RestoreArgs) -> Result<(), Failure> {

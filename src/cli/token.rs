@@ -173,7 +173,7 @@ fn create(args: &CreateArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
     let body = json!({
         "role": args.role,
-        "tasks": args.tasks,
+        "tasks": args.tasks.iter().map(|pattern| pattern.trim()).collect::<Vec<_>>(),
         "description": args.description,
         "ttl": args.ttl.as_deref().map(in_hours),
     });

@@ -2,28 +2,18 @@
 //!
 //! CONSUL_HTTP_TOKEN is never used, because it is a secret for Consul only.
 
-use std::fmt;
-use std::fs::File;
-use std::io::Read as _;
 use std::path::Path;
 
 use crate::access::Secret;
-
-/// Maximum size of a token file.
-const FILE_MAX: u64 = 4096;
+use crate::secret::SecretString;
+use crate::text_file::{self, SECRET_MAX};
 
 /// A token to send, and where it came from.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Token {
-    text: String,
+    text: SecretString,
     /// The source, for messages.
     pub(super) from: String,
-}
-
-impl fmt::Debug for Token {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Token(.. from {})", self.from)
-    }
 }
 
 impl Token {
@@ -31,11 +21,11 @@ impl Token {
     pub(super) fn find(file: Option<&Path>, env: &dyn Fn(&str) -> Option<String>) -> Result<Option<Self>, String> {
         let (text, from) = match (file, env("QUORATE_TOKEN"), env("QUORATE_TOKEN_FILE")) {
             (Some(path), ..) => (read(path)?, format!("-token-file {}", path.display())),
-            (None, Some(text), _) => (text.trim().to_owned(), "QUORATE_TOKEN".to_owned()),
+            (None, Some(text), _) => (text.trim_start_matches('\u{feff}').trim().into(), "QUORATE_TOKEN".to_owned()),
             (None, None, Some(path)) => (read(Path::new(&path))?, format!("QUORATE_TOKEN_FILE, which is {path}")),
             (None, None, None) => return Ok(None),
         };
-        match Secret::parse(&text) {
+        match Secret::parse(text.expose()) {
             Ok(_) => Ok(Some(Self { text, from })),
             Err(error) => Err(format!("the token from {from} is invalid and was not sent: {error}")),
         }
@@ -43,16 +33,13 @@ impl Token {
 
     /// The value of the header `Authorization`.
     pub(super) fn bearer(&self) -> String {
-        format!("Bearer {}", self.text)
+        format!("Bearer {}", self.text.expose())
     }
 }
 
-fn read(path: &Path) -> Result<String, String> {
-    let mut text = String::new();
-    File::open(path)
-        .and_then(|file| file.take(FILE_MAX).read_to_string(&mut text))
-        .map_err(|error| format!("cannot read the token in {}: {error}", path.display()))?;
-    Ok(text.trim().to_owned())
+fn read(path: &Path) -> Result<SecretString, String> {
+    let text = text_file::read_argument(path, SECRET_MAX);
+    Ok(text.map_err(|error| format!("cannot read the token: {} {error}", text_file::name(path)))?.trim().into())
 }
 
 #[cfg(test)]

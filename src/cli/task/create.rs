@@ -15,6 +15,8 @@ use super::super::exit::Exit;
 use super::super::output::{Failure, pretty, print_stderr, print_stdout};
 use super::confirm::{Approval, indented};
 use crate::config::task_file;
+use crate::task::spec::HIDDEN;
+use crate::terraform::template::is_template;
 
 /// Flags of `task create`.
 #[derive(Debug, Args)]
@@ -78,7 +80,7 @@ pub(super) fn create(args: &CreateArgs) -> Result<(), Failure> {
     print_stdout(&format!(
         "    Request ID: '{}'\n    Request Payload:\n{}\n    Plan:\n{}\n",
         clean(&inspected.request_id),
-        indented(&pretty(&request)),
+        indented(&pretty(&json!({"task": without_secrets(task.clone())}))),
         indented(&inspected.run.plan)
     ))?;
     let question = format!(
@@ -101,4 +103,15 @@ pub(super) fn create(args: &CreateArgs) -> Result<(), Failure> {
     let answer = client.post_json("/v1/tasks?run=now", &request);
     let created: Created = answer.and_then(|value| client.typed(&value)).map_err(|error| failed("create", &error))?;
     print_stdout(&format!("==> Task '{shown}' created\n    Request ID: '{}'\n", clean(&created.request_id)))
+}
+
+/// The task as it may be shown. A template only names its secret.
+fn without_secrets(mut task: Value) -> Value {
+    let sensitive = task["sensitive_variables"].as_array().cloned().unwrap_or_default();
+    for name in sensitive.iter().filter_map(Value::as_str) {
+        if let Some(value) = task["variables"].get_mut(name).filter(|value| !value.as_str().is_some_and(is_template)) {
+            *value = HIDDEN.into();
+        }
+    }
+    task
 }

@@ -75,6 +75,9 @@ impl Record {
             if let Err(why) = check_pattern(pattern) {
                 return bad(format!("the task pattern {pattern:?} {why}"));
             }
+            if pattern.contains(|c: char| c.is_whitespace() || c == ',') {
+                return bad(format!("the task pattern {pattern:?} has a blank or a comma, so no task has such a name"));
+            }
         }
         Ok(())
     }
@@ -144,6 +147,7 @@ pub(super) mod tests {
         assert!(check(Record { description: "x".repeat(201), ..ok.clone() }).contains("201 bytes"));
         assert!(check(Record { description: "a\nb".to_owned(), ..ok.clone() }).contains("line end"));
         assert!(check(Record { tasks: vec!["*".to_owned(); 11], ..ok.clone() }).contains("11 task patterns"));
+        assert!(check(Record { tasks: vec!["web-*, db-*".to_owned()], ..ok.clone() }).contains("a blank or a comma"));
         assert!(check(Record { tasks: vec![String::new()], ..ok }).contains("is empty"));
     }
 

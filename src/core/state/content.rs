@@ -88,7 +88,7 @@ impl Content {
 
     /// The same for a state that is already in a file, of any size.
     pub fn of_file(bytes: &[u8]) -> Result<Self, ContentError> {
-        let head: Head<'_> = serde_json::from_slice(bytes).map_err(|error| ContentError::Form(error.to_string()))?;
+        let head: Head<'_> = serde_json::from_slice(bytes).map_err(|error| form(&error))?;
         let kind = head.kind();
         let (lineage, serial) = match (head.lineage, head.serial) {
             (Some(lineage), Some(serial)) => (lineage, serial),
@@ -104,10 +104,37 @@ impl Content {
     }
 }
 
+/// Refuses a file of a person that Terraform could not read, although its head can be read or for no visible reason.
+pub(super) fn check_encoding(bytes: &[u8]) -> Result<(), ContentError> {
+    let why = match bytes {
+        [0xef, 0xbb, 0xbf, ..] => "it begins with a byte order mark (BOM); save it as UTF-8 without one".to_owned(),
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [b'{', 0, ..] | [0, b'{', ..] => {
+            "it is UTF-16; save it as UTF-8".to_owned()
+        }
+        _ if bytes.trim_ascii_start().starts_with(b"[") => "it is a list, not an object".to_owned(),
+        _ => match std::str::from_utf8(bytes) {
+            Ok(_) => return Ok(()),
+            Err(error) => format!("byte {} is not UTF-8; save it as UTF-8", error.valid_up_to()),
+        },
+    };
+    Err(ContentError::Form(why))
+}
+
+/// The parser quotes a value of the wrong type, which may be a secret or the whole state.
+fn form(error: &serde_json::Error) -> ContentError {
+    let text = error.to_string();
+    ContentError::Form(if error.is_data() && !text.starts_with("missing field") {
+        let place = format!("line {} column {}", error.line(), error.column());
+        format!("an object with a text `lineage` and a number `serial` is expected, see {place}")
+    } else {
+        text
+    })
+}
+
 /// The same state with another lineage and serial. All other values stay the same, byte for byte. Only the order of the
 /// outermost fields and the blanks between them may change.
 pub(super) fn renamed(bytes: &[u8], lineage: &str, serial: u64) -> Result<Vec<u8>, ContentError> {
-    let form = |error: serde_json::Error| ContentError::Form(error.to_string());
+    let form = |error: serde_json::Error| form(&error);
     let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(bytes).map_err(form)?;
     let (lineage, serial) = (serde_json::to_string(lineage).map_err(form)?, serial.to_string());
     let mut text = String::with_capacity(bytes.len() + lineage.len());
@@ -145,6 +172,19 @@ mod tests {
         let content = Content::of(br#"{"version":4,"serial":3,"lineage":"l","resources":[{"a":[1,{}]}]}"#).unwrap();
         assert_eq!((content.lineage.as_str(), content.serial, content.size), ("l", 3, 65));
         assert_eq!(hex(&md5(b"")), "d41d8cd98f00b204e9800998ecf8427e");
+    }
+
+    #[test]
+    fn an_encoding_is_named_and_no_value_is_quoted() {
+        let said = |bytes: &[u8]| check_encoding(bytes).and_then(|()| Content::of(bytes)).unwrap_err().to_string();
+        assert!(said(b"\xef\xbb\xbf{}").contains("byte order mark"));
+        assert!(said(b"\xff\xfe{\0}\0").contains("UTF-16"));
+        assert!(said(b"{\"serial\":1,\"lineage\":\"l\",\"o\":\"\xe9\"}").contains("byte 31 is not UTF-8"));
+        assert!(said(br#"["l", 1]"#).contains("a list"));
+        for text in [r#""{\"password\":\"hunter2\"}""#, r#"{"serial":"hunter2"}"#] {
+            let said = said(text.as_bytes());
+            assert!(said.contains("line 1 column") && !said.contains("hunter2"), "{said}");
+        }
     }
 
     #[test]

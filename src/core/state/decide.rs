@@ -238,6 +238,7 @@ impl RequestContext<'_> {
 
     fn push(mut self, bytes: Vec<u8>, force: bool) -> Outcome {
         self.at_rest()?;
+        super::content::check_encoding(&bytes).map_err(|error| StateAnswer::Invalid(error.to_string()))?;
         let original = head(&bytes)?.hash;
         let (content, bytes) = self.named(bytes, force)?;
         // The lock of an ended run is removed. If this content was set aside, it is saved now.
