@@ -11,10 +11,13 @@ mod agent;
 mod agent_ext;
 mod at_rest;
 mod bounds;
+mod diagnostics;
 mod environment;
+mod everywhere;
 #[expect(dead_code, unused_imports, reason = "shared with other tests")]
 #[path = "../cluster/harness/mod.rs"]
 mod harness;
+mod planted;
 #[path = "../polling/mod.rs"]
 mod polling;
 mod search;

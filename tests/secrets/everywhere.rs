@@ -1,0 +1,197 @@
+//! An agent with a marked secret in every place that takes one: no command, route, notice, trace or log shows the
+//! mark. Commands come from the help and routes from `/openapi.json`, so new ones are searched too. Needs Terraform.
+
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::sync::{Arc, Mutex};
+
+use serde_json::json;
+
+use super::agent::{Agent, Sandbox, eventually};
+use super::harness::ports::free_port;
+use super::planted::{self, ENV, MARK, assert_clean};
+use super::vault::Vault;
+
+#[test]
+fn a_planted_secret_is_in_no_output() {
+    let sandbox = Sandbox::new();
+    let (server, vault) = (Server::new(), Vault::new("hvs.Zq9xKw7v", "vault-Zq9xKw7v"));
+    let good = planted::configuration(&sandbox, server.addr, vault.addr, free_port());
+    sandbox.file("agent.hcl", &good);
+    let mut agent = sandbox.begin_with(&["start", "-config-file", "agent.hcl"], &ENV);
+    agent.ready();
+    let run = |words: &[&str]| command(&sandbox, &agent, words);
+
+    let failed = agent.event("cmd")["error"]["message"].to_string();
+    assert!(failed.contains("(sensitive value) (sensitive value)"), "{failed}");
+    run(&["task", "run", "net"]);
+    let plan =
+        eventually(|| Some(agent.call("GET", "/v1/tasks/net/plan", None)).filter(|(status, _)| *status == 200)).1;
+    assert!(plan.contains("(sensitive value)") && plan.contains("\"on\":true"), "{plan}");
+    read_routes(&agent);
+    run(&["task", "plan", "net"]);
+    run(&["task", "approve", "-auto-approve", "net"]);
+    let failed = eventually(|| agent.event("net")["error"]["message"].as_str().map(str::to_owned));
+    assert!(failed.contains("local-exec") && failed.contains("(sensitive value)"), "{failed}");
+    let made = run(&["task", "create", "-auto-approve", "-task-file", "made.hcl"]);
+    assert!(made.contains("Task 'made' created"), "{made}");
+    read_routes(&agent);
+
+    // A secret where the path of its file belongs, and files that are not what they should be.
+    let (token, key) = (format!("qrt_{}", MARK.repeat(8)), format!("{MARK}{}=", "A".repeat(35)));
+    sandbox.file("wrong", format!("\"-----BEGIN PRIVATE KEY----- {MARK} -----END PRIVATE KEY-----\""));
+    for file in ["wrong", &token, &key] {
+        run(&["status", "-token-file", file]);
+        run(&["keyring", "install", file]);
+    }
+    run(&["state", "push", "-force", "net", "wrong"]);
+    for wrong in [good.replace("\\\"", ""), good.replace("format ", "formt "), good.replace("token   =", "token")] {
+        sandbox.file("agent.hcl", wrong);
+        assert!(run(&["reload"]).contains("unable to reload"));
+    }
+    sandbox.file("agent.hcl", &good);
+    every_command(&sandbox, &agent);
+    write_routes(&agent);
+
+    agent.logged("Cannot POST");
+    for part in ["task net failed", "waits for approval", "```", "quorate"] {
+        eventually(|| server.bodies().contains(part).then_some(()));
+    }
+    let file = |name: &str| std::fs::read_to_string(sandbox.path(name)).unwrap_or_default();
+    eventually(|| (file("paged").contains("task net failed") && server.bodies().contains("apply")).then_some(()));
+    agent.stop();
+    assert_clean("notices and traces", &server.bodies());
+    for name in ["log", "audit.log", "paged"] {
+        assert!(!file(name).is_empty(), "{name}");
+        assert_clean(name, &file(name));
+    }
+    let is_event = |line: &str| line.starts_with("20") && !line.contains(char::is_control);
+    assert!(file("log").contains("forged"), "the output of a command is in the log");
+    assert_eq!(file("log").lines().find(|line| !is_event(line)), None);
+}
+
+/// Runs a command against the agent, searches its output and returns it.
+fn command(sandbox: &Sandbox, agent: &Agent, words: &[&str]) -> String {
+    let mut command = sandbox.command(words);
+    let output = command.envs(ENV).env("CTS_ADDRESS", format!("http://{}", agent.addr)).output().unwrap();
+    let said = format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert_clean(&format!("quorate {}", words.join(" ")), &said);
+    // Only a terminal gets the log of a run cleaned.
+    assert!(words.contains(&"logs") || !said.contains('\u{1b}'), "{words:?} prints an escape sequence: {said:?}");
+    said
+}
+
+/// Runs every command that does not start or stop an agent, with the names of tasks if it takes one.
+fn every_command(sandbox: &Sandbox, agent: &Agent) {
+    let (mut open, mut count) = (vec![Vec::<String>::new()], 0);
+    while let Some(words) = open.pop() {
+        let words: Vec<&str> = words.iter().map(String::as_str).collect();
+        let with = |more: &[&str]| command(sandbox, agent, &[words.as_slice(), more].concat());
+        let help = with(&["-help"]);
+        if let Some((_, list)) = help.split_once("Commands:\n") {
+            let lines = list.lines().take_while(|line| !line.is_empty()).filter(|line| !line.starts_with("   "));
+            let names = lines.filter_map(|line| line.split_whitespace().next());
+            let names = names.filter(|name| !["start", "leave", "step-down", "disable", "help"].contains(name));
+            open.extend(names.map(|name| words.iter().chain([&name]).map(ToString::to_string).collect()));
+            continue;
+        }
+        let arguments: &[&[&str]] = match words.as_slice() {
+            ["config", ..] => &[&["-config-file", "agent.hcl"]],
+            ["task", "run"] => &[&["cmd"]],
+            _ if help.contains("TASK NAME") => &[&["net"], &["made"]],
+            _ => &[&[]],
+        };
+        for argument in arguments {
+            with(argument);
+            if help.contains("--json") {
+                with(&[&["-json"], *argument].concat());
+            }
+        }
+        count += 1;
+    }
+    assert!(count >= 35, "only {count} commands were found in the help");
+}
+
+/// Every route as method and path, with the names of tasks and the ids of runs filled in.
+fn routes(agent: &Agent) -> Vec<(String, String)> {
+    let runs = agent.get("/v1/runs")["runs"].as_array().unwrap().clone();
+    let ids: Vec<&str> = runs.iter().filter_map(|run| run["id"].as_str()).collect();
+    let mut all = Vec::new();
+    for (path, methods) in agent.get("/openapi.json")["paths"].as_object().unwrap() {
+        let (name, values) =
+            if path.contains("{run}") { ("{run}", ids.as_slice()) } else { ("{name}", &["net", "cmd", "made"][..]) };
+        for method in methods.as_object().unwrap().keys().filter(|key| *key != "parameters") {
+            all.extend(
+                values.iter().map(|value| (method.to_uppercase(), path.replace(name, value).replace(['{', '}'], ""))),
+            );
+        }
+    }
+    all.dedup();
+    assert!(all.len() >= 50, "{all:?}");
+    all
+}
+
+fn read_routes(agent: &Agent) {
+    for (_, path) in routes(agent).into_iter().filter(|(method, _)| method == "GET") {
+        let query = match path.as_str() {
+            "/v1/events" => "?format=json",
+            path if path.starts_with("/v1/status/tasks") => "?include=events",
+            _ => "",
+        };
+        assert_clean(&path, &agent.call("GET", &format!("{path}{query}"), None).1);
+    }
+}
+
+/// Sends bodies that have a secret beside a mistake.
+fn write_routes(agent: &Agent) {
+    let task = |variables| json!({"task": {"name": "bad", "module": "./small", "variables": variables, "sensitive_variables": ["pin"]}});
+    let bodies = [
+        task(json!({"pin": format!("no quotes {MARK}")})).to_string(),
+        task(json!({"pin": [format!("a-{MARK}"), "b"]})).to_string(),
+        task(json!(format!("pin = {MARK}"))).to_string(),
+        format!("{{\"key\": \"{MARK}\"}}"),
+        format!("{{\"key\": [\"{MARK}\"}}"),
+    ];
+    let stops = |path: &str| path.ends_with("/leave") || path.ends_with("/step-down") || path.ends_with("/run");
+    for (method, path) in routes(agent).into_iter().filter(|(method, path)| method != "GET" && !stops(path)) {
+        for body in bodies.iter().take(if method == "DELETE" { 1 } else { bodies.len() }) {
+            assert_clean(&format!("{method} {path}"), &agent.call(&method, &path, Some(body)).1);
+        }
+    }
+}
+
+/// Receives notices and traces, and stands for a Consul that has a leader. It refuses notices as Express does, with the
+/// address in its answer.
+struct Server {
+    addr: SocketAddr,
+    bodies: Arc<Mutex<String>>,
+}
+
+impl Server {
+    fn new() -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let server = Self { addr: listener.local_addr().unwrap(), bodies: Arc::default() };
+        let bodies = server.bodies.clone();
+        std::thread::spawn(move || listener.incoming().flatten().for_each(|stream| drop(answer(&stream, &bodies))));
+        server
+    }
+
+    fn bodies(&self) -> String {
+        self.bodies.lock().unwrap().clone()
+    }
+}
+
+fn answer(mut stream: &TcpStream, bodies: &Mutex<String>) -> std::io::Result<()> {
+    let mut reader = BufReader::new(stream);
+    let head: Vec<String> = (&mut reader).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+    let length = head.iter().find_map(|line| line.to_lowercase().strip_prefix("content-length: ")?.parse().ok());
+    let mut body = vec![0; length.unwrap_or(0)];
+    reader.read_exact(&mut body)?;
+    bodies.lock().unwrap().push_str(&String::from_utf8_lossy(&body));
+    let (status, text) = match head.first().and_then(|line| line.split(' ').nth(1)).unwrap_or_default() {
+        "/v1/traces" => ("200 OK", String::new()),
+        "/v1/status/leader" => ("200 OK", "\"127.0.0.1:8300\"".to_owned()),
+        path => ("404 Not Found", format!("Cannot POST {path}")),
+    };
+    write!(stream, "HTTP/1.1 {status}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{text}", text.len())
+}
