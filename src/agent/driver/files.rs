@@ -128,7 +128,10 @@ impl Files {
 }
 
 fn refuse(reply: ReloadReply, report: String) {
-    error!("the configuration cannot be read, nothing changed:\n{report}");
+    error!("the configuration cannot be read, nothing changed:");
+    for line in report.lines().filter(|line| !line.trim().is_empty()) {
+        error!("{line}");
+    }
     send(reply, Err(report));
 }
 

@@ -68,10 +68,10 @@ fn token(raw: &RawConsul, world: &ConfigContext<'_>, problems: &mut Problems) ->
         None => or_env(None, &["CONSUL_TOKEN", "CONSUL_HTTP_TOKEN"], world),
     };
     let Some(file) = env("CONSUL_HTTP_TOKEN_FILE", world).filter(|_| token.is_empty()) else { return token };
-    match std::fs::read_to_string(world.path(file)) {
-        Ok(token) => token.trim().to_owned(),
+    match crate::text_file::read_secret(&world.path(file)) {
+        Ok(token) => token.expose().to_owned(),
         Err(error) => {
-            let message = format!("the token file {file} of CONSUL_HTTP_TOKEN_FILE cannot be read: {error}");
+            let message = format!("the token file {file} of CONSUL_HTTP_TOKEN_FILE {error}");
             problems.add(Diagnostic::error(message).help("fix the file, or unset the variable"));
             String::new()
         }

@@ -3,6 +3,8 @@
 use std::io;
 use std::path::Path;
 
+use crate::text_file;
+
 /// The token from the first source that has one; may be empty. Only a configured agent token file must be readable.
 ///
 /// `configured` is `token`, `env` is `VAULT_TOKEN`, `home` the user's directory with `.vault-token`.
@@ -13,14 +15,15 @@ pub fn token(
     home: Option<&Path>,
 ) -> io::Result<String> {
     if let Some(file) = agent_file {
-        return std::fs::read_to_string(file).map(|text| text.trim().to_owned());
+        let named = |error| io::Error::other(format!("{} {error}", text_file::name(file)));
+        return text_file::read_secret(file).map(|token| token.expose().to_owned()).map_err(named);
     }
     let given = [configured, env.unwrap_or_default()].into_iter().map(str::trim).find(|token| !token.is_empty());
     if let Some(token) = given {
         return Ok(token.to_owned());
     }
-    let kept = home.and_then(|home| std::fs::read_to_string(home.join(".vault-token")).ok());
-    Ok(kept.map(|text| text.trim().to_owned()).unwrap_or_default())
+    let kept = home.and_then(|home| text_file::read_secret(&home.join(".vault-token")).ok());
+    Ok(kept.map(|token| token.expose().to_owned()).unwrap_or_default())
 }
 
 #[cfg(test)]
