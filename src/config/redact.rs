@@ -322,7 +322,10 @@ impl<'a> Scanner<'a> {
 
     /// Hides the user, the password and the query of an address.
     fn hide_credentials(&mut self, range: Range<usize>) {
-        let Some((_, rest)) = self.shown.text[range.clone()].split_once("://") else { return };
+        let text = &self.shown.text[range.clone()];
+        // The scheme may be missing or misspelt.
+        let is_address = !text.contains(' ') && text.contains('@');
+        let Some(rest) = text.split_once("://").map(|(_, rest)| rest).or(is_address.then_some(text)) else { return };
         let start = range.end - rest.len();
         let host = rest.rfind('@').unwrap_or(0);
         self.shown.hide(start..start + host);
@@ -415,6 +418,7 @@ mod tests {
             r#"{"terraform_provider": [{"x": {"path": "hunter2"}}]}"#,
             r#"headers { "Authorization: hunter2" = "" }"#,
             r#"auth = "me:hunter2""#,
+            r#"endpoint = "https//me:hunter2@collector""#,
             r#"endpoint "https://me:hunter2@collector""#,
             r#"address = "https://me:hunter2@consul/?token=hunter2""#,
             "key = <<EOF\n-----BEGIN PRIVATE KEY-----\nhunter2\nEOF",
