@@ -44,6 +44,9 @@ pub struct MemberHealth {
     /// Why it is not ready; absent: it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_ready: Option<String>,
+    /// The commit of its program; absent: unknown, or an older release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<String>,
 }
 
 /// The health of all members that answered, and its age.
@@ -97,6 +100,7 @@ impl MemberHealthService {
             health_score: self.metrics.health_score(),
             lease_left_ms: lease.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX)),
             not_ready: self.health.borrow().not_ready.clone(),
+            commit: crate::revision::ours().map(str::to_owned),
         }
     }
 

@@ -39,7 +39,17 @@ pub(super) fn run(args: &MembersArgs) -> Result<(), Failure> {
 fn fetch(client: &Client, args: &MembersArgs, color: Color, index: Option<u64>) -> Result<RenderedReport, ClientError> {
     let query = index.map_or_else(String::new, |index| format!("?index={index}&wait=30s"));
     let mut value = client.get(&format!("/v1/cluster{query}"))?;
-    let cluster: Cluster = client.typed(&value)?;
+    let mut cluster: Cluster = client.typed(&value)?;
+    // Gossip does not carry commits, so the agent asks the members.
+    let full = client.get("/v1/cluster?full=true").and_then(|value| client.typed::<Cluster>(&value));
+    if let (Some(details), Ok(Cluster { details: Some(full), .. })) = (&mut cluster.details, full) {
+        details.vitals = full.vitals;
+    }
+    for (at, member) in cluster.members.iter().enumerate() {
+        if let Some(commit) = commit(&cluster, member) {
+            value["members"][at]["commit"] = commit.into();
+        }
+    }
     // Only the leader knows which members execute runs. Without a leader, that column is missing.
     let executors = client.get("/v1/cluster/executors").and_then(|value| client.typed::<Executors>(&value));
     let executors = executors.map_or_else(|_| Vec::new(), |answer| answer.executors);
@@ -53,6 +63,11 @@ fn fetch(client: &Client, args: &MembersArgs, color: Color, index: Option<u64>) 
         (false, _) => render(&cluster, &executors, clock::wall().fixed_offset(), color),
     };
     Ok(RenderedReport { text, key, index: cluster.index })
+}
+
+/// The commit of a member's program, if it has told it.
+fn commit<'a>(cluster: &'a Cluster, member: &Member) -> Option<&'a str> {
+    cluster.details.as_ref()?.vitals.get(&member.id)?.commit.as_deref()
 }
 
 /// Whether the member votes, and whether it is a witness.
@@ -70,6 +85,8 @@ fn render(cluster: &Cluster, executors: &[ExecutorBody], now: DateTime<FixedOffs
     if !executors.is_empty() {
         head.insert(4, "RUNS");
     }
+    let has_commits = cluster.members.iter().any(|member| commit(cluster, member).is_some());
+    head.extend(has_commits.then_some("COMMIT"));
     let mut table = Table::new(&head);
     for member in &cluster.members {
         let since = member.state_since.as_deref().and_then(|text| time::parse(text, &now));
@@ -83,6 +100,7 @@ fn render(cluster: &Cluster, executors: &[ExecutorBody], now: DateTime<FixedOffs
             plain(&member.version),
             plain(since.map_or_else(|| "-".to_owned(), |at| time::moment(at, now))),
         ];
+        row.extend(has_commits.then(|| plain(commit(cluster, member).unwrap_or("-"))));
         let executor = executors.iter().find(|it| it.id == member.id);
         if !executors.is_empty() {
             row.insert(4, status::load(executor));
@@ -134,6 +152,16 @@ cts-03  down   yes    no      -            10.0.0.3:8559   10.0.0.3:8558  0.1.0 
         cluster.details.as_mut().unwrap().cluster_version = Some(version);
         let text = render(&cluster, &[], now, Color { enabled: false });
         assert!(text.ends_with("\n\nVersion  cluster version 1; held below 6 by cts-02, cts-03\n"), "{text}");
+    }
+
+    #[test]
+    fn commits_are_the_last_column() {
+        let (mut cluster, now) = status::samples::sample();
+        let vitals = serde_json::json!({"cts-01": {"health_score": 0, "commit": "1a2b3c4d"}});
+        cluster.details.as_mut().unwrap().vitals = serde_json::from_value(vitals).unwrap();
+        let text = render(&cluster, &[], now, Color { enabled: false });
+        let last: Vec<_> = text.lines().take(3).filter_map(|line| line.split(' ').next_back()).collect();
+        assert_eq!(last, ["COMMIT", "1a2b3c4d", "-"], "{text}");
     }
 
     #[test]

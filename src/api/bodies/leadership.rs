@@ -35,6 +35,9 @@ pub struct MemberHealthBody {
     /// Why it is not ready; absent: it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_ready: Option<String>,
+    /// The commit of its program; absent: unknown, or an older release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<String>,
 }
 
 /// The register in Consul that has the third vote of two agents (`witness "consul"`), as the observer last read it.
