@@ -319,7 +319,7 @@ fn a_hand_over_accepts_changes_while_it_waits_for_a_run() {
 }
 
 #[test]
-fn a_client_is_not_asked_to_repeat_a_task_that_has_run_during_a_hand_over() {
+fn a_task_whose_first_run_ends_during_a_hand_over_is_created() {
     let mut site = Site::new(3, "lan", "1h", Vec::new());
     site.found();
     let running = site.path().join("running");
@@ -335,6 +335,9 @@ fn a_client_is_not_asked_to_repeat_a_task_that_has_run_during_a_hand_over() {
         std::fs::remove_file(&running).unwrap();
         created.join().unwrap()
     });
-    assert_eq!((answer.status, answer.retry_after), (504, None), "{}", answer.body);
+    assert_eq!((answer.status, answer.retry_after), (201, None), "{}", answer.body);
+    eventually("the next leader has the task", || {
+        site[1].send("GET", "/v1/tasks/new", None).is_ok_and(|answer| answer.status == 200)
+    });
     site.end();
 }

@@ -148,7 +148,11 @@ impl Execution {
                     runner.observers.metrics.run_started(&task);
                 }
             }
-            Output::Log(run, text) => drop(logs.of(run).map(|live| live.push(&text))),
+            Output::Log(run, text) => {
+                if let Some(live) = logs.of(run) {
+                    live.push(&text);
+                }
+            }
             Output::RunEnded(report) => self.report_end(&report),
             Output::RunFound { task, run, agent, epoch } => {
                 runner.observers.traces.interrupted(&task, run, &agent, epoch)

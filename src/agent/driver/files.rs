@@ -136,5 +136,8 @@ fn refuse(reply: ReloadReply, report: String) {
 }
 
 fn send(reply: ReloadReply, result: Result<ReloadReport, String>) {
-    drop(reply.map(|reply| reply.send(result)));
+    if let Some(reply) = reply {
+        // The client may have left.
+        let _ = reply.send(result);
+    }
 }

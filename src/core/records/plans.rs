@@ -152,7 +152,7 @@ pub fn all(values: &Values) -> BTreeMap<String, PlanView> {
             warn!(task, "the decision about the plan cannot be read: the plan waits");
         }
         match record {
-            Some(record) => drop(plans.insert(task.to_owned(), record.shown(decision.flatten()))),
+            Some(record) => plans.extend([(task.to_owned(), record.shown(decision.flatten()))]),
             None => warn!(task, "the waiting plan cannot be read: the next run makes a new one"),
         }
     }

@@ -341,8 +341,9 @@ mod tests {
         let mut history = History::default();
         history.record(event(true), Basis::default());
         let newest = event(false);
-        let kept = history.kept_with(newest.clone(), Basis::default());
-        assert_eq!((kept.count, history.kept().count), (2, 1));
+        history.record(newest.clone(), Basis::default());
+        let kept = history.kept().clone();
+        assert_eq!(kept.count, 2);
         history.restore(kept.clone());
         history.record(newest, Basis::default());
         assert_eq!(*history.kept(), kept);
