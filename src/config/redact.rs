@@ -38,12 +38,11 @@ pub(super) fn variables(text: &str) -> String {
     let (mut start, mut heredoc) = (0, None);
     for line in text.split_inclusive('\n') {
         let mut kept = 0;
-        match heredoc {
-            Some(anchor) => heredoc = Some(anchor).filter(|anchor| line.trim() != *anchor),
-            None => {
-                kept = assignment(line).unwrap_or(0);
-                heredoc = line.rsplit_once("<<").map(|(_, anchor)| anchor.trim_start_matches('-').trim());
-            }
+        if let Some(anchor) = heredoc {
+            heredoc = Some(anchor).filter(|anchor| line.trim() != *anchor);
+        } else {
+            kept = assignment(line).unwrap_or(0);
+            heredoc = line.rsplit_once("<<").map(|(_, anchor)| anchor.trim_start_matches('-').trim());
         }
         shown.hide(start + kept..start + line.len());
         start += line.len();

@@ -319,7 +319,7 @@ impl Coordinator {
                 task::Output::Served { ticket, task, error } => self.changes.handle_served(ticket, &task, error, state),
                 task::Output::Recorded(task) => state.record_history(&task),
                 task::Output::Tried { run, outcome } if self.sequence.has(run) => {
-                    self.sequence.handle_tried(outcome, self.changes.take_plan(run), state);
+                    self.sequence.handle_tried(outcome, &self.changes.take_plan(run), state);
                 }
                 task::Output::Tried { run, outcome } => {
                     let context =

@@ -65,12 +65,12 @@ fn directory(env: &[(String, String)]) -> Option<PathBuf> {
     if let Some(directory) = value(env, VARIABLE) {
         return Some(directory.into());
     }
-    let files: Vec<PathBuf> = match value(env, "TF_CLI_CONFIG_FILE").or_else(|| value(env, "TERRAFORM_CONFIG")) {
-        Some(file) => vec![file.into()],
-        None => {
-            let home = Path::new(value(env, "HOME")?);
-            [".tofurc", ".terraformrc", ".config/opentofu/tofurc"].map(|name| home.join(name)).into()
-        }
+    let named = value(env, "TF_CLI_CONFIG_FILE").or_else(|| value(env, "TERRAFORM_CONFIG"));
+    let files: Vec<PathBuf> = if let Some(file) = named {
+        vec![file.into()]
+    } else {
+        let home = Path::new(value(env, "HOME")?);
+        [".tofurc", ".terraformrc", ".config/opentofu/tofurc"].map(|name| home.join(name)).into()
     };
     let configured = files.iter().filter_map(|file| read_regular(file, CONFIGURATION_MAX).ok()).find_map(|text| {
         let setting = Regex::new(r#"(?m)^[\s{,]*"?plugin_cache_dir"?\s*[=:]\s*"([^"]+)""#).ok()?;

@@ -337,7 +337,7 @@ fn a_task_whose_first_run_ends_during_a_hand_over_is_created() {
     });
     assert_eq!((answer.status, answer.retry_after), (201, None), "{}", answer.body);
     eventually("the next leader has the task", || {
-        site[1].send("GET", "/v1/tasks/new", None).is_ok_and(|answer| answer.status == 200)
+        site[1].send("GET", "/v1/tasks/new", None).is_some_and(|answer| answer.status == 200)
     });
     site.end();
 }

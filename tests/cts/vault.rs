@@ -150,7 +150,7 @@ fn a_wrapped_token_is_unwrapped_once_and_renewed(consul: &Consul, vault: &Vault)
     vault.put("sys/seal", &json!({}));
 
     let mut sandbox = Sandbox::new(consul);
-    sandbox.more = "token = \"root\"".to_owned();
+    "token = \"root\"".clone_into(&mut sandbox.more);
     sandbox.driver = vault.block(&wrapped["wrap_info"]["token"], "unwrap_token = true");
     let (password, version) =
         (template("secret/db", "data.password"), template("secret/metadata/db", "current_version"));

@@ -10,6 +10,7 @@ use std::time::Duration;
 use quorate_core::cluster::Durable;
 use quorate_core::cluster::Lease;
 use quorate_core::journal::{EndedProcesses, Entered, Journal, unfinished};
+use quorate_core::records::RUN;
 use quorate_proto::message::Message;
 use quorate_proto::{Epoch, codec};
 
@@ -120,7 +121,7 @@ impl Host {
             let all = self.machine.released().iter().flat_map(|(epoch, _)| agents.clone().map(|a| (*epoch, member(a))));
             released.extend(all);
         }
-        let journal = Journal { runs: journal, ..Journal::default() };
+        let journal = Journal::read(&journal);
         // The longest wait, because the state does not contain the leaderships that an agent has heard of.
         let over_for = |_| Duration::ZERO;
         let waits = unfinished(&journal, &released, &EndedProcesses::new(), lease.epoch(), over_for);
@@ -151,7 +152,7 @@ impl Host {
     fn enter(&mut self, epoch: Epoch, finished: bool) -> bool {
         let run = [u8::try_from(epoch.0).unwrap(); 16];
         let entered = Entered { epoch, run, agent: member(self.id), grace_ms: GRACE_MS, finished, interrupted: false };
-        let entries: Vec<_> = entered.entry(TASK).into_iter().collect();
+        let entries = [RUN.put(TASK, &entered)];
         let now = self.now();
         let id = self.machine.propose(&entries, now);
         if let Some(id) = id {

@@ -155,7 +155,7 @@ impl Execution {
             }
             Output::RunEnded(report) => self.report_end(&report),
             Output::RunFound { task, run, agent, epoch } => {
-                runner.observers.traces.interrupted(&task, run, &agent, epoch)
+                runner.observers.traces.interrupted(&task, run, &agent, epoch);
             }
             Output::CloseLog { epoch, task, run, line } => logs.cut_off(epoch, &task, run, &line),
             Output::ForgetLogs(epoch, task) => logs.forget(epoch, &task),

@@ -138,6 +138,6 @@ fn refuse(reply: ReloadReply, report: String) {
 fn send(reply: ReloadReply, result: Result<ReloadReport, String>) {
     if let Some(reply) = reply {
         // The client may have left.
-        let _ = reply.send(result);
+        drop(reply.send(result));
     }
 }

@@ -192,7 +192,7 @@ mod tests {
 
     fn member(number: u8, version: Option<u8>, state: MemberState, voter: bool) -> MemberView {
         let of = Voter { id: process(number).id, instance: process(number).instance };
-        MemberView { version, state, voter, ..MemberView::missing(&of, None) }
+        MemberView { state, version, voter, ..MemberView::missing(&of, None) }
     }
 
     #[test]

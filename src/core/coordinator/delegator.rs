@@ -123,7 +123,7 @@ impl Delegator {
         let reply = match call {
             Call::Ask { from, labels, capacity, runs: asked } => {
                 let capacity = usize::try_from(capacity).unwrap_or(usize::MAX);
-                self.note_member(&from, Executor { labels: labels.into_iter().collect(), capacity }, state);
+                self.note_member(&from, &Executor { labels: labels.into_iter().collect(), capacity }, state);
                 self.answer(&from, &asked, lease, recovery, runs, state)
             }
             Call::Begin { from, run, attempt } => {
@@ -159,7 +159,7 @@ impl Delegator {
         state.emit(Output::Reply(id, reply));
     }
 
-    fn note_member(&mut self, from: &ExecutorProcess, executor: Executor, state: &mut State) {
+    fn note_member(&mut self, from: &ExecutorProcess, executor: &Executor, state: &mut State) {
         let now = state.time.now.mono;
         self.next_check.get_or_insert(now + CHECK_INTERVAL);
         // A member that is leaving asks about its runs until they have ended, but it gets no new runs.
@@ -168,7 +168,7 @@ impl Delegator {
         }
         let before =
             self.members.insert(from.id.clone(), Member { executor: executor.clone(), boot: from.boot, heard: now });
-        if before.is_none_or(|before| before.executor != executor || before.boot != from.boot) {
+        if before.is_none_or(|before| before.executor != *executor || before.boot != from.boot) {
             info!(member = %from.id, capacity = executor.capacity, "a member is available as an executor");
             self.report_members(state);
         }

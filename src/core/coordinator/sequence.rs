@@ -45,13 +45,13 @@ impl Sequence {
         self.current.as_ref().is_some_and(|(current, ..)| *current == run)
     }
 
-    pub(super) fn handle_tried(&mut self, outcome: Outcome, plan: Plan, state: &mut State) {
+    pub(super) fn handle_tried(&mut self, outcome: Outcome, plan: &Plan, state: &mut State) {
         let Some((_, task, purpose)) = self.current.take() else { return };
         match ChangeError::of_trial(outcome) {
             Err(error) => return fail(&task, &error.to_string(), state),
             Ok(()) if purpose == Purpose::Prepare => info!(task_name = task, "task is disabled, not run"),
             Ok(()) if purpose == Purpose::Inspect => {
-                info!(task_name = task, "inspection results, plan:\n{}", plan.text)
+                info!(task_name = task, "inspection results, plan:\n{}", plan.text);
             }
             Ok(()) => {}
         }

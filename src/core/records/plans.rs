@@ -151,9 +151,10 @@ pub fn all(values: &Values) -> BTreeMap<String, PlanView> {
         if decision == Some(None) {
             warn!(task, "the decision about the plan cannot be read: the plan waits");
         }
-        match record {
-            Some(record) => plans.extend([(task.to_owned(), record.shown(decision.flatten()))]),
-            None => warn!(task, "the waiting plan cannot be read: the next run makes a new one"),
+        if let Some(record) = record {
+            plans.insert(task.to_owned(), record.shown(decision.flatten()));
+        } else {
+            warn!(task, "the waiting plan cannot be read: the next run makes a new one");
         }
     }
     plans

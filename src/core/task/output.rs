@@ -18,6 +18,7 @@ use crate::rules::{Rule, Rules};
 
 /// An action for the coordinator, in order.
 #[derive(Debug, Clone, PartialEq)]
+#[expect(clippy::large_enum_variant, reason = "an output is taken from the queue right after it is made")]
 pub enum Output {
     /// Start this now, under the lease of this epoch; report its end once to `handle_run_finished`.
     Start(Start),

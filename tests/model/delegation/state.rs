@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate_core::cluster::Now;
 use quorate_core::delegation::{Attempt, DelegatedRuns, Delegations, Inherited, Rule, Rules};
 use quorate_core::journal::{Entered, Placed};
+use quorate_core::records::{RUN, RUN_PLACE};
 use quorate_proto::message::Entry;
 use quorate_proto::{BootNonce, Epoch, MemberId, codec};
 use uuid::Uuid;
@@ -257,8 +258,8 @@ impl State {
         (left > 0).then(|| (left, Duration::from_secs(left + KEEP)))
     }
 
-    pub(super) fn write(&mut self, entry: Option<Entry>) {
-        let Some(Entry { key, value: Some(value) }) = entry else { panic!("a register") };
+    pub(super) fn write(&mut self, entry: Entry) {
+        let Entry { key, value: Some(value) } = entry else { panic!("a register") };
         let registers = if key.starts_with("run/") { &mut self.runs } else { &mut self.placed };
         registers.insert(key, value);
     }
@@ -270,9 +271,9 @@ impl State {
     pub(super) fn enter(&mut self, leader: usize, run: Uuid, place: usize, boot: Option<u8>) {
         let (run, agent, epoch) = (run.into_bytes(), member(place), epoch(leader));
         let grace_ms = GRACE * 1000;
-        self.write(Entered { epoch, run, agent, grace_ms, finished: false, interrupted: false }.entry(TASK));
+        self.write(RUN.put(TASK, &Entered { epoch, run, agent, grace_ms, finished: false, interrupted: false }));
         if let Some(boot) = boot {
-            self.write(Placed { run, boot: nonce(boot), outlives_ms: (LEASE + KEEP) * 1000 }.entry(TASK));
+            self.write(RUN_PLACE.put(TASK, &Placed { run, boot: nonce(boot), outlives_ms: (LEASE + KEEP) * 1000 }));
         }
     }
 
@@ -280,7 +281,7 @@ impl State {
     pub(super) fn close(&mut self, it: AttemptId, how: &'static str) {
         self.over = Some((it, how));
         if let Some(entered) = self.newest().filter(|entered| entered.run == run(it.0).into_bytes()) {
-            self.write(Entered { finished: true, ..entered }.entry(TASK));
+            self.write(RUN.put(TASK, &Entered { finished: true, ..entered }));
         }
     }
 

@@ -57,7 +57,7 @@ impl World {
         (state.leader + 1 < self.bounds.leaders && state.now >= state.lease_ends).then_some(())?;
         state.leader += 1;
         (state.lease_ends, state.writing, state.local) = (state.now + LEASE, None, None);
-        let journal = Journal { runs: state.runs.clone(), placed: state.placed.clone(), ..Journal::default() };
+        let journal = Journal::read(&state.runs.clone().into_iter().chain(state.placed.clone()).collect());
         // The new leader has heard of no leadership between the run's and its own.
         let over_for = |_| Duration::ZERO;
         let found = journal::unfinished(&journal, &Released::default(), &state.ended, epoch(state.leader), over_for);
@@ -66,7 +66,7 @@ impl World {
         let until = at(state.now).mono + wait;
         state.waits_until = until;
         state.inherited = state.newest().filter(|entered| !entered.finished).and_then(|entered| {
-            let boot = journal.placed(TASK, &entered)?.boot;
+            let boot = journal.0.get(TASK)?.placed.as_ref()?.boot;
             Some(Inherited { run: Uuid::from_bytes(entered.run), executor: entered.agent, boot, until })
         });
         Some(())

@@ -102,7 +102,7 @@ impl World {
             (_, Err(ChangeError::Unknown(_))) => call.answered = Some((self.now, Answer::Missing)),
             // The task may have been enabled for a run that failed.
             (_, Err(ChangeError::Lost)) | (Op::Enable(_), Err(ChangeError::Failed(_))) => {
-                self.stats.count("outcomes unknown")
+                self.stats.count("outcomes unknown");
             }
             // `Exists` is also the answer while the last run of a deleted task ends.
             _ => *slot = None,

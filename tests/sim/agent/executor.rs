@@ -75,7 +75,7 @@ impl World {
         let then = move |world: &mut Self, is_taken| {
             if is_taken != Some(true) {
                 world.with_coordinator(leader, |it, time| {
-                    it.handle_not_assigned(run, attempt, "refused".to_owned(), time)
+                    it.handle_not_assigned(run, attempt, "refused".to_owned(), time);
                 });
             }
         };

@@ -55,7 +55,7 @@ impl World {
                 self.kill_within(leader, length);
             }
             (Fault::SlowDisk, _) => {
-                self.hosts[any].disk.busy_until = self.hosts[any].disk.busy_until.max(self.now + length / 2)
+                self.hosts[any].disk.busy_until = self.hosts[any].disk.busy_until.max(self.now + length / 2);
             }
             (Fault::StopLeader, Some(life)) => {
                 self.process(life).unwrap().stopped.get_or_insert_default();

@@ -278,7 +278,7 @@ impl World {
         if let Some(generation) = adopted {
             self.hosts[life.host].generation = generation;
             self.later(life, MS, move |world| {
-                world.with_cluster(life, |it, now| it.handle_generation(generation, now))
+                world.with_cluster(life, |it, now| it.handle_generation(generation, now));
             });
         }
         self.wake(life, GOSSIP, timeout);
@@ -317,7 +317,7 @@ impl World {
                     if world.process(life).is_some() {
                         assert_eq!(world.hosts[host].disk.complete(), Some(ticket));
                         world.later(life, 0, move |it| {
-                            it.with_cluster(life, |it, now| it.handle_persisted(ticket, now))
+                            it.with_cluster(life, |it, now| it.handle_persisted(ticket, now));
                         });
                     }
                 });
@@ -494,12 +494,12 @@ impl World {
         match output {
             Output::Cluster(command) => {
                 self.pass(life, GOSSIP, move |world| {
-                    world.with_cluster(life, |cluster, now| command.apply(cluster, now))
+                    world.with_cluster(life, |cluster, now| command.apply(cluster, now));
                 });
             }
             Output::Propose(epoch, entries) => {
                 let then = move |world: &mut Self, outcome| {
-                    world.with_coordinator(life, |it, time| it.handle_written(epoch, outcome, time))
+                    world.with_coordinator(life, |it, time| it.handle_written(epoch, outcome, time));
                 };
                 self.propose(life, epoch, entries, Box::new(then));
             }
@@ -515,7 +515,8 @@ impl World {
             }
             Output::Publish => process.shown = process.coordinator.snapshot().cloned(),
             Output::Watch(queries) => {
-                if !std::mem::replace(&mut process.watches, !queries.is_empty()) {
+                let watched = std::mem::replace(&mut process.watches, !queries.is_empty());
+                if !watched {
                     self.answer_watch(life);
                 }
             }
@@ -532,7 +533,7 @@ impl World {
             Output::Cancel { run, by, .. } => self.cancel(life, run, by),
             Output::CancelAt { member, run, by, .. } => self.cancel_at(life, &member, run, by),
             Output::StopRuns { epoch, .. } => {
-                process.guardian.stopped_until = process.guardian.stopped_until.max(epoch)
+                process.guardian.stopped_until = process.guardian.stopped_until.max(epoch);
             }
             Output::StopExecuting(_) => process.executor.stop(),
             Output::RunEnded(report) => self.checks.note_report(&report),

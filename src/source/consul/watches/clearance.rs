@@ -135,7 +135,7 @@ impl Watches {
                 self.evaluate(&query, now);
             }
             (Ok(Clearance::Allowed), Some(until)) => {
-                self.refuse(&query, ConsulError::Suspect, until.min(now + RETRY_MAX))
+                self.refuse(&query, ConsulError::Suspect, until.min(now + RETRY_MAX));
             }
             (Ok(_), _) => {
                 self.publish(&query, data);
