@@ -33,7 +33,8 @@ def version(agent: Agent) -> dict[str, Any]:
 
 
 def task(agent: Agent, name: str) -> dict[str, Any]:
-    return next(it for it in agent.get("/v1/cluster/tasks")["tasks"] if it["name"] == name)
+    tasks: list[dict[str, Any]] = agent.get("/v1/cluster/tasks")["tasks"]
+    return next(it for it in tasks if it["name"] == name)
 
 
 def executor(agent: Agent, name: str) -> str:
@@ -165,7 +166,7 @@ class Trial:
         self.lead(a2)
         self.finish_upgrade().run_task("often")
         runs_by_id = {it["id"]: it for it in self.lead(a1).get("/v1/runs?task=often&limit=100")["runs"]}
-        require([it for it in runs_by_id if it in events] == events[::-1], f"all {len(events)} events are there, in order")
+        require([it for it in runs_by_id if it in events] == events[::-1], "all events are there, in order")
         require(runs_by_id[cancelled]["outcome"] == "cancelled", "the outcome is kept")
         require(a1.get("/v1/cluster")["details"]["state_encrypted"], "the data is encrypted now")
 
@@ -187,7 +188,7 @@ class Trial:
         for agent in reversed(self.site.agents):
             leader = self.replace(agent, self.old)
         leader.stop(signal.SIGKILL)
-        require(event in [it["id"] for it in self.site.leader().events("kept")], "two agents of the release have the data")
+        require(event in [it["id"] for it in self.site.leader().events("kept")], "the release has the data")
 
 
 def main(old: Path, new: Path, names: list[str]) -> None:
