@@ -1,4 +1,4 @@
-//! Encryption of stored data: which registers are encrypted, and with which keys this agent encrypts and decrypts them.
+//! Encryption of stored data: the keys with which this agent encrypts and decrypts the values of registers.
 //!
 //! Values are encrypted before they become registers ([`super::replica`]), so every copy is encrypted. The keys come
 //! from a file, or are derived from the cluster's keys, including changes at run time. The leader reads the register of
@@ -12,6 +12,7 @@
 //!
 //! # Not here
 //!
+//! Which registers are encrypted (`records`).
 //! The envelope (`quorate_proto::at_rest`). Encrypting old values with a new key (`replica::reseal`).
 
 use std::fmt;
@@ -19,27 +20,14 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use quorate_proto::Epoch;
 use quorate_proto::at_rest::{KeyId, Keys, OpenError, START, of_cluster_key};
-use quorate_proto::message::{Entry, VOTERS_KEY};
+use quorate_proto::message::Entry;
 use tokio::sync::watch;
 use tracing::warn;
 
 use super::traffic_keys::TrafficKeys;
-use crate::cluster::leadership::registers::TIEBREAKER_KEY;
 use crate::cluster::{Feature, View};
-use crate::keyring::{Agreed, REGISTER};
-
-/// Registers that are stored unencrypted. A new leader needs the journal of runs at once. The access registers say who
-/// may connect, so an agent without the key can still tell its operators about the problem. None of these has a secret:
-/// tokens are hashes.
-const PLAIN: [&str; 5] = ["run/", "placed/", "begun/", "token/", "access/"];
-/// The registers that the cluster core itself reads.
-const OF_THE_CORE: [&str; 2] = [VOTERS_KEY, TIEBREAKER_KEY];
-
-/// Whether the value of this register is encrypted. The set of voters and the keys of the cluster are not, because they
-/// are needed to find and decrypt the rest.
-pub fn is_sealed(key: &str) -> bool {
-    !OF_THE_CORE.contains(&key) && key != REGISTER && !PLAIN.iter().any(|prefix| key.starts_with(prefix))
-}
+use crate::keyring::Agreed;
+use crate::records::is_encrypted;
 
 /// The source of the keys.
 #[derive(Debug, Clone, Default)]
@@ -206,7 +194,7 @@ impl AtRest {
     pub fn seal(&self, mut entries: Vec<Entry>) -> Sealed {
         let keys = self.keys();
         let is_allowed = !self.is_held_back();
-        for Entry { key, value } in entries.iter_mut().filter(|entry| is_allowed && is_sealed(&entry.key)) {
+        for Entry { key, value } in entries.iter_mut().filter(|entry| is_allowed && is_encrypted(&entry.key)) {
             *value = value.take().map(|value| keys.seal(key, value));
         }
         Sealed { entries, in_flight: InFlight { _keys: keys } }
@@ -214,7 +202,7 @@ impl AtRest {
 
     /// Decrypts the value of a register.
     pub fn open(&self, key: &str, kept: Vec<u8>) -> Result<Vec<u8>, Unreadable> {
-        if !is_sealed(key) {
+        if !is_encrypted(key) {
             return Ok(kept);
         }
         self.keys().open(key, kept).map_err(|why| Unreadable { key: key.to_owned(), why })
@@ -222,7 +210,7 @@ impl AtRest {
 
     /// Checks that there is a key for a value with these first bytes.
     pub fn check(&self, key: &str, start: &[u8]) -> Result<(), Unreadable> {
-        if !is_sealed(key) {
+        if !is_encrypted(key) {
             return Ok(());
         }
         self.keys().check(start).map_err(|why| Unreadable { key: key.to_owned(), why })
@@ -230,7 +218,7 @@ impl AtRest {
 
     /// Whether a value with these first bytes must be encrypted again.
     pub fn is_stale(&self, key: &str, start: &[u8]) -> bool {
-        is_sealed(key) && !self.is_off() && !self.is_held_back() && !self.keys().is_current(start)
+        is_encrypted(key) && !self.is_off() && !self.is_held_back() && !self.keys().is_current(start)
     }
 
     /// Whether new values are encrypted with this key, or values encrypted with it are still on their way.
@@ -264,9 +252,12 @@ pub const HEADER_SIZE: usize = START;
 
 #[cfg(test)]
 mod tests {
+    use quorate_proto::message::VOTERS_KEY;
     use quorate_proto::seal::{Key, Ring};
 
     use super::*;
+    use crate::cluster::leadership::registers::{TIEBREAKER_KEY, VERSION_KEY};
+    use crate::keyring::REGISTER;
 
     const VALUE: &[u8] = b"{\"origin\":{}}";
 
@@ -300,10 +291,10 @@ mod tests {
     #[test]
     fn user_data_is_sealed_and_lookup_data_is_not() {
         for key in ["task/a", "history/a", "history-0/a", "applied/a", "asked/a", "cancelled/a", "state/a", "new/a"] {
-            assert!(is_sealed(key), "{key}");
+            assert!(is_encrypted(key), "{key}");
         }
-        for key in [VOTERS_KEY, TIEBREAKER_KEY, REGISTER, "run/a", "token/a", "access/bootstrap"] {
-            assert!(!is_sealed(key), "{key}");
+        for key in [VOTERS_KEY, TIEBREAKER_KEY, VERSION_KEY, REGISTER, "run/a", "token/a", "access/bootstrap"] {
+            assert!(!is_encrypted(key), "{key}");
         }
         let at_rest = of_cluster(&[1], None);
         assert_eq!(sealed(&at_rest, "run/a"), VALUE);
