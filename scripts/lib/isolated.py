@@ -31,7 +31,7 @@ def isolate(packages: list[str]) -> Path:
     env = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
     env["PATH"] = ":".join([*programs, env["PATH"]])
     with tempfile.TemporaryDirectory(prefix="quorate-test-") as work:
-        os.chmod(work, 0o755)
+        Path(work).chmod(0o755)
         unshare = ["unshare", "--net", "--pid", "--mount-proc", "--kill-child"]
         env |= {WORK: work, "HOME": work}
         status = subprocess.run([*unshare, sys.executable, "-B", *sys.argv], env=env, check=False).returncode
