@@ -346,7 +346,7 @@ fn tasks() -> Value {
 fn answers(request: &Request) -> (u16, Value) {
     match request.line().as_str() {
         "GET /v1/cluster" => (200, cluster(1, "alive")),
-        "GET /v1/cluster/tasks" => (200, tasks()),
+        line if line.split('?').next() == Some("GET /v1/cluster/tasks") => (200, tasks()),
         _ => (404, json!({"error": {"message": "there is no such path"}})),
     }
 }

@@ -44,6 +44,12 @@ pub struct MemberHealth {
     /// Why it is not ready; absent: it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_ready: Option<String>,
+    /// The name of its local time zone. Older agents neither send nor read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timezone: Option<String>,
+    /// The offsets of that zone in each month, in seconds.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub utc_offsets: Vec<i32>,
     /// The commit of its program; absent: unknown, or an older release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<String>,
@@ -96,7 +102,10 @@ impl MemberHealthService {
 
     fn own(&self) -> MemberHealth {
         let lease = self.metrics.lease_left();
+        let zone = clock::local_zone();
         MemberHealth {
+            timezone: Some(zone.name),
+            utc_offsets: zone.offsets,
             health_score: self.metrics.health_score(),
             lease_left_ms: lease.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX)),
             not_ready: self.health.borrow().not_ready.clone(),

@@ -344,6 +344,22 @@ pub struct ConsulFaultBody {
     pub since: String,
 }
 
+/// A schedule with its next times.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
+pub struct ScheduleBody {
+    /// As configured.
+    pub cron: String,
+    /// The name of its time zone.
+    pub timezone: String,
+    /// The task names no zone, so this is the local time of the agent that answers.
+    pub local: bool,
+    /// Up to three times with the offset of that zone, RFC 3339.
+    pub next: Vec<String>,
+    /// Why it may not do what its author wants.
+    pub warnings: Vec<String>,
+}
+
 /// One task with what it does now.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
@@ -360,6 +376,9 @@ pub struct ClusterTaskBody {
     /// The next scheduled moment, RFC 3339.
     #[cfg_attr(test, schemars(extend("format" = "date-time")))]
     pub next_run: Option<String>,
+    /// Its schedule, if it has one and the request names the task (`?task=`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<ScheduleBody>,
     /// The module or the command.
     pub source: String,
     /// Provider ids.

@@ -9,6 +9,7 @@ pub(super) mod samples;
 mod tasks;
 #[cfg(test)]
 mod tests;
+mod zones;
 
 use chrono::{DateTime, FixedOffset};
 use clap::Args;
@@ -81,7 +82,12 @@ fn fetch(client: &Client, args: &StatusArgs, color: Color, index: Option<u64>) -
                 ClientError::Refusal { message, .. } => message,
                 error => error.to_string(),
             });
-            render(&cluster, &tasks, clock::wall().fixed_offset(), color) + &set_aside(&aside, color)
+            let mut zones = StatusOutput { text: String::new(), color };
+            if let Some(warning) = tasks.as_ref().ok().and_then(|tasks| zones::warning(client, &cluster, tasks)) {
+                zones.text.push('\n');
+                zones.line("Time", Style::Warn, &warning);
+            }
+            render(&cluster, &tasks, clock::wall().fixed_offset(), color) + &zones.text + &set_aside(&aside, color)
         }
     };
     Ok(RenderedReport { text, key, index: cluster.index })

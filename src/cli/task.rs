@@ -27,6 +27,7 @@ use super::table::{Table, WIDTH, cell, plain, wrap, yes};
 use super::time;
 use crate::api::reply::{ClusterTaskBody, ClusterTasksBody, DriftBody, PlanBody, TaskChange};
 use crate::clock;
+use crate::task::cron::Upcoming;
 
 pub(super) use self::confirm::Approval;
 pub(super) use self::names::encode;
@@ -127,7 +128,9 @@ fn list(args: &ListArgs) -> Result<(), Failure> {
 fn show(args: &ShowArgs) -> Result<(), Failure> {
     let name = one_name(&args.names, "show")?;
     let client = Client::new(&args.address)?;
-    let mut value = client.get("/v1/cluster/tasks")?;
+    // No task has a name that would need escapes.
+    let query = if crate::terraform::hcl::is_identifier(name) { format!("?task={name}") } else { String::new() };
+    let mut value = client.get(&format!("/v1/cluster/tasks{query}"))?;
     let tasks: ClusterTasksBody = client.typed(&value)?;
     let Some(position) = tasks.tasks.iter().position(|task| task.name == name) else {
         return Err(Failure::new(format!("a task with name '{}' does not exist", clean(name))));
@@ -211,12 +214,22 @@ fn render_one(
     let mut text = head.render(color);
     text.push('\n');
     let next = task.next_run.as_deref().and_then(|text| time::parse(text, &now));
+    let schedule = task.schedule.clone().map(|it| Upcoming {
+        cron: it.cron,
+        timezone: it.timezone,
+        local: it.local,
+        next: it.next,
+        warnings: it.warnings,
+    });
     for (name, value) in [
         ("Source", task.source.clone()),
         ("Providers", task.providers.join(", ")),
         ("Timeout", limits(task)),
         ("Where", place(task)),
         ("Next run", next.map_or_else(String::new, |at| time::moment(at, now))),
+        ("Schedule", schedule.as_ref().map_or_else(String::new, |it| format!("{} {}", it.cron, it.zone()))),
+        ("Times", schedule.as_ref().map_or_else(String::new, Upcoming::times)),
+        ("Warning", schedule.as_ref().map_or_else(String::new, |it| it.warnings.join("; "))),
         ("Plan", task.plan.as_ref().map_or_else(String::new, plan_line)),
         ("Drift", task.drift.as_ref().map_or_else(String::new, |drift| drift_line(drift, now))),
         ("Changed", task.changed.as_ref().map_or_else(String::new, |change| changed(change, now))),
@@ -376,6 +389,19 @@ dns   yes      unknown     never                 cts-01  running for 12s        
             )),
             "{text}"
         );
+    }
+
+    #[test]
+    fn a_schedule_is_shown_with_its_zone_and_next_times() {
+        let schedule = serde_json::json!({
+            "cron": "@daily", "timezone": "Asia/Tokyo", "local": true, "next": ["2026-11-24T00:00:00+09:00"], "warnings": ["odd"],
+        });
+        let task =
+            ClusterTaskBody { schedule: serde_json::from_value(schedule).unwrap(), ..sample_tasks().tasks.remove(1) };
+        let text = render_one(&task, &BTreeMap::new(), sample().1, NO_COLOUR);
+        let expected =
+            "Schedule   @daily in Asia/Tokyo (local time)\nTimes      2026-11-24 00:00:00+09:00\nWarning    odd\n";
+        assert!(text.contains(expected), "{text}");
     }
 
     #[test]

@@ -101,11 +101,15 @@ task {
   name = "nightly"
   command = ["/opt/backup"]
   enabled = false
-  condition "schedule" { cron = "0 3 * * *" }
+  condition "schedule" {
+    cron     = "0 3 * * *"
+    timezone = "Asia/Tokyo"
+  }
 }"#;
     let check = Check::new(&text("a.hcl", config));
+    let days = regex::Regex::new(r"\d{4}-\d\d-\d\d").unwrap();
     assert_eq!(
-        check.render(false, 100),
+        days.replace_all(&check.render(false, 100), "DAY"),
         r#"  ⚠ `client_type` has no effect
     ╭─[a.hcl:14:1]
  13 │ }
@@ -126,6 +130,8 @@ cluster  edge, gossip on 127.0.0.1:8559 (not encrypted)
          profile lan: a failure is detected after about 1.05s, lease 840ms, settle 10s
 tasks    render-haproxy  members change      /opt/render --out x
          nightly         schedule 0 3 * * *  /opt/backup (disabled)
+                         in Asia/Tokyo
+                         next: DAY 03:00:00+09:00, DAY 03:00:00+09:00, DAY 03:00:00+09:00
 
 The configuration is good, with 1 warning.
 "#

@@ -9,6 +9,26 @@ const GOOD: &str = "variable \"services\" {}\nresource \"terraform_data\" \"x\" 
 const NEVER: &str = "condition \"schedule\" { cron = \"0 0 1 1 *\" }";
 
 #[test]
+fn a_schedule_is_shown_with_its_next_times_and_an_unknown_local_zone_is_named() {
+    let sandbox = Sandbox::new();
+    let agent = sandbox.start("timezone = \"Asia/Tokyo\"\n");
+    agent.ready();
+    let task = json!({"name": "t", "command": ["true"], "condition": {"schedule": {"cron": "0 9 1 1, * 2099"}}});
+    let (status, body) = agent.post("/v1/tasks", &json!({"task": task}).to_string());
+    assert_eq!((status, &body["task"]["condition"]["schedule"]["timezone"]), (201, &json!("Asia/Tokyo")), "{body}");
+    let schedule = &agent.get("/v1/cluster/tasks?task=t")["tasks"][0]["schedule"];
+    assert_eq!(schedule["next"], json!(["2099-01-01T09:00:00+09:00"]));
+    assert!(schedule["warnings"][0].as_str().unwrap().contains("beside a comma"), "{schedule}");
+
+    sandbox.file("empty.hcl", "port = 0\n");
+    for (zone, is_named) in [("Asia/Tokio", true), ("UTC", false), ("CET-1CEST,M3.5.0,M10.5.0/3", false)] {
+        let out = sandbox.command(&["config", "check", "-config-file", "empty.hcl"]).env("TZ", zone).output().unwrap();
+        let text = String::from_utf8(out.stdout).unwrap();
+        assert_eq!(text.contains("TZ names the time zone"), is_named, "{text}");
+    }
+}
+
+#[test]
 fn a_task_that_cannot_run_says_why_and_the_others_run() {
     let sandbox = sandbox();
     let task = |name: &str, module: &str, more: &str| {

@@ -35,6 +35,12 @@ pub struct MemberHealthBody {
     /// Why it is not ready; absent: it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_ready: Option<String>,
+    /// The name of its local time zone; absent: it is an older agent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timezone: Option<String>,
+    /// The offsets of that zone from UTC in each month of this year, in seconds.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub utc_offsets: Vec<i32>,
     /// The commit of its program; absent: unknown, or an older release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<String>,

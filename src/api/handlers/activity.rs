@@ -7,9 +7,11 @@ use super::time::{nanos, rfc3339};
 use crate::agent::handle::TasksSnapshot;
 use crate::api::bodies::{
     ActiveRunBody, Activity as ActivityBody, ClusterTaskBody, DriftBody, DriftSeen, Progress as ProgressBody,
-    TaskChange,
+    ScheduleBody, TaskChange,
 };
+use crate::clock;
 use crate::roster::Changed;
+use crate::task::cron::Upcoming;
 use crate::task::drift::DriftState;
 use crate::task::duration;
 use crate::task::report::{Activity, RunEvent, TaskReport};
@@ -25,6 +27,14 @@ fn drift_body(drift: &DriftState) -> DriftBody {
         }),
         error: drift.error.clone(),
     }
+}
+
+/// The next times of a task's schedule. They take too long to compute for a list of thousands of tasks.
+pub(super) fn schedule_body(name: &str, tasks: &TasksSnapshot) -> Option<ScheduleBody> {
+    let spec = tasks.specs.iter().find(|spec| spec.name == name)?;
+    let Upcoming { cron, timezone, local, next, warnings } =
+        Upcoming::of(spec, &clock::local_zone().name, &clock::wall())?;
+    Some(ScheduleBody { cron, timezone, local, next, warnings })
 }
 
 /// Collects all known data of a task.
@@ -65,6 +75,7 @@ pub(super) fn now_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTaskB
         enabled: task.enabled,
         activity: ActivityBody { state: state.to_owned(), since, until, progress, why },
         next_run: task.next_run.map(nanos),
+        schedule: None,
         source: task.source.clone(),
         providers: task.providers.clone(),
         timeout: task.timeout.map(duration::show),

@@ -169,6 +169,8 @@ async fn add_full(context: &ApiContext, snapshot: &ClusterSnapshot, details: &mu
         health_score: vitals.health_score,
         lease_left_ms: vitals.lease_left_ms,
         not_ready: vitals.not_ready.clone(),
+        timezone: vitals.timezone.clone(),
+        utc_offsets: vitals.utc_offsets.clone(),
         commit: vitals.commit.clone(),
     };
     details.vitals = all.members.iter().map(|(id, vitals)| (id.to_string(), shown(vitals))).collect();

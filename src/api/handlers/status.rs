@@ -22,10 +22,17 @@ pub(crate) fn cluster_tasks(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
     let wanted: Vec<&str> = pairs.iter().filter(|(key, _)| key == "task").map(|(_, name)| &**name).collect();
     let is_wanted = |name: &str| wanted.is_empty() || wanted.contains(&name);
     let shown = tasks.tasks.iter().filter(|task| is_wanted(&task.name));
+    let shown = shown.map(|task| {
+        let mut body = now_body(task, tasks);
+        if !wanted.is_empty() {
+            body.schedule = super::activity::schedule_body(&task.name, tasks);
+        }
+        body
+    });
     let body = ClusterTasksBody {
         answered_by: cluster.view.observer.to_string(),
         stale_since: stale.map(rfc3339),
-        tasks: shown.map(|task| now_body(task, tasks)).collect(),
+        tasks: shown.collect(),
         differences: tasks.differences.iter().map(|(agent, how)| (agent.to_string(), how.clone())).collect(),
         consul: tasks.consul.as_ref().map(consul_body),
         executors: tasks.executors.iter().map(executors::shown).collect(),

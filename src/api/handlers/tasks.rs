@@ -41,15 +41,19 @@ pub(crate) async fn create(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
         Ok(run) => run,
         Err(text) => return refuse(&text),
     };
-    let body = match schema::check(call.body, Body::TaskRequest) {
-        Ok(body) => body,
-        Err(text) => return refuse(&text),
+    // Other requests share this thread, and a large task takes its time.
+    let (bytes, objects) = (call.body.to_vec(), handle.objects.clone());
+    let read = tokio::task::spawn_blocking(move || {
+        let body = schema::check(&bytes, Body::TaskRequest)?;
+        let spec = objects.read(&body["task"]).map_err(|text| format!("error with task configuration: {text}"))?;
+        Ok::<_, String>((body, spec))
+    });
+    let (body, spec) = match read.await {
+        Ok(Ok(read)) => read,
+        Ok(Err(text)) => return refuse(&text),
+        Err(_) => return call.error(StatusCode::SERVICE_UNAVAILABLE, Shape::WithId, "the agent is stopping"),
     };
     let task = &body["task"];
-    let spec = match handle.objects.read(task) {
-        Ok(spec) => spec,
-        Err(text) => return refuse(&format!("error with task configuration: {text}")),
-    };
     let need = Need::new(Role::Admin, Scope::Task(spec.name.clone()));
     if let Err(refused) = access::allow(&call.caller.identity, roles, &need) {
         return refused.response(call);
