@@ -195,7 +195,7 @@ fn calm(agents: &[Agent], record: &Path) -> usize {
         let views: Option<Vec<_>> = agents.iter().map(Agent::view).collect();
         let Some(views) = views else { return false };
         let Some(first) = views.first() else { return false };
-        let one = |view: &quorate::api::reply::Cluster| {
+        let one = |view: &quorate::api::bodies::Cluster| {
             view.leader.is_some()
                 && view.leader == first.leader
                 && view.epoch == first.epoch

@@ -32,7 +32,6 @@ use actix_web::{App, web};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-pub use self::bodies as reply;
 pub use self::fuzzing::request as fuzz_request;
 use self::handlers::rendered::Rendered;
 pub use self::limits::Limits;

@@ -1,4 +1,4 @@
-//! The one place that reads clocks.
+//! The clocks of the agent. Besides this module, only the guardian reads one.
 #![expect(clippy::disallowed_methods, reason = "this is the home of the clocks")]
 
 mod zone;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStderr, Command, Stdio};
 use std::time::Duration;
 
-use quorate::api::reply::Cluster;
+use quorate::api::bodies::Cluster;
 use rustix::process::Signal;
 
 use super::client;

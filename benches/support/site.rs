@@ -103,7 +103,7 @@ impl Site {
         let views: Option<Vec<_>> = self.agents.iter().map(Agent::view).collect();
         let views = views?;
         let first = views.first()?;
-        let full = |view: &quorate::api::reply::Cluster| {
+        let full = |view: &quorate::api::bodies::Cluster| {
             view.leader.is_some()
                 && view.leader == first.leader
                 && view.epoch == first.epoch

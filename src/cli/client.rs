@@ -14,7 +14,7 @@ use super::address::Address;
 use super::client_error::ClientError;
 use super::color::{clean, clean_lines};
 use super::token_source::Token;
-use crate::api::reply::Failure;
+use crate::api::bodies::Failure;
 use crate::tls::{self, Probe, TlsProblem, causes};
 
 /// Timeout of an answer: the agent itself needs up to 65 s for commands.

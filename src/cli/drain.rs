@@ -10,7 +10,7 @@ use super::address::Address;
 use super::client::Client;
 use super::color::clean;
 use super::output::{Failure, pretty, print_stdout};
-use crate::api::reply::{Cluster, DrainWanted, Drained, Executors};
+use crate::api::bodies::{Cluster, DrainWanted, Drained, Executors};
 use crate::clock;
 use crate::task::duration;
 

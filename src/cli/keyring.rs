@@ -16,7 +16,7 @@ use super::keygen;
 use super::list_args::ListArgs;
 use super::output::{Failure, pretty, print_stdout};
 use super::table::{Table, cell, plain};
-use crate::api::reply::{Keyring, KeyringChanged, KeyringMember};
+use crate::api::bodies::{Keyring, KeyringChanged, KeyringMember};
 use crate::keyring::{key_of_text, key_text};
 use crate::text_file::{self, SECRET_MAX};
 
@@ -214,7 +214,7 @@ fn create(file: &Path, key: &str) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::reply::KeyringKey;
+    use crate::api::bodies::KeyringKey;
 
     fn member(id: &str, unknown: Option<&str>) -> KeyringMember {
         let unknown = unknown.map(str::to_owned);

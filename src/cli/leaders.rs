@@ -10,7 +10,7 @@ use super::color::{Color, Style};
 use super::output::{Failure, pretty, print_stdout};
 use super::table::{Table, cell, plain};
 use super::time;
-use crate::api::reply::{Cluster, LeadershipBody};
+use crate::api::bodies::{Cluster, LeadershipBody};
 use crate::clock;
 
 /// Lines of one reason.

@@ -11,7 +11,7 @@ use super::client::Client;
 use super::color::clean;
 use super::output::{Failure, pretty, print_stdout};
 use super::task::Approval;
-use crate::api::reply::{Cluster, Left, SteppedDown};
+use crate::api::bodies::{Cluster, Left, SteppedDown};
 
 /// Flags of `leave`.
 #[derive(Debug, Args)]

@@ -11,7 +11,7 @@ use super::output::{Failure, pretty, print_stdout};
 use super::table::{Table, cell, plain, yes};
 use super::watch::{RenderedReport, watch};
 use super::{status, time};
-use crate::api::reply::{Cluster, ExecutorBody, Executors, Member};
+use crate::api::bodies::{Cluster, ExecutorBody, Executors, Member};
 use crate::clock;
 
 /// Flags of `members`.
@@ -148,7 +148,7 @@ cts-03  down   yes    no      -            10.0.0.3:8559   10.0.0.3:8558  0.1.0 
     fn the_cluster_version_follows_with_the_agents_that_hold_it_down() {
         let (mut cluster, now) = status::samples::sample();
         let held_by = vec!["cts-02".to_owned(), "cts-03".to_owned()];
-        let version = crate::api::reply::ClusterVersionBody { version: 1, newest: 6, held_by, too_old: Vec::new() };
+        let version = crate::api::bodies::ClusterVersionBody { version: 1, newest: 6, held_by, too_old: Vec::new() };
         cluster.details.as_mut().unwrap().cluster_version = Some(version);
         let text = render(&cluster, &[], now, Color { enabled: false });
         assert!(text.ends_with("\n\nVersion  cluster version 1; held below 6 by cts-02, cts-03\n"), "{text}");

@@ -6,7 +6,7 @@ use super::address::Address;
 use super::client::Client;
 use super::color::clean;
 use super::output::{Failure, pretty, print_stdout};
-use crate::api::reply::Reloaded as Body;
+use crate::api::bodies::Reloaded as Body;
 
 /// Flags of `reload`.
 #[derive(Debug, Args)]
@@ -54,7 +54,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::api::reply::Differs;
+    use crate::api::bodies::Differs;
 
     #[test]
     fn a_leader_says_what_changed_and_a_follower_what_differs() {

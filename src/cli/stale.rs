@@ -3,7 +3,7 @@
 use chrono::{DateTime, FixedOffset};
 
 use super::time;
-use crate::api::reply::ClusterTasksBody;
+use crate::api::bodies::ClusterTasksBody;
 
 /// The age of the answer as text; `None`: it is the leader's.
 pub(super) fn age(tasks: &ClusterTasksBody, now: DateTime<FixedOffset>) -> Option<String> {

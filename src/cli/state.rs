@@ -13,7 +13,7 @@ use super::output::{Failure, pretty, print_stderr, print_stdout, print_stdout_by
 use super::table::{Table, cell, plain};
 use super::task::encode;
 use super::time;
-use crate::api::reply::{States, TaskState};
+use crate::api::bodies::{States, TaskState};
 use crate::clock;
 use crate::state::{CONTENT_MAX, Summary, VersionSummary};
 use crate::text_file::{self, ReadError};

@@ -24,7 +24,7 @@ use super::stale;
 use super::table::{Cell, Table, WIDTH, cell, plain, wrap, yes};
 use super::time;
 use super::watch::{RenderedReport, watch};
-use crate::api::reply::{AccessBody, Cluster, ClusterTasksBody, ConsulBody, ExecutorBody, States, WitnessBody};
+use crate::api::bodies::{AccessBody, Cluster, ClusterTasksBody, ConsulBody, ExecutorBody, States, WitnessBody};
 use crate::clock;
 use crate::state::SetAsideSummary;
 

@@ -25,7 +25,7 @@ use super::stale;
 use super::status::{activity, ended, run_took, status_style};
 use super::table::{Table, WIDTH, cell, plain, wrap, yes};
 use super::time;
-use crate::api::reply::{ClusterTaskBody, ClusterTasksBody, DriftBody, PlanBody, TaskChange};
+use crate::api::bodies::{ClusterTaskBody, ClusterTasksBody, DriftBody, PlanBody, TaskChange};
 use crate::clock;
 use crate::task::cron::Upcoming;
 

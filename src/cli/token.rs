@@ -20,7 +20,7 @@ use super::output::{Failure, pretty, print_stderr, print_stdout};
 use super::table::{Table, cell, plain};
 use super::task::encode;
 use super::time;
-use crate::api::reply::{TokenBody, TokenMade, TokenSelf, TokenText, Tokens};
+use crate::api::bodies::{TokenBody, TokenMade, TokenSelf, TokenText, Tokens};
 use crate::clock;
 use crate::config::{self, Overrides};
 
@@ -374,7 +374,7 @@ mod tests {
         who.access = true;
         who.anonymous = "deny".to_owned();
         let tasks = vec!["web-*".to_owned()];
-        who.roles.push(crate::api::reply::TokenRole { role: "operate".to_owned(), tasks });
+        who.roles.push(crate::api::bodies::TokenRole { role: "operate".to_owned(), tasks });
         let text = render_self(&who);
         assert!(text.contains("operate for the tasks web-*") && text.contains("may do nothing"), "{text}");
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use quorate::api::reply::{Keyring, KeyringChanged};
+use quorate::api::bodies::{Keyring, KeyringChanged};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::json;

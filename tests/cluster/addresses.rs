@@ -3,7 +3,7 @@
 
 use std::process::Command;
 
-use quorate::api::reply::Cluster;
+use quorate::api::bodies::Cluster;
 use serde_json::json;
 
 use crate::harness::agent::binary;

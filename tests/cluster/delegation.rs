@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use quorate::api::reply::ClusterTaskBody;
+use quorate::api::bodies::ClusterTaskBody;
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -68,7 +68,7 @@ fn number_of(site: &Site, id: &str) -> usize {
 
 fn now(site: &Site, number: usize, name: &str) -> Option<ClusterTaskBody> {
     let answer = site[number].get(&format!("/v1/cluster/tasks?task={name}")).filter(|answer| answer.status == 200)?;
-    answer.json::<quorate::api::reply::ClusterTasksBody>().tasks.into_iter().next()
+    answer.json::<quorate::api::bodies::ClusterTasksBody>().tasks.into_iter().next()
 }
 
 /// Waits until the leader reports that the newest run succeeded. Returns the epoch of the run.

@@ -1,6 +1,6 @@
 //! Delegated runs as users see them: where a task runs, a drain, a task without an executor. Profile `lan`.
 
-use quorate::api::reply::{ClusterTaskBody, ClusterTasksBody, ExecutorBody, Executors};
+use quorate::api::bodies::{ClusterTaskBody, ClusterTasksBody, ExecutorBody, Executors};
 use serde_json::{Value, json};
 
 use crate::harness::{Site, eventually};

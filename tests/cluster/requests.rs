@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate::api::reply::Cluster;
+use quorate::api::bodies::Cluster;
 use rustix::process::Signal;
 
 use crate::harness::{Site, Task};

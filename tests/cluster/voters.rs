@@ -1,6 +1,6 @@
 //! Changes of the voters. Profile `lan`.
 
-use quorate::api::reply::Cluster;
+use quorate::api::bodies::Cluster;
 
 use crate::harness::{Site, Task, eventually};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::api::reply::Cluster;
+use quorate::api::bodies::Cluster;
 use serde_json::{Value, json};
 
 use crate::harness::resource::{between, now};

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use quorate::api::reply::Keyring;
+use quorate::api::bodies::Keyring;
 use rustix::process::Signal;
 
 use crate::harness::{Site, Task, eventually};

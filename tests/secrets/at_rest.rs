@@ -169,7 +169,7 @@ fn keys_installed_at_run_time_seal_and_a_removed_one_is_not_needed_any_more() {
         text(&output.stdout)
     };
     let listed = |number: usize| {
-        let listed: quorate::api::reply::Keyring = site[number].get("/v1/keyring").expect("an answer").json();
+        let listed: quorate::api::bodies::Keyring = site[number].get("/v1/keyring").expect("an answer").json();
         listed.keys.into_iter().map(|key| key.fingerprint).collect::<Vec<_>>()
     };
     let old = listed(0).remove(0);

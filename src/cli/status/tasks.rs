@@ -5,7 +5,7 @@ use chrono::{DateTime, FixedOffset};
 use super::super::color::Style;
 use super::super::table::{Cell, Table, cell, plain};
 use super::super::time;
-use crate::api::reply::{ActiveRunBody, Activity, ClusterTaskBody, Progress};
+use crate::api::bodies::{ActiveRunBody, Activity, ClusterTaskBody, Progress};
 
 /// Lines of an error; `task show` has more.
 const ERROR_LINES: usize = 3;

@@ -3,7 +3,7 @@
 use super::super::table::WIDTH;
 use super::samples::{sample, sample_tasks};
 use super::*;
-use crate::api::reply::{AccessBody, ConsulFaultBody, Quorum};
+use crate::api::bodies::{AccessBody, ConsulFaultBody, Quorum};
 
 const NO_COLOUR: Color = Color { enabled: false };
 

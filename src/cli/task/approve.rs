@@ -8,7 +8,7 @@ use super::super::color::clean;
 use super::super::output::{Failure, pretty, print_stdout};
 use super::confirm::{Approval, indented};
 use super::names::{encode, one_name};
-use crate::api::reply::{PlanBody, PlanText};
+use crate::api::bodies::{PlanBody, PlanText};
 
 /// Flags of `task plan`.
 #[derive(Debug, Args)]
@@ -109,7 +109,7 @@ pub(super) fn decision_text(plan: &PlanBody) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::reply::{PlanDecision, PlanSummary};
+    use crate::api::bodies::{PlanDecision, PlanSummary};
 
     #[test]
     fn a_plan_is_shown_with_its_id() {

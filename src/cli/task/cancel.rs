@@ -11,7 +11,7 @@ use super::super::client_error::ClientError;
 use super::super::color::clean;
 use super::super::output::{Failure, print_stdout};
 use super::names::{encode, one_name};
-use crate::api::reply::{ClusterTaskBody, ClusterTasksBody};
+use crate::api::bodies::{ClusterTaskBody, ClusterTasksBody};
 use crate::clock;
 
 /// Interval of the requests for the state of the run.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::api::reply::{ChangedInputsBody, InputsBody, Runs};
+use crate::api::bodies::{ChangedInputsBody, InputsBody, Runs};
 use crate::cli::client::Client;
 use crate::cli::color::{Color, clean};
 use crate::cli::output::Failure;
@@ -92,7 +92,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::api::reply::InputChanged;
+    use crate::api::bodies::InputChanged;
 
     #[test]
     fn inputs_are_a_line_each() {

@@ -11,7 +11,7 @@ use super::super::client_error::ClientError;
 use super::super::color::{clean, clean_shown};
 use super::super::output::{Failure, on_terminal, pretty, print_stdout};
 use super::{encode, one_name};
-use crate::api::reply::{RunBody, RunText, Runs};
+use crate::api::bodies::{RunBody, RunText, Runs};
 
 /// The trigger of a drift check.
 const DRIFT_TRIGGER: &str = "drift-check";
@@ -148,7 +148,7 @@ fn whole(bytes: &[u8]) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::reply::LogBody;
+    use crate::api::bodies::LogBody;
 
     fn run(id: &str, has_log: bool) -> RunBody {
         let log = has_log.then_some(LogBody { bytes: 1, left_out: 0, open: false });

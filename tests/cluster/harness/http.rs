@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate::api::reply::{Cluster, TaskStatuses};
+use quorate::api::bodies::{Cluster, TaskStatuses};
 
 use super::{client, net};
 

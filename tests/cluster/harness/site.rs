@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use quorate::api::reply::Cluster;
+use quorate::api::bodies::Cluster;
 use rustix::process::Signal;
 
 use super::agent::{self, Agent, tail};

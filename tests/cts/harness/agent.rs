@@ -142,7 +142,7 @@ impl Agent<'_> {
         assert!(ended.is_none(), "the daemon ended ({ended:?}):\n{}", self.sandbox.log());
     }
 
-    /// Waits until it leads and shows this many tasks. Before, it shows none (O2 of `docs/cts-scenarios.md`).
+    /// Waits until it leads and shows this many tasks.
     pub(crate) fn wait_up(&self, tasks: usize) {
         until("the daemon leads", || {
             self.assert_runs();
