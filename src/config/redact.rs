@@ -249,6 +249,10 @@ impl<'a> Scanner<'a> {
         let is_quoted = self.rest().starts_with('"');
         let (range, is_closed) = self.token(&ENDS);
         let key = &self.shown.text[range.clone()];
+        if self.rest().starts_with(|c: char| c == '"' || is_quoted && c.is_alphanumeric()) {
+            self.hide_line_from(range.start);
+            return None;
+        }
         let next = self.next_on_line();
         let is_key = matches!(next, Some('=' | ':' | '{' | '[')) || !is_quoted && next.as_ref().is_some_and(is_word);
         let holds_value = key.contains(['=', ':']) && self.around() == Privacy::Secret;
@@ -277,6 +281,18 @@ impl<'a> Scanner<'a> {
             scope = Scope { value: Privacy::Secret, block: Privacy::Secret };
         }
         Some(scope)
+    }
+
+    /// For a line with a quote too few or too many, in which strings and keys cannot be told apart. Any block that it
+    /// opens may hold secrets.
+    fn hide_line_from(&mut self, start: usize) {
+        self.at = self.line_end();
+        let line = &self.shown.text[start..self.at];
+        for _ in line.matches('}').count()..line.matches('{').count() {
+            let scope = Scope { value: Privacy::Secret, block: Privacy::Secret };
+            self.open.push(Open { is_list: false, scope });
+        }
+        self.shown.hide(start..self.at);
     }
 
     fn value(&mut self, privacy: Privacy) {
@@ -385,6 +401,8 @@ mod tests {
         for text in [
             r#"token = "hunter2""#,
             r#"{"token": "a\"hunter2", "id": "x"}"#,
+            r#"consul": {"token": "hunter2"}"#,
+            r#""consul: {"token": "hunter2"}"#,
             r#"token "hunter2""#,
             r#"token "hunter2" {}"#,
             "token hunter2",
