@@ -9,7 +9,7 @@ use quorate_proto::seal::{KIND_GOSSIP, Key, Ring, Sealers};
 use rand::rngs::StdRng;
 use rand::{Rng as _, RngExt, SeedableRng};
 
-use crate::support::{founded, metric, undisturbed};
+use crate::support::{founded, metric, no_election, undisturbed};
 
 /// Short enough for CI.
 const SECONDS: u64 = 3;
@@ -91,16 +91,21 @@ fn a_flood_of_hostile_datagrams_does_not_cost_the_leader_its_lease() {
     let after = dropped();
     let counts: Vec<_> = reasons.iter().zip(before.iter().zip(after)).map(|(why, (b, a))| (*why, a - b)).collect();
     let counted: u64 = counts.iter().map(|(_, count)| count).sum();
+    let lost = metric(&site, 0, "quorate_packets_dropped_by_kernel_total");
     println!(
         "{sent} datagrams in {:.1} s, {} a second ({failed} not sent); the leader read and dropped {counted}: {counts:?}; the \
-         kernel dropped {}",
+         kernel dropped {lost}",
         took.as_secs_f64(),
         u128::from(sent) * 1_000 / took.as_millis(),
-        metric(&site, 0, "quorate_packets_dropped_by_kernel_total")
     );
     for (reason, count) in &counts[..4] {
         assert!(*count > 0, "{reason} is counted");
     }
-    undisturbed(&site);
+    // On a busy machine the kernel drops datagrams, also answers to probes. That may cost a suspicion, but not the lease.
+    if lost == 0 {
+        undisturbed(&site);
+    } else {
+        no_election(&site);
+    }
     site.end();
 }

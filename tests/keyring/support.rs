@@ -68,11 +68,18 @@ pub(crate) fn all_is_well(site: &Site) {
     }
 }
 
-/// Since the beginning there was no election, and no member was suspected.
-pub(crate) fn undisturbed(site: &Site) {
+/// Since the beginning there was no election.
+pub(crate) fn no_election(site: &Site) {
     all_is_well(site);
     for number in 0..3 {
         assert_eq!(site.view(number).unwrap().epoch, 1, "nobody had to be elected again");
+    }
+}
+
+/// Since the beginning there was no election, and no member was suspected.
+pub(crate) fn undisturbed(site: &Site) {
+    no_election(site);
+    for number in 0..3 {
         assert_eq!(metric(site, number, "quorate_suspicions_total"), 0, "nobody was suspected by {}", site[number].id);
     }
 }
