@@ -80,8 +80,8 @@ impl Tasks {
         });
         let pause = Some(Buffer { min: INTERRUPTED_PAUSE, max: INTERRUPTED_PAUSE }).filter(|_| !is_gone);
         let trigger = slot.run.take().map_or(Trigger::TakeOver, |run| {
-            // A run that never began leaves no event.
-            if run.attempt.ended.is_some() {
+            // A run that never began leaves no event. One with a failed attempt has begun.
+            if run.attempt.ended.is_some() || !run.causes.is_empty() {
                 let event = run.event(Some(why.to_owned()), Some(CutShort::Interrupted), at.wall);
                 slot.reporting.history_changed |= slot.history.record_cut_off(event, run.attempt.basis);
             }

@@ -44,6 +44,19 @@ fn a_retry_that_succeeds_is_one_good_event() {
 }
 
 #[test]
+fn a_run_whose_retry_never_begins_has_an_event() {
+    let mut world = World::calm(vec![command("a")]);
+    world.request("a").unwrap();
+    let first = world.started();
+    world.fail(&first, "one");
+    world.pass(1.5);
+    let second = world.started();
+    world.finish(&second, Outcome::Interrupted("refused".to_owned()));
+    let event = world.events("a").remove(0);
+    assert_eq!((event.id, event.outcome()), (first.run.0, "interrupted"));
+}
+
+#[test]
 fn only_the_last_attempt_makes_the_event() {
     let mut world = World::calm(vec![command("a")]);
     let ticket = world.request("a").unwrap();
