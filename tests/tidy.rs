@@ -83,8 +83,12 @@ fn uses_of(dir: &str, module: &str, is_forbidden: impl Fn(&str) -> bool) -> Vec<
 }
 
 #[test]
-fn the_task_module_uses_only_the_clock_of_the_cluster() {
-    let named = |text: &str| text.contains("crate::cluster") && !text.contains("crate::cluster::Now");
+fn the_task_module_uses_only_the_clock_and_the_version_of_the_cluster() {
+    const ALLOWED: [&str; 5] = ["Now", "ClusterVersion", "Feature", "version", "TooOld"];
+    let named = |text: &str| {
+        let Some((_, names)) = text.split_once("crate::cluster") else { return false };
+        !names.split(|c: char| !c.is_alphanumeric()).all(|name| name.is_empty() || ALLOWED.contains(&name))
+    };
     let wrong: Vec<_> = lines_of("src/core/task").into_iter().filter(|(_, _, text)| named(text)).collect();
     assert!(wrong.is_empty(), "{wrong:?}");
 }
@@ -133,13 +137,16 @@ fn the_tests_that_may_be_skipped_exist() {
     let script = fs::read_to_string(root.join("scripts/test")).unwrap().replace("\\\n", "");
     let tools = script.lines().find_map(|line| line.trim().strip_prefix("tools ")).unwrap();
     let tools: Vec<_> = tools.split_whitespace().filter_map(|tool| tool.split(':').next()).collect();
+    let packages = script.split_once("for package in ").and_then(|(_, rest)| rest.split_once(';')).unwrap().0;
     let mut wrong = Vec::new();
     for line in needs.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let words: Vec<_> = line.split(' ').collect();
         let [need, binary, pattern] = words[..] else {
             panic!("{line:?} is not: what is needed, the test binary, which tests")
         };
-        let known = script.contains(&format!("missing+=({need})")) || tools.contains(&need);
+        let known = script.contains(&format!("missing+=({need})"))
+            || tools.contains(&need)
+            || packages.split(' ').any(|it| it == need);
         let dir = root.join("tests").join(binary);
         let (module, test) = pattern.split_once("::").unwrap_or((pattern, pattern));
         let files = [dir.with_extension("rs"), dir.join("main.rs"), dir.join(format!("{module}.rs"))];

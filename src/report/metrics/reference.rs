@@ -13,12 +13,11 @@ use super::*;
 use crate::access::{Record, TokenTable};
 use crate::cluster::member::MemberState;
 use crate::generated;
-use crate::records::plans::PlanView;
+use crate::records::plans::{PlanView, Summary};
 use crate::report::health::{Check, Health};
 use crate::report::tasks_snapshot::{ConsulReport, ExecutorView, TasksSnapshot};
 use crate::task::drift::DriftState;
 use crate::task::report::{ActiveRun, Activity, RunEvent, Status, TaskReport};
-use crate::terraform::Summary;
 
 const HEAD: &str = "\
 # Metrics

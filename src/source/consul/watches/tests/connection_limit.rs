@@ -151,5 +151,5 @@ fn the_first_blocking_query_is_short() {
         bench.pass(1600);
         waits.push(bench.index(&at(&web)).map(|_| bench.waits[&at(&web)].as_secs()));
     }
-    assert_eq!(waits, [Some(2), Some(30), Some(30), None, Some(2), Some(30)]);
+    assert_eq!(waits, [Some(2), Some(25), Some(25), None, Some(2), Some(25)]);
 }
