@@ -80,9 +80,33 @@ pub fn looks_like_secret(text: &str) -> bool {
     is_key || is_token || text.contains("-----BEGIN ")
 }
 
+/// An address for messages: without its user and password. It need not be a valid URL.
+pub fn without_credentials(address: &str) -> String {
+    let Some((before, host)) = address.rsplit_once('@').filter(|_| !address.starts_with("unix://")) else {
+        return address.to_owned();
+    };
+    match before.split_once("://") {
+        Some((scheme, _)) if !scheme.contains(':') => format!("{scheme}://{host}"),
+        _ => host.to_owned(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_address_is_shown_without_its_credentials() {
+        for (address, shown) in [
+            ("http://me:hunter2@consul:8500", "http://consul:8500"),
+            ("htp://me:p@ss/word@consul:99999", "htp://consul:99999"),
+            ("me:a://b@consul", "consul"),
+            ("unix:///run/consul@1.sock", "unix:///run/consul@1.sock"),
+            ("consul:8500", "consul:8500"),
+        ] {
+            assert_eq!(without_credentials(address), shown);
+        }
+    }
 
     #[test]
     fn a_secret_is_hidden_in_whatever_holds_it() {

@@ -92,7 +92,7 @@ pub(super) async fn watches(
     let Some(settings) = settings else { return Ok((None, mpsc::unbounded_channel().1)) };
     let (watcher, updates) =
         Watcher::new(settings, u64::from_le_bytes(seed.session)).await.map_err(StartError::Consul)?;
-    Ok((Some(ConsulWatches::new(watcher, settings.address.clone())), updates))
+    Ok((Some(ConsulWatches::new(watcher, crate::secret::without_credentials(&settings.address))), updates))
 }
 
 /// The version of this program.

@@ -15,6 +15,7 @@ use super::answer::{Content, parse};
 use super::error::ConsulError;
 use super::request::{Blocking, Endpoint};
 use super::settings::{Credentials, Leased};
+use crate::secret::without_credentials;
 use crate::source::http::{self, Http, HttpError, ServerAddress, causes, socket_of};
 use crate::tls::TlsProblem;
 
@@ -76,7 +77,7 @@ impl Client {
         Ok(Self {
             http,
             base: place.base,
-            address: settings.address.clone(),
+            address: without_credentials(&settings.address),
             credentials: Credentials { token: settings.token.clone(), auth: settings.auth.clone() },
             leased: settings.leased.clone(),
             namespace: settings.namespace.clone(),
@@ -287,7 +288,7 @@ fn refused(error: HttpError) -> ConsulError {
 /// The address of the server. Without a scheme, the TLS settings choose one, as in CTS. TLS also works over a socket.
 fn place(settings: &Settings) -> Result<ServerAddress, ConsulError> {
     let address = settings.address.trim_end_matches('/');
-    let wrong = |why: String| ConsulError::Settings(format!("address {address:?}: {why}"));
+    let wrong = |why: String| ConsulError::Settings(format!("address {:?}: {why}", without_credentials(address)));
     let scheme = if settings.tls.is_some() { "https" } else { "http" };
     let socket = socket_of(&settings.address);
     if socket.is_some_and(|path| path.as_os_str().is_empty()) {
@@ -345,7 +346,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_error_names_the_address_and_not_the_token() {
-        let settings = Settings { address: "127.0.0.1:1".into(), token: "secret".into(), ..Settings::default() };
+        let settings =
+            Settings { address: "me:secret@127.0.0.1:1".into(), token: "secret".into(), ..Settings::default() };
         let client = Client::new(&settings).await.unwrap();
         let error = client.ask(&Endpoint::Leader).await.unwrap_err();
         assert!(error.to_string().starts_with("cannot reach Consul at 127.0.0.1:1: "), "{error}");

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::{Lease, Settings, renewal};
+use crate::secret::without_credentials;
 use crate::source::http::{self, Http, HttpError, ServerAddress, causes, socket_of};
 use crate::text_file;
 use crate::tls::TlsProblem;
@@ -305,7 +306,7 @@ impl Client {
     }
 
     fn unreachable(&self, why: String) -> VaultError {
-        VaultError::Unreachable { address: self.0.settings.address.clone(), why: why + &self.0.http.via }
+        VaultError::Unreachable { address: without_credentials(&self.0.settings.address), why: why + &self.0.http.via }
     }
 
     async fn once(&self, request: reqwest::RequestBuilder, path: &str) -> Result<Value, VaultError> {
@@ -359,7 +360,7 @@ fn versioned(mount: &Value, path: &str) -> Option<String> {
 /// The address of the server: a URL, or a Unix socket with plain HTTP.
 fn place(settings: &Settings) -> Result<ServerAddress, VaultError> {
     let text = settings.address.trim_end_matches('/');
-    let wrong = |why: String| VaultError::Settings(format!("address {text:?}: {why}"));
+    let wrong = |why: String| VaultError::Settings(format!("address {:?}: {why}", without_credentials(text)));
     let socket = socket_of(&settings.address);
     if socket.is_some_and(|path| path.as_os_str().is_empty()) {
         return Err(wrong("the path of the socket is missing, as in unix:///run/vault.sock".to_owned()));
