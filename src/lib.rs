@@ -4,13 +4,13 @@
 
 // Layer 1: pure logic, a crate of its own.
 pub use quorate_core::{
-    access, cluster, commit, coordinator, delegation, journal, keyring, records, roster, rules, state, task,
+    access, cluster, commit, coordinator, delegation, journal, keyring, records, revision, roster, rules, state, task,
 };
 
 // Layer 1: the clocks, users' text and secrets, and trust in certificates.
+pub mod build_commit;
 pub mod clock;
 pub mod plain_text;
-pub mod revision;
 pub mod secret;
 pub mod text_file;
 pub mod tls;

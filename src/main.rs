@@ -2,10 +2,10 @@
 
 use std::process::ExitCode;
 
-use quorate::revision::{self, Commit};
+use quorate::build_commit::{self, Commit};
 
 /// `build.rs` names the file.
-const COMMIT: Option<Commit> = revision::last_in(include_bytes!(env!("QUORATE_LOG_OF_HEAD")));
+const COMMIT: Option<Commit> = build_commit::last_in(include_bytes!(env!("QUORATE_LOG_OF_HEAD")));
 
 fn main() -> ExitCode {
     // Before anything else: the guardian is to stay small, and takes no options of ours.
@@ -19,7 +19,7 @@ fn main() -> ExitCode {
         return quorate::daemon::state_relay::main();
     }
     if let Some(ours) = COMMIT {
-        revision::set(ours);
+        build_commit::set(ours);
     }
     quorate::cli::run(std::env::args_os())
 }

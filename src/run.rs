@@ -3,6 +3,7 @@
 pub(crate) mod delegation;
 pub mod logs;
 pub mod plans;
+pub mod revisions;
 pub(crate) mod runner;
 pub mod state;
 pub(crate) mod traces;

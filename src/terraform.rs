@@ -36,6 +36,7 @@ pub mod last_backend;
 pub mod literal;
 pub mod module_variables;
 pub mod plan_json;
+pub mod revision;
 pub mod run;
 pub mod settings;
 pub mod steps;

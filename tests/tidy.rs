@@ -9,16 +9,20 @@ use std::path::{Path, PathBuf};
 const CORE: &[(&str, &[&str])] = &[
     ("cluster", &[]),
     ("rules", &[]),
-    ("task", &["cluster", "rules"]),      // Only `cluster::Now`, see below.
-    ("delegation", &["cluster", "task"]), // Its clock, its lease and its timing.
+    ("revision", &[]),
+    ("task", &["cluster", "revision", "rules"]), // Only `cluster::Now`, see below.
+    ("delegation", &["cluster", "revision", "task"]), // Its clock, its lease and its timing.
     ("journal", &["cluster", "records", "task"]),
     ("roster", &["task"]),
     ("state", &[]),
     ("keyring", &[]),
     ("access", &[]),
-    ("records", &["access", "cluster", "journal", "keyring", "roster", "task"]),
+    ("records", &["access", "cluster", "journal", "keyring", "revision", "roster", "task"]),
     ("commit", &["cluster", "records", "rules"]),
-    ("coordinator", &["access", "cluster", "commit", "delegation", "journal", "records", "roster", "rules", "task"]),
+    (
+        "coordinator",
+        &["access", "cluster", "commit", "delegation", "journal", "records", "revision", "roster", "rules", "task"],
+    ),
 ];
 
 /// The modules of the agent by layer, the lowest first. Each may use the core and the modules of lower layers.

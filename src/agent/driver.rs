@@ -10,6 +10,7 @@ mod last_known;
 mod publish;
 mod readiness;
 mod requests;
+mod revisions;
 mod services;
 mod start;
 

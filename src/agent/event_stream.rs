@@ -375,6 +375,7 @@ fn drift_check_ended(
         changed: None,
         agent: check.agent.clone(),
         exit_code: None,
+        revision: None,
     }
 }
 

@@ -25,6 +25,7 @@ use crate::peer::control::Control;
 use crate::peer::replica::Replica;
 use crate::report::health::Health;
 use crate::report::metrics::text::MetricsText;
+use crate::run::revisions::Survey;
 
 /// Path for requests about the health of an agent. Only over the control connection.
 pub const PATH: &str = "/internal/vitals";
@@ -53,6 +54,9 @@ pub struct MemberHealth {
     /// The commit of its program; absent: unknown, or an older release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<String>,
+    /// Its copies of the tasks, and its Terraform. Older agents send nothing.
+    #[serde(default)]
+    pub survey: Survey,
 }
 
 /// The health of all members that answered, and its age.
@@ -75,6 +79,7 @@ pub struct MemberHealthService {
     metrics: Arc<dyn MetricsText>,
     control: Control,
     replica: Replica,
+    survey: watch::Receiver<Survey>,
     /// The last answers with their time (`Now::mono`). Simultaneous requests wait for the same answers.
     heard: Mutex<Option<CachedAnswers>>,
 }
@@ -86,8 +91,9 @@ impl MemberHealthService {
         metrics: Arc<dyn MetricsText>,
         control: Control,
         replica: Replica,
+        survey: watch::Receiver<Survey>,
     ) -> Self {
-        Self { views, health, metrics, control, replica, heard: Mutex::default() }
+        Self { views, health, metrics, control, replica, survey, heard: Mutex::default() }
     }
 
     /// Past leaders, oldest first: the stored list combined with those that this agent has `seen`.
@@ -109,7 +115,8 @@ impl MemberHealthService {
             health_score: self.metrics.health_score(),
             lease_left_ms: lease.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX)),
             not_ready: self.health.borrow().not_ready.clone(),
-            commit: crate::revision::ours().map(str::to_owned),
+            commit: crate::build_commit::ours().map(str::to_owned),
+            survey: self.survey.borrow().clone(),
         }
     }
 

@@ -7,9 +7,11 @@ use quorate_proto::MemberId;
 use tokio::sync::oneshot;
 
 use crate::access::Caller;
+use crate::coordinator::UpgradeReport;
 pub use crate::coordinator::{CancelledReport, ChangeError, InputsView, Plan, RunMode};
 use crate::peer::api_request::{ApiRequest, ApiResponse, ForwardError};
 use crate::report::tasks_snapshot::TasksSnapshot;
+use crate::revision::RevisionId;
 use crate::roster::{self, Differs};
 use crate::run::plans::{PlanDetail, PlanView};
 use crate::task::TaskSpec;
@@ -115,6 +117,17 @@ pub enum Request {
         by: Caller,
         /// Answered when a majority has stored the decision.
         reply: oneshot::Sender<Result<PlanView, ChangeError>>,
+    },
+    /// Plan an upgrade of a task, or confirm a planned one (leader only).
+    Upgrade {
+        /// The caller.
+        by: Caller,
+        /// The task.
+        task: String,
+        /// The planned revision; `None`: plan one.
+        revision: Option<RevisionId>,
+        /// Answered when the plan is made, or when the run with the new revision has ended.
+        reply: oneshot::Sender<Result<UpgradeReport, ChangeError>>,
     },
     /// Drain a member, or end that (leader only). A drained member gets no new runs.
     Drain {

@@ -16,6 +16,7 @@ mod inputs;
 mod keyring;
 mod leadership;
 mod plans;
+mod revisions;
 mod runs;
 mod tasks;
 
@@ -28,6 +29,7 @@ pub use self::inputs::InputsBody;
 pub use self::keyring::{Keyring, KeyringChanged, KeyringKey, KeyringMember, NamedKey};
 pub use self::leadership::{ClusterVersionBody, LeadershipBody, MemberHealthBody, WitnessBody};
 pub use self::plans::{DriftBody, DriftSeen, PlanBody, PlanDecided, PlanDecision, PlanSummary, PlanText};
+pub use self::revisions::{RevisionBody, RevisionModule, Upgrade};
 pub use self::runs::{
     ChangedInputsBody, EventBody, EventsBody, InputChanged, LogBody, LogPiece, RunBody, RunText, Runs,
 };
@@ -394,6 +396,9 @@ pub struct ClusterTaskBody {
     /// The last change at run time; absent: the task is as in the files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changed: Option<TaskChange>,
+    /// The revision that its runs use; absent: it runs a command, or has not run yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revision: Option<RevisionBody>,
     /// The plan that waits for a decision, or was decided but not applied yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan: Option<PlanBody>,
@@ -490,6 +495,9 @@ pub struct ActiveRunBody {
     /// The exit code of its last process; absent: the process was stopped or killed, or the code is unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exit_code: Option<i32>,
+    /// The id of the revision that it used; absent: it had none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revision: Option<String>,
 }
 
 /// `POST /v1/cluster/step-down`.

@@ -28,3 +28,4 @@ pub(super) mod status;
 pub(super) mod tasks;
 pub(super) mod time;
 pub(super) mod tokens;
+pub(super) mod upgrade;

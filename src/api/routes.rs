@@ -27,7 +27,7 @@ use self::route::{
 pub(crate) use self::route::{Handler, Streamed, WithoutLeader};
 use super::handlers::{
     agent, approve, cancel, cluster, events, executors, health, keyring, patch, peers, refusal, runs, state, status,
-    tasks, tokens,
+    tasks, tokens, upgrade,
 };
 use super::limits::{STATE_BODY, STATE_CALL_BODY};
 use super::ui;
@@ -149,6 +149,17 @@ routes! {
             .required()
             .answers::<PlanDecided>(200, "A majority has stored the decision.")
             .fails(&[404, 409, 500]);
+    // It brings other code into the task, as creating one does.
+    POST "/v1/tasks/{name}/upgrade" => leader async upgrade::upgrade, ADMIN_TASK, [slashes, audit("task.upgrade")] =>
+        describe("upgradeTask", "Give a task the newest module and providers that it allows; an addition to CTS")
+            .about(
+                "With run=inspect the answer has the new revision and its plan, and nothing changes. With revision the \
+                 task gets exactly that revision and runs; the answer comes at the end of the run. Without a parameter \
+                 both happen.")
+            .query("run", json!({"type": "string", "enum": ["inspect"]}), "inspect: only plan.")
+            .text("revision", "Id of the planned revision; 409 if the task or the leader has changed since.")
+            .answers::<Upgrade>(200, "The revisions before and after.")
+            .fails(&[404, 409, 500]);
     // A plan shows values of the task's variables and resources.
     GET "/v1/tasks/{name}/plan" => leader async approve::show, OPERATE_TASK, [slashes, read_timeout] =>
         describe("showPlan", "The plan that waits for approval; an addition to CTS")
@@ -182,6 +193,7 @@ routes! {
     ANY "/v1/tasks/{name}/run" => leader fn refusal::unsupported_task, OPERATE_TASK;
     ANY "/v1/tasks/{name}/cancel" => leader fn refusal::unsupported_task, OPERATE_TASK;
     ANY "/v1/tasks/{name}/approve" => leader fn refusal::unsupported_task, OPERATE_TASK;
+    ANY "/v1/tasks/{name}/upgrade" => leader fn refusal::unsupported_task, ADMIN_TASK;
     ANY "/v1/tasks/{name}/reject" => leader fn refusal::unsupported_task, OPERATE_TASK;
     ANY "/v1/tasks/{name}" => leader fn refusal::unsupported_task, ADMIN_TASK, [slashes];
 

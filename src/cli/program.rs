@@ -4,7 +4,7 @@
 use std::ffi::OsStr;
 use std::path::Path;
 
-use crate::revision;
+use crate::build_commit;
 
 /// The name and version of CTS that this program is compatible with.
 const CTS: &str = "consul-terraform-sync";
@@ -46,7 +46,8 @@ impl Program {
     /// Two lines, as in CTS: the version of this program, then the supported versions of Terraform. A third has the commit.
     pub(super) fn version(self) -> String {
         let own = concat!("quorate v", env!("CARGO_PKG_VERSION"));
-        let rest = format!("Compatible with Terraform >= 0.13.0\nCommit {}\n", revision::ours().unwrap_or("unknown"));
+        let rest =
+            format!("Compatible with Terraform >= 0.13.0\nCommit {}\n", build_commit::ours().unwrap_or("unknown"));
         match self {
             Self::Quorate => format!("{own}\n{rest}"),
             Self::Cts => format!("{CTS} {CTS_VERSION} ({own})\n{rest}"),

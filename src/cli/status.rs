@@ -4,6 +4,7 @@
 //! says since when and why the leader leads. Each task shows its current activity, and the error if its last run
 //! failed.
 
+mod copies;
 #[cfg(test)]
 pub(super) mod samples;
 mod tasks;
@@ -72,7 +73,10 @@ fn fetch(client: &Client, args: &StatusArgs, color: Color, index: Option<u64>) -
         Ok(tasks) => (tasks.clone(), Value::Null),
         Err(error) => (Value::Null, Value::String(error.to_string())),
     };
-    let report = json!({"cluster": value, "tasks": found, "tasks_error": error, "set_aside": aside});
+    let mut report = json!({"cluster": value, "tasks": found, "tasks_error": error, "set_aside": aside});
+    let reported = copies::members(client, client.typed(&found).ok().as_ref());
+    report["differing_copies"] = json!(copies::by_agent(&reported, |member| &member.differing_copies));
+    report["terraform_too_old_for"] = json!(copies::by_agent(&reported, |member| &member.terraform_too_old_for));
     let key = one_line(report.clone());
     let text = match (args.json, args.watch) {
         (true, true) => key.clone(),
@@ -86,6 +90,9 @@ fn fetch(client: &Client, args: &StatusArgs, color: Color, index: Option<u64>) -
             if let Some(warning) = tasks.as_ref().ok().and_then(|tasks| zones::warning(client, &cluster, tasks)) {
                 zones.text.push('\n');
                 zones.line("Time", Style::Warn, &warning);
+            }
+            for (name, text) in copies::warnings(&reported, cluster.leader.as_deref()) {
+                zones.line(name, Style::Warn, &text);
             }
             render(&cluster, &tasks, clock::wall().fixed_offset(), color) + &zones.text + &set_aside(&aside, color)
         }

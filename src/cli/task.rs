@@ -8,6 +8,7 @@ mod create;
 mod inputs;
 mod logs;
 mod names;
+mod upgrade;
 
 use std::collections::BTreeMap;
 
@@ -74,6 +75,9 @@ pub(super) enum TaskCommand {
     /// Reject the waiting plan, after showing it
     #[command(override_usage = "quorate task reject [-help] [options] <task name>")]
     Reject(approve::DecideArgs),
+    /// Give a task the newest module and providers that it allows, after showing the plan
+    #[command(override_usage = "quorate task upgrade [-help] [options] <task name>")]
+    Upgrade(upgrade::UpgradeArgs),
     /// Print the log of a run
     #[command(override_usage = "quorate task logs [-help] [options] <task name>")]
     Logs(logs::LogsArgs),
@@ -109,6 +113,7 @@ pub(super) fn run(command: TaskCommand, program: Program) -> Result<(), Failure>
         TaskCommand::Plan(args) => approve::plan(&args),
         TaskCommand::Approve(args) => approve::approve(&args),
         TaskCommand::Reject(args) => approve::reject(&args),
+        TaskCommand::Upgrade(args) => upgrade::upgrade(&args),
         TaskCommand::Logs(args) => logs::logs(&args),
     }
     .map_err(|failure| failure.named(program))
@@ -221,8 +226,11 @@ fn render_one(
         next: it.next,
         warnings: it.warnings,
     });
+    let since = |text: &str| time::parse(text, &now).map_or_else(|| text.to_owned(), |at| time::moment(at, now));
     for (name, value) in [
         ("Source", task.source.clone()),
+        ("Revision", task.revision.as_ref().map_or_else(String::new, |it| upgrade::line(it, &since(&it.since)))),
+        ("Versions", task.revision.as_ref().map_or_else(String::new, upgrade::versions_line)),
         ("Providers", task.providers.join(", ")),
         ("Timeout", limits(task)),
         ("Where", place(task)),
@@ -267,6 +275,9 @@ fn render_one(
         if let Some(agent) = &run.agent {
             let code = run.exit_code.map_or_else(String::new, |code| format!(", exit code {code}"));
             runs.note(Style::Dim, &format!("executed by {agent}{code}"), 1);
+        }
+        if let Some(revision) = &run.revision {
+            runs.note(Style::Dim, &format!("revision {revision}"), 1);
         }
         if let Some(changed) = changes.get(&run.id) {
             runs.note(Style::Dim, &format!("inputs changed: {changed}"), 1);

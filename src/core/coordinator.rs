@@ -6,6 +6,7 @@
 //! | [`recovery`] | what a new leader takes over, and how long it waits for runs of former leaders |
 //! | [`changes`] | requests of operators that wait for a run; [`context`] has those that are decided at once |
 //! | [`runs`] | the journal entries and the event of each run |
+//! | [`revisions`] | the stored revision of each task, and its upgrades |
 //! | [`delegator`] | the answers to members that execute runs |
 //! | [`sequence`] | the modes that run or inspect each task once |
 //! | [`recorder`] | the order of writes, and what must wait for them |
@@ -24,6 +25,7 @@ mod delegator;
 mod messages;
 mod recorder;
 mod recovery;
+mod revisions;
 mod runs;
 mod sequence;
 mod snapshot;
@@ -34,7 +36,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_proto::Epoch;
+use quorate_proto::{Epoch, MemberId};
 use tracing::{debug, error, info, warn};
 
 use self::changes::Changes;
@@ -47,19 +49,21 @@ pub use self::messages::{
 use self::recorder::Held;
 use self::recovery::Recovery;
 pub use self::recovery::Stored;
+pub use self::revisions::{RevisionFacts, RevisionsByTask, UpgradeReport, own_instance};
 use self::runs::Runs;
 use self::sequence::Sequence;
 pub use self::snapshot::{ExecutorView, Snapshot};
 use self::state::State;
 pub use self::tenure::{SUCCESSOR_WAIT, Tenure};
 use crate::cluster::leadership::{Leaderships, Released};
-use crate::cluster::{Event, Lease, View};
+use crate::cluster::{Event, Feature, Lease, View};
 use crate::commit::ProposeError;
 use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd};
 use crate::records::plans::PlanView;
+use crate::revision::Finding;
 use crate::roster::Roster;
 use crate::rules::Rule;
-use crate::task::{self, Data, MemberInput, Query, RunId, TaskSpec};
+use crate::task::{self, Data, MemberInput, Purpose, Query, RunId, TaskSpec};
 
 /// See the module.
 #[derive(Debug)]
@@ -250,6 +254,50 @@ impl Coordinator {
     pub fn handle_cancel_unanswered(&mut self, run: RunId, time: Time) {
         self.state.time = time;
         self.delegator.withdraw(run, "it was cancelled before it began".to_owned(), &mut self.runs, &mut self.state);
+    }
+
+    // Revisions.
+
+    /// The driver has read files for the leader of this epoch.
+    pub fn handle_findings(&mut self, epoch: Epoch, findings: Vec<Finding>, time: Time) {
+        let state = &mut self.state;
+        state.time = time;
+        if state.recorder.epoch() != Some(epoch) || !state.is_recovered {
+            return;
+        }
+        for finding in findings {
+            match finding {
+                Finding::Uses(run, revision) => state.tasks.note_revision(RunId(run), revision),
+                Finding::Definition(task, definition) => revisions::note_definition(&task, &definition, state),
+                // The run has a draft of its own.
+                Finding::LastUsed(task, ..) if self.runs.has_task(&task) => {}
+                Finding::LastUsed(task, revision, content) => revisions::adopt(&task, *revision, &content, state),
+            }
+        }
+    }
+
+    /// What the driver needs to find the revision of a current run, with its epoch and purpose. `None`: the cluster version
+    /// has no revisions. `Err`: this leader does not know the run at that process.
+    pub fn revision_facts(
+        &self,
+        from: &ExecutorProcess,
+        run: RunId,
+    ) -> Result<Option<(Epoch, Purpose, RevisionFacts)>, Reply> {
+        let state = &self.state;
+        let attempt = self.runs.get(run).filter(|attempt| state.recorder.epoch() == Some(attempt.epoch));
+        let (attempt, task) = attempt.zip(self.runs.task_at(from, run)).ok_or(Reply::NotLeading)?;
+        let spec = state.tasks.all_specs().find(|spec| spec.name == task).ok_or(Reply::NotLeading)?;
+        let has_revisions = state.view.version.allows(Feature::Revisions) || state.revisions.stored.contains_key(task);
+        Ok(has_revisions.then(|| (attempt.epoch, attempt.purpose, state.revisions.facts(spec.clone()))))
+    }
+
+    /// While this agent leads: its epoch, the revisions, and the tasks that lack one with the agent that ran each last.
+    pub fn revisions(&self) -> Option<(Epoch, Arc<RevisionsByTask>, BTreeMap<String, MemberId>)> {
+        let state = &self.state;
+        let epoch = state.recorder.epoch().filter(|_| state.is_recovered)?;
+        let may_store = state.view.version.allows(Feature::Revisions) && state.settings.mode == Mode::Daemon;
+        let missing = if may_store { state.revisions.missing().clone() } else { BTreeMap::new() };
+        Some((epoch, state.revisions.stored.clone(), missing))
     }
 
     // Time and outputs.

@@ -13,6 +13,7 @@ pub mod delegation;
 pub mod journal;
 pub mod keyring;
 pub mod records;
+pub mod revision;
 pub mod roster;
 pub mod rules;
 pub mod state;

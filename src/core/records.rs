@@ -18,6 +18,7 @@ use serde::de::DeserializeOwned;
 pub use self::requests::{Cancellation, RunRequest, SteppedDown};
 use crate::cluster::leadership::registers::TIEBREAKER_KEY;
 use crate::journal::{Begun, Entered, InputsHash, Placed};
+use crate::revision::{Content, Revision};
 use crate::roster;
 
 /// The definition of a task of the API, and the changes of any task at run time.
@@ -62,6 +63,12 @@ pub const CANCELLATION: Record<Cancellation> = Record::json("cancelled/", 5).own
 pub const PLAN: Record<plans::Record> = Record::binary("plan/", 5).owned_by(Owner::Task);
 /// The decision about that plan.
 pub const APPROVAL: Record<plans::Decision> = Record::json("approval/", 5).owned_by(Owner::Task);
+/// The module, providers and variables that the runs of a task use.
+pub const REVISION: Record<Revision> = Record::json("revision/", 6).owned_by(Owner::Task);
+/// Their files. A new leader does not read them.
+pub const REVISION_CONTENT: Record<Content> = Record::binary("revision-content/", 6).owned_by(Owner::Task);
+/// The revisions of the newest runs.
+pub const RUN_REVISIONS: Record<history::StoredRevisions> = Record::binary("run-revisions/", 6).owned_by(Owner::Task);
 /// A drained member, and who drained it.
 pub const DRAINED: Record<String> = Record::new(
     "drained/",
@@ -120,13 +127,16 @@ pub const OF_COORDINATOR: &[Register] = &[
     CANCELLATION.register,
     PLAN.register,
     APPROVAL.register,
+    REVISION.register,
+    RUN_REVISIONS.register,
     DRAINED.register,
     STEPPED_DOWN.register,
 ];
 
 /// Every kind of register.
-pub const ALL: [&[Register]; 2] = [
+pub const ALL: &[&[Register]] = &[
     OF_COORDINATOR,
+    &[REVISION_CONTENT.register],
     &[STATE, STATE_CONTENT, LOG_INDEX, LOG, PAST_LEADER, NOTIFIED, TOKEN, ACCESS, KEYRING, VOTERS, TIEBREAKER],
 ];
 

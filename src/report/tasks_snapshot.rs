@@ -7,6 +7,7 @@ use chrono::{DateTime, Utc};
 use quorate_proto::MemberId;
 
 pub use crate::coordinator::ExecutorView;
+use crate::coordinator::RevisionsByTask;
 use crate::records::plans::PlanView;
 use crate::roster::{self, Differs};
 use crate::task::TaskSpec;
@@ -33,6 +34,8 @@ pub struct TasksSnapshot {
     pub deleted: Vec<String>,
     /// Plans that wait for a decision or were decided and not applied yet, by task.
     pub plans: BTreeMap<String, Arc<PlanView>>,
+    /// The revision of each task that has one.
+    pub revisions: Arc<RevisionsByTask>,
     /// Members that execute runs, sorted by id; empty if only the leader executes runs.
     pub executors: Vec<ExecutorView>,
 }

@@ -19,19 +19,31 @@ pub(crate) use self::leases::DelegatedLeases;
 pub(crate) use self::transport::{LeaderCall, Transport};
 use crate::delegation::calls::{Call, Reply};
 use crate::peer::api_request::Forwarded;
+use crate::run::revisions::Copies;
 
-/// Starts answering the messages between members about runs. If only the leader executes runs, the answer is a refusal.
-pub(crate) fn start(is_shared: bool, executor: &Arc<Executor>, mut queue: mpsc::Receiver<Forwarded>) {
+/// Starts answering the messages between members about runs. If only the leader executes runs, only questions about `copies` are
+/// answered.
+pub(crate) fn start(
+    is_shared: bool,
+    executor: &Arc<Executor>,
+    copies: Arc<Copies>,
+    mut queue: mpsc::Receiver<Forwarded>,
+) {
     let executor = executor.clone();
     if is_shared {
         tokio::spawn(executor.clone().run());
     }
     tokio::spawn(async move {
         while let Some(Forwarded { request, reply }) = queue.recv().await {
-            let executor = executor.clone();
+            let (executor, copies) = (executor.clone(), copies.clone());
             // An answer may have to wait for a majority.
             tokio::spawn(async move {
                 let answer = match codec::decode_frame::<Call>(&request.body) {
+                    Ok(call @ (Call::OwnCopy { .. } | Call::LastUsed { .. })) => {
+                        let view = executor.leases.transport.views.borrow().clone();
+                        let answer = tokio::task::spawn_blocking(move || copies.answer(&call, &view)).await;
+                        answer.unwrap_or_else(|error| Reply::Refused(error.to_string()))
+                    }
                     _ if !is_shared => {
                         Reply::Refused("its leader alone executes runs (executors = \"leader\")".to_owned())
                     }

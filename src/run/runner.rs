@@ -18,6 +18,7 @@ mod prepare;
 mod progress;
 mod recorder;
 mod review;
+mod revision;
 pub(crate) mod run_user;
 mod secrets;
 mod state_migration;
@@ -37,6 +38,7 @@ pub(crate) use self::authority::Authority;
 pub(crate) use self::exec::Exits;
 pub(crate) use self::interruption::Interruptions;
 pub(crate) use self::progress::ProgressTable;
+pub(crate) use self::revision::RunRevisions;
 pub(crate) use self::secrets::{Environment, SecretsByRun};
 use self::stopped::Stopped;
 pub(crate) use self::terraform_tools::TerraformTools;
@@ -104,6 +106,7 @@ impl Runner {
             *why = self.mask(start.run).hide_text(why);
         }
         self.environment.known.forget(start.run);
+        self.terraform.revisions.forget(start.run);
         if let Some(live) = self.observers.logs.of(start.run) {
             live.note(&ended(&outcome));
         }
@@ -130,6 +133,16 @@ impl Runner {
             }
             self.observers.traces.open(start, begun);
         };
+        let pinned =
+            match self.interruptible(start, self.terraform.revisions.pin(start, &self.terraform.settings)).await {
+                Ok(pinned) => pinned,
+                Err(failed @ Stopped::Failed(_)) => {
+                    open();
+                    return Attempted { counts, ..Outcome::from(failed).into() };
+                }
+                Err(stopped) => return Outcome::from(stopped).into(),
+            };
+        let start = pinned.as_ref().unwrap_or(start);
         if let Err(stopped) = self.secrets(start).await {
             open();
             return Attempted { counts, ..Outcome::from(stopped).into() };
@@ -156,7 +169,13 @@ impl Runner {
             let began = format!("run {} of {task} by {}, epoch {}: {trigger}{tried}", start.run, self.me, start.epoch);
             self.observers.logs.begin(task, start.run).note(&began);
         }
+        let revision = self.terraform.revisions.of(start.run).map(|revision| revision.id());
+        if let Some(Some(id)) = revision {
+            self.note(start, &format!("revision {id}"));
+        }
         let attempted = self.journalled(start, known.is_none() && applies).await;
+        // A draft is complete only after `init`.
+        let known = if applies && revision == Some(None) { Some(self.fingerprint(start).await) } else { known };
         Attempted { fingerprint: known.unwrap_or(attempted.fingerprint), counts, ..attempted }
     }
 

@@ -7,7 +7,7 @@
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
@@ -51,6 +51,12 @@ pub fn below(working_dir: &Path, task: &str) -> Result<PathBuf, DirectoryError> 
 pub struct Directory {
     handle: File,
     path: PathBuf,
+}
+
+impl AsFd for Directory {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.handle.as_fd()
+    }
 }
 
 impl Directory {
@@ -100,6 +106,14 @@ impl Directory {
     /// A directory in it.
     pub(super) fn inside(&self, name: &str) -> io::Result<Self> {
         Self::at(&self.handle, Path::new(name), OFlags::NOFOLLOW, self.path.join(name))
+    }
+
+    /// The same, but makes it if it is missing.
+    pub(super) fn open_inside(&self, name: &str) -> io::Result<Self> {
+        match rustix::fs::mkdirat(&self.handle, name, Mode::from_raw_mode(0o750)) {
+            Ok(()) | Err(rustix::io::Errno::EXIST) => self.inside(name),
+            Err(error) => Err(error.into()),
+        }
     }
 
     fn at(parent: impl AsFd, name: &Path, more: OFlags, path: PathBuf) -> io::Result<Self> {

@@ -3,7 +3,7 @@
 //!
 //! It includes all generated files (data, configuration, values of providers), values in the environment, the program's
 //! version, and the contents of local modules and of the local modules that they use. Modules from a registry or
-//! repository are included by address and version.
+//! repository are included by address and version. A task with a revision has the hash of its module from there.
 //!
 //! It begins with the hash of the module's own files ([`MODULE_HASH`]), so that a change of these files is recognised.
 //!
@@ -42,14 +42,32 @@ pub fn fingerprint(
     settings: &Settings,
     state: &Chosen,
 ) -> Result<[u8; 32], String> {
+    with_module(&of_module(work)?, task, work, inputs, binary, settings, state)
+}
+
+/// The same for a run whose revision has this hash of its module.
+pub fn with_module(
+    module: &[u8; 32],
+    task: &TaskSpec,
+    work: &TerraformWork,
+    inputs: &Inputs,
+    binary: &Binary,
+    settings: &Settings,
+    state: &Chosen,
+) -> Result<[u8; 32], String> {
     let files = workspace::files(task, work, inputs, binary, settings, state).map_err(|error| error.to_string())?;
-    let (mut sum, mut module) = (Sum::of_run(files, work, binary, settings, state), Sum::default());
-    module.local_modules(work)?;
-    let module = module.hash.finalize();
-    sum.add("module", module.as_bytes());
+    let mut sum = Sum::of_run(files, work, binary, settings, state);
+    sum.add("module", module);
     let mut whole = *sum.hash.finalize().as_bytes();
-    whole[..MODULE_HASH].copy_from_slice(&module.as_bytes()[..MODULE_HASH]);
+    whole[..MODULE_HASH].copy_from_slice(&module[..MODULE_HASH]);
     Ok(whole)
+}
+
+/// The hash of this agent's files of a local module. Reads the disk.
+pub fn of_module(work: &TerraformWork) -> Result<[u8; 32], String> {
+    let mut module = Sum::default();
+    module.local_modules(work)?;
+    Ok(*module.hash.finalize().as_bytes())
 }
 
 /// The hash that the first release stored for the same run. That release wrote the values of all providers to a file, so

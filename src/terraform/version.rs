@@ -19,6 +19,11 @@ impl Version {
         Self { numbers: (major, minor, patch), suffix: String::new() }
     }
 
+    /// Its first two numbers.
+    pub fn release(&self) -> (u32, u32) {
+        (self.numbers.0, self.numbers.1)
+    }
+
     /// Whether it is this release or later. A pre-release counts as its release.
     pub fn at_least(&self, major: u32, minor: u32) -> bool {
         (self.numbers.0, self.numbers.1) >= (major, minor)

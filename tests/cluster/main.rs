@@ -35,6 +35,7 @@ mod placement;
 mod polling;
 mod replication;
 mod requests;
+mod revisions;
 mod state;
 mod survival;
 mod traces;

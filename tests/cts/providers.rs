@@ -67,3 +67,38 @@ fn a_new_task_does_not_write_a_cached_provider_again() {
     });
     assert_eq!(written[0], written[1]);
 }
+
+#[test]
+fn a_provider_keeps_its_version_until_the_constraint_is_raised() {
+    let consul = Consul::start();
+    let mut sandbox = Sandbox::new(&consul);
+    let (mirror, provider) = (sandbox.path().join("mirror"), Path::new("registry.terraform.io/hashicorp/null"));
+    let original = conda("terraform-provider-null").join("plugins").join(provider).join("3.3.0");
+    let release = |version: &str| {
+        let dir = mirror.join(provider).join(version).join("linux_amd64");
+        fs::create_dir_all(&dir).unwrap();
+        let name = |version: &str| format!("terraform-provider-null_v{version}");
+        fs::copy(original.join("linux_amd64").join(name("3.3.0")), dir.join(name(version))).unwrap();
+    };
+    install_from(&mut sandbox, &mirror, "");
+    let locked = |constraint: &str| {
+        let text = module("null", "").replace("null\" }", &format!("null\", version = \"{constraint}\" }}"));
+        sandbox.module("null", &text);
+        let (code, log) = sandbox.start(&task("edge", "null", SERVICES), &["-once"]);
+        assert_eq!(code, 0, "{log}");
+        let lock = fs::read_to_string(sandbox.of("edge", ".terraform.lock.hcl")).unwrap();
+        lock.lines()
+            .find(|line| line.trim_start().starts_with("version"))
+            .unwrap()
+            .split('"')
+            .nth(1)
+            .unwrap()
+            .to_owned()
+    };
+    release("3.3.0");
+    assert_eq!(locked(">= 3.0"), "3.3.0");
+    release("3.4.0");
+    fs::remove_file(sandbox.of("edge", ".terraform.lock.hcl")).unwrap();
+    assert_eq!(locked(">= 3.0"), "3.3.0");
+    assert_eq!(locked(">= 3.4"), "3.4.0");
+}

@@ -93,6 +93,7 @@ pub(super) fn tasks() -> Vec<Arc<TaskReport>> {
         cut_short: None,
         agent: None,
         exit_code: None,
+        revision: None,
         asked_by: None,
         changed: None,
     };

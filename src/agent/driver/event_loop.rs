@@ -18,6 +18,7 @@ use super::execution::Execution;
 use super::files::{Files, ReloadReply};
 use super::publish::Published;
 use super::requests::{self, Callers, Routed};
+use super::revisions::Found;
 use super::{Seeds, coordinator_settings, forward, last_known};
 use crate::agent::access::Authorizer;
 use crate::agent::event_log;
@@ -170,6 +171,7 @@ impl EventLoop {
                 Some(completion) = self.completions.recv() => self.handle_completion(completion),
                 Some(request) = queues.requests.recv() => self.handle_request(request),
                 Some((call, reply)) = queues.calls.recv() => self.handle_call(call, reply),
+                Some(found) = self.execution.revisions.found.recv() => self.handle_found(found),
                 Some(update) = queues.consul.recv() => self.handle_consul(Some(update)),
                 Some(()) = queues.hang_up.recv() => self.begin_reload(None),
                 Ok(()) = queues.death_notice.changed() => {
@@ -178,7 +180,10 @@ impl EventLoop {
                 }
                 () = queues.shutdown.cancelled(), if !self.coordinator.tenure().is_stopping() => self.coordinator.stop(time()),
                 _ = address_book.tick() => self.remember_addresses(),
-                _ = files.tick() => self.files.check(&self.coordinator),
+                _ = files.tick() => {
+                    self.files.check(&self.coordinator);
+                    self.execution.revisions.survey(&self.coordinator, false);
+                }
                 _ = consul.tick(), if self.consul.is_some() => self.handle_consul(None),
                 _ = progress.tick(), if self.coordinator.has_runs() => {
                     if self.published.lacks_progress(&self.execution.runner.observers.progress) {
@@ -274,6 +279,7 @@ impl EventLoop {
                 if let Some((tasks, answer)) = self.files.reloaded(loaded, reply, coordinator.roster()) {
                     let id = self.callers.add(answer);
                     coordinator.handle_request(id, coordinator::Request::Reload(tasks), time());
+                    self.execution.revisions.survey(coordinator, true);
                 }
             }
         }
@@ -313,6 +319,9 @@ impl EventLoop {
                 let approved = self.coordinator.approved_plan(from, RunId(uuid::Uuid::from_bytes(*run)));
                 return requests::send_approved_plan(approved, &self.base.replica, reply);
             }
+            Call::Revision { .. } | Call::RevisionContent { .. } => {
+                return self.execution.revisions.answer(&self.coordinator, &call, reply);
+            }
             Call::Ask { runs, .. } => {
                 for run in runs.iter().filter(|run| self.coordinator.is_open(RunId(uuid::Uuid::from_bytes(run.run)))) {
                     self.execution.runner.observers.progress.show(&run.task, run.progress.as_ref());
@@ -323,6 +332,11 @@ impl EventLoop {
         let id = self.callers.next_id();
         self.calls.insert(id, reply);
         self.coordinator.handle_call(id, call, time());
+    }
+
+    fn handle_found(&mut self, Found { epoch, findings, reply }: Found) {
+        self.coordinator.handle_findings(epoch, findings, time());
+        drop(reply.map(|(caller, reply)| caller.send(reply)));
     }
 
     /// Passes on an answer of Consul. Without one, or after an error, it passes on what fails.
@@ -377,6 +391,7 @@ impl EventLoop {
             Output::Recover(epoch) => self.recover(epoch),
             Output::TookOver { epoch, since, tasks, unfinished } => {
                 self.published.take_over(epoch, &self.base);
+                self.execution.revisions.survey(&self.coordinator, true);
                 if self.settings.mode == Mode::Daemon {
                     self.execution.runner.observers.traces.took_over(
                         &self.cluster_name,

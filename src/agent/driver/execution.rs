@@ -12,6 +12,7 @@ use tracing::{error, warn};
 
 use super::base::Base;
 use super::publish::Published;
+use super::revisions::Revisions;
 use super::services::Services;
 use super::start::{Seeds, StartError};
 use crate::agent::settings::{Mode, Settings};
@@ -22,19 +23,22 @@ use crate::guardian::{self, Guardian};
 use crate::peer::api_request::Forwarded;
 use crate::run::delegation::{self, DelegatedLeases, Executor, LeaderCall, Transport};
 use crate::run::logs::{self, LogWriter};
+use crate::run::revisions::{Copies, Drafter};
 use crate::run::runner::{
-    Authority, Environment, Exits, Interruptions, Observers, Processes, ProgressTable, RunOutcome, Runner,
-    SecretsByRun, StateAccess, TerraformTools,
+    Authority, Environment, Exits, Interruptions, Observers, Processes, ProgressTable, RunOutcome, RunRevisions,
+    Runner, SecretsByRun, StateAccess, TerraformTools,
 };
 use crate::run::traces::{Span, Traces};
 use crate::task::RunId;
 use crate::task::spec::Executors;
+use crate::terraform::revision::Sources;
 
 /// See the module.
 pub(super) struct Execution {
     pub(super) runner: Arc<Runner>,
     executor: Arc<Executor>,
     pub(super) transport: Transport,
+    pub(super) revisions: Revisions,
     /// The spans of runs whose end is being stored.
     storing: BTreeMap<RunId, Span>,
     /// Members execute runs, and this agent is one of them.
@@ -81,6 +85,11 @@ impl Execution {
         let transport = Transport { me: settings.id.clone(), views, control, coordinator };
         let leases = Arc::new(DelegatedLeases::new(seed.boot, timing, transport.clone()));
         let (state_listener_addr, address) = watch::channel(None);
+        let sources = Sources::new(vec![settings.storage.data_dir.clone(), settings.runs.working_dir.clone()]);
+        let copies = Arc::new(Copies::new(sources, settings.runs.terraform.clone()));
+        let drafter = Drafter::new(copies.clone(), base.replica.clone(), transport.clone(), services.survey.clone());
+        let has_revisions = settings.cluster.role == AgentRole::Agent
+            && (settings.network.is_none() || settings.cluster.mode == LeadershipMode::Quorum);
         let runner = Arc::new(Runner {
             me: settings.id.clone(),
             processes: Processes { guardian, exits: Exits::default(), interruptions: Interruptions::default() },
@@ -96,10 +105,14 @@ impl Execution {
                 fill_in: settings.runs.environment.secrets.clone(),
                 known: SecretsByRun::default(),
             },
-            terraform: TerraformTools::new(settings.runs.terraform.clone()),
+            terraform: TerraformTools::new(
+                settings.runs.terraform.clone(),
+                RunRevisions::new(copies.clone(), leases.clone()),
+            ),
             observers: Observers { metrics: base.metrics.clone(), logs, progress, traces },
             state: state_of_runs(settings, services, address),
         });
+        let revisions = Revisions::new(Arc::new(drafter), base.replica.clone(), runner.clone(), has_revisions);
         let executor = Arc::new(Executor {
             leases,
             runner: runner.clone(),
@@ -108,8 +121,8 @@ impl Execution {
             stopping: AtomicBool::new(false),
         });
         let is_shared = settings.runs.executors == Executors::Members && settings.cluster.role != AgentRole::Witness;
-        delegation::start(is_shared, &executor, runs);
-        let execution = Self { runner, executor, transport, storing: BTreeMap::new(), is_shared };
+        delegation::start(is_shared, &executor, copies, runs);
+        let execution = Self { runner, executor, transport, revisions, storing: BTreeMap::new(), is_shared };
         Ok((execution, RunChannels { guardian: guardian_notices, calls, log_reader, state_listener_addr }))
     }
 

@@ -12,7 +12,7 @@ use crate::coordinator::Stored;
 use crate::journal::Journal;
 use crate::peer::at_rest::Unreadable;
 use crate::peer::replica::Replica;
-use crate::records::{RUN, TASK, history};
+use crate::records::{REVISION, RUN, TASK, history};
 use crate::report::tasks_snapshot::TasksSnapshot;
 use crate::roster::Roster;
 use crate::task::report::{Activity, TaskReport};
@@ -43,8 +43,10 @@ async fn last_known(
     current: Option<DateTime<Utc>>,
     began: DateTime<Utc>,
 ) -> Result<LastKnown, Unreadable> {
-    let values = replica.values(&[&history::REGISTERS[..], &[TASK.register, RUN.register]].concat()).await?;
-    let Stored { records, histories: kept, journal, .. } = Stored::decode(&values);
+    let values =
+        replica.values(&[&history::REGISTERS[..], &[TASK.register, RUN.register, REVISION.register]].concat()).await?;
+    let Stored { records, histories: kept, journal, revisions, .. } = Stored::decode(&values);
+    let revisions = Arc::new(revisions.into_iter().map(|(task, revision)| (task, revision.into())).collect());
     roster.set_records(records);
     let since = current.unwrap_or_else(|| newest(&kept).map_or(began, |newest| newest.min(began)));
     let active_runs = active_runs(journal);
@@ -55,7 +57,10 @@ async fn last_known(
     let reports = tasks.reports(|_| None).into_iter();
     let reports = reports.map(|report| Arc::new(waiting(Arc::unwrap_or_clone(report), &active_runs))).collect();
     let specs = specs.into_iter().map(Arc::new).collect();
-    Ok(LastKnown { tasks: TasksSnapshot { tasks: reports, specs, changed, ..TasksSnapshot::default() }, since })
+    Ok(LastKnown {
+        tasks: TasksSnapshot { tasks: reports, specs, changed, revisions, ..TasksSnapshot::default() },
+        since,
+    })
 }
 
 /// The end of the newest known run. At that time the registers were current.

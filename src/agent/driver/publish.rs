@@ -77,7 +77,8 @@ impl Published {
         let leading = shown.is_some();
         self.moves = progress.moves();
         let tasks = shown.map(|shown| {
-            let Snapshot { mut tasks, specs, trials, changed, deleted, plans, executors } = Snapshot::clone(shown);
+            let Snapshot { mut tasks, specs, trials, changed, deleted, plans, revisions, executors } =
+                Snapshot::clone(shown);
             let progress = progress.all();
             for task in tasks.iter_mut().filter(|task| task.run.is_some()) {
                 if let Some(progress) = progress.get(&task.name) {
@@ -85,7 +86,19 @@ impl Published {
                 }
             }
             let differences = self.differences.clone();
-            TasksSnapshot { leading, tasks, specs, differences, consul, trials, changed, deleted, plans, executors }
+            TasksSnapshot {
+                leading,
+                tasks,
+                specs,
+                differences,
+                consul,
+                trials,
+                changed,
+                deleted,
+                plans,
+                revisions,
+                executors,
+            }
         });
         self.metrics.observe_view(&view, leading);
         self.tasks.send_replace(Arc::new(tasks.unwrap_or_default()));

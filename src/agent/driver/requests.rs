@@ -84,6 +84,10 @@ pub(super) fn route(request: Request) -> Routed {
             let decided = |answer| if let Answer::Decided(plan) = answer { Some(plan) } else { None };
             (Of::Decide { by, task, plan, approved }, answerer(reply, decided))
         }
+        Request::Upgrade { by, task, revision, reply } => {
+            let report = |answer| if let Answer::Upgrade(report) = answer { Some(report) } else { None };
+            (Of::Upgrade { by, task, revision }, answerer(reply, report))
+        }
         Request::Drain { member, drained, by, reply } => (Of::Drain { by, member, drained }, answerer(reply, done)),
         Request::StepDown(reply) => {
             let successor = |answer| if let Answer::SteppedDown(member) = answer { Some(member) } else { None };

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use super::base::Base;
 use super::publish::Published;
@@ -18,6 +18,7 @@ use crate::report::metrics::Sources;
 use crate::report::metrics::text::MetricsText;
 use crate::report::notify::Sender;
 use crate::run::logs::LogReader;
+use crate::run::revisions::Survey;
 use crate::run::state::RunCredentials;
 use crate::run::state::service::ClusterState;
 
@@ -28,6 +29,8 @@ pub(super) struct Services {
     pub(super) state_service: Arc<ClusterState>,
     pub(super) credentials: RunCredentials,
     keyring: KeyringService,
+    /// What this agent reports about its copies of the tasks.
+    pub(super) survey: watch::Sender<Survey>,
 }
 
 impl Services {
@@ -51,6 +54,7 @@ impl Services {
             state_service: Arc::new(state_service),
             credentials: RunCredentials::new(settings.id.clone()),
             keyring,
+            survey: watch::Sender::default(),
         }
     }
 
@@ -80,7 +84,8 @@ impl Services {
         let metrics: Arc<dyn MetricsText> = base.metrics.clone();
         let health = published.health.subscribe();
         let (views, control, replica) = (base.views.clone(), base.control.clone(), base.replica.clone());
-        let vitals = MemberHealthService::new(views, health.clone(), metrics.clone(), control, replica);
+        let vitals =
+            MemberHealthService::new(views, health.clone(), metrics.clone(), control, replica, self.survey.subscribe());
         Handle {
             snapshots: Snapshots { cluster, tasks, health, lease: base.lease.subscribe() },
             requests,

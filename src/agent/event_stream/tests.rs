@@ -37,6 +37,7 @@ pub(in crate::agent) fn event(run: u128, epoch: u64) -> RunEvent {
         cut_short: None,
         agent: None,
         exit_code: None,
+        revision: None,
         asked_by: None,
         changed: None,
     }

@@ -44,6 +44,15 @@ pub struct MemberHealthBody {
     /// The commit of its program; absent: unknown, or an older release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<String>,
+    /// The tasks whose module, variables or version constraints on this agent differ from their revision.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub differing_copies: Vec<String>,
+    /// The name and the version of its Terraform; absent: unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub terraform: Option<String>,
+    /// The tasks whose stored state a newer Terraform has written.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub terraform_too_old_for: Vec<String>,
 }
 
 /// The register in Consul that has the third vote of two agents (`witness "consul"`), as the observer last read it.

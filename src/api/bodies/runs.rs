@@ -71,6 +71,9 @@ pub struct RunBody {
     /// The exit code of its last process; null: the process was stopped or killed, or the code is unknown.
     #[serde(default)]
     pub exit_code: Option<i32>,
+    /// The id of the revision that it used; null: it has not ended, or had none.
+    #[serde(default)]
+    pub revision: Option<String>,
     /// Inputs that have changed since the run before; null: unknown.
     #[serde(default)]
     #[cfg_attr(test, schemars(with = "ChangedInputsBody"))]
@@ -96,6 +99,7 @@ impl RunBody {
             asked_by: None,
             agent: None,
             exit_code: None,
+            revision: None,
             changed: None,
             log: None,
         }

@@ -103,6 +103,8 @@ pub(crate) fn visible<'a>(tasks: &'a TasksSnapshot, roles: &ScopedRoles) -> Cow<
         // The state of Consul names the queries of all tasks.
         consul: tasks.consul.clone().filter(|_| roles.allow(&Need::new(Role::Read, Scope::Whole))),
         trials: tasks.trials.clone(),
+        // It is read only for the tasks above.
+        revisions: tasks.revisions.clone(),
         executors: tasks.executors.clone(),
         plans: tasks.plans.iter().filter(|(task, _)| sees(task)).map(|(t, plan)| (t.clone(), plan.clone())).collect(),
         deleted: tasks.deleted.iter().filter(|task| sees(task)).cloned().collect(),

@@ -2,8 +2,8 @@
 
 use chrono::DateTime;
 
-use super::approve;
 use super::time::{nanos, rfc3339};
+use super::{approve, upgrade};
 use crate::agent::handle::TasksSnapshot;
 use crate::api::bodies::{
     ActiveRunBody, Activity as ActivityBody, ClusterTaskBody, DriftBody, DriftSeen, Progress as ProgressBody,
@@ -83,6 +83,7 @@ pub(super) fn now_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTaskB
         events: task.events.iter().map(run_body).collect(),
         changed: changed.map(change_body),
         drift: task.drift.as_ref().map(drift_body),
+        revision: tasks.revisions.get(&task.name).map(|revision| upgrade::shown(revision)),
         plan: plan.map(|plan| approve::shown(plan)),
         agent: task.agent.as_ref().map(ToString::to_string),
         unplaced: task.unplaced.clone(),
@@ -102,6 +103,7 @@ fn run_body(event: &RunEvent) -> ActiveRunBody {
         asked_by: event.asked_by.clone(),
         agent: event.agent.as_ref().map(ToString::to_string),
         exit_code: event.exit_code,
+        revision: event.revision.map(String::from),
     }
 }
 

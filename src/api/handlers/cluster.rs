@@ -13,6 +13,7 @@ use super::call::{AtAgent, AtLeader, Call, handle_request};
 use super::error::{Shape, json};
 use super::query::form_pairs;
 use super::time::rfc3339;
+use crate::access::Role;
 use crate::agent::handle::{ApiResponse, ClusterSnapshot, Leadership, Request};
 use crate::agent::member_health::MemberHealth;
 use crate::api::bodies::{
@@ -51,7 +52,7 @@ pub(crate) async fn overview(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResponse {
     let mut details = details(context, &snapshot);
     add_leader_account(context, &snapshot, &mut details).await;
     if form_pairs(call.query).iter().any(|(key, value)| key == "full" && value == "true") {
-        add_full(context, &snapshot, &mut details).await;
+        add_full(context, &snapshot, call, &mut details).await;
     }
     let mut answer = Cluster { details: Some(details), ..body(&snapshot, &context.service_name, call.request_id) };
     if context.insecure {
@@ -161,10 +162,12 @@ async fn add_leader_account(context: &ApiContext, snapshot: &ClusterSnapshot, de
 }
 
 /// Adds data that comes from the other members and the registers.
-async fn add_full(context: &ApiContext, snapshot: &ClusterSnapshot, details: &mut Details) {
+async fn add_full(context: &ApiContext, snapshot: &ClusterSnapshot, call: &Call<'_>, details: &mut Details) {
     let Some(service) = &context.handle.member_health else { return };
     let millis = |of: Duration| u64::try_from(of.as_millis()).unwrap_or(u64::MAX);
     let (all, leaderships) = tokio::join!(service.all(), service.leaderships(&snapshot.leaderships));
+    let roles = context.handle.authorizer.admit(&call.caller.identity).ok().map(|(_, roles)| roles);
+    let sees = |task: &&String| roles.as_ref().is_some_and(|roles| roles.allow_task(Role::Read, task));
     let shown = |vitals: &MemberHealth| MemberHealthBody {
         health_score: vitals.health_score,
         lease_left_ms: vitals.lease_left_ms,
@@ -172,6 +175,9 @@ async fn add_full(context: &ApiContext, snapshot: &ClusterSnapshot, details: &mu
         timezone: vitals.timezone.clone(),
         utc_offsets: vitals.utc_offsets.clone(),
         commit: vitals.commit.clone(),
+        differing_copies: vitals.survey.differing.iter().filter(sees).cloned().collect(),
+        terraform: vitals.survey.terraform.clone(),
+        terraform_too_old_for: vitals.survey.too_old_for.iter().filter(sees).cloned().collect(),
     };
     details.vitals = all.members.iter().map(|(id, vitals)| (id.to_string(), shown(vitals))).collect();
     details.vitals_age_ms = Some(millis(all.age));

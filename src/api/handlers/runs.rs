@@ -245,6 +245,7 @@ pub(crate) fn of_event(task: &str, event: &RunEvent, roles: &ScopedRoles) -> Run
         asked_by: event.asked_by.clone(),
         agent: event.agent.as_ref().map(ToString::to_string),
         exit_code: event.exit_code,
+        revision: event.revision.map(String::from),
         changed: event.changed.as_deref().map(changed),
         ..RunBody::of(&event.id.to_string(), task)
     }

@@ -145,6 +145,7 @@ mod tests {
         ("GET", "/v1/tasks/{name}/plan", "operate task"),
         ("GET", "/v1/tasks/{name}/inputs", "operate task"),
         ("POST", "/v1/tasks/{name}/approve", "operate task"),
+        ("POST", "/v1/tasks/{name}/upgrade", "admin task"),
         ("POST", "/v1/tasks/{name}/reject", "operate task"),
         ("GET", "/v1/events", "read any"),
         ("GET", "/v1/runs", "read any"),

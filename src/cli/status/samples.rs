@@ -72,6 +72,7 @@ pub(in crate::cli) fn sample_tasks() -> ClusterTasksBody {
         asked_by: None,
         agent: None,
         exit_code: None,
+        revision: None,
     };
     let task = |name: &str, status: &str, enabled, state: &str, events| ClusterTaskBody {
         name: name.to_owned(),
@@ -96,6 +97,7 @@ pub(in crate::cli) fn sample_tasks() -> ClusterTasksBody {
         drift: None,
         agent: None,
         unplaced: None,
+        revision: None,
     };
     let refused = "exit status 1\n\u{1b}[31mcannot reach the firewall";
     ClusterTasksBody {

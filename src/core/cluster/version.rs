@@ -46,6 +46,8 @@ pub enum Feature {
     RunOptions,
     /// A schedule has a time zone of its own.
     TimeZone,
+    /// The cluster stores the module, providers and variables of each task.
+    Revisions,
 }
 
 impl Feature {
@@ -55,7 +57,7 @@ impl Feature {
             Self::Forgetting => 3,
             Self::ConsulWitness => 4,
             Self::Approval | Self::AtRest | Self::Delegation | Self::HistoryBlocks | Self::RunOptions => 5,
-            Self::TimeZone => 6,
+            Self::TimeZone | Self::Revisions => 6,
         }
     }
 
@@ -70,6 +72,7 @@ impl Feature {
             Self::HistoryBlocks => "storing events in blocks",
             Self::RunOptions => "a task of the API with options for its runs",
             Self::TimeZone => "`timezone` in a schedule",
+            Self::Revisions => "storing the revisions of tasks",
         }
     }
 }

@@ -8,9 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::context::Context;
 use super::state::State;
-use super::{Answer, CallId, ChangeError, Output, Plan, Request, RunMode};
+use super::{Answer, CallId, ChangeError, Output, Plan, Request, RunMode, UpgradeReport, revisions};
 use crate::access::Caller;
+use crate::cluster::Feature;
+use crate::cluster::settings::LeadershipMode;
 use crate::records::{RUN_REQUEST, RunRequest};
+use crate::revision::RevisionId;
 use crate::task::{Outcome, Purpose, RunId, TaskError, TaskSpec};
 
 /// A request that waits for its trial run.
@@ -28,6 +31,7 @@ struct Trial {
 #[derive(Debug)]
 enum Next {
     ShowPlan,
+    ShowUpgrade,
     Create(Box<TaskSpec>, Caller),
     Enable(Caller),
 }
@@ -49,6 +53,8 @@ pub(super) struct Changes {
     stored: BTreeMap<String, BTreeSet<u64>>,
     /// The callers that wait for the end of a run, by ticket.
     waiting: BTreeMap<u64, CallId>,
+    /// The answers of those of them that have confirmed an upgrade.
+    upgrades: BTreeMap<u64, UpgradeReport>,
 }
 
 impl Changes {
@@ -92,6 +98,7 @@ impl Changes {
                 Ok(Progress::Changed(Answer::Decided(decided)))
             }),
             Request::Drain { by, member, drained } => cx.drain(&member, drained, &by).map(done),
+            Request::Upgrade { by, task, revision } => self.upgrade(id, &task, revision, &by, &mut cx),
             Request::ShowInputs { task } => cx.inputs(&task).map(Answer::Inputs).map(Progress::Unchanged),
             Request::Reload(_) | Request::StepDown | Request::Leave => unreachable!("any agent handles these"),
         };
@@ -159,6 +166,46 @@ impl Changes {
         Ok(Progress::WaitsForRun)
     }
 
+    /// Plans an upgrade, or stores the planned `revision` and runs the task.
+    fn upgrade(
+        &mut self,
+        id: CallId,
+        task: &str,
+        revision: Option<RevisionId>,
+        by: &Caller,
+        cx: &mut Context<'_>,
+    ) -> Result<Progress, ChangeError> {
+        let (spec, view) = (cx.task(task)?, &cx.state.view);
+        if spec.module().is_none() {
+            return Err(ChangeError::Invalid(format!("task '{task}' runs a command: only a module can be upgraded")));
+        }
+        if cx.state.settings.clustered && view.mode != LeadershipMode::Quorum {
+            return Err(ChangeError::Invalid("in mode `alive` the cluster stores no revisions".to_owned()));
+        }
+        view.version.require(Feature::Revisions).map_err(|why| ChangeError::Conflict(why.to_string()))?;
+        let Some(revision) = revision else {
+            let progress = self.try_out(id, spec, Purpose::Inspect, Next::ShowUpgrade, cx)?;
+            cx.state.revisions.begin_upgrade(task);
+            return Ok(progress);
+        };
+        if cx.state.tasks.has_run(task) || cx.recovery.alive(task, cx.state).is_some() {
+            return Err(TaskError::Active(task.to_owned()).into());
+        }
+        if cx.tenure.is_handing_over() {
+            return Err(ChangeError::NotLeading);
+        }
+        cx.state.check_runnable(&spec)?;
+        let report = revisions::confirm(task, revision, cx.state)?;
+        if !spec.enabled {
+            return Ok(Progress::Changed(Answer::Upgrade(report)));
+        }
+        self.request_run(task, by, cx.state)?;
+        let ticket = self.stored.get(task).and_then(BTreeSet::last).copied().unwrap_or_default();
+        self.waiting.insert(ticket, id);
+        self.upgrades.insert(ticket, UpgradeReport { has_run: true, ..report });
+        Ok(Progress::WaitsForRun)
+    }
+
     // Requested runs.
 
     fn request_run(&mut self, task: &str, by: &Caller, state: &mut State) -> Result<(), ChangeError> {
@@ -175,7 +222,13 @@ impl Changes {
             self.stored.remove(task);
             state.recorder.write([RUN_REQUEST.delete(task)]);
         }
-        if let Some(caller) = self.waiting.remove(&ticket) {
+        if let Some(report) = self.upgrades.remove(&ticket)
+            && let Some(caller) = self.waiting.remove(&ticket)
+        {
+            let failed = |error| format!("the task has revision {}, but its run has failed: {error}", report.to.id());
+            let error = error.map(failed).map(ChangeError::Failed);
+            state.answer(caller, error.map_or(Ok(Answer::Upgrade(report)), Err));
+        } else if let Some(caller) = self.waiting.remove(&ticket) {
             let error = error.map(|error| ChangeError::Failed(format!("Unable to run the task: {error}")));
             state.answer(caller, error.map_or(Ok(Answer::Done), Err));
         }
@@ -225,8 +278,15 @@ impl Changes {
         let plan = self.take_plan(run);
         let Some(Trial { caller, task, purpose, next, is_outdated }) = self.trials.remove(&run) else { return };
         let only_looked = purpose != Purpose::Apply;
+        let is_upgrade = matches!(next, Next::ShowUpgrade);
+        let planned = is_upgrade.then(|| cx.state.revisions.end_planning(&task, outcome == Outcome::Success)).flatten();
         let result = ChangeError::of_trial(outcome).and_then(|()| match next {
             Next::ShowPlan => Ok(Answer::Plan(plan)),
+            Next::ShowUpgrade => {
+                let to = planned.ok_or_else(|| ChangeError::Unknown(task.clone()))?;
+                let from = cx.state.revisions.stored.get(&task).cloned();
+                Ok(Answer::Upgrade(UpgradeReport { from, to, plan: Some(plan), has_run: false }))
+            }
             Next::Create(spec, by) => cx.create(*spec, &by).map(|()| Answer::Done),
             Next::Enable(_) if is_outdated => Err(ChangeError::Conflict(format!(
                 "task '{task}' was changed while it was inspected, so it was not enabled: try again"

@@ -9,11 +9,13 @@ use quorate_proto::message::Entry;
 use quorate_proto::{Epoch, MemberId};
 use uuid::Uuid;
 
+use super::UpgradeReport;
 use crate::access::Caller;
 use crate::cluster::{Lease, Now};
 use crate::delegation::DelegationTiming;
 use crate::delegation::calls::Reply;
 use crate::records::plans::PlanView;
+use crate::revision::RevisionId;
 use crate::roster::{Difference, RosterError};
 use crate::rules::Rules;
 use crate::task::spec::Executor;
@@ -96,6 +98,8 @@ pub enum Request {
     Decide { by: Caller, task: String, plan: Uuid, approved: bool },
     /// Give a member no new runs, or end that.
     Drain { by: Caller, member: MemberId, drained: bool },
+    /// Plan the newest revision that the constraints allow. With `revision`: store that planned one, and run the task.
+    Upgrade { by: Caller, task: String, revision: Option<RevisionId> },
     /// The inputs of a run that would start now.
     ShowInputs { task: String },
     /// Any agent: these are the tasks of its files now. A follower answers [`Answer::Done`] and uses them when it leads.
@@ -129,6 +133,8 @@ pub enum Answer {
     Cancelled(CancelledReport),
     /// To [`Request::Decide`].
     Decided(PlanView),
+    /// To [`Request::Upgrade`].
+    Upgrade(UpgradeReport),
     /// To [`Request::ShowInputs`].
     Inputs(InputsView),
     /// To [`Request::Reload`], on the leader.

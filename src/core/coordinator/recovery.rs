@@ -14,6 +14,7 @@ use uuid::Uuid;
 
 use super::Output;
 use super::recorder::Held;
+use super::revisions::Revisions;
 use super::state::{State, undecodable};
 use crate::cluster::Feature;
 use crate::cluster::leadership::{Leaderships, Released};
@@ -24,6 +25,7 @@ use crate::journal::{self, EndedProcesses, Entered, Journal, NewestRun};
 use crate::records::plans::{self, PlanView};
 use crate::records::{self, Cancellation, Owner, Record, RunRequest, SteppedDown, Values, history};
 use crate::records::{CANCELLATION, DRAINED, HISTORY, HISTORY_BLOCKS, RUN, RUN_REQUEST, STEPPED_DOWN, TASK};
+use crate::revision::Revision;
 use crate::roster;
 use crate::task::report::{CutShort, RunEvent};
 use crate::task::spec::Executor;
@@ -41,6 +43,8 @@ pub struct Stored {
     pub histories: BTreeMap<String, SavedHistory>,
     /// Their newest runs.
     pub journal: Journal,
+    /// Their revisions.
+    pub revisions: BTreeMap<String, Revision>,
     pub(super) requests: BTreeMap<String, RunRequest>,
     pub(super) stepped_down: Option<SteppedDown>,
     cancellations: BTreeMap<String, Cancellation>,
@@ -69,6 +73,8 @@ impl Stored {
         decode_all(&records::DRIFT, values, &mut undecodable);
         decode_all(&records::PLAN, values, &mut undecodable);
         decode_all(&records::APPROVAL, values, &mut undecodable);
+        decode_all(&records::RUN_REVISIONS, values, &mut undecodable);
+        let revisions = decode_all(&records::REVISION, values, &mut undecodable);
         for block in &HISTORY_BLOCKS {
             decode_all(block, values, &mut undecodable);
         }
@@ -77,6 +83,7 @@ impl Stored {
             records,
             histories: newest.map(|(task, newest)| (task.clone(), history::read(&task, newest, values))).collect(),
             journal: Journal::read(values),
+            revisions,
             requests: RUN_REQUEST.all(values),
             stepped_down: STEPPED_DOWN.get(values, ""),
             cancellations,
@@ -147,6 +154,7 @@ impl Recovery {
         let (now, wall) = (state.time.now, state.time.wall);
         (state.is_recovered, state.is_outdated, state.undecodable) = (true, true, stored.undecodable);
         state.plans = plans.into_iter().map(|(task, plan)| (task, plan.into())).collect();
+        state.revisions = Revisions::new(stored.revisions, &histories, &journal);
         state.stored_events = histories.iter().map(|(task, history)| (task.clone(), history.count)).collect();
         if !state.view.version.allows(Feature::HistoryBlocks) {
             // A newer leader may have left blocks, so the first write of each history is a whole one.
@@ -342,6 +350,7 @@ fn event_of(run: &NewestRun, end_time: DateTime<Local>) -> Option<RunEvent> {
         changed: None,
         agent: Some(run.entered.agent.clone()),
         exit_code: None,
+        revision: None,
     })
 }
 

@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use super::recorder::Held;
 use super::state::State;
-use super::{CallId, LogEnd, Output, RunReport};
+use super::{CallId, LogEnd, Output, RunReport, revisions};
 use crate::commit::ProposeError;
 use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd};
 use crate::journal::{self, Begun, Entered, InputsHash, Placed};
@@ -133,15 +133,22 @@ impl Runs {
 
     /// Whether this is the call of a run under this agent's own lease.
     pub(super) fn is_local(&self, call: &Call) -> bool {
-        let (Call::Begin { run, .. } | Call::KeepPlan { run, .. } | Call::ForgetPlan { run, .. }) = call else {
+        let (Call::Begin { run, .. }
+        | Call::KeepPlan { run, .. }
+        | Call::ForgetPlan { run, .. }
+        | Call::KeepRevision { run, .. }) = call
+        else {
             return false;
         };
         self.get(RunId(Uuid::from_bytes(*run))).is_some_and(|attempt| attempt.executor.is_none())
     }
 
-    /// Writes the start of a local run, or the plan of any run.
+    /// Writes the start of a local run, or the plan or revision of any run.
     pub(super) fn handle_call(&mut self, id: CallId, call: Call, state: &mut State) {
-        let (Call::Begin { from, run, .. } | Call::KeepPlan { from, run, .. } | Call::ForgetPlan { from, run }) = &call
+        let (Call::Begin { from, run, .. }
+        | Call::KeepPlan { from, run, .. }
+        | Call::ForgetPlan { from, run }
+        | Call::KeepRevision { from, run, .. }) = &call
         else {
             return state.emit(Output::Reply(id, Reply::Refused("that is for executors".to_owned())));
         };
@@ -166,6 +173,13 @@ impl Runs {
                 if state.plans.remove(&task).is_some() {
                     state.recorder.write(plans::forget(&task));
                     state.is_outdated = true;
+                }
+            }
+            Call::KeepRevision { base, revision, content, .. } => {
+                let purpose = self.get(run).map_or(Purpose::Inspect, |attempt| attempt.purpose);
+                match revisions::keep(&task, purpose, (base, &revision, &content), state) {
+                    Ok(revision) => state.tasks.note_revision(run, Some(revision)),
+                    Err(why) => return state.emit(Output::Reply(id, Reply::Refused(why))),
                 }
             }
             _ => self.enter(run, state),
@@ -252,6 +266,10 @@ impl Runs {
             state.recorder.write(records::forget(Owner::Run, &attempt.task));
         }
         let has_succeeded = matches!(outcome, Outcome::Success | Outcome::Planned(_));
+        if is_ours && exists && outcome == Outcome::Success && attempt.purpose == Purpose::Apply {
+            let agent = attempt.agent(state);
+            state.revisions.note_success(&attempt.task, agent);
+        }
         let has_event = match attempt.purpose {
             Purpose::Apply if is_trial => is_first_run && has_succeeded,
             Purpose::Apply => exists,

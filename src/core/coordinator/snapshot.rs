@@ -6,6 +6,7 @@ use std::sync::Arc;
 use quorate_proto::MemberId;
 use uuid::Uuid;
 
+use super::RevisionsByTask;
 use crate::records::plans::PlanView;
 use crate::roster::LastChanges;
 use crate::task::{Assigner, TaskReport, TaskSpec};
@@ -25,6 +26,8 @@ pub struct Snapshot {
     pub deleted: Vec<String>,
     /// Plans that wait for a decision or were decided and not applied yet, by task.
     pub plans: BTreeMap<String, Arc<PlanView>>,
+    /// The revision of each task that has one.
+    pub revisions: Arc<RevisionsByTask>,
     /// Members that execute runs, sorted by id; empty if only the leader executes runs.
     pub executors: Vec<ExecutorView>,
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use super::recorder::{Held, Recorder};
+use super::revisions::Revisions;
 use super::{Answer, CallId, ChangeError, ExecutorView, Mode, Output, Settings, Snapshot, Time};
 use crate::cluster::{Feature, View};
 use crate::records::plans::PlanView;
@@ -26,6 +27,7 @@ pub(super) struct State {
     /// When they run.
     pub(super) tasks: Tasks,
     pub(super) plans: BTreeMap<String, Arc<PlanView>>,
+    pub(super) revisions: Revisions,
     /// Tasks with a record that this agent cannot decode, and its key. They do not run, so nothing overwrites it.
     pub(super) undecodable: BTreeMap<String, String>,
     /// The number of events of each task when its history was last written.
@@ -66,6 +68,7 @@ impl State {
             roster: Roster::new(files, BTreeMap::new()),
             tasks,
             plans: BTreeMap::new(),
+            revisions: Revisions::default(),
             undecodable: BTreeMap::new(),
             stored_events: BTreeMap::new(),
             is_outdated: false,
@@ -87,6 +90,7 @@ impl State {
     pub(super) fn end_leadership(&mut self) -> VecDeque<Held> {
         self.is_recovered = false;
         self.plans.clear();
+        self.revisions = Revisions::default();
         self.tasks.handle_lease_lost();
         // Without a watch the data would become outdated unnoticed.
         self.tasks.forget_data();
@@ -158,6 +162,7 @@ impl State {
             changed: self.definitions.changed.clone(),
             deleted: self.definitions.deleted.clone(),
             plans: self.plans.clone(),
+            revisions: self.revisions.stored.clone(),
             executors: self.tasks.assigner().map(ExecutorView::all).unwrap_or_default(),
         })
     }
@@ -182,7 +187,8 @@ impl State {
     pub(super) fn forget_task(&mut self, task: &str) {
         self.plans.remove(task);
         self.stored_events.remove(task);
-        self.undecodable.remove(task);
+        let is_undecodable = self.undecodable.remove(task).is_some();
+        self.revisions.forget(task, is_undecodable, &mut self.recorder);
         self.recorder.write(records::forget(Owner::Task, task));
         if let Some(epoch) = self.recorder.epoch() {
             self.recorder.hold(Held::Output(Output::ForgetLogs(epoch, task.to_owned())));

@@ -7,6 +7,7 @@ use quorate_proto::{BootNonce, Epoch, MemberId};
 use uuid::Uuid;
 
 use super::Attempt;
+use crate::revision::RevisionId;
 use crate::task::{Fingerprint, Outcome};
 
 /// The process that sends the request.
@@ -144,6 +145,16 @@ pub enum Call {
     Assign { epoch: Epoch, leader: MemberId, start: Vec<u8> },
     /// Leader: end this run.
     Cancel { run: [u8; 16], by: String, grace: Option<Duration> },
+    /// Executor: which revision does this run use? The answer is `Done` if it has none.
+    Revision { from: ExecutorProcess, run: [u8; 16] },
+    /// Executor: send the content of this revision.
+    RevisionContent { from: ExecutorProcess, run: [u8; 16], id: RevisionId },
+    /// Executor: the draft of the revision `base` is valid, and this is its final form. Store it.
+    KeepRevision { from: ExecutorProcess, run: [u8; 16], base: Option<RevisionId>, revision: Vec<u8>, content: Vec<u8> },
+    /// Leader, to any agent: what is your copy of this task?
+    OwnCopy { task: String },
+    /// Leader, to any agent: send what the last run of this task has left in its directory.
+    LastUsed { task: String },
 }
 
 /// An answer.
@@ -164,4 +175,6 @@ pub enum Reply {
     Refused(String),
     /// This agent does not lead.
     NotLeading,
+    /// To the calls about revisions: the description as JSON, and the encoded [`crate::revision::Content`].
+    Revision(Option<Vec<u8>>, Option<Vec<u8>>),
 }

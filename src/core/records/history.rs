@@ -19,17 +19,18 @@ use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::message::Entry;
 use serde::{Deserialize, Serialize};
 
-pub use self::run_details::{StoredChanges, StoredExecutors, StoredInputHashes};
-use self::run_details::{add_changes, add_executors, changed_entry};
+pub use self::run_details::{StoredChanges, StoredExecutors, StoredInputHashes, StoredRevisions};
+use self::run_details::{add_changes, add_executors, add_revisions, changed_entry};
 use super::{APPLIED, DRIFT, HISTORY, HISTORY_BLOCKS, HISTORY_OLD, INPUT_CHANGES, INPUT_HASHES, RUN_EXECUTORS};
-use super::{OUTCOMES, Record, Register, Values};
+use super::{OUTCOMES, RUN_REVISIONS, Record, Register, Values};
 use crate::cluster::{ClusterVersion, Feature};
 use crate::task::SavedHistory;
 use crate::task::drift::{DriftFound, DriftState};
 use crate::task::report::{CutShort, EVENTS_MAX, RunEvent};
 
 /// The registers that [`read`] and [`all`] need.
-pub const REGISTERS: [Register; 10] = [
+pub const REGISTERS: [Register; 11] = [
+    RUN_REVISIONS.register,
     HISTORY.register,
     HISTORY_BLOCKS[0].register,
     HISTORY_BLOCKS[1].register,
@@ -144,6 +145,7 @@ impl From<Stored> for RunEvent {
             changed: None,
             agent: None,
             exit_code: None,
+            revision: None,
         }
     }
 }
@@ -167,6 +169,7 @@ pub fn entries(task: &str, kept: &SavedHistory, stored: u64, version: &ClusterVe
     if !executors.runs.is_empty() {
         entries.push(RUN_EXECUTORS.put(task, &executors));
     }
+    entries.extend(StoredRevisions::of(&kept.events).map(|revisions| RUN_REVISIONS.put(task, &revisions)));
     entries.extend(kept.run_inputs.as_deref().map(|hashes| INPUT_HASHES.put(task, &hashes.into())));
     entries.extend(kept.applied.as_ref().map(|applied| APPLIED.put(task, &applied.iter().copied().collect())));
     entries.extend(kept.drift.as_ref().map(|drift| DRIFT.put(task, &drift.into())));
@@ -261,6 +264,7 @@ pub fn read(task: &str, newest: Newest, values: &Values) -> SavedHistory {
     let mut events: VecDeque<RunEvent> = events.into_iter().take(EVENTS_MAX).map(whole).map(RunEvent::from).collect();
     add_changes(task, &mut events, values);
     add_executors(task, &mut events, values);
+    add_revisions(task, &mut events, values);
     SavedHistory {
         count: newest.count,
         events,
@@ -356,6 +360,7 @@ mod tests {
             }),
             agent: Some(MemberId::new(format!("agent-{}", n % 5)).unwrap()),
             exit_code: Some(i32::try_from(n % 256).unwrap()),
+            revision: None,
         }
     }
 

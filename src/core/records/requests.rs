@@ -94,6 +94,7 @@ impl Cancellation {
                 changed: None,
                 agent: None,
                 exit_code: None,
+                revision: None,
             },
             watched: self.watched,
             queued: self.queued,

@@ -319,6 +319,7 @@ mod tests {
             changed: None,
             agent: None,
             exit_code: None,
+            revision: None,
         }
     }
 

@@ -7,6 +7,7 @@ use quorate_proto::MemberId;
 
 use super::drift::DriftState;
 use super::input_changes::InputChanges;
+use crate::revision::RevisionId;
 
 /// Record of one run.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,6 +36,8 @@ pub struct RunEvent {
     pub agent: Option<MemberId>,
     /// The exit code of its last process; `None`: the process was stopped or killed, or the code is unknown.
     pub exit_code: Option<i32>,
+    /// The revision that it used, if it had one.
+    pub revision: Option<RevisionId>,
 }
 
 impl RunEvent {

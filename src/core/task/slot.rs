@@ -126,6 +126,7 @@ pub(super) struct Attempt {
     pub(super) executor: Option<MemberId>,
     /// The exit code of its last process.
     pub(super) exit_code: Option<i32>,
+    pub(super) revision: Option<crate::revision::RevisionId>,
 }
 
 /// The requests for a run. It is empty if there are none.
@@ -171,6 +172,7 @@ impl Run {
             changed: self.changed.clone(),
             agent: self.attempt.executor.clone(),
             exit_code: self.attempt.exit_code,
+            revision: self.attempt.revision,
         }
     }
 }
@@ -527,6 +529,7 @@ impl Slot {
             changed: None,
             agent: None,
             exit_code: None,
+            revision: None,
         });
         self.reporting.history_changed = true;
     }

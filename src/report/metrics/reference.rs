@@ -65,6 +65,7 @@ fn report() -> TaskReport {
         cut_short: None,
         agent: None,
         exit_code: None,
+        revision: None,
         asked_by: None,
         changed: None,
     };

@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use super::Transport;
 use crate::clock;
-use crate::cluster::Lease;
+use crate::cluster::{Feature, Lease};
 use crate::delegation::calls::{Call, ExecutorProcess, Reply};
 use crate::delegation::{Answer, DelegatedRuns, DelegationTiming, Rules};
 use crate::guardian::RunKey;
@@ -184,7 +184,17 @@ impl DelegatedLeases {
         }
     }
 
-    pub(super) fn from(&self) -> ExecutorProcess {
+    /// Asks which revision a run uses. A leader of an earlier release does not know the question.
+    pub(crate) async fn ask_revision(&self, run: RunId) -> Option<Reply> {
+        let view = self.transport.views.borrow().clone();
+        let leader = self.giver(run.0).and_then(|id| view.members.iter().find(|member| member.id == id));
+        if leader.and_then(|it| it.version).is_some_and(|version| version < Feature::Revisions.since()) {
+            return Some(Reply::Done);
+        }
+        self.call_with_retries(run.0, &Call::Revision { from: self.from(), run: run.0.into_bytes() }).await
+    }
+
+    pub(crate) fn from(&self) -> ExecutorProcess {
         ExecutorProcess { id: self.transport.me.clone(), boot: self.boot }
     }
 
@@ -194,7 +204,7 @@ impl DelegatedLeases {
 
     /// Repeats the request while no leader knows the run, as long as the run may go on. Meanwhile the next leader takes
     /// the run over.
-    async fn call_with_retries(&self, run: Uuid, call: &Call) -> Option<Reply> {
+    pub(crate) async fn call_with_retries(&self, run: Uuid, call: &Call) -> Option<Reply> {
         if !self.holds(RunId(run)) {
             return Some(self.transport.call_here(call.clone()).await);
         }

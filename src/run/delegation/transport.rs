@@ -65,7 +65,8 @@ impl Transport {
         self.send(member, &Call::Cancel { run: run.0.into_bytes(), by, grace }, CANCEL_TIMEOUT).await.is_some()
     }
 
-    async fn send(&self, to: &MemberId, call: &Call, limit: Duration) -> Option<Reply> {
+    /// Calls another member. `None`: no answer came in time.
+    pub(crate) async fn send(&self, to: &MemberId, call: &Call, limit: Duration) -> Option<Reply> {
         let address = self.views.borrow().members.iter().find(|member| member.id == *to)?.gossip_addr;
         let request = ApiRequest {
             method: "POST".to_owned(),

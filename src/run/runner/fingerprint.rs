@@ -15,7 +15,7 @@ use super::Runner;
 use crate::task::spec::{TerraformWork, Work};
 use crate::task::{Fingerprint, MODULE_HASH, Start};
 use crate::terraform::directory::open_regular;
-use crate::terraform::fingerprint::{fingerprint, of_first_release};
+use crate::terraform::fingerprint::{fingerprint, of_first_release, with_module};
 use crate::terraform::{Chosen, DefaultBackend, backend, backend_http, workspace};
 
 /// Programs up to this size are hashed. With a larger program the fingerprint is unknown.
@@ -89,8 +89,13 @@ impl Runner {
             self.terraform.binary(&self.environment.own).await.map_err(|_| "there is no Terraform".to_owned())?;
         let inputs = Self::inputs(start);
         let (spec, settings) = (secrets.spec.clone(), secrets.settings.clone());
+        let module = self.terraform.revisions.of(start.run).map(|revision| revision.module_hash());
         let hash = move || {
-            let now = fingerprint(&spec, &work, &inputs, &binary, &settings, &state)?;
+            let now = match module {
+                Some(Some(module)) => with_module(&module, &spec, &work, &inputs, &binary, &settings, &state)?,
+                Some(None) => return Err("the module is too large, or may read files outside of it".to_owned()),
+                None => fingerprint(&spec, &work, &inputs, &binary, &settings, &state)?,
+            };
             let first = || of_first_release(&spec, &work, &inputs, &binary, &settings, &plain);
             Ok(stored.filter(|stored| *stored != now && first() == Ok(*stored)).unwrap_or(now))
         };

@@ -52,20 +52,29 @@ impl Runner {
         let mut state = state;
         state.env.extend(workspace::by_env(&secrets.spec, work, &settings).map_err(|e| fail(&e))?);
         let dir = start.spec.working_dir.clone();
-        let inputs = Self::inputs(start);
-        let written = {
+        let revision = self.terraform.revisions.of(start.run);
+        let is_initialised = loop {
             let (spec, work, binary, dir) = (secrets.spec.clone(), work.clone(), binary.clone(), dir.clone());
-            let (state, shared) = (state.clone(), secrets.clone());
+            let (state, shared, settings, pinned) =
+                (state.clone(), secrets.clone(), settings.clone(), revision.clone());
+            let inputs = Self::inputs(start);
             let write = move || {
+                workspace::write(&dir, &spec, &work, &inputs, &binary, &settings, &state).map_err(|e| fail(&e))?;
+                if !pinned.map_or(Ok(true), |revision| revision.install())? {
+                    return Ok(None);
+                }
                 let workspace = state.has_workspaces().then_some(spec.name.as_str());
-                workspace::write(&dir, &spec, &work, &inputs, &binary, &settings, &state)
-                    .map(|_| initialised::is_initialised(&dir, workspace, &binary))
-                    .map(|is| shared.chown_directory().map(|()| is))
+                let is_initialised = initialised::is_initialised(&dir, workspace, &binary);
+                shared.chown_directory().map(|()| Some(is_initialised)).map_err(Stopped::Failed)
             };
-            let _together = self.terraform.workspaces.read().await;
-            tokio::task::spawn_blocking(write).await.map_err(|e| fail(&e))?
+            let together = self.terraform.workspaces.read().await;
+            let written = tokio::task::spawn_blocking(write).await.map_err(|e| fail(&e))??;
+            drop(together);
+            match (written, &revision) {
+                (None, Some(revision)) => self.interruptible(start, revision.fetch()).await?,
+                (written, _) => break written.unwrap_or_default(),
+            }
         };
-        let is_initialised = written.map_err(|e| fail(&e))?.map_err(Stopped::Failed)?;
         // As in CTS, providers take credentials from the environment of the agent. Variables that would change the run
         // are left out.
         let base = self.environment.of_run(&start.spec, &secrets).into_iter();
@@ -242,6 +251,7 @@ impl Runner {
                 }
             }
         }
+        self.settle_revision(start).await?;
         for handler in handlers.iter().filter(|_| purpose == Purpose::Apply && waits.is_none()) {
             self.authority.of(start).await?;
             let call = async { handler.run(&self.terraform.called).await.map_err(Stopped::Failed) };
@@ -259,8 +269,50 @@ impl Runner {
         terraform::Inputs { members: members.unwrap_or_default(), data: start.inputs.data.clone() }
     }
 
-    /// Runs one step until it ends.
+    /// Runs one step until it ends. Nothing is planned before the directory is known to have the stored revision.
     pub(super) async fn step(
+        &self,
+        start: &Start,
+        dir: &Path,
+        step: terraform::Step,
+        env: &[(String, String)],
+        json: &mut Vec<u8>,
+    ) -> Result<ProcessResult, Stopped> {
+        use terraform::StepKind::{Init, StatePull, StatePush, Validate, WorkspaceNew, WorkspaceSelect};
+        if !matches!(step.kind, Init | WorkspaceNew | WorkspaceSelect | StatePull | StatePush | Validate) {
+            self.settle_revision(start).await?;
+        }
+        let revision = self.terraform.revisions.of(start.run).filter(|_| step.kind == Init);
+        if let Some(revision) = &revision {
+            revision.note_init();
+        }
+        // Only a draft may get other providers, and only those that a changed constraint demands.
+        let may_unlock = step.kind == Init && revision.is_none_or(|revision| revision.id().is_none());
+        loop {
+            let ended = self.process(start, dir, step.clone(), env, json).await?;
+            if !may_unlock || ended.exit == Exit::Code(0) {
+                return Ok(ended);
+            }
+            let (dir, said) = (dir.to_owned(), String::from_utf8_lossy(&ended.stderr).into_owned());
+            let secrets = self.secrets(start).await?;
+            let unlock = move || {
+                let unlocked = terraform::revision::unlock_outdated(&dir, &said).ok()?;
+                secrets.chown_directory().ok().filter(|()| !unlocked.is_empty()).map(|()| unlocked.join(", "))
+            };
+            let Ok(Some(unlocked)) = tokio::task::spawn_blocking(unlock).await else { return Ok(ended) };
+            self.note(start, &format!("the version constraints have changed: choosing a new version of {unlocked}"));
+        }
+    }
+
+    async fn settle_revision(&self, start: &Start) -> Result<(), Stopped> {
+        let Some(revision) = self.terraform.revisions.of(start.run) else { return Ok(()) };
+        if let Some(line) = self.interruptible(start, revision.settle()).await? {
+            self.note(start, &line);
+        }
+        Ok(())
+    }
+
+    async fn process(
         &self,
         start: &Start,
         dir: &Path,

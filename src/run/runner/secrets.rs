@@ -165,7 +165,10 @@ impl Runner {
             }
             None => None,
         };
-        let texts = self.texts(&start.spec);
+        let mut texts = self.texts(&start.spec);
+        if let Some(revision) = self.terraform.revisions.of(start.run) {
+            revision.constrain(&mut texts.settings);
+        }
         let (variables, providers) = (texts.templated_variables(), texts.templated_providers());
         let fill = async { self.environment.fill_in.fill(&texts).await.map_err(Stopped::Failed) };
         let RunValues { filled, stable, leases } = self.interruptible(start, fill).await?;

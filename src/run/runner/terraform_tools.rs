@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use tokio::sync::{OnceCell, RwLock};
 use tracing::{info, warn};
 
+use super::revision::RunRevisions;
 use super::stopped::Stopped;
 use crate::terraform::{self, binary};
 
@@ -18,18 +19,25 @@ pub(crate) struct TerraformTools {
     pub(super) called: terraform::handler::Called,
     /// Locked while the directory of a task is written. Runs share the lock; preparing disabled tasks takes it alone.
     pub(super) workspaces: RwLock<()>,
+    pub(super) revisions: RunRevisions,
 }
 
 impl TerraformTools {
     /// Before the first run.
-    pub(crate) fn new(settings: terraform::Settings) -> Self {
+    pub(crate) fn new(settings: terraform::Settings, revisions: RunRevisions) -> Self {
         Self {
             settings,
             binary: OnceCell::new(),
             caches: terraform::Caches::default(),
             called: terraform::handler::Called::default(),
             workspaces: RwLock::new(()),
+            revisions,
         }
+    }
+
+    /// The program, if this agent has looked for it.
+    pub(crate) fn found(&self) -> Option<terraform::Binary> {
+        self.binary.get().cloned()
     }
 
     /// The program. The first call finds or installs it, with this environment of the agent.

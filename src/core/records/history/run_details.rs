@@ -8,7 +8,8 @@ use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::message::Entry;
 use quorate_proto::{MemberId, codec};
 
-use crate::records::{INPUT_CHANGES, RUN_EXECUTORS, Values};
+use crate::records::{INPUT_CHANGES, RUN_EXECUTORS, RUN_REVISIONS, Values};
+use crate::revision::RevisionId;
 use crate::task::report::RunEvent;
 use crate::task::{ChangedKind, InputChange, InputChanges, InputHashes, SavedHistory};
 
@@ -118,6 +119,28 @@ pub(super) fn add_executors(task: &str, events: &mut VecDeque<RunEvent>, values:
         if let Some((by, code)) = runs.get(&short(event.id)) {
             (event.agent, event.exit_code) = (agents.get(usize::from(*by)).cloned(), *code);
         }
+    }
+}
+
+/// The revision of each of the newest runs, by the beginning of the run's id.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+pub struct StoredRevisions(Vec<([u8; 8], RevisionId)>);
+
+impl StoredRevisions {
+    /// `None`: the newest run has no revision, so nothing is new.
+    pub(super) fn of(events: &VecDeque<RunEvent>) -> Option<Self> {
+        events.front()?.revision?;
+        Some(Self(events.iter().filter_map(|event| Some((short(event.id), event.revision?))).collect()))
+    }
+}
+
+/// Adds the revisions to the events.
+pub(super) fn add_revisions(task: &str, events: &mut VecDeque<RunEvent>, values: &Values) {
+    let Some(StoredRevisions(all)) = RUN_REVISIONS.get(values, task) else { return };
+    let by_run: BTreeMap<[u8; 8], RevisionId> = all.into_iter().collect();
+    for event in events {
+        event.revision = by_run.get(&short(event.id)).copied();
     }
 }
 

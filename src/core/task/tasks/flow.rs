@@ -10,6 +10,7 @@ use rand::{Rng, RngExt};
 
 use super::data::instances;
 use super::{Tasks, report_served};
+use crate::revision::RevisionId;
 use crate::task::fingerprint::{Fingerprint, MODULE_HASH};
 use crate::task::history::Basis;
 use crate::task::input_changes::{ChangedKind, RunInputs};
@@ -62,6 +63,13 @@ impl Tasks {
             && !changed.names.iter().any(|change| change.kind == ChangedKind::Module)
         {
             here.changed = Some(Arc::new(changed.and_module(module)));
+        }
+    }
+
+    /// The present attempt of a run uses this revision. `None`: it has a draft.
+    pub fn note_revision(&mut self, run: RunId, revision: Option<RevisionId>) {
+        if let Some(here) = self.slots.iter_mut().filter_map(|slot| slot.run.as_mut()).find(|here| here.id == run) {
+            here.attempt.revision = revision;
         }
     }
 

@@ -1,0 +1,78 @@
+//! Bodies about the revision of a task.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// The module, providers and variables that every run of a task uses.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Revision"))]
+pub struct RevisionBody {
+    /// Its name: twelve hexadecimal digits of a hash.
+    pub id: String,
+    /// 1 for the first revision of the task.
+    pub number: u64,
+    /// When it was made, RFC 3339 in UTC.
+    #[cfg_attr(test, schemars(extend("format" = "date-time")))]
+    pub since: String,
+    /// The agent whose files it has.
+    pub agent: String,
+    /// Why it was made: `first`, `definition`, `edit` or `upgrade`.
+    pub cause: String,
+    /// Whether the cluster stores all its files. If not, only agents with the same files can run the task.
+    pub stored: bool,
+    /// The module of the task, and the nested modules that have a source of their own.
+    pub modules: Vec<RevisionModule>,
+    /// The version of each provider, by its address.
+    pub providers: BTreeMap<String, String>,
+}
+
+/// A module of a revision.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
+pub struct RevisionModule {
+    /// The name of the task, then the names of the calls that lead to it, joined by dots.
+    pub name: String,
+    /// The beginning of the hash of its files.
+    pub hash: String,
+    /// Its commit, if it came from Git.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<String>,
+    /// Its version, if it came from a registry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
+}
+
+impl RevisionModule {
+    /// Its version, commit or hash, for people.
+    pub fn label(&self) -> String {
+        let commit =
+            self.commit.as_ref().map(|commit| format!("commit {}", commit.chars().take(12).collect::<String>()));
+        self.version.clone().or(commit).unwrap_or_else(|| format!("files {}", self.hash))
+    }
+}
+
+/// `POST /v1/tasks/{name}/upgrade`
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Upgrade {
+    /// Id of the request.
+    pub request_id: String,
+    /// The task.
+    pub task: String,
+    /// The revision before; absent: the task had none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from: Option<RevisionBody>,
+    /// The new revision. It has the id of `from` if there is nothing newer.
+    pub to: RevisionBody,
+    /// Whether the plan has any changes; absent: this request made no plan.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changes_present: Option<bool>,
+    /// The plan with the new revision, as Terraform prints it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub plan: Option<String>,
+    /// Whether this request has given the task the new revision.
+    pub upgraded: bool,
+    /// Whether a run with it has succeeded. A disabled task does not run. With `approval`, its plan may wait.
+    pub ran: bool,
+}

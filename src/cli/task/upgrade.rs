@@ -1,0 +1,97 @@
+//! `quorate task upgrade`: shows what the newest module and providers would change, asks, and applies them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use clap::Args;
+use serde_json::Value;
+
+use super::super::address::Address;
+use super::super::client::Client;
+use super::super::color::{clean, clean_lines};
+use super::super::output::{Failure, pretty, print_stdout};
+use super::confirm::{Approval, indented};
+use super::names::{encode, one_name};
+use crate::api::bodies::{RevisionBody, Upgrade};
+
+/// Flags of `task upgrade`.
+#[derive(Debug, Args)]
+pub(in super::super) struct UpgradeArgs {
+    #[command(flatten)]
+    address: Address,
+    #[command(flatten)]
+    approval: Approval,
+    /// Print JSON and do not ask; without -auto-approve nothing is changed
+    #[arg(long)]
+    json: bool,
+    /// Name of the task
+    #[arg(value_name = "TASK NAME")]
+    names: Vec<String>,
+}
+
+pub(super) fn upgrade(args: &UpgradeArgs) -> Result<(), Failure> {
+    let name = one_name(&args.names, "upgrade")?;
+    let (client, shown) = (Client::without_timeout(&args.address)?, clean(name));
+    let post = |query: &str| -> Result<Value, Failure> {
+        let answer = client.post(&format!("/v1/tasks/{}/upgrade{query}", encode(name)));
+        answer.map_err(|error| Failure::new(format!("unable to upgrade '{shown}'\n{error}")))
+    };
+    if args.json {
+        return print_stdout(&pretty(&post(if args.approval.is_given() { "" } else { "?run=inspect" })?));
+    }
+    print_stdout(&format!("==> Fetching the newest module and providers that '{shown}' allows...\n\n"))?;
+    let Upgrade { from, to, plan, .. } = client.typed(&post("?run=inspect")?)?;
+    let id = clean(&to.id);
+    if from.as_ref().is_some_and(|from| from.id == to.id) {
+        return print_stdout(&format!("==> '{shown}' has the newest revision already: {id}\n"));
+    }
+    let versions = indented(&differences(from.as_ref(), &to));
+    print_stdout(&format!("{}\n{versions}\n", indented(&plan.unwrap_or_default())))?;
+    let question = format!(
+        "==> Do you want to upgrade '{shown}' and perform the actions described above?\n     - They may differ if the \
+         task's inputs change in between.\n"
+    );
+    if !args.approval.given(&question, "upgrading", name)? {
+        return Ok(());
+    }
+    let Upgrade { ran, .. } = client.typed(&post(&format!("?revision={}", encode(&to.id)))?)?;
+    let waits = || client.get(&format!("/v1/tasks/{}/plan", encode(name))).is_ok();
+    let end = match ran {
+        false => "it is disabled, so nothing was applied".to_owned(),
+        true if waits() => format!("its plan waits for approval: quorate task approve {shown}"),
+        true => "it is applied".to_owned(),
+    };
+    print_stdout(&format!("==> '{shown}' has revision {id}; {end}\n"))
+}
+
+/// The version of each module and provider.
+fn versions(revision: &RevisionBody) -> BTreeMap<String, String> {
+    let modules = revision.modules.iter().map(|module| (format!("module {}", module.name), module.label()));
+    modules
+        .chain(revision.providers.iter().map(|(name, version)| (format!("provider {name}"), version.clone())))
+        .collect()
+}
+
+/// One line for the revision, and one for each module or provider that differs.
+fn differences(from: Option<&RevisionBody>, to: &RevisionBody) -> String {
+    let (before, after) = (from.map(versions).unwrap_or_default(), versions(to));
+    let mut lines = vec![format!("Revision {} -> {}", from.map_or("none", |from| &from.id), to.id)];
+    for name in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
+        let [old, new] = [&before, &after].map(|all| all.get(name).map_or("none", String::as_str));
+        if old != new {
+            lines.push(format!("  {name}: {old} -> {new}"));
+        }
+    }
+    clean_lines(&lines.join("\n"))
+}
+
+/// The line of `task show`. `since`: when it was made, for people.
+pub(super) fn line(revision: &RevisionBody, since: &str) -> String {
+    let RevisionBody { id, number, agent, cause, stored, .. } = revision;
+    let size = if *stored { "" } else { "; too large to be stored, so each agent needs the same files" };
+    format!("{id} (number {number}, {cause}, from {agent}, {since}){size}")
+}
+
+/// The versions in one line.
+pub(super) fn versions_line(revision: &RevisionBody) -> String {
+    versions(revision).iter().map(|(name, version)| format!("{name} {version}")).collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,269 @@
+//! The revision of a task: the code that its runs apply, the same on every agent.
+//!
+//! A revision has the *packages* of the module (the directories that `terraform init` installs: the module itself, and
+//! each nested module with a source of its own), the version of each provider, the variables, and the part of the task's
+//! definition that says where these come from. [`Revision`] describes them and is small. [`Content`] has the bytes, and
+//! is read only by an agent that lacks them.
+//!
+//! An agent's own files are its *copy*. [`Baseline`] decides which parts of the leader's copy replace those of the
+//! revision. The result is a *draft*: the run initialises and validates it, and only then the cluster stores it.
+//!
+//! # Invariants
+//!
+//! - No plan or apply of a run starts before a majority has the revision that it uses.
+//! - A revision replaces only the one from which it was drafted.
+//!
+//! # Not here
+//!
+//! Reading and writing files (`terraform::revision`), and the writes of the leader (`coordinator::revisions`).
+
+mod baseline;
+mod digest;
+
+use std::collections::BTreeMap;
+
+use quorate_proto::bincode_derive::{Decode, Encode};
+use serde::{Deserialize, Serialize};
+
+pub use self::baseline::{Baseline, Choice, Leader, OwnCopy, Part};
+pub use self::digest::{Digest, RevisionId};
+
+/// The most bytes of compressed files that a revision stores.
+pub const FILES_SIZE_MAX: usize = 8 << 20;
+/// The number of replaced parts that are recognised as old.
+const REPLACED_MAX: usize = 32;
+/// The number of data directories whose definition is remembered.
+const LEADERS_MAX: usize = 8;
+
+/// Where the module and the providers of a task come from.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Definition {
+    /// The source of the module. A local one is an absolute path.
+    pub module: String,
+    /// The constraint for its version.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub version: String,
+    /// The source and the version constraint of each provider that the task names.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub providers: BTreeMap<String, (Option<String>, Option<String>)>,
+}
+
+impl Definition {
+    /// Whether the module is a directory of the agent.
+    pub fn is_local(&self) -> bool {
+        self.module.starts_with('/')
+    }
+
+    /// The directory of a local module's package. A `//` separates it from the module's directory in it.
+    pub fn directory(&self) -> Option<&str> {
+        self.is_local().then(|| self.module.split_once("//").map_or(self.module.as_str(), |(package, _)| package))
+    }
+
+    /// A hash without the place of a local package, which may differ between agents.
+    pub fn digest(&self) -> Digest {
+        let module = self.module.strip_prefix(self.directory().unwrap_or_default());
+        Digest::of(&(module, &self.version, &self.providers))
+    }
+}
+
+/// A directory that `terraform init` installs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Package {
+    /// The hash of its files.
+    pub digest: Digest,
+    /// Whether [`Content`] has its files. If not, only an agent with the same files can run the task.
+    pub is_stored: bool,
+    /// The directory of a local one, on the agent from which it came.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path: Option<String>,
+    /// Its commit, if it came from Git.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<String>,
+    /// Its version, if it came from a registry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
+}
+
+/// Why a revision was made.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Cause {
+    /// The task had none.
+    #[default]
+    First,
+    /// The source of the module or a version constraint has changed.
+    Definition,
+    /// Files or variables have changed.
+    Edit,
+    /// An operator has asked for the newest versions.
+    Upgrade,
+}
+
+impl Cause {
+    /// The word in the API.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::First => "first",
+            Self::Definition => "definition",
+            Self::Edit => "edit",
+            Self::Upgrade => "upgrade",
+        }
+    }
+}
+
+/// Where and why a revision was made.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Origin {
+    /// The agent whose files it has.
+    pub agent: String,
+    /// The data directory of that agent.
+    pub instance: String,
+    /// The epoch under which it was drafted.
+    pub epoch: u64,
+    /// In seconds since 1970.
+    pub at: i64,
+    /// Why.
+    pub cause: Cause,
+}
+
+/// See the module. JSON in the register `revision/<task>`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Revision {
+    /// 1 for the first revision of its task.
+    pub number: u64,
+    /// Where the module and the providers come from.
+    pub definition: Definition,
+    /// The hash of the variables that are not sensitive.
+    pub variables: Digest,
+    /// By Terraform's key of the module. That of the task's module is the name of the task.
+    pub packages: BTreeMap<String, Package>,
+    /// The version of each provider, by its address.
+    pub providers: BTreeMap<String, String>,
+    /// Stands for the module in the fingerprint of a run. `None`: the module may read files outside of its package.
+    pub module_hash: Option<(Digest, Digest)>,
+    /// A run has initialised and validated it. A revision that was taken from a directory is a draft until then.
+    pub is_validated: bool,
+    /// Where and why it was made.
+    pub origin: Origin,
+    /// The parts of earlier revisions, oldest first. A copy with one of them is old.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replaced: Vec<RevisionId>,
+    /// The data directories of the last leaders, each with the definition that it had.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub leaders: Vec<(String, RevisionId)>,
+}
+
+impl Revision {
+    /// Its name. The same module, providers and variables have the same name.
+    pub fn id(&self) -> RevisionId {
+        Digest::of(&(self.definition.digest(), self.variables, self.code())).short()
+    }
+
+    /// The hash of its packages and providers.
+    pub fn code(&self) -> Digest {
+        let packages: Vec<_> = self.packages.iter().map(|(key, package)| (key, package.digest)).collect();
+        Digest::of(&(packages, &self.providers))
+    }
+
+    /// Whether the cluster has all its files.
+    pub fn is_stored(&self) -> bool {
+        self.packages.values().all(|package| package.is_stored)
+    }
+
+    /// The parts that agents have copies of.
+    pub fn parts(&self) -> BTreeMap<Part, Digest> {
+        let local = self.packages.iter().filter(|(_, package)| package.path.is_some());
+        let files = local.map(|(key, package)| (Part::Files(key.clone()), package.digest));
+        [(Part::Definition, self.definition.digest()), (Part::Variables, self.variables)]
+            .into_iter()
+            .chain(files)
+            .collect()
+    }
+
+    /// This draft as the successor of the stored revision.
+    #[must_use]
+    pub fn after(mut self, before: Option<&Self>) -> Self {
+        let Some(before) = before else { return Self { number: 1, ..self } };
+        self.leaders.clone_from(&before.leaders);
+        self.replaced.clone_from(&before.replaced);
+        // The first revision has the hash that earlier releases gave the module, so an upgrade of the agent runs nothing.
+        self.module_hash = if self.code() == before.code() {
+            before.module_hash
+        } else {
+            self.module_hash.map(|_| (self.code(), self.code()))
+        };
+        if self.id() == before.id() {
+            return Self { number: before.number, origin: before.origin.clone(), ..self };
+        }
+        let present: Vec<RevisionId> = self.parts().into_values().map(Digest::short).collect();
+        self.replaced.extend(before.parts().into_values().map(Digest::short));
+        self.replaced.retain(|part| !present.contains(part));
+        self.replaced.drain(..self.replaced.len().saturating_sub(REPLACED_MAX));
+        Self { number: before.number + 1, ..self }
+    }
+
+    /// Notes the definition that the leader with this data directory has.
+    pub fn note_leader(&mut self, instance: &str, definition: &Definition) {
+        self.leaders.retain(|(known, _)| known != instance);
+        self.leaders.push((instance.to_owned(), Digest::of(definition).short()));
+        self.leaders.drain(..self.leaders.len().saturating_sub(LEADERS_MAX));
+    }
+
+    /// Whether the leader with this data directory had another definition when it last led. `None`: that is unknown.
+    pub fn is_redefined(&self, instance: &str, definition: &Definition) -> Option<bool> {
+        let known = self.leaders.iter().find(|(known, _)| known == instance);
+        known.map(|(_, then)| *then != Digest::of(definition).short())
+    }
+}
+
+/// The bytes of a revision, in the register `revision-content/<task>`.
+#[derive(Clone, Default, PartialEq, Eq, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+pub struct Content {
+    /// The revision to which it belongs.
+    pub id: RevisionId,
+    /// Terraform's list of the installed modules. `None`, in a first draft: the list in the task's directory stays.
+    pub manifest: Option<Vec<u8>>,
+    /// The dependency lock file; empty: there is none. `None`: as for `manifest`.
+    pub lock: Option<String>,
+    /// The variables that are not sensitive, as in the definition of a task.
+    pub variables: BTreeMap<String, String>,
+    /// The compressed files of each stored package.
+    pub packages: BTreeMap<String, Vec<u8>>,
+}
+
+impl std::fmt::Debug for Content {
+    /// Without files and values.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Content").field("id", &self.id).finish_non_exhaustive()
+    }
+}
+
+impl Content {
+    /// The bytes that one more package may have.
+    pub fn room(&self) -> usize {
+        FILES_SIZE_MAX.saturating_sub(self.packages.values().map(Vec::len).sum())
+    }
+}
+
+/// What the leader tells a run about its revision.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Order {
+    /// The stored revision.
+    pub stored: Option<Revision>,
+    /// The draft that the run uses in its place.
+    pub draft: Option<Revision>,
+    /// The run sends the draft back when it is valid. An inspection does not, unless it plans an upgrade.
+    pub is_kept: bool,
+}
+
+/// What the leader has found out about a task by reading files.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Finding {
+    /// This run uses the stored revision of this name. `None`: it has a draft, which gets its name when it is kept.
+    Uses(uuid::Uuid, Option<RevisionId>),
+    /// The definition that this leader has for a task.
+    Definition(String, Definition),
+    /// What a task without a revision last ran with.
+    LastUsed(String, Box<Revision>, Box<Content>),
+}

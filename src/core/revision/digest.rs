@@ -1,0 +1,96 @@
+//! The hashes that name a revision and its parts. Both are stored as hexadecimal text.
+
+use std::fmt;
+use std::str::FromStr;
+
+use quorate_proto::bincode_derive::{Decode, Encode};
+use quorate_proto::hex;
+use serde::{Deserialize, Serialize};
+
+/// The hash of a part of a revision.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub struct Digest(pub [u8; 16]);
+
+/// The name of a revision: twelve hexadecimal digits.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, Encode, Decode)]
+#[serde(into = "String", try_from = "String")]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+pub struct RevisionId([u8; 6]);
+
+impl Digest {
+    /// The hash of plain data.
+    pub fn of(value: &impl Serialize) -> Self {
+        // Serialising plain data to memory cannot fail.
+        Self::halves(*blake3::hash(&serde_json::to_vec(value).unwrap_or_default()).as_bytes()).0
+    }
+
+    /// The two halves of a whole hash.
+    pub fn halves(hash: [u8; 32]) -> (Self, Self) {
+        (Self(std::array::from_fn(|at| hash[at])), Self(std::array::from_fn(|at| hash[16 + at])))
+    }
+
+    /// The whole hash of two halves.
+    pub fn whole((first, second): (Self, Self)) -> [u8; 32] {
+        std::array::from_fn(|at| if at < 16 { first.0[at] } else { second.0[at - 16] })
+    }
+
+    /// Its beginning.
+    pub fn short(self) -> RevisionId {
+        RevisionId(std::array::from_fn(|at| self.0[at]))
+    }
+}
+
+fn parse<const N: usize>(text: &str) -> Result<[u8; N], String> {
+    let refuse = || format!("expected {} hexadecimal digits", 2 * N);
+    if text.len() != 2 * N || !text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        return Err(refuse());
+    }
+    let mut bytes = [0; N];
+    for (at, byte) in bytes.iter_mut().enumerate() {
+        *byte = u8::from_str_radix(&text[2 * at..2 * at + 2], 16).map_err(|_| refuse())?;
+    }
+    Ok(bytes)
+}
+
+impl From<Digest> for String {
+    fn from(digest: Digest) -> Self {
+        hex(&digest.0)
+    }
+}
+
+impl TryFrom<String> for Digest {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        parse(&text).map(Self)
+    }
+}
+
+impl fmt::Display for RevisionId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&hex(&self.0))
+    }
+}
+
+impl FromStr for RevisionId {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        parse(text).map(Self)
+    }
+}
+
+impl From<RevisionId> for String {
+    fn from(id: RevisionId) -> Self {
+        id.to_string()
+    }
+}
+
+impl TryFrom<String> for RevisionId {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        text.parse()
+    }
+}

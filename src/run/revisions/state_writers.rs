@@ -1,0 +1,47 @@
+//! Which Terraform has written each state that the cluster stores.
+
+use std::collections::BTreeMap;
+
+use crate::peer::replica::Replica;
+use crate::state::{Document, INDEX_PREFIX, slot_key};
+use crate::terraform::version::Version;
+
+/// Terraform writes its version into the first lines of a state.
+const HEAD_SIZE: usize = 4096;
+
+/// By task: the hash of its state, and the version in it. A state is read only when it has changed.
+#[derive(Debug, Default)]
+pub(crate) struct StateWriters(BTreeMap<String, ([u8; 32], Option<Version>)>);
+
+impl StateWriters {
+    /// The tasks whose state, in this agent's registers, has a newer version of Terraform than `own`.
+    pub(crate) async fn newer_than(&mut self, own: &Version, replica: &Replica) -> Vec<String> {
+        let mut known = std::mem::take(&mut self.0);
+        for (key, index) in replica.list(INDEX_PREFIX).await.unwrap_or_default() {
+            let (task, index) = (&key[INDEX_PREFIX.len()..], Document::decode(Some(&index)).unwrap_or_default());
+            let Some(current) = index.current.and_then(|number| index.version(Some(number))) else { continue };
+            let writer = match known.remove(task).filter(|(hash, _)| *hash == current.hash) {
+                Some((_, writer)) => writer,
+                None => match replica.get(&slot_key(task, current.number)).await {
+                    Ok(Some(state)) => writer(&state),
+                    _ => continue,
+                },
+            };
+            self.0.insert(task.to_owned(), (current.hash, writer));
+        }
+        let is_newer =
+            |writer: &Option<Version>| writer.as_ref().is_some_and(|writer| own.release() < writer.release());
+        self.0.iter().filter(|(_, (_, writer))| is_newer(writer)).map(|(task, _)| task.clone()).collect()
+    }
+}
+
+/// `None`: the state does not say it, for example because it is encrypted.
+fn writer(state: &[u8]) -> Option<Version> {
+    #[derive(serde::Deserialize)]
+    struct Head {
+        terraform_version: String,
+    }
+    let head = String::from_utf8_lossy(&state[..state.len().min(HEAD_SIZE)]);
+    let at_start = head.split_once("\"terraform_version\"").and_then(|(_, rest)| rest.split('"').nth(1)?.parse().ok());
+    at_start.or_else(|| serde_json::from_slice::<Head>(state).ok()?.terraform_version.parse().ok())
+}

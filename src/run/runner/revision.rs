@@ -1,0 +1,228 @@
+//! The revision of one run: asks the leader for it, installs it, and has a draft stored before anything is planned.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use quorate_proto::codec;
+
+use super::stopped::Stopped;
+use crate::delegation::calls::{Call, Reply};
+use crate::records::REVISION_CONTENT;
+use crate::revision::{Content, Definition, Digest, Order, Revision, RevisionId};
+use crate::run::delegation::DelegatedLeases;
+use crate::run::revisions::{Copies, definition, plain_variables};
+use crate::task::spec::{TaskSpec, Work};
+use crate::task::{RunId, Start};
+use crate::terraform::revision::{InstallError, Installation};
+use crate::terraform::{self, RequiredProvider};
+
+/// The revisions of all current runs.
+pub(crate) struct RunRevisions {
+    copies: Arc<Copies>,
+    leader: Arc<DelegatedLeases>,
+    runs: Mutex<BTreeMap<RunId, Arc<RunRevision>>>,
+}
+
+/// See the module.
+pub(super) struct RunRevision {
+    run: RunId,
+    /// The task with the module and the variables of the revision.
+    spec: Arc<TaskSpec>,
+    /// The definition of the revision, with this agent's place of a local module.
+    definition: Definition,
+    copies: Arc<Copies>,
+    leader: Arc<DelegatedLeases>,
+    progress: Mutex<Progress>,
+}
+
+struct Progress {
+    /// Without a draft from the moment at which the draft is complete.
+    order: Order,
+    content: Option<Arc<Content>>,
+    /// `init` has run since the directory was compared with the revision.
+    is_unchecked: bool,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl RunRevisions {
+    pub(crate) fn new(copies: Arc<Copies>, leader: Arc<DelegatedLeases>) -> Self {
+        Self { copies, leader, runs: Mutex::default() }
+    }
+
+    /// Asks the leader for the revision. Returns the run with its module and variables. `None`: the run has no revision.
+    pub(super) async fn pin(&self, start: &Start, settings: &terraform::Settings) -> Result<Option<Start>, Stopped> {
+        let Work::Terraform(work) = &start.spec.work else { return Ok(None) };
+        let (order, content) = answer(self.leader.ask_revision(start.run).await)?;
+        let Some(order) = order else { return Ok(None) };
+        let order: Order = serde_json::from_slice(&order).map_err(|_| unreadable())?;
+        let revision = order.draft.as_ref().or(order.stored.as_ref()).ok_or_else(unreadable)?;
+        let mut content = content.map(|bytes| REVISION_CONTENT.decode(&bytes).ok_or_else(unreadable)).transpose()?;
+        let (own, mut pinned, mut work) = (definition(work, settings), revision.definition.clone(), work.clone());
+        if let (Some(here), Some(there)) = (own.directory(), pinned.directory()) {
+            pinned.module = format!("{here}{}", &pinned.module[there.len()..]);
+        }
+        (work.module, work.version) = (pinned.module.clone(), pinned.version.clone());
+        if Digest::of(&plain_variables(&start.spec, &work)) != revision.variables {
+            let known = match content.take() {
+                Some(known) => known,
+                None => fetch(&self.leader, start.run, revision.id()).await?,
+            };
+            let own = work.variables.into_iter().filter(|(name, _)| start.spec.run.sensitive.contains(name));
+            work.variables = known.variables.clone().into_iter().chain(own).collect();
+            content = Some(known);
+        }
+        let spec = Arc::new(TaskSpec { work: Work::Terraform(work), ..TaskSpec::clone(&start.spec) });
+        let progress = Mutex::new(Progress { order, content: content.map(Arc::new), is_unchecked: false });
+        let (run, copies, leader) = (start.run, self.copies.clone(), self.leader.clone());
+        let revision = RunRevision { run, spec: spec.clone(), definition: pinned, copies, leader, progress };
+        lock(&self.runs).insert(run, Arc::new(revision));
+        Ok(Some(Start { spec, ..start.clone() }))
+    }
+
+    /// The revision of a run, if it has one.
+    pub(super) fn of(&self, run: RunId) -> Option<Arc<RunRevision>> {
+        lock(&self.runs).get(&run).cloned()
+    }
+
+    /// The attempt is over.
+    pub(super) fn forget(&self, run: RunId) {
+        lock(&self.runs).remove(&run);
+    }
+}
+
+impl RunRevision {
+    /// Gives the providers the version constraints of the revision.
+    pub(super) fn constrain(&self, settings: &mut terraform::Settings) {
+        for (name, (source, version)) in self.definition.providers.clone() {
+            if source.is_some() || version.is_some() {
+                settings.required_providers.insert(name, RequiredProvider { source, version });
+            } else if settings.required_providers.get(&name) != Some(&RequiredProvider::default()) {
+                settings.required_providers.remove(&name);
+            }
+        }
+    }
+
+    /// The name of the revision; `None`: it is a draft, which `init` may still change.
+    pub(super) fn id(&self) -> Option<RevisionId> {
+        let order = &lock(&self.progress).order;
+        order.stored.as_ref().filter(|_| order.draft.is_none()).map(Revision::id)
+    }
+
+    /// What stands for the module in the fingerprint of the run. `None`: that is unknown.
+    pub(super) fn module_hash(&self) -> Option<[u8; 32]> {
+        let Order { stored, draft, .. } = &lock(&self.progress).order;
+        let hash = match draft {
+            Some(draft) => draft.clone().after(stored.as_ref()).module_hash,
+            None => stored.as_ref()?.module_hash,
+        };
+        hash.map(Digest::whole)
+    }
+
+    /// Puts the revision into the task's directory. `false`: call [`Self::fetch`] and try again. Blocks on the disk.
+    pub(super) fn install(&self) -> Result<bool, Stopped> {
+        let Progress { order, content, .. } = &*lock(&self.progress);
+        let revision = order.draft.as_ref().or(order.stored.as_ref()).ok_or_else(unreadable)?;
+        match self.installation().install(revision, content.as_deref()) {
+            Err(InstallError::NeedsContent) if content.is_none() => Ok(false),
+            installed => installed.map(|()| true).map_err(|error| self.failure(&error)),
+        }
+    }
+
+    /// Gets the files of the revision from the leader.
+    pub(super) async fn fetch(&self) -> Result<(), Stopped> {
+        let content = fetch(&self.leader, self.run, self.id().ok_or_else(unreadable)?).await?;
+        lock(&self.progress).content = Some(Arc::new(content));
+        Ok(())
+    }
+
+    /// `init` runs.
+    pub(super) fn note_init(&self) {
+        lock(&self.progress).is_unchecked = true;
+    }
+
+    /// The directory is initialised and valid. Checks that it has the revision, or completes the draft and has it stored.
+    /// Returns a line for the log of the run if there was a draft.
+    pub(super) async fn settle(self: &Arc<Self>) -> Result<Option<String>, Stopped> {
+        let (order, content) = {
+            let mut progress = lock(&self.progress);
+            if !std::mem::take(&mut progress.is_unchecked) && progress.order.draft.is_none() {
+                return Ok(None);
+            }
+            (progress.order.clone(), progress.content.clone())
+        };
+        let (this, is_kept, base) = (self.clone(), order.is_kept, order.stored.as_ref().map(Revision::id));
+        let read = tokio::task::spawn_blocking(move || this.read_back(order, content.as_deref())).await;
+        let read = read.map_err(|error| Stopped::Failed(error.to_string()))?;
+        let Some((revision, content)) = read.map_err(|error| self.failure(&error))? else { return Ok(None) };
+        if is_kept {
+            let (from, run) = (self.leader.from(), self.run.0.into_bytes());
+            let record = serde_json::to_vec(&revision).unwrap_or_default();
+            let call = Call::KeepRevision { from, run, base, revision: record, content };
+            answer(self.leader.call_with_retries(self.run.0, &call).await)?;
+        }
+        let (id, cause) = (revision.id(), revision.origin.cause.as_str());
+        let line = if base == Some(id) { format!("revision {id}") } else { format!("revision {id} (new: {cause})") };
+        lock(&self.progress).order = Order { stored: Some(revision), draft: None, is_kept };
+        Ok(Some(line))
+    }
+
+    /// Returns the completed draft with its encoded content, if there is one.
+    fn read_back(&self, order: Order, content: Option<&Content>) -> Result<Option<(Revision, Vec<u8>)>, InstallError> {
+        let installation = self.installation();
+        let Some(mut draft) = order.draft else {
+            return order.stored.map_or(Ok(()), |it| installation.verify(&it)).map(|()| None);
+        };
+        // A download takes the place of a package that is too large to be stored, and may be a newer one.
+        let pinned: Vec<_> = draft.packages.iter().filter(|(_, it)| !it.is_stored && it.path.is_none()).collect();
+        let pinned: Vec<_> = pinned.into_iter().map(|(key, package)| (key.clone(), package.digest)).collect();
+        let (mut content, leaders) = (content.cloned().unwrap_or_default(), draft.leaders.clone());
+        installation.capture(&mut draft, &mut content)?;
+        let is_replaced =
+            |(key, digest): &(String, Digest)| draft.packages.get(key).is_some_and(|it| it.digest != *digest);
+        if let Some((key, _)) = pinned.into_iter().find(is_replaced) {
+            return Err(InstallError::NotStored(key));
+        }
+        let revision = Revision { is_validated: true, leaders, ..draft.after(order.stored.as_ref()) };
+        installation.mark(&revision)?;
+        Ok(Some((revision, codec::encode(&content).map_err(std::io::Error::other)?)))
+    }
+
+    fn installation(&self) -> Installation<'_> {
+        Installation {
+            dir: &self.spec.working_dir,
+            task: &self.spec.name,
+            definition: &self.definition,
+            sources: &self.copies.sources,
+            is_shared: self.spec.run.run_as.is_some(),
+        }
+    }
+
+    fn failure(&self, error: &InstallError) -> Stopped {
+        Stopped::Failed(format!("task '{}' does not run on {}: {error}", self.spec.name, self.leader.from().id))
+    }
+}
+
+async fn fetch(leader: &DelegatedLeases, run: RunId, id: RevisionId) -> Result<Content, Stopped> {
+    let call = Call::RevisionContent { from: leader.from(), run: run.0.into_bytes(), id };
+    let (_, content) = answer(leader.call_with_retries(run.0, &call).await)?;
+    content.and_then(|bytes| REVISION_CONTENT.decode(&bytes)).ok_or_else(unreadable)
+}
+
+/// The description and the content in a reply.
+type Parts = (Option<Vec<u8>>, Option<Vec<u8>>);
+
+fn answer(reply: Option<Reply>) -> Result<Parts, Stopped> {
+    match reply {
+        Some(Reply::Revision(description, content)) => Ok((description, content)),
+        Some(Reply::Done) => Ok((None, None)),
+        Some(Reply::Refused(why)) => Err(Stopped::Failed(why)),
+        _ => Err(Stopped::Interrupted("no leader has answered about the revision of the task".to_owned())),
+    }
+}
+
+fn unreadable() -> Stopped {
+    Stopped::Failed("the leader's answer about the revision cannot be read; does it have another version?".to_owned())
+}

@@ -1,0 +1,120 @@
+//! Every agent runs the same revision of a module. Needs `terraform` or `tofu`, and `git`, on the PATH. Profile `lan`.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use serde_json::{Value, json};
+
+use crate::harness::{Site, eventually};
+
+#[test]
+fn only_an_edit_on_the_leader_or_an_upgrade_moves_the_revision() {
+    let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+    let repository = site.path().join("repository");
+    commit(&site, &repository, "old");
+    let call = format!("module \"nested\" {{ source = \"git::file://{}?ref=main\" }}\n", repository.display());
+    let write = |site: &Site, agent: usize, name: &str| {
+        let inner = "variable \"services\" {}\nmodule \"inner\" { source = \"./inner\" }\n";
+        let values = format!("variable \"zone\" {{}}\n{}", resource(site, "zone", "${var.zone}"));
+        put(&site[agent].dir.join("module/main.tf"), &format!("{inner}{values}{}", resource(site, name, name)));
+        put(&site[agent].dir.join("module/inner/main.tf"), &call);
+    };
+    site.shape.more =
+        "task {\n name = \"net\"\n module = \"./module\"\n variable_files = [\"net.tfvars\"]\n}\n".to_owned();
+    // The second agent has other files, and the third has no module.
+    write(&site, 0, "first");
+    write(&site, 1, "stale");
+    for (agent, zone) in ["ams", "stale", "ams"].into_iter().enumerate() {
+        put(&site[agent].dir.join("net.tfvars"), &format!("zone = \"{zone}\"\n"));
+    }
+    site.found();
+    eventually("the first run", || task(&site, 2)["events"][0]["success"] == true);
+    let first = task(&site, 2)["revision"]["id"].clone();
+    write(&site, 0, "edited");
+    let edited = run(&site);
+    assert_ne!(edited, first);
+    assert_eq!(made(&site), ["ams", "edited", "first", "old"]);
+    eventually("status names the stale agent", || status(&site)["differing_copies"] == json!({"a2": ["net"]}));
+
+    commit(&site, &repository, "new");
+    site[0].kill();
+    site.wait_leader(1, &[1, 2]);
+    assert_eq!((run(&site), made(&site).len()), (edited.clone(), 4), "the take-over changes nothing");
+    let upgrade = |flags: &[&str]| {
+        let output = site.command(2, &[&["task", "upgrade", "-json"], flags, &["net"]].concat());
+        serde_json::from_slice::<Value>(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
+    };
+    // An upgrade would take the files of this leader too.
+    fs::remove_dir_all(site[1].dir.join("module")).unwrap();
+    put(&site[1].dir.join("net.tfvars"), "zone = \"ams\"\n");
+    assert!(site.command(1, &["reload"]).status.success());
+    assert_eq!(run(&site), edited);
+    let planned = upgrade(&[]);
+    assert_eq!((&planned["upgraded"], &planned["changes_present"]), (&json!(false), &json!(true)), "{planned}");
+    assert_eq!((run(&site), made(&site).len()), (edited, 4), "a plan changes nothing");
+    let upgraded = upgrade(&["-auto-approve"]);
+    assert_eq!(upgraded["to"]["id"], planned["to"]["id"]);
+    assert_eq!(made(&site), ["ams", "edited", "first", "new", "old"]);
+
+    write(&site, 0, "while_stopped");
+    site.start(0);
+    site.wait_leader(0, &[0, 1, 2]);
+    assert_eq!((run(&site), made(&site).len()), (upgraded["to"]["id"].clone(), 5), "nor does a restart");
+    let refused = site[2].ask("POST", &format!("/v1/tasks/net/upgrade?revision={}", first.as_str().unwrap()), LIMIT);
+    assert_eq!(refused.unwrap().status, 409);
+    site.end();
+}
+
+const LIMIT: std::time::Duration = std::time::Duration::from_mins(1);
+
+/// A resource that writes `text` to a file when it is created.
+fn resource(site: &Site, name: &str, text: &str) -> String {
+    let command = format!("echo {text} >> '{}'", site.path().join("made").display());
+    format!(
+        "resource \"terraform_data\" \"{name}\" {{\n triggers_replace = \"{text}\"\n provisioner \"local-exec\" {{ command = \
+         \"{command}\" }}\n}}\n"
+    )
+}
+
+fn made(site: &Site) -> Vec<String> {
+    let mut all: Vec<_> = fs::read_to_string(site.path().join("made")).unwrap().lines().map(str::to_owned).collect();
+    all.sort();
+    all
+}
+
+fn put(path: &Path, text: &str) {
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(path, text).unwrap();
+}
+
+fn commit(site: &Site, repository: &Path, name: &str) {
+    put(&repository.join("main.tf"), &resource(site, name, name));
+    for words in ["init -q -b main", "add .", "-c user.name=t -c user.email=t@example.test commit -q -m next"] {
+        assert!(Command::new("git").args(words.split(' ')).current_dir(repository).status().unwrap().success());
+    }
+}
+
+fn task(site: &Site, agent: usize) -> Value {
+    let answer = site[agent].get("/v1/cluster/tasks").filter(|answer| answer.status == 200);
+    answer.map_or(Value::Null, |answer| answer.json::<Value>()["tasks"][0].clone())
+}
+
+fn status(site: &Site) -> Value {
+    serde_json::from_slice(&site.command(2, &["status", "-json"]).stdout).unwrap_or_default()
+}
+
+/// Runs the task when it is idle, and returns the revision of that run.
+fn run(site: &Site) -> Value {
+    eventually("the task is idle", || task(site, 2)["activity"]["state"] == "idle");
+    let before = task(site, 2)["events"][0]["id"].clone();
+    assert!(site.command(2, &["task", "run", "net"]).status.success());
+    let mut event = Value::Null;
+    eventually("the run ends", || {
+        let task = task(site, 2);
+        event = task["events"][0].clone();
+        task["activity"]["state"] == "idle" && event["id"] != before
+    });
+    assert!(event["success"] == true && event["revision"].is_string(), "{event}");
+    event["revision"].clone()
+}
