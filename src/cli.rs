@@ -159,7 +159,7 @@ fn dispatch(command: Command, program: Program) -> ExitCode {
         Ok(()) => Exit::Ok.into(),
         Err(failure) => {
             failure.print_stderr();
-            failure.exit.into()
+            failure.exit_code()
         }
     }
 }

@@ -264,7 +264,7 @@ impl Ring {
             }
         }
         for task in &tasks.tasks {
-            if let Some(run) = &task.run {
+            if let Some(run) = reported_run(task) {
                 self.push(ClusterEvent::Started { task: task.name.clone(), run: run.clone() }, now);
             }
         }
@@ -334,7 +334,7 @@ impl Ring {
                 let event = drift_check_ended(check, task, old.and_then(|old| old.drift.as_ref()), self.epoch, now);
                 self.push(ClusterEvent::Ended { task: task.name.clone(), event }, now);
             }
-            let Some(run) = &task.run else { continue };
+            let Some(run) = reported_run(task) else { continue };
             if was.is_none_or(|was| was.id != run.id) {
                 self.push(ClusterEvent::Started { task: task.name.clone(), run: run.clone() }, now);
             }
@@ -343,6 +343,11 @@ impl Ring {
             }
         }
     }
+}
+
+/// The current run of a task, unless it is one of Terraform's own commands, whose end is no event of the task.
+fn reported_run(task: &TaskReport) -> Option<&ActiveRun> {
+    task.run.as_ref().filter(|run| run.trigger != Trigger::Terraform.as_str())
 }
 
 fn is_drift_check(run: &ActiveRun) -> bool {

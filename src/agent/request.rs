@@ -15,6 +15,7 @@ use crate::revision::RevisionId;
 use crate::roster::{self, Differs};
 use crate::run::plans::{PlanDetail, PlanView};
 use crate::task::TaskSpec;
+use crate::task::manual::{ManualResult, ManualRun};
 
 /// The result of a reload.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -78,6 +79,17 @@ pub enum Request {
         task: String,
         /// `Err`: it cannot run.
         reply: oneshot::Sender<Result<(), ChangeError>>,
+    },
+    /// Use Terraform on a task (leader only).
+    Manual {
+        /// The caller.
+        by: Caller,
+        /// The task.
+        task: String,
+        /// What to do.
+        run: ManualRun,
+        /// Answered at the end of the run, with its id and its result.
+        reply: oneshot::Sender<Result<(uuid::Uuid, ManualResult), ChangeError>>,
     },
     /// Cancel the current run of a task (leader only). Answered when a majority has stored it, not when the run has
     /// ended.

@@ -15,6 +15,7 @@ mod health;
 mod inputs;
 mod keyring;
 mod leadership;
+mod manual;
 mod plans;
 mod revisions;
 mod runs;
@@ -28,6 +29,7 @@ pub use self::health::{Check, Health, Liveness, Readiness, Reason};
 pub use self::inputs::InputsBody;
 pub use self::keyring::{Keyring, KeyringChanged, KeyringKey, KeyringMember, NamedKey};
 pub use self::leadership::{ClusterVersionBody, LeadershipBody, MemberHealthBody, WitnessBody};
+pub use self::manual::{DestroyResult, InspectResult, TerraformResult, TerraformWanted};
 pub use self::plans::{DriftBody, DriftSeen, PlanBody, PlanDecided, PlanDecision, PlanSummary, PlanText};
 pub use self::revisions::{RevisionBody, RevisionModule, Upgrade};
 pub use self::runs::{

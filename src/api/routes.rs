@@ -26,8 +26,8 @@ use self::route::{
 };
 pub(crate) use self::route::{Handler, Streamed, WithoutLeader};
 use super::handlers::{
-    agent, approve, cancel, cluster, events, executors, health, keyring, patch, peers, refusal, runs, state, status,
-    tasks, tokens, upgrade,
+    agent, approve, cancel, cluster, events, executors, health, keyring, manual, patch, peers, refusal, runs, state,
+    status, tasks, tokens, upgrade,
 };
 use super::limits::{STATE_BODY, STATE_CALL_BODY};
 use super::ui;
@@ -159,6 +159,28 @@ routes! {
             .query("run", json!({"type": "string", "enum": ["inspect"]}), "inspect: only plan.")
             .text("revision", "Id of the planned revision; 409 if the task or the leader has changed since.")
             .answers::<Upgrade>(200, "The revisions before and after.")
+            .fails(&[404, 409, 500]);
+    POST "/v1/tasks/{name}/inspect" => leader async manual::inspect, OPERATE_TASK, [slashes, audit("task.inspect")] =>
+        describe("inspectTask", "Plan a task and apply nothing; an addition to CTS")
+            .answers::<InspectResult>(200, "The plan.")
+            .fails(&[404, 409]);
+    POST "/v1/tasks/{name}/terraform" => leader async manual::terraform, ADMIN_TASK, [slashes, audit("task.terraform")] =>
+        describe("runTerraform", "Run one of Terraform's own commands on a task; an addition to CTS")
+            .about(
+                "For import, state list, state show, state mv, state rm, output, taint and the like. The answer comes \
+                 at the end of the run. No leader repeats the run, and it does not change the status of the task.")
+            .takes::<TerraformWanted>()
+            .answers::<TerraformResult>(200, "The command has ended, with any exit code.")
+            .fails(&[404, 409, 500]);
+    POST "/v1/tasks/{name}/destroy" => leader async manual::destroy, ADMIN_TASK, [slashes, audit("task.destroy")] =>
+        describe("destroyTask", "Destroy the resources of a task and disable it; an addition to CTS")
+            .about(
+                "Ask with run=inspect first, then with the id of that plan. If the task has other resources by then, \
+                 or its policy refuses, nothing changes. The answer comes at the end of the run.")
+            .one_of("run", &["inspect"], "Only make the plan.")
+            .text("plan", "The id of the plan; required without run=inspect.")
+            .flag("delete", "true: delete the task afterwards.")
+            .answers::<DestroyResult>(200, "The plan, and whether it was applied.")
             .fails(&[404, 409, 500]);
     // A plan shows values of the task's variables and resources.
     GET "/v1/tasks/{name}/plan" => leader async approve::show, OPERATE_TASK, [slashes, read_timeout] =>

@@ -14,32 +14,35 @@ use super::token_source::Token;
 /// The default address of an agent.
 pub(super) const DEFAULT: &str = "http://localhost:8558";
 
+/// The heading of these flags in the help, where they follow the command's own.
+const HEADING: &str = "Connection options";
+
 /// Flags of commands that ask an agent.
 #[derive(Debug, Clone, Default, Args)]
 pub(super) struct Address {
     /// Address of the agent's API, also unix:///path [default: http://localhost:8558] [env: QUORATE_HTTP_ADDR, CTS_ADDRESS]
-    #[arg(long, value_name = "URL")]
+    #[arg(long, value_name = "URL", help_heading = HEADING)]
     http_addr: Option<String>,
     /// Deprecated, use -http-addr: the port of the API
-    #[arg(long, value_name = "PORT", hide = true)]
+    #[arg(long, value_name = "PORT", hide = true, help_heading = HEADING)]
     port: Option<u16>,
     /// PEM file with authorities for the agent's certificate [env: QUORATE_CACERT, CTS_CACERT]
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", help_heading = HEADING)]
     ca_cert: Option<PathBuf>,
     /// Directory with such PEM files [env: QUORATE_CAPATH, CTS_CAPATH]
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", help_heading = HEADING)]
     ca_path: Option<PathBuf>,
     /// PEM file with the client certificate [env: QUORATE_CLIENT_CERT, CTS_CLIENT_CERT]
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", help_heading = HEADING)]
     client_cert: Option<PathBuf>,
     /// PEM file with its private key [env: QUORATE_CLIENT_KEY, CTS_CLIENT_KEY]
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", help_heading = HEADING)]
     client_key: Option<PathBuf>,
     /// Whether to check the agent's certificate [default: true] [env: QUORATE_SSL_VERIFY, CTS_SSL_VERIFY]
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = HEADING)]
     ssl_verify: Option<String>,
     /// File with the token [env: QUORATE_TOKEN (the token itself), QUORATE_TOKEN_FILE]
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", help_heading = HEADING)]
     token_file: Option<PathBuf>,
 }
 

@@ -13,17 +13,28 @@ pub(super) struct Failure {
     pub(super) exit: Exit,
     /// The message; nothing is printed if it is empty.
     text: String,
+    /// The exit code of another program, which replaces `exit`.
+    passed_on: Option<u8>,
 }
 
 impl Failure {
     /// Exit code 11 with a text: first what was not done, then why.
     pub(super) fn new(text: impl Into<String>) -> Self {
-        Self { exit: Exit::Error, text: text.into() }
+        Self::with(Exit::Error, text)
     }
 
     /// The same with another exit code.
     pub(super) fn with(exit: Exit, text: impl Into<String>) -> Self {
-        Self { exit, text: text.into() }
+        Self { exit, text: text.into(), passed_on: None }
+    }
+
+    /// Another program has failed with this exit code, and has said why.
+    pub(super) fn of_program(code: u8) -> Self {
+        Self { passed_on: Some(code), ..Self::new("") }
+    }
+
+    pub(super) fn exit_code(&self) -> std::process::ExitCode {
+        self.passed_on.map_or(self.exit.into(), Into::into)
     }
 
     /// Replaces the program's name in hints by the name with which it was called.
@@ -69,7 +80,12 @@ pub(super) fn print_stdout_bytes(bytes: &[u8]) -> Result<(), Failure> {
 /// Prints on standard error. Errors of this are ignored.
 pub(super) fn print_stderr(text: &str) {
     let end = if text.ends_with('\n') { "" } else { "\n" };
-    drop(write!(std::io::stderr().lock(), "{}{end}", clean_shown(text)));
+    print_stderr_unended(&format!("{text}{end}"));
+}
+
+/// The same, but it adds no line break.
+pub(super) fn print_stderr_unended(text: &str) {
+    drop(write!(std::io::stderr().lock(), "{}", clean_shown(text)));
 }
 
 /// Whether a person reads standard output.

@@ -30,7 +30,7 @@ use crate::clock;
 use crate::state::SetAsideSummary;
 
 use self::tasks::task_table;
-pub(super) use self::tasks::{activity, ended, run_took, status_style};
+pub(super) use self::tasks::{activity, ended, run_took, status, status_style};
 
 /// Width of the column with the names of lines.
 const INDENT: usize = 9;

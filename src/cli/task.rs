@@ -7,7 +7,9 @@ mod confirm;
 mod create;
 mod inputs;
 mod logs;
+mod manual;
 mod names;
+mod run;
 mod upgrade;
 
 use std::collections::BTreeMap;
@@ -23,7 +25,7 @@ use super::list_args::ListArgs;
 use super::output::{Failure, pretty, print_stdout};
 use super::program::Program;
 use super::stale;
-use super::status::{activity, ended, run_took, status_style};
+use super::status::{activity, ended, run_took, status, status_style};
 use super::table::{Table, WIDTH, cell, plain, wrap, yes};
 use super::time;
 use crate::api::bodies::{ClusterTaskBody, ClusterTasksBody, DriftBody, PlanBody, TaskChange};
@@ -62,7 +64,16 @@ pub(super) enum TaskCommand {
     Delete(change::DeleteArgs),
     /// Run a task now, without waiting for its condition
     #[command(override_usage = "quorate task run [-help] [options] <task name>")]
-    Run(change::NameArgs),
+    Run(run::RunArgs),
+    /// Show what a run would change, and apply nothing
+    #[command(override_usage = "quorate task inspect [-help] [options] <task name>")]
+    Inspect(manual::InspectArgs),
+    /// Run import, state, output, taint or a similar command of Terraform on a task
+    #[command(override_usage = "quorate task terraform [-help] [options] <task name> -- <command> [arguments]")]
+    Terraform(manual::TerraformArgs),
+    /// Destroy the resources of a task and disable it, after showing the plan
+    #[command(override_usage = "quorate task destroy [-help] [options] <task name>")]
+    Destroy(manual::DestroyArgs),
     /// End the current run of a task; later triggers still run the task
     #[command(override_usage = "quorate task cancel [-help] [options] <task name>")]
     Cancel(cancel::CancelArgs),
@@ -108,7 +119,10 @@ pub(super) fn run(command: TaskCommand, program: Program) -> Result<(), Failure>
         TaskCommand::Enable(args) => change::enable(&args),
         TaskCommand::Disable(args) => change::disable(&args),
         TaskCommand::Delete(args) => change::delete(&args),
-        TaskCommand::Run(args) => change::run(&args),
+        TaskCommand::Run(args) => run::run(&args),
+        TaskCommand::Inspect(args) => manual::inspect(&args),
+        TaskCommand::Terraform(args) => manual::terraform(&args),
+        TaskCommand::Destroy(args) => manual::destroy(&args),
         TaskCommand::Cancel(args) => cancel::cancel(&args),
         TaskCommand::Plan(args) => approve::plan(&args),
         TaskCommand::Approve(args) => approve::approve(&args),
@@ -186,7 +200,7 @@ fn render_list(tasks: &[ClusterTaskBody], now: DateTime<FixedOffset>, color: Col
         let mut row = vec![
             plain(&task.name),
             plain(yes(task.enabled)),
-            cell(status_style(&task.status), &task.status),
+            status(task),
             plain(task.events.first().map_or_else(|| "never".to_owned(), |run| ended(run, now))),
             if task.unplaced.is_some() { cell(Style::Warn, "waits") } else { activity(task, now) },
             plain(&task.source),
@@ -210,12 +224,7 @@ fn render_one(
     color: Color,
 ) -> String {
     let mut head = Table::new(&["TASK", "ENABLED", "STATUS", "NOW"]);
-    head.row(vec![
-        plain(&task.name),
-        plain(yes(task.enabled)),
-        cell(status_style(&task.status), &task.status),
-        activity(task, now),
-    ]);
+    head.row(vec![plain(&task.name), plain(yes(task.enabled)), status(task), activity(task, now)]);
     let mut text = head.render(color);
     text.push('\n');
     let next = task.next_run.as_deref().and_then(|text| time::parse(text, &now));
@@ -252,9 +261,10 @@ fn render_one(
         return text;
     }
     let mut runs = Table::new(&["RUN", "ENDED", "TOOK", "TRIGGER", "EPOCH", "OUTCOME"]);
+    let waits = task.plan.as_ref().filter(|plan| plan.decision.is_none()).map(|plan| &plan.id);
     for run in &task.events {
         let (style, outcome) = match run.outcome.as_str() {
-            "planned" => (Style::Warn, "plan waits"),
+            "planned" => (Style::Warn, if waits == Some(&run.id) { "plan waits" } else { "planned" }),
             _ if run.success => (status_style("successful"), "success"),
             "cancelled" => (Style::Warn, "cancelled"),
             "timed-out" => (status_style("errored"), "timed out"),

@@ -5,6 +5,7 @@
 //! | [`tenure`] | when this agent acts as the leader, hands over, leaves and stops |
 //! | [`recovery`] | what a new leader takes over, and how long it waits for runs of former leaders |
 //! | [`changes`] | requests of operators that wait for a run; [`context`] has those that are decided at once |
+//! | [`manual`] | the callers that wait for a command of Terraform, or for the destruction of resources |
 //! | [`runs`] | the journal entries and the event of each run |
 //! | [`revisions`] | the stored revision of each task, and its upgrades |
 //! | [`delegator`] | the answers to members that execute runs |
@@ -22,6 +23,7 @@
 mod changes;
 mod context;
 mod delegator;
+mod manual;
 mod messages;
 mod recorder;
 mod recovery;
@@ -44,7 +46,7 @@ use self::context::Context;
 use self::delegator::Delegator;
 pub use self::messages::{
     Answer, CallId, CancelledReport, ChangeError, ClusterCommand, InputsView, Load, LogEnd, Mode, Output, Plan,
-    Request, RunMode, RunReport, Settings, Time,
+    Request, RunMode, RunReport, Settings, Time, TrialResult,
 };
 use self::recorder::Held;
 use self::recovery::Recovery;
@@ -237,10 +239,10 @@ impl Coordinator {
         }
     }
 
-    /// No process is left of the attempt of an [`Output::Run`]. `plan`: what an inspection has found.
-    pub fn handle_run_ended(&mut self, run: RunId, end: RunEnd, plan: Option<Plan>, time: Time) {
+    /// No process is left of the attempt of an [`Output::Run`]. `found`: what its caller gets.
+    pub fn handle_run_ended(&mut self, run: RunId, end: RunEnd, found: Option<TrialResult>, time: Time) {
         self.state.time = time;
-        self.changes.note_plan(run, plan);
+        self.changes.note_result(run, found);
         self.runs.end(run, end, &mut self.state);
     }
 
@@ -373,6 +375,9 @@ impl Coordinator {
                     let context =
                         Context { tenure: &self.tenure, recovery: &self.recovery, runs: &mut self.runs, state };
                     self.changes.handle_tried(run, outcome, context);
+                }
+                task::Output::TerraformEnded(task, event) => {
+                    state.record_terraform_run(&task, event);
                 }
                 task::Output::Log(line) => log(&line),
             }

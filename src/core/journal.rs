@@ -60,7 +60,7 @@ pub struct Begun {
     pub trigger: String,
     /// The start, in microseconds since 1970.
     pub at: i64,
-    /// The run changes nothing, so the next leader need not run the task because of it.
+    /// The run does not apply the inputs, so the next leader does not run the task because of it.
     pub only_looks: bool,
 }
 

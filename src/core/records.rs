@@ -6,6 +6,7 @@
 pub mod history;
 pub mod plans;
 mod requests;
+mod terraform_runs;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -16,6 +17,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub use self::requests::{Cancellation, RunRequest, SteppedDown};
+pub use self::terraform_runs::TerraformRuns;
 use crate::cluster::leadership::registers::TIEBREAKER_KEY;
 use crate::journal::{Begun, Entered, InputsHash, Placed};
 use crate::revision::{Content, Revision};
@@ -53,6 +55,8 @@ pub const RUN_EXECUTORS: Record<history::StoredExecutors> = Record::binary("made
 pub const INPUT_HASHES: Record<history::StoredInputHashes> = Record::binary("fed/", 5).owned_by(Owner::Task);
 /// The result of the newest drift check.
 pub const DRIFT: Record<history::StoredDrift> = Record::json("drift/", 5).owned_by(Owner::Task);
+/// The newest runs of Terraform's own commands. Older agents ignore it.
+pub const TERRAFORM_RUNS: Record<TerraformRuns> = Record::binary("terraform-runs/", 6).owned_by(Owner::Task);
 /// A requested run that is not over.
 pub const RUN_REQUEST: Record<RunRequest> =
     Record::new("asked/", 1, Encoding::Own, |it| Some(RunRequest::encode(it)), |it| Some(RunRequest::decode(it)))
@@ -123,6 +127,7 @@ pub const OF_COORDINATOR: &[Register] = &[
     RUN_EXECUTORS.register,
     INPUT_HASHES.register,
     DRIFT.register,
+    TERRAFORM_RUNS.register,
     RUN_REQUEST.register,
     CANCELLATION.register,
     PLAN.register,

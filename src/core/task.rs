@@ -24,6 +24,7 @@ mod fingerprint;
 mod history;
 mod input_changes;
 mod log_bounds;
+pub mod manual;
 pub mod members;
 pub mod output;
 pub mod report;

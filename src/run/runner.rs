@@ -10,6 +10,7 @@ mod command;
 mod exec;
 mod fingerprint;
 mod interruption;
+mod manual;
 mod mask;
 mod module;
 mod module_run;
@@ -45,12 +46,13 @@ pub(crate) use self::terraform_tools::TerraformTools;
 use super::logs::Logs;
 use super::traces::Traces;
 use crate::clock;
-use crate::coordinator::Plan;
+use crate::coordinator::{Plan, TrialResult};
 use crate::delegation::calls::RunEnd;
 use crate::guardian::{Guardian, Spawn};
 use crate::report::metrics::{Metrics, Outcome as Counted};
 use crate::run::state::RunCredentials;
 use crate::run::state::service::ClusterState;
+use crate::task::manual::ManualResult;
 use crate::task::spec::Work;
 use crate::task::{Fingerprint, Outcome, Purpose, RunId, Start};
 use crate::terraform::{self, ConsulAccess};
@@ -98,7 +100,7 @@ pub(crate) struct StateAccess {
 impl Runner {
     /// Executes an attempt. The leader stores its end.
     pub(crate) async fn carry_out(&self, start: &Start) -> RunOutcome {
-        let Attempted { mut outcome, plan, fingerprint, counts, is_lost } = self.attempt(start).await;
+        let Attempted { mut outcome, found, fingerprint, counts, is_lost } = self.attempt(start).await;
         let exit_code = self.processes.exits.take_code(start.run);
         if let Outcome::Failure(why) | Outcome::Interrupted(why) = &mut outcome {
             // Secrets in the output of programs are already hidden, but this text may also contain values from the
@@ -116,16 +118,19 @@ impl Runner {
         let interrupted = start.must_be_repeated(&outcome);
         let exit_code = exit_code.filter(|_| !interrupted);
         let end = RunEnd { outcome: outcome.into(), fingerprint, counts, interrupted, exit_code };
-        RunOutcome { end: Some(end).filter(|_| !is_lost), plan }
+        RunOutcome { end: Some(end).filter(|_| !is_lost), found }
     }
 
     async fn attempt(&self, start: &Start) -> Attempted {
         let (task, begun) = (&start.task, clock::now().mono);
         // An inspection is for its caller alone: it has no log and does not count as a run.
-        let counts = matches!(start.purpose, Purpose::Apply | Purpose::Drift);
+        let counts = matches!(start.purpose, Purpose::Apply | Purpose::Drift | Purpose::Destroy);
         if let (Work::Command { argv }, false) = (&start.spec.work, counts) {
             let text = format!("runs {}; its changes cannot be predicted", argv.join(" "));
-            return Attempted { plan: Some(Plan { changes_present: true, text }), ..Outcome::Success.into() };
+            return Attempted {
+                found: Some(TrialResult::Plan(Plan { changes_present: true, text })),
+                ..Outcome::Success.into()
+            };
         }
         let open = || {
             if counts {
@@ -163,7 +168,7 @@ impl Runner {
             return Attempted { fingerprint, ..Outcome::Unchanged.into() };
         }
         open();
-        if counts {
+        if counts || start.purpose == Purpose::Terraform {
             let trigger = start.trigger.as_str();
             let tried = if start.attempt == 0 { String::new() } else { format!(", retry {}", start.attempt) };
             let began = format!("run {} of {task} by {}, epoch {}: {trigger}{tried}", start.run, self.me, start.epoch);
@@ -242,10 +247,15 @@ impl Runner {
             return Outcome::Interrupted(why).into();
         }
         debug!(task = start.task, run = %start.run, ?journal, ?prepared, all = ?since(), "journalled and ready");
-        let mut plan = None;
+        let mut found = None;
         let outcome = match Box::pin(self.work(start, ready)).await {
+            Ok(FinishedRun { manual: Some((outcome, result)), .. }) => {
+                found = Some(TrialResult::Manual(result));
+                outcome
+            }
             Ok(done) => {
-                plan = done.plan.map(|plan| Plan { changes_present: plan.changes, text: plan.text });
+                found =
+                    done.plan.map(|plan| TrialResult::Plan(Plan { changes_present: plan.changes, text: plan.text }));
                 match (done.waits, done.drift) {
                     (Some(text), _) => Outcome::Planned(text),
                     (None, Some(text)) => Outcome::Drifted(text),
@@ -256,7 +266,7 @@ impl Runner {
             Err(lost @ Stopped::Lost(_)) => return Attempted { is_lost: true, ..Outcome::from(lost).into() },
             Err(stopped) => stopped.into(),
         };
-        Attempted { plan, fingerprint, ..outcome.into() }
+        Attempted { found, fingerprint, ..outcome.into() }
     }
 
     /// Prepares everything before the run may start. The files are only on this agent, and have no effect until a
@@ -310,14 +320,14 @@ fn ended(outcome: &Outcome) -> String {
 pub(crate) struct RunOutcome {
     /// `None`: the guardian is gone, so a process may still be alive.
     pub(crate) end: Option<RunEnd>,
-    /// What an inspection has found.
-    pub(crate) plan: Option<Plan>,
+    /// What its caller gets.
+    pub(crate) found: Option<TrialResult>,
 }
 
 /// The result of an attempt, before secrets are hidden in it.
 struct Attempted {
     outcome: Outcome,
-    plan: Option<Plan>,
+    found: Option<TrialResult>,
     fingerprint: Option<Fingerprint>,
     /// See [`RunEnd::counts`].
     counts: bool,
@@ -326,7 +336,7 @@ struct Attempted {
 
 impl From<Outcome> for Attempted {
     fn from(outcome: Outcome) -> Self {
-        Self { outcome, plan: None, fingerprint: None, counts: false, is_lost: false }
+        Self { outcome, found: None, fingerprint: None, counts: false, is_lost: false }
     }
 }
 
@@ -338,6 +348,8 @@ struct FinishedRun {
     waits: Option<String>,
     /// The drift that it found, as text.
     drift: Option<String>,
+    /// The end of a manual run.
+    manual: Option<(Outcome, ManualResult)>,
 }
 
 /// Work that is ready to start.

@@ -450,6 +450,11 @@ impl Run {
     }
 }
 
+/// Whether this error of Terraform says that the directory must be initialised.
+pub fn wants_init(stderr: &str) -> bool {
+    StepOutput { stdout: "", stderr }.wants_init()
+}
+
 /// The end of a text, at a line's start when there is one.
 fn tail(text: &str) -> String {
     let text = text.trim();

@@ -27,6 +27,7 @@ mod harness;
 mod identity;
 mod interrupted;
 mod leftovers;
+mod manual;
 mod module;
 mod notify;
 mod partition;

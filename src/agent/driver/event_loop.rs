@@ -269,8 +269,8 @@ impl EventLoop {
             Completion::RunEnded(run, outcome) => {
                 self.execution.note_end(run, &outcome);
                 // Without an end a process may be alive. The loss of the guardian then ends this agent.
-                if let RunOutcome { end: Some(end), plan, .. } = *outcome {
-                    coordinator.handle_run_ended(run, end, plan, time());
+                if let RunOutcome { end: Some(end), found, .. } = *outcome {
+                    coordinator.handle_run_ended(run, end, found, time());
                 }
             }
             Completion::NotAssigned { run, attempt, why } => coordinator.handle_not_assigned(run, attempt, why, time()),
@@ -423,7 +423,7 @@ impl EventLoop {
                 let refusal = self.execution.executes_for_another(&start.task).map(RunEnd::not_begun);
                 self.spawn(async move {
                     let outcome = match refusal {
-                        Some(end) => RunOutcome { end: Some(end), plan: None },
+                        Some(end) => RunOutcome { end: Some(end), found: None },
                         None => runner.carry_out(&start).await,
                     };
                     Some(Completion::RunEnded(run, Box::new(outcome)))

@@ -72,6 +72,10 @@ pub(super) fn route(request: Request) -> Routed {
             (Of::SetEnabled { by, task, enabled, run }, answerer(reply, plan))
         }
         Request::Run { by, task, reply } => (Of::Run { by, task }, answerer(reply, done)),
+        Request::Manual { by, task, run, reply } => {
+            let result = |answer| if let Answer::Manual(run, result) = answer { Some((run, result)) } else { None };
+            (Of::Manual { by, task, run }, answerer(reply, result))
+        }
         Request::Cancel { task, by, force, reply } => {
             let report = |answer| if let Answer::Cancelled(report) = answer { Some(report) } else { None };
             (Of::Cancel { by, task, force }, answerer(reply, report))

@@ -15,7 +15,7 @@ use crate::api::handlers::call::{Call, handle_request};
 use crate::api::handlers::error::{Shape, error, message};
 use crate::api::handlers::path::percent_decode;
 use crate::api::handlers::query::form_pairs;
-use crate::api::handlers::{executors, patch};
+use crate::api::handlers::{executors, manual, patch};
 use crate::api::routes::Operation;
 use crate::api::{ApiContext, limits};
 use crate::clock;
@@ -206,6 +206,10 @@ impl Inner {
                     self.line.before = self.enabled().await.map(|enabled| object!({"enabled": enabled}));
                 }
             }
+            "task.terraform" => {
+                self.line.after = manual::command_in(body).ok().map(|command| object!({"command": command.shown()}));
+                self.after.clone_from(&self.line.after);
+            }
             "cluster.drain" => {
                 let Ok((member, drained)) = executors::wanted(body) else { return };
                 if !drained {
@@ -234,15 +238,20 @@ impl Inner {
 /// The kind of change that a request asks for, and the name of the action.
 fn change(operation: &Operation, flags: &[&str]) -> (Change, &'static str) {
     match operation.action() {
-        Some("task.create" | "task.update") if flags.contains(&"run=inspect") => (Change::Known, "task.inspect"),
+        Some("task.create" | "task.update" | "task.destroy") if flags.contains(&"run=inspect") => {
+            (Change::Known, "task.inspect")
+        }
         Some(action) => (Change::Known, action),
         None if operation.reads => (Change::None, "read"),
         None => (Change::Unknown, "unknown"),
     }
 }
 
-/// Adds the token or key that only the answer names.
+/// Adds the token, key or exit code that only the answer names.
 fn add_from_response(line: &mut Line, answer: &[u8]) {
+    if let ("task.terraform", Some(after)) = (line.action.as_str(), &mut line.after) {
+        after["exit_code"] = serde_json::from_slice::<Value>(answer).unwrap_or_default()["exit_code"].take();
+    }
     let is_of_token = matches!(line.action.as_str(), "token.create" | "token.bootstrap");
     if !is_of_token && !line.action.starts_with("keyring.") {
         return;
@@ -263,6 +272,7 @@ fn flags(query: &str) -> Vec<&'static str> {
         .iter()
         .filter_map(|(key, value)| match (key.as_str(), value.as_str()) {
             ("cancel", "" | "true" | "1") => Some("cancel"),
+            ("delete", "" | "true" | "1") => Some("delete"),
             ("force", "" | "true" | "1") => Some("force"),
             ("run", "now") => Some("run=now"),
             ("run", "inspect") => Some("run=inspect"),

@@ -22,7 +22,7 @@ pub(super) fn task_table(tasks: &[ClusterTaskBody], now: DateTime<FixedOffset>) 
         let long = waiting.filter(|text| text.chars().count() > WAITS_MAX);
         table.row(vec![
             plain(&task.name),
-            cell(status_style(&task.status), &task.status),
+            status(task),
             plain(last.map_or_else(|| "never".to_owned(), |run| ended(run, now))),
             plain(last.map_or_else(String::new, |run| run_took(run, now))),
             plain(last.map_or("", |run| &run.trigger)),
@@ -39,6 +39,17 @@ pub(super) fn task_table(tasks: &[ClusterTaskBody], now: DateTime<FixedOffset>) 
         }
     }
     table
+}
+
+/// The status of a task. The API says `successful` also after a run that has only made a plan, or destroyed everything.
+pub(in crate::cli) fn status(task: &ClusterTaskBody) -> Cell {
+    let newest = task.events.iter().find(|run| run.outcome != "interrupted").filter(|_| task.status == "successful");
+    let is_rejected = task.plan.as_ref().and_then(|plan| plan.decision.as_ref()).is_some_and(|it| !it.approved);
+    match newest {
+        Some(run) if run.outcome == "planned" => cell(Style::Warn, if is_rejected { "rejected" } else { "planned" }),
+        Some(run) if run.trigger == "destroy" => cell(Style::Dim, "destroyed"),
+        _ => cell(status_style(&task.status), &task.status),
+    }
 }
 
 pub(in crate::cli) fn status_style(status: &str) -> Style {

@@ -68,6 +68,9 @@ fn decide(args: &DecideArgs, what: &str, doing: &str) -> Result<(), Failure> {
     if let Some(wanted) = args.plan.as_ref().filter(|wanted| *wanted != id) {
         return Err(failed(format!("the waiting plan is {}, not {}", clean(id), clean(wanted))));
     }
+    if what == "approve" && super::run::current(&client, name)?.is_some_and(|task| !task.enabled) {
+        return Err(failed(format!("task '{shown}' is disabled, enable it to run it: quorate task enable {shown}")));
+    }
     print_stdout(&text(&plan))?;
     if !args.approval.given(&format!("\n==> Do you want to {what} this plan of '{shown}'?"), doing, name)? {
         return Ok(());

@@ -1,4 +1,4 @@
-//! `quorate task enable|disable|delete|run`: changes or runs an existing task.
+//! `quorate task enable|disable|delete`: changes an existing task.
 
 use clap::Args;
 use serde::Deserialize;
@@ -11,16 +11,6 @@ use super::super::color::clean;
 use super::super::output::{Failure, print_stdout};
 use super::confirm::{Approval, indented};
 use super::names::{encode, one_name};
-
-/// Flags of commands that do not ask.
-#[derive(Debug, Args)]
-pub(in super::super) struct NameArgs {
-    #[command(flatten)]
-    address: Address,
-    /// Name of the task
-    #[arg(value_name = "TASK NAME")]
-    names: Vec<String>,
-}
 
 /// Flags of `task disable`.
 #[derive(Debug, Args)]
@@ -153,14 +143,4 @@ pub(super) fn delete(args: &DeleteArgs) -> Result<(), Failure> {
     print_stdout(&format!(
         "==> Task '{shown}' has been marked for deletion and will be deleted when not running.\n{runs}{in_files}"
     ))
-}
-
-pub(super) fn run(args: &NameArgs) -> Result<(), Failure> {
-    let name = one_name(&args.names, "run")?;
-    let client = Client::new(&args.address)?;
-    let shown = clean(name);
-    client
-        .post(&format!("/v1/tasks/{}/run", encode(name)))
-        .map_err(|error| Failure::new(format!("unable to run '{shown}'\n{error}")))?;
-    print_stdout(&format!("==> Task '{shown}' runs as soon as it is free ('task show' shows the result).\n"))
 }

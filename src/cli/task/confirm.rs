@@ -3,7 +3,7 @@
 use std::io::BufRead as _;
 
 use super::super::color::{clean, clean_lines};
-use super::super::output::{Failure, print_stdout};
+use super::super::output::{Failure, print_stderr_unended, print_stdout};
 
 /// The flag that answers beforehand.
 #[derive(Debug, Clone, clap::Args)]
@@ -29,17 +29,46 @@ impl Approval {
 
     /// Asks for confirmation. `action` and `cancelled` name the action in the messages about no answer and about no.
     pub(in crate::cli) fn given_for(&self, question: &str, action: &str, cancelled: &str) -> Result<bool, Failure> {
+        self.ask(question, action, cancelled, print_stdout)
+    }
+
+    /// Shows a plan, then asks. With `json` both go to standard error, because standard output is for a program.
+    pub(in crate::cli) fn given_after(
+        &self,
+        plan: &str,
+        question: &str,
+        action: &str,
+        json: bool,
+    ) -> Result<bool, Failure> {
+        let print = |text: &str| {
+            if !json {
+                return print_stdout(text);
+            }
+            print_stderr_unended(text);
+            Ok(())
+        };
+        print(plan)?;
+        self.ask(question, action, action, print)
+    }
+
+    fn ask(
+        &self,
+        question: &str,
+        action: &str,
+        cancelled: &str,
+        print: impl Fn(&str) -> Result<(), Failure>,
+    ) -> Result<bool, Failure> {
         if self.auto_approve {
             return Ok(true);
         }
-        print_stdout(&format!("{question}\n    Only 'yes' approves, anything else cancels.\n\n    Enter a value: "))?;
+        print(&format!("{question}\n    Only 'yes' approves, anything else cancels.\n\n    Enter a value: "))?;
         let answer = answer(&mut std::io::stdin().lock());
-        print_stdout("\n")?;
+        print("\n")?;
         let answer = answer.map_err(|why| Failure::new(format!("nobody approved {action}\n{why}")))?;
         if answer == "yes" {
             return Ok(true);
         }
-        print_stdout(&format!("==> Cancelled {cancelled}\n"))?;
+        print(&format!("==> Cancelled {cancelled}\n"))?;
         Ok(false)
     }
 }

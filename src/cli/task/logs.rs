@@ -47,8 +47,14 @@ pub(super) fn logs(args: &LogsArgs) -> Result<(), Failure> {
     if args.json {
         return print_stdout(&pretty(&client.get(&format!("/v1/runs/{}", encode(&run.id)))?));
     }
-    let follow = if args.follow { "?follow=true" } else { "" };
-    let path = format!("/v1/runs/{}/log{follow}", encode(&run.id));
+    let is_whole = print(&client, &run.id, name, args.follow)?;
+    if is_whole && args.follow { went_well(&client, &run) } else { Ok(()) }
+}
+
+/// Prints the log of a run. Returns whether the reader has taken all of it.
+pub(super) fn print(client: &Client, run: &str, name: &str, follows: bool) -> Result<bool, Failure> {
+    let follow = if follows { "?follow=true" } else { "" };
+    let path = format!("/v1/runs/{}/log{follow}", encode(run));
     let (mut out, for_people) = (std::io::stdout().lock(), on_terminal());
     let mut characters = Vec::new();
     let outcome = client.stream(&path, |bytes| {
@@ -63,10 +69,9 @@ pub(super) fn logs(args: &LogsArgs) -> Result<(), Failure> {
         Ok(())
     });
     match outcome {
-        Ok(Err(error)) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
+        Ok(Err(error)) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(false),
         Ok(Err(error)) => Err(Failure::new(format!("cannot write to standard output: {error}"))),
-        Ok(Ok(())) if args.follow => went_well(&client, &run),
-        Ok(Ok(())) => Ok(()),
+        Ok(Ok(())) => Ok(true),
         Err(error) => Err(read_failure(&error, name)),
     }
 }
@@ -98,7 +103,7 @@ fn went_well(client: &Client, run: &RunBody) -> Result<(), Failure> {
     Err(Failure::new(format!("the log of run {} has ended\n{why}", clean(&run.id))))
 }
 
-fn verdict(id: &str, outcome: &str) -> Result<(), Failure> {
+pub(super) fn verdict(id: &str, outcome: &str) -> Result<(), Failure> {
     match outcome {
         "success" | "planned" => Ok(()),
         _ => Err(Failure::new(format!("run {} was not successful: {}", clean(id), clean(outcome)))),

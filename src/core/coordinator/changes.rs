@@ -7,8 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::context::Context;
+use super::manual::ManualRuns;
 use super::state::State;
-use super::{Answer, CallId, ChangeError, Output, Plan, Request, RunMode, UpgradeReport, revisions};
+use super::{Answer, CallId, ChangeError, Output, Plan, Request, RunMode, TrialResult, UpgradeReport, revisions};
 use crate::access::Caller;
 use crate::cluster::Feature;
 use crate::cluster::settings::LeadershipMode;
@@ -47,6 +48,7 @@ enum Progress {
 #[derive(Debug, Default)]
 pub(super) struct Changes {
     trials: BTreeMap<RunId, Trial>,
+    manual: ManualRuns,
     /// What the inspections that have just ended have found.
     plans: BTreeMap<RunId, Plan>,
     /// The tickets of the stored requests whose run is not over, by task.
@@ -65,7 +67,8 @@ impl Changes {
 
     /// The next leader starts the stored requests, but it does not know who waits.
     pub(super) fn end(&mut self, state: &mut State) {
-        let Self { trials, waiting, .. } = std::mem::take(self);
+        let Self { trials, manual, waiting, .. } = std::mem::take(self);
+        manual.end(state);
         for Trial { caller, purpose, .. } in trials.into_values() {
             // After a run with effects the client must not repeat the request by itself.
             let error = if purpose == Purpose::Apply { ChangeError::Lost } else { ChangeError::NotLeading };
@@ -88,6 +91,9 @@ impl Changes {
                 .and_then(|spec| cx.state.check_runnable(&spec))
                 .and_then(|()| self.request_run(&task, &by, cx.state))
                 .map(done),
+            Request::Manual { by, task, run } => {
+                self.manual.begin(id, task, run, by, &mut cx).map(|()| Progress::WaitsForRun)
+            }
             Request::Cancel { by, task, force } => {
                 cx.cancel(&task, by, force).map(Answer::Cancelled).map(Progress::Changed)
             }
@@ -244,14 +250,8 @@ impl Changes {
         next: Next,
         cx: &mut Context<'_>,
     ) -> Result<Progress, ChangeError> {
+        cx.check_triable(&spec)?;
         let (task, state) = (spec.name.clone(), &mut *cx.state);
-        // A task that was deleted after the death of a leader may still have a run.
-        if cx.recovery.alive(&task, state).is_some() {
-            return Err(TaskError::Active(task).into());
-        }
-        if !state.settings.has_consul && !spec.queries().is_empty() {
-            return Err(ChangeError::Invalid("the task uses Consul, but this agent has no `consul` block".to_owned()));
-        }
         let by = if let Next::Create(_, by) | Next::Enable(by) = &next { Some(by.kept()) } else { None };
         let run = state.tasks.begin_trial(spec, purpose, by, state.time.now, state.time.wall)?;
         self.trials.insert(run, Trial { caller, task, purpose, next, is_outdated: false });
@@ -260,13 +260,18 @@ impl Changes {
     }
 
     fn outdate(&mut self, task: &str) {
+        self.manual.outdate(task);
         for trial in self.trials.values_mut().filter(|trial| trial.task == task) {
             trial.is_outdated = true;
         }
     }
 
-    pub(super) fn note_plan(&mut self, run: RunId, plan: Option<Plan>) {
-        self.plans.extend(plan.map(|plan| (run, plan)));
+    pub(super) fn note_result(&mut self, run: RunId, found: Option<TrialResult>) {
+        match found {
+            Some(TrialResult::Plan(plan)) => drop(self.plans.insert(run, plan)),
+            Some(TrialResult::Manual(result)) => self.manual.note_result(run, result),
+            None => {}
+        }
     }
 
     pub(super) fn take_plan(&mut self, run: RunId) -> Plan {
@@ -275,6 +280,9 @@ impl Changes {
 
     /// A trial run is over.
     pub(super) fn handle_tried(&mut self, run: RunId, outcome: Outcome, mut cx: Context<'_>) {
+        if self.manual.has(run) {
+            return self.manual.handle_tried(run, outcome, &mut cx);
+        }
         let plan = self.take_plan(run);
         let Some(Trial { caller, task, purpose, next, is_outdated }) = self.trials.remove(&run) else { return };
         let only_looked = purpose != Purpose::Apply;

@@ -52,6 +52,18 @@ impl Context<'_> {
         conflict.map_or(Ok(write), |conflict| Err(ChangeError::Invalid(conflict)))
     }
 
+    /// Checks that a trial run of this task could start.
+    pub(super) fn check_triable(&self, spec: &TaskSpec) -> Result<(), ChangeError> {
+        // A task that was deleted after the death of a leader may still have a run.
+        if self.recovery.alive(&spec.name, self.state).is_some() {
+            return Err(TaskError::Active(spec.name.clone()).into());
+        }
+        if !self.state.settings.has_consul && !spec.queries().is_empty() {
+            return Err(ChangeError::Invalid("the task uses Consul, but this agent has no `consul` block".to_owned()));
+        }
+        Ok(())
+    }
+
     /// Creates a task, which may be provisional.
     pub(super) fn create(&mut self, spec: TaskSpec, by: &Caller) -> Result<(), ChangeError> {
         let (now, wall) = (self.state.time.now, self.state.time.wall);

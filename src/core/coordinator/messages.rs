@@ -18,6 +18,7 @@ use crate::records::plans::PlanView;
 use crate::revision::RevisionId;
 use crate::roster::{Difference, RosterError};
 use crate::rules::Rules;
+use crate::task::manual::{ManualResult, ManualRun};
 use crate::task::spec::Executor;
 use crate::task::{self, Outcome, Query, RunId, Start, TaskError, TaskSpec};
 
@@ -92,6 +93,8 @@ pub enum Request {
     SetEnabled { by: Caller, task: String, enabled: bool, run: RunMode },
     /// Run a task. The answer does not wait for the run.
     Run { by: Caller, task: String },
+    /// Use Terraform on a task. The answer comes at the end of the run.
+    Manual { by: Caller, task: String, run: ManualRun },
     /// Cancel the run of a task. The answer does not wait for its end.
     Cancel { by: Caller, task: String, force: bool },
     /// Approve or reject the waiting plan, if it has this id.
@@ -129,6 +132,8 @@ pub enum Answer {
     Done,
     /// To [`RunMode::Inspect`].
     Plan(Plan),
+    /// To [`Request::Manual`]: the run and its result.
+    Manual(Uuid, ManualResult),
     /// To [`Request::Cancel`].
     Cancelled(CancelledReport),
     /// To [`Request::Decide`].
@@ -141,6 +146,15 @@ pub enum Answer {
     Reloaded(Difference),
     /// To [`Request::StepDown`]: the expected successor.
     SteppedDown(MemberId),
+}
+
+/// What a run has for the caller that waits for it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum TrialResult {
+    /// The plan of an inspection.
+    Plan(Plan),
+    /// The result of a manual run.
+    Manual(ManualResult),
 }
 
 /// The plan of a trial run.
@@ -238,8 +252,7 @@ impl From<TaskError> for ChangeError {
         match error {
             TaskError::Unknown(task) => Self::Unknown(task),
             TaskError::NotLeading => Self::NotLeading,
-            TaskError::Active(_) | TaskError::Idle(..) => Self::Conflict(error.to_string()),
-            TaskError::Disabled(_) => Self::Failed(error.to_string()),
+            TaskError::Active(_) | TaskError::Idle(..) | TaskError::Disabled(_) => Self::Conflict(error.to_string()),
         }
     }
 }

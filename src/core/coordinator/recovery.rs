@@ -49,6 +49,7 @@ pub struct Stored {
     pub(super) stepped_down: Option<SteppedDown>,
     cancellations: BTreeMap<String, Cancellation>,
     plans: BTreeMap<String, PlanView>,
+    terraform_runs: BTreeMap<String, records::TerraformRuns>,
     drained: BTreeSet<MemberId>,
     /// Tasks with a record that cannot be decoded, and its key.
     undecodable: BTreeMap<String, String>,
@@ -60,6 +61,7 @@ impl Stored {
         let mut undecodable = BTreeMap::new();
         let records = decode_all(&TASK, values, &mut undecodable);
         let cancellations = decode_all(&CANCELLATION, values, &mut undecodable);
+        let terraform_runs = decode_all(&records::TERRAFORM_RUNS, values, &mut undecodable);
         decode_all(&RUN, values, &mut undecodable);
         decode_all(&records::RUN_PLACE, values, &mut undecodable);
         decode_all(&records::RUN_START, values, &mut undecodable);
@@ -88,6 +90,7 @@ impl Stored {
             stepped_down: STEPPED_DOWN.get(values, ""),
             cancellations,
             plans: plans::all(values),
+            terraform_runs,
             drained: DRAINED.each(values).filter_map(|(member, _)| MemberId::new(member).ok()).collect(),
             undecodable,
         }
@@ -155,6 +158,7 @@ impl Recovery {
         (state.is_recovered, state.is_outdated, state.undecodable) = (true, true, stored.undecodable);
         state.plans = plans.into_iter().map(|(task, plan)| (task, plan.into())).collect();
         state.revisions = Revisions::new(stored.revisions, &histories, &journal);
+        state.terraform_runs = stored.terraform_runs;
         state.stored_events = histories.iter().map(|(task, history)| (task.clone(), history.count)).collect();
         if !state.view.version.allows(Feature::HistoryBlocks) {
             // A newer leader may have left blocks, so the first write of each history is a whole one.
@@ -322,10 +326,11 @@ fn close(task: &str, run: &NewestRun, state: &mut State) {
     let Some(event) = event_of(run, state.time.wall) else { return };
     let (id, line) = (RunId(event.id), format!("interrupted: {LEADER_LOST}"));
     // A run that changes nothing causes no event. Of these runs only drift checks have a log, which gets its end too.
-    let has_log = if run.only_looks() {
-        Trigger::parse(&event.trigger) == Some(Trigger::DriftCheck) && !run.entered.finished
-    } else {
-        state.tasks.note_cut_off(task, event)
+    let has_log = match Trigger::parse(&event.trigger) {
+        Some(Trigger::Terraform) => state.record_terraform_run(task, event),
+        Some(Trigger::Destroy) => state.tasks.note_cut_off(task, event),
+        trigger if run.only_looks() => trigger == Some(Trigger::DriftCheck) && !run.entered.finished,
+        _ => state.tasks.note_cut_off(task, event),
     };
     if has_log {
         state.recorder.hold(Held::Output(Output::CloseLog { epoch, task: task.to_owned(), run: id, line }));

@@ -272,7 +272,8 @@ impl Runs {
         }
         let has_event = match attempt.purpose {
             Purpose::Apply if is_trial => is_first_run && has_succeeded,
-            Purpose::Apply => exists,
+            Purpose::Apply | Purpose::Terraform => exists,
+            Purpose::Destroy => exists && outcome != Outcome::Unchanged,
             // Hundreds of drift checks without a difference would displace the useful logs.
             Purpose::Drift => exists && outcome != Outcome::Success,
             Purpose::Inspect | Purpose::Prepare => false,

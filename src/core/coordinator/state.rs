@@ -8,8 +8,9 @@ use super::revisions::Revisions;
 use super::{Answer, CallId, ChangeError, ExecutorView, Mode, Output, Settings, Snapshot, Time};
 use crate::cluster::{Feature, View};
 use crate::records::plans::PlanView;
-use crate::records::{self, Owner, TASK, history};
+use crate::records::{self, Owner, TASK, TERRAFORM_RUNS, TerraformRuns, history};
 use crate::roster::{LastChanges, Roster, Write};
+use crate::task::report::RunEvent;
 use crate::task::spec::Work;
 use crate::task::{Assigner, Query, TaskSpec, Tasks};
 
@@ -32,6 +33,7 @@ pub(super) struct State {
     pub(super) undecodable: BTreeMap<String, String>,
     /// The number of events of each task when its history was last written.
     pub(super) stored_events: BTreeMap<String, u64>,
+    pub(super) terraform_runs: BTreeMap<String, TerraformRuns>,
     pub(super) recorder: Recorder,
     /// The tasks have changed since the last snapshot.
     pub(super) is_outdated: bool,
@@ -71,6 +73,7 @@ impl State {
             revisions: Revisions::default(),
             undecodable: BTreeMap::new(),
             stored_events: BTreeMap::new(),
+            terraform_runs: BTreeMap::new(),
             is_outdated: false,
             definitions: Definitions::default(),
             outputs: VecDeque::new(),
@@ -183,10 +186,22 @@ impl State {
         self.recorder.write(history::entries(task, kept, stored, &self.view.version));
     }
 
+    /// Writes the end of one of Terraform's own commands. Returns whether it is new.
+    pub(super) fn record_terraform_run(&mut self, task: &str, event: RunEvent) -> bool {
+        if !self.is_recovered || !self.roster.is_known(task) {
+            return false;
+        }
+        let runs = self.terraform_runs.entry(task.to_owned()).or_default();
+        let is_new = runs.add(event);
+        self.recorder.write(is_new.then(|| TERRAFORM_RUNS.put(task, runs)));
+        is_new
+    }
+
     /// Deletes what is stored about a task that does not exist, except its journal entry.
     pub(super) fn forget_task(&mut self, task: &str) {
         self.plans.remove(task);
         self.stored_events.remove(task);
+        self.terraform_runs.remove(task);
         let is_undecodable = self.undecodable.remove(task).is_some();
         self.revisions.forget(task, is_undecodable, &mut self.recorder);
         self.recorder.write(records::forget(Owner::Task, task));

@@ -12,13 +12,14 @@ use uuid::Uuid;
 
 use super::consul_data::{Data, Instance, Query};
 use super::fingerprint::Fingerprint;
+use super::manual::ManualRun;
+use super::report::RunEvent;
 use super::run_data::{Subject, parts};
 use super::spec::{Services, TaskSpec};
 use crate::rules::{Rule, Rules};
 
 /// An action for the coordinator, in order.
 #[derive(Debug, Clone, PartialEq)]
-#[expect(clippy::large_enum_variant, reason = "an output is taken from the queue right after it is made")]
 pub enum Output {
     /// Start this now, under the lease of this epoch; report its end once to `handle_run_finished`.
     Start(Start),
@@ -43,6 +44,8 @@ pub enum Output {
         /// Its result.
         outcome: Outcome,
     },
+    /// One of Terraform's own commands has ended on this task. The event is not part of the task's history.
+    TerraformEnded(String, RunEvent),
     /// A line for the log.
     Log(Log),
 }
@@ -60,6 +63,8 @@ pub struct Start {
     pub trigger: Trigger,
     /// What it does.
     pub purpose: Purpose,
+    /// What it does in place of the task's own work.
+    pub manual: Option<ManualRun>,
     /// The time of the schedule that it serves. A repeat of an interrupted run has the same.
     pub tick: Option<DateTime<Utc>>,
     /// 0, then the number of the retry.
@@ -90,6 +95,10 @@ pub enum Purpose {
     Drift,
     /// Initialise and validate.
     Prepare,
+    /// Run one of Terraform's own commands.
+    Terraform,
+    /// Destroy the resources.
+    Destroy,
 }
 
 impl Purpose {
@@ -105,6 +114,8 @@ impl Purpose {
             Self::Inspect => "inspecting",
             Self::Drift => "looking for drift of",
             Self::Prepare => "preparing",
+            Self::Terraform => "running a command of Terraform on",
+            Self::Destroy => "destroying the resources of",
         }
     }
 }
@@ -130,6 +141,11 @@ impl Start {
         fields.extend(self.scheduled_time().map(|time| ("scheduled_time".to_owned(), time.into())));
         fields.extend(self.inputs.document(&self.spec));
         Value::Object(fields)
+    }
+
+    /// Whether it may write the task's state.
+    pub fn writes_state(&self) -> bool {
+        self.purpose == Purpose::Apply || self.manual.as_ref().is_some_and(ManualRun::writes_state)
     }
 
     /// [`Start::tick`] as a command gets it.
@@ -275,6 +291,10 @@ pub enum Trigger {
     DriftCheck,
     /// Drift was found, and the task corrects it.
     Drift,
+    /// Somebody runs one of Terraform's own commands.
+    Terraform,
+    /// Somebody destroys the resources.
+    Destroy,
 }
 
 impl Trigger {
@@ -291,6 +311,8 @@ impl Trigger {
             Self::Request => "request",
             Self::DriftCheck => "drift-check",
             Self::Drift => "drift",
+            Self::Terraform => "terraform",
+            Self::Destroy => "destroy",
         }
     }
 
@@ -307,6 +329,8 @@ impl Trigger {
             Self::Request,
             Self::DriftCheck,
             Self::Drift,
+            Self::Terraform,
+            Self::Destroy,
         ];
         all.into_iter().find(|trigger| trigger.as_str() == word)
     }
@@ -371,6 +395,7 @@ mod tests {
             epoch: Epoch(7),
             trigger: Trigger::TakeOver,
             purpose: Purpose::Apply,
+            manual: None,
             tick: None,
             attempt: 0,
             spec: Arc::new(TaskSpec { inputs: vec![ModuleInput::Members], ..command("render") }),

@@ -25,6 +25,7 @@ use super::drift::DriftState;
 use super::fingerprint::Fingerprint;
 use super::history::{Basis, History, failure_text};
 use super::input_changes::InputChanges;
+use super::manual::ManualRun;
 use super::output::{Purpose, RunId, Trigger, TriggerTimes};
 use super::report::{CutShort, RunEvent};
 use super::spec::{Buffer, TaskSpec};
@@ -89,6 +90,7 @@ pub(super) struct Trial {
     pub(super) id: RunId,
     pub(super) purpose: Purpose,
     pub(super) trigger: Trigger,
+    pub(super) manual: Option<ManualRun>,
     /// The definition to try.
     pub(super) spec: Arc<TaskSpec>,
     pub(super) by: Option<String>,
@@ -307,6 +309,11 @@ impl Slot {
     /// The current run, unless it is a trial run.
     pub(super) fn own_run(&self) -> Option<&Run> {
         self.run.as_ref().filter(|run| !run.is_trial)
+    }
+
+    /// The current run, unless only its caller sees it.
+    pub(super) fn shown_run(&self) -> Option<&Run> {
+        self.run.as_ref().filter(|run| !run.is_trial || matches!(run.purpose, Purpose::Terraform | Purpose::Destroy))
     }
 
     pub(super) fn is_started(&self) -> bool {

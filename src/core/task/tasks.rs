@@ -92,7 +92,7 @@ pub enum TaskError {
     #[error("task '{0}' is active and cannot be updated at this time")]
     Active(String),
     /// The task is disabled; enable it first.
-    #[error("task '{0}' is disabled, enable it to run it")]
+    #[error("task '{0}' is disabled, enable it to run it: quorate task enable {0}")]
     Disabled(String),
     /// The task has no run.
     #[error("task '{0}' is not running: there is nothing to cancel{1}")]

@@ -186,7 +186,9 @@ impl World {
         while let Some(output) = self.tasks.poll_output() {
             match output {
                 Output::Start(start) => self.starts.push(start),
-                Output::Changed | Output::Recorded(_) | Output::Tried { .. } => self.changes += 1,
+                Output::Changed | Output::Recorded(_) | Output::Tried { .. } | Output::TerraformEnded(..) => {
+                    self.changes += 1;
+                }
                 Output::Served { ticket, error, .. } => self.served.push((ticket, error)),
                 Output::Log(log) => self.logs.push(log),
             }

@@ -80,6 +80,7 @@ impl StartRecord {
             epoch: Epoch(self.epoch),
             trigger,
             purpose: Purpose::of(trigger),
+            manual: None,
             tick: self.tick.and_then(|tick| chrono::DateTime::from_timestamp(tick, 0)),
             attempt: self.attempt,
             spec: Arc::new(spec),

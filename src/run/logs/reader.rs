@@ -12,7 +12,7 @@ use super::text::{Piece, Text};
 use super::{INDEX_PREFIX, Live, Logs, index_key, slot_key};
 use crate::peer::at_rest::Unreadable;
 use crate::peer::replica::Replica;
-use crate::records::history;
+use crate::records::{TERRAFORM_RUNS, history};
 use crate::task::RunId;
 use crate::task::report::RunEvent;
 
@@ -66,11 +66,19 @@ impl LogReader {
 
     /// The events of the runs that have ended, of one task or of all, newest first.
     pub async fn ended(&self, task: Option<&str>) -> Result<BTreeMap<String, VecDeque<RunEvent>>, Unreadable> {
+        let registers = [&history::REGISTERS[..], &[TERRAFORM_RUNS.register]].concat();
         let values = match task {
-            None => self.replica.values(&history::REGISTERS).await?,
-            Some(task) => self.replica.values_of(&history::REGISTERS, task).await?,
+            None => self.replica.values(&registers).await?,
+            Some(task) => self.replica.values_of(&registers, task).await?,
         };
-        Ok(history::all(&values).into_iter().map(|(task, kept)| (task, kept.events)).collect())
+        let mut all: BTreeMap<_, _> =
+            history::all(&values).into_iter().map(|(task, kept)| (task, kept.events)).collect();
+        for (task, runs) in TERRAFORM_RUNS.all(&values) {
+            let events = all.entry(task).or_default();
+            events.extend(runs.events());
+            events.make_contiguous().sort_by_key(|event| std::cmp::Reverse(event.start_time));
+        }
+        Ok(all)
     }
 
     /// The states of the logs of these runs.

@@ -10,6 +10,7 @@ use tracing::{debug, warn};
 use super::FinishedRun;
 use super::Runner;
 use super::exec::{OutputKind, ProcessResult, end_span, join_trace};
+use super::manual::Manual;
 use super::module_run::PreparedWorkspace;
 use super::progress::Listener;
 use super::review::{Review, ReviewDecision};
@@ -100,7 +101,7 @@ impl Runner {
         if ready.kept {
             self.report_unsaved_of_the_past(&start.spec, false).await;
         }
-        let outcome = match Box::pin(self.find_state(start, &ready, purpose)).await {
+        let outcome = match Box::pin(self.find_state(start, &ready)).await {
             Ok(migration) => self.with_state(start, &ready, migration, purpose).await,
             Err(stopped) => Err(stopped),
         };
@@ -119,6 +120,9 @@ impl Runner {
         migration: Migration,
         purpose: Purpose,
     ) -> Result<FinishedRun, Stopped> {
+        if let Some(run) = &start.manual {
+            return Box::pin(Manual { runner: self, start, ready, migration }.run(run)).await;
+        }
         let is_reviewed = purpose == Purpose::Apply && start.spec.run.review.is_on();
         let outcome = if is_reviewed {
             Box::pin(self.reviewed_steps(start, ready, migration)).await
@@ -165,7 +169,7 @@ impl Runner {
     }
 
     /// `reviewed`: the run stops at its plan for the review.
-    async fn steps(
+    pub(super) async fn steps(
         &self,
         start: &Start,
         ready: &PreparedWorkspace,
@@ -193,7 +197,7 @@ impl Runner {
                 let is_dynamic = self.secrets(start).await?.is_dynamic();
                 steps.looking_for_drift(now.is_some() && now == start.unless && !is_dynamic)
             }
-            Purpose::Prepare => steps.preparing(),
+            Purpose::Prepare | Purpose::Terraform | Purpose::Destroy => steps.preparing(),
         };
         if !state.has_workspaces() || migration.is_copy {
             steps = steps.without_workspaces();
@@ -260,7 +264,7 @@ impl Runner {
         for warning in steps.take_warnings() {
             warn!(task = start.task, warning, "terraform warns");
         }
-        Ok(FinishedRun { plan: steps.plan().cloned(), waits, drift: steps.drift().map(str::to_owned) })
+        Ok(FinishedRun { plan: steps.plan().cloned(), waits, drift: steps.drift().map(str::to_owned), manual: None })
     }
 
     /// The data of the run in the form for modules.

@@ -187,7 +187,7 @@ impl Runner {
     }
 
     /// Runs the policy. It gets the plan as JSON on standard input, and the name of the task in `QUORATE_TASK`.
-    async fn ask_policy(
+    pub(super) async fn ask_policy(
         &self,
         start: &Start,
         env: &[(String, String)],

@@ -31,7 +31,6 @@ use super::module_run::PreparedWorkspace;
 use super::stopped::Stopped;
 use crate::guardian::Exit;
 use crate::state::{Caller, Content, ContentKind, Request, StateAnswer, StateCall, StateService as _, Summary, Token};
-use crate::task::Purpose;
 use crate::task::Start;
 use crate::terraform::binary::Kind;
 use crate::terraform::directory::DirectoryError;
@@ -64,12 +63,7 @@ pub(super) struct Migration {
 
 impl Runner {
     /// Finds the state. Stores it in the cluster, or puts it where `state push` finds it.
-    pub(super) async fn find_state(
-        &self,
-        start: &Start,
-        ready: &PreparedWorkspace,
-        purpose: Purpose,
-    ) -> Result<Migration, Stopped> {
+    pub(super) async fn find_state(&self, start: &Start, ready: &PreparedWorkspace) -> Result<Migration, Stopped> {
         let stored = self.stored_state(start).await?;
         self.unlock_after_kill(start, &stored).await?;
         let dir = start.spec.working_dir.clone();
@@ -95,7 +89,7 @@ impl Runner {
             found = self.find_at_former_path(start, ready, former).await?;
         }
         let origin = found.as_ref().map(|(_, origin)| *origin);
-        let is_copy = found.is_some() && purpose != Purpose::Apply;
+        let is_copy = found.is_some() && !start.writes_state();
         if let Some(origin) = origin {
             let state = match origin {
                 Origin::Cluster => "the state in the cluster",

@@ -21,6 +21,7 @@ fn start(trigger: Trigger, attempt: u32, asked: Option<TriggerTimes>) -> Start {
         epoch: Epoch(3),
         trigger,
         purpose: crate::task::Purpose::of(trigger),
+        manual: None,
         tick: None,
         attempt,
         spec: Arc::new(TaskSpec::new("edge", Work::Command { argv: vec!["true".to_owned()] })),

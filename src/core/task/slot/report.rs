@@ -21,7 +21,7 @@ impl Slot {
         at: Option<Moment>,
     ) -> Arc<TaskReport> {
         let activity = self.activity(queued, at);
-        let run = self.own_run().map(|run| (run.id, run.cancelled.clone()));
+        let run = self.shown_run().map(|run| (run.id, run.cancelled.clone()));
         let told = ReportInputs {
             revision: self.history.revision(),
             flags: (self.definition.enabled, self.definition.removed),
@@ -59,7 +59,7 @@ impl Slot {
             next_run: self.schedule.next,
             progress,
             deleted: self.definition.removed,
-            run: self.own_run().map(|run| ActiveRun {
+            run: self.shown_run().map(|run| ActiveRun {
                 id: run.id.0,
                 start_time: run.began,
                 trigger: run.trigger.as_str().to_owned(),
@@ -77,7 +77,7 @@ impl Slot {
 
     pub(in crate::task) fn activity(&self, queued: impl FnOnce(&Self) -> String, at: Option<Moment>) -> Activity {
         let parked = self.obstacles.parked.filter(|_| !self.is_requested());
-        let is_tried = self.trial.is_some() || self.run.as_ref().is_some_and(|run| run.is_trial);
+        let is_tried = self.trial.is_some() || self.run.is_some() && self.shown_run().is_none();
         match (&self.run, &self.obstacles.hold, &self.pending) {
             (.., None) if is_tried => Activity::Idle,
             _ if is_tried => Activity::Held { why: "it is being inspected".to_owned(), until: None },

@@ -226,7 +226,8 @@ impl Tasks {
     fn start(&mut self, index: usize, place: Option<MemberId>, at: Moment) {
         let Some(epoch) = self.lease else { return };
         let slot = &mut self.slots[index];
-        let trial = slot.trial.take();
+        let mut trial = slot.trial.take();
+        let manual = trial.as_mut().and_then(|trial| trial.manual.take());
         // Each attempt has the newest inputs, so it serves all triggers so far, unless it only looks for a caller.
         let serves = trial.as_ref().is_none_or(|trial| trial.purpose == Purpose::Apply);
         let pending = slot.pending.take_if(|_| serves);
@@ -279,6 +280,7 @@ impl Tasks {
             epoch,
             trigger,
             purpose,
+            manual,
             tick: None,
             attempt,
             spec,

@@ -10,6 +10,8 @@ use super::flow::run_id;
 use super::{TaskError, Tasks};
 use crate::cluster::Now;
 use crate::rules::Rule;
+use crate::task::history::Basis;
+use crate::task::manual::ManualRun;
 use crate::task::output::{Outcome, Output, Purpose, RunId, Trigger};
 use crate::task::report::CutShort;
 use crate::task::slot::{Moment, Slot, Trial};
@@ -31,7 +33,29 @@ impl Tasks {
         now: Now,
         wall: DateTime<Local>,
     ) -> Result<RunId, TaskError> {
-        let at = Moment { mono: now.mono, wall };
+        self.begin(spec, purpose, None, by, Moment { mono: now.mono, wall })
+    }
+
+    /// Asks for a manual run, which is a trial run too.
+    pub fn begin_manual(
+        &mut self,
+        spec: TaskSpec,
+        run: ManualRun,
+        by: String,
+        now: Now,
+        wall: DateTime<Local>,
+    ) -> Result<RunId, TaskError> {
+        self.begin(spec, run.purpose(), Some(run), Some(by), Moment { mono: now.mono, wall })
+    }
+
+    fn begin(
+        &mut self,
+        spec: TaskSpec,
+        purpose: Purpose,
+        manual: Option<ManualRun>,
+        by: Option<String>,
+        at: Moment,
+    ) -> Result<RunId, TaskError> {
         self.lease.filter(|_| !self.stopping).ok_or(TaskError::NotLeading)?;
         let is_busy = |slot: &Slot| match slot.name() {
             name if name == spec.name => {
@@ -50,7 +74,8 @@ impl Tasks {
         });
         let id = run_id(&mut self.rng);
         let trigger = if self.only_trials { Trigger::TakeOver } else { Trigger::Request };
-        self.slots[index].trial = Some(Trial { id, purpose, trigger, spec: spec.into(), by, since: at.mono });
+        let trigger = manual.as_ref().map_or(trigger, ManualRun::trigger);
+        self.slots[index].trial = Some(Trial { id, purpose, trigger, manual, spec: spec.into(), by, since: at.mono });
         self.settle(true, at);
         Ok(id)
     }
@@ -131,16 +156,41 @@ impl Tasks {
         }
     }
 
-    /// The process of a trial run has ended. Only the successful first run of a provisional task is an event.
+    /// The process of a trial run has ended. Only a destruction and the successful first run of a provisional task are
+    /// events of their task.
     pub(super) fn tried(&mut self, index: usize, run: RunId, outcome: Outcome, at: Moment) {
         let slot = &mut self.slots[index];
-        let applied = slot.run.as_ref().is_some_and(|run| run.purpose == Purpose::Apply);
+        let purpose = slot.run.as_ref().map(|run| run.purpose);
+        let applied = purpose == Some(Purpose::Apply);
+        let (error, cut_short) = ending(&outcome);
         match &outcome {
+            _ if purpose == Some(Purpose::Terraform) => {
+                let event = slot.run.take().map(|run| run.event(error, cut_short, at.wall));
+                self.outputs.extend(event.map(|event| Output::TerraformEnded(slot.name().to_owned(), event)));
+            }
+            Outcome::Unchanged => slot.run = None,
+            _ if let (Some(Purpose::Destroy), Some(run)) = (purpose, &mut slot.run) => {
+                // The resources match no inputs any more, so no later run is skipped.
+                (run.attempt.basis, slot.inputs.stale) = (Basis::default(), true);
+                run.causes.extend(error.clone());
+                slot.conclude(error.is_none(), cut_short, at);
+            }
             Outcome::Success | Outcome::Planned(_) if applied && slot.definition.provisional => {
                 slot.conclude(true, matches!(outcome, Outcome::Planned(_)).then_some(CutShort::Planned), at);
             }
             _ => slot.run = None,
         }
         self.outputs.push_back(Output::Tried { run, outcome });
+    }
+}
+
+/// The error of a run with this outcome, and why it ended early.
+fn ending(outcome: &Outcome) -> (Option<String>, Option<CutShort>) {
+    match outcome.clone() {
+        Outcome::Success | Outcome::Unchanged | Outcome::Planned(_) | Outcome::Drifted(_) => (None, None),
+        Outcome::Failure(why) => (Some(why), None),
+        Outcome::Interrupted(why) => (Some(why), Some(CutShort::Interrupted)),
+        Outcome::Cancelled(by) => (Some(by), Some(CutShort::Cancelled)),
+        Outcome::TimedOut(why) => (Some(why), Some(CutShort::TimedOut)),
     }
 }

@@ -1,0 +1,146 @@
+//! `quorate task terraform`, `inspect` and `destroy`: Terraform on a task, at a person's command.
+
+use std::time::Duration;
+
+use clap::Args;
+use serde_json::json;
+
+use super::super::address::Address;
+use super::super::client::Client;
+use super::super::client_error::ClientError;
+use super::super::color::clean;
+use super::super::exit::Exit;
+use super::super::output::{Failure, pretty, print_stderr, print_stdout};
+use super::confirm::{Approval, indented};
+use super::names::{encode, one_name};
+use super::run::current;
+use crate::api::bodies::{DestroyResult, InspectResult, TerraformResult};
+
+/// Number and pauses of the looks at a task whose run may be about to end.
+const BUSY_RETRIES: (u32, Duration) = (50, Duration::from_millis(200));
+
+/// Flags of `task terraform`.
+#[derive(Debug, Args)]
+pub(in super::super) struct TerraformArgs {
+    #[command(flatten)]
+    address: Address,
+    /// Print JSON with the output and the exit code
+    #[arg(long)]
+    json: bool,
+    /// Name of the task
+    #[arg(value_name = "TASK NAME")]
+    names: Vec<String>,
+    /// The command of Terraform with its arguments. Addresses begin with module.<task name>.
+    #[arg(value_name = "ARGS", last = true)]
+    words: Vec<String>,
+}
+
+/// Flags of `task inspect`.
+#[derive(Debug, Args)]
+pub(in super::super) struct InspectArgs {
+    #[command(flatten)]
+    address: Address,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    /// Name of the task
+    #[arg(value_name = "TASK NAME")]
+    names: Vec<String>,
+}
+
+/// Flags of `task destroy`.
+#[derive(Debug, Args)]
+pub(in super::super) struct DestroyArgs {
+    #[command(flatten)]
+    address: Address,
+    #[command(flatten)]
+    approval: Approval,
+    /// Delete the task afterwards
+    #[arg(long)]
+    delete: bool,
+    /// Print JSON; the plan and the question go to standard error
+    #[arg(long)]
+    json: bool,
+    /// Name of the task
+    #[arg(value_name = "TASK NAME")]
+    names: Vec<String>,
+}
+
+pub(super) fn terraform(args: &TerraformArgs) -> Result<(), Failure> {
+    if args.words.is_empty() {
+        let text =
+            "the command of Terraform is missing: it comes after `--`\nquorate task terraform NAME -- state list";
+        return Err(Failure::with(Exit::Missing, text));
+    }
+    let name = one_name(&args.names, "terraform")?;
+    let client = Client::without_timeout(&args.address)?;
+    wait_briefly(&client, name);
+    let value = client
+        .post_json(&format!("/v1/tasks/{}/terraform", encode(name)), &json!({"args": args.words}))
+        .map_err(|error| failed("run Terraform on", name, &error))?;
+    let result: TerraformResult = client.typed(&value)?;
+    print_stdout(&if args.json { pretty(&value) } else { result.stdout })?;
+    if !args.json && !result.stderr.is_empty() {
+        print_stderr(&result.stderr);
+    }
+    match u8::try_from(result.exit_code) {
+        Ok(0) => Ok(()),
+        code => Err(Failure::of_program(code.unwrap_or(u8::MAX))),
+    }
+}
+
+pub(super) fn inspect(args: &InspectArgs) -> Result<(), Failure> {
+    let name = one_name(&args.names, "inspect")?;
+    let client = Client::without_timeout(&args.address)?;
+    wait_briefly(&client, name);
+    let value =
+        client.post(&format!("/v1/tasks/{}/inspect", encode(name))).map_err(|it| failed("inspect", name, &it))?;
+    if args.json {
+        return print_stdout(&pretty(&value));
+    }
+    let InspectResult { changes_present, plan, .. } = client.typed(&value)?;
+    let would = if changes_present { "would make these changes. Nothing was applied" } else { "would change nothing" };
+    print_stdout(&format!("{}\n==> A run of '{}' {would}.\n", indented(&plan), clean(name)))
+}
+
+/// Shows the plan, asks, and destroys exactly the resources of that plan.
+pub(super) fn destroy(args: &DestroyArgs) -> Result<(), Failure> {
+    let name = one_name(&args.names, "destroy")?;
+    let client = Client::without_timeout(&args.address)?;
+    let (shown, path) = (clean(name), format!("/v1/tasks/{}/destroy", encode(name)));
+    wait_briefly(&client, name);
+    let planned = client.post(&format!("{path}?run=inspect")).and_then(|value| client.typed::<DestroyResult>(&value));
+    let planned = planned.map_err(|error| failed("plan the destruction of", name, &error))?;
+    let afterwards = if args.delete { "deleted" } else { "disabled" };
+    let count = planned.resources.len();
+    let resources = format!("{count} resource{}", if count == 1 { "" } else { "s" });
+    let question = format!(
+        "==> Do you want to destroy {resources} of '{shown}'?\n     - This cannot be undone.\n     - The task is \
+         {afterwards} afterwards.\n"
+    );
+    let plan = format!("{}\n", indented(&planned.text));
+    if !args.approval.given_after(&plan, &question, &format!("destroying task '{shown}'"), args.json)? {
+        return Ok(());
+    }
+    wait_briefly(&client, name);
+    let value = client.post(&format!("{path}?plan={}&delete={}", encode(&planned.plan), args.delete));
+    let value = value.map_err(|error| failed("destroy", name, &error))?;
+    if args.json {
+        return print_stdout(&pretty(&value));
+    }
+    print_stdout(&format!("==> Destroyed {resources} of '{shown}'. The task is {afterwards}.\n"))
+}
+
+/// Gives a current run a moment to end. If it goes on, the request that follows is refused with the reason.
+fn wait_briefly(client: &Client, name: &str) {
+    for _ in 0..BUSY_RETRIES.0 {
+        if current(client, name).ok().flatten().is_none_or(|task| task.activity.state != "running") {
+            return;
+        }
+        std::thread::sleep(BUSY_RETRIES.1);
+    }
+}
+
+fn failed(what: &str, name: &str, error: &ClientError) -> Failure {
+    Failure::new(format!("unable to {what} '{}'\n{error}", clean(name)))
+}
