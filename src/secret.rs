@@ -80,15 +80,20 @@ pub fn looks_like_secret(text: &str) -> bool {
     is_key || is_token || text.contains("-----BEGIN ")
 }
 
-/// An address for messages: without its user and password. It need not be a valid URL.
+/// An address for messages: without its user, password, query and fragment. It need not be a valid URL.
 pub fn without_credentials(address: &str) -> String {
-    let Some((before, host)) = address.rsplit_once('@').filter(|_| !address.starts_with("unix://")) else {
-        return address.to_owned();
+    const QUERY: [char; 2] = ['?', '#'];
+    let (scheme, rest) = match address.split_once("://") {
+        Some((scheme, rest)) if scheme.chars().all(char::is_alphanumeric) => (&address[..scheme.len() + 3], rest),
+        _ => ("", address),
     };
-    match before.split_once("://") {
-        Some((scheme, _)) if !scheme.contains(':') => format!("{scheme}://{host}"),
-        _ => host.to_owned(),
-    }
+    let host = match rest.rsplit_once('@').filter(|_| scheme != "unix://") {
+        // A password with `?`, or a query with `@`: each side may be the secret.
+        Some((before, _)) if before.contains(QUERY) => HIDDEN,
+        Some((_, host)) => host,
+        None => rest,
+    };
+    format!("{scheme}{}", host.split(QUERY).next().unwrap_or_default())
 }
 
 #[cfg(test)]
@@ -103,6 +108,10 @@ mod tests {
             ("me:a://b@consul", "consul"),
             ("unix:///run/consul@1.sock", "unix:///run/consul@1.sock"),
             ("consul:8500", "consul:8500"),
+            ("http://consul:8500/?token=hunter2", "http://consul:8500/"),
+            ("me:pw@consul#hunter2", "consul"),
+            ("consul?to=http://hunter2", "consul"),
+            ("http://consul/?token=hunter@2", "http://(sensitive value)"),
         ] {
             assert_eq!(without_credentials(address), shown);
         }

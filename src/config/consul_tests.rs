@@ -49,8 +49,8 @@ fn the_environment_fills_in_what_the_block_leaves_out() {
         ("CONSUL_NAMESPACE", "ns"),
     ];
     let consul = with("consul {}", &env).sources.consul.expect("a block");
-    assert_eq!((consul.address.as_str(), consul.token.as_str()), ("https://env:8501", "t1"));
-    assert_eq!(consul.auth, Some(("me".to_owned(), "pa:ss".to_owned())));
+    assert_eq!((consul.address.as_str(), consul.token.expose()), ("https://env:8501", "t1"));
+    assert_eq!(consul.auth, Some(("me".to_owned(), "pa:ss".into())));
     assert_eq!(consul.namespace, "ns");
     assert_eq!(consul.tls.expect("by the scheme").ca_cert.as_deref(), Some(Path::new("/srv/ca.pem")));
 
@@ -58,8 +58,8 @@ fn the_environment_fills_in_what_the_block_leaves_out() {
         tls { verify = false } transport { max_idle_conns = 3 dial_timeout = \"1s\" } watch_connections = 600
         service_registration { service_name = \"cts\" default_check { enabled = false } } }";
     let consul = with(text, &env).sources.consul.expect("a block");
-    assert_eq!((consul.address.as_str(), consul.token.as_str(), consul.kv_path.as_str()), ("own:1", "own", "q/"));
-    assert_eq!(consul.auth, Some(("u".to_owned(), String::new())));
+    assert_eq!((consul.address.as_str(), consul.token.expose(), consul.kv_path.as_str()), ("own:1", "own", "q/"));
+    assert_eq!(consul.auth, Some(("u".to_owned(), "".into())));
     assert!(!consul.tls.expect("a field is set").verify);
     assert_eq!((consul.transport.max_idle_conns, consul.transport.dial_timeout), (3, Duration::from_secs(1)));
     assert_eq!(consul.transport.max_idle_conns_per_host, 100);
@@ -80,7 +80,7 @@ fn vault_is_configured_when_its_address_is_known() {
     assert_eq!(with("vault {}", &[]).sources.vault, None);
     let env = [("VAULT_ADDR", "https://v:8200"), ("VAULT_TOKEN", "vt"), ("VAULT_SKIP_VERIFY", "true")];
     let vault = with("", &env).sources.vault.expect("by the environment");
-    assert_eq!((vault.address.as_str(), vault.token.as_str(), vault.tls.verify), ("https://v:8200", "vt", false));
+    assert_eq!((vault.address.as_str(), vault.token.expose(), vault.tls.verify), ("https://v:8200", "vt", false));
     assert_eq!(with("vault { enabled = false }", &env).sources.vault, None);
     assert!(errors("vault { enabled = true }").contains("has no `address`"));
     assert!(

@@ -171,10 +171,10 @@ impl Texts for Credentials {
             let place = place(key);
             visit(&place, text).map_err(|why| DynamicError::Template(place.clone(), why))
         };
-        one("token", &mut self.token)?;
+        one("token", self.token.expose_mut())?;
         if let Some((user, password)) = &mut self.auth {
             one("auth.username", user)?;
-            one("auth.password", password)?;
+            one("auth.password", password.expose_mut())?;
         }
         Ok(())
     }

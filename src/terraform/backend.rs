@@ -10,6 +10,7 @@ use serde_json::{Map, Value};
 
 use super::Backend;
 use super::version::Version;
+use crate::secret::{SecretString, without_credentials};
 
 /// Terraform's connection to Consul, with the agent's own settings.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -17,9 +18,9 @@ pub struct ConsulAccess {
     /// `host:port`, with or without a scheme.
     pub address: String,
     /// ACL token; empty: none.
-    pub token: String,
+    pub token: SecretString,
     /// User and password of basic authentication.
-    pub auth: Option<(String, String)>,
+    pub auth: Option<(String, SecretString)>,
     /// Where the state is, as configured: `consul-terraform-sync/`. [`state_path`] makes the backend's `path` of it.
     pub kv_path: String,
     /// `None`: plain HTTP.
@@ -46,7 +47,8 @@ pub struct ConsulTls {
 impl std::fmt::Debug for ConsulAccess {
     /// Without token and password.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ConsulAccess").field("address", &self.address).field("tls", &self.tls).finish_non_exhaustive()
+        let address = without_credentials(&self.address);
+        f.debug_struct("ConsulAccess").field("address", &address).field("tls", &self.tls).finish_non_exhaustive()
     }
 }
 
@@ -172,12 +174,12 @@ fn text(path: &Path) -> String {
 
 /// Only what is set; an empty variable would override Terraform's own default.
 fn environment(access: &ConsulAccess) -> BTreeMap<String, String> {
-    let auth = access.auth.as_ref().map(|(user, password)| format!("{user}:{password}"));
+    let auth = access.auth.as_ref().map(|(user, password)| format!("{user}:{}", password.expose()));
     let tls = access.tls.clone().unwrap_or_default();
     let file = |path: &Option<PathBuf>| path.as_deref().map(text);
     [
         ("CONSUL_HTTP_ADDR", Some(access.address.clone())),
-        ("CONSUL_HTTP_TOKEN", Some(access.token.clone())),
+        ("CONSUL_HTTP_TOKEN", Some(access.token.expose().to_owned())),
         ("CONSUL_HTTP_AUTH", auth),
         ("CONSUL_HTTP_SSL_VERIFY", tls.insecure.then(|| "false".to_owned())),
         ("CONSUL_CACERT", file(&tls.ca_cert)),
@@ -291,8 +293,8 @@ mod tests {
     fn access() -> ConsulAccess {
         ConsulAccess {
             address: "consul:8501".to_owned(),
-            token: "secret".to_owned(),
-            auth: Some(("me".to_owned(), "pass".to_owned())),
+            token: "secret".into(),
+            auth: Some(("me".to_owned(), "pass".into())),
             kv_path: "cts/".to_owned(),
             tls: Some(ConsulTls {
                 ca_cert: Some("/ca.pem".into()),

@@ -97,7 +97,7 @@ service { name = "web" }"#;
     assert_eq!(settings.reporting.log.level.as_str(), "debug");
     assert_eq!(settings.api.addr.tcp().unwrap().port(), 8502);
     let consul = settings.sources.consul.unwrap();
-    assert_eq!((consul.address.as_str(), consul.token.as_str()), ("b:8500", "secret-a"));
+    assert_eq!((consul.address.as_str(), consul.token.expose()), ("b:8500", "secret-a"));
     assert_eq!((consul.transport.dial_timeout.as_secs(), consul.transport.max_idle_conns), (2, 7));
     let driver = &settings.terraform;
     assert!(driver.log && driver.persist_log);

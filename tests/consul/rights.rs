@@ -34,7 +34,7 @@ fn grant(consul: &Consul, read: &[&str], deny: &[&str]) {
 }
 
 fn with_token(consul: &Consul) -> Settings {
-    Settings { token: TOKEN.to_owned(), ..consul.settings() }
+    Settings { token: TOKEN.into(), ..consul.settings() }
 }
 
 fn fill(consul: &Consul) {

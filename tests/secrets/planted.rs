@@ -54,7 +54,7 @@ high_availability {
   }
 }
 consul {
-  address = "SERVER"
+  address = "http://SERVER/?token=query-Zq9xKw7v"
   # token = "old-Zq9xKw7v"
   token   = "consul-Zq9xKw7v"
   auth {
@@ -64,7 +64,7 @@ consul {
   service_registration { enabled = false }
 }
 vault {
-  address = "http://VAULT"
+  address = "http://VAULT/#query-Zq9xKw7v"
   token   = "hvs.Zq9xKw7v"
 }
 notify "hook" {

@@ -49,9 +49,9 @@ pub(super) fn consul(raw: Option<&Spanned<RawConsul>>, world: &ConfigContext<'_>
         .map_or_else(|| client.is_some_and(any_of) || implied, |enabled| enabled.value);
     Settings {
         address,
-        token: token(raw, world, problems),
+        token: token(raw, world, problems).into(),
         kv_path: raw.kv_path.as_ref().map_or(default.kv_path, |path| path.value.clone()),
-        auth: auth(raw, world, problems),
+        auth: auth(raw, world, problems).map(|(user, password)| (user, password.into())),
         leased: default.leased,
         namespace: env("CONSUL_NAMESPACE", world).unwrap_or_default().to_owned(),
         partition: env("CONSUL_PARTITION", world).unwrap_or_default().to_owned(),
@@ -198,7 +198,7 @@ pub(super) fn vault(
         renew_token,
         address,
         namespace: or_env(raw.namespace.as_ref(), &["VAULT_NAMESPACE"], world),
-        token,
+        token: token.into(),
         token_file: at.or_else(|| {
             // Only if the template is the whole text, so that the file contains just the token.
             let text = raw.token.as_ref()?.value.trim().strip_prefix("{{ file \"")?.strip_suffix("\" }}")?;

@@ -181,8 +181,7 @@ impl Runner {
         if let Work::Terraform(work) = &mut spec.work {
             work.variables = texts.variables;
             let hidden = work.variables.iter().filter(|(name, _)| spec.run.sensitive.contains(*name));
-            let hidden = hidden.filter_map(|(_, text)| literal::from_text(text).ok());
-            secrets.extend(hidden.flat_map(literal::Constant::into_leaves));
+            secrets.extend(leaves(hidden.map(|(_, text)| text.clone()).collect()).await?);
         }
         for provider in texts.settings.providers.iter_mut().filter(|provider| providers.contains(&provider.name)) {
             provider.by_env = true;
@@ -216,7 +215,7 @@ impl Runner {
     pub(super) fn stable_consul_access(&self) -> Option<ConsulAccess> {
         let access = self.state.consul.clone()?;
         let is_leased = self.environment.fill_in.leased_for_consul().is_some();
-        Some(if is_leased { ConsulAccess { token: String::new(), auth: None, ..access } } else { access })
+        Some(if is_leased { ConsulAccess { token: "".into(), auth: None, ..access } } else { access })
     }
 
     /// Hides the known secrets of the run. Before they are read, it hides nothing.
@@ -253,6 +252,18 @@ pub(super) fn unfilled(spec: &TaskSpec, settings: &terraform::Settings) -> (Task
         }
     }
     (spec, texts.settings)
+}
+
+/// The strings and numbers in these constants. A large one takes long to read, so that happens on a thread that may block.
+async fn leaves(texts: Vec<String>) -> Result<Vec<String>, Stopped> {
+    if texts.is_empty() {
+        return Ok(texts);
+    }
+    let read = move || {
+        let constants = texts.iter().filter_map(|text| literal::from_text(text).ok());
+        constants.flat_map(literal::Constant::into_leaves).collect()
+    };
+    tokio::task::spawn_blocking(read).await.map_err(|error| Stopped::Failed(error.to_string()))
 }
 
 /// The values that are written in the configuration under a name such as `password` or `AWS_SECRET_ACCESS_KEY`.

@@ -218,10 +218,10 @@ impl Client {
         let leased = self.leased.get();
         let Credentials { token, auth } = leased.as_ref().unwrap_or(&self.credentials);
         if !token.is_empty() {
-            request = request.header("X-Consul-Token", token);
+            request = request.header("X-Consul-Token", token.expose());
         }
         if let Some((user, password)) = auth {
-            request = request.basic_auth(user, Some(password));
+            request = request.basic_auth(user, Some(password.expose()));
         }
         request
     }

@@ -5,17 +5,19 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use crate::secret::{SecretString, without_credentials};
+
 /// `consul { .. }`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Settings {
     /// `host:port`, or with a scheme, as configured: `localhost:8500`.
     pub address: String,
     /// ACL token; empty: none.
-    pub token: String,
+    pub token: SecretString,
     /// Where the default Terraform backend has the state: `consul-terraform-sync/`.
     pub kv_path: String,
     /// Basic authentication: user and password.
-    pub auth: Option<(String, String)>,
+    pub auth: Option<(String, SecretString)>,
     /// Replaces `token` and `auth`, if they come from Vault with a lease.
     pub leased: Leased,
     /// Namespace of the agent's own service; also the default of `CONSUL_NAMESPACE`. Empty: none.
@@ -38,9 +40,9 @@ pub struct Settings {
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Credentials {
     /// ACL token; empty: none.
-    pub token: String,
+    pub token: SecretString,
     /// Basic authentication: user and password.
-    pub auth: Option<(String, String)>,
+    pub auth: Option<(String, SecretString)>,
 }
 
 /// The newest credentials from Vault. All copies of the settings, and their clients, share them.
@@ -143,7 +145,7 @@ impl Default for Settings {
     fn default() -> Self {
         Self {
             address: "localhost:8500".to_owned(),
-            token: String::new(),
+            token: SecretString::default(),
             kv_path: "consul-terraform-sync/".to_owned(),
             auth: None,
             leased: Leased::default(),
@@ -173,8 +175,9 @@ impl Default for Registration {
 impl std::fmt::Debug for Settings {
     /// Without token and password.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let address = without_credentials(&self.address);
         let fields: BTreeMap<&str, &dyn std::fmt::Debug> = BTreeMap::from([
-            ("address", &self.address as &dyn std::fmt::Debug),
+            ("address", &address as &dyn std::fmt::Debug),
             ("kv_path", &self.kv_path),
             ("namespace", &self.namespace),
             ("tls", &self.tls),

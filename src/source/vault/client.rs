@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::{Lease, Settings, renewal};
-use crate::secret::without_credentials;
+use crate::secret::{SecretString, without_credentials};
 use crate::source::http::{self, Http, HttpError, ServerAddress, causes, socket_of};
 use crate::text_file;
 use crate::tls::TlsProblem;
@@ -111,7 +111,7 @@ struct Shared {
     base: Url,
     settings: Settings,
     /// The last wrapping token, and the token that was in it.
-    unwrapped: Mutex<Option<(String, String)>>,
+    unwrapped: Mutex<Option<(SecretString, SecretString)>>,
     closing: CancellationToken,
     /// Each task in the background has a receiver.
     tasks: watch::Sender<()>,
@@ -120,7 +120,7 @@ struct Shared {
 impl std::fmt::Debug for Client {
     /// Without the token.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Client").field("base", &self.0.base.as_str()).finish_non_exhaustive()
+        f.debug_struct("Client").field("base", &without_credentials(self.0.base.as_str())).finish_non_exhaustive()
     }
 }
 
@@ -197,7 +197,7 @@ impl Client {
     }
 
     /// What Vault says about the mount of a path; null for a token that may not ask.
-    async fn mount(&self, token: &str, path: &str) -> Result<Value, VaultError> {
+    async fn mount(&self, token: &SecretString, path: &str) -> Result<Value, VaultError> {
         match self.ask_as(token, Method::GET, &format!("sys/internal/ui/mounts/{path}"), None).await {
             Ok(about) => Ok(about["data"].clone()),
             Err(error @ (VaultError::Refused { .. } | VaultError::Absent(_))) if !error.is_passing() => Ok(Value::Null),
@@ -206,14 +206,14 @@ impl Client {
     }
 
     /// The token for the next request. A file is read each time, because another program may replace the token there.
-    pub(super) async fn token(&self) -> Result<String, VaultError> {
+    pub(super) async fn token(&self) -> Result<SecretString, VaultError> {
         let client = self.clone();
         // Only this answer of Vault has the token, so the request must not end with its caller.
         let found = self.spawn(async move { client.find_token().await }).await;
         found.unwrap_or_else(|error| Err(self.unreachable(error.to_string())))
     }
 
-    async fn find_token(&self) -> Result<String, VaultError> {
+    async fn find_token(&self) -> Result<SecretString, VaultError> {
         let given = self.given_token().await;
         if !self.0.settings.unwrap_token {
             return given;
@@ -230,11 +230,11 @@ impl Client {
         let found = answer["auth"]["client_token"].as_str().or_else(|| answer["data"]["token"].as_str());
         let missing = VaultError::Answer { path: path.to_owned(), why: "there is no token in it" };
         let token = found.filter(|token| !token.is_empty()).ok_or(missing)?;
-        *unwrapped = Some((wrapping, token.to_owned()));
-        Ok(token.to_owned())
+        *unwrapped = Some((wrapping, token.into()));
+        Ok(token.into())
     }
 
-    async fn given_token(&self) -> Result<String, VaultError> {
+    async fn given_token(&self) -> Result<SecretString, VaultError> {
         let Some(path) = self.0.settings.token_file.clone() else { return Ok(self.0.settings.token.clone()) };
         let file = path.clone();
         let read = tokio::task::spawn_blocking(move || text_file::read_secret(&file).map_err(|why| why.to_string()));
@@ -242,7 +242,7 @@ impl Client {
         let text = read.map_err(|why| VaultError::File { path, why: format!("the file of the token {why}") })?;
         // Vault's agent writes a wrapping token as JSON.
         let wrapped = serde_json::from_str::<Value>(text.expose()).unwrap_or_default();
-        Ok(wrapped["token"].as_str().unwrap_or(text.expose()).to_owned())
+        Ok(wrapped["token"].as_str().unwrap_or(text.expose()).into())
     }
 
     pub(super) fn settings(&self) -> &Settings {
@@ -270,7 +270,7 @@ impl Client {
     /// `target`: the path below `/v1/`, with its query. An answer without a body is null.
     pub(super) async fn ask_as(
         &self,
-        token: &str,
+        token: &SecretString,
         method: Method,
         target: &str,
         body: Option<&Value>,
@@ -291,10 +291,10 @@ impl Client {
         }
     }
 
-    fn request(&self, token: &str, method: Method, url: Url, body: Option<&Value>) -> reqwest::RequestBuilder {
+    fn request(&self, token: &SecretString, method: Method, url: Url, body: Option<&Value>) -> reqwest::RequestBuilder {
         let mut request = self.0.http.client.request(method, url).timeout(TIMEOUT).header("X-Vault-Request", "true");
         if !token.is_empty() {
-            request = request.header("X-Vault-Token", token);
+            request = request.header("X-Vault-Token", token.expose());
         }
         if !self.0.settings.namespace.is_empty() {
             request = request.header("X-Vault-Namespace", &self.0.settings.namespace);

@@ -44,7 +44,8 @@ pub(super) async fn keep_token(client: Client) {
                 let left = ends.and_then(|ends: Instant| ends.checked_duration_since(Instant::now()));
                 let wait = left.map_or(if error.is_passing() { RETRY_PAUSE } else { pause(Duration::MAX) }, pause);
                 if known_error.replace(error.to_string()) != known_error {
-                    warn!(%error, ?left, "the token of Vault cannot be unwrapped or renewed; trying again");
+                    let left = left.map(tracing::field::debug);
+                    warn!(%error, left, "the token of Vault cannot be unwrapped or renewed; trying again");
                 }
                 wait
             }

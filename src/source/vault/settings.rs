@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use crate::secret::{SecretString, without_credentials};
 use crate::source::consul::settings::{Tls, Transport};
 
 /// `vault { .. }`, when it is enabled.
@@ -12,7 +13,7 @@ pub struct Settings {
     /// Empty: none.
     pub namespace: String,
     /// Token; empty: none was found.
-    pub token: String,
+    pub token: SecretString,
     /// The file that the token comes from, if it is a file. Another program may renew the token there.
     pub token_file: Option<PathBuf>,
     /// The token is a wrapping token.
@@ -29,7 +30,7 @@ impl std::fmt::Debug for Settings {
     /// Without the token.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Settings")
-            .field("address", &self.address)
+            .field("address", &without_credentials(&self.address))
             .field("namespace", &self.namespace)
             .finish_non_exhaustive()
     }

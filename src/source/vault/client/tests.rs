@@ -36,7 +36,7 @@ async fn a_path_of_the_second_version_may_leave_out_data() {
 #[tokio::test]
 async fn a_wrapping_token_is_unwrapped_before_anything_is_read() {
     let vault = Vault::start().await;
-    let settings = Settings { token: "s.wrap".to_owned(), unwrap_token: true, ..vault.settings() };
+    let settings = Settings { token: "s.wrap".into(), unwrap_token: true, ..vault.settings() };
     let client = Client::connect(&settings).await.unwrap();
     client.read("kv/fw").await.unwrap();
     let asked = vault.requests();
@@ -47,7 +47,7 @@ async fn a_wrapping_token_is_unwrapped_before_anything_is_read() {
 #[tokio::test]
 async fn refusals_say_why_and_no_token() {
     let vault = Vault::start().await;
-    let client = Client::connect(&Settings { token: "s.other".to_owned(), ..vault.settings() }).await.unwrap();
+    let client = Client::connect(&Settings { token: "s.other".into(), ..vault.settings() }).await.unwrap();
     let error = client.read("kv/fw").await.unwrap_err();
     assert!(matches!(error, VaultError::Refused { status: 403, .. }), "{error}");
     assert!(error.to_string().contains("permission denied") && !error.to_string().contains("s.other"), "{error}");
@@ -151,7 +151,7 @@ impl Vault {
             token_file: None,
             address: self.address.clone(),
             namespace: String::new(),
-            token: "s.root".to_owned(),
+            token: "s.root".into(),
             unwrap_token: false,
             renew_token: false,
             tls: Tls::default(),
