@@ -102,7 +102,7 @@ pub(crate) fn start_problems(
     }
     for task in &settings.tasks {
         let Work::Terraform(work) = &task.work else { continue };
-        add(workspace::check_names(task, work, &settings.terraform).map_err(|why| cannot_run(task, &why.to_string())));
+        add(workspace::check(task, work, &settings.terraform).map_err(|why| cannot_run(task, &why.to_string())));
         let handler = handler::for_task(&settings.terraform, work, env);
         add(handler.map(drop).map_err(|why| cannot_run(task, &why)));
     }

@@ -225,13 +225,18 @@ fn without_data(
     ])
 }
 
-/// Checks the names of variables, providers and arguments, without which each run of the task fails.
-pub fn check_names(task: &TaskSpec, work: &TerraformWork, settings: &Settings) -> Result<(), WorkspaceError> {
+/// The refusals of [`write()`] and [`by_env`] that need neither Terraform nor data. It writes nothing.
+pub fn check(task: &TaskSpec, work: &TerraformWork, settings: &Settings) -> Result<(), WorkspaceError> {
     let default = Chosen::default().backend;
     // In a run, each template has become a string.
     let mut work = work.clone();
     work.variables.values_mut().filter(|text| is_template_variable(text)).for_each(|text| *text = quoted(""));
-    names::check(task, &work, settings, settings.backend.as_ref().unwrap_or(&default)).map(drop)
+    names::check(task, &work, settings, settings.backend.as_ref().unwrap_or(&default))?;
+    by_env(task, &work, settings)?;
+    match Directory::existing(&task.working_dir) {
+        Ok(directory) if holds_a_module(&directory) => Err(WorkspaceError::NotGenerated(task.working_dir.clone())),
+        Ok(_) | Err(_) => Ok(()),
+    }
 }
 
 /// The values that Terraform gets in its environment, so that they are on no disk: sensitive variables of the task, and
