@@ -27,6 +27,7 @@ pub mod cache;
 pub mod env;
 pub mod events;
 pub mod fingerprint;
+pub mod fuzzing;
 pub mod handler;
 pub mod hcl;
 pub mod initialised;

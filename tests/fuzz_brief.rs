@@ -25,6 +25,9 @@ const TARGETS: &[Target] = &[
     ("http_request", quorate::api::fuzz_request, 200_000),
     ("task_object", quorate::config::fuzzing::task_object, 10_000),
     ("token", quorate::access::fuzz_token, 100_000),
+    ("variable_file", quorate::terraform::fuzzing::variable_file, 50_000),
+    ("template", quorate::terraform::fuzzing::template, 50_000),
+    ("regexp", quorate::source::regexp::fuzz, 3_000),
 ];
 
 #[test]
@@ -70,6 +73,21 @@ fn tasks_of_the_api_withstand_changed_bytes() {
 #[test]
 fn tokens_withstand_changed_bytes() {
     run("token");
+}
+
+#[test]
+fn variable_files_withstand_changed_bytes() {
+    run("variable_file");
+}
+
+#[test]
+fn templates_withstand_changed_bytes() {
+    run("template");
+}
+
+#[test]
+fn regexps_withstand_changed_bytes() {
+    run("regexp");
 }
 
 #[test]

@@ -16,6 +16,11 @@ pub fn compile(text: &str) -> Result<Regex, String> {
         .map_err(|error| error.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned())
 }
 
+/// Compiles arbitrary bytes, for `fuzz/` and `tests/fuzz_brief.rs`. Returns whether they are an expression.
+pub fn fuzz(bytes: &[u8]) -> bool {
+    std::str::from_utf8(bytes).is_ok_and(|text| compile(text).is_ok())
+}
+
 #[derive(Clone, Copy, Default)]
 struct Flags {
     ignores_case: bool,

@@ -1,0 +1,6 @@
+//! A template in Go's language.
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
+    quorate::terraform::fuzzing::template(bytes);
+});

@@ -1,0 +1,6 @@
+//! A file of variables.
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
+    quorate::terraform::fuzzing::variable_file(bytes);
+});

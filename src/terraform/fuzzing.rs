@@ -1,0 +1,39 @@
+//! Feeds arbitrary bytes to the readers of variable files and templates, for `fuzz/` and `tests/fuzz_brief.rs`.
+//!
+//! Nothing may panic. Each function returns whether the input was accepted.
+
+use std::collections::BTreeMap;
+
+use super::hcl::Body;
+use super::hcl::reader::{self, Content};
+use super::{literal, template};
+use crate::text_file;
+
+/// Reads a file of variables in any encoding. The file that we generate from a constant has the same value.
+pub fn variable_file(bytes: &[u8]) -> bool {
+    let Ok(text) = text_file::decode(bytes.to_vec()) else { return false };
+    let Ok(items) = reader::file(&text) else { return false };
+    for item in items {
+        let Content::Attribute(expression) = item.content else { continue };
+        let Ok(constant) = literal::from_text(&text[expression.range]) else { continue };
+        let generated = Body::default().attribute("it", constant.to_expr()).to_text();
+        let again = reader::file(&generated).unwrap_or_else(|error| panic!("{error:?} in {generated:?}"));
+        let [reader::Item { content: Content::Attribute(again), .. }] = again.as_slice() else {
+            panic!("one variable became something else: {generated:?}");
+        };
+        assert_eq!(again.value.as_ref(), constant.value(), "{generated:?}");
+    }
+    true
+}
+
+/// Parses a template, and evaluates it if it reads only the environment.
+pub fn template(bytes: &[u8]) -> bool {
+    let Ok(text) = std::str::from_utf8(bytes) else { return false };
+    let Ok(lookups) = template::lookups_of(text) else { return false };
+    if lookups.is_empty() {
+        let place = template::TextLocation { block: "fuzz".to_owned(), key: "it".to_owned(), is_strict: false };
+        let env = BTreeMap::from([("A".to_owned(), r#"{"list": [1, "ü", null]}"#.to_owned())]);
+        drop(template::fill_here(&(place, text.to_owned()), &env));
+    }
+    true
+}
