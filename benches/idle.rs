@@ -29,7 +29,7 @@ pub(crate) fn run(arguments: &Arguments, report: &mut Report) {
     sleep(Duration::from_secs_f64(arguments.seconds));
     let (took, used_then, names_then, packets_then) = ((now() - begun).as_secs_f64(), cpu(), threads(), traffic());
     println!("\nAn idle agent of three, guardian included, over {took:.0} s");
-    println!("  aim: below 0.3 % of a core, 16 MiB resident, 1,200 B/s of datagrams");
+    println!("  aim: below 0.3 % of a core and 1,200 B/s of datagrams");
     println!(
         "  {:<12} {:>7} {:>12} {:>12} {:>12} {:>14} {:>14} {:>14}",
         "agent", "CPU %", "agent MiB", "guardian MiB", "sum MiB", "shared once MiB", "sent packets/s", "sent B/s (UDP)"
