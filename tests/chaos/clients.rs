@@ -188,11 +188,22 @@ fn read(api_client: &ApiClient) -> Option<BTreeMap<String, bool>> {
     Some(tasks.map(|task| (task["name"].as_str().unwrap_or_default().to_owned(), task["enabled"] == true)).collect())
 }
 
-fn call(api_client: &ApiClient, method: &str, path: &str, body: Option<&Value>) -> Option<(u16, Value)> {
+/// `None`: the outcome is unknown.
+pub(crate) fn call(api_client: &ApiClient, method: &str, path: &str, body: Option<&Value>) -> Option<(u16, Value)> {
+    call_within(api_client, method, path, body, Duration::from_secs(6))
+}
+
+pub(crate) fn call_within(
+    api_client: &ApiClient,
+    method: &str,
+    path: &str,
+    body: Option<&Value>,
+    limit: Duration,
+) -> Option<(u16, Value)> {
     let url = format!("http://{}{path}", api_client.addr);
     let ask = || {
         let (status, headers, text) =
-            client::send(method, &url, &[], body.map(Value::to_string), Duration::from_secs(6))?;
+            client::send(method, &url, &[], body.map(Value::to_string), limit)?;
         let is_unknown = status == 503 && !headers.contains_key("retry-after");
         (!is_unknown).then(|| (status, serde_json::from_str(&text).unwrap_or(Value::String(text))))
     };

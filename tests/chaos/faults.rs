@@ -27,6 +27,16 @@ pub(crate) enum Fault {
     Corruption(usize, u32),
     /// SIGSTOP, later SIGCONT.
     Pause(usize),
+    /// A host receives no TCP from other agents, while UDP works.
+    TcpLost(usize),
+    /// A host does not hear Consul.
+    ConsulLost(usize),
+    /// Some stops of the agent that are shorter than a lease.
+    Stalls(usize),
+    /// SIGHUP.
+    Reload(usize),
+    /// SIGKILL to the agent and its guardian.
+    KillWithGuardian(usize),
     /// SIGKILL to the agent.
     Kill(usize),
     /// SIGKILL to everything on the host.
@@ -51,6 +61,11 @@ impl Fault {
             Self::Duplicates(..) => "duplication",
             Self::Corruption(..) => "corruption",
             Self::Pause(_) => "SIGSTOP",
+            Self::TcpLost(_) => "TCP lost",
+            Self::ConsulLost(_) => "Consul lost",
+            Self::Stalls(_) => "short stalls",
+            Self::Reload(_) => "reload",
+            Self::KillWithGuardian(_) => "SIGKILL with guardian",
             Self::Kill(_) => "SIGKILL",
             Self::PowerCut(_) => "power cut",
             Self::Stop(_) => "SIGTERM",
@@ -62,16 +77,30 @@ impl Fault {
     /// The host that is no part of a majority during this fault.
     pub(crate) fn removes(&self) -> Option<usize> {
         match self {
-            Self::Pause(host) | Self::Kill(host) | Self::PowerCut(host) | Self::Stop(host) | Self::FullDisk(host) => {
-                Some(*host)
-            }
+            Self::Pause(host) | Self::FullDisk(host) => Some(*host),
+            _ => self.ends(),
+        }
+    }
+
+    /// The host whose agent it ends.
+    pub(crate) fn ends(&self) -> Option<usize> {
+        match self {
+            Self::Kill(host) | Self::KillWithGuardian(host) | Self::PowerCut(host) | Self::Stop(host) => Some(*host),
             _ => None,
+        }
+    }
+
+    /// The host whose agent must be running when it begins.
+    pub(crate) fn needs(&self) -> Option<usize> {
+        match self {
+            Self::Stalls(host) | Self::Reload(host) => Some(*host),
+            _ => self.removes(),
         }
     }
 
     /// Whether the fault disturbs the network so much that a majority may need any length of time.
     pub(crate) fn disturbs(&self) -> bool {
-        matches!(self, Self::Loss(_) | Self::Delay(_) | Self::Duplicates(..) | Self::Corruption(..))
+        matches!(self, Self::Loss(_) | Self::Delay(_) | Self::Duplicates(..) | Self::Corruption(..) | Self::TcpLost(_))
     }
 
     /// Returns a random fault. `hosts` is the number of running hosts.
@@ -82,7 +111,7 @@ impl Fault {
         let mut group = side();
         let mask = rng.random_range(1..(1_u32 << hosts) - 1);
         group.extend((0..hosts).filter(|n| mask & (1 << n) != 0));
-        match rng.random_range(0..if clocks { 15 } else { 14 }) {
+        match rng.random_range(0..if clocks { 20 } else { 19 }) {
             0 | 1 => Self::Split(group),
             2 => Self::Mute(group),
             3 => Self::OneWay { deaf: host, to: other },
@@ -100,6 +129,11 @@ impl Fault {
                 }
             }
             13 => Self::FullDisk(host),
+            14 => Self::TcpLost(host),
+            15 => Self::ConsulLost(host),
+            16 => Self::Stalls(host),
+            17 => Self::Reload(host),
+            18 => Self::KillWithGuardian(host),
             _ => Self::Clock(host, rng.random_range(-100_000..100_000)),
         }
     }

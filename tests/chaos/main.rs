@@ -3,10 +3,11 @@
 //! `scripts/chaos --minutes 30 --seed N` runs it for long; `cargo test --test chaos` for a short time. Each agent has a
 //! network namespace and a data directory on a small file system of its own. Tasks of several kinds report to the
 //! [`recorder`]. Clients change tasks all the time ([`clients`]), and an operator rotates the key of the traffic
-//! ([`keys`]). At first there is one fault at a time, later several. At the end all faults are repaired and everything
+//! ([`keys`]). Changes in a real Consul and requests make tasks run ([`workload`]), and the API must show what the recorder
+//! has seen ([`history`]). At first there is one fault at a time, later several. At the end all faults are repaired and everything
 //! must be well: no overlap, no acknowledged change lost, one leader for all, no process left.
 //!
-//! Needs root, iproute2, nftables and, for clock jumps, libfaketime; terraform or tofu on the PATH.
+//! Needs root, iproute2, nftables and, for clock jumps, libfaketime; Consul; terraform or tofu on the PATH.
 #![expect(clippy::disallowed_methods, reason = "it measures on the real clocks and draws a seed when none is given")]
 #![expect(clippy::print_stdout, reason = "the report is printed")]
 
@@ -15,6 +16,7 @@ mod faults;
 #[path = "../cluster/harness/mod.rs"]
 #[expect(dead_code, unused_imports, reason = "made for the tests of clusters; this one needs a part of it")]
 mod harness;
+mod history;
 mod keys;
 mod options;
 #[path = "../polling/mod.rs"]
@@ -23,6 +25,7 @@ mod recorder;
 mod report;
 mod watch;
 mod worker;
+mod workload;
 mod world;
 
 use std::process::ExitCode;
@@ -51,6 +54,7 @@ fn main() -> ExitCode {
     };
     recorder::prove();
     clients::prove();
+    history::prove();
     watch::prove();
     println!(
         "chaos: {} s with seed {}; again: scripts/chaos --minutes {} --seed {} --witnesses {} --shared {}",

@@ -29,6 +29,8 @@ pub(crate) struct Record {
     pub(crate) ended: BTreeMap<String, u64>,
     pub(crate) overlaps: Vec<String>,
     pub(crate) refused: u64,
+    /// The runs of each effect, in order: a tick of a task, or the creation of a resource.
+    pub(crate) effects: BTreeMap<String, Vec<String>>,
     /// Agents that no leader can answer, each with the moment from which its runs must be silent.
     cut_off: BTreeMap<String, Instant>,
     /// Lines that came from such agents after that moment.
@@ -97,6 +99,11 @@ impl Record {
         }
         known.insert(run.to_owned());
         (*highest, *newest) = (epoch, run.to_owned());
+        if what.starts_with("make=") || what.strip_prefix("tick=").is_some_and(is_of_right_clock) {
+            let runs = self.effects.entry(format!("{task} {what}")).or_default();
+            runs.push(run.to_owned());
+            runs.dedup();
+        }
         if what == "end" {
             *self.ended.entry(task.to_owned()).or_default() += 1;
         }
@@ -106,6 +113,12 @@ impl Record {
     pub(crate) fn all_runs(&self) -> usize {
         self.runs.values().map(BTreeSet::len).sum()
     }
+}
+
+/// Whether a tick is near the real time. An agent whose clock is set back repeats old ticks, as it should.
+fn is_of_right_clock(tick: &str) -> bool {
+    let tick = chrono::DateTime::parse_from_rfc3339(tick).expect("a time in RFC 3339");
+    (chrono::Utc::now() - tick.to_utc()).num_seconds().abs() < 60
 }
 
 #[derive(Debug, Clone)]

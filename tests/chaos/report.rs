@@ -9,6 +9,7 @@ use crate::keys::Steps;
 use crate::options::Options;
 use crate::recorder::Record;
 use crate::watch::Gaps;
+use crate::workload::Progress;
 
 pub(crate) struct Report<'a> {
     pub(crate) options: &'a Options,
@@ -20,6 +21,7 @@ pub(crate) struct Report<'a> {
     /// `None` if something had failed before.
     pub(crate) ledger: Option<Ledger>,
     pub(crate) rotations: Option<Steps>,
+    pub(crate) progress: Option<Progress>,
 }
 
 impl Report<'_> {
@@ -41,7 +43,15 @@ impl Report<'_> {
                 }
             }
         }
-        for task in ["tick", "long", "fenced", "flock", "net"] {
+        if let Some(progress) = &self.progress {
+            failures.extend(progress.findings.iter().take(10).cloned());
+            for kind in ["changes in Consul", "requested runs", "names used again"] {
+                if !progress.done.contains_key(kind) {
+                    failures.push(format!("there were no {kind}: the run proved nothing"));
+                }
+            }
+        }
+        for task in ["tick", "long", "fenced", "flock", "net", "sync"] {
             if record.ended.get(task).is_none_or(|count| *count == 0) {
                 failures.push(format!("task {task} never came to its end: the run proved nothing"));
             }
@@ -50,7 +60,7 @@ impl Report<'_> {
     }
 
     fn text(&self, record: &Record) -> String {
-        let Self { options, length, rounds, kinds, gaps, ledger, rotations } = self;
+        let Self { options, length, rounds, kinds, gaps, ledger, rotations, progress } = self;
         let mut text = format!("\nchaos report: {} s, {rounds} rounds, seed {}\n", length.as_secs(), options.seed);
         let _written =
             writeln!(text, "  runs are made by {}", if options.shared { "all members" } else { "the leader" });
@@ -73,6 +83,12 @@ impl Report<'_> {
                 ledger.reads,
                 ledger.lost.len()
             );
+        }
+        if let Some(progress) = progress {
+            let made = record.effects.iter().filter(|(effect, _)| effect.contains(" make="));
+            let (all, again) = made.fold((0, 0), |(all, again), (_, runs)| (all + 1, again + runs.len() - 1));
+            let _written = writeln!(text, "  {:?}; events: {}", progress.done, progress.history.outcomes.len());
+            let _written = writeln!(text, "  resources created: {all}; again after a run without success: {again}");
         }
         if let Some(steps) = rotations {
             let _written = writeln!(text, "  keys: {:?}, refused or not answered: {}", steps.done, steps.refused);

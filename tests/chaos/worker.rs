@@ -1,5 +1,5 @@
 //! The program that the tasks run: this test binary, called as `work SOCKET AGENT MILLISECONDS`. It tells the recorder
-//! when it starts, that it lives (every 20 ms) and when it ends. Task, epoch and run come from the environment, as in
+//! when it starts, its tick or resource, that it lives (every 20 ms) and when it ends. Task, epoch and run come from the environment, as in
 //! any run. AGENT is the agent whose configuration defined the task; the working directory shows which agent executes
 //! the run.
 
@@ -26,7 +26,9 @@ pub(crate) fn work(args: &[String]) -> ExitCode {
             && answer == "ok\n"
     };
     let until = Instant::now() + Duration::from_millis(milliseconds.parse().unwrap_or(0));
-    if !print("start") {
+    let effect = |what: &str, variable| std::env::var(variable).ok().map(|value| format!("{what}={value}"));
+    let effects = [effect("tick", "QUORATE_SCHEDULED_TIME"), effect("make", "INSTANCE")];
+    if !print("start") || !effects.iter().flatten().all(|effect| print(effect)) {
         return ExitCode::from(4);
     }
     while Instant::now() < until {

@@ -19,6 +19,7 @@ use crate::options::Options;
 use crate::recorder::{self, Recorder};
 use crate::report::Report;
 use crate::watch::{self, Watch};
+use crate::workload::{CONSUL_IP, Consul, Workload};
 
 const HOSTS: usize = 5;
 /// A repaired cluster must have a leader within this time, also on a busy machine.
@@ -30,12 +31,24 @@ const MODULE: &str = r#"
 variable "services" {}
 variable "program" {}
 variable "socket" {}
-variable "agent" {}
 resource "terraform_data" "each" {
   triggers_replace = timestamp()
   provisioner "local-exec" {
-    command     = "\"$PROGRAM\" work \"$SOCKET\" \"$AGENT\" 800"
-    environment = { PROGRAM = var.program, SOCKET = var.socket, AGENT = var.agent }
+    command     = "\"$PROGRAM\" work \"$SOCKET\" any 800"
+    environment = { PROGRAM = var.program, SOCKET = var.socket }
+  }
+}
+"#;
+/// A resource for each instance. Its creation is not idempotent: the recorder counts it.
+const SYNC_MODULE: &str = r#"
+variable "services" {}
+variable "program" {}
+variable "socket" {}
+resource "terraform_data" "each" {
+  for_each = toset([for instance in var.services : instance.id])
+  provisioner "local-exec" {
+    command     = "\"$PROGRAM\" work \"$SOCKET\" any 300"
+    environment = { PROGRAM = var.program, SOCKET = var.socket, INSTANCE = each.key }
   }
 }
 "#;
@@ -49,10 +62,12 @@ pub(crate) fn run(options: &Options) -> Vec<String> {
     if !clocks {
         println!("chaos: no clock jumps, libfaketime is not installed ({})", faketime().display());
     }
+    let consul = Consul::start(site.net.as_ref().expect("hosts"), site.path());
     let disks = found(&mut site, options, &recorder, clocks);
     let api_clients = || (0..HOSTS).map(|host| site[host].api_client()).collect::<Vec<_>>();
     let (watch, clients) = (Watch::start(api_clients()), Clients::start(api_clients(), 3, options.seed));
     let operator = Operator::start(api_clients(), options.seed);
+    let workload = Workload::start(api_clients(), &consul, &recorder, work(&recorder, "any", 1_500), options.seed);
     watch.faults(&[], HOSTS);
     let begun = Instant::now();
     let mut kinds: BTreeMap<&'static str, u64> = BTreeMap::new();
@@ -100,6 +115,7 @@ pub(crate) fn run(options: &Options) -> Vec<String> {
             findings += 1;
         }
         let connected = if watch::majority_is_connected(&now, HOSTS) { hold + calm } else { calm };
+        failures.extend(workload.findings().into_iter().take(3));
         let mut record = recorder.record();
         failures.extend(record.overlaps.iter().take(3).map(|text| format!("overlap: {text}")));
         failures.extend(record.beyond.iter().take(3).map(|text| format!("a run beyond its authority: {text}")));
@@ -112,8 +128,10 @@ pub(crate) fn run(options: &Options) -> Vec<String> {
     let healthy = failures.is_empty();
     let ledger = if healthy { Some(clients.end(HEALED)) } else { None };
     let rotations = if healthy { Some(operator.end(HEALED)) } else { None };
-    let length = begun.elapsed();
-    failures.extend(Report { options, length, rounds, kinds, gaps, ledger, rotations }.print(&recorder.record()));
+    let progress = healthy.then(|| workload.end(HEALED * 2));
+    let report = Report { options, length: begun.elapsed(), rounds, kinds, gaps, ledger, rotations, progress };
+    failures.extend(report.print(&recorder.record()));
+    drop(consul);
     if failures.is_empty() {
         site.end();
     } else {
@@ -149,7 +167,7 @@ fn choose(rng: &mut StdRng, count: usize, clocks: bool) -> Vec<Fault> {
     while now.len() < count {
         let fault = Fault::random(rng, HOSTS, clocks);
         // Only one fault at a time stops the same host.
-        if fault.removes().is_none_or(|host| !now.iter().any(|other| other.removes() == Some(host))) {
+        if fault.needs().is_none_or(|host| !now.iter().any(|other| other.needs() == Some(host))) {
             now.push(fault);
         }
     }
@@ -196,14 +214,17 @@ fn site_leader(site: &Site) -> Option<usize> {
     (0..HOSTS).find(|host| site[*host].leads())
 }
 
-/// Writes the configuration. The tasks report to the recorder, one of them through Terraform.
-fn configure(site: &mut Site, host: usize, recorder: &Recorder, clocks: bool, is_witness: bool) {
+/// A command that reports to the recorder for so many milliseconds.
+fn work(recorder: &Recorder, agent: &str, ms: u32) -> Vec<String> {
     let program = std::env::current_exe().expect("this program").display().to_string();
-    let socket = recorder.socket.display().to_string();
-    let id = site[host].id.clone();
-    let mut text = String::new();
+    vec![program, "work".to_owned(), recorder.socket.display().to_string(), agent.to_owned(), ms.to_string()]
+}
+
+/// Writes the configuration. The tasks report to the recorder, two of them through Terraform.
+fn configure(site: &mut Site, host: usize, recorder: &Recorder, clocks: bool, is_witness: bool) {
+    let mut text = format!("\nconsul {{\n  address = \"{CONSUL_IP}:8500\"\n}}\nbuffer_period {{ enabled = false }}\n");
     let task = |text: &mut String, name: &str, ms: u32, condition: &str| {
-        let command = [program.as_str(), "work", &socket, &id, &ms.to_string()].map(str::to_owned);
+        let command = work(recorder, &site[host].id, ms);
         let _written = write!(
             text,
             "\ntask {{\n  name    = \"{name}\"\n  command = {command:?}\n  grace   = \"1s\"\n  {condition}\n}}\n"
@@ -213,21 +234,28 @@ fn configure(site: &mut Site, host: usize, recorder: &Recorder, clocks: bool, is
     task(&mut text, "long", 4_000, "condition \"schedule\" { cron = \"*/6 * * * * * *\" }");
     task(&mut text, "fenced", 700, "condition \"schedule\" { cron = \"*/2 * * * * * *\" }");
     task(&mut text, "flock", 100, "condition \"members\" {}");
-    // A task with Terraform, whose state the cluster keeps. Each run replaces the resource, and that reports to the
-    // recorder.
-    let module = site.path().join("module");
-    std::fs::create_dir_all(&module).expect("make the module's directory");
-    std::fs::write(module.join("main.tf"), MODULE).expect("write the module");
+    task(&mut text, "asked", 300, "condition \"schedule\" { cron = \"0 0 0 1 1 * 2099\" }");
+    // The cluster keeps the states of these tasks.
+    let command = work(recorder, "any", 0);
     let quoted = |text: &str| format!("{:?}", format!("{text:?}"));
-    let _written = write!(
-        text,
-        "\ntask {{\n  name = \"net\"\n  module = \"{}\"\n  grace = \"2s\"\n  variables = {{ program = {}, socket = {}, agent = {} }}\n  \
-         condition \"schedule\" {{ cron = \"*/9 * * * * * *\" }}\n}}\n",
-        module.display(),
-        quoted(&program),
-        quoted(&socket),
-        quoted(&id),
-    );
+    for (name, source, condition) in [
+        ("net", MODULE, "condition \"schedule\" { cron = \"*/9 * * * * * *\" }"),
+        ("sync", SYNC_MODULE, "condition \"services\" { names = [\"web\"] }"),
+    ] {
+        let module = site.path().join(format!("module-{name}"));
+        if !module.exists() {
+            std::fs::create_dir(&module).expect("make the module's directory");
+            std::fs::write(module.join("main.tf"), source).expect("write the module");
+        }
+        let _written = write!(
+            text,
+            "\ntask {{\n  name = \"{name}\"\n  module = \"{}\"\n  grace = \"2s\"\n  \
+             variables = {{ program = {}, socket = {} }}\n  {condition}\n}}\n",
+            module.display(),
+            quoted(&command[0]),
+            quoted(&command[2]),
+        );
+    }
     if is_witness {
         text.push_str("\nrole = \"witness\"\n");
     }
@@ -269,6 +297,21 @@ fn inject(site: &mut Site, disks: &[Disk], fault: &Fault) {
             faults::duplicate(&net.switch(), &format!("p{host}"), &format!("p{to}"), *percent);
         }
         Fault::Pause(host) => site[*host].signal(Signal::STOP),
+        Fault::TcpLost(host) => {
+            let rule = format!("iifname eth0 ip saddr != {CONSUL_IP} meta l4proto tcp drop");
+            faults::disturb(&net.host(*host), &rule);
+        }
+        Fault::ConsulLost(host) => faults::disturb(&net.host(*host), &format!("ip saddr {CONSUL_IP} drop")),
+        Fault::Stalls(host) => {
+            for stall in [150, 700, 400] {
+                site[*host].signal(Signal::STOP);
+                std::thread::sleep(Duration::from_millis(stall));
+                site[*host].signal(Signal::CONT);
+                std::thread::sleep(Duration::from_millis(300));
+            }
+        }
+        Fault::Reload(host) => site[*host].signal(Signal::HUP),
+        Fault::KillWithGuardian(host) => site[*host].kill_with_guardian(),
         Fault::Kill(host) => site[*host].kill(),
         Fault::PowerCut(host) => {
             let namespace = net.host(*host);
@@ -302,13 +345,13 @@ fn undo_fault(site: &mut Site, disks: &[Disk], fault: &Fault) {
     match fault {
         Fault::Split(_) | Fault::Mute(_) | Fault::OneWay { .. } => net.heal(),
         Fault::Loss(_) => (0..HOSTS).for_each(|host| faults::disturb(&net.host(host), "")),
-        Fault::Corruption(host, _) => faults::disturb(&net.host(*host), ""),
+        Fault::Corruption(host, _) | Fault::TcpLost(host) | Fault::ConsulLost(host) => faults::disturb(&net.host(*host), ""),
         Fault::Delay(host) => faults::slow(&net.host(*host), false),
         Fault::Duplicates(host, _) => faults::duplicate(&net.switch(), &format!("p{host}"), "", 0),
         Fault::Pause(host) => site[*host].signal(Signal::CONT),
         Fault::FullDisk(host) => disks[*host].clear(),
         Fault::Clock(host, _) => site[*host].set_clock(0),
-        Fault::Kill(_) | Fault::PowerCut(_) | Fault::Stop(_) => {}
+        Fault::Stalls(_) | Fault::Reload(_) | Fault::Kill(_) | Fault::KillWithGuardian(_) | Fault::PowerCut(_) | Fault::Stop(_) => {}
     }
 }
 
@@ -317,11 +360,7 @@ fn revive(site: &mut Site, faults: &[Fault]) -> Vec<String> {
     let mut failures = Vec::new();
     let mut down = Vec::new();
     for host in 0..HOSTS {
-        let ended = |fault: &Fault| match fault {
-            Fault::Kill(h) | Fault::PowerCut(h) | Fault::Stop(h) => *h == host,
-            _ => false,
-        };
-        if faults.iter().any(ended) {
+        if faults.iter().any(|fault| fault.ends() == Some(host)) {
             down.push(host);
         } else if !site[host].is_running() {
             failures.push(format!("{} ended by itself", site[host].id));

@@ -107,7 +107,7 @@ fn nft(namespace: &str, rules: &str) {
     run("ip", &["netns", "exec", namespace, "nft", rules]);
 }
 
-fn run(program: &str, args: &[&str]) {
+pub(crate) fn run(program: &str, args: &[&str]) {
     let output = Command::new(program).args(args).output();
     let output = output.unwrap_or_else(|error| panic!("partitions need {program} (iproute2, nftables): {error}"));
     assert!(output.status.success(), "{program} {args:?}: {}", String::from_utf8_lossy(&output.stderr));

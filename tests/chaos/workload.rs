@@ -1,0 +1,266 @@
+//! Work for the tasks: changes in a real Consul, requested runs, and a task name that is deleted and used again.
+//!
+//! A client begins its next change or request only when the last one has had its effect. So no later trigger can hide
+//! a lost one: the client waits for ever, and [`Workload::end`] reports that.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+use serde_json::{Value, json};
+
+use crate::clients::{call, call_within};
+use crate::harness::http::ApiClient;
+use crate::harness::net::{self, Net};
+use crate::harness::wait::eventually;
+use crate::history::{self, History};
+use crate::recorder::Recorder;
+
+/// Consul's address on the bridge.
+pub(crate) const CONSUL_IP: &str = "10.77.0.254";
+/// The service has this many instances. Each change replaces the oldest.
+const INSTANCES: u64 = 3;
+
+/// A Consul on the switch, which all hosts reach. It ends with this.
+#[derive(Debug)]
+pub(crate) struct Consul {
+    child: Child,
+    api_client: ApiClient,
+}
+
+impl Consul {
+    pub(crate) fn start(net: &Net, dir: &Path) -> Self {
+        let switch = net.switch();
+        net::run("ip", &["-n", &switch, "addr", "add", &format!("{CONSUL_IP}/24"), "dev", "br0"]);
+        net::run("ip", &["-n", &switch, "link", "set", "lo", "up"]);
+        let fetched = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/fetch-consul")).output();
+        let fetched = fetched.expect("run scripts/fetch-consul");
+        assert!(fetched.status.success(), "no Consul: {}", String::from_utf8_lossy(&fetched.stderr));
+        let mut command = Command::new(String::from_utf8_lossy(&fetched.stdout).trim());
+        command.args(["agent", "-dev", "-bind=127.0.0.1", "-client", CONSUL_IP, "-log-level=warn"]);
+        command.stdin(Stdio::null()).stdout(std::fs::File::create(dir.join("consul.log")).expect("create the log"));
+        let child = net::inside(&switch, || command.spawn().expect("start Consul"));
+        let addr = format!("{CONSUL_IP}:8500").parse().expect("an address");
+        let consul = Self { child, api_client: ApiClient { addr, namespace: Some(switch) } };
+        for number in 0..INSTANCES {
+            register(&consul.api_client, number);
+        }
+        consul
+    }
+}
+
+impl Drop for Consul {
+    fn drop(&mut self) {
+        drop(self.child.kill());
+        drop(self.child.wait());
+    }
+}
+
+/// Adds the instance of this number, and removes the oldest one.
+fn register(consul: &ApiClient, number: u64) {
+    let put = |path: &str, body: Value| {
+        eventually("Consul takes a change", || matches!(call(consul, "PUT", path, Some(&body)), Some((200, _))));
+    };
+    let service = json!({"ID": format!("web-{number}"), "Service": "web", "Port": 80});
+    put("/v1/catalog/register", json!({"Node": "n", "Address": "10.0.0.1", "Service": service}));
+    if let Some(oldest) = number.checked_sub(INSTANCES) {
+        put("/v1/catalog/deregister", json!({"Node": "n", "ServiceID": format!("web-{oldest}")}));
+    }
+}
+
+/// The actions and findings of the clients.
+#[derive(Debug, Default)]
+pub(crate) struct Progress {
+    /// How often each kind of work had its effect.
+    pub(crate) done: BTreeMap<&'static str, u64>,
+    pub(crate) history: History,
+    /// The effect for which each kind of work waits.
+    awaited: BTreeMap<&'static str, String>,
+    pub(crate) findings: BTreeSet<String>,
+}
+
+/// What the threads share.
+#[derive(Debug)]
+struct Shared {
+    agents: Vec<ApiClient>,
+    consul: ApiClient,
+    recorder: Recorder,
+    /// The command of the task that is created again and again.
+    command: Vec<String>,
+    progress: Mutex<Progress>,
+    /// No new work begins.
+    is_ending: AtomicBool,
+    /// Nobody waits any more.
+    is_over: AtomicBool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Workload {
+    shared: Arc<Shared>,
+    clients: Vec<JoinHandle<()>>,
+    reader: JoinHandle<()>,
+}
+
+impl Workload {
+    pub(crate) fn start(
+        agents: Vec<ApiClient>,
+        consul: &Consul,
+        recorder: &Recorder,
+        command: Vec<String>,
+        seed: u64,
+    ) -> Self {
+        let shared = Arc::new(Shared {
+            agents,
+            consul: consul.api_client.clone(),
+            recorder: recorder.clone(),
+            command,
+            progress: Mutex::default(),
+            is_ending: AtomicBool::new(false),
+            is_over: AtomicBool::new(false),
+        });
+        let mut seeds = StdRng::seed_from_u64(seed);
+        let mut spawn = |work: fn(&Shared, &mut StdRng)| {
+            let (shared, mut rng) = (shared.clone(), StdRng::from_rng(&mut seeds));
+            std::thread::spawn(move || work(&shared, &mut rng))
+        };
+        let clients = vec![spawn(Shared::change_services), spawn(Shared::request_runs), spawn(Shared::reuse_name)];
+        let reader = spawn(Shared::read_history);
+        Self { shared, clients, reader }
+    }
+
+    /// The findings so far.
+    pub(crate) fn findings(&self) -> Vec<String> {
+        let progress = self.shared.progress();
+        let mut findings = progress.history.findings(&self.shared.recorder.record());
+        findings.extend(progress.findings.iter().cloned());
+        findings
+    }
+
+    /// Waits up to `limit` for the effects of all work so far, and for the events of all runs. The cluster must be healed.
+    pub(crate) fn end(self, limit: Duration) -> Progress {
+        self.shared.is_ending.store(true, Ordering::Relaxed);
+        let (runs, begun) = (self.shared.recorder.record().runs.clone(), Instant::now());
+        let missing = || self.shared.progress().history.missing(&runs);
+        while begun.elapsed() < limit && !(self.clients.iter().all(JoinHandle::is_finished) && missing().is_empty()) {
+            std::thread::sleep(Duration::from_millis(100));
+        }
+        let mut findings = [self.findings(), missing()].concat();
+        findings.extend(self.shared.progress().awaited.values().map(|what| format!("after all faults, {what}")));
+        self.shared.is_over.store(true, Ordering::Relaxed);
+        for thread in self.clients.into_iter().chain([self.reader]) {
+            thread.join().expect("a client");
+        }
+        let progress = std::mem::take(&mut *self.shared.progress());
+        Progress { findings: findings.into_iter().collect(), ..progress }
+    }
+}
+
+impl Shared {
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock().expect("the progress")
+    }
+
+    fn agent(&self, rng: &mut StdRng) -> &ApiClient {
+        self.agents.choose(rng).expect("an agent")
+    }
+
+    /// Pauses. Returns whether more work is wanted.
+    fn goes_on(&self, rng: &mut StdRng, longest_ms: u64) -> bool {
+        std::thread::sleep(Duration::from_millis(rng.random_range(0..longest_ms)));
+        !self.is_ending.load(Ordering::Relaxed)
+    }
+
+    /// Waits until `lacking` names nothing.
+    fn await_effect(&self, kind: &'static str, mut lacking: impl FnMut() -> Option<String>) {
+        while let Some(what) = lacking() {
+            self.progress().awaited.insert(kind, what);
+            if self.is_over.load(Ordering::Relaxed) {
+                return;
+            }
+            std::thread::sleep(Duration::from_millis(300));
+        }
+        let mut progress = self.progress();
+        progress.awaited.remove(kind);
+        *progress.done.entry(kind).or_default() += 1;
+    }
+
+    /// Changes the service once or twice, and waits until the stored state has exactly its instances.
+    fn change_services(&self, rng: &mut StdRng) {
+        let mut next = INSTANCES;
+        while self.goes_on(rng, 8_000) {
+            for _ in 0..rng.random_range(1..=2) {
+                std::thread::sleep(Duration::from_millis(rng.random_range(0..1_500)));
+                register(&self.consul, next);
+                next += 1;
+            }
+            let wanted: BTreeSet<String> = (next - INSTANCES..next).map(|number| format!("web-{number}")).collect();
+            self.await_effect("changes in Consul", || {
+                let stored = self.resources(self.agent(rng));
+                (stored.as_ref() != Some(&wanted)).then(|| format!("Consul has {wanted:?}, the state {stored:?}"))
+            });
+        }
+    }
+
+    /// The instances that have a resource in the stored state.
+    fn resources(&self, agent: &ApiClient) -> Option<BTreeSet<String>> {
+        let (status, state) = call(agent, "GET", "/v1/cluster/state/sync", None)?;
+        if status == 500 {
+            self.progress().findings.insert(format!("the state cannot be read: {}", state["error"]));
+        }
+        let resources = state["resources"].as_array().filter(|_| status == 200)?;
+        let instances = resources.iter().filter_map(|resource| resource["instances"].as_array()).flatten();
+        let made = instances.filter(|instance| instance["status"] != "tainted");
+        Some(made.filter_map(|instance| instance["index_key"].as_str().map(str::to_owned)).collect())
+    }
+
+    /// Requests a run, and waits for it if the request was acknowledged.
+    fn request_runs(&self, rng: &mut StdRng) {
+        let runs = || self.recorder.record().runs.get("asked").map_or(0, BTreeSet::len);
+        while self.goes_on(rng, 3_000) {
+            let before = runs();
+            if matches!(call(self.agent(rng), "POST", "/v1/tasks/asked/run", None), Some((202, _))) {
+                self.await_effect("requested runs", || {
+                    (runs() == before).then(|| "an acknowledged request has no run".to_owned())
+                });
+            }
+        }
+    }
+
+    /// Creates and deletes one task while it runs. The client often gives up before the answer. The recorder finds overlaps.
+    fn reuse_name(&self, rng: &mut StdRng) {
+        let task = json!({"task": {"name": "again", "command": self.command, "grace": "1s",
+            "condition": {"schedule": {"cron": "* * * * * * *"}}}});
+        while self.goes_on(rng, 4_000) {
+            let mut send = |method: &str, path: &str, body: Option<&Value>| {
+                let limit = Duration::from_millis(if rng.random() { rng.random_range(1..40) } else { 6_000 });
+                call_within(self.agent(rng), method, path, body, limit)
+            };
+            send("DELETE", "/v1/tasks/again", None);
+            // The name is taken until the last run has ended.
+            for _ in 0..20 {
+                if matches!(send("POST", "/v1/tasks", Some(&task)), Some((201, _))) {
+                    *self.progress().done.entry("names used again").or_default() += 1;
+                    break;
+                }
+                std::thread::sleep(Duration::from_millis(100));
+            }
+        }
+    }
+
+    fn read_history(&self, rng: &mut StdRng) {
+        while !self.is_over.load(Ordering::Relaxed) {
+            if let Some(runs) = history::read(self.agent(rng)) {
+                self.progress().history.note(&runs);
+                std::thread::sleep(Duration::from_secs(1));
+            }
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
+}
