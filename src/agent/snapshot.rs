@@ -85,7 +85,7 @@ impl ClusterHistory {
                 *entry = (member.state, now);
             }
         }
-        self.states.retain(|id, _| view.members.iter().any(|m| m.id == *id));
+        self.states.retain(|id, _| view.members.binary_search_by(|m| m.id.cmp(id)).is_ok());
         if view.leader != self.leader {
             if let Some(leader) = &view.leader {
                 self.why = self.explain(leader, view);

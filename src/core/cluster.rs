@@ -36,6 +36,7 @@ use rand::{RngExt, SeedableRng};
 
 pub use clock::Now;
 use contact::Contact;
+use dispatch::Shown;
 pub use durable::Durable;
 use encoding::{Renewals, control_bytes};
 use leadership::registers::Registers;
@@ -89,6 +90,10 @@ pub struct Cluster {
     /// The addresses of the seeds, as they resolved.
     seeds: BTreeMap<String, Vec<SocketAddr>>,
     peers: BTreeMap<MemberId, Peer>,
+    /// The revision of the membership that `peers` has.
+    peers_revision: u64,
+    /// The facts from which the members of `view` were made.
+    shown: Shown,
     missing: MissingVoters,
     contact: Contact,
     renewals: Renewals,
@@ -152,6 +157,8 @@ impl Cluster {
             leadership,
             seeds: BTreeMap::new(),
             peers: BTreeMap::new(),
+            peers_revision: 0,
+            shown: Shown::default(),
             missing,
             contact: Contact::new(now.mono),
             renewals: Renewals::default(),

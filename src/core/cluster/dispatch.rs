@@ -17,6 +17,14 @@ use super::member::{Member, MemberState};
 use super::view::{MemberView, View};
 use super::{Cluster, ClusterVersion, Event, Now, Output, membership, settings};
 
+/// The facts that decide the list of members. Comparing them costs the same in a cluster of any size.
+#[derive(Debug, Default)]
+pub(super) struct Shown {
+    revision: u64,
+    voters: Vec<Voter>,
+    missing: Vec<MemberView>,
+}
+
 impl Cluster {
     /// Moves the outputs of the machines to the own queue, passes the membership to leadership, and updates the view.
     pub(super) fn settle(&mut self, now: Now) {
@@ -27,9 +35,12 @@ impl Cluster {
             while let Some(output) = self.membership.poll_output() {
                 self.handle_membership_output(output, now);
             }
-            if !self.peers().eq(self.peers.iter().map(|(id, peer)| (id, *peer))) {
+            let is_new = std::mem::replace(&mut self.peers_revision, self.membership.revision()) != self.peers_revision;
+            if is_new && !self.peers().eq(self.peers.iter().map(|(id, peer)| (id, *peer))) {
                 let peers: BTreeMap<MemberId, Peer> = self.peers().map(|(id, peer)| (id.clone(), peer)).collect();
                 self.peers.clone_from(&peers);
+                let old = peers.values().filter(|peer| !peer.versions.has_short_forms());
+                self.renewals.set_old(old.map(|peer| peer.addr).collect());
                 self.leadership.handle_members(peers, now);
             }
             silent = !self.drain_leadership(now);
@@ -85,9 +96,7 @@ impl Cluster {
     fn renewal_bytes(&mut self, to: SocketAddr, message: &Message) -> Option<Vec<u8>> {
         let Body::Renew { epoch, round, .. } = message.body else { return None };
         let brief = self.renewals.send(to, epoch, round);
-        let mut receivers = self.membership.members().filter(|m| m.identity.gossip_addr == to);
-        let understood = receivers.all(|m| m.identity.versions.has_short_forms());
-        let renewal = Renewal::of(message).filter(|_| brief && understood)?;
+        let renewal = Renewal::of(message).filter(|_| brief)?;
         Some(plain_bytes(KIND_RENEWAL, &codec::encode(&renewal).ok()?))
     }
 
@@ -158,21 +167,19 @@ impl Cluster {
     }
 
     /// The current members. If nothing about them has changed, as after most inputs, this is the existing list.
-    fn member_views(&self, voters: &[Voter], leader: Option<&MemberId>, now: Now) -> Arc<[MemberView]> {
-        let is_voter = |m: &Member| voters.iter().any(|v| v.id == m.identity.id && v.instance == m.identity.instance);
-        let known = || self.membership.members().map(|m| (m, is_voter(m), leader == Some(&m.identity.id)));
-        let missing = self.missing.list(voters, &self.membership, now.mono);
-        let (shown, is_missing) = (&self.view.members, |view: &&MemberView| missing.contains(view));
-        if shown.len() == known().count() + missing.len()
-            && shown.iter().filter(is_missing).count() == missing.len()
-            && known()
-                .zip(shown.iter().filter(|view| !is_missing(view)))
-                .all(|((m, votes, leads), v)| v.shows(m, votes, leads))
+    fn member_views(&mut self, now: Now) -> Arc<[MemberView]> {
+        let (voters, leader) = (self.leadership.voters(), self.leadership.leader());
+        let (revision, missing) = (self.membership.revision(), self.missing.list(&voters, &self.membership, now.mono));
+        let Shown { revision: shown_revision, voters: shown_voters, missing: shown_missing } = &self.shown;
+        if (revision, &*voters, &missing) == (*shown_revision, shown_voters, shown_missing)
+            && leader == self.view.leader.as_ref()
         {
-            return shown.clone();
+            return self.view.members.clone();
         }
-        let mut views: Vec<_> = known().map(|(m, votes, leads)| MemberView::new(m, votes, leads)).collect();
-        views.extend(missing);
+        let is_voter = |m: &Member| voters.iter().any(|v| v.id == m.identity.id && v.instance == m.identity.instance);
+        let view = |m: &Member| MemberView::new(m, is_voter(m), leader == Some(&m.identity.id));
+        let mut views: Vec<_> = self.membership.members().map(view).chain(missing.iter().cloned()).collect();
+        self.shown = Shown { revision, voters: voters.to_vec(), missing };
         views.sort_by(|one, other| one.id.cmp(&other.id));
         views.into()
     }
@@ -205,11 +212,12 @@ impl Cluster {
     }
 
     fn renew_view(&mut self, reason: String, now: Now) {
-        let voters = self.leadership.voters();
-        let leader = self.leadership.leader().cloned();
-        let members = self.member_views(&voters, leader.as_ref(), now);
+        let members = self.member_views(now);
+        let (voters, leader) = (self.leadership.voters(), self.leadership.leader().cloned());
         let is_here = |m: &&MemberView| m.voter && matches!(m.state, MemberState::Alive | MemberState::Suspect);
         let size = if voters.is_empty() { usize::from(self.settings.expect) } else { voters.len() };
+        let is_same = Arc::ptr_eq(&members, &self.view.members);
+        let voters_alive = if is_same { self.view.voters_alive } else { members.iter().filter(is_here).count() };
         let version = self.version_view(&members);
         let tiebreaker = self.leadership.tiebreaker();
         let needed = match self.settings.mode {
@@ -223,11 +231,11 @@ impl Cluster {
             name: self.view.name.clone(),
             observer: self.view.observer.clone(),
             voters: size,
-            voters_alive: members.iter().filter(is_here).count(),
+            voters_alive,
             needed,
             held: leader.is_some(),
             caught_up: self.leadership.has_caught_up(),
-            members,
+            members: Arc::default(),
             leader,
             last_release: self.leadership.last_release().cloned(),
             epoch: self.leadership.epoch(),
@@ -245,8 +253,11 @@ impl Cluster {
             tiebreaker,
             version,
         };
-        if fresh != self.view {
+        // The lists are compared apart, because `==` would read all members also if they are one list.
+        let before = std::mem::take(&mut self.view.members);
+        if fresh != self.view || !is_same && members != before {
             self.view = View { index: self.view.index + 1, ..fresh };
         }
+        self.view.members = members;
     }
 }

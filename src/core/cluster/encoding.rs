@@ -5,7 +5,7 @@
 //! can resolve the tag. If an answer is missing for any reason, the next renewal is sent in full. So an address never
 //! gets two short forms in a row without an answer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use quorate_proto::message::{Message, Round};
@@ -17,6 +17,8 @@ use quorate_proto::{Epoch, codec};
 pub(super) struct Renewals {
     epoch: Epoch,
     rounds: BTreeMap<SocketAddr, Rounds>,
+    /// The addresses of members that do not understand the short form.
+    old: BTreeSet<SocketAddr>,
 }
 
 #[derive(Debug, Default)]
@@ -26,15 +28,19 @@ struct Rounds {
 }
 
 impl Renewals {
+    pub(super) fn set_old(&mut self, old: BTreeSet<SocketAddr>) {
+        self.old = old;
+    }
+
     /// Notes that a renewal is sent. Returns whether it may be short.
     pub(super) fn send(&mut self, to: SocketAddr, epoch: Epoch, round: Round) -> bool {
         if epoch != self.epoch {
-            *self = Self { epoch, rounds: BTreeMap::new() };
+            (self.epoch, self.rounds) = (epoch, BTreeMap::new());
         }
         let rounds = self.rounds.entry(to).or_default();
         let brief = round > rounds.sent && rounds.answered == rounds.sent && rounds.answered != Round::default();
         rounds.sent = round;
-        brief
+        brief && !self.old.contains(&to)
     }
 
     /// Notes an answer to a renewal.

@@ -118,6 +118,8 @@ pub struct Membership {
     health: Health,
     identities: Identities,
     stats: Stats,
+    /// The revision of the table whose members `stats` counts.
+    counted: u64,
     phase: Phase,
     maintenance: Maintenance,
     own_address: OwnAddress,
@@ -197,6 +199,7 @@ impl Membership {
                 owners: Owners::default(),
             },
             stats: Stats { members: [1, 0, 0, 0], standing: Phase::Alone.as_str(), ..Stats::default() },
+            counted: 0,
             phase: Phase::Alone,
             maintenance: Maintenance::new(rng),
             own_address: OwnAddress::new(identity.gossip_addr, now.mono),
@@ -274,6 +277,11 @@ impl Membership {
     /// All known members, sorted by id: this agent, those present, and those gone for less than 24 hours.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
         self.table.iter()
+    }
+
+    /// A number that rises whenever [`Self::members`] changes.
+    pub fn revision(&self) -> u64 {
+        self.table.revision()
     }
 
     /// One member.

@@ -81,32 +81,6 @@ impl MemberView {
             leader: false,
         }
     }
-
-    /// Whether `new` would return the same view. This copies nothing, because it runs after every input.
-    pub(super) fn shows(&self, member: &Member, is_voter: bool, leads: bool) -> bool {
-        let identity = &member.identity;
-        let Self {
-            id,
-            instance,
-            state,
-            generation,
-            incarnation,
-            gossip_addr,
-            api_addr,
-            address,
-            software,
-            version,
-            role,
-            voter,
-            leader,
-        } = self;
-        (*voter, *leader, *state, *incarnation) == (is_voter, leads, member.state, member.incarnation)
-            && (*instance, *generation, *software, *role)
-                == (identity.instance, identity.generation.0, identity.software, identity.role)
-            && (*gossip_addr, *api_addr, *version)
-                == (identity.gossip_addr, identity.api_addr, Some(identity.versions.max))
-            && (id, address) == (&identity.id, &identity.address)
-    }
 }
 
 /// The cluster as one agent knows it.

@@ -55,6 +55,8 @@ impl Leadership {
         if !first {
             receivers.retain(|(id, _)| leading.renewals.unanswered.contains(id));
         }
+        // The lease depends only on the voters, so they do not wait behind the learners.
+        receivers.sort_by_key(|(id, _)| !leading.renewals.unanswered.contains(id));
         // This agent is a grantor as well, and extends its own grant with each round.
         self.acceptor.extend(self.settings.timing.grant, now.mono);
         for (_, addr) in receivers {

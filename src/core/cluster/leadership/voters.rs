@@ -147,11 +147,17 @@ impl Leadership {
 
     fn wanted_voters(&self, old: &Voters, now: Now) -> Option<Voters> {
         let Role::Leading(leading) = &self.role else { return None };
-        // The usual case: every member votes, nobody leaves, and an odd set does not shrink.
+        // The usual case: nobody leaves, an odd set does not shrink, and no learner is needed.
         let votes = |(id, peer): (&MemberId, &Peer)| {
             old.0.iter().any(|voter| voter.id == *id && voter.instance == peer.instance)
         };
-        if old.0.len() % 2 == 1 && leading.voters.leavers.is_empty() && self.members.peers.iter().all(votes) {
+        let is_complete = || {
+            old.0.len() + 1 >= self.settings.voting.max_voters
+                && old.0.iter().all(|voter| voter.id == self.me.id || self.members.peers.has_voter(voter))
+                && self.witness_too_many(old, old.0.len()).is_none()
+        };
+        let is_stable = old.0.len() % 2 == 1 && leading.voters.leavers.is_empty();
+        if is_stable && (self.members.peers.iter().all(votes) || is_complete()) {
             return None;
         }
         let with = |voter: Voter| {

@@ -105,12 +105,11 @@ impl Membership {
     pub(super) fn compare_tables(&mut self, now: Duration) {
         let mut events = Vec::new();
         self.table.observe_self(self.swim.identity(), self.swim.incarnation);
-        for member in self.swim.foca.iter_membership_state() {
-            self.table.observe(member, now, &mut events);
-        }
-        self.table.retain(self.swim.foca.iter_membership_state());
+        self.table.observe_all(self.swim.foca.iter_membership_state(), now, &mut events);
         self.outputs.extend(events.into_iter().map(Output::Event));
-        self.stats.members = self.table.counts();
+        if std::mem::replace(&mut self.counted, self.table.revision()) != self.counted {
+            self.stats.members = self.table.counts();
+        }
         if self.stats.members[1] == 0 {
             self.maintenance.rounds.accused.clear();
         } else if self.phase == Phase::Active && !self.timers.is_set(MaintenanceTimer::Buddy) {

@@ -32,6 +32,10 @@ struct Entry {
 pub(super) struct Table {
     own: MemberId,
     entries: BTreeMap<MemberId, Entry>,
+    /// The table of foca at the last comparison, in its order.
+    compared: Vec<foca::Member<Peer>>,
+    /// Rises with every change of an entry.
+    revision: u64,
 }
 
 impl Table {
@@ -44,7 +48,12 @@ impl Table {
             alive_since: now,
         };
         let entry = Entry { peer: own.clone(), member };
-        Self { own: identity.id.clone(), entries: BTreeMap::from([(identity.id.clone(), entry)]) }
+        let entries = BTreeMap::from([(identity.id.clone(), entry)]);
+        Self { own: identity.id.clone(), entries, compared: Vec::new(), revision: 1 }
+    }
+
+    pub(super) fn revision(&self) -> u64 {
+        self.revision
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Member> {
@@ -110,6 +119,7 @@ impl Table {
     /// Updates this agent's own entry.
     pub(super) fn observe_self(&mut self, own: &Peer, incarnation: u16) {
         if let (Some(entry), Some(identity)) = (self.entries.get_mut(&self.own), own.identity()) {
+            self.revision += u64::from(entry.peer != *own || entry.member.incarnation != incarnation);
             if entry.peer != *own {
                 entry.peer = own.clone();
                 entry.member.identity = identity.clone();
@@ -118,8 +128,34 @@ impl Table {
         }
     }
 
+    /// Takes over foca's table. Most of its entries are where and what they were, and are not looked up.
+    pub(super) fn observe_all<'a>(
+        &mut self,
+        known: impl Iterator<Item = &'a foca::Member<Peer>>,
+        now: Duration,
+        events: &mut Vec<Event>,
+    ) {
+        let mut count = 0;
+        for member in known {
+            if self.compared.get(count) != Some(member) {
+                self.observe(member, now, events);
+                match self.compared.get_mut(count) {
+                    Some(before) => before.clone_from(member),
+                    None => self.compared.push(member.clone()),
+                }
+            }
+            count += 1;
+        }
+        self.compared.truncate(count);
+        if count + 1 < self.entries.len() {
+            let ids: BTreeSet<_> = self.compared.iter().filter_map(|it| it.id().identity()).map(|it| &it.id).collect();
+            self.entries.retain(|id, _| *id == self.own || ids.contains(id));
+            self.revision += 1;
+        }
+    }
+
     /// Takes over one entry of foca's table.
-    pub(super) fn observe(&mut self, known: &foca::Member<Peer>, now: Duration, events: &mut Vec<Event>) {
+    fn observe(&mut self, known: &foca::Member<Peer>, now: Duration, events: &mut Vec<Event>) {
         let Some(identity) = known.id().identity() else { return };
         let state = match known.state() {
             State::Alive => MemberState::Alive,
@@ -132,6 +168,7 @@ impl Table {
             let peer = known.id().clone();
             let member = Member { identity: identity.clone(), state, incarnation, since: now, alive_since: now };
             self.entries.insert(identity.id.clone(), Entry { peer, member });
+            self.revision += 1;
             if is_active(state) {
                 events.push(Event::Up { id: identity.id.clone(), restarted: false });
             }
@@ -144,6 +181,7 @@ impl Table {
         if same && same_end && (entry.member.incarnation == incarnation || !is_active(state)) {
             return;
         }
+        self.revision += 1;
         let was = entry.member.state;
         let restarted = !same && is_another_process(&entry.member.identity, identity);
         if !same {
@@ -166,15 +204,8 @@ impl Table {
         let entry = peer.identity().and_then(|identity| self.entries.get_mut(&identity.id));
         if let Some(entry) = entry.filter(|entry| entry.peer == *peer && entry.member.state == MemberState::Down) {
             entry.member.state = MemberState::Left;
+            self.revision += 1;
             events.push(Event::Left { id: entry.member.identity.id.clone() });
-        }
-    }
-
-    /// Drops entries that foca no longer has.
-    pub(super) fn retain<'a>(&mut self, known: impl ExactSizeIterator<Item = &'a foca::Member<Peer>>) {
-        if known.len() + 1 < self.entries.len() {
-            let ids: BTreeSet<_> = known.filter_map(|member| member.id().identity()).map(|known| &known.id).collect();
-            self.entries.retain(|id, _| *id == self.own || ids.contains(id));
         }
     }
 }
