@@ -202,8 +202,7 @@ pub(crate) fn call_within(
 ) -> Option<(u16, Value)> {
     let url = format!("http://{}{path}", api_client.addr);
     let ask = || {
-        let (status, headers, text) =
-            client::send(method, &url, &[], body.map(Value::to_string), limit)?;
+        let (status, headers, text) = client::send(method, &url, &[], body.map(Value::to_string), limit)?;
         let is_unknown = status == 503 && !headers.contains_key("retry-after");
         (!is_unknown).then(|| (status, serde_json::from_str(&text).unwrap_or(Value::String(text))))
     };

@@ -37,7 +37,8 @@ impl History {
             }
             let Some(outcome) = &run.outcome else { continue };
             if let Some(before) = self.outcomes.insert(run.id.clone(), outcome.clone()).filter(|it| it != outcome) {
-                self.contradictions.insert(format!("run {} of {} ended as {before} and as {outcome}", run.id, run.task));
+                self.contradictions
+                    .insert(format!("run {} of {} ended as {before} and as {outcome}", run.id, run.task));
             }
         }
     }

@@ -345,13 +345,20 @@ fn undo_fault(site: &mut Site, disks: &[Disk], fault: &Fault) {
     match fault {
         Fault::Split(_) | Fault::Mute(_) | Fault::OneWay { .. } => net.heal(),
         Fault::Loss(_) => (0..HOSTS).for_each(|host| faults::disturb(&net.host(host), "")),
-        Fault::Corruption(host, _) | Fault::TcpLost(host) | Fault::ConsulLost(host) => faults::disturb(&net.host(*host), ""),
+        Fault::Corruption(host, _) | Fault::TcpLost(host) | Fault::ConsulLost(host) => {
+            faults::disturb(&net.host(*host), "")
+        }
         Fault::Delay(host) => faults::slow(&net.host(*host), false),
         Fault::Duplicates(host, _) => faults::duplicate(&net.switch(), &format!("p{host}"), "", 0),
         Fault::Pause(host) => site[*host].signal(Signal::CONT),
         Fault::FullDisk(host) => disks[*host].clear(),
         Fault::Clock(host, _) => site[*host].set_clock(0),
-        Fault::Stalls(_) | Fault::Reload(_) | Fault::Kill(_) | Fault::KillWithGuardian(_) | Fault::PowerCut(_) | Fault::Stop(_) => {}
+        Fault::Stalls(_)
+        | Fault::Reload(_)
+        | Fault::Kill(_)
+        | Fault::KillWithGuardian(_)
+        | Fault::PowerCut(_)
+        | Fault::Stop(_) => {}
     }
 }
 

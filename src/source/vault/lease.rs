@@ -30,7 +30,8 @@ impl Lease {
     pub(super) fn of(client: &Client, path: &str, answer: &Value, asked: Instant) -> Option<Self> {
         let text = |value: &Value| value.as_str().filter(|text| !text.is_empty()).map(ToOwned::to_owned);
         let subject = text(&answer["lease_id"]).map(Subject::Secret);
-        let subject = subject.or_else(|| text(&answer["auth"]["client_token"]).map(|token| Subject::Token(token.into())))?;
+        let subject =
+            subject.or_else(|| text(&answer["auth"]["client_token"]).map(|token| Subject::Token(token.into())))?;
         let terms = subject.terms(answer);
         // A lease without a duration does not expire.
         let full = Some(duration(terms)).filter(|full| !full.is_zero()).unwrap_or(Duration::from_hours(24 * 365));
