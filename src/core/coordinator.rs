@@ -38,7 +38,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_proto::{Epoch, MemberId};
+use quorate_proto::Epoch;
 use tracing::{debug, error, info, warn};
 
 use self::changes::Changes;
@@ -51,7 +51,7 @@ pub use self::messages::{
 use self::recorder::Held;
 use self::recovery::Recovery;
 pub use self::recovery::Stored;
-pub use self::revisions::{RevisionFacts, RevisionsByTask, UpgradeReport, own_instance};
+pub use self::revisions::{AllRevisions, RevisionFacts, RevisionsByTask, UpgradeReport, own_instance};
 use self::runs::Runs;
 use self::sequence::Sequence;
 pub use self::snapshot::{ExecutorView, Snapshot};
@@ -293,13 +293,18 @@ impl Coordinator {
         Ok(has_revisions.then(|| (attempt.epoch, attempt.purpose, state.revisions.facts(spec.clone()))))
     }
 
-    /// While this agent leads: its epoch, the revisions, and the tasks that lack one with the agent that ran each last.
-    pub fn revisions(&self) -> Option<(Epoch, Arc<RevisionsByTask>, BTreeMap<String, MemberId>)> {
+    /// The tasks and their revisions, while this agent leads.
+    pub fn revisions(&self) -> Option<AllRevisions> {
         let state = &self.state;
         let epoch = state.recorder.epoch().filter(|_| state.is_recovered)?;
         let may_store = state.view.version.allows(Feature::Revisions) && state.settings.mode == Mode::Daemon;
         let missing = if may_store { state.revisions.missing().clone() } else { BTreeMap::new() };
-        Some((epoch, state.revisions.stored.clone(), missing))
+        Some(AllRevisions {
+            epoch,
+            tasks: state.tasks.specs().collect(),
+            stored: state.revisions.stored.clone(),
+            missing,
+        })
     }
 
     // Time and outputs.

@@ -23,6 +23,7 @@ mod digest;
 use std::collections::BTreeMap;
 
 use quorate_proto::bincode_derive::{Decode, Encode};
+use quorate_proto::message::VALUE_MAX;
 use serde::{Deserialize, Serialize};
 
 pub use self::baseline::{Baseline, Choice, Leader, OwnCopy, Part};
@@ -243,6 +244,13 @@ impl Content {
     /// The bytes that one more package may have.
     pub fn room(&self) -> usize {
         FILES_SIZE_MAX.saturating_sub(self.packages.values().map(Vec::len).sum())
+    }
+
+    /// Whether it fits into a register. With its files within their limit, only the variables can be too large.
+    pub fn fits(&self) -> bool {
+        /// More than the encoding and the encryption add.
+        const OVERHEAD: usize = 64 << 10;
+        quorate_proto::codec::encode(self).is_ok_and(|bytes| bytes.len() + OVERHEAD <= VALUE_MAX)
     }
 }
 

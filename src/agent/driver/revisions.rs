@@ -1,12 +1,13 @@
 //! Connects the coordinator with the parts that read files for its decisions about revisions.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_proto::{Epoch, codec};
 use tokio::sync::{Mutex, mpsc, oneshot};
 use uuid::Uuid;
 
-use crate::coordinator::{Coordinator, RevisionsByTask};
+use crate::coordinator::{AllRevisions, Coordinator};
 use crate::delegation::calls::{Call, Reply};
 use crate::peer::replica::Replica;
 use crate::records::{REVISION, TASK};
@@ -76,21 +77,24 @@ impl Revisions {
         if !self.is_on || !is_due && self.surveying.try_lock().is_err() {
             return;
         }
-        let (mut roster, leading) = (coordinator.roster().clone(), coordinator.revisions());
+        let leading = coordinator.revisions().ok_or_else(|| Box::new(coordinator.roster().clone()));
         let (drafter, replica, finder) = (self.drafter.clone(), self.replica.committed(), self.finder.clone());
         let (surveying, binary) = (self.surveying.clone(), self.runner.terraform.found());
         tokio::spawn(async move {
             let mut writers = surveying.lock().await;
-            let (epoch, revisions, missing) = if let Some((epoch, revisions, missing)) = leading {
-                (Some(epoch), revisions, missing)
-            } else {
-                let Ok(values) = replica.values(&[TASK.register, REVISION.register]).await else { return };
-                roster.set_records(TASK.all(&values));
-                let revisions: RevisionsByTask =
-                    REVISION.all(&values).into_iter().map(|(task, it)| (task, it.into())).collect();
-                (None, Arc::new(revisions), std::collections::BTreeMap::new())
+            let (epoch, missing) = match leading {
+                Ok(AllRevisions { epoch, tasks, stored, missing }) => {
+                    drafter.copies.note(tasks, stored);
+                    (Some(epoch), missing)
+                }
+                Err(mut roster) => {
+                    let Ok(values) = replica.values(&[TASK.register, REVISION.register]).await else { return };
+                    roster.set_records(TASK.all(&values));
+                    let stored = REVISION.all(&values).into_iter().map(|(task, it)| (task, it.into())).collect();
+                    drafter.copies.note(roster.tasks().into_iter().map(Arc::new).collect(), Arc::new(stored));
+                    (None, BTreeMap::new())
+                }
             };
-            drafter.copies.note(roster.tasks(), revisions);
             let surveyor = drafter.clone();
             drop(tokio::task::spawn_blocking(move || surveyor.survey(epoch)).await);
             if let Some(epoch) = epoch.filter(|_| !missing.is_empty()) {

@@ -1,17 +1,23 @@
 //! `quorate task upgrade`: shows what the newest module and providers would change, asks, and applies them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use clap::Args;
+use reqwest::StatusCode;
 use serde_json::Value;
 
 use super::super::address::Address;
 use super::super::client::Client;
+use super::super::client_error::ClientError;
 use super::super::color::{clean, clean_lines};
 use super::super::output::{Failure, pretty, print_stdout};
 use super::confirm::{Approval, indented};
 use super::names::{encode, one_name};
-use crate::api::bodies::{RevisionBody, Upgrade};
+use crate::api::bodies::{ClusterTasksBody, RevisionBody, Upgrade};
+
+/// Interval of the check whether the run of the task has ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Flags of `task upgrade`.
 #[derive(Debug, Args)]
@@ -32,7 +38,7 @@ pub(super) fn upgrade(args: &UpgradeArgs) -> Result<(), Failure> {
     let name = one_name(&args.names, "upgrade")?;
     let (client, shown) = (Client::without_timeout(&args.address)?, clean(name));
     let post = |query: &str| -> Result<Value, Failure> {
-        let answer = client.post(&format!("/v1/tasks/{}/upgrade{query}", encode(name)));
+        let answer = post_when_free(&client, name, &format!("/v1/tasks/{}/upgrade{query}", encode(name)));
         answer.map_err(|error| Failure::new(format!("unable to upgrade '{shown}'\n{error}")))
     };
     if args.json {
@@ -61,6 +67,25 @@ pub(super) fn upgrade(args: &UpgradeArgs) -> Result<(), Failure> {
         true => "it is applied".to_owned(),
     };
     print_stdout(&format!("==> '{shown}' has revision {id}; {end}\n"))
+}
+
+/// A task that has a run refuses the request, so this waits for the end of that run.
+fn post_when_free(client: &Client, name: &str, path: &str) -> Result<Value, ClientError> {
+    let is_busy = || {
+        let tasks = client.get(&format!("/v1/cluster/tasks?task={}", encode(name)));
+        let tasks =
+            tasks.and_then(|tasks| client.typed::<ClusterTasksBody>(&tasks)).map(|all| all.tasks).unwrap_or_default();
+        tasks.iter().any(|task| task.name == name && ["running", "retrying"].contains(&task.activity.state.as_str()))
+    };
+    loop {
+        while is_busy() {
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        let answer = client.post(path);
+        if !matches!(&answer, Err(ClientError::Refusal { status: StatusCode::CONFLICT, .. })) || !is_busy() {
+            return answer;
+        }
+    }
 }
 
 /// The version of each module and provider.

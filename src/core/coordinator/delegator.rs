@@ -241,6 +241,7 @@ impl Delegator {
             inputs: former.run.inputs.filter(|stored| stored.attempt == query.attempt).map(|stored| stored.hash),
         };
         let is_adopted = state.tasks.adopt(adopted, epoch, now, wall);
+        state.tasks.note_revision(run, state.revisions.id(&task));
         debug_assert!(is_adopted, "the task exists and has no run");
         info!(task, %run, member = %from.id, %epoch, "the run of the former leader continues");
         self.adopting.insert(run);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_proto::{MemberId, hex};
+use quorate_proto::{Epoch, MemberId, hex};
 use tracing::info;
 
 use super::recorder::Recorder;
@@ -29,6 +29,19 @@ pub struct RevisionFacts {
     pub last_agent: Option<MemberId>,
     /// A run of this task plans an upgrade.
     pub is_upgrade: bool,
+}
+
+/// What the leader knows about the revisions of all tasks.
+#[derive(Debug, Clone)]
+pub struct AllRevisions {
+    /// The epoch of its leadership.
+    pub epoch: Epoch,
+    /// Its definitions of the tasks.
+    pub tasks: Vec<Arc<TaskSpec>>,
+    /// Their revisions.
+    pub stored: Arc<RevisionsByTask>,
+    /// The tasks that have run without a revision, each with the agent that ran it last.
+    pub missing: BTreeMap<String, MemberId>,
 }
 
 /// A planned or stored upgrade.
@@ -154,6 +167,9 @@ pub(super) fn keep(
     let (Some(revision), Some(content)) = (REVISION.decode(revision), REVISION_CONTENT.decode(content)) else {
         return Err("the revision cannot be read".to_owned());
     };
+    if !content.fits() {
+        return Err(format!("the files and variables of task '{task}' have more than 16 MiB, the limit of a revision"));
+    }
     let (id, present) = (revision.id(), state.revisions.id(task));
     // If only the answer was lost, the revision is stored already.
     if present != base && present != Some(id) {
@@ -188,7 +204,10 @@ pub(super) fn confirm(task: &str, id: RevisionId, state: &mut State) -> Result<U
 
 /// Stores what a task last ran with as its first revision.
 pub(super) fn adopt(task: &str, revision: Revision, content: &Content, state: &mut State) {
-    if state.revisions.last_agents.contains_key(task) && state.roster.has(task) && !state.undecodable.contains_key(task)
+    if content.fits()
+        && state.revisions.last_agents.contains_key(task)
+        && state.roster.has(task)
+        && !state.undecodable.contains_key(task)
     {
         store(task, revision, content, state);
     }

@@ -84,6 +84,17 @@ pub struct InputChanges {
 }
 
 impl InputChanges {
+    /// Leaves out what the revision decides. This leader's definition may differ from the last one's, without an effect.
+    #[must_use]
+    pub(super) fn without_revision(&self, spec: &TaskSpec) -> Self {
+        let has_effect = |change: &&InputChange| match change.kind {
+            ChangedKind::Variable => spec.run.sensitive.contains(&change.name),
+            ChangedKind::Definition => change.name != "module",
+            _ => true,
+        };
+        Self { names: self.names.iter().filter(has_effect).cloned().collect(), more: self.more }
+    }
+
     /// Adds the files of the task's module.
     #[must_use]
     pub(super) fn and_module(&self, source: &str) -> Self {

@@ -102,9 +102,9 @@ impl Copies {
     }
 
     /// The tasks of this agent and their revisions are these now.
-    pub(crate) fn note(&self, tasks: Vec<TaskSpec>, revisions: Arc<RevisionsByTask>) {
+    pub(crate) fn note(&self, tasks: Vec<Arc<TaskSpec>>, revisions: Arc<RevisionsByTask>) {
         let modules = tasks.into_iter().filter(|spec| spec.module().is_some());
-        let tasks = modules.map(|spec| (spec.name.clone(), Arc::new(spec))).collect();
+        let tasks = modules.map(|spec| (spec.name.clone(), spec)).collect();
         *self.known.lock().unwrap_or_else(PoisonError::into_inner) = Known { tasks, revisions };
     }
 

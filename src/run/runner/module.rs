@@ -76,6 +76,9 @@ impl Runner {
                 (written, _) => break written.unwrap_or_default(),
             }
         };
+        if let Some(line) = revision.and_then(|revision| revision.copy_note()) {
+            self.note(start, &line);
+        }
         // As in CTS, providers take credentials from the environment of the agent. Variables that would change the run
         // are left out.
         let base = self.environment.of_run(&start.spec, &secrets).into_iter();

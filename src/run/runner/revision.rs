@@ -41,6 +41,8 @@ struct Progress {
     content: Option<Arc<Content>>,
     /// `init` has run since the directory was compared with the revision.
     is_unchecked: bool,
+    /// See [`Installation::has_copy`].
+    has_copy: bool,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -75,7 +77,8 @@ impl RunRevisions {
             content = Some(known);
         }
         let spec = Arc::new(TaskSpec { work: Work::Terraform(work), ..TaskSpec::clone(&start.spec) });
-        let progress = Mutex::new(Progress { order, content: content.map(Arc::new), is_unchecked: false });
+        let progress =
+            Mutex::new(Progress { order, content: content.map(Arc::new), is_unchecked: false, has_copy: false });
         let (run, copies, leader) = (start.run, self.copies.clone(), self.leader.clone());
         let revision = RunRevision { run, spec: spec.clone(), definition: pinned, copies, leader, progress };
         lock(&self.runs).insert(run, Arc::new(revision));
@@ -123,12 +126,30 @@ impl RunRevision {
 
     /// Puts the revision into the task's directory. `false`: call [`Self::fetch`] and try again. Blocks on the disk.
     pub(super) fn install(&self) -> Result<bool, Stopped> {
-        let Progress { order, content, .. } = &*lock(&self.progress);
-        let revision = order.draft.as_ref().or(order.stored.as_ref()).ok_or_else(unreadable)?;
-        match self.installation().install(revision, content.as_deref()) {
+        let (order, content) = {
+            let progress = lock(&self.progress);
+            (progress.order.clone(), progress.content.clone())
+        };
+        let (installation, content) = (self.installation(), content.as_deref());
+        let installed = match (&order.stored, &order.draft) {
+            (Some(stored), Some(draft)) => {
+                installation.set_aside(stored, draft).and_then(|()| installation.install(draft, content))
+            }
+            (None, Some(draft)) => installation.install(draft, content),
+            (Some(stored), None) => installation.install(stored, content).and_then(|()| installation.remove_aside()),
+            (None, None) => return Err(unreadable()),
+        };
+        lock(&self.progress).has_copy = installed.is_ok() && installation.has_copy();
+        match installed {
             Err(InstallError::NeedsContent) if content.is_none() => Ok(false),
             installed => installed.map(|()| true).map_err(|error| self.failure(&error)),
         }
+    }
+
+    /// A line for the log of a run that does not use this agent's files of a local module.
+    pub(super) fn copy_note(&self) -> Option<String> {
+        let path = self.definition.directory().filter(|_| lock(&self.progress).has_copy)?;
+        Some(format!("this agent has other files or none at {path}: the run uses those of the revision"))
     }
 
     /// Gets the files of the revision from the leader.
@@ -173,7 +194,10 @@ impl RunRevision {
     fn read_back(&self, order: Order, content: Option<&Content>) -> Result<Option<(Revision, Vec<u8>)>, InstallError> {
         let installation = self.installation();
         let Some(mut draft) = order.draft else {
-            return order.stored.map_or(Ok(()), |it| installation.verify(&it)).map(|()| None);
+            return order
+                .stored
+                .map_or(Ok(()), |it| installation.verify(&it).and_then(|()| installation.mark(&it)))
+                .map(|()| None);
         };
         // A download takes the place of a package that is too large to be stored, and may be a newer one.
         let pinned: Vec<_> = draft.packages.iter().filter(|(_, it)| !it.is_stored && it.path.is_none()).collect();

@@ -19,6 +19,8 @@ use crate::terraform::directory::{Directory, DirectoryError};
 
 /// The file in `.terraform/modules` that says what is installed.
 const MARKS_FILE: &str = ".quorate-revision";
+/// The beginning of the name of a package that is set aside.
+const ASIDE_PREFIX: &str = ".quorate-aside-";
 /// The largest manifest that is read.
 const MANIFEST_MAX: u64 = 4 << 20;
 
@@ -55,6 +57,8 @@ struct Marks {
     manifest: Digest,
     /// By key: the hash of a package that is no link, and its directory.
     copies: BTreeMap<String, (Digest, DirectoryId)>,
+    /// The hash of the versions that `init` has left in the lock file. It adds and removes those that only the state needs.
+    lock: Digest,
 }
 
 /// The number of a directory and the time of its creation. They change when `init` replaces it.
@@ -81,10 +85,14 @@ impl Installation<'_> {
         let directory = Directory::existing(self.dir)?;
         let modules = directory.open_inside(".terraform")?.open_inside("modules")?;
         let before = marks(&modules);
-        let mut now = Marks { manifest: self.manifest_digest(revision), copies: BTreeMap::new() };
+        let mut now = Marks { manifest: self.manifest_digest(revision), ..Marks::default() };
         let present = modules.read(manifest::FILE, MANIFEST_MAX).ok();
         let mut is_current = before.manifest == now.manifest && present.is_some();
-        let has_lock = lock::versions(&lock::read(&directory)?) == revision.providers;
+        if is_current {
+            now.lock = before.lock;
+        }
+        let locked = lock::versions(&lock::read(&directory)?);
+        let has_lock = locked == revision.providers || Digest::of(&locked) == now.lock;
         if content.is_none() && !(is_current && has_lock) {
             return Err(InstallError::NeedsContent);
         }
@@ -115,6 +123,32 @@ impl Installation<'_> {
         }
         if content.is_some() || now != before {
             write_marks(&modules, &now)?;
+        }
+        Ok(())
+    }
+
+    /// A draft will download these packages again. Those that the cluster does not store are set aside, so that the task
+    /// can still run if the draft is not kept.
+    pub fn set_aside(&self, stored: &Revision, draft: &Revision) -> Result<(), InstallError> {
+        let modules = Directory::existing(self.dir)?.open_inside(".terraform")?.open_inside("modules")?;
+        let is_at_risk =
+            |(key, it): &(&String, &Package)| !it.is_stored && it.path.is_none() && !draft.packages.contains_key(*key);
+        for (key, package) in stored.packages.iter().filter(is_at_risk) {
+            if is_key(key) && copy_digest(&modules, key, &marks(&modules)) == Some(package.digest) {
+                remove(&modules, &aside(key, package))?;
+                modules.rename(key, &aside(key, package))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The directory has the stored revision, so nothing that was set aside is needed.
+    pub fn remove_aside(&self) -> Result<(), InstallError> {
+        let modules = Directory::existing(self.dir)?.inside(".terraform")?.inside("modules")?;
+        for name in modules.names()?.collect::<io::Result<Vec<_>>>()? {
+            if let Some(name) = name.to_str().filter(|name| name.starts_with(ASIDE_PREFIX)) {
+                remove(&modules, name)?;
+            }
         }
         Ok(())
     }
@@ -204,11 +238,18 @@ impl Installation<'_> {
 
     /// Notes that the directory has this revision, which was captured or verified there.
     pub fn mark(&self, revision: &Revision) -> Result<(), InstallError> {
-        let modules = Directory::existing(self.dir)?.inside(".terraform")?.inside("modules")?;
+        let directory = Directory::existing(self.dir)?;
+        let lock = Digest::of(&lock::versions(&lock::read(&directory)?));
+        let modules = directory.inside(".terraform")?.inside("modules")?;
         let copy =
             |(key, package): (&String, &Package)| Some((key.clone(), (package.digest, directory_id(&modules, key)?)));
         let copies = revision.packages.iter().filter_map(copy).collect();
-        Ok(write_marks(&modules, &Marks { manifest: self.manifest_digest(revision), copies })?)
+        Ok(write_marks(&modules, &Marks { manifest: self.manifest_digest(revision), copies, lock })?)
+    }
+
+    /// Whether the task's module is local, and the directory has a copy in place of this agent's files.
+    pub fn has_copy(&self) -> bool {
+        self.definition.is_local() && self.dir.join(".terraform/modules").join(self.task).read_link().is_err()
     }
 
     /// Where this agent has a local package.
@@ -234,14 +275,24 @@ fn replace(
     if link.is_none() && packed.is_none() && package.path.is_some() {
         return Err(InstallError::NotStored(key.to_owned()));
     }
-    tree::remove(modules.as_fd(), &CString::new(key).map_err(io::Error::other)?)?;
+    remove(modules, key)?;
     if let Some(path) = link {
         rustix::fs::symlinkat(path, modules, key).map_err(io::Error::from)?;
     } else if let Some(packed) = packed {
         rustix::fs::mkdirat(modules, key, Mode::from_raw_mode(0o750)).map_err(io::Error::from)?;
         tree::unpack(packed, tree::inside(modules, key)?.as_fd())?;
+    } else if directory_id(modules, &aside(key, package)).is_some() {
+        modules.rename(&aside(key, package), key)?;
     }
     Ok(())
+}
+
+fn aside(key: &str, package: &Package) -> String {
+    format!("{ASIDE_PREFIX}{}", Digest::of(&(key, package.digest)).short())
+}
+
+fn remove(modules: &Directory, name: &str) -> io::Result<()> {
+    tree::remove(modules.as_fd(), &CString::new(name).map_err(io::Error::other)?)
 }
 
 fn marks(modules: &Directory) -> Marks {

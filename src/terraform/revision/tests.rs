@@ -80,6 +80,29 @@ fn a_download_is_captured_with_its_commit_and_its_links_are_not_followed() {
 }
 
 #[test]
+fn a_download_that_is_not_stored_comes_back_after_a_draft() {
+    let site = Site::new();
+    let definition = Definition { module: "git::x".to_owned(), ..Definition::default() };
+    let installation = Installation { definition: &definition, ..site.installation() };
+    let download = |text: &str| {
+        fs::create_dir_all(site.installed()).unwrap();
+        fs::write(site.installed().join("main.tf"), text).unwrap();
+        let list = r#"{"Modules":[{"Key":"edge","Source":"git::x","Dir":".terraform/modules/edge"}]}"#;
+        fs::write(site.dir.join(".terraform/modules/modules.json"), list).unwrap();
+    };
+    download("old");
+    let (mut stored, mut content) = Default::default();
+    installation.capture(&mut stored, &mut content).unwrap();
+    content.packages.clear();
+    stored.packages.get_mut("edge").unwrap().is_stored = false;
+    installation.set_aside(&stored, &Revision::default()).unwrap();
+    download("new");
+    assert!(matches!(installation.verify(&stored), Err(InstallError::NotStored(_))));
+    installation.install(&stored, Some(&content)).unwrap();
+    assert_eq!(fs::read_to_string(site.installed().join("main.tf")).unwrap(), "old");
+}
+
+#[test]
 fn only_the_provider_that_does_not_match_is_unlocked() {
     let site = Site::new();
     fs::write(site.dir.join(lock::FILE), LOCK).unwrap();

@@ -68,8 +68,14 @@ impl Tasks {
 
     /// The present attempt of a run uses this revision. `None`: it has a draft.
     pub fn note_revision(&mut self, run: RunId, revision: Option<RevisionId>) {
-        if let Some(here) = self.slots.iter_mut().filter_map(|slot| slot.run.as_mut()).find(|here| here.id == run) {
-            here.attempt.revision = revision;
+        let Some(slot) = self.slots.iter_mut().find(|slot| slot.run.as_ref().is_some_and(|here| here.id == run)) else {
+            return;
+        };
+        let is_same = revision.is_some() && slot.history.newest().is_some_and(|before| before.revision == revision);
+        let Some(here) = &mut slot.run else { return };
+        here.attempt.revision = revision;
+        if let Some(changed) = here.changed.as_mut().filter(|_| is_same) {
+            *changed = Arc::new(changed.without_revision(&slot.definition.spec));
         }
     }
 
