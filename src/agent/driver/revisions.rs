@@ -46,7 +46,7 @@ impl Revisions {
 
     /// Answers a run that asks for its revision, or for the content of it.
     pub(super) fn answer(&self, coordinator: &Coordinator, call: &Call, reply: oneshot::Sender<Reply>) {
-        let (Call::Revision { from, run } | Call::RevisionContent { from, run, .. }) = call else { return };
+        let (Call::Revision { from, run, .. } | Call::RevisionContent { from, run, .. }) = call else { return };
         let run = RunId(Uuid::from_bytes(*run));
         let (epoch, purpose, facts) = match coordinator.revision_facts(from, run) {
             Ok(Some(known)) if self.is_on => known,
@@ -64,8 +64,9 @@ impl Revisions {
             });
             return;
         }
+        let takes_edits = matches!(call, Call::Revision { takes_edits: true, .. });
         tokio::spawn(async move {
-            let ordered = drafter.order((run, epoch, purpose), facts).await;
+            let ordered = drafter.order((run, epoch, purpose), takes_edits, facts).await;
             let (answer, findings) = ordered.unwrap_or_else(|why| (Reply::Refused(why), Vec::new()));
             drop(finder.send(Found { epoch, findings, reply: Some((reply, answer)) }));
         });

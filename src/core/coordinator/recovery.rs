@@ -324,6 +324,7 @@ fn close(task: &str, run: &NewestRun, state: &mut State) {
         state.recorder.write([RUN.put(task, &closed)]);
     }
     let Some(event) = event_of(run, state.time.wall) else { return };
+    let event = RunEvent { revision: state.revisions.id(task), ..event };
     let (id, line) = (RunId(event.id), format!("interrupted: {LEADER_LOST}"));
     // A run that changes nothing causes no event. Of these runs only drift checks have a log, which gets its end too.
     let has_log = match Trigger::parse(&event.trigger) {

@@ -146,7 +146,8 @@ pub enum Call {
     /// Leader: end this run.
     Cancel { run: [u8; 16], by: String, grace: Option<Duration> },
     /// Executor: which revision does this run use? The answer is `Done` if it has none.
-    Revision { from: ExecutorProcess, run: [u8; 16] },
+    /// With `takes_edits` the changes of the leader's copy count.
+    Revision { from: ExecutorProcess, run: [u8; 16], takes_edits: bool },
     /// Executor: send the content of this revision.
     RevisionContent { from: ExecutorProcess, run: [u8; 16], id: RevisionId },
     /// Executor: the draft of the revision `base` is valid, and this is its final form. Store it.

@@ -185,13 +185,13 @@ impl DelegatedLeases {
     }
 
     /// Asks which revision a run uses. A leader of an earlier release does not know the question.
-    pub(crate) async fn ask_revision(&self, run: RunId) -> Option<Reply> {
+    pub(crate) async fn ask_revision(&self, run: RunId, takes_edits: bool) -> Option<Reply> {
         let view = self.transport.views.borrow().clone();
         let leader = self.giver(run.0).and_then(|id| view.members.iter().find(|member| member.id == id));
         if leader.and_then(|it| it.version).is_some_and(|version| version < Feature::Revisions.since()) {
             return Some(Reply::Done);
         }
-        self.call_with_retries(run.0, &Call::Revision { from: self.from(), run: run.0.into_bytes() }).await
+        self.call_with_retries(run.0, &Call::Revision { from: self.from(), run: run.0.into_bytes(), takes_edits }).await
     }
 
     pub(crate) fn from(&self) -> ExecutorProcess {

@@ -38,6 +38,8 @@ pub(crate) struct Copies {
 /// The tasks with a module and their revisions, as this agent last saw them.
 #[derive(Debug, Default)]
 struct Known {
+    /// `false` just after the start, when a missing task means nothing.
+    is_read: bool,
     tasks: BTreeMap<String, Arc<TaskSpec>>,
     revisions: Arc<RevisionsByTask>,
 }
@@ -105,7 +107,7 @@ impl Copies {
     pub(crate) fn note(&self, tasks: Vec<Arc<TaskSpec>>, revisions: Arc<RevisionsByTask>) {
         let modules = tasks.into_iter().filter(|spec| spec.module().is_some());
         let tasks = modules.map(|spec| (spec.name.clone(), spec)).collect();
-        *self.known.lock().unwrap_or_else(PoisonError::into_inner) = Known { tasks, revisions };
+        *self.known.lock().unwrap_or_else(PoisonError::into_inner) = Known { is_read: true, tasks, revisions };
     }
 
     /// The tasks with a module, each with its revision.
@@ -121,6 +123,9 @@ impl Copies {
 
     /// The answer to a leader that asks for this agent's copy of a task, or for what the task last ran with.
     pub(crate) fn answer(&self, call: &Call, view: &View) -> Reply {
+        if !self.known.lock().unwrap_or_else(PoisonError::into_inner).is_read {
+            return Reply::Refused("it has not read its tasks yet".to_owned());
+        }
         let found = match call {
             Call::OwnCopy { task } => {
                 let copy = self.task(task).and_then(|(spec, revision)| self.of(&spec, revision.as_deref()));

@@ -57,13 +57,12 @@ impl Drafter {
     pub(crate) async fn order(
         self: &Arc<Self>,
         (run, epoch, purpose): (RunId, Epoch, Purpose),
+        takes_edits: bool,
         facts: RevisionFacts,
     ) -> Result<(Reply, Vec<Finding>), String> {
         let RevisionFacts { spec, stored, last_agent, is_upgrade } = facts;
         let (spec, view) = (Arc::new(spec), self.transport.views.borrow().clone());
         let (task, leader) = (&spec.name, leader(&view, epoch));
-        // A check for drift and a command of an operator look at what is applied.
-        let takes_edits = matches!(purpose, Purpose::Apply | Purpose::Prepare | Purpose::Inspect);
         let is_kept = takes_edits && purpose != Purpose::Inspect || is_upgrade;
         let (base, mut content) = match (&stored, &last_agent) {
             (Some(stored), _) => (Some(stored.clone()), None),

@@ -12,7 +12,7 @@ use crate::revision::{Content, Definition, Digest, Order, Revision, RevisionId};
 use crate::run::delegation::DelegatedLeases;
 use crate::run::revisions::{Copies, definition, plain_variables};
 use crate::task::spec::{TaskSpec, Work};
-use crate::task::{RunId, Start};
+use crate::task::{Purpose, RunId, Start};
 use crate::terraform::revision::{InstallError, Installation};
 use crate::terraform::{self, RequiredProvider};
 
@@ -57,7 +57,9 @@ impl RunRevisions {
     /// Asks the leader for the revision. Returns the run with its module and variables. `None`: the run has no revision.
     pub(super) async fn pin(&self, start: &Start, settings: &terraform::Settings) -> Result<Option<Start>, Stopped> {
         let Work::Terraform(work) = &start.spec.work else { return Ok(None) };
-        let (order, content) = answer(self.leader.ask_revision(start.run).await)?;
+        // A check for drift, a command of Terraform and a destruction are about what is applied.
+        let takes_edits = start.manual.is_none() && start.purpose != Purpose::Drift;
+        let (order, content) = answer(self.leader.ask_revision(start.run, takes_edits).await)?;
         let Some(order) = order else { return Ok(None) };
         let order: Order = serde_json::from_slice(&order).map_err(|_| unreadable())?;
         let revision = order.draft.as_ref().or(order.stored.as_ref()).ok_or_else(unreadable)?;
