@@ -377,6 +377,7 @@ fn drift_check_ended(
         trigger: check.trigger.clone(),
         cut_short: state.is_none().then_some(CutShort::Interrupted),
         asked_by: None,
+        resources: None,
         changed: None,
         agent: check.agent.clone(),
         exit_code: None,

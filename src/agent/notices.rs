@@ -342,7 +342,10 @@ fn about(
             let found = state.found.as_ref()?;
             let id = format!("drift-{task}-{}", found.since.timestamp_micros());
             let subject = of_task(task, Some(found.run.to_string()));
-            Some((Kind::Drift, id, subject, format!("task {task}: its resources have drifted"), found.text.clone()))
+            let named = found.resources.iter().flat_map(|it| &it.named);
+            let lines = named.map(|it| format!("{} {}", it.action.as_str(), it.address));
+            let text = [found.text.clone()].into_iter().chain(lines).collect::<Vec<_>>().join("\n");
+            Some((Kind::Drift, id, subject, format!("task {task}: its resources have drifted"), text))
         }
         ClusterEvent::Leads { leader, why } => {
             let text = format!("{leader} leads with epoch {epoch}: {why}");

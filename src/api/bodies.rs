@@ -18,6 +18,7 @@ mod leadership;
 mod manual;
 mod plans;
 mod revisions;
+mod resources;
 mod runs;
 mod tasks;
 
@@ -32,6 +33,7 @@ pub use self::leadership::{ClusterVersionBody, LeadershipBody, MemberHealthBody,
 pub use self::manual::{DestroyResult, InspectResult, TerraformResult, TerraformWanted};
 pub use self::plans::{DriftBody, DriftSeen, PlanBody, PlanDecided, PlanDecision, PlanSummary, PlanText};
 pub use self::revisions::{RevisionBody, RevisionModule, Upgrade};
+pub use self::resources::{ResourceChangeBody, RunChangesBody, StateOutput, StateResource, StateResources};
 pub use self::runs::{
     ChangedInputsBody, EventBody, EventsBody, InputChanged, LogBody, LogPiece, RunBody, RunText, Runs,
 };
@@ -491,6 +493,9 @@ pub struct ActiveRunBody {
     /// The caller that requested it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub asked_by: Option<String>,
+    /// The resources that it changed; absent: unknown, or it ran no module.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changes: Option<RunChangesBody>,
     /// The agent that executed it; absent: unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agent: Option<String>,

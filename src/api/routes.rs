@@ -25,6 +25,7 @@ use self::route::{
     READ_WHOLE, Route, handler, routes,
 };
 pub(crate) use self::route::{Handler, Streamed, WithoutLeader};
+use super::handlers::state_resources;
 use super::handlers::{
     agent, approve, cancel, cluster, events, executors, health, keyring, manual, patch, peers, refusal, runs, state,
     status, tasks, tokens, upgrade,
@@ -226,6 +227,10 @@ routes! {
                 "Current runs, and the last 100 runs of each task. Errors of runs are shown to callers with the role \
                  operate for their task.")
             .text("task", "Of this task only.")
+            .one_of("outcome", &["running", "success", "failure", "cancelled", "timed-out", "planned", "interrupted"],
+                "With this outcome only; can be repeated.")
+            .text("trigger", "With this trigger only; can be repeated.")
+            .flag("changes", "true: only runs that changed resources, or whose plan would.")
             .query("limit", json!({"type": "integer", "minimum": 0, "maximum": 1000, "default": 100}),
                 "The largest number of runs in the answer.")
             .ok::<Runs>()
@@ -330,6 +335,18 @@ routes! {
             .fails(&[404, 409, 423, 500, 501]);
     GET "/v1/cluster/state/{name}/history" => state fn state::history, READ_TASK, [body(STATE_BODY), label(STATE)] =>
         describe("getStateHistory", "The versions of one Terraform state").ok::<TaskState>().fails(&[404, 500, 501]);
+    // Addresses have keys from the inputs of the task.
+    GET "/v1/cluster/state/{name}/resources" => leader async state_resources::list, OPERATE_TASK, [label(STATE)] =>
+        describe("getStateResources", "The resources and outputs of a Terraform state")
+            .about(
+                "Without the attributes of resources and the values of sensitive outputs. Other values need the role \
+                 admin. 409: the state is encrypted, or has an unknown format.")
+            .query("version", json!({"type": "integer", "minimum": 0}), "As the history counts them.")
+            .text("search", "Only resources whose address contains this text, in any case.")
+            .query("limit", json!({"type": "integer", "minimum": 0, "maximum": 10000, "default": 1000}),
+                "The largest number of resources in the answer.")
+            .ok::<StateResources>()
+            .fails(&[404, 409, 500, 501]);
     POST "/v1/cluster/state/{name}/restore" => state fn state::restore, ADMIN_TASK,
         [body(STATE_BODY), label(STATE), audit("state.restore")] =>
         describe("restoreState", "Make an old version the current one")

@@ -11,6 +11,7 @@ mod manual;
 mod names;
 mod run;
 mod upgrade;
+mod resources;
 
 use std::collections::BTreeMap;
 
@@ -255,6 +256,9 @@ fn render_one(
             let name = if number == 0 { name } else { "" };
             text.extend([&format!("{name:INDENT$}"), line.as_str(), "\n"]);
         }
+        if let Some(found) = task.drift.as_ref().and_then(|drift| drift.found.as_ref()).filter(|_| name == "Drift") {
+            text.push_str(&resources::lines(&found.resources, found.more_resources, INDENT, color));
+        }
     }
     if task.events.is_empty() {
         text.push_str("\nIt has not run yet.\n");
@@ -291,6 +295,9 @@ fn render_one(
         }
         if let Some(changed) = changes.get(&run.id) {
             runs.note(Style::Dim, &format!("inputs changed: {changed}"), 1);
+        }
+        if let Some(changes) = run.changes.as_ref().filter(|it| !it.resources.is_empty() || it.more_resources > 0) {
+            runs.note(Style::Dim, &format!("resources: {}", changes.summary.text), 1);
         }
         if let Some(error) = &run.error {
             runs.note(style, error, ERROR_LINES);

@@ -57,6 +57,12 @@ pub const INPUT_HASHES: Record<history::StoredInputHashes> = Record::binary("fed
 pub const DRIFT: Record<history::StoredDrift> = Record::json("drift/", 5).owned_by(Owner::Task);
 /// The newest runs of Terraform's own commands. Older agents ignore it.
 pub const TERRAFORM_RUNS: Record<TerraformRuns> = Record::binary("terraform-runs/", 6).owned_by(Owner::Task);
+/// The resources that this check has found.
+pub const DRIFTED_RESOURCES: Record<history::StoredResources> = Record::binary("drifted/", 6).owned_by(Owner::Task);
+/// How many resources the newest runs have changed.
+pub const RESOURCE_COUNTS: Record<Vec<history::StoredCounts>> = Record::binary("counts/", 6).owned_by(Owner::Task);
+/// The addresses of these resources.
+pub const RESOURCE_NAMES: Record<Vec<history::StoredResources>> = Record::binary("resources/", 6).owned_by(Owner::Task);
 /// A requested run that is not over.
 pub const RUN_REQUEST: Record<RunRequest> =
     Record::new("asked/", 1, Encoding::Own, |it| Some(RunRequest::encode(it)), |it| Some(RunRequest::decode(it)))
@@ -128,6 +134,9 @@ pub const OF_COORDINATOR: &[Register] = &[
     INPUT_HASHES.register,
     DRIFT.register,
     TERRAFORM_RUNS.register,
+    DRIFTED_RESOURCES.register,
+    RESOURCE_COUNTS.register,
+    RESOURCE_NAMES.register,
     RUN_REQUEST.register,
     CANCELLATION.register,
     PLAN.register,

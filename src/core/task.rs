@@ -28,6 +28,7 @@ pub mod manual;
 pub mod members;
 pub mod output;
 pub mod report;
+pub mod resource_changes;
 pub mod review;
 pub mod run_data;
 pub mod run_on;

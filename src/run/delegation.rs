@@ -1,7 +1,7 @@
 //! The driver of delegated runs: messages and waiting. The rules are in [`crate::delegation`].
 //!
 //! All messages are requests over the encrypted control connections, on a path that the API does not have. The leader
-//! sends [`Call::Assign`] and [`Call::Cancel`]. The [`Executor`] sends all others, and repeats each until it is answered,
+//! sends [`Call::Assign`] and [`Call::Cancel`]. The [`Executor`] sends all others, and repeats each but `Changes` until it is answered,
 //! so requests and answers can get lost. The leader's side is in [`crate::coordinator`]; every agent has both.
 
 mod executor;

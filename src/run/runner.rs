@@ -18,6 +18,7 @@ mod output_tail;
 mod prepare;
 mod progress;
 mod recorder;
+mod resource_changes;
 mod review;
 mod revision;
 pub(crate) mod run_user;
@@ -40,6 +41,7 @@ pub(crate) use self::exec::Exits;
 pub(crate) use self::interruption::Interruptions;
 pub(crate) use self::progress::ProgressTable;
 pub(crate) use self::revision::RunRevisions;
+pub(crate) use self::resource_changes::Collectors;
 pub(crate) use self::secrets::{Environment, SecretsByRun};
 use self::stopped::Stopped;
 pub(crate) use self::terraform_tools::TerraformTools;
@@ -80,6 +82,7 @@ pub(crate) struct Observers {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) logs: Arc<Logs>,
     pub(crate) progress: Arc<ProgressTable>,
+    pub(crate) resources: Collectors,
     pub(crate) traces: Traces,
 }
 
@@ -106,6 +109,9 @@ impl Runner {
             // Secrets in the output of programs are already hidden, but this text may also contain values from the
             // agent.
             *why = self.mask(start.run).hide_text(why);
+        }
+        if let Some(changes) = self.observers.resources.take(start, &outcome, &self.mask(start.run)) {
+            self.authority.lent.report_changes(start.run, changes).await;
         }
         self.environment.known.forget(start.run);
         self.terraform.revisions.forget(start.run);

@@ -3,6 +3,7 @@
 use serde_json::{Map, Value, json};
 
 pub use crate::records::plans::Summary;
+use crate::task::resource_changes::{Action, ResourceChange};
 
 /// Replaces a sensitive value.
 const HIDDEN: &str = "(sensitive value)";
@@ -12,6 +13,8 @@ const HIDDEN: &str = "(sensitive value)";
 pub struct ParsedPlan {
     /// A summary of its changes.
     pub summary: Summary,
+    /// What happens to each resource.
+    pub resources: Vec<ResourceChange>,
     /// `resource_changes` and `output_changes` that change something, without sensitive values. The rest of the plan is
     /// left out, because its variables, its configuration and the earlier state contain secrets that are not marked.
     pub changes: Value,
@@ -21,15 +24,10 @@ pub struct ParsedPlan {
 pub fn read(printed: &[u8]) -> Result<ParsedPlan, String> {
     let plan: Value =
         serde_json::from_slice(printed).map_err(|error| format!("cannot read the plan as JSON: {error}"))?;
-    let mut summary = Summary::default();
-    let mut resources = Vec::new();
-    for resource in plan["resource_changes"].as_array().into_iter().flatten() {
-        let actions: Vec<&str> =
-            resource["change"]["actions"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
-        if count(&actions, &mut summary) {
-            resources.push(without_secrets(resource));
-        }
-    }
+    let all = plan["resource_changes"].as_array().into_iter().flatten();
+    let changed: Vec<Value> = all.filter(|resource| is_changed(resource)).map(without_secrets).collect();
+    let resources = ResourceChange::of_plan(&json!({"resource_changes": changed}).to_string());
+    let mut summary = Summary::of(&resources);
     let mut outputs = Map::new();
     for (name, output) in plan["output_changes"].as_object().into_iter().flatten() {
         let actions: Vec<&str> = output["actions"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
@@ -44,9 +42,9 @@ pub fn read(printed: &[u8]) -> Result<ParsedPlan, String> {
             changes.insert(name.to_owned(), value.clone());
         }
     }
-    changes.insert("resource_changes".to_owned(), Value::Array(resources));
+    changes.insert("resource_changes".to_owned(), Value::Array(changed));
     changes.insert("output_changes".to_owned(), Value::Object(outputs));
-    Ok(ParsedPlan { summary, changes: Value::Object(changes) })
+    Ok(ParsedPlan { summary, resources, changes: Value::Object(changes) })
 }
 
 /// Whether a plan of `-refresh-only` only writes empty values in another way. Many providers store `null` when they
@@ -58,6 +56,21 @@ pub fn only_respells(printed: &str) -> bool {
     let is_updated = |resource: &&Value| resource["change"]["actions"][0] == "update" && is_same(&resource["change"]);
     let mut outputs = plan["output_changes"].as_object().into_iter().flatten();
     !resources.is_empty() && resources.iter().all(is_updated) && outputs.all(|(_, change)| is_same(change))
+}
+
+/// The resources that a plan of `-refresh-only` finds changed or deleted, without those that it only respells.
+pub fn drifted(printed: &[u8]) -> Vec<ResourceChange> {
+    let plan: Value = serde_json::from_slice(printed).unwrap_or_default();
+    let drifted = plan["resource_drift"].as_array().into_iter().flatten().filter_map(|resource| {
+        let change = &resource["change"];
+        let action = match change["actions"][0].as_str()? {
+            "delete" => Action::Gone,
+            "update" if !is_equivalent(&change["before"], &change["after"]) => Action::Changed,
+            _ => return None,
+        };
+        Some(ResourceChange::new(action, resource["address"].as_str()?))
+    });
+    drifted.collect()
 }
 
 fn is_equivalent(one: &Value, other: &Value) -> bool {
@@ -97,17 +110,21 @@ pub fn make_same_changes(one: &str, other: &str) -> bool {
     one == other || essence(one).is_some_and(|one| Some(one) == essence(other))
 }
 
-/// Whether these actions change anything.
-fn count(actions: &[&str], summary: &mut Summary) -> bool {
-    for action in actions {
-        match *action {
-            "create" => summary.add += 1,
-            "update" => summary.change += 1,
-            "delete" => summary.destroy += 1,
-            _ => {}
-        }
-    }
-    actions.iter().any(|action| !matches!(*action, "no-op" | "read"))
+/// Whether a plan changes this resource or its place in the state.
+fn is_changed(resource: &Value) -> bool {
+    let mut actions = resource["change"]["actions"].as_array().into_iter().flatten();
+    actions.any(|action| action != "no-op" && action != "read")
+        || resource.get("previous_address").is_some_and(|from| *from != resource["address"])
+        || !resource["change"]["importing"].is_null()
+}
+
+/// The `resource_changes` of [`ParsedPlan::changes`] with addresses and actions only.
+pub fn without_values(changes: &Value) -> Vec<Value> {
+    let short = |resource: &Value| {
+        let change = json!({"actions": resource["change"]["actions"], "importing": resource["change"]["importing"]});
+        json!({"address": resource["address"], "previous_address": resource["previous_address"], "change": change})
+    };
+    changes["resource_changes"].as_array().into_iter().flatten().map(short).collect()
 }
 
 /// The names of a resource and its changes, without secrets.
@@ -130,6 +147,10 @@ fn change(change: &Value) -> Value {
         if let Some(value) = change.get(name) {
             shown.insert(name.to_owned(), value.clone());
         }
+    }
+    if let Some(importing) = change.get("importing").filter(|it| !it.is_null()) {
+        // The text of the plan has the id too. An identity has no marks for its sensitive parts.
+        shown.insert("importing".to_owned(), json!({"id": importing["id"]}));
     }
     for (name, marks) in [("before", "before_sensitive"), ("after", "after_sensitive")] {
         if let Some(value) = change.get(name) {
@@ -193,6 +214,20 @@ mod tests {
     }
 
     #[test]
+    fn moves_and_imports_stay_in_a_plan_that_is_too_large_for_its_values() {
+        let plan = json!({"resource_changes": [
+            {"address": "a.b", "previous_address": "a.a", "change": {"actions": ["no-op"], "after": "large"}},
+            {"address": "a.c", "change": {"actions": ["no-op"], "importing": {"id": "7"}}},
+            {"address": "a.d", "change": {"actions": ["no-op"]}},
+        ]});
+        let shown = read(plan.to_string().as_bytes()).unwrap();
+        assert_eq!(shown.summary.to_string(), "1 moved, 1 imported");
+        let short = json!({"resource_changes": without_values(&shown.changes)}).to_string();
+        assert_eq!(ResourceChange::of_plan(&short), shown.resources);
+        assert!(!short.contains("after"), "{short}");
+    }
+
+    #[test]
     fn plans_are_compared_by_what_they_change() {
         let plan = |id: &str, uptime: u64, port: u64| {
             let side = |port| json!({"id": id, "uptime": uptime, "port": port});
@@ -232,7 +267,7 @@ mod tests {
             },
         });
         let shown = read(plan.to_string().as_bytes()).unwrap();
-        assert_eq!(shown.summary, Summary { add: 2, change: 1, destroy: 1, outputs: 2 });
+        assert_eq!(shown.summary, Summary { add: 2, change: 1, destroy: 1, outputs: 2, ..Summary::default() });
         assert_eq!(shown.summary.to_string(), "+2 ~1 -1");
         let text = shown.changes.to_string();
         assert!(!text.contains("hunter"), "{text}");

@@ -150,6 +150,8 @@ fn a_plan_that_another_member_made_outlives_the_leader() {
     assert_eq!(net.decide(2, "approve", &plan).0, 202);
     net.eventually_made(&["made one"]);
     assert_eq!(net.wait_idle(1), "success");
+    let changes = net.task(1).unwrap()["events"][0]["changes"].clone();
+    assert_eq!(changes["resources"][0]["action"], "create", "the member has told the leader: {changes}");
     net.site.end();
 }
 

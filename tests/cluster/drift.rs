@@ -88,6 +88,9 @@ fn drift_is_reported_is_still_known_after_a_failover_and_goes_with_the_next_run(
     eventually("the next leader knows it", || {
         task(&site, 2).is_some_and(|task| task["drift"]["found"]["since"] == found["since"])
     });
+    let resources = serde_json::json!([{"address": "module.net.terraform_data.it", "action": "update"}]);
+    assert_eq!(task(&site, 2).unwrap()["drift"]["found"]["resources"], resources);
+    assert_eq!(task(&site, 2).unwrap()["events"][0]["changes"]["summary"]["text"], "+1 ~0 -0");
     assert_eq!(site[2].send("POST", "/v1/tasks/net/run", None).unwrap().status, 202);
     eventually("the run has made it as it should be", || {
         task(&site, 2).is_some_and(|task| task["drift"]["found"].is_null() && task["activity"]["state"] == "idle")

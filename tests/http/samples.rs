@@ -95,6 +95,7 @@ pub(super) fn tasks() -> Vec<Arc<TaskReport>> {
         exit_code: None,
         revision: None,
         asked_by: None,
+        resources: None,
         changed: None,
     };
     let task = |name: &str, enabled, status, events, activity| {

@@ -25,7 +25,7 @@ use crate::run::delegation::{self, DelegatedLeases, Executor, LeaderCall, Transp
 use crate::run::logs::{self, LogWriter};
 use crate::run::revisions::{Copies, Drafter};
 use crate::run::runner::{
-    Authority, Environment, Exits, Interruptions, Observers, Processes, ProgressTable, RunOutcome, RunRevisions,
+    Authority, Collectors, Environment, Exits, Interruptions, Observers, Processes, ProgressTable, RunOutcome, RunRevisions,
     Runner, SecretsByRun, StateAccess, TerraformTools,
 };
 use crate::run::traces::{Span, Traces};
@@ -109,7 +109,7 @@ impl Execution {
                 settings.runs.terraform.clone(),
                 RunRevisions::new(copies.clone(), leases.clone()),
             ),
-            observers: Observers { metrics: base.metrics.clone(), logs, progress, traces },
+            observers: Observers { metrics: base.metrics.clone(), logs, progress, resources: Collectors::default(), traces },
             state: state_of_runs(settings, services, address),
         });
         let revisions = Revisions::new(Arc::new(drafter), base.replica.clone(), runner.clone(), has_revisions);

@@ -39,6 +39,7 @@ pub(in crate::agent) fn event(run: u128, epoch: u64) -> RunEvent {
         exit_code: None,
         revision: None,
         asked_by: None,
+        resources: None,
         changed: None,
     }
 }

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::ResourceChangeBody;
+
 /// The result of a drift check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Drift"))]
@@ -28,6 +30,12 @@ pub struct DriftSeen {
     pub run: String,
     /// The difference as text.
     pub text: String,
+    /// Up to 50 of the resources that differ, for callers with the role operate.
+    #[serde(default)]
+    pub resources: Vec<ResourceChangeBody>,
+    /// How many are not in `resources`.
+    #[serde(default)]
+    pub more_resources: u64,
 }
 
 /// A plan without its contents.
@@ -65,7 +73,16 @@ pub struct PlanSummary {
     pub destroy: u64,
     /// Outputs that get another value.
     pub outputs: u64,
-    /// `+3 ~1 -0`.
+    /// Moved to another address.
+    #[serde(default)]
+    pub moved: u64,
+    /// Imported.
+    #[serde(default)]
+    pub imported: u64,
+    /// Removed from the state, and not destroyed.
+    #[serde(default)]
+    pub forgotten: u64,
+    /// `+3 ~1 -0`, or `2 moved, 1 imported` if only the state changes.
     pub text: String,
 }
 
@@ -92,6 +109,9 @@ pub struct PlanText {
     pub task: String,
     /// Data about the plan.
     pub plan: PlanBody,
+    /// What happens to each resource. What destroys comes first.
+    #[serde(default)]
+    pub resources: Vec<ResourceChangeBody>,
     /// Terraform's text for people.
     pub text: String,
     /// The changes in the format of `terraform show -json`, without sensitive values.

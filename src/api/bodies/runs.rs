@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::PlanBody;
+use super::{PlanBody, RunChangesBody};
 
 /// `GET /v1/runs`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,6 +78,9 @@ pub struct RunBody {
     #[serde(default)]
     #[cfg_attr(test, schemars(with = "ChangedInputsBody"))]
     pub changed: Option<ChangedInputsBody>,
+    /// The resources that it changed; absent: unknown, or it ran no module.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changes: Option<RunChangesBody>,
     /// Its log; null: none is kept.
     pub log: Option<LogBody>,
 }
@@ -101,6 +104,7 @@ impl RunBody {
             exit_code: None,
             revision: None,
             changed: None,
+            changes: None,
             log: None,
         }
     }

@@ -11,6 +11,7 @@ use super::call::Call;
 use crate::access::{Identity, Need, Role, Scope, ScopedRoles, Unknown};
 use crate::agent::handle::{ApiResponse, TasksSnapshot};
 use crate::task::report::TaskReport;
+use crate::task::resource_changes::ResourceChanges;
 
 /// Replaces the output of a run for callers who may not read it.
 pub(crate) const HIDDEN: &str = "(the output of runs requires the role operate)";
@@ -120,8 +121,17 @@ fn without_outputs(task: &TaskReport) -> TaskReport {
         if let Some(error) = &mut event.error {
             HIDDEN.clone_into(error);
         }
+        event.resources = event.resources.as_deref().map(without_addresses);
+    }
+    if let Some(found) = task.drift.as_mut().and_then(|drift| drift.found.as_mut()) {
+        found.resources = found.resources.as_deref().map(without_addresses);
     }
     task
+}
+
+/// The keys in addresses come from the inputs of a task, which need the role operate.
+pub(super) fn without_addresses(changes: &ResourceChanges) -> Arc<ResourceChanges> {
+    Arc::new(changes.clone().naming(0))
 }
 
 #[cfg(test)]

@@ -24,6 +24,8 @@ fn drift_body(drift: &DriftState) -> DriftBody {
             since: nanos(found.since),
             run: found.run.to_string(),
             text: found.text.clone(),
+            resources: found.resources.iter().flat_map(|it| &it.named).map(Into::into).collect(),
+            more_resources: found.resources.as_ref().map_or(0, |it| it.more),
         }),
         error: drift.error.clone(),
     }
@@ -101,6 +103,7 @@ fn run_body(event: &RunEvent) -> ActiveRunBody {
         epoch: event.epoch,
         trigger: event.trigger.clone(),
         asked_by: event.asked_by.clone(),
+        changes: event.resources.as_deref().map(Into::into),
         agent: event.agent.as_ref().map(ToString::to_string),
         exit_code: event.exit_code,
         revision: event.revision.map(String::from),

@@ -10,25 +10,19 @@ use super::query::form_pairs;
 use super::refusal::refused_change;
 use super::time::rfc3339;
 use crate::agent::handle::{ApiResponse, Handle, InputsView, Request, RunMode};
-use crate::api::bodies::{InputsBody, PlanBody, PlanDecided, PlanDecision, PlanSummary, PlanText};
+use crate::api::bodies::{InputsBody, PlanBody, PlanDecided, PlanDecision, PlanText};
 use crate::run::plans::PlanView;
+use crate::task::resource_changes::ResourceChange;
 
 /// Converts a plan for answers.
 pub(crate) fn shown(plan: &PlanView) -> PlanBody {
-    let terraform = plan.summary;
     PlanBody {
         id: plan.id.to_string(),
         made: rfc3339(plan.made),
         agent: plan.agent.clone(),
         epoch: plan.epoch,
         trigger: plan.trigger.clone(),
-        summary: PlanSummary {
-            add: terraform.add,
-            change: terraform.change,
-            destroy: terraform.destroy,
-            outputs: terraform.outputs,
-            text: terraform.to_string(),
-        },
+        summary: plan.summary.into(),
         decision: plan.decision.as_ref().map(|decision| PlanDecision {
             approved: decision.approved,
             by: decision.by.clone(),
@@ -48,8 +42,9 @@ pub(crate) async fn show(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
         Ok(Ok(detail)) => {
             // It was valid JSON when it was stored.
             let changes = serde_json::from_str(&detail.changes).unwrap_or_default();
+            let resources = ResourceChange::of_plan(&detail.changes).iter().map(Into::into).collect();
             let (request_id, plan) = (call.request_id.to_owned(), shown(&detail.shown));
-            json(StatusCode::OK, &PlanText { request_id, task: name, plan, text: detail.text, changes })
+            json(StatusCode::OK, &PlanText { request_id, task: name, plan, resources, text: detail.text, changes })
         }
         Ok(Err(crate::agent::handle::ChangeError::Conflict(text))) => {
             call.error(StatusCode::NOT_FOUND, Shape::WithId, &text)

@@ -19,6 +19,7 @@ use crate::api::bodies::{ChangedInputsBody, InputChanged, LogBody, LogPiece, Run
 use crate::peer::at_rest::Unreadable;
 use crate::run::logs::{LogReader, LogState, NoLog};
 use crate::task::report::{ActiveRun, RunEvent};
+use crate::task::resource_changes::{ResourceChanges, Summary};
 use crate::task::{InputChange, InputChanges};
 
 /// Maximum and default number of runs in an answer.
@@ -27,11 +28,43 @@ const LIMIT: usize = 100;
 /// Approximate maximum of log bytes in one answer.
 const LOG_BYTES_MAX: usize = 256 * 1024;
 
+/// The values of the parameter `outcome`.
+const OUTCOMES: [&str; 7] = ["running", "success", "failure", "cancelled", "timed-out", "planned", "interrupted"];
+
+/// Selects runs before the limit applies. An empty list selects all.
+#[derive(Debug, Default)]
+struct Filter {
+    outcomes: Vec<String>,
+    triggers: Vec<String>,
+    with_changes: bool,
+}
+
+impl Filter {
+    fn keeps(&self, outcome: &str, trigger: &str, resources: Option<&ResourceChanges>) -> bool {
+        let has = |list: &[String], word: &str| list.is_empty() || list.iter().any(|it| it == word);
+        let has_changes = resources.is_some_and(|it| it.summary != Summary::default());
+        has(&self.outcomes, outcome) && has(&self.triggers, trigger) && (has_changes || !self.with_changes)
+    }
+}
+
 pub(crate) async fn list(known: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
-    let (mut wanted, mut limit) = (None, LIMIT);
+    let (mut wanted, mut limit, mut filter) = (None, LIMIT, Filter::default());
     for (key, value) in form_pairs(call.query) {
         match key.as_str() {
             "task" => wanted = Some(value),
+            "trigger" => filter.triggers.push(value),
+            "outcome" if OUTCOMES.contains(&value.as_str()) => filter.outcomes.push(value),
+            "outcome" => {
+                let text = format!("outcome must be one of {}, not {value:?}", OUTCOMES.join(", "));
+                return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text);
+            }
+            "changes" => {
+                let Ok(flag) = value.parse() else {
+                    let text = format!("changes must be true or false, not {value:?}");
+                    return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text);
+                };
+                filter.with_changes = flag;
+            }
             "limit" => {
                 let Ok(number) = value.parse() else {
                     let text = format!("limit must be a number, not {value:?}");
@@ -45,7 +78,8 @@ pub(crate) async fn list(known: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
     let sees = |task: &str| known.tasks.tasks.iter().any(|report| report.name == task);
     let mut runs: Vec<RunBody> = Vec::new();
     for report in known.tasks.tasks.iter().filter(|report| wanted.as_ref().is_none_or(|task| *task == report.name)) {
-        runs.extend(report.run.as_ref().map(|run| active(&report.name, run, known.cluster)));
+        let run = report.run.as_ref().filter(|run| filter.keeps("running", &run.trigger, None));
+        runs.extend(run.map(|run| active(&report.name, run, known.cluster)));
     }
     let reader = known.handle.logs.as_deref();
     let ended: BTreeMap<String, VecDeque<RunEvent>> = match reader {
@@ -63,6 +97,7 @@ pub(crate) async fn list(known: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
     // The end of a run is stored shortly before the snapshot shows it.
     let active: BTreeSet<Uuid> = known.tasks.tasks.iter().filter_map(|report| Some(report.run.as_ref()?.id)).collect();
     ended.retain(|(_, event)| !active.contains(&event.id));
+    ended.retain(|(_, event)| filter.keeps(event.outcome(), &event.trigger, event.resources.as_deref()));
     ended.sort_by_key(|(task, event)| (Reverse(event.start_time), *task));
     runs.truncate(limit);
     ended.truncate(limit - runs.len());
@@ -233,8 +268,11 @@ pub(crate) fn of_event(task: &str, event: &RunEvent, roles: &ScopedRoles) -> Run
     let took = |from: DateTime<Local>, to: DateTime<Local>| u64::try_from((to - from).num_milliseconds()).ok();
     let may_read = roles.allow_task(Role::Operate, task);
     let error = event.error.as_ref().map(|error| if may_read { error.clone() } else { access::HIDDEN.to_owned() });
+    let resources =
+        event.resources.as_ref().map(|it| if may_read { it.clone() } else { access::without_addresses(it) });
     RunBody {
         state: "ended".to_owned(),
+        changes: resources.as_deref().map(Into::into),
         outcome: Some(event.outcome().to_owned()),
         start_time: Some(nanos(event.start_time)),
         end_time: Some(nanos(event.end_time)),

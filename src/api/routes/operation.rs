@@ -167,6 +167,7 @@ mod tests {
         ("GET", "/v1/cluster/state/{name}", "admin task"),
         ("PUT", "/v1/cluster/state/{name}", "admin task"),
         ("GET", "/v1/cluster/state/{name}/history", "read task"),
+        ("GET", "/v1/cluster/state/{name}/resources", "operate task"),
         ("POST", "/v1/cluster/state/{name}/restore", "admin task"),
         ("POST", "/v1/cluster/state/{name}/dismiss", "admin task"),
         ("GET", "/v1/tokens", "admin whole named"),

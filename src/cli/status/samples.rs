@@ -71,6 +71,7 @@ pub(in crate::cli) fn sample_tasks() -> ClusterTasksBody {
         trigger: "take-over".to_owned(),
         asked_by: None,
         agent: None,
+        changes: None,
         exit_code: None,
         revision: None,
     };

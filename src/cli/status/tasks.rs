@@ -111,7 +111,9 @@ pub(in crate::cli) fn activity(task: &ClusterTaskBody, now: DateTime<FixedOffset
         "waiting" => cell(Style::Warn, waits(doing, now)),
         _ if !task.enabled => cell(Style::Dim, "disabled"),
         _ if let Some(plan) = task.plan.as_ref().filter(|plan| plan.decision.is_none()) => {
-            cell(Style::Warn, format!("plan {} to approve", plan.summary.text))
+            let text = &plan.summary.text;
+            let text = if text.starts_with('+') { text.clone() } else { format!("({text})") };
+            cell(Style::Warn, format!("plan {text} to approve"))
         }
         "idle" if task.drift.as_ref().is_some_and(|drift| drift.found.is_some()) => cell(Style::Warn, "drift"),
         "idle" => match at(&task.next_run) {

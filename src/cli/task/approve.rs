@@ -4,10 +4,11 @@ use clap::Args;
 
 use super::super::address::Address;
 use super::super::client::Client;
-use super::super::color::clean;
+use super::super::color::{Color, Style, clean};
 use super::super::output::{Failure, pretty, print_stdout};
 use super::confirm::{Approval, indented};
 use super::names::{encode, one_name};
+use super::resources;
 use crate::api::bodies::{PlanBody, PlanText};
 
 /// Flags of `task plan`.
@@ -45,7 +46,7 @@ pub(super) fn plan(args: &PlanArgs) -> Result<(), Failure> {
     if args.json {
         return print_stdout(&pretty(&value));
     }
-    print_stdout(&text(&client.typed(&value)?))
+    print_stdout(&text(&client.typed(&value)?, Color::detect()))
 }
 
 pub(super) fn approve(args: &DecideArgs) -> Result<(), Failure> {
@@ -71,7 +72,7 @@ fn decide(args: &DecideArgs, what: &str, doing: &str) -> Result<(), Failure> {
     if what == "approve" && super::run::current(&client, name)?.is_some_and(|task| !task.enabled) {
         return Err(failed(format!("task '{shown}' is disabled, enable it to run it: quorate task enable {shown}")));
     }
-    print_stdout(&text(&plan))?;
+    print_stdout(&text(&plan, Color::detect()))?;
     if !args.approval.given(&format!("\n==> Do you want to {what} this plan of '{shown}'?"), doing, name)? {
         return Ok(());
     }
@@ -84,12 +85,14 @@ fn decide(args: &DecideArgs, what: &str, doing: &str) -> Result<(), Failure> {
     }
 }
 
-/// The plan as text.
-fn text(plan: &PlanText) -> String {
+/// The plan as text, beginning with its resources.
+fn text(plan: &PlanText, color: Color) -> String {
+    let list = resources::lines(&plan.resources, 0, 2, color);
+    let list = if list.is_empty() { list } else { format!("Resources\n{list}\n") };
     let PlanBody { id, made, agent, epoch, trigger, summary, .. } = &plan.plan;
     format!(
-        "{}\n\nTask     {}\nPlan     {}\nChanges  {}\nMade     {} by {}, epoch {epoch}, trigger {}\nNow      {}\n",
-        indented(&plan.text).trim_end(),
+        "{list}{}\n\nTask     {}\nPlan     {}\nChanges  {}\nMade     {} by {}, epoch {epoch}, trigger {}\nNow      {}\n",
+        coloured(indented(&plan.text).trim_end(), color),
         clean(&plan.task),
         clean(id),
         clean(&summary.text),
@@ -98,6 +101,18 @@ fn text(plan: &PlanText) -> String {
         clean(trigger),
         clean(&decision_text(&plan.plan)),
     )
+}
+
+/// Colours the lines of a plan by their signs.
+fn coloured(text: &str, color: Color) -> String {
+    let style = |line: &str| match line.split_whitespace().next() {
+        Some("+") => Style::Good,
+        Some("~") => Style::Warn,
+        Some("-" | "-/+" | "+/-") => Style::Bad,
+        Some("Plan:") => Style::Head,
+        _ => Style::Plain,
+    };
+    text.lines().map(|line| color.apply(style(line), line)).collect::<Vec<_>>().join("\n")
 }
 
 /// The decision as text.
@@ -112,11 +127,13 @@ pub(super) fn decision_text(plan: &PlanBody) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::bodies::{PlanDecision, PlanSummary};
+    use crate::api::bodies::PlanDecision;
+    use crate::task::resource_changes::{ResourceChange, Summary};
 
     #[test]
     fn a_plan_is_shown_with_its_id() {
-        let summary = PlanSummary { add: 3, change: 1, destroy: 0, outputs: 0, text: "+3 ~1 -0".to_owned() };
+        let summary = Summary { add: 3, change: 1, ..Summary::default() }.into();
+        let text = |plan: &PlanText| text(plan, Color { enabled: false });
         let mut now = PlanBody {
             id: "8f0c".to_owned(),
             made: "2026-11-23T04:02:00.000Z".to_owned(),
@@ -130,10 +147,11 @@ mod tests {
             task: "web".to_owned(),
             plan: plan.clone(),
             text: "  # a.b will be created\n\u{1b}[31mPlan: 3 to add".to_owned(),
+            resources: vec![(&ResourceChange::moved("a.a", "a.\u{1b}c")).into()],
             changes: serde_json::Value::Null,
             request_id: "r".to_owned(),
         };
-        let expected = "      # a.b will be created\n     [31mPlan: 3 to add\n\nTask     web\nPlan     8f0c\nChanges  +3 ~1 -0\n\
+        let expected = "Resources\n   -> move     a. c (from a.a)\n\n      # a.b will be created\n     [31mPlan: 3 to add\n\nTask     web\nPlan     8f0c\nChanges  +3 ~1 -0\n\
                         Made     2026-11-23T04:02:00.000Z by a1, epoch 7, trigger services\nNow      waits for approval\n";
         assert_eq!(text(&plan(&now)), expected);
         let (by, at) = ("token 1f2e".to_owned(), "2026-11-23T04:03:00.000Z".to_owned());

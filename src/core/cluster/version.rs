@@ -44,6 +44,8 @@ pub enum Feature {
     HistoryBlocks,
     /// The stored definition of a task has options for its runs.
     RunOptions,
+    /// A member tells the leader which resources a run has changed.
+    ResourceChanges,
     /// A schedule has a time zone of its own.
     TimeZone,
     /// The cluster stores the module, providers and variables of each task.
@@ -57,7 +59,7 @@ impl Feature {
             Self::Forgetting => 3,
             Self::ConsulWitness => 4,
             Self::Approval | Self::AtRest | Self::Delegation | Self::HistoryBlocks | Self::RunOptions => 5,
-            Self::TimeZone | Self::Revisions => 6,
+            Self::ResourceChanges | Self::TimeZone | Self::Revisions => 6,
         }
     }
 
@@ -70,6 +72,7 @@ impl Feature {
             Self::AtRest => "`at_rest`",
             Self::Delegation => "`executors = \"members\"`",
             Self::HistoryBlocks => "storing events in blocks",
+            Self::ResourceChanges => "the changed resources of delegated runs",
             Self::RunOptions => "a task of the API with options for its runs",
             Self::TimeZone => "`timezone` in a schedule",
             Self::Revisions => "storing the revisions of tasks",

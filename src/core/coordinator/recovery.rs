@@ -353,6 +353,7 @@ fn event_of(run: &NewestRun, end_time: DateTime<Local>) -> Option<RunEvent> {
         trigger: begun.trigger.clone(),
         cut_short: Some(CutShort::Interrupted),
         asked_by: None,
+        resources: None,
         changed: None,
         agent: Some(run.entered.agent.clone()),
         exit_code: None,

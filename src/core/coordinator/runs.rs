@@ -136,7 +136,8 @@ impl Runs {
         let (Call::Begin { run, .. }
         | Call::KeepPlan { run, .. }
         | Call::ForgetPlan { run, .. }
-        | Call::KeepRevision { run, .. }) = call
+        | Call::KeepRevision { run, .. }
+        | Call::Changes { run, .. }) = call
         else {
             return false;
         };
@@ -148,7 +149,8 @@ impl Runs {
         let (Call::Begin { from, run, .. }
         | Call::KeepPlan { from, run, .. }
         | Call::ForgetPlan { from, run }
-        | Call::KeepRevision { from, run, .. }) = &call
+        | Call::KeepRevision { from, run, .. }
+        | Call::Changes { from, run, .. }) = &call
         else {
             return state.emit(Output::Reply(id, Reply::Refused("that is for executors".to_owned())));
         };
@@ -181,6 +183,11 @@ impl Runs {
                     Ok(revision) => state.tasks.note_revision(run, Some(revision)),
                     Err(why) => return state.emit(Output::Reply(id, Reply::Refused(why))),
                 }
+            }
+            Call::Changes { changes, .. } => {
+                // They are written with the end of the run.
+                state.tasks.note_resources(run, changes);
+                return state.emit(Output::Reply(id, Reply::Done));
             }
             _ => self.enter(run, state),
         }

@@ -8,6 +8,7 @@ use uuid::Uuid;
 
 use super::Attempt;
 use crate::revision::RevisionId;
+use crate::task::resource_changes::ResourceChanges;
 use crate::task::{Fingerprint, Outcome};
 
 /// The process that sends the request.
@@ -156,6 +157,8 @@ pub enum Call {
     OwnCopy { task: String },
     /// Leader, to any agent: send what the last run of this task has left in its directory.
     LastUsed { task: String },
+    /// Executor: the attempt that is ending has changed these resources. It is sent once, and may be lost.
+    Changes { from: ExecutorProcess, run: [u8; 16], changes: ResourceChanges },
 }
 
 /// An answer.

@@ -9,6 +9,7 @@
 //! Agents of cluster version 1 know neither blocks nor other outcomes than success and failure. For them the newest
 //! register has at most [`FIRST_RECENT`] events, `history-old/<task>` all older ones, and `outcomes/<task>` the rest.
 
+mod resources;
 mod run_details;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -19,6 +20,7 @@ use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::message::Entry;
 use serde::{Deserialize, Serialize};
 
+pub use self::resources::{StoredCounts, StoredResources};
 pub use self::run_details::{StoredChanges, StoredExecutors, StoredInputHashes, StoredRevisions};
 use self::run_details::{add_changes, add_executors, add_revisions, changed_entry};
 use super::{APPLIED, DRIFT, HISTORY, HISTORY_BLOCKS, HISTORY_OLD, INPUT_CHANGES, INPUT_HASHES, RUN_EXECUTORS};
@@ -29,7 +31,7 @@ use crate::task::drift::{DriftFound, DriftState};
 use crate::task::report::{CutShort, EVENTS_MAX, RunEvent};
 
 /// The registers that [`read`] and [`all`] need.
-pub const REGISTERS: [Register; 11] = [
+pub const REGISTERS: [Register; 14] = [
     RUN_REVISIONS.register,
     HISTORY.register,
     HISTORY_BLOCKS[0].register,
@@ -38,6 +40,9 @@ pub const REGISTERS: [Register; 11] = [
     HISTORY_OLD.register,
     APPLIED.register,
     DRIFT.register,
+    super::DRIFTED_RESOURCES.register,
+    super::RESOURCE_COUNTS.register,
+    super::RESOURCE_NAMES.register,
     INPUT_CHANGES.register,
     RUN_EXECUTORS.register,
     INPUT_HASHES.register,
@@ -142,6 +147,7 @@ impl From<Stored> for RunEvent {
                 StoredOutcome::Interrupted => Some(CutShort::Interrupted),
             },
             asked_by,
+            resources: None,
             changed: None,
             agent: None,
             exit_code: None,
@@ -165,6 +171,7 @@ pub fn entries(task: &str, kept: &SavedHistory, stored: u64, version: &ClusterVe
     let form = if version.allows(Feature::HistoryBlocks) { events_in_blocks } else { events_of_version_1 };
     let mut entries = form(task, kept, stored);
     entries.extend(changed_entry(task, kept));
+    entries.extend(resources::entries(task, kept));
     let executors = StoredExecutors::of(&kept.events);
     if !executors.runs.is_empty() {
         entries.push(RUN_EXECUTORS.put(task, &executors));
@@ -242,7 +249,12 @@ impl From<&DriftState> for StoredDrift {
 
 impl From<StoredDrift> for DriftState {
     fn from(stored: StoredDrift) -> Self {
-        let found = stored.found.map(|found| DriftFound { since: at(found.since), run: found.run, text: found.text });
+        let found = stored.found.map(|found| DriftFound {
+            since: at(found.since),
+            run: found.run,
+            text: found.text,
+            resources: None,
+        });
         Self { checked: at(stored.checked), found, error: stored.error }
     }
 }
@@ -263,6 +275,7 @@ pub fn read(task: &str, newest: Newest, values: &Values) -> SavedHistory {
     let whole = |event: Stored| Stored { outcome: outcomes.get(&event.id).copied().unwrap_or(event.outcome), ..event };
     let mut events: VecDeque<RunEvent> = events.into_iter().take(EVENTS_MAX).map(whole).map(RunEvent::from).collect();
     add_changes(task, &mut events, values);
+    resources::add_to_events(task, &mut events, values);
     add_executors(task, &mut events, values);
     add_revisions(task, &mut events, values);
     SavedHistory {
@@ -271,7 +284,7 @@ pub fn read(task: &str, newest: Newest, values: &Values) -> SavedHistory {
         last_success: newest.last_success,
         applied: APPLIED.get(values, task).map(|names| names.into_iter().collect()),
         due_since: None,
-        drift: DRIFT.get(values, task).map(DriftState::from),
+        drift: DRIFT.get(values, task).map(|stored| resources::add_to_drift(task, stored.into(), values)),
         cancelled: None,
         run_inputs: INPUT_HASHES.get(values, task).map(|hashes| Arc::new(hashes.read())),
     }
@@ -352,6 +365,7 @@ mod tests {
             epoch: n,
             trigger: "schedule".to_owned(),
             asked_by: n.is_multiple_of(7).then(|| format!("token {n} at 127.0.0.1:7 through a1 by way of x")),
+            resources: None,
             changed: None,
             cut_short: (n % 6 == 3).then_some(match n % 4 {
                 1 => CutShort::Cancelled,
@@ -454,6 +468,30 @@ mod tests {
         let known = back.events.iter().filter(|event| event.changed.is_some()).count();
         assert!((20..90).contains(&known), "{known}");
         assert!(back.events.iter().skip(2).take(known - 1).all(|event| event.changed.is_some()), "the newest");
+    }
+
+    #[test]
+    fn counts_of_resources_outlast_their_names_and_both_stay_in_their_registers() {
+        use crate::task::resource_changes::{Action, ResourceChange, ResourceChanges};
+        let changes = |count: u64| {
+            let created = (0..count).map(|n| ResourceChange::new(Action::Create, &format!("module.t.{n:050}")));
+            Some(Arc::new(ResourceChanges::of(created.collect())))
+        };
+        let (mut kept, mut values) = (SavedHistory::default(), Values::new());
+        let found = DriftFound { since: at(1), run: event(7).id, text: String::new(), resources: changes(3) };
+        kept.drift = Some(DriftState { checked: at(1), found: Some(found), error: None });
+        for n in 1..=80 {
+            kept.count = n;
+            kept.events.push_front(RunEvent { resources: changes(n), ..event(n) });
+            values.extend(entries("t", &kept).into_iter().map(|it| (it.key, it.value.unwrap())));
+            assert!(values.values().all(|value| value.len() + quorate_proto::at_rest::OVERHEAD <= INLINE_MAX));
+        }
+        let back = all(&values).remove("t").unwrap();
+        for (event, count) in back.events.iter().zip((1..=80).rev()) {
+            let ResourceChanges { summary, named, more } = event.resources.as_deref().unwrap();
+            assert_eq!((summary.add, named.len() as u64 + more, named.is_empty()), (count, count, count < 80));
+        }
+        assert_eq!(back.drift, kept.drift);
     }
 
     #[test]

@@ -5,7 +5,6 @@
 //! approved plan; then both registers are deleted. A new plan replaces the old one, whatever was decided about that.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use chrono::{DateTime, Utc};
 use quorate_proto::bincode_derive::{Decode, Encode};
@@ -16,30 +15,8 @@ use uuid::Uuid;
 
 use super::{APPROVAL, PLAN, Values};
 use crate::task::Fingerprint;
-
-/// How many resources a plan changes. A replacement counts as one to add and one to destroy, as Terraform counts.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Summary {
-    /// Created.
-    pub add: u64,
-    /// Changed in place.
-    pub change: u64,
-    /// Destroyed.
-    pub destroy: u64,
-    /// Outputs that get another value.
-    pub outputs: u64,
-}
-
-impl fmt::Display for Summary {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { add, change, destroy, outputs } = self;
-        write!(f, "+{add} ~{change} -{destroy}")?;
-        if (*add, *change, *destroy) == (0, 0, 0) && *outputs > 0 {
-            write!(f, ", {outputs} output{}", if *outputs == 1 { "" } else { "s" })?;
-        }
-        Ok(())
-    }
-}
+use crate::task::resource_changes::ResourceChange;
+pub use crate::task::resource_changes::Summary;
 
 /// A plan in its stored form.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -68,10 +45,10 @@ pub struct Record {
 }
 
 impl Record {
-    /// What it changes.
+    /// What it changes. Moves, imports and forgotten resources are only in `changes`.
     pub fn summary(&self) -> Summary {
         let [add, change, destroy, outputs] = self.counts;
-        Summary { add, change, destroy, outputs }
+        Summary { add, change, destroy, outputs, ..Summary::of(&ResourceChange::of_plan(&self.changes)) }
     }
 
     /// The plan without its contents. A decision about another plan does not count.

@@ -91,6 +91,7 @@ impl Cancellation {
                 trigger: self.trigger,
                 cut_short: Some(CutShort::Cancelled),
                 asked_by: None,
+                resources: None,
                 changed: None,
                 agent: None,
                 exit_code: None,

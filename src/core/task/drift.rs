@@ -1,10 +1,13 @@
 //! Drift checks: whether the real resources are still as the module created them.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use chrono::{DateTime, Local, SubsecRound};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
+
+use super::resource_changes::ResourceChanges;
 
 /// The drift settings of a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +39,8 @@ pub struct DriftFound {
     pub run: Uuid,
     /// A description for people.
     pub text: String,
+    /// The resources that differ; `None`: unknown.
+    pub resources: Option<Arc<ResourceChanges>>,
 }
 
 impl DriftState {
@@ -53,7 +58,7 @@ impl DriftState {
             Ok(None) => Self { checked: at, found: None, error: None },
             Ok(Some(text)) => {
                 let since = known.map_or(at, |known| known.since);
-                Self { checked: at, found: Some(DriftFound { since, run, text }), error: None }
+                Self { checked: at, found: Some(DriftFound { since, run, text, resources: None }), error: None }
             }
             Err(why) => Self { checked: at, found: known, error: Some(why) },
         }

@@ -316,6 +316,7 @@ mod tests {
             trigger: "take-over".to_owned(),
             cut_short: None,
             asked_by: None,
+            resources: None,
             changed: None,
             agent: None,
             exit_code: None,

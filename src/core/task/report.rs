@@ -8,6 +8,7 @@ use quorate_proto::MemberId;
 use super::drift::DriftState;
 use super::input_changes::InputChanges;
 use crate::revision::RevisionId;
+use super::resource_changes::ResourceChanges;
 
 /// Record of one run.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,6 +33,8 @@ pub struct RunEvent {
     pub asked_by: Option<String>,
     /// The changes of its inputs since the run before; `None`: unknown.
     pub changed: Option<Arc<InputChanges>>,
+    /// The resources that it changed; `None`: unknown, or it ran no module.
+    pub resources: Option<Arc<ResourceChanges>>,
     /// The agent that executed it, if that is known.
     pub agent: Option<MemberId>,
     /// The exit code of its last process; `None`: the process was stopped or killed, or the code is unknown.

@@ -28,6 +28,7 @@ use super::input_changes::InputChanges;
 use super::manual::ManualRun;
 use super::output::{Purpose, RunId, Trigger, TriggerTimes};
 use super::report::{CutShort, RunEvent};
+use super::resource_changes::ResourceChanges;
 use super::spec::{Buffer, TaskSpec};
 use super::unplaced::Unplaced;
 use crate::cluster::version::TooOld;
@@ -111,6 +112,8 @@ pub(super) struct Run {
     pub(super) request: RunRequest,
     /// Inputs that have changed since the run before; `None`: unknown.
     pub(super) changed: Option<Arc<InputChanges>>,
+    /// The resources that its attempts have changed; `None`: unknown.
+    pub(super) resources: Option<ResourceChanges>,
     /// The caller that cancelled it.
     pub(super) cancelled: Option<String>,
     pub(super) step: Step,
@@ -154,6 +157,7 @@ impl Run {
             causes: Vec::new(),
             request: RunRequest::default(),
             changed: None,
+            resources: None,
             cancelled: None,
             step: Step::Started,
         }
@@ -171,6 +175,7 @@ impl Run {
             trigger: self.trigger.as_str().to_owned(),
             cut_short,
             asked_by: self.request.asked_by.clone(),
+            resources: self.resources.clone().map(Arc::new),
             changed: self.changed.clone(),
             agent: self.attempt.executor.clone(),
             exit_code: self.attempt.exit_code,
@@ -458,7 +463,10 @@ impl Slot {
     /// Ends a drift check.
     pub(super) fn conclude_check(&mut self, looked: Result<Option<String>, String>, at: Moment) {
         let Some(run) = self.run.take() else { return };
-        let state = DriftState::after(self.history.kept().drift.as_ref(), looked, run.id.0, at.wall);
+        let mut state = DriftState::after(self.history.kept().drift.as_ref(), looked, run.id.0, at.wall);
+        if let Some(found) = state.found.as_mut().filter(|found| found.run == run.id.0) {
+            found.resources = run.resources.map(Arc::new);
+        }
         self.history.record_drift(state);
         self.reporting.history_changed = true;
     }
@@ -533,6 +541,7 @@ impl Slot {
             trigger: Trigger::Schedule.as_str().to_owned(),
             cut_short: None,
             asked_by: None,
+            resources: None,
             changed: None,
             agent: None,
             exit_code: None,

@@ -67,6 +67,7 @@ fn report() -> TaskReport {
         exit_code: None,
         revision: None,
         asked_by: None,
+        resources: None,
         changed: None,
     };
     TaskReport {

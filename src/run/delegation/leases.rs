@@ -17,11 +17,14 @@ use crate::delegation::{Answer, DelegatedRuns, DelegationTiming, Rules};
 use crate::guardian::RunKey;
 use crate::run::plans::Record;
 use crate::task::RunId;
+use crate::task::resource_changes::ResourceChanges;
 
 /// Timeout for the leader to write the journal or to store a plan.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between two checks of the authority.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Timeout for the report of changed resources, which delays the end of a run.
+const CHANGES_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A run that this agent executes for a leader.
 #[derive(Debug, Clone)]
@@ -164,6 +167,17 @@ impl DelegatedLeases {
         let plan = codec::encode(record).map_err(|error| error.to_string())?;
         let call = Call::KeepPlan { from: self.from(), run: run.0.into_bytes(), plan };
         done(self.call_with_retries(run.0, &call).await)
+    }
+
+    /// Tells the leader what an attempt has changed. A repetition could count twice, so a loss is accepted.
+    pub(crate) async fn report_changes(&self, run: RunId, changes: ResourceChanges) {
+        let call = Call::Changes { from: self.from(), run: run.0.into_bytes(), changes };
+        let is_understood = self.transport.views.borrow().version.allows(Feature::ResourceChanges);
+        if !self.holds(run) {
+            self.transport.call_here(call).await;
+        } else if is_understood {
+            self.send_call(run.0, &call, CHANGES_TIMEOUT).await;
+        }
     }
 
     /// The waiting plan has been applied or replaced.

@@ -22,7 +22,7 @@ use crate::state::{StateAccess, Token};
 use crate::task::Purpose;
 use crate::task::Start;
 use crate::task::spec::TerraformWork;
-use crate::terraform::{self, Chosen, DefaultBackend, backend, backend_http, initialised, workspace};
+use crate::terraform::{self, Chosen, DefaultBackend, backend, backend_http, initialised, plan_json, workspace};
 
 impl Runner {
     /// Writes the workspace.
@@ -247,6 +247,10 @@ impl Runner {
                         Exit::Code(code) => terraform::Exit::Code(code),
                         Exit::Signal(signal) => terraform::Exit::Signal(signal),
                     };
+                    if shows_drift {
+                        let drifted = plan_json::drifted(&json);
+                        self.observers.resources.with(start.run, |it| it.handle_drift(drifted));
+                    }
                     let was_stale = steps.stale().is_some();
                     steps.handle_exit(exit, if shows_drift { &json } else { &ended.stdout }, &ended.stderr);
                     if let Some(why) = steps.stale().filter(|_| !was_stale) {
@@ -259,6 +263,9 @@ impl Runner {
             }
         }
         self.settle_revision(start).await?;
+        if steps.plan().is_some_and(|plan| !plan.changes) {
+            self.observers.resources.with(start.run, |it| it.handle_plan(Vec::new()));
+        }
         for handler in handlers.iter().filter(|_| purpose == Purpose::Apply && waits.is_none()) {
             self.authority.of(start).await?;
             let call = async { handler.run(&self.terraform.called).await.map_err(Stopped::Failed) };
@@ -354,7 +361,7 @@ impl Runner {
         let is_data = matches!(kind, terraform::StepKind::ShowPlan | terraform::StepKind::StatePull);
         let listener =
             Listener::new(&start.task, kind, events, self.terraform.settings.log && !is_data, &self.observers.progress);
-        let mut listener = listener.hiding(self.mask(start.run));
+        let mut listener = listener.hiding(self.mask(start.run)).collecting(&self.observers.resources, start.run);
         let ended = if is_data {
             self.data(start, spawn).await.map(|(ended, printed)| {
                 *json = printed;

@@ -8,8 +8,10 @@ use std::time::Duration;
 use tracing::info;
 
 use super::mask::Mask;
+use super::resource_changes::Collectors;
 use crate::clock;
 use crate::guardian::Stream;
+use crate::task::RunId;
 use crate::task::report::Progress;
 use crate::terraform::StepKind;
 use crate::terraform::events::{self, Changes, Lines};
@@ -72,6 +74,8 @@ pub(super) struct Listener<'a> {
     planned: Option<Duration>,
     progress: &'a ProgressTable,
     mask: Mask,
+    /// Gets the changed resources of this run.
+    collects: Option<(&'a Collectors, RunId)>,
 }
 
 impl Drop for Listener<'_> {
@@ -83,7 +87,7 @@ impl Drop for Listener<'_> {
 impl<'a> Listener<'a> {
     pub(super) fn new(task: &'a str, step: StepKind, events: bool, log: bool, progress: &'a ProgressTable) -> Self {
         let (lines, changes, planned, mask) = Default::default();
-        let listener = Self { task, step, events, log, lines, changes, planned, progress, mask };
+        let listener = Self { task, step, events, log, lines, changes, planned, progress, mask, collects: None };
         listener.show();
         listener
     }
@@ -91,6 +95,12 @@ impl<'a> Listener<'a> {
     /// Hides secrets from now on.
     pub(super) fn hiding(mut self, mask: Mask) -> Self {
         self.mask = mask;
+        self
+    }
+
+    /// Gives the resources that the step names to the collector of a run.
+    pub(super) fn collecting(mut self, collectors: &'a Collectors, run: RunId) -> Self {
+        self.collects = Some((collectors, run));
         self
     }
 
@@ -127,6 +137,13 @@ impl<'a> Listener<'a> {
         let mut moved = false;
         for line in lines {
             moved |= is_events && self.changes.handle_line(&line);
+            match self.collects {
+                Some((all, run)) if is_events => all.with(run, |it| it.handle_event(&line)),
+                Some((all, run)) if self.step == StepKind::Plan && stream == Stream::Stdout => {
+                    all.with(run, |it| it.handle_plan_line(&String::from_utf8_lossy(&line)));
+                }
+                _ => {}
+            }
             if self.log {
                 let line = String::from_utf8_lossy(&line);
                 let text = if is_events { events::message(&line) } else { line };

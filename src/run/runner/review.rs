@@ -14,6 +14,7 @@ use crate::clock;
 use crate::guardian::{Cause, Exit, RunKey, Spawn, Stream};
 use crate::run::plans::Record;
 use crate::task::Start;
+use crate::task::resource_changes::ResourceChange;
 use crate::terraform::directory::Directory;
 use crate::terraform::{self, PLAN_FILE, plan_json};
 
@@ -61,7 +62,8 @@ impl Runner {
             );
             return Ok(None);
         }
-        let id = uuid::Uuid::from_bytes(record.run);
+        let (id, changes) = (uuid::Uuid::from_bytes(record.run), ResourceChange::of_plan(&record.changes));
+        self.observers.resources.with(start.run, |it| it.handle_plan(changes));
         self.note(start, &format!("applying the plan {id}, approved by {by}"));
         if let Some(live) = self.observers.logs.of(start.run) {
             live.push(&format!("{}\n", record.text.trim_end()));
@@ -115,15 +117,19 @@ impl Runner {
             self.ask_policy(start, env, &review.policy, json).await?;
         }
         let summary = shown.summary;
+        self.observers.resources.with(start.run, |it| it.handle_plan(shown.resources));
         if !review.approval.holds(summary.destroy) {
             self.note(start, &format!("the plan ({summary}) is applied"));
             return Ok(ReviewDecision::Apply);
         }
-        let mut changes = self.mask(start.run).hide_changes(&shown.changes).to_string();
+        let hidden = self.mask(start.run).hide_changes(&shown.changes);
+        let mut changes = hidden.to_string();
         if changes.len() > CHANGES_MAX {
             let why = format!("{} MiB of changes are left out: read the text of the plan", changes.len() >> 20);
             let hash = blake3::hash(changes.as_bytes()).to_hex();
-            changes = serde_json::json!({"left_out": why, "blake3": hash.as_str()}).to_string();
+            let resources = plan_json::without_values(&hidden);
+            changes = serde_json::json!({"left_out": why, "blake3": hash.as_str(), "resource_changes": resources})
+                .to_string();
         }
         if let Some(Review::SameAs(approved)) = reviewed {
             if plan_json::make_same_changes(&approved.changes, &changes) {

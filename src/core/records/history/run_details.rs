@@ -14,7 +14,7 @@ use crate::task::report::RunEvent;
 use crate::task::{ChangedKind, InputChange, InputChanges, InputHashes, SavedHistory};
 
 /// The largest size of one of these registers in bytes, before encryption. The newest runs come first.
-const REGISTER_SIZE_MAX: usize = 1536;
+pub(super) const REGISTER_SIZE_MAX: usize = 1536;
 
 /// The changed inputs of one run.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -83,7 +83,7 @@ pub struct StoredExecutors {
     pub(super) runs: Vec<([u8; 8], u8, Option<i32>)>,
 }
 
-fn short(run: uuid::Uuid) -> [u8; 8] {
+pub(super) fn short(run: uuid::Uuid) -> [u8; 8] {
     let (mut short, id) = ([0; 8], run.into_bytes());
     short.copy_from_slice(&id[..8]);
     short

@@ -16,6 +16,7 @@ use crate::task::history::Basis;
 use crate::task::input_changes::{ChangedKind, RunInputs};
 use crate::task::output::{Level, Output, Purpose, RunId, Start, Trigger};
 use crate::task::report::{CutShort, RunEvent};
+use crate::task::resource_changes::ResourceChanges;
 use crate::task::slot::{Attempt, CLOCK_STEP_MAX, Moment, PendingTrigger, Run, RunRequest, Slot, Step};
 use crate::task::spec::{Buffer, Retry};
 
@@ -76,6 +77,13 @@ impl Tasks {
         here.attempt.revision = revision;
         if let Some(changed) = here.changed.as_mut().filter(|_| is_same) {
             *changed = Arc::new(changed.without_revision(&slot.definition.spec));
+        }
+    }
+
+    /// The present attempt of a run has changed these resources, or has found them drifted. Call this before its end.
+    pub fn note_resources(&mut self, run: RunId, changes: ResourceChanges) {
+        if let Some(here) = self.slots.iter_mut().find_map(|slot| slot.run.as_mut().filter(|here| here.id == run)) {
+            here.resources = Some(here.resources.take().unwrap_or_default().and(changes));
         }
     }
 

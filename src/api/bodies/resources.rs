@@ -1,0 +1,100 @@
+//! Bodies about resources: those of a plan, a run, a drift and a state.
+
+use serde::{Deserialize, Serialize};
+
+use super::PlanSummary;
+use crate::task::resource_changes::{ResourceChange, ResourceChanges, Summary};
+
+/// One action on one resource. A resource that is moved and updated has two.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "ResourceChange"))]
+pub struct ResourceChangeBody {
+    /// Terraform's address.
+    pub address: String,
+    /// `create`, `update`, `replace`, `delete`, `move`, `import` or `forget`. In a drift, `changed` and `gone` say what
+    /// happened outside of Terraform, and the others what a run would do.
+    #[cfg_attr(test, schemars(extend("enum" = ["create", "update", "replace", "delete", "move", "import", "forget", "changed", "gone"])))]
+    pub action: String,
+    /// The address before a move.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous_address: Option<String>,
+}
+
+impl From<&ResourceChange> for ResourceChangeBody {
+    fn from(change: &ResourceChange) -> Self {
+        let ResourceChange { action, address, previous_address } = change.clone();
+        Self { address, action: action.as_str().to_owned(), previous_address }
+    }
+}
+
+impl From<Summary> for PlanSummary {
+    fn from(summary: Summary) -> Self {
+        let Summary { add, change, destroy, outputs, moved, imported, forgotten } = summary;
+        Self { add, change, destroy, outputs, moved, imported, forgotten, text: summary.to_string() }
+    }
+}
+
+/// The resources that a run has changed. With the outcome `planned`: those that its plan would change.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "RunChanges"))]
+pub struct RunChangesBody {
+    /// The counts of all attempts. Outputs are not counted.
+    pub summary: PlanSummary,
+    /// Up to 50, for the newest runs and callers with the role operate. What destroys comes first.
+    pub resources: Vec<ResourceChangeBody>,
+    /// How many are not in `resources`.
+    pub more_resources: u64,
+}
+
+impl From<&ResourceChanges> for RunChangesBody {
+    fn from(changes: &ResourceChanges) -> Self {
+        let resources = changes.named.iter().map(Into::into).collect();
+        Self { summary: changes.summary.into(), resources, more_resources: changes.more }
+    }
+}
+
+/// `GET /v1/cluster/state/{name}/resources`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct StateResources {
+    /// The instances that match `search`, in the order of the state, at most `limit`.
+    pub resources: Vec<StateResource>,
+    /// How many instances match `search`.
+    pub matching: usize,
+    /// How many instances the state has.
+    pub total: usize,
+    /// The first 1,000 outputs of the root module, by name.
+    pub outputs: Vec<StateOutput>,
+    /// Id of the request.
+    pub request_id: String,
+}
+
+/// One instance of a resource, without its attributes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
+pub struct StateResource {
+    /// As `terraform state list` prints it.
+    pub address: String,
+    /// The type of the resource.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// `tainted` or `deposed`: the next run destroys it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub status: Option<String>,
+}
+
+/// An output.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
+pub struct StateOutput {
+    /// Its name.
+    pub name: String,
+    /// Terraform marks it as sensitive.
+    pub sensitive: bool,
+    /// Its value as JSON text. Absent: it is sensitive, or the caller lacks the role admin.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub value: Option<String>,
+    /// `value` has only the first 4 KiB.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub truncated: bool,
+}

@@ -1,0 +1,100 @@
+//! The resources and outputs of a Terraform state: `GET /v1/cluster/state/{name}/resources`.
+
+use actix_web::http::StatusCode;
+use tokio::sync::Semaphore;
+
+use super::call::{AtLeader, Call};
+use super::error::{Shape, json};
+use super::query::form_pairs;
+use super::state;
+use crate::access::Role;
+use crate::agent::handle::ApiResponse;
+use crate::api::bodies::{StateOutput, StateResource, StateResources};
+use crate::state::{StateAnswer, StateService as _};
+use crate::terraform::state_json::{Output, State};
+
+/// Default and maximum number of resources in an answer.
+const LIMIT: usize = 1000;
+const LIMIT_MAX: usize = 10_000;
+/// The most outputs in an answer, and the most bytes of one value.
+const OUTPUTS_MAX: usize = 1000;
+const VALUE_MAX: usize = 4096;
+
+/// A state may have 128 MiB, so only one is in memory for these requests.
+static READING: Semaphore = Semaphore::const_new(1);
+
+/// What a caller wants, and may see.
+#[derive(Debug)]
+struct Wanted {
+    search: String,
+    limit: usize,
+    /// An output may contain a secret that nobody has marked, so values need the role that may read the whole state.
+    sees_values: bool,
+}
+
+pub(crate) async fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
+    let refuse = |status, text: &str| call.error(status, Shape::WithId, text);
+    let Some(service) = &at.handle.state else {
+        return refuse(StatusCode::NOT_IMPLEMENTED, "this agent stores no Terraform state");
+    };
+    let asked = match state::parse(call, state::get) {
+        Ok(asked) => asked,
+        Err(refused) => return refused,
+    };
+    let task = asked.task.clone();
+    let mut wanted =
+        Wanted { search: String::new(), limit: LIMIT, sees_values: at.roles.allow_task(Role::Admin, &task) };
+    for (key, value) in form_pairs(call.query) {
+        match (key.as_str(), value.parse::<usize>()) {
+            ("search", _) => wanted.search = value.to_lowercase(),
+            ("limit", Ok(limit)) => wanted.limit = limit.min(LIMIT_MAX),
+            ("limit", Err(_)) => {
+                return refuse(StatusCode::BAD_REQUEST, &format!("limit must be a number, not {value:?}"));
+            }
+            _ => {}
+        }
+    }
+    let turn = READING.acquire().await;
+    let content = match service.handle(asked).await {
+        StateAnswer::Content { content, .. } => content,
+        other => {
+            let (status, why) = state::refusal(&other);
+            return refuse(status, &why);
+        }
+    };
+    let request_id = call.request_id.to_owned();
+    let read = tokio::task::spawn_blocking(move || {
+        let _turn = turn;
+        State::read(&content).map(|state| body(&state, &wanted, request_id))
+    });
+    match read.await {
+        Ok(Ok(body)) => json(StatusCode::OK, &body),
+        Ok(Err(why)) => refuse(StatusCode::CONFLICT, &format!("the state of '{task}' cannot be listed: {why}")),
+        Err(error) => refuse(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
+    }
+}
+
+fn body(state: &State<'_>, wanted: &Wanted, request_id: String) -> StateResources {
+    let (mut resources, mut matching, mut total) = (Vec::new(), 0, 0);
+    for instance in state.instances() {
+        total += 1;
+        if instance.address.to_lowercase().contains(&wanted.search) {
+            matching += 1;
+            if resources.len() < wanted.limit {
+                let (kind, status) = (instance.kind.to_owned(), instance.status.map(str::to_owned));
+                resources.push(StateResource { address: instance.address, kind, status });
+            }
+        }
+    }
+    let output = |(name, output): (&String, &Output<'_>)| {
+        let value = output.value().filter(|_| wanted.sees_values);
+        StateOutput {
+            name: name.clone(),
+            sensitive: output.sensitive,
+            value: value.map(|text| text[..text.floor_char_boundary(VALUE_MAX)].to_owned()),
+            truncated: value.is_some_and(|text| text.len() > VALUE_MAX),
+        }
+    };
+    let outputs = state.outputs.iter().take(OUTPUTS_MAX).map(output).collect();
+    StateResources { resources, matching, total, outputs, request_id }
+}

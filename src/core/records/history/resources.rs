@@ -1,0 +1,99 @@
+//! The changed resources of the newest runs of a task, and the resources of its drift.
+//!
+//! Counts and addresses have a register each, so that long addresses do not displace the counts of older runs.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use quorate_proto::bincode_derive::{Decode, Encode};
+use quorate_proto::codec::{self, Wire};
+use quorate_proto::message::Entry;
+
+use super::run_details::{REGISTER_SIZE_MAX, short};
+use crate::records::{DRIFTED_RESOURCES, RESOURCE_COUNTS, RESOURCE_NAMES, Values};
+use crate::task::SavedHistory;
+use crate::task::drift::DriftState;
+use crate::task::report::RunEvent;
+use crate::task::resource_changes::{ResourceChanges, Summary};
+
+/// The counts of one run.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+pub struct StoredCounts {
+    run: [u8; 8],
+    summary: Summary,
+    /// The length of the whole list.
+    changes: u64,
+}
+
+/// The resources of one run or drift check.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+pub struct StoredResources {
+    run: [u8; 8],
+    resources: ResourceChanges,
+}
+
+/// The registers to write for a changed history.
+pub(super) fn entries(task: &str, kept: &SavedHistory) -> Vec<Entry> {
+    let runs = || kept.events.iter().filter_map(|event| Some((short(event.id), event.resources.as_deref()?)));
+    let counts = runs().map(|(run, it)| StoredCounts {
+        run,
+        summary: it.summary,
+        changes: it.more.saturating_add(it.named.len() as u64),
+    });
+    let names = runs().filter(|(_, it)| !it.named.is_empty()).map(|(run, it)| shortened(run, it));
+    let (counts, names) = (as_many_as_fit(counts), as_many_as_fit(names));
+    let found = kept.drift.as_ref().and_then(|drift| drift.found.as_ref());
+    let drifted = found.and_then(|found| {
+        Some(StoredResources { run: short(found.run), resources: found.resources.as_deref()?.clone() })
+    });
+    let entries = [
+        (!counts.is_empty()).then(|| RESOURCE_COUNTS.put(task, &counts)),
+        (!names.is_empty()).then(|| RESOURCE_NAMES.put(task, &names)),
+        drifted.map(|drifted| DRIFTED_RESOURCES.put(task, &drifted)),
+    ];
+    entries.into_iter().flatten().collect()
+}
+
+fn size<T: Wire>(value: &T) -> usize {
+    codec::encode(value).map_or(REGISTER_SIZE_MAX + 1, |bytes| bytes.len())
+}
+
+/// One run with as many names as fit into the register.
+fn shortened(run: [u8; 8], resources: &ResourceChanges) -> StoredResources {
+    let mut stored = StoredResources { run, resources: resources.clone() };
+    while let Some(fewer) = stored.resources.named.len().checked_sub(1).filter(|_| size(&stored) > REGISTER_SIZE_MAX) {
+        stored.resources = stored.resources.naming(fewer);
+    }
+    stored
+}
+
+fn as_many_as_fit<T: Wire>(newest_first: impl Iterator<Item = T>) -> Vec<T> {
+    let mut total = 0;
+    let fit = newest_first.take_while(|stored| {
+        total += size(stored);
+        total <= REGISTER_SIZE_MAX
+    });
+    fit.collect()
+}
+
+/// Adds the changed resources to the events.
+pub(super) fn add_to_events(task: &str, events: &mut VecDeque<RunEvent>, values: &Values) {
+    let counted = RESOURCE_COUNTS.get(values, task).into_iter().flatten();
+    let counted = counted.map(|it| (it.run, ResourceChanges { summary: it.summary, named: vec![], more: it.changes }));
+    let mut by_run: BTreeMap<_, _> = counted.collect();
+    by_run.extend(RESOURCE_NAMES.get(values, task).into_iter().flatten().map(|it| (it.run, it.resources)));
+    for event in events {
+        event.resources = by_run.remove(&short(event.id)).map(Arc::new);
+    }
+}
+
+/// Adds its resources to a drift. Those of another check do not count: an older agent may have led since.
+pub(super) fn add_to_drift(task: &str, mut drift: DriftState, values: &Values) -> DriftState {
+    if let Some(found) = &mut drift.found {
+        let stored = DRIFTED_RESOURCES.get(values, task).filter(|stored| stored.run == short(found.run));
+        found.resources = stored.map(|stored| Arc::new(stored.resources));
+    }
+    drift
+}

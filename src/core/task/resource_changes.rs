@@ -1,0 +1,265 @@
+//! What a plan or a run does to resources, and how resources have drifted: counts and addresses, never values.
+
+use std::fmt;
+
+use quorate_proto::bincode_derive::{Decode, Encode};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+/// The most resources that a run or a drift check names. Its log has all of them.
+pub const NAMED_MAX: usize = 50;
+
+/// What happens to a resource. The order is that of lists: what destroys comes first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+pub enum Action {
+    /// Drift: it was deleted outside of Terraform.
+    Gone,
+    /// Drift: it was changed outside of Terraform.
+    Changed,
+    /// It is destroyed.
+    Delete,
+    /// It is destroyed and created again.
+    Replace,
+    /// It stays, but leaves the state.
+    Forget,
+    /// It is changed in place.
+    Update,
+    /// It is created.
+    Create,
+    /// It exists, and enters the state.
+    Import,
+    /// It gets another address in the state.
+    Move,
+}
+
+impl Action {
+    /// Its word in the API.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Gone => "gone",
+            Self::Changed => "changed",
+            Self::Delete => "delete",
+            Self::Replace => "replace",
+            Self::Forget => "forget",
+            Self::Update => "update",
+            Self::Create => "create",
+            Self::Import => "import",
+            Self::Move => "move",
+        }
+    }
+
+    /// Whether only the state changes, and no real resource.
+    pub fn is_of_state(self) -> bool {
+        matches!(self, Self::Forget | Self::Import | Self::Move)
+    }
+}
+
+/// One action on one resource. A resource that is moved and updated has two.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+pub struct ResourceChange {
+    /// What happens.
+    pub action: Action,
+    /// Terraform's address.
+    pub address: String,
+    /// The address before a move.
+    pub previous_address: Option<String>,
+}
+
+impl ResourceChange {
+    /// Anything but a move.
+    pub fn new(action: Action, address: &str) -> Self {
+        Self { action, address: address.to_owned(), previous_address: None }
+    }
+
+    /// A move.
+    pub fn moved(from: &str, to: &str) -> Self {
+        Self { action: Action::Move, address: to.to_owned(), previous_address: Some(from.to_owned()) }
+    }
+
+    /// The changes of a plan in the format of `terraform show -json`, sorted. Other text has none.
+    pub fn of_plan(json: &str) -> Vec<Self> {
+        let planned = serde_json::from_str::<Plan>(json).map(|plan| plan.resource_changes).unwrap_or_default();
+        let mut all = Vec::new();
+        for Planned { address, previous_address, change } in planned {
+            let has = |action: &str| change.actions.iter().any(|it| it == action);
+            let actions = [
+                (has("delete") && has("create"), Action::Replace),
+                (has("delete") && !has("create"), Action::Delete),
+                (has("create") && !has("delete"), Action::Create),
+                (has("update"), Action::Update),
+                (has("forget"), Action::Forget),
+                (change.importing.is_some(), Action::Import),
+            ];
+            all.extend(actions.into_iter().filter(|(is, _)| *is).map(|(_, action)| Self::new(action, &address)));
+            all.extend(previous_address.filter(|from| *from != address).map(|from| Self::moved(&from, &address)));
+        }
+        all.sort();
+        all
+    }
+}
+
+#[derive(Deserialize)]
+struct Plan {
+    #[serde(default)]
+    resource_changes: Vec<Planned>,
+}
+
+#[derive(Deserialize)]
+struct Planned {
+    address: String,
+    previous_address: Option<String>,
+    change: PlannedActions,
+}
+
+#[derive(Deserialize)]
+struct PlannedActions {
+    #[serde(default)]
+    actions: Vec<String>,
+    importing: Option<IgnoredAny>,
+}
+
+/// How many resources change. A replacement counts as one to add and one to destroy, as Terraform counts.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+pub struct Summary {
+    /// Created.
+    pub add: u64,
+    /// Changed in place.
+    pub change: u64,
+    /// Destroyed.
+    pub destroy: u64,
+    /// Outputs that get another value.
+    pub outputs: u64,
+    /// Moved to another address.
+    pub moved: u64,
+    /// Imported.
+    pub imported: u64,
+    /// Removed from the state, and not destroyed.
+    pub forgotten: u64,
+}
+
+impl Summary {
+    /// Counts these changes.
+    pub fn of(changes: &[ResourceChange]) -> Self {
+        let count = |actions: &[Action]| changes.iter().filter(|it| actions.contains(&it.action)).count() as u64;
+        Self {
+            add: count(&[Action::Create, Action::Replace]),
+            change: count(&[Action::Update]),
+            destroy: count(&[Action::Delete, Action::Replace]),
+            outputs: 0,
+            moved: count(&[Action::Move]),
+            imported: count(&[Action::Import]),
+            forgotten: count(&[Action::Forget]),
+        }
+    }
+
+    fn plus(self, other: Self) -> Self {
+        Self {
+            add: self.add.saturating_add(other.add),
+            change: self.change.saturating_add(other.change),
+            destroy: self.destroy.saturating_add(other.destroy),
+            outputs: self.outputs.saturating_add(other.outputs),
+            moved: self.moved.saturating_add(other.moved),
+            imported: self.imported.saturating_add(other.imported),
+            forgotten: self.forgotten.saturating_add(other.forgotten),
+        }
+    }
+}
+
+impl fmt::Display for Summary {
+    /// `+3 ~1 -0`, `+1 ~0 -0, 2 moved`, or `2 moved, 1 imported` if only the state changes.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { add, change, destroy, outputs, moved, imported, forgotten } = *self;
+        let of_state = [(moved, "moved"), (imported, "imported"), (forgotten, "forgotten")].into_iter();
+        let mut parts: Vec<_> = of_state.filter(|(n, _)| *n > 0).map(|(n, word)| format!("{n} {word}")).collect();
+        let changes_resources = (add, change, destroy) != (0, 0, 0);
+        if changes_resources || parts.is_empty() {
+            parts.insert(0, format!("+{add} ~{change} -{destroy}"));
+        }
+        if !changes_resources && outputs > 0 {
+            parts.push(format!("{outputs} output{}", if outputs == 1 { "" } else { "s" }));
+        }
+        f.write_str(&parts.join(", "))
+    }
+}
+
+/// The changes of a run, or the findings of a drift check.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+pub struct ResourceChanges {
+    /// The counts of all.
+    pub summary: Summary,
+    /// The first ones, sorted.
+    pub named: Vec<ResourceChange>,
+    /// How many more there are.
+    pub more: u64,
+}
+
+impl ResourceChanges {
+    /// Counts all of them, and names the first [`NAMED_MAX`].
+    pub fn of(mut named: Vec<ResourceChange>) -> Self {
+        named.sort();
+        Self { summary: Summary::of(&named), named, more: 0 }.naming(NAMED_MAX)
+    }
+
+    /// The same with at most so many names.
+    #[must_use]
+    pub fn naming(mut self, max: usize) -> Self {
+        self.more = self.more.saturating_add(self.named.len().saturating_sub(max) as u64);
+        self.named.truncate(max);
+        self
+    }
+
+    /// The changes of this attempt of a run and of the next one.
+    #[must_use]
+    pub fn and(mut self, next: Self) -> Self {
+        self.named.extend(next.named);
+        self.named.sort();
+        let (summary, more) = (self.summary.plus(next.summary), self.more.saturating_add(next.more));
+        Self { summary, named: self.named, more }.naming(NAMED_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_plan_that_only_changes_the_state_is_counted_and_listed() {
+        let plan = json!({"resource_changes": [
+            {"address": "a.new", "previous_address": "a.old", "change": {"actions": ["no-op"]}},
+            {"address": "a.found", "change": {"actions": ["no-op"], "importing": {"id": "7"}}},
+            {"address": "a.left", "change": {"actions": ["forget"]}},
+            {"address": "a.same", "previous_address": "a.same", "change": {"actions": ["no-op"]}},
+        ]});
+        let changes = ResourceChange::of_plan(&plan.to_string());
+        let expected = [
+            ResourceChange::new(Action::Forget, "a.left"),
+            ResourceChange::new(Action::Import, "a.found"),
+            ResourceChange::moved("a.old", "a.new"),
+        ];
+        assert_eq!(changes, expected);
+        assert_eq!(Summary::of(&changes).to_string(), "1 moved, 1 imported, 1 forgotten");
+        assert_eq!(ResourceChange::of_plan("no plan"), []);
+    }
+
+    #[test]
+    fn a_resource_that_is_moved_and_replaced_counts_for_each() {
+        let change = json!({"actions": ["create", "delete"]});
+        let plan = json!({"resource_changes": [{"address": "a.b", "previous_address": "a.a", "change": change}]});
+        assert_eq!(Summary::of(&ResourceChange::of_plan(&plan.to_string())).to_string(), "+1 ~0 -1, 1 moved");
+    }
+
+    #[test]
+    fn all_attempts_are_counted_and_what_destroys_is_named_first() {
+        let created = (0..60).map(|n| ResourceChange::new(Action::Create, &format!("a.b[{n}]")));
+        let second = ResourceChanges::of(vec![ResourceChange::new(Action::Delete, "z.z")]);
+        let both = ResourceChanges::of(created.collect()).and(second);
+        assert_eq!((both.summary.to_string().as_str(), both.named.len(), both.more), ("+60 ~0 -1", NAMED_MAX, 11));
+        assert_eq!(both.named[0].address, "z.z");
+    }
+}

@@ -1,0 +1,175 @@
+//! Collects the resources that the steps of one attempt change, plan to change, or find drifted.
+
+use std::collections::BTreeSet;
+
+use serde::Deserialize;
+
+use crate::task::resource_changes::{Action, ResourceChange};
+
+/// The ends of the headings in the text of a plan.
+const HEADINGS: [(&str, Action); 12] = [
+    (" will be created", Action::Create),
+    (" will be updated in-place", Action::Update),
+    (" will be destroyed", Action::Delete),
+    (" is tainted, so must be replaced", Action::Replace),
+    (" is tainted, so it must be replaced", Action::Replace),
+    (" must be replaced", Action::Replace),
+    (" will be replaced, as requested", Action::Replace),
+    (" will be replaced due to changes in replace_triggered_by", Action::Replace),
+    (" will be imported", Action::Import),
+    (" will no longer be managed by Terraform, but will not be destroyed", Action::Forget),
+    (" will no longer be managed by Terraform", Action::Forget),
+    (" will be removed from the OpenTofu state but will not be destroyed", Action::Forget),
+];
+
+/// See the module.
+#[derive(Debug, Clone, Default)]
+pub struct Collector {
+    planned: BTreeSet<ResourceChange>,
+    done: BTreeSet<ResourceChange>,
+    drifted: BTreeSet<ResourceChange>,
+    /// `planned` is a whole plan that was read as JSON.
+    has_plan: bool,
+    /// An apply has printed events. Terraform before 1.0 does not.
+    has_events: bool,
+}
+
+impl Collector {
+    /// Takes a line of `apply -json`.
+    pub fn handle_event(&mut self, line: &[u8]) {
+        let Ok(Event { kind, change, hook }) = serde_json::from_slice(line) else { return };
+        self.has_events = true;
+        match (kind.as_str(), change, hook) {
+            ("planned_change", Some(Subject { resource, previous_resource, action, importing }), _) => {
+                let address = &resource.addr;
+                self.planned.extend(previous_resource.map(|from| ResourceChange::moved(&from.addr, address)));
+                if action == "import" || importing.is_some() {
+                    self.planned.insert(ResourceChange::new(Action::Import, address));
+                }
+                if matches!(action.as_str(), "remove" | "forget") {
+                    self.planned.insert(ResourceChange::new(Action::Forget, address));
+                }
+            }
+            ("apply_complete", _, Some(Subject { resource, action, .. })) => {
+                let action = match action.as_str() {
+                    "create" => Action::Create,
+                    "update" => Action::Update,
+                    "delete" => Action::Delete,
+                    _ => return,
+                };
+                self.done.insert(ResourceChange::new(action, &resource.addr));
+            }
+            _ => {}
+        }
+    }
+
+    /// Takes a line of the text of a plan.
+    pub fn handle_plan_line(&mut self, line: &str) {
+        // Lines of values have a deeper indentation.
+        let Some(heading) = line.strip_prefix("  # ").or_else(|| line.strip_prefix(" # ")) else { return };
+        let change = HEADINGS.iter().find_map(|(end, action)| Some((heading.strip_suffix(end)?, *action)));
+        let moved = || heading.split_once(" has moved to ").map(|(from, to)| ResourceChange::moved(from, to));
+        self.planned.extend(change.map(|(address, action)| ResourceChange::new(action, address)).or_else(moved));
+    }
+
+    /// Takes all changes of a plan, in place of those of an earlier one.
+    pub fn handle_plan(&mut self, changes: Vec<ResourceChange>) {
+        (self.planned, self.has_plan) = (changes.into_iter().collect(), true);
+    }
+
+    /// Takes the resources that differ from the state.
+    pub fn handle_drift(&mut self, drifted: Vec<ResourceChange>) {
+        self.drifted.extend(drifted);
+    }
+
+    /// What the plan would change; `None`: unknown.
+    pub fn planned(self) -> Option<Vec<ResourceChange>> {
+        self.has_plan.then(|| self.planned.into_iter().collect())
+    }
+
+    /// What an apply has changed; `None`: unknown. Terraform reports no end of a move, so those count after a success.
+    pub fn applied(self, has_succeeded: bool) -> Option<Vec<ResourceChange>> {
+        if has_succeeded && self.has_plan {
+            return self.planned();
+        }
+        let has = |action, of: &ResourceChange| self.done.contains(&ResourceChange::new(action, &of.address));
+        let done = self.done.iter().filter_map(|change| match change.action {
+            Action::Create if has(Action::Delete, change) => None,
+            Action::Delete if has(Action::Create, change) => {
+                Some(ResourceChange::new(Action::Replace, &change.address))
+            }
+            _ => Some(change.clone()),
+        });
+        let of_state = self.planned.iter().filter(|change| has_succeeded && change.action.is_of_state());
+        self.has_events.then(|| done.chain(of_state.cloned()).collect())
+    }
+
+    /// The resources that differ from the state, and the others that a run would change.
+    pub fn drifted(self) -> Vec<ResourceChange> {
+        let known: BTreeSet<&str> = self.drifted.iter().map(|change| change.address.as_str()).collect();
+        let others = self.planned.iter().filter(|change| !known.contains(change.address.as_str()));
+        self.drifted.iter().chain(others).cloned().collect()
+    }
+}
+
+#[derive(Deserialize)]
+struct Event {
+    #[serde(rename = "type")]
+    kind: String,
+    change: Option<Subject>,
+    hook: Option<Subject>,
+}
+
+#[derive(Deserialize)]
+struct Subject {
+    resource: Resource,
+    previous_resource: Option<Resource>,
+    #[serde(default)]
+    action: String,
+    importing: Option<serde::de::IgnoredAny>,
+}
+
+#[derive(Deserialize)]
+struct Resource {
+    addr: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn words(changes: &[ResourceChange]) -> Vec<String> {
+        changes.iter().map(|it| format!("{} {}", it.action.as_str(), it.address)).collect()
+    }
+
+    #[test]
+    fn a_failed_apply_has_changed_only_what_was_completed() {
+        let mut collector = Collector::default();
+        assert_eq!(collector.clone().applied(true), None, "without events nothing is known");
+        let moved = json!({"resource": {"addr": "a.new"}, "previous_resource": {"addr": "a.old"}, "action": "move"});
+        collector.handle_event(json!({"type": "planned_change", "change": moved}).to_string().as_bytes());
+        for (kind, address, action) in [
+            ("apply_complete", "a.b", "delete"),
+            ("apply_complete", "a.b", "create"),
+            ("apply_complete", "data.a.c", "read"),
+            ("apply_errored", "a.d", "create"),
+        ] {
+            let event = json!({"type": kind, "hook": {"resource": {"addr": address}, "action": action}});
+            collector.handle_event(event.to_string().as_bytes());
+        }
+        assert_eq!(words(&collector.clone().applied(false).unwrap()), ["replace a.b"]);
+        assert_eq!(words(&collector.applied(true).unwrap()), ["replace a.b", "move a.new"]);
+    }
+
+    #[test]
+    fn a_drift_names_each_resource_once() {
+        let mut collector = Collector::default();
+        collector.handle_drift(vec![ResourceChange::new(Action::Gone, "a.b")]);
+        let text =
+            "  # a.b will be created\n  # a.c[\"x y\"] is tainted, so must be replaced\n      # a.text will be created";
+        text.lines().for_each(|line| collector.handle_plan_line(line));
+        assert_eq!(words(&collector.drifted()), ["gone a.b", "replace a.c[\"x y\"]"]);
+    }
+}
