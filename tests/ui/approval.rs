@@ -3,29 +3,22 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use serde_json::Value;
-
 use crate::browser::Browser;
-use crate::harness::{Site, eventually};
-use crate::site::{open_gate, page, site};
+use crate::harness::{eventually, stdout};
+use crate::site::{fits, open_gate, page, screenshot, site, task};
 
 fn write(module: &Path, resources: &[&str]) {
     let mut text = "variable \"services\" {}\n".to_owned();
     for name in resources {
-        writeln!(text, "resource \"terraform_data\" \"{name}\" {{ input = \"<b>{name}</b>\" }}").unwrap();
+        writeln!(text, "resource \"terraform_data\" \"{name}\" {{ input = \"<b>text</b>\" }}").unwrap();
     }
     std::fs::write(module.join("main.tf"), text).unwrap();
-}
-
-fn task(site: &Site) -> Value {
-    let (_, body) = site.call(0, "GET", "/v1/cluster/tasks?task=net", None);
-    body["tasks"][0].clone()
 }
 
 #[test]
 fn a_plan_is_read_and_approved_or_rejected() {
     let module = tempfile::tempdir().unwrap();
-    write(module.path(), &["one"]);
+    write(module.path(), &["one", "old"]);
     let net = format!(
         "driver \"terraform\" {{}}\ntask {{\n  name = \"net\"\n  module = \"{}\"\n  approval = \"always\"\n}}\n",
         module.path().display()
@@ -34,37 +27,56 @@ fn a_plan_is_read_and_approved_or_rejected() {
     open_gate(&site);
     let browser = Browser::start();
     browser.go(&page(&site, 0, "tasks?show=plan"));
-    browser.wait_for("plan +1 ~0 -0 to approve");
+    browser.wait_for("plan +2 ~0 -0 to approve");
     browser.click("tbody a");
     browser.wait_for("A plan waits for approval");
-    browser.wait_for("Plan: 1 to add, 0 to change, 0 to destroy.");
-    if let Some(file) = std::env::var_os("SCREENSHOT") {
-        browser.resize(1000, 900);
-        std::fs::write(file, browser.screenshot()).unwrap();
-    }
+    browser.wait_for("Plan: 2 to add, 0 to change, 0 to destroy.");
+    let first = "return document.querySelector('.resources li').textContent";
+    assert_eq!(browser.run(first), "+create module.net.terraform_data.old");
+    assert!(browser.run("return document.querySelectorAll('.plan .f-green').length").as_u64() > Some(1));
+    screenshot(&browser, 1000, 1000);
+    fits(&browser, "a plan");
     browser.press("Approve");
-    browser.wait_for("1 to add, 0 to change, 0 to destroy. Exactly this plan is applied, or none.");
+    browser.wait_for("2 to add, 0 to change, 0 to destroy. Exactly this plan is applied, or none.");
     browser.press("Apply it");
-    eventually("it is applied", || task(&site)["events"][0]["outcome"] == "success");
+    eventually("it is applied", || task(&site, "net")["events"][0]["outcome"] == "success");
     browser.wait("nothing waits", |page| !page.contains("A plan waits for approval") && page.contains("success"));
 
     // Shows the changes of a run without running it.
-    write(module.path(), &["one", "two"]);
+    write(module.path(), &["two"]);
+    let blocks = "moved {\n  from = terraform_data.one\n  to = terraform_data.two\n}\n\
+                  removed {\n  from = terraform_data.old\n  lifecycle { destroy = false }\n}\n";
+    std::fs::write(module.path().join("moved.tf"), blocks).unwrap();
     browser.press("Inspect");
     browser.press("Inspect it");
     browser.wait_for("A run of net would change this");
-    browser.wait_for("terraform_data.two");
+    browser.wait_for("module.net.terraform_data.two from module.net.terraform_data.one");
     browser.press("Close");
     browser.press("Run now");
     browser.press("Run it");
     browser.wait("the next plan waits", |page| {
         page.contains("A plan waits for approval") && page.contains("terraform_data.two")
     });
+    assert!(browser.text().contains("1 moved, 1 forgotten"), "{}", browser.text());
+    let shown = stdout(&site.quorate(0, None, &["task", "plan", "net"]));
+    let listed =
+        "Resources\n    . forget   module.net.terraform_data.old\n   -> move     module.net.terraform_data.two (from ";
+    assert!(shown.starts_with(listed) && shown.contains("Changes  1 moved, 1 forgotten\n"), "{shown}");
     browser.press("Reject");
     browser.press("Reject it");
     browser.wait("it is rejected", |page| {
         page.contains("The plan is rejected") && !page.contains("A plan waits for approval")
     });
-    assert_eq!(task(&site)["plan"]["decision"]["approved"], false);
+    assert_eq!(task(&site, "net")["plan"]["decision"]["approved"], false);
+
+    // Of all runs, one has changed something.
+    browser.run("location.hash = '#/runs?outcome=success'");
+    browser.click("#changes");
+    browser.wait("one run is left", |page| page.contains("1 run, as reported") && page.contains("+2 ~0 -0"));
+    assert!(browser.url().ends_with("#/runs?outcome=success&changes=true"), "{}", browser.url());
+    browser.click("tbody a");
+    browser.wait("it names them", |page| {
+        page.contains("Changes: +2 ~0 -0") && page.contains("module.net.terraform_data.one")
+    });
     assert_eq!(browser.errors(), Vec::<String>::new());
 }

@@ -16,7 +16,7 @@ fn the_page_of_a_follower_sees_the_kill_of_the_leader() {
     // The page has asked the leader and the members for details that only they know.
     browser.wait("the rest of the lease", |page| page.contains("left, as a1 reported "));
     browser.wait("every member says how it fares", |page| {
-        ["0 well", " slow"].iter().map(|words| page.matches(words).count()).sum::<usize>() == 3
+        ["\tgood", "\tslow, "].iter().map(|words| page.matches(words).count()).sum::<usize>() == 3
     });
     browser.run(MARK);
     let lead =
@@ -29,10 +29,6 @@ fn the_page_of_a_follower_sees_the_kill_of_the_leader() {
     let ended = "return [...document.querySelectorAll('main tbody')].at(-1).rows.length";
     assert!(browser.run(ended).as_u64().unwrap() >= 2, "former leaders are listed too");
     assert!(browser.run("return document.querySelectorAll('svg.strip rect').length").as_u64() >= Some(2));
-    if let Some(file) = std::env::var_os("SCREENSHOT") {
-        browser.resize(1000, 680);
-        std::fs::write(file, browser.screenshot()).unwrap();
-    }
     // No agent is left that could lead.
     site.kill(1);
     browser.wait("a3 says that it is cut off", |page| page.contains("a3 is cut off from the majority"));
@@ -40,6 +36,17 @@ fn the_page_of_a_follower_sees_the_kill_of_the_leader() {
     browser.wait("a3 says how old its copy is", |page| {
         page.contains("no leader has confirmed since") && page.contains("3 of 3 tasks, as reported by a3")
     });
+    for (route, says) in [
+        ("", "a3 is cut off from the majority"),
+        ("runs", "as reported by a3"),
+        ("state", "This page needs a leader"),
+        ("state/idle", "This page needs a leader"),
+        ("runs/00000000-0000-0000-0000-000000000001", "This page needs a leader"),
+        ("tasks/idle", "Run now"),
+    ] {
+        browser.run(&format!("location.hash = '#/{route}'"));
+        browser.wait(route, |page| page.contains(says) && !page.contains("Loading"));
+    }
     site.kill(2);
     browser.wait("the page says that it hears nothing", |page| page.contains("This agent does not answer."));
     assert_eq!(browser.run("return window.mark"), 1, "the page was not loaded again");

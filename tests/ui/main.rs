@@ -11,6 +11,7 @@ mod delegation;
 #[expect(dead_code, reason = "shared with others that use all of it")]
 mod harness;
 mod live;
+mod overview;
 mod pages;
 #[path = "../polling/mod.rs"]
 mod polling;

@@ -2,7 +2,7 @@
 
 use crate::browser::{Browser, ENTER, TAB};
 use crate::harness::eventually;
-use crate::site::{assert_quiet, open_gate, page, push_state, run_of, site};
+use crate::site::{assert_quiet, fits, open_gate, page, push_state, run_of, site};
 
 #[test]
 fn every_page_opens_without_an_error_and_fits_on_a_phone() {
@@ -15,12 +15,13 @@ fn every_page_opens_without_an_error_and_fits_on_a_phone() {
 
     // The address of an agent leads to the page.
     browser.go(&format!("http://{}/", site.addr(1)));
-    browser.wait_for("Past leaders");
+    browser.wait("the first page", |page| page.contains("a1 leads") && page.contains("3 of 3 members alive"));
     assert!(browser.url().contains("/ui/"), "{}", browser.url());
     assert_quiet(&browser, &ours);
-    println!("first paint of the page: {} ms after the request", first_paint(&browser, &page(&site, 1, "cluster")));
+    println!("first paint of the page: {} ms after the request", first_paint(&browser, &page(&site, 1, "")));
 
     let routes = [
+        ("overview", "Needs attention"),
         ("cluster", "lowest id alive"),
         ("tasks", "3 of 3 tasks, as reported by a1"),
         ("tasks/talk", "Says what it does"),
@@ -29,36 +30,30 @@ fn every_page_opens_without_an_error_and_fits_on_a_phone() {
         (&format!("runs/{talk}"), "first green line"),
         (&format!("runs/{fails}"), "<b id=bold>oops</b>"),
         ("state", "a person, through a1"),
-        ("state/idle", "Show the differences"),
+        ("state/idle", "wall.north"),
     ];
-    for (width, height) in [(1280, 900), (360, 740)] {
-        browser.resize(width, height);
-        for dark in [false, true] {
+    for (route, says) in routes {
+        browser.go("about:blank");
+        browser.go(&page(&site, 1, route));
+        browser.wait_for(says);
+        fits(&browser, route);
+        for dark in [true, false] {
             browser.is_dark(dark);
-            for (route, says) in routes {
-                browser.go("about:blank");
-                browser.go(&page(&site, 1, route));
-                browser.wait_for(says);
-                let wide = browser.run("return document.documentElement.scrollWidth - window.innerWidth");
-                assert!(wide.as_i64().unwrap() <= 0, "{route} is {wide} pixels wider than a screen of {width}");
-                let colours =
-                    "const of = getComputedStyle(document.documentElement); return of.backgroundColor + of.color";
-                let shown = browser.run(colours);
-                assert_eq!(shown.as_str().unwrap().starts_with("rgb(255, 255, 255)"), !dark, "{shown}");
-                assert_eq!(browser.run("return document.querySelectorAll('#bold, main i').length"), 0, "data is text");
-                let nested = "return document.querySelectorAll('[role=img] a, [role=img] [tabindex], a button').length";
-                assert_eq!(browser.run(nested), 0, "{route} hides a link in a picture");
-                assert_quiet(&browser, &ours);
-            }
+            let shown = browser.run("return getComputedStyle(document.documentElement).backgroundColor");
+            assert_eq!(shown == "rgb(255, 255, 255)", !dark, "{shown}");
         }
+        assert_eq!(browser.run("return document.querySelectorAll('#bold, main i').length"), 0, "data is text");
+        let nested = "return document.querySelectorAll('[role=img] a, [role=img] [tabindex], a button').length";
+        assert_eq!(browser.run(nested), 0, "{route} hides a link in a picture");
+        assert_quiet(&browser, &ours);
     }
     open_gate(&site);
 }
 
-/// The best time of five fresh loads, because the machine may be busy.
+/// The best time of two fresh loads, because the machine may be busy.
 fn first_paint(browser: &Browser, page: &str) -> u64 {
     let painted = "const [first] = performance.getEntriesByName('first-contentful-paint'); return first ? Math.round(first.startTime) : null";
-    let loads = (0..5).map(|_| {
+    let loads = (0..2).map(|_| {
         browser.go("about:blank");
         browser.go(page);
         let mut shown = None;
@@ -134,6 +129,8 @@ fn a_state_diff_is_shown_without_secrets_and_a_version_is_restored() {
     push_state(&site, 2, "large", "swordfish-2");
     let browser = Browser::start();
     browser.go(&page(&site, 0, "state/idle"));
+    browser
+        .wait("the outputs are listed", |page| page.contains("door\t(sensitive)") && page.contains("size\t\"large\""));
     browser.press("Show the differences");
     browser.wait_for("+ size = \"large\"");
     let shown = browser.text();

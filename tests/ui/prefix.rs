@@ -44,7 +44,7 @@ fn the_page_works_below_a_path_prefix() {
     let at = format!("http://{}/net/quorate/", proxy(site.addr(0)));
     let browser = Browser::start();
     browser.go(&at);
-    browser.wait_for("Past leaders");
+    browser.wait_for("a1 runs alone");
     assert!(browser.url().starts_with(&format!("{at}ui/")), "{}", browser.url());
     browser.go(&format!("{at}ui/#/runs/{run}"));
     browser.wait_for("first green line");

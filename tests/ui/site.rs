@@ -54,6 +54,29 @@ pub(crate) fn run_of(site: &Site, token: Option<&str>, task: &str) -> String {
     run
 }
 
+/// A task with its activity.
+pub(crate) fn task(site: &Site, name: &str) -> Value {
+    site.call(0, "GET", &format!("/v1/cluster/tasks?task={name}"), None).1["tasks"][0].clone()
+}
+
+/// Writes a picture for the README if `SCREENSHOT` names a file.
+pub(crate) fn screenshot(browser: &Browser, width: u32, height: u32) {
+    if let Some(file) = std::env::var_os("SCREENSHOT") {
+        browser.resize(width, height);
+        fs::write(file, browser.screenshot()).unwrap();
+    }
+}
+
+/// The present page is not wider than a phone or a large screen.
+#[track_caller]
+pub(crate) fn fits(browser: &Browser, what: &str) {
+    for (width, height) in [(360, 740), (1280, 900)] {
+        browser.resize(width, height);
+        let wide = browser.run(&format!("return document.documentElement.scrollWidth - {width}"));
+        assert!(wide.as_i64().unwrap() <= 0, "{what} is {wide} pixels wider than a screen of {width}");
+    }
+}
+
 /// Stores a state of `idle`. Terraform marks one password in it; others only have the name of a secret.
 pub(crate) fn push_state(site: &Site, serial: u64, size: &str, password: &str) {
     let attributes = json!({
@@ -67,7 +90,7 @@ pub(crate) fn push_state(site: &Site, serial: u64, size: &str, password: &str) {
     });
     let state = json!({
         "version": 4, "serial": serial, "lineage": "3f1c", "terraform_version": "1.9.0",
-        "outputs": {"door": {"value": password, "type": "string", "sensitive": true}},
+        "outputs": {"door": {"value": password, "type": "string", "sensitive": true}, "size": {"value": size, "type": "string"}},
         "resources": [{"mode": "managed", "type": "wall", "name": "north", "provider": "p", "instances": [instance]}],
     });
     let state = state.to_string();

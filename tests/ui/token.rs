@@ -1,7 +1,7 @@
 //! The page when all access requires a token.
 
 use crate::browser::{Browser, ENTER};
-use crate::harness::{Site, eventually, stdout};
+use crate::harness::{Site, eventually, send, stdout};
 use crate::site::{open_gate, page, site};
 
 fn first(site: &Site) -> String {
@@ -72,4 +72,35 @@ fn a_token_is_asked_for_kept_in_the_tab_and_a_refusal_says_what_it_lacks() {
     browser.press("Forget the token");
     browser.wait_for("Sign in with a token");
     assert_eq!(browser.run("return sessionStorage.length"), 0);
+}
+
+#[test]
+fn the_contents_of_a_state_depend_on_the_role() {
+    let site = site(1, "access { default = \"deny\" }");
+    let root = first(&site);
+    let instances = serde_json::json!([{"index_key": 0, "attributes": {"id": "swordfish"}}, {"index_key": 1}]);
+    let state = serde_json::json!({
+        "version": 4, "serial": 1, "lineage": "3f1c",
+        "outputs": {"door": {"value": "swordfish", "sensitive": true}, "size": {"value": "x".repeat(5000)}},
+        "resources": [{"mode": "managed", "type": "wall", "name": "north", "instances": instances}],
+    });
+    eventually("the state is taken", || {
+        let answer = send(site.addr(0), "PUT", "/v1/cluster/state/old", Some(&root), Some(&state.to_string()));
+        answer.is_some_and(|(status, _)| status == 200)
+    });
+    let get =
+        |token: &str, query: &str| site.call(0, "GET", &format!("/v1/cluster/state/old/resources{query}"), Some(token));
+    let token = |words: &[&str]| site.create(0, &root, words).0;
+    assert_eq!(get(&token(&["-role", "read"]), "").0, 403);
+    assert_eq!(get(&token(&["-role", "admin", "-tasks", "idle"]), "").0, 403);
+    let (_, names) = get(&token(&["-role", "operate"]), "?search=NORTH&limit=1");
+    assert_eq!(names["resources"], serde_json::json!([{"address": "wall.north[0]", "type": "wall"}]));
+    assert!(
+        names["matching"] == 2 && names["outputs"][1] == serde_json::json!({"name": "size", "sensitive": false}),
+        "{names}"
+    );
+    let (_, all) = get(&root, "");
+    assert!(all["outputs"][1]["truncated"] == true && !all.to_string().contains("swordfish"), "{all}");
+    assert_eq!([get(&root, "?limit=x").0, get(&root, "?version=9").0], [400, 404]);
+    open_gate(&site);
 }

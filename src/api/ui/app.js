@@ -4,10 +4,13 @@ import { get, onTokenWanted, token } from "./api.js";
 import { askToken } from "./ask.js";
 import { h, moment, notice, show, span, tick } from "./dom.js";
 import { connect, disconnect, listen, onReport, Poll } from "./live.js";
+import { watchPause } from "./pause.js";
 
 const element = (id) => document.getElementById(id);
 // The files of the pages. Each is fetched when it is needed, so that the first page does not wait for the others.
-const FILES = ["cluster", "tasks", "task", "run", "state"];
+const FILES = ["overview", "cluster", "tasks", "task", "runs", "run", "state"];
+// After this time without an answer, a page says what it waits for.
+const PATIENCE = 3000;
 let page = null;
 let seen = { at: null, since: null };
 
@@ -21,10 +24,11 @@ function route() {
   if (name === "tasks" && of) return { title: `Task ${of}`, name, file: "task", make: (its, context) => its.taskPage(of, context) };
   if (name === "tasks") return { title: "Tasks", name, file: "tasks", make: (its, context) => its.tasksPage(given, context) };
   if (name === "runs" && of) return { title: `Run ${of.slice(0, 8)}`, name, file: "run", make: (its, context) => its.runPage(of, context) };
-  if (name === "runs") return { title: "Runs", name, file: "run", make: (its, context) => its.runsPage(context) };
+  if (name === "runs") return { title: "Runs", name, file: "runs", make: (its, context) => its.runsPage(given, context) };
   if (name === "state" && of) return { title: `State of ${of}`, name, file: "state", make: (its, context) => its.statePage(of, context) };
   if (name === "state") return { title: "State", name, file: "state", make: (its, context) => its.statesPage(context) };
-  return { title: "Cluster", name: "cluster", file: "cluster", make: (its, context) => its.clusterPage(context) };
+  if (name === "cluster") return { title: "Cluster", name, file: "cluster", make: (its, context) => its.clusterPage(context) };
+  return { title: "Overview", name: "overview", file: "overview", make: (its, context) => its.overviewPage(context) };
 }
 
 /** The file of this page, tried again until it arrives or the reader leaves the page. */
@@ -34,7 +38,7 @@ async function fetched(file, own) {
       // Some browsers remember that a file did not arrive, but only for that address.
       return await import(`./${file}.js${attempts ? `?${attempts}` : ""}`);
     } catch {
-      if (page === own) age({ status: 0 });
+      if (page === own) failed({ status: 0 });
       await new Promise((resolve) => setTimeout(resolve, 2000));
     }
   }
@@ -43,6 +47,7 @@ async function fetched(file, own) {
 
 function stop() {
   if (!page) return;
+  clearTimeout(page.patience);
   if (page.poll) page.poll.stop();
   if (page.unlisten) page.unlisten();
   if (page.leave) page.leave();
@@ -66,10 +71,24 @@ function age(error) {
 
 function failed(error) {
   age(error);
-  // A missing token has its own message.
-  if (error.status !== 0 && error.status !== 401) page.failed(error);
-  if (error.status === 401) show(element("main"), heading(page.title), h("p", {}, "This agent requires a token: ",
-    h("button", { type: "button", onclick: () => changeToken("") }, "Enter a token")));
+  if (error.status === 401) {
+    instead("This agent requires a token: ", h("button", { type: "button", onclick: () => changeToken("") }, "Enter a token"));
+  } else if (page.shown) {
+    // Keep existing content, such as the log of a run.
+    if (error.status !== 0) complain(page, error);
+  } else if (error.status === 503 || error.status === 504) {
+    instead(`This page needs a leader, and opens when one answers: ${error.message} `, h("a", { href: "#/overview" }, "What is wrong?"));
+  } else {
+    instead(error.status === 0 ? "This page opens when the agent answers." : error.message);
+  }
+}
+
+/** Says why the page has no content. */
+function instead(...reason) {
+  clearTimeout(page.patience);
+  page.shown = false;
+  element("main").removeAttribute("aria-busy");
+  show(element("main"), heading(page.title), h("p", {}, reason));
 }
 
 function complain(of, error) {
@@ -81,7 +100,7 @@ const heading = (title) => h("h1", {}, title);
 
 async function open() {
   if (location.hash === "#main") {
-    history.replaceState(null, "", "#/cluster");
+    history.replaceState(null, "", "#/overview");
   }
   stop();
   notice("");
@@ -97,6 +116,7 @@ async function open() {
   seen = { at: null, since: null };
   const own = { title };
   page = own;
+  own.patience = setTimeout(() => instead("No answer yet: this agent or the leader is slow. ", h("a", { href: "#/overview" }, "What is wrong?")), PATIENCE);
   const context = {
     /** Shows this below the heading. `since`: see api.js; leave it out for the agent's own data. */
     show(...nodes) {
@@ -105,6 +125,7 @@ async function open() {
       if (own.complains) notice("");
       own.complains = false;
       own.shown = true;
+      clearTimeout(own.patience);
       main.removeAttribute("aria-busy");
       show(main, heading(title), nodes);
     },
@@ -113,7 +134,8 @@ async function open() {
     get: async (path, signal) => {
       const answer = await get(path, signal);
       if (page === own) {
-        if (!answer.since || !seen.since || answer.since > seen.since) seen.since = answer.since;
+        // Pages mix the agent's own data with the leader's, and only the latter can be stale.
+        if (!path.startsWith("v1/cluster?")) seen.since = answer.since;
         seen.at = Date.now();
         age();
       }
@@ -123,11 +145,6 @@ async function open() {
   const its = await fetched(file, own);
   if (page !== own) return;
   const made = make(its, context);
-  own.failed = made.failed || ((error) => {
-    // Keep existing content, such as the log of a run.
-    if (error.status === 404 && !own.shown) context.show(h("p", {}, error.message));
-    else complain(own, error);
-  });
   own.leave = made.leave;
   own.poll = new Poll(made.look, made.every || 5000, failed);
   own.unlisten = listen((event) => { if (!made.cares || made.cares(event)) own.poll.soon(); });
@@ -144,6 +161,7 @@ async function changeToken(why) {
   describeToken();
   connect();
   open();
+  pause.soon();
   name();
 }
 
@@ -181,6 +199,8 @@ window.addEventListener("hashchange", () => {
 document.addEventListener("visibilitychange", () => (document.hidden ? disconnect() : connect()));
 setInterval(tick, 1000);
 describeToken();
+const pause = watchPause();
 // Later pages open at once, also when the agent has gone meanwhile.
 open().then(() => Promise.allSettled(FILES.map((file) => import(`./${file}.js`))));
 connect();
+name();

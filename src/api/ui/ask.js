@@ -27,9 +27,9 @@ export async function sure(title, text, button) {
   return answer === "yes";
 }
 
-/** Shows a text. */
-export function tell(title, text) {
-  return open(title, h("pre", { class: "said", tabindex: "0" }, text), [["", "Close", "strong"]]);
+/** Shows a result. */
+export function tell(title, ...content) {
+  return open(title, h("div", { class: "said" }, content), [["", "Close", "strong"]]);
 }
 
 /** Asks, makes the change, and reports the result. `true`: it was done. */

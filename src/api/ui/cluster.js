@@ -2,6 +2,7 @@
 
 import { badge, facts, h, moment, show, span, table, when } from "./dom.js";
 import { get } from "./api.js";
+import { ofCluster, problemList } from "./attention.js";
 import { confirmed } from "./ask.js";
 import { listen } from "./live.js";
 import { because, guarded, rights } from "./rights.js";
@@ -54,7 +55,8 @@ function health({ details }, { id, state }) {
   if (!vitals) return state === "alive" ? h("span", { class: "none" }, "no answer") : "";
   const { health_score: score, not_ready: why } = vitals;
   return [
-    h("span", { title: "Lifeguard's local health: 0 is well, 8 the worst" }, badge(score === 0 ? "0 well" : `${score} slow`, score === 0 ? "alive" : score > 2 ? "down" : "suspect")),
+    h("span", { title: "Lifeguard's local health: 0 is good, 8 the worst" }, badge(score === 0 ? "good" : `slow, ${score} of 8`, score === 0 ? "alive" : score > 2 ? "down" : "suspect")),
+    Object.keys(vitals.cannot_work || {}).map((what) => [" ", badge(`cannot use ${what}`, "failed")]),
     why ? h("span", { class: "hint under" }, `not ready: ${why}`) : null,
   ];
 }
@@ -66,20 +68,6 @@ function lease({ details, leader, observed_by: observer }) {
   if (left === null || left === undefined) return details.leading ? "" : `${leader} has not reported the remaining time`;
   const age = leader === observer || !details.vitals_age_ms ? "just now" : `${span(details.vitals_age_ms)} ago`;
   return `${span(left)} left, as ${leader} reported ${age}; renewed continuously`;
-}
-
-/** The problems, most severe first. */
-function troubles(cluster) {
-  const { details, quorum } = cluster;
-  const said = [...(cluster.alarms || [])];
-  if (details.high_availability && !quorum.held) {
-    const why = cluster.reason || `${quorum.alive} of ${quorum.voters} voters are alive here, ${quorum.needed} are needed`;
-    const cut = quorum.alive < quorum.needed;
-    const lead = cut ? `${cluster.observed_by} is cut off from the majority` : `${cluster.observed_by} knows no leader`;
-    said.push(`${lead}: ${why}. It shows its last known data about the others.`);
-  }
-  if (details.not_ready) said.push(`${cluster.observed_by} is not ready: ${details.not_ready}`);
-  return said.length ? h("ul", { class: "troubles" }, said.map((text) => h("li", { key: text }, text))) : null;
 }
 
 /** Behind a proxy an older agent may answer, which knows no cluster version. */
@@ -98,6 +86,7 @@ function overview(cluster) {
     ["Epoch", String(cluster.epoch)],
     ["Lease", cluster.leader ? lease(cluster) : null],
     ["Voters", details.high_availability ? voters : "a single agent, without a cluster"],
+    ["Further losses that it survives", details.losses_survived === undefined || !cluster.leader ? null : String(details.losses_survived)],
     ["Cluster version", details.high_availability ? version(details.cluster_version) : null],
     ["Seen by", cluster.observed_by],
   ]);
@@ -152,7 +141,7 @@ function happenings(events, known) {
     h("h2", {}, "Events"),
     events.length
       ? h("ol", { class: "events" }, [...events].reverse().map(line))
-      : h("p", { class: "none" }, known ? "No events of members since the leader began to lead." : "Loading from the leader…"),
+      : h("p", { class: "none" }, known ? "No events of members since the leader began to lead." : "Earlier events are known only to a leader."),
   ];
 }
 
@@ -183,6 +172,8 @@ export function clusterPage(context) {
   let events = [];
   let asked = false;
   let told = false;
+  let executors = [];
+  let why = "";
   const unlisten = listen((event) => {
     if ((event.kind === "member" || event.kind === "leadership") && event.data) {
       if (!events.some((known) => known.id && known.id === event.id)) events = [...events, event.data].slice(-SHOWN);
@@ -195,9 +186,12 @@ export function clusterPage(context) {
     leave: unlisten,
     async look(signal) {
       const cluster = await context.get("v1/cluster?full=true", signal);
-      const executors = cluster.leader ? await makers(signal) : [];
-      const why = executors.length ? (await rights(signal))("operate") : "";
-      context.show(troubles(cluster), overview(cluster), h("h2", {}, "Members"), members(cluster, executors, act, why), because(why), epochs(cluster), happenings(events, told));
+      const render = () => context.show(problemList(ofCluster(cluster)), overview(cluster), h("h2", {}, "Members"), members(cluster, executors, act, why), because(why), epochs(cluster), happenings(events, told));
+      // This agent's own view must not wait for a leader that hangs.
+      render();
+      executors = cluster.leader ? await makers(signal) : [];
+      why = executors.length ? (await rights(signal))("operate") : "";
+      render();
       if (asked) return;
       asked = true;
       try {

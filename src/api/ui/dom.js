@@ -15,7 +15,7 @@ export function h(tag, props, ...children) {
     else if (name === "value") { node.setAttribute("value", value); node.value = value; }
     else node.setAttribute(name, value === true ? "" : value);
   }
-  node.append(...children.flat(9).filter((child) => child !== null && child !== undefined && child !== false));
+  for (const child of children.flat(9)) if (child !== null && child !== undefined && child !== false) node.append(child);
   return node;
 }
 
@@ -169,11 +169,6 @@ export function bytes(count) {
 
 /** The address of one of the pages. */
 export const link = (...parts) => `#/${parts.map(encodeURIComponent).join("/")}`;
-
-/** `+3 ~1 -0` with colours. */
-export function changes({ add, change, destroy }) {
-  return [h("b", { class: "f-green" }, `+${add}`), " ", h("b", { class: "f-yellow" }, `~${change}`), " ", h("b", { class: "f-red" }, `-${destroy}`)];
-}
 
 /** A link with a text. */
 export const to = (text, ...parts) => h("a", { href: link(...parts) }, text);

@@ -67,6 +67,8 @@ async function hear(signal) {
 const REST_MAX = 60000;
 // The pause after a refresh is at least this multiple of its duration, so that large answers do not keep the agent busy.
 const EASE = 8;
+// A request that waited for a hanging leader must not silence the page for minutes.
+const EASE_MAX = 10000;
 
 /** Refreshes now, on request, and periodically (less often after failures). `look` gets a signal and may throw. */
 export class Poll {
@@ -106,8 +108,8 @@ export class Poll {
     if (this.stopped) return;
     const took = performance.now() - began;
     this.running = false;
-    this.ready = performance.now() + took * EASE;
-    const soon = Math.max(50, took * EASE);
+    const soon = Math.min(Math.max(50, took * EASE), EASE_MAX);
+    this.ready = performance.now() + soon;
     this.plan(this.again ? soon : Math.max(soon, this.pause));
     this.again = false;
   }

@@ -1,34 +1,18 @@
-// Runs, and one of them with its log as it comes.
+// One run with its log as it comes.
 
-import { bytes, badge, brief, changes, facts, h, moment, say, show, span, table, to, when } from "./dom.js";
+import { bytes, badge, brief, facts, h, moment, say, show, span, to, when } from "./dom.js";
 import { calm, paint, plain } from "./ansi.js";
 import { part, Refused, stream } from "./api.js";
 import { confirmed } from "./ask.js";
 import { changedView } from "./inputs.js";
+import { resourceList, summaryText, summaryView } from "./resources.js";
 import { because, guarded, rights } from "./rights.js";
-import { RUN_HEADS, runCells } from "./task.js";
 
 // Most lines on the page. Older lines are only in the log.
 const LINES_MAX = 20000;
 const STEP_HEADER = /^==> (\d{4}-\d\d-\d\dT\S+) (.*)$/;
 const PLAN = /(?:Plan: (?:(\d+) to import, )?(\d+) to add, (\d+) to change, (\d+) to destroy)/;
 const APPLIED = /Apply complete! Resources: .*/;
-
-export function runsPage(context) {
-  return {
-    every: 5000,
-    cares: (event) => event.kind !== "member",
-    async look(signal) {
-      const { runs, answered_by: by } = await context.get("v1/runs?limit=100", signal);
-      const heads = [RUN_HEADS[0], "Task", ...RUN_HEADS.slice(1)];
-      const rows = runs.map((run) => {
-        const [id, ...rest] = runCells(run);
-        return { key: run.id, cells: [id, to(run.task, "tasks", run.task), ...rest] };
-      });
-      context.show(h("p", { class: "hint" }, `The newest ${runs.length}, as reported by ${by}`), table("Runs", heads, rows, "Nothing has run yet."));
-    },
-  };
-}
 
 /** The summary of a log: steps with their times, and the planned changes. */
 function Outline() {
@@ -45,17 +29,23 @@ function learn(outline, line) {
     outline.steps.push({ at, said, until: null });
   }
   const plan = text.match(PLAN);
-  if (plan) outline.plan = { add: plan[2], change: plan[3], destroy: plan[4], imports: plan[1] };
-  else if (/^No changes\./.test(text)) outline.plan = { add: "0", change: "0", destroy: "0" };
+  if (plan) outline.plan = { add: Number(plan[2]), change: Number(plan[3]), destroy: Number(plan[4]), imported: Number(plan[1] || 0) };
+  else if (/^No changes\./.test(text)) outline.plan = { add: 0, change: 0, destroy: 0 };
   const applied = text.match(APPLIED);
   if (applied) [outline.applied] = applied;
 }
 
 function planText(plan) {
-  if (!plan) return null;
+  return plan ? [summaryView(plan), h("span", { class: "hint" }, ` (${summaryText(plan)})`)] : null;
+}
+
+/** The resources that the run has changed, or that its plan would change. */
+function changesView({ changes, outcome }) {
+  if (!changes) return null;
+  const { summary, resources, more_resources: more } = changes;
   return [
-    changes(plan),
-    h("span", { class: "hint" }, ` (${plan.add} to add, ${plan.change} to change, ${plan.destroy} to destroy${plan.imports ? `, ${plan.imports} to import` : ""})`),
+    h("h2", {}, outcome === "planned" ? "Planned changes: " : "Changes: ", summaryView(summary)),
+    resourceList(resources, more) || (more ? h("p", { class: "hint" }, "The log names the resources.") : null),
   ];
 }
 
@@ -120,9 +110,11 @@ function header(run, outline) {
     ["Took", ended ? span(run.took_ms) : run.start_time ? [when(run.start_time, "for"), " so far"] : null],
     ["Epoch", run.epoch === null ? "" : String(run.epoch)],
     ["Agent", run.agent],
+    ["Revision", run.revision ? h("code", {}, run.revision) : null],
     ["Exit code", run.exit_code === null || run.exit_code === undefined ? null : String(run.exit_code)],
-    ["Plan", planText(outline.plan)],
-    ["Applied", outline.applied],
+    // The log knows less than the agent's own record.
+    ["Plan", run.changes && run.outcome !== "failure" ? null : planText(outline.plan)],
+    ["Applied", run.changes ? null : outline.applied],
     ["Log", run.log ? `${bytes(run.log.bytes)}${run.log.left_out ? `, ${bytes(run.log.left_out)} of them left out` : ""}` : "none is kept"],
   ]);
 }
@@ -139,7 +131,7 @@ export function runPage(id, context) {
   const log = new Log();
   let connection = null;
   let left = false;
-  const slot = h("p", { key: "log-state", id: "log-state", class: "hint", role: "status", "data-own": "" }, "Loading the log…");
+  const slot = h("p", { key: "log-state", id: "log-state", class: "hint", role: "status", "data-own": "" }, "The log has not arrived yet.");
   let run = null;
   let why = "";
   let last = null;
@@ -156,6 +148,7 @@ export function runPage(id, context) {
       run.state === "running" ? [h("p", { class: "buttons" }, guarded(why, { onclick: cancel }, "Cancel the run")), because(why)] : null,
       header(run, log.outline),
       run.error ? [h("h2", {}, run.state === "running" ? "Ending" : "Error"), h("pre", { class: "error", tabindex: "0" }, plain(run.error))] : null,
+      changesView(run),
       run.changed === undefined ? null : [h("h2", {}, "Inputs that had changed since the run before"), changedView(run.changed)],
       steps(log.outline),
       h("h2", {}, "Log"), slot, log.lines);

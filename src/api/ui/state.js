@@ -3,6 +3,8 @@
 import { badge, brief, bytes, facts, h, moment, notice, table, to } from "./dom.js";
 import { get, part } from "./api.js";
 import { confirmed } from "./ask.js";
+import { ofState, problemList } from "./attention.js";
+import { Contents } from "./contents.js";
 import { because, guarded, rights } from "./rights.js";
 
 /** Converts a run's id from the 32 digits in the state to the form of the other pages. */
@@ -17,7 +19,8 @@ export function statesPage(context) {
     every: 10000,
     cares: (event) => event.kind === "run" && event.data && event.data.what === "ended",
     async look(signal) {
-      const { states } = await context.get("v1/cluster/state", signal);
+      const [{ states }, { tasks }] = await Promise.all([context.get("v1/cluster/state", signal), context.get("v1/cluster/tasks", signal)]);
+      const names = new Set(tasks.map((task) => task.name));
       const heads = ["Task", "Version", "Serial", "Size", "Written", "By", "Lock"];
       const rows = states.map((state) => {
         const now = state.versions.find((version) => version.version === state.current);
@@ -25,7 +28,7 @@ export function statesPage(context) {
         return {
           key: state.task,
           cells: [
-            [to(state.task, "state", state.task), " ", trouble], now ? String(now.version) : "none", now ? String(now.serial) : "",
+            [to(state.task, "state", state.task), " ", trouble, now && !names.has(state.task) ? badge("no task", "waiting") : null], now ? String(now.version) : "none", now ? String(now.serial) : "",
             now ? bytes(now.size) : "", now ? moment(now.written_ms) : "", now ? writer(now) : "",
             state.lock ? ["run ", to(brief(state.lock.run), "runs", uuid(state.lock.run)), ` on ${state.lock.agent}`] : "free",
           ],
@@ -39,6 +42,8 @@ export function statesPage(context) {
 // Terraform marks sensitive values. Older providers do not, so names that suggest a secret count too.
 const SECRET = /passw|passphrase|secret|token|private_?key|credential|_pem$|bcrypt|api_?key|access_?key/i;
 const HIDDEN = "(hidden)";
+// A comparison needs many times the size of both states in memory.
+const COMPARED_MAX = 16 * 1048576;
 
 /** The paths that Terraform marks within an instance, as texts like `a.b[0]`. */
 function marks(instance) {
@@ -121,8 +126,13 @@ export function statePage(task, context) {
   let chosen = null;
   let why = "";
   let compared = null;
+  let hasTask = true;
+  const current = new Contents(task, render);
 
   async function content(version) {
+    if (state.versions.some((known) => known.version === version && known.size > COMPARED_MAX)) {
+      throw new Error(`Version ${version} is too large to be compared in a browser. This prints it: quorate state pull -version ${version} ${task}`);
+    }
     const { body } = await get(`${path}?version=${version}`);
     // OpenTofu may have encrypted it.
     if (body.version === 4 && !body.encrypted_data) return body;
@@ -170,14 +180,14 @@ export function statePage(task, context) {
       ],
     }));
     context.show(
+      problemList(ofState(state, hasTask).map((problem) => ({ ...problem, subject: null }))),
       facts([
-        ["Task", to(task, "tasks", task)],
+        ["Task", hasTask ? to(task, "tasks", task) : "none"],
         ["Current version", state.current === null ? "none" : String(state.current)],
         ["Lock", state.lock ? [`held since ${moment(state.lock.since_ms)} by run `, to(brief(state.lock.run), "runs", uuid(state.lock.run)), ` on ${state.lock.agent}`] : "free"],
       ]),
-      state.errored.length ? [h("h2", {}, "Not saved"), h("ul", { class: "troubles" }, state.errored.map((one) => h("li", { key: one.path }, one.text.replace(one.command, ""), h("code", {}, one.command))))] : null,
-      because(why),
-      h("h2", {}, "Versions"), table(`Versions of the state of ${task}`, heads, rows, "No version is stored."),
+      current.view(),
+      h("h2", {}, "Versions"), because(why), table(`Versions of the state of ${task}`, heads, rows, "No version is stored."),
       h("h2", {}, "Differences"), form(), compared ? diffView(compared) : null);
   }
 
@@ -186,7 +196,9 @@ export function statePage(task, context) {
     cares: (event) => event.kind === "run" && event.data && event.data.task === task,
     async look(signal) {
       ({ state } = await context.get(`${path}/history`, signal));
+      hasTask = (await context.get(`v1/cluster/tasks?task=${part(task)}`, signal)).tasks.length > 0;
       why = (await rights(signal))("admin", task);
+      current.read(state.current);
       render();
     },
   };

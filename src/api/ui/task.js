@@ -1,9 +1,11 @@
 // One task: its definition, activity, runs and buttons.
 
-import { badge, brief, changes, facts, h, link, moment, notice, say, span, table, to, when } from "./dom.js";
+import { badge, brief, facts, h, link, moment, notice, say, span, table, to, when } from "./dom.js";
 import { change, get, part } from "./api.js";
 import { confirmed, sure, tell } from "./ask.js";
+import { gist, ofTask, problemList } from "./attention.js";
 import { inputsView } from "./inputs.js";
+import { changeCounts, planText, resourceList, resourcesIn, summaryText, summaryView } from "./resources.js";
 import { because, guarded, rights } from "./rights.js";
 import { activity, conditionText, result } from "./tasks.js";
 
@@ -12,12 +14,13 @@ export function runCells(run) {
   const outcome = run.outcome || run.state;
   const took = run.state === "running" ? [when(run.start_time, "for"), " so far"] : span(run.took_ms);
   return [
-    to(brief(run.id), "runs", run.id), badge(outcome), run.start_time ? [moment(run.start_time), " ", h("span", { class: "hint" }, when(run.start_time))] : "",
+    [to(brief(run.id), "runs", run.id), run.revision ? h("span", { class: "hint under unbroken", title: "Revision of the module" }, `rev. ${run.revision}`) : null],
+    badge(outcome), changeCounts(run.changes), run.start_time ? [moment(run.start_time), " ", h("span", { class: "hint" }, when(run.start_time))] : "",
     took, [run.trigger || "", run.asked_by ? h("span", { class: "hint under" }, run.asked_by) : null],
-    run.epoch === null ? "" : String(run.epoch), h("span", { class: "why" }, run.error || ""),
+    run.epoch === null ? "" : String(run.epoch), run.error ? h("span", { class: "why" }, gist(run.error)) : "",
   ];
 }
-export const RUN_HEADS = ["Run", "Outcome", "Began", "Took", "Trigger", "Epoch", "Error"];
+export const RUN_HEADS = ["Run", "Outcome", "Changes", "Began", "Took", "Trigger", "Epoch", "Error"];
 
 const isBad = (run) => run.outcome === "failure" || run.outcome === "timed-out";
 
@@ -42,9 +45,6 @@ function plot(runs) {
     h("figcaption", { class: "hint" }, `${ended.length} runs, oldest left; the tallest took ${span(longest)}`));
 }
 
-/** The text of a plan without its hundreds of lines about what was read. */
-const withoutReading = (text) => text.replace(/^.*: (Refreshing state\.\.\.|Reading\.\.\.|Read complete after ).*\n?/gm, "").trim();
-
 /** The drift of the task's resources. */
 function drift(now) {
   if (!now.drift) return null;
@@ -53,11 +53,11 @@ function drift(now) {
     h("h2", {}, "Drift ", found ? badge("found", "failed") : badge("none", "success")),
     h("p", { class: "hint" }, "Checked ", moment(checked), found ? [", first seen ", moment(found.since), ", by ", to(`run ${brief(found.run)}`, "runs", found.run)] : null),
     error ? h("p", { class: "error" }, `The last check failed: ${error}`) : null,
-    found ? h("pre", { tabindex: "0" }, found.text) : null,
+    found ? [h("p", {}, found.text), resourceList(found.resources || [], found.more_resources)] : null,
   ];
 }
 
-/** The plan that waits, with what it changes. `detail` is its text, or why that is not shown. */
+/** The plan that waits, with what it changes. `detail` has its views, or why they are not shown. */
 function plan(name, now, detail, act, why) {
   if (!now.plan) return null;
   const { id, made, agent, epoch, trigger, summary, decision } = now.plan;
@@ -65,24 +65,41 @@ function plan(name, now, detail, act, why) {
   const decide = (verb, title, text, button, done) => act({ title, text, button, method: "POST", path: `${path}/${verb}?plan=${part(id)}`, done });
   return [
     h("h2", {}, decision ? `The plan is ${decision.approved ? "approved" : "rejected"}` : "A plan waits for approval"),
+    detail.list ? detail.list() : null,
     facts([
-      ["Changes", changes(summary)],
+      ["Changes", summaryView(summary)],
       ["Made", [moment(made), ` by ${agent}, epoch ${epoch}`]],
       ["Trigger", trigger],
       ["Run", to(brief(id), "runs", id)],
       ["Decided", decision ? `${decision.approved ? "approved" : "rejected"} ${moment(decision.at)} by ${decision.by}` : null],
     ]),
-    detail.text !== null ? h("pre", { class: "plan", tabindex: "0" }, withoutReading(detail.text)) : h("p", {}, detail.why),
+    detail.text !== null ? detail.text() : h("p", {}, detail.why),
     // A user who may not read the plan may not decide either.
     decision || detail.text === null ? null : h("p", { class: "buttons", role: "group", "aria-label": "What to do with the plan" },
       guarded(why, {
         class: "strong", onclick: () => decide("approve", `Apply this plan of ${name}?`,
-          `${summary.add} to add, ${summary.change} to change, ${summary.destroy} to destroy. Exactly this plan is applied, or none.`, "Apply it", `The plan of ${name} is approved`),
+          `${summaryText(summary)}. Exactly this plan is applied, or none.`, "Apply it", `The plan of ${name} is approved`),
       }, "Approve"),
       guarded(why, {
         onclick: () => decide("reject", `Reject this plan of ${name}?`, "Nothing is changed. The next trigger makes a new plan.", "Reject it", `The plan of ${name} is rejected`),
       }, "Reject")),
   ];
+}
+
+/** The views of a plan. Each is built once, because a plan may have thousands of lines. */
+function planDetail(id, { text, resources = [] }) {
+  const once = (node) => () => (node.isConnected ? h(node.localName, { key: node.key }) : node);
+  const list = h("div", { key: `resources ${id}`, class: "planned", "data-own": "" }, resourceList(resources));
+  return { id, list: once(list), text: once(planText(text, `text ${id}`)), why: "" };
+}
+
+/** The module and the providers that every agent runs. */
+function revision(of) {
+  if (!of) return null;
+  const modules = (of.modules || []).filter((one) => one.version || one.commit).map((one) => `${one.name} ${one.version || one.commit.slice(0, 12)}`);
+  const providers = Object.entries(of.providers || {}).map(([address, version]) => `${address.split("/").slice(-2).join("/")} ${version}`);
+  return [h("code", {}, of.id), ` number ${of.number}, since ${moment(of.since)}`,
+    [of.cause, ...modules, ...providers].map((text) => h("span", { class: "hint under" }, text))];
 }
 
 function definition(task) {
@@ -105,7 +122,8 @@ async function inspect(name, busy) {
   say(`Inspecting ${name}`);
   try {
     const { inspect: found } = await change("PATCH", `v1/tasks/${part(name)}?run=inspect`, { enabled: true });
-    await tell(found.changes_present ? `A run of ${name} would change this` : `A run of ${name} would change nothing`, withoutReading(found.plan || "") || "No changes.");
+    await tell(found.changes_present ? `A run of ${name} would change this` : `A run of ${name} would change nothing`, 
+      resourceList(resourcesIn(found.plan || "")), planText(found.plan || "No changes."));
   } catch (error) {
     notice(error.message);
   }
@@ -124,7 +142,7 @@ export function taskPage(name, context) {
     if (detail.id === of.id) return;
     try {
       const { body } = await get(`${path}/plan`, signal);
-      if (body.plan.id === of.id) detail = { id: of.id, text: body.text, why: "" };
+      if (body.plan.id === of.id) detail = planDetail(of.id, body);
     } catch (error) {
       if (error.name === "AbortError") throw error;
       detail = { id: error.status === 403 ? of.id : "", text: null, why: error.message };
@@ -197,6 +215,8 @@ export function taskPage(name, context) {
       const changed = now.changed ? `${now.changed.what} ${moment(now.changed.at)} by ${now.changed.by}` : null;
       context.show(
         task.description ? h("p", {}, task.description) : null,
+        // The plan and the drift have sections of their own.
+        problemList(ofTask({ ...now, plan: null, drift: null }).map((problem) => ({ ...problem, subject: null }))),
         buttons(now, task, why, context.again),
         facts([
           ["Now", [activity(now), running ? [" ", h("a", { href: link("runs", running.id) }, `run ${brief(running.id)}`)] : null]],
@@ -205,16 +225,19 @@ export function taskPage(name, context) {
           ["Enabled", now.enabled ? "yes" : badge("disabled")],
           ["Last run", result(now)],
           ["Next run", now.next_run ? [moment(now.next_run), " ", h("span", { class: "hint" }, when(now.next_run))] : null],
+          ["Next retry", now.next_retry ? [moment(now.next_retry), " ", h("span", { class: "hint" }, when(now.next_retry))] : null],
           [task.module ? "Module" : "Command", now.source],
+          ["Revision", revision(now.revision)],
           ["Providers", now.providers.join(", ")],
           ["Timeout", now.timeout],
           ["Changed", changed],
-          ["State", task.module ? h("a", { href: link("state", name) }, "versions of its state") : null],
+          ["State", task.module ? h("a", { href: link("state", name) }, "resources and versions") : null],
         ]),
         plan(name, now, detail, act, why),
         drift(now),
         inputs(why),
         h("h2", {}, "Runs"),
+        runs.length > 1 ? h("p", {}, h("a", { href: `#/runs?task=${part(name)}` }, "Filter these runs")) : null,
         plot(runs),
         table(`Runs of ${name}`, RUN_HEADS, runs.map((run) => ({ key: run.id, cells: runCells(run) })), "It has not run, or no data of its runs is stored."),
         definition(task));

@@ -1,6 +1,7 @@
 // All tasks, with a filter that is quick with a thousand.
 
 import { badge, brief, h, moment, table, to, when } from "./dom.js";
+import { failedRun, ofAllTasks, ofTask, problemList } from "./attention.js";
 
 const names = (of) => (of.names ? of.names.join(", ") : `~ ${of.regexp}`);
 
@@ -30,7 +31,8 @@ export function result(now) {
   const [newest] = now.events;
   if (!newest) return h("span", { class: "none" }, "has not run");
   const outcome = newest.outcome || (newest.success ? "success" : "failure");
-  return [badge(outcome), " ", when(newest.end_time), " ", h("a", { href: `#/runs/${newest.id}`, class: "hint" }, brief(newest.id))];
+  const word = newest.trigger === "destroy" && outcome === "success" ? "destroyed" : outcome;
+  return [badge(word), " ", when(newest.end_time), " ", h("a", { href: `#/runs/${newest.id}`, class: "hint" }, brief(newest.id))];
 }
 
 const waits = (now) => Boolean(now.plan && !now.plan.decision);
@@ -39,7 +41,8 @@ const drifts = (now) => Boolean(now.drift && now.drift.found);
 /** Notes that need the user's attention. */
 function notes(now) {
   return [
-    waits(now) ? [" ", badge(`plan ${now.plan.summary.text} to approve`, "waiting")] : null,
+    waits(now) ? [" ", badge(`plan ${now.plan.summary.text.replace(/^[^+].*/, "($&)")} to approve`, "waiting")] : null,
+    (now.holds || []).map(({ held }) => [" ", held ? badge("held", "failed") : badge("marked", "waiting")]),
     drifts(now) ? [" ", badge("drift", "failed")] : null,
     now.unplaced ? [" ", badge("no member", "failed")] : null,
   ];
@@ -47,9 +50,11 @@ function notes(now) {
 
 const FILTERS = [
   ["all", "all tasks", () => true],
+  ["attention", "needs attention", (now) => now.needsAttention],
   ["running", "running now", (now) => now.activity.state === "running"],
-  ["failed", "failed last", (now) => now.events.length > 0 && !now.events[0].success],
+  ["failed", "failed last", (now) => Boolean(failedRun(now))],
   ["plan", "plan to approve", (now) => waits(now)],
+  ["held", "held or marked", (now) => (now.holds || []).length > 0],
   ["drift", "drift found", (now) => drifts(now)],
   ["waiting", "waiting or retrying", (now) => ["waiting", "retrying", "buffering"].includes(now.activity.state)],
   ["unplaced", "without a member that may run it", (now) => Boolean(now.unplaced)],
@@ -109,12 +114,12 @@ export function tasksPage(given, context) {
         now.enabled ? "yes" : badge("disabled"),
         result(now),
         ...(shared ? [now.agent || ""] : []),
-        now.next_run ? when(now.next_run) : "",
+        now.next_retry ? ["retry ", when(now.next_retry)] : when(now.next_run),
         [activity(now), notes(now)],
       ],
     }));
     const empty = all.length ? "No task matches." : "There are no tasks, or none that you may see.";
-    context.show(trouble(answer), form(),
+    context.show(problemList(ofAllTasks(answer)), form(),
       h("p", { class: "hint", role: "status" }, `${shown.length} of ${all.length} tasks, as reported by ${answer.answered_by}`),
       table("Tasks", heads, body, empty),
       shown.length > limit
@@ -136,21 +141,9 @@ export function tasksPage(given, context) {
       }
       all = answer.tasks.map((now) => {
         const condition = conditionText(defined.get(now.name));
-        return { ...now, condition, words: `${now.name} ${now.source} ${condition} ${now.status} ${now.agent || ""}`.toLowerCase() };
+        return { ...now, condition, needsAttention: ofTask(now).length > 0, words: `${now.name} ${now.source} ${condition} ${now.status} ${now.agent || ""}`.toLowerCase() };
       });
       render();
     },
   };
-}
-
-/** Problems that affect all tasks. */
-function trouble(answer) {
-  const said = [];
-  for (const fault of answer.consul ? answer.consul.faults : []) {
-    said.push(`Consul at ${answer.consul.address} cannot be read since ${moment(fault.since)}: ${fault.error} (${fault.queries.length} queries)`);
-  }
-  for (const [agent, tasks] of Object.entries(answer.differences || {})) {
-    said.push(`The files of ${agent} define tasks differently: ${Object.keys(tasks).join(", ")}`);
-  }
-  return said.length ? h("ul", { class: "troubles" }, said.map((text) => h("li", { key: text }, text))) : null;
 }

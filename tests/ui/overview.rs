@@ -1,0 +1,50 @@
+//! The first page, with a real Terraform. Needs `terraform` or `tofu` on the PATH.
+
+use std::fs;
+
+use crate::browser::Browser;
+use crate::harness::{eventually, stdout};
+use crate::site::{fits, open_gate, page, screenshot, site, task};
+
+#[test]
+fn the_first_page_shows_a_failure_a_drift_and_a_waiting_plan() {
+    let dir = tempfile::tempdir().unwrap();
+    let (module, outside) = (dir.path().join("module"), dir.path().join("outside"));
+    fs::create_dir(&module).unwrap();
+    fs::write(&outside, "one").unwrap();
+    let resource = format!("resource \"terraform_data\" \"pool\" {{ input = file(\"{}\") }}", outside.display());
+    fs::write(module.join("main.tf"), format!("variable \"services\" {{}}\n{resource}\n")).unwrap();
+    let of_module = |name: &str, more: &str| {
+        format!("task {{\n  name = \"{name}\"\n  module = \"{}\"\n  {more}\n}}\n", module.display())
+    };
+    let (edge, firewall) =
+        (of_module("edge", "drift { every = \"10s\" }"), of_module("firewall", "approval = \"always\""));
+    let site = site(1, &format!("driver \"terraform\" {{}}\n{edge}{firewall}"));
+    open_gate(&site);
+    eventually("edge is applied", || task(&site, "edge")["events"][0]["changes"]["summary"]["add"] == 1);
+    fs::write(&outside, "two").unwrap();
+
+    let browser = Browser::start();
+    browser.go(&page(&site, 0, ""));
+    browser.wait("all three need attention", |page| {
+        ["failing fails Run ", "<b id=bold>oops</b>", "plan waits firewall A plan (+1 ~0 -0)", "drift edge Since "]
+            .iter()
+            .all(|text| page.contains(text))
+    });
+    let shown = browser.text();
+    assert!(shown.contains("module.edge.terraform_data.pool") && !shown.contains("Incarnation"), "{shown}");
+    assert_eq!(browser.run("return document.querySelector('.problems .badge').textContent"), "failing");
+    screenshot(&browser, 1000, 860);
+    fits(&browser, "the first page");
+    let shown = stdout(&site.quorate(0, None, &["task", "show", "edge"]));
+    assert!(shown.contains("~ update   module.edge.terraform_data.pool"), "{shown}");
+
+    for name in ["edge", "fails"] {
+        assert!(site.quorate(0, None, &["task", "delete", "-auto-approve", name]).status.success());
+    }
+    assert!(site.quorate(0, None, &["task", "approve", "-auto-approve", "firewall"]).status.success());
+    browser.wait("only the state of the deleted task is left", |page| {
+        page.contains("state without a task edge") && !page.contains("failing") && !page.contains("plan waits")
+    });
+    assert_eq!(browser.errors(), Vec::<String>::new());
+}
