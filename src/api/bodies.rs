@@ -17,8 +17,8 @@ mod keyring;
 mod leadership;
 mod manual;
 mod plans;
-mod revisions;
 mod resources;
+mod revisions;
 mod runs;
 mod tasks;
 
@@ -32,8 +32,8 @@ pub use self::keyring::{Keyring, KeyringChanged, KeyringKey, KeyringMember, Name
 pub use self::leadership::{ClusterVersionBody, LeadershipBody, MemberHealthBody, WitnessBody};
 pub use self::manual::{DestroyResult, InspectResult, TerraformResult, TerraformWanted};
 pub use self::plans::{DriftBody, DriftSeen, PlanBody, PlanDecided, PlanDecision, PlanSummary, PlanText};
-pub use self::revisions::{RevisionBody, RevisionModule, Upgrade};
 pub use self::resources::{ResourceChangeBody, RunChangesBody, StateOutput, StateResource, StateResources};
+pub use self::revisions::{RevisionBody, RevisionModule, Upgrade};
 pub use self::runs::{
     ChangedInputsBody, EventBody, EventsBody, InputChanged, LogBody, LogPiece, RunBody, RunText, Runs,
 };

@@ -9,9 +9,9 @@ mod inputs;
 mod logs;
 mod manual;
 mod names;
+mod resources;
 mod run;
 mod upgrade;
-mod resources;
 
 use std::collections::BTreeMap;
 

@@ -25,8 +25,8 @@ use crate::run::delegation::{self, DelegatedLeases, Executor, LeaderCall, Transp
 use crate::run::logs::{self, LogWriter};
 use crate::run::revisions::{Copies, Drafter};
 use crate::run::runner::{
-    Authority, Collectors, Environment, Exits, Interruptions, Observers, Processes, ProgressTable, RunOutcome, RunRevisions,
-    Runner, SecretsByRun, StateAccess, TerraformTools,
+    Authority, Collectors, Environment, Exits, Interruptions, Observers, Processes, ProgressTable, RunOutcome,
+    RunRevisions, Runner, SecretsByRun, StateAccess, TerraformTools,
 };
 use crate::run::traces::{Span, Traces};
 use crate::task::RunId;
@@ -109,7 +109,13 @@ impl Execution {
                 settings.runs.terraform.clone(),
                 RunRevisions::new(copies.clone(), leases.clone()),
             ),
-            observers: Observers { metrics: base.metrics.clone(), logs, progress, resources: Collectors::default(), traces },
+            observers: Observers {
+                metrics: base.metrics.clone(),
+                logs,
+                progress,
+                resources: Collectors::default(),
+                traces,
+            },
             state: state_of_runs(settings, services, address),
         });
         let revisions = Revisions::new(Arc::new(drafter), base.replica.clone(), runner.clone(), has_revisions);

@@ -7,8 +7,8 @@ use quorate_proto::MemberId;
 
 use super::drift::DriftState;
 use super::input_changes::InputChanges;
-use crate::revision::RevisionId;
 use super::resource_changes::ResourceChanges;
+use crate::revision::RevisionId;
 
 /// Record of one run.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -24,7 +24,9 @@ impl Collectors {
         let changes = match outcome {
             Outcome::Drifted(_) => collector.drifted(),
             Outcome::Planned(_) => collector.planned()?,
-            _ if start.purpose == Purpose::Apply => collector.applied(*outcome == Outcome::Success)?,
+            _ if matches!(start.purpose, Purpose::Apply | Purpose::Destroy) => {
+                collector.applied(*outcome == Outcome::Success)?
+            }
             _ => return None,
         };
         let mut changes = ResourceChanges::of(changes);
