@@ -246,7 +246,13 @@ async fn serve(
     };
     let stop_runs = CancellationToken::new();
     if before.role() == AgentRole::Agent {
-        serve_runs(agent.state.clone(), agent.credentials.clone(), &agent.state_listener_addr, &stop_runs);
+        serve_runs(
+            agent.state_socket,
+            agent.state.clone(),
+            agent.credentials.clone(),
+            &agent.state_listener_addr,
+            &stop_runs,
+        );
     }
     let ended = agent.done.await;
     signals.abort();
@@ -266,12 +272,17 @@ async fn serve(
 
 /// Lets runs on this machine keep their Terraform state in the cluster.
 fn serve_runs(
+    socket: Option<std::net::TcpListener>,
     state: Arc<ClusterState>,
     credentials: RunCredentials,
     heard_at: &watch::Sender<Option<SocketAddr>>,
     stop: &CancellationToken,
 ) {
-    match api::serve_runs(0, state, credentials, stop.clone()) {
+    let served = match socket {
+        Some(socket) => api::serve_runs_on(socket, state, credentials, stop.clone()),
+        None => api::serve_runs(0, state, credentials, stop.clone()),
+    };
+    match served {
         Ok(listener) => {
             tracing::debug!(address = %listener.addr(), "the listener for Terraform state is ready");
             heard_at.send_replace(Some(listener.addr()));

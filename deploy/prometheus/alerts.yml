@@ -174,6 +174,20 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: resources of task {{ $labels.task }} are not as it created them"
           runbook: docs/operations.md#quoratetaskdrifted
+      - alert: QuorateTaskHeld
+        expr: quorate_task_held == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: task {{ $labels.task }} is held; `quorate task show {{ $labels.task }}` says why, `quorate state dismiss {{ $labels.task }}` releases it"
+          runbook: docs/operations.md#quoratetaskheld
+      - alert: QuorateTaskMarked
+        expr: quorate_task_marked == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: task {{ $labels.task }} is marked; `quorate task show {{ $labels.task }}` says why, `quorate state dismiss {{ $labels.task }}` removes the mark"
+          runbook: docs/operations.md#quoratetaskmarked
       - alert: QuoratePlanWaits
         expr: time() - quorate_task_waiting_plan_timestamp_seconds > 86400
         labels: {severity: info}

@@ -469,6 +469,34 @@ tests:
             exp_annotations:
               summary: "quorate-edge: resources of task web are not as it created them"
               runbook: docs/operations.md#quoratetaskdrifted
+  # a held and marked task
+  - interval: 30s
+    input_series:
+      - series: 'quorate_task_held{job="quorate-edge", instance="a1", task="web"}'
+        values: "0 1x10"
+      - series: 'quorate_task_marked{job="quorate-edge", instance="a1", task="web"}'
+        values: "0 1x10"
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: QuorateTaskHeld
+        exp_alerts: []
+      - eval_time: 1m
+        alertname: QuorateTaskMarked
+        exp_alerts: []
+      - eval_time: 3m
+        alertname: QuorateTaskHeld
+        exp_alerts:
+          - exp_labels: {severity: critical, job: quorate-edge, instance: a1, task: web}
+            exp_annotations:
+              summary: "quorate-edge: task web is held; `quorate task show web` says why, `quorate state dismiss web` releases it"
+              runbook: docs/operations.md#quoratetaskheld
+      - eval_time: 3m
+        alertname: QuorateTaskMarked
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate-edge, instance: a1, task: web}
+            exp_annotations:
+              summary: "quorate-edge: task web is marked; `quorate task show web` says why, `quorate state dismiss web` removes the mark"
+              runbook: docs/operations.md#quoratetaskmarked
   # no member has the label
   - interval: 30s
     input_series:

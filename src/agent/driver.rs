@@ -56,6 +56,8 @@ pub struct Agent {
     pub credentials: RunCredentials,
     /// The address of the listener for runs, when it is ready. Runs whose state the cluster keeps wait for it.
     pub state_listener_addr: watch::Sender<Option<SocketAddr>>,
+    /// The socket of that listener, which the guardian has too.
+    pub state_socket: Option<std::net::TcpListener>,
     /// Checks whether the agent works.
     pub watchdog: Watchdog,
     /// Send to read the configuration files again (SIGHUP).
@@ -72,12 +74,12 @@ impl Agent {
         let (base, from_base) = Base::start(&settings, &seed).await?;
         let published = Published::new(&settings, &base);
         let senders = notices::senders(&settings).map_err(|(name, why)| StartError::Notify { name, why })?;
-        let services = Services::start(&settings, &base, &published);
+        let (requests, request_queue) = mpsc::channel(REQUEST_QUEUE);
+        let services = Services::start(&settings, &base, &published, requests.clone());
         let (execution, from_execution) =
             Execution::start(&settings, &seed, &base, &published, &services, from_base.runs)?;
         let (consul, consul_queue) = watches(settings.tasks.consul.as_ref(), &seed).await?;
         let (reload, hang_up) = mpsc::channel(1);
-        let (requests, request_queue) = mpsc::channel(REQUEST_QUEUE);
         let shutdown = CancellationToken::new();
         let queues = Queues {
             notices: from_base.notices,
@@ -96,7 +98,8 @@ impl Agent {
         let handle = services.handle(&settings, &base, &published, from_execution.log_reader, requests, senders);
         if settings.mode == Mode::Daemon {
             let (runner, tasks) = (execution.runner.clone(), settings.tasks.specs.clone());
-            tokio::spawn(async move { runner.report_unsaved_states(tasks).await });
+            let working_dir = settings.runs.working_dir.clone();
+            tokio::spawn(async move { runner.report_unsaved_states(tasks, working_dir).await });
         }
         let event_loop = EventLoop::new(settings, &seed, base, authorizer, execution, consul, published);
         Ok(Self {
@@ -105,6 +108,7 @@ impl Agent {
             state,
             credentials,
             state_listener_addr: from_execution.state_listener_addr,
+            state_socket: from_execution.state_socket,
             watchdog,
             reload,
             shutdown,
@@ -122,6 +126,7 @@ fn coordinator_settings(settings: &Settings, is_shared: bool) -> coordinator::Se
         clustered: settings.network.is_some(),
         is_witness: settings.cluster.role == AgentRole::Witness,
         has_consul: settings.tasks.consul.is_some(),
+        keeps_states: execution::keeps_states(settings) && settings.runs.terraform.backend.is_none(),
         tasks: task::Settings {
             max_parallel: settings.tasks.max_parallel,
             take_over_all: settings.tasks.take_over_all,

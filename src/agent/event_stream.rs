@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use super::snapshot::ClusterSnapshot;
 use crate::clock;
 use crate::cluster::member::MemberState;
+use crate::hold::Hold;
 use crate::report::tasks_snapshot::TasksSnapshot;
 use crate::run::plans::PlanView;
 use crate::task::drift::DriftState;
@@ -72,6 +73,15 @@ pub enum ClusterEvent {
         task: String,
         /// The result.
         state: DriftState,
+    },
+    /// A task is held or marked, or that is over.
+    Hold {
+        /// The task.
+        task: String,
+        /// The hold or mark.
+        hold: Hold,
+        /// It is over.
+        is_released: bool,
     },
     /// Something happened to a plan that has to be approved.
     Plan {
@@ -264,6 +274,7 @@ impl Ring {
             }
         }
         for task in &tasks.tasks {
+            self.see_holds(&task.name, &[], &task.holds, now);
             if let Some(run) = reported_run(task) {
                 self.push(ClusterEvent::Started { task: task.name.clone(), run: run.clone() }, now);
             }
@@ -283,6 +294,15 @@ impl Ring {
         }
         for (task, plan) in before.into_iter().filter(|(task, _)| !tasks.plans.contains_key(task)) {
             self.push(ClusterEvent::Plan { task, what: PlanEvent::Gone, plan }, now);
+        }
+    }
+
+    fn see_holds(&mut self, task: &str, before: &[Hold], after: &[Hold], now: DateTime<Utc>) {
+        let key = |hold: &Hold| (hold.reason, hold.since_ms);
+        for (holds, others, is_released) in [(before, after, true), (after, before, false)] {
+            for hold in holds.iter().filter(|hold| !others.iter().any(|other| key(other) == key(hold))) {
+                self.push(ClusterEvent::Hold { task: task.to_owned(), hold: hold.clone(), is_released }, now);
+            }
         }
     }
 
@@ -327,6 +347,7 @@ impl Ring {
             {
                 self.push(ClusterEvent::Drift { task: task.name.clone(), state }, now);
             }
+            self.see_holds(&task.name, old.map_or(&[], |old| old.holds.as_slice()), &task.holds, now);
             let was = old.and_then(|old| old.run.as_ref());
             if let Some(check) =
                 was.filter(|was| is_drift_check(was) && task.run.as_ref().is_none_or(|run| run.id != was.id))

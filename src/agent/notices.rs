@@ -220,6 +220,8 @@ impl Notifier {
             let events = task.events.iter().rev().filter(|event| event.epoch == epoch);
             all.extend(events.map(|event| ClusterEvent::Ended { task: task.name.clone(), event: event.clone() }));
             all.extend(task.drift.clone().map(|state| ClusterEvent::Drift { task: task.name.clone(), state }));
+            let holds = task.holds.iter().cloned();
+            all.extend(holds.map(|hold| ClusterEvent::Hold { task: task.name.clone(), hold, is_released: false }));
         }
         let waiting = tasks.plans.iter().filter(|(_, plan)| plan.decision.is_none());
         all.extend(waiting.map(|(task, plan)| ClusterEvent::Plan {
@@ -346,6 +348,13 @@ fn about(
             let lines = named.map(|it| format!("{} {}", it.action.as_str(), it.address));
             let text = [found.text.clone()].into_iter().chain(lines).collect::<Vec<_>>().join("\n");
             Some((Kind::Drift, id, subject, format!("task {task}: its resources have drifted"), text))
+        }
+        ClusterEvent::Hold { task, hold, is_released } => {
+            let id = format!("hold-{task}-{}-{}", hold.reason.as_str(), hold.since_ms);
+            let subject = of_task(task, hold.run.map(|run| uuid::Uuid::from_bytes(run).to_string()));
+            let how = if hold.blocks { "held" } else { "marked" };
+            let text = format!("task {task} is {how} ({}): {}", hold.reason.as_str(), hold.command);
+            (!is_released).then(|| (Kind::Hold, id, subject, text, hold.line()))
         }
         ClusterEvent::Leads { leader, why } => {
             let text = format!("{leader} leads with epoch {epoch}: {why}");

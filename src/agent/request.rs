@@ -152,6 +152,15 @@ pub enum Request {
         /// Answered when a majority has stored it.
         reply: oneshot::Sender<Result<(), ChangeError>>,
     },
+    /// Change the holds of a task (leader only).
+    ChangeHolds {
+        /// The task.
+        task: String,
+        /// The changes, in order.
+        changes: Vec<crate::hold::Change>,
+        /// Answered when a majority has stored them: why the task is held afterwards, if it is.
+        reply: oneshot::Sender<Result<Option<String>, ChangeError>>,
+    },
     /// Check that the loop of the agent answers.
     Pulse(oneshot::Sender<()>),
     /// This agent's own data about the tasks, while there is no leader. `Err`: it cannot be given, for this reason.

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 mod access;
 mod executors;
 mod health;
+mod holds;
 mod inputs;
 mod keyring;
 mod leadership;
@@ -27,6 +28,7 @@ pub use self::access::{
 };
 pub use self::executors::{DrainWanted, Drained, ExecutorBody, Executors};
 pub use self::health::{Check, Health, Liveness, Readiness, Reason};
+pub use self::holds::HoldBody;
 pub use self::inputs::InputsBody;
 pub use self::keyring::{Keyring, KeyringChanged, KeyringKey, KeyringMember, NamedKey};
 pub use self::leadership::{ClusterVersionBody, LeadershipBody, MemberHealthBody, WitnessBody};
@@ -406,6 +408,9 @@ pub struct ClusterTaskBody {
     /// The plan that waits for a decision, or was decided but not applied yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan: Option<PlanBody>,
+    /// Its holds and marks, oldest first; absent: there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub holds: Vec<HoldBody>,
     /// The result of the last drift check, if there was one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drift: Option<DriftBody>,

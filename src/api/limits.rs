@@ -66,8 +66,11 @@ pub(crate) struct Body {
 /// The usual limits (CTS reads a whole request within 15 s).
 pub(super) const BODY: Body = Body { bytes: 1 << 20, within: Duration::from_secs(15) };
 
-/// The limits for a Terraform state.
-pub(super) const STATE_BODY: Body = Body { bytes: crate::state::CONTENT_MAX, within: Duration::from_mins(1) };
+/// The limits for a request about a Terraform state that is sent to the leader as one message.
+pub(super) const STATE_BODY: Body = Body { bytes: crate::state::WHOLE_MAX, within: Duration::from_mins(1) };
+
+/// The limits for a new Terraform state.
+pub(super) const STATE_CONTENT: Body = Body { bytes: crate::state::CONTENT_MAX, within: Duration::from_mins(5) };
 
 /// The limits for a call between agents about a state. It has the same content, and the caller and purpose.
 pub(super) const STATE_CALL_BODY: Body = Body { bytes: STATE_BODY.bytes + (64 << 10), ..STATE_BODY };
@@ -78,8 +81,9 @@ pub(super) const RETRY_WINDOW_MAX: Duration = Duration::from_mins(10);
 /// Shortest time for which it is repeated. A change of the leader takes about a second.
 pub(super) const RETRY_WINDOW_MIN: Duration = Duration::from_secs(2);
 
-/// Time for one attempt, if more is not left anyway. A large state on slow disks takes seconds.
-pub(super) const STATE_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
+/// Time for one attempt, if more is not left anyway. It is for a large state on slow disks: an attempt notices
+/// by itself that it has lost the leader.
+pub(super) const STATE_ATTEMPT_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Pause between two attempts.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);

@@ -30,7 +30,7 @@ use super::handlers::{
     agent, approve, cancel, cluster, events, executors, health, keyring, manual, patch, peers, refusal, runs, state,
     status, tasks, tokens, upgrade,
 };
-use super::limits::{STATE_BODY, STATE_CALL_BODY};
+use super::limits::{STATE_BODY, STATE_CALL_BODY, STATE_CONTENT};
 use super::ui;
 use crate::agent::access::USED_PATH;
 use crate::agent::driver::files::DIFFERENCES_PATH;
@@ -254,12 +254,12 @@ routes! {
         describe("getEvents", "Events of the cluster, as server-sent events; an addition to CTS")
             .about(
                 "The events are run (started, cancelled, ended), member (alive, suspect, down, left, removed), \
-                 leadership (gained, lost), approval and drift, each with an Event as JSON data. With Last-Event-ID \
+                 leadership (gained, lost), approval, drift and hold, each with an Event as JSON data. With Last-Event-ID \
                  (or after) the stream continues after that event, on any agent; otherwise it has only new events. A \
                  new leader repeats the newest results, so compare the ids of runs. The event gap means that earlier \
                  events are missing. Callers get only events of tasks that they may see.")
             .text("task", "Only events of this task; can be repeated.")
-            .text("kind", "Only events of these kinds, separated by commas: run, member, leadership, approval, drift.")
+            .text("kind", "Only events of these kinds, separated by commas: run, member, leadership, approval, drift, hold.")
             .query("after", json!({"type": "string", "pattern": "^[0-9]+-[0-9]+$"}),
                 "Same as the header Last-Event-ID.")
             .one_of("format", &["json"], "Return the existing events, at most 500, instead of a stream.")
@@ -327,7 +327,7 @@ routes! {
             .query("version", json!({"type": "integer", "minimum": 0}), "As the history counts them.")
             .answers::<Object>(200, "The content.")
             .fails(&[404, 500, 501]);
-    PUT "/v1/cluster/state/{name}" => state fn state::push, ADMIN_TASK, [body(STATE_BODY), audit("state.push")] =>
+    PUT "/v1/cluster/state/{name}" => state fn state::push, ADMIN_TASK, [body(STATE_CONTENT), audit("state.push")] =>
         describe("putState", "Replace a Terraform state")
             .query("force", json!({"type": "boolean"}), "Skip the checks of lineage and serial.")
             .takes::<Object>()
@@ -355,7 +355,7 @@ routes! {
             .fails(&[404, 409, 423, 500, 501]);
     POST "/v1/cluster/state/{name}/dismiss" => state fn state::dismiss, ADMIN_TASK,
         [body(STATE_BODY), label(STATE), audit("state.dismiss")] =>
-        describe("dismissState", "Remove the note about a state that a run could not write")
+        describe("dismissState", "Release the holds and marks of a task, and forget its unsaved states")
             .answers::<RequestId>(200, "A majority has stored it.")
             .fails(&[404, 409, 500, 501]);
     ANY "/v1/cluster/state/{name}" => leader fn state::refuse, ADMIN_TASK, [slashes, body(STATE_BODY)];

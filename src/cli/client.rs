@@ -20,8 +20,8 @@ use crate::tls::{self, Probe, TlsProblem, causes};
 /// Timeout of an answer: the agent itself needs up to 65 s for commands.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(75);
 
-/// Maximum size of an answer. The largest one is a Terraform state of 16 MiB.
-const ANSWER_MAX: usize = 17 << 20;
+/// Maximum size of an answer. The largest one is a Terraform state.
+const ANSWER_MAX: usize = crate::state::CONTENT_MAX + (1 << 20);
 
 /// A client of one agent.
 #[derive(Debug)]
@@ -47,6 +47,11 @@ impl Client {
     /// The same without a timeout, for requests that run Terraform.
     pub(super) fn without_timeout(address: &Address) -> Result<Self, ClientError> {
         Self::with(address, None)
+    }
+
+    /// A client for commands that move a state, which may be large.
+    pub(super) fn for_states(address: &Address) -> Result<Self, ClientError> {
+        Self::with(address, Some(Duration::from_mins(10)))
     }
 
     fn with(address: &Address, request_timeout: Option<Duration>) -> Result<Self, ClientError> {

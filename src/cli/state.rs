@@ -39,7 +39,7 @@ pub(super) enum StateCommand {
     /// Make an old version the current one again
     #[command(override_usage = "quorate state restore [-help] -version N [options] <task name>")]
     Restore(RestoreArgs),
-    /// Remove the note about states that runs could not save
+    /// Release a held or marked task, and forget the states that its runs could not save
     #[command(override_usage = "quorate state dismiss [-help] [options] <task name>")]
     Dismiss(DismissArgs),
 }
@@ -145,7 +145,7 @@ fn history(args: &HistoryArgs) -> Result<(), Failure> {
 }
 
 fn pull(args: &PullArgs) -> Result<(), Failure> {
-    let client = Client::new(&args.address)?;
+    let client = Client::for_states(&args.address)?;
     let query = args.version.map_or_else(String::new, |version| format!("?version={version}"));
     let task = clean(&args.task);
     let content = client
@@ -158,7 +158,7 @@ fn push(args: &PushArgs) -> Result<(), Failure> {
     let task = clean(&args.task);
     let failed = |why: String| Failure::new(format!("unable to push the state of '{task}'\n{why}"));
     let content = read(&args.file).map_err(failed)?;
-    let client = Client::new(&args.address)?;
+    let client = Client::for_states(&args.address)?;
     let query = if args.force { "?force=true" } else { "" };
     let answer = client.put_bytes(&format!("{}{query}", path(&args.task)), &content);
     if let Some(warning) = answer.map_err(|error| failed(error.to_string()))?["warning"].as_str() {
@@ -172,15 +172,17 @@ fn read(file: &Path) -> Result<Vec<u8>, String> {
     // UTF-16 has two bytes for each one of the state.
     match text_file::read_argument(file, 2 * CONTENT_MAX as u64 + 2) {
         Ok(text) if text.len() <= CONTENT_MAX => Ok(text.into_bytes()),
-        Ok(_) | Err(ReadError::TooLarge(_)) => {
-            Err(format!("{} has more than {CONTENT_MAX} bytes, the maximum", file.display()))
-        }
+        Ok(_) | Err(ReadError::TooLarge(_)) => Err(format!(
+            "{} has more than {CONTENT_MAX} bytes, the maximum ({} MiB)",
+            file.display(),
+            CONTENT_MAX >> 20
+        )),
         Err(error) => Err(format!("{} {error}", file.display())),
     }
 }
 
 fn restore(args: &RestoreArgs) -> Result<(), Failure> {
-    let client = Client::new(&args.address)?;
+    let client = Client::for_states(&args.address)?;
     let (task, version) = (clean(&args.task), args.version);
     client
         .post(&format!("{}/restore?version={version}", path(&args.task)))
@@ -192,9 +194,11 @@ fn dismiss(args: &DismissArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
     let task = clean(&args.task);
     client.post(&format!("{}/dismiss", path(&args.task))).map_err(|error| {
-        Failure::new(format!("unable to dismiss the note about unsaved states of '{task}'\n{error}"))
+        Failure::new(format!("unable to dismiss the holds and unsaved states of '{task}'\n{error}"))
     })?;
-    print_stdout(&format!("==> the note about unsaved states of '{task}' is removed; the files stay where they are\n"))
+    print_stdout(&format!(
+        "==> '{task}' is neither held nor marked, and the note about unsaved states is removed; the files stay where they are\n"
+    ))
 }
 
 fn render_list(states: &[Summary], now: DateTime<FixedOffset>, color: Color) -> String {

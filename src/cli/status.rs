@@ -5,6 +5,7 @@
 //! failed.
 
 mod copies;
+mod holds;
 #[cfg(test)]
 pub(super) mod samples;
 mod tasks;
@@ -29,6 +30,7 @@ use crate::api::bodies::{AccessBody, Cluster, ClusterTasksBody, ConsulBody, Exec
 use crate::clock;
 use crate::state::SetAsideSummary;
 
+pub(super) use self::holds::holds;
 use self::tasks::task_table;
 pub(super) use self::tasks::{activity, ended, run_took, status, status_style};
 
@@ -94,7 +96,9 @@ fn fetch(client: &Client, args: &StatusArgs, color: Color, index: Option<u64>) -
             for (name, text) in copies::warnings(&reported, cluster.leader.as_deref()) {
                 zones.line(name, Style::Warn, &text);
             }
-            render(&cluster, &tasks, clock::wall().fixed_offset(), color) + &zones.text + &set_aside(&aside, color)
+            let shown = tasks.as_ref().map_or(&[][..], |tasks| &tasks.tasks);
+            let notes = holds(shown, color) + &set_aside(&aside, color);
+            render(&cluster, &tasks, clock::wall().fixed_offset(), color) + &zones.text + &notes
         }
     };
     Ok(RenderedReport { text, key, index: cluster.index })
@@ -223,8 +227,8 @@ struct StatusOutput {
 impl StatusOutput {
     /// Writes a name and its text. The text is wrapped in its own column.
     fn line(&mut self, name: &str, style: Style, text: &str) {
-        // The reason why nobody leads ends with the addresses and the advice.
-        let most = if name == "Leader" { 12 } else { 4 };
+        // The reason why nobody leads ends with the addresses and the advice, and so does that of a hold.
+        let most = if ["Leader", "Held", "Marked"].contains(&name) { 12 } else { 4 };
         for (number, line) in wrap(&clean(text), WIDTH - INDENT, most).iter().enumerate() {
             let name = if number == 0 { name } else { "" };
             let painted = self.color.apply(style, line);

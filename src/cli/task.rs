@@ -26,7 +26,7 @@ use super::list_args::ListArgs;
 use super::output::{Failure, pretty, print_stdout};
 use super::program::Program;
 use super::stale;
-use super::status::{activity, ended, run_took, status, status_style};
+use super::status::{activity, ended, holds, run_took, status, status_style};
 use super::table::{Table, WIDTH, cell, plain, wrap, yes};
 use super::time;
 use crate::api::bodies::{ClusterTaskBody, ClusterTasksBody, DriftBody, PlanBody, TaskChange};
@@ -260,6 +260,7 @@ fn render_one(
             text.push_str(&resources::lines(&found.resources, found.more_resources, INDENT, color));
         }
     }
+    text.push_str(&holds(std::slice::from_ref(task), color));
     if task.events.is_empty() {
         text.push_str("\nIt has not run yet.\n");
         return text;

@@ -113,7 +113,7 @@ runs {
 # Notices about events: to a webhook (signed with secret; format = "slack" for Slack and compatible programs) or to a
 # command, as JSON on standard input. Kinds: failure, recovery, approval, drift, leader, member. Can be repeated.
 # notify "ops" {
-#   on      = ["failure", "recovery", "approval", "drift"]
+#   on      = ["failure", "recovery", "approval", "drift", "hold"]
 #   webhook = "https://hooks.example.com/quorate"
 #   secret  = "what the receiver knows, too"
 # }

@@ -325,6 +325,7 @@ fn task_errors_are_reported() {
             task("command = [\"a\"]\n drift { every = \"1h\" }"),
             "`drift` needs a task with a `module`: a command cannot tell what it would change",
         ),
+        (task("module = \"m/x\"\n policy { lost_apply = \"stop\" }"), "`lost_apply` has no \"stop\""),
         (task("module = \"m/x\"\n drift {}"), "`drift` needs `every`"),
         (task("module = \"m/x\"\n drift { every = \"1s\" }"), "`every` of `drift` must be at least 10s"),
         (task("module = \"m/x\"\n drift { every = \"1h\" action = \"x\" }"), "`action` of `drift` has no \"x\""),

@@ -10,6 +10,7 @@ pub mod cluster;
 pub mod commit;
 pub mod coordinator;
 pub mod delegation;
+pub mod hold;
 pub mod journal;
 pub mod keyring;
 pub mod records;

@@ -19,6 +19,7 @@ use serde::de::DeserializeOwned;
 pub use self::requests::{Cancellation, RunRequest, SteppedDown};
 pub use self::terraform_runs::TerraformRuns;
 use crate::cluster::leadership::registers::TIEBREAKER_KEY;
+use crate::hold::Hold;
 use crate::journal::{Begun, Entered, InputsHash, Placed};
 use crate::revision::{Content, Revision};
 use crate::roster;
@@ -79,6 +80,8 @@ pub const REVISION: Record<Revision> = Record::json("revision/", 6).owned_by(Own
 pub const REVISION_CONTENT: Record<Content> = Record::binary("revision-content/", 6).owned_by(Owner::Task);
 /// The revisions of the newest runs.
 pub const RUN_REVISIONS: Record<history::StoredRevisions> = Record::binary("run-revisions/", 6).owned_by(Owner::Task);
+/// The holds and marks of a task. Older agents ignore them. Those about its state outlive the task, as the state does.
+pub const HOLDS: Record<Vec<Hold>> = Record::json("hold/", 6);
 /// A drained member, and who drained it.
 pub const DRAINED: Record<String> = Record::new(
     "drained/",
@@ -96,6 +99,10 @@ pub const STEPPED_DOWN: Record<SteppedDown> = Record::json("stepped-down", 5);
 pub const STATE: Register = Register::new("state/", 1, Encoding::Binary);
 /// One version of a Terraform state.
 pub const STATE_CONTENT: Register = Register::new("state-content/", 1, Encoding::Own);
+/// One compressed part of a large state or plan.
+pub const PART: Register = Register::new("part/", 6, Encoding::Own);
+/// Parts that no state or plan names yet.
+pub const STAGED: Record<crate::state::parts::PartSet> = Record::binary("staged/", 6);
 /// The index of a task's logs.
 pub const LOG_INDEX: Register = Register::new("logs/", 5, Encoding::Binary);
 /// The log of one run.
@@ -143,6 +150,7 @@ pub const OF_COORDINATOR: &[Register] = &[
     APPROVAL.register,
     REVISION.register,
     RUN_REVISIONS.register,
+    HOLDS.register,
     DRAINED.register,
     STEPPED_DOWN.register,
 ];
@@ -151,6 +159,7 @@ pub const OF_COORDINATOR: &[Register] = &[
 pub const ALL: &[&[Register]] = &[
     OF_COORDINATOR,
     &[REVISION_CONTENT.register],
+    &[PART, STAGED.register],
     &[STATE, STATE_CONTENT, LOG_INDEX, LOG, PAST_LEADER, NOTIFIED, TOKEN, ACCESS, KEYRING, VOTERS, TIEBREAKER],
 ];
 

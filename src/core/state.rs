@@ -21,10 +21,13 @@
 
 mod call;
 mod content;
+mod covers;
 mod credentials;
 mod decide;
 mod document;
+pub mod holds;
 mod list;
+pub mod parts;
 mod service;
 mod token;
 
@@ -32,15 +35,19 @@ pub use self::call::{Caller, Fence, Leadership, Request, StateAnswer, StateCall}
 pub use self::content::{Content, ContentError, Kind as ContentKind, md5 as content_md5};
 pub use self::credentials::{Credential, Credentials, Denied, StateAccess};
 pub use self::decide::{Decision, decide, needs};
-pub use self::document::{CONTENT_PREFIX, Document, INDEX_PREFIX, Lock, SetAside, Version, index_key, slot_key};
+pub use self::document::{
+    CONTENT_PREFIX, Document, INDEX_PREFIX, Lock, SetAside, Version, index_key, quoted, slot_key,
+};
 pub use self::list::{LockSummary, SetAsideSummary, Summary, VersionSummary, summary};
 pub use self::service::{Answering, StateService};
 pub use self::token::Token;
 
 /// Versions kept per task.
 pub const VERSIONS: u64 = 10;
-/// Largest state, in bytes.
-pub const CONTENT_MAX: usize = 16 << 20;
+/// Largest state or plan file, in bytes.
+pub const CONTENT_MAX: usize = 160 << 20;
+/// Largest one in one message or register. It is the limit while the cluster version does not allow [`parts`].
+pub const WHOLE_MAX: usize = 16 << 20;
 /// Largest lock info, in bytes: Terraform's has about 300.
 pub const LOCK_INFO_MAX: usize = 16 << 10;
 /// How many states that were set aside are remembered per task. The oldest ones are dropped.

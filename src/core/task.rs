@@ -27,6 +27,7 @@ mod log_bounds;
 pub mod manual;
 pub mod members;
 pub mod output;
+pub mod plan_filter;
 pub mod report;
 pub mod resource_changes;
 pub mod review;

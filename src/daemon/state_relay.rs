@@ -1,10 +1,15 @@
-//! `quorate state-relay`: the process that a guardian starts for the runs of its dead agent (`run::state::relay`).
+//! `quorate state-relay`: the process that a guardian starts for the runs of its dead or stopped agent
+//! (`run::state::relay`).
 
 use std::io::{self, Read};
+use std::net::TcpListener;
+use std::os::fd::AsFd as _;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_proto::codec;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio_util::sync::CancellationToken;
 
 use crate::api;
@@ -12,7 +17,11 @@ use crate::guardian::core_dumps;
 use crate::run::state::RunCredentials;
 use crate::run::state::relay::{RelaySettings, StateRelay, print_stderr};
 
+/// The agent takes no connections if some are waiting at so many checks in a row, with this pause between them.
+const UNSERVED: (u32, Duration) = (6, Duration::from_millis(50));
+
 /// Serves the runs until standard input is closed. Its first bytes are the length of the settings and the settings.
+/// Standard output is the socket of the agent's listener.
 pub fn main() -> ExitCode {
     // The settings contain the keys of the cluster.
     if let Err(error) = core_dumps::forbid(None) {
@@ -28,15 +37,37 @@ pub fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    let relay = Arc::new(StateRelay::new(&settings));
-    let credentials = RunCredentials::restore(settings.agent, settings.credentials);
-    if let Err(error) = api::serve_runs(settings.port, relay, credentials, CancellationToken::new()) {
-        print_stderr(format_args!("runs of the dead agent cannot save their Terraform state: {error}"));
-        return ExitCode::FAILURE;
-    }
+    std::thread::spawn(move || serve(settings));
     // The guardian closes it when no run is left.
     drop(io::copy(&mut input, &mut io::sink()));
     ExitCode::SUCCESS
+}
+
+fn serve(settings: RelaySettings) {
+    let relay = Arc::new(StateRelay::new(&settings));
+    let credentials = RunCredentials::restore(settings.agent, settings.credentials);
+    let socket = io::stdout().as_fd().try_clone_to_owned().map(TcpListener::from);
+    let served = match socket.ok().filter(|socket| socket.local_addr().is_ok()) {
+        Some(socket) => {
+            wait_until_unserved(&socket);
+            api::serve_runs_on(socket, relay, credentials, CancellationToken::new())
+        }
+        None => api::serve_runs(settings.port, relay, credentials, CancellationToken::new()),
+    };
+    if let Err(error) = served {
+        print_stderr(format_args!("runs cannot save their Terraform state without their agent: {error}"));
+    }
+}
+
+/// An agent that has only lost its lease serves its runs itself. If both did, each would wait for a leader for half of
+/// the grace, and Terraform would have no time left to write its state to a file.
+fn wait_until_unserved(socket: &TcpListener) {
+    let mut checks = 0;
+    while checks < UNSERVED.0 {
+        std::thread::sleep(UNSERVED.1);
+        let waiting = poll(&mut [PollFd::new(socket, PollFlags::IN)], Some(&Timespec { tv_sec: 0, tv_nsec: 0 }));
+        checks = if waiting == Ok(1) { checks + 1 } else { 0 };
+    }
 }
 
 fn read_settings(input: &mut impl Read) -> io::Result<RelaySettings> {

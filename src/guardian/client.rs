@@ -6,7 +6,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, PipeWriter};
-use std::os::fd::OwnedFd;
+use std::net::TcpListener;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -242,11 +243,16 @@ impl Guardian {
 
     /// As [`Guardian::start`], and lists the runs in this directory, so that they end also if agent and guardian are both
     /// killed. The calling program must be that of an agent, because it is started again as the [`reaper`].
+    /// The guardian gives `state_socket` to the relay, see [`Guardian::prepare_state_relay`].
     ///
     /// # Errors
     /// As there.
-    pub fn start_recorded(exe: &Path, data_dir: &Path) -> io::Result<(Self, mpsc::Receiver<Notice>)> {
-        Self::launch(exe, Containment::Best, Some(data_dir))
+    pub fn start_recorded(
+        exe: &Path,
+        data_dir: &Path,
+        state_socket: Option<&TcpListener>,
+    ) -> io::Result<(Self, mpsc::Receiver<Notice>)> {
+        Self::launch(exe, Containment::Best, Some(data_dir), state_socket)
     }
 
     /// As [`Guardian::start`], with a choice of containment.
@@ -254,18 +260,22 @@ impl Guardian {
     /// # Errors
     /// As there.
     pub fn start_with(exe: &Path, containment: Containment) -> io::Result<(Self, mpsc::Receiver<Notice>)> {
-        Self::launch(exe, containment, None)
+        Self::launch(exe, containment, None, None)
     }
 
     fn launch(
         exe: &Path,
         containment: Containment,
         data_dir: Option<&Path>,
+        state_socket: Option<&TcpListener>,
     ) -> io::Result<(Self, mpsc::Receiver<Notice>)> {
         set_child_subreaper(Some(getpid()))?;
         // The guardian writes nothing to it, and only holds it open.
         let pipe = io::pipe()?;
         let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
+        if let Some(socket) = state_socket {
+            super::frames::send_with_descriptor(&ours, &ToGuardian::StateSocket, socket.as_fd())?;
+        }
         ours.set_nonblocking(true)?;
         let mut command = tokio::process::Command::new(program::choose(exe));
         command.arg0("quorate").arg("guardian");

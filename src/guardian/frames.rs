@@ -1,6 +1,11 @@
 //! Messages on the socket between agent and guardian: four bytes of length, little endian, then the encoded value.
 
+use std::io::{self, IoSlice};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd, BorrowedFd};
+
 use quorate_proto::codec::{self, CodecError, Wire};
+use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 
 /// Largest message. The standard input of a run needs the most space, because it has a task's input variables.
 pub(super) const FRAME_MAX: usize = 8 * 1024 * 1024;
@@ -56,6 +61,16 @@ impl Frames {
         }
         Ok(Some(message))
     }
+}
+
+/// Sends a short message and a descriptor on an idle connection.
+pub(super) fn send_with_descriptor<T: Wire>(to: impl AsFd, message: &T, descriptor: BorrowedFd<'_>) -> io::Result<()> {
+    let (bytes, descriptors) = (frame(message).map_err(io::Error::other)?, [descriptor]);
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut control = SendAncillaryBuffer::new(&mut space);
+    control.push(SendAncillaryMessage::ScmRights(&descriptors));
+    let sent = sendmsg(to, &[IoSlice::new(&bytes)], &mut control, SendFlags::empty())?;
+    if sent == bytes.len() { Ok(()) } else { Err(io::ErrorKind::WriteZero.into()) }
 }
 
 #[cfg(test)]

@@ -34,6 +34,7 @@ const DIRECTORY: &str = "--directory";
 const CORE_LIMIT: &str = "--core-limit";
 const CGROUP: &str = "--cgroup";
 const USER: &str = "--user";
+const INPUT: &str = "--input";
 const NO_NEW_PRIVS: &str = "--no-new-privs";
 const ENDS_WITH_GUARDIAN: &str = "--ends-with-guardian";
 /// Stands before the name of each variable of the run. No program uses such names.
@@ -54,6 +55,9 @@ pub(super) fn words(launch: &Launch, directory: &Path, cgroups: &[PathBuf], repo
     if let Some(User { uid, gid, groups }) = &launch.user {
         let groups: Vec<String> = groups.iter().map(ToString::to_string).collect();
         words.extend([USER.into(), format!("{uid}:{gid}:{}", groups.join(",")).into()]);
+    }
+    if let Some(path) = &launch.input {
+        words.extend([INPUT.into(), OsString::from_vec(path.clone())]);
     }
     if launch.no_new_privs {
         words.push(NO_NEW_PRIVS.into());
@@ -125,6 +129,11 @@ fn become_program(mut words: impl Iterator<Item = OsString>) -> Result<std::conv
                 let user = words.next().as_deref().and_then(user).ok_or("this is not a user")?;
                 change_user(&user).map_err(|error| format!("the run cannot become user {}: {error}", user.uid))?;
             }
+            Some(INPUT) => {
+                let path = PathBuf::from(words.next().unwrap_or_default());
+                let opened = std::fs::File::open(&path).and_then(|file| Ok(rustix::stdio::dup2_stdin(file)?));
+                opened.map_err(|error| format!("the run cannot read its input {}: {error}", path.display()))?;
+            }
             Some(NO_NEW_PRIVS) => {
                 set_no_new_privs(true).map_err(|error| format!("cannot set no_new_privs for the run: {error}"))?;
             }
@@ -176,7 +185,7 @@ mod tests {
         let plain = words(&Launch::default(), Path::new("/d"), &[], 7);
         assert_eq!(plain, ["guardian", "--launch", "--report", "7", "--directory", "/d", "--ends-with-guardian", "--"]);
         let given = User { uid: 1000, gid: 100, groups: vec![100, 27] };
-        let launch = Launch { user: Some(given.clone()), no_new_privs: true, bounds: Bounds::default() };
+        let launch = Launch { user: Some(given.clone()), no_new_privs: true, bounds: Bounds::default(), input: None };
         let words = words(&launch, Path::new("/d"), &[PathBuf::from("/c")], 7);
         assert_eq!(
             words[6..],

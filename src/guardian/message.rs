@@ -69,6 +69,7 @@ pub(super) struct EncodedSpawn {
     pub(super) launch: Launch,
     pub(super) grace: Duration,
     pub(super) keep: u32,
+    pub(super) lossless: bool,
     pub(super) epoch: Epoch,
     /// When it has to end.
     pub(super) ends: Ends,
@@ -110,6 +111,8 @@ pub struct Launch {
     pub no_new_privs: bool,
     /// Its limits.
     pub bounds: Bounds,
+    /// A file that is its standard input, for an input that does not fit into a message. Its user opens it.
+    pub input: Option<Vec<u8>>,
 }
 
 /// One datagram to send when the agent is dead. The guardian does not look into it.
@@ -172,6 +175,8 @@ pub(super) enum ToGuardian {
     StateRelay(StateRelay),
     /// The agent ends cleanly: stop what still runs, then exit.
     Bye,
+    /// This comes with the socket on which the agent listens for Terraform.
+    StateSocket,
 }
 
 /// To the agent.

@@ -236,6 +236,7 @@ impl Server {
             }
             ToGuardian::OnDeath(datagrams) => self.notices.prepare(datagrams),
             ToGuardian::StateRelay(relay) => self.relay.prepare(relay),
+            ToGuardian::StateSocket => {}
             ToGuardian::Bye => {
                 self.agent_end.announced = true;
                 self.authority.end();
@@ -261,8 +262,8 @@ impl Server {
             self.authority.end();
             self.stop_all(&Cause::AgentGone, None, now);
         }
-        if self.agent_process.is_dead() && !self.runs.is_empty() {
-            self.relay.start();
+        if self.runs.values().any(|run| self.agent_process.is_dead() || run.ends.left(now).is_zero()) {
+            self.relay.start(self.agent.state_socket());
         }
         for run in self.runs.values_mut() {
             if run.phase == Phase::Running && run.ends.left(now).is_zero() {
@@ -305,6 +306,9 @@ impl Server {
             if let Some(run) = self.runs.remove(&key) {
                 self.end(key, run);
             }
+        }
+        if self.runs.is_empty() {
+            self.relay.stop();
         }
         again && !self.runs.is_empty()
     }
@@ -386,7 +390,9 @@ impl Server {
         let died_with_runs = self.agent_process.is_dead() && !self.runs.is_empty();
         let told = if died_with_runs { self.notices.send_lease_ended(now) } else { None };
         let phases = self.runs.values().filter_map(|run| run.phase.poll_timeout(run.has_main(), now));
-        let deadlines = self.runs.values().filter(|run| run.phase == Phase::Running).map(|run| run.ends.left(now));
+        // The deadline of a run that is ending already starts the relay.
+        let deadlines = self.runs.values().filter(|run| run.phase == Phase::Running || !run.ends.left(now).is_zero());
+        let deadlines = deadlines.map(|run| run.ends.left(now));
         let scan = self
             .runs
             .values()

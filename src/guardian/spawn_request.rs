@@ -33,6 +33,8 @@ pub struct Spawn {
     pub grace: Duration,
     /// How many bytes of each output stream the guardian keeps while the agent does not read; the newest stay.
     pub keep: u32,
+    /// Nothing of its standard output is dropped: the process waits while `keep` bytes are unread.
+    pub lossless: bool,
 }
 
 impl Spawn {
@@ -47,6 +49,7 @@ impl Spawn {
             launch: Launch::default(),
             grace: Duration::from_secs(30),
             keep: 64 * 1024,
+            lossless: false,
         }
     }
 
@@ -61,6 +64,7 @@ impl Spawn {
             launch: self.launch,
             grace: self.grace,
             keep: self.keep,
+            lossless: self.lossless,
             epoch,
             ends,
             start_by,

@@ -26,6 +26,8 @@ pub enum Kind {
     Approval,
     /// Drift was found.
     Drift,
+    /// A task is held or marked.
+    Hold,
     /// Another agent leads.
     Leader,
     /// A member is down, or back.
@@ -34,7 +36,8 @@ pub enum Kind {
 
 impl Kind {
     /// The words of the configuration.
-    pub const ALL: [Self; 6] = [Self::Failure, Self::Recovery, Self::Approval, Self::Drift, Self::Leader, Self::Member];
+    pub const ALL: [Self; 7] =
+        [Self::Failure, Self::Recovery, Self::Approval, Self::Drift, Self::Hold, Self::Leader, Self::Member];
 
     /// The word of the configuration and of the notice.
     pub fn as_str(self) -> &'static str {
@@ -43,6 +46,7 @@ impl Kind {
             Self::Recovery => "recovery",
             Self::Approval => "approval",
             Self::Drift => "drift",
+            Self::Hold => "hold",
             Self::Leader => "leader",
             Self::Member => "member",
         }

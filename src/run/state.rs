@@ -10,8 +10,10 @@
 //! Forwarding and repeating requests: `StateService` and its callers.
 
 mod calls;
+mod parts;
 pub mod relay;
 pub mod service;
+pub(crate) mod unsaved;
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -19,17 +21,25 @@ use futures_util::future::BoxFuture;
 use quorate_proto::codec::CodecError;
 use quorate_proto::message::Entry;
 use quorate_proto::{Epoch, MemberId};
-use tokio::sync::Mutex as AsyncMutex;
+use tokio::sync::{Mutex as AsyncMutex, watch};
 
+use self::parts::{Staging, StoredParts};
 use crate::clock;
 use crate::cluster::settings::LeadershipMode;
+use crate::cluster::version::TooOld;
+use crate::cluster::{Feature, View};
+use crate::coordinator::ChangeError;
+use crate::hold::Change;
 use crate::peer::at_rest::Unreadable;
 use crate::peer::gossip::command::ProposeError;
 use crate::peer::replica::Replica;
 use crate::records::RUN;
+use crate::state::holds::{Cause, HoldChanges};
+use crate::state::parts::{Manifest, PLAIN_MAX};
 use crate::state::{
-    ALIVE_MODE, Credential, Credentials, Decision, Denied, Document, Fence, INDEX_PREFIX, Leadership, Request,
-    StateAccess, StateAnswer, StateCall, Summary, Token, decide, index_key, needs, slot_key, summary,
+    ALIVE_MODE, CONTENT_MAX, CONTENT_PREFIX, Credential, Credentials, Decision, Denied, Document, Fence, INDEX_PREFIX,
+    Leadership, Request, StateAccess, StateAnswer, StateCall, StateService as _, Summary, Token, WHOLE_MAX, decide,
+    index_key, needs, slot_key, summary,
 };
 
 /// The number of locks. Tasks share them by the hash of their name, so that requests with invented names use no memory.
@@ -37,6 +47,12 @@ const LOCK_STRIPES: usize = 64;
 
 /// Registers with their keys, sorted.
 pub type Listed = Result<Vec<(String, Vec<u8>)>, Unreadable>;
+
+/// The answer of the coordinator to a change of holds: why the task is held afterwards, if it is.
+pub type Held = Result<Option<String>, ChangeError>;
+
+/// Changes the holds of a task.
+pub type ChangeHolds = Box<dyn Fn(String, Vec<Change>) -> BoxFuture<'static, Held> + Send + Sync>;
 
 /// The operations on registers that Terraform state needs.
 pub trait Registers: std::fmt::Debug + Send + Sync {
@@ -50,6 +66,14 @@ pub trait Registers: std::fmt::Debug + Send + Sync {
     fn propose(&self, epoch: Epoch, entries: Vec<Entry>) -> BoxFuture<'_, Result<(), ProposeError>>;
     /// The leadership of this agent, while its lease is live and it has recovered its registers.
     fn leading(&self) -> Option<Leadership>;
+    /// Checks that the cluster version allows parts.
+    fn allows_parts(&self) -> Result<(), TooOld> {
+        Err(TooOld { feature: Feature::Parts, version: crate::cluster::version::OLDEST, agents: Vec::new() })
+    }
+    /// Changes the holds of a task, on a majority. Without a coordinator there are none.
+    fn change_holds(&self, _task: &str, _changes: Vec<Change>) -> BoxFuture<'_, Held> {
+        Box::pin(async { Ok(None) })
+    }
 }
 
 /// The registers of this agent, and a function that says whether it leads.
@@ -58,6 +82,10 @@ pub struct LocalRegisters<F> {
     pub replica: Replica,
     /// See [`Registers::leading`].
     pub leading: F,
+    /// See [`Registers::change_holds`].
+    pub holds: ChangeHolds,
+    /// For the cluster version.
+    pub views: watch::Receiver<Arc<View>>,
 }
 
 impl<F> std::fmt::Debug for LocalRegisters<F> {
@@ -86,6 +114,14 @@ impl<F: Fn() -> Option<Leadership> + Send + Sync> Registers for LocalRegisters<F
     fn leading(&self) -> Option<Leadership> {
         (self.leading)()
     }
+
+    fn allows_parts(&self) -> Result<(), TooOld> {
+        self.views.borrow().version.require(Feature::Parts)
+    }
+
+    fn change_holds(&self, task: &str, changes: Vec<Change>) -> BoxFuture<'_, Held> {
+        (self.holds)(task.to_owned(), changes)
+    }
 }
 
 /// Answers requests as the leader.
@@ -94,13 +130,14 @@ pub struct StateHandler<R> {
     registers: R,
     mode: LeadershipMode,
     task_locks: Vec<AsyncMutex<()>>,
+    staging: Staging,
 }
 
 impl<R: Registers> StateHandler<R> {
     /// Answers with these registers. In mode `alive` no state is kept, and the answers say why.
     pub fn new(registers: R, mode: LeadershipMode) -> Self {
         let task_locks = (0..LOCK_STRIPES).map(|_| AsyncMutex::new(())).collect();
-        Self { registers, mode, task_locks }
+        Self { registers, mode, task_locks, staging: Staging::default() }
     }
 
     /// Checks that there is a key for the current state of a task. The state is not decrypted. The error is for people.
@@ -125,47 +162,113 @@ impl<R: Registers> StateHandler<R> {
 
     /// Answers one request. [`StateAnswer::NoLeader`]: this agent does not lead, or not any more.
     pub async fn handle(&self, call: StateCall) -> StateAnswer {
-        if self.mode == LeadershipMode::Alive {
-            return StateAnswer::Unavailable(ALIVE_MODE.to_owned());
+        let is_alive_mode = self.mode == LeadershipMode::Alive;
+        // Tasks with a backend of their own have holds too.
+        let only_holds = match &call.request {
+            Request::Hold(hold) => Some(vec![Change::Place(hold.clone())]),
+            Request::Dismiss if is_alive_mode => Some(vec![Change::Dismiss]),
+            Request::Settle if is_alive_mode => Some(Vec::new()),
+            _ if is_alive_mode => return StateAnswer::Unavailable(ALIVE_MODE.to_owned()),
+            _ => None,
+        };
+        if let Some(changes) = only_holds {
+            return match self.change_holds(&call.task, changes).await {
+                Ok(Some(held)) if call.request == Request::Settle => StateAnswer::Conflict(held),
+                Ok(_) => StateAnswer::Done,
+                Err(refusal) => refusal,
+            };
         }
         let Some(leadership) = self.registers.leading() else { return not_leading() };
-        let answer = if matches!(call.request, Request::List) {
-            self.list().await
-        } else {
-            match self.decide(call, &leadership).await {
+        let answer = match call.request {
+            Request::List => self.list().await,
+            Request::PutPart { .. } | Request::GetPart { .. } => self.parts(&leadership).handle(call).await,
+            // The search for the leader asks this, and must not wait for a lock.
+            Request::Show if call.task.is_empty() => StateAnswer::Invalid("\"\" is not the name of a task".to_owned()),
+            _ => match self.decide(call, &leadership).await {
                 Ok((answer, false)) => answer,
                 // The write is durable under that epoch, or the request was refused or its outcome is unknown.
                 Ok((answer, true)) | Err(answer) => return answer,
-            }
+            },
         };
         // The data was current if this agent still leads.
         if self.registers.leading().is_some_and(|now| now.epoch == leadership.epoch) { answer } else { not_leading() }
     }
 
+    fn parts(&self, leadership: &Leadership) -> StoredParts<'_, R> {
+        StoredParts { registers: &self.registers, staging: &self.staging, epoch: leadership.epoch }
+    }
+
     /// Decides about a request. Returns the answer, and whether it required a write.
-    async fn decide(&self, call: StateCall, leadership: &Leadership) -> Result<(StateAnswer, bool), StateAnswer> {
+    async fn decide(&self, mut call: StateCall, leadership: &Leadership) -> Result<(StateAnswer, bool), StateAnswer> {
         let _guard = self.task_lock(&call.task).lock().await;
-        let task = call.task.clone();
-        let read = async |key: &str| {
-            let unreadable = |why| StateAnswer::Broken(cannot_read(&task, &why));
-            self.registers.get(key).await.map_err(unreadable)
-        };
-        let document = document(&task, read(&index_key(&task)).await?.as_deref())?;
-        let content = match needs(&call, &document) {
-            Some(key) => read(&key).await?,
+        let (task, cause, stored) = (call.task.clone(), Cause::of(&call), self.parts(leadership));
+        let staged = call.request.content().and_then(Manifest::decode);
+        let _pinned = match staged {
+            Some(manifest) => Some(stored.pin(manifest.parts).await?),
             None => None,
         };
-        let fence = read(&RUN.register.key(&task)).await?.and_then(|value| fence(&value));
-        let Decision { answer, writes } = decide(call, document, content, fence, leadership, now_ms());
+        if let Some(manifest) = staged {
+            call.request = call.request.with_content(parts::download(&stored, manifest).await?);
+        }
+        let before = document(&task, self.read(&task, &index_key(&task)).await?.as_deref())?;
+        let Decision { mut answer, mut writes } = self.decision(call, before.clone(), leadership).await?;
+        let mut holds = HoldChanges::default();
+        if answer == StateAnswer::Done {
+            let index = writes.iter().find(|entry| entry.key == index_key(&task));
+            let after = index.map_or_else(|| Ok(before.clone()), |entry| document(&task, entry.value.as_deref()))?;
+            let limit = if self.registers.allows_parts().is_ok() { CONTENT_MAX } else { WHOLE_MAX };
+            holds = cause.changes(&task, &before, &after, limit as u64);
+        }
+        if !holds.placed.is_empty() || cause == Cause::Settle && answer == StateAnswer::Done {
+            let held = self.change_holds(&task, holds.placed).await?;
+            answer = held.filter(|_| cause == Cause::Settle).map_or(answer, StateAnswer::Conflict);
+        }
+        stored.complete(&mut writes, |key| key.starts_with(CONTENT_PREFIX), staged).await?;
         let written = !writes.is_empty();
         if written {
-            self.registers.propose(leadership.epoch, writes).await.map_err(|error| match error {
-                ProposeError::NotLeader => not_leading(),
-                ProposeError::Unknown => StateAnswer::Unknown(error.to_string()),
-                ProposeError::Refused(why) => StateAnswer::Invalid(why),
-            })?;
+            self.registers.propose(leadership.epoch, writes).await.map_err(not_written)?;
+        }
+        if !holds.released.is_empty() {
+            self.change_holds(&task, holds.released).await?;
         }
         Ok((answer, written))
+    }
+
+    /// Reads what the decision needs, and makes it.
+    async fn decision(
+        &self,
+        call: StateCall,
+        document: Document,
+        leadership: &Leadership,
+    ) -> Result<Decision, StateAnswer> {
+        let mut content = match needs(&call, &document) {
+            Some(key) => self.read(&call.task, &key).await?,
+            None => None,
+        };
+        // A reader gets the manifest, and asks for the parts itself.
+        if let Some(manifest) = content.as_deref().and_then(Manifest::decode)
+            && !matches!(call.request, Request::Get { .. })
+        {
+            content = Some(parts::download(&self.parts(leadership), manifest).await?);
+        }
+        let fence = self.read(&call.task, &RUN.register.key(&call.task)).await?.and_then(|value| fence(&value));
+        let is_large =
+            [call.request.content(), content.as_deref()].into_iter().flatten().any(|it| it.len() > PLAIN_MAX);
+        let leadership = leadership.clone();
+        let work = move || decide(call, document, content, fence, &leadership, now_ms());
+        if is_large { tokio::task::spawn_blocking(work).await.map_err(parts::stopping) } else { Ok(work()) }
+    }
+
+    async fn read(&self, task: &str, key: &str) -> Result<Option<Vec<u8>>, StateAnswer> {
+        self.registers.get(key).await.map_err(|why| StateAnswer::Broken(cannot_read(task, &why)))
+    }
+
+    async fn change_holds(&self, task: &str, changes: Vec<Change>) -> Result<Option<String>, StateAnswer> {
+        self.registers.change_holds(task, changes).await.map_err(|error| match error {
+            ChangeError::NotLeading => not_leading(),
+            ChangeError::Lost => StateAnswer::Unknown(error.to_string()),
+            error => StateAnswer::Broken(error.to_string()),
+        })
     }
 
     async fn list(&self) -> StateAnswer {
@@ -201,6 +304,14 @@ fn document(task: &str, index: Option<&[u8]>) -> Result<Document, StateAnswer> {
 pub fn fence(value: &[u8]) -> Option<Fence> {
     let entered = RUN.decode(value)?;
     Some(Fence { token: Token { epoch: entered.epoch, run: entered.run }, finished: entered.finished })
+}
+
+fn not_written(error: ProposeError) -> StateAnswer {
+    match error {
+        ProposeError::NotLeader => not_leading(),
+        ProposeError::Unknown => StateAnswer::Unknown(error.to_string()),
+        ProposeError::Refused(why) => StateAnswer::Invalid(why),
+    }
 }
 
 fn not_leading() -> StateAnswer {

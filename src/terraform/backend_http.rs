@@ -5,7 +5,7 @@
 //! only, so no run needs `init` because of it, and no file has an address or a secret. This backend has no workspaces,
 //! so the steps for them are skipped.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::io;
 use std::net::SocketAddr;
@@ -20,10 +20,10 @@ use super::directory::Directory;
 pub const VARIABLES: &str = "TF_HTTP_";
 
 /// The file in the task's directory with a state that Terraform could not store.
-const ERRORED: &str = "errored.tfstate";
+pub const ERRORED: &str = "errored.tfstate";
 
 /// Largest such file that is picked up; a larger one stays where it is.
-const ERRORED_MAX: u64 = 64 << 20;
+const ERRORED_MAX: u64 = 1 << 30;
 
 /// The block: `backend "http" {}`.
 pub fn backend() -> Backend {
@@ -125,6 +125,13 @@ pub fn unreported(dir: &Path) -> io::Result<Vec<Errored>> {
         }
     }
     Ok(found)
+}
+
+/// The directories in `working_dir`, each with the name of its task. Blocks on the disk.
+pub fn directories(working_dir: &Path) -> BTreeMap<PathBuf, String> {
+    let entries = std::fs::read_dir(working_dir).into_iter().flatten().flatten();
+    let dirs = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+    dirs.filter_map(|entry| Some((entry.path(), entry.file_name().into_string().ok()?))).collect()
 }
 
 impl Errored {

@@ -173,14 +173,18 @@ impl Directory {
     }
 
     fn write_new(&self, draft: &str, content: &[u8]) -> io::Result<()> {
+        self.create(draft)?.write_all(content)
+    }
+
+    /// Creates an empty file (0640) in the place of any other.
+    pub fn create(&self, name: &str) -> io::Result<File> {
         // Removes a draft that an earlier agent left behind, or a link that somebody put there.
-        match rustix::fs::unlinkat(&self.handle, draft, AtFlags::empty()) {
+        match rustix::fs::unlinkat(&self.handle, name, AtFlags::empty()) {
             Ok(()) | Err(rustix::io::Errno::NOENT) => {}
             Err(error) => return Err(error.into()),
         }
         let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let mut file: File = rustix::fs::openat(&self.handle, draft, flags, Mode::from_raw_mode(0o640))?.into();
-        file.write_all(content)
+        Ok(rustix::fs::openat(&self.handle, name, flags, Mode::from_raw_mode(0o640))?.into())
     }
 
     /// Whether a regular file has exactly this content.

@@ -37,7 +37,7 @@ pub fn read(printed: &[u8]) -> Result<ParsedPlan, String> {
         }
     }
     let mut changes = Map::new();
-    for name in ["format_version", "terraform_version"] {
+    for name in ["format_version", "terraform_version", "left_out"] {
         if let Some(value) = plan.get(name) {
             changes.insert(name.to_owned(), value.clone());
         }

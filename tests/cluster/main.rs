@@ -24,6 +24,7 @@ mod drift;
 mod failover;
 mod formation;
 mod harness;
+mod holds;
 mod identity;
 mod interrupted;
 mod leftovers;

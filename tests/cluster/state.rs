@@ -167,9 +167,9 @@ fn a_run_whose_agent_is_killed_saves_its_state_through_the_next_leader_and_nothi
     assert_eq!(lines(), "made\nslow\nslow\n", "only the interrupted resource was created again");
     let lock = site[1].get("/v1/cluster/state/net/history").unwrap().body;
     assert!(!lock.contains("\"lock\":{"), "{lock}");
-    // If Terraform could not save its state anywhere, the next agent on that machine reports the file.
+    // If Terraform could not save its state anywhere, the next agent on that machine reports a file that does not fit.
     let mut unsaved = found.clone();
-    unsaved["serial"] = 99.into();
+    unsaved["lineage"] = "another".into();
     std::fs::write(site[0].data().with_file_name("tasks").join("net/errored.tfstate"), unsaved.to_string()).unwrap();
     site.start(0);
     eventually("the unsaved state is reported", || {

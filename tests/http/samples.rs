@@ -110,6 +110,7 @@ pub(super) fn tasks() -> Vec<Arc<TaskReport>> {
             next_run: None,
             progress: None,
             deleted: false,
+            holds: Vec::new(),
             run: (name == "web").then(|| ActiveRun {
                 id: uuid::Uuid::from_u128(9),
                 start_time: moment,

@@ -2,7 +2,7 @@
 //! They carry out the coordinator's outputs about runs.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -52,6 +52,8 @@ pub(super) struct RunChannels {
     pub(super) log_reader: logs::LogReader,
     /// The address of the listener for runs, when it is ready.
     pub(super) state_listener_addr: watch::Sender<Option<SocketAddr>>,
+    /// The socket for that listener.
+    pub(super) state_socket: Option<TcpListener>,
 }
 
 impl Execution {
@@ -64,9 +66,14 @@ impl Execution {
         services: &Services,
         runs: mpsc::Receiver<Forwarded>,
     ) -> Result<(Self, RunChannels), StartError> {
+        // If this fails, the listener tries again and says why.
+        let is_agent = settings.cluster.role == AgentRole::Agent;
+        let state_socket = is_agent.then(|| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).ok()).flatten();
         let (guardian, guardian_notices) = match settings.cluster.role {
-            AgentRole::Agent => Guardian::start_recorded(&settings.runs.exe, &settings.storage.data_dir)
-                .map_err(|source| StartError::Guardian { exe: settings.runs.exe.clone(), source })?,
+            AgentRole::Agent => {
+                Guardian::start_recorded(&settings.runs.exe, &settings.storage.data_dir, state_socket.as_ref())
+                    .map_err(|source| StartError::Guardian { exe: settings.runs.exe.clone(), source })?
+            }
             AgentRole::Witness => Guardian::none(),
         };
         let name = &settings.cluster.name;
@@ -129,7 +136,10 @@ impl Execution {
         let is_shared = settings.runs.executors == Executors::Members && settings.cluster.role != AgentRole::Witness;
         delegation::start(is_shared, &executor, copies, runs);
         let execution = Self { runner, executor, transport, revisions, storing: BTreeMap::new(), is_shared };
-        Ok((execution, RunChannels { guardian: guardian_notices, calls, log_reader, state_listener_addr }))
+        Ok((
+            execution,
+            RunChannels { guardian: guardian_notices, calls, log_reader, state_listener_addr, state_socket },
+        ))
     }
 
     /// The work for which a hand-over or the end of the agent waits.
@@ -222,13 +232,18 @@ impl Execution {
     }
 }
 
+/// Whether the cluster stores the states when no backend is configured.
+pub(super) fn keeps_states(settings: &Settings) -> bool {
+    settings.network.is_some() && settings.cluster.mode == LeadershipMode::Quorum
+}
+
 fn state_of_runs(
     settings: &Settings,
     services: &Services,
     address: watch::Receiver<Option<SocketAddr>>,
 ) -> StateAccess {
     StateAccess {
-        kept: settings.network.is_some() && settings.cluster.mode == LeadershipMode::Quorum,
+        kept: keeps_states(settings),
         clustered: settings.network.is_some(),
         credentials: services.credentials.clone(),
         address,

@@ -12,7 +12,7 @@ use crate::coordinator::Stored;
 use crate::journal::Journal;
 use crate::peer::at_rest::Unreadable;
 use crate::peer::replica::Replica;
-use crate::records::{REVISION, RUN, TASK, history};
+use crate::records::{HOLDS, REVISION, RUN, TASK, history};
 use crate::report::tasks_snapshot::TasksSnapshot;
 use crate::roster::Roster;
 use crate::task::report::{Activity, TaskReport};
@@ -43,9 +43,10 @@ async fn last_known(
     current: Option<DateTime<Utc>>,
     began: DateTime<Utc>,
 ) -> Result<LastKnown, Unreadable> {
-    let values =
-        replica.values(&[&history::REGISTERS[..], &[TASK.register, RUN.register, REVISION.register]].concat()).await?;
-    let Stored { records, histories: kept, journal, revisions, .. } = Stored::decode(&values);
+    let values = replica
+        .values(&[&history::REGISTERS[..], &[TASK.register, RUN.register, REVISION.register, HOLDS.register]].concat())
+        .await?;
+    let Stored { records, histories: kept, journal, revisions, holds, .. } = Stored::decode(&values);
     let revisions = Arc::new(revisions.into_iter().map(|(task, revision)| (task, revision.into())).collect());
     roster.set_records(records);
     let since = current.unwrap_or_else(|| newest(&kept).map_or(began, |newest| newest.min(began)));
@@ -54,6 +55,7 @@ async fn last_known(
     // No run starts here, so the seed is never used.
     let mut tasks = Tasks::new(specs.clone(), task::Settings::default(), [0; 32]);
     tasks.restore(kept, &BTreeSet::new());
+    tasks.restore_holds(holds);
     let reports = tasks.reports(|_| None).into_iter();
     let reports = reports.map(|report| Arc::new(waiting(Arc::unwrap_or_clone(report), &active_runs))).collect();
     let specs = specs.into_iter().map(Arc::new).collect();

@@ -93,6 +93,10 @@ pub(super) fn route(request: Request) -> Routed {
             (Of::Upgrade { by, task, revision }, answerer(reply, report))
         }
         Request::Drain { member, drained, by, reply } => (Of::Drain { by, member, drained }, answerer(reply, done)),
+        Request::ChangeHolds { task, changes, reply } => {
+            let held = |answer| if let Answer::Held(why) = answer { Some(why) } else { None };
+            (Of::ChangeHolds { task, changes }, answerer(reply, held))
+        }
         Request::StepDown(reply) => {
             let successor = |answer| if let Answer::SteppedDown(member) = answer { Some(member) } else { None };
             (Of::StepDown, with_text(reply, successor))

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use super::base::Base;
 use super::publish::Published;
@@ -12,15 +12,15 @@ use crate::agent::handle::{Handle, Snapshots};
 use crate::agent::keyring::KeyringService;
 use crate::agent::member_health::MemberHealthService;
 use crate::agent::notices::{self, Notifier};
-use crate::agent::request::Request;
+use crate::agent::request::{ChangeError, Request};
 use crate::agent::settings::Settings;
 use crate::report::metrics::Sources;
 use crate::report::metrics::text::MetricsText;
 use crate::report::notify::Sender;
 use crate::run::logs::LogReader;
 use crate::run::revisions::Survey;
-use crate::run::state::RunCredentials;
 use crate::run::state::service::ClusterState;
+use crate::run::state::{ChangeHolds, RunCredentials};
 
 /// The services that answer without the loop.
 pub(super) struct Services {
@@ -34,7 +34,12 @@ pub(super) struct Services {
 }
 
 impl Services {
-    pub(super) fn start(settings: &Settings, base: &Base, published: &Published) -> Self {
+    pub(super) fn start(
+        settings: &Settings,
+        base: &Base,
+        published: &Published,
+        requests: mpsc::Sender<Request>,
+    ) -> Self {
         let (replica, views, control) = (&base.replica, &base.views, &base.control);
         let authorizer =
             Arc::new(Authorizer::new(settings.api.access.clone(), replica.clone(), base.lease.subscribe()));
@@ -47,7 +52,8 @@ impl Services {
             tokens: authorizer.watch_token_table(),
         });
         let lease = || base.lease.subscribe();
-        let state_service = ClusterState::new(replica.clone(), lease(), views.clone(), control.clone());
+        let state_service =
+            ClusterState::new(replica.clone(), lease(), views.clone(), control.clone(), holds(requests));
         let keyring = KeyringService::new(base.keys.clone(), replica.clone(), lease(), views.clone(), control.clone());
         Self {
             authorizer,
@@ -99,4 +105,16 @@ impl Services {
             authorizer: self.authorizer,
         }
     }
+}
+
+/// The way from the service for states to the holds of the coordinator.
+fn holds(requests: mpsc::Sender<Request>) -> ChangeHolds {
+    Box::new(move |task, changes| {
+        let requests = requests.clone();
+        Box::pin(async move {
+            let (reply, answer) = oneshot::channel();
+            drop(requests.send(Request::ChangeHolds { task, changes, reply }).await);
+            answer.await.unwrap_or(Err(ChangeError::NotLeading))
+        })
+    })
 }

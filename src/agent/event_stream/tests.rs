@@ -68,6 +68,7 @@ pub(in crate::agent) fn tasks(events: &[RunEvent], run: Option<ActiveRun>) -> Ta
         next_run: None,
         progress: None,
         deleted: false,
+        holds: Vec::new(),
         run,
         grace: Duration::ZERO,
         timeout: None,
@@ -96,6 +97,7 @@ fn told(stream: &EventStream, after: Option<(u64, u64)>) -> Vec<String> {
         ClusterEvent::Drift { state, .. } => {
             format!("drift {}", state.found.as_ref().map_or("gone", |found| &found.text))
         }
+        ClusterEvent::Hold { hold, .. } => format!("hold {}", hold.reason.as_str()),
         ClusterEvent::Plan { what, plan, .. } => format!("plan {} {}", plan.id.as_u128(), what.as_str()),
     };
     batch.entries.iter().map(words).collect()

@@ -180,11 +180,12 @@ pub struct LogPiece {
 pub struct EventBody {
     /// Epoch and number; null: the event comes from the agent that was asked, not from the leader.
     pub id: Option<String>,
-    /// `run`, `member`, `leadership`, `approval` or `drift`.
-    #[cfg_attr(test, schemars(extend("enum" = ["run", "member", "leadership", "approval", "drift"])))]
+    /// `run`, `member`, `leadership`, `approval`, `drift` or `hold`.
+    #[cfg_attr(test, schemars(extend("enum" = ["run", "member", "leadership", "approval", "drift", "hold"])))]
     pub kind: String,
     /// For a run: `started`, `cancelled` or `ended`. For a member: its state, or `removed`. For leadership: `gained` or
-    /// `lost`. For a plan: `waits`, `approved`, `rejected` or `gone`. For drift: `found` or `gone`.
+    /// `lost`. For a plan: `waits`, `approved`, `rejected` or `gone`. For drift: `found` or `gone`. For a
+    /// hold: `held`, `marked` or `released`.
     pub what: String,
     /// RFC 3339 in UTC.
     #[cfg_attr(test, schemars(extend("format" = "date-time")))]

@@ -6,10 +6,11 @@ use super::time::{nanos, rfc3339};
 use super::{approve, upgrade};
 use crate::agent::handle::TasksSnapshot;
 use crate::api::bodies::{
-    ActiveRunBody, Activity as ActivityBody, ClusterTaskBody, DriftBody, DriftSeen, Progress as ProgressBody,
+    ActiveRunBody, Activity as ActivityBody, ClusterTaskBody, DriftBody, DriftSeen, HoldBody, Progress as ProgressBody,
     ScheduleBody, TaskChange,
 };
 use crate::clock;
+use crate::hold::Hold;
 use crate::roster::Changed;
 use crate::task::cron::Upcoming;
 use crate::task::drift::DriftState;
@@ -84,6 +85,7 @@ pub(super) fn now_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTaskB
         grace: duration::show(task.grace),
         events: task.events.iter().map(run_body).collect(),
         changed: changed.map(change_body),
+        holds: task.holds.iter().map(hold_body).collect(),
         drift: task.drift.as_ref().map(drift_body),
         revision: tasks.revisions.get(&task.name).map(|revision| upgrade::shown(revision)),
         plan: plan.map(|plan| approve::shown(plan)),
@@ -107,6 +109,18 @@ fn run_body(event: &RunEvent) -> ActiveRunBody {
         agent: event.agent.as_ref().map(ToString::to_string),
         exit_code: event.exit_code,
         revision: event.revision.map(String::from),
+    }
+}
+
+fn hold_body(hold: &Hold) -> HoldBody {
+    HoldBody {
+        reason: hold.reason.as_str().to_owned(),
+        held: hold.blocks,
+        text: hold.text.clone(),
+        command: hold.command.clone(),
+        since: rfc3339(DateTime::from_timestamp_millis(hold.since_ms).unwrap_or_default()),
+        run: hold.run.map(|run| uuid::Uuid::from_bytes(run).to_string()),
+        agent: hold.agent.clone(),
     }
 }
 

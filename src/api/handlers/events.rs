@@ -18,7 +18,7 @@ use crate::api::bodies::{EventBody, EventsBody, RunBody};
 /// Maximum number of events in one answer.
 const BATCH: usize = 500;
 /// All kinds of events.
-const KINDS: [&str; 5] = ["run", "member", "leadership", "approval", "drift"];
+const KINDS: [&str; 6] = ["run", "member", "leadership", "approval", "drift", "hold"];
 
 /// The events that a client wants.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -114,6 +114,18 @@ fn shown(known: &AtLeader<'_>, epoch: u64, entry: &Entry) -> EventBody {
             what: if state.found.is_some() { "found" } else { "gone" }.to_owned(),
             task: Some(task.clone()),
             why: state.found.as_ref().map(|found| found.text.clone()),
+            ..head
+        },
+        ClusterEvent::Hold { task, hold, is_released } => EventBody {
+            kind: "hold".to_owned(),
+            what: match (is_released, hold.blocks) {
+                (true, _) => "released",
+                (false, true) => "held",
+                (false, false) => "marked",
+            }
+            .to_owned(),
+            task: Some(task.clone()),
+            why: Some(hold.line()),
             ..head
         },
         ClusterEvent::Plan { task, what, plan } => EventBody {

@@ -11,11 +11,12 @@ use super::query::form_pairs;
 use super::refusal::no_leader;
 use crate::agent::handle::{ApiResponse, Handle, Request};
 use crate::roster::Differs;
+use crate::run::state::service::PASS_ON;
 
 /// A request about Terraform state, for a run on the other agent.
 pub(crate) async fn state(handle: &Handle, call: &Call<'_>) -> ApiResponse {
     match &handle.state {
-        Some(service) => service.as_leader(call.body).await,
+        Some(service) => service.answer_peer(call.body, call.query == PASS_ON).await,
         None => missing(call, "this agent stores no Terraform state"),
     }
 }

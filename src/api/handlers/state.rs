@@ -63,7 +63,7 @@ pub(crate) async fn as_leader(at: &AtLeader<'_>, call: &Call<'_>, read: Reader) 
         Err(refused) => return refused,
     };
     let warning = unknown_task(&asked, at.tasks, at.roles);
-    let response = answer(&**service, call, asked, at.roles).await;
+    let response = answer(&service.forwardable(), call, asked, at.roles).await;
     if warning.is_none() || response.status != StatusCode::OK.as_u16() {
         return response;
     }

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use std::{fmt, io};
 
-use actix_web::http::{Method, StatusCode, header};
+use actix_web::http::{ConnectionType, Method, StatusCode, header};
 use actix_web::{App, HttpRequest, HttpResponse, web};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -95,9 +95,18 @@ pub fn serve_runs(
     shutdown: CancellationToken,
 ) -> Result<RunListener, ServeError> {
     let wanted = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    let bind = |source| ServeError::Bind { addr: wanted.into(), source };
-    let listener = TcpListener::bind(wanted).map_err(bind)?;
-    let addr = listener.local_addr().map_err(bind)?;
+    let listener = TcpListener::bind(wanted).map_err(|source| ServeError::Bind { addr: wanted.into(), source })?;
+    serve_runs_on(listener, service, credentials, shutdown)
+}
+
+/// The same on a socket that listens already.
+pub fn serve_runs_on(
+    listener: TcpListener,
+    service: Arc<dyn StateService>,
+    credentials: RunCredentials,
+    shutdown: CancellationToken,
+) -> Result<RunListener, ServeError> {
+    let addr = listener.local_addr().map_err(ServeError::Thread)?;
     let context = RunApiContext {
         service,
         credentials,
@@ -140,7 +149,7 @@ impl MetricsText for NoConnectionMetrics {
 
 async fn respond(request: HttpRequest, payload: web::Payload, context: web::Data<RunApiContext>) -> HttpResponse {
     let busy = request.conn_data::<TableEntry>().map(TableEntry::busy);
-    let response = match admit(&request, &context) {
+    let mut response = match admit(&request, &context) {
         Err(refused) => *refused,
         Ok((task, access)) => match ask(&request, payload).await {
             Err((status, why)) => refused(status, &why),
@@ -153,6 +162,8 @@ async fn respond(request: HttpRequest, payload: web::Payload, context: web::Data
             }
         },
     };
+    // If this process is stopped, the relay can take over only a connection that is not accepted yet.
+    response.head_mut().set_connection_type(ConnectionType::Close);
     tracing::debug!(method = %request.method(), path = request.path(), status = response.status().as_u16(), "answered a run");
     response
 }
@@ -199,11 +210,12 @@ async fn ask(request: &HttpRequest, payload: web::Payload) -> Result<Request, (S
         "POST" | "LOCK" | "UNLOCK" => {}
         _ => return Err((StatusCode::METHOD_NOT_ALLOWED, format!("'{method}' is not a method of a state"))),
     }
-    let limit = if *request.method() == Method::POST { limits::STATE_BODY } else { limits::BODY };
+    let limit = if *request.method() == Method::POST { limits::STATE_CONTENT } else { limits::BODY };
     let body = body::read(request, payload, limit).await?;
-    if let Some(given) = request.headers().get(CONTENT_MD5)
-        && given.as_bytes() != STANDARD.encode(content_md5(&body)).as_bytes()
-    {
+    // The hash of a large state takes long, and other runs must not wait for it.
+    let hashed = tokio::task::spawn_blocking(move || (content_md5(&body), body)).await;
+    let (md5, body) = hashed.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
+    if request.headers().get(CONTENT_MD5).is_some_and(|given| given.as_bytes() != STANDARD.encode(md5).as_bytes()) {
         return Err((StatusCode::BAD_REQUEST, "the body does not match its Content-MD5".to_owned()));
     }
     Ok(match method {
@@ -224,7 +236,7 @@ async fn call_with_retries(context: &RunApiContext, call: StateCall, access: &St
     loop {
         let left = gives_up.saturating_sub(clock::now().mono);
         let answer =
-            tokio::time::timeout(left.max(limits::STATE_ATTEMPT_TIMEOUT), context.service.handle(call.clone())).await;
+            tokio::time::timeout(left.max(limits::STATE_ATTEMPT_TIMEOUT), context.service.handle_borrowed(&call)).await;
         let why = match answer {
             Ok(StateAnswer::NoLeader(why) | StateAnswer::Unknown(why)) => why,
             Ok(answer) => {

@@ -7,7 +7,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::answer::Answer;
 use super::audited::Draft;
-use super::{leader, stale};
+use super::{large_state, leader, stale};
 use crate::agent::handle::{ApiRequest, ApiResponse, ClusterSnapshot, ForwardError, Forwarded, Handle, Request};
 use crate::api::handlers::call::{Call, NoAnswer};
 use crate::api::handlers::error::Shape;
@@ -21,17 +21,23 @@ pub(crate) async fn resolve(
     handle: &Handle,
     mode: FollowerRequests,
     operation: &Operation,
-    request: ApiRequest,
+    mut request: ApiRequest,
 ) -> Answer {
     let cluster = handle.cluster();
+    let is_redirected = mode == FollowerRequests::Redirect && !cluster.leading;
+    if !is_redirected && let Err(refused) = large_state::stage(handle, operation, &mut request).await {
+        return refused.into();
+    }
+    let request_id = request.request_id.clone();
     let copy = operation.route.may_be_stale().then(|| request.clone());
-    let answer = match mode {
+    let mut answer: Answer = match mode {
         _ if cluster.leading || !cluster.high_availability => leader::answer(handle, operation, request).await.into(),
         FollowerRequests::Redirect if !operation.route.never_redirected => {
             redirect(&operation.call(&request), &cluster).into()
         }
         FollowerRequests::Redirect | FollowerRequests::Forward => send(handle, operation, request).await,
     };
+    large_state::expand(handle, operation, &mut answer.response, &request_id).await;
     match copy {
         Some(request) if stale::lacks_leader(&answer) => stale::instead(handle, operation, &request, answer).await,
         Some(_) | None => answer,
@@ -126,7 +132,7 @@ pub(crate) async fn serve_forwarded(handle: &Handle, audit: Option<&Trail>, requ
     let clients = Semaphore::new(limits::FORWARDED_MAX);
     incoming
         .for_each_concurrent(limits::FORWARDED_MAX * 8, async |Forwarded { request, reply }| {
-            let is_of_run = request.target == STATE_PATH;
+            let is_of_run = request.target.starts_with(STATE_PATH);
             let _room = if is_of_run { None } else { clients.acquire().await.ok() };
             let operation = Operation::of_forwarded(&request);
             let mut draft = Draft::of_forwarded(audit, handle, &operation, &request);

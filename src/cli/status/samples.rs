@@ -95,6 +95,7 @@ pub(in crate::cli) fn sample_tasks() -> ClusterTasksBody {
         events,
         changed: None,
         plan: None,
+        holds: Vec::new(),
         drift: None,
         agent: None,
         unplaced: None,

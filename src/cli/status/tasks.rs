@@ -18,7 +18,7 @@ pub(super) fn task_table(tasks: &[ClusterTaskBody], now: DateTime<FixedOffset>) 
     let mut table = Table::new(&["TASK", "STATUS", "LAST RUN", "TOOK", "TRIGGER", "NOW"]);
     for task in tasks {
         let last = task.events.first();
-        let waiting = (task.activity.state == "waiting").then(|| waits(&task.activity, now));
+        let waiting = (task.activity.state == "waiting" && !is_held(task)).then(|| waits(&task.activity, now));
         let long = waiting.filter(|text| text.chars().count() > WAITS_MAX);
         table.row(vec![
             plain(&task.name),
@@ -58,6 +58,10 @@ pub(in crate::cli) fn status_style(status: &str) -> Style {
         "errored" | "critical" => Style::Bad,
         _ => Style::Dim,
     }
+}
+
+fn is_held(task: &ClusterTaskBody) -> bool {
+    task.holds.iter().any(|hold| hold.held)
 }
 
 /// When a run ended.
@@ -108,6 +112,7 @@ pub(in crate::cli) fn activity(task: &ClusterTaskBody, now: DateTime<FixedOffset
         }
         "buffering" => plain(format!("buffering, runs in {}", within(&doing.until))),
         "retrying" => cell(Style::Warn, format!("tries again in {}", within(&doing.until))),
+        _ if is_held(task) => cell(Style::Bad, "held"),
         "waiting" => cell(Style::Warn, waits(doing, now)),
         _ if !task.enabled => cell(Style::Dim, "disabled"),
         _ if let Some(plan) = task.plan.as_ref().filter(|plan| plan.decision.is_none()) => {
@@ -115,6 +120,7 @@ pub(in crate::cli) fn activity(task: &ClusterTaskBody, now: DateTime<FixedOffset
             let text = if text.starts_with('+') { text.clone() } else { format!("({text})") };
             cell(Style::Warn, format!("plan {text} to approve"))
         }
+        "idle" if !task.holds.is_empty() => cell(Style::Warn, "idle, marked"),
         "idle" if task.drift.as_ref().is_some_and(|drift| drift.found.is_some()) => cell(Style::Warn, "drift"),
         "idle" => match at(&task.next_run) {
             Some(next) => plain(format!("idle, next at {}", time::moment(next, now))),

@@ -81,6 +81,7 @@ raw! {
         park_base: Duration = "park_base",
         park_cap: Duration = "park_cap",
         command: Vec<Spanned<String>> = "command",
+        lost_apply: String = "lost_apply",
     }
     /// `condition "schedule"`
     RawSchedule { cron: String = "cron", timezone: String = "timezone" }

@@ -31,8 +31,24 @@ pub(super) fn task(task: &RawTask, work: &Work, problems: &mut Problems) -> RunO
         sensitive: sensitive(task, work, problems),
         review: review(task, work, problems),
         drift: drift(task, work, problems),
+        holds_lost_apply: holds_lost_apply(task, work, problems),
         run_on: executors::run_on(task.run_on.as_ref(), problems),
     }
+}
+
+/// `lost_apply` of `policy`. Only a module has a state that can be behind.
+fn holds_lost_apply(task: &RawTask, work: &Work, problems: &mut Problems) -> bool {
+    let Some(raw) = task.policy.as_ref().and_then(|policy| policy.value.lost_apply.as_ref()) else { return false };
+    if let Work::Command { .. } = work {
+        let message = "`lost_apply` needs a task with a `module`: a command has no state";
+        problems.add(Diagnostic::error(message).at(&raw.key, "there would be no apply").help("remove it"));
+    } else if !["mark", "hold"].contains(&raw.value.as_str()) {
+        let diagnostic = Diagnostic::error(format!("`lost_apply` has no {:?}", raw.value));
+        let help =
+            "\"mark\": the task goes on after an apply that ended with its machine; \"hold\": it waits for a person";
+        problems.add(diagnostic.at(&raw.span, "expected \"mark\" or \"hold\"").help(help));
+    }
+    raw.value == "hold"
 }
 
 /// `drift`. Only tasks with a module can be checked.

@@ -50,6 +50,8 @@ pub enum Feature {
     TimeZone,
     /// The cluster stores the module, providers and variables of each task.
     Revisions,
+    /// States and plans are stored in compressed parts.
+    Parts,
 }
 
 impl Feature {
@@ -59,7 +61,7 @@ impl Feature {
             Self::Forgetting => 3,
             Self::ConsulWitness => 4,
             Self::Approval | Self::AtRest | Self::Delegation | Self::HistoryBlocks | Self::RunOptions => 5,
-            Self::ResourceChanges | Self::TimeZone | Self::Revisions => 6,
+            Self::Parts | Self::ResourceChanges | Self::TimeZone | Self::Revisions => 6,
         }
     }
 
@@ -74,6 +76,7 @@ impl Feature {
             Self::HistoryBlocks => "storing events in blocks",
             Self::ResourceChanges => "the changed resources of delegated runs",
             Self::RunOptions => "a task of the API with options for its runs",
+            Self::Parts => "a larger state or plan",
             Self::TimeZone => "`timezone` in a schedule",
             Self::Revisions => "storing the revisions of tasks",
         }

@@ -105,6 +105,12 @@ impl Changes {
             }),
             Request::Drain { by, member, drained } => cx.drain(&member, drained, &by).map(done),
             Request::Upgrade { by, task, revision } => self.upgrade(id, &task, revision, &by, &mut cx),
+            Request::ChangeHolds { task, changes } => cx.state.check_decodable(&task).map(|()| {
+                for change in &changes {
+                    cx.state.change_holds(&task, change);
+                }
+                Progress::Unchanged(Answer::Held(cx.state.tasks.held(&task)))
+            }),
             Request::ShowInputs { task } => cx.inputs(&task).map(Answer::Inputs).map(Progress::Unchanged),
             Request::Reload(_) | Request::StepDown | Request::Leave => unreachable!("any agent handles these"),
         };

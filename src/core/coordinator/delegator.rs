@@ -329,6 +329,9 @@ impl Delegator {
         }
         for Assignment { task, run, executor, .. } in self.delegations.take_over(now) {
             info!(task, %run, member = %executor, "the run is certainly over: its member has been silent for too long");
+            if runs.get(RunId(run)).is_some_and(|attempt| attempt.purpose == Purpose::Apply) {
+                state.note_lost_apply(&task, run.into_bytes(), &executor);
+            }
             runs.end_unseen(RunId(run), format!("{executor} is silent"), state);
         }
         let is_gone = |it: &&Assignment| self.members.get(&it.executor).is_none_or(|member| member.boot != it.boot);

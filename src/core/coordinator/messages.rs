@@ -14,6 +14,7 @@ use crate::access::Caller;
 use crate::cluster::{Lease, Now};
 use crate::delegation::DelegationTiming;
 use crate::delegation::calls::Reply;
+use crate::hold;
 use crate::records::plans::PlanView;
 use crate::revision::RevisionId;
 use crate::roster::{Difference, RosterError};
@@ -44,6 +45,8 @@ pub struct Settings {
     pub is_witness: bool,
     /// Its configuration has a Consul.
     pub has_consul: bool,
+    /// The cluster stores the states of the modules, so their locks show which apply was lost.
+    pub keeps_states: bool,
     /// When tasks start.
     pub tasks: task::Settings,
     /// This agent as one of the members that execute runs. `None`: the leader executes all.
@@ -103,6 +106,8 @@ pub enum Request {
     Drain { by: Caller, member: MemberId, drained: bool },
     /// Plan the newest revision that the constraints allow. With `revision`: store that planned one, and run the task.
     Upgrade { by: Caller, task: String, revision: Option<RevisionId> },
+    /// Change the holds of a task, which need not exist. Without changes this only asks whether it is held.
+    ChangeHolds { task: String, changes: Vec<hold::Change> },
     /// The inputs of a run that would start now.
     ShowInputs { task: String },
     /// Any agent: these are the tasks of its files now. A follower answers [`Answer::Done`] and uses them when it leads.
@@ -140,6 +145,8 @@ pub enum Answer {
     Decided(PlanView),
     /// To [`Request::Upgrade`].
     Upgrade(UpgradeReport),
+    /// To [`Request::ChangeHolds`]: why the task is held afterwards, if it is.
+    Held(Option<String>),
     /// To [`Request::ShowInputs`].
     Inputs(InputsView),
     /// To [`Request::Reload`], on the leader.

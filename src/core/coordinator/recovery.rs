@@ -21,12 +21,14 @@ use crate::cluster::leadership::{Leaderships, Released};
 use crate::cluster::member::MemberState;
 use crate::delegation::calls::ExecutorProcess;
 use crate::delegation::{self, Inherited};
+use crate::hold::Hold;
 use crate::journal::{self, EndedProcesses, Entered, Journal, NewestRun};
 use crate::records::plans::{self, PlanView};
 use crate::records::{self, Cancellation, Owner, Record, RunRequest, SteppedDown, Values, history};
 use crate::records::{CANCELLATION, DRAINED, HISTORY, HISTORY_BLOCKS, RUN, RUN_REQUEST, STEPPED_DOWN, TASK};
 use crate::revision::Revision;
 use crate::roster;
+use crate::state::parts::PartSet;
 use crate::task::report::{CutShort, RunEvent};
 use crate::task::spec::Executor;
 use crate::task::{self, RunId, SavedHistory, Trigger};
@@ -45,11 +47,14 @@ pub struct Stored {
     pub journal: Journal,
     /// Their revisions.
     pub revisions: BTreeMap<String, Revision>,
+    /// Their holds and marks.
+    pub holds: BTreeMap<String, Vec<Hold>>,
     pub(super) requests: BTreeMap<String, RunRequest>,
     pub(super) stepped_down: Option<SteppedDown>,
     cancellations: BTreeMap<String, Cancellation>,
     plans: BTreeMap<String, PlanView>,
     terraform_runs: BTreeMap<String, records::TerraformRuns>,
+    plan_parts: BTreeMap<String, PartSet>,
     drained: BTreeSet<MemberId>,
     /// Tasks with a record that cannot be decoded, and its key.
     undecodable: BTreeMap<String, String>,
@@ -62,6 +67,7 @@ impl Stored {
         let records = decode_all(&TASK, values, &mut undecodable);
         let cancellations = decode_all(&CANCELLATION, values, &mut undecodable);
         let terraform_runs = decode_all(&records::TERRAFORM_RUNS, values, &mut undecodable);
+        let holds = decode_all(&records::HOLDS, values, &mut undecodable);
         decode_all(&RUN, values, &mut undecodable);
         decode_all(&records::RUN_PLACE, values, &mut undecodable);
         decode_all(&records::RUN_START, values, &mut undecodable);
@@ -73,7 +79,8 @@ impl Stored {
         decode_all(&records::INPUT_HASHES, values, &mut undecodable);
         decode_all(&records::RUN_EXECUTORS, values, &mut undecodable);
         decode_all(&records::DRIFT, values, &mut undecodable);
-        decode_all(&records::PLAN, values, &mut undecodable);
+        let plans = decode_all(&records::PLAN, values, &mut undecodable).into_iter();
+        let plan_parts = plans.filter_map(|(task, plan)| Some((task, plan.parts()?))).collect();
         decode_all(&records::APPROVAL, values, &mut undecodable);
         decode_all(&records::RUN_REVISIONS, values, &mut undecodable);
         let revisions = decode_all(&records::REVISION, values, &mut undecodable);
@@ -86,11 +93,13 @@ impl Stored {
             histories: newest.map(|(task, newest)| (task.clone(), history::read(&task, newest, values))).collect(),
             journal: Journal::read(values),
             revisions,
+            holds,
             requests: RUN_REQUEST.all(values),
             stepped_down: STEPPED_DOWN.get(values, ""),
             cancellations,
             plans: plans::all(values),
             terraform_runs,
+            plan_parts,
             drained: DRAINED.each(values).filter_map(|(member, _)| MemberId::new(member).ok()).collect(),
             undecodable,
         }
@@ -159,11 +168,13 @@ impl Recovery {
         state.plans = plans.into_iter().map(|(task, plan)| (task, plan.into())).collect();
         state.revisions = Revisions::new(stored.revisions, &histories, &journal);
         state.terraform_runs = stored.terraform_runs;
+        state.plan_parts = stored.plan_parts;
         state.stored_events = histories.iter().map(|(task, history)| (task.clone(), history.count)).collect();
         if !state.view.version.allows(Feature::HistoryBlocks) {
             // A newer leader may have left blocks, so the first write of each history is a whole one.
             state.stored_events.clear();
         }
+        state.tasks.restore_holds(stored.holds);
         adopt_files(records, state);
         for (task, record) in state.roster.records() {
             histories.entry(task.clone()).or_default().due_since = record.due_since();
@@ -275,6 +286,7 @@ impl Recovery {
         let now = state.time.now.mono;
         let over: Vec<(String, FormerRun)> = self.former.extract_if(.., |_, it| it.until <= now).collect();
         for (task, it) in &over {
+            self.note_lost_apply(task, &it.run, state);
             close(task, &it.run, state);
             state.recorder.end_decision();
         }
@@ -284,7 +296,19 @@ impl Recovery {
     /// A task starts again, so its former run is over.
     pub(super) fn settle(&mut self, task: &str, state: &mut State) {
         if let Some(it) = self.former.remove(task) {
+            self.note_lost_apply(task, &it.run, state);
             close(task, &it.run, state);
+        }
+    }
+
+    fn note_lost_apply(&self, task: &str, run: &NewestRun, state: &mut State) {
+        let Entered { epoch, agent, finished, .. } = &run.entered;
+        let was_ended = match &run.placed {
+            Some(placed) => self.ended.contains(&(agent.clone(), placed.boot)),
+            None => self.released.contains(&(*epoch, agent.clone())),
+        };
+        if !finished && !was_ended && !run.only_looks() {
+            state.note_lost_apply(task, run.entered.run, agent);
         }
     }
 

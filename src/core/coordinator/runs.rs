@@ -166,6 +166,8 @@ impl Runs {
                 };
                 // If only the answer was lost, there may already be a decision about the plan.
                 if state.plans.get(&task).is_none_or(|kept| kept.id.into_bytes() != record.run) {
+                    state.forget_plan_parts(&task);
+                    state.plan_parts.extend(record.parts().map(|parts| (task.clone(), parts)));
                     state.recorder.write(plans::keep(&task, &record));
                     state.plans.insert(task, record.shown(None).into());
                     state.is_outdated = true;
@@ -173,6 +175,7 @@ impl Runs {
             }
             Call::ForgetPlan { .. } => {
                 if state.plans.remove(&task).is_some() {
+                    state.forget_plan_parts(&task);
                     state.recorder.write(plans::forget(&task));
                     state.is_outdated = true;
                 }

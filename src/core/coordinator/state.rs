@@ -3,13 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use quorate_proto::MemberId;
+use tracing::{info, warn};
+
 use super::recorder::{Held, Recorder};
 use super::revisions::Revisions;
 use super::{Answer, CallId, ChangeError, ExecutorView, Mode, Output, Settings, Snapshot, Time};
 use crate::cluster::{Feature, View};
+use crate::hold::{Change, Hold, Reason};
 use crate::records::plans::PlanView;
-use crate::records::{self, Owner, TASK, TERRAFORM_RUNS, TerraformRuns, history};
+use crate::records::{self, HOLDS, Owner, TASK, TERRAFORM_RUNS, TerraformRuns, history};
 use crate::roster::{LastChanges, Roster, Write};
+use crate::state::parts::PartSet;
 use crate::task::report::RunEvent;
 use crate::task::spec::Work;
 use crate::task::{Assigner, Query, TaskSpec, Tasks};
@@ -29,6 +34,8 @@ pub(super) struct State {
     pub(super) tasks: Tasks,
     pub(super) plans: BTreeMap<String, Arc<PlanView>>,
     pub(super) revisions: Revisions,
+    /// The parts of the large ones among these plans.
+    pub(super) plan_parts: BTreeMap<String, PartSet>,
     /// Tasks with a record that this agent cannot decode, and its key. They do not run, so nothing overwrites it.
     pub(super) undecodable: BTreeMap<String, String>,
     /// The number of events of each task when its history was last written.
@@ -71,6 +78,7 @@ impl State {
             tasks,
             plans: BTreeMap::new(),
             revisions: Revisions::default(),
+            plan_parts: BTreeMap::new(),
             undecodable: BTreeMap::new(),
             stored_events: BTreeMap::new(),
             terraform_runs: BTreeMap::new(),
@@ -200,14 +208,60 @@ impl State {
     /// Deletes what is stored about a task that does not exist, except its journal entry.
     pub(super) fn forget_task(&mut self, task: &str) {
         self.plans.remove(task);
+        self.forget_plan_parts(task);
         self.stored_events.remove(task);
         self.terraform_runs.remove(task);
         let is_undecodable = self.undecodable.remove(task).is_some();
         self.revisions.forget(task, is_undecodable, &mut self.recorder);
+        if is_undecodable || !self.tasks.holds(task).is_empty() {
+            let kept = self.tasks.holds(task).iter().filter(|hold| hold.reason.is_behind()).cloned().collect();
+            self.record_holds(task, kept);
+        }
         self.recorder.write(records::forget(Owner::Task, task));
         if let Some(epoch) = self.recorder.epoch() {
             self.recorder.hold(Held::Output(Output::ForgetLogs(epoch, task.to_owned())));
         }
+    }
+
+    /// Deletes the parts of a task's plan, which is deleted or replaced.
+    pub(super) fn forget_plan_parts(&mut self, task: &str) {
+        if let Some(parts) = self.plan_parts.remove(task) {
+            self.recorder.write(parts.delete());
+        }
+    }
+
+    // Holds.
+
+    /// Changes the holds of a task, and writes them.
+    pub(super) fn change_holds(&mut self, task: &str, change: &Change) {
+        let mut change = change.clone();
+        if let Change::Place(hold @ Hold { reason: Reason::LostApply, .. }) = &mut change {
+            hold.blocks = self.roster.task(task).is_some_and(|spec| spec.run.holds_lost_apply);
+        }
+        let mut holds = self.tasks.holds(task).to_vec();
+        if self.undecodable.contains_key(task) || !change.clone().apply(&mut holds, self.time.wall.timestamp_millis()) {
+            return;
+        }
+        if let Change::Place(hold) = change {
+            let how = if hold.blocks { "held" } else { "marked" };
+            warn!(task, reason = hold.reason.as_str(), "the task is {how}: {}", hold.line());
+        } else {
+            info!(task, left = holds.len(), "a hold or mark of the task is released");
+        }
+        self.record_holds(task, holds);
+    }
+
+    /// Nobody saw the end of an apply, and no guardian says that it had time to save its state. For a state that the
+    /// cluster stores, the lock knows better (`state::holds`).
+    pub(super) fn note_lost_apply(&mut self, task: &str, run: [u8; 16], agent: &MemberId) {
+        if !self.settings.keeps_states && self.roster.task(task).is_some_and(|spec| spec.module().is_some()) {
+            self.change_holds(task, &Change::Place(Hold::lost_apply(task, run, agent)));
+        }
+    }
+
+    fn record_holds(&mut self, task: &str, holds: Vec<Hold>) {
+        self.recorder.write([if holds.is_empty() { HOLDS.delete(task) } else { HOLDS.put(task, &holds) }]);
+        self.tasks.set_holds(task, holds, self.time.now, self.time.wall);
     }
 
     // Checks.
@@ -217,14 +271,20 @@ impl State {
         self.undecodable.get(task).map_or(Ok(()), |key| Err(ChangeError::Conflict(undecodable(task, key))))
     }
 
-    /// Refuses a run that would wait for the cluster version. An older leader would start it without its options.
+    /// Refuses a run that would wait: for the cluster version, or because its task is held.
     pub(super) fn check_runnable(&self, spec: &TaskSpec) -> Result<(), ChangeError> {
+        self.check_version(spec)?;
+        self.tasks.held(&spec.name).map_or(Ok(()), |why| Err(ChangeError::Conflict(why)))
+    }
+
+    /// An older leader would start the run without its options.
+    fn check_version(&self, spec: &TaskSpec) -> Result<(), ChangeError> {
         self.tasks.check_version(spec).map_err(|why| ChangeError::Conflict(why.to_string()))
     }
 
     /// Refuses a definition of which an older leader would drop a part when it writes the record again.
     pub(super) fn check_storable(&self, spec: &TaskSpec) -> Result<(), ChangeError> {
-        self.check_runnable(spec)?;
+        self.check_version(spec)?;
         let too_old = self.view.version.require(Feature::RunOptions).err().filter(|_| !spec.run.is_default());
         too_old.map_or(Ok(()), |why| Err(ChangeError::Conflict(why.to_string())))
     }

@@ -14,6 +14,7 @@ use tracing::warn;
 use uuid::Uuid;
 
 use super::{APPROVAL, PLAN, Values};
+use crate::state::parts::{Manifest, PartSet};
 use crate::task::Fingerprint;
 use crate::task::resource_changes::ResourceChange;
 pub use crate::task::resource_changes::Summary;
@@ -40,7 +41,7 @@ pub struct Record {
     pub text: String,
     /// Its changes as JSON, without sensitive values.
     pub changes: String,
-    /// The plan file. It contains secrets in plain text.
+    /// The plan file, or the [`Manifest`] of a large one. It contains secrets in plain text.
     pub file: Vec<u8>,
 }
 
@@ -49,6 +50,11 @@ impl Record {
     pub fn summary(&self) -> Summary {
         let [add, change, destroy, outputs] = self.counts;
         Summary { add, change, destroy, outputs, ..Summary::of(&ResourceChange::of_plan(&self.changes)) }
+    }
+
+    /// The parts of its file, if that is large.
+    pub fn parts(&self) -> Option<PartSet> {
+        Manifest::decode(&self.file).map(|manifest| manifest.parts)
     }
 
     /// The plan without its contents. A decision about another plan does not count.
@@ -111,7 +117,10 @@ pub struct PlanDetail {
 
 /// The entries that store a new plan. It has no decision yet.
 pub fn keep(task: &str, record: &Record) -> Vec<Entry> {
-    vec![PLAN.put(task, record), APPROVAL.delete(task)]
+    [PLAN.put(task, record), APPROVAL.delete(task)]
+        .into_iter()
+        .chain(record.parts().map(|parts| parts.keep()))
+        .collect()
 }
 
 /// The entries that delete the plan of a task.

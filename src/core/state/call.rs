@@ -6,7 +6,9 @@ use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::{ClusterId, Epoch, MemberId};
 
 use super::list::Summary;
+use super::parts::PartSet;
 use super::token::Token;
+use crate::hold::Hold;
 
 /// The newest run of a task, as the journal of runs has it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -106,8 +108,57 @@ pub enum Request {
     List,
     /// An agent found a state that a run of its own could not write.
     SetAside(super::SetAside),
-    /// A person has dealt with the states that were set aside. They are forgotten.
+    /// A person has dealt with the states that were set aside. They are forgotten, and the task is released.
     Dismiss,
+    /// An agent writes a state that a run of its own could not write, if that loses nothing.
+    Rescue {
+        /// Its file and its run.
+        aside: super::SetAside,
+        /// At most [`super::CONTENT_MAX`] bytes.
+        content: Vec<u8>,
+    },
+    /// No process of this run is alive, so a lock is left over. That of an apply marks the task. The answer is
+    /// [`StateAnswer::Conflict`] if the task is held afterwards.
+    Settle,
+    /// An agent holds the task.
+    Hold(Hold),
+    /// Stage one part of a large content. A later request has the manifest as its content.
+    PutPart {
+        /// All parts of the content.
+        parts: PartSet,
+        /// Counts from 0.
+        number: u16,
+        /// Compressed.
+        bytes: Vec<u8>,
+    },
+    /// One part of a content whose manifest was the answer to an earlier request.
+    GetPart {
+        /// All parts of the content.
+        parts: PartSet,
+        /// Counts from 0.
+        number: u16,
+    },
+}
+
+impl Request {
+    /// The state that it carries, or the manifest of that.
+    pub fn content(&self) -> Option<&[u8]> {
+        match self {
+            Self::Put { content, .. } | Self::Push { content, .. } | Self::Rescue { content, .. } => Some(content),
+            _ => None,
+        }
+    }
+
+    /// The same request with another content.
+    #[must_use]
+    pub fn with_content(&self, content: Vec<u8>) -> Self {
+        match self {
+            Self::Put { lock_id, .. } => Self::Put { lock_id: lock_id.clone(), content },
+            Self::Push { force, .. } => Self::Push { content, force: *force },
+            Self::Rescue { aside, .. } => Self::Rescue { aside: aside.clone(), content },
+            other => other.clone(),
+        }
+    }
 }
 
 impl fmt::Debug for Request {
@@ -125,6 +176,11 @@ impl fmt::Debug for Request {
             Self::List => f.write_str("List"),
             Self::SetAside(_) => f.write_str("SetAside"),
             Self::Dismiss => f.write_str("Dismiss"),
+            Self::Rescue { content, .. } => write!(f, "Rescue({} bytes)", content.len()),
+            Self::Settle => f.write_str("Settle"),
+            Self::Hold(hold) => write!(f, "Hold({:?})", hold.reason),
+            Self::PutPart { number, .. } => write!(f, "PutPart({number})"),
+            Self::GetPart { number, .. } => write!(f, "GetPart({number})"),
         }
     }
 }

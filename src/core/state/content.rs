@@ -16,7 +16,7 @@ const LINEAGE_MAX: usize = 128;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ContentError {
     /// Too large.
-    #[error("the state has {0} bytes, the limit is {CONTENT_MAX}; split the module, or configure another backend")]
+    #[error("the state has {} bytes, the limit is {CONTENT_MAX} ({} MiB); split the module, or configure another backend", .0, CONTENT_MAX >> 20)]
     Size(usize),
     /// Not JSON, or without the two fields.
     #[error("this is not a Terraform state: {0}")]
@@ -200,7 +200,7 @@ mod tests {
         ] {
             assert!(matches!(Content::of(bad), Err(ContentError::Form(_))), "{}", String::from_utf8_lossy(bad));
         }
-        assert_eq!(Content::of(&vec![b' '; CONTENT_MAX + 1]), Err(ContentError::Size(CONTENT_MAX + 1)));
+        assert_eq!(Content::of(&vec![0; CONTENT_MAX + 1]), Err(ContentError::Size(CONTENT_MAX + 1)));
     }
 
     #[test]

@@ -3,16 +3,18 @@
 //! Only the leader calls it, after recovery and while it may act. It proposes the batch under its epoch, and answers
 //! when a majority has stored the batch. Otherwise it does not answer, because nothing is decided yet.
 
-use quorate_proto::MemberId;
 use quorate_proto::message::Entry;
+use quorate_proto::{Epoch, MemberId};
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::LOCK_INFO_MAX;
 use super::call::{Caller, Fence, Leadership, Request, StateAnswer, StateCall};
 use super::content::{Content, Kind, lineage_of, renamed};
+use super::covers::covers;
 use super::document::{Document, Lock, SetAside, slot_key};
 use super::list::summary;
+use super::parts::Manifest;
 use super::token::Token;
 
 /// Longest lock id; Terraform's is a UUID.
@@ -42,6 +44,7 @@ pub fn needs(call: &StateCall, document: &Document) -> Option<String> {
     let number = match call.request {
         Request::Get { version } => version,
         Request::Restore { version } => Some(version),
+        Request::Rescue { .. } => None,
         _ => return None,
     };
     document.version(number).map(|version| slot_key(&call.task, version.number))
@@ -78,6 +81,8 @@ pub fn decide(
         (Caller::Operator, Request::Restore { version }) => context.restore(version, content),
         (Caller::Operator, Request::Dismiss) => context.dismiss(),
         (Caller::Agent(_), Request::SetAside(aside)) => context.set_aside(aside),
+        (Caller::Agent(_), Request::Rescue { aside, content: unsaved }) => context.rescue(&aside, unsaved, content),
+        (Caller::Run { token, .. }, Request::Settle) => context.settle(token),
         (_, Request::Show) => Ok(StateAnswer::Shown(Box::new(summary(&task, &context.document))).into()),
         (caller, request) => Err(StateAnswer::Invalid(format!("{caller:?} may not ask for {request:?}"))),
     };
@@ -311,8 +316,66 @@ impl RequestContext<'_> {
         if self.document.set_aside.iter().any(|known| known.hash == aside.hash && known.path == aside.path) {
             return Ok(StateAnswer::Done.into());
         }
+        // The file says what that apply has made.
+        self.document.lock.take_if(|lock| lock.token.run == aside.token.run);
         self.document.set_aside(aside);
         self.keep()
+    }
+
+    fn settle(mut self, token: Token) -> Outcome {
+        self.admit(token)?;
+        if self.document.lock.take().is_some() { self.keep() } else { Ok(StateAnswer::Done.into()) }
+    }
+
+    /// Stores a state that a run could not write. `current`: the content of the current version.
+    fn rescue(mut self, aside: &SetAside, bytes: Vec<u8>, current: Option<Vec<u8>>) -> Outcome {
+        let (content, bytes) = self.named(bytes, false)?;
+        if self.document.versions.iter().any(|version| version.hash == content.hash) {
+            return Ok(StateAnswer::Done.into());
+        }
+        let is_of_the_file = |lock: &Lock| match aside.token.epoch {
+            Epoch(0) => lock.agent == aside.agent && lock.token.epoch < self.leadership.epoch,
+            _ => lock.token.run == aside.token.run,
+        };
+        if let Some(lock) = &self.document.lock {
+            if is_of_the_file(lock) {
+                self.document.lock = None;
+            } else if self.fence.is_some_and(|fence| !fence.finished && fence.token.run == lock.token.run) {
+                return Err(StateAnswer::Locked { info: lock.info.clone() });
+            }
+        }
+        self.loses_nothing(aside.token, &content, &bytes, current)?;
+        self.document.set_aside.retain(|known| known.hash != aside.hash);
+        self.store(content, bytes, Some(aside.token).filter(|token| token.epoch != Epoch(0)), aside.agent.clone())
+    }
+
+    /// Whether the unsaved state of the run `token` may replace the current one. The serial alone does not say that,
+    /// because Terraform raises it with each failed write, and a later run counts from the stored one.
+    fn loses_nothing(
+        &self,
+        token: Token,
+        content: &Content,
+        bytes: &[u8],
+        current: Option<Vec<u8>>,
+    ) -> Result<(), StateAnswer> {
+        let conflict = |why: &str| Err(StateAnswer::Conflict(why.to_owned()));
+        let Some(version) = self.document.version(None) else {
+            let is_first = self.document.newest == 0 && self.document.fence.is_some();
+            return if is_first { Ok(()) } else { conflict("the state of this task is not in the cluster") };
+        };
+        let current = verified(version.number, version.hash, current)?;
+        // An interrupted first apply writes a blank state, and then begins another lineage.
+        if version.number == 1 && version.token.is_some() && head(&current)?.kind == Kind::Blank {
+            return Ok(());
+        }
+        self.fits(content)?;
+        let is_newest = self.document.fence.is_some_and(|fence| fence.run == token.run)
+            || version.token.is_some_and(|writer| writer.run == token.run || writer.epoch < token.epoch);
+        if is_newest || covers(bytes, &current) {
+            Ok(())
+        } else {
+            conflict("a later run has stored resources that it lacks")
+        }
     }
 
     /// People change state only while no run does.
@@ -396,10 +459,11 @@ fn without_lock() -> StateAnswer {
     )
 }
 
-/// Checks that a content is the one that was written.
+/// Checks that a content is the one that was written. The reader of a manifest checks its parts.
 fn verified(number: u64, hash: [u8; 32], content: Option<Vec<u8>>) -> Result<Vec<u8>, StateAnswer> {
     match content {
         Some(content) if *blake3::hash(&content).as_bytes() == hash => Ok(content),
+        Some(content) if Manifest::decode(&content).is_some_and(|manifest| manifest.hash == hash) => Ok(content),
         Some(_) => Err(StateAnswer::Broken(format!("the content of version {number} is not the one that was written"))),
         None => Err(StateAnswer::Broken(format!("the content of version {number} is missing"))),
     }

@@ -13,4 +13,9 @@ pub type Answering<'a> = Pin<Box<dyn Future<Output = StateAnswer> + Send + 'a>>;
 pub trait StateService: std::fmt::Debug + Send + Sync {
     /// Answers one request.
     fn handle(&self, call: StateCall) -> Answering<'_>;
+
+    /// The same for a caller that may repeat it. A service that takes large states does not copy them.
+    fn handle_borrowed<'a>(&'a self, call: &'a StateCall) -> Answering<'a> {
+        self.handle(call.clone())
+    }
 }

@@ -8,6 +8,7 @@ use quorate_proto::MemberId;
 use super::drift::DriftState;
 use super::input_changes::InputChanges;
 use super::resource_changes::ResourceChanges;
+use crate::hold::Hold;
 use crate::revision::RevisionId;
 
 /// Record of one run.
@@ -178,6 +179,8 @@ pub struct TaskReport {
     pub progress: Option<Progress>,
     /// The task is deleted. It disappears when its current run has ended.
     pub deleted: bool,
+    /// Its holds and marks, oldest first.
+    pub holds: Vec<Hold>,
     /// The run that is not over.
     pub run: Option<ActiveRun>,
     /// How long a run has between SIGINT and SIGKILL.

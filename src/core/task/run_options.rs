@@ -37,6 +37,9 @@ pub struct RunOptions {
     /// The settings of its drift checks; `None`: there are none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drift: Option<Drift>,
+    /// After an apply that was killed or ended with its machine, the task is held and not only marked.
+    #[serde(skip_serializing_if = "is_false")]
+    pub holds_lost_apply: bool,
     /// Which members may execute its runs.
     #[serde(skip_serializing_if = "RunOn::is_default")]
     pub run_on: RunOn,

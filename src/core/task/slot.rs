@@ -32,6 +32,7 @@ use super::resource_changes::ResourceChanges;
 use super::spec::{Buffer, TaskSpec};
 use super::unplaced::Unplaced;
 use crate::cluster::version::TooOld;
+use crate::hold;
 
 /// A time on both clocks: the monotonic one for timers, the wall clock for people.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -220,6 +221,8 @@ pub(super) struct Slot {
     pub(super) pending: Option<PendingTrigger>,
     pub(super) trial: Option<Trial>,
     pub(super) obstacles: Obstacles,
+    /// Its stored holds and marks.
+    pub(super) holds: Vec<hold::Hold>,
     pub(super) run: Option<Run>,
     pub(super) last_run: LastRun,
     pub(super) history: History,
@@ -284,6 +287,7 @@ impl Slot {
             pending: None,
             trial: None,
             obstacles: Obstacles::default(),
+            holds: Vec::new(),
             run: None,
             last_run: LastRun::default(),
             history: History::default(),
@@ -383,6 +387,11 @@ impl Slot {
         (changed, over)
     }
 
+    /// The newest stored hold that keeps it from applying.
+    pub(super) fn held(&self) -> Option<&hold::Hold> {
+        self.holds.iter().rfind(|hold| hold.blocks)
+    }
+
     /// Since when it could start, if it can.
     pub(super) fn ready(&self) -> Option<Duration> {
         let parked = self.obstacles.parked.is_some() && !self.is_requested();
@@ -393,6 +402,9 @@ impl Slot {
             return Some(trial.since);
         }
         if !self.definition.is_wanted() || parked || self.obstacles.too_old.is_some() {
+            return None;
+        }
+        if self.held().is_some() {
             return None;
         }
         match (&self.run, &self.pending) {

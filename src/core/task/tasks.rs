@@ -50,6 +50,7 @@ use super::report::CutShort;
 use super::slot::{Hold, Moment, Slot};
 use super::spec::{Condition, TaskSpec};
 use crate::cluster::{ClusterVersion, Now};
+use crate::hold;
 use crate::rules::Rules;
 
 /// How often the wall clock is checked while a schedule waits. Timers do not notice when somebody sets it.
@@ -113,6 +114,8 @@ pub struct Tasks {
     stopping: bool,
     only_trials: bool,
     version: ClusterVersion,
+    /// The holds and marks, by task. They may be older than their task.
+    holds: BTreeMap<String, Vec<hold::Hold>>,
     pub(super) sources: Sources,
     outputs: VecDeque<Output>,
     /// Chooses executors; `None`: this agent runs everything.
@@ -145,6 +148,7 @@ impl Tasks {
             stopping: false,
             only_trials: false,
             version: ClusterVersion::default(),
+            holds: BTreeMap::new(),
             sources: Sources::default(),
             outputs: VecDeque::new(),
             assigner: None,

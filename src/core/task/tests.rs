@@ -3,6 +3,7 @@
 mod cancel;
 mod data;
 mod drift;
+mod holds;
 mod lease;
 mod model;
 mod retry;

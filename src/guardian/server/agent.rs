@@ -2,11 +2,13 @@
 //!
 //! The connection never waits. Unread messages are queued, but output only up to a limit.
 
-use std::io;
+use std::io::{self, IoSliceMut};
+use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use quorate_proto::codec::Wire;
-use rustix::io::{Errno, ioctl_fionbio, read, write};
+use rustix::io::{Errno, ioctl_fionbio, write};
+use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 use rustix::process::{Pid, PidfdFlags, getppid, pidfd_open};
 use rustix::stdio;
 
@@ -25,13 +27,14 @@ pub(super) struct Agent {
     open: bool,
     incoming: Frames,
     outgoing: Vec<u8>,
+    state_socket: Option<OwnedFd>,
 }
 
 impl Agent {
     /// Uses descriptor 0, which must be a socket.
     pub(super) fn on_stdin() -> io::Result<Self> {
         ioctl_fionbio(stdio::stdin(), true)?;
-        Ok(Self { open: true, incoming: Frames::default(), outgoing: Vec::new() })
+        Ok(Self { open: true, incoming: Frames::default(), outgoing: Vec::new(), state_socket: None })
     }
 
     /// Whether the connection is open.
@@ -82,7 +85,7 @@ impl Agent {
     pub(super) fn fill(&mut self) {
         let mut piece = [0; READ_SIZE];
         while self.wants_read() {
-            match read(stdio::stdin().as_fd(), &mut piece) {
+            match self.receive(&mut piece) {
                 Ok(0) => self.close(),
                 Ok(count) => self.incoming.push(&piece[..count]),
                 Err(Errno::INTR) => {}
@@ -90,6 +93,23 @@ impl Agent {
                 Err(_) => self.close(),
             }
         }
+    }
+
+    fn receive(&mut self, piece: &mut [u8]) -> Result<usize, Errno> {
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+        let mut control = RecvAncillaryBuffer::new(&mut space);
+        let received = recvmsg(stdio::stdin(), &mut [IoSliceMut::new(piece)], &mut control, RecvFlags::CMSG_CLOEXEC)?;
+        for message in control.drain() {
+            if let RecvAncillaryMessage::ScmRights(mut descriptors) = message {
+                self.state_socket = descriptors.next();
+            }
+        }
+        Ok(received.bytes)
+    }
+
+    /// The socket on which the agent listens for Terraform, if it has sent one.
+    pub(super) fn state_socket(&self) -> Option<&OwnedFd> {
+        self.state_socket.as_ref()
     }
 
     /// The next message. Bytes that are no message are not from our agent, so the connection then counts as closed.

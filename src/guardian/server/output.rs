@@ -21,25 +21,31 @@ pub(super) struct Output {
     kept: VecDeque<u8>,
     keep: usize,
     lost: u64,
+    lossless: bool,
 }
 
 impl Output {
     /// Reads from this pipe and keeps at most `keep` bytes.
     pub(super) fn new(stream: Stream, pipe: OwnedFd, keep: u32) -> io::Result<Self> {
         ioctl_fionbio(&pipe, true)?;
-        Ok(Self { stream, pipe: Some(pipe), kept: VecDeque::new(), keep: keep as usize, lost: 0 })
+        Ok(Self { stream, pipe: Some(pipe), kept: VecDeque::new(), keep: keep as usize, lost: 0, lossless: false })
     }
 
-    /// To poll, while it is open.
+    /// The same, but with `lossless` it stops reading at the limit.
+    pub(super) fn lossless(self, lossless: bool) -> Self {
+        Self { lossless, ..self }
+    }
+
+    /// To poll, while it is open and there is room.
     pub(super) fn fd(&self) -> Option<BorrowedFd<'_>> {
-        self.pipe.as_ref().map(AsFd::as_fd)
+        self.pipe.as_ref().filter(|_| !self.lossless || self.kept.len() < self.keep).map(AsFd::as_fd)
     }
 
     /// Reads what is there, up to a turn.
     pub(super) fn fill(&mut self) {
         let mut piece = [0; CHUNK];
         let mut turn = 0;
-        while let Some(pipe) = self.pipe.as_ref().filter(|_| turn < READ_PER_TURN_MAX) {
+        while let Some(pipe) = self.fd().filter(|_| turn < READ_PER_TURN_MAX) {
             match read(pipe, &mut piece) {
                 Ok(count) if count > 0 => {
                     turn += count;
@@ -54,6 +60,9 @@ impl Output {
 
     /// Reads the rest of the pipe and closes it, after the end of the run.
     pub(super) fn finish(&mut self) {
+        if self.lossless {
+            self.keep = usize::MAX;
+        }
         self.fill();
         self.pipe = None;
     }
@@ -78,7 +87,7 @@ impl Output {
 
     fn keep(&mut self, bytes: &[u8]) {
         self.kept.extend(bytes);
-        let over = self.kept.len().saturating_sub(self.keep);
+        let over = if self.lossless { 0 } else { self.kept.len().saturating_sub(self.keep) };
         self.kept.drain(..over);
         self.lost += over as u64;
     }

@@ -94,7 +94,7 @@ impl Run {
             streams: Streams {
                 stdin: Some((stdin, order.stdin, 0)),
                 outputs: vec![
-                    Output::new(Stream::Stdout, stdout.into(), order.keep)?,
+                    Output::new(Stream::Stdout, stdout.into(), order.keep)?.lossless(order.lossless),
                     Output::new(Stream::Stderr, stderr.into(), order.keep)?,
                 ],
             },

@@ -1,7 +1,8 @@
-//! The process through which runs save their Terraform state after the death of the agent.
+//! The process through which runs save their Terraform state when the agent is dead or stopped.
 
 use std::ffi::OsStr;
 use std::io::{self, Write as _};
+use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
@@ -17,20 +18,29 @@ const SUBCOMMAND: &str = "state-relay";
 #[derive(Debug, Default)]
 pub(super) struct Relay {
     prepared: Option<StateRelay>,
+    /// Nothing more is started until the next [`Self::stop`].
+    is_started: bool,
     /// It ends when its standard input is closed, so when this is dropped.
     process: Option<Child>,
 }
 
 impl Relay {
-    /// Replaces the process to start.
+    /// Replaces the process to start. A present one ends, because it would not know the agent's next run.
     pub(super) fn prepare(&mut self, relay: StateRelay) {
+        self.stop();
         self.prepared = Some(relay);
     }
 
-    /// Starts the process, once.
-    pub(super) fn start(&mut self) {
-        let Some(relay) = self.prepared.take() else { return };
-        match start(&relay) {
+    /// Ends the process, if there is one.
+    pub(super) fn stop(&mut self) {
+        (self.process, self.is_started) = (None, false);
+    }
+
+    /// Starts the process, once. `socket`: that of the agent's listener for runs.
+    pub(super) fn start(&mut self, socket: Option<&OwnedFd>) {
+        let Some(relay) = self.prepared.as_ref().filter(|_| !self.is_started) else { return };
+        self.is_started = true;
+        match start(relay, socket) {
             Ok(process) => self.process = Some(process),
             Err(error) => print_stderr(&format!("runs cannot save their Terraform state: start the relay: {error}")),
         }
@@ -43,10 +53,11 @@ impl Relay {
 }
 
 /// The new process opens the agent's program itself, like the program of a run (see `launch`): its disk may hang.
-fn start(relay: &StateRelay) -> io::Result<Child> {
+fn start(relay: &StateRelay, socket: Option<&OwnedFd>) -> io::Result<Child> {
+    let output = socket.map(OwnedFd::try_clone).transpose()?.map_or_else(Stdio::null, Stdio::from);
     let mut command = Command::new("/proc/self/exe");
     command.arg0("quorate").args(["guardian", LAUNCH, "--"]).arg(OsStr::from_bytes(&relay.program)).arg(SUBCOMMAND);
-    command.env_clear().stdin(Stdio::piped()).stdout(Stdio::null()).process_group(0);
+    command.env_clear().stdin(Stdio::piped()).stdout(output).process_group(0);
     let mut process = command.spawn()?;
     if let Some(input) = &mut process.stdin {
         let length = u32::try_from(relay.input.len()).map_err(io::Error::other)?;

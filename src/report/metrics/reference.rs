@@ -13,6 +13,7 @@ use super::*;
 use crate::access::{Record, TokenTable};
 use crate::cluster::member::MemberState;
 use crate::generated;
+use crate::hold::{Hold, Reason};
 use crate::records::plans::{PlanView, Summary};
 use crate::report::health::{Check, Health};
 use crate::report::tasks_snapshot::{ConsulReport, ExecutorView, TasksSnapshot};
@@ -81,6 +82,7 @@ fn report() -> TaskReport {
         next_run: Some(moment),
         progress: None,
         deleted: false,
+        holds: vec![Hold::new("web", Reason::UnsavedState, String::new()), Hold::lost_apply("web", [1; 16], &"a1")],
         run: Some(ActiveRun {
             id: uuid::Uuid::nil(),
             start_time: moment,

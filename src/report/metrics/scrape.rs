@@ -127,6 +127,10 @@ fn leader(to: &mut DescriptorEncoder<'_>, snapshot: &TasksSnapshot) -> Result<()
     let drifted = |task: &TaskReport| task.drift.as_ref().map(|drift| i64::from(drift.found.is_some()));
     let help = "1 while the last check found drift, by task, after the first check";
     labelled(to, "task_drifted", help, of(drifted))?;
+    let help = "1 while the task is held and does not apply, by task";
+    labelled(to, "task_held", help, of(|task| Some(i64::from(task.holds.iter().any(|hold| hold.blocks)))))?;
+    let help = "1 while the task has a mark that asks a person to look at it, by task";
+    labelled(to, "task_marked", help, of(|task| Some(i64::from(task.holds.iter().any(|hold| !hold.blocks)))))?;
     let waiting = snapshot.plans.iter().filter(|(_, plan)| plan.decision.is_none());
     let waiting = waiting.map(|(task, plan)| ([("task", task.as_str())], plan.made.timestamp()));
     let help = "Creation of the waiting plan, in seconds since 1970, by task";

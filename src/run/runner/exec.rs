@@ -144,7 +144,7 @@ impl Runner {
                         recorder.handle(stream, bytes, lost);
                         told(stream, bytes, lost);
                     };
-                    let ended = self.follow(&run, &mut notices, &interruption, &mask, told).await;
+                    let ended = self.follow(&run, &mut notices, &interruption, &mask, prints, told).await;
                     recorder.end();
                     ended
                 }
@@ -195,6 +195,7 @@ impl Runner {
         notices: &mut mpsc::UnboundedReceiver<Notice>,
         interruption: &Interruption,
         mask: &Mask,
+        prints: OutputKind,
         told: &mut (dyn FnMut(Stream, &[u8], u64) + Send),
     ) -> Result<ProcessResult, Stopped> {
         let (mut stdout, mut stderr) = (OutputTail::default(), OutputTail::default());
@@ -212,8 +213,11 @@ impl Runner {
             match notice {
                 Some(Notice::Output { stream, bytes, lost, .. }) => {
                     told(stream, &bytes, lost);
-                    let kept = if stream == Stream::Stdout { &mut stdout } else { &mut stderr };
-                    kept.push(&bytes, lost);
+                    match stream {
+                        Stream::Stdout if prints == OutputKind::Data => {}
+                        Stream::Stdout => stdout.push(&bytes, lost),
+                        Stream::Stderr => stderr.push(&bytes, lost),
+                    }
                 }
                 Some(Notice::Exited { exit, by, out_of_memory, .. }) => {
                     let (stdout, stderr) = (stdout.printed(mask).to_vec(), stderr.printed(mask).to_vec());

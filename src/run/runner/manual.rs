@@ -79,7 +79,7 @@ impl Manual<'_> {
         let span = runner.observers.traces.span(start.run, "terraform");
         join_trace(&mut spawn.env, &span);
         let mut stdout = Vec::new();
-        let ended = runner.data(start, spawn).await.map(|(ended, printed)| {
+        let ended = runner.data(start, spawn, false).await.map(|(ended, printed)| {
             stdout = printed;
             ended
         });

@@ -101,16 +101,15 @@ impl Runner {
         ready: PreparedWorkspace,
         purpose: Purpose,
     ) -> Result<FinishedRun, Stopped> {
-        if ready.kept {
-            self.report_unsaved_of_the_past(&start.spec, false).await;
-        }
-        let outcome = match Box::pin(self.find_state(start, &ready)).await {
+        let checked = Box::pin(self.check_state_is_current(start, ready.kept)).await;
+        let errored_at = checked.inspect_err(|_| self.close(start, &ready))?;
+        let mut outcome = match Box::pin(self.find_state(start, &ready)).await {
             Ok(migration) => self.with_state(start, &ready, migration, purpose).await,
             Err(stopped) => Err(stopped),
         };
         self.end_migration(start).await;
-        if ready.kept {
-            self.set_aside_state(start).await;
+        if let Err(stopped) = outcome {
+            outcome = Err(Box::pin(self.secure_state(start, &ready, errored_at, stopped)).await);
         }
         self.close(start, &ready);
         outcome
@@ -363,7 +362,7 @@ impl Runner {
             Listener::new(&start.task, kind, events, self.terraform.settings.log && !is_data, &self.observers.progress);
         let mut listener = listener.hiding(self.mask(start.run)).collecting(&self.observers.resources, start.run);
         let ended = if is_data {
-            self.data(start, spawn).await.map(|(ended, printed)| {
+            self.data(start, spawn, kind == terraform::StepKind::ShowPlan).await.map(|(ended, printed)| {
                 *json = printed;
                 ended
             })

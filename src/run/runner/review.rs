@@ -1,9 +1,11 @@
 //! Reviews a plan before it is applied: a program can refuse it, and it may have to wait for an approval.
 
 use std::ffi::OsString;
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::os::unix::ffi::OsStringExt as _;
 use std::path::Path;
 
-use quorate_proto::message::VALUE_MAX;
 use tracing::{info, warn};
 
 use super::Runner;
@@ -12,14 +14,21 @@ use super::exec::{OutputKind, ProcessResult, end_span, join_trace};
 use super::stopped::Stopped;
 use crate::clock;
 use crate::guardian::{Cause, Exit, RunKey, Spawn, Stream};
+use crate::hold::{Hold, Reason};
 use crate::run::plans::Record;
-use crate::task::Start;
+use crate::state::holds::mebibytes;
+use crate::state::parts::{Manifest, PLAIN_MAX};
+use crate::state::{CONTENT_MAX, StateAnswer, WHOLE_MAX};
+use crate::task::plan_filter::PlanFilter;
 use crate::task::resource_changes::ResourceChange;
+use crate::task::{Purpose, Start};
 use crate::terraform::directory::Directory;
 use crate::terraform::{self, PLAN_FILE, plan_json};
 
-/// Limit of the JSON of a plan or state that the guardian keeps while the agent is busy. A larger plan cannot be reviewed.
-const JSON_MAX: u32 = 32 << 20;
+/// The JSON of a plan is kept whole up to this size, which the guardian can pass to a policy.
+const JSON_MAX: usize = 7 << 20;
+/// The file in the task's directory from which a policy reads a larger one.
+const JSON_FILE: &str = "quorate.tfplan.json";
 /// The stored part of its text, in bytes.
 const CHANGES_MAX: usize = 4 << 20;
 /// Limit of the additional size of a stored plan, including its encryption.
@@ -74,7 +83,17 @@ impl Runner {
     /// Writes an approved plan to the place where Terraform reads it.
     pub(super) async fn put_plan(&self, start: &Start, record: &Record) -> Result<(), Stopped> {
         let secrets = self.secrets(start).await?;
-        let (dir, file) = (start.spec.working_dir.clone(), record.file.clone());
+        let file = match Manifest::decode(&record.file) {
+            None => record.file.clone(),
+            Some(manifest) => {
+                let file = self.interruptible(start, async { Ok(self.state.service.download(manifest).await) }).await?;
+                file.map_err(|answer| match answer {
+                    StateAnswer::Broken(why) => Stopped::Failed(why),
+                    answer => Stopped::Interrupted(format!("the approved plan cannot be read: {answer:?}")),
+                })?
+            }
+        };
+        let dir = start.spec.working_dir.clone();
         let put = move || {
             let written = Directory::open(&dir).and_then(|directory| directory.replace(PLAN_FILE, &file));
             written.map_err(|error| error.to_string()).and_then(|_| secrets.chown_directory())
@@ -83,23 +102,83 @@ impl Runner {
         put.map_err(|error| error.to_string()).flatten().map_err(Stopped::Failed)
     }
 
-    /// Runs `show -json` or `state pull`. The output is kept completely and is not logged.
-    pub(super) async fn data(&self, start: &Start, mut spawn: Spawn) -> Result<(ProcessResult, Vec<u8>), Stopped> {
-        spawn.keep = JSON_MAX;
-        let (mut json, mut missing) = (Vec::new(), 0);
+    /// Runs `show -json` (`is_plan`) or `state pull`, and returns the output, which is not logged. Of a large plan only the
+    /// changes are returned, and a policy finds all of it in [`JSON_FILE`].
+    pub(super) async fn data(
+        &self,
+        start: &Start,
+        mut spawn: Spawn,
+        is_plan: bool,
+    ) -> Result<(ProcessResult, Vec<u8>), Stopped> {
+        let not_written =
+            |error: io::Error| Stopped::Failed(format!("cannot write {JSON_FILE} for the policy: {error}"));
+        let mut file: io::Result<Option<File>> = Ok(None);
+        if is_plan && start.purpose != Purpose::Drift && !start.spec.run.review.policy.is_empty() {
+            let dir = start.spec.working_dir.clone();
+            let created = tokio::task::spawn_blocking(move || Directory::existing(&dir)?.create(JSON_FILE).map(Some));
+            file = created.await.map_err(io::Error::other).flatten();
+        }
+        spawn.lossless = true;
+        let limit = if is_plan { JSON_MAX } else { CONTENT_MAX };
+        let (mut json, mut filter, mut size) = (Vec::new(), PlanFilter::default(), 0);
         let ended = self
-            .exec(spawn, start, OutputKind::Data, &mut |stream, bytes, lost| {
-                if stream == Stream::Stdout {
-                    missing += lost;
+            .exec(spawn, start, OutputKind::Data, &mut |stream, bytes, _| {
+                if stream != Stream::Stdout {
+                    return;
+                }
+                size += bytes.len();
+                if size <= limit {
                     json.extend_from_slice(bytes);
+                } else if is_plan {
+                    for piece in [std::mem::take(&mut json).as_slice(), bytes] {
+                        filter.push(piece);
+                        if let Ok(Some(open)) = &mut file
+                            && let Err(error) = open.write_all(piece)
+                        {
+                            file = Err(error);
+                        }
+                    }
                 }
             })
             .await?;
-        if missing > 0 || json.len() > JSON_MAX as usize {
-            let text = format!("the plan or state is too large for the agent: more than {} MiB", JSON_MAX >> 20);
-            return Err(Stopped::Failed(text));
+        if size <= limit {
+            return file.map(|_| (ended, json)).map_err(not_written);
         }
-        Ok((ended, json))
+        if !is_plan {
+            let (size, limit) = (mebibytes(size as u64), mebibytes(limit as u64));
+            return Err(Stopped::Failed(format!("the state has {size}, and the limit is {limit}")));
+        }
+        file.map(|_| (ended, filter.finish())).map_err(not_written)
+    }
+
+    /// The plan file in the form for its record: itself, or the manifest of its staged parts. `beside`: the bytes of the
+    /// rest of the record. Above the limit the task is held.
+    async fn stage_plan(&self, start: &Start, beside: usize) -> Result<Vec<u8>, Stopped> {
+        let dir = start.spec.working_dir.clone();
+        let size = tokio::fs::symlink_metadata(dir.join(PLAN_FILE)).await.map_or(0, |about| about.len());
+        let mut limit = CONTENT_MAX;
+        if size <= limit as u64 {
+            let read = move || Directory::existing(&dir).and_then(|directory| directory.read(PLAN_FILE, limit as u64));
+            let file = tokio::task::spawn_blocking(read).await.map_err(|error| Stopped::Failed(error.to_string()))?;
+            let file = file.map_err(|error| Stopped::Failed(format!("the stored plan cannot be read: {error}")))?;
+            if file.len() <= PLAIN_MAX {
+                return Ok(file);
+            }
+            match self.interruptible(start, async { Ok(self.state.service.upload(&file).await) }).await? {
+                Ok(manifest) => return Ok(manifest.encode()),
+                // The cluster has no parts, or a limit of its own.
+                Err(StateAnswer::Invalid(_) | StateAnswer::Unavailable(_)) if file.len() + beside <= WHOLE_MAX => {
+                    return Ok(file);
+                }
+                Err(StateAnswer::Invalid(_) | StateAnswer::Unavailable(_)) => limit = WHOLE_MAX,
+                Err(answer) => return Err(Stopped::Interrupted(format!("the plan could not be stored: {answer:?}"))),
+            }
+        }
+        let (size, limit) = (mebibytes(size), mebibytes(limit as u64));
+        let why = format!("the plan cannot be stored for approval: it has {size}, and the limit is {limit}");
+        let text = format!("{why}. Split the module, or remove `approval`");
+        self.hold(start, Hold::new(&start.task, Reason::PlanTooLarge, text)).await;
+        Err(Stopped::Failed(why))
     }
 
     /// Reviews the plan in the task's directory. `json`: the plan as Terraform prints it, with all secrets.
@@ -140,17 +219,8 @@ impl Runner {
             warn!(task = start.task, "{text}");
             self.note(start, text);
         }
-        let dir = start.spec.working_dir.clone();
-        let read = move || Directory::existing(&dir).and_then(|directory| directory.read(PLAN_FILE, VALUE_MAX as u64));
-        let file = tokio::task::spawn_blocking(read).await.map_err(|error| Stopped::Failed(error.to_string()))?;
-        let file = file.map_err(|error| Stopped::Failed(format!("the stored plan cannot be read: {error}")))?;
         let text = plan.map(|plan| plan.text.clone()).unwrap_or_default();
-        let size = file.len() + text.len() + changes.len() + OVERHEAD;
-        if size > VALUE_MAX {
-            let (is, may) = (size >> 20, VALUE_MAX >> 20);
-            let text = format!("the plan cannot be stored for approval: it has {is} MiB, the limit is {may} MiB");
-            return Err(Stopped::Failed(text));
-        }
+        let file = self.stage_plan(start, text.len() + changes.len() + OVERHEAD).await?;
         let record = Record {
             run: start.run.0.into_bytes(),
             agent: self.me.to_string(),
@@ -186,7 +256,9 @@ impl Runner {
     /// Removes the plan file as soon as possible, because it contains secrets.
     pub(super) async fn remove_plan(&self, start: &Start) {
         let dir = start.spec.working_dir.clone();
-        let remove = move || Directory::open(&dir).and_then(|directory| directory.remove(PLAN_FILE));
+        let remove = move || {
+            Directory::open(&dir).and_then(|directory| directory.remove(PLAN_FILE).and(directory.remove(JSON_FILE)))
+        };
         if let Ok(Err(error)) = tokio::task::spawn_blocking(remove).await {
             warn!(task = start.task, %error, "the file of the plan cannot be removed; it may hold secrets");
         }
@@ -208,8 +280,16 @@ impl Runner {
             Path::new("."),
         );
         spawn.env = env.iter().map(|(name, value)| (name.into(), value.into())).collect();
-        spawn.launch = self.secrets(start).await?.launch();
-        spawn.stdin = json;
+        let (secrets, file) = (self.secrets(start).await?, start.spec.working_dir.join(JSON_FILE));
+        spawn.launch = secrets.launch();
+        let about = tokio::fs::symlink_metadata(&file).await;
+        if about.map_err(|error| Stopped::Failed(format!("cannot read {}: {error}", file.display())))?.len() == 0 {
+            spawn.stdin = json;
+        } else {
+            spawn.launch.input = Some(file.into_os_string().into_vec());
+            let given = tokio::task::spawn_blocking(move || secrets.chown_directory()).await;
+            given.map_err(|error| error.to_string()).flatten().map_err(Stopped::Failed)?;
+        }
         spawn.grace = start.spec.grace;
         let span = self.observers.traces.span(start.run, "policy");
         join_trace(&mut spawn.env, &span);

@@ -70,6 +70,7 @@ impl RunSecrets {
         let options = &self.spec.run;
         let Limits { memory, cpu_percent, pids } = options.limits;
         Launch {
+            input: None,
             user: self.account.as_ref().map(|account| account.user.clone()),
             no_new_privs: options.no_new_privs,
             bounds: Bounds { memory, cpu_percent, pids },

@@ -1,118 +1,213 @@
-//! States that Terraform could not save. They are reported to the cluster, so that no resource is lost silently.
+//! The steps before and after a module's run that keep it from applying over a state that is behind.
 
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
 
 use quorate_proto::{Epoch, hex};
-use tracing::warn;
+use tokio::task::spawn_blocking;
 
 use super::Runner;
+use super::module_run::PreparedWorkspace;
+use super::stopped::Stopped;
+use crate::guardian::Exit;
+use crate::hold::{Hold, Reason, dismiss_command};
 use crate::journal;
-use crate::run::state::now_ms;
-use crate::state::{self, Caller, SetAside, StateAnswer, StateCall, StateService, Token};
-use crate::task::Start;
+use crate::run::state::unsaved::{Delivery, RETRY_PAUSE, UnsavedState};
+use crate::state::{Caller, Request, StateAnswer, StateCall, StateService, Token, quoted};
 use crate::task::spec::{TaskSpec, Work};
-use crate::terraform::backend_http::{self, Errored};
+use crate::task::{Purpose, Start};
+use crate::terraform::backend_http::{self, ERRORED};
+use crate::terraform::directory::Directory;
+use crate::terraform::{StepKind, steps};
 
-/// How often a report is repeated while no leader answers.
-const RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// The pauses before the attempts to push a state to a configured backend, which has just failed.
+const PUSH_PAUSES: [Duration; 3] = [Duration::ZERO, Duration::from_secs(3), Duration::from_secs(10)];
+/// What Terraform says when its backend has not taken the state.
+const NOT_SAVED: &str = "Failed to persist state to backend";
+
+/// When `errored.tfstate` was written, if there is one.
+pub(super) type ErroredAt = Option<SystemTime>;
 
 impl Runner {
-    /// Reports the unsaved state of a run that has just ended. Without a leader, this goes on in the background.
-    pub(super) async fn set_aside_state(&self, start: &Start) {
-        let token = Token { epoch: start.epoch, run: start.run.0.into_bytes() };
-        self.report_unsaved(&start.task, start.spec.working_dir.clone(), token, false).await;
+    /// Before the first step: delivers what earlier runs have left, and refuses an apply of a held task.
+    pub(super) async fn check_state_is_current(&self, start: &Start, kept: bool) -> Result<ErroredAt, Stopped> {
+        if kept {
+            let delivered = async { Ok(self.deliver_unsaved(start, unknown_run()).await) };
+            if self.interruptible(start, delivered).await?.contains(&Delivery::Unanswered) {
+                return Err(Stopped::Interrupted("an earlier run has left a state that is not stored yet".to_owned()));
+            }
+        }
+        match self.interruptible(start, async { Ok(self.settle(start).await) }).await? {
+            StateAnswer::Conflict(held) if start.purpose == Purpose::Apply => Err(Stopped::Interrupted(held)),
+            StateAnswer::NoLeader(why) | StateAnswer::Unknown(why) if kept => {
+                Err(Stopped::Interrupted(format!("the state in the cluster cannot be read: {why}")))
+            }
+            _ => Ok(errored_at(&start.spec.working_dir).await),
+        }
     }
 
-    /// Reports the unsaved states of runs whose agent died on this machine, at the start of the next agent. It looks twice,
-    /// because the old runs may still be ending.
-    pub(crate) async fn report_unsaved_states(&self, tasks: Vec<TaskSpec>) {
-        if !self.state.kept {
+    /// After a run that has stopped: stores the state that Terraform could not save, or holds the task. Returns the
+    /// reason of the stop, with that of the hold.
+    pub(super) async fn secure_state(
+        &self,
+        start: &Start,
+        ready: &PreparedWorkspace,
+        before: ErroredAt,
+        stopped: Stopped,
+    ) -> Stopped {
+        let has_file = errored_at(&start.spec.working_dir).await.is_some_and(|at| Some(at) != before);
+        let delivered = if ready.kept { self.deliver_unsaved(start, token(start)).await } else { Vec::new() };
+        if delivered.contains(&Delivery::Unanswered) {
+            // The next leader decides. A failure would be tried again.
+            return if let Stopped::Failed(why) = stopped { Stopped::Interrupted(why) } else { stopped };
+        }
+        if delivered.contains(&Delivery::Stored) || has_file && !ready.kept && self.push_errored(start, ready).await {
+            self.note(start, "the agent has stored the state that Terraform could not save");
+        } else if delivered.is_empty() && (has_file || stopped.text().contains(NOT_SAVED)) {
+            self.hold(start, self.not_saved(start, has_file, ready.kept)).await;
+        }
+        match stopped {
+            // A process may be alive, and hold the lock.
+            Stopped::Lost(_) => stopped,
+            _ => match (self.settle(start).await, stopped) {
+                (StateAnswer::Conflict(held), Stopped::Failed(why)) => Stopped::Failed(format!("{why}\n\n{held}")),
+                (_, stopped) => stopped,
+            },
+        }
+    }
+
+    /// Holds the task of a run. Without a leader, this goes on in the background.
+    pub(super) async fn hold(&self, start: &Start, hold: Hold) {
+        let request = Request::Hold(hold.of_run(token(start).run, &self.me));
+        let call = StateCall { task: start.task.clone(), caller: Caller::Agent(self.me.clone()), request };
+        if is_unanswered(&self.ask_with_authority(start, &call).await) {
+            let service = self.state.service.clone();
+            tokio::spawn(async move {
+                while is_unanswered(&service.handle_borrowed(&call).await) {
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
+            });
+        }
+    }
+
+    /// Delivers the unsaved states of runs whose agent died on this machine, at the start of the next agent. It looks
+    /// twice, because the old runs may still be ending. `working_dir` has the directories of the tasks of the API.
+    pub(crate) async fn report_unsaved_states(&self, tasks: Vec<TaskSpec>, working_dir: PathBuf) {
+        if !self.state.kept || self.terraform.settings.backend.is_some() {
             return;
         }
         let modules: Vec<_> = tasks.into_iter().filter(|task| matches!(task.work, Work::Terraform(_))).collect();
-        for pause in [Duration::ZERO, modules.iter().map(|task| journal::wait(task.grace)).max().unwrap_or_default()] {
+        let of_api = TaskSpec::new("", Work::Command { argv: Vec::new() }).grace;
+        let longest = modules.iter().map(|task| task.grace).fold(of_api, Duration::max);
+        let of_files: BTreeMap<PathBuf, String> = modules.into_iter().map(|it| (it.working_dir, it.name)).collect();
+        for pause in [Duration::ZERO, Duration::from_secs(3), journal::wait(longest)] {
             tokio::time::sleep(pause).await;
-            for task in &modules {
-                self.report_unsaved_of_the_past(task, true).await;
+            let working_dir = working_dir.clone();
+            let mut dirs = spawn_blocking(move || backend_http::directories(&working_dir)).await.unwrap_or_default();
+            dirs.extend(of_files.clone());
+            for (dir, task) in dirs {
+                let found = UnsavedState::find(self.state.service.clone(), self.me.clone(), task, dir, unknown_run());
+                found.await.into_iter().for_each(UnsavedState::deliver_later);
             }
         }
     }
 
-    /// Reports the unsaved state of a run that is not known any more.
-    pub(super) async fn report_unsaved_of_the_past(&self, task: &TaskSpec, waits: bool) {
-        let token = Token { epoch: Epoch(0), run: uuid::Uuid::new_v4().into_bytes() };
-        self.report_unsaved(&task.name, task.working_dir.clone(), token, waits).await;
+    /// Delivers the unsaved states in the directory of a run. The run does not end before a leader knows of them,
+    /// unless it loses its authority.
+    async fn deliver_unsaved(&self, start: &Start, token: Token) -> Vec<Delivery> {
+        let (service, dir) = (self.state.service.clone(), start.spec.working_dir.clone());
+        let mut deliveries = Vec::new();
+        for mut state in UnsavedState::find(service, self.me.clone(), start.task.clone(), dir, token).await {
+            let mut delivery = state.deliver().await;
+            while delivery == Delivery::Unanswered && self.authority.of(start).await.is_ok() {
+                tokio::time::sleep(RETRY_PAUSE).await;
+                delivery = state.deliver().await;
+            }
+            if matches!(delivery, Delivery::Postponed | Delivery::Unanswered) {
+                state.deliver_later();
+            }
+            deliveries.push(delivery);
+        }
+        deliveries
     }
 
-    /// Keeps the state in a file of its own, and reports all files that are not reported yet. `waits`: until a leader has
-    /// answered.
-    async fn report_unsaved(&self, task: &str, dir: PathBuf, token: Token, waits: bool) {
-        let run = hex(&token.run);
-        let complete = |content: &[u8]| state::Content::of_file(content).is_ok();
-        let found = tokio::task::spawn_blocking(move || {
-            let picked_up = backend_http::pick_up_errored(&dir, &run, &token.epoch.to_string(), complete);
-            (picked_up, backend_http::unreported(&dir))
-        });
-        let (picked_up, found) = match found.await {
-            Ok(found) => found,
-            Err(error) => return warn!(task, %error, "an unsaved state cannot be read"),
-        };
-        if let Err(error) = picked_up {
-            warn!(task, %error, "an unsaved state cannot be read");
+    /// See [`Request::Settle`].
+    async fn settle(&self, start: &Start) -> StateAnswer {
+        let caller = Caller::Run { token: token(start), agent: self.me.clone() };
+        self.ask_with_authority(start, &StateCall { task: start.task.clone(), caller, request: Request::Settle }).await
+    }
+
+    /// Repeats a call while no leader answers and the run has authority.
+    async fn ask_with_authority(&self, start: &Start, call: &StateCall) -> StateAnswer {
+        loop {
+            let answer = self.state.service.handle_borrowed(call).await;
+            if !is_unanswered(&answer) || self.authority.of(start).await.is_err() {
+                return answer;
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
-        let found = found.unwrap_or_else(|error| {
-            warn!(task, %error, "an unsaved state cannot be read");
-            Vec::new()
-        });
-        for errored in found {
-            let Some(report) = self.report_of(task, &errored, token) else { continue };
-            let service = Arc::clone(&self.state.service);
-            if waits {
-                report_until_answered(&*service, &errored, &report).await;
-            } else if !send_report(&*service, &errored, &report).await {
-                tokio::spawn(async move { report_until_answered(&*service, &errored, &report).await });
+    }
+
+    /// Pushes `errored.tfstate` to a configured backend. Terraform compares lineage and serial.
+    async fn push_errored(&self, start: &Start, ready: &PreparedWorkspace) -> bool {
+        let dir = &start.spec.working_dir;
+        for pause in PUSH_PAUSES {
+            let mut step = steps::step(&ready.binary, &start.task, StepKind::StatePush);
+            step.argv.pop();
+            step.argv.push(ERRORED.into());
+            let waited = async {
+                tokio::time::sleep(pause).await;
+                Ok(())
+            };
+            if self.interruptible(start, waited).await.is_err() {
+                return false;
+            }
+            match Box::pin(self.step(start, dir, step, &ready.env, &mut Vec::new())).await {
+                Ok(ended) if ended.exit == Exit::Code(0) => {
+                    let (dir, name) = (dir.clone(), format!("errored-{}.tfstate", hex(&token(start).run)));
+                    drop(spawn_blocking(move || Directory::existing(&dir)?.rename(ERRORED, &name)).await);
+                    return true;
+                }
+                Ok(_) => {}
+                Err(_) => return false,
             }
         }
+        false
     }
 
-    /// The report of an unsaved state. `None`: it is not valid.
-    fn report_of(&self, task: &str, errored: &Errored, token: Token) -> Option<StateCall> {
-        let path = errored.path.display().to_string();
-        let content = state::Content::of_file(&errored.content);
-        let content = content.inspect_err(|error| warn!(task, path, %error, "an unsaved state is not valid")).ok()?;
-        let token = Token { epoch: Epoch(errored.note.parse().unwrap_or_default()), ..token };
-        let aside = SetAside::of(&content, token, self.me.clone(), path.clone(), now_ms());
-        warn!(task, path, "a run could not write its state: {}", aside.text(task));
-        let caller = Caller::Agent(self.me.clone());
-        Some(StateCall { task: task.to_owned(), caller, request: state::Request::SetAside(aside) })
+    /// The hold for a state that the agent could not store either.
+    fn not_saved(&self, start: &Start, has_file: bool, kept: bool) -> Hold {
+        let (task, me, dir) = (&start.task, &self.me, start.spec.working_dir.display().to_string());
+        let head = "an apply could not save its state, so the stored one is behind";
+        if has_file && !kept {
+            let text =
+                format!("{head}. The state is in {dir}/{ERRORED} on {me}. Make the backend work, and go to {me}");
+            let push = format!("terraform -chdir={} state push {ERRORED}", quoted(&dir));
+            let command = format!("{push} && {}", dismiss_command(task));
+            return Hold { command, ..Hold::new(task, Reason::UnsavedState, text) };
+        }
+        let text = format!(
+            "{head}, and {dir}/{ERRORED} on {me} is missing or cannot be read. Find in the log of the run what it made, and \
+             import or delete these resources"
+        );
+        Hold::new(task, Reason::UnsavedState, text)
     }
 }
 
-async fn report_until_answered(service: &dyn StateService, errored: &Errored, report: &StateCall) {
-    while !send_report(service, errored, report).await {
-        tokio::time::sleep(RETRY_PAUSE).await;
-    }
+fn token(start: &Start) -> Token {
+    Token { epoch: start.epoch, run: start.run.0.into_bytes() }
 }
 
-/// Reports an unsaved state once. Returns whether a leader has answered.
-async fn send_report(service: &dyn StateService, errored: &Errored, report: &StateCall) -> bool {
-    let answer = service.handle(report.clone()).await;
-    if matches!(answer, StateAnswer::NoLeader(_) | StateAnswer::Unknown(_)) {
-        return false;
-    }
-    let (task, path) = (&report.task, errored.path.display().to_string());
-    if !matches!(answer, StateAnswer::Done) {
-        warn!(task, path, ?answer, "the unsaved state could not be reported to the cluster");
-        // The next start of this agent reports it again.
-        return true;
-    }
-    let errored = errored.clone();
-    match tokio::task::spawn_blocking(move || errored.reported()).await {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) => warn!(task, path, %error, "this unsaved state will be reported again"),
-        Err(error) => warn!(task, path, %error, "this unsaved state will be reported again"),
-    }
-    true
+/// Stands for a run that died with its agent.
+fn unknown_run() -> Token {
+    Token { epoch: Epoch(0), run: uuid::Uuid::new_v4().into_bytes() }
+}
+
+fn is_unanswered(answer: &StateAnswer) -> bool {
+    matches!(answer, StateAnswer::NoLeader(_) | StateAnswer::Unknown(_))
+}
+
+async fn errored_at(dir: &Path) -> ErroredAt {
+    tokio::fs::symlink_metadata(dir.join(ERRORED)).await.ok()?.modified().ok()
 }

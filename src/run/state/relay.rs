@@ -1,8 +1,9 @@
-//! Saves the Terraform state of runs whose agent is dead.
+//! Saves the Terraform state of runs whose agent is dead or stopped.
 //!
-//! The runs send their state to a listener of their agent. If only the agent dies, its guardian ends the runs, and
-//! Terraform saves the state before it exits. So the guardian starts a relay, which listens on the same port and sends
-//! the requests to the next leader. That leader starts none of these tasks again before their runs have ended.
+//! The runs send their state to a listener of their agent, whose socket the guardian has too. When the agent dies or its
+//! authority runs out, the guardian ends the runs, and Terraform saves the state before it exits. So the guardian starts
+//! a relay, which takes the connections that the agent leaves waiting and sends their requests to the next leader. That
+//! leader starts none of these tasks again before their runs have ended.
 
 use std::fmt;
 use std::io::Write as _;
@@ -11,15 +12,16 @@ use std::net::SocketAddr;
 use quorate_proto::MemberId;
 use quorate_proto::bincode_derive::{Decode, Encode};
 
-use super::calls::{LEADER_TIMEOUT, answer, request};
+use super::calls::Routes;
+use super::parts;
 use crate::peer::control::Contact;
-use crate::state::{Answering, Credentials, Request, StateAnswer, StateCall, StateService};
+use crate::state::{Answering, CONTENT_MAX, Credentials, Request, StateAnswer, StateCall, StateService};
 
 /// The data that the guardian gives to the relay.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
 pub struct RelaySettings {
-    /// The dead agent.
+    /// The agent of the runs.
     pub agent: MemberId,
     /// To reach the other agents.
     pub contact: Contact,
@@ -33,7 +35,11 @@ pub struct RelaySettings {
 
 /// Sends the requests of runs to the leader, wherever it is.
 #[derive(Debug)]
-pub struct StateRelay {
+pub struct StateRelay(Messages);
+
+/// Sends requests that fit into one message.
+#[derive(Debug)]
+struct Messages {
     agent: MemberId,
     contact: Contact,
     members: Vec<SocketAddr>,
@@ -43,40 +49,33 @@ impl StateRelay {
     /// The relay for the runs of this agent.
     pub fn new(settings: &RelaySettings) -> Self {
         let RelaySettings { agent, contact, members, .. } = settings.clone();
-        Self { agent, contact, members }
-    }
-
-    async fn send(&self, call: StateCall) -> StateAnswer {
-        let mut last = StateAnswer::NoLeader("no agent is known".to_owned());
-        for member in &self.members {
-            let request = match request(&call, &self.agent) {
-                Ok(request) => request,
-                Err(error) => return StateAnswer::Invalid(error.to_string()),
-            };
-            let said = match self.contact.ask(*member, request, LEADER_TIMEOUT).await {
-                Ok(response) => answer(&response, member),
-                Err(error) => StateAnswer::Unknown(format!("{member} did not answer: {error}")),
-            };
-            match said {
-                StateAnswer::NoLeader(_) | StateAnswer::Unknown(_) => last = said,
-                _ => {
-                    if matches!((&call.request, &said), (Request::Put { .. }, StateAnswer::Done)) {
-                        print_stderr(format_args!(
-                            "{member} has stored the state of task {:?} after the death of {}",
-                            call.task, self.agent
-                        ));
-                    }
-                    return said;
-                }
-            }
-        }
-        last
+        Self(Messages { agent, contact, members })
     }
 }
 
 impl StateService for StateRelay {
     fn handle(&self, call: StateCall) -> Answering<'_> {
-        Box::pin(self.send(call))
+        Box::pin(async move { self.handle_borrowed(&call).await })
+    }
+
+    fn handle_borrowed<'a>(&'a self, call: &'a StateCall) -> Answering<'a> {
+        Box::pin(async move {
+            let answer = parts::call(&self.0, call, CONTENT_MAX).await;
+            if matches!((&call.request, &answer), (Request::Put { .. }, StateAnswer::Done)) {
+                print_stderr(format_args!("the state of task {:?} is stored without {}", call.task, self.0.agent));
+            }
+            answer
+        })
+    }
+}
+
+impl StateService for Messages {
+    fn handle(&self, call: StateCall) -> Answering<'_> {
+        Box::pin(async move {
+            let routes =
+                Routes { connections: &self.contact, agent: &self.agent, leader: None, members: self.members.clone() };
+            routes.send(&call).await.unwrap_or_else(|| StateAnswer::NoLeader("no member reaches a leader".to_owned()))
+        })
     }
 }
 

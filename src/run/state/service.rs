@@ -6,29 +6,37 @@ use std::time::Duration;
 use quorate_proto::codec;
 use tokio::sync::watch;
 
-pub use super::calls::PATH;
-use super::calls::{LEADER_TIMEOUT, answer, request};
+use super::calls::Routes;
+pub use super::calls::{PASS_ON, PATH};
 use super::relay::RelaySettings;
-use super::{LocalRegisters, RunCredentials, StateHandler};
+use super::{ChangeHolds, LocalRegisters, RunCredentials, StateHandler, parts};
 use crate::clock;
 use crate::cluster::member::MemberState;
-use crate::cluster::view::MemberView;
 use crate::cluster::{Lease, View};
 use crate::peer::api_request::ApiResponse;
 use crate::peer::control::Control;
 use crate::peer::replica::Replica;
-use crate::state::{Answering, Caller, Leadership, Request, StateAnswer, StateCall, StateService};
-
-/// Timeout for a member to say whether it leads.
-const FIND_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
+use crate::state::parts::Manifest;
+use crate::state::{Answering, CONTENT_MAX, Leadership, StateAnswer, StateCall, StateService, WHOLE_MAX};
 
 /// Answers requests about the state on one agent, for all its callers.
 #[derive(Debug)]
 pub struct ClusterState {
+    messages: Messages,
+}
+
+/// Answers requests that fit into one message.
+#[derive(Debug)]
+struct Messages {
     handler: StateHandler<LeaseRegisters>,
     views: watch::Receiver<Arc<View>>,
     control: Control,
 }
+
+/// The service for requests that a follower may have forwarded. It answers with a manifest in the place of a state that
+/// does not fit into one message.
+#[derive(Debug)]
+pub struct Forwardable<'a>(&'a Messages);
 
 type LeaseRegisters = LocalRegisters<Box<dyn Fn() -> Option<Leadership> + Send + Sync>>;
 
@@ -39,6 +47,7 @@ impl ClusterState {
         lease: watch::Receiver<Option<Lease>>,
         views: watch::Receiver<Arc<View>>,
         control: Control,
+        holds: ChangeHolds,
     ) -> Self {
         let (mode, me) = {
             let view = views.borrow();
@@ -53,70 +62,47 @@ impl ClusterState {
             let cluster = view.cluster.filter(|_| view.leader.as_ref() == Some(&me))?;
             Some(Leadership { leader: me.clone(), epoch: lease.epoch(), cluster })
         });
-        Self { handler: StateHandler::new(LocalRegisters { replica, leading }, mode), views, control }
+        let handler = StateHandler::new(LocalRegisters { replica, leading, holds, views: views.clone() }, mode);
+        Self { messages: Messages { handler, views, control } }
     }
 
     /// See [`StateHandler::can_be_read`].
     pub async fn can_be_read(&self, task: &str) -> Result<(), String> {
-        self.handler.can_be_read(task).await
+        self.messages.handler.can_be_read(task).await
     }
 
-    /// Answers the request of another agent as the leader. It never forwards the request again.
-    pub async fn as_leader(&self, body: &[u8]) -> ApiResponse {
+    /// Answers the request of another agent as the leader. With `passes_on`, a follower sends it to its leader, which
+    /// does not pass it on again.
+    pub async fn answer_peer(&self, body: &[u8], passes_on: bool) -> ApiResponse {
         let answer = match codec::decode_frame::<StateCall>(body) {
-            Ok(call) => self.handler.handle(call).await,
+            Ok(call) if passes_on => self.messages.handle_or_forward(call, false).await,
+            Ok(call) => self.messages.handler.handle(call).await,
             Err(error) => StateAnswer::Invalid(error.to_string()),
         };
         let body = codec::encode(&answer).unwrap_or_default();
         ApiResponse { status: 200, content_type: "application/octet-stream".to_owned(), body }
     }
 
-    async fn handle_or_forward(&self, call: StateCall) -> StateAnswer {
-        let own = self.handler.handle(call.clone()).await;
-        if !matches!(own, StateAnswer::NoLeader(_)) {
-            return own;
-        }
-        let view = self.views.borrow().clone();
-        let known = view.members.iter().find(|member| member.leader && member.id != view.observer);
-        let found = match known {
-            Some(leader) => Some(leader),
-            None => self.find_leader(&call.task, &view).await,
-        };
-        match found {
-            Some(leader) => self.ask(leader, &call, LEADER_TIMEOUT).await,
-            None if view.reason.is_empty() => StateAnswer::NoLeader("leadership is changing".to_owned()),
-            None => StateAnswer::NoLeader(view.reason.clone()),
-        }
+    /// See [`Forwardable`].
+    pub fn forwardable(&self) -> Forwardable<'_> {
+        Forwardable(&self.messages)
     }
 
-    /// Asks all members whether they lead. An agent that stops after a failed write takes no part in gossip any more, but
-    /// its runs still save their state.
-    async fn find_leader<'a>(&self, task: &str, view: &'a View) -> Option<&'a MemberView> {
-        let call = StateCall { task: task.to_owned(), caller: Caller::Operator, request: Request::Show };
-        let is_here = |it: &&MemberView| matches!(it.state, MemberState::Alive | MemberState::Suspect);
-        for member in view.members.iter().filter(|it| it.id != view.observer).filter(is_here) {
-            if matches!(self.ask(member, &call, FIND_LEADER_TIMEOUT).await, StateAnswer::Shown(_)) {
-                return Some(member);
-            }
-        }
-        None
+    /// Stages a large state or plan. The next request of the caller puts the manifest in its place.
+    pub async fn upload(&self, value: &[u8]) -> Result<Manifest, StateAnswer> {
+        parts::upload(&self.messages, value).await
     }
 
-    async fn ask(&self, member: &MemberView, call: &StateCall, limit: Duration) -> StateAnswer {
-        let request = match request(call, &self.views.borrow().observer) {
-            Ok(request) => request,
-            Err(error) => return StateAnswer::Invalid(error.to_string()),
-        };
-        match self.control.ask(member.gossip_addr, request, limit).await {
-            Some(response) => answer(&response, &member.id),
-            None => StateAnswer::Unknown(format!("{} did not answer within {limit:?}", member.id)),
-        }
+    /// The state or plan that a manifest stands for.
+    pub async fn download(&self, manifest: Manifest) -> Result<Vec<u8>, StateAnswer> {
+        parts::download(&self.messages, manifest).await
     }
 
-    /// The data for the relay that serves the runs of this agent when it is dead. `port`: that of the listener for runs.
+    /// The data for the relay that serves the runs of this agent when it is dead or stopped. `port`: that of the
+    /// listener for runs.
     pub fn relay(&self, credentials: &RunCredentials, port: u16) -> RelaySettings {
-        let contact = self.control.contact();
-        let view = self.views.borrow().clone();
+        let contact = self.messages.control.contact();
+        let view = self.messages.views.borrow().clone();
         let others = view.members.iter().filter(|member| member.id != view.observer).map(|member| member.gossip_addr);
         // This agent may lead again when it was restarted.
         let members = others.chain([contact.own]).collect();
@@ -126,6 +112,48 @@ impl ClusterState {
 
 impl StateService for ClusterState {
     fn handle(&self, call: StateCall) -> Answering<'_> {
-        Box::pin(self.handle_or_forward(call))
+        Box::pin(async move { self.handle_borrowed(&call).await })
+    }
+
+    fn handle_borrowed<'a>(&'a self, call: &'a StateCall) -> Answering<'a> {
+        Box::pin(parts::call(&self.messages, call, CONTENT_MAX))
+    }
+}
+
+impl StateService for Forwardable<'_> {
+    fn handle(&self, call: StateCall) -> Answering<'_> {
+        Box::pin(async move { parts::call(self.0, &call, WHOLE_MAX).await })
+    }
+}
+
+impl Messages {
+    /// `searches`: ask all members, also those that seem down. An agent that is cut off from the leader, or that stops
+    /// after a failed write, does not know who leads, but its runs still save their state.
+    async fn handle_or_forward(&self, call: StateCall, searches: bool) -> StateAnswer {
+        let own = self.handler.handle(call.clone()).await;
+        if !matches!(own, StateAnswer::NoLeader(_)) {
+            return own;
+        }
+        let view = self.views.borrow().clone();
+        let (mut leader, mut members) = (None, Vec::new());
+        for member in view.members.iter().filter(|it| it.id != view.observer && it.gossip_addr.port() != 0) {
+            if member.leader {
+                leader = Some(member.gossip_addr);
+            } else if searches && member.state != MemberState::Left {
+                members.push(member.gossip_addr);
+            }
+        }
+        let routes = Routes { connections: &self.control, agent: &view.observer, leader, members };
+        routes.send(&call).await.unwrap_or_else(|| {
+            StateAnswer::NoLeader(
+                if view.reason.is_empty() { "leadership is changing" } else { &view.reason }.to_owned(),
+            )
+        })
+    }
+}
+
+impl StateService for Messages {
+    fn handle(&self, call: StateCall) -> Answering<'_> {
+        Box::pin(self.handle_or_forward(call, true))
     }
 }

@@ -160,6 +160,7 @@ impl World {
             clustered: agents > 1,
             is_witness: false,
             has_consul: true,
+            keeps_states: true,
             tasks: task::Settings::default(),
             executor: self.scenario.delegates.then(|| Capacity { labels: BTreeMap::new(), capacity: 2 }),
             delegation,

@@ -1,6 +1,7 @@
 //! Tests of the answer to each request.
 
 mod histories;
+mod unsaved;
 
 use std::collections::BTreeMap;
 

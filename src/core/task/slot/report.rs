@@ -34,6 +34,7 @@ impl Slot {
             && Arc::ptr_eq(&cached_report.spec, &self.definition.spec)
             && cached_report.told == told
             && cached_report.report.activity == activity
+            && cached_report.report.holds == self.holds
         {
             return Arc::clone(&cached_report.report);
         }
@@ -59,6 +60,7 @@ impl Slot {
             next_run: self.schedule.next,
             progress,
             deleted: self.definition.removed,
+            holds: self.holds.clone(),
             run: self.shown_run().map(|run| ActiveRun {
                 id: run.id.0,
                 start_time: run.began,
@@ -83,6 +85,9 @@ impl Slot {
             _ if is_tried => Activity::Held { why: "it is being inspected".to_owned(), until: None },
             (Some(Run { step: Step::Started, began, .. }), ..) => Activity::Running(*began),
             _ if let Some(why) = &self.obstacles.blocked => Activity::Held { why: why.clone(), until: None },
+            _ if let Some(hold) = self.held() => {
+                Activity::Held { why: format!("held ({}) until: {}", hold.reason.as_str(), hold.command), until: None }
+            }
             _ if let (Some(why), true) = (&self.obstacles.too_old, self.definition.enabled) => {
                 Activity::Held { why: why.to_string(), until: None }
             }

@@ -123,9 +123,11 @@ impl Tasks {
         let lease = self.lease;
         let slot = &mut self.slots[index];
         let (retry, is_wanted) = (slot.definition.spec.retry, slot.definition.is_wanted());
+        // Another attempt would not know what this one has made.
+        let is_behind = slot.holds.iter().any(|hold| hold.blocks || hold.run == Some(run.0.into_bytes()));
         let Some(here) = &mut slot.run else { return };
         here.causes.push(cause.to_owned());
-        if is_tried_again(lease, is_wanted, here, retry) {
+        if !is_behind && is_tried_again(lease, is_wanted, here, retry) {
             let wait = pause(retry, here.attempt.number, &mut self.rng);
             here.step = Step::Pausing(at.plus(wait));
             here.attempt.number += 1;
@@ -140,6 +142,7 @@ impl Tasks {
 
     /// The work after each input: handles timers and ticks, starts runs, finds the next ticks, and reports changes.
     pub(super) fn settle(&mut self, mut changed: bool, at: Moment) {
+        changed |= self.note_holds();
         changed |= self.pass_time(at);
         let leads = self.lease.is_some();
         if leads {

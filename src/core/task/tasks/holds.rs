@@ -1,9 +1,14 @@
-//! Holds: a run of a former leader may still be alive, or this leader cannot run the task.
+//! What keeps a task from starting: a run of a former leader may still be alive, this leader cannot run the task, or it is
+//! held until a person releases it ([`crate::hold`]).
+
+use std::collections::BTreeMap;
 
 use chrono::{DateTime, Local};
 
 use super::Tasks;
 use crate::cluster::Now;
+use crate::hold::Hold;
+use crate::task::output::{Outcome, Purpose, Trigger};
 use crate::task::slot::Moment;
 
 impl Tasks {
@@ -20,5 +25,61 @@ impl Tasks {
             slot.obstacles.blocked = why;
             self.changed();
         }
+    }
+
+    /// Replaces all holds by those that former leaders stored. Call it before [`Tasks::handle_lease`].
+    pub fn restore_holds(&mut self, holds: BTreeMap<String, Vec<Hold>>) {
+        self.holds = holds;
+        self.note_holds();
+    }
+
+    /// The holds and marks of a task, oldest first.
+    pub fn holds(&self, task: &str) -> &[Hold] {
+        self.holds.get(task).map_or(&[], Vec::as_slice)
+    }
+
+    /// Why this task may not apply, and the command that releases it, for people. `None`: it is not held.
+    pub fn held(&self, task: &str) -> Option<String> {
+        let hold = self.holds(task).iter().rfind(|hold| hold.blocks)?;
+        Some(format!("task '{task}' is held: {}", hold.line()))
+    }
+
+    /// Replaces the holds of a task. A released task keeps its triggers, and runs again if its last run had failed.
+    pub fn set_holds(&mut self, task: &str, holds: Vec<Hold>, now: Now, wall: DateTime<Local>) {
+        let at = Moment { mono: now.mono, wall };
+        let is_released = self.held(task).is_some() && !holds.iter().any(|hold| hold.blocks);
+        if holds.is_empty() {
+            self.holds.remove(task);
+        } else {
+            self.holds.insert(task.to_owned(), holds);
+        }
+        let slot = self.slots.iter_mut().find(|slot| slot.name() == task && slot.definition.is_wanted());
+        if let Some(slot) = slot.filter(|slot| is_released && slot.run.is_none() && slot.pending.is_none())
+            && slot.history.newest().is_some_and(|event| event.is_failure() || event.is_interrupted())
+        {
+            slot.ask(Trigger::Request, None, at);
+        }
+        self.settle(true, at);
+    }
+
+    /// Gives each task its holds, and fails the trial runs that would apply in spite of one. Returns whether anything
+    /// has changed.
+    pub(super) fn note_holds(&mut self) -> bool {
+        let mut changed = false;
+        for index in 0..self.slots.len() {
+            let slot = &mut self.slots[index];
+            let holds = self.holds.get(slot.name()).map_or(&[][..], Vec::as_slice);
+            if slot.holds != holds {
+                slot.holds = holds.to_vec();
+                changed = true;
+            }
+            let slot = &self.slots[index];
+            if slot.trial.as_ref().is_some_and(|trial| trial.purpose == Purpose::Apply)
+                && let Some(why) = self.held(slot.name())
+            {
+                self.drop_trial(index, Outcome::Failure(why));
+            }
+        }
+        changed
     }
 }

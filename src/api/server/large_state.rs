@@ -1,0 +1,38 @@
+//! A state that does not fit into one message moves in parts between the client's agent and the leader. The request and
+//! its answer then carry only the manifest, so the leader checks and records them like any other.
+
+use crate::agent::handle::{ApiRequest, ApiResponse, Handle};
+use crate::api::handlers::error::{Shape, error};
+use crate::api::handlers::state::refusal;
+use crate::api::routes::{Handler, Operation};
+use crate::run::state::service::ClusterState;
+use crate::state::parts::Manifest;
+use crate::state::{StateAnswer, WHOLE_MAX};
+
+/// Replaces a large state in a request by its manifest.
+pub(super) async fn stage(handle: &Handle, operation: &Operation, request: &mut ApiRequest) -> Result<(), ApiResponse> {
+    if let Some(service) = service(handle, operation).filter(|_| request.body.len() > WHOLE_MAX) {
+        let manifest = service.upload(&request.body).await.map_err(|answer| refused(&answer, &request.request_id))?;
+        request.body = manifest.encode();
+    }
+    Ok(())
+}
+
+/// Replaces a manifest in an answer by its state.
+pub(super) async fn expand(handle: &Handle, operation: &Operation, response: &mut ApiResponse, request_id: &str) {
+    if let Some((service, manifest)) = service(handle, operation).zip(Manifest::decode(&response.body)) {
+        match service.download(manifest).await {
+            Ok(state) => response.body = state,
+            Err(answer) => *response = refused(&answer, request_id),
+        }
+    }
+}
+
+fn service<'a>(handle: &'a Handle, operation: &Operation) -> Option<&'a ClusterState> {
+    handle.state.as_deref().filter(|_| matches!(operation.route.handler, Handler::State(_)))
+}
+
+fn refused(answer: &StateAnswer, request_id: &str) -> ApiResponse {
+    let (status, why) = refusal(answer);
+    error(status, Shape::WithId, &why, request_id)
+}

@@ -1,0 +1,19 @@
+//! Describes the holds and marks of tasks, each with the command that releases it.
+
+use super::super::color::{Color, Style, clean};
+use super::{INDENT, StatusOutput};
+use crate::api::bodies::ClusterTaskBody;
+
+/// One paragraph for each. The command has its own line, which is never wrapped or cut, so that it can be copied.
+pub(in crate::cli) fn holds(tasks: &[ClusterTaskBody], color: Color) -> String {
+    let mut screen = StatusOutput { text: String::new(), color };
+    for task in tasks {
+        for hold in &task.holds {
+            let (name, style) = if hold.held { ("Held", Style::Bad) } else { ("Marked", Style::Warn) };
+            screen.text.push('\n');
+            screen.line(name, style, &format!("task {}: {}. Then run:", task.name, hold.text));
+            screen.text.extend([" ".repeat(INDENT).as_str(), &clean(&hold.command), "\n"]);
+        }
+    }
+    screen.text
+}

@@ -1,0 +1,198 @@
+//! Holds: the stored reasons why a task does not apply until a person has looked at it.
+//!
+//! A hold says what happened and names the command that releases it. A *mark* is the same note without the effect: the
+//! task goes on. Both are in the register `hold/<task>`, so they outlive leaders.
+//!
+//! # Not here
+//!
+//! Finding the reasons (`state`, the coordinator), and keeping a held task from starting (`task`).
+
+use quorate_proto::bincode_derive::{Decode, Encode};
+use serde::{Deserialize, Serialize};
+
+/// Limit of holds and marks of one task.
+const HOLDS_MAX: usize = 10;
+
+/// Why a task is held or marked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+#[serde(rename_all = "kebab-case")]
+pub enum Reason {
+    /// An apply could not store its state.
+    UnsavedState,
+    /// An apply made a state above the limit.
+    StateTooLarge,
+    /// A plan above the limit cannot wait for approval.
+    PlanTooLarge,
+    /// An apply was killed, or ended with its machine. Nobody knows what it made.
+    LostApply,
+    /// The state is close to the limit.
+    StateNearLimit,
+    /// The task seems to be another one under a new name, and would create its resources again.
+    Renamed,
+}
+
+impl Reason {
+    /// The word in the API and in metrics.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::UnsavedState => "unsaved-state",
+            Self::StateTooLarge => "state-too-large",
+            Self::PlanTooLarge => "plan-too-large",
+            Self::LostApply => "lost-apply",
+            Self::StateNearLimit => "state-near-limit",
+            Self::Renamed => "renamed",
+        }
+    }
+
+    /// Whether the stored state is known to be behind. That stays true when the task is deleted, as the state stays.
+    pub fn is_behind(self) -> bool {
+        matches!(self, Self::UnsavedState | Self::StateTooLarge)
+    }
+}
+
+/// One hold or mark.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+pub struct Hold {
+    /// The reason.
+    pub reason: Reason,
+    /// The task does not apply. `false`: this is a mark.
+    pub blocks: bool,
+    /// What happened and what to check, for people.
+    pub text: String,
+    /// The command that releases it.
+    pub command: String,
+    /// When it was placed, in Unix milliseconds. The leader sets it.
+    pub since_ms: i64,
+    /// The run that caused it.
+    pub run: Option<[u8; 16]>,
+    /// The agent of that run.
+    pub agent: Option<String>,
+}
+
+impl Hold {
+    /// A hold that `quorate state dismiss` releases.
+    pub fn new(task: &str, reason: Reason, text: String) -> Self {
+        Self { reason, blocks: true, text, command: dismiss_command(task), since_ms: 0, run: None, agent: None }
+    }
+
+    /// The same, caused by this run.
+    #[must_use]
+    pub fn of_run(self, run: [u8; 16], agent: &impl ToString) -> Self {
+        Self { run: Some(run), agent: Some(agent.to_string()), ..self }
+    }
+
+    /// The mark for an apply that ended before it had stored its state.
+    pub fn lost_apply(task: &str, run: [u8; 16], agent: &impl std::fmt::Display) -> Self {
+        let id = uuid::Uuid::from_bytes(run);
+        let text = format!(
+            "the apply of run {id} on {agent} was killed or ended with its machine, so the state may lack resources that \
+             it made. Look for such resources, and import or delete them"
+        );
+        Self { blocks: false, ..Self::new(task, Reason::LostApply, text).of_run(run, &agent) }
+    }
+
+    /// The text with the command, in one line.
+    pub fn line(&self) -> String {
+        format!("{}. Then run: {}", self.text, self.command)
+    }
+}
+
+/// The command that releases all holds and marks of a task.
+pub fn dismiss_command(task: &str) -> String {
+    format!("quorate state dismiss {task}")
+}
+
+/// A change of the holds of one task.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Change {
+    /// Add this. It replaces one with the same reason and run.
+    Place(Hold),
+    /// Remove those with this reason.
+    Release(Reason),
+    /// The state that a run left in a file is stored, so it is known what that run made.
+    Saved {
+        /// The run, as its file names it.
+        run: [u8; 16],
+        /// The file was found after the end of this agent, so the run is the last one that was lost there.
+        found_by: Option<String>,
+    },
+    /// A person has dealt with all of them.
+    Dismiss,
+}
+
+impl Change {
+    /// Changes the holds of a task, which are sorted by age. Returns whether they differ afterwards.
+    pub fn apply(self, holds: &mut Vec<Hold>, now_ms: i64) -> bool {
+        let before = holds.clone();
+        match self {
+            Self::Place(hold) => place(holds, hold, now_ms),
+            Self::Release(reason) => holds.retain(|hold| hold.reason != reason),
+            Self::Saved { run, found_by } => {
+                let is_its =
+                    |hold: &Hold| hold.reason == Reason::LostApply && found_by.is_some() && hold.agent == found_by;
+                if let Some(newest) = holds.iter().rposition(is_its) {
+                    holds.remove(newest);
+                }
+                holds.retain(|hold| hold.run != Some(run));
+            }
+            Self::Dismiss => holds.clear(),
+        }
+        *holds != before
+    }
+}
+
+fn place(holds: &mut Vec<Hold>, hold: Hold, now_ms: i64) {
+    if let Some(known) = holds.iter_mut().find(|known| (known.reason, known.run) == (hold.reason, hold.run)) {
+        *known = Hold { since_ms: known.since_ms, ..hold };
+        return;
+    }
+    holds.push(Hold { since_ms: now_ms, ..hold });
+    if holds.len() > HOLDS_MAX {
+        // A mark never displaces a hold.
+        holds.remove(holds.iter().position(|hold| !hold.blocks).unwrap_or_default());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn unsaved(run: u8) -> Hold {
+        Hold::new("web", Reason::UnsavedState, "not saved".to_owned()).of_run([run; 16], &"a1")
+    }
+
+    #[test]
+    fn a_repeated_hold_keeps_its_time() {
+        let mut holds = Vec::new();
+        assert!(Change::Place(unsaved(1)).apply(&mut holds, 5));
+        assert!(!Change::Place(unsaved(1)).apply(&mut holds, 9));
+        assert_eq!(holds, [Hold { since_ms: 5, ..unsaved(1) }]);
+    }
+
+    #[test]
+    fn marks_never_displace_a_hold() {
+        let mut holds = vec![unsaved(0)];
+        for run in 1..30 {
+            Change::Place(Hold::lost_apply("web", [run; 16], &"a1")).apply(&mut holds, 1);
+        }
+        assert_eq!((holds.len(), &holds[0]), (HOLDS_MAX, &unsaved(0)));
+    }
+
+    #[test]
+    fn a_saved_state_ends_only_what_its_run_caused() {
+        let lost = |run: u8, agent: &str| Hold::lost_apply("web", [run; 16], &agent);
+        let mut holds = vec![lost(1, "a1"), lost(2, "a1"), lost(3, "a2"), unsaved(3), unsaved(4)];
+        Change::Saved { run: [3; 16], found_by: None }.apply(&mut holds, 1);
+        assert_eq!(holds, [lost(1, "a1"), lost(2, "a1"), unsaved(4)]);
+        Change::Saved { run: [4; 16], found_by: Some("a1".to_owned()) }.apply(&mut holds, 1);
+        assert_eq!(holds, [lost(1, "a1")]);
+    }
+
+    #[test]
+    fn the_stored_word_is_the_shown_one() {
+        let stored = serde_json::to_value(Reason::StateNearLimit).unwrap();
+        assert_eq!(stored, Reason::StateNearLimit.as_str());
+    }
+}

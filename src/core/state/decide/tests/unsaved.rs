@@ -1,0 +1,101 @@
+//! States that a run could not save, and applies that were lost.
+
+use serde_json::json;
+
+use super::*;
+use crate::hold::{Change, Reason};
+use crate::state::holds::Cause;
+
+const LIMIT: u64 = 1000;
+
+fn with(serial: u64, ids: &[&str]) -> Vec<u8> {
+    let resource = |id| json!({"mode": "managed", "type": "t", "name": "n", "instances": [{"attributes": {"id": id}}]});
+    let resources: Vec<_> = ids.iter().map(resource).collect();
+    json!({"lineage": "l", "serial": serial, "resources": resources}).to_string().into_bytes()
+}
+
+fn aside_of(token: Token, content: &[u8]) -> SetAside {
+    SetAside::of(&Content::of(content).unwrap(), token, agent("a1"), "/w/errored.tfstate".to_owned(), 0)
+}
+
+impl World {
+    /// A run begins an apply.
+    fn begin_apply(&mut self, token: Token) {
+        self.start(token);
+        let info = json!({"ID": "i", "Operation": "OperationTypeApply"}).to_string().into_bytes();
+        assert_eq!(self.run(token, Request::Lock { info }), StateAnswer::Done);
+    }
+
+    fn rescue(&mut self, token: Token, content: Vec<u8>) -> StateAnswer {
+        self.ask(Caller::Agent(agent("a1")), Request::Rescue { aside: aside_of(token, &content), content })
+    }
+
+    /// The reasons of the holds that a request places, each with whether it blocks.
+    fn placed(&mut self, caller: Caller, request: Request) -> Vec<(Reason, bool)> {
+        let call = StateCall { task: "fw".to_owned(), caller, request };
+        let (cause, before) = (Cause::of(&call), self.document());
+        assert_eq!(self.ask(call.caller, call.request), StateAnswer::Done);
+        let reason = |change| if let Change::Place(hold) = change { Some((hold.reason, hold.blocks)) } else { None };
+        cause.changes("fw", &before, &self.document(), LIMIT).placed.into_iter().filter_map(reason).collect()
+    }
+}
+
+#[test]
+fn an_unsaved_state_is_pushed_when_nobody_has_written_since() {
+    let mut world = World::new();
+    world.begin_apply(token(1, 1));
+    world.put(token(1, 1), "i", with(1, &["old"]));
+    world.start(token(2, 2));
+    assert!(matches!(world.rescue(token(1, 1), with(1, &["new"])), StateAnswer::Conflict(_)), "the serial");
+    for _ in 0..2 {
+        assert_eq!(world.rescue(token(1, 1), with(2, &["new"])), StateAnswer::Done);
+    }
+    assert_eq!((world.document().newest, world.document().lock), (2, None));
+}
+
+#[test]
+fn a_higher_serial_does_not_erase_the_resources_of_a_later_run() {
+    let mut world = World::new();
+    world.begin_apply(token(1, 1));
+    world.put(token(1, 1), "i", with(1, &["a"]));
+    world.begin_apply(token(2, 2));
+    assert!(matches!(world.rescue(token(1, 1), with(5, &["a", "b"])), StateAnswer::Locked { .. }));
+    world.put(token(2, 2), "i", with(2, &["a", "c"]));
+    world.finish();
+    assert!(matches!(world.rescue(token(1, 1), with(5, &["a", "b"])), StateAnswer::Conflict(_)));
+    assert_eq!(world.rescue(token(1, 1), with(5, &["a", "b", "c"])), StateAnswer::Done);
+}
+
+#[test]
+fn a_file_from_the_time_of_another_backend_is_not_the_first_state() {
+    let mut world = World::new();
+    assert!(matches!(world.rescue(token(0, 9), with(5, &["a"])), StateAnswer::Conflict(_)));
+    world.begin_apply(token(1, 1));
+    assert_eq!(world.rescue(token(1, 1), with(1, &["a"])), StateAnswer::Done);
+}
+
+#[test]
+fn the_lock_of_an_apply_whose_process_is_gone_marks_the_task_once() {
+    let mut world = World::new();
+    world.begin_apply(token(1, 1));
+    world.start(token(2, 2));
+    let next = || Caller::Run { token: token(2, 2), agent: agent("a2") };
+    assert_eq!(world.placed(next(), Request::Settle), [(Reason::LostApply, false)]);
+    assert_eq!(world.placed(next(), Request::Settle), []);
+    world.lock(token(2, 2), "a plan");
+    assert_eq!(world.placed(next(), Request::Settle), []);
+}
+
+#[test]
+fn sizes_near_the_limit_mark_and_sizes_above_it_hold() {
+    let mut world = World::new();
+    world.finish();
+    let sized = |serial, size| with(serial, &[&"x".repeat(size - with(serial, &[""]).len())]);
+    let push = |content| Request::Push { content, force: false };
+    assert_eq!(world.placed(Caller::Operator, push(sized(1, 799))), []);
+    assert_eq!(world.placed(Caller::Operator, push(sized(2, 800))), [(Reason::StateNearLimit, false)]);
+    for (size, reason) in [(1000, Reason::UnsavedState), (1001, Reason::StateTooLarge)] {
+        let report = Request::SetAside(aside_of(token(1, 1), &sized(3, size)));
+        assert_eq!(world.placed(Caller::Agent(agent("a1")), report), [(reason, true)]);
+    }
+}

@@ -1,0 +1,131 @@
+//! What a request about a state means for the holds of its task ([`crate::hold`]).
+//!
+//! Terraform holds the lock from the start of an apply until it has stored the result. So the lock of an apply whose
+//! process is gone shows that nobody knows what it made.
+
+use quorate_proto::Epoch;
+use serde_json::Value;
+
+use super::call::{Request, StateCall};
+use super::document::{Document, Lock, SetAside};
+use crate::hold::{Change, Hold, Reason};
+
+/// A state gets a mark from this share of the limit on, in percent.
+const WARN_PERCENT: u64 = 80;
+
+/// The part of a request that matters for holds.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Cause {
+    /// [`Request::Settle`]
+    Settle,
+    /// [`Request::SetAside`]
+    SetAside(SetAside),
+    /// [`Request::Rescue`]
+    Rescue(SetAside),
+    /// [`Request::Push`]
+    Push,
+    /// [`Request::Dismiss`]
+    Dismiss,
+    /// Any other request.
+    Other,
+}
+
+/// The changes of the holds. If the leader dies between two writes, the task is held too long and never too briefly.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct HoldChanges {
+    /// These are stored before the index.
+    pub placed: Vec<Change>,
+    /// These are stored after it.
+    pub released: Vec<Change>,
+}
+
+impl Cause {
+    /// That of a call.
+    pub fn of(call: &StateCall) -> Self {
+        match &call.request {
+            Request::Settle => Self::Settle,
+            Request::SetAside(aside) => Self::SetAside(aside.clone()),
+            Request::Rescue { aside, .. } => Self::Rescue(aside.clone()),
+            Request::Push { .. } => Self::Push,
+            Request::Dismiss => Self::Dismiss,
+            _ => Self::Other,
+        }
+    }
+
+    /// The changes when the request is done and has turned the index `before` into `after`. `limit`: that of a state.
+    pub fn changes(&self, task: &str, before: &Document, after: &Document, limit: u64) -> HoldChanges {
+        let (mut placed, mut released) = (None, Vec::new());
+        match self {
+            Self::Settle => {
+                let lost = before.lock.as_ref().filter(|lock| is_of_apply(lock));
+                placed = lost.map(|lock| Hold::lost_apply(task, lock.token.run, &lock.agent));
+            }
+            Self::SetAside(aside) => {
+                let is_noted = after.set_aside.iter().any(|known| known.hash == aside.hash);
+                placed = is_noted.then(|| unsaved(task, aside, limit));
+            }
+            Self::Rescue(aside) => released.push(saved(aside)),
+            Self::Push => {
+                released.extend(before.set_aside.iter().filter(|it| !after.set_aside.contains(it)).map(saved));
+                if after.set_aside.is_empty() {
+                    released.push(Change::Release(Reason::UnsavedState));
+                }
+            }
+            Self::Dismiss => released.push(Change::Dismiss),
+            Self::Other => {}
+        }
+        let near = |document: &Document| {
+            document.version(None).map(|version| version.size).filter(|size| size * 100 >= limit * WARN_PERCENT)
+        };
+        let warning = near(after).filter(|_| before.current != after.current).map(|size| near_limit(task, size, limit));
+        if near(before).is_some() && near(after).is_none() {
+            released.push(Change::Release(Reason::StateNearLimit));
+        }
+        HoldChanges { placed: placed.into_iter().chain(warning).map(Change::Place).collect(), released }
+    }
+}
+
+fn is_of_apply(lock: &Lock) -> bool {
+    serde_json::from_slice::<Value>(&lock.info).is_ok_and(|info| info["Operation"] == "OperationTypeApply")
+}
+
+fn saved(aside: &SetAside) -> Change {
+    Change::Saved { run: aside.token.run, found_by: (aside.token.epoch == Epoch(0)).then(|| aside.agent.to_string()) }
+}
+
+fn unsaved(task: &str, aside: &SetAside, limit: u64) -> Hold {
+    let SetAside { agent, path, size, .. } = aside;
+    let hold = if *size > limit {
+        let text = format!(
+            "the state has {}, and the limit is {}, so it is only in {path} on {agent}. Configure another backend and \
+             push the file there, or split the module",
+            mebibytes(*size),
+            mebibytes(limit)
+        );
+        Hold::new(task, Reason::StateTooLarge, text)
+    } else {
+        let text = format!(
+            "an apply could not save its state, so the stored one is behind. Compare {path} on {agent} with `quorate state \
+             pull {task}`. Push the right one (`{}`), or import or delete the resources that the stored state lacks",
+            aside.command(task)
+        );
+        Hold::new(task, Reason::UnsavedState, text)
+    };
+    hold.of_run(aside.token.run, agent)
+}
+
+fn near_limit(task: &str, size: u64, limit: u64) -> Hold {
+    let text = format!(
+        "the state has {}, which is {} % of the limit of {}. Above it the task is held. Split the module, or configure \
+         another backend",
+        mebibytes(size),
+        size * 100 / limit,
+        mebibytes(limit)
+    );
+    Hold { blocks: false, ..Hold::new(task, Reason::StateNearLimit, text) }
+}
+
+/// A size for people, rounded up.
+pub fn mebibytes(bytes: u64) -> String {
+    format!("{} MiB", bytes.div_ceil(1 << 20))
+}

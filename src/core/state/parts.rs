@@ -1,0 +1,184 @@
+//! Large states and plans: compressed, and cut into parts that each have a register.
+//!
+//! The parts are *staged* first, one write each, under a random id. Then one small write puts their [`Manifest`] where
+//! the value belongs and removes the register `staged/<id>`. So a reader never sees half of a value, and no message is
+//! large. Parts that stay staged belong to a transfer that was given up.
+
+use std::io::{Read as _, Write as _};
+
+use flate2::Compression;
+use flate2::read::DeflateDecoder;
+use flate2::write::DeflateEncoder;
+use quorate_proto::bincode_derive::{Decode, Encode};
+use quorate_proto::message::Entry;
+use quorate_proto::{codec, hex};
+
+use super::CONTENT_MAX;
+use crate::records::{PART, STAGED};
+
+/// A value up to this size is stored as it is.
+pub const PLAIN_MAX: usize = 1 << 20;
+/// Bytes of a value in one part, before compression.
+pub const PART_SIZE: usize = 4 << 20;
+/// The first bytes of a manifest. No JSON and no plan file begins with them.
+const MAGIC: &[u8] = b"\0QrP\x01";
+/// The fastest level that still shrinks base64.
+const LEVEL: u32 = 2;
+
+/// The parts of one value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+pub struct PartSet {
+    /// Random, and new for each transfer.
+    pub id: [u8; 16],
+    /// How many there are.
+    pub count: u16,
+}
+
+impl PartSet {
+    /// The register of one part.
+    pub fn key(&self, number: u16) -> String {
+        PART.key(&format!("{}/{number}", hex(&self.id)))
+    }
+
+    /// The register that exists until a manifest names these parts.
+    pub fn staged_key(&self) -> String {
+        STAGED.register.key(&hex(&self.id))
+    }
+
+    /// The write of one part.
+    pub fn stage(&self, number: u16, bytes: Vec<u8>) -> Vec<Entry> {
+        let staged = (number == 0).then(|| STAGED.put(&hex(&self.id), self));
+        staged.into_iter().chain([Entry::new(self.key(number), Some(bytes))]).collect()
+    }
+
+    /// The write that belongs into the batch with the manifest.
+    pub fn keep(&self) -> Entry {
+        Entry::new(self.staged_key(), None)
+    }
+
+    /// The deletion of all parts.
+    pub fn delete(&self) -> impl Iterator<Item = Entry> {
+        (0..self.count).map(|number| Entry::new(self.key(number), None))
+    }
+}
+
+/// Stands in the place of a large value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+pub struct Manifest {
+    /// Its parts.
+    pub parts: PartSet,
+    /// Its bytes.
+    pub size: u64,
+    /// Its BLAKE3 hash.
+    pub hash: [u8; 32],
+}
+
+impl Manifest {
+    /// The manifest of a value whose parts get this id.
+    pub fn of(value: &[u8], id: [u8; 16]) -> Self {
+        let parts = PartSet { id, count: u16::try_from(value.len().div_ceil(PART_SIZE)).unwrap_or(u16::MAX) };
+        Self { parts, size: value.len() as u64, hash: *blake3::hash(value).as_bytes() }
+    }
+
+    /// Its stored form.
+    pub fn encode(&self) -> Vec<u8> {
+        [MAGIC, &codec::encode(self).expect("plain data can be encoded")].concat()
+    }
+
+    /// `None`: these bytes are a value and no manifest.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        codec::decode_frame(bytes.strip_prefix(MAGIC)?).ok()
+    }
+}
+
+/// The parts do not make the value. Nothing changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum PartError {
+    /// A register is missing.
+    #[error("its part {0} is missing")]
+    Missing(u16),
+    /// They have other contents than the manifest says.
+    #[error("its parts are not the ones that were written")]
+    Damaged,
+}
+
+/// The stored form of up to [`PART_SIZE`] bytes.
+pub fn compress(piece: &[u8]) -> Vec<u8> {
+    let mut encoder = DeflateEncoder::new(Vec::new(), Compression::new(LEVEL));
+    encoder.write_all(piece).and_then(|()| encoder.finish()).expect("writing to memory does not fail")
+}
+
+/// A value that is put together from its parts, in order.
+pub struct Assembly {
+    manifest: Manifest,
+    value: Vec<u8>,
+}
+
+impl Assembly {
+    /// Before the first part.
+    pub fn new(manifest: Manifest) -> Self {
+        let size = usize::try_from(manifest.size).unwrap_or(usize::MAX);
+        Self { manifest, value: Vec::with_capacity(size.min(CONTENT_MAX)) }
+    }
+
+    /// Adds the next part.
+    pub fn with_part(mut self, part: &[u8]) -> Result<Self, PartError> {
+        let most = self.manifest.size.min(CONTENT_MAX as u64).saturating_sub(self.value.len() as u64);
+        DeflateDecoder::new(part).take(most).read_to_end(&mut self.value).map_err(|_| PartError::Damaged)?;
+        Ok(self)
+    }
+
+    /// The value, after the last part.
+    pub fn finish(self) -> Result<Vec<u8>, PartError> {
+        if *blake3::hash(&self.value).as_bytes() == self.manifest.hash {
+            Ok(self.value)
+        } else {
+            Err(PartError::Damaged)
+        }
+    }
+}
+
+/// The other registers that a stored value needs. A small one needs none.
+pub fn keys_of(stored: &[u8]) -> Vec<String> {
+    let Some(Manifest { parts, .. }) = Manifest::decode(stored) else { return Vec::new() };
+    (0..parts.count).map(|number| parts.key(number)).collect()
+}
+
+/// A stored value as it was given. `get` returns the decrypted value of a register.
+pub fn text(stored: &[u8], mut get: impl FnMut(&str) -> Option<Vec<u8>>) -> Result<Vec<u8>, PartError> {
+    let Some(manifest) = Manifest::decode(stored) else { return Ok(stored.to_vec()) };
+    let mut assembly = Assembly::new(manifest);
+    for number in 0..manifest.parts.count {
+        assembly = assembly.with_part(&get(&manifest.parts.key(number)).ok_or(PartError::Missing(number))?)?;
+    }
+    assembly.finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    #[test]
+    fn a_value_comes_back_from_its_parts_or_not_at_all() {
+        let value = "0123456789".repeat(PART_SIZE / 10 + 7).into_bytes();
+        let manifest = Manifest::of(&value, [7; 16]);
+        let stored = manifest.encode();
+        let mut parts: BTreeMap<_, _> =
+            keys_of(&stored).into_iter().zip(value.chunks(PART_SIZE).map(compress)).collect();
+        assert!(parts.len() == 2 && parts.values().all(|part| part.len() < PART_SIZE / 20));
+        assert!(text(&stored, |key| parts.get(key).cloned()) == Ok(value));
+        parts.insert(manifest.parts.key(1), compress(b"another"));
+        assert_eq!(text(&stored, |key| parts.get(key).cloned()).err(), Some(PartError::Damaged));
+        parts.remove(&manifest.parts.key(1));
+        assert_eq!(text(&stored, |key| parts.get(key).cloned()).err(), Some(PartError::Missing(1)));
+    }
+
+    #[test]
+    fn a_small_value_is_its_own_text() {
+        assert_eq!((keys_of(b"{}"), text(b"{}", |_| None)), (Vec::new(), Ok(b"{}".to_vec())));
+    }
+}

@@ -1,0 +1,67 @@
+//! Held and marked tasks.
+
+use super::*;
+use crate::hold::{Hold, Reason};
+
+impl World {
+    fn hold(&mut self, task: &str, holds: Vec<Hold>) {
+        self.tasks.set_holds(task, holds, self.now(), self.wall);
+        self.drain();
+    }
+}
+
+fn unsaved() -> Hold {
+    Hold::new("net", Reason::UnsavedState, "the state is in a file".to_owned())
+}
+
+#[test]
+fn no_retry_follows_an_apply_whose_state_was_not_stored() {
+    let mut world = World::calm(vec![module(on_members("net", None))]);
+    world.request("net").unwrap();
+    let start = world.started();
+    world.hold("net", vec![unsaved()]);
+    world.fail(&start, "not saved");
+    world.members(&["a", "b"]);
+    world.pass(7200.0);
+    assert!(world.starts.is_empty() && !world.events("net")[0].success);
+    assert!(matches!(world.activity("net"), Activity::Held { why, .. } if why.contains("quorate state dismiss net")));
+    world.hold("net", Vec::new());
+    assert_eq!(world.take_starts(), ["net members 0"], "the trigger was kept");
+}
+
+#[test]
+fn a_hold_outlasts_a_new_lease_and_a_new_definition() {
+    let mut world = World::new(Vec::new());
+    world.tasks.restore_holds(BTreeMap::from([("net".to_owned(), vec![unsaved()])]));
+    world.replace(vec![module(command("net")), command("other")]);
+    world.lead(2);
+    assert_eq!(world.take_starts(), ["other take-over 0"]);
+}
+
+#[test]
+fn a_mark_ends_the_retries_of_its_run_and_stops_nothing_else() {
+    let mut world = World::calm(vec![module(command("net"))]);
+    world.request("net").unwrap();
+    let start = world.started();
+    world.hold("net", vec![Hold::lost_apply("net", start.run.0.into_bytes(), &"a")]);
+    world.fail(&start, "killed");
+    world.pass(10.0);
+    assert!(world.starts.is_empty());
+    world.request("net").unwrap();
+    let next = world.started();
+    world.fail(&next, "another error");
+    world.pass(10.0);
+    assert_eq!(world.take_starts(), ["net request 1"]);
+}
+
+#[test]
+fn a_held_task_can_be_inspected_but_not_applied_on_trial() {
+    let spec = module(command("net"));
+    let mut world = World::calm(vec![spec.clone()]);
+    world.hold("net", vec![unsaved()]);
+    for (purpose, starts) in [(Purpose::Apply, 0), (Purpose::Inspect, 1)] {
+        world.tasks.begin_trial(spec.clone(), purpose, None, world.now(), world.wall).unwrap();
+        world.drain();
+        assert_eq!(world.starts.len(), starts, "{purpose:?}");
+    }
+}

@@ -1,0 +1,203 @@
+//! Moves large states and plans in parts (`state::parts`): the side of the caller, and that of the leader.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use quorate_proto::Epoch;
+use quorate_proto::message::Entry;
+use tokio::sync::{RwLock, RwLockReadGuard};
+use tokio::task::spawn_blocking;
+
+use super::{Registers, not_written};
+use crate::clock;
+use crate::records::STAGED;
+use crate::state::holds::mebibytes;
+use crate::state::parts::{Assembly, Manifest, PART_SIZE, PLAIN_MAX, PartError, PartSet, compress};
+use crate::state::{
+    Answering, CONTENT_MAX, Caller, ContentError, Request, StateAnswer, StateCall, StateService, WHOLE_MAX,
+};
+
+/// Parts that have been staged for this long belong to a transfer that was given up.
+const STAGED_TIMEOUT: Duration = Duration::from_mins(10);
+
+/// Answers a call of any size with a service that takes only small ones. A content above `expand_max` is answered with
+/// its manifest.
+pub(super) async fn call(service: &dyn StateService, call: &StateCall, expand_max: usize) -> StateAnswer {
+    let request = match call.request.content().filter(|content| content.len() > PLAIN_MAX) {
+        None => call.request.clone(),
+        Some(content) => match upload(service, content).await {
+            Ok(manifest) => call.request.with_content(manifest.encode()),
+            // The leader, or the cluster version, does not know parts.
+            Err(StateAnswer::Invalid(_)) if content.len() <= WHOLE_MAX => call.request.clone(),
+            Err(refusal) => return refusal,
+        },
+    };
+    let answer = service.handle(StateCall { task: call.task.clone(), caller: call.caller.clone(), request }).await;
+    let StateAnswer::Content { md5, content } = &answer else { return answer };
+    let Some(manifest) = Manifest::decode(content).filter(|it| it.size <= expand_max as u64) else { return answer };
+    download(service, manifest)
+        .await
+        .map_or_else(|refusal| refusal, |content| StateAnswer::Content { md5: *md5, content })
+}
+
+/// Stages a value. The next part is compressed while one is being stored.
+pub(super) async fn upload(service: &dyn StateService, value: &[u8]) -> Result<Manifest, StateAnswer> {
+    if value.len() > CONTENT_MAX {
+        return Err(StateAnswer::Invalid(ContentError::Size(value.len()).to_string()));
+    }
+    let manifest = Manifest::of(value, uuid::Uuid::new_v4().into_bytes());
+    let begin = |number: u16| {
+        let piece = value.chunks(PART_SIZE).nth(number.into())?.to_vec();
+        Some(spawn_blocking(move || compress(&piece)))
+    };
+    let (mut next, mut number) = (begin(0), 0);
+    while let Some(compressing) = next {
+        let bytes = compressing.await.map_err(stopping)?;
+        next = begin(number + 1);
+        match service.handle(about_part(Request::PutPart { parts: manifest.parts, number, bytes })).await {
+            StateAnswer::Done => number += 1,
+            refusal => return Err(refusal),
+        }
+    }
+    Ok(manifest)
+}
+
+/// The value that a manifest stands for.
+pub(super) async fn download(service: &dyn StateService, manifest: Manifest) -> Result<Vec<u8>, StateAnswer> {
+    let broken = |error: PartError| StateAnswer::Broken(format!("the stored state or plan cannot be read: {error}"));
+    let mut assembly = Assembly::new(manifest);
+    for number in 0..manifest.parts.count {
+        let part = match service.handle(about_part(Request::GetPart { parts: manifest.parts, number })).await {
+            StateAnswer::Content { content, .. } => content,
+            StateAnswer::Nothing => return Err(broken(PartError::Missing(number))),
+            refusal => return Err(refusal),
+        };
+        assembly = spawn_blocking(move || assembly.with_part(&part)).await.map_err(stopping)?.map_err(broken)?;
+    }
+    spawn_blocking(move || assembly.finish()).await.map_err(stopping)?.map_err(broken)
+}
+
+/// Parts belong to no task. The call with their manifest says who asks.
+fn about_part(request: Request) -> StateCall {
+    StateCall { task: String::new(), caller: Caller::Operator, request }
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "it is an argument of `map_err`")]
+pub(super) fn stopping(error: tokio::task::JoinError) -> StateAnswer {
+    StateAnswer::Unknown(format!("this agent stops: {error}"))
+}
+
+/// What a leader knows about staged parts.
+#[derive(Debug, Default)]
+pub(super) struct Staging {
+    /// When this process first saw each, on the monotonic clock.
+    seen: Mutex<BTreeMap<[u8; 16], Duration>>,
+    /// Nothing is swept while a request may put a manifest in its place.
+    sweeping: RwLock<()>,
+}
+
+/// The parts in the registers of a leader.
+#[derive(Debug)]
+pub(super) struct StoredParts<'a, R> {
+    pub(super) registers: &'a R,
+    pub(super) staging: &'a Staging,
+    pub(super) epoch: Epoch,
+}
+
+impl<R: Registers> StoredParts<'_, R> {
+    async fn put(&self, parts: PartSet, number: u16, bytes: Vec<u8>) -> Result<StateAnswer, StateAnswer> {
+        self.registers
+            .allows_parts()
+            .map_err(|why| StateAnswer::Invalid(format!("the limit is {}: {why}", mebibytes(WHOLE_MAX as u64))))?;
+        if number == 0 {
+            self.sweep().await?;
+        }
+        self.write(parts.stage(number, bytes)).await.map(|()| StateAnswer::Done)
+    }
+
+    async fn get(&self, key: &str) -> Result<Option<Vec<u8>>, StateAnswer> {
+        self.registers.get(key).await.map_err(|why| StateAnswer::Broken(why.to_string()))
+    }
+
+    async fn write(&self, entries: Vec<Entry>) -> Result<(), StateAnswer> {
+        self.registers.propose(self.epoch, entries).await.map_err(not_written)
+    }
+
+    /// Checks that these parts are staged. They stay while the guard lives.
+    pub(super) async fn pin(&self, parts: PartSet) -> Result<RwLockReadGuard<'_, ()>, StateAnswer> {
+        let guard = self.staging.sweeping.read().await;
+        let staged = self.get(&parts.staged_key()).await?.and_then(|value| STAGED.decode(&value));
+        let why = || StateAnswer::Invalid("this is not a Terraform state, or its transfer took too long".to_owned());
+        if staged == Some(parts) { Ok(guard) } else { Err(why()) }
+    }
+
+    /// Deletes the parts of transfers that were given up.
+    async fn sweep(&self) -> Result<(), StateAnswer> {
+        let Ok(_alone) = self.staging.sweeping.try_write() else { return Ok(()) };
+        let listed = self.registers.list(STAGED.register.name).await;
+        let listed = listed.map_err(|why| StateAnswer::Broken(why.to_string()))?;
+        let mut staged: Vec<PartSet> = listed.iter().filter_map(|(_, value)| STAGED.decode(value)).collect();
+        {
+            let (mut seen, now) = (self.staging.seen.lock().unwrap_or_else(PoisonError::into_inner), clock::now().mono);
+            seen.retain(|id, _| staged.iter().any(|parts| parts.id == *id));
+            staged.retain(|parts| now.saturating_sub(*seen.entry(parts.id).or_insert(now)) >= STAGED_TIMEOUT);
+        }
+        for parts in staged {
+            self.write(parts.delete().chain([parts.keep()]).collect()).await?;
+        }
+        Ok(())
+    }
+
+    /// Prepares a batch that writes these slots: a large content is replaced by its manifest, and parts that no slot
+    /// names afterwards are deleted. `staged`: the parts that came with the request.
+    pub(super) async fn complete(
+        &self,
+        writes: &mut Vec<Entry>,
+        is_slot: fn(&str) -> bool,
+        staged: Option<Manifest>,
+    ) -> Result<(), StateAnswer> {
+        let mut dropped: Vec<PartSet> = staged.iter().map(|manifest| manifest.parts).collect();
+        let mut more: Vec<Entry> = dropped.iter().map(PartSet::keep).collect();
+        let mut named = Vec::new();
+        for entry in &mut *writes {
+            if !is_slot(&entry.key) {
+                continue;
+            }
+            let old = self.get(&entry.key).await?;
+            dropped.extend(old.as_deref().and_then(Manifest::decode).map(|manifest| manifest.parts));
+            let Some(value) = &mut entry.value else { continue };
+            if value.len() > PLAIN_MAX && self.registers.allows_parts().is_ok() {
+                let manifest = if let Some(same) = staged.filter(|it| it.hash == *blake3::hash(value).as_bytes()) {
+                    same
+                } else {
+                    let manifest = upload(self, value).await?;
+                    more.push(manifest.parts.keep());
+                    manifest
+                };
+                *value = manifest.encode();
+            }
+            named.extend(Manifest::decode(value).map(|manifest| manifest.parts));
+        }
+        writes.extend(more);
+        for parts in dropped.into_iter().filter(|parts| !named.contains(parts)) {
+            writes.extend(parts.delete());
+        }
+        Ok(())
+    }
+}
+
+impl<R: Registers> StateService for StoredParts<'_, R> {
+    fn handle(&self, call: StateCall) -> Answering<'_> {
+        Box::pin(async move {
+            let answer = match call.request {
+                Request::PutPart { parts, number, bytes } => self.put(parts, number, bytes).await,
+                Request::GetPart { parts, number } => self.get(&parts.key(number)).await.map(|part| {
+                    part.map_or(StateAnswer::Nothing, |content| StateAnswer::Content { md5: [0; 16], content })
+                }),
+                other => Err(StateAnswer::Invalid(format!("{other:?} is not about a part"))),
+            };
+            answer.unwrap_or_else(|refusal| refusal)
+        })
+    }
+}

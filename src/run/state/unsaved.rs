@@ -1,0 +1,141 @@
+//! Brings a state that Terraform could not save from its file into the cluster. If it does not fit there, the cluster
+//! learns of the file and holds the task.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_proto::{Epoch, MemberId, hex};
+use tokio::task::spawn_blocking;
+use tracing::{info, warn};
+
+use super::now_ms;
+use crate::state::{CONTENT_MAX, Caller, Content, Request, SetAside, StateAnswer, StateCall, StateService, Token};
+use crate::terraform::backend_http::{self, Errored};
+
+/// The pause between two attempts. It is short, because the next run should find the state.
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// A state in a file, about which no leader has decided yet.
+pub(crate) struct UnsavedState {
+    service: Arc<dyn StateService>,
+    /// Without its content, which is in `rescue`.
+    file: Errored,
+    rescue: StateCall,
+    aside: SetAside,
+    is_reported: bool,
+}
+
+/// The result of an attempt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Delivery {
+    /// It is the current state.
+    Stored,
+    /// It does not fit, and the task is held.
+    Reported,
+    /// The task is held, and the state may fit when another run has ended.
+    Postponed,
+    /// No leader has answered.
+    Unanswered,
+}
+
+impl UnsavedState {
+    /// The unsaved states in the directory of a task. A new file gets a name of its own, as that of the run `token`.
+    pub(crate) async fn find(
+        service: Arc<dyn StateService>,
+        agent: MemberId,
+        task: String,
+        dir: PathBuf,
+        token: Token,
+    ) -> Vec<Self> {
+        let find = move || {
+            let (run, note) = (hex(&token.run), token.epoch.to_string());
+            let picked_up =
+                backend_http::pick_up_errored(&dir, &run, &note, |content| Content::of_file(content).is_ok());
+            let unreadable = |error: &std::io::Error| warn!(task, %error, "an unsaved state cannot be read");
+            drop(picked_up.inspect_err(unreadable));
+            let files = backend_http::unreported(&dir).inspect_err(unreadable).unwrap_or_default();
+            files.into_iter().filter_map(|file| Self::new(&service, &agent, &task, file, token)).collect()
+        };
+        spawn_blocking(find).await.unwrap_or_default()
+    }
+
+    fn new(
+        service: &Arc<dyn StateService>,
+        agent: &MemberId,
+        task: &str,
+        mut file: Errored,
+        found_by: Token,
+    ) -> Option<Self> {
+        let (path, content) = (file.path.display().to_string(), std::mem::take(&mut file.content));
+        let head = Content::of_file(&content);
+        let head = head.inspect_err(|error| warn!(task, path, %error, "an unsaved state is not valid")).ok()?;
+        let run = run_in_name(&file.path).unwrap_or(found_by.run);
+        let token = Token { epoch: Epoch(file.note.parse().unwrap_or_default()), run };
+        let aside = SetAside::of(&head, token, agent.clone(), path.clone(), now_ms());
+        warn!(task, path, "a run could not write its state: {}", aside.text(task));
+        let content = if content.len() > CONTENT_MAX { Vec::new() } else { content };
+        let request = Request::Rescue { aside: aside.clone(), content };
+        let rescue = StateCall { task: task.to_owned(), caller: Caller::Agent(agent.clone()), request };
+        Some(Self { service: service.clone(), file, rescue, aside, is_reported: false })
+    }
+
+    /// Makes one attempt.
+    pub(crate) async fn deliver(&mut self) -> Delivery {
+        let (task, path) = (self.rescue.task.clone(), self.aside.path.clone());
+        let delivery = match self.service.handle_borrowed(&self.rescue).await {
+            StateAnswer::NoLeader(_) | StateAnswer::Unknown(_) => return Delivery::Unanswered,
+            StateAnswer::Done => {
+                info!(task, path, "the unsaved state fits the stored one, and is pushed");
+                Delivery::Stored
+            }
+            StateAnswer::Locked { .. } => Delivery::Postponed,
+            StateAnswer::Conflict(reason) => {
+                warn!(task, path, reason, "the unsaved state does not fit the stored one");
+                Delivery::Reported
+            }
+            _ => Delivery::Reported,
+        };
+        if self.is_reported {
+            return delivery;
+        }
+        if delivery != Delivery::Stored {
+            let request = Request::SetAside(self.aside.clone());
+            match self
+                .service
+                .handle(StateCall { task: task.clone(), caller: self.rescue.caller.clone(), request })
+                .await
+            {
+                StateAnswer::Done => {}
+                StateAnswer::NoLeader(_) | StateAnswer::Unknown(_) => return Delivery::Unanswered,
+                answer => {
+                    // The next run on this agent reports it again.
+                    warn!(task, path, ?answer, "the unsaved state could not be reported to the cluster");
+                    return Delivery::Reported;
+                }
+            }
+        }
+        self.is_reported = true;
+        let file = self.file.clone();
+        if let Ok(Err(error)) = spawn_blocking(move || file.reported()).await {
+            warn!(task, path, %error, "this unsaved state will be reported again");
+        }
+        delivery
+    }
+
+    /// Goes on in the background until a leader has decided.
+    pub(crate) fn deliver_later(mut self) {
+        tokio::spawn(async move {
+            while matches!(self.deliver().await, Delivery::Postponed | Delivery::Unanswered) {
+                // Each attempt sends the whole state: a second more for each 4 MiB.
+                tokio::time::sleep(RETRY_PAUSE + Duration::from_secs(self.aside.size >> 22)).await;
+            }
+        });
+    }
+}
+
+/// The run in `errored-<run>.tfstate`.
+fn run_in_name(path: &Path) -> Option<[u8; 16]> {
+    let run = path.file_name()?.to_str()?.strip_prefix("errored-")?.get(..32)?;
+    uuid::Uuid::parse_str(run).ok().map(uuid::Uuid::into_bytes)
+}

@@ -1,0 +1,175 @@
+//! No apply over a state that is behind: a stopped or cut-off agent, unsaved states, lost applies, and large states.
+//! Profile `lan`.
+
+use std::path::PathBuf;
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use crate::harness::{Site, eventually};
+
+/// The first resource notes each creation. The second one waits for a file.
+const MODULE: &str = r#"
+variable "services" {}
+resource "terraform_data" "it" {
+  provisioner "local-exec" { command = "echo made >> DIR/made" }
+}
+resource "terraform_data" "slow" {
+  depends_on = [terraform_data.it]
+  provisioner "local-exec" { command = "echo $PPID > DIR/terraform; while [ ! -e DIR/gate ]; do sleep 0.05; done" }
+}
+"#;
+
+/// Starts three agents, and waits until the first apply is in its second resource.
+fn applying(mut site: Site, options: &str) -> Site {
+    let module = site.path().join("module");
+    std::fs::create_dir_all(&module).unwrap();
+    std::fs::write(module.join("main.tf"), MODULE.replace("DIR", &site.path().display().to_string())).unwrap();
+    site.shape.more = format!("task {{\n  name = \"net\"\n  module = \"{}\"\n  {options}\n}}\n", module.display());
+    site.start_all();
+    site.wait_leader(0, &[0, 1, 2]);
+    eventually("the apply is under way", || read(&site, "terraform").ends_with('\n'));
+    site
+}
+
+fn three() -> Site {
+    Site::new(3, "lan", "1h", Vec::new())
+}
+
+fn read(site: &Site, name: &str) -> String {
+    std::fs::read_to_string(site.path().join(name)).unwrap_or_default()
+}
+
+fn open_gate(site: &Site) {
+    std::fs::write(site.path().join("gate"), "").unwrap();
+}
+
+fn task(site: &Site, agent: usize) -> Value {
+    site[agent].get("/v1/cluster/tasks").map(|answer| answer.json::<Value>()["tasks"][0].clone()).unwrap_or_default()
+}
+
+fn wait_success(site: &Site, agent: usize) {
+    eventually("the newest run is successful", || task(site, agent)["events"][0]["outcome"] == "success");
+}
+
+fn wait_hold(site: &Site, agent: usize, reason: &str, is_held: bool) {
+    eventually(&format!("the task has {reason}"), || {
+        let task = task(site, agent);
+        let hold = &task["holds"][0];
+        hold["reason"] == reason && hold["held"] == is_held && task["activity"]["state"] != "running"
+    });
+}
+
+fn said(site: &Site, agent: usize, words: &[&str]) -> String {
+    let output = site.command(agent, words);
+    assert!(output.status.success(), "{words:?}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn errored(site: &Site) -> PathBuf {
+    site[0].data().with_file_name("tasks").join("net/errored.tfstate")
+}
+
+#[test]
+fn a_stopped_agent_saves_its_state_and_files_that_fit_are_pushed_and_others_hold_the_task() {
+    let mut site = applying(three(), "grace = \"4s\"");
+    site[0].signal(Signal::STOP);
+    site.wait_leader(1, &[1, 2]);
+    open_gate(&site);
+    wait_success(&site, 1);
+    assert_eq!((read(&site, "made").as_str(), &task(&site, 1)["holds"]), ("made\n", &Value::Null));
+
+    // The next agent on that machine finds files that Terraform has left.
+    let mut state: Value = serde_json::from_str(&said(&site, 1, &["state", "pull", "net"])).unwrap();
+    let mut leave = |site: &mut Site, field: &str, value: Value| {
+        site[0].kill();
+        state[field] = value;
+        std::fs::write(errored(site), state.to_string()).unwrap();
+        site.start(0);
+    };
+    leave(&mut site, "serial", json!(50));
+    eventually("the agent has pushed it", || said(&site, 1, &["state", "pull", "net"]).contains("\"serial\":50"));
+    assert_eq!(task(&site, 1)["holds"], Value::Null);
+    leave(&mut site, "lineage", json!("another"));
+    wait_hold(&site, 1, "unsaved-state", true);
+
+    assert_eq!(site[1].send("POST", "/v1/cluster/step-down", None).unwrap().status, 200);
+    site.wait_leader(0, &[0, 1, 2]);
+    wait_hold(&site, 2, "unsaved-state", true);
+    let refused = site[2].send("POST", "/v1/tasks/net/run", None).unwrap();
+    assert!(refused.status == 409 && refused.body.contains("quorate state dismiss net"), "{}", refused.body);
+    for words in [&["status"][..], &["task", "show", "net"]] {
+        let text = said(&site, 2, words);
+        assert!(text.contains("\nHeld ") && text.contains(" quorate state dismiss net\n"), "{text}");
+    }
+    assert!(site[0].get("/metrics").unwrap().body.contains("quorate_task_held{task=\"net\"} 1"));
+    let states = site[0].get("/v1/cluster/state").unwrap().json::<Value>();
+    said(&site, 2, &["state", "push", "-force", "net", states["states"][0]["errored"][0]["path"].as_str().unwrap()]);
+    assert_eq!(task(&site, 2)["holds"], Value::Null);
+    site.end();
+}
+
+/// Ends agent, guardian and Terraform at once, as the loss of the machine does.
+fn lose_machine(site: &mut Site) {
+    let terraform = rustix::process::Pid::from_raw(read(site, "terraform").trim().parse().unwrap()).unwrap();
+    site[0].signal(Signal::STOP);
+    rustix::process::kill_process(terraform, Signal::KILL).unwrap();
+    site[0].kill_with_guardian();
+    open_gate(site);
+    site.wait_leader(1, &[1, 2]);
+}
+
+#[test]
+fn an_apply_that_ends_with_its_machine_marks_the_task_until_that_is_dismissed() {
+    let mut site = applying(three(), "grace = \"1s\"");
+    lose_machine(&mut site);
+    wait_success(&site, 1);
+    wait_hold(&site, 2, "lost-apply", false);
+    said(&site, 2, &["state", "dismiss", "net"]);
+    assert_eq!(task(&site, 2)["holds"], Value::Null);
+    site.end();
+}
+
+#[test]
+fn with_the_option_a_lost_apply_holds_the_task() {
+    let mut site = applying(three(), "grace = \"1s\"\n  policy { lost_apply = \"hold\" }");
+    lose_machine(&mut site);
+    wait_hold(&site, 2, "lost-apply", true);
+    assert_eq!(read(&site, "made"), "made\n");
+    said(&site, 2, &["state", "dismiss", "net"]);
+    wait_success(&site, 1);
+    site.end();
+}
+
+#[test]
+fn a_cut_off_agent_pushes_its_state_when_it_is_back_and_that_releases_the_task() {
+    let site = Site::on_hosts(3, "lan", "1h", Vec::new());
+    let site = applying(site, "grace = \"6s\"\n  policy { lost_apply = \"hold\" }");
+    for other in [1, 2] {
+        site.net.as_ref().unwrap().drop_incoming(0, other);
+        site.net.as_ref().unwrap().drop_incoming(other, 0);
+    }
+    site[0].wait_log("a run could not write its state");
+    wait_hold(&site, 1, "lost-apply", true);
+    open_gate(&site);
+    site.net.as_ref().unwrap().heal();
+    wait_success(&site, 1);
+    assert_eq!((read(&site, "made").as_str(), &task(&site, 1)["holds"]), ("made\n", &Value::Null));
+    site.end();
+}
+
+#[test]
+fn a_state_above_one_message_goes_through_a_follower_and_outlives_its_leader() {
+    let mut site = three();
+    site.found();
+    let state = json!({"version": 4, "lineage": "l", "serial": 1, "more": "0123456789".repeat(1_800_000)}).to_string();
+    let file = site.path().join("large.tfstate");
+    std::fs::write(&file, &state).unwrap();
+    said(&site, 2, &["state", "push", "net", file.to_str().unwrap()]);
+    site[0].kill();
+    site.wait_leader(1, &[1, 2]);
+    assert!(said(&site, 2, &["state", "pull", "net"]) == state);
+    let blobs = std::fs::read_dir(site[1].data().join("blobs")).unwrap();
+    assert!(blobs.map(|blob| blob.unwrap().metadata().unwrap().len()).sum::<u64>() < 1 << 20, "it is compressed");
+    site.end();
+}
