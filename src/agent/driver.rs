@@ -13,6 +13,7 @@ mod requests;
 mod revisions;
 mod services;
 mod start;
+mod states_read;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -91,6 +91,15 @@ pub enum Request {
         /// Answered at the end of the run, with its id and its result.
         reply: oneshot::Sender<Result<(uuid::Uuid, ManualResult), ChangeError>>,
     },
+    /// The state of a task is deleted or moved (leader only).
+    StateGone {
+        /// The task.
+        task: String,
+        /// The task that has the state now.
+        to: Option<String>,
+        /// Answered when a majority has stored that no task waits for this any more.
+        reply: oneshot::Sender<Result<(), ChangeError>>,
+    },
     /// Cancel the current run of a task (leader only). Answered when a majority has stored it, not when the run has
     /// ended.
     Cancel {

@@ -25,6 +25,7 @@ pub(super) mod rendered;
 pub(super) mod runs;
 pub(super) mod schema;
 pub(super) mod state;
+pub(super) mod state_move;
 pub(super) mod state_resources;
 pub(super) mod status;
 pub(super) mod tasks;

@@ -28,7 +28,7 @@ pub(crate) use self::route::{Handler, Streamed, WithoutLeader};
 use super::handlers::state_resources;
 use super::handlers::{
     agent, approve, cancel, cluster, events, executors, health, keyring, manual, patch, peers, refusal, runs, state,
-    status, tasks, tokens, upgrade,
+    state_move, status, tasks, tokens, upgrade,
 };
 use super::limits::{STATE_BODY, STATE_CALL_BODY, STATE_CONTENT};
 use super::ui;
@@ -358,6 +358,21 @@ routes! {
         describe("dismissState", "Release the holds and marks of a task, and forget its unsaved states")
             .answers::<RequestId>(200, "A majority has stored it.")
             .fails(&[404, 409, 500, 501]);
+    POST "/v1/cluster/state/{name}/move" => leader async state_move::move_to, ADMIN_TASK,
+        [body(STATE_BODY), label(STATE), audit("state.move")] =>
+        describe("moveState", "Give a Terraform state to a task with another name")
+            .about(
+                "The addresses of its resources follow the name, and its older versions are deleted. Refused while the \
+                 old task is enabled or runs, or if the new one has resources. Requires the role admin for both.")
+            .text("to", "The new name.").required()
+            .answers::<StatePushed>(200, "A majority has stored it.")
+            .fails(&[404, 409, 500]);
+    DELETE "/v1/cluster/state/{name}" => leader async state_move::delete, ADMIN_TASK,
+        [body(STATE_BODY), audit("state.delete")] =>
+        describe("deleteState", "Delete a Terraform state with all its versions")
+            .about("The resources stay. Refused while the task is enabled or runs.")
+            .answers::<RequestId>(200, "A majority has stored it.")
+            .fails(&[404, 409, 500]);
     ANY "/v1/cluster/state/{name}" => leader fn state::refuse, ADMIN_TASK, [slashes, body(STATE_BODY)];
 
     // Tokens.

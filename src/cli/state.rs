@@ -1,4 +1,6 @@
-//! `quorate state list|pull|push|history|restore|dismiss`: manages the Terraform state that the cluster stores.
+//! `quorate state list|pull|push|history|restore|move|delete|dismiss`: manages the Terraform state that the cluster stores.
+
+mod rename;
 
 use std::path::{Path, PathBuf};
 
@@ -39,6 +41,12 @@ pub(super) enum StateCommand {
     /// Make an old version the current one again
     #[command(override_usage = "quorate state restore [-help] -version N [options] <task name>")]
     Restore(RestoreArgs),
+    /// Give a state to a task with another name
+    #[command(override_usage = "quorate state move [-help] [options] <old name> <new name>")]
+    Move(rename::MoveArgs),
+    /// Delete a state with all its versions; the resources stay
+    #[command(override_usage = "quorate state delete [-help] [options] <task name>")]
+    Delete(rename::DeleteArgs),
     /// Release a held or marked task, and forget the states that its runs could not save
     #[command(override_usage = "quorate state dismiss [-help] [options] <task name>")]
     Dismiss(DismissArgs),
@@ -116,6 +124,8 @@ pub(super) fn run(command: StateCommand) -> Result<(), Failure> {
         StateCommand::Push(args) => push(&args),
         StateCommand::History(args) => history(&args),
         StateCommand::Restore(args) => restore(&args),
+        StateCommand::Move(args) => rename::move_to(&args),
+        StateCommand::Delete(args) => rename::delete(&args),
         StateCommand::Dismiss(args) => dismiss(&args),
     }
 }

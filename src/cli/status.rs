@@ -11,6 +11,7 @@ pub(super) mod samples;
 mod tasks;
 #[cfg(test)]
 mod tests;
+mod without_task;
 mod zones;
 
 use chrono::{DateTime, FixedOffset};
@@ -69,6 +70,8 @@ fn fetch(client: &Client, args: &StatusArgs, color: Color, index: Option<u64>) -
     let tasks = client.get("/v1/cluster/tasks");
     // Agents that store no state refuse this request. Then there is nothing to show.
     let states = client.get("/v1/cluster/state").and_then(|states| client.typed::<States>(&states));
+    let known = tasks.as_ref().ok().and_then(|tasks| client.typed::<ClusterTasksBody>(tasks).ok());
+    let left = states.as_ref().map(|states| without_task::names(&states.states, known.as_ref())).unwrap_or_default();
     let aside: Vec<SetAsideSummary> =
         states.map(|states| states.states.into_iter().flat_map(|state| state.errored).collect()).unwrap_or_default();
     let (found, error) = match &tasks {
@@ -79,6 +82,7 @@ fn fetch(client: &Client, args: &StatusArgs, color: Color, index: Option<u64>) -
     let reported = copies::members(client, client.typed(&found).ok().as_ref());
     report["differing_copies"] = json!(copies::by_agent(&reported, |member| &member.differing_copies));
     report["terraform_too_old_for"] = json!(copies::by_agent(&reported, |member| &member.terraform_too_old_for));
+    report["states_without_task"] = json!(left);
     let key = one_line(report.clone());
     let text = match (args.json, args.watch) {
         (true, true) => key.clone(),
@@ -97,7 +101,7 @@ fn fetch(client: &Client, args: &StatusArgs, color: Color, index: Option<u64>) -
                 zones.line(name, Style::Warn, &text);
             }
             let shown = tasks.as_ref().map_or(&[][..], |tasks| &tasks.tasks);
-            let notes = holds(shown, color) + &set_aside(&aside, color);
+            let notes = holds(shown, color) + &set_aside(&aside, color) + &without_task::render(&left, color);
             render(&cluster, &tasks, clock::wall().fixed_offset(), color) + &zones.text + &notes
         }
     };

@@ -6,6 +6,7 @@
 //! | [`recovery`] | what a new leader takes over, and how long it waits for runs of former leaders |
 //! | [`changes`] | requests of operators that wait for a run; [`context`] has those that are decided at once |
 //! | [`manual`] | the callers that wait for a command of Terraform, or for the destruction of resources |
+//! | [`renames`] | whether a new task of the files must wait for the state of a removed one |
 //! | [`runs`] | the journal entries and the event of each run |
 //! | [`revisions`] | the stored revision of each task, and its upgrades |
 //! | [`delegator`] | the answers to members that execute runs |
@@ -27,6 +28,7 @@ mod manual;
 mod messages;
 mod recorder;
 mod recovery;
+mod renames;
 mod revisions;
 mod runs;
 mod sequence;
@@ -51,6 +53,7 @@ pub use self::messages::{
 use self::recorder::Held;
 use self::recovery::Recovery;
 pub use self::recovery::Stored;
+pub use self::renames::StatesRead;
 pub use self::revisions::{AllRevisions, RevisionFacts, RevisionsByTask, UpgradeReport, own_instance};
 use self::runs::Runs;
 use self::sequence::Sequence;
@@ -122,6 +125,14 @@ impl Coordinator {
                 self.recovery.take_over(epoch, stored, self.delegator.members(), &mut self.state);
                 self.sequence.begin(&mut self.state);
             }
+        }
+    }
+
+    /// The answer to [`Output::ReadStates`].
+    pub fn handle_states(&mut self, epoch: Epoch, read: &StatesRead, time: Time) {
+        self.state.time = time;
+        if self.state.is_recovered && self.tenure.epoch() == Some(epoch) {
+            renames::decide(read, |task| self.runs.has_task(task) || self.recovery.has(task), &mut self.state);
         }
     }
 

@@ -5,6 +5,7 @@
 
 pub mod history;
 pub mod plans;
+mod rename;
 mod requests;
 mod terraform_runs;
 
@@ -16,6 +17,7 @@ use quorate_proto::message::{Entry, VOTERS_KEY};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub use self::rename::{FormerTask, Rename};
 pub use self::requests::{Cancellation, RunRequest, SteppedDown};
 pub use self::terraform_runs::TerraformRuns;
 use crate::cluster::leadership::registers::TIEBREAKER_KEY;
@@ -64,6 +66,8 @@ pub const DRIFTED_RESOURCES: Record<history::StoredResources> = Record::binary("
 pub const RESOURCE_COUNTS: Record<Vec<history::StoredCounts>> = Record::binary("counts/", 6).owned_by(Owner::Task);
 /// The addresses of these resources.
 pub const RESOURCE_NAMES: Record<Vec<history::StoredResources>> = Record::binary("resources/", 6).owned_by(Owner::Task);
+/// The tasks that a new one may continue. Older agents ignore it.
+pub const RENAME: Record<Rename> = Record::json("renamed/", 6).owned_by(Owner::Task);
 /// A requested run that is not over.
 pub const RUN_REQUEST: Record<RunRequest> =
     Record::new("asked/", 1, Encoding::Own, |it| Some(RunRequest::encode(it)), |it| Some(RunRequest::decode(it)))
@@ -140,6 +144,7 @@ pub const OF_COORDINATOR: &[Register] = &[
     RUN_EXECUTORS.register,
     INPUT_HASHES.register,
     DRIFT.register,
+    RENAME.register,
     TERRAFORM_RUNS.register,
     DRIFTED_RESOURCES.register,
     RESOURCE_COUNTS.register,

@@ -288,7 +288,8 @@ impl Roster {
         let shadow = self.files.iter().find(|file| file.name == name).map(hash);
         let schedule = Schedule::of(&spec, at);
         let origin = Origin::Api { order: self.next_order, spec: Box::new(spec), shadow };
-        let record = Record { origin, enabled: None, enabled_at: None, schedule, deleted: false, changed: None };
+        let record =
+            Record { origin, enabled: None, enabled_at: None, schedule, deleted: false, changed: None, module: None };
         Ok(Write { task: name, record: Some(record) })
     }
 

@@ -28,13 +28,14 @@ mod document;
 pub mod holds;
 mod list;
 pub mod parts;
+pub mod rename;
 mod service;
 mod token;
 
 pub use self::call::{Caller, Fence, Leadership, Request, StateAnswer, StateCall};
 pub use self::content::{Content, ContentError, Kind as ContentKind, md5 as content_md5};
 pub use self::credentials::{Credential, Credentials, Denied, StateAccess};
-pub use self::decide::{Decision, decide, needs};
+pub use self::decide::{Decision, decide, is_task_name, needs};
 pub use self::document::{
     CONTENT_PREFIX, Document, INDEX_PREFIX, Lock, SetAside, Version, index_key, quoted, slot_key,
 };

@@ -24,6 +24,7 @@ mod revision;
 pub(crate) mod run_user;
 mod secrets;
 mod state_migration;
+mod state_move;
 mod stopped;
 mod terraform_tools;
 mod unsaved_state;

@@ -35,6 +35,7 @@ mod partition;
 mod placement;
 #[path = "../polling/mod.rs"]
 mod polling;
+mod rename;
 mod replication;
 mod requests;
 mod revisions;

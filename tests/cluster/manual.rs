@@ -43,13 +43,19 @@ pub(crate) struct Said {
 impl Net {
     /// Starts the task `net` with the resource `a`. `more` is added to the task; `DIR` in it is the site's directory.
     pub(crate) fn found(more: &str) -> Self {
+        Self::found_with(more, "")
+    }
+
+    /// The same, with more `blocks` in the files.
+    pub(crate) fn found_with(more: &str, blocks: &str) -> Self {
         let mut net = Self { site: Site::new(3, "lan", "3200ms", Vec::new()) };
         let path = |name: &str| net.site.path().join(name).display().to_string();
         let module = MODULE.replace("RECORD", &path("made")).replace("NAMES", &path("names"));
         std::fs::create_dir_all(path("module")).unwrap();
         net.write("module/main.tf", &module.replace("SLOW", &path("slow")));
         net.write("names", "a");
-        net.site.shape.more = net.task_block("net", more);
+        net.site.shape.more =
+            net.task_block("net", more) + &blocks.replace("DIR", &net.site.path().display().to_string());
         net.site.found();
         net.site.wait_all_informed(0);
         net
@@ -114,6 +120,9 @@ fn terraforms_own_commands_work_on_a_task_and_are_no_apply() {
     assert!(
         net.ok("task terraform net -- import module.net.terraform_data.it[\"b\"] id-7").contains("Import successful")
     );
+    net.write("module/added.tf", "resource \"terraform_data\" \"added\" {}\n");
+    net.ok("task terraform net -- import module.net.terraform_data.added id-8");
+    std::fs::remove_file(net.site.path().join("module/added.tf")).unwrap();
     let missing = net.say("task terraform net -- state rm module.net.terraform_data.none");
     assert!(missing.code == 1 && missing.err.contains("No matching objects"), "{missing:?}");
     assert_eq!(
@@ -128,7 +137,7 @@ fn terraforms_own_commands_work_on_a_task_and_are_no_apply() {
     let runs: Value = net.site[2].get("/v1/runs").unwrap().json();
     let summary = |run: &Value| format!("{} {}", run["trigger"].as_str().unwrap(), run["exit_code"]);
     let runs: Vec<String> = runs["runs"].as_array().unwrap().iter().map(summary).collect();
-    assert_eq!(runs, ["terraform 1", "terraform 0", "terraform 0", "take-over 0"]);
+    assert_eq!(runs, ["terraform 1", "terraform 0", "terraform 0", "terraform 0", "take-over 0"]);
 
     net.write("names", "a,b,c");
     assert!(net.ok("task run -wait net").contains("Apply complete! Resources: 1 added"));
@@ -169,7 +178,9 @@ fn a_destruction_is_the_one_that_was_shown_and_no_leader_undoes_it() {
 
     let done: Value = serde_json::from_str(&net.ok("task destroy -auto-approve -delete -json net")).unwrap();
     assert!(done["destroyed"] == true && done["deleted"] == true, "{done}");
-    assert!(!net.ok("state pull net").contains("terraform_data") && net.task("net").is_null());
+    assert!(net.task("net").is_null());
+    net.refused("state pull net", "no such state");
+    assert!(["gone a", "gone b"].iter().all(|line| net.record().contains(line)));
     assert_eq!(net.record().matches("made").count(), 2);
     net.site.end();
 }

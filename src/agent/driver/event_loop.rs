@@ -72,6 +72,7 @@ pub(super) struct Queues {
 #[derive(Debug)]
 enum Completion {
     Stored(Epoch, Result<Box<Stored>, String>),
+    StatesRead(Epoch, coordinator::StatesRead),
     Written(Epoch, Result<(), ProposeError>),
     RunEnded(RunId, Box<RunOutcome>),
     NotAssigned { run: RunId, attempt: u32, why: String },
@@ -274,6 +275,7 @@ impl EventLoop {
                 }
             }
             Completion::NotAssigned { run, attempt, why } => coordinator.handle_not_assigned(run, attempt, why, time()),
+            Completion::StatesRead(epoch, read) => coordinator.handle_states(epoch, &read, time()),
             Completion::CancelUnanswered(run) => coordinator.handle_cancel_unanswered(run, time()),
             Completion::Reloaded(loaded, reply) => {
                 if let Some((tasks, answer)) = self.files.reloaded(loaded, reply, coordinator.roster()) {
@@ -389,6 +391,12 @@ impl EventLoop {
     fn carry_out_at_once(&mut self, output: Output) {
         match output {
             Output::Recover(epoch) => self.recover(epoch),
+            Output::ReadStates(epoch, tasks) => {
+                let service = self.settings.keeps_states.then(|| self.execution.runner.state.service.clone());
+                self.spawn(async move {
+                    Some(Completion::StatesRead(epoch, super::states_read::read(service, tasks).await))
+                });
+            }
             Output::TookOver { epoch, since, tasks, unfinished } => {
                 self.published.take_over(epoch, &self.base);
                 self.execution.revisions.survey(&self.coordinator, true);

@@ -76,6 +76,7 @@ pub(super) fn route(request: Request) -> Routed {
             let result = |answer| if let Answer::Manual(run, result) = answer { Some((run, result)) } else { None };
             (Of::Manual { by, task, run }, answerer(reply, result))
         }
+        Request::StateGone { task, to, reply } => (Of::StateGone { task, to }, answerer(reply, done)),
         Request::Cancel { task, by, force, reply } => {
             let report = |answer| if let Answer::Cancelled(report) = answer { Some(report) } else { None };
             (Of::Cancel { by, task, force }, answerer(reply, report))

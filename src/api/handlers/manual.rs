@@ -38,6 +38,9 @@ pub(crate) async fn destroy(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
     };
     match ask(at, call, wanted).await {
         Ok((task, run, ManualResult::Plan(DestroyPlan { id: plan, text, resources }))) => {
+            if deleted {
+                super::state_move::delete_if_empty(at, call, &task).await;
+            }
             let (run, request_id) = (destroyed.then(|| run.to_string()), call.request_id.to_owned());
             json(StatusCode::OK, &DestroyResult { task, plan, text, resources, destroyed, deleted, run, request_id })
         }
@@ -62,12 +65,23 @@ fn destruction_in(query: &str) -> Result<ManualRun, String> {
 async fn ask(
     at: &AtLeader<'_>,
     call: &Call<'_>,
-    run: Result<ManualRun, String>,
+    wanted: Result<ManualRun, String>,
 ) -> Result<(String, Uuid, ManualResult), ApiResponse> {
     let invalid = |text: String| call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text);
-    let (task, run, by) = (call.task_name().map_err(invalid)?, run.map_err(invalid)?, call.caller.clone());
-    match ask_for_change(at.handle, |reply| Request::Manual { by, task: task.clone(), run, reply }).await {
-        Ok(Ok((run, result))) => Ok((task, run, result)),
+    let (task, wanted) = (call.task_name().map_err(invalid)?, wanted.map_err(invalid)?);
+    run(at, call, &task, wanted).await.map(|(run, result)| (task, run, result))
+}
+
+/// Waits for the end of a manual run. `Err`: the answer to the request.
+pub(super) async fn run(
+    at: &AtLeader<'_>,
+    call: &Call<'_>,
+    task: &str,
+    run: ManualRun,
+) -> Result<(Uuid, ManualResult), ApiResponse> {
+    let (by, task) = (call.caller.clone(), task.to_owned());
+    match ask_for_change(at.handle, |reply| Request::Manual { by, task, run, reply }).await {
+        Ok(Ok(ended)) => Ok(ended),
         Ok(Err(error)) => Err(refused_change(at.handle, call, &error, RunMode::Later)),
         Err(silence) => Err(call.error(silence.status(), Shape::WithId, silence.text())),
     }

@@ -213,7 +213,7 @@ mod tests {
             ("GET", "/v1/cluster/state/fw?version=x", Err(400)),
             ("PUT", "/v1/cluster/state/fw?force=maybe", Err(400)),
             ("PUT", "/v1/cluster/state", Err(405)),
-            ("DELETE", "/v1/cluster/state/fw", Err(405)),
+            ("PATCH", "/v1/cluster/state/fw", Err(405)),
             ("GET", "/v1/cluster/state/fw/else", Err(404)),
             ("GET", "/v1/cluster/state/a%2Fb", Err(400)),
         ] {

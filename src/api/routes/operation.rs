@@ -170,6 +170,8 @@ mod tests {
         ("GET", "/v1/cluster/state/{name}/resources", "operate task"),
         ("POST", "/v1/cluster/state/{name}/restore", "admin task"),
         ("POST", "/v1/cluster/state/{name}/dismiss", "admin task"),
+        ("POST", "/v1/cluster/state/{name}/move", "admin task"),
+        ("DELETE", "/v1/cluster/state/{name}", "admin task"),
         ("GET", "/v1/tokens", "admin whole named"),
         ("POST", "/v1/tokens", "admin whole named"),
         ("GET", "/v1/tokens/self", "read any"),

@@ -15,7 +15,7 @@ use crate::api::handlers::call::{Call, handle_request};
 use crate::api::handlers::error::{Shape, error, message};
 use crate::api::handlers::path::percent_decode;
 use crate::api::handlers::query::form_pairs;
-use crate::api::handlers::{executors, manual, patch};
+use crate::api::handlers::{executors, manual, patch, state_move};
 use crate::api::routes::Operation;
 use crate::api::{ApiContext, limits};
 use crate::clock;
@@ -82,6 +82,7 @@ impl Draft {
     fn draw(trail: &Trail, handle: &Handle, operation: &Operation, request: &ApiRequest) -> Self {
         let Call { method, query, request_id, caller, shape, .. } = operation.call(request);
         let flags = flags(query);
+        let moved_to = (operation.action() == Some("state.move")).then(|| state_move::target(query).ok()).flatten();
         let (change, action) = change(operation, &flags);
         let cluster = handle.cluster();
         let line = Line {
@@ -108,8 +109,8 @@ impl Draft {
             epoch: cluster.view.epoch.0,
             unwritten: 0,
         };
-        let (trail, handle) = (trail.clone(), handle.clone());
-        Self(Some(Box::new(Inner { trail, handle, line, change, shape, client: None, after: None, begun: false })))
+        let (trail, handle, after) = (trail.clone(), handle.clone(), moved_to.map(|to| object!({"task": to})));
+        Self(Some(Box::new(Inner { trail, handle, line, change, shape, client: None, after, begun: false })))
     }
 
     /// Sets the identity of the caller.

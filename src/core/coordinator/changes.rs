@@ -94,6 +94,10 @@ impl Changes {
             Request::Manual { by, task, run } => {
                 self.manual.begin(id, task, run, by, &mut cx).map(|()| Progress::WaitsForRun)
             }
+            Request::StateGone { task, to } => {
+                super::renames::note_state_gone(&task, to.as_deref(), &mut cx);
+                Ok(done(()))
+            }
             Request::Cancel { by, task, force } => {
                 cx.cancel(&task, by, force).map(Answer::Cancelled).map(Progress::Changed)
             }

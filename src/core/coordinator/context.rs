@@ -9,7 +9,7 @@ use uuid::Uuid;
 use super::recovery::Recovery;
 use super::runs::Runs;
 use super::state::State;
-use super::{Answer, CallId, CancelledReport, ChangeError, InputsView, Tenure};
+use super::{Answer, CallId, CancelledReport, ChangeError, InputsView, Tenure, renames};
 use crate::access::Caller;
 use crate::records::plans::{Decision, PlanView};
 use crate::records::{self, APPROVAL, CANCELLATION, Cancellation, DRAINED, Owner, RUN_REQUEST, TASK};
@@ -140,6 +140,9 @@ impl Context<'_> {
             return self.state.answer_unchanged(id, Err(ChangeError::Invalid(conflict)));
         }
         log_reload(&difference);
+        let suspects =
+            renames::suspects(self.state.roster.records(), &roster, false, |task| self.state.tasks.kept(task));
+        renames::note(suspects, self.state);
         self.state.roster = roster;
         self.state.tasks.replace(tasks, now, wall);
         for write in writes {
@@ -155,6 +158,9 @@ impl Context<'_> {
             self.wait_for_former_run(task);
             let why = self.state.check_decodable(task).err();
             self.state.tasks.block(task, why.map(|why| why.to_string()));
+        }
+        for (task, why) in renames::read_states(self.state) {
+            self.state.tasks.block(&task, Some(why));
         }
         self.state.tasks.handle_reload(difference.added.iter().chain(&difference.changed), now, wall);
         self.state.watch();

@@ -9,7 +9,7 @@ use tracing::info;
 
 use super::context::Context;
 use super::state::State;
-use super::{Answer, CallId, ChangeError, Output};
+use super::{Answer, CallId, ChangeError, Output, renames};
 use crate::access::Caller;
 use crate::task::manual::{ManualResult, ManualRun};
 use crate::task::{Outcome, RunId, TaskError};
@@ -45,6 +45,11 @@ impl ManualRuns {
         let spec = cx.task(&task)?;
         if spec.module().is_none() {
             return Err(ChangeError::Invalid(format!("task '{task}' runs a command: it has no module and no state")));
+        }
+        if let (ManualRun::MoveState { from }, true) = (&run, cx.state.settings.keeps_states) {
+            return Err(ChangeError::Conflict(format!(
+                "the cluster stores no state of '{from}': see `quorate state list`"
+            )));
         }
         cx.check_triable(&spec)?;
         let (has_disabled, time) = (spec.enabled && matches!(run, ManualRun::Destroy { .. }), cx.state.time);
@@ -85,6 +90,7 @@ impl ManualRuns {
         let Some(mut waiting) = self.0.remove(&run) else { return };
         let answer = match (waiting.result.take(), outcome) {
             (Some(ManualResult::Refused(why)), _) => waiting.undo(cx).and(Err(ChangeError::Failed(why))),
+            (Some(ManualResult::Conflict(why)), _) => waiting.undo(cx).and(Err(ChangeError::Conflict(why))),
             (Some(result @ ManualResult::Printed(_)), _) => Ok(result),
             (Some(result), Outcome::Success) => waiting.finish(cx).map(|()| result),
             (_, outcome) => ChangeError::of_trial(outcome).and(Err(ChangeError::Lost)),
@@ -113,6 +119,9 @@ impl Waiting {
 
     /// What follows a successful run.
     fn finish(&self, cx: &mut Context<'_>) -> Result<(), ChangeError> {
+        if let ManualRun::MoveState { from } = &self.run {
+            renames::note_state_gone(from, Some(&self.task), cx);
+        }
         let (ManualRun::Destroy { deletes_task, .. }, task) = (&self.run, &self.task) else { return Ok(()) };
         info!(task, by = self.by.kept(), "the resources of the task are destroyed");
         match (deletes_task, self.is_outdated) {

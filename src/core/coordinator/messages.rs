@@ -98,6 +98,8 @@ pub enum Request {
     Run { by: Caller, task: String },
     /// Use Terraform on a task. The answer comes at the end of the run.
     Manual { by: Caller, task: String, run: ManualRun },
+    /// The state of a task is deleted, or moved to the task `to`.
+    StateGone { task: String, to: Option<String> },
     /// Cancel the run of a task. The answer does not wait for its end.
     Cancel { by: Caller, task: String, force: bool },
     /// Approve or reject the waiting plan, if it has this id.
@@ -274,6 +276,8 @@ pub enum Output {
     Propose(Epoch, Vec<Entry>),
     /// Read `records::OF_COORDINATOR`, then call `handle_stored`.
     Recover(Epoch),
+    /// Read the states of these tasks, then call `handle_states`.
+    ReadStates(Epoch, BTreeSet<String>),
     /// The tasks start under this epoch. `since`: when its lease began. `unfinished`: runs that may still be alive.
     TookOver { epoch: Epoch, since: Duration, tasks: usize, unfinished: usize },
     /// The lease for runs and services from now on.

@@ -12,10 +12,10 @@ use quorate_proto::{Epoch, MemberId};
 use tracing::{debug, error, info, warn};
 use uuid::Uuid;
 
-use super::Output;
 use super::recorder::Held;
 use super::revisions::Revisions;
 use super::state::{State, undecodable};
+use super::{Output, renames};
 use crate::cluster::Feature;
 use crate::cluster::leadership::{Leaderships, Released};
 use crate::cluster::member::MemberState;
@@ -55,6 +55,7 @@ pub struct Stored {
     plans: BTreeMap<String, PlanView>,
     terraform_runs: BTreeMap<String, records::TerraformRuns>,
     plan_parts: BTreeMap<String, PartSet>,
+    renames: BTreeMap<String, records::Rename>,
     drained: BTreeSet<MemberId>,
     /// Tasks with a record that cannot be decoded, and its key.
     undecodable: BTreeMap<String, String>,
@@ -68,6 +69,7 @@ impl Stored {
         let cancellations = decode_all(&CANCELLATION, values, &mut undecodable);
         let terraform_runs = decode_all(&records::TERRAFORM_RUNS, values, &mut undecodable);
         let holds = decode_all(&records::HOLDS, values, &mut undecodable);
+        let renames = decode_all(&records::RENAME, values, &mut undecodable);
         decode_all(&RUN, values, &mut undecodable);
         decode_all(&records::RUN_PLACE, values, &mut undecodable);
         decode_all(&records::RUN_START, values, &mut undecodable);
@@ -100,6 +102,7 @@ impl Stored {
             plans: plans::all(values),
             terraform_runs,
             plan_parts,
+            renames,
             drained: DRAINED.each(values).filter_map(|(member, _)| MemberId::new(member).ok()).collect(),
             undecodable,
         }
@@ -175,6 +178,8 @@ impl Recovery {
             state.stored_events.clear();
         }
         state.tasks.restore_holds(stored.holds);
+        state.renames = stored.renames;
+        renames::note(renames::suspects(&records, &state.roster, true, |task| histories.get(task)), state);
         adopt_files(records, state);
         for (task, record) in state.roster.records() {
             histories.entry(task.clone()).or_default().due_since = record.due_since();
@@ -204,8 +209,9 @@ impl Recovery {
         let unfinished = self.note_former_runs(epoch, journal, state);
         let (since, tasks) = (self.since, state.tasks.all_specs().count());
         state.emit(Output::TookOver { epoch, since, tasks, unfinished: unfinished.len() });
+        let suspects = renames::read_states(state);
         let blocked = state.undecodable.iter().map(|(task, key)| (task.clone(), undecodable(task, key)));
-        state.tasks.handle_lease_with(epoch, unfinished, blocked.collect(), now, wall);
+        state.tasks.handle_lease_with(epoch, unfinished, blocked.chain(suspects).collect(), now, wall);
         state.watch();
         state.prepare_disabled();
     }

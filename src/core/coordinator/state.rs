@@ -41,6 +41,8 @@ pub(super) struct State {
     /// The number of events of each task when its history was last written.
     pub(super) stored_events: BTreeMap<String, u64>,
     pub(super) terraform_runs: BTreeMap<String, TerraformRuns>,
+    /// New tasks that may be renamed ones.
+    pub(super) renames: BTreeMap<String, records::Rename>,
     pub(super) recorder: Recorder,
     /// The tasks have changed since the last snapshot.
     pub(super) is_outdated: bool,
@@ -81,6 +83,7 @@ impl State {
             plan_parts: BTreeMap::new(),
             undecodable: BTreeMap::new(),
             stored_events: BTreeMap::new(),
+            renames: BTreeMap::new(),
             terraform_runs: BTreeMap::new(),
             is_outdated: false,
             definitions: Definitions::default(),
@@ -210,6 +213,7 @@ impl State {
         self.plans.remove(task);
         self.forget_plan_parts(task);
         self.stored_events.remove(task);
+        self.renames.remove(task);
         self.terraform_runs.remove(task);
         let is_undecodable = self.undecodable.remove(task).is_some();
         self.revisions.forget(task, is_undecodable, &mut self.recorder);

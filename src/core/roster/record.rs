@@ -32,6 +32,9 @@ pub struct Record {
     /// The last change at run time. Older agents ignore it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changed: Option<Changed>,
+    /// The module of a task of the files; empty for a command. Older agents leave it out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub module: Option<String>,
 }
 
 /// The schedule of a task, and since when the task has it.
@@ -97,6 +100,7 @@ impl Record {
             schedule: Schedule::of(spec, at),
             deleted: false,
             changed: None,
+            module: Some(spec.module().unwrap_or_default().to_owned()),
         }
     }
 
@@ -143,7 +147,7 @@ impl Record {
             Origin::Files { hash, .. } if is_hash_of(hash, spec) => self.origin.clone(),
             Origin::Files { .. } | Origin::Api { .. } => next.origin,
         };
-        Self { origin, enabled, enabled_at, schedule, changed, deleted: false }
+        Self { origin, enabled, enabled_at, schedule, changed, deleted: false, module: next.module }
     }
 
     pub(super) fn order(&self) -> Option<u64> {

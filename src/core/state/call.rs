@@ -138,6 +138,11 @@ pub enum Request {
         /// Counts from 0.
         number: u16,
     },
+    /// A person deletes the state with all its versions, while no run is active.
+    Remove {
+        /// The number of the newest version, which the caller has seen; 0: there is none.
+        newest: u64,
+    },
 }
 
 impl Request {
@@ -172,6 +177,7 @@ impl fmt::Debug for Request {
             Self::Unlock { .. } => f.write_str("Unlock"),
             Self::Push { content, force } => write!(f, "Push({} bytes, force {force})", content.len()),
             Self::Restore { version } => write!(f, "Restore({version})"),
+            Self::Remove { newest } => write!(f, "Remove({newest})"),
             Self::Show => f.write_str("Show"),
             Self::List => f.write_str("List"),
             Self::SetAside(_) => f.write_str("SetAside"),

@@ -80,6 +80,7 @@ pub fn decide(
         (Caller::Operator, Request::Push { content, force }) => context.push(content, force),
         (Caller::Operator, Request::Restore { version }) => context.restore(version, content),
         (Caller::Operator, Request::Dismiss) => context.dismiss(),
+        (Caller::Operator, Request::Remove { newest }) => context.remove(newest),
         (Caller::Agent(_), Request::SetAside(aside)) => context.set_aside(aside),
         (Caller::Agent(_), Request::Rescue { aside, content: unsaved }) => context.rescue(&aside, unsaved, content),
         (Caller::Run { token, .. }, Request::Settle) => context.settle(token),
@@ -378,6 +379,16 @@ impl RequestContext<'_> {
         }
     }
 
+    fn remove(&self, newest: u64) -> Outcome {
+        self.at_rest()?;
+        if self.document.newest != newest {
+            return Err(StateAnswer::Conflict(format!("the state of task {:?} has changed meanwhile", self.task)));
+        }
+        let slots = self.document.versions.iter().map(|version| slot_key(self.task, version.number));
+        let writes = slots.chain([super::index_key(self.task)]).map(|key| Entry::new(key, None)).collect();
+        Ok(Decision { answer: StateAnswer::Done, writes })
+    }
+
     /// People change state only while no run does.
     fn at_rest(&self) -> Result<(), StateAnswer> {
         match self.fence {
@@ -444,7 +455,7 @@ impl RequestContext<'_> {
 }
 
 /// Names become parts of keys: `[A-Za-z_][A-Za-z0-9_-]*`, at most 64 characters.
-fn is_task_name(name: &str) -> bool {
+pub fn is_task_name(name: &str) -> bool {
     let first = name.bytes().next().is_some_and(|b| b.is_ascii_alphabetic() || b == b'_');
     first && name.len() <= 64 && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_' || b == b'-')
 }

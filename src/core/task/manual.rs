@@ -42,6 +42,11 @@ const ARGUMENTS_MAX: usize = 64 << 10;
 pub enum ManualRun {
     /// One of Terraform's own commands.
     Terraform(TerraformCommand),
+    /// Take the state of another task, in a backend other than the cluster.
+    MoveState {
+        /// That task.
+        from: String,
+    },
     /// Plan the destruction of all resources.
     PlanDestroy,
     /// Destroy them, if the plan is still the one with this id.
@@ -57,7 +62,7 @@ impl ManualRun {
     /// The purpose of its run.
     pub fn purpose(&self) -> Purpose {
         match self {
-            Self::Terraform(_) => Purpose::Terraform,
+            Self::Terraform(_) | Self::MoveState { .. } => Purpose::Terraform,
             Self::PlanDestroy => Purpose::Inspect,
             Self::Destroy { .. } => Purpose::Destroy,
         }
@@ -66,10 +71,15 @@ impl ManualRun {
     /// The trigger of its run.
     pub fn trigger(&self) -> Trigger {
         match self {
-            Self::Terraform(_) => Trigger::Terraform,
+            Self::Terraform(_) | Self::MoveState { .. } => Trigger::Terraform,
             Self::PlanDestroy => Trigger::Request,
             Self::Destroy { .. } => Trigger::Destroy,
         }
+    }
+
+    /// Whether it sees edits of the module that no run has applied. People import a resource that they have just added.
+    pub fn takes_edits(&self) -> bool {
+        matches!(self, Self::Terraform(command) if command.name == "import")
     }
 
     /// Whether it may write the state.
@@ -77,7 +87,7 @@ impl ManualRun {
         match self {
             Self::Terraform(command) => WRITING.contains(&command.name),
             Self::PlanDestroy => false,
-            Self::Destroy { .. } => true,
+            Self::Destroy { .. } | Self::MoveState { .. } => true,
         }
     }
 }
@@ -207,8 +217,12 @@ pub enum ManualResult {
     Printed(Printed),
     /// The plan, which [`ManualRun::Destroy`] has also applied.
     Plan(DestroyPlan),
-    /// Nothing was destroyed, for this reason. The outcome of the run is `Unchanged`.
+    /// The state is moved.
+    Moved,
+    /// The plan has failed or the policy has refused it, so nothing has changed. The text may have output of programs.
     Refused(String),
+    /// The request does not fit the state, so nothing has changed.
+    Conflict(String),
 }
 
 #[cfg(test)]

@@ -63,7 +63,7 @@ impl Drafter {
         let RevisionFacts { spec, stored, last_agent, is_upgrade } = facts;
         let (spec, view) = (Arc::new(spec), self.transport.views.borrow().clone());
         let (task, leader) = (&spec.name, leader(&view, epoch));
-        let is_kept = takes_edits && purpose != Purpose::Inspect || is_upgrade;
+        let is_kept = takes_edits && matches!(purpose, Purpose::Apply | Purpose::Prepare) || is_upgrade;
         let (base, mut content) = match (&stored, &last_agent) {
             (Some(stored), _) => (Some(stored.clone()), None),
             (None, Some(agent)) => {

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use super::exec::{ProcessResult, end_span, join_trace};
 use super::module_run::PreparedWorkspace;
 use super::state_migration::Migration;
+use super::state_move::StateMove;
 use super::stopped::Stopped;
 use super::{FinishedRun, Runner};
 use crate::guardian::{Cause, Exit, RunKey, Spawn};
@@ -27,6 +28,10 @@ impl Manual<'_> {
     pub(super) async fn run(&self, run: &ManualRun) -> Result<FinishedRun, Stopped> {
         let manual = match run {
             ManualRun::Terraform(command) => self.command(command).await,
+            ManualRun::MoveState { from } => {
+                self.prepare(Migration { init_needed: true, ..self.migration }).await?;
+                StateMove { manual: self, from }.run().await
+            }
             ManualRun::PlanDestroy => self.plan().await.map(|(_, plan)| (Outcome::Success, ManualResult::Plan(plan))),
             ManualRun::Destroy { plan, .. } => self.destroy(plan).await,
         };
@@ -41,11 +46,12 @@ impl Manual<'_> {
 
     async fn command(&self, command: &TerraformCommand) -> Result<(Outcome, ManualResult), Stopped> {
         self.prepare(self.migration).await?;
-        let mut ended = self.exec(command).await?;
+        let (words, shown) = (command.words().collect::<Vec<_>>(), command.shown());
+        let mut ended = self.exec(&words, &shown, None).await?;
         let was_initialised = self.migration.init_needed || !self.ready.is_initialised;
         if !was_initialised && ended.0.exit != Exit::Code(0) && terraform::run::wants_init(&ended.0.said()) {
             self.prepare(Migration { init_needed: true, ..self.migration }).await?;
-            ended = self.exec(command).await?;
+            ended = self.exec(&words, &shown, None).await?;
         }
         let ((ended, stdout), mask) = (ended, self.runner.mask(self.start.run));
         if stdout.len() > STDOUT_MAX {
@@ -68,12 +74,19 @@ impl Manual<'_> {
     }
 
     /// Only the caller gets the output. It may show the state, and a log needs a lower role than that.
-    async fn exec(&self, command: &TerraformCommand) -> Result<(ProcessResult, Vec<u8>), Stopped> {
+    /// `shown`: the command for the log. `workspace`: the command uses this one, not the task's.
+    pub(super) async fn exec(
+        &self,
+        words: &[&str],
+        shown: &str,
+        workspace: Option<&str>,
+    ) -> Result<(ProcessResult, Vec<u8>), Stopped> {
         let Self { runner, start, ready, .. } = *self;
-        runner.note(start, &runner.mask(start.run).hide_text(&format!("terraform {}", command.shown())));
-        let argv = std::iter::once(ready.binary.path.clone().into_os_string()).chain(command.words().map(Into::into));
+        runner.note(start, &runner.mask(start.run).hide_text(&format!("terraform {shown}")));
+        let argv = std::iter::once(ready.binary.path.clone().into_os_string()).chain(words.iter().map(Into::into));
         let mut spawn = Spawn::new(RunKey::new(start.task.as_str(), start.run.0), argv, &start.spec.working_dir);
         spawn.env = ready.env.iter().map(|(name, value)| (name.into(), value.into())).collect();
+        spawn.env.extend(workspace.map(|name| ("TF_WORKSPACE".into(), name.into())));
         spawn.launch = runner.secrets(start).await?.launch();
         spawn.grace = start.spec.grace;
         let span = runner.observers.traces.span(start.run, "terraform");
@@ -112,15 +125,15 @@ impl Manual<'_> {
 
     async fn destroy(&self, wanted: &str) -> Result<(Outcome, ManualResult), Stopped> {
         let Self { runner, start, ready, .. } = *self;
-        let refused = |why: String| {
-            let why = runner.mask(start.run).hide_text(&format!("nothing was destroyed: {why}"));
-            Ok((Outcome::Unchanged, ManualResult::Refused(why)))
-        };
         let (mut steps, plan) = match self.plan().await {
             Ok((_, plan)) if plan.id != wanted => {
-                return refused("the task has other resources than that plan names. Make a new plan".to_owned());
+                let why = "nothing was destroyed: the task has other resources than that plan names. Make a new plan";
+                return Ok((Outcome::Unchanged, ManualResult::Conflict(why.to_owned())));
             }
-            Err(Stopped::Failed(why)) => return refused(why),
+            Err(Stopped::Failed(why)) => {
+                let why = runner.mask(start.run).hide_text(&format!("nothing was destroyed: {why}"));
+                return Ok((Outcome::Unchanged, ManualResult::Refused(why)));
+            }
             planned => planned?,
         };
         // A waiting plan counts on the resources.

@@ -11,6 +11,7 @@ use crate::records::REVISION_CONTENT;
 use crate::revision::{Content, Definition, Digest, Order, Revision, RevisionId};
 use crate::run::delegation::DelegatedLeases;
 use crate::run::revisions::{Copies, definition, plain_variables};
+use crate::task::manual::ManualRun;
 use crate::task::spec::{TaskSpec, Work};
 use crate::task::{Purpose, RunId, Start};
 use crate::terraform::revision::{InstallError, Installation};
@@ -57,8 +58,8 @@ impl RunRevisions {
     /// Asks the leader for the revision. Returns the run with its module and variables. `None`: the run has no revision.
     pub(super) async fn pin(&self, start: &Start, settings: &terraform::Settings) -> Result<Option<Start>, Stopped> {
         let Work::Terraform(work) = &start.spec.work else { return Ok(None) };
-        // A check for drift, a command of Terraform and a destruction are about what is applied.
-        let takes_edits = start.manual.is_none() && start.purpose != Purpose::Drift;
+        // A check for drift, a destruction and most commands of Terraform are about what is applied.
+        let takes_edits = start.manual.as_ref().is_none_or(ManualRun::takes_edits) && start.purpose != Purpose::Drift;
         let (order, content) = answer(self.leader.ask_revision(start.run, takes_edits).await)?;
         let Some(order) = order else { return Ok(None) };
         let order: Order = serde_json::from_slice(&order).map_err(|_| unreadable())?;

@@ -1,6 +1,14 @@
 //! Trial runs, provisional tasks, and the ticks that runs serve.
 
 use super::*;
+use crate::task::manual::{ManualRun, TerraformCommand};
+
+fn manual(world: &mut World, run: ManualRun) -> Start {
+    let spec = module(on_members("a", None));
+    world.tasks.begin_manual(spec, run, "a token".to_owned(), world.now(), world.wall).unwrap();
+    world.drain();
+    world.started()
+}
 
 fn try_out(world: &mut World, spec: TaskSpec, purpose: Purpose) -> Start {
     world.tasks.begin_trial(spec, purpose, None, world.now(), world.wall).unwrap();
@@ -73,4 +81,30 @@ fn the_repeat_of_an_interrupted_run_has_its_tick() {
     world.request("backup").unwrap();
     let requested = world.started();
     assert_eq!(world.tasks.tick_of(requested.run), None);
+}
+
+#[test]
+fn a_command_of_terraform_is_shown_while_it_runs_and_leaves_the_history_alone() {
+    let mut world = World::calm(vec![module(on_members("a", None))]);
+    let before = world.tasks.kept("a").cloned();
+    let run = manual(&mut world, ManualRun::Terraform(TerraformCommand::parse(&["output".to_owned()]).unwrap()));
+    assert_eq!(world.report("a").run.unwrap().trigger, "terraform");
+    world.members(&["a", "b"]);
+    assert_eq!(world.take_starts(), [""; 0]);
+    world.fail(&run, "no");
+    assert_eq!(world.tasks.kept("a").cloned(), before);
+    assert_eq!(world.take_starts(), ["a members 0"], "no retry, and the trigger is not lost");
+}
+
+#[test]
+fn a_destruction_is_an_event_unless_it_was_refused_and_matches_no_inputs() {
+    let mut world = World::calm(vec![module(on_members("a", None))]);
+    let destroy = || ManualRun::Destroy { plan: String::new(), deletes_task: false };
+    let refused = manual(&mut world, destroy());
+    world.finish(&refused, Outcome::Unchanged);
+    assert_eq!(world.events("a").len(), 1);
+    let run = manual(&mut world, destroy());
+    world.note_end(&run, Some([7; 32]));
+    world.finish(&run, Outcome::Success);
+    assert_eq!((world.events("a")[0].trigger.as_str(), world.tasks.kept("a").unwrap().last_success), ("destroy", None));
 }

@@ -1,0 +1,34 @@
+//! Reads for the coordinator which states have resources.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::coordinator::StatesRead;
+use crate::run::state::service::ClusterState;
+use crate::state::{Caller, Request, StateAnswer, StateCall, StateService as _, rename};
+
+/// `service`: the cluster stores the states. A state that cannot be read may have resources.
+pub(super) async fn read(service: Option<Arc<ClusterState>>, tasks: BTreeSet<String>) -> StatesRead {
+    let Some(service) = service else { return StatesRead { tasks, with_resources: None } };
+    let mut with_resources = BTreeSet::new();
+    for task in &tasks {
+        let call = StateCall { task: task.clone(), caller: Caller::Operator, request: Request::Get { version: None } };
+        let answer = loop {
+            match service.handle(call.clone()).await {
+                StateAnswer::NoLeader(_) | StateAnswer::Unknown(_) => tokio::time::sleep(RETRY_PAUSE).await,
+                answer => break answer,
+            }
+        };
+        let has_resources = match answer {
+            StateAnswer::Content { content, .. } => {
+                tokio::task::spawn_blocking(move || rename::has_resources(&content)).await.unwrap_or(true)
+            }
+            answer => answer != StateAnswer::Nothing,
+        };
+        with_resources.extend(has_resources.then(|| task.clone()));
+    }
+    StatesRead { tasks, with_resources: Some(with_resources) }
+}
+
+/// The lease may be missing for a moment.
+const RETRY_PAUSE: std::time::Duration = std::time::Duration::from_millis(200);

@@ -1,0 +1,84 @@
+//! `quorate state move` and `state delete`: the state of a task that was renamed or removed.
+
+use clap::Args;
+
+use super::super::address::Address;
+use super::super::client::Client;
+use super::super::color::clean;
+use super::super::output::{Failure, pretty, print_stderr, print_stdout};
+use super::super::task::{Approval, encode};
+use super::path;
+use crate::api::bodies::TaskState;
+
+/// Flags of `state move`.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct MoveArgs {
+    #[command(flatten)]
+    address: Address,
+    #[command(flatten)]
+    approval: Approval,
+    /// Print JSON; the question goes to standard error
+    #[arg(long)]
+    json: bool,
+    /// The old name of the task
+    #[arg(value_name = "OLD NAME")]
+    from: String,
+    /// Its new name
+    #[arg(value_name = "NEW NAME")]
+    to: String,
+}
+
+/// Flags of `state delete`.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct DeleteArgs {
+    #[command(flatten)]
+    address: Address,
+    #[command(flatten)]
+    approval: Approval,
+    /// Print JSON; the question goes to standard error
+    #[arg(long)]
+    json: bool,
+    /// Name of the task
+    #[arg(value_name = "TASK NAME")]
+    task: String,
+}
+
+pub(super) fn move_to(args: &MoveArgs) -> Result<(), Failure> {
+    let client = Client::without_timeout(&args.address)?;
+    let (from, to) = (clean(&args.from), clean(&args.to));
+    let there = client.get(&format!("{}/history", path(&args.to))).and_then(|it| client.typed::<TaskState>(&it));
+    let question = format!(
+        "==> '{to}' has a state. Do you want to replace it with that of '{from}'?\n     - This is refused if it has \
+         resources of its own.\n"
+    );
+    let replaces = there.is_ok_and(|there| there.state.current.is_some());
+    if replaces && !args.approval.given_after("", &question, &format!("moving the state of '{from}'"), args.json)? {
+        return Ok(());
+    }
+    let answer = client
+        .post(&format!("{}/move?to={}", path(&args.from), encode(&args.to)))
+        .map_err(|error| Failure::new(format!("unable to move the state of '{from}'\n{error}")))?;
+    if let Some(warning) = answer["warning"].as_str() {
+        print_stderr(&format!("==> Warning: {}", clean(warning)));
+    }
+    print_stdout(&if args.json { pretty(&answer) } else { format!("==> the state of '{from}' is moved to '{to}'\n") })
+}
+
+pub(super) fn delete(args: &DeleteArgs) -> Result<(), Failure> {
+    let client = Client::new(&args.address)?;
+    let task = clean(&args.task);
+    let failed = |error| Failure::new(format!("unable to delete the state of '{task}'\n{error}"));
+    let history = client.get(&format!("{}/history", path(&args.task))).map_err(failed)?;
+    let state = client.typed::<TaskState>(&history)?.state;
+    let question = format!(
+        "==> Do you want to delete the state of '{task}' with all its versions?\n     - This cannot be undone; 'quorate \
+         state pull {task}' prints a copy.\n     - Its resources are not destroyed, and no task manages them any more.\n"
+    );
+    // Without a state there is nothing to ask, and the agent says so.
+    let exists = !state.versions.is_empty() || !state.errored.is_empty();
+    if exists && !args.approval.given_after("", &question, &format!("deleting the state of '{task}'"), args.json)? {
+        return Ok(());
+    }
+    let answer = client.delete(&path(&args.task)).map_err(failed)?;
+    print_stdout(&if args.json { pretty(&answer) } else { format!("==> the state of '{task}' is deleted\n") })
+}

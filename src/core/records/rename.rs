@@ -1,0 +1,21 @@
+//! The stored suspicion that a task is another one under a new name.
+
+use serde::{Deserialize, Serialize};
+
+/// The tasks with the same module that left the files when this one came.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rename {
+    /// Those tasks.
+    pub from: Vec<FormerTask>,
+    /// Their states were read, and the new task has got its hold.
+    pub is_held: bool,
+}
+
+/// A task that has left the files.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FormerTask {
+    /// Its name.
+    pub name: String,
+    /// Its events say that it may have resources. This counts if the cluster does not store the states.
+    pub has_applied: bool,
+}

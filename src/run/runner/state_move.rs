@@ -1,0 +1,102 @@
+//! `quorate state move` with another backend than the cluster: a manual run of the new task takes the state from the
+//! workspace of the old one.
+
+use std::path::PathBuf;
+
+use super::manual::Manual;
+use super::stopped::Stopped;
+use crate::guardian::Exit;
+use crate::state::{Content, rename};
+use crate::task::Outcome;
+use crate::task::manual::ManualResult;
+use crate::terraform::directory::Directory;
+use crate::terraform::last_backend;
+use crate::terraform::steps::EARLIER_FILE;
+
+/// The file of a workspace of the backend `local`, and its name after the move.
+const LOCAL_FILE: (&str, &str) = ("terraform.tfstate", "terraform.tfstate.moved");
+/// Limit of that file in bytes.
+const LOCAL_MAX: u64 = 256 << 20;
+
+/// The move of one state.
+pub(super) struct StateMove<'a> {
+    pub(super) manual: &'a Manual<'a>,
+    pub(super) from: &'a str,
+}
+
+impl StateMove<'_> {
+    /// The old state is removed last, so a second attempt completes an interrupted move.
+    pub(super) async fn run(&self) -> Result<(Outcome, ManualResult), Stopped> {
+        let (&Manual { runner, start, ready, .. }, from) = (self.manual, self.from);
+        let (to, kind) = (&start.task, &ready.state.backend.kind);
+        let conflict = |why: String| Ok((Outcome::Failure(why.clone()), ManualResult::Conflict(why)));
+        let listed =
+            if ready.state.has_workspaces() { self.exec(&["workspace", "list"], None).await? } else { Vec::new() };
+        let is_workspace = String::from_utf8_lossy(&listed).lines().any(|line| line.trim() == from);
+        let content =
+            if is_workspace { self.exec(&["state", "pull"], Some(from)).await? } else { self.read_local().await? };
+        if content.trim_ascii().is_empty() {
+            return conflict(format!("backend \"{kind}\" has no state of '{from}'"));
+        }
+        let content = match rename::for_task(&content, from, to) {
+            Ok(content) => content,
+            Err(error) => {
+                return conflict(format!("the addresses in the state of '{from}' cannot be changed, because {error}"));
+            }
+        };
+        let own = self.exec(&["state", "pull"], None).await?;
+        let head = |content: &[u8]| Content::of_file(content).ok().map(|it| it.lineage);
+        let is_empty = own.trim_ascii().is_empty() || !rename::has_resources(&own);
+        if !is_empty && head(&own) != head(&content) {
+            return conflict(format!("task '{to}' has a state with resources of its own"));
+        }
+        if is_empty {
+            let (dir, secrets) = (start.spec.working_dir.clone(), runner.secrets(start).await?);
+            let put = move || last_backend::put_state(&dir, &content).map_err(|error| error.to_string());
+            blocking(move || put().and_then(|()| secrets.chown_directory())).await?;
+            self.exec(&["state", "push", "-force", EARLIER_FILE], None).await?;
+        }
+        if is_workspace {
+            self.exec(&["workspace", "delete", "-force", from], None).await?;
+        } else {
+            let dir = self.local_directory();
+            let set_aside = move || Directory::existing(&dir)?.rename(LOCAL_FILE.0, LOCAL_FILE.1);
+            blocking(move || set_aside().map_err(|error| format!("the old state cannot be removed: {error}"))).await?;
+        }
+        Ok((Outcome::Success, ManualResult::Moved))
+    }
+
+    /// Returns the output of a command that must succeed.
+    async fn exec(&self, words: &[&str], workspace: Option<&str>) -> Result<Vec<u8>, Stopped> {
+        let (name, (command, arguments)) = (words[..2].join(" "), words.split_at(2));
+        let (ended, stdout) =
+            self.manual.exec(&[command, &["-no-color"], arguments].concat(), &name, workspace).await?;
+        if ended.exit == Exit::Code(0) {
+            Ok(stdout)
+        } else {
+            Err(Stopped::Failed(format!("terraform {name}: {}", ended.said())))
+        }
+    }
+
+    /// Where the backend `local` has the state by default: in the directory of the old task, beside that of the new one.
+    fn local_directory(&self) -> PathBuf {
+        self.manual.start.spec.working_dir.with_file_name(self.from).join("terraform.tfstate.d").join(self.from)
+    }
+
+    /// Empty: there is no such file.
+    async fn read_local(&self) -> Result<Vec<u8>, Stopped> {
+        if self.manual.ready.state.backend.kind != "local" {
+            return Ok(Vec::new());
+        }
+        let dir = self.local_directory();
+        blocking(move || match Directory::existing(&dir).and_then(|it| it.read(LOCAL_FILE.0, LOCAL_MAX)) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
+            read => read.map_err(|error| format!("the state in {} cannot be read: {error}", dir.display())),
+        })
+        .await
+    }
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, String> + Send + 'static) -> Result<T, Stopped> {
+    tokio::task::spawn_blocking(work).await.map_err(|error| error.to_string()).flatten().map_err(Stopped::Failed)
+}

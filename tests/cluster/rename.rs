@@ -1,0 +1,71 @@
+//! A task that is renamed in the files creates nothing twice. Needs `terraform` or `tofu` on the PATH. Profile `lan`.
+
+use crate::harness::eventually;
+use crate::manual::Net;
+
+/// Gives these agents files in which the only task has this name. `more` is added to them.
+fn rename(net: &mut Net, name: &str, agents: &[usize], more: &str) {
+    net.site.shape.more = net.task_block(name, "") + more;
+    for agent in agents {
+        net.site.configure(*agent);
+        assert!(net.site.command(*agent, &["reload"]).status.success());
+    }
+}
+
+fn wait_held(net: &Net, name: &str, former: &str) {
+    let command = format!("quorate state move {former} {name}");
+    eventually(&format!("{name} is held"), || net.task(name)["holds"][0]["command"] == command);
+}
+
+fn wait_applied(net: &Net, name: &str) {
+    eventually(&format!("{name} has run"), || {
+        let task = net.task(name);
+        task["status"] == "successful" && task["activity"]["state"] == "idle"
+    });
+}
+
+#[test]
+fn a_renamed_task_waits_for_its_state_after_a_reload_and_after_a_take_over() {
+    let mut net = Net::found("");
+    net.refused("state move net edge", "task 'net' is enabled");
+    net.refused("state delete -auto-approve net", "task 'net' is enabled");
+
+    rename(&mut net, "edge", &[0, 2], "");
+    wait_held(&net, "edge", "net");
+    let status = net.ok("status").split_whitespace().collect::<Vec<_>>().join(" ");
+    for words in ["quorate state move net edge", "quorate state delete net", "without a task: net"] {
+        assert!(status.contains(words), "{words}: {status}");
+    }
+    net.refused("task run edge", "is held");
+    net.refused("state move nte edge", "no state of 'nte'");
+    net.ok("state move net edge");
+    wait_applied(&net, "edge");
+    assert_eq!(net.record(), "made a\n");
+    assert!(!net.ok("status").contains("without a task"));
+
+    // The next leader still has the old name.
+    net.site[0].kill();
+    net.site.wait_leader(1, &[1, 2]);
+    wait_held(&net, "net", "edge");
+    net.refused("state delete edge", "nobody approved");
+    assert_eq!(net.record(), "made a\n");
+    net.ok("state delete -auto-approve edge");
+    wait_applied(&net, "net");
+    assert_eq!(net.record(), "made a\nmade a\n", "a person has said that it is another task");
+    net.site.end();
+}
+
+#[test]
+fn a_state_moves_between_the_workspaces_of_another_backend() {
+    let backend = "driver \"terraform\" {\n  backend \"local\" { workspace_dir = \"DIR/states\" }\n}\n";
+    let mut net = Net::found_with("", backend);
+    let backend = backend.replace("DIR", &net.site.path().display().to_string());
+    rename(&mut net, "edge", &[0], &backend);
+    wait_held(&net, "edge", "net");
+    net.refused("state move nte edge", "no state of 'nte'");
+    net.ok("state move net edge");
+    wait_applied(&net, "edge");
+    assert_eq!(net.record(), "made a\n");
+    assert!(!net.site.path().join("states/net").exists());
+    net.site.end();
+}
