@@ -26,6 +26,7 @@ mod list_args;
 mod manual;
 mod members;
 mod output;
+mod pause;
 mod program;
 mod ready;
 mod reload;
@@ -81,6 +82,10 @@ enum Command {
     Leave(leave::LeaveArgs),
     /// Hand over the leadership to another agent
     StepDown(leave::StepDownArgs),
+    /// Pause the cluster: no run starts by itself
+    Pause(pause::PauseArgs),
+    /// End the pause of the cluster
+    Resume(pause::ResumeArgs),
     /// Drain a member (give it no new runs), or end the drain
     Drain(drain::DrainArgs),
     /// Reload the configuration files of an agent
@@ -144,6 +149,8 @@ fn dispatch(command: Command, program: Program) -> ExitCode {
         Command::Leaders(args) => leaders::run(&args),
         Command::Leave(args) => leave::run_leave(&args),
         Command::StepDown(args) => leave::run_step_down(&args),
+        Command::Pause(args) => pause::run_pause(&args),
+        Command::Resume(args) => pause::run_resume(&args),
         Command::Drain(args) => drain::run(&args),
         Command::Reload(args) => reload::run(&args),
         Command::Task(command) => task::run(command, program),

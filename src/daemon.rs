@@ -76,11 +76,20 @@ pub enum Refused {
     Mode(String),
 }
 
-/// Starts an agent with the configuration in `files`, and runs it to its end. `auto_reload`: it reloads when they change.
-pub fn run(files: &[PathBuf], overrides: config::Overrides, mode: Mode, auto_reload: bool) -> Result<Exit, Refused> {
+/// The flags of a daemon that are not settings of its files.
+#[derive(Debug, Clone, Copy)]
+pub struct Flags {
+    /// It reloads when the files change.
+    pub auto_reload: bool,
+    /// If it founds a cluster, that begins with a pause.
+    pub paused: bool,
+}
+
+/// Starts an agent with the configuration in `files`, and runs it to its end.
+pub fn run(files: &[PathBuf], overrides: config::Overrides, mode: Mode, flags: Flags) -> Result<Exit, Refused> {
     let dumps = core_dumps::forbid(None);
     env::take_over();
-    let auto_reload = auto_reload.then(|| AutoReload::new(files.to_vec()));
+    let auto_reload = flags.auto_reload.then(|| AutoReload::new(files.to_vec()));
     let world = Environment::read();
     let mut settings =
         config::load(files, &overrides, &world.env, &world.hostname, &world.cwd).map_err(Refused::Configuration)?;
@@ -126,7 +135,9 @@ pub fn run(files: &[PathBuf], overrides: config::Overrides, mode: Mode, auto_rel
         Ok(runtime) => {
             let asked = runtime.block_on(TemplateClients::of(&settings.sources));
             let exit = match mode {
-                Mode::Daemon => runtime.block_on(serve(settings, objects, reload, auto_reload, manager, asked.clone())),
+                Mode::Daemon => {
+                    runtime.block_on(serve(settings, flags, objects, reload, auto_reload, manager, asked.clone()))
+                }
                 mode => runtime.block_on(sequence(settings, objects, mode, asked.clone())),
             };
             runtime.block_on(asked.close());
@@ -163,6 +174,7 @@ fn stopped_by(problems: &[StartProblem]) -> Option<Exit> {
 /// Runs a daemon until it ends.
 async fn serve(
     settings: config::Settings,
+    flags: Flags,
     objects: Objects,
     reload: Files,
     auto_reload: Option<AutoReload>,
@@ -179,10 +191,11 @@ async fn serve(
     };
     let http = settings::of_http(&settings);
     let before = settings.clone();
-    let runtime = match settings::of_runtime(settings, objects, Some(Arc::new(reload)), asked) {
+    let mut runtime = match settings::of_runtime(settings, objects, Some(Arc::new(reload)), asked) {
         Ok(runtime) => runtime,
         Err(error) => return no_ring(error),
     };
+    runtime.cluster.founds_paused = flags.paused;
     let agent = match Agent::start(runtime, seeds()).await {
         Ok(agent) => agent,
         Err(error) => {

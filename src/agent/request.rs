@@ -1,6 +1,8 @@
 //! The requests of the API to the agent, and their answers.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
 
 use chrono::{DateTime, Utc};
 use quorate_proto::MemberId;
@@ -10,6 +12,7 @@ use crate::access::Caller;
 use crate::coordinator::UpgradeReport;
 pub use crate::coordinator::{CancelledReport, ChangeError, InputsView, Plan, RunMode};
 use crate::peer::api_request::{ApiRequest, ApiResponse, ForwardError};
+use crate::records::Pause;
 use crate::report::tasks_snapshot::TasksSnapshot;
 use crate::revision::RevisionId;
 use crate::roster::{self, Differs};
@@ -170,6 +173,26 @@ pub enum Request {
         /// Answered when a majority has stored them: why the task is held afterwards, if it is.
         reply: oneshot::Sender<Result<Option<String>, ChangeError>>,
     },
+    /// Pause the cluster (leader only).
+    Pause {
+        /// The caller.
+        by: Caller,
+        /// Why, for people.
+        reason: String,
+        /// After this time the pause ends by itself.
+        duration: Option<Duration>,
+        /// The pause, when a majority has stored it.
+        reply: oneshot::Sender<Result<Option<Arc<Pause>>, ChangeError>>,
+    },
+    /// End the pause (leader only).
+    Resume {
+        /// The caller.
+        by: Caller,
+        /// The pause that has ended, when a majority has stored that.
+        reply: oneshot::Sender<Result<Option<Arc<Pause>>, ChangeError>>,
+    },
+    /// This request for a run, which a pause does not refuse.
+    Forced(Box<Self>),
     /// Check that the loop of the agent answers.
     Pulse(oneshot::Sender<()>),
     /// This agent's own data about the tasks, while there is no leader. `Err`: it cannot be given, for this reason.

@@ -17,6 +17,7 @@ mod inputs;
 mod keyring;
 mod leadership;
 mod manual;
+mod pause;
 mod plans;
 mod resources;
 mod revisions;
@@ -33,6 +34,7 @@ pub use self::inputs::InputsBody;
 pub use self::keyring::{Keyring, KeyringChanged, KeyringKey, KeyringMember, NamedKey};
 pub use self::leadership::{ClusterVersionBody, LeadershipBody, MemberHealthBody, WitnessBody};
 pub use self::manual::{DestroyResult, InspectResult, TerraformResult, TerraformWanted};
+pub use self::pause::{PauseBody, PauseStatus, PauseWanted};
 pub use self::plans::{DriftBody, DriftSeen, PlanBody, PlanDecided, PlanDecision, PlanSummary, PlanText};
 pub use self::resources::{ResourceChangeBody, RunChangesBody, StateOutput, StateResource, StateResources};
 pub use self::revisions::{RevisionBody, RevisionModule, Upgrade};
@@ -309,6 +311,9 @@ pub struct ClusterTasksBody {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[cfg_attr(test, schemars(with = "BTreeMap<String, BTreeMap<String, String>>"))]
     pub differences: BTreeMap<String, BTreeMap<String, Differs>>,
+    /// The pause of the cluster; absent: there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pause: Option<PauseBody>,
     /// The state of Consul; absent if no task uses it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consul: Option<ConsulBody>,

@@ -18,6 +18,7 @@ pub(super) mod keyring;
 pub(super) mod manual;
 pub(super) mod patch;
 pub(super) mod path;
+pub(super) mod pause;
 pub(super) mod peers;
 pub(super) mod query;
 pub(super) mod refusal;

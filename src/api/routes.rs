@@ -27,8 +27,8 @@ use self::route::{
 pub(crate) use self::route::{Handler, Streamed, WithoutLeader};
 use super::handlers::state_resources;
 use super::handlers::{
-    agent, approve, cancel, cluster, events, executors, health, keyring, manual, patch, peers, refusal, runs, state,
-    state_move, status, tasks, tokens, upgrade,
+    agent, approve, cancel, cluster, events, executors, health, keyring, manual, patch, pause, peers, refusal, runs,
+    state, state_move, status, tasks, tokens, upgrade,
 };
 use super::limits::{STATE_BODY, STATE_CALL_BODY, STATE_CONTENT};
 use super::ui;
@@ -112,6 +112,7 @@ routes! {
     // The task is named in the body, so the handler checks the permission again.
     POST "/v1/tasks" => leader async tasks::create, ADMIN, [audit("task.create"), json_only] =>
         describe("createTask", "Create a task")
+            .flag("force", "true: run although the cluster is paused.")
             .run_mode()
             .takes_written("TaskRequest")
             .answers::<TaskResponse>(200, "The plan; nothing was created.")
@@ -122,6 +123,7 @@ routes! {
     ANY "/v1/tasks" => leader fn refusal::unsupported_task, BY_METHOD;
     POST "/v1/tasks/{name}/run" => leader async tasks::run, OPERATE_TASK, [slashes, audit("task.run")] =>
         describe("runTask", "Run a task now; an addition to CTS")
+            .flag("force", "true: run although the cluster is paused.")
             .answers::<RequestId>(202, "It runs, or runs next.")
             .fails(&[404, 409, 500]);
     POST "/v1/tasks/{name}/cancel" => leader async cancel::cancel, OPERATE_TASK, [slashes, audit("task.cancel")] =>
@@ -135,6 +137,7 @@ routes! {
             .fails(&[404, 409, 500]);
     POST "/v1/tasks/{name}/approve" => leader async approve::approve, OPERATE_TASK, [slashes, audit("task.approve")] =>
         describe("approvePlan", "Apply the waiting plan; an addition to CTS")
+            .flag("force", "true: run although the cluster is paused.")
             .about(
                 "Exactly this plan is applied. If its inputs have changed, or Terraform refuses it as stale, a new \
                  plan is made and waits. The answer comes when a majority has stored the approval; if this leader \
@@ -153,6 +156,7 @@ routes! {
     // It brings other code into the task, as creating one does.
     POST "/v1/tasks/{name}/upgrade" => leader async upgrade::upgrade, ADMIN_TASK, [slashes, audit("task.upgrade")] =>
         describe("upgradeTask", "Give a task the newest module and providers that it allows; an addition to CTS")
+            .flag("force", "true: run although the cluster is paused.")
             .about(
                 "With run=inspect the answer has the new revision and its plan, and nothing changes. With revision the \
                  task gets exactly that revision and runs; the answer comes at the end of the run. Without a parameter \
@@ -175,6 +179,7 @@ routes! {
             .fails(&[404, 409, 500]);
     POST "/v1/tasks/{name}/destroy" => leader async manual::destroy, ADMIN_TASK, [slashes, audit("task.destroy")] =>
         describe("destroyTask", "Destroy the resources of a task and disable it; an addition to CTS")
+            .flag("force", "true: run although the cluster is paused.")
             .about(
                 "Ask with run=inspect first, then with the id of that plan. If the task has other resources by then, \
                  or its policy refuses, nothing changes. The answer comes at the end of the run.")
@@ -203,6 +208,7 @@ routes! {
         describe("getTask", "The definition of a task").ok::<TaskResponse>().fails(&[404]);
     PATCH "/v1/tasks/{name}" => leader async patch::patch, OPERATE_TASK, [slashes, audit("task.update"), repeatable] =>
         describe("updateTask", "Enable or disable a task")
+            .flag("force", "true: run although the cluster is paused.")
             .run_mode()
             .flag("cancel", "true, with enabled false: cancel the current run and wait up to 40 s for its end.")
             .takes_written("TaskPatch")
@@ -283,6 +289,21 @@ routes! {
             .answers::<Drained>(200, "A majority has stored the decision.")
             .fails(&[404, 409, 500]);
     ANY "/v1/cluster/drain" => leader fn refusal::at_leader, OPERATE_WHOLE;
+
+    // The pause.
+    GET "/v1/cluster/pause" => leader fn pause::show, READ, [stale, never_redirected] =>
+        describe("getPause", "Whether the cluster is paused; an addition to CTS").ok::<PauseStatus>();
+    POST "/v1/cluster/pause" => leader async pause::pause, OPERATE_WHOLE, [audit("cluster.pause"), never_redirected] =>
+        describe("pause", "Pause the cluster, or replace the reason and end of its pause; an addition to CTS")
+            .about(
+                "No run starts by itself, and active runs finish. Requests for runs get 409 unless they have \
+                 force=true; inspections work.")
+            .takes::<PauseWanted>()
+            .answers::<PauseStatus>(200, "A majority has stored the pause.")
+            .fails(&[409]);
+    POST "/v1/cluster/resume" => leader async pause::resume, OPERATE_WHOLE, [audit("cluster.resume")] =>
+        describe("resume", "End the pause, so that each triggered task runs once; an addition to CTS")
+            .answers::<PauseStatus>(200, "The cluster is not paused.");
 
     // The keys of the cluster's traffic.
     GET "/v1/keyring" => agent async keyring::list, READ =>

@@ -14,6 +14,7 @@ use crate::daemon::{self, Refused};
 
 /// Flags of `start`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "they are flags")]
 pub struct StartArgs {
     #[command(flatten)]
     pub(super) config: ConfigArgs,
@@ -31,6 +32,9 @@ pub struct StartArgs {
     /// Reload the tasks when a configuration file has changed
     #[arg(long)]
     pub auto_reload_config: bool,
+    /// A new cluster runs nothing before `quorate resume`, so that a snapshot can be restored first
+    #[arg(long, conflicts_with_all = ["once", "inspect", "inspect_task"])]
+    pub paused: bool,
     /// A flag of CTS Enterprise that has no effect here
     #[arg(long, hide = true, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub reset_storage: Option<String>,
@@ -58,7 +62,8 @@ pub fn run(args: &StartArgs) -> ExitCode {
             print_stderr(&format!("==> Warning: {flag} has no effect: it is only for CTS"));
         }
     }
-    let exit = match daemon::run(&args.config.files, args.config.overrides(), args.mode(), args.auto_reload_config) {
+    let flags = daemon::Flags { auto_reload: args.auto_reload_config, paused: args.paused };
+    let exit = match daemon::run(&args.config.files, args.config.overrides(), args.mode(), flags) {
         Ok(exit) => exit,
         Err(Refused::Configuration(report)) => {
             print_stderr(&report.render(std::io::stderr().is_terminal(), REPORT_WIDTH));

@@ -138,7 +138,11 @@ fn render(
     for alarm in &cluster.alarms {
         screen.line("ALARM", Style::Bad, alarm);
     }
-    if !cluster.alarms.is_empty() {
+    let pause = tasks.as_ref().ok().and_then(|tasks| tasks.pause.as_ref());
+    if let Some(pause) = pause {
+        screen.line("PAUSED", Style::Warn, &super::pause::text(pause, now));
+    }
+    if !cluster.alarms.is_empty() || pause.is_some() {
         screen.text.push('\n');
     }
     head(&mut screen, cluster, now);
@@ -232,7 +236,7 @@ impl StatusOutput {
     /// Writes a name and its text. The text is wrapped in its own column.
     fn line(&mut self, name: &str, style: Style, text: &str) {
         // The reason why nobody leads ends with the addresses and the advice, and so does that of a hold.
-        let most = if ["Leader", "Held", "Marked"].contains(&name) { 12 } else { 4 };
+        let most = if ["Leader", "PAUSED", "Held", "Marked"].contains(&name) { 12 } else { 4 };
         for (number, line) in wrap(&clean(text), WIDTH - INDENT, most).iter().enumerate() {
             let name = if number == 0 { name } else { "" };
             let painted = self.color.apply(style, line);

@@ -181,9 +181,11 @@ fn one_as_json(task: Option<Value>, tasks: &ClusterTasksBody) -> Value {
     task
 }
 
-/// The age of the data; empty if a leader has answered.
+/// The age of the data and the pause; empty if a leader has answered and there is none.
 fn stale_head(tasks: &ClusterTasksBody, now: DateTime<FixedOffset>) -> String {
-    stale::age(tasks, now).map_or_else(String::new, |age| format!("Tasks {}\n\n", clean(&age)))
+    let pause = tasks.pause.as_ref().map(|pause| format!("The cluster is paused {}", super::pause::text(pause, now)));
+    let lines = stale::age(tasks, now).map(|age| format!("Tasks {age}")).into_iter().chain(pause);
+    lines.map(|line| clean(&line) + "\n\n").collect()
 }
 
 fn render_list(tasks: &[ClusterTaskBody], now: DateTime<FixedOffset>, color: Color) -> String {

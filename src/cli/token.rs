@@ -182,7 +182,7 @@ fn create(args: &CreateArgs) -> Result<(), Failure> {
 }
 
 /// Converts days to hours, because the API reads Go's durations, which have no days.
-fn in_hours(ttl: &str) -> String {
+pub(super) fn in_hours(ttl: &str) -> String {
     match ttl.strip_suffix('d').and_then(|days| days.parse::<u64>().ok()) {
         Some(days) => format!("{}h", days.saturating_mul(24)),
         None => ttl.to_owned(),

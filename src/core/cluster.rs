@@ -136,6 +136,7 @@ impl Cluster {
             mode: settings.mode,
             voters: 0,
             voters_alive: 0,
+            founded_paused: false,
             needed: 0,
             formed: false,
             cluster: None,

@@ -7,6 +7,7 @@
 //! | [`changes`] | requests of operators that wait for a run; [`context`] has those that are decided at once |
 //! | [`manual`] | the callers that wait for a command of Terraform, or for the destruction of resources |
 //! | [`renames`] | whether a new task of the files must wait for the state of a removed one |
+//! | [`pausing`] | when the pause of the cluster begins and ends, and which requests pass it |
 //! | [`runs`] | the journal entries and the event of each run |
 //! | [`revisions`] | the stored revision of each task, and its upgrades |
 //! | [`delegator`] | the answers to members that execute runs |
@@ -26,6 +27,7 @@ mod context;
 mod delegator;
 mod manual;
 mod messages;
+mod pausing;
 mod recorder;
 mod recovery;
 mod renames;
@@ -50,6 +52,7 @@ pub use self::messages::{
     Answer, CallId, CancelledReport, ChangeError, ClusterCommand, InputsView, Load, LogEnd, Mode, Output, Plan,
     Request, RunMode, RunReport, Settings, Time, TrialResult,
 };
+use self::pausing::Pausing;
 use self::recorder::Held;
 use self::recovery::Recovery;
 pub use self::recovery::Stored;
@@ -323,6 +326,11 @@ impl Coordinator {
     /// Time has passed.
     pub fn handle_timeout(&mut self, time: Time) {
         self.state.time = time;
+        let takes_changes = self.tenure.takes_changes(&self.state);
+        if takes_changes {
+            Pausing::handle_timeout(&mut self.state);
+        }
+        Pausing::schedule(takes_changes, &mut self.state);
         self.state.tasks.handle_timeout(time.now, time.wall);
         self.state.recorder.handle_timeout(time.now);
         let is_live = self.tenure.live_lease(time.now).is_some();
@@ -335,7 +343,7 @@ impl Coordinator {
         let tasks = state.tasks.poll_timeout().map(|(at, _)| at);
         let (recovery, delegator) = (self.recovery.poll_timeout(), self.delegator.poll_timeout());
         let all = [tasks, state.recorder.poll_timeout(), self.tenure.poll_timeout(state.time.now), recovery, delegator];
-        all.into_iter().flatten().min()
+        all.into_iter().flatten().chain(state.pause.poll_timeout()).min()
     }
 
     /// The next output. `load`: the work of the driver, after it has carried out the outputs so far.

@@ -4,6 +4,7 @@
 //! A new record needs one constant here and its place in [`ALL`]. Stored names and bytes never change.
 
 pub mod history;
+mod pause;
 pub mod plans;
 mod rename;
 mod requests;
@@ -17,6 +18,7 @@ use quorate_proto::message::{Entry, VOTERS_KEY};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub use self::pause::Pause;
 pub use self::rename::{FormerTask, Rename};
 pub use self::requests::{Cancellation, RunRequest, SteppedDown};
 pub use self::terraform_runs::TerraformRuns;
@@ -96,6 +98,10 @@ pub const DRAINED: Record<String> = Record::new(
 );
 /// The last request to a leader to step down.
 pub const STEPPED_DOWN: Record<SteppedDown> = Record::json("stepped-down", 5);
+/// The pause of the cluster, while there is one.
+pub const PAUSE: Record<Pause> = Record::json("pause", 6);
+/// When the last pause ended, in seconds since 1970.
+pub const RESUMED: Record<i64> = Record::json("resumed", 6);
 
 // The modules that own the following registers encode them.
 
@@ -158,6 +164,8 @@ pub const OF_COORDINATOR: &[Register] = &[
     HOLDS.register,
     DRAINED.register,
     STEPPED_DOWN.register,
+    PAUSE.register,
+    RESUMED.register,
 ];
 
 /// Every kind of register.

@@ -19,6 +19,8 @@ pub enum Rule {
     ScheduleFromNow,
     /// O8: a scheduled command that ends with status 0 within its grace has succeeded.
     SuccessWithinGrace,
+    /// O9: a new leader reads the pause before it starts anything.
+    PauseOutlivesLeader,
 }
 
 /// The rules in force.

@@ -8,6 +8,7 @@ use quorate_proto::MemberId;
 
 pub use crate::coordinator::ExecutorView;
 use crate::coordinator::RevisionsByTask;
+use crate::records::Pause;
 use crate::records::plans::PlanView;
 use crate::roster::{self, Differs};
 use crate::task::TaskSpec;
@@ -32,6 +33,8 @@ pub struct TasksSnapshot {
     pub changed: Arc<roster::LastChanges>,
     /// Tasks of the leader's files that were deleted at run time.
     pub deleted: Vec<String>,
+    /// The pause of the cluster, while there is one.
+    pub pause: Option<Arc<Pause>>,
     /// Plans that wait for a decision or were decided and not applied yet, by task.
     pub plans: BTreeMap<String, Arc<PlanView>>,
     /// The revision of each task that has one.

@@ -32,6 +32,7 @@ mod manual;
 mod module;
 mod notify;
 mod partition;
+mod pause;
 mod placement;
 #[path = "../polling/mod.rs"]
 mod polling;

@@ -45,6 +45,7 @@ pub(super) fn follower() -> ClusterSnapshot {
         mode: LeadershipMode::Quorum,
         voters: 3,
         voters_alive: 3,
+        founded_paused: false,
         needed: 2,
         formed: true,
         cluster: Some(ClusterId([7; 16])),

@@ -221,6 +221,7 @@ impl Config {
             timing,
             max_voters: self.max_voters,
             replace_after: Duration::from_hours(1),
+            founds_paused: false,
             role: self.role(agent),
             tiebreaker: self.tiebreaker,
             version: NEWEST,

@@ -14,6 +14,7 @@ mod clients;
 mod executor;
 mod faults;
 mod host;
+mod pause;
 mod runs;
 mod scenario;
 mod terraform;
@@ -54,7 +55,7 @@ fn a_run_of_the_agent_is_a_function_of_its_seed() {
 
 #[test]
 fn removing_any_rule_of_the_agent_breaks_a_promise() {
-    let mutations: [(Rule, &Scenario, &[&str]); 8] = [
+    let mutations: [(Rule, &Scenario, &[&str]); 9] = [
         (Rule::OneOrder, &Scenario::STALLS, &["linearizable", "overlap", "one event"]),
         (Rule::ShowCommitted, &Scenario::STALLS, &["linearizable"]),
         (Rule::WaitForEarlierWrites, &Scenario::STALLS, &["state"]),
@@ -62,6 +63,7 @@ fn removing_any_rule_of_the_agent_breaks_a_promise() {
         (Rule::FenceOutlivesTask, &Scenario::STALLS, &["overlap"]),
         (Rule::FirstRunSeesChanges, &Scenario::CALM, &["newest inputs"]),
         (Rule::ScheduleFromNow, &Scenario::CALM, &["tick"]),
+        (Rule::PauseOutlivesLeader, &Scenario::PAUSES, &["pause"]),
         (Rule::SuccessWithinGrace, &Scenario::HAND_OVERS, &["tick"]),
     ];
     let mut unnoticed = Vec::new();

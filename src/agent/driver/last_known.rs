@@ -12,7 +12,7 @@ use crate::coordinator::Stored;
 use crate::journal::Journal;
 use crate::peer::at_rest::Unreadable;
 use crate::peer::replica::Replica;
-use crate::records::{HOLDS, REVISION, RUN, TASK, history};
+use crate::records::{HOLDS, PAUSE, REVISION, RUN, TASK, history};
 use crate::report::tasks_snapshot::TasksSnapshot;
 use crate::roster::Roster;
 use crate::task::report::{Activity, TaskReport};
@@ -44,7 +44,13 @@ async fn last_known(
     began: DateTime<Utc>,
 ) -> Result<LastKnown, Unreadable> {
     let values = replica
-        .values(&[&history::REGISTERS[..], &[TASK.register, RUN.register, REVISION.register, HOLDS.register]].concat())
+        .values(
+            &[
+                &history::REGISTERS[..],
+                &[TASK.register, RUN.register, PAUSE.register, REVISION.register, HOLDS.register],
+            ]
+            .concat(),
+        )
         .await?;
     let Stored { records, histories: kept, journal, revisions, holds, .. } = Stored::decode(&values);
     let revisions = Arc::new(revisions.into_iter().map(|(task, revision)| (task, revision.into())).collect());
@@ -59,8 +65,9 @@ async fn last_known(
     let reports = tasks.reports(|_| None).into_iter();
     let reports = reports.map(|report| Arc::new(waiting(Arc::unwrap_or_clone(report), &active_runs))).collect();
     let specs = specs.into_iter().map(Arc::new).collect();
+    let pause = PAUSE.get(&values, "").map(Arc::new);
     Ok(LastKnown {
-        tasks: TasksSnapshot { tasks: reports, specs, changed, revisions, ..TasksSnapshot::default() },
+        tasks: TasksSnapshot { tasks: reports, specs, changed, revisions, pause, ..TasksSnapshot::default() },
         since,
     })
 }

@@ -77,7 +77,7 @@ impl Published {
         let leading = shown.is_some();
         self.moves = progress.moves();
         let tasks = shown.map(|shown| {
-            let Snapshot { mut tasks, specs, trials, changed, deleted, plans, revisions, executors } =
+            let Snapshot { mut tasks, specs, trials, changed, deleted, pause, plans, revisions, executors } =
                 Snapshot::clone(shown);
             let progress = progress.all();
             for task in tasks.iter_mut().filter(|task| task.run.is_some()) {
@@ -95,6 +95,7 @@ impl Published {
                 trials,
                 changed,
                 deleted,
+                pause,
                 plans,
                 revisions,
                 executors,

@@ -59,7 +59,14 @@ pub(super) fn route(request: Request) -> Routed {
     let done = |_| Some(());
     let plan =
         |answer| -> Option<Option<Plan>> { Some(if let Answer::Plan(plan) = answer { Some(plan) } else { None }) };
+    let pause = |answer| if let Answer::Pause(pause) = answer { Some(pause) } else { None };
     let (request, answerer) = match request {
+        Request::Forced(request) => match route(*request) {
+            Routed::Coordinator(request, answerer) => (Of::Forced(Box::new(request)), answerer),
+            other => return other,
+        },
+        Request::Pause { by, reason, duration, reply } => (Of::Pause { by, reason, duration }, answerer(reply, pause)),
+        Request::Resume { by, reply } => (Of::Resume { by }, answerer(reply, pause)),
         Request::Reload(reply) => return Routed::Reload(reply),
         Request::Differences { agent, differs } => return Routed::Differences(agent, differs),
         Request::Forward(request, reply) => return Routed::Forward(request, reply),

@@ -106,6 +106,7 @@ pub(crate) fn visible<'a>(tasks: &'a TasksSnapshot, roles: &ScopedRoles) -> Cow<
         trials: tasks.trials.clone(),
         // It is read only for the tasks above.
         revisions: tasks.revisions.clone(),
+        pause: tasks.pause.clone(),
         executors: tasks.executors.clone(),
         plans: tasks.plans.iter().filter(|(task, _)| sees(task)).map(|(t, plan)| (t.clone(), plan.clone())).collect(),
         deleted: tasks.deleted.iter().filter(|task| sees(task)).cloned().collect(),

@@ -88,7 +88,8 @@ async fn decide(handle: &Handle, call: &Call<'_>, approved: bool) -> ApiResponse
         (Err(text), _) | (_, Err(text)) => return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text),
     };
     let by = call.caller.clone();
-    match handle_request(handle, |reply| Request::Decide { task: name, plan, approved, by, reply }).await {
+    let make = |reply| super::pause::forced(call, Request::Decide { task: name, plan, approved, by, reply });
+    match handle_request(handle, make).await {
         Ok(Ok(plan)) => {
             let status = if approved { StatusCode::ACCEPTED } else { StatusCode::OK };
             json(status, &PlanDecided { request_id: call.request_id.to_owned(), plan: shown(&plan) })

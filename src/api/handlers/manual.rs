@@ -80,7 +80,8 @@ pub(super) async fn run(
     run: ManualRun,
 ) -> Result<(Uuid, ManualResult), ApiResponse> {
     let (by, task) = (call.caller.clone(), task.to_owned());
-    match ask_for_change(at.handle, |reply| Request::Manual { by, task, run, reply }).await {
+    match ask_for_change(at.handle, |reply| super::pause::forced(call, Request::Manual { by, task, run, reply })).await
+    {
         Ok(Ok(ended)) => Ok(ended),
         Ok(Err(error)) => Err(refused_change(at.handle, call, &error, RunMode::Later)),
         Err(silence) => Err(call.error(silence.status(), Shape::WithId, silence.text())),

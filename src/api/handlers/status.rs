@@ -36,6 +36,7 @@ pub(crate) fn cluster_tasks(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
         differences: tasks.differences.iter().map(|(agent, how)| (agent.to_string(), how.clone())).collect(),
         consul: tasks.consul.as_ref().map(consul_body),
         executors: tasks.executors.iter().map(executors::shown).collect(),
+        pause: tasks.pause.as_deref().map(super::pause::shown),
         deleted: tasks.deleted.clone(),
         trials: tasks.trials.iter().map(ToString::to_string).collect(),
         request_id: call.request_id.to_owned(),

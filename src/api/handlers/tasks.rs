@@ -7,7 +7,7 @@ use super::error::{Shape, json};
 use super::query::{flag, form_pairs};
 use super::refusal::refused_change;
 use super::schema::{self, Body};
-use super::{access, cancel, patch};
+use super::{access, cancel, patch, pause};
 use crate::access::{Need, Role, Scope};
 use crate::agent::handle::{ApiResponse, Request, RunMode};
 use crate::api::bodies::{Deleted, RequestId, TaskObject, TaskResponse, TasksResponse, TrialPlan};
@@ -60,7 +60,7 @@ pub(crate) async fn create(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
     }
     let shown = handle.objects.show(&spec);
     let by = call.caller.clone();
-    let make = |reply| Request::Create { by, spec: Box::new(spec), run, reply };
+    let make = |reply| pause::forced(call, Request::Create { by, spec: Box::new(spec), run, reply });
     let plan = match ask_for_change(handle, make).await {
         Ok(Ok(plan)) => plan,
         Ok(Err(error)) => return refused_change(handle, call, &error, run),
@@ -106,7 +106,7 @@ pub(crate) async fn run(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
         Ok(name) => name,
         Err(text) => return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text),
     };
-    let make = |reply| Request::Run { by: call.caller.clone(), task: name, reply };
+    let make = |reply| pause::forced(call, Request::Run { by: call.caller.clone(), task: name, reply });
     match handle_request(handle, make).await {
         Ok(Ok(())) => json(StatusCode::ACCEPTED, &RequestId { request_id: call.request_id.to_owned() }),
         Ok(Err(error)) => refused_change(handle, call, &error, RunMode::Later),

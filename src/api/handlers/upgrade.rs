@@ -49,7 +49,11 @@ pub(crate) async fn upgrade(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
     let ask = async |revision: Option<RevisionId>| {
         let (by, task) = (call.caller.clone(), task.clone());
         let mode = if revision.is_some() { RunMode::Now } else { RunMode::Inspect };
-        match ask_for_change(at.handle, |reply| Request::Upgrade { by, task, revision, reply }).await {
+        match ask_for_change(at.handle, |reply| {
+            super::pause::forced(call, Request::Upgrade { by, task, revision, reply })
+        })
+        .await
+        {
             Ok(answer) => answer.map_err(|error| refused_change(at.handle, call, &error, mode)),
             Err(silence) => Err(call.error(silence.status(), Shape::WithId, silence.text())),
         }

@@ -15,7 +15,7 @@ use crate::api::handlers::call::{Call, handle_request};
 use crate::api::handlers::error::{Shape, error, message};
 use crate::api::handlers::path::percent_decode;
 use crate::api::handlers::query::form_pairs;
-use crate::api::handlers::{executors, manual, patch, state_move};
+use crate::api::handlers::{executors, manual, patch, pause, state_move};
 use crate::api::routes::Operation;
 use crate::api::{ApiContext, limits};
 use crate::clock;
@@ -210,6 +210,10 @@ impl Inner {
             "task.terraform" => {
                 self.line.after = manual::command_in(body).ok().map(|command| object!({"command": command.shown()}));
                 self.after.clone_from(&self.line.after);
+            }
+            "cluster.pause" => {
+                let Ok((reason, duration)) = pause::wanted(body) else { return };
+                self.after = Some(object!({"reason": reason, "duration": duration.map(crate::task::duration::show)}));
             }
             "cluster.drain" => {
                 let Ok((member, drained)) = executors::wanted(body) else { return };

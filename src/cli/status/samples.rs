@@ -108,6 +108,7 @@ pub(in crate::cli) fn sample_tasks() -> ClusterTasksBody {
         deleted: Vec::new(),
         trials: Vec::new(),
         differences: std::collections::BTreeMap::new(),
+        pause: None,
         consul: None,
         executors: Vec::new(),
         tasks: vec![

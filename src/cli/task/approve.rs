@@ -6,6 +6,7 @@ use super::super::address::Address;
 use super::super::client::Client;
 use super::super::color::{Color, Style, clean};
 use super::super::output::{Failure, pretty, print_stdout};
+use super::super::pause::Force;
 use super::confirm::{Approval, indented};
 use super::names::{encode, one_name};
 use super::resources;
@@ -27,6 +28,8 @@ pub(in super::super) struct PlanArgs {
 /// Flags of `task approve` and `task reject`.
 #[derive(Debug, Args)]
 pub(in super::super) struct DecideArgs {
+    #[command(flatten)]
+    force: Force,
     #[command(flatten)]
     address: Address,
     #[command(flatten)]
@@ -76,7 +79,9 @@ fn decide(args: &DecideArgs, what: &str, doing: &str) -> Result<(), Failure> {
     if !args.approval.given(&format!("\n==> Do you want to {what} this plan of '{shown}'?"), doing, name)? {
         return Ok(());
     }
-    client.post(&format!("{path}/{what}?plan={}", encode(id))).map_err(|error| failed(error.to_string()))?;
+    client
+        .post(&args.force.on(&format!("{path}/{what}?plan={}", encode(id))))
+        .map_err(|error| failed(error.to_string()))?;
     match what {
         "approve" => print_stdout(&format!(
             "==> The plan of '{shown}' is approved and is applied now: quorate task logs {shown}\n"

@@ -9,6 +9,7 @@ use super::super::client::Client;
 use super::super::client_error::ClientError;
 use super::super::color::clean;
 use super::super::output::{Failure, print_stdout};
+use super::super::pause::Force;
 use super::confirm::{Approval, indented};
 use super::names::{encode, one_name};
 
@@ -44,6 +45,8 @@ pub(in super::super) struct DeleteArgs {
 #[derive(Debug, Args)]
 pub(in super::super) struct ApproveArgs {
     #[command(flatten)]
+    force: Force,
+    #[command(flatten)]
     address: Address,
     #[command(flatten)]
     approval: Approval,
@@ -71,7 +74,7 @@ pub(super) fn enable(args: &ApproveArgs) -> Result<(), Failure> {
     let path = format!("/v1/tasks/{}", encode(name));
     let shown = clean(name);
     let failed = |what: &str, error: &ClientError| Failure::new(format!("unable to {what} '{shown}'\n{error}"));
-    let patch = |run: &str| client.patch(&format!("{path}{run}"), &json!({"enabled": true}));
+    let patch = |run: &str| client.patch(&args.force.on(&format!("{path}{run}")), &json!({"enabled": true}));
     print_stdout(&format!("==> Inspecting what enabling '{shown}' would change...\n\n"))?;
     let inspected = patch("?run=inspect").and_then(|value| client.typed::<Inspected>(&value));
     let Inspection { changes_present, plan } = inspected.map_err(|error| failed("generate plan for", &error))?.inspect;
@@ -85,6 +88,8 @@ pub(super) fn enable(args: &ApproveArgs) -> Result<(), Failure> {
         if !args.approval.given(&question, "enabling", name)? {
             return Ok(());
         }
+    }
+    if changes_present && !args.force.run_must_wait(&client)? {
         print_stdout(&format!("==> Enabling and running '{shown}'...\n\n"))?;
         patch("?run=now").map_err(|error| failed("enable and run", &error))?;
     } else {

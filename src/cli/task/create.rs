@@ -13,6 +13,7 @@ use super::super::color::clean;
 use super::super::env::Environment;
 use super::super::exit::Exit;
 use super::super::output::{Failure, pretty, print_stderr, print_stdout};
+use super::super::pause::Force;
 use super::confirm::{Approval, indented};
 use crate::config::task_file;
 use crate::task::spec::HIDDEN;
@@ -21,6 +22,8 @@ use crate::terraform::template::is_template;
 /// Flags of `task create`.
 #[derive(Debug, Args)]
 pub(in super::super) struct CreateArgs {
+    #[command(flatten)]
+    force: Force,
     #[command(flatten)]
     address: Address,
     #[command(flatten)]
@@ -92,7 +95,8 @@ pub(super) fn create(args: &CreateArgs) -> Result<(), Failure> {
         return Ok(());
     }
     let runs = task.get("enabled").and_then(Value::as_bool).unwrap_or(true);
-    print_stdout(&if runs {
+    let waits = runs && args.force.run_must_wait(&client)?;
+    print_stdout(&if runs && !waits {
         format!(
             "==> Creating and running task '{shown}'...\n    This takes as long as its run. Ending this command does not \
              end the run.\n\n"
@@ -100,7 +104,7 @@ pub(super) fn create(args: &CreateArgs) -> Result<(), Failure> {
     } else {
         format!("==> Creating task '{shown}'...\n\n")
     })?;
-    let answer = client.post_json("/v1/tasks?run=now", &request);
+    let answer = client.post_json(&args.force.on(if waits { "/v1/tasks" } else { "/v1/tasks?run=now" }), &request);
     let created: Created = answer.and_then(|value| client.typed(&value)).map_err(|error| failed("create", &error))?;
     print_stdout(&format!("==> Task '{shown}' created\n    Request ID: '{}'\n", clean(&created.request_id)))
 }

@@ -11,6 +11,7 @@ use super::super::client_error::ClientError;
 use super::super::color::clean;
 use super::super::exit::Exit;
 use super::super::output::{Failure, pretty, print_stderr, print_stdout};
+use super::super::pause::Force;
 use super::confirm::{Approval, indented};
 use super::names::{encode, one_name};
 use super::run::current;
@@ -51,6 +52,8 @@ pub(in super::super) struct InspectArgs {
 /// Flags of `task destroy`.
 #[derive(Debug, Args)]
 pub(in super::super) struct DestroyArgs {
+    #[command(flatten)]
+    force: Force,
     #[command(flatten)]
     address: Address,
     #[command(flatten)]
@@ -123,7 +126,7 @@ pub(super) fn destroy(args: &DestroyArgs) -> Result<(), Failure> {
         return Ok(());
     }
     wait_briefly(&client, name);
-    let value = client.post(&format!("{path}?plan={}&delete={}", encode(&planned.plan), args.delete));
+    let value = client.post(&args.force.on(&format!("{path}?plan={}&delete={}", encode(&planned.plan), args.delete)));
     let value = value.map_err(|error| failed("destroy", name, &error))?;
     if args.json {
         return print_stdout(&pretty(&value));

@@ -10,6 +10,7 @@ use super::super::client::Client;
 use super::super::client_error::ClientError;
 use super::super::color::clean;
 use super::super::output::{Failure, pretty, print_stderr, print_stdout};
+use super::super::pause::Force;
 use super::logs;
 use super::names::{encode, one_name};
 use crate::api::bodies::{ClusterTaskBody, ClusterTasksBody, RunBody, RunText, Runs};
@@ -21,6 +22,8 @@ const FAULTS_MAX: u32 = 300;
 /// Flags of `task run`.
 #[derive(Debug, Args)]
 pub(in super::super) struct RunArgs {
+    #[command(flatten)]
+    force: Force,
     #[command(flatten)]
     address: Address,
     /// Print the log of the run until its end; the exit code is 0 if it was successful, else 11
@@ -40,7 +43,7 @@ pub(super) fn run(args: &RunArgs) -> Result<(), Failure> {
     let shown = clean(name);
     let failed = |error: ClientError| Failure::new(format!("unable to run '{shown}'\n{error}"));
     let before = if args.wait { runs(&client, name).map_err(failed)?.runs } else { Vec::new() };
-    let answer = client.post(&format!("/v1/tasks/{}/run", encode(name))).map_err(failed)?;
+    let answer = client.post(&args.force.on(&format!("/v1/tasks/{}/run", encode(name)))).map_err(failed)?;
     if !args.wait {
         let text = format!("==> Task '{shown}' runs as soon as it is free ('task show' shows the result).\n");
         return print_stdout(&if args.json { pretty(&answer) } else { text });

@@ -12,6 +12,7 @@ use super::super::client::Client;
 use super::super::client_error::ClientError;
 use super::super::color::{clean, clean_lines};
 use super::super::output::{Failure, pretty, print_stdout};
+use super::super::pause::Force;
 use super::confirm::{Approval, indented};
 use super::names::{encode, one_name};
 use crate::api::bodies::{ClusterTasksBody, RevisionBody, Upgrade};
@@ -22,6 +23,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Flags of `task upgrade`.
 #[derive(Debug, Args)]
 pub(in super::super) struct UpgradeArgs {
+    #[command(flatten)]
+    force: Force,
     #[command(flatten)]
     address: Address,
     #[command(flatten)]
@@ -38,7 +41,8 @@ pub(super) fn upgrade(args: &UpgradeArgs) -> Result<(), Failure> {
     let name = one_name(&args.names, "upgrade")?;
     let (client, shown) = (Client::without_timeout(&args.address)?, clean(name));
     let post = |query: &str| -> Result<Value, Failure> {
-        let answer = post_when_free(&client, name, &format!("/v1/tasks/{}/upgrade{query}", encode(name)));
+        let answer =
+            post_when_free(&client, name, &args.force.on(&format!("/v1/tasks/{}/upgrade{query}", encode(name))));
         answer.map_err(|error| Failure::new(format!("unable to upgrade '{shown}'\n{error}")))
     };
     if args.json {

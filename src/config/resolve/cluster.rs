@@ -80,6 +80,7 @@ pub(super) fn high_availability(
         timing: timing::timing(gossip, profile, head, problems),
         max_voters: MAX_VOTERS,
         replace_after: REPLACE_AFTER,
+        founds_paused: false,
         role: super::role::role(raw, mode, problems),
         tiebreaker: false,
         version: version(cluster.map_or(&no_cluster, |cluster| &cluster.value), problems),

@@ -241,6 +241,7 @@ impl Cluster {
             epoch: self.leadership.epoch(),
             mode: self.settings.mode,
             formed: self.leadership.is_formed(),
+            founded_paused: self.leadership.was_founded_paused(),
             cluster: self.leadership.durable().cluster,
             reason,
             alarms: self

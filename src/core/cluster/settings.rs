@@ -139,6 +139,8 @@ pub struct Settings {
     pub max_voters: usize,
     /// How long a voter must be down before a learner takes its place: 10 min.
     pub replace_after: Duration,
+    /// If this agent is one of the founders, the cluster begins with a pause.
+    pub founds_paused: bool,
     /// The role of this agent.
     pub role: AgentRole,
     /// A register outside of the cluster has the third vote of two agents, and this agent can ask it (`witness "consul"`).

@@ -36,6 +36,8 @@ pub enum Feature {
     ConsulWitness,
     /// Plans wait for a person, or are checked against a policy.
     Approval,
+    /// No run starts by itself while the cluster is paused.
+    Pause,
     /// Stored values are encrypted.
     AtRest,
     /// Members other than the leader execute runs.
@@ -61,7 +63,7 @@ impl Feature {
             Self::Forgetting => 3,
             Self::ConsulWitness => 4,
             Self::Approval | Self::AtRest | Self::Delegation | Self::HistoryBlocks | Self::RunOptions => 5,
-            Self::Parts | Self::ResourceChanges | Self::TimeZone | Self::Revisions => 6,
+            Self::Parts | Self::ResourceChanges | Self::Pause | Self::TimeZone | Self::Revisions => 6,
         }
     }
 
@@ -71,6 +73,7 @@ impl Feature {
             Self::Forgetting => "forgetting deleted keys",
             Self::ConsulWitness => "`witness \"consul\"`",
             Self::Approval => "the review of plans",
+            Self::Pause => "a pause",
             Self::AtRest => "`at_rest`",
             Self::Delegation => "`executors = \"members\"`",
             Self::HistoryBlocks => "storing events in blocks",

@@ -110,6 +110,8 @@ pub struct View {
     pub needed: usize,
     /// Whether the founding is over.
     pub formed: bool,
+    /// A founder asked that the cluster begins with a pause.
+    pub founded_paused: bool,
     /// The cluster's own id, since the founding.
     pub cluster: Option<ClusterId>,
     /// Whether this agent or the leader that it follows has a live lease.

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::context::Context;
 use super::manual::ManualRuns;
+use super::pausing::Pausing;
 use super::state::State;
 use super::{Answer, CallId, ChangeError, Output, Plan, Request, RunMode, TrialResult, UpgradeReport, revisions};
 use crate::access::Caller;
@@ -15,6 +16,7 @@ use crate::cluster::Feature;
 use crate::cluster::settings::LeadershipMode;
 use crate::records::{RUN_REQUEST, RunRequest};
 use crate::revision::RevisionId;
+use crate::task::manual::ManualRun;
 use crate::task::{Outcome, Purpose, RunId, TaskError, TaskSpec};
 
 /// A request that waits for its trial run.
@@ -82,7 +84,13 @@ impl Changes {
     /// Serves a request as the leader.
     pub(super) fn handle(&mut self, id: CallId, request: Request, mut cx: Context<'_>) {
         let done = |()| Progress::Changed(Answer::Done);
+        let (request, force) = if let Request::Forced(request) = request { (*request, true) } else { (request, false) };
         let progress = match request {
+            _ if let (true, Err(paused)) = (applies(&request, cx.state), cx.state.pause.permit(force)) => Err(paused),
+            Request::Pause { by, reason, duration } => Pausing::pause(&by, reason, duration, cx.state)
+                .map(|()| Progress::Changed(Answer::Pause(cx.state.pause.current().cloned()))),
+            Request::Resume { by } => Ok(Progress::Changed(Answer::Pause(Pausing::resume(&by.kept(), cx.state)))),
+            Request::Forced(_) => return self.handle(id, request, cx),
             Request::Create { by, spec, run } => self.create(id, *spec, run, by, &mut cx),
             Request::Delete { by, task } => cx.delete(&task, &by).map(|()| self.outdate(&task)).map(done),
             Request::SetEnabled { by, task, enabled, run } => self.set_enabled(id, &task, enabled, run, by, &mut cx),
@@ -178,7 +186,9 @@ impl Changes {
             return Ok(Progress::Changed(Answer::Done));
         }
         let time = cx.state.time;
-        self.waiting.insert(cx.state.tasks.trigger_by(task, Some(by.kept()), time.now, time.wall)?, id);
+        let ticket = cx.state.tasks.trigger_by(task, Some(by.kept()), time.now, time.wall)?;
+        self.waiting.insert(ticket, id);
+        Pausing::force(task, ticket, cx.state);
         Ok(Progress::WaitsForRun)
     }
 
@@ -224,11 +234,13 @@ impl Changes {
 
     // Requested runs.
 
+    /// The run starts also during a pause, so [`applies`] must know the request.
     fn request_run(&mut self, task: &str, by: &Caller, state: &mut State) -> Result<(), ChangeError> {
         let by = Some(by.kept());
         let ticket = state.tasks.trigger_by(task, by.clone(), state.time.now, state.time.wall)?;
         self.stored.entry(task.to_owned()).or_default().insert(ticket);
         state.recorder.write([RUN_REQUEST.put(task, &RunRequest { ticket, by })]);
+        Pausing::force(task, ticket, state);
         Ok(())
     }
 
@@ -324,5 +336,18 @@ impl Changes {
         } else {
             cx.state.answer(caller, result);
         }
+    }
+}
+
+/// Whether a request starts a run that may change something. One for an unknown task gets that refusal instead.
+fn applies(request: &Request, state: &State) -> bool {
+    match request {
+        Request::Create { spec, run: RunMode::Now, .. } => spec.enabled,
+        Request::SetEnabled { task, enabled: true, run: RunMode::Now, .. }
+        | Request::Run { task, .. }
+        | Request::Manual { task, run: ManualRun::Destroy { .. }, .. }
+        | Request::Decide { task, approved: true, .. } => state.roster.has(task),
+        Request::Upgrade { task, revision: Some(_), .. } => state.roster.task(task).is_some_and(|spec| spec.enabled),
+        _ => false,
     }
 }

@@ -80,6 +80,7 @@ impl Context<'_> {
             self.wait_for_former_run(&task);
             self.state.watch();
         }
+        self.catch_up_after_pause(&task);
         Ok(())
     }
 
@@ -122,11 +123,23 @@ impl Context<'_> {
     pub(super) fn set_enabled(&mut self, task: &str, enabled: bool, by: &Caller) -> Result<(), ChangeError> {
         let state = &mut *self.state;
         let (what, at) = (if enabled { "enabled" } else { "disabled" }, state.time.wall.timestamp());
+        let is_new = enabled && state.roster.task(task).is_some_and(|before| !before.enabled);
         let write = state.roster.set_enabled(task, enabled, at)?.noting(what, &by.kept(), at);
         state.tasks.set_enabled(task, enabled, state.time.now, state.time.wall)?;
         state.record_task(&write);
         state.roster.apply(write);
+        if is_new {
+            self.catch_up_after_pause(task);
+        }
         Ok(())
+    }
+
+    /// A pause refuses the first run of a task that is created or enabled, so the task runs afterwards if it needs to.
+    fn catch_up_after_pause(&mut self, task: &str) {
+        let state = &mut *self.state;
+        if state.pause.current().is_some() {
+            state.tasks.handle_reload([&task.to_owned()], state.time.now, state.time.wall);
+        }
     }
 
     /// The files of this leader have these tasks now.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use chrono::{DateTime, Local};
@@ -15,6 +16,7 @@ use crate::cluster::{Lease, Now};
 use crate::delegation::DelegationTiming;
 use crate::delegation::calls::Reply;
 use crate::hold;
+use crate::records::Pause;
 use crate::records::plans::PlanView;
 use crate::revision::RevisionId;
 use crate::roster::{Difference, RosterError};
@@ -110,6 +112,12 @@ pub enum Request {
     Upgrade { by: Caller, task: String, revision: Option<RevisionId> },
     /// Change the holds of a task, which need not exist. Without changes this only asks whether it is held.
     ChangeHolds { task: String, changes: Vec<hold::Change> },
+    /// Start no run until [`Request::Resume`], or for this time.
+    Pause { by: Caller, reason: String, duration: Option<Duration> },
+    /// End the pause, if there is one.
+    Resume { by: Caller },
+    /// This request for a run, which a pause does not refuse.
+    Forced(Box<Self>),
     /// The inputs of a run that would start now.
     ShowInputs { task: String },
     /// Any agent: these are the tasks of its files now. A follower answers [`Answer::Done`] and uses them when it leads.
@@ -149,6 +157,8 @@ pub enum Answer {
     Upgrade(UpgradeReport),
     /// To [`Request::ChangeHolds`]: why the task is held afterwards, if it is.
     Held(Option<String>),
+    /// To [`Request::Pause`]: the pause. To [`Request::Resume`]: the one that has ended.
+    Pause(Option<Arc<Pause>>),
     /// To [`Request::ShowInputs`].
     Inputs(InputsView),
     /// To [`Request::Reload`], on the leader.

@@ -12,6 +12,7 @@ use quorate_proto::{Epoch, MemberId};
 use tracing::{debug, error, info, warn};
 use uuid::Uuid;
 
+use super::pausing::{Pausing, StoredPause};
 use super::recorder::Held;
 use super::revisions::Revisions;
 use super::state::{State, undecodable};
@@ -57,6 +58,7 @@ pub struct Stored {
     plan_parts: BTreeMap<String, PartSet>,
     renames: BTreeMap<String, records::Rename>,
     drained: BTreeSet<MemberId>,
+    pause: StoredPause,
     /// Tasks with a record that cannot be decoded, and its key.
     undecodable: BTreeMap<String, String>,
 }
@@ -98,6 +100,7 @@ impl Stored {
             holds,
             requests: RUN_REQUEST.all(values),
             stepped_down: STEPPED_DOWN.get(values, ""),
+            pause: StoredPause::read(values),
             cancellations,
             plans: plans::all(values),
             terraform_runs,
@@ -180,6 +183,8 @@ impl Recovery {
         state.tasks.restore_holds(stored.holds);
         state.renames = stored.renames;
         renames::note(renames::suspects(&records, &state.roster, true, |task| histories.get(task)), state);
+        // Before the first task is written, because a cluster with one is not new.
+        Pausing::take_over(stored.pause, state);
         adopt_files(records, state);
         for (task, record) in state.roster.records() {
             histories.entry(task.clone()).or_default().due_since = record.due_since();
@@ -212,6 +217,7 @@ impl Recovery {
         let suspects = renames::read_states(state);
         let blocked = state.undecodable.iter().map(|(task, key)| (task.clone(), undecodable(task, key)));
         state.tasks.handle_lease_with(epoch, unfinished, blocked.chain(suspects).collect(), now, wall);
+        Pausing::continue_forced(state);
         state.watch();
         state.prepare_disabled();
     }

@@ -7,6 +7,7 @@ use quorate_proto::MemberId;
 use uuid::Uuid;
 
 use super::RevisionsByTask;
+use crate::records::Pause;
 use crate::records::plans::PlanView;
 use crate::roster::LastChanges;
 use crate::task::{Assigner, TaskReport, TaskSpec};
@@ -24,6 +25,8 @@ pub struct Snapshot {
     pub changed: Arc<LastChanges>,
     /// Tasks of the leader's files that were deleted at run time.
     pub deleted: Vec<String>,
+    /// The pause of the cluster, while there is one.
+    pub pause: Option<Arc<Pause>>,
     /// Plans that wait for a decision or were decided and not applied yet, by task.
     pub plans: BTreeMap<String, Arc<PlanView>>,
     /// The revision of each task that has one.

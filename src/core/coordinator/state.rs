@@ -6,6 +6,7 @@ use std::sync::Arc;
 use quorate_proto::MemberId;
 use tracing::{info, warn};
 
+use super::pausing::Pausing;
 use super::recorder::{Held, Recorder};
 use super::revisions::Revisions;
 use super::{Answer, CallId, ChangeError, ExecutorView, Mode, Output, Settings, Snapshot, Time};
@@ -43,6 +44,7 @@ pub(super) struct State {
     pub(super) terraform_runs: BTreeMap<String, TerraformRuns>,
     /// New tasks that may be renamed ones.
     pub(super) renames: BTreeMap<String, records::Rename>,
+    pub(super) pause: Pausing,
     pub(super) recorder: Recorder,
     /// The tasks have changed since the last snapshot.
     pub(super) is_outdated: bool,
@@ -85,6 +87,7 @@ impl State {
             stored_events: BTreeMap::new(),
             renames: BTreeMap::new(),
             terraform_runs: BTreeMap::new(),
+            pause: Pausing::default(),
             is_outdated: false,
             definitions: Definitions::default(),
             outputs: VecDeque::new(),
@@ -105,6 +108,7 @@ impl State {
         self.is_recovered = false;
         self.plans.clear();
         self.revisions = Revisions::default();
+        self.pause = Pausing::default();
         self.tasks.handle_lease_lost();
         // Without a watch the data would become outdated unnoticed.
         self.tasks.forget_data();
@@ -175,6 +179,7 @@ impl State {
             trials: self.tasks.trials().map(|run| run.0).collect(),
             changed: self.definitions.changed.clone(),
             deleted: self.definitions.deleted.clone(),
+            pause: self.pause.current().cloned(),
             plans: self.plans.clone(),
             revisions: self.revisions.stored.clone(),
             executors: self.tasks.assigner().map(ExecutorView::all).unwrap_or_default(),

@@ -203,6 +203,8 @@ pub(super) struct Obstacles {
     pub(super) blocked: Option<String>,
     /// It uses a feature that the cluster version does not allow yet.
     pub(super) too_old: Option<TooOld>,
+    /// The cluster is paused.
+    pub(super) is_paused: bool,
     /// It has failed too often. Nothing starts before this time.
     pub(super) parked: Option<Moment>,
     /// Why its guards prevent a start, for people. This is logged once.
@@ -315,6 +317,12 @@ impl Slot {
             || self.run.as_ref().is_some_and(|run| !run.request.tickets.is_empty())
     }
 
+    /// Whether the pause of the cluster keeps its next attempt from starting.
+    pub(super) fn is_paused(&self) -> bool {
+        let mut tickets = self.requests.tickets.iter().chain(self.run.iter().flat_map(|run| &run.request.tickets));
+        self.obstacles.is_paused && !tickets.any(|ticket| Some(*ticket) == self.requests.forced)
+    }
+
     /// The current run, unless it is a trial run.
     pub(super) fn own_run(&self) -> Option<&Run> {
         self.run.as_ref().filter(|run| !run.is_trial)
@@ -401,7 +409,7 @@ impl Slot {
         if let Some(trial) = &self.trial {
             return Some(trial.since);
         }
-        if !self.definition.is_wanted() || parked || self.obstacles.too_old.is_some() {
+        if !self.definition.is_wanted() || self.is_paused() || parked || self.obstacles.too_old.is_some() {
             return None;
         }
         if self.held().is_some() {

@@ -113,6 +113,7 @@ pub struct Tasks {
     lease: Option<Epoch>,
     stopping: bool,
     only_trials: bool,
+    is_paused: bool,
     version: ClusterVersion,
     /// The holds and marks, by task. They may be older than their task.
     holds: BTreeMap<String, Vec<hold::Hold>>,
@@ -147,6 +148,7 @@ impl Tasks {
             lease: None,
             stopping: false,
             only_trials: false,
+            is_paused: false,
             version: ClusterVersion::default(),
             holds: BTreeMap::new(),
             sources: Sources::default(),

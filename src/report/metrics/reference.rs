@@ -14,6 +14,7 @@ use crate::access::{Record, TokenTable};
 use crate::cluster::member::MemberState;
 use crate::generated;
 use crate::hold::{Hold, Reason};
+use crate::records::Pause;
 use crate::records::plans::{PlanView, Summary};
 use crate::report::health::{Check, Health};
 use crate::report::tasks_snapshot::{ConsulReport, ExecutorView, TasksSnapshot};
@@ -43,14 +44,19 @@ This page is generated from the code. Alerts are in
 /// Labels with too many values, or with values that do not matter here.
 const OPEN_ENDED: [&str; 6] = ["task", "endpoint", "status", "version", "notify", "member"];
 
-/// Metrics with words of the cluster core or of a library as values. The example has one word for each.
-const OPEN_WORDS: [&str; 3] =
-    ["quorate_messages_refused_total", "quorate_gossip_errors_total", "quorate_foca_errors_total"];
+/// Metrics with words of people, the cluster core or a library as values. The example has one word for each.
+const OPEN_WORDS: [&str; 4] = [
+    "quorate_pause_info",
+    "quorate_messages_refused_total",
+    "quorate_gossip_errors_total",
+    "quorate_foca_errors_total",
+];
 
 /// Whether only the leader has this metric.
 fn is_leaders(name: &str) -> bool {
     let others = ["quorate_differing_agents", "quorate_consul_queries", "quorate_tasks_unplaced"];
-    ["quorate_task_", "quorate_executor_"].iter().any(|prefix| name.starts_with(prefix)) || others.contains(&name)
+    ["quorate_task_", "quorate_executor_", "quorate_pause"].iter().any(|prefix| name.starts_with(prefix))
+        || others.contains(&name)
 }
 
 fn report() -> TaskReport {
@@ -114,6 +120,7 @@ fn sources() -> (Sources, (watch::Sender<Arc<TasksSnapshot>>, watch::Sender<Heal
         leading: true,
         tasks: vec![Arc::new(report())],
         consul: Some(ConsulReport::default()),
+        pause: Some(Arc::new(Pause::new("a".to_owned(), "b".to_owned(), plan.made.to_utc(), Some(plan.made.to_utc())))),
         plans: BTreeMap::from([("web".to_owned(), Arc::new(plan))]),
         executors: vec![ExecutorView {
             id: MemberId::new("a1").unwrap(),

@@ -15,6 +15,8 @@ use quorate_proto::identity::AgentRole;
 use tokio::sync::watch;
 
 use crate::access::TokenTable;
+use crate::plain_text;
+use crate::records::Pause;
 use crate::report::health::Health;
 use crate::report::tasks_snapshot::TasksSnapshot;
 use crate::task::report::TaskReport;
@@ -137,6 +139,10 @@ fn leader(to: &mut DescriptorEncoder<'_>, snapshot: &TasksSnapshot) -> Result<()
     labelled(to, "task_waiting_plan_timestamp_seconds", help, waiting)?;
     let help = "Agents whose files define tasks differently from those of the leader";
     gauge(to, "differing_agents", help, &snapshot.differences.len())?;
+    gauge(to, "paused", "1 while the cluster is paused", &i64::from(snapshot.pause.is_some()))?;
+    if let Some(pause) = &snapshot.pause {
+        paused(to, pause)?;
+    }
     if !snapshot.executors.is_empty() {
         shared(to, snapshot)?;
     }
@@ -146,6 +152,17 @@ fn leader(to: &mut DescriptorEncoder<'_>, snapshot: &TasksSnapshot) -> Result<()
     let states = states.map(|(state, count)| ([("state", state)], i64::try_from(count).unwrap_or(i64::MAX)));
     let help = "Queries to Consul: all watched ones, those without a first answer, those that fail now";
     labelled(to, "consul_queries", help, states)
+}
+
+/// Adds the values about the pause of the cluster.
+fn paused(to: &mut DescriptorEncoder<'_>, pause: &Pause) -> Result<(), Error> {
+    let (by, reason) = (plain_text::line(&pause.by), plain_text::line(&pause.reason));
+    let info = [([("by", &*by), ("reason", &*reason)], 1)];
+    labelled(to, "pause_info", "Who paused the cluster and why; always 1", info)?;
+    let help = "Start of the pause, in seconds since 1970";
+    gauge(to, "pause_start_timestamp_seconds", help, &pause.since().timestamp())?;
+    let Some(until) = pause.until() else { return Ok(()) };
+    gauge(to, "pause_end_timestamp_seconds", "End of a pause that has one, in seconds since 1970", &until.timestamp())
 }
 
 /// Adds the values about members that execute runs.
@@ -172,12 +189,12 @@ pub(super) fn gauge(
     to.encode_descriptor(name, &format!("{help}."), None, MetricType::Gauge)?.encode_gauge(value)
 }
 
-/// Adds a gauge with a label. Without values nothing is added.
-fn labelled<'a>(
+/// Adds a gauge with labels. Without values nothing is added.
+fn labelled<'a, const LABELS: usize>(
     to: &mut DescriptorEncoder<'_>,
     name: &str,
     help: &str,
-    values: impl IntoIterator<Item = ([(&'a str, &'a str); 1], i64)>,
+    values: impl IntoIterator<Item = ([(&'a str, &'a str); LABELS], i64)>,
 ) -> Result<(), Error> {
     let mut values = values.into_iter().peekable();
     if values.peek().is_none() {

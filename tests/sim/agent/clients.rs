@@ -67,7 +67,7 @@ impl World {
             }
             36 => (Request::SetEnabled { by, task, enabled: true, run: RunMode::Inspect }, None),
             37 => (Request::Drain { by, member: self.hosts[0].id.clone(), drained: self.rng.percent(30) }, None),
-            _ => return self.request_run(life, by),
+            _ => return self.request_run(life, by, false),
         };
         self.trace(|| format!("a client asks n{} about {name}: {op:?} {run:?}", life.host + 1));
         let calls = self.clients.histories.entry(name).or_default();
@@ -124,13 +124,14 @@ impl World {
         self.clients.histories.entry(name).or_default().push(Some(call));
     }
 
-    fn request_run(&mut self, life: Life, by: Caller) {
+    pub(super) fn request_run(&mut self, life: Life, by: Caller, force: bool) {
         let asked = self.now;
         let then = move |world: &mut Self, result: Result<Served, ChangeError>| {
             if result.is_ok() {
                 world.checks.requested_at = world.checks.requested_at.max(Some(asked));
             }
         };
-        self.request(life, Request::Run { by, task: MANUAL.to_owned() }, Box::new(then));
+        let request = Request::Run { by, task: MANUAL.to_owned() };
+        self.request(life, if force { Request::Forced(Box::new(request)) } else { request }, Box::new(then));
     }
 }

@@ -148,6 +148,7 @@ impl World {
             timing,
             max_voters: 5,
             replace_after: Duration::from_mins(5),
+            founds_paused: false,
             role: AgentRole::Agent,
             tiebreaker: false,
             version: version::NEWEST,
@@ -491,6 +492,9 @@ impl World {
             Output::Lease(_) | Output::Publish | Output::Watch(_) => String::new(),
             other => format!("n{} {other:?}", life.host + 1),
         });
+        if let Output::Run(start) | Output::Assign(start, _) = &output {
+            self.check_pause(start, self.leader() == Some(life));
+        }
         let Some(process) = self.process(life) else { return };
         match output {
             Output::Cluster(command) => {

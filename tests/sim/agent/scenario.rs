@@ -30,6 +30,8 @@ pub(super) struct Scenario {
     pub(super) agents: usize,
     /// Members execute runs.
     pub(super) delegates: bool,
+    /// An operator pauses and resumes the cluster.
+    pub(super) pauses: bool,
     pub(super) faults: &'static [Fault],
 }
 
@@ -48,7 +50,9 @@ const ANY: &[Fault] = &[
 ];
 
 impl Scenario {
-    pub(super) const MIXED: Self = Self { name: "agent-mixed", agents: 3, delegates: false, faults: ANY };
+    pub(super) const MIXED: Self =
+        Self { name: "agent-mixed", agents: 3, delegates: false, pauses: false, faults: ANY };
+    pub(super) const PAUSES: Self = Self { name: "agent-pauses", pauses: true, ..Self::MIXED };
     const DELEGATED: Self = Self { name: "agent-delegated", delegates: true, ..Self::MIXED };
     /// Writes wait for less than a lease, and leaders die meanwhile.
     pub(super) const STALLS: Self =
@@ -60,11 +64,12 @@ impl Scenario {
         name: "agent-single",
         agents: 1,
         delegates: false,
+        pauses: false,
         faults: &[Fault::Kill, Fault::PowerLoss, Fault::SlowDisk, Fault::Terminate, Fault::Reload],
     };
     pub(super) const CALM: Self = Self { name: "agent-calm", faults: &[], ..Self::SINGLE };
-    pub(super) const ALL: [Self; 6] =
-        [Self::MIXED, Self::DELEGATED, Self::STALLS, Self::HAND_OVERS, Self::SINGLE, Self::CALM];
+    pub(super) const ALL: [Self; 7] =
+        [Self::MIXED, Self::DELEGATED, Self::PAUSES, Self::STALLS, Self::HAND_OVERS, Self::SINGLE, Self::CALM];
 
     /// Whether the end of every run reaches a majority.
     pub(super) fn loses_no_result(&self) -> bool {

@@ -10,6 +10,7 @@ use quorate_proto::BlobHash;
 use super::checks::Checks;
 use super::clients::Clients;
 use super::host::{Host, Input};
+use super::pause::Operator;
 use super::runs::Child;
 use super::scenario::{CALM_FROM, MS, SECOND, Scenario};
 use crate::event_queue::EventQueue;
@@ -51,6 +52,7 @@ pub(super) struct World {
     /// The living processes of runs, by a number.
     pub(super) children: BTreeMap<u64, Child>,
     pub(super) clients: Clients,
+    pub(super) operator: Operator,
     pub(super) checks: Checks,
     pub(super) stats: Stats,
     numbers: u64,
@@ -86,6 +88,7 @@ impl World {
             consul: 1,
             children: BTreeMap::new(),
             clients: Clients::default(),
+            operator: Operator::default(),
             checks: Checks::default(),
             stats: Stats::default(),
             numbers: 0,
@@ -101,6 +104,9 @@ impl World {
         self.after(SECOND, Self::ask);
         self.after(SECOND, Self::change_consul);
         self.after(2 * SECOND, Self::inject_fault);
+        if self.scenario.pauses {
+            self.after(2 * SECOND, Self::operate);
+        }
         self.run_until(CALM_FROM)?;
         let mut unmet = Ok(());
         while self.now < CALM_FROM + HEALS_WITHIN {

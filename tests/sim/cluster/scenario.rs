@@ -303,6 +303,7 @@ impl Scenario {
             timing: self.profile.timing(),
             max_voters: 5,
             replace_after: Duration::from_secs(4),
+            founds_paused: false,
             role: self.role(host),
             tiebreaker: false,
             version: NEWEST,

@@ -330,6 +330,7 @@ impl Scenario {
             timing,
             max_voters: self.max_voters,
             replace_after: self.replace_after,
+            founds_paused: false,
             role: self.role(host),
             tiebreaker: false,
             version: NEWEST,

@@ -31,6 +31,15 @@ pub(super) const OTHER_CLUSTER: &str = "cluster:";
 /// The stamp of the first voter set. It is below every epoch and the same on every founder.
 const FOUNDING_STAMP: Stamp = Stamp { epoch: Epoch(0), seq: Seq(1) };
 
+/// The end of the hash of the seeds, if an agent wants the cluster to begin with a pause. An older agent sees other seeds
+/// and founds nothing with it, which is right: it knows no pause.
+const PAUSED_MARK: &[u8; 6] = b"paused";
+
+fn marked(mut seeds: [u8; 16]) -> [u8; 16] {
+    seeds[16 - PAUSED_MARK.len()..].copy_from_slice(PAUSED_MARK);
+    seeds
+}
+
 /// The fields of [`Body::Found`].
 #[derive(Debug, Clone)]
 pub(super) struct Found {
@@ -107,7 +116,7 @@ impl FoundingMachine {
             expect: settings.expect,
             seeds: Seeds {
                 names: settings.seeds.clone(),
-                hash: seeds_hash,
+                hash: if settings.founds_paused { marked(seeds_hash) } else { seeds_hash },
                 addresses: BTreeMap::new(),
                 own_addr: None,
             },
@@ -150,10 +159,22 @@ impl Leadership {
         self.advance(now);
     }
 
+    /// Whether a founder wanted the cluster to begin with a pause. Mode `alive` has no founders, so each agent decides.
+    pub fn was_founded_paused(&self) -> bool {
+        let formed = self.founding.record.formed.as_ref();
+        formed.map_or(&self.founding.seeds.hash, |proposal| &proposal.seeds).ends_with(PAUSED_MARK)
+    }
+
+    fn warn_if_not_paused(&self) {
+        if self.founding.seeds.hash.ends_with(PAUSED_MARK) && !self.was_founded_paused() {
+            tracing::warn!("-paused has no effect, because the cluster was founded without it: use `quorate pause`");
+        }
+    }
+
     /// Begins the founding at the start of the process.
     pub(super) fn begin_founding(&mut self, now: Now) {
         if self.is_formed() {
-            return;
+            return self.warn_if_not_paused();
         }
         if self.settings.voting.mode == LeadershipMode::Alive {
             // There are no voters. The id of the cluster depends on its name alone.
@@ -209,7 +230,7 @@ impl Leadership {
         for (id, fresh) in &f.fresh {
             if fresh.expect != f.expect {
                 odd.push(format!("{id} was started with expect = {}, this one with {}", fresh.expect, f.expect));
-            } else if fresh.seeds != f.seeds.hash {
+            } else if marked(fresh.seeds) != marked(f.seeds.hash) {
                 odd.push(format!("{id} was started with another join list; all founders need the same"));
             } else {
                 seen.insert(id, fresh.instance);
@@ -254,7 +275,9 @@ impl Leadership {
             return Err("founding: enough other agents found the cluster; this one will join it".to_owned());
         }
         self.check_founders(&founders)?;
-        Ok(Proposal { name: f.name.clone(), expect: f.expect, seeds: f.seeds.hash, founders })
+        let mut wishes = founders.iter().filter_map(|founder| Some(f.fresh.get(&founder.id)?.seeds));
+        let seeds = wishes.find(|seeds| seeds.ends_with(PAUSED_MARK)).unwrap_or(f.seeds.hash);
+        Ok(Proposal { name: f.name.clone(), expect: f.expect, seeds, founders })
     }
 
     /// F3: accepts a proposal, once in the life of a data directory.
@@ -350,6 +373,7 @@ impl Leadership {
         self.founding.record.formed = Some(proposal);
         self.founding.next_send = None;
         self.founding.fresh.clear();
+        self.warn_if_not_paused();
         let record = self.founding.record.clone();
         let value = quorate_proto::codec::encode(&voters).ok().map(Value::Inline);
         let mut changes = vec![Change::Founding(record), Change::Cluster(cluster)];

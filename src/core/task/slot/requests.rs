@@ -5,6 +5,8 @@
 pub(in crate::task) struct Requests {
     /// The requests that wait for the end of the next run.
     pub(in crate::task) tickets: Vec<u64>,
+    /// The newest request that a pause does not hold back.
+    pub(in crate::task) forced: Option<u64>,
     /// The caller that requested it last.
     pub(in crate::task) asked_by: Option<String>,
     /// A run that a former leader promised and that the next lease must start: its ticket, and who requested it.

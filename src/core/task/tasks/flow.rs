@@ -146,6 +146,9 @@ impl Tasks {
         changed |= self.pass_time(at);
         let leads = self.lease.is_some();
         if leads {
+            for slot in &mut self.slots {
+                slot.obstacles.is_paused = self.is_paused;
+            }
             changed |= self.hold_for_version();
             changed |= self.check_guards();
         }

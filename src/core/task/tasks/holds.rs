@@ -1,5 +1,5 @@
-//! What keeps a task from starting: a run of a former leader may still be alive, this leader cannot run the task, or it is
-//! held until a person releases it ([`crate::hold`]).
+//! What keeps a task from starting: a run of a former leader may still be alive, this leader cannot run the task, the
+//! cluster is paused, or it is held until a person releases it ([`crate::hold`]).
 
 use std::collections::BTreeMap;
 
@@ -17,6 +17,39 @@ impl Tasks {
         let at = Moment { mono: now.mono, wall };
         let held = self.slots.iter_mut().find(|slot| slot.name() == task).and_then(|slot| slot.obstacles.hold.take());
         self.settle(held.is_some(), at);
+    }
+
+    /// During a pause only trial runs and forced runs start. Triggers stay, and active processes go on.
+    pub fn set_paused(&mut self, is_paused: bool, now: Now, wall: DateTime<Local>) {
+        if std::mem::replace(&mut self.is_paused, is_paused) == is_paused {
+            return;
+        }
+        for index in 0..self.slots.len() {
+            let slot = &mut self.slots[index];
+            if is_paused {
+                if slot.trial.as_ref().is_some_and(|trial| trial.purpose == Purpose::Apply) {
+                    self.drop_trial(
+                        index,
+                        Outcome::Cancelled("the cluster was paused before its run began".to_owned()),
+                    );
+                }
+            } else if let (Some(tick), Some(pending)) = (slot.missed_tick(wall), &mut slot.pending)
+                && matches!(pending.trigger, Trigger::TakeOver | Trigger::Reload | Trigger::DriftCheck)
+            {
+                // A task with a trigger gets no ticks, and these triggers may end without a change.
+                (pending.trigger, slot.schedule.last_tick) = (Trigger::Schedule, Some(tick));
+            }
+        }
+        self.settle(true, Moment { mono: now.mono, wall });
+    }
+
+    /// The requested run with this ticket starts also during a pause, with all its attempts.
+    pub fn force(&mut self, task: &str, ticket: u64, now: Now, wall: DateTime<Local>) {
+        let Some(slot) = self.slots.iter_mut().find(|slot| slot.name() == task) else { return };
+        slot.requests.forced = Some(ticket);
+        if slot.requests.tickets.contains(&ticket) {
+            self.settle(true, Moment { mono: now.mono, wall });
+        }
     }
 
     /// Nothing of this task starts until the lease ends, or until a call without a reason. Its triggers stay.

@@ -25,7 +25,8 @@ impl Tasks {
     /// `Err`: this task has a run or is about to start one, or it is disabled.
     pub fn check_idle(&self, task: &str) -> Result<(), TaskError> {
         let slot = &self.slots[self.index(task)?];
-        if slot.run.is_some() || slot.trial.is_some() || slot.pending.is_some() || slot.obstacles.hold.is_some() {
+        let is_due = slot.pending.is_some() && !slot.is_paused();
+        if slot.run.is_some() || slot.trial.is_some() || is_due || slot.obstacles.hold.is_some() {
             return Err(TaskError::Active(task.to_owned()));
         }
         if slot.definition.enabled { Ok(()) } else { Err(TaskError::Disabled(task.to_owned())) }
@@ -57,6 +58,8 @@ impl Tasks {
     fn waits_for(&self, slot: &Slot) -> String {
         if self.stopping {
             "for the next leader".to_owned()
+        } else if slot.is_paused() {
+            "until the pause ends".to_owned()
         } else if let Some(lacking) = self.lacks(slot) {
             lacking
         } else if let Some(guard) = &slot.obstacles.guard {

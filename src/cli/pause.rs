@@ -1,0 +1,118 @@
+//! `quorate pause` and `quorate resume`, and the flag of other commands that passes a pause.
+
+use chrono::{DateTime, FixedOffset};
+use clap::Args;
+use serde_json::json;
+
+use super::address::Address;
+use super::client::Client;
+use super::color::clean;
+use super::output::{Failure, pretty, print_stdout};
+use super::time;
+use crate::api::bodies::{PauseBody, PauseStatus, PauseWanted};
+use crate::clock;
+use crate::task::duration;
+
+/// Flags of `pause`.
+#[derive(Debug, Args)]
+pub(super) struct PauseArgs {
+    /// Why; status, the web page and refusals show it
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+    /// Resume after this time, such as 90m or 2h [default: when somebody resumes]
+    #[arg(long = "for", value_name = "DURATION", value_parser = span)]
+    duration: Option<String>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    address: Address,
+}
+
+/// Flags of `resume`.
+#[derive(Debug, Args)]
+pub(super) struct ResumeArgs {
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    address: Address,
+}
+
+/// The flag of commands that start a run.
+#[derive(Debug, Clone, Args)]
+pub(super) struct Force {
+    /// Run although the cluster is paused
+    #[arg(long)]
+    force: bool,
+}
+
+impl Force {
+    /// The path with the flag in its query.
+    pub(super) fn on(&self, path: &str) -> String {
+        match (self.force, path.contains('?')) {
+            (false, _) => path.to_owned(),
+            (true, false) => format!("{path}?force=true"),
+            (true, true) => format!("{path}&force=true"),
+        }
+    }
+
+    /// Whether a pause would refuse a run. Says so then. In doubt it does not: the leader decides anyway.
+    pub(super) fn run_must_wait(&self, client: &Client) -> Result<bool, Failure> {
+        let ask = || client.get("/v1/cluster/pause").and_then(|value| client.typed::<PauseStatus>(&value)).ok()?.pause;
+        let Some(pause) = (!self.force).then(ask).flatten() else { return Ok(false) };
+        let pause = clean(&text(&pause, clock::wall().fixed_offset()));
+        print_stdout(&format!("==> The cluster is paused {pause}\n    The task runs when the pause is over.\n\n"))?;
+        Ok(true)
+    }
+}
+
+fn span(text: &str) -> Result<String, String> {
+    let text = super::token::in_hours(text);
+    match duration::parse(&text) {
+        Ok(duration) if !duration.is_zero() => Ok(text),
+        _ => Err("write a time above 0, such as 90m, 2h or 3d".to_owned()),
+    }
+}
+
+/// Who paused, since and until when, and why.
+pub(super) fn text(pause: &PauseBody, now: DateTime<FixedOffset>) -> String {
+    let since = time::parse(&pause.since, &now).map_or_else(|| "?".to_owned(), |at| time::moment(at, now));
+    let until = match pause.until.as_deref().and_then(|until| time::parse(until, &now)) {
+        Some(until) => format!("{} ({} left)", time::moment(until, now), time::span(until - now)),
+        None => "`quorate resume`".to_owned(),
+    };
+    let colon = if pause.reason.is_empty() { "" } else { ": " };
+    format!("by {} since {since}, until {until}{colon}{}", pause.by, pause.reason)
+}
+
+pub(super) fn run_pause(args: &PauseArgs) -> Result<(), Failure> {
+    let client = Client::new(&args.address)?;
+    let wanted = PauseWanted { reason: args.reason.clone().unwrap_or_default(), duration: args.duration.clone() };
+    let value = client.post_json("/v1/cluster/pause", &json!(wanted));
+    let value = value.map_err(|error| Failure::new(format!("unable to pause\n{error}")))?;
+    if args.json {
+        return print_stdout(&pretty(&value));
+    }
+    let PauseStatus { pause, running, .. } = client.typed(&value)?;
+    let pause = pause.map(|pause| clean(&text(&pause, clock::wall().fixed_offset()))).unwrap_or_default();
+    let active = if running.is_empty() {
+        "No run is active.".to_owned()
+    } else {
+        format!("Active runs will finish ('task cancel' ends one): {}", clean(&running.join(", ")))
+    };
+    print_stdout(&format!("==> The cluster is paused {pause}\n    {active}\n"))
+}
+
+pub(super) fn run_resume(args: &ResumeArgs) -> Result<(), Failure> {
+    let client = Client::new(&args.address)?;
+    let value =
+        client.post("/v1/cluster/resume").map_err(|error| Failure::new(format!("unable to resume\n{error}")))?;
+    if args.json {
+        return print_stdout(&pretty(&value));
+    }
+    print_stdout(match client.typed::<PauseStatus>(&value)?.ended {
+        Some(_) => "==> The pause is over. Each task that was triggered meanwhile runs once.\n",
+        None => "==> The cluster is not paused.\n",
+    })
+}

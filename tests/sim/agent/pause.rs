@@ -1,0 +1,61 @@
+//! An operator who pauses the cluster, and the promise that only forced runs start meanwhile.
+
+use quorate_core::access::Caller;
+use quorate_core::coordinator::{Answer, ChangeError, Request};
+use quorate_core::task::{Purpose, Start};
+
+use super::scenario::{MANUAL, MS};
+use super::world::World;
+
+/// The operator sends one request at a time.
+#[derive(Debug, Default)]
+pub(super) struct Operator {
+    /// A pause was acknowledged, and no request to resume was sent since.
+    is_paused: bool,
+    /// A request to pause was sent, and none to resume was acknowledged since.
+    may_be_paused: bool,
+    requests: u64,
+}
+
+impl World {
+    /// Pauses, forces a run, or resumes. In the end the cluster is resumed.
+    pub(super) fn operate(&mut self) {
+        if self.is_calm() && !self.operator.may_be_paused {
+            return;
+        }
+        self.soon(1_500 * MS, Self::operate);
+        let Some(life) = self.leader() else { return };
+        let by = Caller::member(&self.hosts[life.host].id);
+        let pauses = !self.is_calm() && self.rng.percent(65);
+        if pauses && self.operator.is_paused {
+            return self.later(life, 0, move |world| world.request_run(life, by, true));
+        }
+        self.later(life, 0, move |world| {
+            if pauses && world.is_calm() {
+                return;
+            }
+            world.operator.requests += 1;
+            let number = world.operator.requests;
+            world.operator.is_paused &= pauses;
+            world.operator.may_be_paused |= pauses;
+            let then = move |world: &mut Self, result: Result<Answer, ChangeError>| {
+                if result.is_ok() && world.operator.requests == number {
+                    (world.operator.is_paused, world.operator.may_be_paused) = (pauses, pauses);
+                    world.stats.count(if pauses { "pauses" } else { "resumes" });
+                }
+            };
+            let reason = String::new();
+            let request = if pauses { Request::Pause { by, reason, duration: None } } else { Request::Resume { by } };
+            world.request(life, request, Box::new(then));
+        });
+    }
+
+    /// A leader decides to start an attempt. `is_current`: no later leader can have acknowledged anything.
+    pub(super) fn check_pause(&mut self, start: &Start, is_current: bool) {
+        let only_looks = matches!(start.purpose, Purpose::Inspect | Purpose::Prepare);
+        let is_forced = start.task == MANUAL && !start.tickets.is_empty();
+        if self.operator.is_paused && is_current && !only_looks && !is_forced {
+            self.fail("pause", format!("{} of {} starts during a pause", start.run, start.task));
+        }
+    }
+}
