@@ -80,6 +80,8 @@ enum Command {
     Leaders(leaders::LeadersArgs),
     /// Remove an agent from the cluster for good, and stop it
     Leave(leave::LeaveArgs),
+    /// Remove a member that is down, and its vote
+    ForceLeave(leave::ForceLeaveArgs),
     /// Hand over the leadership to another agent
     StepDown(leave::StepDownArgs),
     /// Pause the cluster: no run starts by itself
@@ -148,6 +150,7 @@ fn dispatch(command: Command, program: Program) -> ExitCode {
         Command::Members(args) => members::run(&args),
         Command::Leaders(args) => leaders::run(&args),
         Command::Leave(args) => leave::run_leave(&args),
+        Command::ForceLeave(args) => leave::run_force_leave(&args),
         Command::StepDown(args) => leave::run_step_down(&args),
         Command::Pause(args) => pause::run_pause(&args),
         Command::Resume(args) => pause::run_resume(&args),

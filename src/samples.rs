@@ -40,6 +40,7 @@ pub(crate) fn view(epoch: u64, members: &[(&str, MemberState)]) -> View {
         mode: LeadershipMode::Quorum,
         voters: members.len(),
         voters_alive: members.len(),
+        voter_set: std::sync::Arc::default(),
         founded_paused: false,
         needed: members.len() / 2 + 1,
         formed: true,

@@ -3,6 +3,7 @@
 //!
 //! The fields `why`, `by` and `to` are deprecated names of `reason` and `member`. They stay in the lines that had them.
 
+use quorate_proto::MemberId;
 use tracing::{debug, error, info, warn};
 
 use crate::cluster::Event;
@@ -21,9 +22,10 @@ pub(super) fn log(event: &Event) {
         Event::IdentityRenewed { bump } => warn!(bump, "others saw this agent as down; it joins again"),
         Event::Late { by } => warn!(seconds = by.as_secs_f64(), "this agent did not run for a while"),
         Event::Founding { text } => info!("founding: {text}"),
-        Event::Formed { voters } => {
-            let voters: Vec<&str> = voters.iter().map(quorate_proto::MemberId::as_str).collect();
-            info!(voters = voters.join(","), "the cluster is formed");
+        Event::Formed { voters } => info!(voters = list(voters), "the cluster is formed"),
+        Event::VotersChanged { added, removed, voters } => {
+            let [added, removed] = [added, removed].map(|ids| (!ids.is_empty()).then(|| list(ids)));
+            info!(added, removed, voters = list(voters), "the voters have changed");
         }
         Event::Claiming { epoch, why } => info!(%epoch, reason = why, why, "claiming leadership"),
         Event::Granted { epoch, by } => info!(%epoch, member = %by, %by, "claim granted"),
@@ -57,7 +59,12 @@ pub(super) fn log(event: &Event) {
         Event::DiskFull { why } => error!("{why}: this agent neither votes nor leads until the disk has free space"),
         Event::DiskOk => info!("the disk has free space again: this agent votes and can lead"),
         Event::Unanswered { advice } => warn!("{advice}"),
+        Event::LearnersStranded { advice } => warn!("no majority of the voters is alive: {advice}"),
         Event::Alarm { text } => error!("{text}"),
         Event::Fatal { text } => error!("this agent stops: {text}"),
     }
+}
+
+fn list(ids: &[MemberId]) -> String {
+    ids.iter().map(MemberId::as_str).collect::<Vec<_>>().join(",")
 }

@@ -199,6 +199,15 @@ pub enum Request {
     LastKnown(oneshot::Sender<Result<LastKnown, String>>),
     /// Hand over the leadership now. The answer is the successor, or the reason why there is none.
     StepDown(oneshot::Sender<Result<Option<MemberId>, String>>),
+    /// Remove a member that is down, and its vote (leader only).
+    ForceLeave {
+        /// The caller.
+        by: Caller,
+        /// The member.
+        member: MemberId,
+        /// Answered when a majority has stored it.
+        reply: oneshot::Sender<Result<(), ChangeError>>,
+    },
     /// Leave the cluster for good, then stop the process.
     Leave(oneshot::Sender<Result<(), String>>),
     /// Send a request to the leader over the control connection.

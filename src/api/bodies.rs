@@ -17,6 +17,7 @@ mod inputs;
 mod keyring;
 mod leadership;
 mod manual;
+mod members;
 mod pause;
 mod plans;
 mod resources;
@@ -34,6 +35,7 @@ pub use self::inputs::InputsBody;
 pub use self::keyring::{Keyring, KeyringChanged, KeyringKey, KeyringMember, NamedKey};
 pub use self::leadership::{ClusterVersionBody, LeadershipBody, MemberHealthBody, WitnessBody};
 pub use self::manual::{DestroyResult, InspectResult, TerraformResult, TerraformWanted};
+pub use self::members::{ForceLeaveWanted, Left};
 pub use self::pause::{PauseBody, PauseStatus, PauseWanted};
 pub use self::plans::{DriftBody, DriftSeen, PlanBody, PlanDecided, PlanDecision, PlanSummary, PlanText};
 pub use self::resources::{ResourceChangeBody, RunChangesBody, StateOutput, StateResource, StateResources};
@@ -178,6 +180,12 @@ pub struct Details {
     /// Whether the answering agent encrypts stored data (tasks, events, Terraform state); absent: a single agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state_encrypted: Option<bool>,
+    /// How many more voters can fail, whichever they are; absent: the cluster has no voters, or an older agent answers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub losses_survived: Option<usize>,
+    /// The same after the answering agent has left, and a learner has taken its place.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub losses_survived_after_leave: Option<usize>,
     /// The witness in Consul; absent: none is configured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub witness: Option<WitnessBody>,
@@ -550,16 +558,6 @@ pub struct Reloaded {
     pub differs: BTreeMap<String, Differs>,
     /// Settings that need a restart.
     pub needs_restart: Vec<String>,
-    /// Id of the request.
-    pub request_id: String,
-}
-
-/// `POST /v1/cluster/leave`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-pub struct Left {
-    /// The agent that left.
-    pub left: String,
     /// Id of the request.
     pub request_id: String,
 }

@@ -16,6 +16,7 @@ pub(super) mod executors;
 pub(super) mod health;
 pub(super) mod keyring;
 pub(super) mod manual;
+pub(super) mod members;
 pub(super) mod patch;
 pub(super) mod path;
 pub(super) mod pause;

@@ -27,8 +27,8 @@ use self::route::{
 pub(crate) use self::route::{Handler, Streamed, WithoutLeader};
 use super::handlers::state_resources;
 use super::handlers::{
-    agent, approve, cancel, cluster, events, executors, health, keyring, manual, patch, pause, peers, refusal, runs,
-    state, state_move, status, tasks, tokens, upgrade,
+    agent, approve, cancel, cluster, events, executors, health, keyring, manual, members, patch, pause, peers, refusal,
+    runs, state, state_move, status, tasks, tokens, upgrade,
 };
 use super::limits::{STATE_BODY, STATE_CALL_BODY, STATE_CONTENT};
 use super::ui;
@@ -85,7 +85,7 @@ routes! {
             .answers_text(200, "The metrics.").or_text("application/openmetrics-text");
     GET "/openapi.json" => agent fn agent::openapi, READ =>
         describe("getOpenapi", "This document").answers::<Object>(200, "This document.");
-    POST "/v1/cluster/leave" => agent async agent::leave, ADMIN_WHOLE, [audit("cluster.leave")] =>
+    POST "/v1/cluster/leave" => agent async members::leave, ADMIN_WHOLE, [audit("cluster.leave")] =>
         describe("leave", "Remove this agent from the cluster and stop it").ok::<Left>().fails(&[409, 503, 504]);
     POST "/v1/cluster/reload" => agent async agent::reload, ADMIN_WHOLE, [audit("cluster.reload")] =>
         describe("reload", "Reload the configuration files of this agent").ok::<Reloaded>().fails(&[400, 503, 504]);
@@ -276,6 +276,11 @@ routes! {
     POST "/v1/cluster/step-down" => leader async cluster::step_down, OPERATE_WHOLE, [audit("cluster.step-down")] =>
         describe("stepDown", "Hand over the leadership").ok::<SteppedDown>().fails(&[409]);
     ANY "/v1/cluster/step-down" => leader fn refusal::at_leader, OPERATE_WHOLE;
+    POST "/v1/cluster/force-leave" => leader async members::force_leave, ADMIN_WHOLE, [audit("cluster.force-leave")] =>
+        describe("forceLeave", "Remove a member that is down, and its vote")
+            .takes::<ForceLeaveWanted>()
+            .answers::<Left>(200, "A majority has stored the new voters.")
+            .fails(&[409]);
     GET "/v1/cluster/executors" => leader fn executors::list, READ =>
         describe("getExecutors", "The executors with their load; an addition to CTS")
             .about("Only with delegation (executors = \"members\").")

@@ -1,17 +1,17 @@
-//! `quorate leave` and `quorate step-down`.
+//! `quorate leave`, `quorate force-leave` and `quorate step-down`.
 
 use std::io::{BufRead as _, IsTerminal as _};
 
 use clap::Args;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::address::Address;
 use super::client::Client;
 use super::color::clean;
 use super::output::{Failure, pretty, print_stdout};
 use super::task::Approval;
-use crate::api::bodies::{Cluster, Left, SteppedDown};
+use crate::api::bodies::{Cluster, ForceLeaveWanted, Left, SteppedDown};
 
 /// Flags of `leave`.
 #[derive(Debug, Args)]
@@ -23,6 +23,21 @@ pub(super) struct LeaveArgs {
     /// Print JSON
     #[arg(long)]
     json: bool,
+}
+
+/// Flags of `force-leave`.
+#[derive(Debug, Args)]
+pub(super) struct ForceLeaveArgs {
+    #[command(flatten)]
+    approval: Approval,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    address: Address,
+    /// Id of the member
+    #[arg(value_name = "ID")]
+    id: String,
 }
 
 /// Flags of `step-down`.
@@ -45,8 +60,39 @@ pub(super) fn run_leave(args: &LeaveArgs) -> Result<(), Failure> {
     print_stdout(&if args.json {
         pretty(&value)
     } else {
-        format!("==> {} has left the cluster and stops\n", clean(&left.left))
+        format!("==> {} has left the cluster and stops\n{}", clean(&left.left), afterwards(&left))
     })
+}
+
+pub(super) fn run_force_leave(args: &ForceLeaveArgs) -> Result<(), Failure> {
+    let (client, id) = (Client::new(&args.address)?, clean(&args.id));
+    let question = format!(
+        "==> Do you want to remove '{id}' from the cluster?\n     - It must be down. It loses its vote, and a learner may \
+         get it.\n     - If it starts again, it joins as a learner.\n"
+    );
+    if !args.approval.given_for(&question, &format!("removing '{id}'"), &format!("removing '{id}' from the cluster"))? {
+        return Ok(());
+    }
+    let answer = client.post_json("/v1/cluster/force-leave", &json!(ForceLeaveWanted { member: args.id.clone() }));
+    let value = with_context(answer, &format!("unable to remove '{id}'"))?;
+    let left: Left = client.typed(&value)?;
+    print_stdout(&if args.json { pretty(&value) } else { format!("==> {id} is removed\n{}", afterwards(&left)) })
+}
+
+/// The voters after a member has left, and what they survive.
+fn afterwards(left: &Left) -> String {
+    let Some(losses) = left.losses_survived else { return String::new() };
+    let warning = left.warning.as_ref().map(|text| format!("==> Warning: {}\n", clean(text))).unwrap_or_default();
+    format!("    Voters: {}; the cluster {}\n{warning}", clean(&left.voters.join(", ")), survives(losses))
+}
+
+/// How many more losses a cluster survives, as the end of a sentence.
+pub(super) fn survives(losses: usize) -> String {
+    match losses {
+        0 => "survives no more losses".to_owned(),
+        1 => "survives 1 more loss".to_owned(),
+        _ => format!("survives {losses} more losses"),
+    }
 }
 
 /// Whether a script calls the command without an answer. Such scripts are older than the question, so they are not asked.
@@ -63,9 +109,13 @@ fn has_no_input() -> bool {
 fn confirmed(client: &Client, approval: &Approval) -> Result<bool, Failure> {
     let cluster: Cluster = client.typed(&with_context(client.get("/v1/cluster"), "unable to leave")?)?;
     let agent = clean(&cluster.observed_by);
+    let losses = cluster.details.as_ref().and_then(|it| it.losses_survived.zip(it.losses_survived_after_leave));
+    let fewer = losses.filter(|(before, after)| after < before).map_or_else(String::new, |(before, after)| {
+        format!("     - The cluster will survive fewer losses: {after}, and now {before}.\n")
+    });
     let question = format!(
         "==> Do you want to remove '{agent}' from the cluster for good?\n     - It gives up its vote and stops.\n     - To \
-         stop it only for a while, stop its process instead: it then keeps its vote.\n"
+         stop it only for a while, stop its process instead: it then keeps its vote.\n{fewer}"
     );
     approval.given_for(&question, &format!("removing '{agent}'"), &format!("removing '{agent}' from the cluster"))
 }

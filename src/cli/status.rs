@@ -266,7 +266,13 @@ fn head(screen: &mut StatusOutput, cluster: &Cluster, now: DateTime<FixedOffset>
             let text = "not needed (leadership = \"alive\"): while the network is cut, two agents may lead";
             screen.line("Quorum", Style::Warn, text);
         }
-        (_, true) => screen.line("Quorum", Style::Good, &format!("held: {count}")),
+        (_, true) => match details.and_then(|details| details.losses_survived).filter(|_| clustered) {
+            Some(losses) => {
+                let style = if losses == 0 { Style::Warn } else { Style::Good };
+                screen.line("Quorum", style, &format!("held: {count}; {}", super::leave::survives(losses)));
+            }
+            None => screen.line("Quorum", Style::Good, &format!("held: {count}")),
+        },
         (_, false) if details.is_some_and(|details| !details.formed) => {
             screen.line("Quorum", Style::Warn, &format!("not yet: {} agents found the cluster", quorum.voters));
         }

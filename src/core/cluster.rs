@@ -21,6 +21,7 @@ mod missing;
 pub mod output;
 pub mod settings;
 pub mod tiebreaker;
+pub mod tolerance;
 pub mod version;
 pub mod view;
 
@@ -136,6 +137,7 @@ impl Cluster {
             mode: settings.mode,
             voters: 0,
             voters_alive: 0,
+            voter_set: Arc::default(),
             founded_paused: false,
             needed: 0,
             formed: false,
@@ -342,6 +344,20 @@ impl Cluster {
         let answer = self.leadership.remove_voter(id, now);
         self.settle(now);
         answer
+    }
+
+    /// The same, but only when the learner that takes its place has all data.
+    pub fn replace_voter(&mut self, id: &MemberId, now: Now) -> Result<(), &'static str> {
+        let answer = self.leadership.replace_voter(id, now);
+        self.settle(now);
+        answer
+    }
+
+    /// Removes the vote of a member that is down (leader only), and tells the members that it has left.
+    pub fn force_leave(&mut self, id: &MemberId, now: Now) {
+        self.leadership.remove_lost_voter(id, now);
+        self.membership.force_leave(id);
+        self.settle(now);
     }
 
     /// Sends the leave to the members. [`Cluster::has_left`] tells when this is done.

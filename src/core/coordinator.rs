@@ -8,6 +8,7 @@
 //! | [`manual`] | the callers that wait for a command of Terraform, or for the destruction of resources |
 //! | [`renames`] | whether a new task of the files must wait for the state of a removed one |
 //! | [`pausing`] | when the pause of the cluster begins and ends, and which requests pass it |
+//! | [`removals`] | requests to remove a member that is down |
 //! | [`runs`] | the journal entries and the event of each run |
 //! | [`revisions`] | the stored revision of each task, and its upgrades |
 //! | [`delegator`] | the answers to members that execute runs |
@@ -30,6 +31,7 @@ mod messages;
 mod pausing;
 mod recorder;
 mod recovery;
+mod removals;
 mod renames;
 mod revisions;
 mod runs;
@@ -56,6 +58,7 @@ use self::pausing::Pausing;
 use self::recorder::Held;
 use self::recovery::Recovery;
 pub use self::recovery::Stored;
+use self::removals::Removals;
 pub use self::renames::StatesRead;
 pub use self::revisions::{AllRevisions, RevisionFacts, RevisionsByTask, UpgradeReport, own_instance};
 use self::runs::Runs;
@@ -80,6 +83,7 @@ pub struct Coordinator {
     tenure: Tenure,
     recovery: Recovery,
     changes: Changes,
+    removals: Removals,
     runs: Runs,
     delegator: Delegator,
     sequence: Sequence,
@@ -98,6 +102,7 @@ impl Coordinator {
             tenure: Tenure::default(),
             recovery: Recovery::default(),
             changes: Changes::default(),
+            removals: Removals::default(),
             runs: Runs::default(),
             delegator: Delegator::default(),
             sequence: Sequence::default(),
@@ -172,6 +177,7 @@ impl Coordinator {
         self.recovery.end();
         self.delegator.end(&mut self.runs, &mut self.state);
         self.changes.end(&mut self.state);
+        self.removals.end(&mut self.state);
         self.sequence.end(why, &mut self.state);
     }
 
@@ -221,6 +227,9 @@ impl Coordinator {
             Request::Reload(files) => {
                 Context { tenure: &self.tenure, recovery: &self.recovery, runs: &mut self.runs, state }
                     .reload(id, files);
+            }
+            Request::ForceLeave { ref by, ref member } if self.tenure.may_answer(&request, state) => {
+                self.removals.begin(id, member.clone(), by, state);
             }
             request if self.tenure.may_answer(&request, state) => {
                 let context = Context { tenure: &self.tenure, recovery: &self.recovery, runs: &mut self.runs, state };
@@ -333,6 +342,7 @@ impl Coordinator {
         Pausing::schedule(takes_changes, &mut self.state);
         self.state.tasks.handle_timeout(time.now, time.wall);
         self.state.recorder.handle_timeout(time.now);
+        self.removals.handle_timeout(&mut self.state);
         let is_live = self.tenure.live_lease(time.now).is_some();
         self.delegator.handle_timeout(is_live, &mut self.runs, &mut self.state);
     }
@@ -343,7 +353,7 @@ impl Coordinator {
         let tasks = state.tasks.poll_timeout().map(|(at, _)| at);
         let (recovery, delegator) = (self.recovery.poll_timeout(), self.delegator.poll_timeout());
         let all = [tasks, state.recorder.poll_timeout(), self.tenure.poll_timeout(state.time.now), recovery, delegator];
-        all.into_iter().flatten().chain(state.pause.poll_timeout()).min()
+        all.into_iter().flatten().chain(state.pause.poll_timeout()).chain(self.removals.poll_timeout()).min()
     }
 
     /// The next output. `load`: the work of the driver, after it has carried out the outputs so far.

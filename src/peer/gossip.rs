@@ -216,7 +216,7 @@ impl Core {
             Command::Cluster(command) => command.apply(&mut self.cluster, now),
             Command::NothingRuns => self.cluster.tell_runs_ended(now),
             Command::RemoveVoter(id, reply) => {
-                drop(reply.send(self.cluster.remove_voter(&id, now).map_err(str::to_owned)));
+                drop(reply.send(self.cluster.replace_voter(&id, now).map_err(str::to_owned)));
             }
             // `run` handles this.
             Command::Halt => {}

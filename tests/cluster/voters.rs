@@ -59,6 +59,53 @@ fn an_agent_that_lost_its_disk_comes_back_as_a_learner_and_votes_again() {
     site.end();
 }
 
+#[test]
+fn only_a_member_that_is_down_is_forced_to_leave() {
+    let mut site = Site::new(3, "lan", "1h", vec![Task::once("web")]);
+    site.found();
+    let says = |site: &Site, number, words: &[&str], code, expected: &str| {
+        let output = site.command(number, words);
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        assert!(output.status.code() == Some(code) && text.contains(expected), "{words:?}: {text}");
+    };
+    says(&site, 0, &["status"], 0, "survives 1 more loss");
+    says(&site, 1, &["force-leave", "-auto-approve", "a3"], 11, "a3 is alive");
+    says(&site, 1, &["force-leave", "-auto-approve", "a9"], 11, "there is no member a9");
+    site[2].kill();
+    for number in [0, 1] {
+        site.wait_view(number, "a3 is down", |view| view.members[2].state == "down");
+    }
+    says(&site, 1, &["leave", "-auto-approve"], 11, "too few voters are alive");
+    says(&site, 1, &["force-leave", "a3"], 11, "nobody approved");
+    says(&site, 1, &["force-leave", "-auto-approve", "a3"], 0, "Warning: the cluster survives no loss");
+    site.wait_view(1, "a3 has left", |view| view.members[2].state == "left" && view.quorum.voters == 2);
+    site[1].wait_log("the voters have changed");
+    site.end();
+}
+
+#[test]
+fn replacements_of_a_lost_majority_name_the_recovery() {
+    let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+    site.found();
+    site[1].kill();
+    site[2].kill();
+    std::fs::remove_dir_all(site[1].data()).unwrap();
+    let a4 = site.add();
+    site.start(1);
+    site.start(a4);
+    for number in [0, 1, a4] {
+        site.wait_view(number, "the replacements wait in vain", |view| {
+            ["missing: a2, a3", "a2, a4 will never get a vote", "docs/recovery.md"]
+                .iter()
+                .all(|it| view.reason.contains(it))
+        });
+        site[number].wait_log("will never get a vote");
+    }
+    let error = String::from_utf8(site.command(1, &["ready"]).stderr).unwrap();
+    assert!(error.contains("vote: this agent will never get a vote"), "{error}");
+    site.end();
+}
+
 fn voters(view: &Cluster) -> Vec<&str> {
     view.members.iter().filter(|m| m.voter).map(|m| m.id.as_str()).collect()
 }

@@ -22,7 +22,9 @@ mod catalog;
 mod encryption;
 mod failover;
 mod kv;
+mod manual;
 mod moving;
+mod operations;
 #[path = "../polling/mod.rs"]
 mod polling;
 mod process;

@@ -45,6 +45,7 @@ pub(super) fn follower() -> ClusterSnapshot {
         mode: LeadershipMode::Quorum,
         voters: 3,
         voters_alive: 3,
+        voter_set: std::sync::Arc::default(),
         founded_paused: false,
         needed: 2,
         formed: true,

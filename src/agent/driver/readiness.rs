@@ -4,6 +4,7 @@ use quorate_proto::identity::AgentRole;
 
 use crate::cluster::View;
 use crate::cluster::settings::LeadershipMode;
+use crate::cluster::tolerance::NEVER_A_VOTE;
 use crate::coordinator::Tenure;
 use crate::report::health::{Check, Health};
 
@@ -20,7 +21,13 @@ pub(super) fn health(view: &View, tenure: &Tenure, shows_tasks: bool, disk_full:
     let stopping = tenure.is_stopping().then_some("stopping");
     let ending = stopping.or(tenure.is_leaving().then_some("leaving the cluster for good"));
     let founding = (!view.formed).then(|| view.reason.clone());
-    let no_vote = waits_for_vote(view).then(|| WAITS_FOR_VOTE.to_owned());
+    let is_stranded =
+        view.reason.contains(NEVER_A_VOTE) && !view.members.iter().any(|it| it.id == view.observer && it.voter);
+    let no_vote = if is_stranded {
+        Some(format!("this agent {NEVER_A_VOTE}"))
+    } else {
+        waits_for_vote(view).then(|| WAITS_FOR_VOTE.to_owned())
+    };
     let checks = vec![
         majority(view, founding.clone()),
         check("leader", no_leader(view, tenure), leader(view)),

@@ -109,6 +109,7 @@ pub(super) fn route(request: Request) -> Routed {
             let successor = |answer| if let Answer::SteppedDown(member) = answer { Some(member) } else { None };
             (Of::StepDown, with_text(reply, successor))
         }
+        Request::ForceLeave { by, member, reply } => (Of::ForceLeave { by, member }, answerer(reply, done)),
         Request::Leave(reply) => (Of::Leave, with_text(reply, drop)),
     };
     Routed::Coordinator(request, answerer)

@@ -1,4 +1,4 @@
-//! Requests about the process that gets them: its metrics and its description, and the commands to reload and to leave.
+//! Requests about the process that gets them: its metrics and its description, and the command to reload.
 
 use actix_web::http::{StatusCode, header};
 
@@ -6,7 +6,7 @@ use super::call::{AtAgent, Call, handle_request};
 use super::error::{JSON, Shape, json};
 use super::schema;
 use crate::agent::handle::{ApiResponse, Request};
-use crate::api::bodies::{Left, Reloaded};
+use crate::api::bodies::Reloaded;
 use crate::report::audit::Trail;
 use crate::report::metrics::{CLASSIC_CONTENT_TYPE, CONTENT_TYPE};
 
@@ -24,17 +24,6 @@ pub(crate) fn metrics(at: &AtAgent<'_>, _: &Call<'_>) -> ApiResponse {
 
 pub(crate) fn openapi(_: &AtAgent<'_>, _: &Call<'_>) -> ApiResponse {
     ApiResponse { status: 200, content_type: JSON.to_owned(), body: schema::DOCUMENT.as_bytes().to_vec() }
-}
-
-pub(crate) async fn leave(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResponse {
-    match handle_request(&at.api.handle, Request::Leave).await {
-        Ok(Ok(())) => {
-            let left = at.api.handle.cluster().view.observer.to_string();
-            json(StatusCode::OK, &Left { left, request_id: call.request_id.to_owned() })
-        }
-        Ok(Err(why)) => call.error(StatusCode::CONFLICT, Shape::WithId, &why),
-        Err(silence) => call.error(silence.status(), Shape::WithId, silence.text()),
-    }
 }
 
 /// This agent reloads its own files.

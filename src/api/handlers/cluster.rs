@@ -23,6 +23,7 @@ use crate::api::bodies::{
 use crate::api::{ApiContext, limits};
 use crate::cluster::member::MemberState;
 use crate::cluster::settings::LeadershipMode;
+use crate::cluster::tolerance::Tolerance;
 use crate::cluster::version::{ClusterVersion, Feature, NEWEST};
 use crate::cluster::view::{MemberView, TiebreakerView};
 use crate::task::duration;
@@ -124,6 +125,9 @@ fn details(context: &ApiContext, snapshot: &ClusterSnapshot) -> Details {
             insecure: context.insecure,
         }),
         state_encrypted: snapshot.state_at_rest.map(|seals| seals && plain_text_alarm(snapshot).is_none()),
+        losses_survived: Tolerance::of(&snapshot.view).map(Tolerance::losses_survived),
+        losses_survived_after_leave: Tolerance::after_leave(&snapshot.view, &snapshot.view.observer)
+            .map(Tolerance::losses_survived),
         witness: snapshot.view.tiebreaker.as_ref().map(witness),
         cluster_version: snapshot.view.formed.then(|| cluster_version(&snapshot.view.version)),
     }

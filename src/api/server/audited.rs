@@ -15,7 +15,7 @@ use crate::api::handlers::call::{Call, handle_request};
 use crate::api::handlers::error::{Shape, error, message};
 use crate::api::handlers::path::percent_decode;
 use crate::api::handlers::query::form_pairs;
-use crate::api::handlers::{executors, manual, patch, pause, state_move};
+use crate::api::handlers::{executors, manual, members, patch, pause, state_move};
 use crate::api::routes::Operation;
 use crate::api::{ApiContext, limits};
 use crate::clock;
@@ -215,6 +215,7 @@ impl Inner {
                 let Ok((reason, duration)) = pause::wanted(body) else { return };
                 self.after = Some(object!({"reason": reason, "duration": duration.map(crate::task::duration::show)}));
             }
+            "cluster.force-leave" => self.after = members::wanted(body).ok().map(|it| object!({"member": it.as_str()})),
             "cluster.drain" => {
                 let Ok((member, drained)) = executors::wanted(body) else { return };
                 if !drained {

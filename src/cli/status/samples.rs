@@ -52,6 +52,8 @@ pub(in crate::cli) fn sample() -> (Cluster, DateTime<FixedOffset>) {
             not_ready: None,
             access: None,
             state_encrypted: None,
+            losses_survived: None,
+            losses_survived_after_leave: None,
             witness: None,
             cluster_version: None,
         }),

@@ -15,7 +15,7 @@ use super::encoding::{control_bytes, plain_bytes};
 use super::leadership::{self, Peer};
 use super::member::{Member, MemberState};
 use super::view::{MemberView, View};
-use super::{Cluster, ClusterVersion, Event, Now, Output, membership, settings};
+use super::{Cluster, ClusterVersion, Event, Now, Output, membership, settings, tolerance};
 
 /// The facts that decide the list of members. Comparing them costs the same in a cluster of any size.
 #[derive(Debug, Default)]
@@ -211,7 +211,36 @@ impl Cluster {
         version
     }
 
+    /// The voters. If they have not changed, this is the existing list.
+    fn voter_set_view(&mut self) -> Arc<[Voter]> {
+        let (voters, shown) = (self.leadership.voters(), &self.view.voter_set);
+        if *voters == **shown || self.settings.mode == settings::LeadershipMode::Alive {
+            return shown.clone();
+        }
+        if !shown.is_empty() {
+            let ids = |of: &[Voter], but: &[Voter]| {
+                of.iter().filter(|voter| !but.contains(voter)).map(|voter| voter.id.clone()).collect()
+            };
+            let (added, removed, voters) = (ids(&voters, shown), ids(shown, &voters), ids(&voters, &[]));
+            self.outputs.queue.push_back(Output::Event(Event::VotersChanged { added, removed, voters }));
+        }
+        Arc::from(&*voters)
+    }
+
+    /// Adds the way out for learners without a majority, and logs it once.
+    fn with_recovery(&mut self, reason: String, members: &[MemberView], needed: usize, now: Now) -> String {
+        let has_voters = self.settings.mode == settings::LeadershipMode::Quorum && self.leadership.is_formed();
+        let is_leaderless = has_voters && self.leadership.leader().is_none() && self.missing.are_known(now.mono);
+        let Some(advice) = is_leaderless.then(|| tolerance::stranded(members, needed)).flatten() else { return reason };
+        let reason = format!("{reason}; {advice}");
+        if !self.view.reason.contains(tolerance::NEVER_A_VOTE) {
+            self.outputs.queue.push_back(Output::Event(Event::LearnersStranded { advice }));
+        }
+        reason
+    }
+
     fn renew_view(&mut self, reason: String, now: Now) {
+        let voter_set = self.voter_set_view();
         let members = self.member_views(now);
         let (voters, leader) = (self.leadership.voters(), self.leadership.leader().cloned());
         let is_here = |m: &&MemberView| m.voter && matches!(m.state, MemberState::Alive | MemberState::Suspect);
@@ -225,12 +254,14 @@ impl Cluster {
             settings::LeadershipMode::Quorum => size / 2 + 1,
             settings::LeadershipMode::Alive => 1,
         };
+        let reason = self.with_recovery(reason, &members, needed, now);
         let reason = self.with_advice(reason, &members, now);
         let fresh = View {
             index: self.view.index,
             name: self.view.name.clone(),
             observer: self.view.observer.clone(),
             voters: size,
+            voter_set,
             voters_alive,
             needed,
             held: leader.is_some(),

@@ -31,9 +31,14 @@ impl MissingVoters {
         self.addresses.extend(peers.iter().cloned());
     }
 
+    /// Whether every voter that is alive has been found by now.
+    pub(super) fn are_known(&self, now: Duration) -> bool {
+        now >= self.found_by
+    }
+
     /// The voters that are missing now.
     pub(super) fn list(&self, voters: &[Voter], membership: &Membership, now: Duration) -> Vec<MemberView> {
-        let is_missing = |voter: &&Voter| now >= self.found_by && membership.member(&voter.id).is_none();
+        let is_missing = |voter: &&Voter| self.are_known(now) && membership.member(&voter.id).is_none();
         let missing = voters.iter().filter(is_missing);
         missing.map(|voter| MemberView::missing(voter, self.addresses.get(&voter.id).copied())).collect()
     }

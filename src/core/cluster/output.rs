@@ -235,6 +235,20 @@ pub enum Event {
     },
     /// The disk has free space again.
     DiskOk,
+    /// There are learners, and no majority that could give them a vote.
+    LearnersStranded {
+        /// Who they are and what to do, for people.
+        advice: String,
+    },
+    /// The voters have changed, as this agent knows them.
+    VotersChanged {
+        /// The new ones.
+        added: Vec<MemberId>,
+        /// The former ones.
+        removed: Vec<MemberId>,
+        /// All present ones.
+        voters: Vec<MemberId>,
+    },
     /// No other agent has answered since this process started.
     Unanswered {
         /// Advice for the operator.

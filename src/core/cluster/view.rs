@@ -104,6 +104,8 @@ pub struct View {
     pub mode: LeadershipMode,
     /// How many voters there are (`expect` until the cluster is formed).
     pub voters: usize,
+    /// The voters, sorted by id. Empty before the founding, and in mode `alive`.
+    pub voter_set: Arc<[Voter]>,
     /// How many of them are alive or suspect here.
     pub voters_alive: usize,
     /// How many of them are needed.

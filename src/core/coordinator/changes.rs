@@ -124,7 +124,9 @@ impl Changes {
                 Progress::Unchanged(Answer::Held(cx.state.tasks.held(&task)))
             }),
             Request::ShowInputs { task } => cx.inputs(&task).map(Answer::Inputs).map(Progress::Unchanged),
-            Request::Reload(_) | Request::StepDown | Request::Leave => unreachable!("any agent handles these"),
+            Request::Reload(_) | Request::StepDown | Request::Leave | Request::ForceLeave { .. } => {
+                unreachable!("other machines handle these")
+            }
         };
         match progress {
             Ok(Progress::Changed(answer)) => cx.state.answer(id, Ok(answer)),

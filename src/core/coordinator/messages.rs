@@ -124,6 +124,8 @@ pub enum Request {
     Reload(Vec<TaskSpec>),
     /// Hand over the leadership. The answer comes when it has ended.
     StepDown,
+    /// Remove a member that is down, and its vote.
+    ForceLeave { by: Caller, member: MemberId },
     /// Any agent: leave the cluster for good, then stop.
     Leave,
 }
@@ -350,6 +352,8 @@ pub enum ClusterCommand {
     EndLease(String),
     /// No run of the lost epoch is alive.
     RunsEnded(Epoch),
+    /// Remove a member that is down.
+    ForceLeave(MemberId),
     /// Say goodbye.
     Leave,
 }
@@ -363,6 +367,7 @@ impl ClusterCommand {
             Self::RunsStopped => cluster.runs_stopped(now),
             Self::EndLease(why) => cluster.end_lease(&why, now),
             Self::RunsEnded(epoch) => cluster.runs_ended(epoch, now),
+            Self::ForceLeave(member) => cluster.force_leave(&member, now),
             Self::Leave => cluster.leave(now),
         }
     }

@@ -14,6 +14,7 @@ use super::state::State;
 use super::{Answer, CallId, ChangeError, ClusterCommand, Load, Mode, Output, Request};
 use crate::cluster::member::MemberState;
 use crate::cluster::settings::LeadershipMode;
+use crate::cluster::tolerance::Tolerance;
 use crate::cluster::view::MemberView;
 use crate::cluster::{Lease, Now};
 use crate::records::{STEPPED_DOWN, SteppedDown};
@@ -28,6 +29,8 @@ const WRITES_WAIT: Duration = Duration::from_secs(2);
 const LEAVE_PERIOD: Duration = Duration::from_millis(50);
 /// Timeout for that removal.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
+/// The same while a replacement is on its way. The API waits a minute.
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(45);
 /// Time for which a member that was asked to step down does not get the leadership back. If the leader fails, it leads at
 /// once. `cli/leave.rs` and `docs/` name this time.
 const STEP_DOWN_COOLDOWN: Duration = Duration::from_mins(10);
@@ -75,8 +78,10 @@ enum HandOver {
 #[derive(Debug)]
 struct Leaving {
     caller: CallId,
-    /// Until when this agent waits for its removal from the voters.
-    until: Duration,
+    /// Since when this agent waits for its removal from the voters.
+    since: Duration,
+    /// When it saw the removal. It then waits for the vote of its replacement.
+    removed_at: Option<Duration>,
     next_ask: Duration,
 }
 
@@ -284,16 +289,21 @@ impl Tenure {
         let (me, voters) = (&state.settings.me, || state.view.members.iter().filter(|member| member.voter));
         let votes = voters().any(|member| member.id == *me);
         let others_lead = state.settings.is_witness || voters().any(|it| it.id != *me && it.role == AgentRole::Agent);
+        let has_majority = |voters: Option<Tolerance>| voters.is_none_or(Tolerance::has_majority);
+        let is_needed = has_majority(Tolerance::of(&state.view)) && !has_majority(Tolerance::without(&state.view, me));
         let refusal = if votes && voters().count() == 1 {
             "the last voter cannot leave: stop it instead"
         } else if votes && !others_lead {
             "the last voter that can lead cannot leave, the others are witnesses: stop it instead"
+        } else if is_needed {
+            "without this agent too few voters are alive: first start those that are down, or remove them with `quorate \
+             force-leave ID`"
         } else if self.leaving.is_some() {
             "this agent is leaving already"
         } else {
             info!("leaving for good: leadership is handed over, then this agent is removed from the voters");
             let now = state.time.now.mono;
-            self.leaving = Some(Leaving { caller, until: now + LEAVE_TIMEOUT, next_ask: now + LEAVE_PERIOD });
+            self.leaving = Some(Leaving { caller, since: now, removed_at: None, next_ask: now + LEAVE_PERIOD });
             state.emit(Output::Publish);
             let why = "this agent leaves".to_owned();
             return state.emit(Output::Cluster(ClusterCommand::StepDown { why, leaving: true }));
@@ -326,20 +336,31 @@ impl Tenure {
         leaving.next_ask = now + LEAVE_PERIOD;
         if self.leading.is_some() {
             // The hand-over waits for runs, and there is no other leader to ask before it ends.
-            leaving.until = now + LEAVE_TIMEOUT;
+            leaving.since = now;
             return;
         }
         let me = &state.settings.me;
         // In mode `alive` there is no list of voters to be removed from.
         let votes = view.mode == LeadershipMode::Quorum && view.members.iter().any(|it| it.id == *me && it.voter);
+        let replacement = Tolerance::replacement(&view, me).map(|member| &member.id);
+        let timeout = if replacement.is_some() { REPLACEMENT_TIMEOUT } else { LEAVE_TIMEOUT };
         let answer = if view.formed && !votes {
+            if replacement.is_some() && now < *leaving.removed_at.get_or_insert(now) + SUCCESSOR_WAIT {
+                return;
+            }
             self.stopping.get_or_insert_default();
             Ok(Answer::Done)
-        } else if now >= leaving.until {
-            let text = "the leader did not remove this agent from the voters in time: it has not left, and it will not \
-                        lead before it is restarted; ask again when there is a leader";
+        } else if now >= leaving.since + timeout {
+            let when = match replacement.filter(|_| view.leader.is_some()) {
+                Some(id) => format!("its replacement {id} is `ready`"),
+                None => "there is a leader".to_owned(),
+            };
+            let text = format!(
+                "the leader did not remove this agent from the voters in time: it has not left, and it will not lead \
+                 before it is restarted; ask again when {when}"
+            );
             warn!("{text}");
-            Err(ChangeError::Failed(text.to_owned()))
+            Err(ChangeError::Failed(text))
         } else {
             if let Some(leader) = view.members.iter().find(|it| it.leader && it.id != *me) {
                 state.emit(Output::AskForRemoval(leader.gossip_addr));

@@ -87,7 +87,8 @@ impl Leadership {
 
     pub(super) fn explain_no_leader(&self, now: Now) -> String {
         let voters = self.voters();
-        let here = |v: &&Voter| self.sees(&v.id);
+        // A new data directory under the id of a voter has no vote.
+        let here = |v: &&Voter| v.instance == self.me.instance && v.id == self.me.id || self.members.peers.has_voter(v);
         let alive: Vec<&Voter> = voters.iter().filter(here).collect();
         let needed = self.quorum().needed(voters.len());
         if alive.len() < needed && !self.tiebreaker.is_alone() {

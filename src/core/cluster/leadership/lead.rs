@@ -77,6 +77,10 @@ pub(super) struct VoterSets {
     /// Voters that asked to be removed, with their process. `None`: it was not heard under this leadership. They ask
     /// the next leader again, because an old request must not remove a process that came back.
     pub(super) leavers: BTreeMap<MemberId, Option<BootNonce>>,
+    /// Voters that an operator has given up. They are removed unless they return before.
+    pub(super) lost: Vec<Voter>,
+    /// The learner that takes the place of a removed voter. It need not wait for `settle`.
+    pub(super) replacement: Option<Voter>,
 }
 
 /// The write-back of the merged registers (R8). The leader acts when it is done.
@@ -259,7 +263,13 @@ impl Leadership {
         rounds.sent(Round(0), claiming.answers.get(&self.me.id).map_or(now, |a| a.sent));
         self.role = Role::Leading(Box::new(Leading {
             epoch: claiming.epoch,
-            voters: VoterSets { quorum: quorum.clone(), next_quorum: None, leavers: BTreeMap::new() },
+            voters: VoterSets {
+                quorum: quorum.clone(),
+                next_quorum: None,
+                leavers: BTreeMap::new(),
+                lost: Vec::new(),
+                replacement: None,
+            },
             renewals: Renewals {
                 rounds,
                 round: Round(0),

@@ -55,6 +55,42 @@ impl Leadership {
         Ok(())
     }
 
+    /// Like [`Self::remove_voter`], but it refuses while the learner that would take the place still fetches data.
+    pub fn replace_voter(&mut self, id: &MemberId, now: Now) -> Result<(), &'static str> {
+        if self.choose_replacement(id, now).is_some_and(|learner| !self.is_ready(&learner, now)) {
+            return Err("its replacement does not have all data yet");
+        }
+        self.remove_voter(id, now)
+    }
+
+    /// Removes the voter with this id if it does not answer. Only a leader does this; the caller checks and asks again.
+    pub fn remove_lost_voter(&mut self, id: &MemberId, now: Now) {
+        let is_lost = |voter: &&Voter| voter.id == *id && *id != self.me.id && !self.members.peers.has_voter(voter);
+        let Some(voter) = self.leading_voters().and_then(|voters| voters.0.iter().find(is_lost)).cloned() else {
+            return;
+        };
+        self.choose_replacement(id, now);
+        if let Role::Leading(leading) = &mut self.role
+            && !leading.voters.lost.contains(&voter)
+        {
+            leading.voters.lost.push(voter);
+        }
+        self.advance(now);
+    }
+
+    /// Notes the learner that completes the voters when this one has gone, and returns it.
+    fn choose_replacement(&mut self, id: &MemberId, now: Now) -> Option<Voter> {
+        let old = self.leading_voters()?;
+        let going = old.0.iter().find(|voter| voter.id == *id)?;
+        let rest = Voters(old.0.iter().filter(|voter| *voter != going).cloned().collect());
+        let is_incomplete = if self.is_tiebreaker_in_use() { rest.0.len() < 2 } else { rest.0.len().is_multiple_of(2) };
+        let mut learners: Vec<Voter> = self.learners(&rest).map(|(it, _)| it).filter(|it| it != going).collect();
+        learners.sort_by_key(|learner| !self.is_ready(learner, now));
+        let chosen = self.next_voter(&rest, learners, None, rest.0.len() + 1).filter(|_| is_incomplete)?;
+        let Role::Leading(leading) = &mut self.role else { return None };
+        Some(leading.voters.replacement.insert(chosen).clone())
+    }
+
     /// Makes one step towards the best voter set for the present members, if all earlier writes are committed.
     pub(super) fn change_voters(&mut self, now: Now) {
         if self.settings.voting.mode == LeadershipMode::Alive {
@@ -66,6 +102,10 @@ impl Leadership {
         }
         // The voters may have changed since the members did.
         self.note_voters(now);
+        if let (Role::Leading(leading), Some((_, voters))) = (&mut self.role, self.acceptor.voters()) {
+            leading.voters.lost.retain(|voter| voters.0.contains(voter) && !self.members.peers.has_voter(voter));
+            leading.voters.replacement.take_if(|learner| voters.0.contains(learner));
+        }
         if self.is_tiebreaker_in_use() {
             return self.change_pair(now);
         }
@@ -115,7 +155,7 @@ impl Leadership {
             return Some(Voters(pair));
         };
         let replaced = self.is_replaced(other, now) && !leading.hears(other, self.settings.timing.grant * 2, now);
-        let leaves = leading.voters.leavers.contains_key(&other.id);
+        let leaves = leading.voters.leavers.contains_key(&other.id) || leading.voters.lost.contains(other);
         let goes = replaced || leaves || ready.is_some() && self.is_dead(other, now);
         goes.then(|| Voters(vec![me.clone()]))
     }
@@ -156,7 +196,7 @@ impl Leadership {
                 && old.0.iter().all(|voter| voter.id == self.me.id || self.members.peers.has_voter(voter))
                 && self.witness_too_many(old, old.0.len()).is_none()
         };
-        let is_stable = old.0.len() % 2 == 1 && leading.voters.leavers.is_empty();
+        let is_stable = old.0.len() % 2 == 1 && leading.voters.leavers.is_empty() && leading.voters.lost.is_empty();
         if is_stable && (self.members.peers.iter().all(votes) || is_complete()) {
             return None;
         }
@@ -175,6 +215,9 @@ impl Leadership {
             {
                 return Some(without(&voter.id));
             }
+        }
+        if let Some(lost) = leading.voters.lost.first() {
+            return Some(without(&lost.id));
         }
         if let Some(leaver) = old.0.iter().find(|v| leading.voters.leavers.contains_key(&v.id) && old.0.len() > 1) {
             return Some(without(&leaver.id));
@@ -198,25 +241,32 @@ impl Leadership {
         odd.max(if size % 2 == 1 { size } else { size - 1 })
     }
 
-    fn learners_ready(&self, old: &Voters, now: Now) -> Vec<Voter> {
-        let Role::Leading(leading) = &self.role else { return Vec::new() };
-        let stable = self.settings.timing.settle;
+    /// The members that could become voters some time.
+    fn learners<'a>(&'a self, old: &'a Voters) -> impl Iterator<Item = (Voter, &'a Peer)> {
         // Once there is a horizon, an agent that knows none could never lead (R22).
         let any = self.acceptor.horizon() == Horizon::default();
+        let leaves = |id| matches!(&self.role, Role::Leading(leading) if leading.voters.leavers.contains_key(id));
         self.members
             .peers
             .iter()
-            .filter(|(id, p)| {
+            .filter(move |(id, p)| {
                 p.state == MemberState::Alive
                     && !old.0.iter().any(|voter| voter.id == **id)
                     && !self.election.succession.withdrawn.contains_key(id)
-                    && !leading.voters.leavers.contains_key(id)
+                    && !leaves(*id)
+                    && (any || p.versions.has_horizon())
+                    && !self.is_too_old(id)
             })
-            .filter(|(_, p)| now.mono >= p.alive_since + stable && (any || p.versions.has_horizon()))
-            .filter(|(id, _)| !self.is_too_old(id))
-            .map(|(id, p)| Voter { id: id.clone(), instance: p.instance })
-            .filter(|v| self.is_ready(v, now))
-            .collect()
+            .map(|(id, p)| (Voter { id: id.clone(), instance: p.instance }, p))
+    }
+
+    fn learners_ready(&self, old: &Voters, now: Now) -> Vec<Voter> {
+        let Role::Leading(leading) = &self.role else { return Vec::new() };
+        let is_stable = |(learner, peer): &(Voter, &Peer)| {
+            now.mono >= peer.alive_since + self.settings.timing.settle
+                || leading.voters.replacement.as_ref() == Some(learner)
+        };
+        self.learners(old).filter(is_stable).map(|(learner, _)| learner).filter(|it| self.is_ready(it, now)).collect()
     }
 
     /// Notes since when each missing voter is away, also if this process has never seen it.

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use foca::{Header, Message, State};
+use quorate_proto::MemberId;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
@@ -16,7 +17,7 @@ use super::codec::{Codec, LEFT};
 use super::join_addresses::JoinAddresses;
 use super::peer::Peer;
 use super::rules::Rule;
-use super::table::{GONE_MEMBER_TTL, is_active};
+use super::table::{GONE_MEMBER_TTL, MEMBERS_MAX, is_active};
 use super::timers::MaintenanceTimer;
 use super::{Event, Membership, Output, Phase};
 use crate::cluster::member::MemberState;
@@ -266,6 +267,17 @@ impl Membership {
             self.gossip_one(peer, &gone);
         }
         self.timers.set(MaintenanceTimer::Leave, now + LEAVE_PERIOD);
+    }
+
+    /// A member that is down has left for good. Tells all members, because foca passes on nothing about such a member.
+    pub fn force_leave(&mut self, id: &MemberId) {
+        let Some((peer, _)) = self.table.get(id).filter(|(_, member)| !is_active(member.state)) else { return };
+        let (gone, mut events) = (foca::Member::new(peer.clone(), LEFT, State::Down), Vec::new());
+        self.table.observe_leave(gone.id(), &mut events);
+        self.outputs.extend(events.into_iter().map(Output::Event));
+        for peer in self.active(MEMBERS_MAX) {
+            self.gossip_one(peer, &gone);
+        }
     }
 
     /// G11: informs suspects. Gossip does not prefer them, but only they can refute a suspicion.

@@ -1,0 +1,31 @@
+//! Bodies about the removal of members.
+
+use serde::{Deserialize, Serialize};
+
+/// The request `POST /v1/cluster/force-leave`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct ForceLeaveWanted {
+    /// The member that is down.
+    pub member: String,
+}
+
+/// `POST /v1/cluster/leave` and `POST /v1/cluster/force-leave`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Left {
+    /// The agent that left.
+    pub left: String,
+    /// The voters afterwards; empty in mode `alive`.
+    #[serde(default)]
+    pub voters: Vec<String>,
+    /// How many more voters can fail afterwards; absent in mode `alive`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub losses_survived: Option<usize>,
+    /// The cluster survives fewer losses than before, or none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
+    /// Id of the request.
+    pub request_id: String,
+}

@@ -1,0 +1,105 @@
+//! The requests to remove a member that is down (`force-leave`). The leader asks its cluster until the view shows it.
+
+use std::time::Duration;
+
+use quorate_proto::MemberId;
+use quorate_proto::message::Voter;
+use tracing::info;
+
+use super::state::State;
+use super::{Answer, CallId, ChangeError, ClusterCommand, Output};
+use crate::access::Caller;
+use crate::cluster::View;
+use crate::cluster::member::MemberState;
+use crate::cluster::tolerance::Tolerance;
+use crate::records::DRAINED;
+
+/// Interval at which the cluster is asked.
+const PERIOD: Duration = Duration::from_millis(50);
+/// The members are told so often at least, because a datagram can be lost.
+const ROUNDS_MIN: u32 = 4;
+/// After so many rounds the answer does not wait for a replacement.
+const ROUNDS_FOR_REPLACEMENT: u32 = 100;
+/// After so many rounds the request fails.
+const ROUNDS_MAX: u32 = 300;
+
+#[derive(Debug)]
+struct Removal {
+    caller: CallId,
+    member: MemberId,
+    /// Its vote, if it has one.
+    voter: Option<Voter>,
+    rounds: u32,
+    next_round: Duration,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Removals(Vec<Removal>);
+
+impl Removals {
+    pub(super) fn begin(&mut self, caller: CallId, member: MemberId, by: &Caller, state: &mut State) {
+        let voter = state.view.voter_set.iter().find(|voter| voter.id == member).cloned();
+        if let Err(refusal) = check(&member, voter.is_some(), &state.view) {
+            return state.answer_unchanged(caller, Err(refusal));
+        }
+        info!(%member, %by, "removing a member that is down");
+        self.0.push(Removal { caller, member, voter, rounds: 0, next_round: state.time.now.mono });
+        self.handle_timeout(state);
+    }
+
+    /// The leadership is over.
+    pub(super) fn end(&mut self, state: &mut State) {
+        for removal in self.0.drain(..) {
+            state.emit(Output::Answer(removal.caller, Err(ChangeError::Lost)));
+        }
+    }
+
+    pub(super) fn handle_timeout(&mut self, state: &mut State) {
+        let now = state.time.now.mono;
+        self.0.retain_mut(|removal| now < removal.next_round || !removal.advance(state));
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Duration> {
+        self.0.iter().map(|removal| removal.next_round).min()
+    }
+}
+
+impl Removal {
+    /// One round. Returns whether the caller has its answer.
+    fn advance(&mut self, state: &mut State) -> bool {
+        let (view, member, time) = (state.view.clone(), &self.member, state.time);
+        let is_removed = self.voter.as_ref().is_none_or(|voter| !view.voter_set.contains(voter));
+        let waits = self.rounds < ROUNDS_FOR_REPLACEMENT && Tolerance::replacement(&view, member).is_some();
+        if is_removed && self.rounds >= ROUNDS_MIN && !waits {
+            state.tasks.drain(member, false, time.now, time.wall);
+            // This write follows that of the voters, so the answer waits for both.
+            state.recorder.write([DRAINED.delete(member.as_str())]);
+            state.answer(self.caller, Ok(Answer::Done));
+            return true;
+        }
+        if self.rounds >= ROUNDS_MAX {
+            let text = format!("{member} still has its vote: it has returned, or too few voters have all data");
+            state.answer(self.caller, Err(ChangeError::Conflict(text)));
+            return true;
+        }
+        state.emit(Output::Cluster(ClusterCommand::ForceLeave(member.clone())));
+        (self.rounds, self.next_round) = (self.rounds + 1, time.now.mono + PERIOD);
+        false
+    }
+}
+
+/// Refuses to remove a member that is unknown or answers. A new data directory under the id of a lost voter may answer.
+fn check(id: &MemberId, has_vote: bool, view: &View) -> Result<(), ChangeError> {
+    let Some(member) = view.members.iter().find(|member| member.id == *id) else {
+        let unknown = || ChangeError::Invalid(format!("there is no member {id}: `quorate members` lists them"));
+        return if has_vote { Ok(()) } else { Err(unknown()) };
+    };
+    let why = match member.state {
+        MemberState::Down | MemberState::Left => return Ok(()),
+        _ if has_vote && !member.voter => return Ok(()),
+        MemberState::Alive => "is alive: run `quorate leave` on its machine, or stop it first",
+        MemberState::Suspect => "is suspected, but not down yet: try again in a few seconds",
+    };
+    Err(ChangeError::Conflict(format!("{id} {why}")))
+}

@@ -1,0 +1,87 @@
+//! The procedures of `docs/operations.md`, with its commands as written. Where one adds a voter, the test ends with losses
+//! that the cluster survives only with that vote.
+
+use crate::harness::until;
+use crate::manual::{Machines, Procedure};
+
+fn procedure(heading: &str) -> Procedure {
+    Procedure::read("operations.md", heading)
+}
+
+#[test]
+fn a_machine_is_replaced_with_the_same_id() {
+    let (mut machines, mut steps) = (Machines::found(), procedure("With the same id"));
+    steps.run(&mut machines, &[0]);
+    assert!(!machines.site[0].data().join("quorate.redb").exists());
+    let printed = steps.run(&mut machines, &[0]);
+    assert!(printed.contains("survives 1 more loss"), "{printed}");
+    machines.site[1].kill();
+    machines.site.wait_leader(0, &[0, 2]);
+    machines.end(0);
+}
+
+#[test]
+fn machines_are_replaced_with_other_ids() {
+    let (mut machines, mut steps) = (Machines::found(), procedure("With another id"));
+    let new = [machines.provide(), machines.provide()];
+    steps.run(&mut machines, &new[..1]);
+    let printed = steps.run(&mut machines, &[0]);
+    assert!(printed.contains("Voters: edge-2, edge-3, edge-4;") && !printed.contains("fewer"), "{printed}");
+    assert!(machines.site[0].wait_end().success());
+
+    machines.site[2].kill();
+    machines.shell(new[1], "systemctl start quorate; quorate ready -wait 1m");
+    machines.site.wait_view(1, "edge-3 is down", |view| view.members[2].state == "down");
+    let printed = steps.run(&mut machines, &new[1..]);
+    assert!(printed.contains("Voters: edge-2, edge-4, edge-5; the cluster survives 1 more loss"), "{printed}");
+    machines.site[1].kill();
+    machines.site.wait_leader(new[0], &new);
+    machines.end(new[1]);
+}
+
+#[test]
+fn a_cluster_grows_and_shrinks() {
+    let (mut machines, mut steps) = (Machines::found(), procedure("Grow and shrink"));
+    let new = [machines.provide(), machines.provide()];
+    steps.run(&mut machines, &new);
+    until("all five vote", || (0..5).all(|number| machines.voters(number).len() == 5));
+    assert!(machines.shell(0, "quorate status").contains("survives 2 more losses"));
+    let printed = steps.run(&mut machines, &[0, 1]);
+    assert!(printed.contains("will survive fewer losses: 1") && printed.matches("Warning").count() == 1, "{printed}");
+    until("three vote", || new.iter().all(|number| machines.voters(*number) == [2, new[0], new[1]]));
+    machines.site[2].kill();
+    machines.site.wait_leader(new[0], &new);
+    machines.end(new[1]);
+}
+
+#[test]
+fn the_keys_of_the_traffic_and_at_rest_are_changed() {
+    let (mut machines, all) = (Machines::found(), [0, 1, 2]);
+    let mut steps = procedure("The key of the traffic");
+    steps.run(&mut machines, &[1]);
+    machines.copy_secret("gossip.new", 1, &all);
+    steps.run(&mut machines, &all);
+
+    let mut steps = procedure("Keys at rest");
+    steps.run(&mut machines, &[2]);
+    machines.copy_secret("at-rest.new", 2, &all);
+    steps.run(&mut machines, &all);
+    steps.run(&mut machines, &all);
+    until("all is encrypted again", || all.iter().any(|it| machines.site[*it].log().contains("were encrypted again")));
+    steps.run(&mut machines, &all);
+
+    // A new machine has only the new keys.
+    let new = machines.provide();
+    machines.shell(new, "systemctl start quorate; quorate ready -wait 1m");
+    machines.site.wait_leader(0, &all);
+    assert!(all.iter().all(|it| !machines.site[*it].log().contains("gives up the leadership")));
+    machines.end(new);
+}
+
+#[test]
+fn a_forced_run_passes_a_pause() {
+    let (mut machines, mut steps) = (Machines::found(), procedure("Pause"));
+    let printed = steps.run(&mut machines, &[2]);
+    assert!(printed.contains("firewall upgrade") && printed.contains("The pause is over"), "{printed}");
+    machines.end(2);
+}
