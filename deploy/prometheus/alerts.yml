@@ -208,6 +208,12 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: {{ $labels.member }} has been drained for a day: quorate drain -off {{ $labels.member }}"
           runbook: docs/operations.md#quoratememberdrained
+      - alert: QuoratePaused
+        expr: time() - max by (job) (quorate_pause_start_timestamp_seconds) > 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the cluster has been paused for more than a day: quorate resume"
+          runbook: docs/operations.md#quoratepaused
       - alert: QuorateConsulUnreadable
         expr: quorate_consul_queries{state="failing"} > 0
         for: 5m

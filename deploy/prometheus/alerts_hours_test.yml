@@ -74,6 +74,22 @@ tests:
       - eval_time: 12h
         alertname: QuorateMemberDrained
         exp_alerts: []
+  # a pause that was forgotten, and began 23 hours before the series
+  - interval: 5m
+    input_series:
+      - series: 'quorate_pause_start_timestamp_seconds{job="quorate-edge", instance="a1"}'
+        values: "-82800x30"
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuoratePaused
+        exp_alerts: []
+      - eval_time: 2h
+        alertname: QuoratePaused
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate-edge}
+            exp_annotations:
+              summary: "quorate-edge: the cluster has been paused for more than a day: quorate resume"
+              runbook: docs/operations.md#quoratepaused
   # ten days
   - interval: 5m
     input_series:
