@@ -3,6 +3,7 @@
 //! [`Agent::start`] starts everything: the threads and connections of [`crate::peer`], the guardian, and the loop.
 
 pub mod access;
+pub mod backup;
 pub mod check;
 pub mod driver;
 pub mod epochs;

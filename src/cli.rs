@@ -30,6 +30,7 @@ mod pause;
 mod program;
 mod ready;
 mod reload;
+mod snapshot;
 mod stale;
 pub mod start;
 mod state;
@@ -98,6 +99,9 @@ enum Command {
     /// List, read and write the Terraform state that the cluster stores
     #[command(subcommand)]
     State(state::StateCommand),
+    /// Save, inspect and restore snapshots of all that the cluster stores
+    #[command(subcommand)]
+    Snapshot(snapshot::SnapshotCommand),
     /// Create, list and revoke tokens for the API
     #[command(subcommand)]
     Token(token::TokenCommand),
@@ -158,6 +162,7 @@ fn dispatch(command: Command, program: Program) -> ExitCode {
         Command::Reload(args) => reload::run(&args),
         Command::Task(command) => task::run(command, program),
         Command::State(command) => state::run(command),
+        Command::Snapshot(command) => snapshot::run(command),
         Command::Token(command) => token::run(command),
         Command::Keygen => keygen::run(),
         Command::Keyring(command) => keyring::run(command),

@@ -29,6 +29,7 @@ mod free_space;
 mod lock;
 mod overlay;
 mod record;
+pub mod snapshot;
 
 #[cfg(test)]
 mod tests;
@@ -193,6 +194,16 @@ impl Store {
             return Ok(None);
         }
         examine(&path).map(|seen| Some(seen.durable.id)).map_err(|cause| cause.at(&path))
+    }
+
+    /// The data in the directory of a stopped agent, and its large values. `None`: there is none. Changes nothing.
+    pub fn read_stopped(data_dir: &Path) -> Result<Option<(Durable, Blobs)>, OpenError> {
+        let _lock = Lock::probe(data_dir)?;
+        let path = data_dir.join(FILE);
+        if !path.try_exists().map_err(|source| OpenError::Io { path: path.clone(), source })? {
+            return Ok(None);
+        }
+        examine(&path).map(|seen| Some((seen.durable, Blobs::at(data_dir)))).map_err(|cause| cause.at(&path))
     }
 
     /// The files of large values.

@@ -202,6 +202,7 @@ fn handle(snapshot: ClusterSnapshot, authorizer: Authorizer) -> (Handle, Ends) {
         snapshots: Snapshots { cluster, tasks, health, lease: watch::channel(Some(lease)).1 },
         requests,
         state,
+        backup: None,
         event_stream,
         logs,
         keyring,

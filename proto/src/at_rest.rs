@@ -134,6 +134,11 @@ impl Keys {
         self.keys.is_empty()
     }
 
+    /// The ids of all keys.
+    pub fn ids(&self) -> impl Iterator<Item = KeyId> {
+        self.keys.iter().map(|key| key.id)
+    }
+
     /// The key that seals. `None`: nothing is sealed.
     pub fn current(&self) -> Option<KeyId> {
         self.keys.first().filter(|_| self.seals).map(|key| key.id)

@@ -432,4 +432,12 @@ pub enum Body {
         /// The process that has ended. Only a message with this process in its header is believed.
         holder: Process,
     },
+    /// U, to an agent that is no known member: the sender's cluster has restored a snapshot (docs/protocol.md, S5). An
+    /// agent of a cluster that it replaces stops for good.
+    Replaced {
+        /// The clusters that it replaces.
+        lost: Vec<ClusterId>,
+        /// Its first epoch after the restore.
+        epoch: Epoch,
+    },
 }

@@ -205,6 +205,7 @@ fn bodies() -> Vec<(String, Body)> {
         Body::OldCopy { instance: Instance([0x61; 16]), boot: BootNonce([0xb0; 16]), known: 300 },
         Body::LeaseEnded { epoch, holder: process("a"), dead: true },
         Body::RunsEnded { holder: process("a") },
+        Body::Replaced { lost: vec![ClusterId([0xc1; 16])], epoch },
     ]
     .into_iter()
     .map(|body| (name(&body), body))
@@ -232,6 +233,7 @@ fn name(body: &Body) -> String {
         Body::OldCopy { .. } => "OldCopy",
         Body::LeaseEnded { .. } => "LeaseEnded",
         Body::RunsEnded { .. } => "RunsEnded",
+        Body::Replaced { .. } => "Replaced",
     };
     format!("message/{name}")
 }

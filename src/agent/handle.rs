@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
 use super::access::Authorizer;
+use super::backup::Backup;
 use super::event_stream::EventStream;
 use super::keyring;
 use super::member_health::MemberHealthService;
@@ -33,6 +34,8 @@ pub struct Handle {
     pub requests: mpsc::Sender<Request>,
     /// The Terraform state that the cluster keeps; `None`: it keeps none.
     pub state: Option<Arc<ClusterState>>,
+    /// Saves and restores snapshots; `None`: this agent stores no data.
+    pub backup: Option<Arc<Backup>>,
     /// The latest events.
     pub event_stream: Arc<EventStream>,
     /// Reads runs and their logs.

@@ -23,6 +23,7 @@ mod plans;
 mod resources;
 mod revisions;
 mod runs;
+mod snapshot;
 mod tasks;
 
 pub use self::access::{
@@ -43,6 +44,7 @@ pub use self::revisions::{RevisionBody, RevisionModule, Upgrade};
 pub use self::runs::{
     ChangedInputsBody, EventBody, EventsBody, InputChanged, LogBody, LogPiece, RunBody, RunText, Runs,
 };
+pub use self::snapshot::{SnapshotChecked, SnapshotHeader, SnapshotRestored};
 pub use self::tasks::{
     AffectedRuns, Cancelled, CurrentRun, Deleted, PatchResponse, Queued, TaskObject, TaskResponse, TasksResponse,
     TrialPlan,

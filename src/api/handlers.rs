@@ -26,6 +26,7 @@ pub(super) mod refusal;
 pub(super) mod rendered;
 pub(super) mod runs;
 pub(super) mod schema;
+pub(super) mod snapshot;
 pub(super) mod state;
 pub(super) mod state_move;
 pub(super) mod state_resources;

@@ -75,6 +75,9 @@ pub(super) const STATE_CONTENT: Body = Body { bytes: crate::state::CONTENT_MAX, 
 /// The limits for a call between agents about a state. It has the same content, and the caller and purpose.
 pub(super) const STATE_CALL_BODY: Body = Body { bytes: STATE_BODY.bytes + (64 << 10), ..STATE_BODY };
 
+/// The limits for one piece of a snapshot.
+pub(super) const SNAPSHOT_BODY: Body = Body { bytes: crate::agent::backup::PIECE, within: Duration::from_mins(1) };
+
 /// Longest time for which a request of a run is repeated while there is no leader, whatever its own `retry_window` is.
 pub(super) const RETRY_WINDOW_MAX: Duration = Duration::from_mins(10);
 

@@ -28,7 +28,7 @@ pub(crate) use self::route::{Handler, Streamed, WithoutLeader};
 use super::handlers::state_resources;
 use super::handlers::{
     agent, approve, cancel, cluster, events, executors, health, keyring, manual, members, patch, pause, peers, refusal,
-    runs, state, state_move, status, tasks, tokens, upgrade,
+    runs, snapshot, state, state_move, status, tasks, tokens, upgrade,
 };
 use super::limits::{STATE_BODY, STATE_CALL_BODY, STATE_CONTENT};
 use super::ui;
@@ -400,6 +400,29 @@ routes! {
             .answers::<RequestId>(200, "A majority has stored it.")
             .fails(&[404, 409, 500]);
     ANY "/v1/cluster/state/{name}" => leader fn state::refuse, ADMIN_TASK, [slashes, body(STATE_BODY)];
+
+    // Snapshots. They have all states, and the hashes of the tokens.
+    GET "/v1/snapshot" => leader async snapshot::step, ADMIN_NAMED,
+        [body(SNAPSHOT_BODY), never_redirected, audit("snapshot.save"), stream(Streamed::Save)] =>
+        describe("saveSnapshot", "A snapshot of all that the cluster stores")
+            .about("A transfer that fails ends before the announced length. Encrypted values stay encrypted.")
+            .flag("stale", "The copy of this agent, also without a leader. It may lack the newest writes.")
+            .answers_bytes(200, "The file.")
+            .fails(&[409, 500, 501]);
+    PUT "/v1/snapshot" => leader async snapshot::step, ADMIN_NAMED,
+        [body(SNAPSHOT_BODY), never_redirected, audit("snapshot.restore"), stream(Streamed::Restore)] =>
+        describe("restoreSnapshot", "Replace the data of the cluster by a snapshot, and pause the cluster")
+            .about("All of it is restored, or nothing. After the status 504 it is unknown which.")
+            .restore_options()
+            .takes_bytes()
+            .ok::<SnapshotRestored>()
+            .fails(&[409, 500, 501]);
+    POST "/v1/snapshot/check" => leader async snapshot::check, ADMIN_NAMED, [never_redirected, audit("snapshot.check")] =>
+        describe("checkSnapshot", "Whether the cluster would restore a snapshot with this header; changes nothing")
+            .restore_options()
+            .takes::<SnapshotHeader>()
+            .ok::<SnapshotChecked>()
+            .fails(&[409, 500, 501]);
 
     // Tokens.
     GET "/v1/tokens" => leader async tokens::list, ADMIN_NAMED =>

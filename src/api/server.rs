@@ -18,6 +18,7 @@ mod large_state;
 pub(super) mod leader;
 pub mod listen;
 pub(super) mod respond;
+mod snapshot;
 mod stale;
 mod stream;
 pub mod tls;

@@ -156,6 +156,19 @@ impl Client {
         self.answer(request.body(body.to_vec()))
     }
 
+    /// Sends a body of this size, which `next` returns piece by piece. An empty piece is its end.
+    pub(super) fn put_pieces(
+        &self,
+        path: &str,
+        size: u64,
+        next: impl FnMut() -> std::io::Result<Vec<u8>> + Send + 'static,
+    ) -> Result<Value, ClientError> {
+        let pieces = std::iter::repeat_with(next).take_while(|piece| !piece.as_ref().is_ok_and(Vec::is_empty));
+        let request = self.plain(Method::PUT, path).header("content-type", "application/octet-stream");
+        let body = reqwest::Body::wrap_stream(futures_util::stream::iter(pieces));
+        self.answer(request.header("content-length", size).body(body))
+    }
+
     /// Reads a typed answer.
     pub(super) fn typed<T: serde::de::DeserializeOwned>(&self, value: &Value) -> Result<T, ClientError> {
         T::deserialize(value).map_err(|error| ClientError::Strange(self.shown.clone(), error.to_string()))

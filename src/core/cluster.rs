@@ -177,7 +177,11 @@ impl Cluster {
 
     /// Handles a decrypted SWIM packet. Returns the address that the sender gives.
     pub fn handle_gossip(&mut self, from: SocketAddr, payload: &[u8], now: Now) -> Option<SocketAddr> {
+        self.membership.handle_lost(self.leadership.lost_clusters().iter().flat_map(|it| it.voters.iter().copied()));
         let sender = self.membership.handle_datagram(from, payload, now);
+        if let Some((id, instance)) = self.membership.take_stranger() {
+            self.leadership.handle_stranger(from, &id, instance);
+        }
         self.settle(now);
         sender
     }

@@ -14,6 +14,7 @@ pub mod hold;
 pub mod journal;
 pub mod keyring;
 pub mod records;
+pub mod restore;
 pub mod revision;
 pub mod roster;
 pub mod rules;

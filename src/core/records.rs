@@ -23,6 +23,7 @@ pub use self::rename::{FormerTask, Rename};
 pub use self::requests::{Cancellation, RunRequest, SteppedDown};
 pub use self::terraform_runs::TerraformRuns;
 use crate::cluster::leadership::registers::TIEBREAKER_KEY;
+use crate::cluster::leadership::restore;
 use crate::hold::Hold;
 use crate::journal::{Begun, Entered, InputsHash, Placed};
 use crate::revision::{Content, Revision};
@@ -131,6 +132,14 @@ pub const KEYRING: Register = Register::new(crate::keyring::REGISTER, 5, Encodin
 pub const VOTERS: Register = Register::new(VOTERS_KEY, 1, Encoding::Binary).unencrypted();
 /// Since when the witness in Consul counts.
 pub const TIEBREAKER: Register = Register::new(TIEBREAKER_KEY, 4, Encoding::Binary).unencrypted();
+/// A restore that is decided and not complete.
+pub const RESTORE: Register = Register::new(restore::PENDING_KEY, 6, Encoding::Binary).unencrypted();
+/// The last complete restore.
+pub const RESTORED: Register = Register::new(restore::DONE_KEY, 6, Encoding::Binary).unencrypted();
+/// A register of a snapshot that is being restored. Its value is encrypted for the key that it will have.
+pub const RESTORING: Register = Register::new(restore::STAGED_PREFIX, 6, Encoding::Own).unencrypted();
+/// The mark of a data directory whose cluster was replaced.
+pub const REPLACED: Register = Register::new(restore::REPLACED_KEY, 6, Encoding::Own).unencrypted();
 
 /// The registers that the coordinator writes, and reads when it begins to lead.
 pub const OF_COORDINATOR: &[Register] = &[
@@ -171,6 +180,7 @@ pub const OF_COORDINATOR: &[Register] = &[
 /// Every kind of register.
 pub const ALL: &[&[Register]] = &[
     OF_COORDINATOR,
+    &[RESTORE, RESTORED, RESTORING, REPLACED],
     &[REVISION_CONTENT.register],
     &[PART, STAGED.register],
     &[STATE, STATE_CONTENT, LOG_INDEX, LOG, PAST_LEADER, NOTIFIED, TOKEN, ACCESS, KEYRING, VOTERS, TIEBREAKER],

@@ -216,6 +216,11 @@ impl AtRest {
         self.keys().check(start).map_err(|why| Unreadable { key: key.to_owned(), why })
     }
 
+    /// Whether this agent has the key with this id, as it is shown.
+    pub fn opens(&self, id: &str) -> bool {
+        self.keys().ids().any(|own| own.to_string() == id)
+    }
+
     /// Whether a value with these first bytes must be encrypted again.
     pub fn is_stale(&self, key: &str, start: &[u8]) -> bool {
         is_encrypted(key) && !self.is_off() && !self.is_held_back() && !self.keys().is_current(start)

@@ -130,6 +130,11 @@ impl Replica {
         registers.into_iter().map(|(key, stamp, ..)| Indexed { key, stamp }).collect()
     }
 
+    /// All registers at one moment, in their stored form. `None`: this agent is ending.
+    pub async fn stored(&self) -> Option<Reading> {
+        self.read("", usize::MAX).await
+    }
+
     /// Whether the gossip thread answers a request for the registers with this prefix.
     pub(crate) async fn answers(&self, prefix: &str) -> bool {
         self.read(prefix, 0).await.is_some()

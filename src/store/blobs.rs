@@ -88,7 +88,16 @@ impl Blobs {
         Ok((blobs, here))
     }
 
-    fn path(&self, hash: BlobHash) -> PathBuf {
+    /// The files as they are, for reading.
+    pub(super) fn at(data_dir: &Path) -> Self {
+        Self { directory: Arc::new(data_dir.join(DIRECTORY)), next: Arc::default() }
+    }
+
+    pub(super) fn data_dir(&self) -> &Path {
+        self.directory.parent().unwrap_or(&self.directory)
+    }
+
+    pub(super) fn path(&self, hash: BlobHash) -> PathBuf {
         self.directory.join(hash.to_string())
     }
 

@@ -40,6 +40,7 @@ mod rename;
 mod replication;
 mod requests;
 mod revisions;
+mod snapshot;
 mod state;
 mod survival;
 mod traces;

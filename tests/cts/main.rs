@@ -30,6 +30,7 @@ mod polling;
 mod process;
 mod providers;
 mod proxy;
+mod recovery;
 mod registration;
 mod schedule;
 mod secured;

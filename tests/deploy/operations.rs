@@ -49,7 +49,7 @@ fn the_commands_of_the_page_exist_with_their_flags() {
     let page = text("docs/operations.md");
     let calls = calls(&page);
     assert!(calls.len() > 35, "only {calls:#?} were found");
-    let groups = ["task", "state", "token", "config", "keyring"];
+    let groups = ["task", "state", "token", "config", "keyring", "snapshot"];
     let mut wrong = BTreeSet::new();
     for call in calls {
         let words: Vec<&str> = call.split_whitespace().collect();

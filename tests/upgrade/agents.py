@@ -109,7 +109,7 @@ class Agent:
         self.process: subprocess.Popen[bytes] | None = None
         self.dir.mkdir()
 
-    def start(self, program: Path, in_cluster: str = "") -> None:
+    def start(self, program: Path, in_cluster: str = "", flags: tuple[str, ...] = ()) -> None:
         """Starts the program. `in_cluster`: more text for the block `cluster`."""
         site = self.site
         text = f'id = "{self.id}"\nhttp_addr = "{site.host}:{self.port}"\ndata_dir = "data"\nlog_format = "json"\n'
@@ -139,7 +139,7 @@ high_availability {{
         self.program = program
         with (self.dir / "log").open("ab") as log:
             self.process = subprocess.Popen(
-                [program, "start", "-config-file", "agent.hcl"],
+                [program, "start", "-config-file", "agent.hcl", *flags],
                 cwd=self.dir,
                 env=site.environment,
                 stdin=subprocess.DEVNULL,

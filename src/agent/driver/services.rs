@@ -7,6 +7,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::base::Base;
 use super::publish::Published;
 use crate::agent::access::Authorizer;
+use crate::agent::backup::Backup;
 use crate::agent::event_stream::EventStream;
 use crate::agent::handle::{Handle, Snapshots};
 use crate::agent::keyring::KeyringService;
@@ -96,6 +97,7 @@ impl Services {
             snapshots: Snapshots { cluster, tasks, health, lease: base.lease.subscribe() },
             requests,
             state: Some(self.state_service),
+            backup: Some(Arc::new(Backup::new(base.replica.clone(), base.lease.subscribe(), base.views.clone()))),
             event_stream,
             logs: Some(Arc::new(log_reader)),
             keyring: Some(Arc::new(self.keyring)),

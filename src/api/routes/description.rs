@@ -36,6 +36,8 @@ pub(super) enum Takes {
     Type(SchemaOf),
     /// A schema of `bodies/schemas.json`.
     Written(&'static str),
+    /// A file.
+    Bytes,
 }
 
 /// One status with its bodies.
@@ -111,6 +113,23 @@ impl Description {
 
     pub(super) fn takes_written(self, schema: &'static str) -> Self {
         Self { takes: Some(Takes::Written(schema)), ..self }
+    }
+
+    pub(super) fn takes_bytes(self) -> Self {
+        Self { takes: Some(Takes::Bytes), ..self }
+    }
+
+    pub(super) fn restore_options(self) -> Self {
+        self.flag("force", "Replace states that the cluster has, and accept a snapshot that lacks values.").query(
+            "min_epoch",
+            json!({"type": "integer", "minimum": 0}),
+            "The epoch afterwards is at least this.",
+        )
+    }
+
+    pub(super) fn answers_bytes(mut self, status: u16, text: &'static str) -> Self {
+        self.answers.push(Answer { status, text, json: None, texts: vec!["application/octet-stream"] });
+        self
     }
 
     pub(super) fn ok<T: JsonSchema>(self) -> Self {

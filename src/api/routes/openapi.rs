@@ -132,11 +132,13 @@ fn operation(
         operation["parameters"] = parameters.into();
     }
     if let Some(takes) = description.takes {
+        let media = if matches!(takes, Takes::Bytes) { "application/octet-stream" } else { "application/json" };
         let schema = match takes {
+            Takes::Bytes => json!({"type": "string", "format": "binary"}),
             Takes::Type(schema) => schema(requests).to_value(),
             Takes::Written(name) => json!({"$ref": format!("#{SCHEMAS}/{name}")}),
         };
-        operation["requestBody"] = json!({"required": true, "content": {"application/json": {"schema": schema}}});
+        operation["requestBody"] = json!({"required": true, "content": {media: {"schema": schema}}});
     }
     let of_leader = ERRORS_OF_LEADER.iter().filter(|_| route.is_of_leader());
     let mut responses = BTreeMap::new();

@@ -101,6 +101,10 @@ pub(crate) enum WithoutLeader {
 pub(crate) enum Streamed {
     Log,
     Events,
+    /// The answer is a snapshot.
+    Save,
+    /// The request is one.
+    Restore,
 }
 
 impl Route {

@@ -8,6 +8,7 @@ use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder, web};
 use super::answer::Answer;
 use super::audited::Draft;
 use super::follow::OpenStream;
+use super::snapshot::{Download, Transfer};
 use super::stream::{Busy, TableEntry};
 use super::{authentication, body, caller, follow, forward, stale};
 use crate::agent::handle::{ApiRequest, ApiResponse};
@@ -15,9 +16,16 @@ use crate::api::handlers::call::AtAgent;
 use crate::api::handlers::error::{Shape, error};
 use crate::api::handlers::refusal;
 use crate::api::handlers::time::rfc3339;
-use crate::api::routes::{Handler, Operation};
+use crate::api::routes::{Handler, Operation, Streamed};
 use crate::api::{ApiContext, ui};
 use crate::clock;
+
+/// What follows the head of an answer, instead of its body.
+enum Rest {
+    Nothing,
+    Stream(Box<OpenStream>),
+    Snapshot(Box<Download>),
+}
 
 /// Answers every request.
 pub(crate) async fn respond(http: HttpRequest, payload: web::Payload, context: web::Data<ApiContext>) -> HttpResponse {
@@ -39,9 +47,22 @@ pub(crate) async fn respond(http: HttpRequest, payload: web::Payload, context: w
         caller: caller::of(&http, &context),
     };
     let mut draft = Draft::new(&context, &http, &operation, &request);
-    let (answer, rest) = match accept(&http, payload, &context, &operation, request, busy.as_ref(), &mut draft).await {
-        Ok(request) => dispatch(&http, &context, &operation, request, &mut draft).await,
-        Err(answer) => (answer, None),
+    // A snapshot is too large to be read in advance.
+    let (payload, upload) =
+        if operation.route.stream == Some(Streamed::Restore) { (None, Some(payload)) } else { (Some(payload), None) };
+    let accepted = accept(&http, payload, &context, &operation, request, busy.as_ref(), &mut draft).await;
+    let transfer = |request| Transfer::new(&context.handle, &operation, request);
+    let (answer, rest) = match (accepted, upload) {
+        (Ok(request), Some(upload)) => (transfer(request).restore(upload, draft.take()).await, Rest::Nothing),
+        (Ok(request), None) if operation.route.stream == Some(Streamed::Save) => match transfer(request).save().await {
+            Ok((head, download)) => (head, Rest::Snapshot(Box::new(download))),
+            Err(refused) => (refused, Rest::Nothing),
+        },
+        (Ok(request), None) => {
+            let (answer, stream) = dispatch(&http, &context, &operation, request, &mut draft).await;
+            (answer, stream.map_or(Rest::Nothing, |stream| Rest::Stream(Box::new(stream))))
+        }
+        (Err(answer), _) => (answer, Rest::Nothing),
     };
     draft.finish(&answer.response).await;
     let status = answer.response.status;
@@ -49,15 +70,16 @@ pub(crate) async fn respond(http: HttpRequest, payload: web::Payload, context: w
     tracing::debug!(method = %http.method(), path = http.path(), status, request_id, "answered");
     let mut builder = write_head(&answer);
     match rest {
-        Some(rest) => builder.streaming(rest.into_stream(busy)),
-        None => builder.body(answer.response.body),
+        Rest::Stream(stream) => builder.streaming(stream.into_stream(busy)),
+        Rest::Snapshot(download) => builder.body(download.into_body(busy)),
+        Rest::Nothing => builder.body(answer.response.body),
     }
 }
 
 /// Checks a request, and completes it with the identity of its caller and its body. `Err`: it ends with this answer.
 async fn accept(
     http: &HttpRequest,
-    payload: web::Payload,
+    payload: Option<web::Payload>,
     context: &ApiContext,
     operation: &Operation,
     mut request: ApiRequest,
@@ -82,7 +104,7 @@ async fn accept(
     if route.json_only {
         body::is_json(http).map_err(refuse)?;
     }
-    if route.is_of_leader() {
+    if let Some(payload) = payload.filter(|_| route.is_of_leader()) {
         request.body = body::read(http, payload, route.body).await.map_err(refuse)?;
     }
     if !operation.reads {

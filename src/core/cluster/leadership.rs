@@ -50,6 +50,8 @@ mod quorum;
 pub mod registers;
 mod release;
 mod renewal;
+mod replaced;
+pub mod restore;
 pub mod rules;
 mod stale_copies;
 mod succession;
@@ -125,6 +127,8 @@ enum AfterPersist {
     Accepted,
     /// The formed record is durable.
     Formed,
+    /// The mark of a lost cluster is durable: stop.
+    Replaced,
 }
 
 /// See the module.
@@ -213,6 +217,7 @@ impl Leadership {
             },
             outputs: Outputs::new(last_round),
         };
+        machine.stop_if_replaced();
         machine.begin_founding(now);
         machine.want_damaged(now);
         machine

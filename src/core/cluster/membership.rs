@@ -78,7 +78,7 @@ use std::time::Duration;
 
 use foca::Timer;
 use quorate_proto::message::Voter;
-use quorate_proto::{Generation, Identity, MemberId};
+use quorate_proto::{Generation, Identity, Instance, MemberId};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
@@ -137,6 +137,10 @@ struct Identities {
     renewals: IdentityRenewals,
     conflicts: IdConflicts,
     owners: Owners,
+    /// The data directories of lost clusters. Their datagrams are ignored.
+    lost: Vec<Instance>,
+    /// The sender of the last datagram, if it was no known member.
+    stranger: Option<(MemberId, Instance)>,
 }
 
 impl std::fmt::Debug for Membership {
@@ -197,6 +201,8 @@ impl Membership {
                 renewals: IdentityRenewals::default(),
                 conflicts: IdConflicts::new(now.mono),
                 owners: Owners::default(),
+                lost: Vec::new(),
+                stranger: None,
             },
             stats: Stats { members: [1, 0, 0, 0], standing: Phase::Alone.as_str(), ..Stats::default() },
             counted: 0,
@@ -262,6 +268,17 @@ impl Membership {
     /// Replaces the voters. Each keeps its id against other data directories, as long as it answers.
     pub fn handle_voters(&mut self, voters: &[Voter]) {
         self.identities.owners.set(voters);
+    }
+
+    /// Replaces the data directories of the clusters that this one replaces. They never become members.
+    pub fn handle_lost(&mut self, lost: impl Iterator<Item = Instance>) {
+        self.identities.lost.clear();
+        self.identities.lost.extend(lost);
+    }
+
+    /// The sender of the last datagram, if it was no known member.
+    pub fn take_stranger(&mut self) -> Option<(MemberId, Instance)> {
+        self.identities.stranger.take()
     }
 
     /// Leaves: sends the leave four times, 50 ms apart, then outputs [`Output::Left`]. Ignores packets from now on.

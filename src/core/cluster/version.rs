@@ -38,6 +38,8 @@ pub enum Feature {
     Approval,
     /// No run starts by itself while the cluster is paused.
     Pause,
+    /// A snapshot is restored, after which the epoch jumps.
+    Restore,
     /// Stored values are encrypted.
     AtRest,
     /// Members other than the leader execute runs.
@@ -63,7 +65,7 @@ impl Feature {
             Self::Forgetting => 3,
             Self::ConsulWitness => 4,
             Self::Approval | Self::AtRest | Self::Delegation | Self::HistoryBlocks | Self::RunOptions => 5,
-            Self::Parts | Self::ResourceChanges | Self::Pause | Self::TimeZone | Self::Revisions => 6,
+            Self::Parts | Self::ResourceChanges | Self::Pause | Self::Restore | Self::TimeZone | Self::Revisions => 6,
         }
     }
 
@@ -74,6 +76,7 @@ impl Feature {
             Self::ConsulWitness => "`witness \"consul\"`",
             Self::Approval => "the review of plans",
             Self::Pause => "a pause",
+            Self::Restore => "the restore of a snapshot",
             Self::AtRest => "`at_rest`",
             Self::Delegation => "`executors = \"members\"`",
             Self::HistoryBlocks => "storing events in blocks",

@@ -67,6 +67,7 @@ fn inject_into_body(body: &mut Body, huge: u64, rng: &mut Rng) {
         | Body::Formed { .. }
         | Body::Conflict { .. }
         | Body::OldCopy { .. }
+        | Body::Replaced { .. }
         | Body::RunsEnded { .. } => {}
     }
 }

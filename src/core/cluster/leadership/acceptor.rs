@@ -10,6 +10,7 @@ use quorate_proto::message::{Horizon, Process, Put, RefuseReason, Register, VOTE
 use quorate_proto::{BlobHash, Epoch, Seq, Stamp};
 
 use super::registers::{self, Registers};
+use super::restore::{self, RESTORED_EPOCHS, Restore};
 use super::rules::{Rule, Rules};
 use crate::cluster::durable::{Change, Durable, Promise};
 
@@ -80,6 +81,9 @@ struct Summary {
     tiebreaker: Option<Stamp>,
     /// The register of the cluster version, decoded once.
     version: Option<u8>,
+    /// The registers of the pending and the last restore, decoded once.
+    pending_restore: Option<(Stamp, Restore)>,
+    last_restore: Option<Restore>,
     /// Registers up to this stamp have been removed.
     removed: Stamp,
     /// How many registers are tombstones.
@@ -130,10 +134,17 @@ impl Acceptor {
 
     /// Notes an epoch from a message, unless it is too high to be believed.
     pub(crate) fn hear(&mut self, epoch: Epoch) {
-        if self.is_plausible(epoch) {
+        if RESTORED_EPOCHS.contains(&epoch.0) {
+            self.heard = self.heard.max(epoch);
+        } else if self.is_plausible(epoch) {
             let most = Epoch(self.promised().0.saturating_add(OBSERVED_JUMP_MAX));
             self.heard = self.heard.max(epoch.min(most));
         }
+    }
+
+    /// The next claim is for this epoch of a restore, or a higher one.
+    pub(crate) fn hear_restore(&mut self, epoch: Epoch) {
+        self.heard = self.heard.max(Epoch(epoch.0.saturating_sub(1)));
     }
 
     /// Stamp of the voter set stored here.
@@ -163,7 +174,8 @@ impl Acceptor {
     fn note(&mut self, changes: &[Change]) {
         let is_decoded = |change: &Change| match change {
             Change::Register { key, .. } | Change::Forget { key } => {
-                [VOTERS_KEY, registers::TIEBREAKER_KEY, registers::VERSION_KEY].contains(&key.as_str())
+                [VOTERS_KEY, registers::TIEBREAKER_KEY, registers::VERSION_KEY, restore::PENDING_KEY, restore::DONE_KEY]
+                    .contains(&key.as_str())
             }
             _ => false,
         };
@@ -178,6 +190,8 @@ impl Acceptor {
         self.summary.voters = read.map(|(stamp, voters, _)| (stamp, voters));
         self.summary.tiebreaker = registers::tiebreaker_generation(&self.durable.registers);
         self.summary.version = registers::version(&self.durable.registers);
+        self.summary.pending_restore = Restore::read(&self.durable.registers, restore::PENDING_KEY);
+        self.summary.last_restore = Restore::read(&self.durable.registers, restore::DONE_KEY).map(|(_, last)| last);
     }
 
     fn count_deleted(&mut self) {
@@ -197,6 +211,16 @@ impl Acceptor {
     /// The cluster version stored here.
     pub(crate) fn version(&self) -> Option<u8> {
         self.summary.version
+    }
+
+    /// The restore that is decided and not complete, with the stamp of its register.
+    pub(crate) fn pending_restore(&self) -> Option<&(Stamp, Restore)> {
+        self.summary.pending_restore.as_ref()
+    }
+
+    /// The last complete restore.
+    pub(crate) fn last_restore(&self) -> Option<&Restore> {
+        self.summary.last_restore.as_ref()
     }
 
     /// How many registers are tombstones.
@@ -268,7 +292,8 @@ impl Acceptor {
     /// nothing to compare it with, so it believes the leader of the cluster that it joins.
     pub(crate) fn is_plausible(&self, epoch: Epoch) -> bool {
         let is_new = self.durable.promised.is_none() && self.summary.voters.is_none();
-        epoch.0 < EPOCH_MAX && (is_new || epoch.0 <= self.promised().0.saturating_add(JUMP_MAX))
+        let is_near = epoch.0 <= self.promised().0.saturating_add(JUMP_MAX);
+        epoch.0 < EPOCH_MAX && (is_new || is_near || RESTORED_EPOCHS.contains(&epoch.0))
     }
 
     /// R1 and R12: would `epoch` be promised to `claimant` now? Changes nothing.

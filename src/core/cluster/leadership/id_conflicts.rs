@@ -63,7 +63,8 @@ impl Leadership {
     /// A member says which data directory votes under this id. `known`: the voters that it knows.
     pub(super) fn handle_id_conflict_notice(&mut self, id: &MemberId, voter: Instance, known: Stamp, now: Now) {
         let is_outdated = self.is_voter() && known <= self.acceptor.voters_stamp();
-        if *id == self.me.id && voter != self.me.instance && !is_outdated {
+        // An agent of a lost cluster stops when it has stored that.
+        if *id == self.me.id && voter != self.me.instance && !is_outdated && !self.is_replaced_for_good() {
             self.stop_for_voter(now);
         }
     }

@@ -12,7 +12,7 @@ use super::forgetting::Forgetting;
 use super::hand_over::HandOver;
 use super::quorum::Quorum;
 use super::version::Raise;
-use super::{Leadership, Lease, Peer, Role, Rule, registers};
+use super::{Leadership, Lease, Peer, Role, Rule, registers, restore};
 use crate::cluster::Now;
 use crate::cluster::clock::earliest;
 use crate::cluster::member::MemberState;
@@ -240,8 +240,14 @@ impl Leadership {
             self.fail("this agent is too old for the cluster version: upgrade it", self.settings.timing.grant, now);
             return;
         }
+        if self.is_below_restore(claiming.epoch, &claiming.merged) {
+            self.role = Role::Claiming(claiming);
+            self.fail("a restored snapshot needs a higher epoch", Duration::ZERO, now);
+            return;
+        }
         let mut merged =
             if rules.keep(Rule::MergeOverQuorum) { claiming.merged } else { self.acceptor.registers().clone() };
+        restore::complete(&mut merged);
         self.raise_version_in(&mut merged);
         let batches = registers::batches(merged, rules.batch_bytes());
         let bytes = batches.iter().map(|batch| registers::batch_weight(batch)).sum();
@@ -318,6 +324,7 @@ impl Leadership {
             return self.watch_witnesses();
         }
         self.watch_window(now);
+        self.watch_restore(now);
         self.watch_writes(now);
         self.renew(now);
         self.send_due_writes(now);

@@ -24,6 +24,9 @@ impl Leadership {
         let Message { header, body } = message;
         // The same id in another cluster of this name is no conflict: only an alarm tells of that cluster.
         let is_foreign = header.cluster.zip(self.acceptor.durable.cluster).is_some_and(|(theirs, ours)| theirs != ours);
+        if is_foreign {
+            self.handle_other_cluster(addr, &header, &body, now);
+        }
         if header.from.id == self.me.id && !is_foreign {
             self.handle_own_id(addr, &header, &body, now);
             return;
@@ -103,6 +106,8 @@ impl Leadership {
             }
             Body::LeaseEnded { epoch, holder, dead } => self.handle_lease_ended(epoch, &holder, dead, now),
             Body::RunsEnded { holder } => self.handle_runs_ended(&header.from, &holder),
+            // It is meant for agents of other clusters.
+            Body::Replaced { .. } => {}
             Body::Pull { epoch, round, have } => self.handle_pull(addr, from, (epoch, round), &have, now),
             Body::Values { epoch, round, registers, complete } => {
                 self.handle_values(addr, from, (epoch, round), registers, complete, now);

@@ -69,6 +69,7 @@ fn odd_number(
         | Body::Formed { .. }
         | Body::Conflict { .. }
         | Body::OldCopy { .. }
+        | Body::Replaced { .. }
         | Body::RunsEnded { .. } => None,
     }
 }

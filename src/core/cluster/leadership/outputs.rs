@@ -138,7 +138,7 @@ impl Leadership {
             AfterPersist::Ack { .. } | AfterPersist::OwnAck { .. } | AfterPersist::CaughtUp { .. } => {
                 Rule::WriteIsDurable
             }
-            AfterPersist::Accepted | AfterPersist::Formed => return true,
+            AfterPersist::Accepted | AfterPersist::Formed | AfterPersist::Replaced => return true,
         })
     }
 
@@ -160,6 +160,7 @@ impl Leadership {
             }
             AfterPersist::Accepted => self.handle_accepted(now),
             AfterPersist::Formed => self.handle_formed_durable(),
+            AfterPersist::Replaced => self.stop_if_replaced(),
         }
     }
 

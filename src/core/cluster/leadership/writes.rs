@@ -108,7 +108,7 @@ impl Leadership {
         // The write is committed, even if it took longer than the window. But no leader becomes active after that.
         self.watch_window(now);
         if recovered {
-            self.activate(now);
+            self.end_recovery(now);
         }
     }
 

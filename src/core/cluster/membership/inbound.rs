@@ -68,6 +68,13 @@ impl Membership {
     fn check_sender(&mut self, from: SocketAddr, parsed: &Parsed, now: Duration) -> bool {
         let own = self.swim.identity().clone();
         let (Some(src), Some(ours)) = (parsed.header.src.identity(), own.identity()) else { return false };
+        let is_lost = self.identities.lost.contains(&src.instance);
+        if is_lost || self.member(&src.id).is_none_or(|member| member.identity.instance != src.instance) {
+            self.identities.stranger = Some((src.id.clone(), src.instance));
+        }
+        if is_lost {
+            return false;
+        }
         self.maintenance.join_addresses.handle_answer(from, &src.id);
         if parsed.header.src.key() == own.key() {
             self.stats.count("from_ourselves");

@@ -1,0 +1,275 @@
+//! The leader stages the registers of a snapshot while it arrives, and then writes the decision (docs/protocol.md, S1).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_proto::message::{Entry, INLINE_MAX, VALUE_MAX};
+use quorate_proto::{Epoch, codec};
+use tokio::sync::Mutex;
+use tracing::{debug, info, warn};
+
+use super::{BackupError, Cluster, IDLE_CHECK, IDLE_MAX, blocking, new_id};
+use crate::access::Caller;
+use crate::clock;
+use crate::cluster::Feature;
+use crate::cluster::leadership::restore::{DONE_KEY, PENDING_KEY, RESTORED_EPOCHS, Restore, staged_key};
+use crate::cluster::settings::LeadershipMode;
+use crate::peer::at_rest::AtRest;
+use crate::peer::gossip::command::ProposeError;
+use crate::records::{self, Pause};
+use crate::restore::{self, Selection};
+use crate::state::{Document, INDEX_PREFIX};
+use crate::store::snapshot::{Header, Item, Reader};
+
+/// Limit of registers in one write. Later leaders write them back together, so they must fit a small message.
+const BATCH: usize = 64;
+
+/// What an operator allows and wants.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct RestoreOptions {
+    /// Replace the states of the cluster, and accept a snapshot that lacks values.
+    pub force: bool,
+    /// The epoch afterwards is at least this.
+    pub min_epoch: u64,
+}
+
+/// What became of a restore.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outcome {
+    /// Its leader still leads.
+    Open,
+    /// It is complete, with so many registers, and this is the epoch now.
+    Restored(u64, Epoch),
+    /// It will never take effect.
+    Dropped,
+}
+
+/// A snapshot that is arriving.
+#[derive(Debug)]
+struct Staging {
+    id: u64,
+    epoch: Epoch,
+    options: RestoreOptions,
+    reader: Reader,
+    /// `None` until its header has arrived.
+    source: Option<(Header, Selection)>,
+    staged: u64,
+    used_at: Duration,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub struct Restores {
+    cluster: Cluster,
+    staging: Mutex<Option<Staging>>,
+}
+
+impl Restores {
+    pub(super) fn new(cluster: Cluster) -> Self {
+        Self { cluster, staging: Mutex::default() }
+    }
+
+    /// Whether the cluster would take a snapshot with this header. Returns warnings for people.
+    pub async fn check(&self, header: &Header, options: RestoreOptions) -> Result<Vec<String>, BackupError> {
+        let (view, refuse) = (self.cluster.view(), |why: String| Err(BackupError::Conflict(why)));
+        if view.mode == LeadershipMode::Alive {
+            return refuse(
+                "a restore needs leadership = \"quorum\": in mode \"alive\" nothing keeps lost agents out".into(),
+            );
+        }
+        view.version.require(Feature::Restore).map_err(|old| BackupError::Conflict(old.to_string()))?;
+        if let Some(needed) = header.cluster_version.filter(|needed| *needed > view.version.number) {
+            let own = view.version.number;
+            return refuse(format!(
+                "the snapshot has cluster version {needed}, and this cluster {own}: upgrade its agents"
+            ));
+        }
+        if let Some(id) = header.keys.iter().find(|id| !self.cluster.replica.at_rest().opens(id)) {
+            return refuse(format!(
+                "the snapshot is encrypted with key {id}, which {} does not have: give every agent the `at_rest` block of \
+                 the saved cluster, with its `key_file` or, without one, the key of its traffic",
+                view.observer
+            ));
+        }
+        let mut warnings = header.warnings();
+        if let Some(missing) = header.missing_text().filter(|_| !options.force) {
+            return refuse(format!("{missing}; use the snapshot of another agent, or restore the rest with -force"));
+        }
+        let own = self.own_states().await?;
+        if !own.is_empty() {
+            let more = if own.len() > 5 { format!(" and {} more", own.len() - 5) } else { String::new() };
+            let own =
+                format!("this cluster has Terraform states of its own ({}{more})", own[..own.len().min(5)].join(", "));
+            if !options.force {
+                return refuse(format!("{own}; save a snapshot of it first, then replace them with -force"));
+            }
+            warnings.push(format!("{own}, which the restore replaces or deletes"));
+        }
+        self.first_epoch(header, options)?;
+        if restore::is_clock_behind(Epoch(header.epoch), unix_ms()) {
+            warnings.push(format!(
+                "the clock of {} is wrong, or behind that of an earlier restore: correct it, or give -min-epoch a number \
+                 above every epoch that your resources have seen",
+                view.observer
+            ));
+        }
+        Ok(warnings)
+    }
+
+    /// The tasks that have a Terraform state here.
+    async fn own_states(&self) -> Result<Vec<String>, BackupError> {
+        let indexes = self.cluster.replica.list(INDEX_PREFIX).await;
+        let indexes = indexes.map_err(|why| BackupError::Unreadable(why.to_string()))?.into_iter();
+        let used = indexes.filter(|(_, index)| !Document::decode(Some(index)).is_ok_and(|it| it.versions.is_empty()));
+        Ok(used.map(|(key, _)| key[INDEX_PREFIX.len()..].to_owned()).collect())
+    }
+
+    fn first_epoch(&self, header: &Header, options: RestoreOptions) -> Result<Epoch, BackupError> {
+        let at_least = self.cluster.leading()?.next().max(Epoch(options.min_epoch));
+        restore::first_epoch(Epoch(header.epoch), at_least, unix_ms()).ok_or_else(|| {
+            let limit = RESTORED_EPOCHS.end;
+            BackupError::Invalid(format!("the epoch after a restore must be below {limit}: check -min-epoch"))
+        })
+    }
+
+    /// Begins a restore, and returns its number and the present epoch.
+    pub async fn begin(self: &Arc<Self>, options: RestoreOptions) -> Result<(u64, Epoch), BackupError> {
+        let mut staging = self.staging.lock().await;
+        let (id, epoch) = (new_id(), self.cluster.leading()?);
+        if staging.as_ref().is_some_and(|other| other.epoch == epoch) {
+            return Err(BackupError::Conflict(format!(
+                "another restore is under way; if its client is gone, it ends within {} seconds",
+                IDLE_MAX.as_secs()
+            )));
+        }
+        let (reader, used_at) = (Reader::default(), clock::now().mono);
+        *staging = Some(Staging { id, epoch, options, reader, source: None, staged: 0, used_at });
+        tokio::spawn(self.clone().abort_when_idle(id));
+        Ok((id, epoch))
+    }
+
+    /// Stages the next bytes. After an error, only [`Self::abort`] may follow.
+    pub async fn write(&self, id: u64, bytes: &[u8]) -> Result<(), BackupError> {
+        let mut staging = self.staging.lock().await;
+        let staging = staging.as_mut().filter(|it| it.id == id).ok_or(BackupError::Interrupted)?;
+        let mut registers = Vec::new();
+        for item in staging.reader.push(bytes).map_err(|why| BackupError::Invalid(why.to_string()))? {
+            match item {
+                Item::Header(header) => {
+                    self.check(&header, staging.options).await?;
+                    let (own, source) =
+                        self.cluster.view().cluster.zip(header.cluster()).ok_or(BackupError::Interrupted)?;
+                    let selection = Selection::new(own, source, Epoch(header.epoch));
+                    staging.source = Some((*header, selection));
+                }
+                Item::Register(key, value) => registers.push((key, value)),
+            }
+        }
+        if let Some((header, mut selection)) = staging.source.take() {
+            let at_rest = self.cluster.replica.at_rest().clone();
+            let (entries, selection) =
+                blocking(move || (select(registers, &mut selection, &at_rest), selection)).await?;
+            self.stage(staging, entries?).await?;
+            staging.source = Some((header, selection));
+        }
+        staging.used_at = clock::now().mono;
+        Ok(())
+    }
+
+    /// `entries` are in their stored form.
+    async fn stage(&self, staging: &mut Staging, entries: Vec<Entry>) -> Result<(), BackupError> {
+        let (id, mut entries) = (staging.id, entries.into_iter().peekable());
+        while entries.peek().is_some() {
+            let batch = entries.by_ref().take(BATCH).map(|it| Entry::new(staged_key(id, &it.key), it.value));
+            let batch: Vec<Entry> = batch.collect();
+            staging.staged += batch.len() as u64;
+            self.cluster.replica.propose(staging.epoch, batch).await?;
+        }
+        Ok(())
+    }
+
+    /// All bytes have arrived: decides to restore them. The leadership then ends, and the next one completes it.
+    pub async fn commit(&self, id: u64, by: &Caller) -> Result<(), BackupError> {
+        let mut slot = self.staging.lock().await;
+        let staging = slot.as_mut().filter(|it| it.id == id).ok_or(BackupError::Interrupted)?;
+        staging.reader.finish().map_err(|why| BackupError::Invalid(why.to_string()))?;
+        let (header, selection) = staging.source.take().ok_or(BackupError::Interrupted)?;
+        let reason = format!("restored the snapshot of {}; check the plans, then resume", header.time);
+        let pause = records::PAUSE.put("", &Pause::new(by.to_string(), reason, clock::utc(), None));
+        self.stage(staging, self.cluster.replica.at_rest().seal(vec![pause]).entries).await?;
+        // A run may have stored a state meanwhile.
+        self.check(&header, staging.options).await?;
+        let first = self.first_epoch(&header, staging.options)?;
+        let decision = codec::encode(&selection.decide(id, staging.staged, first, self.last().await)).ok();
+        let decision = decision.filter(|it| it.len() <= INLINE_MAX).ok_or(BackupError::Interrupted)?;
+        let outcome = self.cluster.replica.propose(staging.epoch, vec![Entry::new(PENDING_KEY, Some(decision))]).await;
+        match outcome {
+            Ok(()) => {
+                info!(time = header.time, cluster = header.cluster_name, epoch = %first, %by, "a snapshot is restored")
+            }
+            Err(ProposeError::Unknown) => {}
+            Err(refused) => return Err(refused.into()),
+        }
+        *slot = None;
+        outcome.map_err(|_| BackupError::Unknown)
+    }
+
+    /// What became of the restore that began under this epoch.
+    pub async fn outcome(&self, id: u64, begun: Epoch) -> Result<Outcome, BackupError> {
+        let epoch = self.cluster.leading()?;
+        Ok(match self.last().await {
+            _ if self.cluster.leading()? != epoch => Outcome::Open,
+            Some(last) if last.id == id => Outcome::Restored(last.staged, epoch),
+            _ if epoch > begun => Outcome::Dropped,
+            _ => Outcome::Open,
+        })
+    }
+
+    async fn last(&self) -> Option<Restore> {
+        codec::decode_frame(&self.cluster.replica.get(DONE_KEY).await.ok()??).ok()
+    }
+
+    /// Deletes what a restore has staged, unless it is decided. If this fails, the next leader does it.
+    pub async fn abort(&self, id: u64) {
+        let Some(Staging { epoch, .. }) = self.staging.lock().await.take_if(|it| it.id == id) else { return };
+        for batch in self.cluster.replica.index(&staged_key(id, "")).await.chunks(BATCH) {
+            let deleted = batch.iter().map(|staged| Entry::new(&staged.key, None)).collect();
+            if let Err(error) = self.cluster.replica.propose(epoch, deleted).await {
+                return debug!(%error, "the staged registers of a restore stay for the next leader");
+            }
+        }
+    }
+
+    async fn abort_when_idle(self: Arc<Self>, id: u64) {
+        loop {
+            tokio::time::sleep(IDLE_CHECK).await;
+            let used_at = self.staging.lock().await.as_ref().filter(|it| it.id == id).map(|it| it.used_at);
+            let Some(used_at) = used_at else { return };
+            if clock::now().mono >= used_at + IDLE_MAX {
+                warn!("a restore is given up, because the rest of its snapshot did not arrive; nothing has changed");
+                return self.abort(id).await;
+            }
+        }
+    }
+}
+
+/// The registers to restore, encrypted as this cluster stores them.
+fn select(
+    registers: Vec<(String, Vec<u8>)>,
+    selection: &mut Selection,
+    at_rest: &AtRest,
+) -> Result<Vec<Entry>, BackupError> {
+    let mut entries = Vec::new();
+    for (key, stored) in registers {
+        let value = at_rest.open(&key, stored).map_err(|why| BackupError::Invalid(why.to_string()))?;
+        let Some(value) = selection.select(&key, value) else { continue };
+        let fits = value.len() + quorate_proto::at_rest::OVERHEAD <= VALUE_MAX;
+        let entry = vec![Entry::new(key, Some(value))];
+        entries.extend(if fits { at_rest.seal(entry).entries } else { entry });
+    }
+    Ok(entries)
+}
+
+fn unix_ms() -> u64 {
+    u64::try_from(clock::utc().timestamp_millis()).unwrap_or(0)
+}

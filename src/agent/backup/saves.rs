@@ -1,0 +1,91 @@
+//! The snapshots that this agent sends. Each has the registers of the moment at which it began.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use super::{BackupError, Cluster, IDLE_CHECK, IDLE_MAX, PIECE, blocking, new_id};
+use crate::clock;
+use crate::peer::gossip::command::Reading;
+use crate::store::snapshot::{Origin, Source, Writer};
+
+/// Limit of simultaneous snapshots. Each has a copy of all small values in memory.
+const SAVES_MAX: usize = 8;
+
+#[derive(Debug)]
+struct Save {
+    /// `None`: a piece is being read.
+    writer: Option<Writer>,
+    used_at: Duration,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub struct Saves {
+    cluster: Cluster,
+    open: Mutex<BTreeMap<u64, Save>>,
+}
+
+impl Saves {
+    pub(super) fn new(cluster: Cluster) -> Self {
+        Self { cluster, open: Mutex::default() }
+    }
+
+    /// Begins a snapshot, and returns its number and size. `stale`: of this agent's copy, also if it does not lead.
+    pub async fn begin(self: &Arc<Self>, stale: bool) -> Result<(u64, u64), BackupError> {
+        if self.open().len() >= SAVES_MAX {
+            return Err(BackupError::Conflict(format!("{SAVES_MAX} snapshots are being saved: try again later")));
+        }
+        let epoch = self.cluster.leading();
+        let Reading { registers, files } = self.cluster.replica.stored().await.ok_or(BackupError::Interrupted)?;
+        let is_current = epoch.is_ok() && epoch == self.cluster.leading();
+        if !is_current && !stale {
+            return Err(BackupError::Interrupted);
+        }
+        let (view, source) = (self.cluster.view(), if stale { Source::Stale } else { Source::Leader });
+        let Some(cluster) = view.cluster else {
+            return Err(BackupError::Conflict(format!(
+                "{} has not joined a cluster, so it has no data",
+                view.observer
+            )));
+        };
+        let (cluster_name, agent) = (view.name.clone(), view.observer.clone());
+        let origin = Origin { cluster_name, cluster, epoch: view.epoch, agent, source };
+        let registers = registers.into_iter().map(|(key, stamp, value, _)| (key, (stamp, Some(value))));
+        let writer = blocking(move || Writer::new(origin, registers.collect(), &files)).await?;
+        let writer = writer.map_err(|error| BackupError::Unreadable(error.to_string()))?;
+        let (id, size) = (new_id(), writer.size());
+        self.open().insert(id, Save { writer: Some(writer), used_at: clock::now().mono });
+        tokio::spawn(self.clone().end_when_idle(id));
+        Ok((id, size))
+    }
+
+    /// The next bytes of a snapshot.
+    pub async fn read(&self, id: u64) -> Result<Vec<u8>, BackupError> {
+        let writer = self.open().get_mut(&id).and_then(|save| save.writer.take());
+        let mut writer = writer.ok_or(BackupError::Interrupted)?;
+        let (piece, writer) = blocking(move || (writer.piece(PIECE), writer)).await?;
+        let piece = piece.map_err(|error| BackupError::Unreadable(error.to_string()))?;
+        if let Some(save) = self.open().get_mut(&id) {
+            *save = Save { writer: Some(writer), used_at: clock::now().mono };
+        }
+        Ok(piece)
+    }
+
+    /// Forgets a snapshot.
+    pub async fn end(&self, id: u64) {
+        let save = self.open().remove(&id);
+        drop(blocking(move || drop(save)).await);
+    }
+
+    async fn end_when_idle(self: Arc<Self>, id: u64) {
+        while self.open().get(&id).is_some_and(|save| clock::now().mono < save.used_at + IDLE_MAX) {
+            tokio::time::sleep(IDLE_CHECK).await;
+        }
+        self.end(id).await;
+    }
+
+    fn open(&self) -> MutexGuard<'_, BTreeMap<u64, Save>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,120 @@
+//! The leader's part of saving and restoring a snapshot. The agent that a client asks splits the transfer into [`Step`]s
+//! (`server::snapshot`). Each is a request on the client's route, so the leader checks the permission each time.
+
+use actix_web::http::StatusCode;
+use quorate_proto::Epoch;
+use serde::{Deserialize, Serialize};
+
+use super::call::{AtLeader, Call};
+use super::error::{Shape, json};
+use super::query::{flag, form_pairs};
+use crate::agent::backup::{Backup, BackupError, Outcome, RestoreOptions};
+use crate::agent::handle::{ApiResponse, Handle};
+use crate::api::bodies::{RequestId, SnapshotChecked, SnapshotHeader, SnapshotRestored};
+
+/// The media type of a snapshot.
+pub(crate) const MEDIA: &str = "application/octet-stream";
+
+/// One request of a transfer. Its JSON is the query.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum Step {
+    /// Answered with [`Begun`], which has the size.
+    BeginSave {
+        stale: bool,
+    },
+    Read(u64),
+    EndSave(u64),
+    /// Answered with [`Begun`], which has the epoch.
+    BeginRestore {
+        force: bool,
+        min_epoch: u64,
+    },
+    Write(u64),
+    Commit(u64),
+    /// Answered with 200 if it is restored, with 409 if it never will be.
+    Outcome(u64, u64),
+    Abort(u64),
+}
+
+/// The number of a transfer, and what its first step returns.
+pub(crate) type Begun = (u64, u64);
+
+/// Answers one step as the leader.
+pub(crate) async fn step(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
+    answer(at.handle, call).await
+}
+
+/// Answers one step on this agent.
+pub(crate) async fn answer(handle: &Handle, call: &Call<'_>) -> ApiResponse {
+    let Some(backup) = &handle.backup else { return not_stored(call) };
+    match serde_json::from_str(call.query) {
+        Ok(step) => take(backup, step, call).await.unwrap_or_else(|error| refusal(call, &error)),
+        Err(_) => call.error(StatusCode::BAD_REQUEST, Shape::WithId, "the leader does not know this step: upgrade it"),
+    }
+}
+
+async fn take(backup: &Backup, step: Step, call: &Call<'_>) -> Result<ApiResponse, BackupError> {
+    let (Backup { saves, restores }, request_id) = (backup, call.request_id.to_owned());
+    match step {
+        Step::BeginSave { stale } => return Ok(json(StatusCode::OK, &saves.begin(stale).await?)),
+        Step::Read(id) => {
+            return Ok(ApiResponse { status: 200, content_type: MEDIA.to_owned(), body: saves.read(id).await? });
+        }
+        Step::EndSave(id) => saves.end(id).await,
+        Step::BeginRestore { force, min_epoch } => {
+            let (id, epoch) = restores.begin(RestoreOptions { force, min_epoch }).await?;
+            return Ok(json(StatusCode::OK, &(id, epoch.0)));
+        }
+        Step::Write(id) => restores.write(id, call.body).await?,
+        Step::Commit(id) => restores.commit(id, call.caller).await?,
+        Step::Outcome(id, begun) => {
+            return match restores.outcome(id, Epoch(begun)).await? {
+                Outcome::Restored(registers, epoch) => {
+                    Ok(json(StatusCode::OK, &SnapshotRestored { epoch: epoch.0, registers, request_id }))
+                }
+                Outcome::Dropped => Err(BackupError::Conflict(BackupError::Interrupted.to_string())),
+                Outcome::Open => Err(BackupError::Unknown),
+            };
+        }
+        Step::Abort(id) => restores.abort(id).await,
+    }
+    Ok(json(StatusCode::OK, &RequestId { request_id }))
+}
+
+/// `POST /v1/snapshot/check`.
+pub(crate) async fn check(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
+    let Some(backup) = &at.handle.backup else { return not_stored(call) };
+    let header = serde_json::from_slice::<SnapshotHeader>(call.body);
+    let header = header.map_err(|error| format!("the body must be the header of a snapshot: {error}"));
+    let (header, options) = match header.and_then(|header| Ok((header, options(call.query)?))) {
+        Ok(asked) => asked,
+        Err(why) => return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &why),
+    };
+    let (cluster_name, request_id) = (at.cluster.view.name.clone(), call.request_id.to_owned());
+    match backup.restores.check(&header, options).await {
+        Ok(warnings) => json(StatusCode::OK, &SnapshotChecked { cluster_name, warnings, request_id }),
+        Err(error) => refusal(call, &error),
+    }
+}
+
+/// The options in the query of a client.
+pub(crate) fn options(query: &str) -> Result<RestoreOptions, String> {
+    let given = form_pairs(query).into_iter().find(|(key, _)| key == "min_epoch");
+    let number = given.map(|(_, text)| text.parse().map_err(|_| format!("min_epoch must be a number, not {text:?}")));
+    Ok(RestoreOptions { force: flag(query, "force")?, min_epoch: number.transpose()?.unwrap_or(0) })
+}
+
+fn not_stored(call: &Call<'_>) -> ApiResponse {
+    call.error(StatusCode::NOT_IMPLEMENTED, Shape::WithId, "this agent stores no data")
+}
+
+fn refusal(call: &Call<'_>, error: &BackupError) -> ApiResponse {
+    let status = match error {
+        BackupError::Interrupted => StatusCode::SERVICE_UNAVAILABLE,
+        BackupError::Invalid(_) => StatusCode::BAD_REQUEST,
+        BackupError::Conflict(_) => StatusCode::CONFLICT,
+        BackupError::Unreadable(_) => StatusCode::INTERNAL_SERVER_ERROR,
+        BackupError::Unknown => StatusCode::GATEWAY_TIMEOUT,
+    };
+    call.error(status, Shape::WithId, &error.to_string())
+}

@@ -1,0 +1,195 @@
+//! Moves a snapshot between a client and the leader, one piece at a time (`handlers::snapshot`).
+
+use actix_web::body::SizedStream;
+use actix_web::http::StatusCode;
+use actix_web::web::Payload;
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt};
+use tokio::sync::oneshot;
+use tracing::warn;
+
+use super::answer::Answer;
+use super::audited::Draft;
+use super::stream::Busy;
+use super::{forward, leader};
+use crate::agent::backup::PIECE;
+use crate::agent::handle::{ApiRequest, ApiResponse, Handle};
+use crate::api::handlers::error::{Shape, error, message};
+use crate::api::handlers::query::flag;
+use crate::api::handlers::snapshot::{self, Begun, Step};
+use crate::api::routes::Operation;
+use crate::api::{FollowerRequests, limits};
+use crate::clock;
+
+/// The request of a client, from which the steps are made.
+#[derive(Debug, Clone)]
+pub(crate) struct Transfer {
+    handle: Handle,
+    operation: Operation,
+    request: ApiRequest,
+    /// This agent answers from its own copy.
+    is_stale: bool,
+}
+
+impl Transfer {
+    pub(crate) fn new(handle: &Handle, operation: &Operation, request: ApiRequest) -> Self {
+        Self { handle: handle.clone(), operation: operation.clone(), request, is_stale: false }
+    }
+
+    /// Answers `GET`. The snapshot follows the head of the answer.
+    pub(crate) async fn save(mut self) -> Result<(Answer, Download), Answer> {
+        let stale = flag(self.operation.call(&self.request).query, "stale");
+        self.is_stale = stale.map_err(|why| self.error(StatusCode::BAD_REQUEST, &why))?;
+        let (id, left) = self.begin(Step::BeginSave { stale: self.is_stale }).await.map_err(|refused| {
+            let (status, advice) = match refused.status {
+                503 => (StatusCode::SERVICE_UNAVAILABLE, message(&refused.body).unwrap_or_default()),
+                404 => (StatusCode::CONFLICT, "the leader is too old to save a snapshot".to_owned()),
+                _ => return refused,
+            };
+            self.error(status, &format!("{advice}; -stale saves the copy of this agent"))
+        })?;
+        let head = ApiResponse { status: 200, content_type: snapshot::MEDIA.to_owned(), body: Vec::new() };
+        let (open, dropped) = oneshot::channel::<()>();
+        let transfer = self.clone();
+        actix_web::rt::spawn(async move {
+            drop(dropped.await);
+            drop(transfer.ask(Step::EndSave(id), Vec::new()).await);
+        });
+        Ok((head.into(), Download { transfer: self, id, left, _open: open }))
+    }
+
+    /// Answers `PUT`. The restore is ended and recorded even if the client disconnects.
+    pub(crate) async fn restore(self, mut payload: Payload, mut draft: Draft) -> Answer {
+        let aborted = self.error(StatusCode::INTERNAL_SERVER_ERROR, "the request was aborted");
+        let work = actix_web::rt::spawn(async move {
+            let response = self.upload(&mut payload).await.unwrap_or_else(|refused| refused);
+            draft.finish(&response).await;
+            // A client that is still sending would see a broken connection instead of the reason.
+            let rest = async { while let Some(Ok(_)) = payload.next().await {} };
+            drop(tokio::time::timeout(limits::BODY.within, rest).await);
+            response
+        });
+        work.await.unwrap_or(aborted).into()
+    }
+
+    async fn upload(&self, payload: &mut Payload) -> Result<ApiResponse, ApiResponse> {
+        let options = snapshot::options(self.operation.call(&self.request).query);
+        let options = options.map_err(|why| self.error(StatusCode::BAD_REQUEST, &why))?;
+        let (id, epoch) = self.begin(Step::BeginRestore { force: options.force, min_epoch: options.min_epoch }).await?;
+        let outcome = async {
+            self.write(id, payload).await?;
+            match self.ask(Step::Commit(id), Vec::new()).await {
+                Err(refused) if !is_unanswered(&refused) => Err(refused),
+                _ => self.outcome(id, epoch).await,
+            }
+        };
+        let outcome = outcome.await;
+        if outcome.is_err() {
+            drop(self.ask(Step::Abort(id), Vec::new()).await);
+        }
+        outcome
+    }
+
+    async fn write(&self, id: u64, payload: &mut Payload) -> Result<(), ApiResponse> {
+        let mut piece = Vec::new();
+        loop {
+            let chunk = tokio::time::timeout(limits::SNAPSHOT_BODY.within, payload.next()).await;
+            let chunk = chunk.map_err(|_| {
+                self.error(StatusCode::REQUEST_TIMEOUT, "the rest of the snapshot did not arrive; nothing has changed")
+            })?;
+            let chunk = chunk.transpose().map_err(|why| {
+                self.error(StatusCode::BAD_REQUEST, &format!("the snapshot is cut off ({why}); nothing has changed"))
+            })?;
+            piece.extend_from_slice(chunk.as_deref().unwrap_or_default());
+            while piece.len() >= PIECE || chunk.is_none() && !piece.is_empty() {
+                let rest = piece.split_off(piece.len().min(PIECE));
+                self.ask(Step::Write(id), std::mem::replace(&mut piece, rest)).await.map_err(|refused| {
+                    let text = "the leader was lost during the transfer; nothing has changed: try again";
+                    if is_unanswered(&refused) { self.error(StatusCode::SERVICE_UNAVAILABLE, text) } else { refused }
+                })?;
+            }
+            if chunk.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Waits for the next leader, which has completed the restore or never will.
+    async fn outcome(&self, id: u64, epoch: u64) -> Result<ApiResponse, ApiResponse> {
+        let until = clock::now().mono + limits::COMMAND_TIMEOUT;
+        while clock::now().mono < until {
+            match self.ask(Step::Outcome(id, epoch), Vec::new()).await {
+                Err(refused) if is_unanswered(&refused) => tokio::time::sleep(limits::STREAM_PAUSE).await,
+                known => return known,
+            }
+        }
+        let text = "no leader has confirmed the restore; the next one has all of it or nothing, and `quorate status` \
+                    then names the snapshot as the reason of the pause";
+        Err(self.error(StatusCode::GATEWAY_TIMEOUT, text))
+    }
+
+    async fn begin(&self, step: Step) -> Result<Begun, ApiResponse> {
+        let answer = self.ask(step, Vec::new()).await?;
+        serde_json::from_slice(&answer.body).map_err(|why| self.error(StatusCode::BAD_GATEWAY, &why.to_string()))
+    }
+
+    async fn ask(&self, step: Step, body: Vec<u8>) -> Result<ApiResponse, ApiResponse> {
+        let (path, query) = (self.operation.call(&self.request).path, serde_json::to_string(&step).unwrap_or_default());
+        let mut request = ApiRequest { target: format!("{path}?{query}"), body, ..self.request.clone() };
+        let response = if self.is_stale {
+            let admitted = leader::admit(&self.handle, &self.operation, &mut request);
+            let call = self.operation.call(&request);
+            admitted.map_err(|refused| refused.response(&call))?;
+            snapshot::answer(&self.handle, &call).await
+        } else {
+            forward::resolve(&self.handle, FollowerRequests::Forward, &self.operation, request).await.response
+        };
+        if response.status == 200 { Ok(response) } else { Err(response) }
+    }
+
+    fn error(&self, status: StatusCode, text: &str) -> ApiResponse {
+        error(status, Shape::WithId, text, &self.request.request_id)
+    }
+}
+
+fn is_unanswered(response: &ApiResponse) -> bool {
+    matches!(response.status, 503 | 504)
+}
+
+/// The body of an answer with a snapshot.
+#[derive(Debug)]
+pub(crate) struct Download {
+    transfer: Transfer,
+    id: u64,
+    left: u64,
+    /// When this is dropped, the agent with the snapshot is told to forget it.
+    _open: oneshot::Sender<()>,
+}
+
+impl Download {
+    /// It has a length, so every client notices a transfer that fails.
+    pub(crate) fn into_body(self, busy: Option<Busy>) -> SizedStream<impl Stream<Item = std::io::Result<Bytes>>> {
+        let size = self.left;
+        let pieces = futures_util::stream::try_unfold((self, busy), async |(mut download, busy)| {
+            Ok(download.next().await?.map(|piece| (piece, (download, busy))))
+        });
+        SizedStream::new(size, pieces)
+    }
+
+    async fn next(&mut self) -> std::io::Result<Option<Bytes>> {
+        if self.left == 0 {
+            return Ok(None);
+        }
+        match self.transfer.ask(Step::Read(self.id), Vec::new()).await {
+            Ok(piece) if !piece.body.is_empty() => {
+                self.left = self.left.saturating_sub(piece.body.len() as u64);
+                Ok(Some(piece.body.into()))
+            }
+            Ok(refused) | Err(refused) => {
+                let reason = message(&refused.body).unwrap_or_default();
+                warn!(reason, "a snapshot was not sent completely");
+                Err(std::io::Error::other(reason))
+            }
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! `quorate snapshot inspect`: what a file has, or the state of one task.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use quorate_proto::at_rest::{Keys, OpenError, of_cluster_key};
+use serde::Serialize;
+
+use super::file;
+use crate::cli::color::{Color, clean};
+use crate::cli::output::{Failure, pretty, print_stdout, print_stdout_bytes};
+use crate::cli::state::size;
+use crate::cli::table::{Table, plain};
+use crate::records::{RUN, STATE, TASK, Values};
+use crate::roster::Origin;
+use crate::state::{Document, index_key, parts, slot_key};
+use crate::store::snapshot::{Header, Source};
+use crate::{keyring, text_file};
+
+/// Flags of `snapshot inspect`.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct InspectArgs {
+    /// Print the Terraform state of this task instead
+    #[arg(long, value_name = "TASK NAME")]
+    state: Option<String>,
+    /// File with keys that decrypt the snapshot: `key_file` of `at_rest`, or else `encrypt_file`; can be repeated
+    #[arg(long, value_name = "FILE")]
+    key_file: Vec<PathBuf>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    /// The snapshot
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+}
+
+/// The output. What only a missing key could tell is null.
+#[derive(Debug, Serialize)]
+struct Report {
+    #[serde(flatten)]
+    header: Header,
+    size: u64,
+    tasks: Vec<Task>,
+    states: Vec<State>,
+    warnings: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct Task {
+    name: String,
+    /// `files` or `api`.
+    origin: Option<&'static str>,
+}
+
+#[derive(Debug, Default, Serialize)]
+struct State {
+    task: String,
+    serial: Option<u64>,
+    lineage: Option<String>,
+    size: Option<u64>,
+    versions: Option<usize>,
+}
+
+pub(super) fn run(args: &InspectArgs) -> Result<(), Failure> {
+    let failed = |why: String| Failure::new(format!("unable to inspect {}\n{why}", args.file.display()));
+    let keys = keys(&args.key_file).map_err(failed)?;
+    if let Some(task) = &args.state {
+        return print_stdout_bytes(&state_text(&args.file, task, &keys).map_err(failed)?);
+    }
+    let report = report(&args.file, &keys).map_err(failed)?;
+    if args.json {
+        return print_stdout(&pretty(&serde_json::json!(report)));
+    }
+    super::warn(&report.warnings);
+    print_stdout(&render(&report, Color::detect()))
+}
+
+/// Each key may be one of `at_rest` or of the traffic.
+fn keys(files: &[PathBuf]) -> Result<Keys, String> {
+    let mut keys = Vec::new();
+    for file in files {
+        let text = text_file::read(file, 64 << 10).map_err(|error| format!("{} {error}", file.display()))?;
+        for (line, text) in text_file::key_lines(&text) {
+            let key = keyring::key_of_text(text);
+            let key =
+                key.ok_or_else(|| format!("line {line} of {} is not a key of 32 bytes in base64", file.display()))?;
+            keys.extend([*key.bytes(), of_cluster_key(key.bytes())]);
+        }
+    }
+    Ok(Keys::new(&keys, false))
+}
+
+fn report(path: &Path, keys: &Keys) -> Result<Report, String> {
+    let (mut tasks, mut states, mut running) = (Vec::new(), Vec::new(), Vec::new());
+    let (header, size) = file::verify(path, |key, value| {
+        if let Some(name) = key.strip_prefix(TASK.register.name) {
+            let record = keys.open(&key, value).ok().and_then(|value| TASK.decode(&value));
+            if !record.as_ref().is_some_and(|record| record.deleted) {
+                let origin = record.map(|it| if matches!(it.origin, Origin::Api { .. }) { "api" } else { "files" });
+                tasks.push(Task { name: name.to_owned(), origin });
+            }
+        } else if let Some(task) = key.strip_prefix(STATE.name) {
+            let index = keys.open(&key, value).ok().and_then(|value| Document::decode(Some(&value)).ok());
+            states.extend(state(task, index.as_ref()));
+        } else if let Some(task) = key.strip_prefix(RUN.register.name) {
+            running.extend(RUN.decode(&value).filter(|run| !run.finished).map(|_| task.to_owned()));
+        }
+    })?;
+    let mut warnings = header.warnings();
+    if !running.is_empty() {
+        warnings.push(format!("runs were under way, so their states may lack resources: {}", running.join(", ")));
+    }
+    Ok(Report { header, size, tasks, states, warnings })
+}
+
+/// `None`: the index has no state.
+fn state(task: &str, index: Option<&Document>) -> Option<State> {
+    let task = task.to_owned();
+    let Some(index) = index else { return Some(State { task, ..State::default() }) };
+    let (current, versions) = (index.version(None)?, Some(index.versions.len()));
+    let (serial, lineage, size) = (Some(current.serial), Some(current.lineage.clone()), Some(current.size));
+    Some(State { task, serial, lineage, size, versions })
+}
+
+/// The decrypted values of these registers.
+fn values(path: &Path, wanted: &BTreeSet<String>, keys: &Keys) -> Result<Values, String> {
+    let mut found = BTreeMap::new();
+    let (header, _) = file::verify(path, |key, value| found.extend(wanted.contains(&key).then_some((key, value))))?;
+    if let Some(key) = header.missing.iter().find(|key| wanted.contains(*key)) {
+        return Err(format!("{} lacked the value of {key}: use the snapshot of another agent", header.agent));
+    }
+    let open = |(key, value): (String, Vec<u8>)| match keys.open(&key, value) {
+        Ok(value) => Ok((key, value)),
+        Err(OpenError::NoKey(id)) => Err(format!("the state is encrypted with key {id}: give its file with -key-file")),
+        Err(broken) => Err(format!("{key}: {broken}")),
+    };
+    found.into_iter().map(open).collect()
+}
+
+fn state_text(path: &Path, task: &str, keys: &Keys) -> Result<Vec<u8>, String> {
+    let value = |key: String| Ok::<_, String>(values(path, &[key].into(), keys)?.into_values().next());
+    let index = Document::decode(value(index_key(task))?.as_deref());
+    let index = index.map_err(|error| format!("the state of '{task}' cannot be read: {error}"))?;
+    let current = index.version(None).ok_or_else(|| format!("it has no state of '{task}'"))?;
+    let stored = value(slot_key(task, current.number))?;
+    let stored = stored.ok_or_else(|| format!("it lacks the content of the state of '{task}'"))?;
+    let wanted: BTreeSet<String> = parts::keys_of(&stored).into_iter().collect();
+    let mut found = if wanted.is_empty() { Values::new() } else { values(path, &wanted, keys)? };
+    parts::text(&stored, |key| found.remove(key))
+        .map_err(|error| format!("the state of '{task}' cannot be read: {error}"))
+}
+
+fn render(Report { header, size: bytes, tasks, states, .. }: &Report, color: Color) -> String {
+    let source = match header.source {
+        Source::Leader => "the leader",
+        Source::Stale => "the copy of",
+        Source::DataDir => "the data directory of",
+    };
+    let keys = if header.keys.is_empty() { "none needed".to_owned() } else { header.keys.join(", ") };
+    let lines = [
+        ("Time", header.time.clone()),
+        ("Cluster", format!("{} ({:.16})", header.cluster_name, header.cluster_id)),
+        ("Epoch", header.epoch.to_string()),
+        ("Source", format!("{source} {}, saved by version {}", header.agent, header.version)),
+        ("Size", format!("{}, {} registers, verified", size(*bytes), header.registers)),
+        ("Keys", keys),
+        ("Tasks", tasks.len().to_string()),
+        ("States", states.len().to_string()),
+    ];
+    let mut text = String::new();
+    for (label, value) in lines {
+        writeln!(text, "{label:<9}{}", clean(&value)).ok();
+    }
+    let mut rows: BTreeMap<&str, (&str, Option<&State>)> =
+        tasks.iter().map(|task| (task.name.as_str(), (task.origin.unwrap_or("encrypted"), None))).collect();
+    for state in states {
+        rows.entry(&state.task).or_insert(("no task", None)).1 = Some(state);
+    }
+    if rows.is_empty() {
+        return text;
+    }
+    let mut table = Table::new(&["TASK", "FROM", "SERIAL", "LINEAGE", "SIZE", "VERSIONS"]);
+    for (task, (origin, state)) in rows {
+        let of = |show: fn(&State) -> Option<String>| match state {
+            Some(state) => plain(show(state).unwrap_or_else(|| "encrypted".to_owned())),
+            None => plain("-"),
+        };
+        table.row(vec![
+            plain(task),
+            plain(origin),
+            of(|state| state.serial.map(|serial| serial.to_string())),
+            of(|state| state.lineage.clone()),
+            of(|state| state.size.map(size)),
+            of(|state| state.versions.map(|versions| versions.to_string())),
+        ]);
+    }
+    format!("{text}\n{}", table.render(color))
+}

@@ -1,0 +1,44 @@
+//! A progress bar on standard error, if a person reads that.
+
+use std::io::{IsTerminal, Write};
+
+use crate::cli::state::size;
+
+const WIDTH: u64 = 30;
+/// Less data moves too quickly for a bar.
+const TOTAL_MIN: u64 = 1 << 20;
+
+/// See the module. It is erased when it is dropped.
+#[derive(Debug)]
+pub(super) struct Progress {
+    label: &'static str,
+    done: u64,
+    /// The percentage on the screen.
+    shown: Option<u64>,
+    is_terminal: bool,
+}
+
+impl Progress {
+    pub(super) fn new(label: &'static str) -> Self {
+        Self { label, done: 0, shown: None, is_terminal: std::io::stderr().is_terminal() }
+    }
+
+    /// So many more bytes are done. `total`: all bytes, if that is known yet.
+    pub(super) fn advance(&mut self, bytes: usize, total: Option<u64>) {
+        self.done += bytes as u64;
+        let Some(total) = total.filter(|total| self.is_terminal && *total >= TOTAL_MIN) else { return };
+        let percent = (self.done * 100 / total).min(100);
+        if self.shown.replace(percent) != Some(percent) {
+            let bar: String = (0..WIDTH).map(|at| if at < percent * WIDTH / 100 { '#' } else { '.' }).collect();
+            drop(write!(std::io::stderr(), "\r{:<9} [{bar}] {percent:>3}% of {}", self.label, size(total)));
+        }
+    }
+}
+
+impl Drop for Progress {
+    fn drop(&mut self) {
+        if self.shown.is_some() {
+            drop(write!(std::io::stderr(), "\r{:70}\r", ""));
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! `quorate snapshot restore`: verifies the file, asks the cluster and the operator, and sends it.
+
+use std::fs::File;
+use std::path::PathBuf;
+
+use clap::Args;
+use serde_json::json;
+
+use super::file;
+use super::progress::Progress;
+use crate::api::bodies::{SnapshotChecked, SnapshotRestored};
+use crate::cli::address::Address;
+use crate::cli::client::Client;
+use crate::cli::client_error::ClientError;
+use crate::cli::color::clean;
+use crate::cli::output::{Failure, pretty, print_stdout};
+use crate::cli::task::Approval;
+
+/// Flags of `snapshot restore`.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct RestoreArgs {
+    /// Replace Terraform states that the cluster has, and accept a snapshot that lacks values
+    #[arg(long)]
+    force: bool,
+    /// The epoch afterwards is at least this; needed only if a clock was wrong
+    #[arg(long, value_name = "N")]
+    min_epoch: Option<u64>,
+    #[command(flatten)]
+    approval: Approval,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    /// The snapshot
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    #[command(flatten)]
+    address: Address,
+}
+
+pub(super) fn run(args: &RestoreArgs) -> Result<(), Failure> {
+    let failed = |why: String| Failure::new(format!("unable to restore {}\n{why}", args.file.display()));
+    let (header, size) = file::verify(&args.file, |_, _| {}).map_err(failed)?;
+    let client = Client::new(&args.address)?;
+    let query = format!("force={}&min_epoch={}", args.force, args.min_epoch.unwrap_or(0));
+    let checked =
+        client.post_json(&format!("/v1/snapshot/check?{query}"), &json!(header)).map_err(|error| match error {
+            ClientError::Refusal { status, .. } if status == 404 => {
+                failed("an agent is too old for it: upgrade all".to_owned())
+            }
+            other => failed(other.to_string()),
+        })?;
+    let SnapshotChecked { cluster_name, warnings, .. } = client.typed(&checked)?;
+    super::warn(&warnings);
+    let (own, saved, time) = (clean(&cluster_name), clean(&header.cluster_name), clean(&header.time));
+    let question = format!(
+        "==> Replace the tasks, states and history of the cluster {own} by those of {saved} from {time}?\n    \
+         Current runs are interrupted. Agents of the saved cluster stop for good when they meet this one."
+    );
+    if !args.approval.given_for(&question, "the restore", "the restore")? {
+        return Ok(());
+    }
+    let source = File::open(&args.file).map_err(|error| failed(error.to_string()))?;
+    let mut progress = Progress::new("restoring");
+    let next = move || file::piece(&source).inspect(|piece| progress.advance(piece.len(), Some(size)));
+    let mut answer = client.put_pieces(&format!("/v1/snapshot?{query}"), size, next).map_err(|error| match error {
+        ClientError::Unreachable(..) => failed(format!(
+            "{error}\nthe cluster has restored all of it or nothing: after a restore, `quorate status` on another agent \
+             names the snapshot as the reason of the pause"
+        )),
+        other => failed(other.to_string()),
+    })?;
+    let SnapshotRestored { epoch, .. } = client.typed(&answer)?;
+    if args.json {
+        (answer["paused"], answer["snapshot"], answer["warnings"]) = (true.into(), json!(header), warnings.into());
+        return print_stdout(&pretty(&answer));
+    }
+    print_stdout(&format!(
+        "==> restored the snapshot of {time}; the cluster is paused, and its epoch is {epoch}\n    \
+         The states lack what was applied after that time: check each plan with `quorate task inspect NAME`.\n    \
+         Tokens that were revoked after it may be valid again: check `quorate token list`.\n    \
+         Then run `quorate resume`.\n"
+    ))
+}

@@ -1,0 +1,119 @@
+//! `quorate snapshot save`: from the leader, from one agent's copy, or from the directory of a stopped agent.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use serde_json::json;
+
+use super::file::{PIECE, Unverified};
+use super::progress::Progress;
+use crate::cli::address::Address;
+use crate::cli::client::Client;
+use crate::cli::client_error::ClientError;
+use crate::cli::color::clean;
+use crate::cli::output::{Failure, pretty, print_stdout};
+use crate::cli::state::size;
+use crate::store::snapshot::{Origin, Reader, Source, Writer};
+use crate::store::{self, OpenError, Store};
+
+/// Flags of `snapshot save`.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct SaveArgs {
+    /// Save the copy of the agent that is asked, also without a leader; it may lack the newest writes
+    #[arg(long)]
+    stale: bool,
+    /// Save from the data directory of a stopped agent, which is not changed
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    /// The file to write; an existing one is replaced when the new one is verified
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    #[command(flatten)]
+    address: Address,
+}
+
+pub(super) fn run(args: &SaveArgs) -> Result<(), Failure> {
+    let name = args.file.display().to_string();
+    let saved = Unverified::create(&args.file).and_then(|mut file| {
+        match &args.data_dir {
+            Some(directory) => from_directory(directory, &mut file)?,
+            None => from_agent(args, &mut file)?,
+        }
+        file.keep()
+    });
+    let (header, bytes) = saved.map_err(|why| Failure::new(format!("unable to save a snapshot to {name}\n{why}")))?;
+    let warnings = header.warnings();
+    super::warn(&warnings);
+    if args.json {
+        let mut value = json!(header);
+        (value["file"], value["size"], value["warnings"]) = (name.into(), bytes.into(), warnings.into());
+        return print_stdout(&pretty(&value));
+    }
+    let (cluster, epoch) = (clean(&header.cluster_name), header.epoch);
+    print_stdout(&format!(
+        "==> saved and verified {}: cluster {cluster} at epoch {epoch}, {}\n",
+        clean(&name),
+        size(bytes)
+    ))
+}
+
+fn from_agent(args: &SaveArgs, file: &mut Unverified) -> Result<(), String> {
+    let client = Client::new(&args.address).map_err(|error| error.to_string())?;
+    let (mut reader, mut progress, mut has_begun) = (Reader::default(), Progress::new("saving"), false);
+    let path = if args.stale { "/v1/snapshot?stale=true" } else { "/v1/snapshot" };
+    let streamed = client.stream(path, |bytes| {
+        has_begun = true;
+        if reader.size().is_none() {
+            reader.push(bytes).map_err(|why| std::io::Error::other(format!("the answer is not usable: {why}")))?;
+        }
+        progress.advance(bytes.len(), reader.size());
+        file.write(bytes)
+    });
+    let stopped = "for a stopped agent, use -data-dir DIR";
+    match streamed {
+        Ok(written) => written.map_err(|error| error.to_string()),
+        Err(error) if has_begun => {
+            Err(format!("the transfer broke off, perhaps because the leader changed: try again\n{error}"))
+        }
+        Err(error @ ClientError::Refused(_)) => Err(format!("{error}\n{stopped}")),
+        Err(ClientError::Refusal { status, .. }) if status == 404 => {
+            Err(format!("this agent is too old to save a snapshot; {stopped}"))
+        }
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+fn from_directory(directory: &Path, file: &mut Unverified) -> Result<(), String> {
+    let shown = directory.display();
+    let read = Store::read_stopped(directory).map_err(|error| match error {
+        OpenError::InUse { .. } => format!("{shown} is in use by an agent: stop it, or ask it with -stale"),
+        OpenError::Damaged { path, what } | OpenError::Foreign { path, what } => {
+            format!("{} is damaged: {what}; use the directory of another agent", path.display())
+        }
+        other => other.to_string(),
+    })?;
+    let (durable, files) =
+        read.ok_or_else(|| format!("{shown} has no {}: give the `data_dir` of an agent", store::FILE))?;
+    let cluster =
+        durable.cluster.ok_or_else(|| format!("the agent of {shown} never joined a cluster, so it has no data"))?;
+    let origin = Origin {
+        cluster_name: durable.founding.formed.map(|proposal| proposal.name).unwrap_or_default(),
+        cluster,
+        epoch: durable.promised.map(|promise| promise.epoch).unwrap_or_default(),
+        agent: durable.id,
+        source: Source::DataDir,
+    };
+    let mut writer = Writer::new(origin, durable.registers, &files).map_err(|error| error.to_string())?;
+    let mut progress = Progress::new("saving");
+    loop {
+        let piece = writer.piece(PIECE).map_err(|error| error.to_string())?;
+        if piece.is_empty() {
+            return Ok(());
+        }
+        file.write(&piece).map_err(|error| error.to_string())?;
+        progress.advance(piece.len(), Some(writer.size()));
+    }
+}

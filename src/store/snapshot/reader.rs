@@ -1,0 +1,168 @@
+//! Reads and verifies a snapshot from pieces of any size.
+
+use quorate_proto::message::VALUE_MAX;
+
+use super::{CHECKSUM, FORMAT, HEADER_MAX, Header, LENGTHS, MAGIC, START};
+
+/// Why bytes are no usable snapshot.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ReadError {
+    /// They do not begin as one.
+    #[error("it is not a snapshot: use a file that `quorate snapshot save` wrote, and unpack it if it is compressed")]
+    Foreign,
+    /// A newer version wrote them.
+    #[error("it has format {0}, and this version reads {FORMAT}: it is damaged, or needs a newer version of Quorate")]
+    Newer(u32),
+    /// They end too early.
+    #[error("it is cut off after {0} bytes: copy it again, or use another snapshot")]
+    Cut(u64),
+    /// They have changed.
+    #[error("it is damaged ({0}): copy it again, or use another snapshot")]
+    Damaged(&'static str),
+}
+
+/// A part of a snapshot.
+#[derive(Clone, PartialEq, Eq)]
+pub enum Item {
+    /// The first one. It is verified.
+    Header(Box<Header>),
+    /// A key and its stored value. They are verified only by [`Reader::finish`].
+    Register(String, Vec<u8>),
+}
+
+/// Values may contain secrets.
+impl std::fmt::Debug for Item {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Header(header) => header.fmt(f),
+            Self::Register(key, value) => write!(f, "{key} ({} bytes)", value.len()),
+        }
+    }
+}
+
+/// The next bytes of the file.
+#[derive(Debug, Default)]
+enum Next {
+    #[default]
+    Start,
+    Header(usize),
+    Lengths,
+    Register(usize, usize),
+    Checksum,
+    End,
+}
+
+/// See the module.
+#[derive(Default)]
+pub struct Reader {
+    next: Next,
+    /// What has arrived of them.
+    buffer: Vec<u8>,
+    hasher: blake3::Hasher,
+    position: u64,
+    size: Option<u64>,
+    registers_left: u64,
+    last_key: String,
+}
+
+impl std::fmt::Debug for Reader {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Reader").field("position", &self.position).finish_non_exhaustive()
+    }
+}
+
+impl Reader {
+    /// Takes the next bytes, and returns the parts that they complete.
+    pub fn push(&mut self, mut bytes: &[u8]) -> Result<Vec<Item>, ReadError> {
+        let mut items = Vec::new();
+        while !bytes.is_empty() {
+            let wanted = match self.next {
+                Next::Start => START,
+                Next::Header(length) => length + CHECKSUM,
+                Next::Lengths => LENGTHS,
+                Next::Register(key, value) => key + value,
+                Next::Checksum => CHECKSUM,
+                Next::End => return Err(ReadError::Damaged("there are bytes after its end")),
+            };
+            self.buffer.reserve_exact(wanted - self.buffer.len());
+            let (taken, rest) = bytes.split_at(bytes.len().min(wanted - self.buffer.len()));
+            self.buffer.extend_from_slice(taken);
+            self.position += taken.len() as u64;
+            bytes = rest;
+            if matches!(self.next, Next::Start) && MAGIC.iter().zip(&self.buffer).any(|(ours, read)| ours != read) {
+                return Err(ReadError::Foreign);
+            }
+            if self.buffer.len() == wanted {
+                items.extend(self.take()?);
+            }
+        }
+        Ok(items)
+    }
+
+    /// The size of the whole file, once its header is read.
+    pub fn size(&self) -> Option<u64> {
+        self.size
+    }
+
+    /// There are no more bytes. `Ok`: all of the snapshot has arrived unchanged.
+    pub fn finish(&self) -> Result<(), ReadError> {
+        if matches!(self.next, Next::End) { Ok(()) } else { Err(ReadError::Cut(self.position)) }
+    }
+
+    fn take(&mut self) -> Result<Option<Item>, ReadError> {
+        let mut bytes = std::mem::take(&mut self.buffer);
+        let number = |bytes: &[u8]| bytes.iter().fold(0, |number, byte| number << 8 | usize::from(*byte));
+        let item = match self.next {
+            Next::Start => {
+                let (format, length) = (number(&bytes[MAGIC.len()..START - 4]), number(&bytes[START - 4..]));
+                self.next = match u32::try_from(format).unwrap_or(u32::MAX) {
+                    FORMAT if length <= HEADER_MAX => Next::Header(length),
+                    0..=FORMAT => return Err(ReadError::Damaged("its first bytes have changed")),
+                    newer => return Err(ReadError::Newer(newer)),
+                };
+                self.hasher.update(&bytes);
+                return Ok(None);
+            }
+            Next::Lengths => {
+                let (key, value) = (number(&bytes[..2]), number(&bytes[2..]));
+                let end = self.position + (key + value + CHECKSUM) as u64;
+                if key == 0 || value > VALUE_MAX || Some(end) > self.size {
+                    return Err(ReadError::Damaged("a register has an impossible size"));
+                }
+                self.hasher.update(&bytes);
+                self.next = Next::Register(key, value);
+                return Ok(None);
+            }
+            Next::Checksum | Next::End => {
+                if self.hasher.finalize() != bytes[..] {
+                    return Err(ReadError::Damaged("it does not match its checksum"));
+                }
+                self.next = Next::End;
+                return Ok(None);
+            }
+            Next::Header(length) => Item::Header(Box::new(self.header(&bytes, length)?)),
+            Next::Register(length, _) => {
+                self.hasher.update(&bytes);
+                let key = String::from_utf8(bytes.drain(..length).collect()).ok().filter(|key| *key > self.last_key);
+                self.last_key = key.ok_or(ReadError::Damaged("the key of a register has changed"))?;
+                self.registers_left -= 1;
+                Item::Register(self.last_key.clone(), bytes)
+            }
+        };
+        self.next = if self.registers_left == 0 { Next::Checksum } else { Next::Lengths };
+        Ok(Some(item))
+    }
+
+    fn header(&mut self, bytes: &[u8], length: usize) -> Result<Header, ReadError> {
+        let (text, checksum) = bytes.split_at(length);
+        if self.hasher.update(text).finalize() != *checksum {
+            return Err(ReadError::Damaged("its header does not match its checksum"));
+        }
+        self.hasher.update(checksum);
+        let header = serde_json::from_slice::<Header>(text).ok().filter(|header| header.cluster().is_some());
+        let header = header.ok_or(ReadError::Damaged("its header cannot be read"))?;
+        self.size = Some(header.bytes.saturating_add(self.position + CHECKSUM as u64));
+        self.registers_left = header.registers;
+        Ok(header)
+    }
+}

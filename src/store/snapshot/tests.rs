@@ -1,0 +1,68 @@
+use quorate_proto::message::Value;
+use quorate_proto::{BlobHash, Epoch, Instance, MemberId, Seq, Stamp};
+
+use super::*;
+use crate::store::Store;
+
+const LARGE: &[u8] = &[7; 3000];
+
+/// A snapshot whose large value is deleted after it has begun.
+fn saved(source: Source, lacks: bool) -> std::io::Result<Vec<u8>> {
+    let (dir, agent) = (tempfile::tempdir().unwrap(), MemberId::new("a1").unwrap());
+    let (store, _) = Store::open(dir.path(), &agent, Instance([1; 16]), 0).unwrap();
+    let large = Value::Blob { hash: store.blobs().put(LARGE).unwrap(), len: 3000 };
+    let absent = lacks.then_some(Value::Blob { hash: BlobHash([1; 32]), len: 3000 });
+    let small = |bytes: &[u8]| Some(Value::Inline(bytes.to_vec()));
+    let values = [("a", small(b"")), ("b", Some(large)), ("c", absent), ("d", small(b"x")), ("keyring", small(b"k"))];
+    let registers = values.map(|(key, value)| (key.to_owned(), (Stamp { epoch: Epoch(9), seq: Seq(1) }, value)));
+    let origin = Origin { cluster_name: "edge".into(), cluster: ClusterId([0xab; 16]), epoch: Epoch(3), agent, source };
+    let mut writer = Writer::new(origin, registers.into(), store.blobs())?;
+    store.blobs().remove(BlobHash::of(LARGE)).unwrap();
+    let pieces = std::iter::repeat_with(|| writer.piece(100).unwrap()).take_while(|piece| !piece.is_empty());
+    let file: Vec<u8> = pieces.flatten().collect();
+    assert_eq!(file.len() as u64, writer.size());
+    assert_eq!(dir.path().join("blobs").read_dir().unwrap().count(), 0);
+    Ok(file)
+}
+
+fn read(file: &[u8], piece: usize) -> Result<Vec<Item>, ReadError> {
+    let (mut reader, mut items) = (Reader::default(), Vec::new());
+    for piece in file.chunks(piece) {
+        items.extend(reader.push(piece)?);
+    }
+    reader.finish().map(|()| items)
+}
+
+#[test]
+fn a_snapshot_has_the_values_of_its_beginning_and_not_the_keys_of_the_traffic() {
+    let file = saved(Source::Leader, false).unwrap();
+    for piece in [1, 7, 1 << 20] {
+        let items = read(&file, piece).unwrap();
+        let Item::Header(header) = &items[0] else { panic!("{items:?}") };
+        assert_eq!((header.epoch, header.cluster()), (9, Some(ClusterId([0xab; 16]))));
+        assert!(header.warnings().is_empty());
+        let expected = [("a", &b""[..]), ("b", LARGE), ("d", b"x")];
+        assert_eq!(items[1..], expected.map(|(key, value)| Item::Register(key.to_owned(), value.to_vec())));
+    }
+}
+
+#[test]
+fn a_copy_names_the_values_that_it_lacks_and_the_leader_fails() {
+    let items = read(&saved(Source::Stale, true).unwrap(), 1000).unwrap();
+    assert!(matches!(&items[0], Item::Header(header) if header.missing == ["c"] && header.warnings().len() == 2));
+    assert!(saved(Source::Leader, true).is_err());
+}
+
+#[test]
+fn every_cut_and_every_changed_byte_is_noticed() {
+    let file = saved(Source::Leader, false).unwrap();
+    for at in 0..file.len() {
+        assert_eq!(read(&file[..at], 4096), Err(ReadError::Cut(at as u64)));
+        let mut changed = file.clone();
+        changed[at] ^= 0x10;
+        assert!(read(&changed, 4096).is_err(), "{at}");
+    }
+    assert!(read(&[&file[..], b"\n"].concat(), 4096).is_err());
+    assert_eq!(read(b"{}", 1), Err(ReadError::Foreign));
+    assert_eq!(read(&[&MAGIC[..], &[0, 0, 0, 2, 0, 0, 0, 0]].concat(), 1), Err(ReadError::Newer(2)));
+}

@@ -1,0 +1,196 @@
+//! Makes a snapshot from the registers of one moment. All calls block.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use chrono::{DateTime, SecondsFormat, Utc};
+use quorate_proto::at_rest::{self, KeyId};
+use quorate_proto::message::Value;
+use quorate_proto::{BlobHash, ClusterId, Epoch, MemberId};
+
+use super::{CHECKSUM, FORMAT, Header, LENGTHS, MAGIC, Source};
+use crate::cluster::leadership::registers::{Registers, VERSION_KEY};
+use crate::cluster::leadership::restore::complete;
+use crate::store::{Blobs, FILE};
+use crate::{clock, records, restore};
+
+/// Limit of the missing registers that a header names.
+const MISSING_MAX: usize = 1000;
+
+/// Whose registers a snapshot has.
+#[derive(Debug, Clone)]
+pub struct Origin {
+    /// The name of the cluster.
+    pub cluster_name: String,
+    /// Its id.
+    pub cluster: ClusterId,
+    /// The highest epoch that the agent knows.
+    pub epoch: Epoch,
+    /// The agent.
+    pub agent: MemberId,
+    /// How they were read.
+    pub source: Source,
+}
+
+enum Contents {
+    Inline(Vec<u8>),
+    File(LargeValue),
+}
+
+/// The file of a large value. A running agent deletes it when its register changes, so it gets a second name.
+struct LargeValue {
+    path: PathBuf,
+    hash: BlobHash,
+    is_link: bool,
+}
+
+impl LargeValue {
+    fn open(files: &Blobs, hash: BlobHash, len: u32, source: Source) -> io::Result<Self> {
+        let path = files.path(hash);
+        if source == Source::DataDir {
+            // An agent verifies its files at its start. Nobody has done that here.
+            return files.read(hash, len).map(|_| Self { path, hash, is_link: false });
+        }
+        // The next start removes links that a crash has left. A file system without links only risks a failed snapshot.
+        let link = path.with_extension(format!("{}.snapshot", uuid::Uuid::new_v4().simple()));
+        let is_link = fs::hard_link(&path, &link).is_ok();
+        Ok(Self { path: if is_link { link } else { path }, hash, is_link })
+    }
+
+    fn start(&self) -> io::Result<Vec<u8>> {
+        let mut start = Vec::new();
+        File::open(&self.path)?.take(at_rest::START as u64).read_to_end(&mut start)?;
+        Ok(start)
+    }
+
+    fn read(&self) -> io::Result<Vec<u8>> {
+        let contents = fs::read(&self.path)?;
+        if BlobHash::of(&contents) == self.hash {
+            return Ok(contents);
+        }
+        Err(io::Error::new(io::ErrorKind::InvalidData, format!("the file blobs/{} is damaged", self.hash)))
+    }
+}
+
+impl Drop for LargeValue {
+    fn drop(&mut self) {
+        if self.is_link {
+            fs::remove_file(&self.path).ok();
+        }
+    }
+}
+
+/// See the module.
+pub struct Writer {
+    size: u64,
+    registers: VecDeque<(String, Contents)>,
+    /// Bytes that are hashed and not returned yet.
+    ready: Bytes,
+    /// `None`: the checksum is made.
+    hasher: Option<blake3::Hasher>,
+}
+
+impl std::fmt::Debug for Writer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Writer").field("size", &self.size).finish_non_exhaustive()
+    }
+}
+
+impl Writer {
+    /// `files` has the large values of the registers. Only the leader must have all of them.
+    pub fn new(origin: Origin, mut registers: Registers, files: &Blobs) -> io::Result<Self> {
+        // A copy may have half of a restore.
+        complete(&mut registers);
+        let mut header = describe(origin, &registers, files);
+        let (mut saved, mut keys) = (VecDeque::new(), BTreeSet::new());
+        for (key, (_, value)) in registers.into_iter().filter(|(key, _)| restore::is_saved(key)) {
+            let Some(value) = value else { continue };
+            let size = LENGTHS + key.len() + value.len();
+            let opened = match value {
+                Value::Inline(bytes) => Ok((KeyId::of_envelope(&bytes), Contents::Inline(bytes))),
+                Value::Blob { hash, len } => LargeValue::open(files, hash, len, header.source)
+                    .and_then(|file| Ok((KeyId::of_envelope(&file.start()?), Contents::File(file)))),
+            };
+            let is_absent = |kind| matches!(kind, io::ErrorKind::NotFound | io::ErrorKind::InvalidData);
+            match opened {
+                Ok((id, contents)) => {
+                    keys.extend(id.filter(|_| records::is_encrypted(&key)));
+                    header.bytes += size as u64;
+                    saved.push_back((key, contents));
+                }
+                Err(error) if is_absent(error.kind()) && header.source != Source::Leader => header.missing.push(key),
+                Err(error) => return Err(io::Error::new(error.kind(), format!("the value of {key}: {error}"))),
+            }
+        }
+        header.registers = saved.len() as u64;
+        header.keys = keys.iter().map(KeyId::to_string).collect();
+        header.missing.truncate(MISSING_MAX);
+        let text = serde_json::to_vec(&header)?;
+        let length = u32::try_from(text.len()).map_err(io::Error::other)?;
+        let mut start = [&MAGIC[..], &FORMAT.to_be_bytes(), &length.to_be_bytes(), &text].concat();
+        start.extend_from_slice(blake3::hash(&start).as_bytes());
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(&start);
+        let size = (start.len() + CHECKSUM) as u64 + header.bytes;
+        Ok(Self { size, registers: saved, ready: start.into(), hasher: Some(hasher) })
+    }
+
+    /// The size of the whole file.
+    pub fn size(&self) -> u64 {
+        self.size
+    }
+
+    /// The next bytes, at most `most`. None: that was all.
+    pub fn piece(&mut self, most: usize) -> io::Result<Vec<u8>> {
+        let mut piece = Vec::new();
+        while piece.len() < most {
+            if self.ready.is_empty() {
+                let Some(next) = self.next_part()? else { break };
+                self.ready = next.into();
+            }
+            piece.extend_from_slice(&self.ready.split_to(self.ready.len().min(most - piece.len())));
+        }
+        Ok(piece)
+    }
+
+    fn next_part(&mut self) -> io::Result<Option<Vec<u8>>> {
+        let (Some(hasher), Some((key, contents))) = (&mut self.hasher, self.registers.pop_front()) else {
+            return Ok(self.hasher.take().map(|hasher| hasher.finalize().as_bytes().to_vec()));
+        };
+        let mut part = match contents {
+            Contents::Inline(bytes) => bytes,
+            Contents::File(file) => file.read()?,
+        };
+        let key_length = u16::try_from(key.len()).map_err(io::Error::other)?.to_be_bytes();
+        let value_length = u32::try_from(part.len()).map_err(io::Error::other)?.to_be_bytes();
+        part.splice(..0, [&key_length[..], &value_length, key.as_bytes()].concat());
+        hasher.update(&part);
+        Ok(Some(part))
+    }
+}
+
+/// The header, without what it says about the contents.
+fn describe(origin: Origin, registers: &Registers, files: &Blobs) -> Header {
+    let Origin { cluster_name, cluster, epoch, agent, source } = origin;
+    let text = |time: DateTime<Utc>| time.to_rfc3339_opts(SecondsFormat::Secs, true);
+    let version = registers.get(VERSION_KEY).and_then(|(_, value)| value.as_ref()?.inline()?.first().copied());
+    let written = fs::metadata(files.data_dir().join(FILE)).and_then(|file| file.modified()).ok();
+    Header {
+        time: text(clock::utc()),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        cluster_name,
+        cluster_id: quorate_proto::hex(&cluster.0),
+        cluster_version: version,
+        epoch: registers.values().map(|(stamp, _)| stamp.epoch).fold(epoch, Epoch::max).0,
+        agent: agent.to_string(),
+        source,
+        last_write: written.filter(|_| source != Source::Leader).map(|time| text(time.into())),
+        registers: 0,
+        bytes: 0,
+        keys: Vec::new(),
+        missing: Vec::new(),
+    }
+}

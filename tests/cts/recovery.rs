@@ -1,0 +1,42 @@
+//! The procedures of docs/recovery.md.
+
+use crate::manual::{Machines, Procedure};
+
+const ALL: [usize; 3] = [0, 1, 2];
+
+/// Replaces a machine by a new one with the same id and address.
+fn lose(machines: &mut Machines, number: usize) {
+    machines.site[number].kill();
+    std::fs::remove_dir_all(machines.site[number].data()).unwrap();
+    machines.install(number);
+}
+
+/// The steps that both procedures end with.
+fn restore(mut procedure: Procedure, mut machines: Machines, on: usize) {
+    procedure.run(&mut machines, &ALL);
+    let printed = procedure.run(&mut machines, &[on]);
+    assert!(printed.contains("the cluster is paused") && printed.contains("No changes"), "{printed}");
+    procedure.run(&mut machines, &[on]);
+    machines.end(on);
+}
+
+#[test]
+fn back_up_and_restore() {
+    let (mut procedure, mut machines) = (Procedure::read("recovery.md", "Back up and restore"), Machines::found());
+    procedure.run(&mut machines, &[1]);
+    lose(&mut machines, 0);
+    procedure.run(&mut machines, &[1, 2]);
+    restore(procedure, machines, 1);
+}
+
+#[test]
+fn one_survivor() {
+    let (mut procedure, mut machines) = (Procedure::read("recovery.md", "One survivor"), Machines::found());
+    // Then the survivor has the state for certain.
+    lose(&mut machines, 1);
+    machines.shell(2, "quorate task run -wait edge");
+    lose(&mut machines, 0);
+    let printed = procedure.run(&mut machines, &[2]);
+    assert!(printed.contains("may be missing"), "{printed}");
+    restore(procedure, machines, 2);
+}
