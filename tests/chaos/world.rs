@@ -346,7 +346,7 @@ fn undo_fault(site: &mut Site, disks: &[Disk], fault: &Fault) {
         Fault::Split(_) | Fault::Mute(_) | Fault::OneWay { .. } => net.heal(),
         Fault::Loss(_) => (0..HOSTS).for_each(|host| faults::disturb(&net.host(host), "")),
         Fault::Corruption(host, _) | Fault::TcpLost(host) | Fault::ConsulLost(host) => {
-            faults::disturb(&net.host(*host), "")
+            faults::disturb(&net.host(*host), "");
         }
         Fault::Delay(host) => faults::slow(&net.host(*host), false),
         Fault::Duplicates(host, _) => faults::duplicate(&net.switch(), &format!("p{host}"), "", 0),
