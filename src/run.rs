@@ -11,7 +11,7 @@ pub(crate) mod traces;
 use futures_util::future::BoxFuture;
 
 use crate::source::consul::settings::Credentials;
-use crate::source::vault::Lease;
+use crate::source::vault::{self, Lease};
 use crate::terraform::template::{Filled, RunTexts};
 
 /// Fills in the secrets of a run from files, the environment and Vault. Implemented where all of these are known.
@@ -21,6 +21,9 @@ pub trait Secrets: std::fmt::Debug + Send + Sync {
 
     /// The agent's present credentials for Consul, if Vault replaces them from time to time.
     fn leased_for_consul(&self) -> Option<Credentials>;
+
+    /// The client that reads from Vault. The error is for people.
+    fn vault(&self) -> Result<vault::Client, String>;
 }
 
 /// The values of one run.

@@ -53,7 +53,7 @@ fn health_of_the_process() {
     assert_eq!(agent.get("/v1/health").text(), "{}");
     let check = |name, passed, text: &str| Check { name, passed, text: text.to_owned() };
     let checks = vec![check("disk", false, "the disk is full"), check("leader", true, "cts-01 leads with epoch 7")];
-    agent.health.send_replace(Health { not_ready: Some("the disk is full".to_owned()), checks });
+    agent.health.send_replace(Health { not_ready: Some("the disk is full".to_owned()), checks, ..Health::default() });
     assert_eq!(agent.get("/livez").status, 200);
     assert_eq!(
         agent.get("/livez?verbose").json()["checks"][0],

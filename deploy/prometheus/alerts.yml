@@ -221,6 +221,13 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: {{ $value }} queries to Consul fail"
           runbook: docs/operations.md#quorateconsulunreadable
+      - alert: QuorateAgentCannotWork
+        expr: quorate_work_check_passed == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: {{ $labels.instance }} cannot use {{ $labels.check }} as the tasks need"
+          runbook: docs/operations.md#quorateagentcannotwork
       - alert: QuorateNoticesFail
         # The series begins with its first failures, which `increase` does not count.
         expr: >-

@@ -545,6 +545,24 @@ tests:
       - eval_time: 4m
         alertname: QuorateConsulUnreadable
         exp_alerts: []
+  # a follower without a token
+  - interval: 30s
+    input_series:
+      - series: 'quorate_work_check_passed{job="quorate-edge", instance="a2", check="consul"}'
+        values: "0x20"
+      - series: 'quorate_work_check_passed{job="quorate-edge", instance="a2", check="terraform"}'
+        values: "1x20"
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: QuorateAgentCannotWork
+        exp_alerts: []
+      - eval_time: 6m
+        alertname: QuorateAgentCannotWork
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate-edge, instance: a2, check: consul}
+            exp_annotations:
+              summary: "quorate-edge: a2 cannot use consul as the tasks need"
+              runbook: docs/operations.md#quorateagentcannotwork
   # a webhook that is away
   - interval: 1m
     input_series:

@@ -7,6 +7,7 @@ mod execution;
 pub mod files;
 mod forward;
 mod last_known;
+mod probes;
 mod publish;
 mod readiness;
 mod requests;
@@ -23,8 +24,10 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use self::base::Base;
+use self::consul::ConsulWatches;
 use self::event_loop::{EventLoop, Queues};
 use self::execution::Execution;
+use self::probes::Probes;
 use self::publish::Published;
 use self::services::Services;
 use self::start::watches;
@@ -82,6 +85,13 @@ impl Agent {
         let (consul, consul_queue) = watches(settings.tasks.consul.as_ref(), &seed).await?;
         let (reload, hang_up) = mpsc::channel(1);
         let shutdown = CancellationToken::new();
+        let watchdog = Watchdog { replica: base.replica.clone(), requests: requests.clone() };
+        let (state, credentials) = (services.state_service.clone(), services.credentials.clone());
+        let authorizer = services.authorizer.clone();
+        let handle = services.handle(&settings, &base, &published, from_execution.log_reader, requests, senders);
+        let may_take_over = settings.network.is_some() && settings.cluster.role == AgentRole::Agent;
+        let (client, members) = (consul.as_ref().map(ConsulWatches::client), handle.member_health.clone());
+        let probes = Probes::start(&settings, &base, &execution, client, members.filter(|_| may_take_over));
         let queues = Queues {
             notices: from_base.notices,
             requests: request_queue,
@@ -92,11 +102,8 @@ impl Agent {
             guardian: from_execution.guardian,
             death_notice: from_base.death_notice,
             consul: consul_queue,
+            probes,
         };
-        let watchdog = Watchdog { replica: base.replica.clone(), requests: requests.clone() };
-        let (state, credentials) = (services.state_service.clone(), services.credentials.clone());
-        let authorizer = services.authorizer.clone();
-        let handle = services.handle(&settings, &base, &published, from_execution.log_reader, requests, senders);
         if settings.mode == Mode::Daemon {
             let (runner, tasks) = (execution.runner.clone(), settings.tasks.specs.clone());
             let working_dir = settings.runs.working_dir.clone();

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate_proto::identity::AgentRole;
 use quorate_proto::{Epoch, MemberId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
@@ -20,6 +21,7 @@ use crate::clock;
 use crate::cluster::View;
 use crate::cluster::member::MemberState;
 use crate::cluster::view::MemberView;
+use crate::coordinator::Ability;
 use crate::peer::api_request::{ApiRequest, ApiResponse};
 use crate::peer::control::Control;
 use crate::peer::replica::Replica;
@@ -31,6 +33,8 @@ use crate::run::revisions::Survey;
 pub const PATH: &str = "/internal/vitals";
 /// Timeout of a member, because a page waits for the slowest.
 const MEMBER_TIMEOUT: Duration = Duration::from_millis(500);
+/// The same for the leader, which asks regularly.
+const ABILITY_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The largest age of an answer.
 const CACHE_TTL: Duration = Duration::from_secs(2);
 
@@ -57,6 +61,12 @@ pub struct MemberHealth {
     /// Its copies of the tasks, and its Terraform. Older agents send nothing.
     #[serde(default)]
     pub survey: Survey,
+    /// Whether it could lead. Older agents do not know.
+    #[serde(default)]
+    pub ability: Ability,
+    /// Why it could not do the work of its tasks, by check.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub cannot_work: BTreeMap<String, String>,
 }
 
 /// The health of all members that answered, and its age.
@@ -109,7 +119,11 @@ impl MemberHealthService {
     fn own(&self) -> MemberHealth {
         let lease = self.metrics.lease_left();
         let zone = clock::local_zone();
+        let findings = self.health.borrow().findings.clone();
+        let failed = findings.results().filter_map(|(of, why)| Some((of.as_str().to_owned(), why?.to_owned())));
         MemberHealth {
+            ability: self.own_ability(),
+            cannot_work: failed.collect(),
             timezone: Some(zone.name),
             utc_offsets: zone.offsets,
             health_score: self.metrics.health_score(),
@@ -118,6 +132,26 @@ impl MemberHealthService {
             commit: crate::build_commit::ours().map(str::to_owned),
             survey: self.survey.borrow().clone(),
         }
+    }
+
+    fn own_ability(&self) -> Ability {
+        let health = self.health.borrow();
+        match health.findings.ability() {
+            Ability::Able if health.not_ready.is_some() => Ability::Unknown,
+            ability => ability,
+        }
+    }
+
+    /// Whether this agent and the voters that answer could lead. Nobody is asked if the tasks need nothing.
+    pub async fn abilities(&self) -> BTreeMap<MemberId, Ability> {
+        let view = self.views.borrow().clone();
+        let (me, is_needed) = (&view.observer, self.own_ability() != Ability::Unneeded);
+        let voters = view.members.iter().filter(|it| is_needed && it.voter && it.state == MemberState::Alive);
+        let asked = voters
+            .filter(|it| it.id != *me && it.role == AgentRole::Agent)
+            .map(async |member| Some((member.id.clone(), self.ask(me, member, ABILITY_TIMEOUT).await?.ability)));
+        let others = join_all(asked).await;
+        others.into_iter().flatten().chain([(me.clone(), self.own_ability())]).collect()
     }
 
     /// This agent's answer to another agent.
@@ -139,7 +173,8 @@ impl MemberHealthService {
         let others = view.members.iter().filter(|member| {
             matches!(member.state, MemberState::Alive | MemberState::Suspect) && member.id != view.observer
         });
-        let asked = others.map(async |member| Some((member.id.clone(), self.ask(&view.observer, member).await?)));
+        let asked = others
+            .map(async |member| Some((member.id.clone(), self.ask(&view.observer, member, MEMBER_TIMEOUT).await?)));
         let mut members: BTreeMap<MemberId, MemberHealth> = join_all(asked).await.into_iter().flatten().collect();
         members.insert(view.observer.clone(), self.own());
         let members = Arc::new(members);
@@ -148,7 +183,7 @@ impl MemberHealthService {
     }
 
     /// Asks one member. `None`: there was no answer, or an older version answered.
-    async fn ask(&self, me: &MemberId, member: &MemberView) -> Option<MemberHealth> {
+    async fn ask(&self, me: &MemberId, member: &MemberView, timeout: Duration) -> Option<MemberHealth> {
         let request = ApiRequest {
             method: "GET".to_owned(),
             target: PATH.to_owned(),
@@ -156,7 +191,7 @@ impl MemberHealthService {
             request_id: String::new(),
             caller: Caller::member(me),
         };
-        let answer = self.control.ask(member.gossip_addr, request, MEMBER_TIMEOUT).await?;
+        let answer = self.control.ask(member.gossip_addr, request, timeout).await?;
         (answer.status == 200).then(|| serde_json::from_slice(&answer.body).ok()).flatten()
     }
 }

@@ -115,6 +115,15 @@ pub enum Request {
         /// `Err`: the task has no run, or it is unknown whether the run was cancelled.
         reply: oneshot::Sender<Result<CancelledReport, ChangeError>>,
     },
+    /// Let a task go on without the data that Consul hides (leader only).
+    AcceptHidden {
+        /// The caller.
+        by: Caller,
+        /// The task.
+        task: String,
+        /// Answered when a majority has stored it.
+        reply: oneshot::Sender<Result<(), ChangeError>>,
+    },
     /// The plan of a task (leader only).
     ShowPlan {
         /// The task.

@@ -399,6 +399,10 @@ pub struct ClusterTaskBody {
     /// The next scheduled moment, RFC 3339.
     #[cfg_attr(test, schemars(extend("format" = "date-time")))]
     pub next_run: Option<String>,
+    /// When it runs again by itself, because its last run has failed; RFC 3339.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(extend("format" = "date-time")))]
+    pub next_retry: Option<String>,
     /// Its schedule, if it has one and the request names the task (`?task=`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<ScheduleBody>,

@@ -14,6 +14,7 @@ pub(super) mod error;
 pub(super) mod events;
 pub(super) mod executors;
 pub(super) mod health;
+pub(super) mod hidden;
 pub(super) mod keyring;
 pub(super) mod manual;
 pub(super) mod members;

@@ -27,8 +27,8 @@ use self::route::{
 pub(crate) use self::route::{Handler, Streamed, WithoutLeader};
 use super::handlers::state_resources;
 use super::handlers::{
-    agent, approve, cancel, cluster, events, executors, health, keyring, manual, members, patch, pause, peers, refusal,
-    runs, snapshot, state, state_move, status, tasks, tokens, upgrade,
+    agent, approve, cancel, cluster, events, executors, health, hidden, keyring, manual, members, patch, pause, peers,
+    refusal, runs, snapshot, state, state_move, status, tasks, tokens, upgrade,
 };
 use super::limits::{STATE_BODY, STATE_CALL_BODY, STATE_CONTENT};
 use super::ui;
@@ -134,6 +134,14 @@ routes! {
                  The answer comes when a majority has stored the request, not at the end of the run.")
             .flag("force", "true: SIGKILL at once.")
             .answers::<Cancelled>(202, "A majority has stored the request; the run is ending.")
+            .fails(&[404, 409, 500]);
+    POST "/v1/tasks/{name}/accept-hidden" => leader async hidden::accept, ADMIN_WHOLE, [slashes, audit("task.accept-hidden")] =>
+        describe("acceptHidden", "Go on without the data that Consul hides; an addition to CTS")
+            .about(
+                "For rights that were taken from Consul's token on purpose. The queries of the task that fail are no \
+                 longer compared with what earlier runs have seen. All tasks with these queries then run with what \
+                 the leader's token may read. 409 if no query of the task fails.")
+            .answers::<RequestId>(202, "A majority has stored it.")
             .fails(&[404, 409, 500]);
     POST "/v1/tasks/{name}/approve" => leader async approve::approve, OPERATE_TASK, [slashes, audit("task.approve")] =>
         describe("approvePlan", "Apply the waiting plan; an addition to CTS")

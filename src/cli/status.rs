@@ -11,6 +11,7 @@ pub(super) mod samples;
 mod tasks;
 #[cfg(test)]
 mod tests;
+mod unable;
 mod without_task;
 mod zones;
 
@@ -83,6 +84,8 @@ fn fetch(client: &Client, args: &StatusArgs, color: Color, index: Option<u64>) -
     report["differing_copies"] = json!(copies::by_agent(&reported, |member| &member.differing_copies));
     report["terraform_too_old_for"] = json!(copies::by_agent(&reported, |member| &member.terraform_too_old_for));
     report["states_without_task"] = json!(left);
+    let unable = unable::fetch(client, &cluster);
+    report["cannot_work"] = json!(unable);
     let key = one_line(report.clone());
     let text = match (args.json, args.watch) {
         (true, true) => key.clone(),
@@ -93,6 +96,10 @@ fn fetch(client: &Client, args: &StatusArgs, color: Color, index: Option<u64>) -
                 error => error.to_string(),
             });
             let mut zones = StatusOutput { text: String::new(), color };
+            for line in unable::lines(&unable) {
+                zones.text.push('\n');
+                zones.line("Unable", Style::Bad, &line);
+            }
             if let Some(warning) = tasks.as_ref().ok().and_then(|tasks| zones::warning(client, &cluster, tasks)) {
                 zones.text.push('\n');
                 zones.line("Time", Style::Warn, &warning);

@@ -5,6 +5,7 @@ mod cancel;
 mod change;
 mod confirm;
 mod create;
+mod hidden;
 mod inputs;
 mod logs;
 mod manual;
@@ -90,6 +91,9 @@ pub(super) enum TaskCommand {
     /// Give a task the newest module and providers that it allows, after showing the plan
     #[command(override_usage = "quorate task upgrade [-help] [options] <task name>")]
     Upgrade(upgrade::UpgradeArgs),
+    /// Run a task without the data that Consul hides, after its token lost rights on purpose
+    #[command(override_usage = "quorate task accept-hidden [-help] [options] <task name>")]
+    AcceptHidden(hidden::AcceptArgs),
     /// Print the log of a run
     #[command(override_usage = "quorate task logs [-help] [options] <task name>")]
     Logs(logs::LogsArgs),
@@ -129,6 +133,7 @@ pub(super) fn run(command: TaskCommand, program: Program) -> Result<(), Failure>
         TaskCommand::Approve(args) => approve::approve(&args),
         TaskCommand::Reject(args) => approve::reject(&args),
         TaskCommand::Upgrade(args) => upgrade::upgrade(&args),
+        TaskCommand::AcceptHidden(args) => hidden::accept(&args),
         TaskCommand::Logs(args) => logs::logs(&args),
     }
     .map_err(|failure| failure.named(program))
@@ -231,6 +236,7 @@ fn render_one(
     let mut text = head.render(color);
     text.push('\n');
     let next = task.next_run.as_deref().and_then(|text| time::parse(text, &now));
+    let retry = task.next_retry.as_deref().and_then(|text| time::parse(text, &now));
     let schedule = task.schedule.clone().map(|it| Upcoming {
         cron: it.cron,
         timezone: it.timezone,
@@ -247,6 +253,7 @@ fn render_one(
         ("Timeout", limits(task)),
         ("Where", place(task)),
         ("Next run", next.map_or_else(String::new, |at| time::moment(at, now))),
+        ("Next retry", retry.map_or_else(String::new, |at| time::moment(at, now))),
         ("Schedule", schedule.as_ref().map_or_else(String::new, |it| format!("{} {}", it.cron, it.zone()))),
         ("Times", schedule.as_ref().map_or_else(String::new, Upcoming::times)),
         ("Warning", schedule.as_ref().map_or_else(String::new, |it| it.warnings.join("; "))),

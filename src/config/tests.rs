@@ -331,6 +331,7 @@ fn task_errors_are_reported() {
         (task("module = \"m/x\"\n drift { every = \"1h\" action = \"x\" }"), "`action` of `drift` has no \"x\""),
         (task("module = \"m/x\"\n approval = \"perhaps\""), "`approval` has no \"perhaps\""),
         (task("module = \"m/x\"\n policy { command = [] }"), "`command` of `policy` names no program"),
+        (task("module = \"m/x\"\n policy { retry_later_base = \"0s\" }"), "`retry_later_base` must be more than zero"),
         (task("command = [\"a\"]\n policy { park_after = 0 }"), "`park_after` must be 1 or more"),
         (task("command = [\"a\"]\n policy { park_cap = \"1h\" }"), "`park_base` and `park_cap` need `park_after`"),
         (task("command = [\"a\"]\n module = \"./m\""), "a task runs a `module` or a `command`, not both"),

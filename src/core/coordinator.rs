@@ -3,6 +3,7 @@
 //! | machine | decides |
 //! |---|---|
 //! | [`tenure`] | when this agent acts as the leader, hands over, leaves and stops |
+//! | [`ability`] | which voters are able to do the work, and when a leader that is not hands over |
 //! | [`recovery`] | what a new leader takes over, and how long it waits for runs of former leaders |
 //! | [`changes`] | requests of operators that wait for a run; [`context`] has those that are decided at once |
 //! | [`manual`] | the callers that wait for a command of Terraform, or for the destruction of resources |
@@ -23,9 +24,11 @@
 //!
 //! The driver passes an input, then calls [`Coordinator::poll_output`] until it returns nothing.
 
+mod ability;
 mod changes;
 mod context;
 mod delegator;
+mod last_seen;
 mod manual;
 mod messages;
 mod pausing;
@@ -44,12 +47,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_proto::Epoch;
+use quorate_proto::{Epoch, MemberId};
 use tracing::{debug, error, info, warn};
 
+pub use self::ability::Ability;
 use self::changes::Changes;
 use self::context::Context;
 use self::delegator::Delegator;
+pub use self::last_seen::LastSeen;
 pub use self::messages::{
     Answer, CallId, CancelledReport, ChangeError, ClusterCommand, InputsView, Load, LogEnd, Mode, Output, Plan,
     Request, RunMode, RunReport, Settings, Time, TrialResult,
@@ -188,6 +193,12 @@ impl Coordinator {
         if let Some(members) = members {
             self.state.tasks.handle_members(members, time.now, time.wall);
         }
+    }
+
+    /// What the voters say about themselves, this agent among them. A leader needs this every few seconds.
+    pub fn handle_abilities(&mut self, reports: &BTreeMap<MemberId, Ability>, time: Time) {
+        self.state.time = time;
+        self.tenure.handle_abilities(reports, &mut self.state);
     }
 
     /// The outcome of the last [`Output::Propose`] of this epoch.
@@ -397,6 +408,7 @@ impl Coordinator {
                 task::Output::Start(mut start) => {
                     self.recovery.settle(&start.task, state);
                     start.tick = state.tasks.tick_of(start.run);
+                    state.recorder.write(state.last_seen.note(&start));
                     self.delegator.start(start, &mut self.runs, state);
                 }
                 task::Output::Changed => state.is_outdated = true,

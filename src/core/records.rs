@@ -22,12 +22,13 @@ pub use self::pause::Pause;
 pub use self::rename::{FormerTask, Rename};
 pub use self::requests::{Cancellation, RunRequest, SteppedDown};
 pub use self::terraform_runs::TerraformRuns;
-use crate::cluster::leadership::registers::TIEBREAKER_KEY;
+use crate::cluster::leadership::registers::{TIEBREAKER_KEY, UNABLE_PREFIX};
 use crate::cluster::leadership::restore;
 use crate::hold::Hold;
 use crate::journal::{Begun, Entered, InputsHash, Placed};
 use crate::revision::{Content, Revision};
 use crate::roster;
+use crate::task::{Query, Seen};
 
 /// The definition of a task of the API, and the changes of any task at run time.
 pub const TASK: Record<roster::Record> = Record::json("task/", 1);
@@ -103,6 +104,10 @@ pub const STEPPED_DOWN: Record<SteppedDown> = Record::json("stepped-down", 5);
 pub const PAUSE: Record<Pause> = Record::json("pause", 6);
 /// When the last pause ended, in seconds since 1970.
 pub const RESUMED: Record<i64> = Record::json("resumed", 6);
+/// The names in Consul that the newest run of a task has seen. Older agents ignore it, so it is written for them too.
+pub const SEEN: Record<Vec<(Query, Seen)>> = Record::json("seen/", 6).owned_by(Owner::Task);
+/// A voter that cannot do the work, and since when, in seconds since 1970.
+pub const UNABLE: Record<i64> = Record::json(UNABLE_PREFIX, 6);
 
 // The modules that own the following registers encode them.
 
@@ -175,6 +180,8 @@ pub const OF_COORDINATOR: &[Register] = &[
     STEPPED_DOWN.register,
     PAUSE.register,
     RESUMED.register,
+    SEEN.register,
+    UNABLE.register,
 ];
 
 /// Every kind of register.

@@ -28,6 +28,7 @@ const OF_MEMBERS: &[Register] = &[
     records::PAST_LEADER,
     records::DRAINED.register,
     records::STEPPED_DOWN.register,
+    records::UNABLE.register,
 ];
 /// The cluster keeps its own, and gets those that it lacks. Its runs may still be alive, and its tokens are in use.
 const MERGED: &[Register] = &[

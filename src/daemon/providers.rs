@@ -162,6 +162,10 @@ impl Secrets for AtRun {
     fn leased_for_consul(&self) -> Option<Credentials> {
         self.consul.get()
     }
+
+    fn vault(&self) -> Result<vault::Client, String> {
+        self.asked.vault().cloned()
+    }
 }
 
 impl Texts for Credentials {

@@ -1,5 +1,9 @@
 //! The health of this process.
 
+use std::collections::BTreeMap;
+
+use crate::coordinator::Ability;
+
 /// Health of this process.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Health {
@@ -7,6 +11,8 @@ pub struct Health {
     pub not_ready: Option<String>,
     /// The conditions for processing a change now.
     pub checks: Vec<Check>,
+    /// Whether it could do the work of its tasks.
+    pub findings: Findings,
 }
 
 /// A condition that must hold for a change to be processed.
@@ -24,5 +30,83 @@ impl Health {
     /// The checks that failed. None: ready.
     pub fn reasons(&self) -> impl Iterator<Item = &Check> {
         self.checks.iter().filter(|check| !check.passed)
+    }
+}
+
+/// Something outside the agent that tasks need.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Dependency {
+    /// Consul, with the rights for the data of the tasks.
+    Consul,
+    /// Vault, with the rights for their secrets.
+    Vault,
+    /// The program of Terraform or OpenTofu.
+    Terraform,
+}
+
+impl Dependency {
+    /// The word in the API, the log and the metrics.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Consul => "consul",
+            Self::Vault => "vault",
+            Self::Terraform => "terraform",
+        }
+    }
+
+    /// Its name for people.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Consul => "Consul",
+            Self::Vault => "Vault",
+            Self::Terraform => "Terraform",
+        }
+    }
+}
+
+/// The result of the last check of a dependency.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Finding {
+    /// The first check is under way.
+    Pending,
+    /// This agent can use it.
+    Passed,
+    /// It cannot, for this reason.
+    Failed(String),
+}
+
+/// Whether this agent could do the work of its tasks. That does not affect its readiness: it still votes and answers.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Findings {
+    /// The dependencies that the tasks need.
+    pub all: BTreeMap<Dependency, Finding>,
+    /// `all` is complete.
+    pub knows_tasks: bool,
+    /// Members execute runs, so that a leader needs only Consul.
+    pub delegates: bool,
+}
+
+impl Findings {
+    /// The checks that have a result, each with the reason of its failure.
+    pub fn results(&self) -> impl Iterator<Item = (Dependency, Option<&str>)> {
+        self.all.iter().filter_map(|(dependency, finding)| match finding {
+            Finding::Pending => None,
+            Finding::Passed => Some((*dependency, None)),
+            Finding::Failed(why) => Some((*dependency, Some(why.as_str()))),
+        })
+    }
+
+    /// Whether this agent could lead.
+    pub fn ability(&self) -> Ability {
+        let of_leader = || self.all.iter().filter(|(of, _)| !self.delegates || **of == Dependency::Consul);
+        if of_leader().any(|(_, finding)| matches!(finding, Finding::Failed(_))) {
+            Ability::Unable
+        } else if !self.knows_tasks || of_leader().any(|(_, finding)| *finding == Finding::Pending) {
+            Ability::Unknown
+        } else if of_leader().next().is_some() {
+            Ability::Able
+        } else {
+            Ability::Unneeded
+        }
     }
 }

@@ -5,6 +5,7 @@ pub mod client;
 pub mod error;
 mod node_dump;
 mod plan;
+pub mod probe;
 mod query_schedule;
 pub mod register;
 pub mod registration;

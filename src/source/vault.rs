@@ -2,10 +2,12 @@
 
 pub mod client;
 mod lease;
+mod probe;
 mod renewal;
 pub mod settings;
 pub mod token;
 
 pub use client::{Client, Secret, VaultError};
 pub use lease::Lease;
+pub use probe::{Access, Probe};
 pub use settings::Settings;

@@ -17,6 +17,7 @@ mod certificates;
 mod cluster;
 mod harness;
 
+mod ability;
 mod api;
 mod catalog;
 mod encryption;

@@ -110,6 +110,7 @@ pub(super) fn tasks() -> Vec<Arc<TaskReport>> {
             source: format!("./{name}"),
             providers: vec!["local".to_owned()],
             next_run: None,
+            next_retry: None,
             progress: None,
             deleted: false,
             holds: Vec::new(),

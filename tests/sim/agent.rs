@@ -3,6 +3,7 @@
 //! Only the world is simulated. `host` drives the pure parts as `peer::gossip` and `agent::driver` do, `runs` is the runner
 //! with its guardian, `executor` the messages of a member that executes runs, and `terraform` a Terraform whose resources
 //! are not idempotent, with the handler of its state. `clients` and `faults` make things happen, `checks` judges them.
+//! `outages` takes Consul from some agents.
 //! The environment is that of `cluster`.
 //!
 //! # Not here
@@ -14,6 +15,7 @@ mod clients;
 mod executor;
 mod faults;
 mod host;
+mod outages;
 mod pause;
 mod runs;
 mod scenario;
@@ -32,7 +34,9 @@ fn a_band_of_seeds_keeps_every_promise_of_the_agent() {
     let from = number("SIM_SEED").or_else(|| number("SIM_FROM")).unwrap_or_else(fresh_seed);
     let (trace, keep_going) = (number("SIM_SEED").is_some(), number("SIM_KEEP_GOING").is_some());
     for scenario in Scenario::ALL.iter().filter(|scenario| wanted().is_none_or(|name| name == scenario.name)) {
-        let seeds = if trace { 1 } else { number("SIM_SEEDS").unwrap_or(30) };
+        // A run with outages is five times as long as the others.
+        let usual = if scenario.has_outages() { 8 } else { 30 };
+        let seeds = if trace { 1 } else { number("SIM_SEEDS").unwrap_or(usual) };
         let run = |seed| run(scenario, Rules::default(), seed, trace);
         let band = run_band(scenario.name, from..from + seeds, run, |_| !keep_going);
         println!("{}: {band}; {}", scenario.name, band.stats);

@@ -6,7 +6,8 @@ use tracing::{info, warn};
 
 use crate::clock;
 use crate::report::tasks_snapshot::{ConsulFault, ConsulReport};
-use crate::source::consul::{Health, Watcher};
+use crate::source::consul::{Client, Health, Watcher};
+use crate::task::Seen;
 use crate::task::consul_data::Query;
 
 /// The watches of this agent.
@@ -42,6 +43,15 @@ impl ConsulWatches {
         }
         // The faults are reported again, to a task that has just begun to need one of these queries.
         self.is_reported = false;
+    }
+
+    /// See [`Watcher::expect`].
+    pub(super) fn expect(&self, expected: BTreeMap<Query, Seen>) {
+        self.watcher.expect(expected);
+    }
+
+    pub(super) fn client(&self) -> Client {
+        self.watcher.client().clone()
     }
 
     pub(super) fn watches(&self, query: &Query) -> bool {

@@ -16,6 +16,7 @@ use super::base::Base;
 use super::consul::ConsulWatches;
 use super::execution::Execution;
 use super::files::{Files, ReloadReply};
+use super::probes::Probes;
 use super::publish::Published;
 use super::requests::{self, Callers, Routed};
 use super::revisions::Found;
@@ -66,6 +67,7 @@ pub(super) struct Queues {
     pub(super) guardian: mpsc::Receiver<guardian::Notice>,
     pub(super) death_notice: watch::Receiver<DeathNotice>,
     pub(super) consul: mpsc::UnboundedReceiver<Update>,
+    pub(super) probes: Probes,
 }
 
 /// The result of work that the loop has started and does not wait for.
@@ -184,7 +186,13 @@ impl EventLoop {
                 _ = files.tick() => {
                     self.files.check(&self.coordinator);
                     self.execution.revisions.survey(&self.coordinator, false);
+                    queues.probes.follow(self.coordinator.roster());
                 }
+                Ok(()) = queues.probes.findings.changed() => {
+                    self.published.findings = queues.probes.findings.borrow_and_update().clone();
+                    self.publish();
+                }
+                Some(reports) = queues.probes.abilities.recv() => self.coordinator.handle_abilities(&reports, time()),
                 _ = consul.tick(), if self.consul.is_some() => self.handle_consul(None),
                 _ = progress.tick(), if self.coordinator.has_runs() => {
                     if self.published.lacks_progress(&self.execution.runner.observers.progress) {
@@ -419,6 +427,11 @@ impl EventLoop {
                 }
             }
             Output::Publish => self.publish(),
+            Output::Expect(expected) => {
+                if let Some(consul) = &self.consul {
+                    consul.expect(expected);
+                }
+            }
             Output::Watch(queries) => {
                 if let Some(consul) = &mut self.consul {
                     consul.watch(queries);

@@ -17,7 +17,7 @@ use crate::clock;
 use crate::cluster::settings::LeadershipMode;
 use crate::cluster::{Event, Feature, View};
 use crate::coordinator::{Coordinator, Snapshot, Tenure};
-use crate::report::health::Health;
+use crate::report::health::{Findings, Health};
 use crate::report::metrics::Metrics;
 use crate::report::tasks_snapshot::{ConsulReport, TasksSnapshot};
 use crate::roster::Differs;
@@ -31,6 +31,7 @@ pub(super) struct Published {
     pub(super) cluster: watch::Sender<Arc<ClusterSnapshot>>,
     pub(super) tasks: watch::Sender<Arc<TasksSnapshot>>,
     pub(super) health: watch::Sender<Health>,
+    pub(super) findings: Findings,
     metrics: Arc<Metrics>,
     /// Agents whose files define tasks differently, while this agent leads.
     differences: BTreeMap<MemberId, BTreeMap<String, Differs>>,
@@ -53,6 +54,7 @@ impl Published {
             cluster: watch::Sender::new(first),
             tasks: watch::Sender::new(Arc::new(TasksSnapshot::default())),
             health: watch::Sender::new(Health::default()),
+            findings: Findings::default(),
             metrics: base.metrics.clone(),
             differences: BTreeMap::new(),
             disk_full: None,
@@ -104,7 +106,8 @@ impl Published {
         self.metrics.observe_view(&view, leading);
         self.tasks.send_replace(Arc::new(tasks.unwrap_or_default()));
         self.cluster.send_replace(self.history.snapshot(&view, leading));
-        self.health.send_replace(readiness::health(&view, coordinator.tenure(), leading, self.disk_full.as_deref()));
+        let health = readiness::health(&view, coordinator.tenure(), leading, self.disk_full.as_deref());
+        self.health.send_replace(Health { findings: self.findings.clone(), ..health });
     }
 
     /// The view to publish. If this agent cannot lead, it contains the reason.

@@ -36,7 +36,11 @@ pub(super) fn health(view: &View, tenure: &Tenure, shows_tasks: bool, disk_full:
         check("disk", disk_full.map(str::to_owned), "the disk is writable"),
         check("stopping", ending.map(str::to_owned), "not stopping"),
     ];
-    Health { not_ready: stopping.or(disk_full).or(tenure.unreadable()).map(str::to_owned).or(founding), checks }
+    Health {
+        not_ready: stopping.or(disk_full).or(tenure.unreadable()).map(str::to_owned).or(founding),
+        checks,
+        ..Health::default()
+    }
 }
 
 /// Why no leader would accept a change from clients of this agent.

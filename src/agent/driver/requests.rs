@@ -88,6 +88,7 @@ pub(super) fn route(request: Request) -> Routed {
             let report = |answer| if let Answer::Cancelled(report) = answer { Some(report) } else { None };
             (Of::Cancel { by, task, force }, answerer(reply, report))
         }
+        Request::AcceptHidden { by, task, reply } => (Of::AcceptHidden { by, task }, answerer(reply, done)),
         Request::ShowInputs { task, reply } => {
             let inputs = |answer| if let Answer::Inputs(inputs) = answer { Some(inputs) } else { None };
             (Of::ShowInputs { task }, answerer(reply, inputs))

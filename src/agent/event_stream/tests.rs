@@ -66,6 +66,7 @@ pub(in crate::agent) fn tasks(events: &[RunEvent], run: Option<ActiveRun>) -> Ta
         source: String::new(),
         providers: Vec::new(),
         next_run: None,
+        next_retry: None,
         progress: None,
         deleted: false,
         holds: Vec::new(),

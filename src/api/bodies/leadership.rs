@@ -1,5 +1,7 @@
 //! Bodies about past leaders and the health of members.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 /// An agent that led, as the observer saw it.
@@ -53,6 +55,9 @@ pub struct MemberHealthBody {
     /// The tasks whose stored state a newer Terraform has written.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub terraform_too_old_for: Vec<String>,
+    /// Why it could not do the work of the tasks, by check: `consul`, `vault`, `terraform`. Absent: no check fails.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub cannot_work: BTreeMap<String, String>,
 }
 
 /// The register in Consul that has the third vote of two agents (`witness "consul"`), as the observer last read it.

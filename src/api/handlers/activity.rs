@@ -78,6 +78,7 @@ pub(super) fn now_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTaskB
         enabled: task.enabled,
         activity: ActivityBody { state: state.to_owned(), since, until, progress, why },
         next_run: task.next_run.map(nanos),
+        next_retry: task.next_retry.map(nanos),
         schedule: None,
         source: task.source.clone(),
         providers: task.providers.clone(),

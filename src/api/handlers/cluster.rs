@@ -182,6 +182,7 @@ async fn add_full(context: &ApiContext, snapshot: &ClusterSnapshot, call: &Call<
         differing_copies: vitals.survey.differing.iter().filter(sees).cloned().collect(),
         terraform: vitals.survey.terraform.clone(),
         terraform_too_old_for: vitals.survey.too_old_for.iter().filter(sees).cloned().collect(),
+        cannot_work: vitals.cannot_work.clone(),
     };
     details.vitals = all.members.iter().map(|(id, vitals)| (id.to_string(), shown(vitals))).collect();
     details.vitals_age_ms = Some(millis(all.age));

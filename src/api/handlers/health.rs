@@ -7,6 +7,7 @@ use super::error::{Shape, json, text};
 use super::query::form_pairs;
 use crate::agent::handle::{ApiResponse, TasksSnapshot};
 use crate::api::bodies::{Check, Health, Liveness, Readiness, Reason};
+use crate::report::health::Dependency;
 
 fn is_verbose(query: &str) -> bool {
     form_pairs(query).iter().any(|(key, value)| key == "verbose" && !matches!(value.as_str(), "false" | "0"))
@@ -24,9 +25,19 @@ pub(crate) fn ready(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResponse {
     let status = if reasons.is_empty() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let checks = is_verbose(call.query).then(|| {
         let own = health.checks.iter().map(|it| check(it.name, it.passed, &it.text));
-        own.chain(places(&at.api.handle.tasks())).collect()
+        own.chain(health.findings.results().map(dependency)).chain(places(&at.api.handle.tasks())).collect()
     });
     json(status, &Readiness { ready: reasons.is_empty(), reasons, checks })
+}
+
+/// An advisory check: whether this agent could use something that its tasks need. The reason is left out, because it
+/// names services and secrets that not all callers may see.
+fn dependency((of, failure): (Dependency, Option<&str>)) -> Check {
+    let text = match failure {
+        None => format!("this agent can use {}", of.name()),
+        Some(_) => format!("this agent cannot use {} as its tasks need: `quorate status` says why", of.name()),
+    };
+    Check { advisory: true, ..check(of.as_str(), failure.is_none(), &text) }
 }
 
 /// An advisory check: whether every task that could run has a member that may run it. It does not make the agent

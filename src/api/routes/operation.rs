@@ -142,6 +142,7 @@ mod tests {
         ("DELETE", "/v1/tasks/{name}", "admin task"),
         ("POST", "/v1/tasks/{name}/run", "operate task"),
         ("POST", "/v1/tasks/{name}/cancel", "operate task"),
+        ("POST", "/v1/tasks/{name}/accept-hidden", "admin whole"),
         ("GET", "/v1/tasks/{name}/plan", "operate task"),
         ("GET", "/v1/tasks/{name}/inputs", "operate task"),
         ("POST", "/v1/tasks/{name}/approve", "operate task"),

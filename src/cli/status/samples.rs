@@ -89,6 +89,7 @@ pub(in crate::cli) fn sample_tasks() -> ClusterTasksBody {
             why: None,
         },
         next_run: Some("2026-11-23T04:05:00Z".to_owned()),
+        next_retry: None,
         schedule: None,
         source: format!("./{name}"),
         providers: vec!["local".to_owned()],

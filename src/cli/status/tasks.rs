@@ -121,6 +121,7 @@ pub(in crate::cli) fn activity(task: &ClusterTaskBody, now: DateTime<FixedOffset
             cell(Style::Warn, format!("plan {text} to approve"))
         }
         "idle" if !task.holds.is_empty() => cell(Style::Warn, "idle, marked"),
+        "idle" if task.next_retry.is_some() => cell(Style::Warn, format!("runs again in {}", within(&task.next_retry))),
         "idle" if task.drift.as_ref().is_some_and(|drift| drift.found.is_some()) => cell(Style::Warn, "drift"),
         "idle" => match at(&task.next_run) {
             Some(next) => plain(format!("idle, next at {}", time::moment(next, now))),

@@ -80,6 +80,9 @@ raw! {
         park_after: u32 = "park_after",
         park_base: Duration = "park_base",
         park_cap: Duration = "park_cap",
+        retry_later: bool = "retry_later",
+        retry_later_base: Duration = "retry_later_base",
+        retry_later_cap: Duration = "retry_later_cap",
         command: Vec<Spanned<String>> = "command",
         lost_apply: String = "lost_apply",
     }

@@ -7,7 +7,7 @@ use crate::config::raw::task::{RawPolicy, RawTask};
 use crate::config::read::Spanned;
 use crate::task::consul_data::Query;
 use crate::task::duration::show;
-use crate::task::spec::{Guards, Park, Retry};
+use crate::task::spec::{Condition, Guards, Park, Retry, RetryLater, Work};
 
 /// Maximum number of retries. More would hide a broken task for hours.
 const RETRIES_MAX: u32 = 100;
@@ -43,6 +43,26 @@ pub(super) fn policy(raw: Option<&Spanned<RawPolicy>>, problems: &mut Problems) 
         }
     };
     (Retry { retries, base, cap }, park)
+}
+
+/// `retry_later` and its waits.
+pub(super) fn retry_later(
+    raw: Option<&Spanned<RawPolicy>>,
+    condition: &Condition,
+    work: &Work,
+    problems: &mut Problems,
+) -> RetryLater {
+    let default = RetryLater::default();
+    let Some(raw) = raw.map(|raw| &raw.value) else { return default };
+    let (first, longest) = (raw.retry_later_base.as_ref(), raw.retry_later_cap.as_ref());
+    let (base, cap) =
+        range(("retry_later_base", first), ("retry_later_cap", longest), (default.base, default.cap), problems);
+    let policy = RetryLater { enabled: raw.retry_later.as_ref().map(|it| it.value), base, cap };
+    if let Some(idle) = first.or(longest).filter(|_| !policy.applies(condition, matches!(work, Work::Terraform(_)))) {
+        let diagnostic = Diagnostic::warning("this task does not run again by itself after a failure");
+        problems.add(diagnostic.at(&idle.key, "never used").help("set retry_later = true"));
+    }
+    policy
 }
 
 /// The first and the longest wait. A default is adjusted to the other value, if that is given.

@@ -33,6 +33,7 @@ pub(super) fn task(task: &RawTask, work: &Work, problems: &mut Problems) -> RunO
         drift: drift(task, work, problems),
         holds_lost_apply: holds_lost_apply(task, work, problems),
         run_on: executors::run_on(task.run_on.as_ref(), problems),
+        ..RunOptions::default()
     }
 }
 

@@ -10,7 +10,7 @@ use crate::config::raw::RawRoot;
 use crate::config::raw::task::RawTask;
 use crate::config::read::Spanned;
 use crate::config::span::Span;
-use crate::task::spec::{Condition, ModuleInput, TaskSpec, Work};
+use crate::task::spec::{Condition, ModuleInput, RunOptions, TaskSpec, Work};
 use crate::terraform::template::looks_like_template;
 
 /// Longest task name: it names a directory and a Terraform workspace.
@@ -81,6 +81,7 @@ pub(in crate::config) fn one(
         Work::Terraform(_) => (TERRAFORM_GRACE, TERRAFORM_TIMEOUT),
     };
     let (retry, park) = policy::policy(task.policy.as_ref(), problems);
+    let retry_later = policy::retry_later(task.policy.as_ref(), &condition, &work, problems);
     let mut queries = condition.queries();
     queries.extend(inputs.iter().flat_map(ModuleInput::queries));
     let guards = policy::guards(task, &queries, problems);
@@ -100,7 +101,7 @@ pub(in crate::config) fn one(
         name,
         condition,
         inputs,
-        run: run_options::task(task, &work, problems),
+        run: RunOptions { retry_later, ..run_options::task(task, &work, problems) },
         work,
     }
 }

@@ -56,6 +56,10 @@ pub enum Feature {
     Revisions,
     /// States and plans are stored in compressed parts.
     Parts,
+    /// Voters that cannot do the work are marked, and lead last.
+    Ability,
+    /// A delegated run has the trigger `retry`.
+    RetryLater,
 }
 
 impl Feature {
@@ -65,7 +69,14 @@ impl Feature {
             Self::Forgetting => 3,
             Self::ConsulWitness => 4,
             Self::Approval | Self::AtRest | Self::Delegation | Self::HistoryBlocks | Self::RunOptions => 5,
-            Self::Parts | Self::ResourceChanges | Self::Pause | Self::Restore | Self::TimeZone | Self::Revisions => 6,
+            Self::Parts
+            | Self::ResourceChanges
+            | Self::Pause
+            | Self::Restore
+            | Self::TimeZone
+            | Self::Revisions
+            | Self::Ability
+            | Self::RetryLater => 6,
         }
     }
 
@@ -85,6 +96,8 @@ impl Feature {
             Self::Parts => "a larger state or plan",
             Self::TimeZone => "`timezone` in a schedule",
             Self::Revisions => "storing the revisions of tasks",
+            Self::Ability => "the hand-over to an agent that is able to work",
+            Self::RetryLater => "`retry_later` with `executors = \"members\"`",
         }
     }
 }

@@ -63,7 +63,7 @@ impl MemberView {
     }
 
     /// A voter that gossip does not know. `addr`: its last known gossip address.
-    pub(super) fn missing(voter: &Voter, addr: Option<SocketAddr>) -> Self {
+    pub(crate) fn missing(voter: &Voter, addr: Option<SocketAddr>) -> Self {
         let unknown = SocketAddr::from(([0, 0, 0, 0], 0));
         Self {
             id: voter.id.clone(),

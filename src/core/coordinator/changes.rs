@@ -123,6 +123,7 @@ impl Changes {
                 }
                 Progress::Unchanged(Answer::Held(cx.state.tasks.held(&task)))
             }),
+            Request::AcceptHidden { by, task } => cx.accept_hidden(&task, &by).map(done),
             Request::ShowInputs { task } => cx.inputs(&task).map(Answer::Inputs).map(Progress::Unchanged),
             Request::Reload(_) | Request::StepDown | Request::Leave | Request::ForceLeave { .. } => {
                 unreachable!("other machines handle these")

@@ -6,16 +6,17 @@ use quorate_proto::MemberId;
 use tracing::info;
 use uuid::Uuid;
 
+use super::recorder::Held;
 use super::recovery::Recovery;
 use super::runs::Runs;
 use super::state::State;
-use super::{Answer, CallId, CancelledReport, ChangeError, InputsView, Tenure, renames};
+use super::{Answer, CallId, CancelledReport, ChangeError, InputsView, Output, Tenure, renames};
 use crate::access::Caller;
 use crate::records::plans::{Decision, PlanView};
 use crate::records::{self, APPROVAL, CANCELLATION, Cancellation, DRAINED, Owner, RUN_REQUEST, TASK};
 use crate::roster::{Difference, Write};
 use crate::rules::Rule;
-use crate::task::{RunId, TaskError, TaskSpec, Trigger};
+use crate::task::{RunId, Seen, TaskError, TaskSpec, Trigger};
 
 /// Limit of tasks that the API lets grow the store. Each has up to 20 registers besides its logs and its state.
 const TASKS_MAX: usize = 20_000;
@@ -140,6 +141,22 @@ impl Context<'_> {
         if state.pause.current().is_some() {
             state.tasks.handle_reload([&task.to_owned()], state.time.now, state.time.wall);
         }
+    }
+
+    /// Rights were taken from Consul's token on purpose, so the next answers count although they lack something.
+    pub(super) fn accept_hidden(&mut self, task: &str, by: &Caller) -> Result<(), ChangeError> {
+        let mut queries = self.task(task)?.queries();
+        queries.retain(|query| self.state.tasks.is_failing(query));
+        if queries.is_empty() {
+            return Err(ChangeError::Conflict(format!(
+                "no query of task '{task}' fails, so there is nothing to accept"
+            )));
+        }
+        info!(task, by = by.kept(), "the task goes on without the data that Consul hides");
+        self.state.recorder.write(self.state.last_seen.clear(&queries));
+        let nothing = queries.into_iter().map(|query| (query, Seen::default())).collect();
+        self.state.recorder.hold(Held::Output(Output::Expect(nothing)));
+        Ok(())
     }
 
     /// The files of this leader have these tasks now.

@@ -1,6 +1,6 @@
 //! What goes into the coordinator and what comes out.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use crate::roster::{Difference, RosterError};
 use crate::rules::Rules;
 use crate::task::manual::{ManualResult, ManualRun};
 use crate::task::spec::Executor;
-use crate::task::{self, Outcome, Query, RunId, Start, TaskError, TaskSpec};
+use crate::task::{self, Outcome, Query, RunId, Seen, Start, TaskError, TaskSpec};
 
 /// The time of an input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -118,6 +118,8 @@ pub enum Request {
     Resume { by: Caller },
     /// This request for a run, which a pause does not refuse.
     Forced(Box<Self>),
+    /// Stop comparing the failing queries of a task with what earlier runs have seen.
+    AcceptHidden { by: Caller, task: String },
     /// The inputs of a run that would start now.
     ShowInputs { task: String },
     /// Any agent: these are the tasks of its files now. A follower answers [`Answer::Done`] and uses them when it leads.
@@ -296,6 +298,8 @@ pub enum Output {
     Lease(Option<Lease>),
     /// The snapshot or the tenure has changed. Show that before the next output.
     Publish,
+    /// Compare the next answers to these queries with these names, in place of any earlier answer.
+    Expect(BTreeMap<Query, Seen>),
     /// Watch exactly these queries.
     Watch(BTreeSet<Query>),
     /// The answer to a request.

@@ -16,7 +16,7 @@ use super::pausing::{Pausing, StoredPause};
 use super::recorder::Held;
 use super::revisions::Revisions;
 use super::state::{State, undecodable};
-use super::{Output, renames};
+use super::{LastSeen, Output, renames};
 use crate::cluster::Feature;
 use crate::cluster::leadership::{Leaderships, Released};
 use crate::cluster::member::MemberState;
@@ -59,6 +59,8 @@ pub struct Stored {
     renames: BTreeMap<String, records::Rename>,
     drained: BTreeSet<MemberId>,
     pause: StoredPause,
+    last_seen: LastSeen,
+    unable: BTreeSet<MemberId>,
     /// Tasks with a record that cannot be decoded, and its key.
     undecodable: BTreeMap<String, String>,
 }
@@ -72,6 +74,7 @@ impl Stored {
         let terraform_runs = decode_all(&records::TERRAFORM_RUNS, values, &mut undecodable);
         let holds = decode_all(&records::HOLDS, values, &mut undecodable);
         let renames = decode_all(&records::RENAME, values, &mut undecodable);
+        let last_seen = LastSeen::new(decode_all(&records::SEEN, values, &mut undecodable));
         decode_all(&RUN, values, &mut undecodable);
         decode_all(&records::RUN_PLACE, values, &mut undecodable);
         decode_all(&records::RUN_START, values, &mut undecodable);
@@ -107,6 +110,8 @@ impl Stored {
             plan_parts,
             renames,
             drained: DRAINED.each(values).filter_map(|(member, _)| MemberId::new(member).ok()).collect(),
+            last_seen,
+            unable: records::UNABLE.each(values).filter_map(|(member, _)| MemberId::new(member).ok()).collect(),
             undecodable,
         }
     }
@@ -186,6 +191,11 @@ impl Recovery {
         // Before the first task is written, because a cluster with one is not new.
         Pausing::take_over(stored.pause, state);
         adopt_files(records, state);
+        state.abilities.restore(stored.unable);
+        state.last_seen = stored.last_seen;
+        // The first run of a task that was then not created has left its names.
+        state.recorder.write(state.last_seen.retain(|task| state.roster.is_known(task)));
+        state.emit(Output::Expect(state.last_seen.by_query()));
         for (task, record) in state.roster.records() {
             histories.entry(task.clone()).or_default().due_since = record.due_since();
         }

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use quorate_proto::MemberId;
 use tracing::{info, warn};
 
+use super::ability::Abilities;
+use super::last_seen::LastSeen;
 use super::pausing::Pausing;
 use super::recorder::{Held, Recorder};
 use super::revisions::Revisions;
@@ -45,6 +47,8 @@ pub(super) struct State {
     /// New tasks that may be renamed ones.
     pub(super) renames: BTreeMap<String, records::Rename>,
     pub(super) pause: Pausing,
+    pub(super) last_seen: LastSeen,
+    pub(super) abilities: Abilities,
     pub(super) recorder: Recorder,
     /// The tasks have changed since the last snapshot.
     pub(super) is_outdated: bool,
@@ -88,6 +92,8 @@ impl State {
             renames: BTreeMap::new(),
             terraform_runs: BTreeMap::new(),
             pause: Pausing::default(),
+            last_seen: LastSeen::default(),
+            abilities: Abilities::default(),
             is_outdated: false,
             definitions: Definitions::default(),
             outputs: VecDeque::new(),
@@ -109,6 +115,8 @@ impl State {
         self.plans.clear();
         self.revisions = Revisions::default();
         self.pause = Pausing::default();
+        self.last_seen = LastSeen::default();
+        self.abilities.end();
         self.tasks.handle_lease_lost();
         // Without a watch the data would become outdated unnoticed.
         self.tasks.forget_data();
@@ -217,6 +225,7 @@ impl State {
     pub(super) fn forget_task(&mut self, task: &str) {
         self.plans.remove(task);
         self.forget_plan_parts(task);
+        self.last_seen.forget(task);
         self.stored_events.remove(task);
         self.renames.remove(task);
         self.terraform_runs.remove(task);

@@ -3,12 +3,15 @@
 //! A hand-over starts nothing new, waits for the runs here, stores their ends, and only then lets the successor lead. A
 //! lower id that returns interrupts no run: it waits for a moment without one.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_proto::identity::AgentRole;
 use quorate_proto::{Epoch, MemberId};
 use tracing::{error, info, warn};
 
+use super::ability::{Ability, Decision};
+use super::recorder::Held;
 use super::runs::Runs;
 use super::state::State;
 use super::{Answer, CallId, ChangeError, ClusterCommand, Load, Mode, Output, Request};
@@ -17,7 +20,7 @@ use crate::cluster::settings::LeadershipMode;
 use crate::cluster::tolerance::Tolerance;
 use crate::cluster::view::MemberView;
 use crate::cluster::{Lease, Now};
-use crate::records::{STEPPED_DOWN, SteppedDown};
+use crate::records::{STEPPED_DOWN, SteppedDown, UNABLE};
 
 /// How long a stopping agent waits until its successor leads.
 pub const SUCCESSOR_WAIT: Duration = Duration::from_secs(2);
@@ -212,7 +215,7 @@ impl Tenure {
     pub(super) fn hand_over(&mut self, successor: Option<&MemberId>, after_runs: bool, runs: &Runs, state: &mut State) {
         let Some(leading) = &mut self.leading else { return };
         let now = state.time.now.mono;
-        if let Some(until) = leading.keeps_leading(successor, runs, now).filter(|_| after_runs) {
+        if let Some(until) = leading.keeps_leading(successor, runs, state).filter(|_| after_runs) {
             let postponed = successor.map(|member| (member.clone(), until));
             if let Some((member, until)) = postponed.as_ref().filter(|_| leading.postponed != postponed) {
                 info!(%member, "the member with the lower id gets the leadership {until}");
@@ -228,10 +231,47 @@ impl Tenure {
         state.emit(Output::Publish);
     }
 
+    /// Marks the voters that cannot do the work. If this leader is one of them, it hands over when the marks are stored.
+    pub(super) fn handle_abilities(&mut self, reports: &BTreeMap<MemberId, Ability>, state: &mut State) {
+        let Some(leading) = self.leading.as_mut().filter(|leading| leading.hand_over.is_none()) else { return };
+        let (view, time) = (state.view.clone(), state.time);
+        state.abilities.note(reports, &view, time.now.mono);
+        if !state.is_recovered {
+            return;
+        }
+        for decision in state.abilities.decide(&view, time.now.mono) {
+            match decision {
+                Decision::Mark(member) => {
+                    warn!(%member, "a member cannot do the work of the tasks, so others lead before it");
+                    state.recorder.write([UNABLE.put(member.as_str(), &time.wall.timestamp())]);
+                }
+                Decision::Unmark(member) => {
+                    info!(%member, "a member has its place among the candidates for the leadership again");
+                    state.recorder.write([UNABLE.delete(member.as_str())]);
+                }
+                Decision::HandOver(successor) => {
+                    let why = format!("this agent cannot do the work of the tasks, and {successor} can");
+                    state
+                        .recorder
+                        .hold(Held::Output(Output::Cluster(ClusterCommand::StepDown { why, leaving: false })));
+                }
+            }
+        }
+        // The lower id that waits may have lost its place to another.
+        let waiting = leading.postponed.as_ref().filter(|_| leading.is_postponed);
+        if waiting.is_some_and(|(member, _)| state.abilities.is_marked(member) || !reports.contains_key(member))
+            && reports.get(&view.observer) != Some(&Ability::Unneeded)
+        {
+            leading.is_postponed = false;
+            state.emit(Output::Cluster(ClusterCommand::ActiveRuns(false)));
+        }
+    }
+
     pub(super) fn step_down(&mut self, caller: CallId, state: &mut State) {
         let (me, view) = (&state.settings.me, &state.view);
         let others = || view.members.iter().filter(|it| it.id != *me && it.voter && it.state == MemberState::Alive);
-        let refusal = match (&mut self.leading, others().find(|it| it.role == AgentRole::Agent)) {
+        let next = others().filter(|it| it.role == AgentRole::Agent).min_by_key(|it| state.abilities.is_marked(&it.id));
+        let refusal = match (&mut self.leading, next) {
             (None, _) => match &view.leader {
                 Some(leader) => format!("{me} does not lead, {leader} does: ask there"),
                 None => format!("{me} does not lead, and there is no leader"),
@@ -402,9 +442,13 @@ impl Tenure {
 
 impl Leading {
     /// Until when a lower id has to wait for the leadership, for people.
-    fn keeps_leading(&self, successor: Option<&MemberId>, runs: &Runs, now: Duration) -> Option<&'static str> {
+    fn keeps_leading(&self, successor: Option<&MemberId>, runs: &Runs, state: &State) -> Option<&'static str> {
+        let now = state.time.now.mono;
         if self.stepped_down.as_ref().is_some_and(|(member, until)| Some(member) == successor && now < *until) {
             return Some("some minutes after it was asked to step down");
+        }
+        if successor.is_some_and(|member| state.abilities.doubts(member, &state.view)) {
+            return Some("when it is able to do the work");
         }
         (!runs.none_here()).then_some("when no run is active here")
     }
@@ -420,7 +464,7 @@ impl Leading {
     fn advance(&mut self, load: Load, runs: &Runs, state: &mut State) {
         let now = state.time.now.mono;
         let waiting = self.postponed.as_ref().map(|(member, _)| member);
-        if self.is_postponed && self.keeps_leading(waiting, runs, now).is_none() {
+        if self.is_postponed && self.keeps_leading(waiting, runs, state).is_none() {
             self.is_postponed = false;
             state.emit(Output::Cluster(ClusterCommand::ActiveRuns(false)));
         }

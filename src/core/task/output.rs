@@ -295,6 +295,8 @@ pub enum Trigger {
     Terraform,
     /// Somebody destroys the resources.
     Destroy,
+    /// Its last run has failed, some time ago.
+    Retry,
 }
 
 impl Trigger {
@@ -313,6 +315,7 @@ impl Trigger {
             Self::Drift => "drift",
             Self::Terraform => "terraform",
             Self::Destroy => "destroy",
+            Self::Retry => "retry",
         }
     }
 
@@ -331,6 +334,7 @@ impl Trigger {
             Self::Drift,
             Self::Terraform,
             Self::Destroy,
+            Self::Retry,
         ];
         all.into_iter().find(|trigger| trigger.as_str() == word)
     }

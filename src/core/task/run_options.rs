@@ -6,6 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::drift::Drift;
+use super::retry_later::RetryLater;
 use super::review::Review;
 use super::run_on::RunOn;
 
@@ -43,6 +44,9 @@ pub struct RunOptions {
     /// Which members may execute its runs.
     #[serde(skip_serializing_if = "RunOn::is_default")]
     pub run_on: RunOn,
+    /// When it runs again after a failed run.
+    #[serde(skip_serializing_if = "RetryLater::is_default")]
+    pub retry_later: RetryLater,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde requires it")]

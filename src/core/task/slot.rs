@@ -29,6 +29,7 @@ use super::manual::ManualRun;
 use super::output::{Purpose, RunId, Trigger, TriggerTimes};
 use super::report::{CutShort, RunEvent};
 use super::resource_changes::ResourceChanges;
+use super::retry_later;
 use super::spec::{Buffer, TaskSpec};
 use super::unplaced::Unplaced;
 use crate::cluster::version::TooOld;
@@ -306,6 +307,7 @@ impl Slot {
         if *self.definition.spec != spec {
             self.inputs.queries = spec.queries();
             self.definition.spec = spec.into();
+            self.schedule.next_retry = None;
         }
     }
 
@@ -377,6 +379,10 @@ impl Slot {
             self.ask(Trigger::DriftCheck, None, now);
             changed = true;
         }
+        if self.schedule.next_retry.take_if(|next| next.mono <= now.mono).is_some() && self.may_retry() {
+            self.ask(Trigger::Retry, None, now);
+            changed = true;
+        }
         let now = now.mono;
         if let Some(pending) = &mut self.pending
             && let BufferState::Buffering { ends, .. } = pending.buffer_state
@@ -435,7 +441,8 @@ impl Slot {
         });
         let parked = self.obstacles.parked.map(|until| (until.mono, "parked long enough"));
         let check = self.schedule.next_check.map(|next| (next, "check for drift"));
-        [hold, pending, run, parked, check].into_iter().flatten()
+        let retry = self.schedule.next_retry.map(|next| (next.mono, "run again after a failure"));
+        [hold, pending, run, parked, check, retry].into_iter().flatten()
     }
 
     /// Forgets all that came with a lease. A process under way stays known until its end is reported.
@@ -467,6 +474,29 @@ impl Slot {
             self.schedule.next_check = self.schedule.next_check.or_else(|| self.drift_due(at));
             self.schedule.find_next(at);
         }
+    }
+
+    /// Finds the time at which a failed task runs again. It follows from the events, so every leader finds the same.
+    /// `is_allowed`: by the cluster version. Returns whether the time has changed.
+    pub(super) fn update_retry(&mut self, is_allowed: bool, at: Moment) -> bool {
+        let before = self.schedule.next_retry.take();
+        if is_allowed && self.may_retry() {
+            self.schedule.next_retry = before.or_else(|| self.retry_due(at));
+        }
+        self.schedule.next_retry != before
+    }
+
+    fn may_retry(&self) -> bool {
+        let is_held = self.obstacles.blocked.is_some() || self.obstacles.too_old.is_some() || self.held().is_some();
+        self.is_idle() && !is_held && !self.is_paused()
+    }
+
+    /// If the clock was set back, this is at most one wait from now.
+    fn retry_due(&self, at: Moment) -> Option<Moment> {
+        let failed = self.history.newest().filter(|event| event.is_failure())?;
+        let wait = retry_later::wait(&self.definition.spec, self.history.failures())?;
+        let due = at.plus(wait.saturating_sub((at.wall - failed.end_time).to_std().unwrap_or_default()));
+        Some(self.obstacles.parked.filter(|until| until.mono > due.mono).unwrap_or(due))
     }
 
     fn is_idle(&self) -> bool {

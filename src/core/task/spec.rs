@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::consul_data::{CatalogQuery, KvQuery, Query, RegexpQuery, ServiceQuery};
 pub use super::drift::Drift;
+pub use super::retry_later::RetryLater;
 pub use super::review::{Approval, Review};
 pub use super::run_on::{Executor, Executors, RunOn};
 pub use super::run_options::{HIDDEN, Inherit, Limits, RunAs, RunEnv, RunOptions};

@@ -7,6 +7,7 @@ mod holds;
 mod lease;
 mod model;
 mod retry;
+mod retry_later;
 mod schedule;
 mod sharing;
 mod trials;

@@ -16,7 +16,7 @@ use crate::generated;
 use crate::hold::{Hold, Reason};
 use crate::records::Pause;
 use crate::records::plans::{PlanView, Summary};
-use crate::report::health::{Check, Health};
+use crate::report::health::{Check, Dependency, Finding, Findings, Health};
 use crate::report::tasks_snapshot::{ConsulReport, ExecutorView, TasksSnapshot};
 use crate::task::drift::DriftState;
 use crate::task::report::{ActiveRun, Activity, RunEvent, Status, TaskReport};
@@ -86,6 +86,7 @@ fn report() -> TaskReport {
         source: String::new(),
         providers: Vec::new(),
         next_run: Some(moment),
+        next_retry: None,
         progress: None,
         deleted: false,
         holds: vec![Hold::new("web", Reason::UnsavedState, String::new()), Hold::lost_apply("web", [1; 16], &"a1")],
@@ -138,8 +139,10 @@ fn sources() -> (Sources, (watch::Sender<Arc<TasksSnapshot>>, watch::Sender<Heal
         Check { name, passed: true, text: String::new() }
     };
     let checks = ["majority", "leader", "caught-up", "vote", "disk", "stopping"].map(check).into();
+    let all = [Dependency::Consul, Dependency::Vault, Dependency::Terraform].map(|of| (of, Finding::Passed)).into();
+    let findings = Findings { all, ..Findings::default() };
     let (tasks_sender, tasks) = watch::channel(Arc::new(tasks));
-    let (health_sender, health) = watch::channel(Health { not_ready: None, checks });
+    let (health_sender, health) = watch::channel(Health { not_ready: None, checks, findings });
     let token = json!({"hash": "00".repeat(32), "role": "read", "created": 0, "created_by": "", "expires": 2});
     let token: Record = serde_json::from_value(token).unwrap();
     let tokens = TokenTable::new(BTreeMap::from([("1".to_owned(), token)]));

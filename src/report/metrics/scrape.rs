@@ -77,6 +77,9 @@ impl Collector for Scrape {
         let health = sources.health.borrow().clone();
         let checks = health.checks.iter().map(|check| ([("check", check.name)], i64::from(check.passed)));
         labelled(to, "readiness_check_passed", "1 while the check of /readyz passes, by check", checks)?;
+        let usable = health.findings.results().map(|(of, why)| ([("check", of.as_str())], i64::from(why.is_none())));
+        let help = "1 while this agent could use what the tasks need, by check; only in a cluster";
+        labelled(to, "work_check_passed", help, usable)?;
         if let Ok(disk) = rustix::fs::statvfs(&sources.data_dir) {
             let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
             let help = "Free space that this agent can use in the file system of its data directory";

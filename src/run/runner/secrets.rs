@@ -225,7 +225,7 @@ impl Runner {
     }
 
     /// All texts of a run that may be templates.
-    fn texts(&self, spec: &TaskSpec) -> RunTexts {
+    pub(crate) fn texts(&self, spec: &TaskSpec) -> RunTexts {
         let (settings, variables) = match &spec.work {
             Work::Command { .. } => (terraform::Settings::default(), BTreeMap::new()),
             Work::Terraform(work) => {

@@ -1,6 +1,7 @@
 //! Terraform for all runs: its settings, its program, and what runs must not do at the same time.
 
 use std::ffi::OsString;
+use std::path::PathBuf;
 
 use tokio::sync::{OnceCell, RwLock};
 use tracing::{info, warn};
@@ -38,6 +39,28 @@ impl TerraformTools {
     /// The program, if this agent has looked for it.
     pub(crate) fn found(&self) -> Option<terraform::Binary> {
         self.binary.get().cloned()
+    }
+
+    /// Checks that the program of the next run works, and returns its path. The error is for people.
+    pub(crate) async fn check(
+        &self,
+        environment: &[(OsString, OsString)],
+        may_download: bool,
+    ) -> Result<PathBuf, String> {
+        let failed = |error: binary::BinaryError| error.to_string();
+        if let Some(known) = self.binary.get() {
+            let settings = terraform::Settings { path: Some(known.path.clone()), ..terraform::Settings::default() };
+            return binary::find(&settings, "").await.map(|found| found.path).map_err(failed);
+        }
+        if !may_download {
+            let path = environment.iter().find(|(name, _)| name == "PATH").map(|(_, path)| path.to_string_lossy());
+            binary::find(&self.settings, &path.unwrap_or_default()).await.map_err(failed)?;
+        }
+        match self.binary(environment).await {
+            Ok(found) => Ok(found.path),
+            Err(Stopped::Failed(why)) => Err(why),
+            Err(other) => Err(format!("{other:?}")),
+        }
     }
 
     /// The program. The first call finds or installs it, with this environment of the agent.

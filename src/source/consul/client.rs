@@ -108,7 +108,12 @@ impl Client {
         blocking: Option<Blocking>,
         known: Option<u64>,
     ) -> Result<Reply, ConsulError> {
-        let response = self.send(self.get(endpoint, blocking)).await?;
+        let credentials = self.leased.get();
+        let mut response = self.send(self.get(endpoint, blocking)).await?;
+        // The token has ended while the request waited for a change, and Vault has given the next one.
+        if response.status() == StatusCode::FORBIDDEN && self.leased.get() != credentials {
+            response = self.send(self.get(endpoint, blocking)).await?;
+        }
         self.has_answered.store(true, Ordering::Relaxed);
         let status = response.status();
         let header = |name| response.headers().get(name).and_then(|value| value.to_str().ok());

@@ -57,7 +57,7 @@ pub enum ConsulError {
     #[error(
         "Consul may hide data from this agent, because {} lacks {missing}; {}",
         if *.has_token { "its token" } else { "it has no token, and the anonymous token" },
-        if *.has_token { "add that to the token's policy" } else { "set `token` in `consul`, or CONSUL_HTTP_TOKEN" }
+        if *.has_token { "add that to the token's policy, or see `quorate task accept-hidden -help`" } else { "set `token` in `consul`, or CONSUL_HTTP_TOKEN" }
     )]
     Hidden {
         /// The rights, for people.

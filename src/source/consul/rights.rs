@@ -4,12 +4,11 @@
 //! header says so, but not to the anonymous token, not from the streaming backend, and also if only entries of no
 //! interest are hidden. So the agent asks Consul for the rights of its token:
 //!
-//! - for each service, node and key that has vanished from an answer;
-//! - for the subject of the query, if its first answer is empty.
+//! - for each service, node and key that has vanished from an answer, or since the last run of a former leader;
+//! - for the subject of the query, if its first answer is empty and no run has seen anything.
 //!
-//! What the agent has never seen does not count, so a token may be limited to some services, nodes or keys.
+//! What no leader has seen does not count, so a token may be limited to some services, nodes or keys.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
@@ -22,18 +21,19 @@ use super::client::{Client, READ_TIMEOUT};
 use super::error::ConsulError;
 use super::plan::{self, Compiled};
 use super::request::{Endpoint, Scope};
+use crate::task::Seen;
 use crate::task::consul_data::{CatalogQuery, Data, Query, RegexpQuery};
 
 /// The endpoint with which Consul's web page asks for its rights. It needs none itself.
 const AUTHORIZE: [&str; 4] = ["v1", "internal", "acl", "authorize"];
 /// Consul answers for this many rights in one request.
-const BATCH: usize = 64;
+pub(super) const BATCH: usize = 64;
 /// How many missing rights an error names.
 const NAMED_MAX: usize = 3;
 
 /// The right to read something. An empty name stands for everything that has no rule of its own.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Right {
+pub(super) enum Right {
     Service(String),
     Node(String),
     Key(String),
@@ -56,12 +56,41 @@ impl fmt::Display for Right {
     }
 }
 
+/// What an answer is compared with.
+#[derive(Debug, Clone, Default)]
+pub(super) enum Before {
+    #[default]
+    Nothing,
+    /// The names that the last runs have seen, under any leader.
+    Run(Arc<Seen>),
+    /// The last answer that counted.
+    Answer(Arc<Data>),
+}
+
+impl Before {
+    pub(super) fn is_empty(&self) -> bool {
+        match self {
+            Self::Nothing => true,
+            Self::Run(seen) => seen.is_empty(),
+            Self::Answer(data) => plan::is_empty(data),
+        }
+    }
+
+    /// The rights that this proves and the answer does not. `None`: there is nothing to compare.
+    fn vanished(&self, data: &Data) -> Option<Vec<Right>> {
+        match self {
+            Self::Nothing => None,
+            Self::Run(seen) => Some(of(&seen.without(&Seen::of(data)))),
+            Self::Answer(old) => Some(of(&Seen::of(old).without(&Seen::of(data)))),
+        }
+    }
+}
+
 /// An answer that may lack hidden entries.
 #[derive(Debug, Clone)]
 pub(super) struct Inquiry {
     pub(super) query: Query,
-    /// The last answer that counted.
-    pub(super) seen: Option<Arc<Data>>,
+    pub(super) before: Before,
     pub(super) data: Arc<Data>,
     /// Consul has said that it left out instances or keys of this query.
     pub(super) is_filtered: bool,
@@ -76,44 +105,45 @@ pub(super) enum Clearance {
     Allowed,
 }
 
-/// Whether the answer counts only after [`verify`]. `seen`: the last one that counted.
-pub(super) fn is_doubtful(query: &Query, seen: Option<&Data>, data: &Data) -> bool {
+/// Whether the answer counts only after [`verify`].
+pub(super) fn is_doubtful(query: &Query, before: &Before, data: &Data) -> bool {
     // Consul refuses a single key with 403.
     let is_list = !matches!(query, Query::Kv(query) if !query.recurse);
-    is_list && seen.map_or_else(|| plan::is_empty(data), |seen| !vanished(seen, data).is_empty())
+    is_list && before.vanished(data).map_or_else(|| plan::is_empty(data), |rights| !rights.is_empty())
 }
 
-/// The rights that the first answer proves and the second does not.
-fn vanished(seen: &Data, data: &Data) -> Vec<Right> {
-    fn gone<'a, I: Iterator<Item = &'a String>>(old: I, new: I, right: fn(String) -> Right) -> Vec<Right> {
-        let (old, new): (BTreeSet<_>, BTreeSet<_>) = (old.collect(), new.collect());
-        old.difference(&new).map(|name| right((*name).clone())).collect()
-    }
-    match (seen, data) {
-        (Data::Services(old), Data::Services(new)) => {
-            let [old_names, new_names] = [old, new].map(|all| all.iter().map(|it| &it.name));
-            let [old_nodes, new_nodes] = [old, new].map(|all| all.iter().map(|it| &it.node));
-            [gone(old_names, new_names, Right::Service), gone(old_nodes, new_nodes, Right::Node)].concat()
-        }
-        (Data::Catalog(old), Data::Catalog(new)) => gone(old.keys(), new.keys(), Right::Service),
-        (Data::Kv(old), Data::Kv(new)) => gone(old.keys(), new.keys(), Right::Key),
-        _ => Vec::new(),
-    }
+/// The rights to read these names.
+pub(super) fn of(seen: &Seen) -> Vec<Right> {
+    let services = seen.services.iter().cloned().map(Right::Service);
+    let nodes = seen.nodes.iter().cloned().map(Right::Node);
+    services.chain(nodes).chain(seen.keys.iter().cloned().map(Right::Key)).collect()
+}
+
+/// With these rights, an empty first answer counts.
+pub(super) fn for_all_of(query: &Query) -> Vec<Right> {
+    let needs_nodes = matches!(query, Query::Service(_) | Query::Services(_));
+    subjects(query).into_iter().chain(needs_nodes.then(|| Right::Node(String::new()))).collect()
 }
 
 /// Asks Consul. Any error means that the answer must not be used.
 pub(super) async fn verify(client: &Client, inquiry: &Inquiry) -> Result<Clearance, ConsulError> {
-    let Inquiry { query, seen, data, is_filtered } = inquiry;
+    let Inquiry { query, before, data, is_filtered } = inquiry;
     let scope = plan::catalog(query).scope();
-    if let Some(seen) = seen {
-        let Some(denied) = denied(client, &scope, &vanished(seen, data)).await? else { return Ok(Clearance::NoAcls) };
-        return if denied.is_empty() { Ok(Clearance::Allowed) } else { Err(lacks(client, &denied)) };
-    }
-    let subjects = subjects(query);
-    let any_node = Right::Node(String::new());
     let needs_nodes = matches!(query, Query::Service(_) | Query::Services(_));
-    let asked: Vec<Right> = subjects.iter().cloned().chain(needs_nodes.then(|| any_node.clone())).collect();
-    let denied = denied(client, &scope, &asked).await?;
+    let hides_all = || {
+        let what = if needs_nodes { "node:read or service:read for all instances" } else { "key:read for all keys" };
+        client.hidden(format!("{what} that exist"))
+    };
+    if let Some(vanished) = before.vanished(data) {
+        let Some(denied) = denied(client, &scope, &vanished).await? else { return Ok(Clearance::NoAcls) };
+        if !denied.is_empty() {
+            return Err(lacks(client, &denied));
+        }
+        let is_blind = *is_filtered && matches!(before, Before::Run(_)) && plan::is_empty(data);
+        return if is_blind { Err(hides_all()) } else { Ok(Clearance::Allowed) };
+    }
+    let (subjects, any_node) = (subjects(query), Right::Node(String::new()));
+    let denied = denied(client, &scope, &for_all_of(query)).await?;
     if let Some(denied) = &denied {
         if subjects.iter().all(|right| denied.contains(right)) {
             let (Query::Services(RegexpQuery { regexp, .. }) | Query::Catalog(CatalogQuery { regexp, .. })) = query
@@ -129,8 +159,7 @@ pub(super) async fn verify(client: &Client, inquiry: &Inquiry) -> Result<Clearan
         }
     }
     if *is_filtered {
-        let what = if needs_nodes { "node:read or service:read for all instances" } else { "key:read for all keys" };
-        return Err(client.hidden(format!("{what} that exist")));
+        return Err(hides_all());
     }
     Ok(if denied.is_some() { Clearance::Allowed } else { Clearance::NoAcls })
 }
@@ -191,7 +220,11 @@ async fn sees_nodes(client: &Client, query: &Query) -> Result<bool, ConsulError>
 }
 
 /// Those of the rights that the token lacks. `None`: Consul has no ACLs.
-async fn denied(client: &Client, scope: &Scope, rights: &[Right]) -> Result<Option<Vec<Right>>, ConsulError> {
+pub(super) async fn denied(
+    client: &Client,
+    scope: &Scope,
+    rights: &[Right],
+) -> Result<Option<Vec<Right>>, ConsulError> {
     #[derive(Deserialize)]
     #[serde(rename_all = "PascalCase")]
     struct Decision {
@@ -248,7 +281,7 @@ fn says_no_acls(status: StatusCode, body: &[u8]) -> bool {
     status == StatusCode::UNAUTHORIZED && String::from_utf8_lossy(body).contains("ACL support disabled")
 }
 
-fn lacks(client: &Client, rights: &[Right]) -> ConsulError {
+pub(super) fn lacks(client: &Client, rights: &[Right]) -> ConsulError {
     let mut named: Vec<String> = rights.iter().take(NAMED_MAX).map(ToString::to_string).collect();
     if rights.len() > NAMED_MAX {
         named.push(format!("and {} more", rights.len() - NAMED_MAX));
@@ -272,9 +305,11 @@ mod tests {
             Data::Services(all.iter().map(one).collect())
         };
         let seen = data(&[("web", "a"), ("web", "b"), ("db", "a")]);
-        assert_eq!(vanished(&seen, &data(&[("web", "b"), ("db", "a")])), []);
-        let expected = [Right::Service("db".into()), Right::Node("b".into())];
-        assert_eq!(vanished(&seen, &data(&[("web", "a"), ("web", "c"), ("web", "d")])), expected);
+        for before in [Before::Run(Seen::of(&seen).into()), Before::Answer(seen.into())] {
+            assert_eq!(before.vanished(&data(&[("web", "b"), ("db", "a")])).unwrap(), []);
+            let expected = [Right::Service("db".into()), Right::Node("b".into())];
+            assert_eq!(before.vanished(&data(&[("web", "a"), ("web", "c"), ("web", "d")])).unwrap(), expected);
+        }
     }
 
     #[test]

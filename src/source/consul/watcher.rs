@@ -15,8 +15,9 @@ use super::client::{Client, Reply};
 use super::error::ConsulError;
 use super::plan::{self, Compiled};
 use super::request::Endpoint;
-use super::rights::{self, Clearance, Inquiry};
+use super::rights::{self, Before, Clearance, Inquiry};
 use super::watches::{Output, Watches};
+use crate::task::Seen;
 use crate::task::consul_data::{Data, KvQuery, Query};
 
 /// Requests at a time of one [`Watcher::fetch_once`].
@@ -47,7 +48,7 @@ pub struct Health {
 #[derive(Debug)]
 pub struct Watcher {
     client: Client,
-    queries: mpsc::UnboundedSender<BTreeSet<Query>>,
+    commands: mpsc::UnboundedSender<Command>,
     health: Arc<Mutex<Health>>,
     driver: AbortHandle,
 }
@@ -63,7 +64,7 @@ impl Watcher {
     /// a runtime. The receiver gets one message for each change. It is only an [`Arc`], so the channel has no limit.
     pub async fn new(settings: &Settings, seed: u64) -> Result<(Self, mpsc::UnboundedReceiver<Update>), ConsulError> {
         let client = Client::new(settings).await?;
-        let (queries, asked) = mpsc::unbounded_channel();
+        let (commands, asked) = mpsc::unbounded_channel();
         let (updates, receiver) = mpsc::unbounded_channel();
         let health = Arc::new(Mutex::new(Health::default()));
         let driver = Driver {
@@ -77,13 +78,19 @@ impl Watcher {
             answered: Instant::now(),
         };
         let driver = tokio::spawn(driver.run(asked)).abort_handle();
-        Ok((Self { client, queries, health, driver }, receiver))
+        Ok((Self { client, commands, health, driver }, receiver))
     }
 
     /// Watches exactly these queries. New ones are reported as soon as they are answered. The others continue.
     pub fn set_queries(&self, queries: BTreeSet<Query>) {
         // This fails only when the runtime ends.
-        drop(self.queries.send(queries));
+        drop(self.commands.send(Command::Watch(queries)));
+    }
+
+    /// Compares the next answers to these queries with these names, in place of any earlier answer. Call it before the
+    /// queries are watched.
+    pub fn expect(&self, expected: BTreeMap<Query, Seen>) {
+        drop(self.commands.send(Command::Expect(expected)));
     }
 
     /// The state of the watches.
@@ -156,11 +163,18 @@ pub async fn fetch_once(client: &Client, query: &Query) -> Result<Data, ConsulEr
     found.extend(replies.into_iter().filter_map(|(endpoint, reply)| Some((endpoint, reply.content?))));
     let data = plan::compose(query, &compiled, |endpoint| found.get(endpoint));
     let data = data.ok_or_else(|| ConsulError::Query("it has no answer".to_owned()))?;
-    if rights::is_doubtful(query, None, &data) {
-        let inquiry = Inquiry { query: query.clone(), seen: None, data: Arc::new(data.clone()), is_filtered };
+    if rights::is_doubtful(query, &Before::Nothing, &data) {
+        let inquiry =
+            Inquiry { query: query.clone(), before: Before::Nothing, data: Arc::new(data.clone()), is_filtered };
         rights::verify(client, &inquiry).await?;
     }
     Ok(data)
+}
+
+#[derive(Debug)]
+enum Command {
+    Watch(BTreeSet<Query>),
+    Expect(BTreeMap<Query, Seen>),
 }
 
 /// The end of a request.
@@ -182,16 +196,19 @@ struct Driver {
 }
 
 impl Driver {
-    async fn run(mut self, mut asked: mpsc::UnboundedReceiver<BTreeSet<Query>>) {
+    async fn run(mut self, mut asked: mpsc::UnboundedReceiver<Command>) {
         loop {
             let due = self.watches.poll_timeout();
             // An hour stands for never.
             let due = self.began + due.unwrap_or_else(|| self.now() + Duration::from_hours(1));
             tokio::select! {
-                queries = asked.recv() => {
-                    let Some(queries) = queries else { return };
+                command = asked.recv() => {
                     let now = self.now();
-                    self.watches.set_queries(&queries, now);
+                    match command {
+                        Some(Command::Watch(queries)) => self.watches.set_queries(&queries, now),
+                        Some(Command::Expect(expected)) => self.watches.expect(expected, now),
+                        None => return,
+                    }
                 }
                 Some(ended) = self.requests.join_next() => {
                     // A cancelled request has no answer.

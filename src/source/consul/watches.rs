@@ -8,7 +8,7 @@
 //! answer to a later request removes the mark. After a failure of a sentinel its next answer marks everything.
 //!
 //! # Suspicious answers are not used
-//! An empty answer after a non-empty one is held back until a second request, after a pause, gives the same answer and
+//! An empty answer after a non-empty one, also of a former leader, is held back until a second request, after a pause, gives the same answer and
 //! Consul has a leader. The pause is longer when Consul has just failed or its index went back. An empty or
 //! shrunken answer also needs its [`clearance`].
 
@@ -34,7 +34,8 @@ use super::error::ConsulError;
 use super::plan::{self, Compiled, Kind};
 use super::query_schedule::{Class, Failures, QuerySchedule, Slot};
 use super::request::{Blocking, Endpoint, Scope};
-use super::rights::Inquiry;
+use super::rights::{Before, Inquiry};
+use crate::task::Seen;
 use crate::task::consul_data::{Data, Query};
 
 /// The shortest time between two requests to one endpoint. Up to a fifth is added at random.
@@ -90,6 +91,8 @@ struct ConfirmationPeriod {
 struct Queries {
     compiled: BTreeMap<Query, Compiled>,
     topics: BTreeMap<Query, Topic>,
+    /// What the last runs have seen, for queries without a first answer.
+    expected: BTreeMap<Query, Arc<Seen>>,
     /// The queries that use the answer of an endpoint.
     readers: BTreeMap<Endpoint, Vec<Query>>,
     /// Queries with an empty answer that is held back.
@@ -100,6 +103,15 @@ struct Queries {
     waiting: usize,
     /// The errors of the queries, or the number of queries without an answer, may have changed.
     faults_moved: bool,
+}
+
+impl Queries {
+    fn before(&self, query: &Query) -> Before {
+        match self.topics.get(query).and_then(|topic| topic.published.clone()) {
+            Some(data) => Before::Answer(data),
+            None => self.expected.get(query).cloned().map(Before::Run).unwrap_or_default(),
+        }
+    }
 }
 
 /// The state of all watches.
@@ -130,6 +142,20 @@ impl Watches {
         }
     }
 
+    /// Compares the next answers to these queries with these names, in place of any earlier answer.
+    pub(super) fn expect(&mut self, expected: BTreeMap<Query, Seen>, now: Duration) {
+        for (query, seen) in expected {
+            self.release(&query);
+            self.queries.expected.remove(&query);
+            self.queries.expected.extend((!seen.is_empty()).then(|| (query.clone(), Arc::new(seen))));
+            let Some(topic) = self.queries.topics.get_mut(&query) else { continue };
+            self.queries.waiting += usize::from(std::mem::take(topic).published.is_some());
+            self.queries.faults_moved = true;
+            self.evaluate(&query, now);
+        }
+        self.handle_timeout(now);
+    }
+
     /// Watches these queries and no others. A new query with a known answer is reported at once.
     pub(super) fn set_queries(&mut self, queries: &BTreeSet<Query>, now: Duration) {
         let gone: Vec<_> = self.queries.compiled.keys().filter(|it| !queries.contains(it)).cloned().collect();
@@ -138,6 +164,7 @@ impl Watches {
         }
         self.queries.compiled.retain(|query, _| queries.contains(query));
         self.queries.topics.retain(|query, _| queries.contains(query));
+        self.queries.expected.retain(|query, _| queries.contains(query));
         self.queries.doubted.retain(|query| queries.contains(query));
         self.queries.faults_moved = true;
         let mut new = Vec::new();
@@ -438,15 +465,14 @@ impl Watches {
         if basis.is_empty() {
             basis.push(plan::catalog(query));
         }
-        let shaken = self.shaken;
+        let (shaken, was_empty) = (self.shaken, self.queries.before(query).is_empty());
         let Some(topic) = self.queries.topics.get_mut(query) else { return };
         if topic.published.as_deref() == Some(&data) {
             topic.confirmation = None;
             self.queries.doubted.remove(query);
             return self.release(query);
         }
-        let vanished = plan::is_empty(&data) && topic.published.as_deref().is_some_and(|old| !plan::is_empty(old));
-        if vanished {
+        if plan::is_empty(&data) && !was_empty {
             let kept =
                 topic.confirmation.filter(|confirmation| shaken.is_none_or(|shaken| shaken <= confirmation.since));
             let confirmation = kept.unwrap_or_else(|| {
@@ -469,6 +495,7 @@ impl Watches {
             (topic.published, topic.confirmation) = (Some(Arc::clone(&data)), None);
             self.queries.doubted.remove(query);
             if is_first {
+                self.queries.expected.remove(query);
                 self.queries.waiting = self.queries.waiting.saturating_sub(1);
                 self.queries.faults_moved = true;
             }

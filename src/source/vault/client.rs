@@ -65,6 +65,14 @@ pub enum VaultError {
         /// The text of the answer.
         why: String,
     },
+    /// Vault would refuse a request.
+    #[error("the token of Vault lacks `{capability}` for {path:?}; add that to the token's policy")]
+    Lacks {
+        /// As in a policy.
+        capability: &'static str,
+        /// The path.
+        path: String,
+    },
     /// There is no such secret.
     #[error("there is no secret at {0:?}")]
     Absent(String),
@@ -197,7 +205,7 @@ impl Client {
     }
 
     /// What Vault says about the mount of a path; null for a token that may not ask.
-    async fn mount(&self, token: &SecretString, path: &str) -> Result<Value, VaultError> {
+    pub(super) async fn mount(&self, token: &SecretString, path: &str) -> Result<Value, VaultError> {
         match self.ask_as(token, Method::GET, &format!("sys/internal/ui/mounts/{path}"), None).await {
             Ok(about) => Ok(about["data"].clone()),
             Err(error @ (VaultError::Refused { .. } | VaultError::Absent(_))) if !error.is_passing() => Ok(Value::Null),
@@ -350,7 +358,7 @@ impl Client {
 }
 
 /// The path of the endpoint that has a secret of KV version 2. `None`: the mount is of another kind.
-fn versioned(mount: &Value, path: &str) -> Option<String> {
+pub(super) fn versioned(mount: &Value, path: &str) -> Option<String> {
     let front = mount["path"].as_str().filter(|_| mount["options"]["version"] == "2")?;
     let rest = path.strip_prefix(front).filter(|rest| !rest.is_empty())?;
     let has_endpoint = rest == "data" || rest.split_once('/').is_some_and(|(first, _)| KV_ENDPOINTS.contains(&first));

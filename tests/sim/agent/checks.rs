@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use chrono::{DateTime, Utc};
 use quorate_core::coordinator::{RunReport, Stored};
 use quorate_core::records::Values;
-use quorate_core::task::{Data, Outcome, Purpose, RunId, Start, TaskSpec};
+use quorate_core::task::{Data, Outcome, Purpose, Query, RunId, Seen, Start, TaskSpec};
 
 use super::scenario::{BACKUP, CALM_FROM, MANUAL, MODULE, OF_API, query};
 use super::world::{Life, World};
@@ -92,6 +92,14 @@ impl World {
             self.fail("tick", format!("{task:?} runs again for {tick}, which has succeeded"));
         }
         self.checks.ticks.insert(start.run, (task, tick));
+    }
+
+    /// A new leader must know what the module has applied, to compare its first answer with that.
+    pub(super) fn check_expected(&mut self, expected: &BTreeMap<Query, Seen>) {
+        let has_run = self.checks.applied.keys().any(|(task, _)| task == MODULE);
+        if has_run && !expected.get(&query()).is_some_and(|seen| seen.keys.contains("k")) {
+            self.fail("seen", format!("the module has applied the key, and a new leader expects {expected:?}"));
+        }
     }
 
     /// What must hold some time after the faults, without another trigger.

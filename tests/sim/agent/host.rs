@@ -195,6 +195,11 @@ impl World {
         if self.scenario.delegates {
             self.poll_leader(life);
         }
+        if self.scenario.has_outages() {
+            let delay = self.rng.range(MS, 5 * SECOND);
+            self.later(life, delay, move |world| world.probe(life));
+            self.collect_abilities(life);
+        }
     }
 
     fn resolve_seeds(&mut self, life: Life) {
@@ -460,7 +465,8 @@ impl World {
         let delay = self.rng.range(MS, 20 * MS);
         self.later(life, delay, move |world| {
             let data = Arc::new(Data::Kv([("k".to_owned(), world.consul.to_string())].into()));
-            if world.process(life).is_some_and(|process| process.watches) {
+            let is_blind = world.outages.blind.contains(&life.host);
+            if !is_blind && world.process(life).is_some_and(|process| process.watches) {
                 world.with_coordinator(life, |it, time| it.handle_data(&scenario::query(), &data, time));
             }
         });
@@ -519,6 +525,7 @@ impl World {
                 process.guardian.lease = lease.or(process.guardian.lease);
             }
             Output::Publish => process.shown = process.coordinator.snapshot().cloned(),
+            Output::Expect(expected) => self.check_expected(&expected),
             Output::Watch(queries) => {
                 let watched = std::mem::replace(&mut process.watches, !queries.is_empty());
                 if !watched {

@@ -68,8 +68,26 @@ impl Scenario {
         faults: &[Fault::Kill, Fault::PowerLoss, Fault::SlowDisk, Fault::Terminate, Fault::Reload],
     };
     pub(super) const CALM: Self = Self { name: "agent-calm", faults: &[], ..Self::SINGLE };
-    pub(super) const ALL: [Self; 7] =
-        [Self::MIXED, Self::DELEGATED, Self::PAUSES, Self::STALLS, Self::HAND_OVERS, Self::SINGLE, Self::CALM];
+    /// Agents check Consul, and lose it when these faults are over. A step-down would keep the lowest id from leading.
+    const OUTAGES: Self = Self {
+        name: "agent-outages",
+        faults: &[Fault::Kill, Fault::PowerLoss, Fault::Partition, Fault::LoseTcp, Fault::StopLeader, Fault::Terminate],
+        ..Self::MIXED
+    };
+    pub(super) const ALL: [Self; 8] = [
+        Self::OUTAGES,
+        Self::MIXED,
+        Self::DELEGATED,
+        Self::PAUSES,
+        Self::STALLS,
+        Self::HAND_OVERS,
+        Self::SINGLE,
+        Self::CALM,
+    ];
+
+    pub(super) fn has_outages(&self) -> bool {
+        self.name == Self::OUTAGES.name
+    }
 
     /// Whether the end of every run reaches a majority.
     pub(super) fn loses_no_result(&self) -> bool {

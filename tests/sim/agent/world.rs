@@ -10,6 +10,7 @@ use quorate_proto::BlobHash;
 use super::checks::Checks;
 use super::clients::Clients;
 use super::host::{Host, Input};
+use super::outages::Outages;
 use super::pause::Operator;
 use super::runs::Child;
 use super::scenario::{CALM_FROM, MS, SECOND, Scenario};
@@ -51,6 +52,7 @@ pub(super) struct World {
     pub(super) consul: u64,
     /// The living processes of runs, by a number.
     pub(super) children: BTreeMap<u64, Child>,
+    pub(super) outages: Outages,
     pub(super) clients: Clients,
     pub(super) operator: Operator,
     pub(super) checks: Checks,
@@ -87,6 +89,7 @@ impl World {
             contents: BTreeMap::new(),
             consul: 1,
             children: BTreeMap::new(),
+            outages: Outages::default(),
             clients: Clients::default(),
             operator: Operator::default(),
             checks: Checks::default(),
@@ -117,10 +120,11 @@ impl World {
                 break;
             }
         }
-        unmet.map_err(|(invariant, text)| Violation { invariant, text, at: self.now })
+        unmet.map_err(|(invariant, text)| Violation { invariant, text, at: self.now })?;
+        if self.scenario.has_outages() { self.play_outages() } else { Ok(()) }
     }
 
-    fn run_until(&mut self, end: Real) -> Result<(), Violation> {
+    pub(super) fn run_until(&mut self, end: Real) -> Result<(), Violation> {
         while let Some((at, event)) = self.queue.pop_until(end) {
             self.now = at;
             event(self);

@@ -58,7 +58,7 @@ impl Leadership {
             return;
         }
         // Only the lowest id: any other would have to hand over again.
-        let lowest = self.candidates().first().copied().filter(|id| **id < self.me.id).cloned();
+        let lowest = self.candidates().first().copied().filter(|id| **id < self.me.id && !self.is_unable(id)).cloned();
         let ready = lowest.filter(|id| {
             let Some(peer) = self.members.peers.get(id) else { return false };
             let since = peer.alive_since.max(leading.since);

@@ -1,4 +1,4 @@
-//! The next candidate: the lowest id alive that has not given up the leadership (the Omega rule).
+//! The next candidate: the lowest id alive that is able to work and has not given up the leadership (the Omega rule).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,6 +9,7 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::peer::is_here;
+use super::registers::UNABLE_PREFIX;
 use super::{Leadership, Peer, Role, Rule};
 use crate::cluster::Now;
 use crate::cluster::member::MemberState;
@@ -95,7 +96,8 @@ impl Succession {
 
 impl Leadership {
     /// Voters that may lead now, lowest id first (the Omega rule), without witnesses and agents that are too old. Those
-    /// that recently gave the leadership up count only when there is no other candidate.
+    /// that recently gave the leadership up count only when there is no other candidate. Those that cannot do the work
+    /// come last.
     pub(super) fn candidates(&self) -> Vec<&MemberId> {
         let willing = self.candidates_but(|id| self.election.succession.withdrawn.contains_key(id));
         if !willing.is_empty() {
@@ -122,8 +124,15 @@ impl Leadership {
         };
         let mut ids = self.voter_ids();
         ids.retain(|id| may(id));
-        ids.sort_unstable();
+        ids.sort_by_cached_key(|id| (self.is_unable(id), *id));
         ids
+    }
+
+    /// Whether a leader has marked this voter as unable to do the work. In mode `alive` the agents need not have the same
+    /// registers, and each could wait for another.
+    pub(super) fn is_unable(&self, id: &MemberId) -> bool {
+        let mark = || self.acceptor.registers().get(&format!("{UNABLE_PREFIX}{id}"));
+        self.settings.voting.mode == LeadershipMode::Quorum && mark().is_some_and(|(_, value)| value.is_some())
     }
 
     /// When this agent may claim, if nothing else happens. `None`: not before something changes.

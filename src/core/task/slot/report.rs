@@ -26,6 +26,7 @@ impl Slot {
             revision: self.history.revision(),
             flags: (self.definition.enabled, self.definition.removed),
             next: self.schedule.next,
+            next_retry: self.schedule.next_retry,
             run,
             progress,
             home: self.last_run.home.clone(),
@@ -58,6 +59,7 @@ impl Slot {
             source,
             providers,
             next_run: self.schedule.next,
+            next_retry: self.schedule.next_retry.map(|next| next.wall),
             progress,
             deleted: self.definition.removed,
             holds: self.holds.clone(),
@@ -130,6 +132,7 @@ struct ReportInputs {
     /// Enabled, removed.
     flags: (bool, bool),
     next: Option<DateTime<Local>>,
+    next_retry: Option<Moment>,
     /// The current run, and who has cancelled it.
     run: Option<(RunId, Option<String>)>,
     progress: Option<Progress>,

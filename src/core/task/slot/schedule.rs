@@ -1,4 +1,4 @@
-//! When a task runs by itself: at the times of its schedule, and for drift checks.
+//! When a task runs by itself: at the times of its schedule, for drift checks, and after a failed run.
 
 use std::time::Duration;
 
@@ -20,11 +20,13 @@ pub(in crate::task) struct Schedule {
     pub(in crate::task) last_tick: Option<DateTime<Local>>,
     /// When the next drift check is due.
     pub(in crate::task) next_check: Option<Duration>,
+    /// When the task runs again after a failed run.
+    pub(in crate::task) next_retry: Option<Moment>,
 }
 
 impl Schedule {
     pub(super) fn new(cron: Option<Cron>) -> Self {
-        Self { cron, next: None, last_tick: None, next_check: None }
+        Self { cron, next: None, last_tick: None, next_check: None, next_retry: None }
     }
 
     /// Sets the schedule.
@@ -39,7 +41,7 @@ impl Schedule {
 
     /// Forgets the next times, until they are computed again.
     pub(super) fn clear(&mut self) {
-        (self.next, self.next_check) = (None, None);
+        (self.next, self.next_check, self.next_retry) = (None, None, None);
     }
 
     /// The last tick at or before this time, within about eight years.

@@ -50,6 +50,11 @@ impl Tasks {
         self.changed();
     }
 
+    /// Whether this query fails at the moment.
+    pub fn is_failing(&self, query: &Query) -> bool {
+        self.sources.faults.contains_key(query)
+    }
+
     /// Forgets all answers. Their watches have ended, so the answers would become outdated without notice.
     pub fn forget_data(&mut self) {
         self.sources.data.clear();

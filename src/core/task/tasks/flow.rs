@@ -10,6 +10,7 @@ use rand::{Rng, RngExt};
 
 use super::data::instances;
 use super::{Tasks, report_served};
+use crate::cluster::Feature;
 use crate::revision::RevisionId;
 use crate::task::fingerprint::{Fingerprint, MODULE_HASH};
 use crate::task::history::Basis;
@@ -163,7 +164,10 @@ impl Tasks {
             changed |= self.log_unplaced();
         }
         if leads && !self.only_trials {
+            // An older member refuses a run with a trigger that it does not know.
+            let may_retry = self.assigner.is_none() || self.version.allows(Feature::RetryLater);
             for slot in &mut self.slots {
+                changed |= slot.update_retry(may_retry, at);
                 let before = slot.schedule.next;
                 slot.update_schedule(at);
                 changed |= slot.schedule.next != before;
@@ -277,7 +281,7 @@ impl Tasks {
         if purpose == Purpose::Apply {
             slot.inputs.stale = false;
         }
-        slot.schedule.next_check = None;
+        (slot.schedule.next_check, slot.schedule.next_retry) = (None, None);
         let (id, trigger, attempt, tickets) = (run.id, run.trigger, run.attempt.number, run.request.tickets.clone());
         // A retry follows an attempt that may have done half of its work.
         let first = attempt == 0 && !run.is_trial && !slot.last_run.interrupted && tickets.is_empty();

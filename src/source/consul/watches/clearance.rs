@@ -66,8 +66,7 @@ impl Held {
 impl Watches {
     /// Reports the data, at once or after its clearance.
     pub(super) fn publish_if_cleared(&mut self, query: &Query, data: Arc<Data>, now: Duration) {
-        let seen = self.queries.topics.get(query).and_then(|topic| topic.published.as_deref());
-        if !rights::is_doubtful(query, seen, &data) {
+        if !rights::is_doubtful(query, &self.queries.before(query), &data) {
             return self.publish(query, data);
         }
         let Some(held) = self.queries.held.0.get_mut(query) else {
@@ -97,12 +96,12 @@ impl Watches {
             let is_filtered = self.sources(&query).iter().any(|endpoint| {
                 plan::is_of_one_query(endpoint) && self.slots.get(endpoint).is_some_and(|slot| slot.answer.is_filtered)
             });
-            let seen = self.queries.topics.get(&query).and_then(|topic| topic.published.clone());
+            let before = self.queries.before(&query);
             let Some(held) = self.queries.held.0.get_mut(&query) else { return };
             let (ticket, data) = (self.next, Arc::clone(&held.data));
             self.next += 1;
             held.stage = Stage::Asked { ticket, data: Arc::clone(&data), since: now };
-            self.outputs.push_back(Output::Verify { ticket, inquiry: Inquiry { query, seen, data, is_filtered } });
+            self.outputs.push_back(Output::Verify { ticket, inquiry: Inquiry { query, before, data, is_filtered } });
         }
     }
 

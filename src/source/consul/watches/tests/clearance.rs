@@ -90,3 +90,47 @@ fn a_lower_index_of_the_streaming_backend_is_no_restart_and_its_older_data_is_no
     bench.pass(1100);
     assert_eq!((bench.news(), bench.index(&at(&web))), (vec![], None));
 }
+
+/// A new leader. The last run had instances on two nodes.
+fn taking_over() -> (Bench, Query) {
+    let (mut bench, web) = (Bench::new(&[]), service("web"));
+    let seen = Seen { nodes: ["a", "b"].map(String::from).into(), ..Seen::default() };
+    bench.watches.expect([(web.clone(), seen)].into(), bench.now);
+    bench.watches.set_queries(&[web.clone()].into(), bench.now);
+    bench.drain();
+    (bench, web)
+}
+
+#[test]
+fn a_first_answer_that_lacks_what_the_last_run_had_needs_the_rights() {
+    for (nodes, rights, counts) in [
+        (&["a", "b", "c"][..], Err(hidden()), true),
+        (&["a", "c"], Err(hidden()), false),
+        (&["a", "c"], Ok(Clearance::Allowed), true),
+    ] {
+        let (mut bench, web) = taking_over();
+        bench.rights = rights;
+        bench.reply(&at(&web), Ok((7, on_nodes(nodes))));
+        assert_eq!(bench.news().len(), usize::from(counts), "{nodes:?}");
+    }
+}
+
+#[test]
+fn an_empty_first_answer_is_confirmed_if_the_last_run_had_something() {
+    let (mut bench, web) = taking_over();
+    bench.reply(&at(&web), Ok((7, on_nodes(&[]))));
+    assert_eq!(bench.news(), []);
+    bench.serve(2, &at(&web), 7, &on_nodes(&[]));
+    assert_eq!(bench.news(), [(web, 0)]);
+}
+
+#[test]
+fn an_answer_that_was_held_back_counts_when_less_is_expected() {
+    let (mut bench, web) = watching();
+    bench.rights = Err(hidden());
+    bench.reply(&at(&web), Ok((8, on_nodes(&["a"]))));
+    assert_eq!(bench.news(), []);
+    bench.watches.expect([(web.clone(), Seen::default())].into(), bench.now);
+    bench.drain();
+    assert_eq!((bench.news(), bench.watches.faults()), (vec![(web, 1)], (BTreeMap::new(), 0)));
+}

@@ -1,0 +1,121 @@
+//! Runs that follow a failed run by themselves.
+
+use super::*;
+use crate::hold::{Hold, Reason};
+
+fn with(enabled: Option<bool>, spec: TaskSpec) -> TaskSpec {
+    let retry_later = RetryLater { enabled, ..RetryLater::default() };
+    without_retry(TaskSpec { run: RunOptions { retry_later, ..RunOptions::default() }, ..spec })
+}
+
+/// A leader whose only task has just ended like this.
+fn after(spec: TaskSpec, outcome: Outcome) -> World {
+    let mut world = World::calm(vec![spec]);
+    world.request("a").unwrap();
+    let start = world.started();
+    world.finish(&start, outcome);
+    world
+}
+
+fn failed(spec: TaskSpec) -> World {
+    after(spec, Outcome::Failure("the device is away".to_owned()))
+}
+
+fn watching() -> TaskSpec {
+    with(None, module(on_members("a", None)))
+}
+
+#[test]
+fn a_failed_module_runs_again_less_and_less_often_until_it_succeeds() {
+    let mut world = failed(watching());
+    for minutes in [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 60.0, 60.0] {
+        assert_eq!(world.report("a").next_retry, Some(world.in_seconds(minutes * 60.0)));
+        world.pass(minutes * 60.0 - 1.0);
+        assert!(world.starts.is_empty());
+        world.pass(1.0);
+        let start = world.started();
+        assert_eq!((start.trigger, start.unless, world.report("a").next_retry), (Trigger::Retry, None, None));
+        world.fail(&start, "still away");
+    }
+    world.members(&["a", "b"]);
+    let start = world.started();
+    world.finish(&start, Outcome::Success);
+    world.pass(86_400.0);
+    assert_eq!((world.take_starts(), world.report("a").next_retry), (vec![], None));
+}
+
+#[test]
+fn only_modules_that_watch_data_run_again_unless_the_policy_differs() {
+    let yearly = || on_schedule("a", "0 0 1 1 * 2090");
+    for (spec, runs) in [
+        (watching(), true),
+        (with(Some(false), watching()), false),
+        (with(None, on_members("a", None)), false),
+        (with(Some(true), on_members("a", None)), true),
+        (with(None, module(yearly())), false),
+        (with(Some(true), yearly()), true),
+    ] {
+        let mut world = failed(spec.clone());
+        world.pass(60.0);
+        assert_eq!(world.starts.len(), usize::from(runs), "{spec:?}");
+    }
+}
+
+#[test]
+fn a_timeout_counts_and_a_cancelled_run_does_not() {
+    for (outcome, runs) in [(Outcome::TimedOut("late".to_owned()), 1), (Outcome::Cancelled("me".to_owned()), 0)] {
+        let mut world = after(watching(), outcome);
+        world.pass(3_600.0);
+        assert_eq!(world.starts.len(), runs);
+    }
+}
+
+#[test]
+fn the_next_leader_keeps_the_time() {
+    let spec = with(Some(true), on_schedule("a", "0 0 1 1 * 2090"));
+    let mut old = failed(spec.clone());
+    old.pass(60.0);
+    let start = old.started();
+    old.fail(&start, "again");
+    let mut new = World::new(vec![spec]);
+    new.pass(90.0);
+    new.tasks.restore([("a".to_owned(), old.tasks.kept("a").unwrap().clone())].into(), &BTreeSet::new());
+    new.lead(2);
+    assert_eq!(new.report("a").next_retry, Some(old.in_seconds(120.0)));
+    new.pass(90.0);
+    assert_eq!(new.take_starts(), ["a retry 0"]);
+}
+
+#[test]
+fn a_retry_waits_for_the_end_of_a_pause_or_a_hold() {
+    let obstacles: [fn(&mut World, bool); 2] = [
+        |world, is_on| world.tasks.set_paused(is_on, world.now(), world.wall),
+        |world, is_on| {
+            let hold = is_on.then(|| Hold::new("a", Reason::UnsavedState, "not saved".to_owned()));
+            world.tasks.set_holds("a", hold.into_iter().collect(), world.now(), world.wall);
+        },
+    ];
+    for set in obstacles {
+        let mut world = failed(watching());
+        set(&mut world, true);
+        world.pass(3_600.0);
+        world.drain();
+        assert_eq!((world.take_starts(), world.report("a").next_retry), (vec![], None));
+        set(&mut world, false);
+        world.drain();
+        world.pass(1.0);
+        assert_eq!(world.take_starts().len(), 1);
+    }
+}
+
+#[test]
+fn a_task_that_is_disabled_or_switched_off_meanwhile_does_not_run() {
+    let changes: [fn(&mut World); 2] =
+        [|world| world.enable("a", false).unwrap(), |world| world.replace(vec![with(Some(false), watching())])];
+    for change in changes {
+        let mut world = failed(watching());
+        change(&mut world);
+        world.pass(3_600.0);
+        assert_eq!((world.take_starts(), world.report("a").next_retry), (vec![], None));
+    }
+}

@@ -1,0 +1,74 @@
+//! Checks that the token could get secrets, without getting one: Vault would create a dynamic secret for each request.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use reqwest::Method;
+use serde_json::json;
+
+use super::client::{Client, VaultError, versioned};
+
+const CAPABILITIES: &str = "sys/capabilities-self";
+
+/// How a template gets a secret.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Access {
+    /// It reads the path.
+    Read,
+    /// It writes to the path.
+    Write,
+}
+
+/// Remembers the endpoint of each path, so that a check usually is one request.
+#[derive(Debug, Default)]
+pub struct Probe {
+    endpoints: BTreeMap<String, String>,
+}
+
+impl Probe {
+    /// Checks that Vault answers, knows the token, and allows it these paths.
+    pub async fn check(&mut self, client: &Client, paths: &BTreeSet<(String, Access)>) -> Result<(), VaultError> {
+        let token = client.token().await?;
+        let mut asked = Vec::new();
+        for (path, access) in paths {
+            let path = path.split('?').next().unwrap_or_default().trim_matches('/');
+            if let Some(endpoint) = self.endpoints.get(path) {
+                asked.push((endpoint.clone(), *access));
+                continue;
+            }
+            let mount = client.mount(&token, path).await?;
+            let endpoint = versioned(&mount, path).unwrap_or_else(|| path.to_owned());
+            asked.push((endpoint.clone(), *access));
+            // Vault hides a mount from a token that may do nothing there, and the endpoint may then be wrong.
+            if mount.is_null() {
+                allows(client, &[(endpoint.clone(), *access)]).await?;
+            }
+            self.endpoints.insert(path.to_owned(), endpoint);
+        }
+        allows(client, &asked).await
+    }
+}
+
+async fn allows(client: &Client, asked: &[(String, Access)]) -> Result<(), VaultError> {
+    let token = client.token().await?;
+    let Some((first, _)) = asked.first() else {
+        return client.ask_as(&token, Method::GET, "auth/token/lookup-self", None).await.map(drop);
+    };
+    let paths: Vec<&String> = asked.iter().map(|(path, _)| path).collect();
+    let answer = match client.ask_as(&token, Method::POST, CAPABILITIES, Some(&json!({"paths": paths}))).await {
+        // A token without Vault's default policy may not ask. If it sees the mount, it is valid at least.
+        Err(refusal @ VaultError::Refused { status: 403, .. }) => {
+            return if client.mount(&token, first).await?.is_null() { Err(refusal) } else { Ok(()) };
+        }
+        // A gateway does not pass this request.
+        Err(VaultError::Absent(_)) => return Ok(()),
+        answer => answer?,
+    };
+    for (path, access) in asked {
+        let enough: &[&str] = if *access == Access::Read { &["read", "root"] } else { &["update", "create", "root"] };
+        let granted = answer["data"][path].as_array();
+        if granted.is_some_and(|granted| !granted.iter().any(|it| enough.iter().any(|word| it == word))) {
+            return Err(VaultError::Lacks { capability: enough[0], path: path.clone() });
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,105 @@
+//! Agents that cannot reach Consul: their checks, the reports to the leader, and who must lead then.
+//!
+//! These outages take longer than the other faults, so they follow when the cluster has healed from those.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_core::coordinator::Ability;
+use quorate_core::records::UNABLE;
+
+use super::scenario::{MS, SECOND};
+use super::world::{Life, World};
+use crate::leadership::clock::Real;
+use crate::leadership::facts::Violation;
+
+#[derive(Debug, Default)]
+pub(super) struct Outages {
+    /// The hosts that cannot reach Consul.
+    pub(super) blind: BTreeSet<usize>,
+    /// The result of the last check of each host, with the process that made it.
+    found: BTreeMap<usize, (Life, Ability)>,
+}
+
+impl World {
+    /// Checks Consul every five seconds.
+    pub(super) fn probe(&mut self, life: Life) {
+        let ability = if self.outages.blind.contains(&life.host) { Ability::Unable } else { Ability::Able };
+        self.outages.found.insert(life.host, (life, ability));
+        self.later(life, 5 * SECOND, move |world| world.probe(life));
+    }
+
+    /// A leader asks the others every two seconds.
+    pub(super) fn collect_abilities(&mut self, life: Life) {
+        self.later(life, 2 * SECOND, move |world| world.collect_abilities(life));
+        let answers = |(other, _): &&(Life, Ability)| {
+            let process = self.hosts[other.host].process.as_ref().filter(|process| process.life == *other);
+            self.is_connected(life.host, other.host) && process.is_some_and(|process| process.stopped.is_none())
+        };
+        let reports = self.outages.found.values().filter(answers);
+        let reports = reports.map(|(other, ability)| (self.hosts[other.host].id.clone(), *ability)).collect();
+        self.with_coordinator(life, |coordinator, time| coordinator.handle_abilities(&reports, time));
+    }
+
+    pub(super) fn play_outages(&mut self) -> Result<(), Violation> {
+        self.await_order("after the other faults", 60 * SECOND)?;
+
+        let leaders = self.stats.get("leaders");
+        for blind in [&[0, 1, 2][..], &[]] {
+            self.set_blind(blind);
+            let length = self.rng.range(SECOND, 25 * SECOND);
+            self.run_until(self.now + 5 * SECOND + length)?;
+        }
+        self.require(self.stats.get("leaders") == leaders, "an outage of all has moved the leadership")?;
+
+        let blind = [&[0][..], &[1], &[0, 1], &[0, 2]][self.rng.index(4)];
+        self.set_blind(blind);
+        self.await_order("after an outage of some", 30 * SECOND)?;
+
+        if let (Some(leader), 1) = (self.leader(), blind.len()) {
+            let with_machine = self.rng.percent(50);
+            self.kill(leader.host, with_machine);
+            self.await_that("a new leader", 10 * SECOND, |world| world.leader().is_some())?;
+            let next = self.leader().unwrap().host;
+            self.require(!blind.contains(&next), "an agent that cannot work has taken over")?;
+        }
+        self.set_blind(&[]);
+        self.await_order("after the end of the outage", 90 * SECOND)?;
+        self.await_that("the newest inputs", 10 * SECOND, |world| world.check_outcome().is_ok())
+    }
+
+    /// Consul changes meanwhile.
+    fn set_blind(&mut self, hosts: &[usize]) {
+        self.trace(|| format!("without Consul: hosts {hosts:?}"));
+        self.outages.blind = hosts.iter().copied().collect();
+        self.consul += 1;
+        if let Some(leader) = self.leader() {
+            self.answer_watch(leader);
+        }
+    }
+
+    /// Waits until the lowest id that can work leads, and all agents know exactly which ones cannot.
+    fn await_order(&mut self, when: &str, limit: Real) -> Result<(), Violation> {
+        self.await_that(&format!("the lowest id that can work leads {when}"), limit, |world| {
+            let (hosts, blind) = (&world.hosts, &world.outages.blind);
+            let knows = |process: &super::host::Process| {
+                let mark = |host: usize| process.cluster.registers().get(&UNABLE.register.key(hosts[host].id.as_str()));
+                (0..hosts.len()).all(|host| mark(host).is_some_and(|(_, it)| it.is_some()) == blind.contains(&host))
+            };
+            world.leader().map(|life| life.host) == (0..hosts.len()).find(|host| !blind.contains(host))
+                && hosts.iter().all(|host| host.process.as_ref().is_some_and(knows))
+        })
+    }
+
+    fn await_that(&mut self, what: &str, limit: Real, is_so: impl Fn(&mut Self) -> bool) -> Result<(), Violation> {
+        let end = self.now + limit;
+        while !is_so(self) {
+            self.require(self.now < end, &format!("not in time: {what}"))?;
+            self.run_until(self.now + 100 * MS)?;
+        }
+        Ok(())
+    }
+
+    fn require(&self, holds: bool, text: &str) -> Result<(), Violation> {
+        if holds { Ok(()) } else { Err(Violation { invariant: "able to work", text: text.to_owned(), at: self.now }) }
+    }
+}
