@@ -110,6 +110,13 @@ pub fn compress(piece: &[u8]) -> Vec<u8> {
     encoder.write_all(piece).and_then(|()| encoder.finish()).expect("writing to memory does not fail")
 }
 
+/// The first bytes of a part, as far as they can be read.
+pub fn head(part: &[u8], size: usize) -> Vec<u8> {
+    let mut head = Vec::new();
+    drop(DeflateDecoder::new(part).take(size as u64).read_to_end(&mut head));
+    head
+}
+
 /// A value that is put together from its parts, in order.
 pub struct Assembly {
     manifest: Manifest,

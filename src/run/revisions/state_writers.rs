@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::peer::replica::Replica;
-use crate::state::{Document, INDEX_PREFIX, slot_key};
+use crate::state::{Document, INDEX_PREFIX, parts, slot_key};
 use crate::terraform::version::Version;
 
 /// Terraform writes its version into the first lines of a state.
@@ -22,9 +22,9 @@ impl StateWriters {
             let Some(current) = index.current.and_then(|number| index.version(Some(number))) else { continue };
             let writer = match known.remove(task).filter(|(hash, _)| *hash == current.hash) {
                 Some((_, writer)) => writer,
-                None => match replica.get(&slot_key(task, current.number)).await {
-                    Ok(Some(state)) => writer(&state),
-                    _ => continue,
+                None => match beginning(replica, &slot_key(task, current.number), &current.hash).await {
+                    Some(state) => writer(&state),
+                    None => continue,
                 },
             };
             self.0.insert(task.to_owned(), (current.hash, writer));
@@ -33,6 +33,16 @@ impl StateWriters {
             |writer: &Option<Version>| writer.as_ref().is_some_and(|writer| own.release() < writer.release());
         self.0.iter().filter(|(_, (_, writer))| is_newer(writer)).map(|(task, _)| task.clone()).collect()
     }
+}
+
+/// A small state, or the first bytes of a large one. `None`: the version with this hash has not arrived here.
+async fn beginning(replica: &Replica, slot: &str, hash: &[u8; 32]) -> Option<Vec<u8>> {
+    let stored = replica.get(slot).await.ok()??;
+    let Some(manifest) = parts::Manifest::decode(&stored) else {
+        return (blake3::hash(&stored).as_bytes() == hash).then_some(stored);
+    };
+    let first = replica.get(&manifest.parts.key(0)).await.ok()??;
+    (manifest.hash == *hash).then(|| parts::head(&first, HEAD_SIZE))
 }
 
 /// `None`: the state does not say it, for example because it is encrypted.
