@@ -17,6 +17,7 @@ use super::task::encode;
 use super::time;
 use crate::api::bodies::{States, TaskState};
 use crate::clock;
+use crate::state::holds::size_warning;
 use crate::state::{CONTENT_MAX, Summary, VersionSummary};
 use crate::text_file::{self, ReadError};
 
@@ -174,6 +175,9 @@ fn push(args: &PushArgs) -> Result<(), Failure> {
     if let Some(warning) = answer.map_err(|error| failed(error.to_string()))?["warning"].as_str() {
         print_stderr(&format!("==> Warning: {}", clean(warning)));
     }
+    if let Some(warning) = size_warning(content.len() as u64, CONTENT_MAX as u64) {
+        print_stderr(&format!("==> Warning: {warning}"));
+    }
     print_stdout(&format!("==> the state of '{task}' is pushed\n"))
 }
 
@@ -231,6 +235,9 @@ fn render_list(states: &[Summary], now: DateTime<FixedOffset>, color: Color) -> 
                 None => plain("-"),
             },
         ]);
+        if let Some(warning) = current.and_then(|version| size_warning(version.size, CONTENT_MAX as u64)) {
+            table.note(Style::Warn, &warning, ERRORED_LINES);
+        }
         for errored in &state.errored {
             table.note(Style::Bad, &errored.text, ERRORED_LINES);
         }

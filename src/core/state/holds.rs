@@ -75,9 +75,11 @@ impl Cause {
             Self::Other => {}
         }
         let near = |document: &Document| {
-            document.version(None).map(|version| version.size).filter(|size| size * 100 >= limit * WARN_PERCENT)
+            document.version(None).map(|version| version.size).filter(|size| is_near(*size, limit))
         };
-        let warning = near(after).filter(|_| before.current != after.current).map(|size| near_limit(task, size, limit));
+        let warning =
+            near(after).filter(|_| before.current != after.current).and_then(|size| size_warning(size, limit));
+        let warning = warning.map(|text| Hold { blocks: false, ..Hold::new(task, Reason::StateNearLimit, text) });
         if near(before).is_some() && near(after).is_none() {
             released.push(Change::Release(Reason::StateNearLimit));
         }
@@ -114,15 +116,19 @@ fn unsaved(task: &str, aside: &SetAside, limit: u64) -> Hold {
     hold.of_run(aside.token.run, agent)
 }
 
-fn near_limit(task: &str, size: u64, limit: u64) -> Hold {
-    let text = format!(
+fn is_near(size: u64, limit: u64) -> bool {
+    size * 100 >= limit * WARN_PERCENT
+}
+
+/// The warning about a state of this size, if it is close to the limit.
+pub fn size_warning(size: u64, limit: u64) -> Option<String> {
+    is_near(size, limit).then(|| format!(
         "the state has {}, which is {} % of the limit of {}. Above it the task is held. Split the module, or configure \
          another backend",
         mebibytes(size),
         size * 100 / limit,
         mebibytes(limit)
-    );
-    Hold { blocks: false, ..Hold::new(task, Reason::StateNearLimit, text) }
+    ))
 }
 
 /// A size for people, rounded up.
