@@ -6,6 +6,7 @@ mod drift;
 mod holds;
 mod lease;
 mod model;
+mod pause;
 mod retry;
 mod retry_later;
 mod schedule;

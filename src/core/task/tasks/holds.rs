@@ -9,7 +9,7 @@ use super::Tasks;
 use crate::cluster::Now;
 use crate::hold::Hold;
 use crate::task::output::{Outcome, Purpose, Trigger};
-use crate::task::slot::Moment;
+use crate::task::slot::{Moment, PendingTrigger};
 
 impl Tasks {
     /// The unfinished run of this task is known to be over, so the task may start.
@@ -48,6 +48,11 @@ impl Tasks {
         let Some(slot) = self.slots.iter_mut().find(|slot| slot.name() == task) else { return };
         slot.requests.forced = Some(ticket);
         if slot.requests.tickets.contains(&ticket) {
+            // The trigger of a take-over can be days old by now, and is not why the task runs.
+            let is_stale = |it: &&mut PendingTrigger| it.trigger == Trigger::TakeOver && !slot.last_run.interrupted;
+            if let Some(pending) = slot.pending.as_mut().filter(is_stale) {
+                pending.trigger = Trigger::Request;
+            }
             self.settle(true, Moment { mono: now.mono, wall });
         }
     }

@@ -1,0 +1,56 @@
+//! The pause of the cluster.
+
+use super::*;
+
+fn set_paused(world: &mut World, is_paused: bool) {
+    world.tasks.set_paused(is_paused, world.now(), world.wall);
+    world.drain();
+}
+
+#[test]
+fn many_triggers_during_a_pause_cause_one_run_afterwards() {
+    let mut world = World::calm(vec![on_schedule("a", "*/10 * * * * * *"), on_members("b", None), command("c")]);
+    set_paused(&mut world, true);
+    for members in [&["a", "b"][..], &["a", "c"], &["c"]] {
+        world.members(members);
+        world.pass(21.0);
+    }
+    assert_eq!(world.take_starts(), [""; 0]);
+    set_paused(&mut world, false);
+    let starts = std::mem::take(&mut world.starts);
+    assert_eq!(starts.iter().map(|start| start.trigger).collect::<Vec<_>>(), [Trigger::Members, Trigger::Schedule]);
+    for start in &starts {
+        world.finish(start, Outcome::Success);
+    }
+    assert_eq!(world.take_starts(), [""; 0]);
+}
+
+#[test]
+fn a_retry_waits_for_the_end_of_a_pause_unless_it_is_forced() {
+    let mut world = World::calm(vec![command("a")]);
+    world.request("a").unwrap();
+    let start = world.started();
+    set_paused(&mut world, true);
+    world.finish(&start, Outcome::Failure("no".to_owned()));
+    world.pass(3600.0);
+    assert_eq!(world.take_starts(), [""; 0]);
+
+    let ticket = world.tasks.trigger("a", world.now(), world.wall).unwrap();
+    world.tasks.force("a", ticket, world.now(), world.wall);
+    world.drain();
+    let start = world.started();
+    world.finish(&start, Outcome::Success);
+    world.request("a").unwrap();
+    assert_eq!(world.take_starts(), [""; 0], "the force was for one request");
+}
+
+#[test]
+fn a_tick_behind_the_trigger_of_a_new_leader_is_not_lost() {
+    let mut world = World::calm(vec![module(on_schedule("a", "*/10 * * * * * *"))]);
+    set_paused(&mut world, true);
+    world.lead(2);
+    world.pass(25.0);
+    set_paused(&mut world, false);
+    let start = world.started();
+    assert_eq!((start.trigger, start.unless), (Trigger::Schedule, None));
+}
