@@ -30,7 +30,7 @@ use super::handlers::{
     agent, approve, cancel, cluster, events, executors, health, hidden, keyring, manual, members, patch, pause, peers,
     refusal, runs, snapshot, state, state_move, status, tasks, tokens, upgrade,
 };
-use super::limits::{STATE_BODY, STATE_CALL_BODY, STATE_CONTENT};
+use super::limits::{SNAPSHOT_BODY, STATE_BODY, STATE_CALL_BODY, STATE_CONTENT};
 use super::ui;
 use crate::agent::access::USED_PATH;
 use crate::agent::driver::files::DIFFERENCES_PATH;
