@@ -15,7 +15,7 @@ fn every_page_opens_without_an_error_and_fits_on_a_phone() {
 
     // The address of an agent leads to the page.
     browser.go(&format!("http://{}/", site.addr(1)));
-    browser.wait("the first page", |page| page.contains("a1 leads") && page.contains("3 of 3 members alive"));
+    browser.wait("the first page", |page| page.contains("a1 leads") && page.contains("survives the loss of 1 voter"));
     assert!(browser.url().contains("/ui/"), "{}", browser.url());
     assert_quiet(&browser, &ours);
     println!("first paint of the page: {} ms after the request", first_paint(&browser, &page(&site, 1, "")));
@@ -32,10 +32,12 @@ fn every_page_opens_without_an_error_and_fits_on_a_phone() {
         ("state", "a person, through a1"),
         ("state/idle", "wall.north"),
     ];
+    assert!(site.quorate(0, None, &["pause", "-reason", "<b id=bold>cables</b>", "-for", "1h"]).status.success());
     for (route, says) in routes {
         browser.go("about:blank");
         browser.go(&page(&site, 1, route));
         browser.wait_for(says);
+        browser.wait_for("The cluster is paused: <b id=bold>cables</b>. Paused by ");
         fits(&browser, route);
         for dark in [true, false] {
             browser.is_dark(dark);
@@ -47,6 +49,8 @@ fn every_page_opens_without_an_error_and_fits_on_a_phone() {
         assert_eq!(browser.run(nested), 0, "{route} hides a link in a picture");
         assert_quiet(&browser, &ours);
     }
+    assert!(site.quorate(0, None, &["resume"]).status.success());
+    browser.wait("the pause is over", |page| !page.contains("is paused"));
     open_gate(&site);
 }
 

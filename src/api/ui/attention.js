@@ -55,8 +55,8 @@ function drift({ drift: check }, subject) {
 }
 
 /** A hold keeps a task from applying. A mark only warns. */
-function hold({ held, text, command, since }, subject) {
-  const said = [text.replace(command, "").trim(), " ", h("span", { class: "hint" }, `Since ${moment(since)}.`)];
+function hold({ held, text, command, since, run }, subject) {
+  const said = [`Since ${moment(since)}`, run ? [" (", to(`run ${brief(run)}`, "runs", run), ")"] : null, `: ${text}. Then run:`];
   return held ? bad("held", subject, said, { command }) : busy("marked", subject, said, { command });
 }
 
@@ -66,7 +66,7 @@ export function ofTask(task) {
   return [
     ...(task.holds || []).map((one) => hold(one, subject)),
     failure(task, subject),
-    task.revision?.stored === false ? busy("module not stored", subject, "Its module is too large for the cluster, so each agent uses its own copy.") : null,
+    task.revision?.stored === false ? busy("module not stored", subject, "Its module is too large for the cluster, so only agents with the same files can run it.") : null,
     task.unplaced ? bad("no member", subject, task.unplaced) : null,
     plan(task, subject),
     drift(task, subject),
@@ -89,10 +89,10 @@ function leadership({ details, quorum, reason, observed_by: me }) {
   return bad("no leader", null, `${lead}: ${why}. It shows its last known data about the others.`);
 }
 
-function ofMember(member, { details, leader, observed_by: me }) {
-  const { id, state, state_since: since, gossip_address: address } = member;
-  const { differing_copies: differing = [], terraform_too_old_for: tooOld = [] } = member;
+function ofMember({ id, state, state_since: since, gossip_address: address }, { details, leader, observed_by: me }) {
   const vitals = details.vitals?.[id] || {};
+  const { differing_copies: differing = [], terraform_too_old_for: tooOld = [], terraform = "Its Terraform" } = vitals;
+  const meaning = id === leader ? "An edit counts from the next run on; files that it had before it led need quorate task upgrade." : "Runs use the revision.";
   // Without a leader nobody is ready, and that is said once.
   const notReady = id === me ? details.not_ready : vitals.not_ready;
   const cannot = Object.entries(vitals.cannot_work || {});
@@ -101,8 +101,8 @@ function ofMember(member, { details, leader, observed_by: me }) {
       ? busy(state, id, [`It does not answer${address ? ` at ${address}` : ""}`, since ? [", for ", when(since, "for")] : null, "."])
       : null,
     ...cannot.map(([what, why]) => bad("cannot work", id, `It cannot use ${what}.`, { quote: why })),
-    tooOld.length ? bad("cannot work", id, `Its Terraform is too old for these tasks: ${tooOld.join(", ")}`) : null,
-    differing.length ? busy("copies differ", id, `Its copies of the modules of these tasks differ from their revisions, which the runs use: ${differing.join(", ")}`) : null,
+    tooOld.length ? bad("cannot work", id, `${terraform} is too old for the state of ${tooOld.join(", ")}. Upgrade it there.`) : null,
+    differing.length ? busy("copies differ", id, `Its files differ from the revision of ${differing.join(", ")}. ${meaning}`) : null,
     notReady && leader && cannot.length === 0 ? busy("not ready", id, notReady) : null,
     vitals.health_score > 2 ? busy("slow", id, "It misses its own timers: its machine or its network is overloaded.") : null,
     details.cluster_version?.too_old.includes(id) ? busy("too old", id, "It is older than the cluster, so it cannot lead or execute runs. Upgrade it.") : null,

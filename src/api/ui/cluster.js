@@ -57,6 +57,8 @@ function health({ details }, { id, state }) {
   return [
     h("span", { title: "Lifeguard's local health: 0 is good, 8 the worst" }, badge(score === 0 ? "good" : `slow, ${score} of 8`, score === 0 ? "alive" : score > 2 ? "down" : "suspect")),
     Object.keys(vitals.cannot_work || {}).map((what) => [" ", badge(`cannot use ${what}`, "failed")]),
+    vitals.differing_copies?.length ? [" ", badge("copies differ", "waiting")] : null,
+    vitals.terraform_too_old_for?.length ? [" ", badge("Terraform too old", "failed")] : null,
     why ? h("span", { class: "hint under" }, `not ready: ${why}`) : null,
   ];
 }

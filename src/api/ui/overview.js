@@ -69,6 +69,7 @@ export function overviewPage(context) {
   function render(cluster) {
     const all = tasks.body?.tasks || [];
     const names = new Set(all.map((task) => task.name));
+    const isComplete = tasks.body && !tasks.body.stale_since;
     const troubled = all.map(ofTask).filter((problems) => problems.length > 0);
     const isSevere = (problems) => Number(problems.some((problem) => problem.severity === "bad"));
     const problems = [
@@ -77,7 +78,7 @@ export function overviewPage(context) {
       // 501: the cluster stores no states. Without a leader, that problem says it all.
       ...(cluster.leader && states.error?.status !== 501 ? unknown("Terraform states", states) : []),
       ...(tasks.body ? ofAllTasks(tasks.body) : []),
-      ...(states.body?.states || []).flatMap((state) => ofState(state, !tasks.body || names.has(state.task))),
+      ...(states.body?.states || []).flatMap((state) => ofState(state, !isComplete || names.has(state.task))),
       ...troubled.sort((one, other) => isSevere(other) - isSevere(one)).slice(0, PROBLEMS).flat(),
     ];
     const calm = tasks.body && (states.body || states.error)

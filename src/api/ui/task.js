@@ -93,13 +93,15 @@ function planDetail(id, { text, resources = [] }) {
   return { id, list: once(list), text: once(planText(text, `text ${id}`)), why: "" };
 }
 
+const CAUSES = { first: "made", definition: "for a new definition", edit: "for edited files", upgrade: "upgraded" };
+
 /** The module and the providers that every agent runs. */
 function revision(of) {
   if (!of) return null;
   const modules = (of.modules || []).filter((one) => one.version || one.commit).map((one) => `${one.name} ${one.version || one.commit.slice(0, 12)}`);
   const providers = Object.entries(of.providers || {}).map(([address, version]) => `${address.split("/").slice(-2).join("/")} ${version}`);
-  return [h("code", {}, of.id), ` number ${of.number}, since ${moment(of.since)}`,
-    [of.cause, ...modules, ...providers].map((text) => h("span", { class: "hint under" }, text))];
+  return [h("code", {}, of.id), ` number ${of.number}`,
+    [`${CAUSES[of.cause] || of.cause} ${moment(of.since)}, on ${of.agent}`, ...modules, ...providers].map((text) => h("span", { class: "hint under" }, text))];
 }
 
 function definition(task) {
