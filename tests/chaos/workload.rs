@@ -105,7 +105,7 @@ struct Shared {
 pub(crate) struct Workload {
     shared: Arc<Shared>,
     clients: Vec<JoinHandle<()>>,
-    reader: JoinHandle<()>,
+    observers: [JoinHandle<()>; 2],
 }
 
 impl Workload {
@@ -131,8 +131,8 @@ impl Workload {
             std::thread::spawn(move || work(&shared, &mut rng))
         };
         let clients = vec![spawn(Shared::change_services), spawn(Shared::request_runs), spawn(Shared::reuse_name)];
-        let reader = spawn(Shared::read_history);
-        Self { shared, clients, reader }
+        let observers = [spawn(Shared::read_history), spawn(Shared::release_holds)];
+        Self { shared, clients, observers }
     }
 
     /// The findings so far.
@@ -154,7 +154,7 @@ impl Workload {
         let mut findings = [self.findings(), missing()].concat();
         findings.extend(self.shared.progress().awaited.values().map(|what| format!("after all faults, {what}")));
         self.shared.is_over.store(true, Ordering::Relaxed);
-        for thread in self.clients.into_iter().chain([self.reader]) {
+        for thread in self.clients.into_iter().chain(self.observers) {
             thread.join().expect("a client");
         }
         let progress = std::mem::take(&mut *self.shared.progress());
@@ -251,6 +251,25 @@ impl Shared {
                 }
                 std::thread::sleep(Duration::from_millis(100));
             }
+        }
+    }
+
+    /// Releases each task that stays held, as an operator would.
+    fn release_holds(&self, rng: &mut StdRng) {
+        let mut before = BTreeSet::new();
+        while !self.is_over.load(Ordering::Relaxed) {
+            std::thread::sleep(Duration::from_secs(4));
+            let Some((200, body)) = call(self.agent(rng), "GET", "/v1/cluster/tasks", None) else { continue };
+            let is_held = |task: &&Value| task["holds"].as_array().into_iter().flatten().any(|it| it["held"] == true);
+            let tasks = body["tasks"].as_array().into_iter().flatten().filter(is_held);
+            let held: BTreeSet<String> = tasks.filter_map(|task| task["name"].as_str().map(str::to_owned)).collect();
+            for task in held.intersection(&before) {
+                let path = format!("/v1/cluster/state/{task}/dismiss");
+                if matches!(call(self.agent(rng), "POST", &path, None), Some((200, _))) {
+                    *self.progress().done.entry("holds released").or_default() += 1;
+                }
+            }
+            before = held;
         }
     }
 
