@@ -200,7 +200,7 @@ fn a_survivor_gives_its_encrypted_data_while_it_runs_and_when_it_is_stopped() {
     let mut site = Site::new(2, "lan", "3200ms", Vec::new());
     let (key, stale, stopped) = (file(&site, "key"), file(&site, "stale"), file(&site, "stopped"));
     std::fs::write(&key, new_key()).unwrap();
-    site.shape.more = format!("at_rest {{ key_file = \"{key}\" }}");
+    site.shape.in_cluster = format!("at_rest {{ key_file = \"{key}\" }}");
     site.found();
     let (state, data) = (push(&site, "net", 5000), site[1].data().display().to_string());
     site[0].kill();
@@ -220,12 +220,12 @@ fn a_survivor_gives_its_encrypted_data_while_it_runs_and_when_it_is_stopped() {
         assert_eq!(succeeds(&offline(&["inspect", "-state", "net", "-key-file", &key, saved])), state);
     }
 
-    let with_key = std::mem::take(&mut site.shape.more);
+    let with_key = std::mem::take(&mut site.shape.in_cluster);
     found_again(&mut site, &[0, 1]);
     fails(&restore(&site, 1, &[&stopped]), "encrypted with key");
     site[0].kill();
     site[1].kill();
-    site.shape.more = with_key;
+    site.shape.in_cluster = with_key;
     site.start_all();
     settled(&site, &[0, 1]);
     succeeds(&restore(&site, 1, &[&stopped]));

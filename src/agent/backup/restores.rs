@@ -205,7 +205,7 @@ impl Restores {
         let outcome = self.cluster.replica.propose(staging.epoch, vec![Entry::new(PENDING_KEY, Some(decision))]).await;
         match outcome {
             Ok(()) => {
-                info!(time = header.time, cluster = header.cluster_name, epoch = %first, %by, "a snapshot is restored")
+                info!(time = header.time, cluster = header.cluster_name, epoch = %first, %by, "a snapshot is restored");
             }
             Err(ProposeError::Unknown) => {}
             Err(refused) => return Err(refused.into()),

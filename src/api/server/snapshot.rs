@@ -128,8 +128,17 @@ impl Transfer {
         Err(self.error(StatusCode::GATEWAY_TIMEOUT, text))
     }
 
+    /// Waits for an election that is under way.
     async fn begin(&self, step: Step) -> Result<Begun, ApiResponse> {
-        let answer = self.ask(step, Vec::new()).await?;
+        let until = clock::now().mono + limits::NEXT_LEADER_TIMEOUT;
+        let answer = loop {
+            match self.ask(step, Vec::new()).await {
+                Err(refused) if refused.status == 503 && clock::now().mono < until => {
+                    tokio::time::sleep(limits::RETRY_PAUSE).await;
+                }
+                answer => break answer?,
+            }
+        };
         serde_json::from_slice(&answer.body).map_err(|why| self.error(StatusCode::BAD_GATEWAY, &why.to_string()))
     }
 

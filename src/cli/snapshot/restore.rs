@@ -2,9 +2,10 @@
 
 use std::fs::File;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::file;
 use super::progress::Progress;
@@ -15,6 +16,12 @@ use crate::cli::client_error::ClientError;
 use crate::cli::color::clean;
 use crate::cli::output::{Failure, pretty, print_stdout};
 use crate::cli::task::Approval;
+use crate::clock;
+use crate::store::snapshot::Header;
+
+/// Timeout for a leader, and the pause between two requests meanwhile.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Flags of `snapshot restore`.
 #[derive(Debug, Args)]
@@ -42,13 +49,7 @@ pub(super) fn run(args: &RestoreArgs) -> Result<(), Failure> {
     let (header, size) = file::verify(&args.file, |_, _| {}).map_err(failed)?;
     let client = Client::new(&args.address)?;
     let query = format!("force={}&min_epoch={}", args.force, args.min_epoch.unwrap_or(0));
-    let checked =
-        client.post_json(&format!("/v1/snapshot/check?{query}"), &json!(header)).map_err(|error| match error {
-            ClientError::Refusal { status, .. } if status == 404 => {
-                failed("an agent is too old for it: upgrade all".to_owned())
-            }
-            other => failed(other.to_string()),
-        })?;
+    let checked = check(&client, &query, &header).map_err(failed)?;
     let SnapshotChecked { cluster_name, warnings, .. } = client.typed(&checked)?;
     super::warn(&warnings);
     let (own, saved, time) = (clean(&cluster_name), clean(&header.cluster_name), clean(&header.time));
@@ -80,4 +81,20 @@ pub(super) fn run(args: &RestoreArgs) -> Result<(), Failure> {
          Tokens that were revoked after it may be valid again: check `quorate token list`.\n    \
          Then run `quorate resume`.\n"
     ))
+}
+
+/// Asks whether the cluster would take the snapshot. A new cluster may still be electing its first leader.
+fn check(client: &Client, query: &str, header: &Header) -> Result<Value, String> {
+    let until = clock::now().mono + LEADER_TIMEOUT;
+    loop {
+        match client.post_json(&format!("/v1/snapshot/check?{query}"), &json!(header)) {
+            Err(ClientError::Refusal { status, .. }) if status == 503 && clock::now().mono < until => {
+                std::thread::sleep(RETRY_PAUSE);
+            }
+            Err(ClientError::Refusal { status, .. }) if status == 404 => {
+                return Err("an agent is too old for it: upgrade all".to_owned());
+            }
+            answer => return answer.map_err(|error| error.to_string()),
+        }
+    }
 }
