@@ -82,15 +82,13 @@ impl Runner {
         let plain = backend::choose(configured, consul.as_ref(), &default);
         let mut state = plain.clone();
         let work = secrets.work(work).clone();
-        state
-            .env
-            .extend(workspace::by_env(&secrets.spec, &work, &secrets.settings).map_err(|error| error.to_string())?);
         let binary =
             self.terraform.binary(&self.environment.own).await.map_err(|_| "there is no Terraform".to_owned())?;
         let inputs = Self::inputs(start);
         let (spec, settings) = (secrets.spec.clone(), secrets.settings.clone());
         let module = self.terraform.revisions.of(start.run).map(|revision| revision.module_hash());
         let hash = move || {
+            state.env.extend(workspace::by_env(&spec, &work, &settings).map_err(|error| error.to_string())?);
             let now = match module {
                 Some(Some(module)) => with_module(&module, &spec, &work, &inputs, &binary, &settings, &state)?,
                 Some(None) => return Err("the module is too large, or may read files outside of it".to_owned()),

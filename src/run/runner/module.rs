@@ -51,7 +51,9 @@ impl Runner {
         let secrets = self.secrets(start).await?;
         let (settings, work) = (secrets.settings.clone(), secrets.work(work));
         let mut state = state;
-        state.env.extend(workspace::by_env(&secrets.spec, work, &settings).map_err(|e| fail(&e))?);
+        let (shared, own) = (secrets.clone(), work.clone());
+        let by_env = tokio::task::spawn_blocking(move || workspace::by_env(&shared.spec, &own, &shared.settings));
+        state.env.extend(by_env.await.map_err(|e| fail(&e))?.map_err(|e| fail(&e))?);
         let dir = start.spec.working_dir.clone();
         let revision = self.terraform.revisions.of(start.run);
         let is_initialised = loop {
