@@ -146,7 +146,7 @@ impl Runner {
             self.observers.traces.open(start, begun);
         };
         let pinned =
-            match self.interruptible(start, self.terraform.revisions.pin(start, &self.terraform.settings)).await {
+            match self.interruptible(start, Box::pin(self.terraform.revisions.pin(start, &self.terraform.settings))).await {
                 Ok(pinned) => pinned,
                 Err(failed @ Stopped::Failed(_)) => {
                     open();
@@ -281,7 +281,7 @@ impl Runner {
     async fn prepare(&self, start: &Start) -> Result<Ready, Stopped> {
         match &start.spec.work {
             Work::Command { argv } => Ok(Ready::Command(self.prepare_command(start, argv).await?)),
-            Work::Terraform(work) => Ok(Ready::Module(Box::new(self.prepare_module(start, work).await?))),
+            Work::Terraform(work) => Ok(Ready::Module(Box::new(Box::pin(self.prepare_module(start, work)).await?))),
         }
     }
 
@@ -297,7 +297,8 @@ impl Runner {
         info!(task, %run, %epoch, trigger = trigger.as_str(), attempt = start.attempt, "{} task", purpose.as_str());
         match ready? {
             Ready::Command(spawn) => self.command(start, spawn).await.map(|()| FinishedRun::default()),
-            Ready::Module(ready) => self.module(start, *ready, *purpose).await,
+            // The future of a module is large, and thousands of commands may run at the same time.
+            Ready::Module(ready) => Box::pin(self.module(start, *ready, *purpose)).await,
         }
     }
 }
