@@ -145,15 +145,17 @@ impl Runner {
             }
             self.observers.traces.open(start, begun);
         };
-        let pinned =
-            match self.interruptible(start, Box::pin(self.terraform.revisions.pin(start, &self.terraform.settings))).await {
-                Ok(pinned) => pinned,
-                Err(failed @ Stopped::Failed(_)) => {
-                    open();
-                    return Attempted { counts, ..Outcome::from(failed).into() };
-                }
-                Err(stopped) => return Outcome::from(stopped).into(),
-            };
+        let pinned = match self
+            .interruptible(start, Box::pin(self.terraform.revisions.pin(start, &self.terraform.settings)))
+            .await
+        {
+            Ok(pinned) => pinned,
+            Err(failed @ Stopped::Failed(_)) => {
+                open();
+                return Attempted { counts, ..Outcome::from(failed).into() };
+            }
+            Err(stopped) => return Outcome::from(stopped).into(),
+        };
         let start = pinned.as_ref().unwrap_or(start);
         if let Err(stopped) = self.secrets(start).await {
             open();
