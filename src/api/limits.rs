@@ -84,9 +84,13 @@ pub(super) const RETRY_WINDOW_MAX: Duration = Duration::from_mins(10);
 /// Shortest time for which it is repeated. A change of the leader takes about a second.
 pub(super) const RETRY_WINDOW_MIN: Duration = Duration::from_secs(2);
 
-/// Time for one attempt, if more is not left anyway. It is for a large state on slow disks: an attempt notices
+/// Time for one attempt. It is for a large state on slow disks: an attempt notices
 /// by itself that it has lost the leader.
 pub(super) const STATE_ATTEMPT_TIMEOUT: Duration = Duration::from_mins(5);
+
+/// Time to find a leader for a run that has waited long enough. Terraform makes several requests before it writes its
+/// state to a file, and all of them must fit into the rest of the grace.
+pub(super) const STATE_PROBE_TIMEOUT: Duration = Duration::from_millis(350);
 
 /// Pause between two attempts.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);

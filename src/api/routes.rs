@@ -356,7 +356,7 @@ routes! {
             .about("The same path with a slash at its end works too, and is deprecated.")
             .ok::<States>()
             .fails(&[500, 501]);
-    GET "/v1/cluster/state/{name}" => state fn state::get, ADMIN_TASK, [body(STATE_BODY)] =>
+    GET "/v1/cluster/state/{name}" => state fn state::get, ADMIN_TASK, [body(STATE_CONTENT)] =>
         describe("getState", "The exact content of a Terraform state")
             .query("version", json!({"type": "integer", "minimum": 0}), "As the history counts them.")
             .answers::<Object>(200, "The content.")

@@ -22,7 +22,7 @@ use crate::store::{StoreError, Whole};
 const TRANSFERS_MAX: usize = 4;
 /// Limit of pieces that are read from the network and not yet written.
 const QUEUED_CHUNKS_MAX: usize = 16;
-/// Timeout of a peer that sends nothing.
+/// Timeout for one piece.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Contents that the core needs.

@@ -72,7 +72,7 @@ fn errored(site: &Site) -> PathBuf {
 
 #[test]
 fn a_stopped_agent_saves_its_state_and_files_that_fit_are_pushed_and_others_hold_the_task() {
-    let mut site = applying(three(), "grace = \"4s\"");
+    let mut site = applying(three(), "grace = \"8s\"");
     site[0].signal(Signal::STOP);
     site.wait_leader(1, &[1, 2]);
     open_gate(&site);
@@ -144,7 +144,7 @@ fn with_the_option_a_lost_apply_holds_the_task() {
 #[test]
 fn a_cut_off_agent_pushes_its_state_when_it_is_back_and_that_releases_the_task() {
     let site = Site::on_hosts(3, "lan", "1h", Vec::new());
-    let site = applying(site, "grace = \"6s\"\n  policy { lost_apply = \"hold\" }");
+    let site = applying(site, "grace = \"8s\"\n  policy { lost_apply = \"hold\" }");
     for other in [1, 2] {
         site.net.as_ref().unwrap().drop_incoming(0, other);
         site.net.as_ref().unwrap().drop_incoming(other, 0);

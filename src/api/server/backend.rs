@@ -70,9 +70,11 @@ struct RunApiContext {
 }
 
 impl RunApiContext {
-    fn unanswered_since(&self, access: &StateAccess) -> Duration {
+    /// Since when no leader has answered a run, and whether an earlier request has waited already.
+    fn unanswered_since(&self, access: &StateAccess) -> (Duration, bool) {
         let mut unanswered = self.unanswered.lock().unwrap_or_else(PoisonError::into_inner);
-        *unanswered.entry(access.token.run).or_insert_with(|| clock::now().mono)
+        let has_waited = unanswered.contains_key(&access.token.run);
+        (*unanswered.entry(access.token.run).or_insert_with(|| clock::now().mono), has_waited)
     }
 
     fn answered(&self, access: &StateAccess) {
@@ -232,19 +234,19 @@ async fn ask(request: &HttpRequest, payload: web::Payload) -> Result<Request, (S
 /// refused with 409, which Terraform does not repeat. It then has time to write the state to a file.
 async fn call_with_retries(context: &RunApiContext, call: StateCall, access: &StateAccess) -> StateAnswer {
     let retry_window = (access.retry_window.min(limits::RETRY_WINDOW_MAX) / 2).max(limits::RETRY_WINDOW_MIN);
-    let gives_up = context.unanswered_since(access) + retry_window;
+    let (since, mut has_failed) = context.unanswered_since(access);
+    let gives_up = since + retry_window;
+    let mut why = "the leader did not answer".to_owned();
     loop {
-        let left = gives_up.saturating_sub(clock::now().mono);
-        let answer =
-            tokio::time::timeout(left.max(limits::STATE_ATTEMPT_TIMEOUT), context.service.handle_borrowed(&call)).await;
-        let why = match answer {
-            Ok(StateAnswer::NoLeader(why) | StateAnswer::Unknown(why)) => why,
-            Ok(answer) => {
+        // A call may take long for a large state. After a failure a probe goes first, which ends with the window.
+        let limit = gives_up.saturating_sub(clock::now().mono).max(limits::STATE_PROBE_TIMEOUT);
+        if !has_failed || answer(context, &StateCall::probe(), limit, &mut why).await.is_some() {
+            if let Some(answer) = answer(context, &call, limits::STATE_ATTEMPT_TIMEOUT, &mut why).await {
                 context.answered(access);
                 return answer;
             }
-            Err(_) => "the leader did not answer".to_owned(),
-        };
+            has_failed = true;
+        }
         if clock::now().mono >= gives_up {
             return StateAnswer::Conflict(format!("the state cannot be stored: {why}"));
         }
@@ -252,6 +254,17 @@ async fn call_with_retries(context: &RunApiContext, call: StateCall, access: &St
             () = context.shutdown.cancelled() => return StateAnswer::NoLeader(why),
             () = tokio::time::sleep(limits::RETRY_PAUSE) => {}
         }
+    }
+}
+
+/// The answer of a leader, if one comes in time. Otherwise `why` gets the reason, if that is known.
+async fn answer(context: &RunApiContext, call: &StateCall, limit: Duration, why: &mut String) -> Option<StateAnswer> {
+    match tokio::time::timeout(limit, context.service.handle_borrowed(call)).await.ok()? {
+        StateAnswer::NoLeader(reason) | StateAnswer::Unknown(reason) => {
+            *why = reason;
+            None
+        }
+        answer => Some(answer),
     }
 }
 

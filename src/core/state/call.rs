@@ -145,6 +145,13 @@ pub enum Request {
     },
 }
 
+impl StateCall {
+    /// A call that only a leader answers, at once and in every version: it refuses the empty name.
+    pub fn probe() -> Self {
+        Self { task: String::new(), caller: Caller::Operator, request: Request::Show }
+    }
+}
+
 impl Request {
     /// The state that it carries, or the manifest of that.
     pub fn content(&self) -> Option<&[u8]> {

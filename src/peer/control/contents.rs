@@ -6,9 +6,10 @@ use quorate_proto::BlobHash;
 use quorate_proto::noise::Channel;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 
-use super::Control;
 use super::frames::{Frame, next, write};
+use super::{Control, STALL_TIMEOUT};
 
 /// Bytes of contents in one frame. It is small, so that other connections need not wait for a large value.
 pub(super) const CHUNK: usize = 64 * 1024;
@@ -30,7 +31,8 @@ impl Transfer {
                 Some(_) => return Err(std::io::ErrorKind::InvalidData.into()),
                 None => {}
             }
-            let size = self.stream.read(&mut self.buffer).await?;
+            // A new leader may wait for these contents, so a silent peer is soon replaced by another one.
+            let size = timeout(STALL_TIMEOUT, self.stream.read(&mut self.buffer)).await??;
             if size == 0 {
                 return Err(std::io::ErrorKind::UnexpectedEof.into());
             }

@@ -12,7 +12,7 @@ use quorate_proto::{MemberId, codec};
 use crate::access;
 use crate::peer::api_request::{ApiRequest, ApiResponse};
 use crate::peer::control::{Contact, Control};
-use crate::state::{Caller, Request, StateAnswer, StateCall};
+use crate::state::{StateAnswer, StateCall};
 
 /// Path on which an agent asks the leader. Only over the control connection.
 pub const PATH: &str = "/internal/state";
@@ -103,10 +103,9 @@ impl Routes<'_> {
         select_ok(probes).await.ok().map(|(route, _)| route)
     }
 
-    /// Whether a leader answers there. A leader of any version refuses the empty name at once.
+    /// Whether a leader answers there.
     async fn probe(&self, route: Route, limit: Duration) -> bool {
-        let call = StateCall { task: String::new(), caller: Caller::Operator, request: Request::Show };
-        !matches!(self.ask(route, &call, limit).await, StateAnswer::NoLeader(_) | StateAnswer::Unknown(_))
+        !matches!(self.ask(route, &StateCall::probe(), limit).await, StateAnswer::NoLeader(_) | StateAnswer::Unknown(_))
     }
 
     async fn ask(&self, Route { to, passes_on }: Route, call: &StateCall, limit: Duration) -> StateAnswer {
@@ -133,6 +132,7 @@ impl Routes<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::{Caller, Request};
 
     /// Port 1 leads, but its link is silent. Port 2 reaches it, and port 3 does not.
     struct CutLink;

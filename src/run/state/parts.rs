@@ -164,7 +164,8 @@ impl<R: Registers> StoredParts<'_, R> {
             if !is_slot(&entry.key) {
                 continue;
             }
-            let old = self.get(&entry.key).await?;
+            // An old version whose key is gone must not keep new ones out.
+            let old = self.get(&entry.key).await.unwrap_or_default();
             dropped.extend(old.as_deref().and_then(Manifest::decode).map(|manifest| manifest.parts));
             let Some(value) = &mut entry.value else { continue };
             if value.len() > PLAIN_MAX && self.registers.allows_parts().is_ok() {

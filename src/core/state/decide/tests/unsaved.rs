@@ -82,7 +82,7 @@ fn the_lock_of_an_apply_whose_process_is_gone_marks_the_task_once() {
     let next = || Caller::Run { token: token(2, 2), agent: agent("a2") };
     assert_eq!(world.placed(next(), Request::Settle), [(Reason::LostApply, false)]);
     assert_eq!(world.placed(next(), Request::Settle), []);
-    world.lock(token(2, 2), "a plan");
+    world.run(token(2, 2), Request::Lock { info: br#"{"ID":"p","Operation":"OperationTypePlan"}"#.to_vec() });
     assert_eq!(world.placed(next(), Request::Settle), []);
 }
 
