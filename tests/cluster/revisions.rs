@@ -90,7 +90,9 @@ fn put(path: &Path, text: &str) {
 
 fn commit(site: &Site, repository: &Path, name: &str) {
     put(&repository.join("main.tf"), &resource(site, name, name));
-    for words in ["init -q -b main", "add .", "-c user.name=t -c user.email=t@example.test commit -q -m next"] {
+    for words in
+        ["-c init.defaultBranch=main init -q", "add .", "-c user.name=t -c user.email=t@example.test commit -q -m next"]
+    {
         assert!(Command::new("git").args(words.split(' ')).current_dir(repository).status().unwrap().success());
     }
 }

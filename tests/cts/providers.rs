@@ -84,8 +84,11 @@ fn a_provider_keeps_its_version_until_the_constraint_is_raised() {
     let locked = |constraint: &str| {
         let text = module("null", "").replace("null\" }", &format!("null\", version = \"{constraint}\" }}"));
         sandbox.module("null", &text);
-        let (code, log) = sandbox.start(&task("edge", "null", SERVICES), &["-once"]);
-        assert_eq!(code, 0, "{log}");
+        // A single agent is stopped, edited and started.
+        let agent = sandbox.serve(&task("edge", "null", SERVICES));
+        let ended = eventually("a run", || Some(agent.enable("edge", true, "?run=now")).filter(|it| it.0 != 409));
+        assert_eq!(ended.0, 200, "{}", ended.1);
+        assert!(agent.interrupt().success());
         let lock = fs::read_to_string(sandbox.of("edge", ".terraform.lock.hcl")).unwrap();
         lock.lines()
             .find(|line| line.trim_start().starts_with("version"))

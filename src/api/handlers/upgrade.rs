@@ -77,7 +77,9 @@ pub(crate) async fn upgrade(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
 
 /// A mistyped parameter must not turn a plan into a change.
 fn wanted(query: &str) -> Result<Wanted, String> {
-    match &form_pairs(query)[..] {
+    let mut pairs = form_pairs(query);
+    pairs.retain(|(key, _)| key != "force");
+    match &pairs[..] {
         [] => Ok(Wanted::Both),
         [(key, value)] if key == "run" && value == "inspect" => Ok(Wanted::Plan),
         [(key, value)] if key == "revision" => {
@@ -95,6 +97,7 @@ mod tests {
     fn only_the_known_parameters_are_accepted() {
         assert_eq!((wanted(""), wanted("run=inspect")), (Ok(Wanted::Both), Ok(Wanted::Plan)));
         assert!(matches!(wanted("revision=0123456789ab"), Ok(Wanted::Planned(id)) if id.to_string() == "0123456789ab"));
+        assert_eq!(wanted("run=inspect&force=true"), Ok(Wanted::Plan));
         for query in
             ["run=inspekt", "inspect", "revision=", "revision=+123456789ab", "run=inspect&revision=0123456789ab"]
         {
