@@ -42,7 +42,7 @@ impl Transfer {
         self.is_stale = stale.map_err(|why| self.error(StatusCode::BAD_REQUEST, &why))?;
         let (id, left) = self.begin(Step::BeginSave { stale: self.is_stale }).await.map_err(|refused| {
             let (status, advice) = match refused.status {
-                503 => (StatusCode::SERVICE_UNAVAILABLE, message(&refused.body).unwrap_or_default()),
+                503 | 504 => (StatusCode::SERVICE_UNAVAILABLE, message(&refused.body).unwrap_or_default()),
                 404 => (StatusCode::CONFLICT, "the leader is too old to save a snapshot".to_owned()),
                 _ => return refused,
             };
@@ -133,7 +133,7 @@ impl Transfer {
         let until = clock::now().mono + limits::NEXT_LEADER_TIMEOUT;
         let answer = loop {
             match self.ask(step, Vec::new()).await {
-                Err(refused) if refused.status == 503 && clock::now().mono < until => {
+                Err(refused) if is_unanswered(&refused) && clock::now().mono < until => {
                     tokio::time::sleep(limits::RETRY_PAUSE).await;
                 }
                 answer => break answer?,

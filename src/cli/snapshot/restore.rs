@@ -88,7 +88,9 @@ fn check(client: &Client, query: &str, header: &Header) -> Result<Value, String>
     let until = clock::now().mono + LEADER_TIMEOUT;
     loop {
         match client.post_json(&format!("/v1/snapshot/check?{query}"), &json!(header)) {
-            Err(ClientError::Refusal { status, .. }) if status == 503 && clock::now().mono < until => {
+            Err(ClientError::Refusal { status, .. })
+                if matches!(status.as_u16(), 503 | 504) && clock::now().mono < until =>
+            {
                 std::thread::sleep(RETRY_PAUSE);
             }
             Err(ClientError::Refusal { status, .. }) if status == 404 => {

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use quorate_proto::ClusterId;
 use serde_json::json;
 
 use super::file::{PIECE, Unverified};
@@ -97,11 +98,12 @@ fn from_directory(directory: &Path, file: &mut Unverified) -> Result<(), String>
     })?;
     let (durable, files) =
         read.ok_or_else(|| format!("{shown} has no {}: give the `data_dir` of an agent", store::FILE))?;
-    let cluster =
-        durable.cluster.ok_or_else(|| format!("the agent of {shown} never joined a cluster, so it has no data"))?;
+    if durable.registers.is_empty() {
+        return Err(format!("the agent of {shown} never joined a cluster, so it has no data"));
+    }
     let origin = Origin {
         cluster_name: durable.founding.formed.map(|proposal| proposal.name).unwrap_or_default(),
-        cluster,
+        cluster: durable.cluster.unwrap_or(ClusterId([0; 16])),
         epoch: durable.promised.map(|promise| promise.epoch).unwrap_or_default(),
         agent: durable.id,
         source: Source::DataDir,
