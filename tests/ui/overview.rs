@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::browser::Browser;
 use crate::harness::{eventually, stdout};
-use crate::site::{fits, open_gate, page, screenshot, site, task};
+use crate::site::{fits, open_gate, page, push_state, screenshot, site, task};
 
 #[test]
 fn the_first_page_shows_a_failure_a_drift_and_a_waiting_plan() {
@@ -42,9 +42,13 @@ fn the_first_page_shows_a_failure_a_drift_and_a_waiting_plan() {
     for name in ["edge", "fails"] {
         assert!(site.quorate(0, None, &["task", "delete", "-auto-approve", name]).status.success());
     }
-    assert!(site.quorate(0, None, &["task", "approve", "-auto-approve", "firewall"]).status.success());
-    browser.wait("only the state of the deleted task is left", |page| {
-        page.contains("state without a task edge") && !page.contains("failing") && !page.contains("plan waits")
-    });
+    assert!(site.quorate(0, None, &["task", "reject", "-auto-approve", "firewall"]).status.success());
+    browser.wait_for("not applied firewall Its plan (+1 ~0 -0) was rejected by ");
+    assert!(site.quorate(0, None, &["task", "delete", "-auto-approve", "firewall"]).status.success());
+    browser.wait_for("Nothing needs attention.");
+    push_state(&site, 1, "small", "swordfish");
+    assert!(site.quorate(0, None, &["task", "delete", "-auto-approve", "idle"]).status.success());
+    browser
+        .wait("a state is left", |page| page.contains("state without a task idle") && page.contains("state move idle"));
     assert_eq!(browser.errors(), Vec::<String>::new());
 }

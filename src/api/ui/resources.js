@@ -56,7 +56,7 @@ const ofState = ({ moved, imported, forgotten }) =>
 /** `+3 ~1 -0, 1 moved`; without the first three where they are all 0 and something else changes. */
 export function summaryView(summary) {
   const { add, change, destroy, outputs } = summary;
-  const others = ofState(summary).map(([number, word, action]) => h("b", { class: `f-${ACTIONS[action][2]}` }, `${number} ${word}`));
+  const others = ofState(summary).map(([number, word, action]) => h("b", { class: `unbroken f-${ACTIONS[action][2]}` }, `${number} ${word}`));
   if (outputs > 0) others.push(`${outputs} output${outputs === 1 ? "" : "s"}`);
   const three = [h("b", { class: "f-green" }, `+${add}`), " ", h("b", { class: "f-yellow" }, `~${change}`), " ", h("b", { class: "f-red" }, `-${destroy}`)];
   const parts = add + change + destroy > 0 ? [h("span", { class: "unbroken" }, three), ...others] : others;

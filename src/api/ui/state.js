@@ -195,7 +195,14 @@ export function statePage(task, context) {
     every: 10000,
     cares: (event) => event.kind === "run" && event.data && event.data.task === task,
     async look(signal) {
-      ({ state } = await context.get(`${path}/history`, signal));
+      try {
+        ({ state } = await context.get(`${path}/history`, signal));
+      } catch (error) {
+        if (error.status !== 404 && error.status !== 501) throw error;
+        context.show(h("p", {}, `The cluster stores no state of ${task}. If the task uses another backend, this lists its resources: `,
+          h("code", { class: "command" }, `quorate task terraform ${/^[\w-]+$/.test(task) ? task : "NAME"} -- state list`)));
+        return;
+      }
       hasTask = (await context.get(`v1/cluster/tasks?task=${part(task)}`, signal)).tasks.length > 0;
       why = (await rights(signal))("admin", task);
       current.read(state.current);

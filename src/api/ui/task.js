@@ -15,8 +15,8 @@ export function runCells(run) {
   const took = run.state === "running" ? [when(run.start_time, "for"), " so far"] : span(run.took_ms);
   return [
     [to(brief(run.id), "runs", run.id), run.revision ? h("span", { class: "hint under unbroken", title: "Revision of the module" }, `rev. ${run.revision}`) : null],
-    badge(outcome), changeCounts(run.changes), run.start_time ? [moment(run.start_time), " ", h("span", { class: "hint" }, when(run.start_time))] : "",
-    took, [run.trigger || "", run.asked_by ? h("span", { class: "hint under" }, run.asked_by) : null],
+    badge(outcome), changeCounts(run.changes), run.start_time ? [moment(run.start_time), h("span", { class: "hint under unbroken" }, when(run.start_time))] : "",
+    h("span", { class: "unbroken" }, took), [run.trigger || "", run.asked_by ? h("span", { class: "hint under" }, run.asked_by) : null],
     run.epoch === null ? "" : String(run.epoch), run.error ? h("span", { class: "why" }, gist(run.error)) : "",
   ];
 }
@@ -93,7 +93,7 @@ function planDetail(id, { text, resources = [] }) {
   return { id, list: once(list), text: once(planText(text, `text ${id}`)), why: "" };
 }
 
-const CAUSES = { first: "made", definition: "for a new definition", edit: "for edited files", upgrade: "upgraded" };
+const CAUSES = { first: "made", definition: "redefined", edit: "edited", upgrade: "upgraded" };
 
 /** The module and the providers that every agent runs. */
 function revision(of) {
@@ -101,7 +101,7 @@ function revision(of) {
   const modules = (of.modules || []).filter((one) => one.version || one.commit).map((one) => `${one.name} ${one.version || one.commit.slice(0, 12)}`);
   const providers = Object.entries(of.providers || {}).map(([address, version]) => `${address.split("/").slice(-2).join("/")} ${version}`);
   return [h("code", {}, of.id), ` number ${of.number}`,
-    [`${CAUSES[of.cause] || of.cause} ${moment(of.since)}, on ${of.agent}`, ...modules, ...providers].map((text) => h("span", { class: "hint under" }, text))];
+    [`${CAUSES[of.cause] || of.cause} ${moment(of.since)}, from ${of.agent}`, ...modules, ...providers].map((text) => h("span", { class: "hint under" }, text))];
 }
 
 function definition(task) {
