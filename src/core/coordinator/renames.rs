@@ -26,7 +26,7 @@ pub(super) fn suspects<'a>(
     is_take_over: bool,
     history: impl Fn(&str) -> Option<&'a SavedHistory>,
 ) -> BTreeMap<String, Rename> {
-    let is_of_files = |record: &Record| matches!(record.origin, Origin::Files { .. }) && !record.deleted;
+    let is_of_files = |record: &Record| matches!(record.origin, Origin::Files { .. });
     let names: BTreeSet<&str> = after.files().iter().map(|spec| spec.name.as_str()).collect();
     let gone: Vec<_> = before.iter().filter(|(name, it)| is_of_files(it) && !names.contains(name.as_str())).collect();
     let added = after.files().iter().filter(|spec| !before.contains_key(&spec.name));
@@ -184,6 +184,13 @@ mod tests {
     fn found(before: &[(&str, &str)], after: &[(&str, &str)]) -> Vec<String> {
         let suspects = suspects(roster(before).records(), &roster(after), true, |_| None);
         suspects.iter().flat_map(|(task, it)| it.from.iter().map(move |it| format!("{}>{task}", it.name))).collect()
+    }
+
+    #[test]
+    fn a_task_that_was_deleted_at_run_time_may_still_have_resources() {
+        let mut before = roster(&[("a", "./m")]);
+        before.apply(before.delete("a").unwrap());
+        assert_eq!(suspects(before.records(), &roster(&[("b", "./m")]), false, |_| None)["b"].from[0].name, "a");
     }
 
     #[test]
