@@ -36,7 +36,11 @@ function failure(task, subject) {
   return isCancelled ? busy("cancelled", subject, text, more) : bad("failing", subject, text, more);
 }
 
-function plan({ plan: made, name }, subject) {
+function plan({ plan: made, name, events: [newest], activity }, subject) {
+  // Only a leader knows the plan itself.
+  if (!made && newest?.outcome === "planned" && activity.state !== "running") {
+    return busy("not applied", subject, [to(`Run ${brief(newest.id)}`, "runs", newest.id), " has only made a plan."]);
+  }
   if (!made || made.decision?.approved) return null;
   if (made.decision) {
     const text = `Its plan (${made.summary.text}) was rejected by ${made.decision.by}, so its changes are not applied.`;
@@ -92,7 +96,7 @@ function leadership({ details, quorum, reason, observed_by: me }) {
 function ofMember({ id, state, state_since: since, gossip_address: address }, { details, leader, observed_by: me }) {
   const vitals = details.vitals?.[id] || {};
   const { differing_copies: differing = [], terraform_too_old_for: tooOld = [], terraform = "Its Terraform" } = vitals;
-  const meaning = id === leader ? "An edit counts from the next run on; files that it had before it led need quorate task upgrade." : "Runs use the revision.";
+  const meaning = id === leader ? "An edit counts from the next run on; files that it had before it led need `quorate task upgrade`." : "Runs use the revision.";
   // Without a leader nobody is ready, and that is said once.
   const notReady = id === me ? details.not_ready : vitals.not_ready;
   const cannot = Object.entries(vitals.cannot_work || {});
@@ -129,13 +133,16 @@ export function ofState(state, hasTask) {
   return isLeft ? [...unsaved, busy("state without a task", subject, left, { command: [`quorate state move ${state.task} TASK`, `quorate state delete ${state.task}`] })] : unsaved;
 }
 
+/** The agent's texts have commands in backticks. */
+const withCode = (text) => (typeof text === "string" ? text.split(/`([^`]+)`/).map((piece, index) => (index % 2 ? h("code", {}, piece) : piece)) : text);
+
 /** Problems as a list, the most severe first; nothing if there are none. */
 export function problemList(problems) {
   if (problems.length === 0) return null;
   const sorted = [...problems].sort((one, other) => Number(other.severity === "bad") - Number(one.severity === "bad"));
   return h("ul", { class: "problems" }, sorted.map(({ severity, word, subject, text, quote, list, command }) =>
     h("li", { class: severity },
-      h("p", {}, badge(word, SEVERITIES[severity]), " ", subject ? [h("b", {}, subject), " "] : null, text),
+      h("p", {}, badge(word, SEVERITIES[severity]), " ", subject ? [h("b", {}, subject), " "] : null, [text].flat().map(withCode)),
       quote ? h("p", { class: "quote" }, quote) : null,
       list,
       command ? [command].flat().map((one) => h("p", {}, h("code", { class: "command" }, one))) : null)));

@@ -73,7 +73,8 @@ export function summaryText(summary) {
 /** The changes of a run for a table; empty if they are unknown. */
 export const changeCounts = (changes) => (changes ? summaryView(changes.summary) : "");
 
-function lineClass(line) {
+/** The classes of a line of a plan. */
+export function lineClass(line) {
   if (/^ {1,2}# |^Plan: /.test(line)) return "line bold";
   const [, sign] = line.match(/^\s*(\S+) /) || [];
   if (sign === "#") return "line hint-colour";

@@ -5,13 +5,14 @@ import { calm, paint, plain } from "./ansi.js";
 import { part, Refused, stream } from "./api.js";
 import { confirmed } from "./ask.js";
 import { changedView } from "./inputs.js";
-import { resourceList, summaryText, summaryView } from "./resources.js";
+import { lineClass, resourceList, summaryText, summaryView } from "./resources.js";
 import { because, guarded, rights } from "./rights.js";
 
 // Most lines on the page. Older lines are only in the log.
 const LINES_MAX = 20000;
 const STEP_HEADER = /^==> (\d{4}-\d\d-\d\dT\S+) (.*)$/;
 const PLAN = /(?:Plan: (?:(\d+) to import, )?(\d+) to add, (\d+) to change, (\d+) to destroy)/;
+const PLAN_BEGINS = /^(Terraform|OpenTofu) (will perform the following actions|detected the following changes)/;
 const APPLIED = /Apply complete! Resources: .*/;
 
 /** The summary of a log: steps with their times, and the planned changes. */
@@ -57,6 +58,7 @@ class Log {
     this.rest = "";
     this.open = null;
     this.follow = true;
+    this.isInPlan = false;
     this.outline = Outline();
     this.lines.onscroll = () => {
       const { scrollHeight, scrollTop, clientHeight } = this.lines;
@@ -85,7 +87,8 @@ class Log {
 
   line(text, style) {
     const header = STEP_HEADER.test(text);
-    return h("div", { class: header ? "line step-header" : "line" }, paint(text, style));
+    if (header || PLAN_BEGINS.test(text)) this.isInPlan = !header;
+    return h("div", { class: header ? "line step-header" : this.isInPlan ? lineClass(text) : "line" }, paint(text, style));
   }
 
   note(text) {

@@ -218,7 +218,7 @@ export function taskPage(name, context) {
       context.show(
         task.description ? h("p", {}, task.description) : null,
         // The plan and the drift have sections of their own.
-        problemList(ofTask({ ...now, plan: null, drift: null }).map((problem) => ({ ...problem, subject: null }))),
+        problemList(ofTask({ ...now, drift: null }).filter((problem) => !["plan waits", "not applied"].includes(problem.word)).map((problem) => ({ ...problem, subject: null }))),
         buttons(now, task, why, context.again),
         facts([
           ["Now", [activity(now), running ? [" ", h("a", { href: link("runs", running.id) }, `run ${brief(running.id)}`)] : null]],
