@@ -1,7 +1,7 @@
 """Checks snapshots with what the ordinary tests cannot afford.
 
-    snapshots.py releases PROGRAM        restores each data directory that a release wrote, and compares what the API shows
-    snapshots.py large PROGRAM [MIB]     saves and restores 1024 MiB through a follower; prints times and memory
+snapshots.py releases PROGRAM        restores each data directory that a release wrote, and compares what the API shows
+snapshots.py large PROGRAM [MIB]     saves and restores 1024 MiB through a follower; prints times and memory
 """
 
 from __future__ import annotations
@@ -84,7 +84,10 @@ def measured(site: Site, what: str, *words: str) -> None:
     lines = len(leader.log())
     snapshot(next(agent for agent in site.agents if agent is not leader), what, *words)
     memory = [resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss // 1024, *map(peak_mib, site.agents)]
-    print(f"{what}: {time.monotonic() - begun:.0f} s; MiB of ended processes and of each agent at most: {memory}", flush=True)
+    print(
+        f"{what}: {time.monotonic() - begun:.0f} s; MiB of ended processes and of each agent at most: {memory}",
+        flush=True,
+    )
     ends = [line for line in leader.log()[lines:] if line["message"] == "this agent does not lead any more"]
     if len(ends) != (what == "restore") or any(line["reason"] != "a snapshot is restored" for line in ends):
         raise CheckError(f"the lease ended: {ends}")
