@@ -402,12 +402,12 @@ routes! {
             .answers::<StatePushed>(200, "A majority has stored it.")
             .fails(&[404, 409, 500]);
     DELETE "/v1/cluster/state/{name}" => leader async state_move::delete, ADMIN_TASK,
-        [body(STATE_BODY), audit("state.delete")] =>
+        [body(STATE_CONTENT), audit("state.delete")] =>
         describe("deleteState", "Delete a Terraform state with all its versions")
             .about("The resources stay. Refused while the task is enabled or runs.")
             .answers::<RequestId>(200, "A majority has stored it.")
             .fails(&[404, 409, 500]);
-    ANY "/v1/cluster/state/{name}" => leader fn state::refuse, ADMIN_TASK, [slashes, body(STATE_BODY)];
+    ANY "/v1/cluster/state/{name}" => leader fn state::refuse, ADMIN_TASK, [slashes, body(STATE_CONTENT)];
 
     // Snapshots. They have all states, and the hashes of the tokens.
     GET "/v1/snapshot" => leader async snapshot::step, ADMIN_NAMED,
