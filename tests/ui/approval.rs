@@ -80,3 +80,20 @@ fn a_plan_is_read_and_approved_or_rejected() {
     });
     assert_eq!(browser.errors(), Vec::<String>::new());
 }
+
+#[test]
+fn a_reader_gets_the_counts_of_a_run_and_no_addresses() {
+    let module = tempfile::tempdir().unwrap();
+    write(module.path(), &["one"]);
+    let net = format!("task {{\n  name = \"net\"\n  module = \"{}\"\n}}\n", module.path().display());
+    let site = site(1, &format!("access {{ default = \"read\" }}\ndriver \"terraform\" {{}}\n{net}"));
+    open_gate(&site);
+    eventually("it is applied", || task(&site, "net")["events"][0]["outcome"] == "success");
+    let (_, runs) = site.call(0, "GET", "/v1/runs?changes=true", None);
+    for changes in [&task(&site, "net")["events"][0]["changes"], &runs["runs"][0]["changes"]] {
+        assert!(changes["summary"]["add"] == 1 && changes["more_resources"] == 1, "{changes}");
+        assert_eq!(changes["resources"], serde_json::json!([]));
+    }
+    assert!(stdout(&site.admin(0, &["task", "show", "-json", "net"])).contains("module.net.terraform_data.one"));
+    assert_eq!(site.call(0, "GET", "/v1/runs?outcome=good", None).0, 400);
+}
