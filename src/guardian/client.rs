@@ -4,7 +4,7 @@
 //! Messages from the guardian are read at once. If the receiver of the notices is slow, output is dropped and counted,
 //! but never the end of a run.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, PipeWriter};
 use std::net::TcpListener;
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -150,6 +150,8 @@ struct State {
     requests: VecDeque<ToGuardian>,
     starting: BTreeMap<RunKey, Starting>,
     runs: BTreeMap<RunKey, KnownRun>,
+    /// The runs with [`Spawn::lossless`].
+    lossless: BTreeSet<RunKey>,
     /// The newest deadline while there is no run. It is sent before the next run, so an idle guardian never wakes up.
     deferred: Option<(Epoch, Ends)>,
     /// The last handle was dropped, so there are no more requests.
@@ -333,7 +335,7 @@ impl Guardian {
         if !lease.is_live(margin, now) {
             return Err(GuardianError::NoLease(lease.epoch()));
         }
-        let (run, grace) = (spawn.run.clone(), spawn.grace);
+        let (run, grace, lossless) = (spawn.run.clone(), spawn.grace, spawn.lossless);
         let request = ToGuardian::Spawn(spawn.order(lease.epoch(), keeps(lease), ends(lease)));
         if let Err(error) = frame(&request) {
             return Err(match error {
@@ -348,6 +350,7 @@ impl Guardian {
                 return Err(Refusal::Busy(run).into());
             }
             state.starting.insert(run.clone(), Starting { grace, answer: sender });
+            state.lossless.extend(lossless.then(|| run.clone()));
         }
         self.shared.record();
         if !self.shared.push(request) {
@@ -518,14 +521,27 @@ impl Listener {
                 return;
             }
             FromGuardian::Refused { run, why } => {
-                let starting = self.shared.state().starting.remove(&run);
+                let starting = {
+                    let mut state = self.shared.state();
+                    if !state.runs.contains_key(&run) {
+                        state.lossless.remove(&run);
+                    }
+                    state.starting.remove(&run)
+                };
                 self.shared.record();
                 starting.map(|asked| asked.answer.send(Err(why.into())));
                 return;
             }
-            FromGuardian::Output { run, stream, bytes, lost } => return self.output(run, stream, bytes, lost),
+            FromGuardian::Output { run, stream, bytes, lost } => {
+                let waits = stream == Stream::Stdout && self.shared.state().lossless.contains(&run);
+                if waits {
+                    drop(self.notices.reserve_many(RESERVED + 1).await);
+                }
+                return self.output(run, stream, bytes, lost);
+            }
             FromGuardian::Exited { run, exit, by, swept, out_of_memory } => {
                 self.shared.state().runs.remove(&run);
+                self.shared.state().lossless.remove(&run);
                 self.shared.record();
                 for stream in [Stream::Stdout, Stream::Stderr] {
                     if let Some(lost) = self.dropped.remove(&(run.clone(), stream)) {

@@ -140,6 +140,19 @@ async fn an_older_epoch_and_a_second_run_of_a_task_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lossless_run_waits_for_a_slow_reader() {
+    let mut agent = Agent::start(Containment::Best);
+    let mut spawn = shell("yes | head -c 10000000");
+    spawn.lossless = true;
+    let key = spawn.run.clone();
+    agent.spawn(spawn, &long_lease()).await.unwrap();
+    // Long enough for all queues to fill.
+    tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+    let ended = agent.ended(&key).await;
+    assert_eq!((ended.lost, ended.stdout.len()), (0, 10_000_000));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_run_that_prints_without_end_costs_output_and_nothing_else() {
     let mut agent = Agent::start(Containment::Best);
     let spawn = shell("yes | head -c 30000000; echo; echo last");

@@ -121,11 +121,13 @@ impl Runner {
         spawn.lossless = true;
         let limit = if is_plan { JSON_MAX } else { CONTENT_MAX };
         let (mut json, mut filter, mut size) = (Vec::new(), PlanFilter::default(), 0);
+        let mut has_gaps = false;
         let ended = self
-            .exec(spawn, start, OutputKind::Data, &mut |stream, bytes, _| {
+            .exec(spawn, start, OutputKind::Data, &mut |stream, bytes, lost| {
                 if stream != Stream::Stdout {
                     return;
                 }
+                has_gaps |= lost > 0;
                 size += bytes.len();
                 if size <= limit {
                     json.extend_from_slice(bytes);
@@ -141,6 +143,9 @@ impl Runner {
                 }
             })
             .await?;
+        if has_gaps {
+            return Err(Stopped::Failed("a part of the output of Terraform was lost".to_owned()));
+        }
         if size <= limit {
             return file.map(|_| (ended, json)).map_err(not_written);
         }
