@@ -14,14 +14,27 @@ const CORE: &[(&str, &[&str])] = &[
     ("delegation", &["cluster", "revision", "task"]), // Its clock, its lease and its timing.
     ("journal", &["cluster", "records", "task"]),
     ("roster", &["task"]),
-    ("state", &[]),
+    ("parts", &[]),
+    ("state", &["parts"]),
     ("keyring", &[]),
     ("access", &[]),
-    ("records", &["access", "cluster", "journal", "keyring", "revision", "roster", "task"]),
+    ("records", &["access", "cluster", "journal", "keyring", "parts", "revision", "roster", "task"]),
     ("commit", &["cluster", "records", "rules"]),
     (
         "coordinator",
-        &["access", "cluster", "commit", "delegation", "journal", "records", "revision", "roster", "rules", "task"],
+        &[
+            "access",
+            "cluster",
+            "commit",
+            "delegation",
+            "journal",
+            "parts",
+            "records",
+            "revision",
+            "roster",
+            "rules",
+            "task",
+        ],
     ),
 ];
 

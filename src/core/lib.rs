@@ -13,6 +13,7 @@ pub mod delegation;
 pub mod hold;
 pub mod journal;
 pub mod keyring;
+pub mod parts;
 pub mod records;
 pub mod restore;
 pub mod revision;

@@ -8,6 +8,7 @@ mod pause;
 pub mod plans;
 mod rename;
 mod requests;
+mod staged;
 mod terraform_runs;
 
 use std::collections::BTreeMap;
@@ -26,6 +27,7 @@ use crate::cluster::leadership::registers::{TIEBREAKER_KEY, UNABLE_PREFIX};
 use crate::cluster::leadership::restore;
 use crate::hold::Hold;
 use crate::journal::{Begun, Entered, InputsHash, Placed};
+use crate::parts::{PART_PREFIX, PartSet};
 use crate::revision::{Content, Revision};
 use crate::roster;
 use crate::task::{Query, Seen};
@@ -116,9 +118,9 @@ pub const STATE: Register = Register::new("state/", 1, Encoding::Binary);
 /// One version of a Terraform state.
 pub const STATE_CONTENT: Register = Register::new("state-content/", 1, Encoding::Own);
 /// One compressed part of a large state or plan.
-pub const PART: Register = Register::new("part/", 6, Encoding::Own);
+pub const PART: Register = Register::new(PART_PREFIX, 6, Encoding::Own);
 /// Parts that no state or plan names yet.
-pub const STAGED: Record<crate::state::parts::PartSet> = Record::binary("staged/", 6);
+pub const STAGED: Record<PartSet> = Record::binary("staged/", 6);
 /// The index of a task's logs.
 pub const LOG_INDEX: Register = Register::new("logs/", 5, Encoding::Binary);
 /// The log of one run.

@@ -27,7 +27,6 @@ mod decide;
 mod document;
 pub mod holds;
 mod list;
-pub mod parts;
 pub mod rename;
 mod service;
 mod token;
@@ -42,11 +41,12 @@ pub use self::document::{
 pub use self::list::{LockSummary, SetAsideSummary, Summary, VersionSummary, summary};
 pub use self::service::{Answering, StateService};
 pub use self::token::Token;
+pub use crate::parts;
 
 /// Versions kept per task.
 pub const VERSIONS: u64 = 10;
 /// Largest state or plan file, in bytes.
-pub const CONTENT_MAX: usize = 160 << 20;
+pub const CONTENT_MAX: usize = parts::VALUE_MAX;
 /// Largest one in one message or register. It is the limit while the cluster version does not allow [`parts`].
 pub const WHOLE_MAX: usize = 16 << 20;
 /// Largest lock info, in bytes: Terraform's has about 300.

@@ -14,7 +14,7 @@ use tracing::warn;
 use uuid::Uuid;
 
 use super::{APPROVAL, PLAN, Values};
-use crate::state::parts::{Manifest, PartSet};
+use crate::parts::{Manifest, PartSet};
 use crate::task::Fingerprint;
 use crate::task::resource_changes::ResourceChange;
 pub use crate::task::resource_changes::Summary;

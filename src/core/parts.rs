@@ -13,9 +13,10 @@ use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::message::Entry;
 use quorate_proto::{codec, hex};
 
-use super::CONTENT_MAX;
-use crate::records::{PART, STAGED};
-
+/// The start of the keys of all parts.
+pub const PART_PREFIX: &str = "part/";
+/// Largest value, in bytes.
+pub const VALUE_MAX: usize = 160 << 20;
 /// A value up to this size is stored as it is.
 pub const PLAIN_MAX: usize = 1 << 20;
 /// Bytes of a value in one part, before compression.
@@ -38,23 +39,7 @@ pub struct PartSet {
 impl PartSet {
     /// The register of one part.
     pub fn key(&self, number: u16) -> String {
-        PART.key(&format!("{}/{number}", hex(&self.id)))
-    }
-
-    /// The register that exists until a manifest names these parts.
-    pub fn staged_key(&self) -> String {
-        STAGED.register.key(&hex(&self.id))
-    }
-
-    /// The write of one part.
-    pub fn stage(&self, number: u16, bytes: Vec<u8>) -> Vec<Entry> {
-        let staged = (number == 0).then(|| STAGED.put(&hex(&self.id), self));
-        staged.into_iter().chain([Entry::new(self.key(number), Some(bytes))]).collect()
-    }
-
-    /// The write that belongs into the batch with the manifest.
-    pub fn keep(&self) -> Entry {
-        Entry::new(self.staged_key(), None)
+        format!("{PART_PREFIX}{}/{number}", hex(&self.id))
     }
 
     /// The deletion of all parts.
@@ -127,12 +112,12 @@ impl Assembly {
     /// Before the first part.
     pub fn new(manifest: Manifest) -> Self {
         let size = usize::try_from(manifest.size).unwrap_or(usize::MAX);
-        Self { manifest, value: Vec::with_capacity(size.min(CONTENT_MAX)) }
+        Self { manifest, value: Vec::with_capacity(size.min(VALUE_MAX)) }
     }
 
     /// Adds the next part.
     pub fn with_part(mut self, part: &[u8]) -> Result<Self, PartError> {
-        let most = self.manifest.size.min(CONTENT_MAX as u64).saturating_sub(self.value.len() as u64);
+        let most = self.manifest.size.min(VALUE_MAX as u64).saturating_sub(self.value.len() as u64);
         DeflateDecoder::new(part).take(most).read_to_end(&mut self.value).map_err(|_| PartError::Damaged)?;
         Ok(self)
     }

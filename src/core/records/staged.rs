@@ -1,0 +1,25 @@
+//! The writes that stage the parts of a large value.
+
+use quorate_proto::hex;
+use quorate_proto::message::Entry;
+
+use super::STAGED;
+use crate::parts::PartSet;
+
+impl PartSet {
+    /// The register that exists until a manifest names these parts.
+    pub fn staged_key(&self) -> String {
+        STAGED.register.key(&hex(&self.id))
+    }
+
+    /// The write of one part.
+    pub fn stage(&self, number: u16, bytes: Vec<u8>) -> Vec<Entry> {
+        let staged = (number == 0).then(|| STAGED.put(&hex(&self.id), self));
+        staged.into_iter().chain([Entry::new(self.key(number), Some(bytes))]).collect()
+    }
+
+    /// The write that belongs into the batch with the manifest.
+    pub fn keep(&self) -> Entry {
+        Entry::new(self.staged_key(), None)
+    }
+}
