@@ -104,7 +104,7 @@ function ofMember({ id, state, state_since: since, gossip_address: address }, { 
     state === "down" || state === "suspect"
       ? busy(state, id, [`It does not answer${address ? ` at ${address}` : ""}`, since ? [", for ", when(since, "for")] : null, "."])
       : null,
-    ...cannot.map(([what, why]) => bad("cannot work", id, `It cannot use ${what}.`, { quote: why })),
+    ...cannot.map(([what, why]) => bad("cannot work", id, `It cannot use ${what.replace(/^./, (first) => first.toUpperCase())}.`, { quote: why })),
     tooOld.length ? bad("cannot work", id, `${terraform} is too old for the state of ${tooOld.join(", ")}. Upgrade it there.`) : null,
     differing.length ? busy("copies differ", id, `Its files differ from the revision of ${differing.join(", ")}. ${meaning}`) : null,
     notReady && leader && cannot.length === 0 ? busy("not ready", id, notReady) : null,
