@@ -86,6 +86,9 @@ impl Stored {
         decode_all(&records::INPUT_HASHES, values, &mut undecodable);
         decode_all(&records::RUN_EXECUTORS, values, &mut undecodable);
         decode_all(&records::DRIFT, values, &mut undecodable);
+        decode_all(&records::DRIFTED_RESOURCES, values, &mut undecodable);
+        decode_all(&records::RESOURCE_COUNTS, values, &mut undecodable);
+        decode_all(&records::RESOURCE_NAMES, values, &mut undecodable);
         let plans = decode_all(&records::PLAN, values, &mut undecodable).into_iter();
         let plan_parts = plans.filter_map(|(task, plan)| Some((task, plan.parts()?))).collect();
         decode_all(&records::APPROVAL, values, &mut undecodable);
