@@ -33,7 +33,7 @@ use super::retry_later;
 use super::spec::{Buffer, TaskSpec};
 use super::unplaced::Unplaced;
 use crate::cluster::version::TooOld;
-use crate::hold;
+use crate::hold::Hold;
 
 /// A time on both clocks: the monotonic one for timers, the wall clock for people.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,7 +82,7 @@ pub(super) enum BufferState {
 
 /// A wait for a run of a former leader that may still be alive.
 #[derive(Debug)]
-pub(super) struct Hold {
+pub(super) struct RunWait {
     pub(super) until: Duration,
     pub(super) text: String,
 }
@@ -199,7 +199,7 @@ pub(super) enum Step {
 /// The conditions that prevent a task from starting.
 #[derive(Debug, Default)]
 pub(super) struct Obstacles {
-    pub(super) hold: Option<Hold>,
+    pub(super) hold: Option<RunWait>,
     /// Why nothing of it may run under this leader, for people.
     pub(super) blocked: Option<String>,
     /// It uses a feature that the cluster version does not allow yet.
@@ -225,7 +225,7 @@ pub(super) struct Slot {
     pub(super) trial: Option<Trial>,
     pub(super) obstacles: Obstacles,
     /// Its stored holds and marks.
-    pub(super) holds: Vec<hold::Hold>,
+    pub(super) holds: Vec<Hold>,
     pub(super) run: Option<Run>,
     pub(super) last_run: LastRun,
     pub(super) history: History,
@@ -402,7 +402,7 @@ impl Slot {
     }
 
     /// The newest stored hold that keeps it from applying.
-    pub(super) fn held(&self) -> Option<&hold::Hold> {
+    pub(super) fn held(&self) -> Option<&Hold> {
         self.holds.iter().rfind(|hold| hold.blocks)
     }
 

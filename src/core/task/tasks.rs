@@ -47,7 +47,7 @@ use super::history::SavedHistory;
 use super::members::{self, MemberInput};
 use super::output::{Level, Log, Outcome, Output, RunId, Trigger};
 use super::report::CutShort;
-use super::slot::{Hold, Moment, Slot};
+use super::slot::{RunWait, Moment, Slot};
 use super::spec::{Condition, TaskSpec};
 use crate::cluster::{ClusterVersion, Now};
 use crate::hold;
@@ -188,7 +188,7 @@ impl Tasks {
             match self.slots.iter_mut().find(|slot| slot.name() == task) {
                 Some(slot) => {
                     let until = slot.obstacles.hold.as_ref().map_or(until, |hold| hold.until.max(until));
-                    slot.obstacles.hold = Some(Hold { until, text: text.clone() });
+                    slot.obstacles.hold = Some(RunWait { until, text: text.clone() });
                     self.log(Level::Info, &task, None, format!("waits: {text}"));
                 }
                 None => self.log(Level::Warn, &task, None, "has an unfinished run but is not configured".to_owned()),

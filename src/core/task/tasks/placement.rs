@@ -14,7 +14,7 @@ use crate::task::history::Basis;
 use crate::task::output::{Level, Outcome, RunId, Trigger};
 use crate::task::report::RunEvent;
 use crate::task::run_on::Executor;
-use crate::task::slot::{Attempt, BufferState, Hold, Moment, PendingTrigger, Run, RunRequest, Slot};
+use crate::task::slot::{Attempt, BufferState, RunWait, Moment, PendingTrigger, Run, RunRequest, Slot};
 use crate::task::unplaced::Unplaced;
 
 /// A run of a former leader that goes on under this one.
@@ -157,7 +157,7 @@ impl Tasks {
     pub fn hold_until(&mut self, task: &str, executor: &MemberId, until: Duration, now: Now, wall: DateTime<Local>) {
         let slot = self.slots.iter_mut().find(|slot| slot.name() == task && slot.run.is_none());
         if let Some(slot) = slot {
-            slot.obstacles.hold = Some(Hold { until, text: format!("waiting for the run of {executor}") });
+            slot.obstacles.hold = Some(RunWait { until, text: format!("waiting for the run of {executor}") });
         }
         self.settle(true, Moment { mono: now.mono, wall });
     }
