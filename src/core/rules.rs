@@ -21,6 +21,8 @@ pub enum Rule {
     SuccessWithinGrace,
     /// O9: a new leader reads the pause before it starts anything.
     PauseOutlivesLeader,
+    /// O10: a new leader reads the holds before it starts anything.
+    HoldOutlivesLeader,
 }
 
 /// The rules in force.

@@ -3,7 +3,7 @@
 //! Only the world is simulated. `host` drives the pure parts as `peer::gossip` and `agent::driver` do, `runs` is the runner
 //! with its guardian, `executor` the messages of a member that executes runs, and `terraform` a Terraform whose resources
 //! are not idempotent, with the handler of its state. `clients` and `faults` make things happen, `checks` judges them.
-//! `outages` takes Consul from some agents.
+//! `outages` takes Consul from some agents, `pause` and `holds` keep runs from starting.
 //! The environment is that of `cluster`.
 //!
 //! # Not here
@@ -14,6 +14,7 @@ mod checks;
 mod clients;
 mod executor;
 mod faults;
+mod holds;
 mod host;
 mod outages;
 mod pause;
@@ -59,7 +60,7 @@ fn a_run_of_the_agent_is_a_function_of_its_seed() {
 
 #[test]
 fn removing_any_rule_of_the_agent_breaks_a_promise() {
-    let mutations: [(Rule, &Scenario, &[&str]); 9] = [
+    let mutations: [(Rule, &Scenario, &[&str]); 10] = [
         (Rule::OneOrder, &Scenario::STALLS, &["linearizable", "overlap", "one event"]),
         (Rule::ShowCommitted, &Scenario::STALLS, &["linearizable"]),
         (Rule::WaitForEarlierWrites, &Scenario::STALLS, &["state"]),
@@ -68,6 +69,7 @@ fn removing_any_rule_of_the_agent_breaks_a_promise() {
         (Rule::FirstRunSeesChanges, &Scenario::CALM, &["newest inputs"]),
         (Rule::ScheduleFromNow, &Scenario::CALM, &["tick"]),
         (Rule::PauseOutlivesLeader, &Scenario::PAUSES, &["pause"]),
+        (Rule::HoldOutlivesLeader, &Scenario::HOLDS, &["hold"]),
         (Rule::SuccessWithinGrace, &Scenario::HAND_OVERS, &["tick"]),
     ];
     let mut unnoticed = Vec::new();

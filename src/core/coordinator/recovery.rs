@@ -30,6 +30,7 @@ use crate::records::{self, Cancellation, Owner, Record, RunRequest, SteppedDown,
 use crate::records::{CANCELLATION, DRAINED, HISTORY, HISTORY_BLOCKS, RUN, RUN_REQUEST, STEPPED_DOWN, TASK};
 use crate::revision::Revision;
 use crate::roster;
+use crate::rules::Rule;
 use crate::task::report::{CutShort, RunEvent};
 use crate::task::spec::Executor;
 use crate::task::{self, RunId, SavedHistory, Trigger};
@@ -188,7 +189,8 @@ impl Recovery {
             // A newer leader may have left blocks, so the first write of each history is a whole one.
             state.stored_events.clear();
         }
-        state.tasks.restore_holds(stored.holds);
+        let reads_holds = state.settings.rules.keep(Rule::HoldOutlivesLeader);
+        state.tasks.restore_holds(if reads_holds { stored.holds } else { BTreeMap::new() });
         state.renames = stored.renames;
         renames::note(renames::suspects(&records, &state.roster, true, |task| histories.get(task)), state);
         // Before the first task is written, because a cluster with one is not new.

@@ -47,7 +47,7 @@ use super::history::SavedHistory;
 use super::members::{self, MemberInput};
 use super::output::{Level, Log, Outcome, Output, RunId, Trigger};
 use super::report::CutShort;
-use super::slot::{RunWait, Moment, Slot};
+use super::slot::{Moment, RunWait, Slot};
 use super::spec::{Condition, TaskSpec};
 use crate::cluster::{ClusterVersion, Now};
 use crate::hold;

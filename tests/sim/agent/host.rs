@@ -499,7 +499,9 @@ impl World {
             other => format!("n{} {other:?}", life.host + 1),
         });
         if let Output::Run(start) | Output::Assign(start, _) = &output {
-            self.check_pause(start, self.leader() == Some(life));
+            let is_current = self.leader() == Some(life);
+            self.check_pause(start, is_current);
+            self.check_holds(start, is_current);
         }
         let Some(process) = self.process(life) else { return };
         match output {

@@ -53,6 +53,7 @@ impl Scenario {
     pub(super) const MIXED: Self =
         Self { name: "agent-mixed", agents: 3, delegates: false, pauses: false, faults: ANY };
     pub(super) const PAUSES: Self = Self { name: "agent-pauses", pauses: true, ..Self::MIXED };
+    pub(super) const HOLDS: Self = Self { name: "agent-holds", ..Self::MIXED };
     const DELEGATED: Self = Self { name: "agent-delegated", delegates: true, ..Self::MIXED };
     /// Writes wait for less than a lease, and leaders die meanwhile.
     pub(super) const STALLS: Self =
@@ -74,16 +75,21 @@ impl Scenario {
         faults: &[Fault::Kill, Fault::PowerLoss, Fault::Partition, Fault::LoseTcp, Fault::StopLeader, Fault::Terminate],
         ..Self::MIXED
     };
-    pub(super) const ALL: [Self; 8] = [
+    pub(super) const ALL: [Self; 9] = [
         Self::OUTAGES,
         Self::MIXED,
         Self::DELEGATED,
         Self::PAUSES,
+        Self::HOLDS,
         Self::STALLS,
         Self::HAND_OVERS,
         Self::SINGLE,
         Self::CALM,
     ];
+
+    pub(super) fn has_holds(&self) -> bool {
+        self.name == Self::HOLDS.name
+    }
 
     pub(super) fn has_outages(&self) -> bool {
         self.name == Self::OUTAGES.name

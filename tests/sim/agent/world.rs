@@ -9,6 +9,7 @@ use quorate_proto::BlobHash;
 
 use super::checks::Checks;
 use super::clients::Clients;
+use super::holds::Holds;
 use super::host::{Host, Input};
 use super::outages::Outages;
 use super::pause::Operator;
@@ -55,6 +56,7 @@ pub(super) struct World {
     pub(super) outages: Outages,
     pub(super) clients: Clients,
     pub(super) operator: Operator,
+    pub(super) holds: Holds,
     pub(super) checks: Checks,
     pub(super) stats: Stats,
     numbers: u64,
@@ -92,6 +94,7 @@ impl World {
             outages: Outages::default(),
             clients: Clients::default(),
             operator: Operator::default(),
+            holds: Holds::default(),
             checks: Checks::default(),
             stats: Stats::default(),
             numbers: 0,
@@ -109,6 +112,9 @@ impl World {
         self.after(2 * SECOND, Self::inject_fault);
         if self.scenario.pauses {
             self.after(2 * SECOND, Self::operate);
+        }
+        if self.scenario.has_holds() {
+            self.after(2 * SECOND, Self::change_holds);
         }
         self.run_until(CALM_FROM)?;
         let mut unmet = Ok(());

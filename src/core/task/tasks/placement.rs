@@ -14,7 +14,7 @@ use crate::task::history::Basis;
 use crate::task::output::{Level, Outcome, RunId, Trigger};
 use crate::task::report::RunEvent;
 use crate::task::run_on::Executor;
-use crate::task::slot::{Attempt, BufferState, RunWait, Moment, PendingTrigger, Run, RunRequest, Slot};
+use crate::task::slot::{Attempt, BufferState, Moment, PendingTrigger, Run, RunRequest, RunWait, Slot};
 use crate::task::unplaced::Unplaced;
 
 /// A run of a former leader that goes on under this one.

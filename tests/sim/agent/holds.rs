@@ -1,0 +1,52 @@
+//! Holds of the module that come and go, and the promise that it does not apply meanwhile.
+
+use quorate_core::coordinator::{Answer, ChangeError, Request};
+use quorate_core::hold::{Change, Hold, Reason};
+use quorate_core::task::{Purpose, Start};
+
+use super::scenario::{MODULE, MS};
+use super::world::World;
+
+/// What the requests so far say about the module.
+#[derive(Debug, Default)]
+pub(super) struct Holds {
+    /// A hold was acknowledged, and no request to dismiss it was sent since.
+    is_held: bool,
+    /// A hold was sent, and no dismissal was acknowledged since.
+    may_be_held: bool,
+    requests: u64,
+}
+
+impl World {
+    /// Places a hold, as the state service does for an unsaved state, or dismisses it. In the end there is none.
+    pub(super) fn change_holds(&mut self) {
+        if self.is_calm() && !self.holds.may_be_held {
+            return;
+        }
+        self.soon(1_500 * MS, Self::change_holds);
+        let Some(life) = self.leader() else { return };
+        self.later(life, 0, move |world| {
+            let places = !world.is_calm() && world.rng.percent(65);
+            world.holds.requests += 1;
+            world.holds.is_held &= places;
+            world.holds.may_be_held |= places;
+            let number = world.holds.requests;
+            let then = move |world: &mut Self, result: Result<Answer, ChangeError>| {
+                if result.is_ok() && world.holds.requests == number {
+                    (world.holds.is_held, world.holds.may_be_held) = (places, places);
+                    world.stats.count(if places { "holds" } else { "dismissals" });
+                }
+            };
+            let hold = Hold::new(MODULE, Reason::UnsavedState, "not saved".to_owned());
+            let changes = vec![if places { Change::Place(hold) } else { Change::Dismiss }];
+            world.request(life, Request::ChangeHolds { task: MODULE.to_owned(), changes }, Box::new(then));
+        });
+    }
+
+    /// A leader decides to start an attempt. `is_current`: no later leader can have acknowledged anything.
+    pub(super) fn check_holds(&mut self, start: &Start, is_current: bool) {
+        if self.holds.is_held && is_current && start.task == MODULE && start.purpose == Purpose::Apply {
+            self.fail("hold", format!("attempt {} of {} applies a held task", start.attempt, start.run));
+        }
+    }
+}
