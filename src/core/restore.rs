@@ -11,7 +11,6 @@ use quorate_proto::{ClusterId, Epoch, codec};
 use crate::cluster::leadership::restore::{LostCluster, RESTORED_EPOCHS, Restore};
 use crate::journal::Entered;
 use crate::records::{self, Register};
-use crate::state::Document;
 
 /// The lost clusters that a cluster remembers, and the voters of each. All of them fit into a small value.
 const LOST_MAX: usize = 8;
@@ -28,7 +27,6 @@ const OF_MEMBERS: &[Register] = &[
     records::PAST_LEADER,
     records::DRAINED.register,
     records::STEPPED_DOWN.register,
-    records::UNABLE.register,
     records::UNABLE.register,
 ];
 /// The cluster keeps its own, and gets those that it lacks. Its runs may still be alive, and its tokens are in use.
@@ -102,7 +100,7 @@ impl Selection {
         if !is_saved(key) || is_among(OF_MEMBERS, key) || is_own_token || is_order || is_new {
             return None;
         }
-        Some(without_run(key, &value).unwrap_or(value))
+        Some(interrupted(key, &value).unwrap_or(value))
     }
 
     /// The decision. `last`: the last restore of this cluster.
@@ -118,17 +116,11 @@ impl Selection {
     }
 }
 
-/// A run that was under way at the time of the snapshot counts as interrupted, and loses its lock. `None`: the value says
-/// nothing about such a run.
-fn without_run(key: &str, value: &[u8]) -> Option<Vec<u8>> {
-    if records::RUN.register.has(key) {
-        let run = records::RUN.decode(value).filter(|run| !run.finished)?;
-        return records::RUN.put("", &Entered { finished: true, interrupted: true, ..run }).value;
-    }
-    let task = key.strip_prefix(records::STATE.name)?;
-    let mut document = Document::decode(Some(value)).ok()?;
-    document.lock.take()?;
-    document.entry(task).ok()?.value
+/// A run that was under way at the time of the snapshot counts as interrupted. Its lock stays, so that the next run finds a
+/// lost apply. `None`: the value is not that of such a run.
+fn interrupted(key: &str, value: &[u8]) -> Option<Vec<u8>> {
+    let run = records::RUN.register.has(key).then(|| records::RUN.decode(value))?.filter(|run| !run.finished)?;
+    records::RUN.put("", &Entered { finished: true, interrupted: true, ..run }).value
 }
 
 #[cfg(test)]

@@ -82,7 +82,9 @@ impl Header {
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         if self.source != Source::Leader {
-            let last = self.last_write.as_ref().map_or_else(String::new, |at| format!(" and last wrote at {at}"));
+            // A directory also changes when its agent stops.
+            let what = if self.source == Source::DataDir { "has no data from after" } else { "last wrote at" };
+            let last = self.last_write.as_ref().map_or_else(String::new, |at| format!(" and {what} {at}"));
             warnings.push(format!(
                 "this is the copy of {} alone, which knew epoch {}{last}; newer states and changes of tasks that the \
                  cluster stored without it may be missing",

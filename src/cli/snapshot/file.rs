@@ -1,11 +1,13 @@
 //! Reads the file of a snapshot, and writes one so that its name only ever has a whole snapshot.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use super::progress::Progress;
+use crate::records::{REVISION, RUN, STATE};
 use crate::store::snapshot::{Header, Item, ReadError, Reader};
 
 /// Bytes that are read or written at a time.
@@ -18,24 +20,76 @@ pub(super) fn piece(file: &File) -> io::Result<Vec<u8>> {
     Ok(piece)
 }
 
-/// Verifies a whole file, and returns its header and size. `take` gets its registers, which count only after a success.
-pub(super) fn verify(path: &Path, mut take: impl FnMut(String, Vec<u8>)) -> Result<(Header, u64), String> {
+/// A whole snapshot.
+#[derive(Debug)]
+pub(super) struct Verified {
+    pub(super) header: Header,
+    pub(super) size: u64,
+    /// What its tasks would lack after a restore, for people.
+    pub(super) gaps: Vec<String>,
+}
+
+/// What the registers say about the tasks without a key.
+#[derive(Debug, Default)]
+struct Survey {
+    running: BTreeSet<String>,
+    /// The tasks whose module has run.
+    modules: BTreeSet<String>,
+    states: BTreeSet<String>,
+}
+
+impl Survey {
+    fn note(&mut self, key: &str, value: &[u8]) {
+        let task = |prefix| key.strip_prefix(prefix).map(str::to_owned);
+        self.running.extend(task(RUN.register.name).filter(|_| RUN.decode(value).is_some_and(|run| !run.finished)));
+        self.modules.extend(task(REVISION.register.name));
+        self.states.extend(task(STATE.name));
+    }
+
+    fn gaps(&self) -> Vec<String> {
+        let gap = |text: &str, tasks: Vec<&String>| {
+            let names: Vec<&str> = tasks.into_iter().map(String::as_str).collect();
+            (!names.is_empty()).then(|| format!("{text}: {}", names.join(", ")))
+        };
+        let running = "runs were under way, so their states may lack resources";
+        let elsewhere = "the snapshot has no state of these tasks; if another backend stores it, back that up too";
+        let gaps = [
+            gap(
+                running,
+                self.running
+                    .iter()
+                    .filter(|task| self.modules.contains(*task) || self.states.contains(*task))
+                    .collect(),
+            ),
+            gap(elsewhere, self.modules.difference(&self.states).collect()),
+        ];
+        gaps.into_iter().flatten().collect()
+    }
+}
+
+/// Verifies a whole file. `take` gets its registers, which count only after a success.
+pub(super) fn verify(path: &Path, mut take: impl FnMut(String, Vec<u8>)) -> Result<Verified, String> {
     // A pipe cannot be read twice, and may never end.
     if !fs::metadata(path).map_err(|error| error.to_string())?.is_file() {
         return Err("it is not a regular file".to_owned());
     }
     let file = File::open(path).map_err(|error| error.to_string())?;
     let (mut reader, mut progress, mut header) = (Reader::default(), Progress::new("verifying"), None);
+    let mut survey = Survey::default();
     loop {
         let piece = piece(&file).map_err(|error| error.to_string())?;
         if piece.is_empty() {
             reader.finish().map_err(|why| why.to_string())?;
-            return header.zip(reader.size()).ok_or_else(|| ReadError::Foreign.to_string());
+            let (header, size) = header.zip(reader.size()).ok_or_else(|| ReadError::Foreign.to_string())?;
+            return Ok(Verified { header, size, gaps: survey.gaps() });
         }
         for item in reader.push(&piece).map_err(|why| why.to_string())? {
             match item {
                 Item::Header(read) => header = Some(*read),
-                Item::Register(key, value) => take(key, value),
+                Item::Register(key, value) => {
+                    survey.note(&key, &value);
+                    take(key, value);
+                }
             }
         }
         progress.advance(piece.len(), reader.size());
@@ -66,8 +120,8 @@ impl Unverified {
         self.file.write_all(bytes)
     }
 
-    /// Reads it back from the disk, and gives it its name. Returns its header and size.
-    pub(super) fn keep(self) -> Result<(Header, u64), String> {
+    /// Reads it back from the disk, and gives it its name.
+    pub(super) fn keep(self) -> Result<Verified, String> {
         self.file.sync_all().map_err(|error| error.to_string())?;
         // Without this, only the system's cache would be verified.
         rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed).ok();
@@ -85,4 +139,18 @@ impl Drop for Unverified {
 
 fn directory(file: &Path) -> &Path {
     file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_module_without_a_state_is_named() {
+        let mut survey = Survey::default();
+        for key in ["revision/here", "state/here", "revision/elsewhere", "task/command"] {
+            survey.note(key, b"");
+        }
+        assert!(matches!(survey.gaps().as_slice(), [gap] if gap.ends_with("back that up too: elsewhere")));
+    }
 }

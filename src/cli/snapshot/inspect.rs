@@ -8,12 +8,12 @@ use clap::Args;
 use quorate_proto::at_rest::{Keys, OpenError, of_cluster_key};
 use serde::Serialize;
 
-use super::file;
+use super::file::{self, Verified};
 use crate::cli::color::{Color, clean};
 use crate::cli::output::{Failure, pretty, print_stdout, print_stdout_bytes};
 use crate::cli::state::size;
 use crate::cli::table::{Table, plain};
-use crate::records::{RUN, STATE, TASK, Values};
+use crate::records::{STATE, TASK, Values};
 use crate::roster::Origin;
 use crate::state::{Document, index_key, parts, slot_key};
 use crate::store::snapshot::{Header, Source};
@@ -93,8 +93,8 @@ fn keys(files: &[PathBuf]) -> Result<Keys, String> {
 }
 
 fn report(path: &Path, keys: &Keys) -> Result<Report, String> {
-    let (mut tasks, mut states, mut running) = (Vec::new(), Vec::new(), Vec::new());
-    let (header, size) = file::verify(path, |key, value| {
+    let (mut tasks, mut states) = (Vec::new(), Vec::new());
+    let Verified { header, size, gaps } = file::verify(path, |key, value| {
         if let Some(name) = key.strip_prefix(TASK.register.name) {
             let record = keys.open(&key, value).ok().and_then(|value| TASK.decode(&value));
             if !record.as_ref().is_some_and(|record| record.deleted) {
@@ -104,14 +104,9 @@ fn report(path: &Path, keys: &Keys) -> Result<Report, String> {
         } else if let Some(task) = key.strip_prefix(STATE.name) {
             let index = keys.open(&key, value).ok().and_then(|value| Document::decode(Some(&value)).ok());
             states.extend(state(task, index.as_ref()));
-        } else if let Some(task) = key.strip_prefix(RUN.register.name) {
-            running.extend(RUN.decode(&value).filter(|run| !run.finished).map(|_| task.to_owned()));
         }
     })?;
-    let mut warnings = header.warnings();
-    if !running.is_empty() {
-        warnings.push(format!("runs were under way, so their states may lack resources: {}", running.join(", ")));
-    }
+    let warnings = [header.warnings(), gaps].concat();
     Ok(Report { header, size, tasks, states, warnings })
 }
 
@@ -127,7 +122,8 @@ fn state(task: &str, index: Option<&Document>) -> Option<State> {
 /// The decrypted values of these registers.
 fn values(path: &Path, wanted: &BTreeSet<String>, keys: &Keys) -> Result<Values, String> {
     let mut found = BTreeMap::new();
-    let (header, _) = file::verify(path, |key, value| found.extend(wanted.contains(&key).then_some((key, value))))?;
+    let Verified { header, .. } =
+        file::verify(path, |key, value| found.extend(wanted.contains(&key).then_some((key, value))))?;
     if let Some(key) = header.missing.iter().find(|key| wanted.contains(*key)) {
         return Err(format!("{} lacked the value of {key}: use the snapshot of another agent", header.agent));
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::file;
+use super::file::{self, Verified};
 use super::progress::Progress;
 use crate::api::bodies::{SnapshotChecked, SnapshotRestored};
 use crate::cli::address::Address;
@@ -46,11 +46,12 @@ pub(in crate::cli) struct RestoreArgs {
 
 pub(super) fn run(args: &RestoreArgs) -> Result<(), Failure> {
     let failed = |why: String| Failure::new(format!("unable to restore {}\n{why}", args.file.display()));
-    let (header, size) = file::verify(&args.file, |_, _| {}).map_err(failed)?;
+    let Verified { header, size, gaps } = file::verify(&args.file, |_, _| {}).map_err(failed)?;
     let client = Client::new(&args.address)?;
     let query = format!("force={}&min_epoch={}", args.force, args.min_epoch.unwrap_or(0));
     let checked = check(&client, &query, &header).map_err(failed)?;
     let SnapshotChecked { cluster_name, warnings, .. } = client.typed(&checked)?;
+    let warnings = [warnings, gaps].concat();
     super::warn(&warnings);
     let (own, saved, time) = (clean(&cluster_name), clean(&header.cluster_name), clean(&header.time));
     let question = format!(

@@ -6,7 +6,7 @@ use clap::Args;
 use quorate_proto::ClusterId;
 use serde_json::json;
 
-use super::file::{PIECE, Unverified};
+use super::file::{PIECE, Unverified, Verified};
 use super::progress::Progress;
 use crate::cli::address::Address;
 use crate::cli::client::Client;
@@ -45,8 +45,9 @@ pub(super) fn run(args: &SaveArgs) -> Result<(), Failure> {
         }
         file.keep()
     });
-    let (header, bytes) = saved.map_err(|why| Failure::new(format!("unable to save a snapshot to {name}\n{why}")))?;
-    let warnings = header.warnings();
+    let Verified { header, size: bytes, gaps } =
+        saved.map_err(|why| Failure::new(format!("unable to save a snapshot to {name}\n{why}")))?;
+    let warnings = [header.warnings(), gaps].concat();
     super::warn(&warnings);
     if args.json {
         let mut value = json!(header);
