@@ -30,6 +30,8 @@ fn a_renamed_task_waits_for_its_state_after_a_reload_and_after_a_take_over() {
     net.refused("state move net edge", "task 'net' is enabled");
     net.refused("state delete -auto-approve net", "task 'net' is enabled");
 
+    rename(&mut net, "first", &[0], "");
+    wait_held(&net, "first", "net");
     rename(&mut net, "edge", &[0, 2], "");
     wait_held(&net, "edge", "net");
     let status = net.ok("status").split_whitespace().collect::<Vec<_>>().join(" ");
@@ -38,7 +40,9 @@ fn a_renamed_task_waits_for_its_state_after_a_reload_and_after_a_take_over() {
     }
     net.refused("task run edge", "is held");
     net.refused("state move nte edge", "no state of 'nte'");
-    net.ok("state move net edge");
+    net.ok("state move net egde");
+    wait_held(&net, "edge", "egde");
+    net.ok("state move egde edge");
     wait_applied(&net, "edge");
     assert_eq!(net.record(), "made a\n");
     assert!(!net.ok("status").contains("without a task"));

@@ -52,9 +52,15 @@ fn has_applied(history: &SavedHistory) -> bool {
     since.any(|event| event.cut_short != Some(CutShort::Planned))
 }
 
-/// Stores new suspects.
+/// Stores new suspects. A suspect that is renamed again passes its former tasks on.
 pub(super) fn note(suspects: BTreeMap<String, Rename>, state: &mut State) {
-    for (task, rename) in suspects.into_iter().filter(|_| state.settings.mode == super::Mode::Daemon) {
+    for (task, mut rename) in suspects.into_iter().filter(|_| state.settings.mode == super::Mode::Daemon) {
+        let earlier = rename.from.iter().filter_map(|former| state.renames.get(&former.name)).flat_map(|it| &it.from);
+        for former in earlier.cloned().collect::<Vec<_>>() {
+            if former.name != task && rename.from.iter().all(|known| known.name != former.name) {
+                rename.from.push(former);
+            }
+        }
         state.recorder.write([RENAME.put(&task, &rename)]);
         state.renames.insert(task, rename);
     }
@@ -120,9 +126,13 @@ pub(super) fn note_state_gone(former: &str, to: Option<&str>, cx: &mut Context<'
     let state = &mut *cx.state;
     state.change_holds(former, &Change::Dismiss);
     for (task, mut rename) in state.renames.clone() {
-        let count = rename.from.len();
+        let before = rename.from.clone();
+        // A state under a name that no task has, such as a mistyped one, may still be that of the suspect.
+        if let Some(to) = to.filter(|to| !state.roster.has(to)) {
+            rename.from.iter_mut().filter(|it| it.name == former).for_each(|it| to.clone_into(&mut it.name));
+        }
         rename.from.retain(|it| it.name != former && to != Some(task.as_str()));
-        if rename.from.len() != count && (rename.is_held || rename.from.is_empty()) {
+        if rename.from != before && (rename.is_held || rename.from.is_empty()) {
             settle(&task, rename, state);
         }
     }
