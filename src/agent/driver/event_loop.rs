@@ -39,6 +39,7 @@ use crate::peer::persist::ADDRESS_BOOK_PERIOD;
 use crate::peer::replica::keep_sealed;
 use crate::peer::traffic_keys;
 use crate::records;
+use crate::roster::Differs;
 use crate::run::delegation::LeaderCall;
 use crate::run::runner::RunOutcome;
 use crate::source::consul::Update;
@@ -302,7 +303,10 @@ impl EventLoop {
                 self.coordinator.handle_request(id, request, time());
             }
             Routed::Reload(reply) => self.begin_reload(Some(reply)),
-            Routed::Differences(agent, differs) => {
+            Routed::Differences(agent, mut differs) => {
+                // A record may outlive its task in the files of all agents.
+                let files = self.coordinator.roster().files();
+                differs.retain(|task, how| *how != Differs::MissingHere || files.iter().any(|it| it.name == *task));
                 if self.coordinator.tenure().lease().is_some() && self.published.note_differences(agent, differs) {
                     self.publish();
                 }
