@@ -4,6 +4,8 @@ use chrono::{DateTime, SecondsFormat, Utc};
 use serde::Serialize;
 use serde_json::Value;
 
+use crate::plain_text::is_control;
+
 /// Longest text of a field that a client can choose, in characters.
 const TEXT_MAX: usize = 256;
 /// Longest error, in characters.
@@ -118,8 +120,11 @@ impl Line {
             ..self.clone()
         };
         // Plain data: this cannot fail; if it did, the line would say so.
-        serde_json::to_string(&line)
-            .unwrap_or_else(|error| format!("{{\"error\":\"cannot write this line: {error}\"}}"))
+        let json = serde_json::to_string(&line)
+            .unwrap_or_else(|error| format!("{{\"error\":\"cannot write this line: {error}\"}}"));
+        // JSON escapes only the first 32 characters, and people read this file in a terminal.
+        let escaped = |c: char| if is_control(c) { format!("\\u{:04x}", u32::from(c)) } else { c.to_string() };
+        if json.contains(is_control) { json.chars().map(escaped).collect() } else { json }
     }
 
     #[cfg(test)]
@@ -172,9 +177,9 @@ mod tests {
 
     #[test]
     fn client_input_cannot_break_out_of_its_line() {
-        let task = Some(format!("a\n{{\"stage\":\"done\"}}\u{7}{}", "x".repeat(9000)));
+        let task = Some(format!("a\n{{\"stage\":\"done\"}}\u{7}\u{9b}\u{202e}{}", "x".repeat(9000)));
         let line = Line { task, error: Some("e\r\n".repeat(9000)), ..Line::sample() }.text();
-        assert!(!line.contains(['\n', '\r', '\u{7}']) && line.len() < 4096, "{line}");
+        assert!(!line.contains(['\n', '\r', '\u{7}', '\u{9b}', '\u{202e}']) && line.len() < 4096, "{line}");
         let read: Value = serde_json::from_str(&line).unwrap();
         assert_eq!(read["stage"], "done");
     }
