@@ -7,10 +7,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
 use crate::config::{Settings, Sources};
 use crate::run::{RunValues, Secrets};
+use crate::secret::without_credentials;
 use crate::source::consul::settings::Credentials;
 use crate::source::{consul, vault};
 use crate::terraform::template::{
@@ -257,18 +259,45 @@ pub(super) fn consul_access(settings: &Settings) -> Option<ConsulAccess> {
         key: tls.key.clone(),
         server_name: tls.server_name.clone(),
     });
+    let (address, written) = split_credentials(&consul.address);
     Some(ConsulAccess {
-        address: consul.address.clone(),
-        token: consul.token.clone(),
-        auth: consul.auth.clone(),
+        address,
+        token: if consul.token.is_empty() { written.token } else { consul.token.clone() },
+        auth: consul.auth.clone().or(written.auth),
         kv_path: consul.kv_path.clone(),
         tls,
     })
 }
 
+/// Takes user, password and `?token=` out of an address. Terraform would take them for a part of the host, and print them.
+fn split_credentials(address: &str) -> (String, Credentials) {
+    let url =
+        reqwest::Url::parse(&if address.contains("://") { address.to_owned() } else { format!("http://{address}") });
+    let Some(url) = url.ok().filter(|_| without_credentials(address) != address) else {
+        return (address.to_owned(), Credentials::default());
+    };
+    let decoded = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
+    let token = url.query_pairs().find(|(name, _)| name == "token").map(|(_, token)| token.as_ref().into());
+    let auth = (!url.username().is_empty())
+        .then(|| (decoded(url.username()), decoded(url.password().unwrap_or_default()).into()));
+    let bare = without_credentials(address.split(['?', '#']).next().unwrap_or_default());
+    (bare.trim_end_matches('/').to_owned(), Credentials { token: token.unwrap_or_default(), auth })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn terraform_gets_the_credentials_of_an_address_apart_from_it() {
+        let (address, written) = split_credentials("http://me:p%40ss@consul:8500/?token=a@b");
+        assert_eq!((address.as_str(), written.token.expose()), ("http://consul:8500", "a@b"));
+        assert_eq!(written.auth, Some(("me".to_owned(), "p@ss".into())));
+        assert_eq!(split_credentials("me:pw@consul:8500").0, "consul:8500");
+        for plain in ["consul:8500", "https://consul/", "unix:///run/consul@1.sock"] {
+            assert!(split_credentials(plain) == (plain.to_owned(), Credentials::default()), "{plain}");
+        }
+    }
 
     #[test]
     fn a_key_that_was_there_and_is_gone_is_an_error() {
