@@ -39,7 +39,7 @@ const LEADERS_MAX: usize = 8;
 /// Where the module and the providers of a task come from.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Definition {
-    /// The source of the module. A local one is an absolute path.
+    /// The source of the module. A local one is an absolute path, with or without `file://`.
     pub module: String,
     /// The constraint for its version.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -52,17 +52,22 @@ pub struct Definition {
 impl Definition {
     /// Whether the module is a directory of the agent.
     pub fn is_local(&self) -> bool {
-        self.module.starts_with('/')
+        self.local_path().is_some()
+    }
+
+    /// The source of a local module without its scheme.
+    pub fn local_path(&self) -> Option<&str> {
+        Some(self.module.strip_prefix("file://").unwrap_or(&self.module)).filter(|path| path.starts_with('/'))
     }
 
     /// The directory of a local module's package. A `//` separates it from the module's directory in it.
     pub fn directory(&self) -> Option<&str> {
-        self.is_local().then(|| self.module.split_once("//").map_or(self.module.as_str(), |(package, _)| package))
+        self.local_path().map(|path| path.split_once("//").map_or(path, |(package, _)| package))
     }
 
     /// A hash without the place of a local package, which may differ between agents.
     pub fn digest(&self) -> Digest {
-        let module = self.module.strip_prefix(self.directory().unwrap_or_default());
+        let module = self.local_path().unwrap_or(&self.module).strip_prefix(self.directory().unwrap_or_default());
         Digest::of(&(module, &self.version, &self.providers))
     }
 }

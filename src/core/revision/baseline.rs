@@ -216,6 +216,14 @@ mod tests {
         assert_eq!(there.after(Some(&here)).number, 1);
     }
 
+    #[test]
+    fn a_module_with_the_scheme_file_is_local() {
+        let of = |module: &str| Definition { module: module.to_owned(), ..Definition::default() };
+        assert_eq!(of("file:///srv/modules//edge").directory(), Some("/srv/modules"));
+        assert_eq!(of("file:///srv/modules//edge").digest(), of("/etc/modules//edge").digest());
+        assert_eq!(of("git::file:///srv/modules//edge").directory(), None);
+    }
+
     fn taken(baseline: &mut Baseline, me: &str, own: &OwnCopy, of: &Revision, others: &[Option<OwnCopy>]) -> Vec<Part> {
         baseline.choose(own, of, &leader(me, others.len()), false).with(others).into_iter().collect()
     }

@@ -58,7 +58,7 @@ impl Manifest {
 
     /// The module of the task is local, and has this source on this agent.
     pub(super) fn set_local(&mut self, task: &str, source: &str) {
-        let inner = source.split_once("//").map_or("", |(_, inner)| inner);
+        let inner = source.trim_start_matches("file://").split_once("//").map_or("", |(_, inner)| inner);
         let dir = joined(Path::new(&format!(".terraform/modules/{task}")), inner).to_string_lossy().into_owned();
         self.modules.retain(|module| module.key != task);
         self.modules.push(Module { key: task.to_owned(), source: source.to_owned(), dir, ..Module::default() });
