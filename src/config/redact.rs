@@ -344,7 +344,7 @@ impl<'a> Scanner<'a> {
         let start = range.end - rest.len();
         let host = rest.rfind('@').unwrap_or(0);
         self.shown.hide(start..start + host);
-        if let Some(query) = rest.find('?') {
+        if let Some(query) = rest.find(['?', '#']) {
             self.shown.hide(start + query + 1..range.end);
         }
     }
