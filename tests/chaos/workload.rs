@@ -235,7 +235,7 @@ impl Shared {
 
     /// Creates and deletes one task while it runs. The client often gives up before the answer. The recorder finds overlaps.
     fn reuse_name(&self, rng: &mut StdRng) {
-        let task = json!({"task": {"name": "again", "command": self.command, "grace": "1s",
+        let task = json!({"task": {"name": "again", "command": self.command,
             "condition": {"schedule": {"cron": "* * * * * * *"}}}});
         while self.goes_on(rng, 4_000) {
             let mut send = |method: &str, path: &str, body: Option<&Value>| {

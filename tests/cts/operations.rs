@@ -13,7 +13,10 @@ fn a_machine_is_replaced_with_the_same_id() {
     let (mut machines, mut steps) = (Machines::found(), procedure("With the same id"));
     steps.run(&mut machines, &[0]);
     assert!(!machines.site[0].data().join("quorate.redb").exists());
-    let printed = steps.run(&mut machines, &[0]);
+    steps.run(&mut machines, &[0]);
+    // The new agent gets the leadership back, and nobody leads for a moment.
+    machines.site.wait_leader(0, &[0, 1, 2]);
+    let printed = machines.shell(0, "quorate status");
     assert!(printed.contains("survives 1 more loss"), "{printed}");
     machines.site[1].kill();
     machines.site.wait_leader(0, &[0, 2]);

@@ -28,7 +28,6 @@ fn flags_take_both_forms_with_and_without_start() {
 #[test]
 fn a_local_backend_has_its_state_in_four_places() {
     let sandbox = Sandbox::new();
-    sandbox.file("module/main.tf", "variable \"services\" {}\nresource \"terraform_data\" \"x\" {}\n");
     let elsewhere = sandbox.path("elsewhere");
     for (name, backend, more, state) in [
         ("plain", "", "", "sync-tasks/plain/terraform.tfstate.d/plain"),
@@ -38,8 +37,10 @@ fn a_local_backend_has_its_state_in_four_places() {
         ("absolute", &format!("workspace_dir = \"{}\"", elsewhere.display()), "", "elsewhere/absolute"),
         ("own", "", "working_dir = \"mine\"", "mine/terraform.tfstate.d/own"),
     ] {
+        // With the module of the task before it, the task would count as renamed.
+        sandbox.file(&format!("m-{name}/main.tf"), "variable \"services\" {}\nresource \"terraform_data\" \"x\" {}\n");
         let agent = sandbox.start(&format!(
-            "task {{\n  name = \"{name}\"\n  module = \"./module\"\n  {more}\n  condition \"schedule\" {{ cron = \"0 0 1 1 *\" \
+            "task {{\n  name = \"{name}\"\n  module = \"./m-{name}\"\n  {more}\n  condition \"schedule\" {{ cron = \"0 0 1 1 *\" \
              }}\n}}\ndriver \"terraform\" {{\n  backend \"local\" {{\n    {backend}\n  }}\n}}\n"
         ));
         assert_eq!(agent.event(name)["success"], true, "{name}: {}", agent.log());
