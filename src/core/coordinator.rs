@@ -42,6 +42,7 @@ mod sequence;
 mod snapshot;
 mod state;
 mod tenure;
+mod watched;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -30,6 +30,8 @@ pub enum Reason {
     StateNearLimit,
     /// The task seems to be another one under a new name, and would create its resources again.
     Renamed,
+    /// The files of the leader have an earlier condition or module input.
+    OutdatedFiles,
 }
 
 impl Reason {
@@ -42,6 +44,7 @@ impl Reason {
             Self::LostApply => "lost-apply",
             Self::StateNearLimit => "state-near-limit",
             Self::Renamed => "renamed",
+            Self::OutdatedFiles => "outdated-files",
         }
     }
 

@@ -10,6 +10,7 @@ mod rename;
 mod requests;
 mod staged;
 mod terraform_runs;
+mod watched;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -23,6 +24,7 @@ pub use self::pause::Pause;
 pub use self::rename::{FormerTask, Rename};
 pub use self::requests::{Cancellation, RunRequest, SteppedDown};
 pub use self::terraform_runs::TerraformRuns;
+pub use self::watched::Watched;
 use crate::cluster::leadership::registers::{TIEBREAKER_KEY, UNABLE_PREFIX};
 use crate::cluster::leadership::restore;
 use crate::hold::Hold;
@@ -74,6 +76,8 @@ pub const RESOURCE_COUNTS: Record<Vec<history::StoredCounts>> = Record::binary("
 pub const RESOURCE_NAMES: Record<Vec<history::StoredResources>> = Record::binary("resources/", 6).owned_by(Owner::Task);
 /// The tasks that a new one may continue. Older agents ignore it.
 pub const RENAME: Record<Rename> = Record::json("renamed/", 6).owned_by(Owner::Task);
+/// The present and the earlier conditions and module inputs of a task of the files.
+pub const WATCHED: Record<Watched> = Record::json("watched/", 6).owned_by(Owner::Task);
 /// A requested run that is not over.
 pub const RUN_REQUEST: Record<RunRequest> =
     Record::new("asked/", 1, Encoding::Own, |it| Some(RunRequest::encode(it)), |it| Some(RunRequest::decode(it)))
@@ -167,6 +171,7 @@ pub const OF_COORDINATOR: &[Register] = &[
     INPUT_HASHES.register,
     DRIFT.register,
     RENAME.register,
+    WATCHED.register,
     TERRAFORM_RUNS.register,
     DRIFTED_RESOURCES.register,
     RESOURCE_COUNTS.register,

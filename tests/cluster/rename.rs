@@ -73,3 +73,22 @@ fn a_state_moves_between_the_workspaces_of_another_backend() {
     assert!(!net.site.path().join("states/net").exists());
     net.site.end();
 }
+
+#[test]
+fn a_leader_with_an_earlier_module_input_does_not_apply() {
+    let mut net = Net::found("");
+    let reason = |net: &Net| net.task("net")["holds"][0]["reason"].clone();
+    let give_members = |net: &mut Net, agent: usize| {
+        net.site.shape.more = net.task_block("net", "module_input \"members\" {}");
+        net.site.configure(agent);
+        assert!(net.site.command(agent, &["reload"]).status.success());
+    };
+    give_members(&mut net, 0);
+    net.site[0].kill();
+    net.site.wait_leader(1, &[1, 2]);
+    eventually("the task is held", || reason(&net) == "outdated-files");
+    net.refused("task run net", "is held");
+    give_members(&mut net, 1);
+    eventually("the task is released", || reason(&net).is_null());
+    net.site.end();
+}

@@ -10,7 +10,7 @@ use super::recorder::Held;
 use super::recovery::Recovery;
 use super::runs::Runs;
 use super::state::State;
-use super::{Answer, CallId, CancelledReport, ChangeError, InputsView, Output, Tenure, renames};
+use super::{Answer, CallId, CancelledReport, ChangeError, InputsView, Output, Tenure, renames, watched};
 use crate::access::Caller;
 use crate::records::plans::{Decision, PlanView};
 use crate::records::{self, APPROVAL, CANCELLATION, Cancellation, DRAINED, Owner, RUN_REQUEST, TASK};
@@ -173,7 +173,7 @@ impl Context<'_> {
         let suspects =
             renames::suspects(self.state.roster.records(), &roster, false, |task| self.state.tasks.kept(task));
         renames::note(suspects, self.state);
-        self.state.roster = roster;
+        let before = std::mem::replace(&mut self.state.roster, roster);
         self.state.tasks.replace(tasks, now, wall);
         for write in writes {
             if write.record.is_none() {
@@ -189,6 +189,7 @@ impl Context<'_> {
             let why = self.state.check_decodable(task).err();
             self.state.tasks.block(task, why.map(|why| why.to_string()));
         }
+        watched::compare(before.files(), self.state);
         for (task, why) in renames::read_states(self.state) {
             self.state.tasks.block(&task, Some(why));
         }

@@ -16,7 +16,7 @@ use super::pausing::{Pausing, StoredPause};
 use super::recorder::Held;
 use super::revisions::Revisions;
 use super::state::{State, undecodable};
-use super::{LastSeen, Output, renames};
+use super::{LastSeen, Output, renames, watched};
 use crate::cluster::Feature;
 use crate::cluster::leadership::{Leaderships, Released};
 use crate::cluster::member::MemberState;
@@ -58,6 +58,7 @@ pub struct Stored {
     terraform_runs: BTreeMap<String, records::TerraformRuns>,
     plan_parts: BTreeMap<String, PartSet>,
     renames: BTreeMap<String, records::Rename>,
+    watched: BTreeMap<String, records::Watched>,
     drained: BTreeSet<MemberId>,
     pause: StoredPause,
     last_seen: LastSeen,
@@ -75,6 +76,7 @@ impl Stored {
         let terraform_runs = decode_all(&records::TERRAFORM_RUNS, values, &mut undecodable);
         let holds = decode_all(&records::HOLDS, values, &mut undecodable);
         let renames = decode_all(&records::RENAME, values, &mut undecodable);
+        let watched = decode_all(&records::WATCHED, values, &mut undecodable);
         let last_seen = LastSeen::new(decode_all(&records::SEEN, values, &mut undecodable));
         decode_all(&RUN, values, &mut undecodable);
         decode_all(&records::RUN_PLACE, values, &mut undecodable);
@@ -113,6 +115,7 @@ impl Stored {
             terraform_runs,
             plan_parts,
             renames,
+            watched,
             drained: DRAINED.each(values).filter_map(|(member, _)| MemberId::new(member).ok()).collect(),
             last_seen,
             unable: records::UNABLE.each(values).filter_map(|(member, _)| MemberId::new(member).ok()).collect(),
@@ -196,6 +199,8 @@ impl Recovery {
         // Before the first task is written, because a cluster with one is not new.
         Pausing::take_over(stored.pause, state);
         adopt_files(records, state);
+        state.watched = stored.watched;
+        watched::compare(&[], state);
         state.abilities.restore(stored.unable);
         state.last_seen = stored.last_seen;
         // The first run of a task that was then not created has left its names.

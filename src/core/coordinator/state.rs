@@ -46,6 +46,7 @@ pub(super) struct State {
     pub(super) terraform_runs: BTreeMap<String, TerraformRuns>,
     /// New tasks that may be renamed ones.
     pub(super) renames: BTreeMap<String, records::Rename>,
+    pub(super) watched: BTreeMap<String, records::Watched>,
     pub(super) pause: Pausing,
     pub(super) last_seen: LastSeen,
     pub(super) abilities: Abilities,
@@ -90,6 +91,7 @@ impl State {
             undecodable: BTreeMap::new(),
             stored_events: BTreeMap::new(),
             renames: BTreeMap::new(),
+            watched: BTreeMap::new(),
             terraform_runs: BTreeMap::new(),
             pause: Pausing::default(),
             last_seen: LastSeen::default(),
@@ -228,6 +230,7 @@ impl State {
         self.last_seen.forget(task);
         self.stored_events.remove(task);
         self.renames.remove(task);
+        self.watched.remove(task);
         self.terraform_runs.remove(task);
         let is_undecodable = self.undecodable.remove(task).is_some();
         self.revisions.forget(task, is_undecodable, &mut self.recorder);
@@ -257,6 +260,9 @@ impl State {
             hold.blocks = self.roster.task(task).is_some_and(|spec| spec.run.holds_lost_apply);
         }
         let mut holds = self.tasks.holds(task).to_vec();
+        if change == Change::Dismiss && holds.iter().any(|hold| hold.reason == Reason::OutdatedFiles) {
+            super::watched::accept(task, self);
+        }
         if self.undecodable.contains_key(task) || !change.clone().apply(&mut holds, self.time.wall.timestamp_millis()) {
             return;
         }
