@@ -169,6 +169,7 @@ fn a_task_is_enabled_after_a_plan_and_a_yes() {
         lines,
         [
             "PATCH /v1/tasks/web?run=inspect",
+            "GET /v1/cluster/pause",
             "PATCH /v1/tasks/web?run=now",
             "PATCH /v1/tasks/same?run=inspect",
             "PATCH /v1/tasks/same"

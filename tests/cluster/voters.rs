@@ -89,6 +89,8 @@ fn replacements_of_a_lost_majority_name_the_recovery() {
     site.found();
     site[1].kill();
     site[2].kill();
+    // A leader would begin to remove the vote of the lost disk.
+    site.wait_view(0, "nobody leads", |view| view.leader.is_none());
     std::fs::remove_dir_all(site[1].data()).unwrap();
     let a4 = site.add();
     site.start(1);
