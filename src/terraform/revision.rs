@@ -17,3 +17,4 @@ mod tree;
 pub use self::install::{InstallError, Installation};
 pub use self::lock::unlock_outdated;
 pub use self::sources::Sources;
+pub use self::tree::list_packed;

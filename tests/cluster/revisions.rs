@@ -120,3 +120,28 @@ fn run(site: &Site) -> Value {
     assert!(event["success"] == true && event["revision"].is_string(), "{event}");
     event["revision"].clone()
 }
+
+#[test]
+fn an_edit_of_an_outdated_copy_takes_nothing_back() {
+    let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+    let write = |site: &Site, agent: usize, text: &str| {
+        let module = format!("variable \"services\" {{}}\n{}", resource(site, "it", text));
+        put(&site[agent].dir.join("module/main.tf"), &module);
+    };
+    site.shape.more = "task {\n name = \"net\"\n module = \"./module\"\n}\n".to_owned();
+    (0..3).for_each(|agent| write(&site, agent, "1"));
+    site.found();
+    eventually("the first run", || task(&site, 2)["events"][0]["success"] == true);
+    write(&site, 0, "2");
+    let edited = run(&site);
+    site[0].kill();
+    site.wait_leader(1, &[1, 2]);
+    assert_eq!(run(&site), edited);
+    put(&site[1].dir.join("module/README.md"), "a note");
+    assert_eq!(run(&site), edited);
+    site[1].wait_log("\"main.tf\" is older than the revision");
+    write(&site, 1, "3");
+    assert_ne!(run(&site), edited);
+    assert_eq!(made(&site), ["1", "2", "3"]);
+    site.end();
+}

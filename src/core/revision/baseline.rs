@@ -8,7 +8,7 @@
 //! 4. an operator asks for an upgrade.
 //!
 //! A copy that an earlier revision had counts only by rule 1, by 3 and 4 together, or on the single agent that made the
-//! revision. Missing files never count.
+//! revision. Missing files never count. An edit of such a copy counts only when no outdated file or variable is left in it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,6 +26,9 @@ pub enum Part {
     /// The files of the local package with this key.
     Files(String),
 }
+
+/// The hash of each file or variable of a part, by name.
+pub type Listing = BTreeMap<String, Digest>;
 
 /// What one agent has for a task.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,7 +101,11 @@ enum Standing {
 
 /// The leader's copy of one task during one leadership.
 #[derive(Debug, Clone, Default)]
-pub struct Baseline(BTreeMap<Part, Standing>);
+pub struct Baseline {
+    parts: BTreeMap<Part, Standing>,
+    /// The parts that were those of an earlier revision when the leadership began, until they are up to date.
+    outdated: BTreeMap<Part, Listing>,
+}
 
 impl Baseline {
     /// The leader has read its copy. The first call comes when the leadership begins.
@@ -108,13 +115,41 @@ impl Baseline {
             revision.is_some_and(|it| it.origin.epoch == leader.epoch && it.origin.instance == leader.instance);
         for (part, digest) in copy.parts() {
             let is_same = stored.get(&part) == Some(&digest);
+            if is_same {
+                self.outdated.remove(&part);
+            }
             // A nested package becomes known with the revision that this leader has made.
             let first = if is_own { Standing::Current } else { Standing::Found(digest) };
-            let standing = self.0.entry(part).or_insert(first);
+            let standing = self.parts.entry(part).or_insert(first);
             if is_same || *standing != Standing::Found(digest) {
                 *standing = Standing::Current;
             }
         }
+    }
+
+    /// The parts that are still as found, are those of an earlier revision, and need [`Self::note_outdated`].
+    pub fn unlisted(&self, revision: &Revision) -> Vec<Part> {
+        let is_old =
+            |it: &Standing| matches!(it, Standing::Found(digest) if revision.replaced.contains(&digest.short()));
+        let old = self.parts.iter().filter(|(part, it)| is_old(it) && !self.outdated.contains_key(*part));
+        old.map(|(part, _)| part.clone()).filter(|part| *part != Part::Definition).collect()
+    }
+
+    /// Notes what an outdated part has before anybody edits it.
+    pub fn note_outdated(&mut self, part: Part, listing: Listing) {
+        self.outdated.insert(part, listing);
+    }
+
+    /// Whether an edit of this part needs [`Self::left_outdated`].
+    pub fn was_outdated(&self, part: &Part) -> bool {
+        self.outdated.contains_key(part)
+    }
+
+    /// A file or variable that an edit has not touched, and that would take the revision back. `stored`: the revision's.
+    pub fn left_outdated(&self, part: &Part, own: &Listing, stored: &Listing) -> Option<String> {
+        let found = self.outdated.get(part).filter(|found| *found != own)?;
+        let is_left = |name: &&String| own.get(*name) == found.get(*name) && own.get(*name) != stored.get(*name);
+        own.keys().chain(stored.keys()).find(is_left).cloned()
     }
 
     /// Decides for a run. `is_upgrade`: an operator has asked for the newest versions.
@@ -129,7 +164,7 @@ impl Baseline {
         let mut choice = Choice::default();
         for (part, digest) in copy.differences(revision) {
             let is_old = revision.replaced.contains(&digest.short());
-            let is_edited = self.0.get(&part) == Some(&Standing::Current);
+            let is_edited = self.parts.get(&part) == Some(&Standing::Current);
             let is_defined = match &part {
                 Part::Definition => is_redefined,
                 Part::Variables => false,
@@ -214,6 +249,24 @@ mod tests {
         let (here, there) = (revision(&copy("one")), revision(&OwnCopy { definition: elsewhere, ..copy("one") }));
         assert_eq!(here.id(), there.id());
         assert_eq!(there.after(Some(&here)).number, 1);
+    }
+
+    #[test]
+    fn an_edit_of_an_outdated_copy_must_leave_nothing_outdated() {
+        let stored = revision(&copy("two")).after(Some(&revision(&copy("one"))));
+        let list =
+            |entries: &[(&str, u8)]| entries.iter().map(|(name, it)| ((*name).to_owned(), Digest::of(it))).collect();
+        let mut baseline = Baseline::default();
+        baseline.observe(&copy("one"), Some(&stored), &leader("a2", 2));
+        assert_eq!(baseline.unlisted(&stored), [files()]);
+        baseline.note_outdated(files(), list(&[("main", 1), ("same", 0)]));
+        let newest = list(&[("main", 2), ("same", 0), ("new", 2)]);
+        let left = |own| baseline.left_outdated(&files(), &list(own), &newest);
+        assert_eq!(left(&[("main", 1), ("same", 9), ("new", 2)]).as_deref(), Some("main"));
+        assert_eq!(left(&[("main", 3), ("same", 0)]).as_deref(), Some("new"));
+        assert_eq!(left(&[("main", 3), ("same", 0), ("new", 2)]), None);
+        baseline.observe(&copy("two"), Some(&stored), &leader("a2", 2));
+        assert!(!baseline.was_outdated(&files()) && baseline.unlisted(&stored).is_empty());
     }
 
     #[test]

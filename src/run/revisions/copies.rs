@@ -10,7 +10,7 @@ use crate::clock;
 use crate::cluster::View;
 use crate::coordinator::{RevisionsByTask, own_instance};
 use crate::delegation::calls::{Call, Reply};
-use crate::revision::{Cause, Content, Definition, Digest, Origin, OwnCopy, Revision};
+use crate::revision::{Cause, Content, Definition, Digest, Listing, Origin, OwnCopy, Part, Revision};
 use crate::task::spec::{TaskSpec, TerraformWork, Work};
 use crate::terraform::revision::{Installation, Sources};
 use crate::terraform::{self, fingerprint};
@@ -62,6 +62,10 @@ pub(crate) fn plain_variables(spec: &TaskSpec, work: &TerraformWork) -> BTreeMap
     variables
 }
 
+pub(super) fn list_variables(variables: &BTreeMap<String, String>) -> Listing {
+    variables.iter().map(|(name, value)| (name.clone(), Digest::of(value))).collect()
+}
+
 impl Copies {
     pub(crate) fn new(sources: Sources, settings: terraform::Settings) -> Self {
         Self { sources, settings, known: Mutex::default() }
@@ -76,6 +80,17 @@ impl Copies {
         let paths = definition.directory().map(|path| (&spec.name, path)).into_iter().chain(nested);
         let files = paths.filter_map(|(key, path)| Some((key.clone(), self.sources.digest(path)?))).collect();
         Some(OwnCopy { definition, variables: Digest::of(&plain_variables(spec, work)), files })
+    }
+
+    /// The files or variables of one part of this agent's copy.
+    pub(super) fn list(&self, spec: &TaskSpec, revision: &Revision, part: &Part) -> Option<Listing> {
+        let Work::Terraform(work) = &spec.work else { return None };
+        match part {
+            Part::Definition => None,
+            Part::Variables => Some(list_variables(&plain_variables(spec, work))),
+            Part::Files(key) if *key == spec.name => self.sources.list(definition(work, &self.settings).directory()?),
+            Part::Files(key) => self.sources.list(revision.packages.get(key)?.path.as_deref()?),
+        }
     }
 
     /// A first draft with this agent's definition and variables, and without packages.

@@ -10,7 +10,7 @@ use quorate_proto::{Epoch, MemberId, codec};
 use tokio::sync::watch;
 use tracing::{debug, warn};
 
-use super::copies::{Copies, Survey, origin, plain_variables};
+use super::copies::{Copies, Survey, list_variables, origin, plain_variables};
 use crate::cluster::View;
 use crate::cluster::member::MemberState;
 use crate::cluster::view::MemberView;
@@ -23,6 +23,7 @@ use crate::run::delegation::Transport;
 use crate::task::spec::{TaskSpec, Work};
 use crate::task::{Purpose, RunId};
 use crate::terraform::fingerprint;
+use crate::terraform::revision::list_packed;
 
 /// Timeout for a member to name its copy. A run waits for it, and without the answer the revision stays.
 const COPY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -83,6 +84,9 @@ impl Drafter {
             let choice = self.with_baseline(epoch, task, |it| it.choose(&copy, base, &leader, is_upgrade));
             let others = if choice.if_unanimous.is_empty() { Vec::new() } else { self.other_copies(task, &view).await };
             taken = choice.with(&others);
+            if let Some(stored) = stored.as_ref().filter(|_| !is_upgrade) {
+                taken = self.without_outdated(epoch, &spec, stored, taken).await?;
+            }
             if taken.is_empty() && base.is_redefined(&leader.instance, &copy.definition) != Some(false) {
                 findings.push(Finding::Definition(task.clone(), copy.definition.clone()));
             }
@@ -102,6 +106,40 @@ impl Drafter {
         findings.push(Finding::Uses(run.0, None));
         order.draft = Some(draft);
         Ok((Reply::Revision(serde_json::to_vec(&order).ok(), codec::encode(&content).ok()), findings))
+    }
+
+    /// Leaves out the edited parts that still have a file or a variable of an earlier revision.
+    async fn without_outdated(
+        self: &Arc<Self>,
+        epoch: Epoch,
+        spec: &Arc<TaskSpec>,
+        revision: &Arc<Revision>,
+        mut taken: BTreeSet<Part>,
+    ) -> Result<BTreeSet<Part>, String> {
+        if !self.with_baseline(epoch, &spec.name, |it| taken.iter().any(|part| it.was_outdated(part))) {
+            return Ok(taken);
+        }
+        let content = self.content(&spec.name, revision.id()).await?;
+        let (this, spec, revision) = (self.clone(), spec.clone(), revision.clone());
+        let left = move |part: &Part| {
+            let stored = match part {
+                Part::Files(key) => list_packed(content.packages.get(key)?).ok()?,
+                Part::Definition | Part::Variables => list_variables(&content.variables),
+            };
+            let (task, own) = (&spec.name, this.copies.list(&spec, &revision, part)?);
+            let name = this.with_baseline(epoch, task, |it| it.left_outdated(part, &own, &stored))?;
+            warn!(
+                task,
+                "an edit is not used, because this agent's {name:?} is older than the revision: bring it up to date, or \
+                 take the files as they are with `quorate task upgrade {task}`"
+            );
+            Some(name)
+        };
+        blocking(move || {
+            taken.retain(|part| left(part).is_none());
+            taken
+        })
+        .await
     }
 
     /// The stored content of this revision.
@@ -125,12 +163,24 @@ impl Drafter {
             let Some(copy) = self.copies.of(&spec, revision.as_deref()) else { continue };
             if let Some((epoch, leader)) = epoch.zip(leader.as_ref()) {
                 self.with_baseline(epoch, &spec.name, |it| it.observe(&copy, revision.as_deref(), leader));
+                if let Some(revision) = &revision {
+                    self.list_outdated(epoch, &spec, revision);
+                }
             }
             if revision.is_some_and(|it| !copy.differences(&it).is_empty() || lacks_files(&copy, &it)) {
                 differing.push(spec.name.clone());
             }
         }
         self.survey.send_modify(|survey| survey.differing = differing);
+    }
+
+    /// Notes the files and variables of an outdated copy before anybody edits it. Blocks on the disk.
+    fn list_outdated(&self, epoch: Epoch, spec: &TaskSpec, revision: &Revision) {
+        for part in self.with_baseline(epoch, &spec.name, |it| it.unlisted(revision)) {
+            if let Some(listing) = self.copies.list(spec, revision, &part) {
+                self.with_baseline(epoch, &spec.name, |it| it.note_outdated(part, listing));
+            }
+        }
     }
 
     /// What these tasks last ran with, each on its agent. A task whose agent is away is left for the next call.

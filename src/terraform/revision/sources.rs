@@ -9,7 +9,7 @@ use rustix::fs::Mode;
 
 use super::tree::{Tree, directory_flags};
 use crate::clock;
-use crate::revision::{Content, Digest, Package};
+use crate::revision::{Content, Digest, Listing, Package};
 
 /// A hash is remembered only for files that are so many seconds old. Two writes in a short time may have the same stamp.
 const SETTLED: i64 = 2;
@@ -39,11 +39,16 @@ impl Sources {
         }
         let is_settled = written + SETTLED < clock::utc().timestamp();
         let read = tree.read(0).ok()?;
-        let digest = (read.files > 0).then_some(read.digest);
+        let digest = (!read.files.is_empty()).then_some(read.digest);
         if is_settled {
             known().insert(path.to_owned(), (stamp, digest));
         }
         digest
+    }
+
+    /// The files of a package. `None`: they cannot be read.
+    pub fn list(&self, path: &str) -> Option<Listing> {
+        Some(self.open(path).ok()?.read(0).ok()?.files)
     }
 
     /// Reads a package, and puts its files into `content` under this key if there is room.

@@ -15,7 +15,7 @@ use flate2::write::DeflateEncoder;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat};
 use rustix::io::Errno;
 
-use crate::revision::Digest;
+use crate::revision::{Digest, Listing};
 
 /// The most entries and levels of a package.
 const ENTRIES_MAX: usize = 200_000;
@@ -53,8 +53,7 @@ struct Entry<'a> {
 /// The result of [`Tree::read`].
 pub(super) struct Contents {
     pub(super) digest: Digest,
-    /// The number of files.
-    pub(super) files: usize,
+    pub(super) files: Listing,
     /// `None`: there was no room for it, or a file cannot be read.
     pub(super) packed: Option<Vec<u8>>,
 }
@@ -76,7 +75,7 @@ impl Tree {
 
     /// Hashes the files, and packs them if that takes at most `room` bytes.
     pub(super) fn read(&self, room: usize) -> io::Result<Contents> {
-        let (mut hash, mut files, mut size) = (blake3::Hasher::new(), 0, 0);
+        let (mut hash, mut files, mut size) = (blake3::Hasher::new(), Listing::new(), 0);
         let mut pack = (room > 0).then(|| DeflateEncoder::new(Vec::new(), Compression::default()));
         self.walk(&mut |Entry { parent, name, path, kind, about }| {
             size += path.len() as u64 + u64::try_from(about.st_size).unwrap_or_default();
@@ -94,8 +93,9 @@ impl Tree {
             }
             // Git does not keep empty directories, so directories do not count.
             if kind != DIRECTORY {
-                files += 1;
-                write_entry(&mut hash, kind, path, of_content.update(&content).finalize().as_bytes())?;
+                let of_content = of_content.update(&content).finalize();
+                files.extend([listed(path, of_content)]);
+                write_entry(&mut hash, kind, path, of_content.as_bytes())?;
             }
             pack.as_mut().map_or(Ok(()), |pack| write_entry(pack, kind, path, &content))
         })?;
@@ -205,6 +205,21 @@ pub(super) fn directory_flags() -> OFlags {
 /// Opens a directory in another one, unless it is a link.
 pub(super) fn inside(parent: impl AsFd, name: impl rustix::path::Arg) -> io::Result<OwnedFd> {
     Ok(rustix::fs::openat(parent, name, directory_flags() | OFlags::NOFOLLOW, Mode::empty())?)
+}
+
+fn listed(path: &[u8], content: blake3::Hash) -> (String, Digest) {
+    (String::from_utf8_lossy(path).into_owned(), Digest::halves(*content.as_bytes()).0)
+}
+
+/// The files of a pack.
+pub fn list_packed(packed: &[u8]) -> io::Result<Listing> {
+    let mut pack = io::BufReader::new(DeflateDecoder::new(packed).take(2 * UNPACKED_MAX));
+    let (mut kind, mut files) = ([0], Listing::new());
+    while pack.read(&mut kind)? == 1 {
+        let (path, content) = (read_part(&mut pack)?, read_part(&mut pack)?);
+        files.extend((kind != [DIRECTORY]).then(|| listed(&path, blake3::hash(&content))));
+    }
+    Ok(files)
 }
 
 /// Writes the files of a pack into an empty directory.
