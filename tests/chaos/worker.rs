@@ -1,21 +1,21 @@
-//! The program that the tasks run: this test binary, called as `work SOCKET AGENT MILLISECONDS`. It tells the recorder
+//! The program that the tasks run: this test binary, called as `work SOCKET MILLISECONDS`. It tells the recorder
 //! when it starts, its tick or resource, that it lives (every 20 ms) and when it ends. Task, epoch and run come from the environment, as in
-//! any run. AGENT is the agent whose configuration defined the task; the working directory shows which agent executes
-//! the run.
+//! any run.
 
 use std::io::{BufRead, BufReader, Write};
+use std::net::UdpSocket;
 use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
+
+use crate::workload::CONSUL_IP;
 
 const BEAT: Duration = Duration::from_millis(20);
 
 pub(crate) fn work(args: &[String]) -> ExitCode {
-    let [socket, agent, milliseconds] = args else { return ExitCode::from(2) };
+    let ([socket, milliseconds], Some(agent)) = (args, place()) else { return ExitCode::from(2) };
     let word = |name| std::env::var(name).unwrap_or_else(|_| "none".to_owned());
     let (task, epoch, run) = (word("QUORATE_TASK"), word("QUORATE_EPOCH"), word("QUORATE_RUN_ID"));
-    let agent = &place().unwrap_or_else(|| agent.clone());
     let Ok(stream) = UnixStream::connect(socket) else { return ExitCode::from(3) };
     let Ok(mut say) = stream.try_clone() else { return ExitCode::from(3) };
     let mut answers = BufReader::new(stream);
@@ -40,10 +40,9 @@ pub(crate) fn work(args: &[String]) -> ExitCode {
     if print("end") { ExitCode::SUCCESS } else { ExitCode::from(4) }
 }
 
-/// The agent in whose directory this runs.
+/// The agent on whose host this runs: `a1` has the address that ends with 1. Nothing is sent.
 fn place() -> Option<String> {
-    let input = std::env::var_os("QUORATE_INPUT").map(PathBuf::from);
-    let path = input.or_else(|| std::env::current_dir().ok())?;
-    let (agent, _) = path.to_str()?.rsplit_once("/tasks/")?;
-    Some(agent.rsplit_once('/')?.1.to_owned())
+    let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
+    socket.connect((CONSUL_IP, 1)).ok()?;
+    Some(format!("a{}", socket.local_addr().ok()?.ip().to_string().rsplit('.').next()?))
 }

@@ -34,7 +34,7 @@ variable "socket" {}
 resource "terraform_data" "each" {
   triggers_replace = timestamp()
   provisioner "local-exec" {
-    command     = "\"$PROGRAM\" work \"$SOCKET\" any 800"
+    command     = "\"$PROGRAM\" work \"$SOCKET\" 800"
     environment = { PROGRAM = var.program, SOCKET = var.socket }
   }
 }
@@ -47,7 +47,7 @@ variable "socket" {}
 resource "terraform_data" "each" {
   for_each = toset([for instance in var.services : instance.id])
   provisioner "local-exec" {
-    command     = "\"$PROGRAM\" work \"$SOCKET\" any 300"
+    command     = "\"$PROGRAM\" work \"$SOCKET\" 300"
     environment = { PROGRAM = var.program, SOCKET = var.socket, INSTANCE = each.key }
   }
 }
@@ -67,7 +67,7 @@ pub(crate) fn run(options: &Options) -> Vec<String> {
     let api_clients = || (0..HOSTS).map(|host| site[host].api_client()).collect::<Vec<_>>();
     let (watch, clients) = (Watch::start(api_clients()), Clients::start(api_clients(), 3, options.seed));
     let operator = Operator::start(api_clients(), options.seed);
-    let workload = Workload::start(api_clients(), &consul, &recorder, work(&recorder, "any", 1_500), options.seed);
+    let workload = Workload::start(api_clients(), &consul, &recorder, work(&recorder, 1_500), options.seed);
     watch.faults(&[], HOSTS);
     let begun = Instant::now();
     let mut kinds: BTreeMap<&'static str, u64> = BTreeMap::new();
@@ -215,16 +215,16 @@ fn site_leader(site: &Site) -> Option<usize> {
 }
 
 /// A command that reports to the recorder for so many milliseconds.
-fn work(recorder: &Recorder, agent: &str, ms: u32) -> Vec<String> {
+fn work(recorder: &Recorder, ms: u32) -> Vec<String> {
     let program = std::env::current_exe().expect("this program").display().to_string();
-    vec![program, "work".to_owned(), recorder.socket.display().to_string(), agent.to_owned(), ms.to_string()]
+    vec![program, "work".to_owned(), recorder.socket.display().to_string(), ms.to_string()]
 }
 
 /// Writes the configuration. The tasks report to the recorder, two of them through Terraform.
 fn configure(site: &mut Site, host: usize, recorder: &Recorder, clocks: bool, is_witness: bool) {
     let mut text = format!("\nconsul {{\n  address = \"{CONSUL_IP}:8500\"\n}}\nbuffer_period {{ enabled = false }}\n");
     let task = |text: &mut String, name: &str, ms: u32, condition: &str| {
-        let command = work(recorder, &site[host].id, ms);
+        let command = work(recorder, ms);
         let _written = write!(
             text,
             "\ntask {{\n  name    = \"{name}\"\n  command = {command:?}\n  grace   = \"1s\"\n  {condition}\n}}\n"
@@ -236,7 +236,7 @@ fn configure(site: &mut Site, host: usize, recorder: &Recorder, clocks: bool, is
     task(&mut text, "flock", 100, "condition \"members\" {}");
     task(&mut text, "asked", 300, "condition \"schedule\" { cron = \"0 0 0 1 1 * 2099\" }");
     // The cluster keeps the states of these tasks.
-    let command = work(recorder, "any", 0);
+    let command = work(recorder, 0);
     let quoted = |text: &str| format!("{:?}", format!("{text:?}"));
     for (name, source, condition) in [
         ("net", MODULE, "condition \"schedule\" { cron = \"*/9 * * * * * *\" }"),
