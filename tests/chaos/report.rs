@@ -9,7 +9,7 @@ use crate::keys::Steps;
 use crate::options::Options;
 use crate::recorder::Record;
 use crate::watch::Gaps;
-use crate::workload::Progress;
+use crate::workload::{CHANGES, NAMES, Progress, REQUESTS};
 
 pub(crate) struct Report<'a> {
     pub(crate) options: &'a Options,
@@ -45,7 +45,7 @@ impl Report<'_> {
         }
         if let Some(progress) = &self.progress {
             failures.extend(progress.findings.iter().take(10).cloned());
-            for kind in ["changes in Consul", "requested runs", "names used again"] {
+            for kind in [CHANGES, REQUESTS, NAMES] {
                 if !progress.done.contains_key(kind) {
                     failures.push(format!("there were no {kind}: the run proved nothing"));
                 }

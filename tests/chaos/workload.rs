@@ -25,6 +25,10 @@ use crate::recorder::Recorder;
 
 /// Consul's address on the bridge.
 pub(crate) const CONSUL_IP: &str = "10.77.0.254";
+/// The kinds of work.
+pub(crate) const CHANGES: &str = "changes in Consul";
+pub(crate) const REQUESTS: &str = "requested runs";
+pub(crate) const NAMES: &str = "names used again";
 /// The service has this many instances. Each change replaces the oldest.
 const INSTANCES: u64 = 3;
 
@@ -171,10 +175,11 @@ impl Shared {
         self.agents.choose(rng).expect("an agent")
     }
 
-    /// Pauses. Returns whether more work is wanted.
-    fn goes_on(&self, rng: &mut StdRng, longest_ms: u64) -> bool {
+    /// Pauses. Returns whether more work of this kind is wanted. Each kind is done once, if need be after the faults.
+    fn goes_on(&self, kind: &str, rng: &mut StdRng, longest_ms: u64) -> bool {
         std::thread::sleep(Duration::from_millis(rng.random_range(0..longest_ms)));
-        !self.is_ending.load(Ordering::Relaxed)
+        let end = if self.progress().done.contains_key(kind) { &self.is_ending } else { &self.is_over };
+        !end.load(Ordering::Relaxed)
     }
 
     /// Waits until `lacking` names nothing.
@@ -194,14 +199,14 @@ impl Shared {
     /// Changes the service once or twice, and waits until the stored state has exactly its instances.
     fn change_services(&self, rng: &mut StdRng) {
         let mut next = INSTANCES;
-        while self.goes_on(rng, 8_000) {
+        while self.goes_on(CHANGES, rng, 8_000) {
             for _ in 0..rng.random_range(1..=2) {
                 std::thread::sleep(Duration::from_millis(rng.random_range(0..1_500)));
                 register(&self.consul, next);
                 next += 1;
             }
             let wanted: BTreeSet<String> = (next - INSTANCES..next).map(|number| format!("web-{number}")).collect();
-            self.await_effect("changes in Consul", || {
+            self.await_effect(CHANGES, || {
                 let stored = self.resources(self.agent(rng));
                 (stored.as_ref() != Some(&wanted)).then(|| format!("Consul has {wanted:?}, the state {stored:?}"))
             });
@@ -223,10 +228,10 @@ impl Shared {
     /// Requests a run, and waits for it if the request was acknowledged.
     fn request_runs(&self, rng: &mut StdRng) {
         let runs = || self.recorder.record().runs.get("asked").map_or(0, BTreeSet::len);
-        while self.goes_on(rng, 3_000) {
+        while self.goes_on(REQUESTS, rng, 3_000) {
             let before = runs();
             if matches!(call(self.agent(rng), "POST", "/v1/tasks/asked/run", None), Some((202, _))) {
-                self.await_effect("requested runs", || {
+                self.await_effect(REQUESTS, || {
                     (runs() == before).then(|| "an acknowledged request has no run".to_owned())
                 });
             }
@@ -237,7 +242,7 @@ impl Shared {
     fn reuse_name(&self, rng: &mut StdRng) {
         let task = json!({"task": {"name": "again", "command": self.command,
             "condition": {"schedule": {"cron": "* * * * * * *"}}}});
-        while self.goes_on(rng, 4_000) {
+        while self.goes_on(NAMES, rng, 4_000) {
             let mut send = |method: &str, path: &str, body: Option<&Value>| {
                 let limit = Duration::from_millis(if rng.random() { rng.random_range(1..40) } else { 6_000 });
                 call_within(self.agent(rng), method, path, body, limit)
@@ -246,7 +251,7 @@ impl Shared {
             // The name is taken until the last run has ended.
             for _ in 0..20 {
                 if matches!(send("POST", "/v1/tasks", Some(&task)), Some((201, _))) {
-                    *self.progress().done.entry("names used again").or_default() += 1;
+                    *self.progress().done.entry(NAMES).or_default() += 1;
                     break;
                 }
                 std::thread::sleep(Duration::from_millis(100));
