@@ -134,7 +134,9 @@ impl Fault {
             16 => Self::Stalls(host),
             17 => Self::Reload(host),
             18 => Self::KillWithGuardian(host),
-            _ => Self::Clock(host, rng.random_range(-100_000..100_000)),
+            // After a clock was up to three hours ahead, schedules wait for that time, so that no tick comes twice.
+            _ if rng.random() => Self::Clock(host, rng.random_range(12_000..100_000)),
+            _ => Self::Clock(host, rng.random_range(-100_000..0)),
         }
     }
 }
