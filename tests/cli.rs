@@ -175,7 +175,8 @@ fn a_task_is_enabled_after_a_plan_and_a_yes() {
             "PATCH /v1/tasks/same"
         ]
     );
-    assert!(seen.iter().all(|request| request.body == r#"{"enabled":true}"#));
+    let mut changes = seen.iter().filter(|request| request.line().starts_with("PATCH"));
+    assert!(changes.all(|request| request.body == r#"{"enabled":true}"#));
 }
 
 #[test]
