@@ -76,6 +76,13 @@ impl Abilities {
         self.marked.contains(member)
     }
 
+    /// Whether this leader is the only voter that is not known to be unable. A report counts before it has led to a mark.
+    pub(super) fn is_last_able(&self, me: &MemberId) -> bool {
+        let is_unable = |member: &MemberId| self.is_marked(member) || self.ability(member) == Ability::Unable;
+        let mut others = self.reports.keys().filter(|member| *member != me).peekable();
+        !is_unable(me) && others.peek().is_some() && others.all(is_unable)
+    }
+
     /// Notes the reports. A voter without one counts as [`Ability::Unknown`].
     pub(super) fn note(&mut self, reports: &BTreeMap<MemberId, Ability>, view: &View, now: Duration) {
         let before = std::mem::take(&mut self.reports);

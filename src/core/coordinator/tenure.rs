@@ -284,7 +284,7 @@ impl Tenure {
                 let which = if others().next().is_some() { "that can lead " } else { "" };
                 format!("no other voter {which}is alive, so the leadership cannot be handed over")
             }
-            (Some(_), Some(next)) if state.abilities.is_marked(&next.id) && !state.abilities.is_marked(me) => {
+            (Some(_), Some(_)) if state.abilities.is_last_able(me) => {
                 format!(
                     "no other voter is able to work, as `quorate status` shows: repair one, or stop {me} to hand over anyway"
                 )

@@ -50,6 +50,21 @@ fn a_marked_voter_gets_the_leadership_only_if_no_other_is_able() {
 }
 
 #[test]
+fn a_leader_knows_from_the_first_reports_that_no_other_voter_is_able() {
+    for (reports, is_last) in [
+        ([Able, Unable, Unable], true),
+        ([Able, Unable, Able], false),
+        ([Able, Unable, Unknown], false),
+        ([Unable, Unable, Unable], false),
+    ] {
+        let mut leader = Leader::new("a1");
+        assert!(!leader.abilities.is_last_able(&id("a1")), "nobody has reported");
+        leader.hear(reports, 2);
+        assert_eq!(leader.abilities.is_last_able(&id("a1")), is_last, "{reports:?}");
+    }
+}
+
+#[test]
 fn a_lower_id_waits_until_it_is_known_to_be_able() {
     for (reports, waits) in [
         ([Unknown, Able, Able], true),
