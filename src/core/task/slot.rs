@@ -1,7 +1,7 @@
-//! One task: its pending trigger, its hold, and its current run.
+//! One task: its pending trigger, its wait, and its current run.
 //!
-//! These three are independent. A *pending trigger* has caused no run yet, and may be in its buffer period. A *hold*
-//! waits for a run of a former leader that may still be alive. A *run* is a process, or the pause between two attempts.
+//! These three are independent. A *pending trigger* has caused no run yet, and may be in its buffer period. A *wait*
+//! is for a run of a former leader that may still be alive. A *run* is a process, or the pause between two attempts.
 //! A task starts when it has a pending trigger and nothing prevents it.
 
 mod known_inputs;
