@@ -1,244 +1,270 @@
 //! Leadership: who may lead, until when, and the data that the voters agree on. This is the protocol of
 //! docs/protocol.md.
 //!
-//! An epoch is a Paxos ballot. A candidate first asks the voters, then claims an epoch ([`claim`]). Each voter stores
-//! its promise and grants a lease ([`acceptor`]). With a majority of grants the new leader merges their registers and
-//! writes them back to a majority under its own epoch. It acts only after that ([`lead`]), and for as long as a
-//! majority renews the lease. The founders agree once on the first voters ([`founding`]). Membership only says who
-//! *tries* to lead.
+//! An epoch is a Paxos ballot. A candidate first asks the voters, then claims an epoch. Each voter stores its promise and
+//! grants a lease. With a majority of grants the new leader merges their registers and writes them back to a majority under
+//! its own epoch. It acts only after that, and for as long as a majority renews the lease. Membership only says who *tries*
+//! to lead.
 //!
 //! The machine is pure: its inputs are messages, the membership and the time; its outputs are messages, durable changes
-//! and events.
+//! and events. [`Leadership`] only passes each input to one of its parts:
+//!
+//! | part | decides |
+//! |---|---|
+//! | [`admission`] | whether a message counts at all |
+//! | [`election`] | the role of this agent: claims, grants, releases, who is next |
+//! | [`leading`] | what a leader does: renew, write, change the voters, hand over |
+//! | [`replication`] | which registers a member stores, and how it catches up |
+//! | [`voters`] | the first voters, the next ones, and conflicts of ids |
+//!
+//! Each part has its own fields, and borrows the [`node`]: the stored data, the peers and the outputs.
 //!
 //! # Invariants
 //!
 //! - A message that depends on a durable change is sent only after `handle_persisted` for that change (R2).
-//! - Only this module creates a [`Lease`]. It counts from the time *before* the round that a majority answered was sent
-//!   (R13).
+//! - Only this module creates a [`Lease`](super::Lease). It counts from the time *before* the round that a majority
+//!   answered was sent (R13).
 //! - An expired epoch is never used again (R10).
 //!
 //! # Not here
 //!
 //! Failure detection (`membership`), tasks, encryption.
 
-mod acceptor;
-mod blobs;
-mod claim;
-mod clock_rates;
-mod contention;
-mod disk;
-mod electorate;
+mod admission;
+mod election;
 #[cfg(feature = "testing")]
 mod fingerprint;
 #[cfg(any(test, feature = "testing"))]
 pub mod fixtures;
-mod forgetting;
-mod founding;
-mod hand_over;
-mod id_conflicts;
-mod known_leader;
-mod lead;
-mod leaderships;
-mod merge;
-mod messages;
-mod numbers;
-mod outputs;
-mod peer;
-mod processes;
-mod pull;
+mod leading;
+mod node;
 mod quorum;
 pub mod registers;
-mod release;
-mod renewal;
-mod replaced;
+mod replication;
 pub mod restore;
 pub mod rules;
-mod stale_copies;
-mod succession;
-pub mod tiebreaker;
 mod version;
 mod views;
 mod voters;
-mod window;
 mod witness;
-mod writes;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate_proto::message::{Process, Round};
-use quorate_proto::{BootNonce, Epoch, MemberId, Seq};
+use quorate_proto::message::{Body, Header, Message, Put, Round, Voter};
+use quorate_proto::{BlobHash, BootNonce, Epoch, Instance, MemberId};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use self::acceptor::Acceptor;
-use self::blobs::Blobs;
-use self::claim::{Claiming, PreClaiming};
-use self::disk::Disk;
-use self::founding::FoundingMachine;
-use self::known_leader::KnownLeader;
-use self::lead::Leading;
-pub use self::leaderships::Leaderships;
-pub use self::outputs::Output;
-use self::outputs::Outputs;
-pub use self::peer::Peer;
-use self::peer::Peers;
-use self::processes::Processes;
-use self::pull::LargeAnswers;
-use self::release::Releases;
-pub use self::release::{DeathNotice, Released};
+use self::admission::{replaced, stale_copies};
+pub use self::election::release::{DeathNotice, Released};
+use self::election::{Election, Grant, Refuse, tiebreaker};
+use self::leading::{Leading, Renewed};
+pub use self::node::leaderships::Leaderships;
+pub use self::node::outputs::Output;
+pub use self::node::peer::Peer;
+use self::node::{AfterPersist, Node};
+use self::replication::Replication;
 pub use self::rules::{Rule, Rules};
-use self::succession::Succession;
-use self::tiebreaker::Tiebreaker;
-use self::voters::Voting;
-use super::lease::Lease;
-use crate::cluster::Now;
-use crate::cluster::clock::earliest;
-use crate::cluster::durable::Durable;
-use crate::cluster::output::Ticket;
-use crate::cluster::settings::{LeaseTiming, Settings};
-
-/// The present role of this agent.
-#[derive(Debug, Clone, Hash)]
-enum Role {
-    Follower,
-    PreClaiming(PreClaiming),
-    Claiming(Claiming),
-    Leading(Box<Leading>),
-}
-
-/// A step that waits until the changes of a ticket are on disk.
-#[derive(Debug, Clone, Hash)]
-enum AfterPersist {
-    /// The promise of this number is durable.
-    Promised(u64),
-    /// Grant it to the claimant.
-    Grant { to: SocketAddr, claimant: Process, epoch: Epoch, round: Round, asked: Duration },
-    /// The own promise is durable: the claim may be sent (R4).
-    Claim(Epoch),
-    /// The batch is durable: acknowledge it.
-    Ack { to: SocketAddr, epoch: Epoch, seq: Seq },
-    /// The registers of a catch-up are durable.
-    CaughtUp { epoch: Epoch, upto: Seq },
-    /// The own batch is durable on the own disk.
-    OwnAck { epoch: Epoch, seq: Seq },
-    /// The accepted proposal is durable: tell the others.
-    Accepted,
-    /// The formed record is durable.
-    Formed,
-    /// The mark of a lost cluster is durable: stop.
-    Replaced,
-}
+use self::voters::founding::{Found, FoundingMachine};
+use self::voters::id_conflicts;
+use super::Now;
+use super::clock::earliest;
+use super::durable::Durable;
+use super::output::{Event, Ticket, WriteId};
+use super::settings::Settings;
+use super::tiebreaker::Answer;
 
 /// See the module.
 #[derive(Debug)]
-#[cfg_attr(feature = "testing", derive(Clone))]
+#[cfg_attr(feature = "testing", derive(Clone, Hash))]
 pub struct Leadership {
-    me: Process,
-    settings: LeadershipSettings,
-    role: Role,
-    acceptor: Acceptor,
-    founding: FoundingMachine,
-    tiebreaker: Tiebreaker,
-    storage: Storage,
-    members: Members,
+    node: Node,
     election: Election,
-    outputs: Outputs,
-}
-
-/// The settings that this machine uses.
-#[derive(Debug, Clone)]
-struct LeadershipSettings {
-    voting: Voting,
-    timing: LeaseTiming,
-    rules: Rules,
-    /// The highest cluster version that this agent announces.
-    version: u8,
-}
-
-/// The other members and their processes.
-#[derive(Debug)]
-#[cfg_attr(feature = "testing", derive(Clone, Hash))]
-struct Members {
-    peers: Peers,
-    processes: Processes,
-    large_answers: LargeAnswers,
-}
-
-/// The current leader, its possible successors, and the released epochs.
-#[derive(Debug)]
-#[cfg_attr(feature = "testing", derive(Clone, Hash))]
-struct Election {
-    leader: KnownLeader,
-    succession: Succession,
-    releases: Releases,
-}
-
-/// The work that waits for large values or for this agent's disk.
-#[derive(Debug)]
-#[cfg_attr(feature = "testing", derive(Clone, Hash))]
-struct Storage {
-    blobs: Blobs,
-    disk: Disk,
+    replication: Replication,
+    founding: FoundingMachine,
 }
 
 impl Leadership {
     /// Creates the state machine for one process. `durable` is the stored data; `boot` is new for every process.
     pub fn new(settings: &Settings, durable: Durable, boot: BootNonce, rules: Rules, seed: [u8; 32], now: Now) -> Self {
-        let me = Process { id: durable.id.clone(), instance: durable.instance, boot };
-        let founding = FoundingMachine::new(settings, &durable);
+        let mut founding = FoundingMachine::new(settings, &durable);
         let mut rng = StdRng::from_seed(seed);
         // Rounds of an earlier process with this name must not be taken for ours.
         let last_round = Round(u64::from(rng.random::<u32>() >> 4));
-        let disk = Disk::new(durable.commits);
-        let mut machine = Self {
-            me,
-            settings: LeadershipSettings {
-                voting: Voting::new(settings),
-                timing: settings.timing.lease.clone(),
-                rules,
-                version: version::announced(settings.version, &durable.registers),
-            },
-            role: Role::Follower,
-            acceptor: Acceptor::new(durable, settings.timing.lease.grant, rules, now.mono).of(settings.role),
-            founding,
-            tiebreaker: Tiebreaker::new(settings),
-            storage: Storage { blobs: Blobs::default(), disk },
-            members: Members {
-                peers: Peers::default(),
-                processes: Processes::default(),
-                large_answers: LargeAnswers::new(),
-            },
-            election: Election {
-                leader: KnownLeader::default(),
-                succession: Succession::new(rng, now),
-                releases: Releases::default(),
-            },
-            outputs: Outputs::new(last_round),
-        };
-        machine.stop_if_replaced();
-        machine.begin_founding(now);
-        machine.want_damaged(now);
-        machine
+        let mut node = Node::new(settings, durable, boot, rules, last_round, now);
+        replaced::stop_if_replaced(&mut node);
+        founding.begin(&mut node, now);
+        // The disk may have found contents damaged.
+        node.want(node.lacks_of(node.acceptor.registers()), &[], now);
+        Self { node, election: Election::new(settings, rng, now), replication: Replication::default(), founding }
     }
 
-    // Inputs.
+    // Inputs from the network.
 
-    /// Replaces the members by those that membership knows now.
-    pub fn handle_members(&mut self, peers: BTreeMap<MemberId, Peer>, now: Now) {
-        self.note_voters(now);
-        self.members.peers.replace(peers, now.mono);
-        self.forget_withdrawals_of_the_past();
-        self.note_voters(now);
+    /// Handles a control message from `addr` that was decrypted and decoded. Its content is not trusted.
+    pub fn handle_message(&mut self, addr: SocketAddr, message: Message, now: Now) {
+        let Self { node, election, founding, .. } = self;
+        if !admission::admits(node, election, founding, addr, &message, now) {
+            return;
+        }
+        let Message { header, body } = message;
+        // Late messages of an earlier process say nothing about its successor.
+        if !node.processes.is_past(&header.from) {
+            election.note_process(node, &header.from);
+            if election.leading().is_some() {
+                id_conflicts::note_other_instance(node, addr, &header.from, now);
+            }
+        }
+        self.dispatch(addr, &header, body, now);
         self.advance(now);
     }
 
+    fn dispatch(&mut self, addr: SocketAddr, header: &Header, body: Body, now: Now) {
+        let Self { node, election, replication, founding } = self;
+        let (from, sender) = (&header.from, (addr, &header.from));
+        let duration = |millis: u32| Duration::from_millis(u64::from(millis));
+        match body {
+            Body::PreClaim { epoch, round } => election.handle_pre_claim(node, addr, header, epoch, round, now),
+            Body::PreGrant { epoch, round } => election.handle_pre_grant(node, from, epoch, round, now),
+            Body::Claim { epoch, lease_ms, round } => {
+                election.handle_claim(node, addr, header, (epoch, round), duration(lease_ms), now);
+            }
+            Body::Grant { epoch, round, lease_ms, index } => {
+                let grant = Grant { epoch, round, lease: duration(lease_ms), index, voters: header.voters };
+                election.handle_grant(node, addr, from, grant, now);
+            }
+            Body::Refuse { epoch, promised, holder, remaining_ms, reason, .. } => {
+                let refuse = Refuse { epoch, promised, holder, remaining: duration(remaining_ms), reason };
+                election.handle_refuse(node, addr, from, refuse, now);
+            }
+            Body::Release { .. } => {
+                let leads = election.leading().is_some_and(Leading::is_active);
+                election.releases.handle_release(node, &mut election.succession, body, leads, now);
+            }
+            Body::LeaseEnded { epoch, holder, dead } => {
+                election.releases.handle_lease_ended(node, &mut election.succession, epoch, &holder, dead, now);
+            }
+            // The leader of the delegated runs of that process decides what follows.
+            Body::RunsEnded { holder } if holder == *from => {
+                node.outputs.event(Event::RunsEnded { id: holder.id, boot: holder.boot });
+            }
+            Body::Renewed { epoch, round, lease_ms, clock_ms, applied } => {
+                let renewed = Renewed { epoch, round, lease: duration(lease_ms), clock_ms, applied };
+                election.lead(node, now, |leading, node, line| leading.handle_renewed(node, line, from, renewed, now));
+            }
+            Body::Ack { epoch, seq } => {
+                election.lead(node, now, |leading, node, _| leading.handle_ack(node, from, epoch, seq, now));
+            }
+            Body::Renew { epoch, round, committed } => {
+                replication.handle_renew(node, election, sender, (epoch, round), committed, now);
+            }
+            Body::Write { epoch, seq, entries } => {
+                replication.handle_write(node, election, sender, (epoch, seq), &entries, now);
+            }
+            Body::Pull { epoch, round, have } => {
+                replication.handle_pull(node, election, sender, (epoch, round), &have, now);
+            }
+            Body::Values { epoch, round, registers, complete } => {
+                replication.handle_values(node, election, sender, (epoch, round), (registers, complete), now);
+            }
+            Body::Found { name, expect, seeds, accepted, acceptances } => {
+                founding.handle_found(node, addr, from, Found { name, expect, seeds, accepted, acceptances }, now);
+            }
+            Body::Formed { proposal } => {
+                founding.handle_formed(node, &mut election.succession, header.cluster, proposal, now);
+            }
+            Body::Conflict { id, instance } => {
+                id_conflicts::handle_notice(node, election, &id, instance, header.voters, now);
+            }
+            Body::OldCopy { instance, boot, known } => {
+                stale_copies::handle_old_copy_notice(node, election, from, (instance, boot), known, now);
+            }
+            // One is meant for agents of other clusters, and the other speaks for another process.
+            Body::Replaced { .. } | Body::RunsEnded { .. } => {}
+        }
+    }
+
+    /// Replaces the members by those that membership knows now.
+    pub fn handle_members(&mut self, peers: BTreeMap<MemberId, Peer>, now: Now) {
+        self.node.note_voters(now);
+        self.node.peers.replace(peers, now.mono);
+        self.election.succession.forget_withdrawals_of_the_past(&self.node);
+        self.node.note_voters(now);
+        self.advance(now);
+    }
+
+    /// Sets the addresses of the configured seeds, and the own gossip address.
+    pub fn handle_seeds(&mut self, seeds: BTreeMap<String, Vec<SocketAddr>>, own: SocketAddr, now: Now) {
+        self.founding.handle_seeds(seeds, own);
+        self.advance(now);
+    }
+
+    /// An agent that is no known member has sent from this address. It is new, or belongs to a lost cluster.
+    pub fn handle_stranger(&mut self, addr: SocketAddr, id: &MemberId, instance: Instance) {
+        replaced::handle_stranger(&mut self.node, addr, id, instance);
+    }
+
+    /// Gossip has heard two live agents with one id. Returns false if neither of them is a voter.
+    pub fn handle_id_conflict(&mut self, id: &MemberId, both: [(Instance, SocketAddr); 2], now: Now) -> bool {
+        id_conflicts::handle_conflict(&mut self.node, &mut self.election, id, both, now)
+    }
+
+    /// Handles the answer of the witness in Consul to the request with this number.
+    pub fn handle_tiebreaker(&mut self, id: u64, answer: Answer, now: Now) {
+        if tiebreaker::handle_answer(&mut self.node, &mut self.election, id, answer, now) {
+            self.advance(now);
+        }
+    }
+
+    // Inputs from the disk and the clock.
+
     /// The changes of this ticket are on disk.
     pub fn handle_persisted(&mut self, ticket: Ticket, now: Now) {
-        for after in self.storage.disk.finish(ticket) {
-            self.handle_after(after, now);
+        let Self { node, election, founding, .. } = self;
+        for step in node.disk.finish(ticket) {
+            match node.take_step(step) {
+                Some(AfterPersist::Grant { to, claimant, epoch, round, asked }) => {
+                    election.grant(node, to, &claimant, (epoch, round), asked, now);
+                }
+                Some(AfterPersist::Claim(epoch)) => election.start_claim(node, epoch, now),
+                Some(AfterPersist::OwnAck { epoch, seq }) => {
+                    election.lead(node, now, |leading, node, _| leading.handle_own_ack(node, epoch, seq, now));
+                }
+                Some(AfterPersist::Accepted) => founding.handle_accepted(node, now),
+                Some(AfterPersist::Formed) => founding.handle_formed_durable(node),
+                Some(AfterPersist::Replaced) => replaced::stop_if_replaced(node),
+                Some(AfterPersist::Promised(_) | AfterPersist::Ack { .. } | AfterPersist::CaughtUp { .. }) | None => {}
+            }
         }
+        self.advance(now);
+    }
+
+    /// These contents are now completely on disk.
+    pub fn handle_blob(&mut self, hash: BlobHash, now: Now) {
+        self.replication.handle_blob(&mut self.node, &mut self.election, hash, now);
+        self.election.handle_blob(&mut self.node, now);
+        self.advance(now);
+    }
+
+    /// A request for contents to this address failed. `gone`: the member there does not have them.
+    pub fn handle_blob_failed(&mut self, hash: BlobHash, from: SocketAddr, gone: bool, now: Now) {
+        self.replication.handle_blob_failed(&mut self.node, hash, from, gone, now);
+        self.advance(now);
+    }
+
+    /// The disk is full; `why` is for people. Writes that are under way wait.
+    pub fn handle_disk_full(&mut self, why: &str, now: Now) {
+        if self.node.disk.fill(why, &mut self.node.outputs) {
+            self.election.handle_disk_full(&mut self.node, now);
+            self.advance(now);
+        }
+    }
+
+    /// The disk has free space again, and the writes that waited are on disk.
+    pub fn handle_disk_ok(&mut self, now: Now) {
+        self.node.disk.free(&mut self.node.outputs, now);
         self.advance(now);
     }
 
@@ -250,49 +276,138 @@ impl Leadership {
     /// The wall clock jumped against the other clocks: this machine was frozen or moved, or somebody set the clock. The
     /// lease is suspended until a renewal sent from now on is answered (docs/protocol.md, "Special cases").
     pub fn distrust_clock(&mut self, now: Now) {
-        self.suspend_lease(now);
+        if let Some((leading, _)) = self.election.leading_mut() {
+            leading.suspend(&mut self.node, now);
+        }
         self.advance(now);
+    }
+
+    // Commands.
+
+    /// Writes registers under the own leadership. `None` when this agent does not lead. During a hand-over it still
+    /// accepts writes, because the ends of runs must be recorded. The contents that the registers name must be here.
+    pub fn propose<'a, P>(&mut self, entries: &'a [P], now: Now) -> Option<WriteId>
+    where
+        Put: From<&'a P>,
+    {
+        let Self { node, election, .. } = self;
+        election.lead(node, now, |leading, _, _| leading.watch_window(now))?;
+        let entries: Vec<Put> = entries.iter().map(Put::from).collect();
+        let stamp = election.leading().filter(|leading| leading.is_active())?.writes().next_stamp();
+        if !node.lacks(stamp, &entries).is_empty() {
+            return None;
+        }
+        let id = node.outputs.next_write();
+        election.lead(node, now, |leading, node, _| leading.write(node, entries, Some(id), now));
+        self.advance(now);
+        Some(id)
+    }
+
+    /// Removes a voter that wants to leave for good, before it goes (docs/protocol.md, "Voter changes"). Only a leader
+    /// can do this, and the last voter stays. The removal is done when `voters` lacks the member. If the leadership
+    /// ends before, the request is forgotten, so the caller must check and ask again.
+    pub fn remove_voter(&mut self, id: &MemberId, now: Now) -> Result<(), &'static str> {
+        let leading = self.election.leading_mut().filter(|_| self.node.acceptor.voters().is_some());
+        let (leading, _) = leading.ok_or("this agent does not lead")?;
+        if leading.remove_voter(&self.node, id)? {
+            self.advance(now);
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::remove_voter`], but it refuses while the learner that would take the place still fetches data.
+    pub fn replace_voter(&mut self, id: &MemberId, now: Now) -> Result<(), &'static str> {
+        if let Some((leading, succession)) = self.election.leading_mut()
+            && !leading.prepare_replacement(&self.node, succession, id, now)
+        {
+            return Err("its replacement does not have all data yet");
+        }
+        self.remove_voter(id, now)
+    }
+
+    /// Removes the voter with this id if it does not answer. Only a leader does this; the caller checks and asks again.
+    pub fn remove_lost_voter(&mut self, id: &MemberId, now: Now) {
+        let node = &self.node;
+        let is_lost = |voter: &&Voter| voter.id == *id && *id != node.me.id && !node.peers.has_voter(voter);
+        let voter = node.acceptor.voters().and_then(|(_, voters)| voters.0.iter().find(is_lost));
+        if let (Some((leading, succession)), Some(voter)) = (self.election.leading_mut(), voter) {
+            leading.remove_lost_voter(node, succession, voter.clone(), now);
+            self.advance(now);
+        }
+    }
+
+    /// Hands the leadership to the next candidate, if this agent leads. With `leaving`, it never claims again.
+    pub fn step_down(&mut self, why: &str, leaving: bool, now: Now) {
+        self.election.step_down(&mut self.node, why, leaving, now);
+        self.advance(now);
+    }
+
+    /// The answer to a hand-over `after_runs`: this leader has active runs that the hand-over would interrupt, so it
+    /// leads on. `false`: none is left.
+    pub fn handle_active_runs(&mut self, active: bool, now: Now) {
+        if let Some((leading, _)) = self.election.leading_mut() {
+            leading.handle_active_runs(active);
+        }
+        self.advance(now);
+    }
+
+    /// No run of this agent is left, so the hand-over can be completed (R16).
+    pub fn runs_stopped(&mut self, now: Now) {
+        self.election.finish_hand_over(&mut self.node, now);
+        self.advance(now);
+    }
+
+    /// Gives the lease up while runs may still be ending. This process never leads again. `runs_ended` follows when
+    /// nothing runs.
+    pub fn end_lease(&mut self, why: &str, now: Now) {
+        self.election.end_lease(&mut self.node, why, now);
+        self.advance(now);
+    }
+
+    /// The runs of an epoch that this agent has lost have ended, so the present leader need not wait for them (R16).
+    pub fn runs_ended(&mut self, epoch: Epoch, now: Now) {
+        self.election.runs_ended(&mut self.node, epoch, now);
+        self.advance(now);
+    }
+
+    /// Sends [`Self::runs_ended_message`] from the process itself, after it has lost its guardian and ended all runs. It
+    /// starts no more runs.
+    pub fn tell_runs_ended(&mut self) {
+        let (message, receivers) = self.runs_ended_message();
+        for to in receivers {
+            self.node.outputs.push(Output::Send { to, message: message.clone() });
+        }
     }
 
     // Answers.
 
     /// The next output, in order.
     pub fn poll_output(&mut self) -> Option<Output> {
-        self.outputs.queue.pop_front()
+        self.node.outputs.queue.pop_front()
     }
 
     /// When to call `handle_timeout`, and why.
     pub fn poll_timeout(&self) -> Option<(Duration, &'static str)> {
-        if self.outputs.ended {
+        let Self { node, election, founding, .. } = self;
+        if node.outputs.ended {
             return None;
         }
         earliest([
-            self.founding.poll_timeout(),
-            self.poll_claim_timeout(),
-            self.poll_lead_timeout(),
-            self.election.releases.poll_timeout(),
-            self.poll_follow_timeout(),
-            self.storage.blobs.poll_timeout(),
-            self.poll_tiebreaker_timeout(),
-            self.poll_disk_timeout(),
-            self.outputs.poll_alarm_timeout(),
+            founding.poll_timeout(),
+            election.poll_timeout(node),
+            node.blobs.poll_timeout(),
+            node.outputs.poll_alarm_timeout(),
         ])
     }
 
-    // Inside.
-
     /// Does everything that is due after a change or after some time.
     fn advance(&mut self, now: Now) {
-        self.advance_founding(now);
-        self.watch_lease(now);
-        self.watch_disk(now);
-        self.advance_leading(now);
-        self.advance_claim(now);
-        self.advance_tiebreaker(now);
-        self.advance_blobs(now);
-        self.repeat_release(now);
-        self.follow_leader(now);
-        self.outputs.end_alarms(now);
+        let Self { node, election, replication, founding } = self;
+        founding.advance(node, &mut election.succession, now);
+        election.advance(node, now);
+        replication.advance(node, election.role(), now);
+        election.report(node, now);
+        node.outputs.end_alarms(now);
     }
 }
 

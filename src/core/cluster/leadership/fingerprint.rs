@@ -9,31 +9,34 @@ use std::hash::{Hash, Hasher};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-use super::Leadership;
-use super::disk::Disk;
-use super::known_leader::KnownLeader;
-use super::outputs::Outputs;
-use super::processes::Processes;
-use super::release::Releases;
-use super::succession::Succession;
+use super::election::known_leader::KnownLeader;
+use super::election::release::Releases;
+use super::election::succession::Succession;
+use super::node::Node;
+use super::node::disk::Disk;
+use super::node::outputs::Outputs;
+use super::node::processes::Processes;
 
-impl Hash for Leadership {
+impl Hash for Node {
     fn hash<H: Hasher>(&self, state: &mut H) {
         let Self {
             me,
-            role,
             acceptor,
-            founding,
-            tiebreaker,
-            storage,
-            members,
-            election,
+            disk,
+            blobs,
+            peers,
+            processes,
+            is_alone,
             outputs,
             // The same in every machine of a model.
-            settings: _,
+            voting: _,
+            timing: _,
+            rules: _,
+            version: _,
+            // For events; no decision of this machine reads them.
+            leaderships: _,
         } = self;
-        (me, role, acceptor, founding, tiebreaker).hash(state);
-        (storage, members, election, outputs).hash(state);
+        (me, acceptor, disk, blobs, peers, processes, is_alone, outputs).hash(state);
     }
 }
 
@@ -77,12 +80,10 @@ impl Hash for KnownLeader {
     fn hash<H: Hasher>(&self, state: &mut H) {
         let Self {
             id,
-            pulling,
-            // For people and events; no decision of this machine reads them.
+            // For events; no decision of this machine reads it.
             last_end: _,
-            leaderships: _,
         } = self;
-        (id, pulling).hash(state);
+        id.hash(state);
     }
 }
 

@@ -14,16 +14,19 @@ use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::message::{Put, VOTERS_KEY, Value};
 use quorate_proto::{ClusterId, Epoch, Instance, Stamp, codec};
 
-use super::registers::{self, Registers, TIEBREAKER_KEY, VERSION_KEY};
-use super::{Leadership, Role};
-use crate::cluster::Now;
+use super::node::Node;
+use super::registers;
+use super::registers::{Registers, TIEBREAKER_KEY, VERSION_KEY};
 
 /// The register of a restore that is decided and not complete.
 pub const PENDING_KEY: &str = "restore";
+
 /// The register of the last complete restore.
 pub const DONE_KEY: &str = "restored";
+
 /// The prefix of staged registers.
 pub const STAGED_PREFIX: &str = "restoring/";
+
 /// The register that marks a data directory of a lost cluster. No leader writes it.
 pub const REPLACED_KEY: &str = "replaced";
 
@@ -61,7 +64,7 @@ pub struct LostCluster {
 
 impl Restore {
     /// The value of [`PENDING_KEY`] or [`DONE_KEY`], with its stamp.
-    pub(super) fn read(registers: &Registers, key: &str) -> Option<(Stamp, Self)> {
+    pub(crate) fn read(registers: &Registers, key: &str) -> Option<(Stamp, Self)> {
         let (stamp, value) = registers.get(key)?;
         Some((*stamp, codec::decode_frame(value.as_ref()?.inline()?).ok()?))
     }
@@ -114,45 +117,24 @@ pub fn complete(registers: &mut Registers) {
     }
 }
 
-impl Leadership {
-    /// S1: a leader ends when its decision to restore is committed. Its memory has the data from before.
-    pub(super) fn watch_restore(&mut self, now: Now) {
-        let (Role::Leading(leading), Some((stamp, restore))) = (&self.role, self.acceptor.pending_restore()) else {
-            return;
-        };
-        if leading.is_active() && stamp.seq <= leading.writes.committed {
-            let (ended, next, me) = (leading.epoch, restore.epoch, self.me.clone());
-            self.lose("a snapshot is restored", now);
-            self.acceptor.release(ended, &me, now.mono);
-            self.acceptor.hear_restore(next);
-        }
-    }
+/// S2: whether the merged registers have a restore that needs a higher epoch. The next claim then has it.
+pub(crate) fn needs_higher_epoch(node: &mut Node, epoch: Epoch, merged: &Registers) -> bool {
+    let needed = Restore::read(merged, PENDING_KEY).map(|(_, restore)| restore.epoch);
+    needed.filter(|needed| *needed > epoch).inspect(|needed| node.acceptor.hear_restore(*needed)).is_some()
+}
 
-    /// S2: whether the merged registers have a restore that needs a higher epoch. The next claim then has it.
-    pub(super) fn is_below_restore(&mut self, epoch: Epoch, merged: &Registers) -> bool {
-        let needed = Restore::read(merged, PENDING_KEY).map(|(_, restore)| restore.epoch);
-        needed.filter(|needed| *needed > epoch).inspect(|needed| self.acceptor.hear_restore(*needed)).is_some()
-    }
+/// S3: the batch that marks a pending restore as complete.
+pub(crate) fn completion(node: &Node) -> Option<Vec<Put>> {
+    let (_, restore) = node.acceptor.pending_restore()?;
+    let done = Put { key: DONE_KEY.to_owned(), value: codec::encode(restore).ok().map(Value::Inline) };
+    Some(vec![done, Put { key: PENDING_KEY.to_owned(), value: None }])
+}
 
-    /// The write-back is committed. S3: a restore is marked as complete before the leader acts, or the next leader would
-    /// undo its writes. S4: only then are staged registers deleted.
-    pub(super) fn end_recovery(&mut self, now: Now) {
-        if let Some((_, restore)) = self.acceptor.pending_restore() {
-            let done = Put { key: DONE_KEY.to_owned(), value: codec::encode(restore).ok().map(Value::Inline) };
-            if let Role::Leading(leading) = &mut self.role {
-                leading.recovery.last = leading.writes.last.next();
-            }
-            return self.write_batch(vec![done, Put { key: PENDING_KEY.to_owned(), value: None }], None, now);
-        }
-        self.activate(now);
-        let staged = with_prefix(self.acceptor.registers(), STAGED_PREFIX);
-        let deleted: Registers = staged.map(|(key, stamp, _)| (key.clone(), (stamp, None))).collect();
-        if !deleted.is_empty() {
-            for batch in registers::batches(deleted, self.settings.rules.batch_bytes()) {
-                self.write_batch(batch, None, now);
-            }
-        }
-    }
+/// S4: the batches that delete the staged registers.
+pub(crate) fn clean_up(node: &Node) -> Vec<Vec<Put>> {
+    let staged = with_prefix(node.acceptor.registers(), STAGED_PREFIX);
+    let deleted: Registers = staged.map(|(key, stamp, _)| (key.clone(), (stamp, None))).collect();
+    if deleted.is_empty() { Vec::new() } else { registers::batches(deleted, node.rules.batch_bytes()) }
 }
 
 #[cfg(test)]

@@ -63,7 +63,7 @@ fn the_next_agent_leads_when_the_lease_ends_without_waiting_for_gossip() {
 fn a_voter_whose_lease_ends_a_moment_later_is_asked_again_then() {
     let mut others = led().split_off(1);
     let (grant, moment) = (settings().timing.lease.grant, Duration::from_millis(3));
-    others[1].1.acceptor.extend(grant, at(moment).mono);
+    others[1].1.node.acceptor.extend(grant, at(moment).mono);
     for (after, expected) in [(grant, 0), (grant + moment * 2, 1)] {
         others[0].1.handle_timeout(at(after));
         assert_eq!(leaders(&deliver_messages(&mut others, at(after))).len(), expected, "after {after:?}");
@@ -120,7 +120,7 @@ fn a_voter_with_a_promise_from_the_far_future_ends_no_leadership() {
         remaining_ms: u32::MAX,
         reason: quorate_proto::message::RefuseReason::Promised,
     };
-    let header = three[2].1.header();
+    let header = three[2].1.node.header();
     for _ in 0..3 {
         three[0].1.handle_message(
             address(3),
@@ -153,7 +153,7 @@ fn the_higher_id_gives_up_a_contested_claim_and_the_lower_id_leads_the_next_epoc
     both[1].1.handle_members(peers(&[(1, MemberState::Down), (3, MemberState::Down)]), at(Duration::ZERO));
     // Neither hears the other until both have promised themselves epoch 1.
     for (_, machine) in &mut both {
-        machine.claim(Epoch(1), at(Duration::ZERO));
+        machine.election.claim(&mut machine.node, Epoch(1), at(Duration::ZERO));
     }
     let events = deliver_messages(&mut both, at(Duration::ZERO));
     let given_up =
@@ -169,11 +169,11 @@ fn a_claim_is_not_given_up_for_a_higher_id_nor_once_it_is_won() {
     let mut both = [(1, machine(1, None)), (2, machine(2, None))];
     both[0].1.handle_members(peers(&[(2, MemberState::Alive), (3, MemberState::Down)]), at(Duration::ZERO));
     both[1].1.handle_members(peers(&[(1, MemberState::Alive), (3, MemberState::Down)]), at(Duration::ZERO));
-    both[1].1.claim(Epoch(1), at(Duration::ZERO));
+    both[1].1.election.claim(&mut both[1].1.node, Epoch(1), at(Duration::ZERO));
     let events = deliver_messages(&mut both, at(Duration::ZERO));
     assert_eq!(leaders(&events), [(2, Epoch(1))], "{events:?}");
     let claim = Body::Claim { epoch: Epoch(1), lease_ms: 1_000, round: Round(1) };
-    let header = both[0].1.header();
+    let header = both[0].1.node.header();
     both[1].1.handle_message(address(1), Message { header, body: claim }, at(Duration::ZERO));
     assert!(both[1].1.lease(at(Duration::ZERO)).is_some(), "it leads on");
 }
@@ -189,7 +189,7 @@ fn a_voter_that_missed_a_release_is_told_by_the_claimant_and_asked_again_at_once
         machine.handle_members(peers(&[(other, MemberState::Alive), (3, MemberState::Alive)]), later);
     }
     // The guardian's datagram to a2 is lost.
-    let header = Header { from: dead.clone(), ..both[0].1.header() };
+    let header = Header { from: dead.clone(), ..both[0].1.node.header() };
     let body = Body::LeaseEnded { epoch: Epoch(4), holder: dead, dead: true };
     both[0].1.handle_message(address(3), Message { header, body }, later);
     let events = deliver_messages(&mut both, later);
@@ -203,15 +203,15 @@ fn a_member_that_came_back_as_another_process_is_a_candidate_again_for_everybody
     let mut survivor = machine(3, Some(promise));
     let all = [(1, MemberState::Alive), (2, MemberState::Alive)];
     survivor.handle_members(peers(&all), at(Duration::ZERO));
-    let header = Header { from: dead.clone(), ..survivor.header() };
+    let header = Header { from: dead.clone(), ..survivor.node.header() };
     let body = Body::Release { epoch: Epoch(4), holder: dead, successor: None, leaving: true };
     survivor.handle_message(address(1), Message { header, body }, at(Duration::ZERO));
-    assert_eq!(survivor.first_in_line(), Some(id("a2")), "a1 is dead");
+    assert_eq!(survivor.election.succession.first_in_line(&survivor.node), Some(id("a2")), "a1 is dead");
     // So far only gossip shows this.
     let mut back = peers(&all);
     back.get_mut(&id("a1")).unwrap().generation = Generation(2);
     survivor.handle_members(back, at(Duration::from_secs(1)));
-    assert_eq!(survivor.first_in_line(), Some(id("a1")));
+    assert_eq!(survivor.election.succession.first_in_line(&survivor.node), Some(id("a1")));
 }
 
 #[test]
@@ -222,13 +222,13 @@ fn a_leader_whose_disk_hangs_lets_another_agent_lead() {
     assert!(leader.lease(now).is_some());
     let entry = Put { key: "k".to_owned(), value: Some(Value::Inline(vec![1])) };
     assert!(leader.propose(&[entry], now).is_some());
-    let later = at(Duration::from_millis(500) + leader.settings.timing.grant);
+    let later = at(Duration::from_millis(500) + leader.node.timing.grant);
     leader.handle_timeout(later);
     assert!(leader.lease(later).is_none());
-    assert_eq!(leader.first_in_line(), Some(id("a2")));
-    let settled = at(later.mono + leader.settings.timing.settle);
+    assert_eq!(leader.election.succession.first_in_line(&leader.node), Some(id("a2")));
+    let settled = at(later.mono + leader.node.timing.settle);
     leader.handle_timeout(settled);
-    assert_eq!(leader.first_in_line(), Some(id("a1")), "it may try again");
+    assert_eq!(leader.election.succession.first_in_line(&leader.node), Some(id("a1")), "it may try again");
 }
 
 /// Lets time pass for all machines, in steps that are shorter than a lease. Returns the events.

@@ -1,28 +1,32 @@
 //! Read access to the machine: views and the current lease.
 
 use std::borrow::Cow;
+use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate_proto::message::{Process, Voter};
+use quorate_proto::message::{Body, Message, Process, Voter};
 use quorate_proto::{Epoch, MemberId, Seq};
 
-use super::{Leadership, Leaderships, Lease, Released, Role};
+use super::admission::replaced;
+use super::election::{known_leader, tiebreaker};
+use super::leading::Leading;
+use super::restore::LostCluster;
+use super::{DeathNotice, Leadership, Released};
+use super::{Leaderships, version};
 use crate::cluster::Now;
 use crate::cluster::durable::Durable;
-use crate::cluster::settings::LeadershipMode;
+use crate::cluster::lease::Lease;
+use crate::cluster::view::TiebreakerView;
 
 impl Leadership {
     /// The present lease, only while this agent is an active leader.
     pub fn lease(&self, now: Now) -> Option<Lease> {
-        match &self.role {
-            Role::Leading(leading) => leading.lease().filter(|lease| lease.is_live(Duration::ZERO, now)),
-            Role::Follower | Role::PreClaiming(_) | Role::Claiming(_) => None,
-        }
+        self.election.leading()?.lease().filter(|lease| lease.is_live(Duration::ZERO, now))
     }
 
     /// Whether this agent leads, but waits for a renewal after a jump of the clock. That takes at most one lease.
     pub fn is_suspended(&self) -> bool {
-        matches!(&self.role, Role::Leading(leading) if leading.renewals.suspended)
+        self.election.leading().is_some_and(Leading::is_suspended)
     }
 
     /// The known releases: each epoch with the agent that released it and has no runs of it left.
@@ -32,7 +36,7 @@ impl Leadership {
 
     /// The known leaderships, with the time when this agent first heard of them.
     pub fn leaderships(&self) -> &Leaderships {
-        &self.election.leader.leaderships
+        &self.node.leaderships
     }
 
     /// The member that released a lease last, and how its leadership ended. For people.
@@ -45,48 +49,101 @@ impl Leadership {
         self.election.leader.id.as_ref()
     }
 
+    /// Why there is no leader, or what the founding waits for; empty when all is well.
+    pub fn reason(&self, now: Now) -> String {
+        if let Some(text) = self.founding.reason() {
+            text
+        } else if self.leader().is_some() {
+            self.founding.explain_split(&self.node).unwrap_or_default()
+        } else {
+            known_leader::explain_no_leader(&self.node, &self.election, now)
+        }
+    }
+
     /// Highest epoch seen.
     pub fn epoch(&self) -> Epoch {
-        self.acceptor.highest()
+        self.node.acceptor.highest()
     }
 
     /// The voters as this agent knows them.
     pub fn voters(&self) -> Cow<'_, [Voter]> {
-        match self.settings.voting.mode {
-            LeadershipMode::Quorum => {
-                self.acceptor.voters().map_or(Cow::default(), |(_, voters)| Cow::Borrowed(voters.0.as_slice()))
-            }
-            LeadershipMode::Alive => Cow::Owned(self.alive_as_voters().0),
-        }
+        self.node.voters()
     }
 
     /// Whether the founding is over.
     pub fn is_formed(&self) -> bool {
-        self.acceptor.durable.cluster.is_some()
+        self.node.is_formed()
+    }
+
+    /// Whether a founder wanted the cluster to begin with a pause.
+    pub fn was_founded_paused(&self) -> bool {
+        self.founding.was_founded_paused()
+    }
+
+    /// The clusters that this one replaces.
+    pub fn lost_clusters(&self) -> &[LostCluster] {
+        replaced::lost_clusters(&self.node)
+    }
+
+    /// The witness in Consul, as far as this agent knows it.
+    pub fn tiebreaker(&self) -> Option<TiebreakerView> {
+        tiebreaker::status::view(&self.node, &self.election)
+    }
+
+    /// The version that this agent announces.
+    pub fn own_version(&self) -> u8 {
+        self.node.version
+    }
+
+    /// The stored version; on a leader, the committed one. Mode `alive` stores none.
+    pub fn stored_version(&self) -> u8 {
+        version::stored(&self.node, self.election.leading().and_then(Leading::raising))
+    }
+
+    /// V4: the version in force.
+    pub fn version(&self) -> u8 {
+        version::in_force(&self.node, self.election.leading().and_then(Leading::raising))
     }
 
     /// The durable state, including changes that are not on disk yet. For the simulator's checkers and the views.
     pub fn durable(&self) -> &Durable {
-        &self.acceptor.durable
+        &self.node.acceptor.durable
     }
 
     /// How many registers are deleted keys that are not forgotten yet.
     pub fn deleted_keys(&self) -> usize {
-        self.acceptor.deleted()
+        self.node.acceptor.deleted()
     }
 
     /// Whether this member has followed the promised epoch from its beginning, or has caught up with it since.
     pub fn has_caught_up(&self) -> bool {
-        self.acceptor.applied() > Seq(0)
+        self.node.acceptor.applied() > Seq(0)
+    }
+
+    /// Why nothing can be written, while the disk is full.
+    pub fn disk_full(&self) -> Option<&str> {
+        self.node.disk.full.as_deref()
     }
 
     /// The present alarms, for people.
     pub fn alarms(&self) -> impl Iterator<Item = &String> {
-        self.outputs.alarms.values()
+        self.node.outputs.alarms.values()
     }
 
     /// This process.
     pub fn process(&self) -> &Process {
-        &self.me
+        &self.node.me
+    }
+
+    /// The messages that a guardian may send for this process when it is dead. `None` unless this agent leads.
+    pub fn death_notice(&self) -> Option<DeathNotice> {
+        self.election.leading().map(|leading| DeathNotice::new(&self.node, leading.epoch()))
+    }
+
+    /// The message that a guardian may send for this process, leader or not, when it is dead and nothing of its runs is
+    /// left.
+    pub fn runs_ended_message(&self) -> (Message, Vec<SocketAddr>) {
+        let body = Body::RunsEnded { holder: self.node.me.clone() };
+        (Message { header: self.node.header(), body }, self.node.reachable())
     }
 }

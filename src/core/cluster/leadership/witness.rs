@@ -34,111 +34,105 @@ use quorate_proto::MemberId;
 use quorate_proto::identity::AgentRole;
 use quorate_proto::message::{Voter, Voters};
 
-use super::{Leadership, Rule};
+use super::Rule;
+use super::node::Node;
 
 /// Key of the alarm about too few voters that can lead.
 const ALARM: &str = "witnesses";
 
-impl Leadership {
-    /// The role of this member. One that was never seen counts as an agent.
-    fn role_of(&self, id: &MemberId) -> AgentRole {
-        if *id == self.me.id {
-            self.settings.voting.role
-        } else {
-            self.members.peers.get(id).map_or(AgentRole::Agent, |peer| peer.role)
-        }
-    }
+/// The role of this member. One that was never seen counts as an agent.
+fn role_of(node: &Node, id: &MemberId) -> AgentRole {
+    if *id == node.me.id { node.voting.role } else { node.peers.get(id).map_or(AgentRole::Agent, |peer| peer.role) }
+}
 
-    fn is_witness(&self, id: &MemberId) -> bool {
-        self.role_of(id) == AgentRole::Witness
-    }
+fn is_witness(node: &Node, id: &MemberId) -> bool {
+    role_of(node, id) == AgentRole::Witness
+}
 
-    /// Whether this member can ever lead.
-    pub(super) fn may_ever_lead(&self, id: &MemberId) -> bool {
-        !self.is_witness(id) || !self.settings.rules.keep(Rule::WitnessNeverLeads)
-    }
+/// Whether this member can ever lead.
+pub(crate) fn may_ever_lead(node: &Node, id: &MemberId) -> bool {
+    !is_witness(node, id) || !node.keeps(Rule::WitnessNeverLeads)
+}
 
-    /// The largest size of a voter set that grows by these learners, before it is made odd. At most `max_voters`, and
-    /// so few witnesses that every majority has a voter that can lead.
-    pub(super) fn reach(&self, old: &Voters, learners: &[Voter]) -> usize {
-        let agents = old.0.iter().chain(learners).filter(|voter| !self.is_witness(&voter.id)).count();
-        (old.0.len() + learners.len()).min(self.settings.voting.max_voters).min((2 * agents).saturating_sub(1))
-    }
+/// The largest size of a voter set that grows by these learners, before it is made odd. At most `max_voters`, and
+/// so few witnesses that every majority has a voter that can lead.
+pub(crate) fn reach(node: &Node, old: &Voters, learners: &[Voter]) -> usize {
+    let agents = old.0.iter().chain(learners).filter(|voter| !is_witness(node, &voter.id)).count();
+    (old.0.len() + learners.len()).min(node.voting.max_voters).min((2 * agents).saturating_sub(1))
+}
 
-    /// A voter whose place an agent may take, because there are more witnesses than a set of `target` voters may have.
-    pub(super) fn witness_too_many<'a>(&self, old: &'a Voters, target: usize) -> Option<&'a Voter> {
-        let mut witnesses = old.0.iter().filter(|voter| self.is_witness(&voter.id));
-        let last = witnesses.next_back()?;
-        // A set of one or two voters is not made smaller because of a witness.
-        (target >= 3 && witnesses.count() + 1 > target / 2).then_some(last)
-    }
+/// A voter whose place an agent may take, because there are more witnesses than a set of `target` voters may have.
+pub(crate) fn one_too_many<'a>(node: &Node, old: &'a Voters, target: usize) -> Option<&'a Voter> {
+    let mut witnesses = old.0.iter().filter(|voter| is_witness(node, &voter.id));
+    let last = witnesses.next_back()?;
+    // A set of one or two voters is not made smaller because of a witness.
+    (target >= 3 && witnesses.count() + 1 > target / 2).then_some(last)
+}
 
-    /// The next new voter: agents first, witnesses only while there are not too many. `going`: the voter that it
-    /// replaces.
-    pub(super) fn next_voter(
-        &self,
-        old: &Voters,
-        learners: Vec<Voter>,
-        going: Option<&Voter>,
-        target: usize,
-    ) -> Option<Voter> {
-        let (witnesses, agents): (Vec<_>, Vec<_>) = learners.into_iter().partition(|voter| self.is_witness(&voter.id));
-        let staying = old.0.iter().filter(|voter| Some(*voter) != going && self.is_witness(&voter.id)).count();
-        agents.into_iter().next().or_else(|| witnesses.into_iter().next().filter(|_| staying < target / 2))
-    }
+/// The next new voter: agents first, witnesses only while there are not too many. `going`: the voter that it
+/// replaces.
+pub(crate) fn next_voter(
+    node: &Node,
+    old: &Voters,
+    learners: Vec<Voter>,
+    going: Option<&Voter>,
+    target: usize,
+) -> Option<Voter> {
+    let (witnesses, agents): (Vec<_>, Vec<_>) = learners.into_iter().partition(|voter| is_witness(node, &voter.id));
+    let staying = old.0.iter().filter(|voter| Some(*voter) != going && is_witness(node, &voter.id)).count();
+    agents.into_iter().next().or_else(|| witnesses.into_iter().next().filter(|_| staying < target / 2))
+}
 
-    /// The leader raises an alarm if the loss of a minority could leave no voter that can lead.
-    pub(super) fn watch_witnesses(&mut self) {
-        let Some(voters) = self.leading_voters() else { return self.clear_alarm(ALARM) };
-        if voters.0.iter().filter(|voter| self.is_witness(&voter.id)).count() <= voters.0.len() / 2 {
-            return self.clear_alarm(ALARM);
-        }
-        let (witnesses, agents): (Vec<_>, Vec<_>) = voters.0.iter().partition(|voter| self.is_witness(&voter.id));
-        let text = format!(
-            "{} of {} voters are witnesses ({}), which never lead: without {} nobody can; start another agent, or one of them \
+/// The leader raises an alarm if the loss of a minority could leave no voter that can lead.
+pub(crate) fn watch(node: &mut Node, leads: bool) {
+    let Some((_, voters)) = node.acceptor.voters().filter(|_| leads) else { return node.outputs.clear_alarm(ALARM) };
+    if voters.0.iter().filter(|voter| is_witness(node, &voter.id)).count() <= voters.0.len() / 2 {
+        return node.outputs.clear_alarm(ALARM);
+    }
+    let (witnesses, agents): (Vec<_>, Vec<_>) = voters.0.iter().partition(|voter| is_witness(node, &voter.id));
+    let text = format!(
+        "{} of {} voters are witnesses ({}), which never lead: without {} nobody can; start another agent, or one of them \
              without role = \"witness\"",
-            witnesses.len(),
-            voters.0.len(),
-            names(witnesses.into_iter()),
-            names(agents.into_iter())
-        );
-        self.alarm(ALARM, text);
-    }
+        witnesses.len(),
+        voters.0.len(),
+        names(witnesses.into_iter()),
+        names(agents.into_iter())
+    );
+    node.outputs.alarm(ALARM, text);
+}
 
-    /// A witness refuses to found a cluster of witnesses, because nobody could ever lead it. An agent need not check,
-    /// because it is a founder itself. All founders must accept, so the refusal of a witness is enough.
-    pub(super) fn check_founders(&self, founders: &[Voter]) -> Result<(), String> {
-        let leads = |voter: &Voter| self.members.peers.get(&voter.id).is_some_and(|peer| peer.role == AgentRole::Agent);
-        if !self.is_witness(&self.me.id) || founders.iter().any(leads) {
-            return Ok(());
-        }
-        let unknown: Vec<&Voter> =
-            founders.iter().filter(|v| v.id != self.me.id && self.members.peers.get(&v.id).is_none()).collect();
-        if unknown.is_empty() {
-            return Err(format!(
-                "founding: all {} founders are witnesses ({}), and a witness never leads; start at least one of them without \
+/// A witness refuses to found a cluster of witnesses, because nobody could ever lead it. An agent need not check,
+/// because it is a founder itself. All founders must accept, so the refusal of a witness is enough.
+pub(crate) fn check_founders(node: &Node, founders: &[Voter]) -> Result<(), String> {
+    let leads = |voter: &Voter| node.peers.get(&voter.id).is_some_and(|peer| peer.role == AgentRole::Agent);
+    if !is_witness(node, &node.me.id) || founders.iter().any(leads) {
+        return Ok(());
+    }
+    let unknown: Vec<&Voter> =
+        founders.iter().filter(|v| v.id != node.me.id && node.peers.get(&v.id).is_none()).collect();
+    if unknown.is_empty() {
+        return Err(format!(
+            "founding: all {} founders are witnesses ({}), and a witness never leads; start at least one of them without \
                  role = \"witness\"",
-                founders.len(),
-                names(founders.iter())
-            ));
-        }
-        Err(format!("founding: this witness does not know yet whether {} can lead", names(unknown.into_iter())))
+            founders.len(),
+            names(founders.iter())
+        ));
     }
+    Err(format!("founding: this witness does not know yet whether {} can lead", names(unknown.into_iter())))
+}
 
-    /// Explains why no voter that can lead is alive.
-    pub(super) fn explain_no_candidate(&self) -> String {
-        let voters = self.voters();
-        let here = |v: &&Voter| self.sees(&v.id);
-        let (witnesses, agents): (Vec<&Voter>, Vec<&Voter>) = voters.iter().partition(|v| self.is_witness(&v.id));
-        if !witnesses.iter().any(here) {
-            return "no voter is alive".to_owned();
-        }
-        if agents.is_empty() {
-            return "all voters are witnesses, which never lead: start one of them without role = \"witness\""
-                .to_owned();
-        }
-        format!("only witnesses are here, which never lead; missing: {}", names(agents.into_iter()))
+/// Explains why no voter that can lead is alive.
+pub(crate) fn explain_no_candidate(node: &Node) -> String {
+    let voters = node.voters();
+    let here = |v: &&Voter| node.sees(&v.id);
+    let (witnesses, agents): (Vec<&Voter>, Vec<&Voter>) = voters.iter().partition(|v| is_witness(node, &v.id));
+    if !witnesses.iter().any(here) {
+        return "no voter is alive".to_owned();
     }
+    if agents.is_empty() {
+        return "all voters are witnesses, which never lead: start one of them without role = \"witness\"".to_owned();
+    }
+    format!("only witnesses are here, which never lead; missing: {}", names(agents.into_iter()))
 }
 
 fn names<'a>(voters: impl Iterator<Item = &'a Voter>) -> String {

@@ -5,8 +5,9 @@ use quorate_proto::BootNonce;
 use quorate_proto::message::{Body, Header, Message};
 
 use super::super::fixtures::*;
-use super::super::{Output, Rules};
+use super::super::{Leadership, Output, Rules};
 use super::*;
+use crate::cluster::leadership::election::Role;
 use crate::cluster::member::MemberState;
 use crate::cluster::output::Event;
 
@@ -79,7 +80,8 @@ fn run(machines: &mut Machines, from_second: u64, mut messages: usize) -> bool {
 }
 
 fn leader(machines: &Machines) -> &Leadership {
-    let mut leading = machines.iter().filter(|(_, it)| matches!(&it.role, Role::Leading(it) if it.is_active()));
+    let mut leading =
+        machines.iter().filter(|(_, it)| matches!(it.election.role(), Role::Leading(it) if it.is_active()));
     &leading.next().expect("a leader").1
 }
 
@@ -118,12 +120,12 @@ fn a_voter_that_missed_the_restore_votes_for_its_epochs() {
     machines[0] = away;
     run(&mut machines, 10, usize::MAX);
     assert_eq!(values(leader(&machines)), AFTER.into());
-    assert!(machines.iter().all(|(_, machine)| machine.acceptor.promised() > EPOCH));
+    assert!(machines.iter().all(|(_, machine)| machine.node.acceptor.promised() > EPOCH));
 }
 
 /// Whether a machine stops when a member of another cluster says this.
 fn stops(machine: &mut Leadership, lost: ClusterId, epoch: Epoch) -> bool {
-    let header = Header { cluster: Some(ClusterId([8; 16])), ..machine.header() };
+    let header = Header { cluster: Some(ClusterId([8; 16])), ..machine.node.header() };
     let message = Message { header, body: Body::Replaced { lost: vec![lost], epoch } };
     machine.handle_message(address(9), message, at(Duration::from_secs(10)));
     is_stopped(machine)

@@ -1,11 +1,13 @@
 //! Tests of the cluster version with three voters. An older agent is one that holds the version down.
 
+use quorate_proto::Seq;
 use quorate_proto::identity::Versions;
 use quorate_proto::message::{Body, Message, Round};
 
 use super::super::fixtures::*;
-use super::super::{Output, Rules};
+use super::super::{Leadership, Output, Rules};
 use super::*;
+use crate::cluster::Now;
 use crate::cluster::settings::Settings;
 
 const ALIVE: MemberState = MemberState::Alive;
@@ -18,7 +20,7 @@ fn tell(machine: &mut Leadership, members: &[(u8, MemberState, u8)], now: Now) {
     for (number, _, max) in members {
         all.get_mut(&process(*number).id).unwrap().versions = Versions { min: 1, max: *max };
     }
-    all.remove(&machine.me.id);
+    all.remove(&machine.node.me.id);
     machine.handle_members(all, now);
 }
 
@@ -73,7 +75,7 @@ fn an_absent_voter_and_a_live_learner_hold_the_version_down() {
 fn a_raise_is_in_force_only_when_it_is_committed() {
     let (mut three, now) = (cluster(&[NEWEST, NEWEST, 1]), at(Duration::ZERO));
     tell(&mut three[0].1, &[(2, ALIVE, NEWEST), (3, ALIVE, NEWEST)], now);
-    assert_eq!((three[0].1.version_on_disk(), three[0].1.version()), (NEWEST, 1));
+    assert_eq!((on_disk(&three[0].1.node), three[0].1.version()), (NEWEST, 1));
     deliver_messages(&mut three, now);
     assert_eq!(three[0].1.version(), NEWEST);
 }
@@ -89,7 +91,7 @@ fn a_voter_grants_no_epoch_to_an_older_or_unknown_agent() {
         let (epoch, round) = (Epoch(2), Round(1));
         for body in [Body::PreClaim { epoch, round }, Body::Claim { epoch, lease_ms: 500, round }] {
             let mut three = cluster(&[NEWEST; 3]);
-            let header = three[1].1.header();
+            let header = three[1].1.node.header();
             let voter = &mut three[2].1;
             voter.election.succession.retired = true;
             tell(voter, known, now);
@@ -107,7 +109,7 @@ fn a_voter_grants_no_epoch_to_an_older_or_unknown_agent() {
 fn nobody_waits_for_an_older_agent_with_a_lower_id() {
     let mut three = cluster(&[NEWEST; 3]);
     tell(&mut three[2].1, &[(1, MemberState::Down, NEWEST), (2, ALIVE, 5)], at(Duration::ZERO));
-    assert_eq!(three[2].1.first_in_line(), Some(id("a3")));
+    assert_eq!(three[2].1.election.succession.first_in_line(&three[2].1.node), Some(id("a3")));
 }
 
 #[test]
@@ -126,7 +128,7 @@ fn a_cluster_of_version_5_keeps_its_features_while_a_voter_is_unknown() {
         tell(&mut first, &[(2, ALIVE, NEWEST)], at(Duration::ZERO));
         let mut merged = first.durable().registers.clone();
         merged.insert(key.to_owned(), (Stamp::default(), Some(Value::Inline(Vec::new()))));
-        first.raise_version_in(&mut merged);
+        raise_in(&first.node, &mut merged);
         assert_eq!(registers::version(&merged), Some(expected));
     }
 }
@@ -148,13 +150,13 @@ fn a_newer_or_unreadable_version_is_neither_led_nor_overwritten() {
         for (_, voter) in &mut three[1..] {
             let (key, stamp) = (VERSION_KEY.to_owned(), Stamp { epoch: Epoch(0), seq: Seq(2) });
             let value = Some(Value::Inline(value.clone()));
-            voter.acceptor.apply(&[crate::cluster::durable::Change::Register { key, stamp, value }]);
+            voter.node.acceptor.apply(&[crate::cluster::durable::Change::Register { key, stamp, value }]);
             tell(voter, &[(1, ALIVE, u8::MAX)], at(Duration::ZERO));
         }
         tell(&mut three[0].1, &[(2, ALIVE, NEWEST), (3, ALIVE, NEWEST)], at(Duration::ZERO));
         assert_eq!(leaders(&deliver_messages(&mut three, at(Duration::ZERO))), []);
         assert_eq!(three[1].1.durable().registers[VERSION_KEY].1, Some(Value::Inline(value)));
-        assert!(three[1].1.is_too_old(&id("a2")));
+        assert!(is_too_old(&three[1].1.node, &id("a2")));
     }
 }
 

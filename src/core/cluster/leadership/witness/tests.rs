@@ -8,7 +8,9 @@ use quorate_proto::{BootNonce, Instance};
 use super::super::fixtures::{at, deliver_messages, id, leaders, machine, machine_of, peers, process, settings};
 use super::*;
 use crate::cluster::durable::Durable;
-use crate::cluster::leadership::{Peer, Role, Rules, Settings};
+use crate::cluster::leadership::election::Role;
+use crate::cluster::leadership::voters::target_size;
+use crate::cluster::leadership::{Leadership, Peer, Rules, Settings};
 use crate::cluster::member::MemberState::{Alive, Down};
 use crate::cluster::output::Event;
 
@@ -41,7 +43,8 @@ fn two_and_a_witness(rules: Rules) -> Vec<(u8, Leadership)> {
 #[test]
 fn the_lowest_id_alive_that_is_no_witness_leads() {
     let mut three = two_and_a_witness(Rules::default());
-    let line: Vec<_> = three.iter().map(|(_, machine)| machine.first_in_line()).collect();
+    let line: Vec<_> =
+        three.iter().map(|(_, machine)| machine.election.succession.first_in_line(&machine.node)).collect();
     assert_eq!(line, [Some(id("a2")), Some(id("a2")), Some(id("a2"))], "all see the same");
     let events = deliver_messages(&mut three, at(Duration::ZERO));
     assert_eq!(leaders(&events).iter().map(|(who, _)| *who).collect::<Vec<_>>(), [2], "{events:?}");
@@ -53,16 +56,16 @@ fn a_witness_never_claims_and_says_why() {
     witness.handle_members(seen(&[(2, Down), (3, Alive)], &[3]), at(Duration::ZERO));
     for seconds in 0..600 {
         witness.handle_timeout(at(Duration::from_secs(seconds)));
-        assert!(matches!(witness.role, Role::Follower), "after {seconds} s");
+        assert!(matches!(witness.election.role(), Role::Follower), "after {seconds} s");
     }
     assert_eq!(witness.reason(at(Duration::from_mins(10))), "only witnesses are here, which never lead; missing: a2");
-    assert_eq!(witness.poll_claim_timeout(), None, "it does not even wake for it");
+    assert_eq!(witness.election.poll_timeout(&witness.node), None, "it does not even wake for it");
     // A leader that takes it for an agent and hands over to it gets no answer.
     let mut named = machine_of(1, None, &witness_settings(), Rules::default());
     named.handle_members(peers(&[(2, Alive), (3, Alive)]), at(Duration::ZERO));
-    named.hold_back_for(id("a1"), at(Duration::ZERO));
+    named.election.succession.hold_back_for(&named.node, id("a1"), at(Duration::ZERO));
     named.handle_timeout(at(Duration::from_secs(5)));
-    assert!(matches!(named.role, Role::Follower));
+    assert!(matches!(named.election.role(), Role::Follower));
 }
 
 #[test]
@@ -90,11 +93,11 @@ fn a_leader_hands_over_to_the_other_agent_and_never_to_the_witness() {
 fn a_role_that_changes_with_a_restart_counts_at_once() {
     let mut other = machine(3, None);
     other.handle_members(seen(&[(1, Alive), (2, Alive)], &[1]), at(Duration::ZERO));
-    assert_eq!(other.first_in_line(), Some(id("a2")));
+    assert_eq!(other.election.succession.first_in_line(&other.node), Some(id("a2")));
     other.handle_members(seen(&[(1, Alive), (2, Alive)], &[]), at(Duration::ZERO));
-    assert_eq!(other.first_in_line(), Some(id("a1")));
+    assert_eq!(other.election.succession.first_in_line(&other.node), Some(id("a1")));
     other.handle_members(seen(&[(1, Alive), (2, Alive)], &[1, 2]), at(Duration::ZERO));
-    assert_eq!(other.first_in_line(), Some(id("a3")));
+    assert_eq!(other.election.succession.first_in_line(&other.node), Some(id("a3")));
 }
 
 fn voters(names: &str) -> Voters {
@@ -124,14 +127,14 @@ fn leader(members: &str) -> Leadership {
 fn next(set: &str, learners: &str, dead: Option<char>) -> String {
     let machine = leader(&format!("{set}{learners}"));
     let (old, learners) = (voters(set), voters(learners).0);
-    let target = machine.target_size(&old, &learners);
+    let target = target_size(&machine.node, &old, &learners);
     let dead = dead.map(voter);
-    let going = dead.as_ref().or_else(|| machine.witness_too_many(&old, target));
+    let going = dead.as_ref().or_else(|| one_too_many(&machine.node, &old, target));
     if let Some(going) = going.filter(|_| old.0.len() > target) {
         return set.replace(going.id.as_str(), "");
     }
     let room = target + usize::from(going.is_some());
-    let new = machine.next_voter(&old, learners, going, target).filter(|_| old.0.len() < room);
+    let new = next_voter(&machine.node, &old, learners, going, target).filter(|_| old.0.len() < room);
     new.map_or_else(|| set.to_owned(), |new| format!("{set}{}", new.id))
 }
 
@@ -212,7 +215,7 @@ fn witnesses_do_not_found_a_cluster_of_witnesses() {
         let mut founder =
             Leadership::new(&settings, durable, BootNonce([1; 16]), Rules::default(), [1; 32], at(Duration::ZERO));
         founder.handle_members(members, at(Duration::ZERO));
-        founder.check_founders(&founders)
+        check_founders(&founder.node, &founders)
     };
     let sample = peers(&[(2, Alive)]).into_values().next().unwrap();
     let peer = |role| Peer { role, ..sample };
