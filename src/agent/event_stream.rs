@@ -20,7 +20,7 @@ use crate::report::tasks_snapshot::TasksSnapshot;
 use crate::run::plans::PlanView;
 use crate::task::drift::DriftState;
 use crate::task::report::{ActiveRun, CutShort, EVENTS_SHOWN, RunEvent};
-use crate::task::{TaskReport, Trigger};
+use crate::task::{TaskName, TaskReport, Trigger};
 
 /// Limit of stored entries: some minutes of a busy cluster.
 const ENTRIES_MAX: usize = 2_000;
@@ -49,35 +49,35 @@ pub enum ClusterEvent {
     /// A run began.
     Started {
         /// The task.
-        task: String,
+        task: TaskName,
         /// The run.
         run: ActiveRun,
     },
     /// Somebody has cancelled a run, which ends within its grace.
     Cancelled {
         /// The task.
-        task: String,
+        task: TaskName,
         /// The run.
         run: ActiveRun,
     },
     /// A run has ended.
     Ended {
         /// The task.
-        task: String,
+        task: TaskName,
         /// The result.
         event: RunEvent,
     },
     /// A drift check has found drift, or no more drift.
     Drift {
         /// The task.
-        task: String,
+        task: TaskName,
         /// The result.
         state: DriftState,
     },
     /// A task is held or marked, or that is over.
     Hold {
         /// The task.
-        task: String,
+        task: TaskName,
         /// The hold or mark.
         hold: Hold,
         /// It is over.
@@ -86,7 +86,7 @@ pub enum ClusterEvent {
     /// Something happened to a plan that has to be approved.
     Plan {
         /// The task.
-        task: String,
+        task: TaskName,
         /// The event.
         what: PlanEvent,
         /// The plan.
@@ -165,7 +165,7 @@ struct Ring {
     entries: VecDeque<Entry>,
     members: BTreeMap<MemberId, (MemberState, bool)>,
     tasks: Vec<Arc<TaskReport>>,
-    plans: BTreeMap<String, Arc<PlanView>>,
+    plans: BTreeMap<TaskName, Arc<PlanView>>,
 }
 
 /// See the module.
@@ -297,11 +297,11 @@ impl Ring {
         }
     }
 
-    fn see_holds(&mut self, task: &str, before: &[Hold], after: &[Hold], now: DateTime<Utc>) {
+    fn see_holds(&mut self, task: &TaskName, before: &[Hold], after: &[Hold], now: DateTime<Utc>) {
         let key = |hold: &Hold| (hold.reason, hold.since_ms);
         for (holds, others, is_released) in [(before, after, true), (after, before, false)] {
             for hold in holds.iter().filter(|hold| !others.iter().any(|other| key(other) == key(hold))) {
-                self.push(ClusterEvent::Hold { task: task.to_owned(), hold: hold.clone(), is_released }, now);
+                self.push(ClusterEvent::Hold { task: task.clone(), hold: hold.clone(), is_released }, now);
             }
         }
     }
@@ -368,11 +368,11 @@ impl Ring {
 
 /// The current run of a task, unless it is one of Terraform's own commands, whose end is no event of the task.
 fn reported_run(task: &TaskReport) -> Option<&ActiveRun> {
-    task.run.as_ref().filter(|run| run.trigger != Trigger::Terraform.as_str())
+    task.run.as_ref().filter(|run| run.trigger != Trigger::Terraform)
 }
 
 fn is_drift_check(run: &ActiveRun) -> bool {
-    run.trigger == Trigger::DriftCheck.as_str()
+    run.trigger == Trigger::DriftCheck
 }
 
 /// The end of a drift check, which is no event of its task. `before`: the result of the previous check.
@@ -395,7 +395,7 @@ fn drift_check_ended(
         end_time: now.into(),
         error,
         epoch: epoch.unwrap_or_default(),
-        trigger: check.trigger.clone(),
+        trigger: check.trigger.as_str().to_owned(),
         cut_short: state.is_none().then_some(CutShort::Interrupted),
         asked_by: None,
         resources: None,

@@ -319,7 +319,7 @@ fn about(
     let of_task = |task: &str, run: Option<String>| Subject::Task { task: task.to_owned(), run };
     match &entry.happened {
         // The result of a drift check is reported as drift.
-        ClusterEvent::Ended { event, .. } if event.trigger == Trigger::DriftCheck.as_str() => None,
+        ClusterEvent::Ended { event, .. } if event.has_trigger(Trigger::DriftCheck) => None,
         ClusterEvent::Ended { task, event } => {
             let (id, subject) = (format!("run-{}", event.id), of_task(task, Some(event.id.to_string())));
             if event.is_failure() {
@@ -351,7 +351,7 @@ fn about(
         }
         ClusterEvent::Hold { task, hold, is_released } => {
             let id = format!("hold-{task}-{}-{}", hold.reason.as_str(), hold.since_ms);
-            let subject = of_task(task, hold.run.map(|run| uuid::Uuid::from_bytes(run).to_string()));
+            let subject = of_task(task, hold.run.map(|run| run.to_string()));
             let how = if hold.blocks { "held" } else { "marked" };
             let text = format!("task {task} is {how} ({}): {}", hold.reason.as_str(), hold.command);
             (!is_released).then(|| (Kind::Hold, id, subject, text, hold.line()))
@@ -396,7 +396,7 @@ mod tests {
             ..event(n, 7)
         });
         let events: Vec<RunEvent> = events.collect();
-        let ended = entry(ClusterEvent::Ended { task: "web".to_owned(), event: events[0].clone() });
+        let ended = entry(ClusterEvent::Ended { task: "web".into(), event: events[0].clone() });
         about(&ended, 7, &tasks(&events, None), &cluster(7, &[]), &Delivered::default()).map(|(kind, ..)| kind)
     }
 

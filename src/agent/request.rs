@@ -17,8 +17,8 @@ use crate::report::tasks_snapshot::TasksSnapshot;
 use crate::revision::RevisionId;
 use crate::roster::{self, Differs};
 use crate::run::plans::{PlanDetail, PlanView};
-use crate::task::TaskSpec;
 use crate::task::manual::{ManualResult, ManualRun};
+use crate::task::{RunId, TaskName, TaskSpec};
 
 /// The result of a reload.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub struct ReloadReport {
     /// The changes; none on a follower.
     pub difference: roster::Difference,
     /// The differences between this agent's files and the leader's.
-    pub differs: BTreeMap<String, Differs>,
+    pub differs: BTreeMap<TaskName, Differs>,
     /// Changed settings, other than tasks, that need a restart.
     pub needs_restart: Vec<String>,
 }
@@ -52,7 +52,7 @@ pub enum Request {
         /// The other agent.
         agent: MemberId,
         /// The differences; empty: there are none any more.
-        differs: BTreeMap<String, Differs>,
+        differs: BTreeMap<TaskName, Differs>,
     },
     /// Create a task (leader only). The answer has a plan for [`RunMode::Inspect`].
     Create {
@@ -70,7 +70,7 @@ pub enum Request {
         /// The caller.
         by: Caller,
         /// The task.
-        task: String,
+        task: TaskName,
         /// Answered when a majority has stored the deletion.
         reply: oneshot::Sender<Result<(), ChangeError>>,
     },
@@ -79,7 +79,7 @@ pub enum Request {
         /// The caller.
         by: Caller,
         /// The task.
-        task: String,
+        task: TaskName,
         /// `Err`: it cannot run.
         reply: oneshot::Sender<Result<(), ChangeError>>,
     },
@@ -88,18 +88,18 @@ pub enum Request {
         /// The caller.
         by: Caller,
         /// The task.
-        task: String,
+        task: TaskName,
         /// What to do.
         run: ManualRun,
         /// Answered at the end of the run, with its id and its result.
-        reply: oneshot::Sender<Result<(uuid::Uuid, ManualResult), ChangeError>>,
+        reply: oneshot::Sender<Result<(RunId, ManualResult), ChangeError>>,
     },
     /// The state of a task is deleted or moved (leader only).
     StateGone {
         /// The task.
-        task: String,
+        task: TaskName,
         /// The task that has the state now.
-        to: Option<String>,
+        to: Option<TaskName>,
         /// Answered when a majority has stored that no task waits for this any more.
         reply: oneshot::Sender<Result<(), ChangeError>>,
     },
@@ -107,7 +107,7 @@ pub enum Request {
     /// ended.
     Cancel {
         /// The task.
-        task: String,
+        task: TaskName,
         /// The caller.
         by: Caller,
         /// Whether to send SIGKILL at once.
@@ -120,30 +120,30 @@ pub enum Request {
         /// The caller.
         by: Caller,
         /// The task.
-        task: String,
+        task: TaskName,
         /// Answered when a majority has stored it.
         reply: oneshot::Sender<Result<(), ChangeError>>,
     },
     /// The plan of a task (leader only).
     ShowPlan {
         /// The task.
-        task: String,
+        task: TaskName,
         /// `Err`: there is none.
         reply: oneshot::Sender<Result<PlanDetail, ChangeError>>,
     },
     /// The current inputs of a task (leader only).
     ShowInputs {
         /// Which task.
-        task: String,
+        task: TaskName,
         /// `Err`: there is no such task.
         reply: oneshot::Sender<Result<InputsView, ChangeError>>,
     },
     /// Approve or reject the waiting plan (leader only). An approved plan is applied at once.
     Decide {
         /// The task.
-        task: String,
+        task: TaskName,
         /// The id of the plan. If another plan waits, the request is refused.
-        plan: uuid::Uuid,
+        plan: RunId,
         /// True: approve; false: reject.
         approved: bool,
         /// The caller who decides.
@@ -156,7 +156,7 @@ pub enum Request {
         /// The caller.
         by: Caller,
         /// The task.
-        task: String,
+        task: TaskName,
         /// The planned revision; `None`: plan one.
         revision: Option<RevisionId>,
         /// Answered when the plan is made, or when the run with the new revision has ended.
@@ -176,7 +176,7 @@ pub enum Request {
     /// Change the holds of a task (leader only).
     ChangeHolds {
         /// The task.
-        task: String,
+        task: TaskName,
         /// The changes, in order.
         changes: Vec<crate::hold::Change>,
         /// Answered when a majority has stored them: why the task is held afterwards, if it is.
@@ -226,7 +226,7 @@ pub enum Request {
         /// The caller.
         by: Caller,
         /// The task.
-        task: String,
+        task: TaskName,
         /// True: enable; false: disable.
         enabled: bool,
         /// How to run it.

@@ -46,7 +46,7 @@ pub struct StartArgs {
 impl StartArgs {
     fn mode(&self) -> Mode {
         if self.inspect || !self.inspect_task.is_empty() {
-            Mode::Inspect(self.inspect_task.iter().cloned().collect())
+            Mode::Inspect(self.inspect_task.iter().map(|task| task.as_str().into()).collect())
         } else if self.once {
             Mode::Once
         } else {

@@ -80,7 +80,7 @@ use crate::records::plans::PlanView;
 use crate::revision::Finding;
 use crate::roster::Roster;
 use crate::rules::Rule;
-use crate::task::{self, Data, MemberInput, Purpose, Query, RunId, TaskSpec};
+use crate::task::{self, Data, MemberInput, Purpose, Query, RunId, TaskName, TaskSpec};
 
 /// See the module.
 #[derive(Debug)]
@@ -304,7 +304,7 @@ impl Coordinator {
         }
         for finding in findings {
             match finding {
-                Finding::Uses(run, revision) => state.tasks.note_revision(RunId(run), revision),
+                Finding::Uses(run, revision) => state.tasks.note_revision(run, revision),
                 Finding::Definition(task, definition) => revisions::note_definition(&task, &definition, state),
                 // The run has a draft of its own.
                 Finding::LastUsed(task, ..) if self.runs.has_task(&task) => {}
@@ -323,7 +323,7 @@ impl Coordinator {
         let state = &self.state;
         let attempt = self.runs.get(run).filter(|attempt| state.recorder.epoch() == Some(attempt.epoch));
         let (attempt, task) = attempt.zip(self.runs.task_at(from, run)).ok_or(Reply::NotLeading)?;
-        let spec = state.tasks.all_specs().find(|spec| spec.name == task).ok_or(Reply::NotLeading)?;
+        let spec = state.tasks.all_specs().find(|spec| spec.name == *task).ok_or(Reply::NotLeading)?;
         let has_revisions = state.view.version.allows(Feature::Revisions) || state.revisions.stored.contains_key(task);
         Ok(has_revisions.then(|| (attempt.epoch, attempt.purpose, state.revisions.facts(spec.clone()))))
     }
@@ -494,19 +494,23 @@ impl Coordinator {
     }
 
     /// The approved plan that a current run must apply. `Err`: this leader does not know the run at that process.
-    pub fn approved_plan(&self, from: &ExecutorProcess, run: RunId) -> Result<Option<(String, Arc<PlanView>)>, Reply> {
+    pub fn approved_plan(
+        &self,
+        from: &ExecutorProcess,
+        run: RunId,
+    ) -> Result<Option<(TaskName, Arc<PlanView>)>, Reply> {
         let task = self.runs.task_at(from, run).ok_or(Reply::NotLeading)?;
         let is_approved = |plan: &&Arc<PlanView>| plan.decision.as_ref().is_some_and(|decision| decision.approved);
-        Ok(self.state.plans.get(task).filter(is_approved).map(|plan| (task.to_owned(), plan.clone())))
+        Ok(self.state.plans.get(task).filter(is_approved).map(|plan| (task.clone(), plan.clone())))
     }
 }
 
 fn log(line: &task::Log) {
     match line.level {
         // The run itself has already logged its success and its duration.
-        task::Level::Info if line.run.is_some() => debug!(task = line.task, "{}", line.text),
-        task::Level::Info => info!(task = line.task, "{}", line.text),
-        task::Level::Warn => warn!(task = line.task, "{}", line.text),
-        task::Level::Error => error!(task = line.task, "{}", line.text),
+        task::Level::Info if line.run.is_some() => debug!(task = line.task.as_str(), "{}", line.text),
+        task::Level::Info => info!(task = line.task.as_str(), "{}", line.text),
+        task::Level::Warn => warn!(task = line.task.as_str(), "{}", line.text),
+        task::Level::Error => error!(task = line.task.as_str(), "{}", line.text),
     }
 }

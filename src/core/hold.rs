@@ -10,6 +10,8 @@
 use quorate_proto::bincode_derive::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
+use crate::task::RunId;
+
 /// Limit of holds and marks of one task.
 const HOLDS_MAX: usize = 10;
 
@@ -69,9 +71,26 @@ pub struct Hold {
     /// When it was placed, in Unix milliseconds. The leader sets it.
     pub since_ms: i64,
     /// The run that caused it.
-    pub run: Option<[u8; 16]>,
+    #[serde(default, with = "run_as_numbers")]
+    pub run: Option<RunId>,
     /// The agent of that run.
     pub agent: Option<String>,
+}
+
+/// The record of a hold has the bytes of the id, not its text.
+mod run_as_numbers {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    use crate::task::RunId;
+
+    #[expect(clippy::ref_option, reason = "serde passes a reference to the field")]
+    pub(super) fn serialize<S: Serializer>(run: &Option<RunId>, serializer: S) -> Result<S::Ok, S::Error> {
+        run.map(RunId::into_bytes).serialize(serializer)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<RunId>, D::Error> {
+        Ok(Option::deserialize(deserializer)?.map(RunId::from_bytes))
+    }
 }
 
 impl Hold {
@@ -82,15 +101,14 @@ impl Hold {
 
     /// The same, caused by this run.
     #[must_use]
-    pub fn of_run(self, run: [u8; 16], agent: &impl ToString) -> Self {
+    pub fn of_run(self, run: RunId, agent: &impl ToString) -> Self {
         Self { run: Some(run), agent: Some(agent.to_string()), ..self }
     }
 
     /// The mark for an apply that ended before it had stored its state.
-    pub fn lost_apply(task: &str, run: [u8; 16], agent: &impl std::fmt::Display) -> Self {
-        let id = uuid::Uuid::from_bytes(run);
+    pub fn lost_apply(task: &str, run: RunId, agent: &impl std::fmt::Display) -> Self {
         let text = format!(
-            "the apply of run {id} on {agent} was killed or ended with its machine, so the state may lack resources that \
+            "the apply of run {run} on {agent} was killed or ended with its machine, so the state may lack resources that \
              it made. Look for such resources, and import or delete them"
         );
         Self { blocks: false, ..Self::new(task, Reason::LostApply, text).of_run(run, &agent) }
@@ -117,7 +135,7 @@ pub enum Change {
     /// The state that a run left in a file is stored, so it is known what that run made.
     Saved {
         /// The run, as its file names it.
-        run: [u8; 16],
+        run: RunId,
         /// The file was found after the end of this agent, so the run is the last one that was lost there.
         found_by: Option<String>,
     },
@@ -163,7 +181,16 @@ mod tests {
     use super::*;
 
     fn unsaved(run: u8) -> Hold {
-        Hold::new("web", Reason::UnsavedState, "not saved".to_owned()).of_run([run; 16], &"a1")
+        Hold::new("web", Reason::UnsavedState, "not saved".to_owned()).of_run(RunId::from_bytes([run; 16]), &"a1")
+    }
+
+    #[test]
+    fn the_record_has_the_run_as_numbers() {
+        let mut stored = serde_json::to_value(unsaved(7)).unwrap();
+        assert_eq!(stored["run"], serde_json::json!(vec![7; 16]));
+        assert_eq!(serde_json::from_value::<Hold>(stored.clone()).unwrap(), unsaved(7));
+        stored.as_object_mut().unwrap().remove("run");
+        assert_eq!(serde_json::from_value::<Hold>(stored).unwrap().run, None);
     }
 
     #[test]
@@ -178,18 +205,18 @@ mod tests {
     fn marks_never_displace_a_hold() {
         let mut holds = vec![unsaved(0)];
         for run in 1..30 {
-            Change::Place(Hold::lost_apply("web", [run; 16], &"a1")).apply(&mut holds, 1);
+            Change::Place(Hold::lost_apply("web", RunId::from_bytes([run; 16]), &"a1")).apply(&mut holds, 1);
         }
         assert_eq!((holds.len(), &holds[0]), (HOLDS_MAX, &unsaved(0)));
     }
 
     #[test]
     fn a_saved_state_ends_only_what_its_run_caused() {
-        let lost = |run: u8, agent: &str| Hold::lost_apply("web", [run; 16], &agent);
+        let lost = |run: u8, agent: &str| Hold::lost_apply("web", RunId::from_bytes([run; 16]), &agent);
         let mut holds = vec![lost(1, "a1"), lost(2, "a1"), lost(3, "a2"), unsaved(3), unsaved(4)];
-        Change::Saved { run: [3; 16], found_by: None }.apply(&mut holds, 1);
+        Change::Saved { run: RunId::from_bytes([3; 16]), found_by: None }.apply(&mut holds, 1);
         assert_eq!(holds, [lost(1, "a1"), lost(2, "a1"), unsaved(4)]);
-        Change::Saved { run: [4; 16], found_by: Some("a1".to_owned()) }.apply(&mut holds, 1);
+        Change::Saved { run: RunId::from_bytes([4; 16]), found_by: Some("a1".to_owned()) }.apply(&mut holds, 1);
         assert_eq!(holds, [lost(1, "a1")]);
     }
 

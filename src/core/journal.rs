@@ -13,7 +13,7 @@ use quorate_proto::{BootNonce, Epoch, MemberId};
 
 use crate::cluster::leadership::Released;
 use crate::records::{RUN, RUN_INPUTS, RUN_PLACE, RUN_START, Values};
-use crate::task::Outcome;
+use crate::task::{Outcome, RunId, TaskName};
 
 /// Clock bound ρ, as in `cluster::leadership`.
 const RATE_BOUND: f64 = 0.01;
@@ -27,7 +27,7 @@ pub struct Entered {
     /// The fencing token: epoch and run.
     pub epoch: Epoch,
     /// The run.
-    pub run: [u8; 16],
+    pub run: RunId,
     /// The agent that runs it.
     pub agent: MemberId,
     /// SIGINT to SIGKILL, in milliseconds.
@@ -43,7 +43,7 @@ pub struct Entered {
 #[bincode(crate = "quorate_proto::bincode_derive")]
 pub struct Placed {
     /// The run. If `run/<task>` has another one, this register is outdated.
-    pub run: [u8; 16],
+    pub run: RunId,
     /// The process of the member.
     pub boot: BootNonce,
     /// How long the run can continue after its leader has stopped acting, in milliseconds (`delegation`, D4).
@@ -55,7 +55,7 @@ pub struct Placed {
 #[bincode(crate = "quorate_proto::bincode_derive")]
 pub struct Begun {
     /// The run. If `run/<task>` has another one, this register is outdated.
-    pub run: [u8; 16],
+    pub run: RunId,
     /// The trigger, as in the event of the run.
     pub trigger: String,
     /// The start, in microseconds since 1970.
@@ -69,7 +69,7 @@ pub struct Begun {
 #[bincode(crate = "quorate_proto::bincode_derive")]
 pub struct InputsHash {
     /// The run.
-    pub run: [u8; 16],
+    pub run: RunId,
     /// 0, or the number of the retry. Each attempt has the newest inputs.
     pub attempt: u32,
     /// [`Inputs::hash`](crate::task::Inputs::hash)
@@ -81,7 +81,7 @@ pub type EndedProcesses = BTreeSet<(MemberId, BootNonce)>;
 
 /// The journal as a new leader finds it, by task.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Journal(pub BTreeMap<String, NewestRun>);
+pub struct Journal(pub BTreeMap<TaskName, NewestRun>);
 
 /// All that the journal says about the newest run of a task.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -111,7 +111,7 @@ impl NewestRun {
 impl Journal {
     /// The journal among these values. Registers about older runs are left out.
     pub fn read(values: &Values) -> Self {
-        let newest = |(task, entered): (String, Entered)| {
+        let newest = |(task, entered): (TaskName, Entered)| {
             let placed = RUN_PLACE.get(values, &task).filter(|it| it.run == entered.run);
             let begun = RUN_START.get(values, &task).filter(|it| it.run == entered.run);
             let inputs = RUN_INPUTS.get(values, &task).filter(|it| it.run == entered.run);
@@ -125,7 +125,7 @@ impl Journal {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unfinished {
     /// The task.
-    pub task: String,
+    pub task: TaskName,
     /// The longest time that it may still be alive: W (docs/protocol.md, "Runs and fencing").
     pub wait: Duration,
     /// A text for people.
@@ -186,7 +186,14 @@ mod tests {
 
     fn entered(epoch: u64, finished: bool) -> Entered {
         let agent = MemberId::new("a1").unwrap();
-        Entered { epoch: Epoch(epoch), run: [7; 16], agent, grace_ms: 10_000, finished, interrupted: false }
+        Entered {
+            epoch: Epoch(epoch),
+            run: RunId::from_bytes([7; 16]),
+            agent,
+            grace_ms: 10_000,
+            finished,
+            interrupted: false,
+        }
     }
 
     fn read<const N: usize>(entries: [quorate_proto::message::Entry; N]) -> Journal {
@@ -198,7 +205,7 @@ mod tests {
     }
 
     fn placed(run: u8) -> Journal {
-        let placed = Placed { run: [run; 16], boot: BootNonce([3; 16]), outlives_ms: 2_500 };
+        let placed = Placed { run: RunId::from_bytes([run; 16]), boot: BootNonce([3; 16]), outlives_ms: 2_500 };
         read([RUN.put("fw", &entered(6, false)), RUN_PLACE.put("fw", &placed)])
     }
 

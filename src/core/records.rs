@@ -32,7 +32,7 @@ use crate::journal::{Begun, Entered, InputsHash, Placed};
 use crate::parts::{PART_PREFIX, PartSet};
 use crate::revision::{Content, Revision};
 use crate::roster;
-use crate::task::{Query, Seen};
+use crate::task::{Query, Seen, TaskName};
 
 /// The definition of a task of the API, and the changes of any task at run time.
 pub const TASK: Record<roster::Record> = Record::json("task/", 1);
@@ -341,8 +341,8 @@ impl<T> Record<T> {
     }
 
     /// The values of this kind that can be decoded, by name.
-    pub fn all(&self, values: &Values) -> BTreeMap<String, T> {
-        self.each(values).filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
+    pub fn all(&self, values: &Values) -> BTreeMap<TaskName, T> {
+        self.each(values).filter_map(|(name, value)| Some((name.into(), value?))).collect()
     }
 }
 

@@ -129,6 +129,7 @@ mod tests {
     use quorate_proto::message::INLINE_MAX;
 
     use super::*;
+    use crate::task::RunId;
 
     const NOW: u64 = 1_800_000_000_000;
 
@@ -170,7 +171,14 @@ mod tests {
     #[test]
     fn a_run_that_was_under_way_is_interrupted() {
         let agent = MemberId::new("a1").unwrap();
-        let run = Entered { epoch: Epoch(7), run: [1; 16], agent, grace_ms: 1, finished: false, interrupted: false };
+        let run = Entered {
+            epoch: Epoch(7),
+            run: RunId::from_bytes([1; 16]),
+            agent,
+            grace_ms: 1,
+            finished: false,
+            interrupted: false,
+        };
         let restored = selection(2).select("run/a", records::RUN.put("a", &run).value.unwrap()).unwrap();
         assert_eq!(records::RUN.decode(&restored), Some(Entered { finished: true, interrupted: true, ..run }));
     }

@@ -26,6 +26,8 @@ use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::message::VALUE_MAX;
 use serde::{Deserialize, Serialize};
 
+use crate::task::{RunId, TaskName};
+
 pub use self::baseline::{Baseline, Choice, Leader, Listing, OwnCopy, Part};
 pub use self::digest::{Digest, RevisionId};
 
@@ -274,9 +276,9 @@ pub struct Order {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Finding {
     /// This run uses the stored revision of this name. `None`: it has a draft, which gets its name when it is kept.
-    Uses(uuid::Uuid, Option<RevisionId>),
+    Uses(RunId, Option<RevisionId>),
     /// The definition that this leader has for a task.
-    Definition(String, Definition),
+    Definition(TaskName, Definition),
     /// What a task without a revision last ran with.
-    LastUsed(String, Box<Revision>, Box<Content>),
+    LastUsed(TaskName, Box<Revision>, Box<Content>),
 }

@@ -28,14 +28,14 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::task::TaskSpec;
+use crate::task::{TaskName, TaskSpec};
 pub use record::{Changed, Hash, Origin, Record, Schedule, hash, is_hash_of};
 
 /// One record to write; `None` deletes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Write {
     /// Name of the task.
-    pub task: String,
+    pub task: TaskName,
     /// The record to write.
     pub record: Option<Record>,
 }
@@ -56,23 +56,23 @@ impl Write {
 pub enum RosterError {
     /// The text is that of CTS.
     #[error("task with name {0} already exists")]
-    Exists(String),
+    Exists(TaskName),
     /// The text is that of CTS.
     #[error("a task with name '{0}' does not exist or has not been initialized yet")]
-    Unknown(String),
+    Unknown(TaskName),
 }
 
 /// The result of a reload.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Difference {
     /// Tasks that are new.
-    pub added: Vec<String>,
+    pub added: Vec<TaskName>,
     /// Tasks that are defined differently now.
-    pub changed: Vec<String>,
+    pub changed: Vec<TaskName>,
     /// Tasks that are gone.
-    pub removed: Vec<String>,
+    pub removed: Vec<TaskName>,
     /// In the files, but deleted at run time: they stay deleted.
-    pub still_deleted: Vec<String>,
+    pub still_deleted: Vec<TaskName>,
 }
 
 impl Difference {
@@ -106,16 +106,16 @@ impl Differs {
 }
 
 /// The last change of each task at run time. Copies share the texts.
-pub type LastChanges = BTreeMap<Arc<str>, Arc<Changed>>;
+pub type LastChanges = BTreeMap<TaskName, Arc<Changed>>;
 
 /// See the module.
 #[derive(Debug, Clone, Default)]
 pub struct Roster {
     files: Vec<TaskSpec>,
-    records: BTreeMap<String, Record>,
+    records: BTreeMap<TaskName, Record>,
     last_changes: LastChanges,
     /// The name of each record, after the same name in lower case.
-    names: BTreeSet<(String, String)>,
+    names: BTreeSet<(String, TaskName)>,
     /// The place of the next task of the API.
     next_order: u64,
     version: u64,
@@ -123,7 +123,7 @@ pub struct Roster {
 
 impl Roster {
     /// From this agent's files and the current records.
-    pub fn new(files: Vec<TaskSpec>, records: BTreeMap<String, Record>) -> Self {
+    pub fn new(files: Vec<TaskSpec>, records: BTreeMap<TaskName, Record>) -> Self {
         let mut roster = Self { files, ..Self::default() };
         roster.set_records(records);
         roster
@@ -135,7 +135,7 @@ impl Roster {
     }
 
     /// The records, as far as known here.
-    pub fn records(&self) -> &BTreeMap<String, Record> {
+    pub fn records(&self) -> &BTreeMap<TaskName, Record> {
         &self.records
     }
 
@@ -145,7 +145,7 @@ impl Roster {
     }
 
     /// Replaces the known records.
-    pub fn set_records(&mut self, records: BTreeMap<String, Record>) {
+    pub fn set_records(&mut self, records: BTreeMap<TaskName, Record>) {
         self.last_changes = last_changes(&records);
         self.names = records.keys().map(|name| (name.to_ascii_lowercase(), name.clone())).collect();
         self.next_order = records.values().filter_map(Record::order).max().map_or(0, |newest| newest + 1);
@@ -225,7 +225,7 @@ impl Roster {
     /// Takes over new files while this agent leads. Returns the differences and the records to write. `at`: seconds since
     /// 1970.
     pub fn reload(&mut self, files: Vec<TaskSpec>, at: i64) -> (Difference, Vec<Write>) {
-        let before: BTreeMap<String, TaskSpec> =
+        let before: BTreeMap<TaskName, TaskSpec> =
             self.tasks().into_iter().map(|spec| (spec.name.clone(), spec)).collect();
         let mut writes = Vec::new();
         for spec in &files {
@@ -241,7 +241,7 @@ impl Roster {
             self.put(&spec.name, Some(record), &mut writes);
         }
         let named: BTreeSet<&str> = files.iter().map(|spec| spec.name.as_str()).collect();
-        let own: BTreeSet<String> = self.files.iter().map(|spec| spec.name.clone()).collect();
+        let own: BTreeSet<TaskName> = self.files.iter().map(|spec| spec.name.clone()).collect();
         for name in own.iter().filter(|name| !named.contains(name.as_str())) {
             if self.records.get(name).is_some_and(|record| matches!(record.origin, Origin::Files { .. })) {
                 self.put(name, None, &mut writes);
@@ -265,7 +265,7 @@ impl Roster {
     }
 
     /// Tasks of this agent's files that were deleted at run time.
-    pub fn deleted(&self) -> Vec<String> {
+    pub fn deleted(&self) -> Vec<TaskName> {
         let deleted = |spec: &&TaskSpec| self.records.get(&spec.name).is_some_and(|record| record.deleted);
         self.files.iter().filter(deleted).map(|spec| spec.name.clone()).collect()
     }
@@ -280,7 +280,7 @@ impl Roster {
     pub fn create(&self, spec: TaskSpec, at: i64) -> Result<Write, RosterError> {
         let name = spec.name.clone();
         let lower = name.to_ascii_lowercase();
-        let similar = self.names.range((lower.clone(), String::new())..).take_while(|(other, _)| *other == lower);
+        let similar = self.names.range((lower.clone(), TaskName::default())..).take_while(|(other, _)| *other == lower);
         let mut known = self.files.iter().map(|spec| &spec.name).chain(similar.map(|(_, other)| other));
         if known.any(|other| other.eq_ignore_ascii_case(&name) && self.has(other)) {
             return Err(RosterError::Exists(name));
@@ -296,34 +296,31 @@ impl Roster {
     /// Deletes a task at run time.
     pub fn delete(&self, name: &str) -> Result<Write, RosterError> {
         if !self.has(name) {
-            return Err(RosterError::Unknown(name.to_owned()));
+            return Err(RosterError::Unknown(name.into()));
         }
         let file = self.files.iter().find(|spec| spec.name == name);
         // Without a file that would bring it back, nothing needs to be remembered.
         let record = file.map(|spec| Record { deleted: true, schedule: None, ..Record::of_files(spec, 0) });
-        Ok(Write { task: name.to_owned(), record })
+        Ok(Write { task: name.into(), record })
     }
 
     /// Sets the enabled flag at run time; `at`: seconds since 1970.
     pub fn set_enabled(&self, name: &str, enabled: bool, at: i64) -> Result<Write, RosterError> {
-        let unknown = || RosterError::Unknown(name.to_owned());
+        let unknown = || RosterError::Unknown(name.into());
         if !self.has(name) {
             return Err(unknown());
         }
         let file = self.files.iter().find(|spec| spec.name == name);
         let record = self.records.get(name).cloned();
         let record = record.or_else(|| file.map(|spec| Record::of_files(spec, at))).ok_or_else(unknown)?;
-        Ok(Write {
-            task: name.to_owned(),
-            record: Some(Record { enabled: Some(enabled), enabled_at: Some(at), ..record }),
-        })
+        Ok(Write { task: name.into(), record: Some(Record { enabled: Some(enabled), enabled_at: Some(at), ..record }) })
     }
 
     /// Applies a write in memory.
     pub fn apply(&mut self, write: Write) {
         self.version += 1;
         match write.record.as_ref().and_then(|record| record.changed.clone()) {
-            Some(changed) => self.last_changes.insert(write.task.as_str().into(), Arc::new(changed)),
+            Some(changed) => self.last_changes.insert(write.task.clone(), Arc::new(changed)),
             None => self.last_changes.remove(write.task.as_str()),
         };
         let name = (write.task.to_ascii_lowercase(), write.task.clone());
@@ -338,7 +335,7 @@ impl Roster {
     }
 
     /// The differences between this agent's files and the leader's, from the records.
-    pub fn differences(&self) -> BTreeMap<String, Differs> {
+    pub fn differences(&self) -> BTreeMap<TaskName, Differs> {
         let mut differences = BTreeMap::new();
         for spec in &self.files {
             match self.records.get(&spec.name).map(|record| &record.origin) {
@@ -348,7 +345,7 @@ impl Roster {
                 None => drop(differences.insert(spec.name.clone(), Differs::OnlyHere)),
             }
         }
-        let own: BTreeSet<&String> = self.files.iter().map(|spec| &spec.name).collect();
+        let own: BTreeSet<&TaskName> = self.files.iter().map(|spec| &spec.name).collect();
         for (name, record) in &self.records {
             let of_files = matches!(record.origin, Origin::Files { .. });
             if of_files && !own.contains(name) {
@@ -363,7 +360,7 @@ impl Roster {
         if self.records.get(name) == record.as_ref() {
             return;
         }
-        let write = Write { task: name.to_owned(), record };
+        let write = Write { task: name.into(), record };
         self.apply(write.clone());
         writes.push(write);
     }
@@ -375,9 +372,6 @@ fn with_enabled_flag((spec, record): (&TaskSpec, Option<&Record>)) -> TaskSpec {
     TaskSpec { enabled, ..spec.clone() }
 }
 
-fn last_changes(records: &BTreeMap<String, Record>) -> LastChanges {
-    records
-        .iter()
-        .filter_map(|(task, record)| Some((task.as_str().into(), Arc::new(record.changed.clone()?))))
-        .collect()
+fn last_changes(records: &BTreeMap<TaskName, Record>) -> LastChanges {
+    records.iter().filter_map(|(task, record)| Some((task.clone(), Arc::new(record.changed.clone()?)))).collect()
 }

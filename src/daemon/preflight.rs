@@ -129,7 +129,7 @@ fn secrets_missing(task: &TaskSpec, settings: &Settings, env: &BTreeMap<String, 
         Work::Command { .. } => BTreeMap::new(),
     };
     let set = task.run.env.clone().unwrap_or_default().under(&settings.runs.env).set;
-    template_errors(RunTexts { task: task.name.clone(), variables, set, ..RunTexts::default() }, env)
+    template_errors(RunTexts { task: task.name.to_string(), variables, set, ..RunTexts::default() }, env)
 }
 
 /// The errors of those templates that need no server.

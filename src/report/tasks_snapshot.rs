@@ -11,8 +11,8 @@ use crate::coordinator::RevisionsByTask;
 use crate::records::Pause;
 use crate::records::plans::PlanView;
 use crate::roster::{self, Differs};
-use crate::task::TaskSpec;
 use crate::task::report::TaskReport;
+use crate::task::{RunId, TaskName, TaskSpec};
 
 /// The tasks as the leader sees them (empty on a follower).
 #[derive(Debug, Clone, Default)]
@@ -24,19 +24,19 @@ pub struct TasksSnapshot {
     /// The definitions of these tasks, with the current enabled flag.
     pub specs: Vec<Arc<TaskSpec>>,
     /// Agents whose files define tasks differently from the leader's.
-    pub differences: BTreeMap<MemberId, BTreeMap<String, Differs>>,
+    pub differences: BTreeMap<MemberId, BTreeMap<TaskName, Differs>>,
     /// The state of Consul; `None`: no task uses it.
     pub consul: Option<ConsulReport>,
     /// Trial runs: inspections, and the first run of a task that is being created. No task's report has them.
-    pub trials: BTreeSet<uuid::Uuid>,
+    pub trials: BTreeSet<RunId>,
     /// The last change of each task at run time.
     pub changed: Arc<roster::LastChanges>,
     /// Tasks of the leader's files that were deleted at run time.
-    pub deleted: Vec<String>,
+    pub deleted: Vec<TaskName>,
     /// The pause of the cluster, while there is one.
     pub pause: Option<Arc<Pause>>,
     /// Plans that wait for a decision or were decided and not applied yet, by task.
-    pub plans: BTreeMap<String, Arc<PlanView>>,
+    pub plans: BTreeMap<TaskName, Arc<PlanView>>,
     /// The revision of each task that has one.
     pub revisions: Arc<RevisionsByTask>,
     /// Members that execute runs, sorted by id; empty if only the leader executes runs.

@@ -29,7 +29,7 @@ pub use self::text::Piece;
 use self::text::Text;
 pub(crate) use self::writer::LogWriter;
 use crate::clock;
-use crate::task::{LogBounds as Bounds, RunId};
+use crate::task::{LogBounds as Bounds, RunId, TaskName};
 
 /// Register prefix of the index of each task's logs.
 const INDEX_PREFIX: &str = "logs/";
@@ -53,7 +53,7 @@ fn slot_key(task: &str, slot: u32) -> String {
 /// The log of a run on the agent that runs it.
 #[derive(Debug)]
 pub(crate) struct Live {
-    task: String,
+    task: TaskName,
     run: RunId,
     state: Mutex<State>,
 }
@@ -84,7 +84,7 @@ struct GrowingLog {
 }
 
 impl Live {
-    pub(crate) fn new(task: String, run: RunId, max_size: usize) -> Self {
+    pub(crate) fn new(task: TaskName, run: RunId, max_size: usize) -> Self {
         let state = State {
             text: Text::new(max_size),
             over: false,
@@ -149,16 +149,16 @@ enum Job {
     /// A run of a former leader is over: its log ends with this message.
     CutOff {
         epoch: Epoch,
-        task: String,
+        task: TaskName,
         run: RunId,
         said: String,
         /// The time when this was noticed, in seconds since 1970.
         at: i64,
     },
     /// The stored log of this run is not needed.
-    Drop { epoch: Epoch, task: String, run: RunId },
+    Drop { epoch: Epoch, task: TaskName, run: RunId },
     /// A task is deleted.
-    Forget { epoch: Epoch, task: String },
+    Forget { epoch: Epoch, task: TaskName },
 }
 
 /// The logs of the runs of this agent, and the queue of the writer. Shared.
@@ -185,14 +185,14 @@ impl Logs {
 
     /// Starts the log of a run, or continues it for another attempt. An older log of the task is removed, unless it
     /// waits to be written, or is that of the run before, whose end may not be reported yet.
-    pub(crate) fn begin(&self, task: &str, run: RunId) -> Arc<Live> {
+    pub(crate) fn begin(&self, task: &TaskName, run: RunId) -> Arc<Live> {
         let mut lives = self.lives();
         lives.retain(|other, live| {
             let mut state = live.state();
-            let is_kept = live.task != task || *other == run || state.pending > 0;
+            let is_kept = live.task != *task || *other == run || state.pending > 0;
             is_kept || !state.over && !std::mem::replace(&mut state.is_followed, true)
         });
-        let fresh = || Arc::new(Live::new(task.to_owned(), run, self.bounds.max_size));
+        let fresh = || Arc::new(Live::new(task.clone(), run, self.bounds.max_size));
         let live = lives.entry(run).or_insert_with(fresh).clone();
         live.state().over = false;
         self.begun.notify_one();
@@ -216,7 +216,7 @@ impl Logs {
         let Some(jobs) = &self.jobs else { return };
         if self.waiting.fetch_add(1, Ordering::AcqRel) >= WAITING_MAX {
             self.waiting.fetch_sub(1, Ordering::AcqRel);
-            warn!(task = live.task, %run, "the log of a run is not stored: {WAITING_MAX} others wait to be written");
+            warn!(task = live.task.as_str(), %run, "the log of a run is not stored: {WAITING_MAX} others wait to be written");
             return;
         }
         let at = clock::utc().timestamp();
@@ -263,9 +263,9 @@ impl Logs {
     }
 
     /// A run of a former leader is over. The stored part of its log remains, and ends with `said`.
-    pub(crate) fn cut_off(&self, epoch: Epoch, task: &str, run: RunId, said: &str) {
+    pub(crate) fn cut_off(&self, epoch: Epoch, task: &TaskName, run: RunId, said: &str) {
         let at = clock::utc().timestamp();
-        self.ask(Job::CutOff { epoch, task: task.to_owned(), run, said: said.to_owned(), at });
+        self.ask(Job::CutOff { epoch, task: task.clone(), run, said: said.to_owned(), at });
     }
 
     fn ask(&self, job: Job) {
@@ -293,9 +293,9 @@ impl Logs {
     }
 
     /// Removes the logs of a deleted task.
-    pub(crate) fn forget(&self, epoch: Epoch, task: &str) {
-        self.lives().retain(|_, live| live.task != task || !live.state().over);
-        self.ask(Job::Forget { epoch, task: task.to_owned() });
+    pub(crate) fn forget(&self, epoch: Epoch, task: &TaskName) {
+        self.lives().retain(|_, live| live.task != *task || !live.state().over);
+        self.ask(Job::Forget { epoch, task: task.clone() });
     }
 }
 
@@ -304,12 +304,12 @@ mod tests {
     use super::*;
 
     fn run(n: u128) -> RunId {
-        RunId(uuid::Uuid::from_u128(n))
+        RunId::from_u128(n)
     }
 
     #[test]
     fn a_line_of_the_agent_stands_on_a_line_of_its_own() {
-        let live = Live::new("web".to_owned(), run(1), 1 << 20);
+        let live = Live::new("web".into(), run(1), 1 << 20);
         live.note("first");
         live.push("no end");
         live.note("second");
@@ -323,15 +323,15 @@ mod tests {
     fn the_newest_run_of_a_task_is_here_with_all_its_attempts() {
         let (jobs, mut queue) = mpsc::unbounded_channel();
         let logs = Logs::new(Bounds::default(), Some(jobs));
-        logs.begin("web", run(1)).push("a");
-        logs.begin("db", run(2)).push("b");
-        logs.begin("web", run(1)).push("c");
+        logs.begin(&"web".into(), run(1)).push("a");
+        logs.begin(&"db".into(), run(2)).push("b");
+        logs.begin(&"web".into(), run(1)).push("c");
         logs.ended(run(1), Epoch(1), true);
         assert_eq!(
             logs.of(run(1)).unwrap().read(0, 9).map(|(piece, over)| (piece.text, over)),
             Some(("ac".to_owned(), true))
         );
-        logs.begin("web", run(3));
+        logs.begin(&"web".into(), run(3));
         assert!(logs.of(run(2)).is_some() && logs.of(run(3)).is_some());
         let Ok(Job::Keep { epoch: Epoch(1), live, .. }) = queue.try_recv() else { panic!("it is to be written") };
         assert!(live.run == run(1) && logs.of(run(1)).is_some(), "until it is written it is here");
@@ -343,9 +343,9 @@ mod tests {
         logs.ended(run(3), Epoch(1), true);
         logs.written(&logs.of(run(3)).unwrap(), false);
         assert!(logs.of(run(3)).is_some());
-        logs.begin("web", run(4));
+        logs.begin(&"web".into(), run(4));
         assert!(logs.of(run(3)).is_none());
-        logs.begin("web", run(3));
+        logs.begin(&"web".into(), run(3));
         logs.discard(run(3));
         assert!(logs.of(run(3)).is_none());
     }
@@ -353,11 +353,11 @@ mod tests {
     #[test]
     fn another_attempt_opens_a_log_again() {
         let logs = Logs::new(Bounds::default(), None);
-        logs.begin("web", run(1)).push("a");
+        logs.begin(&"web".into(), run(1)).push("a");
         logs.close(run(1));
         let is_over = || logs.of(run(1)).unwrap().read(0, 9).unwrap().1;
         assert!(is_over());
-        logs.begin("web", run(1));
+        logs.begin(&"web".into(), run(1));
         assert!(!is_over());
     }
 
@@ -372,7 +372,7 @@ mod tests {
             }
             due.len()
         };
-        let live = logs.begin("web", run(1));
+        let live = logs.begin(&"web".into(), run(1));
         assert_eq!(at(0), 0, "there is nothing");
         live.push(&"a".repeat(1000));
         assert_eq!((at(1), at(9)), (1, 0));
@@ -394,7 +394,7 @@ mod tests {
         let (jobs, queue) = mpsc::unbounded_channel();
         let logs = Logs::new(Bounds::default(), Some(jobs));
         for n in 0..200 {
-            logs.begin(&format!("t{n}"), run(n));
+            logs.begin(&format!("t{n}").into(), run(n));
             logs.ended(run(n), Epoch(1), true);
         }
         assert_eq!(queue.len(), WAITING_MAX);

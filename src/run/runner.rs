@@ -173,7 +173,7 @@ impl Runner {
         if let Some(fingerprint @ Some(_)) = known
             && fingerprint == start.unless
         {
-            info!(task, "not run: nothing has changed since its last successful run");
+            info!(task = task.as_str(), "not run: nothing has changed since its last successful run");
             return Attempted { fingerprint, ..Outcome::Unchanged.into() };
         }
         open();
@@ -255,7 +255,7 @@ impl Runner {
             self.discard(start, ready);
             return Outcome::Interrupted(why).into();
         }
-        debug!(task = start.task, run = %start.run, ?journal, ?prepared, all = ?since(), "journalled and ready");
+        debug!(task = start.task.as_str(), run = %start.run, ?journal, ?prepared, all = ?since(), "journalled and ready");
         let mut found = None;
         let outcome = match Box::pin(self.work(start, ready)).await {
             Ok(FinishedRun { manual: Some((outcome, result)), .. }) => {
@@ -296,7 +296,7 @@ impl Runner {
 
     async fn work(&self, start: &Start, ready: Result<Ready, Stopped>) -> Result<FinishedRun, Stopped> {
         let Start { task, run, epoch, trigger, purpose, .. } = start;
-        info!(task, %run, %epoch, trigger = trigger.as_str(), attempt = start.attempt, "{} task", purpose.as_str());
+        info!(task = task.as_str(), %run, %epoch, trigger = trigger.as_str(), attempt = start.attempt, "{} task", purpose.as_str());
         match ready? {
             Ready::Command(spawn) => self.command(start, spawn).await.map(|()| FinishedRun::default()),
             // The future of a module is large, and thousands of commands may run at the same time.

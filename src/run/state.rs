@@ -41,6 +41,7 @@ use crate::state::{
     Leadership, Request, StateAccess, StateAnswer, StateCall, StateService as _, Summary, Token, WHOLE_MAX, decide,
     index_key, needs, slot_key, summary,
 };
+use crate::task::{RunId, TaskName};
 
 /// The number of locks. Tasks share them by the hash of their name, so that requests with invented names use no memory.
 const LOCK_STRIPES: usize = 64;
@@ -52,7 +53,7 @@ pub type Listed = Result<Vec<(String, Vec<u8>)>, Unreadable>;
 pub type Held = Result<Option<String>, ChangeError>;
 
 /// Changes the holds of a task.
-pub type ChangeHolds = Box<dyn Fn(String, Vec<Change>) -> BoxFuture<'static, Held> + Send + Sync>;
+pub type ChangeHolds = Box<dyn Fn(TaskName, Vec<Change>) -> BoxFuture<'static, Held> + Send + Sync>;
 
 /// The operations on registers that Terraform state needs.
 pub trait Registers: std::fmt::Debug + Send + Sync {
@@ -120,7 +121,7 @@ impl<F: Fn() -> Option<Leadership> + Send + Sync> Registers for LocalRegisters<F
     }
 
     fn change_holds(&self, task: &str, changes: Vec<Change>) -> BoxFuture<'_, Held> {
-        (self.holds)(task.to_owned(), changes)
+        (self.holds)(task.into(), changes)
     }
 }
 
@@ -358,7 +359,7 @@ impl RunCredentials {
     }
 
     /// Removes the credentials of a run that is over.
-    pub fn close(&self, run: [u8; 16]) {
+    pub fn close(&self, run: RunId) {
         self.runs.lock().unwrap_or_else(PoisonError::into_inner).close(run);
     }
 
@@ -379,6 +380,7 @@ mod tests {
     use super::*;
     use crate::journal::Entered;
     use crate::state::Caller;
+    use crate::task::TaskName;
 
     /// Slow registers, whose leadership ends after a number of checks.
     #[derive(Debug, Default)]
@@ -394,7 +396,7 @@ mod tests {
         fn new(looks: usize) -> Self {
             let entered = Entered {
                 epoch: Epoch(6),
-                run: [1; 16],
+                run: RunId::from_bytes([1; 16]),
                 agent: agent("a1"),
                 grace_ms: 0,
                 finished: false,
@@ -451,8 +453,8 @@ mod tests {
     }
 
     fn call(run: u8, request: Request) -> StateCall {
-        let token = Token { epoch: Epoch(6), run: [run; 16] };
-        StateCall { task: "fw".to_owned(), caller: Caller::Run { token, agent: agent("a1") }, request }
+        let token = Token { epoch: Epoch(6), run: RunId::from_bytes([run; 16]) };
+        StateCall { task: "fw".into(), caller: Caller::Run { token, agent: agent("a1") }, request }
     }
 
     fn lock(id: &str) -> Request {
@@ -501,7 +503,7 @@ mod tests {
             assert_eq!(handler.registers.registers.lock().unwrap().len(), 1, "and nothing was written");
         }
         let handler = StateHandler::new(Slow { unreadable: Some("state/"), ..Slow::new(9) }, LeadershipMode::Quorum);
-        let list = StateCall { task: String::new(), caller: Caller::Operator, request: Request::List };
+        let list = StateCall { task: TaskName::default(), caller: Caller::Operator, request: Request::List };
         assert!(matches!(handler.handle(list).await, StateAnswer::Broken(_)));
         assert!(handler.can_be_read("fw").await.is_err());
 

@@ -23,7 +23,7 @@ use self::delivery::Queue;
 use crate::clock;
 use crate::report::metrics::Metrics;
 use crate::report::telemetry::{self, Exporter, Field, SpanId, SpanRecord, TraceId, Traced, traceparent};
-use crate::task::{Outcome, RunId, Start, Trigger};
+use crate::task::{Outcome, RunId, Start, TaskName, Trigger};
 
 /// Limit of runs with an open trace. If ends of runs get lost, the oldest traces are removed.
 const OPEN_MAX: usize = 1024;
@@ -45,7 +45,7 @@ struct Inner {
 struct State {
     open: BTreeMap<RunId, Open>,
     /// The interrupted run of a former leader to which the next run of the task is linked, by task.
-    follows: BTreeMap<String, RunId>,
+    follows: BTreeMap<TaskName, RunId>,
     /// The take-over with which this agent's leadership began.
     take_over: Option<(Epoch, Traced)>,
 }
@@ -67,7 +67,7 @@ struct Open {
 #[derive(Debug, Clone)]
 struct RunContext {
     run: RunId,
-    task: String,
+    task: TaskName,
     epoch: Epoch,
     trigger: Trigger,
     scale: ClockPair,
@@ -94,7 +94,7 @@ impl ClockPair {
 }
 
 fn trace_of(run: RunId) -> TraceId {
-    TraceId(run.0.into_bytes())
+    TraceId(run.into_bytes())
 }
 
 /// The root of a run's trace. It is the same under every leader.
@@ -203,9 +203,9 @@ impl Traces {
     }
 
     /// Adds the interruption to the trace of a former leader's run.
-    pub(crate) fn interrupted(&self, task: &str, run: RunId, agent: &MemberId, epoch: Epoch) {
+    pub(crate) fn interrupted(&self, task: &TaskName, run: RunId, agent: &MemberId, epoch: Epoch) {
         self.with(|inner, state| {
-            state.follows.insert(task.to_owned(), run);
+            state.follows.insert(task.clone(), run);
             let (trace, scale) = (trace_of(run), ClockPair::now());
             let now = scale.unix(scale.mono);
             inner.queue.push(SpanRecord {
@@ -215,7 +215,7 @@ impl Traces {
                 begin: now,
                 end: now,
                 fields: vec![
-                    ("quorate.task", Field::Text(task.to_owned())),
+                    ("quorate.task", Field::Text(task.to_string())),
                     ("quorate.run_id", Field::Text(run.to_string())),
                     ("quorate.epoch", Field::Number(epoch.0)),
                     ("quorate.agent", Field::Text(inner.me.to_string())),
@@ -293,7 +293,7 @@ impl Open {
             begin: scale.unix(begin),
             end: scale.unix(end),
             fields: vec![
-                ("quorate.task", Field::Text(task.clone())),
+                ("quorate.task", Field::Text(task.to_string())),
                 ("quorate.run_id", Field::Text(run.to_string())),
                 ("quorate.epoch", Field::Number(epoch.0)),
                 ("quorate.agent", Field::Text(inner.me.to_string())),

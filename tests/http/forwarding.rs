@@ -7,6 +7,7 @@ use quorate::agent::handle::{
     ApiResponse, CancelledReport, ChangeError, ForwardError, LastKnown, Request, TasksSnapshot,
 };
 use quorate::api::FollowerRequests;
+use quorate::task::RunId;
 use serde_json::json;
 
 use super::{Agent, at, follower, id, spec, tasks};
@@ -121,7 +122,7 @@ fn a_cancel_carries_its_requester_and_origin() {
             assert_eq!((task.as_str(), by.agent.as_str(), force), ("web", "cts-02", true));
             assert!(by.address.starts_with("127.0.0.1:"), "{by:?}");
             let report = CancelledReport {
-                run: uuid::Uuid::from_u128(9),
+                run: RunId::from_u128(9),
                 start_time: at("2026-11-23T04:00:00Z").into(),
                 trigger: "schedule".to_owned(),
                 by: format!("cancelled by {by}"),
@@ -161,7 +162,7 @@ fn a_task_is_disabled_and_deleted_with_a_run_under_way() {
     reply.send(Ok(())).unwrap();
     let Request::Cancel { reply, by, force: false, .. } = agent.asked() else { panic!("and the end of the run") };
     let report = CancelledReport {
-        run: uuid::Uuid::from_u128(9),
+        run: RunId::from_u128(9),
         start_time: at("2026-11-23T04:00:00Z").into(),
         trigger: "services".to_owned(),
         by: format!("cancelled by {by}"),

@@ -12,6 +12,7 @@ use quorate::cluster::settings::LeadershipMode;
 use quorate::cluster::version::{ClusterVersion, NEWEST};
 use quorate::cluster::view::MemberView;
 use quorate::task::report::{ActiveRun, Activity, RunEvent, Status, TaskReport};
+use quorate::task::{RunId, Trigger};
 use quorate_proto::identity::AgentRole;
 use quorate_proto::{ClusterId, Epoch, Instance};
 
@@ -85,7 +86,7 @@ pub(super) fn leaderships() -> Vec<Leadership> {
 pub(super) fn tasks() -> Vec<Arc<TaskReport>> {
     let moment: DateTime<Local> = at("2026-11-23T04:00:00Z").into();
     let event = |success: bool, error: Option<&str>| RunEvent {
-        id: uuid::Uuid::from_u128(7),
+        id: RunId::from_u128(7),
         success,
         start_time: moment,
         end_time: moment + chrono::Duration::milliseconds(1500),
@@ -102,7 +103,7 @@ pub(super) fn tasks() -> Vec<Arc<TaskReport>> {
     };
     let task = |name: &str, enabled, status, events, activity| {
         Arc::new(TaskReport {
-            name: name.to_owned(),
+            name: name.into(),
             enabled,
             status,
             events,
@@ -115,9 +116,9 @@ pub(super) fn tasks() -> Vec<Arc<TaskReport>> {
             deleted: false,
             holds: Vec::new(),
             run: (name == "web").then(|| ActiveRun {
-                id: uuid::Uuid::from_u128(9),
+                id: RunId::from_u128(9),
                 start_time: moment,
-                trigger: "services".to_owned(),
+                trigger: Trigger::Services,
                 cancelled_by: None,
                 changed: None,
                 agent: None,

@@ -11,6 +11,7 @@ use quorate_core::cluster::Durable;
 use quorate_core::cluster::Lease;
 use quorate_core::journal::{EndedProcesses, Entered, Journal, unfinished};
 use quorate_core::records::RUN;
+use quorate_core::task::RunId;
 use quorate_proto::message::Message;
 use quorate_proto::{Epoch, codec};
 
@@ -150,7 +151,7 @@ impl Host {
     }
 
     fn enter(&mut self, epoch: Epoch, finished: bool) -> bool {
-        let run = [u8::try_from(epoch.0).unwrap(); 16];
+        let run = RunId::from_bytes([u8::try_from(epoch.0).unwrap(); 16]);
         let entered = Entered { epoch, run, agent: member(self.id), grace_ms: GRACE_MS, finished, interrupted: false };
         let entries = [RUN.put(TASK, &entered)];
         let now = self.now();

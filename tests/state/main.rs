@@ -259,7 +259,7 @@ fn only_the_run_itself_gets_in() {
     assert_eq!(status(&a1, Some(&run), "/v1/tasks", ""), 404);
     assert_eq!(call(a1.addr(), Some(&run), "PUT", PATH, "", b"{}").status, 405);
     assert_eq!(status(&a1, None, PATH, "Authorization: Bearer x\r\n"), 401);
-    a1.credentials.close([1; 16]);
+    a1.credentials.close(RunId::from_bytes([1; 16]));
     assert_eq!(status(&a1, Some(&run), PATH, ""), 401, "it is over");
 }
 

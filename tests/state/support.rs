@@ -19,6 +19,7 @@ use quorate::run::state::{Registers, RunCredentials, StateHandler};
 use quorate::state::{
     Answering, Caller, Credential, Leadership, Request, StateAccess, StateAnswer, StateCall, StateService, Token,
 };
+use quorate::task::RunId;
 use quorate::terraform::backend_http;
 use quorate_proto::message::Entry;
 use quorate_proto::{ClusterId, Epoch, MemberId};
@@ -116,7 +117,7 @@ impl Cluster {
     }
 
     pub(crate) fn ask(&self, caller: Caller, request: Request) -> StateAnswer {
-        let call = StateCall { task: "edge".to_owned(), caller, request };
+        let call = StateCall { task: "edge".into(), caller, request };
         block_on(self.handler.handle(call))
     }
 
@@ -162,8 +163,8 @@ impl Agent {
     /// Writes a run of the task `edge` into the journal, and gives it access.
     pub(crate) fn begin(&self, cluster: &Cluster, token: Token) -> Credential {
         cluster.journal(token, false);
-        let access = StateAccess { task: "edge".to_owned(), token, retry_window: Duration::from_secs(20) };
-        self.credentials.open(access, [token.run[0].wrapping_add(100); 16])
+        let access = StateAccess { task: "edge".into(), token, retry_window: Duration::from_secs(20) };
+        self.credentials.open(access, [token.run.into_bytes()[0].wrapping_add(100); 16])
     }
 }
 
@@ -275,7 +276,7 @@ pub(crate) fn id(name: &str) -> MemberId {
 }
 
 pub(crate) fn token(epoch: u64, run: u8) -> Token {
-    Token { epoch: Epoch(epoch), run: [run; 16] }
+    Token { epoch: Epoch(epoch), run: RunId::from_bytes([run; 16]) }
 }
 
 /// Waits for a condition, for a minute at most.

@@ -54,7 +54,7 @@ fn a_first_run_creates_a_second_changes_nothing_and_begins_at_apply() {
 fn generated_files_are_formatted_as_terraform_does_it() {
     let mut bench = Bench::new(SERVICES);
     bench.settings.providers = vec![Provider {
-        name: "fw".to_owned(),
+        name: "fw".into(),
         alias: Some("east".to_owned()),
         args: object(
             r#"{"host": "h", "rule": [{"name": "a", "tags": [{"x": 1}, 2]}, {"name": "b"}], "tls": {"ca": "c"}}"#,

@@ -330,14 +330,14 @@ impl EventLoop {
     fn handle_call(&mut self, call: Call, reply: oneshot::Sender<Reply>) {
         match &call {
             Call::ApprovedPlan { from, run } => {
-                let approved = self.coordinator.approved_plan(from, RunId(uuid::Uuid::from_bytes(*run)));
+                let approved = self.coordinator.approved_plan(from, *run);
                 return requests::send_approved_plan(approved, &self.base.replica, reply);
             }
             Call::Revision { .. } | Call::RevisionContent { .. } => {
                 return self.execution.revisions.answer(&self.coordinator, &call, reply);
             }
             Call::Ask { runs, .. } => {
-                for run in runs.iter().filter(|run| self.coordinator.is_open(RunId(uuid::Uuid::from_bytes(run.run)))) {
+                for run in runs.iter().filter(|run| self.coordinator.is_open(run.run)) {
                     self.execution.runner.observers.progress.show(&run.task, run.progress.as_ref());
                 }
             }

@@ -16,7 +16,7 @@ use crate::records::{HOLDS, PAUSE, REVISION, RUN, TASK, history};
 use crate::report::tasks_snapshot::TasksSnapshot;
 use crate::roster::Roster;
 use crate::task::report::{Activity, TaskReport};
-use crate::task::{self, SavedHistory, Tasks};
+use crate::task::{self, SavedHistory, TaskName, Tasks};
 
 /// Answers without blocking the loop. `roster` is `None` on a witness. `until`: see [`last_known`].
 pub(super) fn answer(
@@ -73,18 +73,18 @@ async fn last_known(
 }
 
 /// The end of the newest known run. At that time the registers were current.
-fn newest(kept: &BTreeMap<String, SavedHistory>) -> Option<DateTime<Utc>> {
+fn newest(kept: &BTreeMap<TaskName, SavedHistory>) -> Option<DateTime<Utc>> {
     kept.values().filter_map(|kept| kept.events.front()).map(|event| event.end_time.to_utc()).max()
 }
 
 /// The last known runs, by task.
-fn active_runs(journal: Journal) -> BTreeMap<String, String> {
+fn active_runs(journal: Journal) -> BTreeMap<TaskName, String> {
     let active = journal.0.into_iter().filter(|(_, run)| !run.entered.finished);
     active.map(|(task, run)| (task, run.entered.agent.to_string())).collect()
 }
 
 /// The report of a task while there is no leader. Nothing runs then.
-fn waiting(report: TaskReport, active_runs: &BTreeMap<String, String>) -> TaskReport {
+fn waiting(report: TaskReport, active_runs: &BTreeMap<TaskName, String>) -> TaskReport {
     let activity = match active_runs.get(&report.name) {
         Some(agent) => Activity::Waiting(format!("for a leader; a run on {agent} was under way")),
         None if report.enabled => Activity::Waiting("for a leader".to_owned()),

@@ -22,6 +22,7 @@ use crate::report::metrics::Metrics;
 use crate::report::tasks_snapshot::{ConsulReport, TasksSnapshot};
 use crate::roster::Differs;
 use crate::run::runner::ProgressTable;
+use crate::task::TaskName;
 use crate::task::report::TaskReport;
 use crate::task::spec::Executors;
 
@@ -34,7 +35,7 @@ pub(super) struct Published {
     pub(super) findings: Findings,
     metrics: Arc<Metrics>,
     /// Agents whose files define tasks differently, while this agent leads.
-    differences: BTreeMap<MemberId, BTreeMap<String, Differs>>,
+    differences: BTreeMap<MemberId, BTreeMap<TaskName, Differs>>,
     /// The error of the disk, while it is full.
     disk_full: Option<String>,
     /// The last published progress of runs.
@@ -155,7 +156,7 @@ impl Published {
     }
 
     /// Notes how the files of another agent differ from this leader's. Returns whether that is new.
-    pub(super) fn note_differences(&mut self, agent: MemberId, differs: BTreeMap<String, Differs>) -> bool {
+    pub(super) fn note_differences(&mut self, agent: MemberId, differs: BTreeMap<TaskName, Differs>) -> bool {
         if self.differences.get(&agent).map_or(differs.is_empty(), |known| *known == differs) {
             return false;
         }
@@ -163,7 +164,7 @@ impl Published {
             info!(member = %agent, %agent, "the files of a member define the same tasks as the leader's again");
             self.differences.remove(&agent);
         } else {
-            let tasks: Vec<&str> = differs.keys().map(String::as_str).collect();
+            let tasks: Vec<&str> = differs.keys().map(TaskName::as_str).collect();
             warn!(member = %agent, %agent, tasks = tasks.join(","), "the files of a member define tasks differently from the leader's");
             self.differences.insert(agent, differs);
         }

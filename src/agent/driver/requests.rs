@@ -13,6 +13,7 @@ use crate::peer::api_request::{ApiRequest, ApiResponse, ForwardError};
 use crate::peer::replica::Replica;
 use crate::roster::Differs;
 use crate::run::plans::{self, PlanDetail, PlanView};
+use crate::task::TaskName;
 
 /// Gives the coordinator's answer to a caller.
 pub(super) type Answerer = Box<dyn FnOnce(Result<Answer, ChangeError>) + Send + Sync>;
@@ -47,9 +48,9 @@ impl Callers {
 pub(super) enum Routed {
     Coordinator(coordinator::Request, Answerer),
     Reload(oneshot::Sender<Result<ReloadReport, String>>),
-    Differences(MemberId, BTreeMap<String, Differs>),
+    Differences(MemberId, BTreeMap<TaskName, Differs>),
     Forward(ApiRequest, oneshot::Sender<Result<ApiResponse, ForwardError>>),
-    ShowPlan(String, oneshot::Sender<Result<PlanDetail, ChangeError>>),
+    ShowPlan(TaskName, oneshot::Sender<Result<PlanDetail, ChangeError>>),
     LastKnown(oneshot::Sender<Result<LastKnown, String>>),
     Pulse(oneshot::Sender<()>),
 }
@@ -135,7 +136,7 @@ fn with_text<T: Send + 'static>(reply: oneshot::Sender<Result<T, String>>, take:
 pub(super) fn show_plan(
     shown: Option<&Arc<Snapshot>>,
     replica: &Replica,
-    task: String,
+    task: TaskName,
     reply: oneshot::Sender<Result<PlanDetail, ChangeError>>,
 ) {
     match shown {
@@ -159,7 +160,7 @@ pub(super) fn show_plan(
 
 /// Sends a run the plan that it must apply, and who approved it.
 pub(super) fn send_approved_plan(
-    approved: Result<Option<(String, Arc<PlanView>)>, Reply>,
+    approved: Result<Option<(TaskName, Arc<PlanView>)>, Reply>,
     replica: &Replica,
     reply: oneshot::Sender<Reply>,
 ) {
@@ -172,7 +173,7 @@ pub(super) fn send_approved_plan(
     tokio::spawn(async move {
         drop(reply.send(match plans::read(&replica, &task).await {
             Ok(found) => {
-                let record = found.filter(|(record, _)| record.run == shown.id.into_bytes());
+                let record = found.filter(|(record, _)| record.run == shown.id);
                 let by = shown.decision.as_ref().map(|decision| decision.by.clone());
                 Reply::Plan(record.and_then(|(record, _)| codec::encode(&record).ok()).zip(by))
             }

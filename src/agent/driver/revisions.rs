@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use quorate_proto::{Epoch, codec};
 use tokio::sync::{Mutex, mpsc, oneshot};
-use uuid::Uuid;
 
 use crate::coordinator::{AllRevisions, Coordinator};
 use crate::delegation::calls::{Call, Reply};
@@ -14,7 +13,6 @@ use crate::records::{REVISION, TASK};
 use crate::revision::Finding;
 use crate::run::revisions::{Drafter, StateWriters};
 use crate::run::runner::Runner;
-use crate::task::RunId;
 use crate::terraform::Binary;
 
 /// What was found under an epoch, and the reply that waits until the coordinator knows it.
@@ -47,7 +45,7 @@ impl Revisions {
     /// Answers a run that asks for its revision, or for the content of it.
     pub(super) fn answer(&self, coordinator: &Coordinator, call: &Call, reply: oneshot::Sender<Reply>) {
         let (Call::Revision { from, run, .. } | Call::RevisionContent { from, run, .. }) = call else { return };
-        let run = RunId(Uuid::from_bytes(*run));
+        let run = *run;
         let (epoch, purpose, facts) = match coordinator.revision_facts(from, run) {
             Ok(Some(known)) if self.is_on => known,
             Ok(_) => return drop(reply.send(Reply::Done)),

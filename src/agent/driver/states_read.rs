@@ -6,9 +6,10 @@ use std::sync::Arc;
 use crate::coordinator::StatesRead;
 use crate::run::state::service::ClusterState;
 use crate::state::{Caller, Request, StateAnswer, StateCall, StateService as _, rename};
+use crate::task::TaskName;
 
 /// `service`: the cluster stores the states. A state that cannot be read may have resources.
-pub(super) async fn read(service: Option<Arc<ClusterState>>, tasks: BTreeSet<String>) -> StatesRead {
+pub(super) async fn read(service: Option<Arc<ClusterState>>, tasks: BTreeSet<TaskName>) -> StatesRead {
     let Some(service) = service else { return StatesRead { tasks, with_resources: None } };
     let mut with_resources = BTreeSet::new();
     for task in &tasks {

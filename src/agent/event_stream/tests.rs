@@ -1,11 +1,10 @@
 use std::time::Duration;
 
-use uuid::Uuid;
-
 use super::*;
 use crate::cluster::View;
 use crate::records::plans::{self, Decision};
 use crate::task::report::{Activity, Status};
+use crate::task::{RunId, Trigger};
 
 fn id(name: &str) -> MemberId {
     MemberId::new(name).unwrap()
@@ -27,7 +26,7 @@ pub(in crate::agent) fn cluster(epoch: u64, members: &[(&str, MemberState)]) -> 
 
 pub(in crate::agent) fn event(run: u128, epoch: u64) -> RunEvent {
     RunEvent {
-        id: Uuid::from_u128(run),
+        id: RunId::from_u128(run),
         success: true,
         start_time: DateTime::UNIX_EPOCH.into(),
         end_time: (DateTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(run).unwrap())).into(),
@@ -46,9 +45,9 @@ pub(in crate::agent) fn event(run: u128, epoch: u64) -> RunEvent {
 
 fn run(run: u128, cancelled_by: Option<&str>) -> ActiveRun {
     ActiveRun {
-        id: Uuid::from_u128(run),
+        id: RunId::from_u128(run),
         start_time: DateTime::UNIX_EPOCH.into(),
-        trigger: "schedule".to_owned(),
+        trigger: Trigger::Schedule,
         cancelled_by: cancelled_by.map(str::to_owned),
         changed: None,
         agent: None,
@@ -58,7 +57,7 @@ fn run(run: u128, cancelled_by: Option<&str>) -> ActiveRun {
 /// One task with these events, newest first.
 pub(in crate::agent) fn tasks(events: &[RunEvent], run: Option<ActiveRun>) -> TasksSnapshot {
     let report = TaskReport {
-        name: "web".to_owned(),
+        name: "web".into(),
         enabled: true,
         status: Status::Unknown,
         events: events.to_vec(),
@@ -92,14 +91,14 @@ fn told(stream: &EventStream, after: Option<(u64, u64)>) -> Vec<String> {
     let words = |entry: &Entry| match &entry.happened {
         ClusterEvent::Leads { leader, .. } => format!("{leader} leads"),
         ClusterEvent::Member { id, state, .. } => format!("{id} {}", state.map_or("gone", MemberState::as_str)),
-        ClusterEvent::Started { run, .. } => format!("started {}", run.id.as_u128()),
-        ClusterEvent::Cancelled { run, .. } => format!("cancelled {}", run.id.as_u128()),
-        ClusterEvent::Ended { event, .. } => format!("ended {}", event.id.as_u128()),
+        ClusterEvent::Started { run, .. } => format!("started {}", run.id.uuid().as_u128()),
+        ClusterEvent::Cancelled { run, .. } => format!("cancelled {}", run.id.uuid().as_u128()),
+        ClusterEvent::Ended { event, .. } => format!("ended {}", event.id.uuid().as_u128()),
         ClusterEvent::Drift { state, .. } => {
             format!("drift {}", state.found.as_ref().map_or("gone", |found| &found.text))
         }
         ClusterEvent::Hold { hold, .. } => format!("hold {}", hold.reason.as_str()),
-        ClusterEvent::Plan { what, plan, .. } => format!("plan {} {}", plan.id.as_u128(), what.as_str()),
+        ClusterEvent::Plan { what, plan, .. } => format!("plan {} {}", plan.id.uuid().as_u128(), what.as_str()),
     };
     batch.entries.iter().map(words).collect()
 }
@@ -125,7 +124,7 @@ fn events_are_sent_in_order_and_once() {
 #[test]
 fn a_drift_check_has_an_end_event_too() {
     let stream = EventStream::default();
-    let check = |id: u128| ActiveRun { trigger: "drift-check".to_owned(), ..run(id, None) };
+    let check = |id: u128| ActiveRun { trigger: Trigger::DriftCheck, ..run(id, None) };
     let with = |run: Option<ActiveRun>, checked: u64, error: Option<&str>| {
         let mut tasks = tasks(&[], run);
         let checked = (DateTime::UNIX_EPOCH + Duration::from_secs(checked)).into();
@@ -157,7 +156,7 @@ fn plan_changes_are_sent_and_a_new_leader_repeats_a_waiting_plan() {
         PlanView { decision: Some(decision), ..plan.clone() }
     };
     let with = |plan: Option<PlanView>| TasksSnapshot {
-        plans: plan.map(|plan| ("web".to_owned(), Arc::new(plan))).into_iter().collect(),
+        plans: plan.map(|plan| ("web".into(), Arc::new(plan))).into_iter().collect(),
         ..tasks(&[], None)
     };
     let first = plans::sample(1).shown(None);

@@ -73,7 +73,7 @@ pub(super) fn now_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTaskB
     let progress = task.progress.filter(|_| state == "running");
     let progress = progress.map(|it| ProgressBody { step: it.step.to_owned(), done: it.done, total: it.total });
     ClusterTaskBody {
-        name: task.name.clone(),
+        name: task.name.to_string(),
         status: task.status.as_str().to_owned(),
         enabled: task.enabled,
         activity: ActivityBody { state: state.to_owned(), since, until, progress, why },
@@ -120,7 +120,7 @@ fn hold_body(hold: &Hold) -> HoldBody {
         text: hold.text.clone(),
         command: hold.command.clone(),
         since: rfc3339(DateTime::from_timestamp_millis(hold.since_ms).unwrap_or_default()),
-        run: hold.run.map(|run| uuid::Uuid::from_bytes(run).to_string()),
+        run: hold.run.map(|run| run.to_string()),
         agent: hold.agent.clone(),
     }
 }

@@ -1,5 +1,7 @@
 //! Requests about the process that gets them: its metrics and its description, and the command to reload.
 
+use std::collections::BTreeMap;
+
 use actix_web::http::{StatusCode, header};
 
 use super::call::{AtAgent, Call, handle_request};
@@ -9,6 +11,8 @@ use crate::agent::handle::{ApiResponse, Request};
 use crate::api::bodies::Reloaded;
 use crate::report::audit::Trail;
 use crate::report::metrics::{CLASSIC_CONTENT_TYPE, CONTENT_TYPE};
+use crate::roster::Differs;
+use crate::task::TaskName;
 
 /// The metrics, in OpenMetrics for clients that ask for it.
 pub(crate) fn metrics(at: &AtAgent<'_>, _: &Call<'_>) -> ApiResponse {
@@ -37,13 +41,23 @@ pub(crate) async fn reload(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResponse {
     let body = Reloaded {
         agent: at.api.handle.cluster().view.observer.to_string(),
         leading: report.leading,
-        added: report.difference.added,
-        changed: report.difference.changed,
-        removed: report.difference.removed,
-        still_deleted: report.difference.still_deleted,
-        differs: report.differs,
+        added: texts(&report.difference.added),
+        changed: texts(&report.difference.changed),
+        removed: texts(&report.difference.removed),
+        still_deleted: texts(&report.difference.still_deleted),
+        differs: by_text(&report.differs),
         needs_restart: report.needs_restart,
         request_id: call.request_id.to_owned(),
     };
     json(StatusCode::OK, &body)
+}
+
+/// Names of tasks, as bodies have them.
+pub(super) fn texts(tasks: &[TaskName]) -> Vec<String> {
+    tasks.iter().map(ToString::to_string).collect()
+}
+
+/// Differences of tasks, as bodies have them.
+pub(super) fn by_text(differs: &BTreeMap<TaskName, Differs>) -> BTreeMap<String, Differs> {
+    differs.iter().map(|(task, how)| (task.to_string(), *how)).collect()
 }

@@ -2,7 +2,6 @@
 //! a task, `GET /v1/tasks/{name}/inputs`.
 
 use actix_web::http::StatusCode;
-use uuid::Uuid;
 
 use super::call::{AtLeader, Call, handle_request};
 use super::error::{Shape, json};
@@ -12,6 +11,7 @@ use super::time::rfc3339;
 use crate::agent::handle::{ApiResponse, Handle, InputsView, Request, RunMode};
 use crate::api::bodies::{InputsBody, PlanBody, PlanDecided, PlanDecision, PlanText};
 use crate::run::plans::PlanView;
+use crate::task::RunId;
 use crate::task::resource_changes::ResourceChange;
 
 /// Converts a plan for answers.
@@ -38,7 +38,7 @@ pub(crate) async fn show(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
         Ok(name) => name,
         Err(text) => return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text),
     };
-    match handle_request(handle, |reply| Request::ShowPlan { task: name.clone(), reply }).await {
+    match handle_request(handle, |reply| Request::ShowPlan { task: name.as_str().into(), reply }).await {
         Ok(Ok(detail)) => {
             // It was valid JSON when it was stored.
             let changes = serde_json::from_str(&detail.changes).unwrap_or_default();
@@ -61,7 +61,7 @@ pub(crate) async fn inputs(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
         Ok(name) => name,
         Err(text) => return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text),
     };
-    match handle_request(handle, |reply| Request::ShowInputs { task: name.clone(), reply }).await {
+    match handle_request(handle, |reply| Request::ShowInputs { task: name.as_str().into(), reply }).await {
         Ok(Ok(InputsView { inputs, missing })) => {
             let answered_by = handle.cluster().view.observer.to_string();
             let request_id = call.request_id.to_owned();
@@ -88,7 +88,7 @@ async fn decide(handle: &Handle, call: &Call<'_>, approved: bool) -> ApiResponse
         (Err(text), _) | (_, Err(text)) => return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text),
     };
     let by = call.caller.clone();
-    let make = |reply| super::pause::forced(call, Request::Decide { task: name, plan, approved, by, reply });
+    let make = |reply| super::pause::forced(call, Request::Decide { task: name.into(), plan, approved, by, reply });
     match handle_request(handle, make).await {
         Ok(Ok(plan)) => {
             let status = if approved { StatusCode::ACCEPTED } else { StatusCode::OK };
@@ -100,12 +100,12 @@ async fn decide(handle: &Handle, call: &Call<'_>, approved: bool) -> ApiResponse
 }
 
 /// The id of the plan, which is required, so that nobody approves a plan without having read it.
-fn plan_in(query: &str) -> Result<Uuid, String> {
+fn plan_in(query: &str) -> Result<RunId, String> {
     let found = form_pairs(query).into_iter().find(|(key, _)| key == "plan").map(|(_, value)| value);
     let Some(text) = found else {
         return Err("the parameter plan is missing: the id of the plan, as GET /v1/tasks/NAME/plan shows it".to_owned());
     };
-    Uuid::parse_str(&text).map_err(|_| format!("'{text}' is not the id of a plan"))
+    text.parse::<RunId>().map_err(|_| format!("'{text}' is not the id of a plan"))
 }
 
 #[cfg(test)]
@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     fn the_plan_that_is_decided_is_named() {
-        let id = Uuid::from_u128(7);
+        let id = RunId::from_u128(7);
         assert_eq!(plan_in(&format!("x=1&plan={id}")), Ok(id));
         assert!(plan_in("").unwrap_err().contains("is missing") && plan_in("plan=x").unwrap_err().contains("'x'"));
     }

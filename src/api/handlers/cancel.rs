@@ -34,7 +34,7 @@ async fn ask(
     force: bool,
 ) -> Result<Result<CancelledReport, ChangeError>, NoAnswer> {
     let by = call.caller.clone();
-    handle_request(handle, |reply| Request::Cancel { task: name.to_owned(), by, force, reply }).await
+    handle_request(handle, |reply| Request::Cancel { task: name.into(), by, force, reply }).await
 }
 
 fn shown(report: &CancelledReport, request_id: &str) -> Cancelled {
@@ -69,7 +69,7 @@ fn active(handle: &Handle, name: &str) -> Option<CurrentRun> {
     Some(CurrentRun {
         id: run.id.to_string(),
         start_time: nanos(run.start_time),
-        trigger: run.trigger.clone(),
+        trigger: run.trigger.as_str().to_owned(),
         cancelled_by: run.cancelled_by.clone(),
     })
 }

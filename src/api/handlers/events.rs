@@ -14,6 +14,7 @@ use crate::access::Role;
 use crate::agent::event_stream::{Batch, ClusterEvent, Entry};
 use crate::agent::handle::ApiResponse;
 use crate::api::bodies::{EventBody, EventsBody, RunBody};
+use crate::task::TaskName;
 
 /// Maximum number of events in one answer.
 const BATCH: usize = 500;
@@ -98,10 +99,10 @@ fn shown(known: &AtLeader<'_>, epoch: u64, entry: &Entry) -> EventBody {
         epoch: Some(epoch),
         ..EventBody::default()
     };
-    let of_run = |what: &str, task: &String, run: RunBody| EventBody {
+    let of_run = |what: &str, task: &TaskName, run: RunBody| EventBody {
         kind: "run".to_owned(),
         what: what.to_owned(),
-        task: Some(task.clone()),
+        task: Some(task.to_string()),
         run: Some(run),
         ..head.clone()
     };
@@ -112,7 +113,7 @@ fn shown(known: &AtLeader<'_>, epoch: u64, entry: &Entry) -> EventBody {
         ClusterEvent::Drift { task, state } => EventBody {
             kind: "drift".to_owned(),
             what: if state.found.is_some() { "found" } else { "gone" }.to_owned(),
-            task: Some(task.clone()),
+            task: Some(task.to_string()),
             why: state.found.as_ref().map(|found| found.text.clone()),
             ..head
         },
@@ -124,14 +125,14 @@ fn shown(known: &AtLeader<'_>, epoch: u64, entry: &Entry) -> EventBody {
                 (false, false) => "marked",
             }
             .to_owned(),
-            task: Some(task.clone()),
+            task: Some(task.to_string()),
             why: Some(hold.line()),
             ..head
         },
         ClusterEvent::Plan { task, what, plan } => EventBody {
             kind: "approval".to_owned(),
             what: what.as_str().to_owned(),
-            task: Some(task.clone()),
+            task: Some(task.to_string()),
             plan: Some(approve::shown(plan)),
             ..head
         },

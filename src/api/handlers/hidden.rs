@@ -15,7 +15,7 @@ pub(crate) async fn accept(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
         Err(text) => return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text),
     };
     let by = call.caller.clone();
-    match handle_request(at.handle, |reply| Request::AcceptHidden { by, task, reply }).await {
+    match handle_request(at.handle, |reply| Request::AcceptHidden { by, task: task.into(), reply }).await {
         Ok(Ok(())) => json(StatusCode::ACCEPTED, &RequestId { request_id: call.request_id.to_owned() }),
         Ok(Err(error)) => refused_change(at.handle, call, &error, RunMode::Later),
         Err(silence) => call.error(silence.status(), Shape::WithId, silence.text()),

@@ -1,7 +1,6 @@
 //! `POST /v1/tasks/{name}/terraform`, `/destroy` and `/inspect`. Each answers when its run is over.
 
 use actix_web::http::StatusCode;
-use uuid::Uuid;
 
 use super::call::{AtLeader, Call, ask_for_change};
 use super::error::{Shape, json};
@@ -11,6 +10,7 @@ use super::refusal::refused_change;
 use crate::agent::handle::{ApiResponse, Plan, Request, RunMode};
 use crate::api::bodies::{DestroyResult, InspectResult, TerraformResult, TerraformWanted};
 use crate::task::manual::{DestroyPlan, ManualResult, ManualRun, Printed, TerraformCommand};
+use crate::task::{RunId, TaskName};
 
 /// The command in the body of a request.
 pub(crate) fn command_in(body: &[u8]) -> Result<TerraformCommand, String> {
@@ -66,7 +66,7 @@ async fn ask(
     at: &AtLeader<'_>,
     call: &Call<'_>,
     wanted: Result<ManualRun, String>,
-) -> Result<(String, Uuid, ManualResult), ApiResponse> {
+) -> Result<(String, RunId, ManualResult), ApiResponse> {
     let invalid = |text: String| call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text);
     let (task, wanted) = (call.task_name().map_err(invalid)?, wanted.map_err(invalid)?);
     run(at, call, &task, wanted).await.map(|(run, result)| (task, run, result))
@@ -78,8 +78,8 @@ pub(super) async fn run(
     call: &Call<'_>,
     task: &str,
     run: ManualRun,
-) -> Result<(Uuid, ManualResult), ApiResponse> {
-    let (by, task) = (call.caller.clone(), task.to_owned());
+) -> Result<(RunId, ManualResult), ApiResponse> {
+    let (by, task) = (call.caller.clone(), TaskName::from(task));
     match ask_for_change(at.handle, |reply| super::pause::forced(call, Request::Manual { by, task, run, reply })).await
     {
         Ok(Ok(ended)) => Ok(ended),
@@ -94,7 +94,7 @@ pub(crate) async fn inspect(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
         Err(text) => return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text),
     };
     let (by, run) = (call.caller.clone(), RunMode::Inspect);
-    let make = |reply| Request::SetEnabled { by, task: task.clone(), enabled: true, run, reply };
+    let make = |reply| Request::SetEnabled { by, task: task.as_str().into(), enabled: true, run, reply };
     match ask_for_change(at.handle, make).await {
         Ok(Ok(plan)) => {
             let (Plan { changes_present, text: plan }, request_id) = (plan.unwrap_or_default(), call.request_id.into());

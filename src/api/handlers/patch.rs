@@ -39,7 +39,8 @@ pub(crate) async fn patch(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
         tracing::warn!(task = %name, "'enabled' of a request is not a boolean and is read as {enabled}; write true or false");
     }
     let by = call.caller.clone();
-    let set = |reply| super::pause::forced(call, Request::SetEnabled { by, task: name.clone(), enabled, run, reply });
+    let set =
+        |reply| super::pause::forced(call, Request::SetEnabled { by, task: name.as_str().into(), enabled, run, reply });
     match ask_for_change(handle, set).await {
         Ok(Ok(None)) => match cancel::and_end(handle, call, &name, cancels && !enabled).await {
             Ok(runs) => json(StatusCode::OK, &PatchResponse { inspect: None, runs }),

@@ -63,7 +63,7 @@ fn answer(tasks: &TasksSnapshot, ended: Option<&Pause>, call: &Call<'_>) -> ApiR
         paused: tasks.pause.is_some(),
         pause: tasks.pause.as_deref().map(shown),
         ended: ended.map(shown),
-        running: running.map(|task| task.name.clone()).collect(),
+        running: running.map(|task| task.name.to_string()).collect(),
         request_id: call.request_id.to_owned(),
     };
     json(StatusCode::OK, &body)

@@ -12,6 +12,7 @@ use super::refusal::no_leader;
 use crate::agent::handle::{ApiResponse, Handle, Request};
 use crate::roster::Differs;
 use crate::run::state::service::PASS_ON;
+use crate::task::TaskName;
 
 /// A request about Terraform state, for a run on the other agent.
 pub(crate) async fn state(handle: &Handle, call: &Call<'_>) -> ApiResponse {
@@ -49,7 +50,7 @@ pub(crate) async fn differences(handle: &Handle, call: &Call<'_>) -> ApiResponse
     }
     let agent = form_pairs(call.query).into_iter().find_map(|(key, value)| (key == "agent").then_some(value));
     let agent = agent.and_then(|agent| MemberId::new(agent).ok());
-    let differs = serde_json::from_slice::<BTreeMap<String, Differs>>(call.body).ok();
+    let differs = serde_json::from_slice::<BTreeMap<TaskName, Differs>>(call.body).ok();
     let (Some(agent), Some(differs)) = (agent, differs) else {
         return call.error(StatusCode::BAD_REQUEST, Shape::WithId, "an agent and how its files differ is expected");
     };

@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use actix_web::http::StatusCode;
 use chrono::{DateTime, Local};
-use uuid::Uuid;
 
 use super::access;
 use super::call::{AtLeader, Call};
@@ -20,7 +19,7 @@ use crate::peer::at_rest::Unreadable;
 use crate::run::logs::{LogReader, LogState, NoLog};
 use crate::task::report::{ActiveRun, RunEvent};
 use crate::task::resource_changes::{ResourceChanges, Summary};
-use crate::task::{InputChange, InputChanges};
+use crate::task::{InputChange, InputChanges, RunId, TaskName};
 
 /// Maximum and default number of runs in an answer.
 const LIMIT_MAX: usize = 1000;
@@ -77,12 +76,12 @@ pub(crate) async fn list(known: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
     }
     let sees = |task: &str| known.tasks.tasks.iter().any(|report| report.name == task);
     let mut runs: Vec<RunBody> = Vec::new();
-    for report in known.tasks.tasks.iter().filter(|report| wanted.as_ref().is_none_or(|task| *task == report.name)) {
-        let run = report.run.as_ref().filter(|run| filter.keeps("running", &run.trigger, None));
+    for report in known.tasks.tasks.iter().filter(|report| wanted.as_ref().is_none_or(|task| report.name == *task)) {
+        let run = report.run.as_ref().filter(|run| filter.keeps("running", run.trigger.as_str(), None));
         runs.extend(run.map(|run| active(&report.name, run, known.cluster)));
     }
     let reader = known.handle.logs.as_deref();
-    let ended: BTreeMap<String, VecDeque<RunEvent>> = match reader {
+    let ended: BTreeMap<TaskName, VecDeque<RunEvent>> = match reader {
         Some(reader) => match reader.ended(wanted.as_deref()).await {
             Ok(ended) => ended,
             Err(error) => return unreadable(call, &error),
@@ -95,7 +94,7 @@ pub(crate) async fn list(known: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
         .flat_map(|(task, all)| all.iter().map(|it| (&**task, it)))
         .collect();
     // The end of a run is stored shortly before the snapshot shows it.
-    let active: BTreeSet<Uuid> = known.tasks.tasks.iter().filter_map(|report| Some(report.run.as_ref()?.id)).collect();
+    let active: BTreeSet<RunId> = known.tasks.tasks.iter().filter_map(|report| Some(report.run.as_ref()?.id)).collect();
     ended.retain(|(_, event)| !active.contains(&event.id));
     ended.retain(|(_, event)| filter.keeps(event.outcome(), &event.trigger, event.resources.as_deref()));
     ended.sort_by_key(|(task, event)| (Reverse(event.start_time), *task));
@@ -121,9 +120,9 @@ fn unreadable(call: &Call<'_>, error: &Unreadable) -> ApiResponse {
 }
 
 async fn add_logs(reader: &LogReader, runs: &mut [RunBody]) -> Result<(), Unreadable> {
-    let mut of_task: BTreeMap<String, Vec<Uuid>> = BTreeMap::new();
+    let mut of_task: BTreeMap<TaskName, Vec<RunId>> = BTreeMap::new();
     for run in &*runs {
-        of_task.entry(run.task.clone()).or_default().extend(Uuid::parse_str(&run.id));
+        of_task.entry(run.task.as_str().into()).or_default().extend(run.id.parse::<RunId>());
     }
     let mut found = BTreeMap::new();
     for (task, ids) in &of_task {
@@ -136,12 +135,12 @@ async fn add_logs(reader: &LogReader, runs: &mut [RunBody]) -> Result<(), Unread
 }
 
 /// The task and the data of an active run, if the caller may see it.
-fn active_run<'a>(known: &'a AtLeader<'_>, id: Uuid) -> Option<(&'a str, &'a ActiveRun)> {
+fn active_run<'a>(known: &'a AtLeader<'_>, id: RunId) -> Option<(&'a str, &'a ActiveRun)> {
     let mut runs = known.tasks.tasks.iter().filter_map(|task| Some((task.name.as_str(), task.run.as_ref()?)));
     runs.find(|(_, run)| run.id == id)
 }
 
-async fn find(known: &AtLeader<'_>, id: Uuid) -> Result<Option<RunBody>, Unreadable> {
+async fn find(known: &AtLeader<'_>, id: RunId) -> Result<Option<RunBody>, Unreadable> {
     let now = active_run(known, id);
     let found = match &known.handle.logs {
         Some(reader) => reader.find(id, now.map(|(task, _)| task)).await?,
@@ -161,14 +160,14 @@ async fn find(known: &AtLeader<'_>, id: Uuid) -> Result<Option<RunBody>, Unreada
     Ok(Some(RunBody { log, ..shown }))
 }
 
-fn unknown(call: &Call<'_>, id: Uuid) -> ApiResponse {
+fn unknown(call: &Call<'_>, id: RunId) -> ApiResponse {
     let text = NoLog::NoRun(id).to_string();
     call.error(StatusCode::NOT_FOUND, Shape::WithId, &text)
 }
 
-fn run_in_path(call: &Call<'_>) -> Result<Uuid, ApiResponse> {
+fn run_in_path(call: &Call<'_>) -> Result<RunId, ApiResponse> {
     let id = call.parameter;
-    Uuid::parse_str(id).map_err(|_| {
+    id.parse::<RunId>().map_err(|_| {
         let text = format!("{id:?} is not the id of a run: it is a UUID, as `/v1/runs` and events have it");
         call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text)
     })
@@ -243,7 +242,7 @@ pub(crate) fn active(task: &str, run: &ActiveRun, cluster: &ClusterSnapshot) -> 
         state: "running".to_owned(),
         start_time: Some(nanos(run.start_time)),
         epoch: Some(cluster.view.epoch.0),
-        trigger: Some(run.trigger.clone()),
+        trigger: Some(run.trigger.as_str().to_owned()),
         error: run.cancelled_by.clone(),
         // Without delegation, the leader executes the runs.
         agent: run.agent.as_ref().or(cluster.leading.then_some(&cluster.view.observer)).map(ToString::to_string),

@@ -72,8 +72,9 @@ pub(crate) async fn as_leader(at: &AtLeader<'_>, call: &Call<'_>, read: Reader) 
 
 /// The request of an operator.
 pub(crate) fn parse(call: &Call<'_>, read: Reader) -> Result<StateCall, ApiResponse> {
-    let asked =
-        call.task_name().and_then(|task| Ok(StateCall { task, caller: Caller::Operator, request: read(call)? }));
+    let asked = call
+        .task_name()
+        .and_then(|task| Ok(StateCall { task: task.into(), caller: Caller::Operator, request: read(call)? }));
     asked.map_err(|why| call.error(StatusCode::BAD_REQUEST, Shape::WithId, &why))
 }
 
@@ -193,7 +194,7 @@ mod tests {
     }
 
     fn parsed(method: &str, target: &str) -> Result<(String, Request), u16> {
-        parsed_and(method, target, |_, asked| (asked.task, asked.request))
+        parsed_and(method, target, |_, asked| (asked.task.to_string(), asked.request))
     }
 
     #[test]

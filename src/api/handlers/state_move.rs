@@ -15,6 +15,7 @@ use crate::agent::handle::{ApiResponse, Request, RunMode};
 use crate::api::bodies::{RequestId, StatePushed};
 use crate::state::rename::{self, RenameError};
 use crate::state::{self as stored, Caller, Content, StateAnswer, StateCall, StateService as _, Summary};
+use crate::task::TaskName;
 use crate::task::manual::ManualRun;
 
 /// The new name in a query.
@@ -41,7 +42,7 @@ pub(crate) async fn move_to(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
         let current = states.current(&from).await?;
         match current {
             Some((summary, content)) => states.move_in_cluster(&summary, &content, &to).await?,
-            None if exists => drop(manual::run(at, call, &to, ManualRun::MoveState { from }).await?),
+            None if exists => drop(manual::run(at, call, &to, ManualRun::MoveState { from: from.into() }).await?),
             None => return Err(states.missing(&from)),
         }
         let warning = (!exists).then(|| format!("the state is moved, but there is no task '{to}' yet"));
@@ -113,7 +114,7 @@ impl States<'_> {
 
     async fn ask(&self, task: &str, request: stored::Request) -> Result<StateAnswer, ApiResponse> {
         let Some(service) = &self.at.handle.state else { return Ok(StateAnswer::Nothing) };
-        match service.handle(StateCall { task: task.to_owned(), caller: Caller::Operator, request }).await {
+        match service.handle(StateCall { task: task.into(), caller: Caller::Operator, request }).await {
             StateAnswer::Unavailable(_) | StateAnswer::Nothing => Ok(StateAnswer::Nothing),
             answer => match state::refusal(&answer) {
                 (StatusCode::OK, _) => Ok(answer),
@@ -166,7 +167,8 @@ impl States<'_> {
     async fn remove(&self, state: &Summary, to: Option<String>) -> Result<(), ApiResponse> {
         let (task, newest) = (state.task.clone(), state.versions.first().map_or(0, |it| it.version));
         self.ask(&task, stored::Request::Remove { newest }).await?;
-        match handle_request(self.at.handle, |reply| Request::StateGone { task, to, reply }).await {
+        let to = to.map(TaskName::from);
+        match handle_request(self.at.handle, |reply| Request::StateGone { task: task.into(), to, reply }).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => Err(refused_change(self.at.handle, self.call, &error, RunMode::Later)),
             Err(silence) => Err(self.refuse(silence.status(), silence.text())),

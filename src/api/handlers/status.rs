@@ -3,6 +3,7 @@
 use actix_web::http::StatusCode;
 
 use super::activity::now_body;
+use super::agent::{by_text, texts};
 use super::call::{AtLeader, Call, unknown_task};
 use super::error::{Shape, json};
 use super::executors;
@@ -33,11 +34,11 @@ pub(crate) fn cluster_tasks(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
         answered_by: cluster.view.observer.to_string(),
         stale_since: stale.map(rfc3339),
         tasks: shown.collect(),
-        differences: tasks.differences.iter().map(|(agent, how)| (agent.to_string(), how.clone())).collect(),
+        differences: tasks.differences.iter().map(|(agent, how)| (agent.to_string(), by_text(how))).collect(),
         consul: tasks.consul.as_ref().map(consul_body),
         executors: tasks.executors.iter().map(executors::shown).collect(),
         pause: tasks.pause.as_deref().map(super::pause::shown),
-        deleted: tasks.deleted.clone(),
+        deleted: texts(&tasks.deleted),
         trials: tasks.trials.iter().map(ToString::to_string).collect(),
         request_id: call.request_id.to_owned(),
     };
@@ -136,7 +137,7 @@ pub(crate) fn statuses(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
     };
     let body: TaskStatuses = if name.is_empty() {
         let kept = tasks.tasks.iter().filter(|task| filter.keeps(task));
-        kept.map(|task| (task.name.clone(), status_body(task, filter.events))).collect()
+        kept.map(|task| (task.name.to_string(), status_body(task, filter.events))).collect()
     } else {
         let Some(task) = tasks.tasks.iter().find(|task| task.name == name) else {
             let text = unknown_task(&name);
@@ -144,7 +145,7 @@ pub(crate) fn statuses(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
         };
         // CTS ignores the filter for a single task that has not run yet.
         let kept = task.events.is_empty() || filter.keeps(task);
-        kept.then(|| (task.name.clone(), status_body(task, filter.events))).into_iter().collect()
+        kept.then(|| (task.name.to_string(), status_body(task, filter.events))).into_iter().collect()
     };
     json(StatusCode::OK, &body)
 }
@@ -152,7 +153,7 @@ pub(crate) fn statuses(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
 fn status_body(task: &TaskReport, events: bool) -> TaskStatus {
     let ran = !task.events.is_empty();
     TaskStatus {
-        task_name: task.name.clone(),
+        task_name: task.name.to_string(),
         status: task.status.as_str().to_owned(),
         enabled: task.enabled,
         providers: if ran { task.providers.clone() } else { Vec::new() },
@@ -168,7 +169,7 @@ fn event_body(task: &TaskReport, event: &RunEvent) -> Event {
         success: event.success,
         start_time: nanos(event.start_time),
         end_time: nanos(event.end_time),
-        task_name: task.name.clone(),
+        task_name: task.name.to_string(),
         error: event.error.clone().map(|message| Message { message }),
         config: EventConfig { providers: task.providers.clone(), services: Vec::new(), source: task.source.clone() },
     }

@@ -54,7 +54,7 @@ pub(crate) async fn create(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
         Err(_) => return call.error(StatusCode::SERVICE_UNAVAILABLE, Shape::WithId, "the agent is stopping"),
     };
     let task = &body["task"];
-    let need = Need::new(Role::Admin, Scope::Task(spec.name.clone()));
+    let need = Need::new(Role::Admin, Scope::Task(spec.name.to_string()));
     if let Err(refused) = access::allow(&call.caller.identity, roles, &need) {
         return refused.response(call);
     }
@@ -83,10 +83,10 @@ pub(crate) async fn delete(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
         Ok(cancels) => cancels,
         Err(text) => return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text),
     };
-    let make = |reply| Request::Delete { by: call.caller.clone(), task: name.clone(), reply };
+    let make = |reply| Request::Delete { by: call.caller.clone(), task: name.as_str().into(), reply };
     match handle_request(handle, make).await {
         Ok(Ok(())) => {
-            let in_files = handle.tasks().deleted.contains(&name);
+            let in_files = handle.tasks().deleted.iter().any(|task| *task == name);
             match cancel::and_end(handle, call, &name, cancels).await {
                 Ok(runs) => {
                     json(StatusCode::ACCEPTED, &Deleted { request_id: call.request_id.to_owned(), in_files, runs })
@@ -106,7 +106,7 @@ pub(crate) async fn run(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
         Ok(name) => name,
         Err(text) => return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text),
     };
-    let make = |reply| pause::forced(call, Request::Run { by: call.caller.clone(), task: name, reply });
+    let make = |reply| pause::forced(call, Request::Run { by: call.caller.clone(), task: name.into(), reply });
     match handle_request(handle, make).await {
         Ok(Ok(())) => json(StatusCode::ACCEPTED, &RequestId { request_id: call.request_id.to_owned() }),
         Ok(Err(error)) => refused_change(handle, call, &error, RunMode::Later),

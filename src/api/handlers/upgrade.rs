@@ -50,7 +50,7 @@ pub(crate) async fn upgrade(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
         let (by, task) = (call.caller.clone(), task.clone());
         let mode = if revision.is_some() { RunMode::Now } else { RunMode::Inspect };
         match ask_for_change(at.handle, |reply| {
-            super::pause::forced(call, Request::Upgrade { by, task, revision, reply })
+            super::pause::forced(call, Request::Upgrade { by, task: task.into(), revision, reply })
         })
         .await
         {

@@ -35,6 +35,7 @@ use crate::api::{ServeError, limits, server};
 use crate::clock;
 use crate::run::state::RunCredentials;
 use crate::state::{Caller, Denied, Request, StateAccess, StateAnswer, StateCall, StateService, content_md5};
+use crate::task::RunId;
 
 const PREFIX: &str = "/v1/state/";
 /// The header for a checksum. Terraform 1.x sends it with states and lock infos only; the base64 MD5 has 24 characters.
@@ -66,7 +67,7 @@ struct RunApiContext {
     guard: Guard,
     shutdown: CancellationToken,
     /// For each run that waits: since when no leader has answered it (monotonic clock).
-    unanswered: Mutex<BTreeMap<[u8; 16], Duration>>,
+    unanswered: Mutex<BTreeMap<RunId, Duration>>,
 }
 
 impl RunApiContext {
@@ -157,7 +158,7 @@ async fn respond(request: HttpRequest, payload: web::Payload, context: web::Data
             Err((status, why)) => refused(status, &why),
             Ok(asked) => {
                 let caller = Caller::Run { token: access.token, agent: context.credentials.agent().clone() };
-                let call = StateCall { task, caller, request: asked };
+                let call = StateCall { task: task.into(), caller, request: asked };
                 // Reads of runs are protected like changes, because Terraform would fail if one was ended.
                 busy.iter().for_each(Busy::changes);
                 write(call_with_retries(&context, call, &access).await)

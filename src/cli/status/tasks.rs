@@ -6,6 +6,7 @@ use super::super::color::Style;
 use super::super::table::{Cell, Table, cell, plain};
 use super::super::time;
 use crate::api::bodies::{ActiveRunBody, Activity, ClusterTaskBody, Progress};
+use crate::task::Trigger;
 
 /// Lines of an error; `task show` has more.
 const ERROR_LINES: usize = 3;
@@ -47,7 +48,7 @@ pub(in crate::cli) fn status(task: &ClusterTaskBody) -> Cell {
     let is_rejected = task.plan.as_ref().and_then(|plan| plan.decision.as_ref()).is_some_and(|it| !it.approved);
     match newest {
         Some(run) if run.outcome == "planned" => cell(Style::Warn, if is_rejected { "rejected" } else { "planned" }),
-        Some(run) if run.trigger == "destroy" => cell(Style::Dim, "destroyed"),
+        Some(run) if Trigger::parse(&run.trigger) == Some(Trigger::Destroy) => cell(Style::Dim, "destroyed"),
         _ => cell(status_style(&task.status), &task.status),
     }
 }

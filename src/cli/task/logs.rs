@@ -12,9 +12,8 @@ use super::super::color::{clean, clean_shown};
 use super::super::output::{Failure, on_terminal, pretty, print_stdout};
 use super::{encode, one_name};
 use crate::api::bodies::{RunBody, RunText, Runs};
+use crate::task::Trigger;
 
-/// The trigger of a drift check.
-const DRIFT_TRIGGER: &str = "drift-check";
 /// Number and pauses of the requests for the result of a run whose log is complete.
 const RESULT_RETRIES: (u32, Duration) = (50, Duration::from_millis(200));
 
@@ -85,8 +84,10 @@ fn whole_id(client: &Client, wanted: &str, name: &str) -> Option<RunBody> {
 
 /// The log has ended. The result of the run is available a moment later.
 fn went_well(client: &Client, run: &RunBody) -> Result<(), Failure> {
-    let is_look =
-        |run: &RunBody| run.state == "ended" && run.outcome.is_none() || run.trigger.as_deref() == Some(DRIFT_TRIGGER);
+    let is_look = |run: &RunBody| {
+        run.state == "ended" && run.outcome.is_none()
+            || run.trigger.as_deref().and_then(Trigger::parse) == Some(Trigger::DriftCheck)
+    };
     if is_look(run) {
         return Ok(());
     }

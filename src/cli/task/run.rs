@@ -14,6 +14,7 @@ use super::super::pause::Force;
 use super::logs;
 use super::names::{encode, one_name};
 use crate::api::bodies::{ClusterTaskBody, ClusterTasksBody, RunBody, RunText, Runs};
+use crate::task::Trigger;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of looks in a row that may find no leader: a minute.
@@ -116,7 +117,12 @@ impl Search {
 
     /// The task's own runs since the request, oldest first.
     fn new_runs<'a>(&self, runs: &'a [RunBody]) -> impl Iterator<Item = &'a RunBody> {
-        let is_own = |run: &&RunBody| !matches!(run.trigger.as_deref(), Some("drift-check" | "terraform" | "destroy"));
+        let is_own = |run: &&RunBody| {
+            !matches!(
+                run.trigger.as_deref().and_then(Trigger::parse),
+                Some(Trigger::DriftCheck | Trigger::Terraform | Trigger::Destroy)
+            )
+        };
         runs.iter().rev().filter(is_own).filter(|run| !self.known.contains(&run.id))
     }
 

@@ -151,7 +151,7 @@ impl From<&HighAvailability> for ClusterSummary {
 impl TaskSummary {
     fn new(task: &TaskSpec, local_zone: &str) -> Self {
         Self {
-            name: task.name.clone(),
+            name: task.name.to_string(),
             enabled: task.enabled,
             condition: match &task.condition {
                 Condition::Schedule { cron, .. } => format!("schedule {cron}"),

@@ -98,7 +98,7 @@ pub(in crate::config) fn one(
             .working_dir
             .as_ref()
             .map_or_else(|| context.working_dir.join(&name), |dir| world.path(&dir.value)),
-        name,
+        name: name.into(),
         condition,
         inputs,
         run: RunOptions { retry_later, ..run_options::task(task, &work, problems) },

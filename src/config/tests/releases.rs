@@ -37,7 +37,7 @@ const SECOND: [(&str, &str); 6] = [
 
 #[test]
 fn definitions_have_the_hashes_of_the_second_release() {
-    let hashes: Vec<_> = settings().tasks.iter().map(|spec| (spec.name.clone(), roster::hash(spec))).collect();
+    let hashes: Vec<_> = settings().tasks.iter().map(|spec| (spec.name.to_string(), roster::hash(spec))).collect();
     assert_eq!(hashes, SECOND.map(|(name, hash)| (name.to_owned(), hash.to_owned())));
 }
 

@@ -17,13 +17,13 @@ use crate::cluster::settings::LeadershipMode;
 use crate::records::{RUN_REQUEST, RunRequest};
 use crate::revision::RevisionId;
 use crate::task::manual::ManualRun;
-use crate::task::{Outcome, Purpose, RunId, TaskError, TaskSpec};
+use crate::task::{Outcome, Purpose, RunId, TaskError, TaskName, TaskSpec};
 
 /// A request that waits for its trial run.
 #[derive(Debug)]
 struct Trial {
     caller: CallId,
-    task: String,
+    task: TaskName,
     purpose: Purpose,
     next: Next,
     /// The task was changed meanwhile. The older request must not undo that.
@@ -54,7 +54,7 @@ pub(super) struct Changes {
     /// What the inspections that have just ended have found.
     plans: BTreeMap<RunId, Plan>,
     /// The tickets of the stored requests whose run is not over, by task.
-    stored: BTreeMap<String, BTreeSet<u64>>,
+    stored: BTreeMap<TaskName, BTreeSet<u64>>,
     /// The callers that wait for the end of a run, by ticket.
     waiting: BTreeMap<u64, CallId>,
     /// The answers of those of them that have confirmed an upgrade.
@@ -63,7 +63,7 @@ pub(super) struct Changes {
 
 impl Changes {
     /// A new leader has found these requests.
-    pub(super) fn begin(&mut self, requests: &BTreeMap<String, RunRequest>) {
+    pub(super) fn begin(&mut self, requests: &BTreeMap<TaskName, RunRequest>) {
         self.stored = requests.iter().map(|(task, request)| (task.clone(), [request.ticket].into())).collect();
     }
 
@@ -103,7 +103,7 @@ impl Changes {
                 self.manual.begin(id, task, run, by, &mut cx).map(|()| Progress::WaitsForRun)
             }
             Request::StateGone { task, to } => {
-                super::renames::note_state_gone(&task, to.as_deref(), &mut cx);
+                super::renames::note_state_gone(&task, to.as_ref(), &mut cx);
                 Ok(done(()))
             }
             Request::Cancel { by, task, force } => {
@@ -162,7 +162,7 @@ impl Changes {
     fn set_enabled(
         &mut self,
         id: CallId,
-        task: &str,
+        task: &TaskName,
         enabled: bool,
         run: RunMode,
         by: Caller,
@@ -177,7 +177,7 @@ impl Changes {
             RunMode::Later if needs_check => return self.try_out(id, spec, Purpose::Prepare, Next::Enable(by), cx),
             // The answer would wait for a run that may hang.
             RunMode::Now if enabled && cx.state.tasks.is_running(task) => {
-                return Err(TaskError::Active(task.to_owned()).into());
+                return Err(TaskError::Active(task.clone()).into());
             }
             RunMode::Now if enabled && cx.tenure.is_handing_over() => return Err(ChangeError::NotLeading),
             RunMode::Now if enabled => cx.state.check_runnable(&spec)?,
@@ -199,7 +199,7 @@ impl Changes {
     fn upgrade(
         &mut self,
         id: CallId,
-        task: &str,
+        task: &TaskName,
         revision: Option<RevisionId>,
         by: &Caller,
         cx: &mut Context<'_>,
@@ -218,7 +218,7 @@ impl Changes {
             return Ok(progress);
         };
         if cx.state.tasks.has_run(task) || cx.recovery.alive(task, cx.state).is_some() {
-            return Err(TaskError::Active(task.to_owned()).into());
+            return Err(TaskError::Active(task.clone()).into());
         }
         if cx.tenure.is_handing_over() {
             return Err(ChangeError::NotLeading);
@@ -238,17 +238,17 @@ impl Changes {
     // Requested runs.
 
     /// The run starts also during a pause, so [`applies`] must know the request.
-    fn request_run(&mut self, task: &str, by: &Caller, state: &mut State) -> Result<(), ChangeError> {
+    fn request_run(&mut self, task: &TaskName, by: &Caller, state: &mut State) -> Result<(), ChangeError> {
         let by = Some(by.kept());
         let ticket = state.tasks.trigger_by(task, by.clone(), state.time.now, state.time.wall)?;
-        self.stored.entry(task.to_owned()).or_default().insert(ticket);
+        self.stored.entry(task.clone()).or_default().insert(ticket);
         state.recorder.write([RUN_REQUEST.put(task, &RunRequest { ticket, by })]);
         Pausing::force(task, ticket, state);
         Ok(())
     }
 
     /// The run with this ticket has ended, with all its attempts, or will not start.
-    pub(super) fn handle_served(&mut self, ticket: u64, task: &str, error: Option<String>, state: &mut State) {
+    pub(super) fn handle_served(&mut self, ticket: u64, task: &TaskName, error: Option<String>, state: &mut State) {
         if self.stored.get_mut(task).is_some_and(|tickets| tickets.remove(&ticket) && tickets.is_empty()) {
             self.stored.remove(task);
             state.recorder.write([RUN_REQUEST.delete(task)]);
@@ -284,9 +284,9 @@ impl Changes {
         Ok(Progress::WaitsForRun)
     }
 
-    fn outdate(&mut self, task: &str) {
+    fn outdate(&mut self, task: &TaskName) {
         self.manual.outdate(task);
-        for trial in self.trials.values_mut().filter(|trial| trial.task == task) {
+        for trial in self.trials.values_mut().filter(|trial| trial.task == *task) {
             trial.is_outdated = true;
         }
     }

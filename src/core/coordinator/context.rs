@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use quorate_proto::MemberId;
 use tracing::info;
-use uuid::Uuid;
 
 use super::recorder::Held;
 use super::recovery::Recovery;
@@ -16,7 +15,7 @@ use crate::records::plans::{Decision, PlanView};
 use crate::records::{self, APPROVAL, CANCELLATION, Cancellation, DRAINED, Owner, RUN_REQUEST, TASK};
 use crate::roster::{Difference, Write};
 use crate::rules::Rule;
-use crate::task::{RunId, Seen, TaskError, TaskSpec, Trigger};
+use crate::task::{RunId, Seen, TaskError, TaskName, TaskSpec, Trigger};
 
 /// Limit of tasks that the API lets grow the store. Each has up to 20 registers besides its logs and its state.
 const TASKS_MAX: usize = 20_000;
@@ -31,9 +30,9 @@ pub(super) struct Context<'a> {
 
 impl Context<'_> {
     /// The definition of a task that may be changed.
-    pub(super) fn task(&self, task: &str) -> Result<TaskSpec, ChangeError> {
+    pub(super) fn task(&self, task: &TaskName) -> Result<TaskSpec, ChangeError> {
         self.state.check_decodable(task)?;
-        self.state.roster.task(task).ok_or_else(|| ChangeError::Unknown(task.to_owned()))
+        self.state.roster.task(task).ok_or_else(|| ChangeError::Unknown(task.clone()))
     }
 
     /// Checks that this task may be created, and returns its record.
@@ -69,7 +68,7 @@ impl Context<'_> {
     pub(super) fn create(&mut self, spec: TaskSpec, by: &Caller) -> Result<(), ChangeError> {
         let (now, wall) = (self.state.time.now, self.state.time.wall);
         let write = self.check_new(&spec)?.noting("created", &by.kept(), wall.timestamp());
-        info!(task = write.task, by = by.kept(), "task created through the API");
+        info!(task = write.task.as_str(), by = by.kept(), "task created through the API");
         self.state.record_task(&write);
         self.state.roster.apply(write);
         let task = spec.name.clone();
@@ -86,14 +85,14 @@ impl Context<'_> {
     }
 
     /// A new task waits for the run of a deleted one with its name, whose leader has died.
-    fn wait_for_former_run(&mut self, task: &str) {
+    fn wait_for_former_run(&mut self, task: &TaskName) {
         let time = self.state.time;
         if let Some(it) = self.recovery.alive(task, self.state) {
             self.state.tasks.hold_until(task, &it.run.entered.agent, it.until, time.now, time.wall);
         }
     }
 
-    pub(super) fn delete(&mut self, task: &str, by: &Caller) -> Result<(), ChangeError> {
+    pub(super) fn delete(&mut self, task: &TaskName, by: &Caller) -> Result<(), ChangeError> {
         let time = self.state.time;
         match self.state.roster.delete(task) {
             Ok(write) => {
@@ -104,16 +103,16 @@ impl Context<'_> {
                 self.state.watch();
             }
             Err(_) if self.state.undecodable.contains_key(task) => self.state.recorder.write([TASK.delete(task)]),
-            Err(_) if self.state.tasks.being_removed().any(|removed| removed.name == task) => return Ok(()),
+            Err(_) if self.state.tasks.being_removed().any(|removed| removed.name == *task) => return Ok(()),
             Err(error) => return Err(error.into()),
         }
-        info!(task, by = by.kept(), "task deleted through the API");
+        info!(task = task.as_str(), by = by.kept(), "task deleted through the API");
         self.forget(task);
         Ok(())
     }
 
     /// Deletes what is stored about a task that does not exist. Its fence stays until its run is certainly over (O5).
-    pub(super) fn forget(&mut self, task: &str) {
+    pub(super) fn forget(&mut self, task: &TaskName) {
         self.state.forget_task(task);
         let may_run = self.runs.has_task(task) || self.recovery.has(task);
         if !may_run || !self.state.settings.rules.keep(Rule::FenceOutlivesTask) {
@@ -121,7 +120,7 @@ impl Context<'_> {
         }
     }
 
-    pub(super) fn set_enabled(&mut self, task: &str, enabled: bool, by: &Caller) -> Result<(), ChangeError> {
+    pub(super) fn set_enabled(&mut self, task: &TaskName, enabled: bool, by: &Caller) -> Result<(), ChangeError> {
         let state = &mut *self.state;
         let (what, at) = (if enabled { "enabled" } else { "disabled" }, state.time.wall.timestamp());
         let is_new = enabled && state.roster.task(task).is_some_and(|before| !before.enabled);
@@ -136,15 +135,15 @@ impl Context<'_> {
     }
 
     /// A pause refuses the first run of a task that is created or enabled, so the task runs afterwards if it needs to.
-    fn catch_up_after_pause(&mut self, task: &str) {
+    fn catch_up_after_pause(&mut self, task: &TaskName) {
         let state = &mut *self.state;
         if state.pause.current().is_some() {
-            state.tasks.handle_reload([&task.to_owned()], state.time.now, state.time.wall);
+            state.tasks.handle_reload([task], state.time.now, state.time.wall);
         }
     }
 
     /// Rights were taken from Consul's token on purpose, so the next answers count although they lack something.
-    pub(super) fn accept_hidden(&mut self, task: &str, by: &Caller) -> Result<(), ChangeError> {
+    pub(super) fn accept_hidden(&mut self, task: &TaskName, by: &Caller) -> Result<(), ChangeError> {
         let mut queries = self.task(task)?.queries();
         queries.retain(|query| self.state.tasks.is_failing(query));
         if queries.is_empty() {
@@ -152,7 +151,7 @@ impl Context<'_> {
                 "no query of task '{task}' fails, so there is nothing to accept"
             )));
         }
-        info!(task, by = by.kept(), "the task goes on without the data that Consul hides");
+        info!(task = task.as_str(), by = by.kept(), "the task goes on without the data that Consul hides");
         self.state.recorder.write(self.state.last_seen.clear(&queries));
         let nothing = queries.into_iter().map(|query| (query, Seen::default())).collect();
         self.state.recorder.hold(Held::Output(Output::Expect(nothing)));
@@ -200,21 +199,21 @@ impl Context<'_> {
     }
 
     /// Stops the run of a task at once, and stores that, so that no later leader starts it again.
-    pub(super) fn cancel(&mut self, task: &str, by: Caller, force: bool) -> Result<CancelledReport, ChangeError> {
+    pub(super) fn cancel(&mut self, task: &TaskName, by: Caller, force: bool) -> Result<CancelledReport, ChangeError> {
         let state = &mut *self.state;
         let (text, grace) = (format!("cancelled by {by}"), force.then_some(Duration::ZERO));
         // The next leader does not repeat trial runs, so nothing is stored.
         if let Some((run, started)) = state.tasks.cancel_trial(task, &text) {
-            info!(task, %run, by = %by, "the trial run is cancelled");
+            info!(task = task.as_str(), %run, by = %by, "the trial run is cancelled");
             let ends_within = started.then(|| self.runs.cancel(run, &text, grace, state));
             let (start_time, trigger) = (state.time.wall, Trigger::Request.as_str().to_owned());
-            return Ok(CancelledReport { run: run.0, start_time, trigger, by: text, ends_within, queued: None });
+            return Ok(CancelledReport { run, start_time, trigger, by: text, ends_within, queued: None });
         }
         let cancelling = state.tasks.cancel(task, &text, state.time.now, state.time.wall)?;
         let event = &cancelling.event;
         let text = event.error.clone().unwrap_or(text);
-        info!(task, run = %event.id, by = %by, force, "the run is cancelled");
-        let ends_within = cancelling.started.then(|| self.runs.cancel(RunId(event.id), &text, grace, state));
+        info!(task = task.as_str(), run = %event.id, by = %by, force, "the run is cancelled");
+        let ends_within = cancelling.started.then(|| self.runs.cancel(event.id, &text, grace, state));
         if !cancelling.deleted {
             state.recorder.write([CANCELLATION.put(task, &Cancellation::new(&cancelling, by))]);
         }
@@ -231,8 +230,8 @@ impl Context<'_> {
     /// read. The caller requests the run that applies it.
     pub(super) fn decide(
         &mut self,
-        task: &str,
-        plan: Uuid,
+        task: &TaskName,
+        plan: RunId,
         approved: bool,
         by: &Caller,
     ) -> Result<PlanView, ChangeError> {
@@ -254,11 +253,11 @@ impl Context<'_> {
             _ => {}
         }
         let by = by.kept();
-        info!(task, %plan, by, "{}", if approved { "the plan is approved" } else { "the plan is rejected" });
+        info!(task = task.as_str(), %plan, by, "{}", if approved { "the plan is approved" } else { "the plan is rejected" });
         let decision = Decision { plan, approved, by, at: state.time.wall.timestamp() };
         state.recorder.write([APPROVAL.put(task, &decision)]);
         let decided = PlanView { decision: Some(decision), ..PlanView::clone(shown) };
-        state.plans.insert(task.to_owned(), decided.clone().into());
+        state.plans.insert(task.clone(), decided.clone().into());
         Ok(decided)
     }
 
@@ -280,7 +279,7 @@ impl Context<'_> {
     }
 
     /// The inputs of a run that would start now.
-    pub(super) fn inputs(&self, task: &str) -> Result<InputsView, ChangeError> {
+    pub(super) fn inputs(&self, task: &TaskName) -> Result<InputsView, ChangeError> {
         let spec = self.task(task)?;
         let inputs = self.state.tasks.inputs_for(&spec);
         let missing = spec.queries().into_iter().filter(|query| !inputs.data.contains_key(query));
@@ -289,7 +288,7 @@ impl Context<'_> {
 }
 
 /// Checks that this is the newest plan and that it is not decided yet.
-fn may_decide(task: &str, shown: &PlanView, plan: Uuid) -> Result<(), ChangeError> {
+fn may_decide(task: &TaskName, shown: &PlanView, plan: RunId) -> Result<(), ChangeError> {
     let conflict = match &shown.decision {
         _ if shown.id != plan => format!(
             "the plan {plan} of task '{task}' is not the newest: {} replaced it. Read that one first (quorate task plan \
@@ -336,9 +335,9 @@ mod tests {
             let decision = Decision { plan: waits.id, approved, by: "token b".to_owned(), at: 9 };
             PlanView { decision: Some(decision), ..waits.clone() }
         };
-        let refused = |shown: &PlanView, plan| may_decide("web", shown, plan).unwrap_err().to_string();
-        assert_eq!(may_decide("web", &waits, waits.id), Ok(()));
-        assert!(refused(&waits, Uuid::from_u128(2)).contains("is not the newest"));
+        let refused = |shown: &PlanView, plan| may_decide(&"web".into(), shown, plan).unwrap_err().to_string();
+        assert_eq!(may_decide(&"web".into(), &waits, waits.id), Ok(()));
+        assert!(refused(&waits, RunId::from_u128(2)).contains("is not the newest"));
         assert!(refused(&decided(true), waits.id).contains("approved already, by token b"));
         assert!(refused(&decided(false), waits.id).contains("was rejected by token b"));
     }

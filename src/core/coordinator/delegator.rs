@@ -7,7 +7,6 @@ use std::time::Duration;
 use chrono::{Local, TimeZone};
 use quorate_proto::{BootNonce, MemberId};
 use tracing::{debug, info, warn};
-use uuid::Uuid;
 
 use super::recorder::Held;
 use super::recovery::{FormerRun, Recovery};
@@ -20,7 +19,7 @@ use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd, RunQuery};
 use crate::delegation::{self, Assignment, Delegations};
 use crate::journal;
 use crate::task::spec::Executor;
-use crate::task::{AdoptedRun, Purpose, RunId, Start, Trigger};
+use crate::task::{AdoptedRun, Purpose, RunId, Start, TaskName, Trigger};
 
 /// Interval of the check for runs that are certainly over, and for silent members.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -50,7 +49,7 @@ pub(super) struct Delegator {
     /// The number of bytes of each run's log that this leader has.
     logs: BTreeMap<RunId, u64>,
     /// The newest attempts whose end was reported.
-    ends: VecDeque<(Uuid, u32)>,
+    ends: VecDeque<(RunId, u32)>,
     next_check: Option<Duration>,
 }
 
@@ -81,7 +80,7 @@ impl Delegator {
             (Some(member), Some(process)) => {
                 let (task, epoch, trigger) = (&start.task, start.epoch, start.trigger.as_str());
                 let tried = if start.attempt == 0 { String::new() } else { format!(", retry {}", start.attempt) };
-                info!(task, %run, %epoch, %member, trigger, "{member} executes the run{tried}");
+                info!(task = task.as_str(), %run, %epoch, %member, trigger, "{member} executes the run{tried}");
                 self.delegations.assign(assignment(task, run, start.attempt, process, start.spec.grace));
                 return state.emit(Output::Assign(Box::new(start), member));
             }
@@ -97,7 +96,7 @@ impl Delegator {
         runs: &mut Runs,
         state: &mut State,
     ) {
-        let Some(it) = self.delegations.executor(run.0).filter(|it| it.attempt == attempt) else { return };
+        let Some(it) = self.delegations.executor(run).filter(|it| it.attempt == attempt) else { return };
         state.tasks.handle_refusal(&it.task, &it.executor, why.clone(), state.time.now, state.time.wall);
         debug!(%run, refused = why, "the run is withdrawn; it may have begun even so");
         self.withdraw(run, why, runs, state);
@@ -105,7 +104,7 @@ impl Delegator {
 
     /// The run gets no more authority. If it has begun, its end is still awaited.
     pub(super) fn withdraw(&mut self, run: RunId, why: String, runs: &mut Runs, state: &mut State) {
-        if self.delegations.withdraw(run.0) {
+        if self.delegations.withdraw(run) {
             runs.end_unseen(run, why, state);
         }
     }
@@ -127,15 +126,14 @@ impl Delegator {
                 self.answer(&from, &asked, lease, recovery, runs, state)
             }
             Call::Begin { from, run, attempt } => {
-                let run = RunId(Uuid::from_bytes(run));
-                if self.delegations.enter(&from.attempt(run.0, attempt)) {
+                if self.delegations.enter(&from.attempt(run, attempt)) {
                     runs.enter(run, state);
                     return state.recorder.hold(Held::Entered(id, run));
                 }
                 Reply::Refused(NOT_NEEDED.to_owned())
             }
             Call::Ended { from, run, attempt, end } => {
-                if self.ended(&from.attempt(Uuid::from_bytes(run), attempt), end, runs, state) {
+                if self.ended(&from.attempt(run, attempt), end, runs, state) {
                     // Until this answer the executor keeps the end for the next leader.
                     return state.recorder.hold(Held::Reply(id, Reply::Done));
                 }
@@ -143,7 +141,6 @@ impl Delegator {
                 Reply::Refused(UNKNOWN.to_owned())
             }
             Call::Log { from, run, at, next, text } => {
-                let run = RunId(Uuid::from_bytes(run));
                 match self.logs.get_mut(&run).filter(|_| runs.task_at(&from, run).is_some()) {
                     Some(have) if *have == at => {
                         state.emit(Output::Log(run, text));
@@ -190,24 +187,23 @@ impl Delegator {
     ) -> Reply {
         let (mut undecided, mut attempts) = (Vec::new(), Vec::new());
         for query in asked {
-            let run = RunId(Uuid::from_bytes(query.run));
-            let has_ended = self.ends.contains(&(run.0, query.attempt));
-            let is_former = query.begun && !has_ended && self.delegations.executor(run.0).is_none();
-            if is_former
-                && let Some(former) = recovery.as_mut().and_then(|it| it.adopt(&query.task, run.0, from, state))
+            let run = query.run;
+            let has_ended = self.ends.contains(&(run, query.attempt));
+            let is_former = query.begun && !has_ended && self.delegations.executor(run).is_none();
+            if is_former && let Some(former) = recovery.as_mut().and_then(|it| it.adopt(&query.task, run, from, state))
             {
                 self.adopt(query, from, former, lease, runs, state);
             }
             if has_ended || self.adopting.contains(&run) || is_former && recovery.is_none() {
                 undecided.push(query.run);
             } else {
-                attempts.push(from.attempt(run.0, query.attempt));
+                attempts.push(from.attempt(run, query.attempt));
             }
         }
         let (left, keep) = (lease.left(state.time.now), state.settings.delegation.keep);
         let answer = self.delegations.answer(&attempts, left + keep, state.time.now.mono);
-        undecided.extend(answer.undecided.into_iter().map(Uuid::into_bytes));
-        let runs = answer.go_on.into_iter().map(Uuid::into_bytes).collect();
+        undecided.extend(answer.undecided);
+        let runs = answer.go_on;
         Reply::Authority { epoch: lease.epoch(), left, keep, runs, undecided }
     }
 
@@ -221,7 +217,7 @@ impl Delegator {
         runs: &mut Runs,
         state: &mut State,
     ) {
-        let (task, run, epoch) = (query.task.clone(), RunId(Uuid::from_bytes(query.run)), lease.epoch());
+        let (task, run, epoch) = (query.task.clone(), query.run, lease.epoch());
         let (now, wall, grace) = (state.time.now, state.time.wall, query.grace);
         // The former leader's authority counts until this one gives its own.
         let lasts = former.until.saturating_sub(now.mono + journal::wait(grace));
@@ -243,7 +239,7 @@ impl Delegator {
         let is_adopted = state.tasks.adopt(adopted, epoch, now, wall);
         state.tasks.note_revision(run, state.revisions.id(&task));
         debug_assert!(is_adopted, "the task exists and has no run");
-        info!(task, %run, member = %from.id, %epoch, "the run of the former leader continues");
+        info!(task = task.as_str(), %run, member = %from.id, %epoch, "the run of the former leader continues");
         self.adopting.insert(run);
         self.logs.insert(run, 0);
         state.recorder.hold(Held::Adopted(run));
@@ -268,14 +264,14 @@ impl Delegator {
         let reply = match (lease, runs.get(run)) {
             (None, _) => {
                 // The lease may be missing only for a moment. In that case this leader must know that the run is over.
-                self.delegations.not_entered(run.0);
+                self.delegations.not_entered(run);
                 runs.end_unseen(run, "the leader had no lease when the run was about to begin".to_owned(), state);
                 Reply::NotLeading
             }
-            (Some(lease), Some(attempt)) if self.delegations.entered(run.0, lease.left(now) + keep, now.mono) => {
+            (Some(lease), Some(attempt)) if self.delegations.entered(run, lease.left(now) + keep, now.mono) => {
                 self.logs.insert(run, 0);
                 state.emit(Output::Delegated { task: attempt.task.clone(), run, is_adopted: false });
-                let runs = vec![run.0.into_bytes()];
+                let runs = vec![run];
                 Reply::Authority { epoch: lease.epoch(), left: lease.left(now), keep, runs, undecided: Vec::new() }
             }
             (Some(_), _) => {
@@ -293,7 +289,7 @@ impl Delegator {
                 self.ends.pop_front();
             }
             self.ends.push_back((attempt.run, attempt.number));
-            runs.end(RunId(attempt.run), end, state);
+            runs.end(attempt.run, end, state);
         }
         self.ends.contains(&(attempt.run, attempt.number))
     }
@@ -308,8 +304,8 @@ impl Delegator {
         // This comes first, because the tasks then run elsewhere at once.
         self.report_members(state);
         for Assignment { task, run, .. } in self.delegations.process_ended(id, *boot) {
-            warn!(task, %run, member = %id, "the run ended because the process of its agent ended");
-            runs.end_unseen(RunId(run), format!("the process of {id} has ended"), state);
+            warn!(task = task.as_str(), %run, member = %id, "the run ended because the process of its agent ended");
+            runs.end_unseen(run, format!("the process of {id} has ended"), state);
         }
     }
 
@@ -328,16 +324,16 @@ impl Delegator {
             self.report_members(state);
         }
         for Assignment { task, run, executor, .. } in self.delegations.take_over(now) {
-            info!(task, %run, member = %executor, "the run is certainly over: its member has been silent for too long");
-            if runs.get(RunId(run)).is_some_and(|attempt| attempt.purpose == Purpose::Apply) {
-                state.note_lost_apply(&task, run.into_bytes(), &executor);
+            info!(task = task.as_str(), %run, member = %executor, "the run is certainly over: its member has been silent for too long");
+            if runs.get(run).is_some_and(|attempt| attempt.purpose == Purpose::Apply) {
+                state.note_lost_apply(&task, run, &executor);
             }
-            runs.end_unseen(RunId(run), format!("{executor} is silent"), state);
+            runs.end_unseen(run, format!("{executor} is silent"), state);
         }
         let is_gone = |it: &&Assignment| self.members.get(&it.executor).is_none_or(|member| member.boot != it.boot);
         let gone: Vec<Assignment> = self.delegations.not_begun().filter(is_gone).cloned().collect();
         for Assignment { run, executor, .. } in gone {
-            self.withdraw(RunId(run), format!("{executor} is gone before it began"), runs, state);
+            self.withdraw(run, format!("{executor} is gone before it began"), runs, state);
         }
         self.logs.retain(|run, _| runs.get(*run).is_some());
         runs.repeat_cancels(state);
@@ -354,7 +350,7 @@ fn may_execute(id: &MemberId, state: &State) -> bool {
     state.view.version.may_execute(id) && state.view.members.iter().any(|it| it.id == *id && is_up(it.state))
 }
 
-fn assignment(task: &str, run: RunId, attempt: u32, from: ExecutorProcess, grace: Duration) -> Assignment {
+fn assignment(task: &TaskName, run: RunId, attempt: u32, from: ExecutorProcess, grace: Duration) -> Assignment {
     let ExecutorProcess { id: executor, boot } = from;
-    Assignment { task: task.to_owned(), run: run.0, attempt, executor, boot, wait: journal::wait(grace) }
+    Assignment { task: task.clone(), run, attempt, executor, boot, wait: journal::wait(grace) }
 }

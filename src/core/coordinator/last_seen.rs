@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use quorate_proto::message::Entry;
 
 use crate::records::SEEN;
-use crate::task::{Purpose, Query, Seen, Start};
+use crate::task::{Purpose, Query, Seen, Start, TaskName};
 
 /// Limit of the bytes of all names that are stored for one task.
 const BYTES_MAX: usize = 1024 * 1024;
@@ -18,11 +18,11 @@ type SeenByTask = Vec<(Query, Seen)>;
 
 /// The stored names, by task.
 #[derive(Debug, Default)]
-pub struct LastSeen(BTreeMap<String, SeenByTask>);
+pub struct LastSeen(BTreeMap<TaskName, SeenByTask>);
 
 impl LastSeen {
     /// With these records.
-    pub fn new(records: BTreeMap<String, SeenByTask>) -> Self {
+    pub fn new(records: BTreeMap<TaskName, SeenByTask>) -> Self {
         Self(records)
     }
 
@@ -64,16 +64,16 @@ impl LastSeen {
     }
 
     /// The records of this task are deleted.
-    pub(super) fn forget(&mut self, task: &str) {
+    pub(super) fn forget(&mut self, task: &TaskName) {
         self.0.remove(task);
     }
 
-    fn set(&mut self, task: &str, names: SeenByTask) -> Option<Entry> {
+    fn set(&mut self, task: &TaskName, names: SeenByTask) -> Option<Entry> {
         if names.is_empty() {
             return self.0.remove(task).map(|_| SEEN.delete(task));
         }
         let entry = (self.0.get(task) != Some(&names)).then(|| SEEN.put(task, &names));
-        self.0.insert(task.to_owned(), names);
+        self.0.insert(task.clone(), names);
         entry
     }
 }

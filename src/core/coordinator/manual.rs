@@ -12,14 +12,14 @@ use super::state::State;
 use super::{Answer, CallId, ChangeError, Output, renames};
 use crate::access::Caller;
 use crate::task::manual::{ManualResult, ManualRun};
-use crate::task::{Outcome, RunId, TaskError};
+use crate::task::{Outcome, RunId, TaskError, TaskName};
 
 /// A request that waits for its run.
 #[derive(Debug)]
 struct Waiting {
     caller: CallId,
     by: Caller,
-    task: String,
+    task: TaskName,
     run: ManualRun,
     /// The request has disabled the task.
     has_disabled: bool,
@@ -37,7 +37,7 @@ impl ManualRuns {
     pub(super) fn begin(
         &mut self,
         caller: CallId,
-        task: String,
+        task: TaskName,
         run: ManualRun,
         by: Caller,
         cx: &mut Context<'_>,
@@ -73,8 +73,8 @@ impl ManualRuns {
     }
 
     /// Another request has changed this task.
-    pub(super) fn outdate(&mut self, task: &str) {
-        for waiting in self.0.values_mut().filter(|waiting| waiting.task == task) {
+    pub(super) fn outdate(&mut self, task: &TaskName) {
+        for waiting in self.0.values_mut().filter(|waiting| waiting.task == *task) {
             waiting.is_outdated = true;
         }
     }
@@ -95,7 +95,7 @@ impl ManualRuns {
             (Some(result), Outcome::Success) => waiting.finish(cx).map(|()| result),
             (_, outcome) => ChangeError::of_trial(outcome).and(Err(ChangeError::Lost)),
         };
-        cx.state.answer(waiting.caller, answer.map(|result| Answer::Manual(run.0, result)));
+        cx.state.answer(waiting.caller, answer.map(|result| Answer::Manual(run, result)));
     }
 
     /// The leadership is over. No leader repeats these runs, and no client may do so by itself after one with effects.
@@ -123,7 +123,7 @@ impl Waiting {
             renames::note_state_gone(from, Some(&self.task), cx);
         }
         let (ManualRun::Destroy { deletes_task, .. }, task) = (&self.run, &self.task) else { return Ok(()) };
-        info!(task, by = self.by.kept(), "the resources of the task are destroyed");
+        info!(task = task.as_str(), by = self.by.kept(), "the resources of the task are destroyed");
         match (deletes_task, self.is_outdated) {
             (true, false) => cx.delete(task, &self.by),
             (true, true) if cx.state.roster.has(task) => Err(ChangeError::Conflict(format!(

@@ -8,7 +8,6 @@ use std::time::Duration;
 use chrono::{DateTime, Local};
 use quorate_proto::message::Entry;
 use quorate_proto::{Epoch, MemberId};
-use uuid::Uuid;
 
 use super::UpgradeReport;
 use crate::access::Caller;
@@ -23,7 +22,7 @@ use crate::roster::{Difference, RosterError};
 use crate::rules::Rules;
 use crate::task::manual::{ManualResult, ManualRun};
 use crate::task::spec::Executor;
-use crate::task::{self, Outcome, Query, RunId, Seen, Start, TaskError, TaskSpec};
+use crate::task::{self, Outcome, Query, RunId, Seen, Start, TaskError, TaskName, TaskSpec};
 
 /// The time of an input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,7 +69,7 @@ pub enum Mode {
     /// It runs every task once and stops.
     Once,
     /// It plans these tasks (empty: all), changes nothing, and stops.
-    Inspect(BTreeSet<String>),
+    Inspect(BTreeSet<TaskName>),
 }
 
 /// The work of the driver for which a hand-over or the end of the agent waits.
@@ -93,25 +92,25 @@ pub enum Request {
     /// Create a task. With [`RunMode::Inspect`] the answer is its plan, and nothing changes.
     Create { by: Caller, spec: Box<TaskSpec>, run: RunMode },
     /// Delete a task. It is removed when its last run has ended.
-    Delete { by: Caller, task: String },
+    Delete { by: Caller, task: TaskName },
     /// Enable or disable a task.
-    SetEnabled { by: Caller, task: String, enabled: bool, run: RunMode },
+    SetEnabled { by: Caller, task: TaskName, enabled: bool, run: RunMode },
     /// Run a task. The answer does not wait for the run.
-    Run { by: Caller, task: String },
+    Run { by: Caller, task: TaskName },
     /// Use Terraform on a task. The answer comes at the end of the run.
-    Manual { by: Caller, task: String, run: ManualRun },
+    Manual { by: Caller, task: TaskName, run: ManualRun },
     /// The state of a task is deleted, or moved to the task `to`.
-    StateGone { task: String, to: Option<String> },
+    StateGone { task: TaskName, to: Option<TaskName> },
     /// Cancel the run of a task. The answer does not wait for its end.
-    Cancel { by: Caller, task: String, force: bool },
+    Cancel { by: Caller, task: TaskName, force: bool },
     /// Approve or reject the waiting plan, if it has this id.
-    Decide { by: Caller, task: String, plan: Uuid, approved: bool },
+    Decide { by: Caller, task: TaskName, plan: RunId, approved: bool },
     /// Give a member no new runs, or end that.
     Drain { by: Caller, member: MemberId, drained: bool },
     /// Plan the newest revision that the constraints allow. With `revision`: store that planned one, and run the task.
-    Upgrade { by: Caller, task: String, revision: Option<RevisionId> },
+    Upgrade { by: Caller, task: TaskName, revision: Option<RevisionId> },
     /// Change the holds of a task, which need not exist. Without changes this only asks whether it is held.
-    ChangeHolds { task: String, changes: Vec<hold::Change> },
+    ChangeHolds { task: TaskName, changes: Vec<hold::Change> },
     /// Start no run until [`Request::Resume`], or for this time.
     Pause { by: Caller, reason: String, duration: Option<Duration> },
     /// End the pause, if there is one.
@@ -119,9 +118,9 @@ pub enum Request {
     /// This request for a run, which a pause does not refuse.
     Forced(Box<Self>),
     /// Stop comparing the failing queries of a task with what earlier runs have seen.
-    AcceptHidden { by: Caller, task: String },
+    AcceptHidden { by: Caller, task: TaskName },
     /// The inputs of a run that would start now.
-    ShowInputs { task: String },
+    ShowInputs { task: TaskName },
     /// Any agent: these are the tasks of its files now. A follower answers [`Answer::Done`] and uses them when it leads.
     Reload(Vec<TaskSpec>),
     /// Hand over the leadership. The answer comes when it has ended.
@@ -152,7 +151,7 @@ pub enum Answer {
     /// To [`RunMode::Inspect`].
     Plan(Plan),
     /// To [`Request::Manual`]: the run and its result.
-    Manual(Uuid, ManualResult),
+    Manual(RunId, ManualResult),
     /// To [`Request::Cancel`].
     Cancelled(CancelledReport),
     /// To [`Request::Decide`].
@@ -202,7 +201,7 @@ pub struct InputsView {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CancelledReport {
     /// The run.
-    pub run: Uuid,
+    pub run: RunId,
     /// When the run was decided.
     pub start_time: DateTime<Local>,
     /// The trigger.
@@ -223,10 +222,10 @@ pub enum ChangeError {
     NotLeading,
     /// There is already a task with this name.
     #[error("task with name {0} already exists")]
-    Exists(String),
+    Exists(TaskName),
     /// There is no task with this name.
     #[error("a task with name '{0}' does not exist or has not been initialized yet")]
-    Unknown(String),
+    Unknown(TaskName),
     /// The definition of the task cannot work. The text is for people.
     #[error("{0}")]
     Invalid(String),
@@ -291,7 +290,7 @@ pub enum Output {
     /// Read `records::OF_COORDINATOR`, then call `handle_stored`.
     Recover(Epoch),
     /// Read the states of these tasks, then call `handle_states`.
-    ReadStates(Epoch, BTreeSet<String>),
+    ReadStates(Epoch, BTreeSet<TaskName>),
     /// The tasks start under this epoch. `since`: when its lease began. `unfinished`: runs that may still be alive.
     TookOver { epoch: Epoch, since: Duration, tasks: usize, unfinished: usize },
     /// The lease for runs and services from now on.
@@ -311,7 +310,7 @@ pub enum Output {
     /// Send this attempt to a member. Call `handle_not_assigned` unless it accepts.
     Assign(Box<Start>, MemberId),
     /// End a run of this agent, with this grace if it is not the run's own.
-    Cancel { task: String, run: RunId, by: String, grace: Option<Duration> },
+    Cancel { task: TaskName, run: RunId, by: String, grace: Option<Duration> },
     /// Ask a member to end a run. Call `handle_cancel_unanswered` if it does not answer.
     CancelAt { member: MemberId, run: RunId, by: String, grace: Option<Duration> },
     /// End all runs of this agent under this epoch, except those that it executes for another leader.
@@ -319,17 +318,17 @@ pub enum Output {
     /// End the runs that this agent executes for another leader, and accept none.
     StopExecuting(String),
     /// A run on another member has begun or is adopted. Its log arrives with [`Output::Log`].
-    Delegated { task: String, run: RunId, is_adopted: bool },
+    Delegated { task: TaskName, run: RunId, is_adopted: bool },
     /// The next part of the log of a run on another member.
     Log(RunId, String),
     /// An attempt is over. Its end is committed, or this leader will not store it.
     RunEnded(Box<RunReport>),
     /// A new leader has found this run of `agent` without an end.
-    RunFound { task: String, run: RunId, agent: MemberId, epoch: Epoch },
+    RunFound { task: TaskName, run: RunId, agent: MemberId, epoch: Epoch },
     /// End the log of a run whose leader was lost, with this last line.
-    CloseLog { epoch: Epoch, task: String, run: RunId, line: String },
+    CloseLog { epoch: Epoch, task: TaskName, run: RunId, line: String },
     /// Delete the logs of a deleted task.
-    ForgetLogs(Epoch, String),
+    ForgetLogs(Epoch, TaskName),
     /// The files apply. Write the directories of these disabled tasks, so that operators can look at them.
     PrepareDisabled(Vec<TaskSpec>),
     /// Ask the leader at this address to remove this agent from the voters.
@@ -381,7 +380,7 @@ impl ClusterCommand {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RunReport {
     /// The task.
-    pub task: String,
+    pub task: TaskName,
     /// The run.
     pub run: RunId,
     /// Its outcome. It is an interruption if a majority may not know the real one.

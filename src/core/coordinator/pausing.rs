@@ -14,6 +14,7 @@ use crate::access::Caller;
 use crate::cluster::Feature;
 use crate::records::{PAUSE, Pause, RESUMED, TASK, Values};
 use crate::rules::Rule;
+use crate::task::TaskName;
 
 /// How often the wall clock is compared with the end of a pause. Timers do not notice when somebody sets it.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -119,9 +120,9 @@ impl Pausing {
     }
 
     /// The requested run with this ticket has passed [`Self::permit`], so it starts also during a pause.
-    pub(super) fn force(task: &str, ticket: u64, state: &mut State) {
+    pub(super) fn force(task: &TaskName, ticket: u64, state: &mut State) {
         let Some(pause) = state.pause.current.as_mut().map(Arc::make_mut) else { return };
-        pause.forced.insert(task.to_owned(), ticket);
+        pause.forced.insert(task.clone(), ticket);
         state.recorder.write([PAUSE.put("", pause)]);
         state.tasks.force(task, ticket, state.time.now, state.time.wall);
     }

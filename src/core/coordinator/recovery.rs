@@ -10,7 +10,6 @@ use chrono::{DateTime, Local};
 use quorate_proto::identity::AgentRole;
 use quorate_proto::{Epoch, MemberId};
 use tracing::{debug, error, info, warn};
-use uuid::Uuid;
 
 use super::pausing::{Pausing, StoredPause};
 use super::recorder::Held;
@@ -33,7 +32,7 @@ use crate::roster;
 use crate::rules::Rule;
 use crate::task::report::{CutShort, RunEvent};
 use crate::task::spec::Executor;
-use crate::task::{self, RunId, SavedHistory, Trigger};
+use crate::task::{self, RunId, SavedHistory, TaskName, Trigger};
 
 /// Limit of remembered processes that have ended.
 const ENDED_MAX: usize = 64;
@@ -42,29 +41,29 @@ const ENDED_MAX: usize = 64;
 #[derive(Debug)]
 pub struct Stored {
     /// The records of the tasks.
-    pub records: BTreeMap<String, roster::Record>,
+    pub records: BTreeMap<TaskName, roster::Record>,
     /// Their events.
-    pub histories: BTreeMap<String, SavedHistory>,
+    pub histories: BTreeMap<TaskName, SavedHistory>,
     /// Their newest runs.
     pub journal: Journal,
     /// Their revisions.
-    pub revisions: BTreeMap<String, Revision>,
+    pub revisions: BTreeMap<TaskName, Revision>,
     /// Their holds and marks.
-    pub holds: BTreeMap<String, Vec<Hold>>,
-    pub(super) requests: BTreeMap<String, RunRequest>,
+    pub holds: BTreeMap<TaskName, Vec<Hold>>,
+    pub(super) requests: BTreeMap<TaskName, RunRequest>,
     pub(super) stepped_down: Option<SteppedDown>,
-    cancellations: BTreeMap<String, Cancellation>,
-    plans: BTreeMap<String, PlanView>,
-    terraform_runs: BTreeMap<String, records::TerraformRuns>,
-    plan_parts: BTreeMap<String, PartSet>,
-    renames: BTreeMap<String, records::Rename>,
-    watched: BTreeMap<String, records::Watched>,
+    cancellations: BTreeMap<TaskName, Cancellation>,
+    plans: BTreeMap<TaskName, PlanView>,
+    terraform_runs: BTreeMap<TaskName, records::TerraformRuns>,
+    plan_parts: BTreeMap<TaskName, PartSet>,
+    renames: BTreeMap<TaskName, records::Rename>,
+    watched: BTreeMap<TaskName, records::Watched>,
     drained: BTreeSet<MemberId>,
     pause: StoredPause,
     last_seen: LastSeen,
     unable: BTreeSet<MemberId>,
     /// Tasks with a record that cannot be decoded, and its key.
-    undecodable: BTreeMap<String, String>,
+    undecodable: BTreeMap<TaskName, String>,
 }
 
 impl Stored {
@@ -128,13 +127,13 @@ impl Stored {
 fn decode_all<T>(
     record: &Record<T>,
     values: &Values,
-    undecodable: &mut BTreeMap<String, String>,
-) -> BTreeMap<String, T> {
+    undecodable: &mut BTreeMap<TaskName, String>,
+) -> BTreeMap<TaskName, T> {
     let mut decoded = BTreeMap::new();
     for (task, value) in record.each(values) {
         match value {
-            Some(value) => drop(decoded.insert(task.to_owned(), value)),
-            None => drop(undecodable.insert(task.to_owned(), record.register.key(task))),
+            Some(value) => drop(decoded.insert(task.into(), value)),
+            None => drop(undecodable.insert(task.into(), record.register.key(task))),
         }
     }
     decoded
@@ -158,7 +157,7 @@ pub(super) struct Recovery {
     /// Processes that have ended with all their runs; the newest reports.
     ended: EndedProcesses,
     /// Runs without an event, by task.
-    former: BTreeMap<String, FormerRun>,
+    former: BTreeMap<TaskName, FormerRun>,
 }
 
 impl Recovery {
@@ -217,9 +216,9 @@ impl Recovery {
 
         // These tasks run even if nothing has changed: their run was interrupted and not cancelled, or is requested.
         let interrupted = journal.0.iter().filter(|(_, run)| run.is_interrupted() && !run.only_looks());
-        let mut due: BTreeSet<String> = interrupted.map(|(task, _)| task.clone()).collect();
+        let mut due: BTreeSet<TaskName> = interrupted.map(|(task, _)| task.clone()).collect();
         for (task, cancellation) in cancellations {
-            let newest = journal.0.get(&task).map(|run| Uuid::from_bytes(run.entered.run));
+            let newest = journal.0.get(&task).map(|run| run.entered.run);
             if let Some(cancelled) = cancellation.in_force(newest) {
                 due.remove(&task);
                 histories.entry(task).or_default().cancelled = Some(cancelled);
@@ -247,15 +246,15 @@ impl Recovery {
         let over_for = |epoch| self.leaderships.over_for(epoch, self.since);
         let unfinished = journal::unfinished(&journal, &self.released, &self.ended, epoch, over_for).into_iter();
         let unfinished = unfinished.map(|journal::Unfinished { task, wait, text }| {
-            debug!(task, ?wait, "{text}");
+            debug!(task = task.as_str(), ?wait, "{text}");
             task::Unfinished { task, until: self.since + wait, text }
         });
         let mut unfinished: Vec<_> = unfinished.collect();
-        let ends: BTreeMap<&String, Duration> = unfinished.iter().map(|it| (&it.task, it.until)).collect();
+        let ends: BTreeMap<&TaskName, Duration> = unfinished.iter().map(|it| (&it.task, it.until)).collect();
         // A run whose end is in the journal may have no event, because its next attempt never started.
         for (task, run) in journal.0.into_iter().filter(|(_, run)| run.is_interrupted() && run.entered.epoch < epoch) {
             if !run.entered.finished {
-                let (id, agent) = (RunId(Uuid::from_bytes(run.entered.run)), run.entered.agent.clone());
+                let (id, agent) = (run.entered.run, run.entered.agent.clone());
                 state.emit(Output::RunFound { task: task.clone(), run: id, agent, epoch });
             }
             let until = ends.get(&task).copied().unwrap_or(self.since);
@@ -266,19 +265,25 @@ impl Recovery {
     }
 
     /// The run of a former leader for which a task of this name must wait.
-    pub(super) fn alive(&self, task: &str, state: &State) -> Option<&FormerRun> {
+    pub(super) fn alive(&self, task: &TaskName, state: &State) -> Option<&FormerRun> {
         self.former.get(task).filter(|it| it.until > state.time.now.mono)
     }
 
     /// Whether the journal entry of this name is still needed for a run of a former leader.
-    pub(super) fn has(&self, task: &str) -> bool {
+    pub(super) fn has(&self, task: &TaskName) -> bool {
         self.former.contains_key(task)
     }
 
     /// Gives up the wait for a run that goes on under this leader, if its task waits for exactly that run (D7).
-    pub(super) fn adopt(&mut self, task: &str, run: Uuid, from: &ExecutorProcess, state: &State) -> Option<FormerRun> {
+    pub(super) fn adopt(
+        &mut self,
+        task: &TaskName,
+        run: RunId,
+        from: &ExecutorProcess,
+        state: &State,
+    ) -> Option<FormerRun> {
         let FormerRun { run: NewestRun { entered, placed, .. }, until } = self.former.get(task)?;
-        let (id, executor) = (Uuid::from_bytes(entered.run), entered.agent.clone());
+        let (id, executor) = (entered.run, entered.agent.clone());
         let inherited = Inherited { run: id, executor, boot: placed.as_ref()?.boot, until: *until };
         let is_it =
             inherited.may_be_adopted(delegation::Rules::default(), run, &from.id, from.boot, state.time.now.mono);
@@ -307,7 +312,7 @@ impl Recovery {
             if it.run.entered.agent == *by && is_over(&it.run) && it.until > now.mono {
                 it.until = now.mono;
                 let epoch = it.run.entered.epoch;
-                info!(task, %epoch, member = %by, agent = %by, "the interrupted run has ended, as its agent reports");
+                info!(task = task.as_str(), %epoch, member = %by, agent = %by, "the interrupted run has ended, as its agent reports");
                 state.tasks.handle_unfinished_over(task, now, state.time.wall);
             }
         }
@@ -316,7 +321,7 @@ impl Recovery {
     /// Closes the runs that are certainly over by now. Returns whether there were any.
     pub(super) fn close_ended(&mut self, state: &mut State) -> bool {
         let now = state.time.now.mono;
-        let over: Vec<(String, FormerRun)> = self.former.extract_if(.., |_, it| it.until <= now).collect();
+        let over: Vec<(TaskName, FormerRun)> = self.former.extract_if(.., |_, it| it.until <= now).collect();
         for (task, it) in &over {
             self.note_lost_apply(task, &it.run, state);
             close(task, &it.run, state);
@@ -326,14 +331,14 @@ impl Recovery {
     }
 
     /// A task starts again, so its former run is over.
-    pub(super) fn settle(&mut self, task: &str, state: &mut State) {
+    pub(super) fn settle(&mut self, task: &TaskName, state: &mut State) {
         if let Some(it) = self.former.remove(task) {
             self.note_lost_apply(task, &it.run, state);
             close(task, &it.run, state);
         }
     }
 
-    fn note_lost_apply(&self, task: &str, run: &NewestRun, state: &mut State) {
+    fn note_lost_apply(&self, task: &TaskName, run: &NewestRun, state: &mut State) {
         let Entered { epoch, agent, finished, .. } = &run.entered;
         let was_ended = match &run.placed {
             Some(placed) => self.ended.contains(&(agent.clone(), placed.boot)),
@@ -350,7 +355,7 @@ impl Recovery {
 }
 
 /// Makes the stored records agree with this agent's files, and defines the tasks.
-fn adopt_files(records: BTreeMap<String, roster::Record>, state: &mut State) {
+fn adopt_files(records: BTreeMap<TaskName, roster::Record>, state: &mut State) {
     state.roster.set_records(records);
     for write in state.roster.adopt(state.time.wall.timestamp()) {
         if !state.undecodable.contains_key(&write.task) {
@@ -370,7 +375,7 @@ fn adopt_files(records: BTreeMap<String, roster::Record>, state: &mut State) {
 }
 
 /// Ends an interrupted run in the journal, and gives it its event.
-fn close(task: &str, run: &NewestRun, state: &mut State) {
+fn close(task: &TaskName, run: &NewestRun, state: &mut State) {
     let Some(epoch) = state.recorder.epoch().filter(|_| !state.undecodable.contains_key(task)) else { return };
     if !state.roster.is_known(task) {
         return state.recorder.write(records::forget(Owner::Run, task));
@@ -381,7 +386,7 @@ fn close(task: &str, run: &NewestRun, state: &mut State) {
     }
     let Some(event) = event_of(run, state.time.wall) else { return };
     let event = RunEvent { revision: state.revisions.id(task), ..event };
-    let (id, line) = (RunId(event.id), format!("interrupted: {LEADER_LOST}"));
+    let (id, line) = (event.id, format!("interrupted: {LEADER_LOST}"));
     // A run that changes nothing causes no event. Of these runs only drift checks have a log, which gets its end too.
     let has_log = match Trigger::parse(&event.trigger) {
         Some(Trigger::Terraform) => state.record_terraform_run(task, event),
@@ -390,7 +395,7 @@ fn close(task: &str, run: &NewestRun, state: &mut State) {
         _ => state.tasks.note_cut_off(task, event),
     };
     if has_log {
-        state.recorder.hold(Held::Output(Output::CloseLog { epoch, task: task.to_owned(), run: id, line }));
+        state.recorder.hold(Held::Output(Output::CloseLog { epoch, task: task.clone(), run: id, line }));
     }
 }
 
@@ -400,7 +405,7 @@ const LEADER_LOST: &str = "its leader was lost before the run was over";
 fn event_of(run: &NewestRun, end_time: DateTime<Local>) -> Option<RunEvent> {
     let begun = run.begun.as_ref()?;
     Some(RunEvent {
-        id: Uuid::from_bytes(run.entered.run),
+        id: run.entered.run,
         success: false,
         start_time: DateTime::from_timestamp_micros(begun.at)?.with_timezone(&Local),
         end_time,

@@ -14,23 +14,23 @@ use crate::hold::{Change, Hold, Reason, dismiss_command};
 use crate::records::{FormerTask, RENAME, Rename};
 use crate::roster::{Origin, Record, Roster, Write};
 use crate::task::report::CutShort;
-use crate::task::{SavedHistory, Trigger};
+use crate::task::{SavedHistory, TaskName, Trigger};
 
 const READING: &str = "for a look at the state of a removed task with the same module";
 
 /// The tasks of `after` that had no record, with the tasks that they may continue. `before`: the records up to now.
 /// `is_take_over`: another agent may have written them, which has its local modules in another directory.
 pub(super) fn suspects<'a>(
-    before: &BTreeMap<String, Record>,
+    before: &BTreeMap<TaskName, Record>,
     after: &Roster,
     is_take_over: bool,
     history: impl Fn(&str) -> Option<&'a SavedHistory>,
-) -> BTreeMap<String, Rename> {
+) -> BTreeMap<TaskName, Rename> {
     let is_of_files = |record: &Record| matches!(record.origin, Origin::Files { .. });
     let names: BTreeSet<&str> = after.files().iter().map(|spec| spec.name.as_str()).collect();
     let gone: Vec<_> = before.iter().filter(|(name, it)| is_of_files(it) && !names.contains(name.as_str())).collect();
     let added = after.files().iter().filter(|spec| !before.contains_key(&spec.name));
-    let suspect = |name: &String, module: &str| {
+    let suspect = |name: &TaskName, module: &str| {
         // The records of earlier releases name no module.
         let is_same = |known: &String| {
             let (known, module) = (Path::new(known), Path::new(module));
@@ -39,7 +39,7 @@ pub(super) fn suspects<'a>(
         };
         let same = gone.iter().filter(|(_, record)| record.module.as_ref().is_none_or(is_same));
         let former =
-            |name: &String| FormerTask { name: name.clone(), has_applied: history(name).is_some_and(has_applied) };
+            |name: &TaskName| FormerTask { name: name.clone(), has_applied: history(name).is_some_and(has_applied) };
         let from: Vec<_> = same.map(|(name, _)| former(name)).collect();
         (!from.is_empty()).then(|| (name.clone(), Rename { from, is_held: false }))
     };
@@ -48,12 +48,12 @@ pub(super) fn suspects<'a>(
 
 /// Whether a run since the last destruction has got further than its plan.
 fn has_applied(history: &SavedHistory) -> bool {
-    let mut since = history.events.iter().take_while(|it| !(it.success && it.trigger == Trigger::Destroy.as_str()));
+    let mut since = history.events.iter().take_while(|it| !(it.success && it.has_trigger(Trigger::Destroy)));
     since.any(|event| event.cut_short != Some(CutShort::Planned))
 }
 
 /// Stores new suspects. A suspect that is renamed again passes its former tasks on.
-pub(super) fn note(suspects: BTreeMap<String, Rename>, state: &mut State) {
+pub(super) fn note(suspects: BTreeMap<TaskName, Rename>, state: &mut State) {
     for (task, mut rename) in suspects.into_iter().filter(|_| state.settings.mode == super::Mode::Daemon) {
         let earlier = rename.from.iter().filter_map(|former| state.renames.get(&former.name)).flat_map(|it| &it.from);
         for former in earlier.cloned().collect::<Vec<_>>() {
@@ -67,7 +67,7 @@ pub(super) fn note(suspects: BTreeMap<String, Rename>, state: &mut State) {
 }
 
 /// Asks for the states that decide about the suspects. Returns the tasks that must wait for the answer, and why.
-pub(super) fn read_states(state: &mut State) -> BTreeMap<String, String> {
+pub(super) fn read_states(state: &mut State) -> BTreeMap<TaskName, String> {
     let (mut tasks, mut blocked) = (BTreeSet::new(), BTreeMap::new());
     for (task, rename) in state.renames.iter().filter(|(task, _)| is_decidable(task, state)) {
         tasks.extend(rename.from.iter().map(|former| former.name.clone()).chain([task.clone()]));
@@ -80,7 +80,7 @@ pub(super) fn read_states(state: &mut State) -> BTreeMap<String, String> {
 }
 
 /// A leader with other files leaves a suspect as it is.
-fn is_decidable(task: &str, state: &State) -> bool {
+fn is_decidable(task: &TaskName, state: &State) -> bool {
     state.roster.has(task) && !state.undecodable.contains_key(task)
 }
 
@@ -88,21 +88,21 @@ fn is_decidable(task: &str, state: &State) -> bool {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StatesRead {
     /// The tasks of [`Output::ReadStates`].
-    pub tasks: BTreeSet<String>,
+    pub tasks: BTreeSet<TaskName>,
     /// Those with resources, or with a state that cannot be read. `None`: another backend has the states.
-    pub with_resources: Option<BTreeSet<String>>,
+    pub with_resources: Option<BTreeSet<TaskName>>,
 }
 
 /// Holds or releases the suspects. `may_run`: whether a run of a task may be alive, whose resources no state has yet.
-pub(super) fn decide(read: &StatesRead, may_run: impl Fn(&str) -> bool, state: &mut State) {
-    let is_read = |task: &str, rename: &Rename| {
+pub(super) fn decide(read: &StatesRead, may_run: impl Fn(&TaskName) -> bool, state: &mut State) {
+    let is_read = |task: &TaskName, rename: &Rename| {
         read.tasks.contains(task) && rename.from.iter().all(|former| read.tasks.contains(&former.name))
     };
     for (task, mut rename) in state.renames.clone() {
         if !is_decidable(&task, state) || !is_read(&task, &rename) {
             continue;
         }
-        let stored = |task: &str| read.with_resources.as_ref().map(|tasks| tasks.contains(task));
+        let stored = |task: &TaskName| read.with_resources.as_ref().map(|tasks| tasks.contains(task));
         let has_resources = |it: &FormerTask| may_run(&it.name) || stored(&it.name).unwrap_or(it.has_applied);
         rename.from.retain(|former| !state.roster.has(&former.name) && has_resources(former));
         let is_dismissed = rename.is_held && !state.tasks.holds(&task).iter().any(|it| it.reason == Reason::Renamed);
@@ -114,11 +114,11 @@ pub(super) fn decide(read: &StatesRead, may_run: impl Fn(&str) -> bool, state: &
 }
 
 /// The state of a task is deleted, or moved to the task `to`.
-pub(super) fn note_state_gone(former: &str, to: Option<&str>, cx: &mut Context<'_>) {
+pub(super) fn note_state_gone(former: &TaskName, to: Option<&TaskName>, cx: &mut Context<'_>) {
     let roster = &cx.state.roster;
     if to.is_some() && !roster.has(former) && roster.is_known(former) {
         // Another agent may still have the old name in its files. Without the record, that task is a suspect there.
-        let write = Write { task: former.to_owned(), record: None };
+        let write = Write { task: former.clone(), record: None };
         cx.state.record_task(&write);
         cx.state.roster.apply(write);
         cx.forget(former);
@@ -129,16 +129,16 @@ pub(super) fn note_state_gone(former: &str, to: Option<&str>, cx: &mut Context<'
         let before = rename.from.clone();
         // A state under a name that no task has, such as a mistyped one, may still be that of the suspect.
         if let Some(to) = to.filter(|to| !state.roster.has(to)) {
-            rename.from.iter_mut().filter(|it| it.name == former).for_each(|it| to.clone_into(&mut it.name));
+            rename.from.iter_mut().filter(|it| it.name == *former).for_each(|it| it.name = to.clone());
         }
-        rename.from.retain(|it| it.name != former && to != Some(task.as_str()));
+        rename.from.retain(|it| it.name != *former && to != Some(&task));
         if rename.from != before && (rename.is_held || rename.from.is_empty()) {
             settle(&task, rename, state);
         }
     }
 }
 
-fn settle(task: &str, mut rename: Rename, state: &mut State) {
+fn settle(task: &TaskName, mut rename: Rename, state: &mut State) {
     if rename.from.is_empty() {
         state.renames.remove(task);
         state.recorder.write([RENAME.delete(task)]);
@@ -147,7 +147,7 @@ fn settle(task: &str, mut rename: Rename, state: &mut State) {
         rename.is_held = true;
         state.recorder.write([RENAME.put(task, &rename)]);
         state.change_holds(task, &Change::Place(hold(task, &rename.from, state.settings.keeps_states)));
-        state.renames.insert(task.to_owned(), rename);
+        state.renames.insert(task.clone(), rename);
     }
     if !state.undecodable.contains_key(task) {
         state.tasks.block(task, None);
@@ -155,7 +155,7 @@ fn settle(task: &str, mut rename: Rename, state: &mut State) {
     }
 }
 
-fn hold(task: &str, from: &[FormerTask], is_in_cluster: bool) -> Hold {
+fn hold(task: &TaskName, from: &[FormerTask], is_in_cluster: bool) -> Hold {
     let (former, dismiss) = (&from[0].name, dismiss_command(task));
     let others: Vec<&str> = from[1..].iter().take(5).map(|it| it.name.as_str()).collect();
     let others = if others.is_empty() { String::new() } else { format!(" (so has {})", others.join(", ")) };

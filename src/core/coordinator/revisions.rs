@@ -13,10 +13,10 @@ use crate::cluster::View;
 use crate::journal::Journal;
 use crate::records::{REVISION, REVISION_CONTENT};
 use crate::revision::{Content, Definition, Revision, RevisionId};
-use crate::task::{Purpose, SavedHistory, TaskSpec};
+use crate::task::{Purpose, SavedHistory, TaskName, TaskSpec};
 
 /// The revision of each task that has one. Copies share the revisions.
-pub type RevisionsByTask = BTreeMap<String, Arc<Revision>>;
+pub type RevisionsByTask = BTreeMap<TaskName, Arc<Revision>>;
 
 /// What the leader knows about the revision of one task.
 #[derive(Debug, Clone)]
@@ -41,7 +41,7 @@ pub struct AllRevisions {
     /// Their revisions.
     pub stored: Arc<RevisionsByTask>,
     /// The tasks that have run without a revision, each with the agent that ran it last.
-    pub missing: BTreeMap<String, MemberId>,
+    pub missing: BTreeMap<TaskName, MemberId>,
 }
 
 /// A planned or stored upgrade.
@@ -75,18 +75,18 @@ enum Upgrade {
 #[derive(Debug, Default)]
 pub(super) struct Revisions {
     pub(super) stored: Arc<RevisionsByTask>,
-    last_agents: BTreeMap<String, MemberId>,
-    upgrades: BTreeMap<String, Upgrade>,
+    last_agents: BTreeMap<TaskName, MemberId>,
+    upgrades: BTreeMap<TaskName, Upgrade>,
 }
 
 impl Revisions {
     /// What a new leader has found.
     pub(super) fn new(
-        stored: BTreeMap<String, Revision>,
-        histories: &BTreeMap<String, SavedHistory>,
+        stored: BTreeMap<TaskName, Revision>,
+        histories: &BTreeMap<TaskName, SavedHistory>,
         journal: &Journal,
     ) -> Self {
-        let last_agent = |(task, history): (&String, &SavedHistory)| {
+        let last_agent = |(task, history): (&TaskName, &SavedHistory)| {
             let mut successes = history.events.iter().filter(|event| event.success).peekable();
             successes.peek()?;
             // The first release noted the agent only in the journal.
@@ -106,31 +106,31 @@ impl Revisions {
     }
 
     /// The tasks that have run without a revision.
-    pub(super) fn missing(&self) -> &BTreeMap<String, MemberId> {
+    pub(super) fn missing(&self) -> &BTreeMap<TaskName, MemberId> {
         &self.last_agents
     }
 
     /// A run of this task has succeeded on this agent.
-    pub(super) fn note_success(&mut self, task: &str, agent: MemberId) {
+    pub(super) fn note_success(&mut self, task: &TaskName, agent: MemberId) {
         if !self.stored.contains_key(task) {
-            self.last_agents.insert(task.to_owned(), agent);
+            self.last_agents.insert(task.clone(), agent);
         }
     }
 
-    pub(super) fn id(&self, task: &str) -> Option<RevisionId> {
+    pub(super) fn id(&self, task: &TaskName) -> Option<RevisionId> {
         self.stored.get(task).map(|revision| revision.id())
     }
 
-    fn is_planning(&self, task: &str) -> bool {
+    fn is_planning(&self, task: &TaskName) -> bool {
         matches!(self.upgrades.get(task), Some(Upgrade::Planning | Upgrade::Drafted { is_planned: false, .. }))
     }
 
-    pub(super) fn begin_upgrade(&mut self, task: &str) {
-        self.upgrades.insert(task.to_owned(), Upgrade::Planning);
+    pub(super) fn begin_upgrade(&mut self, task: &TaskName) {
+        self.upgrades.insert(task.clone(), Upgrade::Planning);
     }
 
     /// The run that plans an upgrade is over. Returns the revision that it has planned.
-    pub(super) fn end_planning(&mut self, task: &str, has_succeeded: bool) -> Option<Arc<Revision>> {
+    pub(super) fn end_planning(&mut self, task: &TaskName, has_succeeded: bool) -> Option<Arc<Revision>> {
         if let Some(Upgrade::Drafted { revision, is_planned, .. }) =
             self.upgrades.get_mut(task).filter(|_| has_succeeded)
         {
@@ -141,7 +141,7 @@ impl Revisions {
         None
     }
 
-    pub(super) fn forget(&mut self, task: &str, is_undecodable: bool, recorder: &mut Recorder) {
+    pub(super) fn forget(&mut self, task: &TaskName, is_undecodable: bool, recorder: &mut Recorder) {
         self.last_agents.remove(task);
         self.upgrades.remove(task);
         if self.stored.contains_key(task) || is_undecodable {
@@ -159,7 +159,7 @@ pub fn own_instance(view: &View) -> String {
 
 /// A run has validated a draft of the revision `base`. Returns its name. `Err`: why it is not stored, for people.
 pub(super) fn keep(
-    task: &str,
+    task: &TaskName,
     purpose: Purpose,
     (base, revision, content): (Option<RevisionId>, &[u8], &[u8]),
     state: &mut State,
@@ -179,13 +179,13 @@ pub(super) fn keep(
         store(task, revision, &content, state);
     } else if state.revisions.is_planning(task) {
         let drafted = Upgrade::Drafted { base, revision: Box::new(revision), content, is_planned: false };
-        state.revisions.upgrades.insert(task.to_owned(), drafted);
+        state.revisions.upgrades.insert(task.clone(), drafted);
     }
     Ok(id)
 }
 
 /// Stores the planned upgrade with this name, so that nobody confirms one whose plan they have not seen.
-pub(super) fn confirm(task: &str, id: RevisionId, state: &mut State) -> Result<UpgradeReport, ChangeError> {
+pub(super) fn confirm(task: &TaskName, id: RevisionId, state: &mut State) -> Result<UpgradeReport, ChangeError> {
     let (present, from) = (state.revisions.id(task), state.revisions.stored.get(task).cloned());
     let is_it = |upgrade: &Upgrade| matches!(upgrade, Upgrade::Drafted { base, content, is_planned: true, .. } if content.id == id && *base == present);
     if state.revisions.upgrades.get(task).is_some_and(is_it)
@@ -203,7 +203,7 @@ pub(super) fn confirm(task: &str, id: RevisionId, state: &mut State) -> Result<U
 }
 
 /// Stores what a task last ran with as its first revision.
-pub(super) fn adopt(task: &str, revision: Revision, content: &Content, state: &mut State) {
+pub(super) fn adopt(task: &TaskName, revision: Revision, content: &Content, state: &mut State) {
     if content.fits()
         && state.revisions.last_agents.contains_key(task)
         && state.roster.has(task)
@@ -214,19 +214,19 @@ pub(super) fn adopt(task: &str, revision: Revision, content: &Content, state: &m
 }
 
 /// Stores the definition that this leader has, so that it notices a change after a restart.
-pub(super) fn note_definition(task: &str, definition: &Definition, state: &mut State) {
+pub(super) fn note_definition(task: &TaskName, definition: &Definition, state: &mut State) {
     let Some(revision) = Arc::make_mut(&mut state.revisions.stored).get_mut(task) else { return };
     Arc::make_mut(revision).note_leader(&own_instance(&state.view), definition);
     state.recorder.write([REVISION.put(task, revision)]);
 }
 
-fn store(task: &str, revision: Revision, content: &Content, state: &mut State) {
+fn store(task: &TaskName, revision: Revision, content: &Content, state: &mut State) {
     if state.revisions.id(task) != Some(content.id) {
         let (number, cause) = (revision.number, revision.origin.cause.as_str());
-        info!(task, revision = %content.id, number, cause, "the task has a new revision");
+        info!(task = task.as_str(), revision = %content.id, number, cause, "the task has a new revision");
     }
     state.recorder.write([REVISION.put(task, &revision), REVISION_CONTENT.put(task, content)]);
     state.revisions.last_agents.remove(task);
-    Arc::make_mut(&mut state.revisions.stored).insert(task.to_owned(), revision.into());
+    Arc::make_mut(&mut state.revisions.stored).insert(task.clone(), revision.into());
     state.is_outdated = true;
 }

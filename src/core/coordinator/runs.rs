@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use quorate_proto::message::Entry;
 use quorate_proto::{Epoch, MemberId};
-use uuid::Uuid;
 
 use super::recorder::Held;
 use super::state::State;
@@ -18,7 +17,7 @@ use crate::commit::ProposeError;
 use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd};
 use crate::journal::{self, Begun, Entered, InputsHash, Placed};
 use crate::records::{self, Owner, PLAN, RUN, RUN_INPUTS, RUN_PLACE, RUN_START, plans};
-use crate::task::{Outcome, Purpose, RunId, Start};
+use crate::task::{Outcome, Purpose, RunId, Start, TaskName};
 
 /// Interval at which the request to end a run on another member is repeated.
 const CANCEL_PERIOD: Duration = Duration::from_secs(1);
@@ -26,7 +25,7 @@ const CANCEL_PERIOD: Duration = Duration::from_secs(1);
 /// One attempt.
 #[derive(Debug)]
 pub(super) struct Attempt {
-    pub(super) task: String,
+    pub(super) task: TaskName,
     pub(super) epoch: Epoch,
     pub(super) purpose: Purpose,
     pub(super) grace: Duration,
@@ -57,7 +56,7 @@ pub(super) struct Runs {
 
 impl Attempt {
     pub(super) fn new(start: &Start, executor: Option<ExecutorProcess>, state: &State) -> Self {
-        let (task, run) = (&start.task, start.run.0.into_bytes());
+        let (task, run) = (&start.task, start.run);
         let (trigger, at) = (start.trigger.as_str().to_owned(), state.time.wall.timestamp_micros());
         let mut entries =
             vec![RUN_START.put(task, &Begun { run, trigger, at, only_looks: start.purpose != Purpose::Apply })];
@@ -66,7 +65,7 @@ impl Attempt {
             entries.push(RUN_INPUTS.put(task, &InputsHash { run, attempt: start.attempt, hash }));
         }
         Self {
-            task: task.clone(),
+            task: task.as_str().into(),
             epoch: start.epoch,
             purpose: start.purpose,
             grace: start.spec.grace,
@@ -82,7 +81,7 @@ impl Attempt {
 
     fn entered(&self, run: RunId, state: &State) -> Entered {
         let (agent, grace_ms) = (self.agent(state), millis(self.grace));
-        Entered { epoch: self.epoch, run: run.0.into_bytes(), agent, grace_ms, finished: false, interrupted: false }
+        Entered { epoch: self.epoch, run, agent, grace_ms, finished: false, interrupted: false }
     }
 }
 
@@ -99,8 +98,8 @@ impl Runs {
         self.attempts.contains_key(&run) || self.ending.iter().any(|(ending, _)| *ending == run)
     }
 
-    pub(super) fn has_task(&self, task: &str) -> bool {
-        self.attempts.values().any(|attempt| attempt.task == task)
+    pub(super) fn has_task(&self, task: &TaskName) -> bool {
+        self.attempts.values().any(|attempt| attempt.task == *task)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -126,9 +125,9 @@ impl Runs {
     }
 
     /// The task of a run, if that process executes it.
-    pub(super) fn task_at(&self, from: &ExecutorProcess, run: RunId) -> Option<&str> {
+    pub(super) fn task_at(&self, from: &ExecutorProcess, run: RunId) -> Option<&TaskName> {
         let attempt = self.get(run).filter(|attempt| attempt.executor.as_ref().is_none_or(|process| process == from));
-        attempt.map(|attempt| attempt.task.as_str())
+        attempt.map(|attempt| &attempt.task)
     }
 
     /// Whether this is the call of a run under this agent's own lease.
@@ -141,7 +140,7 @@ impl Runs {
         else {
             return false;
         };
-        self.get(RunId(Uuid::from_bytes(*run))).is_some_and(|attempt| attempt.executor.is_none())
+        self.get(*run).is_some_and(|attempt| attempt.executor.is_none())
     }
 
     /// Writes the start of a local run, or the plan or revision of any run.
@@ -154,9 +153,9 @@ impl Runs {
         else {
             return state.emit(Output::Reply(id, Reply::Refused("that is for executors".to_owned())));
         };
-        let run = RunId(Uuid::from_bytes(*run));
+        let run = *run;
         let is_ours = self.get(run).is_some_and(|attempt| state.recorder.epoch() == Some(attempt.epoch));
-        let Some(task) = self.task_at(from, run).filter(|_| is_ours).map(str::to_owned) else {
+        let Some(task) = self.task_at(from, run).filter(|_| is_ours).cloned() else {
             return state.emit(Output::Reply(id, Reply::NotLeading));
         };
         match call {
@@ -165,7 +164,7 @@ impl Runs {
                     return state.emit(Output::Reply(id, Reply::Refused("the plan cannot be read".to_owned())));
                 };
                 // If only the answer was lost, there may already be a decision about the plan.
-                if state.plans.get(&task).is_none_or(|kept| kept.id.into_bytes() != record.run) {
+                if state.plans.get(&task).is_none_or(|kept| kept.id != record.run) {
                     state.forget_plan_parts(&task);
                     state.plan_parts.extend(record.parts().map(|parts| (task.clone(), parts)));
                     state.recorder.write(plans::keep(&task, &record));
@@ -204,7 +203,7 @@ impl Runs {
         entries.push(RUN.put(&attempt.task, &attempt.entered(run, state)));
         if let Some(ExecutorProcess { boot, .. }) = attempt.executor {
             let outlives_ms = millis(state.settings.delegation.outlives);
-            entries.push(RUN_PLACE.put(&attempt.task, &Placed { run: run.0.into_bytes(), boot, outlives_ms }));
+            entries.push(RUN_PLACE.put(&attempt.task, &Placed { run, boot, outlives_ms }));
         }
         state.recorder.write(entries);
     }

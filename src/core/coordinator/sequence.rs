@@ -8,14 +8,14 @@ use tracing::info;
 use super::recorder::Held;
 use super::state::State;
 use super::{ChangeError, Mode, Output, Plan};
-use crate::task::{Outcome, Purpose, RunId, TaskSpec};
+use crate::task::{Outcome, Purpose, RunId, TaskName, TaskSpec};
 
 /// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Sequence {
     /// The tasks that have not had their turn.
     tasks: VecDeque<TaskSpec>,
-    current: Option<(RunId, String, Purpose)>,
+    current: Option<(RunId, TaskName, Purpose)>,
 }
 
 impl Sequence {
@@ -49,9 +49,9 @@ impl Sequence {
         let Some((_, task, purpose)) = self.current.take() else { return };
         match ChangeError::of_trial(outcome) {
             Err(error) => return fail(&task, &error.to_string(), state),
-            Ok(()) if purpose == Purpose::Prepare => info!(task_name = task, "task is disabled, not run"),
+            Ok(()) if purpose == Purpose::Prepare => info!(task_name = task.as_str(), "task is disabled, not run"),
             Ok(()) if purpose == Purpose::Inspect => {
-                info!(task_name = task, "inspection results, plan:\n{}", plan.text);
+                info!(task_name = task.as_str(), "inspection results, plan:\n{}", plan.text);
             }
             Ok(()) => {}
         }
@@ -64,14 +64,18 @@ impl Sequence {
             let task = spec.name.clone();
             let purpose = match (once, spec.enabled) {
                 (true, true) => {
-                    info!(task_name = task, "running task once");
+                    info!(task_name = task.as_str(), "running task once");
                     Purpose::Apply
                 }
                 // This finds errors in the disabled task now.
                 (true, false) => Purpose::Prepare,
                 (false, true) => Purpose::Inspect,
                 (false, false) => {
-                    info!(task_name = task, plan = "Task is disabled, inspection was skipped.", "inspection results");
+                    info!(
+                        task_name = task.as_str(),
+                        plan = "Task is disabled, inspection was skipped.",
+                        "inspection results"
+                    );
                     continue;
                 }
             };
@@ -89,7 +93,7 @@ impl Sequence {
     }
 }
 
-fn fail(task: &str, why: &str, state: &mut State) {
+fn fail(task: &TaskName, why: &str, state: &mut State) {
     let doing = if state.settings.mode == Mode::Once { "running" } else { "inspecting" };
     state.recorder.hold(Held::Output(Output::Finished(Err(format!("error {doing} task {task}: {why}")))));
 }

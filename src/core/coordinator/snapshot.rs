@@ -4,13 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_proto::MemberId;
-use uuid::Uuid;
 
 use super::RevisionsByTask;
 use crate::records::Pause;
 use crate::records::plans::PlanView;
 use crate::roster::LastChanges;
-use crate::task::{Assigner, TaskReport, TaskSpec};
+use crate::task::{Assigner, RunId, TaskName, TaskReport, TaskSpec};
 
 /// The tasks after some decision, all of whose writes are committed.
 #[derive(Debug, Clone, Default)]
@@ -20,15 +19,15 @@ pub struct Snapshot {
     /// Their definitions, with the current enabled flag.
     pub specs: Vec<Arc<TaskSpec>>,
     /// The trial runs. No task's report has them.
-    pub trials: BTreeSet<Uuid>,
+    pub trials: BTreeSet<RunId>,
     /// The last change of each task at run time.
     pub changed: Arc<LastChanges>,
     /// Tasks of the leader's files that were deleted at run time.
-    pub deleted: Vec<String>,
+    pub deleted: Vec<TaskName>,
     /// The pause of the cluster, while there is one.
     pub pause: Option<Arc<Pause>>,
     /// Plans that wait for a decision or were decided and not applied yet, by task.
-    pub plans: BTreeMap<String, Arc<PlanView>>,
+    pub plans: BTreeMap<TaskName, Arc<PlanView>>,
     /// The revision of each task that has one.
     pub revisions: Arc<RevisionsByTask>,
     /// Members that execute runs, sorted by id; empty if only the leader executes runs.

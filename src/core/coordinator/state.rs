@@ -20,7 +20,7 @@ use crate::records::{self, HOLDS, Owner, TASK, TERRAFORM_RUNS, TerraformRuns, hi
 use crate::roster::{LastChanges, Roster, Write};
 use crate::task::report::RunEvent;
 use crate::task::spec::Work;
-use crate::task::{Assigner, Query, TaskSpec, Tasks};
+use crate::task::{Assigner, Query, RunId, TaskName, TaskSpec, Tasks};
 
 /// See the module.
 #[derive(Debug)]
@@ -35,18 +35,18 @@ pub(super) struct State {
     pub(super) roster: Roster,
     /// When they run.
     pub(super) tasks: Tasks,
-    pub(super) plans: BTreeMap<String, Arc<PlanView>>,
+    pub(super) plans: BTreeMap<TaskName, Arc<PlanView>>,
     pub(super) revisions: Revisions,
     /// The parts of the large ones among these plans.
-    pub(super) plan_parts: BTreeMap<String, PartSet>,
+    pub(super) plan_parts: BTreeMap<TaskName, PartSet>,
     /// Tasks with a record that this agent cannot decode, and its key. They do not run, so nothing overwrites it.
-    pub(super) undecodable: BTreeMap<String, String>,
+    pub(super) undecodable: BTreeMap<TaskName, String>,
     /// The number of events of each task when its history was last written.
-    pub(super) stored_events: BTreeMap<String, u64>,
-    pub(super) terraform_runs: BTreeMap<String, TerraformRuns>,
+    pub(super) stored_events: BTreeMap<TaskName, u64>,
+    pub(super) terraform_runs: BTreeMap<TaskName, TerraformRuns>,
     /// New tasks that may be renamed ones.
-    pub(super) renames: BTreeMap<String, records::Rename>,
-    pub(super) watched: BTreeMap<String, records::Watched>,
+    pub(super) renames: BTreeMap<TaskName, records::Rename>,
+    pub(super) watched: BTreeMap<TaskName, records::Watched>,
     pub(super) pause: Pausing,
     pub(super) last_seen: LastSeen,
     pub(super) abilities: Abilities,
@@ -64,7 +64,7 @@ struct Definitions {
     version: Option<u64>,
     specs: Vec<Arc<TaskSpec>>,
     changed: Arc<LastChanges>,
-    deleted: Vec<String>,
+    deleted: Vec<TaskName>,
 }
 
 impl State {
@@ -186,7 +186,7 @@ impl State {
         Arc::new(Snapshot {
             tasks: self.tasks.reports(|_| None),
             specs: self.definitions.specs.iter().chain(self.tasks.being_removed()).cloned().collect(),
-            trials: self.tasks.trials().map(|run| run.0).collect(),
+            trials: self.tasks.trials().collect(),
             changed: self.definitions.changed.clone(),
             deleted: self.definitions.deleted.clone(),
             pause: self.pause.current().cloned(),
@@ -205,26 +205,26 @@ impl State {
     }
 
     /// Writes the changed history of a task.
-    pub(super) fn record_history(&mut self, task: &str) {
+    pub(super) fn record_history(&mut self, task: &TaskName) {
         let may_write = self.is_recovered && !self.undecodable.contains_key(task);
         let Some(kept) = self.tasks.kept(task).filter(|kept| may_write && kept.count > 0) else { return };
-        let stored = self.stored_events.insert(task.to_owned(), kept.count).unwrap_or_default();
+        let stored = self.stored_events.insert(task.clone(), kept.count).unwrap_or_default();
         self.recorder.write(history::entries(task, kept, stored, &self.view.version));
     }
 
     /// Writes the end of one of Terraform's own commands. Returns whether it is new.
-    pub(super) fn record_terraform_run(&mut self, task: &str, event: RunEvent) -> bool {
+    pub(super) fn record_terraform_run(&mut self, task: &TaskName, event: RunEvent) -> bool {
         if !self.is_recovered || !self.roster.is_known(task) {
             return false;
         }
-        let runs = self.terraform_runs.entry(task.to_owned()).or_default();
+        let runs = self.terraform_runs.entry(task.clone()).or_default();
         let is_new = runs.add(event);
         self.recorder.write(is_new.then(|| TERRAFORM_RUNS.put(task, runs)));
         is_new
     }
 
     /// Deletes what is stored about a task that does not exist, except its journal entry.
-    pub(super) fn forget_task(&mut self, task: &str) {
+    pub(super) fn forget_task(&mut self, task: &TaskName) {
         self.plans.remove(task);
         self.forget_plan_parts(task);
         self.last_seen.forget(task);
@@ -240,12 +240,12 @@ impl State {
         }
         self.recorder.write(records::forget(Owner::Task, task));
         if let Some(epoch) = self.recorder.epoch() {
-            self.recorder.hold(Held::Output(Output::ForgetLogs(epoch, task.to_owned())));
+            self.recorder.hold(Held::Output(Output::ForgetLogs(epoch, task.clone())));
         }
     }
 
     /// Deletes the parts of a task's plan, which is deleted or replaced.
-    pub(super) fn forget_plan_parts(&mut self, task: &str) {
+    pub(super) fn forget_plan_parts(&mut self, task: &TaskName) {
         if let Some(parts) = self.plan_parts.remove(task) {
             self.recorder.write(parts.delete());
         }
@@ -254,7 +254,7 @@ impl State {
     // Holds.
 
     /// Changes the holds of a task, and writes them.
-    pub(super) fn change_holds(&mut self, task: &str, change: &Change) {
+    pub(super) fn change_holds(&mut self, task: &TaskName, change: &Change) {
         let mut change = change.clone();
         if let Change::Place(hold @ Hold { reason: Reason::LostApply, .. }) = &mut change {
             hold.blocks = self.roster.task(task).is_some_and(|spec| spec.run.holds_lost_apply);
@@ -268,22 +268,22 @@ impl State {
         }
         if let Change::Place(hold) = change {
             let how = if hold.blocks { "held" } else { "marked" };
-            warn!(task, reason = hold.reason.as_str(), "the task is {how}: {}", hold.line());
+            warn!(task = task.as_str(), reason = hold.reason.as_str(), "the task is {how}: {}", hold.line());
         } else {
-            info!(task, left = holds.len(), "a hold or mark of the task is released");
+            info!(task = task.as_str(), left = holds.len(), "a hold or mark of the task is released");
         }
         self.record_holds(task, holds);
     }
 
     /// Nobody saw the end of an apply, and no guardian says that it had time to save its state. For a state that the
     /// cluster stores, the lock knows better (`state::holds`).
-    pub(super) fn note_lost_apply(&mut self, task: &str, run: [u8; 16], agent: &MemberId) {
+    pub(super) fn note_lost_apply(&mut self, task: &TaskName, run: RunId, agent: &MemberId) {
         if !self.settings.keeps_states && self.roster.task(task).is_some_and(|spec| spec.module().is_some()) {
             self.change_holds(task, &Change::Place(Hold::lost_apply(task, run, agent)));
         }
     }
 
-    fn record_holds(&mut self, task: &str, holds: Vec<Hold>) {
+    fn record_holds(&mut self, task: &TaskName, holds: Vec<Hold>) {
         self.recorder.write([if holds.is_empty() { HOLDS.delete(task) } else { HOLDS.put(task, &holds) }]);
         self.tasks.set_holds(task, holds, self.time.now, self.time.wall);
     }
@@ -291,7 +291,7 @@ impl State {
     // Checks.
 
     /// Refuses a change of a task that has a record which this agent cannot decode.
-    pub(super) fn check_decodable(&self, task: &str) -> Result<(), ChangeError> {
+    pub(super) fn check_decodable(&self, task: &TaskName) -> Result<(), ChangeError> {
         self.undecodable.get(task).map_or(Ok(()), |key| Err(ChangeError::Conflict(undecodable(task, key))))
     }
 
@@ -334,7 +334,7 @@ impl State {
 }
 
 /// Why a task with such a record does not run, for people.
-pub(super) fn undecodable(task: &str, key: &str) -> String {
+pub(super) fn undecodable(task: &TaskName, key: &str) -> String {
     format!(
         "the stored record {key:?} cannot be read, so task '{task}' is left as it is: a newer version may have written \
          it. Upgrade this agent, or delete the task"

@@ -9,8 +9,8 @@ use crate::cluster::Feature;
 use crate::hold::{Change, Hold, Reason};
 use crate::records::{WATCHED, Watched};
 use crate::revision::{Digest, RevisionId};
-use crate::task::TaskSpec;
 use crate::task::spec::Condition;
+use crate::task::{TaskName, TaskSpec};
 
 /// The number of earlier hashes that are recognised.
 const REPLACED_MAX: usize = 32;
@@ -48,7 +48,7 @@ pub(super) fn compare(before: &[TaskSpec], state: &mut State) {
 }
 
 /// What this leader's files say about the task is in force from now on.
-pub(super) fn accept(task: &str, state: &mut State) {
+pub(super) fn accept(task: &TaskName, state: &mut State) {
     let known = state.watched.get(task);
     let own = state.roster.task(task).and_then(|spec| hash(&spec));
     let Some(current) = own.filter(|own| known.is_none_or(|known| known.current != *own)) else { return };
@@ -60,5 +60,5 @@ pub(super) fn accept(task: &str, state: &mut State) {
     replaced.drain(..replaced.len().saturating_sub(REPLACED_MAX));
     let watched = Watched { current, instance: own_instance(&state.view), replaced };
     state.recorder.write([WATCHED.put(task, &watched)]);
-    state.watched.insert(task.to_owned(), watched);
+    state.watched.insert(task.clone(), watched);
 }

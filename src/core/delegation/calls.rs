@@ -4,12 +4,11 @@ use std::time::Duration;
 
 use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::{BootNonce, Epoch, MemberId};
-use uuid::Uuid;
 
 use super::Attempt;
 use crate::revision::RevisionId;
 use crate::task::resource_changes::ResourceChanges;
-use crate::task::{Fingerprint, Outcome};
+use crate::task::{Fingerprint, Outcome, RunId, TaskName};
 
 /// The process that sends the request.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -26,9 +25,9 @@ pub struct ExecutorProcess {
 #[bincode(crate = "quorate_proto::bincode_derive")]
 pub struct RunQuery {
     /// The run.
-    pub run: [u8; 16],
+    pub run: RunId,
     /// Its task.
-    pub task: String,
+    pub task: TaskName,
     /// The epoch under which it runs now.
     pub epoch: Epoch,
     /// Its trigger, as in [`crate::task::Trigger`].
@@ -49,7 +48,7 @@ pub struct RunQuery {
 
 impl ExecutorProcess {
     /// An attempt of a run that this process executes.
-    pub fn attempt(&self, run: Uuid, number: u32) -> Attempt {
+    pub fn attempt(&self, run: RunId, number: u32) -> Attempt {
         Attempt { run, number, executor: self.id.clone(), boot: self.boot }
     }
 }
@@ -131,34 +130,34 @@ pub enum Call {
     /// Executor: I am available and execute these runs. How long may they go on?
     Ask { from: ExecutorProcess, labels: Vec<(String, String)>, capacity: u32, runs: Vec<RunQuery> },
     /// Executor: everything is ready. Enter this run into the journal and give me authority.
-    Begin { from: ExecutorProcess, run: [u8; 16], attempt: u32 },
+    Begin { from: ExecutorProcess, run: RunId, attempt: u32 },
     /// Executor: nothing of this attempt is left. The answer is `Done` when a majority has stored the end.
-    Ended { from: ExecutorProcess, run: [u8; 16], attempt: u32, end: RunEnd },
+    Ended { from: ExecutorProcess, run: RunId, attempt: u32, end: RunEnd },
     /// Executor: this is the next part of the log of this run, from byte `at` to byte `next`.
-    Log { from: ExecutorProcess, run: [u8; 16], at: u64, next: u64, text: String },
+    Log { from: ExecutorProcess, run: RunId, at: u64, next: u64, text: String },
     /// Executor: store this plan, which waits for a person. The plan is [`crate::records::plans::Record`], encoded.
-    KeepPlan { from: ExecutorProcess, run: [u8; 16], plan: Vec<u8> },
+    KeepPlan { from: ExecutorProcess, run: RunId, plan: Vec<u8> },
     /// Executor: the waiting plan was applied or replaced.
-    ForgetPlan { from: ExecutorProcess, run: [u8; 16] },
+    ForgetPlan { from: ExecutorProcess, run: RunId },
     /// Executor: send the approved plan that this run must apply.
-    ApprovedPlan { from: ExecutorProcess, run: [u8; 16] },
+    ApprovedPlan { from: ExecutorProcess, run: RunId },
     /// Leader: execute this run. The start is `StartRecord` as JSON.
     Assign { epoch: Epoch, leader: MemberId, start: Vec<u8> },
     /// Leader: end this run.
-    Cancel { run: [u8; 16], by: String, grace: Option<Duration> },
+    Cancel { run: RunId, by: String, grace: Option<Duration> },
     /// Executor: which revision does this run use? The answer is `Done` if it has none.
     /// With `takes_edits` the changes of the leader's copy count.
-    Revision { from: ExecutorProcess, run: [u8; 16], takes_edits: bool },
+    Revision { from: ExecutorProcess, run: RunId, takes_edits: bool },
     /// Executor: send the content of this revision.
-    RevisionContent { from: ExecutorProcess, run: [u8; 16], id: RevisionId },
+    RevisionContent { from: ExecutorProcess, run: RunId, id: RevisionId },
     /// Executor: the draft of the revision `base` is valid, and this is its final form. Store it.
-    KeepRevision { from: ExecutorProcess, run: [u8; 16], base: Option<RevisionId>, revision: Vec<u8>, content: Vec<u8> },
+    KeepRevision { from: ExecutorProcess, run: RunId, base: Option<RevisionId>, revision: Vec<u8>, content: Vec<u8> },
     /// Leader, to any agent: what is your copy of this task?
-    OwnCopy { task: String },
+    OwnCopy { task: TaskName },
     /// Leader, to any agent: send what the last run of this task has left in its directory.
-    LastUsed { task: String },
+    LastUsed { task: TaskName },
     /// Executor: the attempt that is ending has changed these resources. It is sent once, and may be lost.
-    Changes { from: ExecutorProcess, run: [u8; 16], changes: ResourceChanges },
+    Changes { from: ExecutorProcess, run: RunId, changes: ResourceChanges },
 }
 
 /// An answer.
@@ -168,7 +167,7 @@ pub enum Call {
 pub enum Reply {
     /// To [`Call::Ask`] and [`Call::Begin`]: the remaining lease. `runs` may go on for this time and `keep` more; the
     /// leader has not decided about `undecided` yet.
-    Authority { epoch: Epoch, left: Duration, keep: Duration, runs: Vec<[u8; 16]>, undecided: Vec<[u8; 16]> },
+    Authority { epoch: Epoch, left: Duration, keep: Duration, runs: Vec<RunId>, undecided: Vec<RunId> },
     /// To [`Call::Log`]: the leader has this many bytes of the log.
     Have(u64),
     /// To [`Call::ApprovedPlan`]: the encoded plan, and who approved it; `None`: there is none.

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_proto::Epoch;
-use uuid::Uuid;
 
 use super::rules::{Rule, Rules};
 use crate::cluster::Lease;
 use crate::cluster::Now;
+use crate::task::{RunId, TaskName};
 
 /// The answer of a leader to an executor.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -20,9 +20,9 @@ pub struct Answer {
     /// How much longer a current run may go on, as calculated by the leader.
     pub keep: Duration,
     /// The runs that may go on.
-    pub runs: Vec<Uuid>,
+    pub runs: Vec<RunId>,
     /// Runs that the leader has not decided about yet: they stay as they are.
-    pub undecided: Vec<Uuid>,
+    pub undecided: Vec<RunId>,
 }
 
 /// The effect of an answer on a run.
@@ -47,14 +47,14 @@ pub enum Taken {
     /// The run is already known: only the answer was lost.
     Known,
     /// Refused for now: this run of the same task has not ended here.
-    Busy(Uuid),
+    Busy(RunId),
     /// Refused for good: another agent has led since (D7).
     Late,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct DelegatedRun {
-    task: String,
+    task: TaskName,
     attempt: u32,
     /// The epoch under which it may run now.
     epoch: Epoch,
@@ -71,7 +71,7 @@ pub struct DelegatedRuns {
     keep: Duration,
     /// The newest epoch that this member has heard of.
     newest: Epoch,
-    held: BTreeMap<Uuid, DelegatedRun>,
+    held: BTreeMap<RunId, DelegatedRun>,
 }
 
 impl DelegatedRuns {
@@ -82,7 +82,7 @@ impl DelegatedRuns {
 
     /// A leader delegates this attempt of a run. Nothing of it may start before the first answer to a question about
     /// it.
-    pub fn assigned(&mut self, task: &str, run: Uuid, attempt: u32, epoch: Epoch) -> Taken {
+    pub fn assigned(&mut self, task: &str, run: RunId, attempt: u32, epoch: Epoch) -> Taken {
         if self.is_late(epoch, self.newest) {
             return Taken::Late;
         }
@@ -93,12 +93,12 @@ impl DelegatedRuns {
         if let Some(other) = self.of_task(task) {
             return Taken::Busy(other);
         }
-        self.held.insert(run, DelegatedRun { task: task.to_owned(), attempt, epoch, lease: None, stopped: false });
+        self.held.insert(run, DelegatedRun { task: task.into(), attempt, epoch, lease: None, stopped: false });
         Taken::New
     }
 
     /// The run of this task, if there is one.
-    pub fn of_task(&self, task: &str) -> Option<Uuid> {
+    pub fn of_task(&self, task: &str) -> Option<RunId> {
         self.held.iter().find(|(_, held)| held.task == task).map(|(run, _)| *run)
     }
 
@@ -109,7 +109,7 @@ impl DelegatedRuns {
 
     /// An agent leads under this epoch. Returns the runs of earlier leaders that have not begun. Nobody waits for them
     /// any more, so they must not begin.
-    pub fn handle_leader(&mut self, epoch: Epoch) -> Vec<Uuid> {
+    pub fn handle_leader(&mut self, epoch: Epoch) -> Vec<RunId> {
         self.newest = self.newest.max(epoch);
         let late = self.held.iter_mut().filter(|(_, it)| it.lease.is_none() && !it.stopped && it.epoch < epoch);
         late.map(|(run, held)| {
@@ -124,10 +124,10 @@ impl DelegatedRuns {
     pub fn handle_answer(
         &mut self,
         answer: &Answer,
-        about: &[(Uuid, u32)],
+        about: &[(RunId, u32)],
         asked: Now,
         now: Now,
-    ) -> Vec<(Uuid, RunDecision)> {
+    ) -> Vec<(RunId, RunDecision)> {
         let from = if self.rules.keep(Rule::CountFromAsking) { asked } else { now };
         let mut verdicts = Vec::new();
         if self.is_late(answer.epoch, self.newest) {
@@ -154,34 +154,34 @@ impl DelegatedRuns {
     }
 
     /// The newest authority of a run, which may have expired.
-    pub fn lease(&self, run: Uuid) -> Option<Lease> {
+    pub fn lease(&self, run: RunId) -> Option<Lease> {
         self.held.get(&run).and_then(|held| held.lease)
     }
 
     /// The epoch under which a run is executed now.
-    pub fn epoch(&self, run: Uuid) -> Option<Epoch> {
+    pub fn epoch(&self, run: RunId) -> Option<Epoch> {
         self.held.get(&run).map(|held| held.epoch)
     }
 
     /// Whether a run is to be stopped, or may not begin any more.
-    pub fn is_stopped(&self, run: Uuid) -> bool {
+    pub fn is_stopped(&self, run: RunId) -> bool {
         self.held.get(&run).is_none_or(|held| held.stopped)
     }
 
     /// Marks a run as stopped. Nothing of it may begin any more.
-    pub fn stop(&mut self, run: Uuid) {
+    pub fn stop(&mut self, run: RunId) {
         if let Some(held) = self.held.get_mut(&run) {
             held.stopped = true;
         }
     }
 
     /// Forgets a run, because the leader knows that it is over.
-    pub fn forget(&mut self, run: Uuid) {
+    pub fn forget(&mut self, run: RunId) {
         self.held.remove(&run);
     }
 
     /// The ids of all runs.
-    pub fn runs(&self) -> impl Iterator<Item = Uuid> {
+    pub fn runs(&self) -> impl Iterator<Item = RunId> {
         self.held.keys().copied()
     }
 
@@ -196,13 +196,13 @@ mod tests {
     use super::*;
 
     const KEEP: Duration = Duration::from_secs(2);
-    const RUN: Uuid = Uuid::from_u128(1);
+    const RUN: RunId = RunId::from_u128(1);
 
     fn at(ms: u64) -> Now {
         Now { mono: Duration::from_millis(ms), boot: Duration::from_millis(ms) }
     }
 
-    fn answer(epoch: u64, left_ms: u64, runs: &[Uuid]) -> Answer {
+    fn answer(epoch: u64, left_ms: u64, runs: &[RunId]) -> Answer {
         let left = Duration::from_millis(left_ms);
         Answer { epoch: Epoch(epoch), left, keep: KEEP, runs: runs.to_vec(), undecided: Vec::new() }
     }
@@ -229,13 +229,13 @@ mod tests {
     #[test]
     fn an_assignment_of_a_former_leader_does_not_start() {
         let mut delegated = holding();
-        let begun = Uuid::from_u128(2);
+        let begun = RunId::from_u128(2);
         assert_eq!(delegated.assigned("other", begun, 0, Epoch(5)), Taken::New);
         delegated.handle_answer(&answer(5, 1000, &[begun]), &[(begun, 0)], at(0), at(1));
         assert!(delegated.handle_leader(Epoch(5)).is_empty());
         assert_eq!(delegated.handle_leader(Epoch(6)), [RUN], "a started run may be taken over");
         assert!(delegated.is_stopped(RUN) && !delegated.is_stopped(begun));
-        let third = Uuid::from_u128(3);
+        let third = RunId::from_u128(3);
         assert_eq!(delegated.assigned("third", third, 0, Epoch(5)), Taken::Late);
         assert_eq!(delegated.assigned("third", third, 0, Epoch(6)), Taken::New);
     }
@@ -245,7 +245,7 @@ mod tests {
         let mut delegated = holding();
         assert_eq!(delegated.assigned("fw", RUN, 0, Epoch(5)), Taken::Known);
         assert_eq!(delegated.assigned("fw", RUN, 1, Epoch(5)), Taken::Busy(RUN));
-        assert_eq!(delegated.assigned("fw", Uuid::from_u128(9), 0, Epoch(5)), Taken::Busy(RUN));
+        assert_eq!(delegated.assigned("fw", RunId::from_u128(9), 0, Epoch(5)), Taken::Busy(RUN));
         delegated.forget(RUN);
         assert_eq!(delegated.assigned("fw", RUN, 1, Epoch(5)), Taken::New);
         delegated.handle_answer(&answer(5, 1000, &[RUN]), &[(RUN, 0)], at(0), at(1));

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use quorate_proto::{BootNonce, MemberId};
-use uuid::Uuid;
 
 use super::rules::{Rule, Rules};
+use crate::task::RunId;
 
 /// A run in the journal whose end nobody has seen, so its task waits.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Inherited {
     /// The id of the run.
-    pub run: Uuid,
+    pub run: RunId,
     /// The executor.
     pub executor: MemberId,
     /// The process of the executor.
@@ -23,7 +23,14 @@ pub struct Inherited {
 impl Inherited {
     /// Whether this leader may take over the run when this process asks about it (D7). The task must still wait for
     /// exactly this run.
-    pub fn may_be_adopted(&self, rules: Rules, run: Uuid, executor: &MemberId, boot: BootNonce, now: Duration) -> bool {
+    pub fn may_be_adopted(
+        &self,
+        rules: Rules,
+        run: RunId,
+        executor: &MemberId,
+        boot: BootNonce,
+        now: Duration,
+    ) -> bool {
         let is_it = self.run == run && self.executor == *executor && self.boot == boot;
         is_it && self.until > now || !rules.keep(Rule::AdoptWhileWaiting)
     }

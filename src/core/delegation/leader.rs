@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_proto::{BootNonce, MemberId};
-use uuid::Uuid;
 
 use super::rules::{Rule, Rules};
+use crate::task::{RunId, TaskName};
 
 /// A run that another member executes.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Assignment {
     /// The task.
-    pub task: String,
+    pub task: TaskName,
     /// The id of the run.
-    pub run: Uuid,
+    pub run: RunId,
     /// The number of the attempt; all attempts of a run have the same id.
     pub attempt: u32,
     /// The executor.
@@ -29,7 +29,7 @@ pub struct Assignment {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Attempt {
     /// The id of the run.
-    pub run: Uuid,
+    pub run: RunId,
     /// The number of the attempt.
     pub number: u32,
     /// The executor.
@@ -42,9 +42,9 @@ pub struct Attempt {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RunsAnswer {
     /// These may go on. Other runs in the question may not.
-    pub go_on: Vec<Uuid>,
+    pub go_on: Vec<RunId>,
     /// These are being written to the journal: they are neither extended nor stopped.
-    pub undecided: Vec<Uuid>,
+    pub undecided: Vec<RunId>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -69,7 +69,7 @@ struct TrackedAssignment {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct Delegations {
     rules: Rules,
-    held: BTreeMap<Uuid, TrackedAssignment>,
+    held: BTreeMap<RunId, TrackedAssignment>,
 }
 
 impl Delegations {
@@ -99,7 +99,7 @@ impl Delegations {
 
     /// The run is in the journal on a majority. Its executor gets authority and keep, which last for `lasts` from
     /// `now`. False: the run was withdrawn in the meantime, gets no authority, and is over.
-    pub fn entered(&mut self, run: Uuid, lasts: Duration, now: Duration) -> bool {
+    pub fn entered(&mut self, run: RunId, lasts: Duration, now: Duration) -> bool {
         let Some(held) = self.held.get_mut(&run) else { return false };
         if held.withdrawn {
             self.held.remove(&run);
@@ -111,7 +111,7 @@ impl Delegations {
     }
 
     /// The run gets no authority, because it could not be written to the journal. Nothing of it has begun.
-    pub fn not_entered(&mut self, run: Uuid) {
+    pub fn not_entered(&mut self, run: RunId) {
         self.held.remove(&run);
     }
 
@@ -148,7 +148,7 @@ impl Delegations {
         answer
     }
 
-    fn extend(&mut self, run: Uuid, lasts: Duration, now: Duration) {
+    fn extend(&mut self, run: RunId, lasts: Duration, now: Duration) {
         if let Some(TrackedAssignment { step: Step::Begun(until), .. }) = self.held.get_mut(&run) {
             *until = (*until).max(now.saturating_add(lasts));
         }
@@ -164,7 +164,7 @@ impl Delegations {
 
     /// The run gets no more authority. Returns true if nothing of it is in the journal or on the way there. Then it is
     /// over now.
-    pub fn withdraw(&mut self, run: Uuid) -> bool {
+    pub fn withdraw(&mut self, run: RunId) -> bool {
         let Some(held) = self.held.get_mut(&run) else { return false };
         held.withdrawn = true;
         if held.step == Step::Assigned {
@@ -195,7 +195,7 @@ impl Delegations {
     }
 
     fn take(&mut self, is_over: impl Fn(&TrackedAssignment) -> bool) -> Vec<Assignment> {
-        let over: Vec<Uuid> = self.held.iter().filter(|(_, held)| is_over(held)).map(|(run, _)| *run).collect();
+        let over: Vec<RunId> = self.held.iter().filter(|(_, held)| is_over(held)).map(|(run, _)| *run).collect();
         over.iter().filter_map(|run| self.held.remove(run)).map(|held| held.assignment).collect()
     }
 
@@ -210,7 +210,7 @@ impl Delegations {
     }
 
     /// The executor of a run.
-    pub fn executor(&self, run: Uuid) -> Option<&Assignment> {
+    pub fn executor(&self, run: RunId) -> Option<&Assignment> {
         self.held.get(&run).map(|held| &held.assignment)
     }
 
@@ -253,7 +253,7 @@ mod tests {
 
     fn assignment(task: &str, run: u128, boot: u8) -> Assignment {
         let executor = MemberId::new("a2").unwrap();
-        let (task, run, boot) = (task.to_owned(), Uuid::from_u128(run), BootNonce([boot; 16]));
+        let (task, run, boot) = (task.into(), RunId::from_u128(run), BootNonce([boot; 16]));
         Assignment { task, run, attempt: 1, executor, boot, wait: W }
     }
 

@@ -26,9 +26,9 @@ use self::run_details::{add_changes, add_executors, add_revisions, changed_entry
 use super::{APPLIED, DRIFT, HISTORY, HISTORY_BLOCKS, HISTORY_OLD, INPUT_CHANGES, INPUT_HASHES, RUN_EXECUTORS};
 use super::{OUTCOMES, RUN_REVISIONS, Record, Register, Values};
 use crate::cluster::{ClusterVersion, Feature};
-use crate::task::SavedHistory;
 use crate::task::drift::{DriftFound, DriftState};
 use crate::task::report::{CutShort, EVENTS_MAX, RunEvent};
+use crate::task::{RunId, SavedHistory, TaskName};
 
 /// The registers that [`read`] and [`all`] need.
 pub const REGISTERS: [Register; 14] = [
@@ -78,7 +78,7 @@ pub struct Block {
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
 pub struct Stored {
-    id: [u8; 16],
+    id: RunId,
     outcome: StoredOutcome,
     start: i64,
     end: i64,
@@ -104,7 +104,7 @@ enum StoredOutcome {
 impl From<&RunEvent> for Stored {
     fn from(event: &RunEvent) -> Self {
         Self {
-            id: *event.id.as_bytes(),
+            id: event.id,
             outcome: match (event.success, event.cut_short) {
                 (true, Some(CutShort::Planned)) => StoredOutcome::Planned,
                 (true, _) => StoredOutcome::Success,
@@ -132,7 +132,7 @@ impl From<Stored> for RunEvent {
             Some((trigger, by)) => (trigger.to_owned(), Some(by.to_owned())),
         };
         Self {
-            id: uuid::Uuid::from_bytes(stored.id),
+            id: stored.id,
             success: matches!(stored.outcome, StoredOutcome::Success | StoredOutcome::Planned),
             start_time: at(stored.start),
             end_time: at(stored.end),
@@ -216,7 +216,7 @@ fn events_of_version_1(task: &str, kept: &SavedHistory, stored: u64) -> Vec<Entr
 /// The runs whose outcome is neither success nor failure.
 #[derive(Debug, Default, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
-pub struct Outcomes(Vec<([u8; 16], StoredOutcome)>);
+pub struct Outcomes(Vec<(RunId, StoredOutcome)>);
 
 /// The result of the newest drift check in the form that all versions read. Times are microseconds since 1970.
 #[derive(Debug, Serialize, Deserialize)]
@@ -231,7 +231,7 @@ pub struct StoredDrift {
 #[derive(Debug, Serialize, Deserialize)]
 struct StoredFound {
     since: i64,
-    run: uuid::Uuid,
+    run: RunId,
     text: String,
 }
 
@@ -269,7 +269,7 @@ pub fn read(task: &str, newest: Newest, values: &Values) -> SavedHistory {
         let Some(block) = block(number).get(values, task).filter(|block| block.number == number) else { break };
         events.extend(block.events);
     }
-    let known_ids: BTreeSet<[u8; 16]> = events.iter().map(|event| event.id).collect();
+    let known_ids: BTreeSet<RunId> = events.iter().map(|event| event.id).collect();
     events.extend(old.into_iter().filter(|event| !known_ids.contains(&event.id)));
     let outcomes: BTreeMap<_, _> = OUTCOMES.get(values, task).unwrap_or_default().0.into_iter().collect();
     let whole = |event: Stored| Stored { outcome: outcomes.get(&event.id).copied().unwrap_or(event.outcome), ..event };
@@ -291,8 +291,8 @@ pub fn read(task: &str, newest: Newest, values: &Values) -> SavedHistory {
 }
 
 /// The history of each task among these values.
-pub fn all(values: &Values) -> BTreeMap<String, SavedHistory> {
-    HISTORY.each(values).filter_map(|(task, newest)| Some((task.to_owned(), read(task, newest?, values)))).collect()
+pub fn all(values: &Values) -> BTreeMap<TaskName, SavedHistory> {
+    HISTORY.each(values).filter_map(|(task, newest)| Some((task.into(), read(task, newest?, values)))).collect()
 }
 
 #[cfg(test)]
@@ -349,7 +349,7 @@ mod tests {
                     let first = [HISTORY.get(&values, "t").unwrap().events, old].concat();
                     assert!(first.iter().all(|it| codec::encode(&it.outcome).unwrap()[0] < 2));
                     let ids = first.iter().take(91).map(|it| it.id);
-                    assert!(ids.eq(kept.events.iter().take(91).map(|it| it.id.into_bytes())), "after {n}");
+                    assert!(ids.eq(kept.events.iter().take(91).map(|it| it.id)), "after {n}");
                 }
             }
         }
@@ -357,7 +357,7 @@ mod tests {
 
     fn event(n: u64) -> RunEvent {
         RunEvent {
-            id: uuid::Uuid::from_u128(u128::from(n) << 64),
+            id: RunId::from_u128(u128::from(n) << 64),
             success: !n.is_multiple_of(3),
             start_time: at(1_000_000 + i64::try_from(n).unwrap()),
             end_time: at(2_000_000),

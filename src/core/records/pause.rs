@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use chrono::{DateTime, SecondsFormat, Utc};
 use serde::{Deserialize, Serialize};
 
+use crate::task::TaskName;
+
 /// While this is stored, no run starts by itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pause {
@@ -18,7 +20,7 @@ pub struct Pause {
     until: Option<i64>,
     /// The ticket of the newest forced request of each task. The next leader starts it too.
     #[serde(default)]
-    pub(crate) forced: BTreeMap<String, u64>,
+    pub(crate) forced: BTreeMap<TaskName, u64>,
 }
 
 impl Pause {

@@ -11,20 +11,19 @@ use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::message::Entry;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
-use uuid::Uuid;
 
 use super::{APPROVAL, PLAN, Values};
 use crate::parts::{Manifest, PartSet};
-use crate::task::Fingerprint;
 use crate::task::resource_changes::ResourceChange;
 pub use crate::task::resource_changes::Summary;
+use crate::task::{Fingerprint, RunId, TaskName};
 
 /// A plan in its stored form.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
 pub struct Record {
     /// The run that made the plan. It is the id of the plan.
-    pub run: [u8; 16],
+    pub run: RunId,
     /// The agent that made it.
     pub agent: String,
     /// The epoch under which it was made.
@@ -59,7 +58,7 @@ impl Record {
 
     /// The plan without its contents. A decision about another plan does not count.
     pub fn shown(&self, decision: Option<Decision>) -> PlanView {
-        let id = Uuid::from_bytes(self.run);
+        let id = self.run;
         PlanView {
             id,
             made: DateTime::from_timestamp_micros(self.made).unwrap_or_default(),
@@ -76,7 +75,7 @@ impl Record {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decision {
     /// The id of the plan.
-    pub plan: Uuid,
+    pub plan: RunId,
     /// True: approved; false: rejected.
     pub approved: bool,
     /// The caller that decided.
@@ -89,7 +88,7 @@ pub struct Decision {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlanView {
     /// The run that made it.
-    pub id: Uuid,
+    pub id: RunId,
     /// When it was made.
     pub made: DateTime<Utc>,
     /// The agent that made it.
@@ -129,7 +128,7 @@ pub fn forget(task: &str) -> Vec<Entry> {
 }
 
 /// All plans among these values, by task.
-pub fn all(values: &Values) -> BTreeMap<String, PlanView> {
+pub fn all(values: &Values) -> BTreeMap<TaskName, PlanView> {
     let mut decisions: BTreeMap<&str, Option<Decision>> = APPROVAL.each(values).collect();
     let mut plans = BTreeMap::new();
     for (task, record) in PLAN.each(values) {
@@ -138,7 +137,7 @@ pub fn all(values: &Values) -> BTreeMap<String, PlanView> {
             warn!(task, "the decision about the plan cannot be read: the plan waits");
         }
         if let Some(record) = record {
-            plans.insert(task.to_owned(), record.shown(decision.flatten()));
+            plans.insert(task.into(), record.shown(decision.flatten()));
         } else {
             warn!(task, "the waiting plan cannot be read: the next run makes a new one");
         }
@@ -150,7 +149,7 @@ pub fn all(values: &Values) -> BTreeMap<String, PlanView> {
 #[cfg(feature = "testing")]
 pub fn sample(run: u128) -> Record {
     Record {
-        run: *Uuid::from_u128(run).as_bytes(),
+        run: RunId::from_u128(run),
         agent: "a1".to_owned(),
         epoch: 7,
         made: 1_000_000,
@@ -174,7 +173,8 @@ mod tests {
         assert_eq!((entries[0].key.as_str(), entries[1].key.as_str()), ("plan/web", "approval/web"));
         assert_eq!(PLAN.decode(entries[0].value.as_ref().unwrap()), Some(record.clone()));
         assert_eq!((PLAN.decode(b"odd"), APPROVAL.decode(b"odd")), (None, None));
-        let decision = |plan: u128| Decision { plan: Uuid::from_u128(plan), approved: true, by: "b".to_owned(), at: 9 };
+        let decision =
+            |plan: u128| Decision { plan: RunId::from_u128(plan), approved: true, by: "b".to_owned(), at: 9 };
         let kept = APPROVAL.put("web", &decision(1));
         let read = APPROVAL.decode(kept.value.as_ref().unwrap());
         assert_eq!(record.shown(read).decision, Some(decision(1)));

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::task::TaskName;
+
 /// The tasks with the same module that left the files when this one came.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rename {
@@ -15,7 +17,7 @@ pub struct Rename {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerTask {
     /// Its name.
-    pub name: String,
+    pub name: TaskName,
     /// Its events say that it may have resources. This counts if the cluster does not store the states.
     pub has_applied: bool,
 }

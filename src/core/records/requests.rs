@@ -2,11 +2,10 @@
 
 use chrono::{DateTime, Local, TimeZone};
 use serde::{Deserialize, Serialize};
-use uuid::Uuid;
 
 use crate::access::Caller;
 use crate::task::report::{CutShort, RunEvent};
-use crate::task::{CancelledRun, Cancelling};
+use crate::task::{CancelledRun, Cancelling, RunId};
 
 /// A requested run that was acknowledged and is not over: eight bytes of ticket, then the name of the caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,9 +32,9 @@ impl RunRequest {
 /// journal had it. So it never needs to be deleted.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Cancellation {
-    run: Uuid,
+    run: RunId,
     /// The run before it. The journal has that run until it has this one.
-    before: Option<Uuid>,
+    before: Option<RunId>,
     epoch: u64,
     trigger: String,
     /// Microseconds since 1970.
@@ -79,7 +78,7 @@ impl Cancellation {
     }
 
     /// The cancelled run, unless another has followed it. `newest`: the newest run of its task in the journal.
-    pub fn in_force(self, newest: Option<Uuid>) -> Option<CancelledRun> {
+    pub fn in_force(self, newest: Option<RunId>) -> Option<CancelledRun> {
         (newest == Some(self.run) || newest == self.before).then(|| CancelledRun {
             event: RunEvent {
                 id: self.run,
@@ -132,8 +131,8 @@ mod tests {
     /// Whether the record of this cancelled run applies if `newest` is the newest run in the journal.
     fn counts(run: u128, before: Option<u128>, newest: Option<u128>) -> bool {
         let record = Cancellation {
-            run: Uuid::from_u128(run),
-            before: before.map(Uuid::from_u128),
+            run: RunId::from_u128(run),
+            before: before.map(RunId::from_u128),
             epoch: 1,
             trigger: "request".to_owned(),
             began: 1,
@@ -143,7 +142,7 @@ mod tests {
             watched: [7; 32],
             queued: false,
         };
-        record.in_force(newest.map(Uuid::from_u128)).is_some_and(|found| found.event.outcome() == "cancelled")
+        record.in_force(newest.map(RunId::from_u128)).is_some_and(|found| found.event.outcome() == "cancelled")
     }
 
     #[test]

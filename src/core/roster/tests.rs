@@ -6,7 +6,7 @@ fn task(name: &str, argument: &str) -> TaskSpec {
 }
 
 fn names(roster: &Roster) -> Vec<String> {
-    roster.tasks().into_iter().map(|task| task.name).collect()
+    roster.tasks().into_iter().map(|task| task.name.to_string()).collect()
 }
 
 /// A leader with these files, its records written.
@@ -41,7 +41,7 @@ fn the_files_come_first_and_made_tasks_follow_in_their_order() {
 #[test]
 fn a_name_is_taken_once_regardless_of_its_case() {
     let roster = leader(&[task("edge", "1")]);
-    assert_eq!(roster.create(task("Edge", "1"), 0), Err(RosterError::Exists("Edge".to_owned())));
+    assert_eq!(roster.create(task("Edge", "1"), 0), Err(RosterError::Exists("Edge".into())));
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn a_made_task_that_is_deleted_leaves_nothing() {
     let write = roster.delete("a");
     change(&mut roster, write);
     assert!(roster.records().is_empty() && names(&roster).is_empty());
-    assert_eq!(roster.delete("a"), Err(RosterError::Unknown("a".to_owned())));
+    assert_eq!(roster.delete("a"), Err(RosterError::Unknown("a".into())));
     assert!(roster.create(task("a", "1"), 0).is_ok(), "the name is free again");
 }
 
@@ -171,7 +171,7 @@ fn a_schedule_counts_from_the_moment_at_which_the_task_has_it() {
     roster.adopt(100);
     assert_eq!(since(&roster), Some(100));
     roster.adopt(200);
-    roster.reload(vec![TaskSpec { name: "a".to_owned(), grace: std::time::Duration::ZERO, ..at("30 3 * * *") }], 300);
+    roster.reload(vec![TaskSpec { name: "a".into(), grace: std::time::Duration::ZERO, ..at("30 3 * * *") }], 300);
     assert_eq!(since(&roster), Some(100), "another leader or another command changes nothing");
     roster.reload(vec![at("30 4 * * *")], 400);
     assert_eq!(since(&roster), Some(400));
@@ -183,7 +183,7 @@ fn a_schedule_counts_from_the_moment_at_which_the_task_has_it() {
     assert_eq!(since(&roster), Some(700), "the file enabled it then");
     roster.reload(vec![task("a", "1")], 800);
     assert_eq!(since(&roster), None);
-    let write = roster.create(TaskSpec { name: "b".to_owned(), ..at("30 3 * * *") }, 900);
+    let write = roster.create(TaskSpec { name: "b".into(), ..at("30 3 * * *") }, 900);
     change(&mut roster, write);
     assert_eq!(roster.records()["b"].due_since(), Some(900));
 }

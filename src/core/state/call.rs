@@ -9,6 +9,7 @@ use super::list::Summary;
 use super::parts::PartSet;
 use super::token::Token;
 use crate::hold::Hold;
+use crate::task::TaskName;
 
 /// The newest run of a task, as the journal of runs has it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,7 +53,7 @@ pub enum Caller {
 #[bincode(crate = "quorate_proto::bincode_derive")]
 pub struct StateCall {
     /// Name of the task.
-    pub task: String,
+    pub task: TaskName,
     /// The caller.
     pub caller: Caller,
     /// The request.
@@ -148,7 +149,7 @@ pub enum Request {
 impl StateCall {
     /// A call that only a leader answers, at once and in every version: it refuses the empty name.
     pub fn probe() -> Self {
-        Self { task: String::new(), caller: Caller::Operator, request: Request::Show }
+        Self { task: TaskName::default(), caller: Caller::Operator, request: Request::Show }
     }
 }
 

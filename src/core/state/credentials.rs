@@ -12,6 +12,7 @@ use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::hex;
 
 use super::token::Token;
+use crate::task::{RunId, TaskName};
 
 /// The credential that a run gets in its environment.
 #[derive(Clone, PartialEq, Eq)]
@@ -33,7 +34,7 @@ impl fmt::Debug for Credential {
 #[bincode(crate = "quorate_proto::bincode_derive")]
 pub struct StateAccess {
     /// The task whose state the run may use.
-    pub task: String,
+    pub task: TaskName,
     /// The token of the run.
     pub token: Token,
     /// How long its requests are repeated while there is no leader. W is enough (docs/protocol.md, "Runs and fencing").
@@ -62,15 +63,15 @@ pub struct Credentials {
 impl Credentials {
     /// Creates the credential of a run. `secret`: 128 random bits, new for each run.
     pub fn open(&mut self, access: StateAccess, secret: [u8; 16]) -> Credential {
-        let credential = Credential { username: hex(&access.token.run), password: hex(&secret) };
+        let credential = Credential { username: hex(&access.token.run.into_bytes()), password: hex(&secret) };
         self.runs
             .insert(credential.username.clone(), (*blake3::hash(credential.password.as_bytes()).as_bytes(), access));
         credential
     }
 
     /// Removes the credential of a run. The run is over, with everything that it started.
-    pub fn close(&mut self, run: [u8; 16]) {
-        self.runs.remove(&hex(&run));
+    pub fn close(&mut self, run: RunId) {
+        self.runs.remove(&hex(&run.into_bytes()));
     }
 
     /// Identifies the run that sent a request. This takes as long for a wrong password as for a right one: hashes are
@@ -100,8 +101,8 @@ mod tests {
     fn only_the_run_itself_gets_in_and_only_while_it_lives() {
         let mut credentials = Credentials::default();
         let access = StateAccess {
-            task: "fw".to_owned(),
-            token: Token { epoch: Epoch(6), run: [7; 16] },
+            task: "fw".into(),
+            token: Token { epoch: Epoch(6), run: RunId::from_bytes([7; 16]) },
             retry_window: Duration::from_secs(1),
         };
         let mine = credentials.open(access.clone(), [9; 16]);
@@ -112,7 +113,7 @@ mod tests {
         for (user, password) in [(mine.username.as_str(), ""), (&mine.username, "09"), ("", &mine.password)] {
             assert_eq!(credentials.check(user, password, "fw"), Err(Denied::Unknown), "{user}");
         }
-        credentials.close([7; 16]);
+        credentials.close(RunId::from_bytes([7; 16]));
         assert_eq!(credentials.check(&mine.username, &mine.password, "fw"), Err(Denied::Unknown));
     }
 }

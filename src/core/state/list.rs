@@ -110,7 +110,7 @@ fn version(version: &Version) -> VersionSummary {
         md5: hex(&version.md5),
         blake3: hex(&version.hash),
         written_ms: version.at_ms,
-        run: version.token.map(|token| hex(&token.run)),
+        run: version.token.map(|token| hex(&token.run.into_bytes())),
         epoch: version.token.map(|token| token.epoch.0),
         agent: version.agent.to_string(),
     }
@@ -119,7 +119,7 @@ fn version(version: &Version) -> VersionSummary {
 fn lock(lock: &Lock) -> LockSummary {
     LockSummary {
         id: lock.id.clone(),
-        run: hex(&lock.token.run),
+        run: hex(&lock.token.run.into_bytes()),
         epoch: lock.token.epoch.0,
         agent: lock.agent.to_string(),
         since_ms: lock.at_ms,
@@ -131,7 +131,7 @@ fn set_aside(task: &str, aside: &SetAside) -> SetAsideSummary {
         lineage: aside.lineage.clone(),
         serial: aside.serial,
         size: aside.size,
-        run: hex(&aside.token.run),
+        run: hex(&aside.token.run.into_bytes()),
         epoch: aside.token.epoch.0,
         agent: aside.agent.to_string(),
         path: aside.path.clone(),

@@ -5,6 +5,8 @@ use std::fmt;
 use quorate_proto::Epoch;
 use quorate_proto::bincode_derive::{Decode, Encode};
 
+use crate::task::RunId;
+
 /// The fencing token of a run. Tokens compare by epoch; two of one epoch are told apart by the run.
 #[derive(Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
@@ -12,11 +14,11 @@ pub struct Token {
     /// The leadership that started it.
     pub epoch: Epoch,
     /// The id of the run.
-    pub run: [u8; 16],
+    pub run: RunId,
 }
 
 impl fmt::Debug for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Token({}, {})", self.epoch, quorate_proto::hex(&self.run[..4]))
+        write!(f, "Token({}, {})", self.epoch, quorate_proto::hex(&self.run.into_bytes()[..4]))
     }
 }

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use quorate_proto::MemberId;
 
-use super::output::RunId;
 use super::run_on::{Executor, RunOn};
+use crate::task::{RunId, TaskName};
 
 /// How long a task waits for the member that ran it last while that one is full.
 pub(super) const AFFINITY_WAIT: Duration = Duration::from_secs(10);
@@ -76,15 +76,15 @@ pub struct Assigner {
     /// The drained members, present or not.
     drained: BTreeSet<MemberId>,
     /// The last executor of each task, its home.
-    homes: BTreeMap<String, MemberId>,
+    homes: BTreeMap<TaskName, MemberId>,
     /// The current runs, with their executors.
     runs: BTreeMap<RunId, MemberId>,
     /// Since when tasks wait for their full home.
-    waiting: BTreeMap<String, Duration>,
+    waiting: BTreeMap<TaskName, Duration>,
     /// Members that are alive and have not reported yet, and until when the leader waits for them.
     arriving: (BTreeSet<MemberId>, Duration),
     /// The refusals, by task and member.
-    refusals: BTreeMap<(String, MemberId), Refusal>,
+    refusals: BTreeMap<(TaskName, MemberId), Refusal>,
     /// The members have changed since all waiting tasks were last tried.
     has_changed: bool,
 }
@@ -115,7 +115,7 @@ impl Assigner {
     /// are here or may report soon. [`Assigner::handle_members`] adds those that have already reported.
     pub fn begin(
         &mut self,
-        homes: BTreeMap<String, MemberId>,
+        homes: BTreeMap<TaskName, MemberId>,
         drained: BTreeSet<MemberId>,
         mut alive: BTreeSet<MemberId>,
         now: Duration,
@@ -152,7 +152,7 @@ impl Assigner {
 
     /// A member refuses a run of this task; the reason is for people.
     pub fn refused(&mut self, task: &str, member: &MemberId, why: String, now: Duration) {
-        let key = (task.to_owned(), member.clone());
+        let key = (task.into(), member.clone());
         let pause =
             self.refusals.get(&key).map_or(REFUSAL_BACKOFF.0, |before| (before.pause * 2).min(REFUSAL_BACKOFF.1));
         self.refusals.insert(key, Refusal { why, until: now.saturating_add(pause), pause });
@@ -160,7 +160,7 @@ impl Assigner {
 
     /// The reason if a member has refused this task lately.
     pub fn refusal(&self, task: &str, member: &MemberId, now: Duration) -> Option<&str> {
-        let refusal = self.refusals.get(&(task.to_owned(), member.clone()))?;
+        let refusal = self.refusals.get(&(task.into(), member.clone()))?;
         Some(refusal.why.as_str()).filter(|_| now < refusal.until)
     }
 
@@ -231,7 +231,7 @@ impl Assigner {
         let found = self.choose(task, run_on, now);
         match (&found, self.homes.get(task)) {
             (Err(NoExecutor::Full(_)), Some(_)) => {
-                self.waiting.entry(task.to_owned()).or_insert(now);
+                self.waiting.entry(task.into()).or_insert(now);
             }
             (_, _) => {
                 self.waiting.remove(task);
@@ -290,7 +290,7 @@ impl Assigner {
     /// This member executes this run.
     pub fn assign(&mut self, task: &str, run: RunId, member: MemberId) {
         self.waiting.remove(task);
-        self.homes.insert(task.to_owned(), member.clone());
+        self.homes.insert(task.into(), member.clone());
         self.runs.insert(run, member);
     }
 
@@ -302,7 +302,7 @@ impl Assigner {
     /// The member has executed this run of the task, so its refusals are forgotten.
     pub fn taken(&mut self, task: &str, run: RunId) {
         if let Some(member) = self.runs.get(&run) {
-            self.refusals.remove(&(task.to_owned(), member.clone()));
+            self.refusals.remove(&(task.into(), member.clone()));
         }
     }
 
@@ -347,7 +347,7 @@ mod tests {
     }
 
     fn run(n: u128) -> RunId {
-        RunId(uuid::Uuid::from_u128(n))
+        RunId::from_u128(n)
     }
 
     #[test]
@@ -392,7 +392,7 @@ mod tests {
     #[test]
     fn a_new_leader_waits_a_moment_for_members_that_are_alive() {
         let mut three = shared(8, &["a2", "a3"]);
-        let homes = BTreeMap::from([("here".to_owned(), id("a1")), ("there".to_owned(), id("a3"))]);
+        let homes = BTreeMap::from([("here".into(), id("a1")), ("there".into(), id("a3"))]);
         three.begin(homes, BTreeSet::new(), ["a1", "a2", "a3"].map(id).into(), NOW);
         assert_eq!(three.find("here", &RunOn::default(), NOW), Ok(id("a1")), "its place is here");
         assert!(matches!(three.find("there", &RunOn::default(), NOW), Err(NoExecutor::Arriving(_))));

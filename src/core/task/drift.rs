@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use chrono::{DateTime, Local, SubsecRound};
 use serde::{Deserialize, Serialize};
-use uuid::Uuid;
 
 use super::resource_changes::ResourceChanges;
+use crate::task::RunId;
 
 /// The drift settings of a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,7 +36,7 @@ pub struct DriftFound {
     /// When a check first found it.
     pub since: DateTime<Local>,
     /// The last check that found it. Its log has the whole plan.
-    pub run: Uuid,
+    pub run: RunId,
     /// A description for people.
     pub text: String,
     /// The resources that differ; `None`: unknown.
@@ -48,7 +48,7 @@ impl DriftState {
     pub(super) fn after(
         before: Option<&Self>,
         looked: Result<Option<String>, String>,
-        run: Uuid,
+        run: RunId,
         at: DateTime<Local>,
     ) -> Self {
         // As precise as the stored time, so that the next leader shows the same one.
@@ -74,7 +74,7 @@ mod tests {
     #[test]
     fn a_difference_is_known_since_it_was_first_seen_and_until_it_is_gone() {
         let at = |seconds| DateTime::<Local>::from(DateTime::UNIX_EPOCH) + TimeDelta::seconds(seconds);
-        let run = Uuid::from_u128;
+        let run = RunId::from_u128;
         let first = DriftState::after(None, Ok(Some("one".to_owned())), run(1), at(1));
         let second = DriftState::after(Some(&first), Ok(Some("two".to_owned())), run(2), at(2));
         let found = second.found.clone().unwrap();

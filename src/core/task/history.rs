@@ -224,9 +224,9 @@ mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
     use chrono::{DateTime, Local};
-    use uuid::Uuid;
 
     use super::*;
+    use crate::task::RunId;
 
     #[test]
     fn status_follows_the_newest_and_counts_other_failures() {
@@ -307,7 +307,7 @@ mod tests {
     fn event(success: bool) -> RunEvent {
         let time = DateTime::UNIX_EPOCH.with_timezone(&Local);
         RunEvent {
-            id: Uuid::from_u128(u128::from(EVENTS.fetch_add(1, Ordering::Relaxed))),
+            id: RunId::from_u128(u128::from(EVENTS.fetch_add(1, Ordering::Relaxed))),
             success,
             start_time: time,
             end_time: time,

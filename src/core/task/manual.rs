@@ -4,6 +4,7 @@
 //! waits for it, and nobody repeats it.
 
 use super::output::{Purpose, Trigger};
+use crate::task::TaskName;
 
 /// The commands that a person may run. The others change resources past `policy` and `approval`, or change the directory.
 const COMMANDS: [&str; 20] = [
@@ -45,7 +46,7 @@ pub enum ManualRun {
     /// Take the state of another task, in a backend other than the cluster.
     MoveState {
         /// That task.
-        from: String,
+        from: TaskName,
     },
     /// Plan the destruction of all resources.
     PlanDestroy,

@@ -1,14 +1,12 @@
 //! The outputs of this module, and their types.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use chrono::{DateTime, SecondsFormat, Utc};
 use quorate_proto::{Epoch, MemberId};
 use serde_json::{Map, Value};
-use uuid::Uuid;
 
 use super::consul_data::{Data, Instance, Query};
 use super::fingerprint::Fingerprint;
@@ -17,6 +15,7 @@ use super::report::RunEvent;
 use super::run_data::{Subject, parts};
 use super::spec::{Services, TaskSpec};
 use crate::rules::{Rule, Rules};
+use crate::task::{RunId, TaskName};
 
 /// An action for the coordinator, in order.
 #[derive(Debug, Clone, PartialEq)]
@@ -26,14 +25,14 @@ pub enum Output {
     /// The result of `reports` has changed.
     Changed,
     /// The stored history of this task has changed: [`super::Tasks::kept`].
-    Recorded(String),
+    Recorded(TaskName),
     /// The run for this ticket of [`super::Tasks::trigger`] is over, with all attempts. `Recorded` follows right after
     /// it.
     Served {
         /// The ticket.
         ticket: u64,
         /// The task.
-        task: String,
+        task: TaskName,
         /// Why it was not successful, for people.
         error: Option<String>,
     },
@@ -45,7 +44,7 @@ pub enum Output {
         outcome: Outcome,
     },
     /// One of Terraform's own commands has ended on this task. The event is not part of the task's history.
-    TerraformEnded(String, RunEvent),
+    TerraformEnded(TaskName, RunEvent),
     /// A line for the log.
     Log(Log),
 }
@@ -54,7 +53,7 @@ pub enum Output {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Start {
     /// Name of the task.
-    pub task: String,
+    pub task: TaskName,
     /// The id of the run. All its attempts have this id, and they never overlap.
     pub run: RunId,
     /// The epoch under which it was decided. Refuse it if the present lease has another one.
@@ -134,7 +133,7 @@ impl Start {
     /// tick, and what [`Inputs::document`] holds.
     pub fn document(&self) -> Value {
         let mut fields = Map::new();
-        fields.insert("task".to_owned(), self.task.clone().into());
+        fields.insert("task".to_owned(), self.task.as_str().into());
         fields.insert("epoch".to_owned(), self.epoch.0.into());
         fields.insert("run_id".to_owned(), self.run.to_string().into());
         fields.insert("trigger".to_owned(), self.trigger.as_str().into());
@@ -258,16 +257,6 @@ fn object(instance: &Instance, meta: &BTreeMap<String, String>) -> Value {
     value
 }
 
-/// The permanent id of a run: a version 4 UUID, also the id of its event.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct RunId(pub Uuid);
-
-impl fmt::Display for RunId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
 /// The trigger of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Trigger {
@@ -367,7 +356,7 @@ pub struct Log {
     /// The level.
     pub level: Level,
     /// Which task it is about.
-    pub task: String,
+    pub task: TaskName,
     /// The run, if it is about one.
     pub run: Option<RunId>,
     /// The message.
@@ -394,8 +383,8 @@ mod tests {
     #[test]
     fn the_document_names_members_only_when_they_are_an_input() {
         let mut start = Start {
-            task: "render".to_owned(),
-            run: RunId(Uuid::nil()),
+            task: "render".into(),
+            run: RunId::from_u128(0),
             epoch: Epoch(7),
             trigger: Trigger::TakeOver,
             purpose: Purpose::Apply,

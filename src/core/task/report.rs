@@ -7,15 +7,17 @@ use quorate_proto::MemberId;
 
 use super::drift::DriftState;
 use super::input_changes::InputChanges;
+use super::output::Trigger;
 use super::resource_changes::ResourceChanges;
 use crate::hold::Hold;
 use crate::revision::RevisionId;
+use crate::task::{RunId, TaskName};
 
 /// Record of one run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RunEvent {
     /// Unique.
-    pub id: uuid::Uuid,
+    pub id: RunId,
     /// Whether it was successful.
     pub success: bool,
     /// When it was decided (CTS: before rendering).
@@ -45,6 +47,11 @@ pub struct RunEvent {
 }
 
 impl RunEvent {
+    /// Whether this was its trigger. The event keeps the text, because a newer version may have stored it.
+    pub fn has_trigger(&self, trigger: Trigger) -> bool {
+        Trigger::parse(&self.trigger) == Some(trigger)
+    }
+
     /// How it ended, in one word.
     pub fn outcome(&self) -> &'static str {
         match (self.success, self.cut_short) {
@@ -85,11 +92,11 @@ pub enum CutShort {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ActiveRun {
     /// Its id, also that of its event.
-    pub id: uuid::Uuid,
+    pub id: RunId,
     /// When it was decided.
     pub start_time: DateTime<Local>,
     /// The trigger.
-    pub trigger: String,
+    pub trigger: Trigger,
     /// The caller that cancelled it, for people. It then ends within its grace.
     pub cancelled_by: Option<String>,
     /// The changes of its inputs since the run before; `None`: unknown.
@@ -160,7 +167,7 @@ pub enum Activity {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskReport {
     /// Name.
-    pub name: String,
+    pub name: TaskName,
     /// Whether it may run.
     pub enabled: bool,
     /// The status by CTS's rule.

@@ -26,7 +26,7 @@ use super::fingerprint::Fingerprint;
 use super::history::{Basis, History, failure_text};
 use super::input_changes::InputChanges;
 use super::manual::ManualRun;
-use super::output::{Purpose, RunId, Trigger, TriggerTimes};
+use super::output::{Purpose, Trigger, TriggerTimes};
 use super::report::{CutShort, RunEvent};
 use super::resource_changes::ResourceChanges;
 use super::retry_later;
@@ -34,6 +34,7 @@ use super::spec::{Buffer, TaskSpec};
 use super::unplaced::Unplaced;
 use crate::cluster::version::TooOld;
 use crate::hold::Hold;
+use crate::task::{RunId, TaskName};
 
 /// A time on both clocks: the monotonic one for timers, the wall clock for people.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -168,7 +169,7 @@ impl Run {
     /// The event of its end.
     pub(super) fn event(&self, error: Option<String>, cut_short: Option<CutShort>, at: DateTime<Local>) -> RunEvent {
         RunEvent {
-            id: self.id.0,
+            id: self.id,
             success: error.is_none(),
             start_time: self.began,
             end_time: self.attempt.ended.unwrap_or(at),
@@ -298,7 +299,7 @@ impl Slot {
         }
     }
 
-    pub(super) fn name(&self) -> &str {
+    pub(super) fn name(&self) -> &TaskName {
         &self.definition.spec.name
     }
 
@@ -513,8 +514,8 @@ impl Slot {
     /// Ends a drift check.
     pub(super) fn conclude_check(&mut self, looked: Result<Option<String>, String>, at: Moment) {
         let Some(run) = self.run.take() else { return };
-        let mut state = DriftState::after(self.history.kept().drift.as_ref(), looked, run.id.0, at.wall);
-        if let Some(found) = state.found.as_mut().filter(|found| found.run == run.id.0) {
+        let mut state = DriftState::after(self.history.kept().drift.as_ref(), looked, run.id, at.wall);
+        if let Some(found) = state.found.as_mut().filter(|found| found.run == run.id) {
             found.resources = run.resources.map(Arc::new);
         }
         self.history.record_drift(state);
@@ -535,7 +536,7 @@ impl Slot {
             Trigger::Schedule => run.began,
             Trigger::TakeOver => {
                 let mut interrupted = self.history.kept().events.iter().take_while(|event| event.is_interrupted());
-                interrupted.find(|event| event.trigger == Trigger::Schedule.as_str())?.start_time
+                interrupted.find(|event| event.has_trigger(Trigger::Schedule))?.start_time
             }
             _ => return None,
         };
@@ -573,7 +574,7 @@ impl Slot {
 
     /// Continues the schedule of a former leader, whose clock may be ahead: no tick comes twice.
     pub(super) fn continue_schedule(&mut self, now: DateTime<Local>) {
-        let ticked = |event: &&RunEvent| event.trigger == Trigger::Schedule.as_str();
+        let ticked = |event: &&RunEvent| event.has_trigger(Trigger::Schedule);
         let last = self.history.kept().events.iter().find(ticked).map(|event| event.start_time);
         let is_ahead = |last: &DateTime<Local>| *last > now && *last - now <= CLOCK_STEP_MAX;
         self.schedule.last_tick = self.schedule.last_tick.max(last.filter(is_ahead));
@@ -582,7 +583,7 @@ impl Slot {
     /// The success of a tick that had nothing to do.
     pub(super) fn conclude_idle(&mut self, id: RunId, epoch: Epoch, at: Moment) {
         self.history.record_idle(RunEvent {
-            id: id.0,
+            id,
             success: true,
             start_time: at.wall,
             end_time: at.wall,

@@ -13,12 +13,13 @@ pub use super::retry_later::RetryLater;
 pub use super::review::{Approval, Review};
 pub use super::run_on::{Executor, Executors, RunOn};
 pub use super::run_options::{HIDDEN, Inherit, Limits, RunAs, RunEnv, RunOptions};
+use crate::task::TaskName;
 
 /// A task: when to run what.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskSpec {
     /// `[A-Za-z_][A-Za-z0-9_-]*`, at most 64, unique without regard to case.
-    pub name: String,
+    pub name: TaskName,
     /// A text for people.
     pub description: String,
     /// Whether it runs at all.
@@ -52,7 +53,7 @@ impl TaskSpec {
     /// A task with this work and defaults. Without a condition, it runs when a new leader begins, and on request.
     pub fn new(name: &str, work: Work) -> Self {
         Self {
-            name: name.to_owned(),
+            name: name.into(),
             description: String::new(),
             enabled: true,
             condition: Condition::None,

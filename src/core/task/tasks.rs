@@ -45,13 +45,14 @@ use super::assigner::Assigner;
 use super::consul_data::{Data, Query};
 use super::history::SavedHistory;
 use super::members::{self, MemberInput};
-use super::output::{Level, Log, Outcome, Output, RunId, Trigger};
+use super::output::{Level, Log, Outcome, Output, Trigger};
 use super::report::CutShort;
 use super::slot::{Moment, RunWait, Slot};
 use super::spec::{Condition, TaskSpec};
 use crate::cluster::{ClusterVersion, Now};
 use crate::hold;
 use crate::rules::Rules;
+use crate::task::{RunId, TaskName};
 
 /// How often the wall clock is checked while a schedule waits. Timers do not notice when somebody sets it.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -76,7 +77,7 @@ impl Default for Settings {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unfinished {
     /// Name of the task.
-    pub task: String,
+    pub task: TaskName,
     /// It may live until this moment of `Now::mono` (W in docs/protocol.md, "Runs and fencing").
     pub until: Duration,
     /// The reason for waiting, as text.
@@ -88,16 +89,16 @@ pub struct Unfinished {
 pub enum TaskError {
     /// No such task.
     #[error("a task with name '{0}' does not exist or has not been initialized yet")]
-    Unknown(String),
+    Unknown(TaskName),
     /// The task has a current process; try again when that has ended.
     #[error("task '{0}' is active and cannot be updated at this time")]
-    Active(String),
+    Active(TaskName),
     /// The task is disabled; enable it first.
     #[error("task '{0}' is disabled, enable it to run it: quorate task enable {0}")]
-    Disabled(String),
+    Disabled(TaskName),
     /// The task has no run.
     #[error("task '{0}' is not running: there is nothing to cancel{1}")]
-    Idle(String, String),
+    Idle(TaskName, String),
     /// This agent does not lead; ask the leader.
     #[error("this agent does not lead")]
     NotLeading,
@@ -116,7 +117,7 @@ pub struct Tasks {
     is_paused: bool,
     version: ClusterVersion,
     /// The holds and marks, by task. They may be older than their task.
-    holds: BTreeMap<String, Vec<hold::Hold>>,
+    holds: BTreeMap<TaskName, Vec<hold::Hold>>,
     pub(super) sources: Sources,
     outputs: VecDeque<Output>,
     /// Chooses executors; `None`: this agent runs everything.
@@ -172,7 +173,7 @@ impl Tasks {
         &mut self,
         epoch: Epoch,
         unfinished: Vec<Unfinished>,
-        blocked: BTreeMap<String, String>,
+        blocked: BTreeMap<TaskName, String>,
         now: Now,
         wall: DateTime<Local>,
     ) {
@@ -185,7 +186,7 @@ impl Tasks {
         // Every leader gives different tickets.
         self.tickets = self.tickets.max(epoch.0.wrapping_shl(32));
         for Unfinished { task, until, text } in unfinished {
-            match self.slots.iter_mut().find(|slot| slot.name() == task) {
+            match self.slots.iter_mut().find(|slot| *slot.name() == task) {
                 Some(slot) => {
                     let until = slot.obstacles.hold.as_ref().map_or(until, |hold| hold.until.max(until));
                     slot.obstacles.hold = Some(RunWait { until, text: text.clone() });
@@ -219,7 +220,7 @@ impl Tasks {
                 // The unfinished run of a task that waits may be the run of this tick.
                 if slot.obstacles.hold.is_none() {
                     let text = format!("was due at {tick} while there was no leader: it runs now");
-                    let name = slot.name().to_owned();
+                    let name = slot.name().clone();
                     self.log(Level::Info, &name, None, text);
                 }
             }
@@ -229,7 +230,7 @@ impl Tasks {
 
     /// Replaces the histories of the tasks by those that former leaders stored. Call it before [`Tasks::handle_lease`].
     /// `interrupted`: tasks whose newest run was interrupted. They run again, even if nothing has changed.
-    pub fn restore(&mut self, mut kept: BTreeMap<String, SavedHistory>, interrupted: &BTreeSet<String>) {
+    pub fn restore(&mut self, mut kept: BTreeMap<TaskName, SavedHistory>, interrupted: &BTreeSet<TaskName>) {
         for slot in &mut self.slots {
             slot.history.restore(kept.remove(slot.name()).unwrap_or_default());
             slot.inputs.stale = true;
@@ -251,7 +252,7 @@ impl Tasks {
         self.stopping = false;
         self.slots.iter_mut().for_each(Slot::forget);
         let provisional = self.slots.iter().filter(|slot| slot.definition.provisional);
-        for task in provisional.map(|slot| slot.name().to_owned()).collect::<Vec<_>>() {
+        for task in provisional.map(|slot| slot.name().clone()).collect::<Vec<_>>() {
             self.undefine(&task);
         }
         self.changed();
@@ -369,7 +370,7 @@ impl Tasks {
 
     fn index(&self, task: &str) -> Result<usize, TaskError> {
         let found = self.slots.iter().position(|slot| slot.name() == task && slot.definition.exists());
-        found.ok_or_else(|| TaskError::Unknown(task.to_owned()))
+        found.ok_or_else(|| TaskError::Unknown(task.into()))
     }
 
     fn changed(&mut self) {
@@ -379,14 +380,14 @@ impl Tasks {
     }
 
     fn log_at(&mut self, index: usize, level: Level, run: RunId, text: String) {
-        let task = self.slots[index].name().to_owned();
+        let task = self.slots[index].name().clone();
         self.log(level, &task, Some(run), text);
     }
 
     fn log(&mut self, level: Level, task: &str, run: Option<RunId>, text: String) {
         // Each event is one line, also if the output of a failed program has several.
         let text = if text.contains('\n') { text.split_whitespace().collect::<Vec<_>>().join(" ") } else { text };
-        self.outputs.push_back(Output::Log(Log { level, task: task.to_owned(), run, text }));
+        self.outputs.push_back(Output::Log(Log { level, task: task.into(), run, text }));
     }
 }
 

@@ -20,6 +20,7 @@ use crate::report::health::{Check, Dependency, Finding, Findings, Health};
 use crate::report::tasks_snapshot::{ConsulReport, ExecutorView, TasksSnapshot};
 use crate::task::drift::DriftState;
 use crate::task::report::{ActiveRun, Activity, RunEvent, Status, TaskReport};
+use crate::task::{RunId, Trigger};
 
 const HEAD: &str = "\
 # Metrics
@@ -62,7 +63,7 @@ fn is_leaders(name: &str) -> bool {
 fn report() -> TaskReport {
     let moment = DateTime::<Local>::default();
     let event = RunEvent {
-        id: uuid::Uuid::nil(),
+        id: RunId::from_u128(0),
         success: true,
         start_time: moment,
         end_time: moment,
@@ -78,7 +79,7 @@ fn report() -> TaskReport {
         changed: None,
     };
     TaskReport {
-        name: "web".to_owned(),
+        name: "web".into(),
         enabled: true,
         status: Status::Successful,
         events: vec![event],
@@ -89,11 +90,14 @@ fn report() -> TaskReport {
         next_retry: None,
         progress: None,
         deleted: false,
-        holds: vec![Hold::new("web", Reason::UnsavedState, String::new()), Hold::lost_apply("web", [1; 16], &"a1")],
+        holds: vec![
+            Hold::new("web", Reason::UnsavedState, String::new()),
+            Hold::lost_apply("web", RunId::from_bytes([1; 16]), &"a1"),
+        ],
         run: Some(ActiveRun {
-            id: uuid::Uuid::nil(),
+            id: RunId::from_u128(0),
             start_time: moment,
-            trigger: String::new(),
+            trigger: Trigger::TakeOver,
             cancelled_by: None,
             changed: None,
             agent: None,
@@ -109,7 +113,7 @@ fn report() -> TaskReport {
 /// The sources of an agent that leads, with one task and one token.
 fn sources() -> (Sources, (watch::Sender<Arc<TasksSnapshot>>, watch::Sender<Health>)) {
     let plan = PlanView {
-        id: uuid::Uuid::nil(),
+        id: RunId::from_u128(0),
         made: DateTime::default(),
         agent: String::new(),
         epoch: 1,
@@ -122,7 +126,7 @@ fn sources() -> (Sources, (watch::Sender<Arc<TasksSnapshot>>, watch::Sender<Heal
         tasks: vec![Arc::new(report())],
         consul: Some(ConsulReport::default()),
         pause: Some(Arc::new(Pause::new("a".to_owned(), "b".to_owned(), plan.made.to_utc(), Some(plan.made.to_utc())))),
-        plans: BTreeMap::from([("web".to_owned(), Arc::new(plan))]),
+        plans: BTreeMap::from([("web".into(), Arc::new(plan))]),
         executors: vec![ExecutorView {
             id: MemberId::new("a1").unwrap(),
             labels: BTreeMap::new(),

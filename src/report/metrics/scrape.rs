@@ -57,7 +57,7 @@ impl Scrape {
     /// The existing tasks. Only the leader knows them.
     pub(super) fn task_names(&self) -> Option<BTreeSet<String>> {
         let snapshot = self.sources.get()?.tasks.borrow().clone();
-        snapshot.leading.then(|| snapshot.tasks.iter().map(|task| task.name.clone()).collect())
+        snapshot.leading.then(|| snapshot.tasks.iter().map(|task| task.name.to_string()).collect())
     }
 }
 

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use quorate_proto::{Epoch, MemberId};
 use tracing::{debug, info, warn};
-use uuid::Uuid;
 
 use super::leases::{DelegatedLeases, ExecutorRun, lock};
 use super::start::StartRecord;
@@ -53,10 +52,9 @@ impl Executor {
                 Err(why) => Reply::Refused(why),
             },
             Call::Cancel { run, by, grace } => {
-                let run = Uuid::from_bytes(run);
                 let task = lock(&self.leases.runs).get(&run).map(|it| it.task.clone());
                 if let Some(task) = task {
-                    self.runner.cancel(&task, RunId(run), &by, grace);
+                    self.runner.cancel(&task, run, &by, grace);
                 }
                 Reply::Done
             }
@@ -75,7 +73,7 @@ impl Executor {
         {
             // The locks are always taken in this order.
             let (mut delegated, mut runs) = (lock(&self.leases.delegated), lock(&self.leases.runs));
-            match delegated.assigned(&start.task, start.run.0, start.attempt, epoch) {
+            match delegated.assigned(&start.task, start.run, start.attempt, epoch) {
                 Taken::New => {}
                 Taken::Known => return Ok(()),
                 Taken::Busy(run) => return Err(format!("the run {run} of the same task has not ended there")),
@@ -84,7 +82,7 @@ impl Executor {
             let (task, trigger, attempt) = (start.task.clone(), start.trigger.as_str(), start.attempt);
             let grace = start.spec.grace;
             let run = ExecutorRun { task, trigger, began, attempt, grace, tickets, leader, shipped: 0 };
-            runs.insert(start.run.0, run);
+            runs.insert(start.run, run);
         }
         let this = Arc::clone(self);
         tokio::spawn(async move { this.make(start).await });
@@ -100,12 +98,12 @@ impl Executor {
         let runner = self.runner.clone();
         let carried = tokio::spawn(async move { runner.carry_out(&start).await }).await;
         shipping.abort();
-        let begun = self.leases.has_begun(run.0);
+        let begun = self.leases.has_begun(run);
         let end = match carried {
             Ok(RunOutcome { end: None, .. }) => {
                 // A process of the run may be alive. This agent ends everything that its guardian left behind, before
                 // it ends itself.
-                warn!(task, %run, "the result of a run is unknown");
+                warn!(task = task.as_str(), %run, "the result of a run is unknown");
                 return;
             }
             Ok(RunOutcome { end: Some(end), .. }) => {
@@ -113,7 +111,7 @@ impl Executor {
                 end
             }
             Err(error) => {
-                warn!(task, %run, %error, "a run failed unexpectedly");
+                warn!(task = task.as_str(), %run, %error, "a run failed unexpectedly");
                 self.stop_now(&task, run, "the run failed because of an internal error").await;
                 let outcome = WireOutcome::Interrupted(error.to_string());
                 RunEnd { outcome, fingerprint: None, counts: begun, interrupted: true, exit_code: None }
@@ -124,13 +122,13 @@ impl Executor {
         self.runner.processes.interruptions.forget(run);
         self.runner.observers.logs.discard(run);
         let mut delegated = lock(&self.leases.delegated);
-        lock(&self.leases.runs).remove(&run.0);
-        delegated.forget(run.0);
+        lock(&self.leases.runs).remove(&run);
+        delegated.forget(run);
     }
 
     /// Stops the process of a failed run, and waits until it has ended.
     async fn stop_now(&self, task: &str, run: RunId, why: &str) {
-        let key = RunKey::new(task, run.0);
+        let key = RunKey::new(task, run.uuid());
         self.runner.processes.guardian.stop(&key, why, None);
         while self.runner.processes.guardian.running().contains(&key) {
             tokio::time::sleep(RETRY_PAUSE).await;
@@ -139,18 +137,18 @@ impl Executor {
 
     /// Reports the end of a run until a leader accepts it, or until it is clear that no leader needs it.
     async fn report(&self, task: &str, run: RunId, attempt: u32, end: RunEnd) {
-        let call = Call::Ended { from: self.leases.from(), run: run.0.into_bytes(), attempt, end };
+        let call = Call::Ended { from: self.leases.from(), run, attempt, end };
         let mut unheard = None;
         loop {
             self.send_log(run).await;
-            let answer = self.leases.send_call(run.0, &call, END_REPORT_TIMEOUT).await;
-            let is_stopped = lock(&self.leases.delegated).is_stopped(run.0);
+            let answer = self.leases.send_call(run, &call, END_REPORT_TIMEOUT).await;
+            let is_stopped = lock(&self.leases.delegated).is_stopped(run);
             let now = clock::now().mono;
             match answer {
                 Some(Reply::Done) => return,
                 // A run that has not begun is in no journal, and a stopped run is not taken over, so nobody waits for
                 // its end.
-                Some(Reply::Refused(_)) if is_stopped || !self.leases.has_begun(run.0) => return,
+                Some(Reply::Refused(_)) if is_stopped || !self.leases.has_begun(run) => return,
                 // A single message may have been lost, so this agent gives up only after a while.
                 _ if is_stopped && now.saturating_sub(*unheard.get_or_insert(now)) >= LEADER_SEARCH_TIMEOUT => {
                     debug!(task, %run, "no leader accepts the end of the run");
@@ -171,13 +169,13 @@ impl Executor {
     /// Sends the new part of a log. A new leader answers that it has nothing, and then gets the whole log.
     async fn send_log(&self, run: RunId) {
         let Some(live) = self.runner.observers.logs.of(run) else { return };
-        let mut at = lock(&self.leases.runs).get(&run.0).map_or(0, |it| it.shipped);
+        let mut at = lock(&self.leases.runs).get(&run).map_or(0, |it| it.shipped);
         loop {
             let Some((piece, _)) = live.read(at, LOG_MAX) else { return };
             let (next, whole) = (piece.next, piece.whole);
-            let call = Call::Log { from: self.leases.from(), run: run.0.into_bytes(), at, next, text: piece.text };
-            let Some(Reply::Have(have)) = self.leases.send_call(run.0, &call, END_REPORT_TIMEOUT).await else { return };
-            if let Some(it) = lock(&self.leases.runs).get_mut(&run.0) {
+            let call = Call::Log { from: self.leases.from(), run, at, next, text: piece.text };
+            let Some(Reply::Have(have)) = self.leases.send_call(run, &call, END_REPORT_TIMEOUT).await else { return };
+            if let Some(it) = lock(&self.leases.runs).get_mut(&run) {
                 it.shipped = have;
             }
             // Everything is sent, or the leader does not accept more.
@@ -192,7 +190,7 @@ impl Executor {
     pub(crate) fn stop(&self, why: &str) {
         self.stopping.store(true, Ordering::Release);
         for key in self.leases.keys() {
-            lock(&self.leases.delegated).stop(key.id());
+            lock(&self.leases.delegated).stop(key.id().into());
             self.runner.processes.guardian.stop(&key, why, None);
         }
         self.leases.changed.notify_waiters();
@@ -233,8 +231,8 @@ impl Executor {
         let late = lock(&self.leases.delegated).handle_leader(epoch);
         for run in late {
             let Some(task) = lock(&self.leases.runs).get(&run).map(|it| it.task.clone()) else { continue };
-            info!(task, %run, %epoch, "the run is not started: another agent leads now");
-            self.runner.cancel(&task, RunId(run), "another agent leads now", None);
+            info!(task = task.as_str(), %run, %epoch, "the run is not started: another agent leads now");
+            self.runner.cancel(&task, run, "another agent leads now", None);
             self.leases.changed.notify_waiters();
         }
     }
@@ -244,7 +242,7 @@ impl Executor {
         let runs = self.asked_runs();
         // Runs that begin from now on are not covered by the answer.
         let begun = runs.iter().filter(|run| run.begun);
-        let about: Vec<(Uuid, u32)> = begun.map(|run| (Uuid::from_bytes(run.run), run.attempt)).collect();
+        let about: Vec<(RunId, u32)> = begun.map(|run| (run.run, run.attempt)).collect();
         let call = Call::Ask {
             from: self.leases.from(),
             labels: self.own.labels.clone().into_iter().collect(),
@@ -265,22 +263,21 @@ impl Executor {
         };
         self.give_up_before(epoch);
         let is_decided = undecided.is_empty();
-        let [runs, undecided] = [runs, undecided].map(|runs| runs.into_iter().map(Uuid::from_bytes).collect());
         let answer = Answer { epoch, left, keep, runs, undecided };
         let verdicts = lock(&self.leases.delegated).handle_answer(&answer, &about, asked, clock::now());
         for (run, verdict) in verdicts {
             let Some(it) = lock(&self.leases.runs).get(&run).cloned() else { continue };
-            let key = RunKey::new(it.task.as_str(), run);
+            let key = RunKey::new(it.task.as_str(), run.uuid());
             match verdict {
                 RunDecision::Extended { lease, adopted } => {
                     self.runner.processes.guardian.lend(&key, &lease);
                     if adopted {
                         lock(&self.leases.runs).entry(run).and_modify(|it| it.leader.clone_from(leader));
-                        info!(task = it.task, %run, %epoch, %leader, "the run continues under the new leader");
+                        info!(task = it.task.as_str(), %run, %epoch, %leader, "the run continues under the new leader");
                     }
                 }
                 RunDecision::Stop => {
-                    warn!(task = it.task, %run, %leader, "stopping the run: the leader does not confirm it");
+                    warn!(task = it.task.as_str(), %run, %leader, "stopping the run: the leader does not confirm it");
                     self.runner.processes.guardian.stop(&key, "the leader does not confirm it", None);
                 }
             }
@@ -294,7 +291,7 @@ impl Executor {
         let runs = lock(&self.leases.runs);
         let asked = runs.iter().filter(|(run, _)| !delegated.is_stopped(**run));
         let asked = asked.map(|(run, it)| RunQuery {
-            run: run.into_bytes(),
+            run: *run,
             task: it.task.clone(),
             epoch: delegated.epoch(*run).unwrap_or_default(),
             trigger: it.trigger.to_owned(),

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use quorate_proto::{BootNonce, MemberId, codec};
 use tokio::sync::Notify;
-use uuid::Uuid;
 
 use super::Transport;
 use crate::clock;
@@ -16,8 +15,8 @@ use crate::delegation::calls::{Call, ExecutorProcess, Reply};
 use crate::delegation::{Answer, DelegatedRuns, DelegationTiming, Rules};
 use crate::guardian::RunKey;
 use crate::run::plans::Record;
-use crate::task::RunId;
 use crate::task::resource_changes::ResourceChanges;
+use crate::task::{RunId, TaskName};
 
 /// Timeout for the leader to write the journal or to store a plan.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -29,7 +28,7 @@ const CHANGES_TIMEOUT: Duration = Duration::from_secs(1);
 /// A run that this agent executes for a leader.
 #[derive(Debug, Clone)]
 pub(super) struct ExecutorRun {
-    pub(super) task: String,
+    pub(super) task: TaskName,
     pub(super) trigger: &'static str,
     pub(super) began: i64,
     pub(super) attempt: u32,
@@ -47,7 +46,7 @@ pub(crate) struct DelegatedLeases {
     pub(super) timing: DelegationTiming,
     pub(super) transport: Transport,
     pub(super) delegated: Mutex<DelegatedRuns>,
-    pub(super) runs: Mutex<BTreeMap<Uuid, ExecutorRun>>,
+    pub(super) runs: Mutex<BTreeMap<RunId, ExecutorRun>>,
     /// Authority has changed.
     pub(super) changed: Notify,
     /// The leader must be asked at once.
@@ -75,12 +74,12 @@ impl DelegatedLeases {
 
     /// Whether this run is executed for a leader that has delegated it.
     pub(crate) fn holds(&self, run: RunId) -> bool {
-        lock(&self.runs).contains_key(&run.0)
+        lock(&self.runs).contains_key(&run)
     }
 
     /// The runs that are executed here for leaders.
     pub(crate) fn keys(&self) -> Vec<RunKey> {
-        lock(&self.runs).iter().map(|(run, it)| RunKey::new(it.task.as_str(), *run)).collect()
+        lock(&self.runs).iter().map(|(run, it)| RunKey::new(it.task.as_str(), run.uuid())).collect()
     }
 
     /// Whether there are no such runs.
@@ -89,11 +88,11 @@ impl DelegatedLeases {
     }
 
     /// The delegated run of this task on this agent, also if it has not begun.
-    pub(crate) fn of_task(&self, task: &str) -> Option<Uuid> {
+    pub(crate) fn of_task(&self, task: &str) -> Option<RunId> {
         lock(&self.delegated).of_task(task)
     }
 
-    pub(super) fn has_begun(&self, run: Uuid) -> bool {
+    pub(super) fn has_begun(&self, run: RunId) -> bool {
         lock(&self.delegated).lease(run).is_some()
     }
 
@@ -104,13 +103,13 @@ impl DelegatedLeases {
             let changed = self.changed.notified();
             let (lease, stopped) = {
                 let delegated = lock(&self.delegated);
-                (delegated.lease(run.0), delegated.is_stopped(run.0))
+                (delegated.lease(run), delegated.is_stopped(run))
             };
             let now = clock::now();
             // The leader that gave the authority may have ended its lease early, so a new leader is asked first. A
             // newer epoch alone does not prove a new leader: somebody may have claimed it without success.
             let is_newest = lease.is_some_and(|lease| {
-                let giver = self.giver(run.0);
+                let giver = self.giver(run);
                 let view = self.transport.views.borrow();
                 view.epoch <= lease.epoch() || giver.is_some() && view.leader == giver
             });
@@ -128,19 +127,18 @@ impl DelegatedLeases {
     /// for people.
     pub(crate) async fn begin(&self, run: RunId, attempt: u32) -> Result<(), String> {
         let asked = clock::now();
-        let call = Call::Begin { from: self.from(), run: run.0.into_bytes(), attempt };
+        let call = Call::Begin { from: self.from(), run, attempt };
         if !self.holds(run) {
             return done(Some(self.transport.call_here(call).await));
         }
         let answer = tokio::select! {
-            answer = self.call_delegator(run.0, &call, WRITE_TIMEOUT) => answer,
+            answer = self.call_delegator(run, &call, WRITE_TIMEOUT) => answer,
             () = self.stopped(run) => return Err("another agent leads now and decides about the task".to_owned()),
         };
         match answer {
             Some(Reply::Authority { epoch, left, keep, runs, .. }) => {
-                let runs = runs.into_iter().map(Uuid::from_bytes).collect();
                 let answer = Answer { epoch, left, keep, runs, undecided: Vec::new() };
-                lock(&self.delegated).handle_answer(&answer, &[(run.0, attempt)], asked, clock::now());
+                lock(&self.delegated).handle_answer(&answer, &[(run, attempt)], asked, clock::now());
                 self.changed.notify_waiters();
                 self.ask.notify_one();
                 Ok(())
@@ -155,7 +153,7 @@ impl DelegatedLeases {
     async fn stopped(&self, run: RunId) {
         loop {
             let changed = self.changed.notified();
-            if lock(&self.delegated).is_stopped(run.0) {
+            if lock(&self.delegated).is_stopped(run) {
                 return;
             }
             changed.await;
@@ -165,31 +163,31 @@ impl DelegatedLeases {
     /// Stores a plan that waits for a person. `Err`: it is not stored, or that is unknown; the reason is for people.
     pub(crate) async fn keep_plan(&self, run: RunId, record: &Record) -> Result<(), String> {
         let plan = codec::encode(record).map_err(|error| error.to_string())?;
-        let call = Call::KeepPlan { from: self.from(), run: run.0.into_bytes(), plan };
-        done(self.call_with_retries(run.0, &call).await)
+        let call = Call::KeepPlan { from: self.from(), run, plan };
+        done(self.call_with_retries(run, &call).await)
     }
 
     /// Tells the leader what an attempt has changed. A repetition could count twice, so a loss is accepted.
     pub(crate) async fn report_changes(&self, run: RunId, changes: ResourceChanges) {
-        let call = Call::Changes { from: self.from(), run: run.0.into_bytes(), changes };
+        let call = Call::Changes { from: self.from(), run, changes };
         let is_understood = self.transport.views.borrow().version.allows(Feature::ResourceChanges);
         if !self.holds(run) {
             self.transport.call_here(call).await;
         } else if is_understood {
-            self.send_call(run.0, &call, CHANGES_TIMEOUT).await;
+            self.send_call(run, &call, CHANGES_TIMEOUT).await;
         }
     }
 
     /// The waiting plan has been applied or replaced.
     pub(crate) async fn forget_plan(&self, run: RunId) -> Result<(), String> {
-        let call = Call::ForgetPlan { from: self.from(), run: run.0.into_bytes() };
-        done(self.call_with_retries(run.0, &call).await)
+        let call = Call::ForgetPlan { from: self.from(), run };
+        done(self.call_with_retries(run, &call).await)
     }
 
     /// The approved plan that this run must apply, and who approved it.
     pub(crate) async fn approved_plan(&self, run: RunId) -> Result<Option<(Record, String)>, String> {
-        let call = Call::ApprovedPlan { from: self.from(), run: run.0.into_bytes() };
-        match self.call_with_retries(run.0, &call).await {
+        let call = Call::ApprovedPlan { from: self.from(), run };
+        match self.call_with_retries(run, &call).await {
             Some(Reply::Plan(None)) => Ok(None),
             Some(Reply::Plan(Some((record, by)))) => {
                 codec::decode_frame(&record).map(|record| Some((record, by))).map_err(|error| error.to_string())
@@ -201,25 +199,25 @@ impl DelegatedLeases {
     /// Asks which revision a run uses. A leader of an earlier release does not know the question.
     pub(crate) async fn ask_revision(&self, run: RunId, takes_edits: bool) -> Option<Reply> {
         let view = self.transport.views.borrow().clone();
-        let leader = self.giver(run.0).and_then(|id| view.members.iter().find(|member| member.id == id));
+        let leader = self.giver(run).and_then(|id| view.members.iter().find(|member| member.id == id));
         if leader.and_then(|it| it.version).is_some_and(|version| version < Feature::Revisions.since()) {
             return Some(Reply::Done);
         }
-        self.call_with_retries(run.0, &Call::Revision { from: self.from(), run: run.0.into_bytes(), takes_edits }).await
+        self.call_with_retries(run, &Call::Revision { from: self.from(), run, takes_edits }).await
     }
 
     pub(crate) fn from(&self) -> ExecutorProcess {
         ExecutorProcess { id: self.transport.me.clone(), boot: self.boot }
     }
 
-    fn giver(&self, run: Uuid) -> Option<MemberId> {
+    fn giver(&self, run: RunId) -> Option<MemberId> {
         lock(&self.runs).get(&run).map(|it| it.leader.clone())
     }
 
     /// Repeats the request while no leader knows the run, as long as the run may go on. Meanwhile the next leader takes
     /// the run over.
-    pub(crate) async fn call_with_retries(&self, run: Uuid, call: &Call) -> Option<Reply> {
-        if !self.holds(RunId(run)) {
+    pub(crate) async fn call_with_retries(&self, run: RunId, call: &Call) -> Option<Reply> {
+        if !self.holds(run) {
             return Some(self.transport.call_here(call.clone()).await);
         }
         loop {
@@ -237,13 +235,13 @@ impl DelegatedLeases {
         }
     }
 
-    async fn call_delegator(&self, run: Uuid, call: &Call, limit: Duration) -> Option<Reply> {
+    async fn call_delegator(&self, run: RunId, call: &Call, limit: Duration) -> Option<Reply> {
         let giver = self.giver(run)?;
         self.transport.call_leader(&giver, call, limit).await
     }
 
     /// Sends a request to the current leader, or to the leader that delegated the run if no leader is known.
-    pub(super) async fn send_call(&self, run: Uuid, call: &Call, limit: Duration) -> Option<Reply> {
+    pub(super) async fn send_call(&self, run: RunId, call: &Call, limit: Duration) -> Option<Reply> {
         let leader = self.transport.views.borrow().leader.clone();
         let to = leader.or_else(|| self.giver(run))?;
         self.transport.call_leader(&to, call, limit).await

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use quorate_proto::Epoch;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use uuid::Uuid;
 
 use crate::task::spec::{TaskSpec, Work};
 use crate::task::{Data, Fingerprint, Inputs, Purpose, Query, RunId, Start, Trigger};
@@ -17,7 +16,7 @@ use crate::terraform;
 /// knows more properties of a task.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct StartRecord {
-    run: Uuid,
+    run: RunId,
     epoch: u64,
     trigger: String,
     /// [`Start::tick`], in seconds since 1970.
@@ -42,7 +41,7 @@ impl StartRecord {
         let data = start.inputs.data.iter().map(|(query, data)| (query.clone(), Data::clone(data))).collect();
         let spec = TaskSpec::clone(&start.spec);
         Self {
-            run: start.run.0,
+            run: start.run,
             epoch: start.epoch.0,
             trigger: start.trigger.as_str().to_owned(),
             tick: start.tick.map(|tick| tick.timestamp()),
@@ -62,7 +61,7 @@ impl StartRecord {
     pub(super) fn start(self, working_dir: &Path, terraform: &terraform::Settings) -> Result<Start, String> {
         let mut spec = self.spec;
         if self.by_name {
-            spec.working_dir = working_dir.join(&spec.name);
+            spec.working_dir = working_dir.join(spec.name.as_str());
         }
         if let Work::Terraform(work) = &spec.work {
             let has = |id: &String| terraform.providers.iter().any(|provider| provider.id() == *id);
@@ -76,7 +75,7 @@ impl StartRecord {
             self.data.into_iter().map(|(query, data)| (query, Arc::new(data))).collect();
         Ok(Start {
             task: spec.name.clone(),
-            run: RunId(self.run),
+            run: self.run,
             epoch: Epoch(self.epoch),
             trigger,
             purpose: Purpose::of(trigger),

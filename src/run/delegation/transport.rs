@@ -62,7 +62,7 @@ impl Transport {
 
     /// Asks a member to end a run. Returns whether it has answered.
     pub(crate) async fn cancel(&self, member: &MemberId, run: RunId, by: String, grace: Option<Duration>) -> bool {
-        self.send(member, &Call::Cancel { run: run.0.into_bytes(), by, grace }, CANCEL_TIMEOUT).await.is_some()
+        self.send(member, &Call::Cancel { run, by, grace }, CANCEL_TIMEOUT).await.is_some()
     }
 
     /// Calls another member. `None`: no answer came in time.

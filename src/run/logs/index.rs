@@ -8,6 +8,7 @@ use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::codec;
 
 use crate::task::LogBounds as Bounds;
+use crate::task::RunId;
 
 /// A stored log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -41,9 +42,9 @@ impl StoredLog {
     }
 }
 
-fn short(run: [u8; 16]) -> [u8; 8] {
+fn short(run: RunId) -> [u8; 8] {
     let mut short = [0; 8];
-    short.copy_from_slice(&run[..8]);
+    short.copy_from_slice(&run.into_bytes()[..8]);
     short
 }
 
@@ -61,7 +62,7 @@ impl Index {
         self.kept.is_empty()
     }
 
-    pub(super) fn find(&self, run: [u8; 16]) -> Option<&StoredLog> {
+    pub(super) fn find(&self, run: RunId) -> Option<&StoredLog> {
         self.kept.iter().find(|kept| kept.run == short(run))
     }
 
@@ -69,7 +70,7 @@ impl Index {
     /// no logs are to be stored.
     pub(super) fn place(
         &mut self,
-        run: [u8; 16],
+        run: RunId,
         (len, left_out): (u64, u64),
         bounds: Bounds,
         at: i64,
@@ -89,14 +90,14 @@ impl Index {
     }
 
     /// Marks the log of a run that is not over.
-    pub(super) fn leave_open(&mut self, run: [u8; 16]) {
+    pub(super) fn leave_open(&mut self, run: RunId) {
         if let Some(kept) = self.kept.iter_mut().find(|kept| kept.run == short(run)) {
             kept.at = NOT_ENDED;
         }
     }
 
     /// Removes the log of a run. Returns the free slot.
-    pub(super) fn remove(&mut self, run: [u8; 16]) -> Option<u32> {
+    pub(super) fn remove(&mut self, run: RunId) -> Option<u32> {
         let at = self.kept.iter().position(|kept| kept.run == short(run))?;
         Some(self.kept.remove(at).slot)
     }
@@ -125,8 +126,8 @@ mod tests {
 
     const BOUNDS: Bounds = Bounds { keep: 3, max_size: 1000, max_age: Duration::from_secs(100) };
 
-    fn run(n: u8) -> [u8; 16] {
-        [n; 16]
+    fn run(n: u8) -> RunId {
+        RunId::from_bytes([n; 16])
     }
 
     #[test]
@@ -176,7 +177,7 @@ mod tests {
         for n in 0..100_u64 {
             let mut run = [0; 16];
             run[..8].copy_from_slice(&(n << 56 | n).to_le_bytes());
-            index.place(run, (60_000, 0), Bounds::default(), 1_800_000_000);
+            index.place(RunId::from_bytes(run), (60_000, 0), Bounds::default(), 1_800_000_000);
         }
         assert!(index.encode().len() <= quorate_proto::message::INLINE_MAX, "{}", index.encode().len());
         assert_eq!(Index::decode(Some(b"no index")), Index::default());

@@ -5,22 +5,20 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use uuid::Uuid;
-
 use super::index::{Index, StoredLog};
 use super::text::{Piece, Text};
 use super::{INDEX_PREFIX, Live, Logs, index_key, slot_key};
 use crate::peer::at_rest::Unreadable;
 use crate::peer::replica::Replica;
 use crate::records::{TERRAFORM_RUNS, history};
-use crate::task::RunId;
 use crate::task::report::RunEvent;
+use crate::task::{RunId, TaskName};
 
 /// A run as far as this agent knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Run {
     /// The task.
-    pub task: String,
+    pub task: TaskName,
     /// The outcome; `None`: it still runs, or the outcome is unknown.
     pub event: Option<RunEvent>,
     /// The state of its log.
@@ -43,10 +41,10 @@ pub struct LogState {
 pub enum NoLog {
     /// No such run is known.
     #[error("there is no run {0}")]
-    NoRun(Uuid),
+    NoRun(RunId),
     /// The log is not stored.
     #[error("the log of the run {0} is not stored")]
-    NotKept(Uuid),
+    NotKept(RunId),
     /// The stored log cannot be read, for this reason.
     #[error("the log of the run cannot be read: {0}")]
     Unreadable(String),
@@ -65,7 +63,7 @@ impl LogReader {
     }
 
     /// The events of the runs that have ended, of one task or of all, newest first.
-    pub async fn ended(&self, task: Option<&str>) -> Result<BTreeMap<String, VecDeque<RunEvent>>, Unreadable> {
+    pub async fn ended(&self, task: Option<&str>) -> Result<BTreeMap<TaskName, VecDeque<RunEvent>>, Unreadable> {
         let registers = [&history::REGISTERS[..], &[TERRAFORM_RUNS.register]].concat();
         let values = match task {
             None => self.replica.values(&registers).await?,
@@ -82,14 +80,14 @@ impl LogReader {
     }
 
     /// The states of the logs of these runs.
-    pub async fn logs(&self, task: &str, runs: &[Uuid]) -> Result<BTreeMap<Uuid, LogState>, Unreadable> {
+    pub async fn logs(&self, task: &str, runs: &[RunId]) -> Result<BTreeMap<RunId, LogState>, Unreadable> {
         let index = Index::decode(self.replica.get(&index_key(task)).await?.as_deref());
-        let state = |run: &Uuid| Some((*run, self.state(*run, index.find(run.into_bytes()))?));
+        let state = |run: &RunId| Some((*run, self.state(*run, index.find(*run))?));
         Ok(runs.iter().filter_map(state).collect())
     }
 
-    fn state(&self, run: Uuid, kept: Option<&StoredLog>) -> Option<LogState> {
-        if let Some(live) = self.logs.of(RunId(run)) {
+    fn state(&self, run: RunId, kept: Option<&StoredLog>) -> Option<LogState> {
+        if let Some(live) = self.logs.of(run) {
             let state = live.state();
             return Some(LogState { bytes: state.text.len(), left_out: state.text.left_out(), open: !state.over });
         }
@@ -97,10 +95,10 @@ impl LogReader {
     }
 
     /// One run. `hint`: its task, if that is known.
-    pub async fn find(&self, run: Uuid, hint: Option<&str>) -> Result<Option<Run>, Unreadable> {
-        let task = match (self.logs.of(RunId(run)), hint) {
+    pub async fn find(&self, run: RunId, hint: Option<&str>) -> Result<Option<Run>, Unreadable> {
+        let task = match (self.logs.of(run), hint) {
             (Some(live), _) => live.task.clone(),
-            (None, Some(task)) => task.to_owned(),
+            (None, Some(task)) => task.into(),
             (None, None) => match self.task_of(run).await? {
                 Some(task) => task,
                 None => return Ok(None),
@@ -112,19 +110,19 @@ impl LogReader {
         Ok((event.is_some() || log.is_some() || hint.is_some()).then_some(Run { task, event, log }))
     }
 
-    async fn task_of(&self, run: Uuid) -> Result<Option<String>, Unreadable> {
-        let has = |value: &[u8]| Index::decode(Some(value)).find(run.into_bytes()).is_some();
+    async fn task_of(&self, run: RunId) -> Result<Option<TaskName>, Unreadable> {
+        let has = |value: &[u8]| Index::decode(Some(value)).find(run).is_some();
         let indexes = self.replica.list(INDEX_PREFIX).await?;
         let found = indexes.iter().find(|(_, value)| has(value)).and_then(|(key, _)| key.strip_prefix(INDEX_PREFIX));
         if let Some(task) = found {
-            return Ok(Some(task.to_owned()));
+            return Ok(Some(task.into()));
         }
         let all = self.ended(None).await?;
         Ok(all.into_iter().find(|(_, events)| events.iter().any(|event| event.id == run)).map(|(task, _)| task))
     }
 
     /// A piece of the log of a run, and whether it is the last one.
-    pub async fn read(&self, task: &str, run: Uuid, from: u64, max: usize) -> Result<(Piece, bool), NoLog> {
+    pub async fn read(&self, task: &str, run: RunId, from: u64, max: usize) -> Result<(Piece, bool), NoLog> {
         let damaged = || NoLog::Unreadable("it is damaged".to_owned());
         if let Some(live) = self.live(task, run) {
             return live.read(from, max).ok_or_else(damaged);
@@ -132,17 +130,17 @@ impl LogReader {
         let unreadable = |why: Unreadable| NoLog::Unreadable(why.reason());
         let index = self.replica.get(&index_key(task)).await.map_err(unreadable)?;
         let index = Index::decode(index.as_deref());
-        let kept = index.find(run.into_bytes()).ok_or(NoLog::NotKept(run))?;
+        let kept = index.find(run).ok_or(NoLog::NotKept(run))?;
         let key = slot_key(task, kept.slot);
         let value = self.replica.get(&key).await.map_err(unreadable)?.ok_or(NoLog::NotKept(run))?;
         // Another run may have got the slot in the meantime.
-        let text = Text::decode(&value, run.into_bytes()).ok_or(NoLog::NotKept(run))?;
+        let text = Text::decode(&value, run).ok_or(NoLog::NotKept(run))?;
         let piece = text.read(from, max).ok_or_else(damaged)?;
         let over = piece.next >= text.len() && !kept.is_open();
         Ok((piece, over))
     }
 
-    fn live(&self, task: &str, run: Uuid) -> Option<Arc<Live>> {
-        self.logs.of(RunId(run)).filter(|live| live.task == task)
+    fn live(&self, task: &str, run: RunId) -> Option<Arc<Live>> {
+        self.logs.of(run).filter(|live| live.task == task)
     }
 }

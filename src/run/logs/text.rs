@@ -12,6 +12,8 @@ use flate2::write::DeflateEncoder;
 use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::codec;
 
+use crate::task::RunId;
+
 /// The largest size of a block of text. Large blocks compress better. Small ones are faster to read from the middle.
 const BLOCK_MAX: usize = 64 * 1024;
 /// The smallest size of a block. Smaller ones do not compress.
@@ -60,7 +62,7 @@ impl Block {
 #[derive(Debug, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
 struct Stored {
-    run: [u8; 16],
+    run: RunId,
     len: u64,
     blocks: Vec<Block>,
     /// Makes a medium-sized value large enough for a file.
@@ -101,7 +103,7 @@ impl Text {
     }
 
     /// Continues the stored log of a run.
-    pub(super) fn reopened(bytes: &[u8], run: [u8; 16], max: usize) -> Option<Self> {
+    pub(super) fn reopened(bytes: &[u8], run: RunId, max: usize) -> Option<Self> {
         Some(Self { max, ..Self::decode(bytes, run)? })
     }
 
@@ -181,7 +183,7 @@ impl Text {
     }
 
     /// The stored form: small, or large enough for a file.
-    pub(super) fn encode(&self, run: [u8; 16]) -> Vec<u8> {
+    pub(super) fn encode(&self, run: RunId) -> Vec<u8> {
         let mut whole = self.clone();
         whole.close(whole.open.len());
         let blocks = whole.head.into_iter().chain(whole.tail).collect();
@@ -195,7 +197,7 @@ impl Text {
     }
 
     /// The stored log of this run. `None`: it is of another run, or unreadable.
-    pub(super) fn decode(bytes: &[u8], run: [u8; 16]) -> Option<Self> {
+    pub(super) fn decode(bytes: &[u8], run: RunId) -> Option<Self> {
         let Stored { run: kept, len, blocks, .. } = codec::decode_frame(bytes).ok()?;
         let in_order = blocks.windows(2).all(|pair| pair[0].end() <= pair[1].offset);
         if kept != run || !in_order || blocks.last().is_some_and(|block| block.end() != len) {
@@ -235,11 +237,12 @@ mod tests {
                 let hash = blake3::hash(&[u8::try_from(n % 251).unwrap()]);
                 text.push(&format!("{:x}", hash.as_bytes()[0]));
             }
-            let mut again = Text::reopened(&text.encode([1; 16]), [1; 16], MAX).unwrap();
+            let mut again =
+                Text::reopened(&text.encode(RunId::from_bytes([1; 16])), RunId::from_bytes([1; 16]), MAX).unwrap();
             assert!(!again.is_at_line());
             again.push("\nover\n");
             assert!(again.is_at_line() && again.len() == text.len() + 6);
-            let kept = Text::decode(&again.encode([1; 16]), [1; 16]).unwrap();
+            let kept = Text::decode(&again.encode(RunId::from_bytes([1; 16])), RunId::from_bytes([1; 16])).unwrap();
             let (all, left_out) = whole(&kept, 1000);
             assert!(all.ends_with("\nover\n") && all.len() as u64 + left_out == again.len(), "{size}: {left_out}");
             assert!(left_out <= text.left_out() + MAX as u64 * 3, "{size}: {left_out}");
@@ -289,9 +292,9 @@ mod tests {
             for max in [997, 70_000, 1 << 20] {
                 assert_eq!(whole(&text, max), (said.clone(), 0), "{step} {max}");
             }
-            let kept = Text::decode(&text.encode([7; 16]), [7; 16]).unwrap();
+            let kept = Text::decode(&text.encode(RunId::from_bytes([7; 16])), RunId::from_bytes([7; 16])).unwrap();
             assert_eq!(whole(&kept, 10_000), (said.clone(), 0));
-            assert!(text.encode([7; 16]).len() < said.len() / 2);
+            assert!(text.encode(RunId::from_bytes([7; 16])).len() < said.len() / 2);
         }
     }
 
@@ -300,9 +303,9 @@ mod tests {
         for said in [noise(400_000), lines(20_000)] {
             let mut text = Text::new(MAX);
             said.as_bytes().chunks(1_000).for_each(|chunk| text.push(std::str::from_utf8(chunk).unwrap()));
-            let kept = text.encode([1; 16]);
+            let kept = text.encode(RunId::from_bytes([1; 16]));
             assert!(kept.len() <= MAX + MAX / 4, "{} bytes", kept.len());
-            for text in [&text, &Text::decode(&kept, [1; 16]).unwrap()] {
+            for text in [&text, &Text::decode(&kept, RunId::from_bytes([1; 16])).unwrap()] {
                 let (all, left_out) = whole(text, 3_000);
                 assert_eq!(all.len() as u64 + left_out, said.len() as u64);
                 assert!(left_out > 0 && left_out == text.left_out());
@@ -320,24 +323,27 @@ mod tests {
     #[test]
     fn a_value_is_small_or_has_a_file_of_its_own() {
         let mut text = Text::new(MAX);
-        assert!(text.encode([1; 16]).len() <= INLINE_THRESHOLD);
+        assert!(text.encode(RunId::from_bytes([1; 16])).len() <= INLINE_THRESHOLD);
         text.push("ok\n");
-        assert!(text.encode([1; 16]).len() <= INLINE_THRESHOLD);
+        assert!(text.encode(RunId::from_bytes([1; 16])).len() <= INLINE_THRESHOLD);
         text.push(&noise(600));
-        assert!(text.encode([1; 16]).len() > INLINE_MAX);
-        assert_eq!(whole(&Text::decode(&text.encode([1; 16]), [1; 16]).unwrap(), 99), whole(&text, 99));
+        assert!(text.encode(RunId::from_bytes([1; 16])).len() > INLINE_MAX);
+        assert_eq!(
+            whole(&Text::decode(&text.encode(RunId::from_bytes([1; 16])), RunId::from_bytes([1; 16])).unwrap(), 99),
+            whole(&text, 99)
+        );
     }
 
     #[test]
     fn a_value_that_is_not_the_log_of_this_run_is_ignored() {
         let mut text = Text::new(MAX);
         text.push("hello");
-        let mut kept = text.encode([1; 16]);
-        assert!(Text::decode(&kept, [2; 16]).is_none());
-        assert!(Text::decode(&[], [1; 16]).is_none());
+        let mut kept = text.encode(RunId::from_bytes([1; 16]));
+        assert!(Text::decode(&kept, RunId::from_bytes([2; 16])).is_none());
+        assert!(Text::decode(&[], RunId::from_bytes([1; 16])).is_none());
         let last = kept.len() - 3;
         kept[last] ^= 0xff;
-        let read = Text::decode(&kept, [1; 16]).map(|text| text.read(0, 100));
+        let read = Text::decode(&kept, RunId::from_bytes([1; 16])).map(|text| text.read(0, 100));
         assert!(!matches!(read, Some(Some(Piece { text, .. })) if text == "hello"));
         let block = Block { len: 1 << 30, ..Block::of(0, "x") };
         assert_eq!(block.text(), None);

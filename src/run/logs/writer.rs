@@ -20,7 +20,7 @@ use crate::cluster::Lease;
 use crate::peer::gossip::command::ProposeError;
 use crate::peer::replica::Replica;
 use crate::report::tasks_snapshot::TasksSnapshot;
-use crate::task::{LogBounds as Bounds, RunId};
+use crate::task::{LogBounds as Bounds, RunId, TaskName};
 
 /// Limit of logs in one batch. With `max_size` each, the batch is in memory twice.
 const BATCH_MAX: usize = 16;
@@ -43,7 +43,7 @@ pub(crate) struct LogWriter {
 /// The writes of one batch.
 #[derive(Debug, Default)]
 struct Batch {
-    indexes: BTreeMap<String, Index>,
+    indexes: BTreeMap<TaskName, Index>,
     entries: BTreeMap<String, Option<Vec<u8>>>,
     kept: Vec<Arc<Live>>,
 }
@@ -130,7 +130,7 @@ impl LogWriter {
             let mut index = match self.index(&mut batch, task).await {
                 Ok(index) => index,
                 Err(error) => {
-                    warn!(task, %error, "the log of a run could not be stored");
+                    warn!(task = task.as_str(), %error, "the log of a run could not be stored");
                     if let Job::Keep { live, .. } = job {
                         self.logs.written(live, false);
                     }
@@ -143,7 +143,7 @@ impl LogWriter {
                     let text = live.state().text.clone();
                     batch.keep(&mut index, (task, live.run), &text, bounds, *at);
                     if !is_over {
-                        index.leave_open(live.run.0.into_bytes());
+                        index.leave_open(live.run);
                     }
                     batch.kept.push(live.clone());
                     // If no logs are to be stored, nothing is written.
@@ -158,7 +158,7 @@ impl LogWriter {
                     batch.indexes.insert(task.clone(), index);
                 }
                 Job::Drop { run, .. } => {
-                    let slot = index.remove(run.0.into_bytes());
+                    let slot = index.remove(*run);
                     batch.entries.extend(slot.map(|slot| (slot_key(task, slot), None)));
                     if was_changed || slot.is_some() {
                         batch.indexes.insert(task.clone(), index);
@@ -184,12 +184,12 @@ impl LogWriter {
 
     /// The part of an interrupted run's log that a former leader stored. It is often empty.
     async fn begun(&self, task: &str, run: RunId, index: &Index) -> Text {
-        let (id, max) = (run.0.into_bytes(), self.bounds.max_size);
-        let found = match index.find(id) {
+        let max = self.bounds.max_size;
+        let found = match index.find(run) {
             Some(kept) => self.replica.get(&slot_key(task, kept.slot)).await.ok().flatten(),
             None => None,
         };
-        found.and_then(|bytes| Text::reopened(&bytes, id, max)).unwrap_or_else(|| Text::new(max))
+        found.and_then(|bytes| Text::reopened(&bytes, run, max)).unwrap_or_else(|| Text::new(max))
     }
 
     /// The index of a task, including changes of this batch.
@@ -228,7 +228,7 @@ impl LogWriter {
                 continue;
             }
             batch.entries.extend(free.into_iter().map(|slot| (slot_key(task, slot), None)));
-            batch.indexes.insert(task.to_owned(), index);
+            batch.indexes.insert(task.into(), index);
         }
         if !batch.indexes.is_empty()
             && let Err(error) = self.replica.propose(epoch, batch.into_entries()).await
@@ -247,12 +247,11 @@ fn epoch_of(job: &Job) -> Epoch {
 }
 
 fn tell(live: &Live, error: &ProposeError) {
-    warn!(task = live.task, run = %live.run, %error, "the log of a run could not be stored");
+    warn!(task = live.task.as_str(), run = %live.run, %error, "the log of a run could not be stored");
 }
 
 impl Batch {
     fn keep(&mut self, index: &mut Index, (task, run): (&str, RunId), text: &Text, bounds: Bounds, at: i64) {
-        let run = run.0.into_bytes();
         let (slot, free) = index.place(run, (text.len(), text.left_out()), bounds, at);
         self.entries.extend(free.into_iter().map(|slot| (slot_key(task, slot), None)));
         if let Some(slot) = slot {
@@ -274,7 +273,7 @@ mod tests {
     use super::*;
 
     fn run(n: u128) -> RunId {
-        RunId(uuid::Uuid::from_u128(n << 64))
+        RunId::from_u128(n << 64)
     }
 
     #[test]
@@ -286,23 +285,23 @@ mod tests {
             text.push(&format!("run {n}"));
             batch.keep(&mut index, ("web", run(n)), &text, bounds, 0);
         }
-        batch.indexes.insert("web".to_owned(), index.clone());
+        batch.indexes.insert("web".into(), index.clone());
         let entries: BTreeMap<String, Option<Vec<u8>>> =
             batch.into_entries().into_iter().map(|entry| (entry.key, entry.value)).collect();
         assert_eq!(entries.keys().map(String::as_str).collect::<Vec<_>>(), ["log/web/0", "log/web/1", "logs/web"]);
         for n in 2..=3 {
-            let run = run(n).0.into_bytes();
+            let run = run(n);
             let key = slot_key("web", index.find(run).unwrap().slot);
             let text = Text::decode(entries[&key].as_deref().unwrap(), run).unwrap();
             assert_eq!(text.read(0, 99).unwrap().text, format!("run {n}"));
         }
-        assert!(index.find(run(1).0.into_bytes()).is_none());
+        assert!(index.find(run(1)).is_none());
     }
 
     #[test]
     fn the_register_of_a_task_without_logs_goes() {
         let mut batch = Batch::default();
-        batch.indexes.insert("web".to_owned(), Index::default());
+        batch.indexes.insert("web".into(), Index::default());
         let entries = batch.into_entries();
         assert!(entries.len() == 1 && entries[0].key == "logs/web" && entries[0].value.is_none());
     }

@@ -11,6 +11,7 @@ use crate::cluster::View;
 use crate::coordinator::{RevisionsByTask, own_instance};
 use crate::delegation::calls::{Call, Reply};
 use crate::revision::{Cause, Content, Definition, Digest, Listing, Origin, OwnCopy, Part, Revision};
+use crate::task::TaskName;
 use crate::task::spec::{TaskSpec, TerraformWork, Work};
 use crate::terraform::revision::{Installation, Sources};
 use crate::terraform::{self, fingerprint};
@@ -40,7 +41,7 @@ pub(crate) struct Copies {
 struct Known {
     /// `false` just after the start, when a missing task means nothing.
     is_read: bool,
-    tasks: BTreeMap<String, Arc<TaskSpec>>,
+    tasks: BTreeMap<TaskName, Arc<TaskSpec>>,
     revisions: Arc<RevisionsByTask>,
 }
 
@@ -75,10 +76,10 @@ impl Copies {
     pub(super) fn of(&self, spec: &TaskSpec, revision: Option<&Revision>) -> Option<OwnCopy> {
         let Work::Terraform(work) = &spec.work else { return None };
         let definition = definition(work, &self.settings);
-        let nested = revision.iter().flat_map(|it| &it.packages).filter(|(key, _)| **key != spec.name);
-        let nested = nested.filter_map(|(key, package)| Some((key, package.path.as_deref()?)));
-        let paths = definition.directory().map(|path| (&spec.name, path)).into_iter().chain(nested);
-        let files = paths.filter_map(|(key, path)| Some((key.clone(), self.sources.digest(path)?))).collect();
+        let nested = revision.iter().flat_map(|it| &it.packages).filter(|(key, _)| spec.name != **key);
+        let nested = nested.filter_map(|(key, package)| Some((key.as_str(), package.path.as_deref()?)));
+        let paths = definition.directory().map(|path| (spec.name.as_str(), path)).into_iter().chain(nested);
+        let files = paths.filter_map(|(key, path)| Some((key.to_owned(), self.sources.digest(path)?))).collect();
         Some(OwnCopy { definition, variables: Digest::of(&plain_variables(spec, work)), files })
     }
 
@@ -88,7 +89,7 @@ impl Copies {
         match part {
             Part::Definition => None,
             Part::Variables => Some(list_variables(&plain_variables(spec, work))),
-            Part::Files(key) if *key == spec.name => self.sources.list(definition(work, &self.settings).directory()?),
+            Part::Files(key) if spec.name == *key => self.sources.list(definition(work, &self.settings).directory()?),
             Part::Files(key) => self.sources.list(revision.packages.get(key)?.path.as_deref()?),
         }
     }
@@ -112,7 +113,7 @@ impl Copies {
         let Work::Terraform(work) = &spec.work else { return None };
         let (mut revision, mut content) = self.first(spec, work, view);
         let definition = revision.definition.clone();
-        let (dir, task, is_shared) = (&spec.working_dir, &spec.name, spec.run.run_as.is_some());
+        let (dir, task, is_shared) = (&spec.working_dir, spec.name.as_str(), spec.run.run_as.is_some());
         let installation = Installation { dir, task, definition: &definition, sources: &self.sources, is_shared };
         installation.capture(&mut revision, &mut content).ok()?;
         revision.packages.contains_key(task).then_some((revision, content))

@@ -21,7 +21,7 @@ use crate::records::REVISION_CONTENT;
 use crate::revision::{Baseline, Cause, Content, Digest, Finding, Leader, Order, OwnCopy, Part, Revision, RevisionId};
 use crate::run::delegation::Transport;
 use crate::task::spec::{TaskSpec, Work};
-use crate::task::{Purpose, RunId};
+use crate::task::{Purpose, RunId, TaskName};
 use crate::terraform::fingerprint;
 use crate::terraform::revision::list_packed;
 
@@ -40,7 +40,7 @@ pub(crate) struct Drafter {
     replica: Replica,
     transport: Transport,
     /// The baseline of each task during the leadership of this epoch.
-    baselines: Mutex<(Epoch, BTreeMap<String, Baseline>)>,
+    baselines: Mutex<(Epoch, BTreeMap<TaskName, Baseline>)>,
     pub(crate) survey: watch::Sender<Survey>,
 }
 
@@ -69,7 +69,7 @@ impl Drafter {
             (Some(stored), _) => (Some(stored.clone()), None),
             (None, Some(agent)) => {
                 let found = self.last_used(&spec, agent).await.unwrap_or_else(|()| {
-                    warn!(task, %agent, "the agent that last ran the task does not answer: this agent's module is used");
+                    warn!(task = task.as_str(), %agent, "the agent that last ran the task does not answer: this agent's module is used");
                     None
                 });
                 found.map(|(revision, content)| (Arc::new(revision), content)).unzip()
@@ -93,7 +93,7 @@ impl Drafter {
         }
         let mut order = Order { stored: stored.as_deref().cloned(), draft: None, is_kept };
         if taken.is_empty() && !is_upgrade && stored.as_ref().is_some_and(|it| it.is_validated) {
-            findings.push(Finding::Uses(run.0, stored.map(|it| it.id())));
+            findings.push(Finding::Uses(run, stored.map(|it| it.id())));
             return Ok((Reply::Revision(serde_json::to_vec(&order).ok(), None), findings));
         }
         if let Some(stored) = &stored {
@@ -103,7 +103,7 @@ impl Drafter {
         let base = base.as_deref().cloned().zip(content);
         let (draft, content) =
             blocking(move || draft(&copies, &of, base, (&copy, &taken), is_upgrade, &view)).await??;
-        findings.push(Finding::Uses(run.0, None));
+        findings.push(Finding::Uses(run, None));
         order.draft = Some(draft);
         Ok((Reply::Revision(serde_json::to_vec(&order).ok(), codec::encode(&content).ok()), findings))
     }
@@ -129,7 +129,7 @@ impl Drafter {
             let (task, own) = (&spec.name, this.copies.list(&spec, &revision, part)?);
             let name = this.with_baseline(epoch, task, |it| it.left_outdated(part, &own, &stored))?;
             warn!(
-                task,
+                task = task.as_str(),
                 "an edit is not used, because this agent's {name:?} is older than the revision: bring it up to date, or \
                  take the files as they are with `quorate task upgrade {task}`"
             );
@@ -168,7 +168,7 @@ impl Drafter {
                 }
             }
             if revision.is_some_and(|it| !copy.differences(&it).is_empty() || lacks_files(&copy, &it)) {
-                differing.push(spec.name.clone());
+                differing.push(spec.name.to_string());
             }
         }
         self.survey.send_modify(|survey| survey.differing = differing);
@@ -184,7 +184,7 @@ impl Drafter {
     }
 
     /// What these tasks last ran with, each on its agent. A task whose agent is away is left for the next call.
-    pub(crate) async fn adopt(&self, missing: &BTreeMap<String, MemberId>) -> Vec<Finding> {
+    pub(crate) async fn adopt(&self, missing: &BTreeMap<TaskName, MemberId>) -> Vec<Finding> {
         let mut findings = Vec::new();
         for (spec, _) in self.copies.tasks() {
             let Some(agent) = missing.get(&spec.name) else { continue };
@@ -207,18 +207,18 @@ impl Drafter {
             if let found @ Some(_) = revision.zip(content.and_then(|bytes| REVISION_CONTENT.decode(&bytes))) {
                 return Ok(found);
             }
-            debug!(task = spec.name, %agent, "the agent that last ran the task has nothing in its directory");
+            debug!(task = spec.name.as_str(), %agent, "the agent that last ran the task has nothing in its directory");
         }
         let (copies, spec) = (self.copies.clone(), spec.clone());
         blocking(move || copies.last_used(&spec, &view)).await.map_err(drop)
     }
 
     /// The copy of each other agent; `None`: it is unknown.
-    async fn other_copies(&self, task: &str, view: &View) -> Vec<Option<OwnCopy>> {
+    async fn other_copies(&self, task: &TaskName, view: &View) -> Vec<Option<OwnCopy>> {
         if others(view).any(|member| member.state != MemberState::Alive) {
             return vec![None];
         }
-        let call = Call::OwnCopy { task: task.to_owned() };
+        let call = Call::OwnCopy { task: task.clone() };
         let ask = async |member| match self.ask(member, &call, COPY_TIMEOUT).await? {
             Reply::Revision(copy, _) => serde_json::from_slice(&copy?).ok(),
             _ => None,
@@ -230,7 +230,7 @@ impl Drafter {
         if member.state == MemberState::Alive { self.transport.send(&member.id, call, limit).await } else { None }
     }
 
-    fn with_baseline<T>(&self, epoch: Epoch, task: &str, apply: impl FnOnce(&mut Baseline) -> T) -> T {
+    fn with_baseline<T>(&self, epoch: Epoch, task: &TaskName, apply: impl FnOnce(&mut Baseline) -> T) -> T {
         let mut baselines = self.baselines.lock().unwrap_or_else(PoisonError::into_inner);
         if baselines.0 > epoch {
             return apply(&mut Baseline::default());
@@ -238,7 +238,7 @@ impl Drafter {
         if baselines.0 < epoch {
             *baselines = (epoch, BTreeMap::new());
         }
-        apply(baselines.1.entry(task.to_owned()).or_default())
+        apply(baselines.1.entry(task.clone()).or_default())
     }
 }
 
@@ -294,18 +294,18 @@ fn draft(
     }
     content.packages.retain(|key, _| draft.packages.contains_key(key));
     for key in copy.files.keys() {
-        let is_new = key == task && draft.definition.is_local() && !draft.packages.contains_key(key);
+        let is_new = task == key && draft.definition.is_local() && !draft.packages.contains_key(key);
         let nested = draft.packages.get(key).and_then(|package| package.path.as_deref());
-        let path = if key == task { copy.definition.directory() } else { nested };
+        let path = if task == key { copy.definition.directory() } else { nested };
         let Some(path) = path.filter(|_| is_new || taken.contains(&Part::Files(key.clone()))) else { continue };
         // The user of the runs may have chosen the path of a nested package.
-        let is_stored = key == task || spec.run.run_as.is_none();
+        let is_stored = task == key || spec.run.run_as.is_none();
         let mut apart = Content::default();
         let packed = copies.sources.pack(key, path, if is_stored { &mut content } else { &mut apart });
         let mut package = packed.map_err(|error| format!("the module at {path} cannot be read: {error}"))?;
         package.is_stored &= is_stored;
         draft.packages.insert(key.clone(), package);
-        if key == task && !is_first {
+        if task == key && !is_first {
             draft.module_hash = fingerprint::of_module(work).ok().map(Digest::halves);
         }
     }

@@ -32,7 +32,8 @@ impl Runner {
         };
         let written = tokio::task::spawn_blocking(write).await;
         written.map_err(|error| error.to_string()).flatten().map_err(Stopped::Failed)?;
-        let mut spawn = Spawn::new(RunKey::new(start.task.as_str(), start.run.0), argv.iter().map(OsString::from), ".");
+        let mut spawn =
+            Spawn::new(RunKey::new(start.task.as_str(), start.run.uuid()), argv.iter().map(OsString::from), ".");
         spawn.env = self.environment.of_run(&start.spec, &secrets);
         spawn.env.push(("QUORATE_INPUT".into(), absolute(&file).into()));
         spawn.env.extend(start.scheduled_time().map(|time| ("QUORATE_SCHEDULED_TIME".into(), time.into())));

@@ -136,7 +136,7 @@ impl Runner {
             Ok(lease) => match self.start_process(spawn, &lease, asked, &interruption).await {
                 Ok(pid) => {
                     let took = clock::now().mono.saturating_sub(asked.mono);
-                    debug!(task = start.task, run = %start.run, pid, ?took, "the guardian has started a process");
+                    debug!(task = start.task.as_str(), run = %start.run, pid, ?took, "the guardian has started a process");
                     let mask = self.mask(start.run);
                     let live = self.observers.logs.of(start.run).filter(|_| prints != OutputKind::Data);
                     let mut recorder = Recorder::new(live, mask.clone(), prints == OutputKind::Events);
@@ -157,7 +157,7 @@ impl Runner {
         let ended = ended?;
         if ended.out_of_memory && ended.exit == Exit::Code(0) {
             warn!(
-                task = start.task,
+                task = start.task.as_str(),
                 "the kernel killed a process of the run because memory was short; the run was successful"
             );
         }

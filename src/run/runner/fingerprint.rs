@@ -31,7 +31,9 @@ impl Runner {
         };
         let found = found.map(|found| with_watched(found, watched.as_ref()));
         found
-            .inspect_err(|why| debug!(task = start.task, reason = why, why, "the inputs of the run cannot be hashed"))
+            .inspect_err(|why| {
+                debug!(task = start.task.as_str(), reason = why, why, "the inputs of the run cannot be hashed");
+            })
             .ok()
     }
 

@@ -111,7 +111,7 @@ impl Runner {
     /// starts.
     pub(crate) fn cancel(&self, task: &str, run: RunId, by: &str, grace: Option<Duration>) {
         self.processes.interruptions.of(run).cancel(by, grace);
-        self.processes.guardian.stop(&RunKey::new(task, run.0), by, grace);
+        self.processes.guardian.stop(&RunKey::new(task, run.uuid()), by, grace);
     }
 
     /// Does work of the agent for a run. The work is dropped when the run is cancelled or times out.
@@ -136,7 +136,7 @@ mod tests {
     #[tokio::test]
     async fn an_interruption_keeps_its_first_cause() {
         let interruptions = Interruptions::default();
-        let run = RunId(uuid::Uuid::from_u128(1));
+        let run = RunId::from_u128(1);
         let interruption = interruptions.of(run);
         interruption.begin(Some(Duration::from_hours(1)));
         assert!(interruption.check().is_ok());

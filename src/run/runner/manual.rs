@@ -84,7 +84,7 @@ impl Manual<'_> {
         let Self { runner, start, ready, .. } = *self;
         runner.note(start, &runner.mask(start.run).hide_text(&format!("terraform {shown}")));
         let argv = std::iter::once(ready.binary.path.clone().into_os_string()).chain(words.iter().map(Into::into));
-        let mut spawn = Spawn::new(RunKey::new(start.task.as_str(), start.run.0), argv, &start.spec.working_dir);
+        let mut spawn = Spawn::new(RunKey::new(start.task.as_str(), start.run.uuid()), argv, &start.spec.working_dir);
         spawn.env = ready.env.iter().map(|(name, value)| (name.into(), value.into())).collect();
         spawn.env.extend(workspace.map(|name| ("TF_WORKSPACE".into(), name.into())));
         spawn.launch = runner.secrets(start).await?.launch();

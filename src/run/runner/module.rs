@@ -34,7 +34,7 @@ impl Runner {
         let (state, kept) = self.interruptible(start, self.backend(start)).await?;
         let ready = self.write_workspace(start, work, state, kept).await;
         if ready.is_err() && kept {
-            self.state.credentials.close(start.run.0.into_bytes());
+            self.state.credentials.close(start.run);
         }
         ready
     }
@@ -142,7 +142,7 @@ impl Runner {
     /// Removes the run's access to its state.
     pub(super) fn close(&self, start: &Start, ready: &PreparedWorkspace) {
         if ready.kept {
-            self.state.credentials.close(start.run.0.into_bytes());
+            self.state.credentials.close(start.run);
         }
     }
 
@@ -213,12 +213,12 @@ impl Runner {
                 terraform::Action::Done(Err(error)) => return Err(Stopped::Failed(error)),
                 terraform::Action::Remember => {
                     if let Err(error) = initialised::remember(dir, binary) {
-                        debug!(task = start.task, %error, "the next run will initialise again");
+                        debug!(task = start.task.as_str(), %error, "the next run will initialise again");
                     }
                 }
                 terraform::Action::Pushed(refusal) => self.state_pushed(start, migration, refusal).await?,
                 terraform::Action::Wait(time) => {
-                    debug!(task = start.task, "another task creates its workspace");
+                    debug!(task = start.task.as_str(), "another task creates its workspace");
                     let pause = async {
                         tokio::time::sleep(time).await;
                         Ok(())
@@ -257,7 +257,7 @@ impl Runner {
                     if let Some(why) = steps.stale().filter(|_| !was_stale) {
                         let why = why.lines().next().unwrap_or_default();
                         let text = "the approved plan is out of date: creating a new one";
-                        warn!(task = start.task, reason = why, "{text}");
+                        warn!(task = start.task.as_str(), reason = why, "{text}");
                         self.note(start, &format!("{text} ({why})"));
                     }
                 }
@@ -273,7 +273,7 @@ impl Runner {
             self.interruptible(start, call).await?;
         }
         for warning in steps.take_warnings() {
-            warn!(task = start.task, warning, "terraform warns");
+            warn!(task = start.task.as_str(), warning, "terraform warns");
         }
         Ok(FinishedRun { plan: steps.plan().cloned(), waits, drift: steps.drift().map(str::to_owned), manual: None })
     }
@@ -335,12 +335,12 @@ impl Runner {
         env: &[(String, String)],
         json: &mut Vec<u8>,
     ) -> Result<ProcessResult, Stopped> {
-        debug!(task = start.task, step = step.kind.as_str(), "terraform");
+        debug!(task = start.task.as_str(), step = step.kind.as_str(), "terraform");
         if let Some(live) = self.observers.logs.of(start.run) {
             live.note(step.kind.as_str());
         }
         let (kind, events) = (step.kind, step.events);
-        let mut spawn = Spawn::new(RunKey::new(start.task.as_str(), start.run.0), step.argv, dir);
+        let mut spawn = Spawn::new(RunKey::new(start.task.as_str(), start.run.uuid()), step.argv, dir);
         spawn.env = env.iter().map(|(k, v)| (k.into(), v.into())).collect();
         let span = self.observers.traces.span(start.run, kind.as_str());
         join_trace(&mut spawn.env, &span);
@@ -396,7 +396,7 @@ impl Runner {
             let Some(address) = address else {
                 return Err(Stopped::Interrupted("the listener for Terraform state is gone".to_owned()));
             };
-            let token = Token { epoch: start.epoch, run: start.run.0.into_bytes() };
+            let token = Token { epoch: start.epoch, run: start.run };
             let access = StateAccess { task: start.task.clone(), token, retry_window: journal::wait(start.spec.grace) };
             let credential = self.state.credentials.open(access, secret());
             let relay = self.state.service.relay(&self.state.credentials, address.port());

@@ -18,7 +18,7 @@ impl Runner {
                 Ok(binary) => binary,
                 Err(stopped) => {
                     let why = stopped.text();
-                    return warn!(task = task.name, "the directory of a disabled task is not prepared: {why}");
+                    return warn!(task = task.name.as_str(), "the directory of a disabled task is not prepared: {why}");
                 }
             };
             let (task, settings) = unfilled(&task, &self.terraform.settings);
@@ -28,9 +28,11 @@ impl Runner {
             let _alone = self.terraform.workspaces.write().await;
             let write = move || workspace::prepare(&task.working_dir, &task, &work, &binary, &settings, &state);
             match tokio::task::spawn_blocking(write).await.map_err(|error| error.to_string()) {
-                Ok(Ok(_)) => debug!(task = name, "the directory of a disabled task is prepared"),
-                Ok(Err(error)) => warn!(task = name, "the directory of a disabled task is not prepared: {error}"),
-                Err(error) => warn!(task = name, error, "the directory of a disabled task is not prepared"),
+                Ok(Ok(_)) => debug!(task = name.as_str(), "the directory of a disabled task is prepared"),
+                Ok(Err(error)) => {
+                    warn!(task = name.as_str(), "the directory of a disabled task is not prepared: {error}");
+                }
+                Err(error) => warn!(task = name.as_str(), error, "the directory of a disabled task is not prepared"),
             }
         }
     }

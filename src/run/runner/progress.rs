@@ -11,15 +11,15 @@ use super::mask::Mask;
 use super::resource_changes::Collectors;
 use crate::clock;
 use crate::guardian::Stream;
-use crate::task::RunId;
 use crate::task::report::Progress;
+use crate::task::{RunId, TaskName};
 use crate::terraform::StepKind;
 use crate::terraform::events::{self, Changes, Lines};
 
 /// The progress of the current runs, by task.
 #[derive(Debug, Default)]
 pub(crate) struct ProgressTable {
-    tasks: Mutex<BTreeMap<String, Progress>>,
+    tasks: Mutex<BTreeMap<TaskName, Progress>>,
     moves: AtomicU64,
 }
 
@@ -35,7 +35,7 @@ impl ProgressTable {
     }
 
     /// The progress of all tasks that have any.
-    pub(crate) fn all(&self) -> BTreeMap<String, Progress> {
+    pub(crate) fn all(&self) -> BTreeMap<TaskName, Progress> {
         self.tasks.lock().map(|tasks| tasks.clone()).unwrap_or_default()
     }
 
@@ -52,7 +52,7 @@ impl ProgressTable {
     fn set(&self, task: &str, progress: Option<Progress>) {
         if let Ok(mut tasks) = self.tasks.lock() {
             match progress {
-                Some(progress) => tasks.insert(task.to_owned(), progress),
+                Some(progress) => tasks.insert(task.into(), progress),
                 None => tasks.remove(task),
             };
         }

@@ -122,7 +122,7 @@ mod tests {
     use crate::task::RunId;
 
     fn recorded(events: bool, pieces: &[(Stream, &[u8])]) -> String {
-        let live = Arc::new(Live::new("web".to_owned(), RunId(uuid::Uuid::nil()), 1 << 20));
+        let live = Arc::new(Live::new("web".into(), RunId::from_u128(0), 1 << 20));
         let mask = Mask::of(&["hunter2".to_owned()]).unwrap();
         let mut recorder = Recorder::new(Some(live.clone()), mask, events);
         for (stream, bytes) in pieces {
@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn no_part_of_a_secret_in_lost_output_is_recorded() {
-        let live = Arc::new(Live::new("web".to_owned(), RunId(uuid::Uuid::nil()), 1 << 20));
+        let live = Arc::new(Live::new("web".into(), RunId::from_u128(0), 1 << 20));
         let mut recorder = Recorder::new(Some(live.clone()), Mask::of(&["hunter2".to_owned()]).unwrap(), false);
         recorder.handle(Stream::Stdout, b"pw=hun", 0);
         recorder.handle(Stream::Stdout, b"er2", 1);
@@ -174,7 +174,7 @@ mod tests {
 
     #[test]
     fn a_secret_that_is_a_word_of_json_leaves_events_readable() {
-        let live = Arc::new(Live::new("web".to_owned(), RunId(uuid::Uuid::nil()), 1 << 20));
+        let live = Arc::new(Live::new("web".into(), RunId::from_u128(0), 1 << 20));
         let mask = Mask::of(&["true".to_owned(), "message".to_owned()]).unwrap();
         let mut recorder = Recorder::new(Some(live.clone()), mask, true);
         recorder.handle(Stream::Stdout, b"{\"@message\":\"it is true\",\"sensitive\":true}\n", 0);

@@ -71,7 +71,7 @@ impl Runner {
             );
             return Ok(None);
         }
-        let (id, changes) = (uuid::Uuid::from_bytes(record.run), ResourceChange::of_plan(&record.changes));
+        let (id, changes) = (record.run, ResourceChange::of_plan(&record.changes));
         self.observers.resources.with(start.run, |it| it.handle_plan(changes));
         self.note(start, &format!("applying the plan {id}, approved by {by}"));
         if let Some(live) = self.observers.logs.of(start.run) {
@@ -221,13 +221,13 @@ impl Runner {
                 return Ok(ReviewDecision::Apply);
             }
             let text = "the approved plan is out of date: with new secrets from Vault, the plan makes other changes";
-            warn!(task = start.task, "{text}");
+            warn!(task = start.task.as_str(), "{text}");
             self.note(start, text);
         }
         let text = plan.map(|plan| plan.text.clone()).unwrap_or_default();
         let file = self.stage_plan(start, text.len() + changes.len() + OVERHEAD).await?;
         let record = Record {
-            run: start.run.0.into_bytes(),
+            run: start.run,
             agent: self.me.to_string(),
             epoch: start.epoch.0,
             made: clock::utc().timestamp_micros(),
@@ -244,7 +244,7 @@ impl Runner {
             .await
             .map_err(|why| Stopped::Interrupted(format!("the plan could not be stored: {why}")))?;
         let task = &start.task;
-        info!(task, run = %start.run, %summary, "the plan waits for approval: quorate task plan {task}");
+        info!(task = task.as_str(), run = %start.run, %summary, "the plan waits for approval: quorate task plan {task}");
         let text = format!("plan {summary} waits for approval");
         self.note(start, &format!("{text}: quorate task approve {task}"));
         Ok(ReviewDecision::Waits(text))
@@ -254,7 +254,7 @@ impl Runner {
     pub(super) async fn forget_plan(&self, start: &Start) {
         if let Err(why) = self.authority.lent.forget_plan(start.run).await {
             // The next run of the task deletes it.
-            warn!(task = start.task, reason = why, "the old plan could not be deleted and stays for now");
+            warn!(task = start.task.as_str(), reason = why, "the old plan could not be deleted and stays for now");
         }
     }
 
@@ -265,7 +265,7 @@ impl Runner {
             Directory::open(&dir).and_then(|directory| directory.remove(PLAN_FILE).and(directory.remove(JSON_FILE)))
         };
         if let Ok(Err(error)) = tokio::task::spawn_blocking(remove).await {
-            warn!(task = start.task, %error, "the file of the plan cannot be removed; it may hold secrets");
+            warn!(task = start.task.as_str(), %error, "the file of the plan cannot be removed; it may hold secrets");
         }
     }
 
@@ -280,7 +280,7 @@ impl Runner {
         let program = policy.first().cloned().unwrap_or_default();
         self.note(start, &format!("policy: {}", policy.join(" ")));
         let mut spawn = Spawn::new(
-            RunKey::new(start.task.as_str(), start.run.0),
+            RunKey::new(start.task.as_str(), start.run.uuid()),
             policy.iter().map(OsString::from),
             Path::new("."),
         );

@@ -182,10 +182,10 @@ impl RunRevision {
         let read = read.map_err(|error| Stopped::Failed(error.to_string()))?;
         let Some((revision, content)) = read.map_err(|error| self.failure(&error))? else { return Ok(None) };
         if is_kept {
-            let (from, run) = (self.leader.from(), self.run.0.into_bytes());
+            let (from, run) = (self.leader.from(), self.run);
             let record = serde_json::to_vec(&revision).unwrap_or_default();
             let call = Call::KeepRevision { from, run, base, revision: record, content };
-            answer(self.leader.call_with_retries(self.run.0, &call).await)?;
+            answer(self.leader.call_with_retries(self.run, &call).await)?;
         }
         let (id, cause) = (revision.id(), revision.origin.cause.as_str());
         let line = if base == Some(id) { format!("revision {id}") } else { format!("revision {id} (new: {cause})") };
@@ -233,8 +233,8 @@ impl RunRevision {
 }
 
 async fn fetch(leader: &DelegatedLeases, run: RunId, id: RevisionId) -> Result<Content, Stopped> {
-    let call = Call::RevisionContent { from: leader.from(), run: run.0.into_bytes(), id };
-    let (_, content) = answer(leader.call_with_retries(run.0, &call).await)?;
+    let call = Call::RevisionContent { from: leader.from(), run, id };
+    let (_, content) = answer(leader.call_with_retries(run, &call).await)?;
     content.and_then(|bytes| REVISION_CONTENT.decode(&bytes)).ok_or_else(unreadable)
 }
 

@@ -234,7 +234,7 @@ impl Runner {
                 (settings, work.variables.clone())
             }
         };
-        RunTexts { task: spec.name.clone(), settings, variables, set: self.environment.env_of(spec).set }
+        RunTexts { task: spec.name.to_string(), settings, variables, set: self.environment.env_of(spec).set }
     }
 }
 

@@ -103,7 +103,7 @@ impl Runner {
                 (false, false) => format!("backend \"{}\"", own.kind),
             };
             let text = format!("{state} is copied to {to}");
-            info!(task = start.task, "{text}");
+            info!(task = start.task.as_str(), "{text}");
             self.note(start, &text);
         }
         let is_pushed = found.is_some() && !ready.kept && !is_copy;
@@ -307,7 +307,7 @@ impl Runner {
     ) -> Result<(), Stopped> {
         if let Some(why) = refusal {
             let text = format!("the configured backend has a newer state of this task, which is used: {why}");
-            warn!(task = start.task, "{text}");
+            warn!(task = start.task.as_str(), "{text}");
             self.note(start, &text);
         }
         if moved.origin == Some(Origin::Cluster) {
@@ -322,7 +322,7 @@ impl Runner {
         let dir = start.spec.working_dir.clone();
         if let Err(stopped) = blocking(move || last_backend::resume(&dir)).await {
             let reason = stopped.text();
-            warn!(task = start.task, reason, "the files of an unfinished move stay; they may hold secrets");
+            warn!(task = start.task.as_str(), reason, "the files of an unfinished move stay; they may hold secrets");
         }
     }
 
@@ -332,7 +332,7 @@ impl Runner {
             StateAnswer::Shown(summary) => Ok(*summary),
             // In mode `alive` the cluster stores no state.
             _ => Ok(Summary {
-                task: start.task.clone(),
+                task: start.task.to_string(),
                 current: None,
                 versions: Vec::new(),
                 lock: None,
@@ -343,8 +343,10 @@ impl Runner {
 
     /// Removes the lock of an earlier attempt of this run that was killed, for example because it needed too much memory.
     async fn unlock_after_kill(&self, start: &Start, stored: &Summary) -> Result<(), Stopped> {
-        let token = Token { epoch: start.epoch, run: start.run.0.into_bytes() };
-        let Some(lock) = stored.lock.as_ref().filter(|lock| lock.run == hex(&token.run)) else { return Ok(()) };
+        let token = Token { epoch: start.epoch, run: start.run };
+        let Some(lock) = stored.lock.as_ref().filter(|lock| lock.run == hex(&token.run.into_bytes())) else {
+            return Ok(());
+        };
         let info = serde_json::json!({"ID": lock.id}).to_string().into_bytes();
         let caller = Caller::Run { token, agent: self.me.clone() };
         self.ask_state(start, caller, Request::Unlock { info }).await.map(drop)
@@ -364,8 +366,8 @@ impl Runner {
 
     /// Changes the state in the cluster in the name of the run. `change` gets the id of the lock.
     async fn change_stored(&self, start: &Start, change: impl FnOnce(String) -> Request + Send) -> Result<(), Stopped> {
-        let token = Token { epoch: start.epoch, run: start.run.0.into_bytes() };
-        let id = start.run.0.to_string();
+        let token = Token { epoch: start.epoch, run: start.run };
+        let id = start.run.to_string();
         let info = serde_json::json!({"ID": id, "Operation": "move", "Who": self.me.as_str()}).to_string().into_bytes();
         for request in [Request::Lock { info: info.clone() }, change(id), Request::Unlock { info }] {
             let caller = Caller::Run { token, agent: self.me.clone() };
@@ -415,7 +417,7 @@ impl Runner {
                 } else {
                     "this agent may not look in Consul for a state that an earlier release has left at another path"
                 };
-                warn!(task = start.task, "{text}");
+                warn!(task = start.task.as_str(), "{text}");
                 self.note(start, text);
                 return Ok(None);
             }
@@ -506,7 +508,7 @@ fn is_encrypted(content: &[u8]) -> bool {
 }
 
 fn run_name(start: &Start) -> String {
-    start.run.0.simple().to_string()
+    start.run.uuid().simple().to_string()
 }
 
 /// Whether a state has resources that could be created twice. True for an unreadable state.

@@ -100,14 +100,16 @@ impl Runner {
         let modules: Vec<_> = tasks.into_iter().filter(|task| matches!(task.work, Work::Terraform(_))).collect();
         let of_api = TaskSpec::new("", Work::Command { argv: Vec::new() }).grace;
         let longest = modules.iter().map(|task| task.grace).fold(of_api, Duration::max);
-        let of_files: BTreeMap<PathBuf, String> = modules.into_iter().map(|it| (it.working_dir, it.name)).collect();
+        let of_files: BTreeMap<PathBuf, String> =
+            modules.into_iter().map(|it| (it.working_dir, it.name.to_string())).collect();
         for pause in [Duration::ZERO, Duration::from_secs(3), journal::wait(longest)] {
             tokio::time::sleep(pause).await;
             let working_dir = working_dir.clone();
             let mut dirs = spawn_blocking(move || backend_http::directories(&working_dir)).await.unwrap_or_default();
             dirs.extend(of_files.clone());
             for (dir, task) in dirs {
-                let found = UnsavedState::find(self.state.service.clone(), self.me.clone(), task, dir, unknown_run());
+                let found =
+                    UnsavedState::find(self.state.service.clone(), self.me.clone(), task.into(), dir, unknown_run());
                 found.await.into_iter().for_each(UnsavedState::deliver_later);
             }
         }
@@ -165,7 +167,7 @@ impl Runner {
             }
             match Box::pin(self.step(start, dir, step, &ready.env, &mut Vec::new())).await {
                 Ok(ended) if ended.exit == Exit::Code(0) => {
-                    let (dir, name) = (dir.clone(), format!("errored-{}.tfstate", hex(&token(start).run)));
+                    let (dir, name) = (dir.clone(), format!("errored-{}.tfstate", hex(&token(start).run.into_bytes())));
                     drop(spawn_blocking(move || Directory::existing(&dir)?.rename(ERRORED, &name)).await);
                     return true;
                 }
@@ -196,12 +198,12 @@ impl Runner {
 }
 
 fn token(start: &Start) -> Token {
-    Token { epoch: start.epoch, run: start.run.0.into_bytes() }
+    Token { epoch: start.epoch, run: start.run }
 }
 
 /// Stands for a run that died with its agent.
 fn unknown_run() -> Token {
-    Token { epoch: Epoch(0), run: uuid::Uuid::new_v4().into_bytes() }
+    Token { epoch: Epoch(0), run: uuid::Uuid::new_v4().into() }
 }
 
 fn is_unanswered(answer: &StateAnswer) -> bool {

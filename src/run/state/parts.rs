@@ -17,6 +17,7 @@ use crate::state::parts::{Assembly, Manifest, PART_SIZE, PLAIN_MAX, PartError, P
 use crate::state::{
     Answering, CONTENT_MAX, Caller, ContentError, Request, StateAnswer, StateCall, StateService, WHOLE_MAX,
 };
+use crate::task::TaskName;
 
 /// Parts that have been staged for this long belong to a transfer that was given up.
 const STAGED_TIMEOUT: Duration = Duration::from_mins(10);
@@ -80,7 +81,7 @@ pub(super) async fn download(service: &dyn StateService, manifest: Manifest) -> 
 
 /// Parts belong to no task. The call with their manifest says who asks.
 fn about_part(request: Request) -> StateCall {
-    StateCall { task: String::new(), caller: Caller::Operator, request }
+    StateCall { task: TaskName::default(), caller: Caller::Operator, request }
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "it is an argument of `map_err`")]

@@ -11,6 +11,7 @@ use tracing::{info, warn};
 
 use super::now_ms;
 use crate::state::{CONTENT_MAX, Caller, Content, Request, SetAside, StateAnswer, StateCall, StateService, Token};
+use crate::task::{RunId, TaskName};
 use crate::terraform::backend_http::{self, Errored};
 
 /// The pause between two attempts. It is short, because the next run should find the state.
@@ -44,15 +45,16 @@ impl UnsavedState {
     pub(crate) async fn find(
         service: Arc<dyn StateService>,
         agent: MemberId,
-        task: String,
+        task: TaskName,
         dir: PathBuf,
         token: Token,
     ) -> Vec<Self> {
         let find = move || {
-            let (run, note) = (hex(&token.run), token.epoch.to_string());
+            let (run, note) = (hex(&token.run.into_bytes()), token.epoch.to_string());
             let picked_up =
                 backend_http::pick_up_errored(&dir, &run, &note, |content| Content::of_file(content).is_ok());
-            let unreadable = |error: &std::io::Error| warn!(task, %error, "an unsaved state cannot be read");
+            let unreadable =
+                |error: &std::io::Error| warn!(task = task.as_str(), %error, "an unsaved state cannot be read");
             drop(picked_up.inspect_err(unreadable));
             let files = backend_http::unreported(&dir).inspect_err(unreadable).unwrap_or_default();
             files.into_iter().filter_map(|file| Self::new(&service, &agent, &task, file, token)).collect()
@@ -76,7 +78,7 @@ impl UnsavedState {
         warn!(task, path, "a run could not write its state: {}", aside.text(task));
         let content = if content.len() > CONTENT_MAX { Vec::new() } else { content };
         let request = Request::Rescue { aside: aside.clone(), content };
-        let rescue = StateCall { task: task.to_owned(), caller: Caller::Agent(agent.clone()), request };
+        let rescue = StateCall { task: task.into(), caller: Caller::Agent(agent.clone()), request };
         Some(Self { service: service.clone(), file, rescue, aside, is_reported: false })
     }
 
@@ -86,12 +88,12 @@ impl UnsavedState {
         let delivery = match self.service.handle_borrowed(&self.rescue).await {
             StateAnswer::NoLeader(_) | StateAnswer::Unknown(_) => return Delivery::Unanswered,
             StateAnswer::Done => {
-                info!(task, path, "the unsaved state fits the stored one, and is pushed");
+                info!(task = task.as_str(), path, "the unsaved state fits the stored one, and is pushed");
                 Delivery::Stored
             }
             StateAnswer::Locked { .. } => Delivery::Postponed,
             StateAnswer::Conflict(reason) => {
-                warn!(task, path, reason, "the unsaved state does not fit the stored one");
+                warn!(task = task.as_str(), path, reason, "the unsaved state does not fit the stored one");
                 Delivery::Reported
             }
             _ => Delivery::Reported,
@@ -110,7 +112,12 @@ impl UnsavedState {
                 StateAnswer::NoLeader(_) | StateAnswer::Unknown(_) => return Delivery::Unanswered,
                 answer => {
                     // The next run on this agent reports it again.
-                    warn!(task, path, ?answer, "the unsaved state could not be reported to the cluster");
+                    warn!(
+                        task = task.as_str(),
+                        path,
+                        ?answer,
+                        "the unsaved state could not be reported to the cluster"
+                    );
                     return Delivery::Reported;
                 }
             }
@@ -118,7 +125,7 @@ impl UnsavedState {
         self.is_reported = true;
         let file = self.file.clone();
         if let Ok(Err(error)) = spawn_blocking(move || file.reported()).await {
-            warn!(task, path, %error, "this unsaved state will be reported again");
+            warn!(task = task.as_str(), path, %error, "this unsaved state will be reported again");
         }
         delivery
     }
@@ -135,7 +142,7 @@ impl UnsavedState {
 }
 
 /// The run in `errored-<run>.tfstate`.
-fn run_in_name(path: &Path) -> Option<[u8; 16]> {
+fn run_in_name(path: &Path) -> Option<RunId> {
     let run = path.file_name()?.to_str()?.strip_prefix("errored-")?.get(..32)?;
-    uuid::Uuid::parse_str(run).ok().map(uuid::Uuid::into_bytes)
+    run.parse().ok()
 }

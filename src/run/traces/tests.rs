@@ -1,7 +1,5 @@
 //! Tests the spans of runs without a collector.
 
-use uuid::Uuid;
-
 use super::*;
 use crate::task::spec::{TaskSpec, Work};
 use crate::task::{Inputs, TriggerTimes};
@@ -16,8 +14,8 @@ fn kept(room: usize) -> (Traces, tokio::sync::mpsc::Receiver<SpanRecord>) {
 fn start(trigger: Trigger, attempt: u32, asked: Option<TriggerTimes>) -> Start {
     Start {
         executor: None,
-        task: "edge".to_owned(),
-        run: RunId(Uuid::from_u128(7)),
+        task: "edge".into(),
+        run: RunId::from_u128(7),
         epoch: Epoch(3),
         trigger,
         purpose: crate::task::Purpose::of(trigger),
@@ -82,8 +80,8 @@ fn attempts_share_a_trace_and_their_spans_differ() {
 #[test]
 fn a_run_is_linked_to_its_take_over_and_to_the_run_that_it_follows() {
     let (traces, mut spans) = kept(16);
-    let before = RunId(Uuid::from_u128(6));
-    traces.interrupted("edge", before, &MemberId::new("a0").unwrap(), Epoch(3));
+    let before = RunId::from_u128(6);
+    traces.interrupted(&"edge".into(), before, &MemberId::new("a0").unwrap(), Epoch(3));
     traces.took_over("lab", Epoch(3), ago(5), 2, 1);
     let start = start(Trigger::TakeOver, 0, None);
     traces.open(&start, ago(0));

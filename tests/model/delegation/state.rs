@@ -7,9 +7,9 @@ use quorate_core::cluster::Now;
 use quorate_core::delegation::{Attempt, DelegatedRuns, Delegations, Inherited, Rule, Rules};
 use quorate_core::journal::{Entered, Placed};
 use quorate_core::records::{RUN, RUN_PLACE};
+use quorate_core::task::RunId;
 use quorate_proto::message::Entry;
 use quorate_proto::{BootNonce, Epoch, MemberId, codec};
-use uuid::Uuid;
 
 /// Seconds of a leader's lease when it is renewed.
 pub(super) const LEASE: u64 = 2;
@@ -178,12 +178,12 @@ pub(super) fn at(seconds: u64) -> Now {
     Now { mono: time, boot: time }
 }
 
-pub(super) fn run(number: u8) -> Uuid {
-    Uuid::from_u128(u128::from(number))
+pub(super) fn run(number: u8) -> RunId {
+    RunId::from_u128(u128::from(number))
 }
 
-pub(super) fn number(run: Uuid) -> u8 {
-    u8::try_from(run.as_u128()).unwrap()
+pub(super) fn number(run: RunId) -> u8 {
+    u8::try_from(run.uuid().as_u128()).unwrap()
 }
 
 /// Executors come first, leaders after them.
@@ -268,8 +268,8 @@ impl State {
         self.runs.values().next().map(|value| codec::decode_frame(value).unwrap())
     }
 
-    pub(super) fn enter(&mut self, leader: usize, run: Uuid, place: usize, boot: Option<u8>) {
-        let (run, agent, epoch) = (run.into_bytes(), member(place), epoch(leader));
+    pub(super) fn enter(&mut self, leader: usize, run: RunId, place: usize, boot: Option<u8>) {
+        let (agent, epoch) = (member(place), epoch(leader));
         let grace_ms = GRACE * 1000;
         self.write(RUN.put(TASK, &Entered { epoch, run, agent, grace_ms, finished: false, interrupted: false }));
         if let Some(boot) = boot {
@@ -280,7 +280,7 @@ impl State {
     /// Notes that the newest run is over and that the leader knows it.
     pub(super) fn close(&mut self, it: AttemptId, how: &'static str) {
         self.over = Some((it, how));
-        if let Some(entered) = self.newest().filter(|entered| entered.run == run(it.0).into_bytes()) {
+        if let Some(entered) = self.newest().filter(|entered| entered.run == run(it.0)) {
             self.write(RUN.put(TASK, &Entered { finished: true, ..entered }));
         }
     }

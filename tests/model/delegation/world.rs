@@ -5,9 +5,9 @@ use std::time::Duration;
 use quorate_core::cluster::leadership::Released;
 use quorate_core::delegation::{Answer, Assignment, Attempt, Inherited, Rule, RunDecision, RunsAnswer, Taken};
 use quorate_core::journal::{self, Journal};
+use quorate_core::task::RunId;
 use quorate_proto::Epoch;
 use stateright::{Model, Property};
-use uuid::Uuid;
 
 use super::state::{
     ADOPTED, ADOPTED_TWICE, Action, AttemptId, Bounds, EXECUTORS, GRACE, KEEP, LEASE, LOST_BETWEEN, Message, NEVER_TWO,
@@ -29,7 +29,7 @@ impl World {
         (may && to.alive).then_some(())?;
         let (run, attempt, boot) = (run(it.0), it.1.into(), nonce(to.boot));
         let wait = journal::wait(Duration::from_secs(GRACE));
-        let assignment = Assignment { task: TASK.to_owned(), run, attempt, executor: member(executor), boot, wait };
+        let assignment = Assignment { task: TASK.into(), run, attempt, executor: member(executor), boot, wait };
         state.given[state.leader].assign(assignment).then_some(())?;
         state.messages.insert(Message::Assign { to: executor, it, epoch: epoch(state.leader).0 });
         Some(())
@@ -67,7 +67,7 @@ impl World {
         state.waits_until = until;
         state.inherited = state.newest().filter(|entered| !entered.finished).and_then(|entered| {
             let boot = journal.0.get(TASK)?.placed.as_ref()?.boot;
-            Some(Inherited { run: Uuid::from_bytes(entered.run), executor: entered.agent, boot, until })
+            Some(Inherited { run: entered.run, executor: entered.agent, boot, until })
         });
         Some(())
     }
@@ -123,7 +123,7 @@ impl World {
             }
             let (task, wait) = (TASK.to_owned(), journal::wait(Duration::from_secs(GRACE)));
             let Attempt { run, number, executor, boot: nonce } = it.clone();
-            let assignment = Assignment { task, run, attempt: number, executor, boot: nonce, wait };
+            let assignment = Assignment { task: task.into(), run, attempt: number, executor, boot: nonce, wait };
             if state.given[leader].adopt(assignment, lasts, now) {
                 (state.inherited, state.waits_until) = (None, Duration::ZERO);
                 state.enter(leader, run, from, Some(boot));
@@ -141,7 +141,7 @@ impl World {
         if !it.alive || it.boot != boot {
             return;
         }
-        let about: Vec<(Uuid, u32)> = about.iter().map(|it| (run(it.0), it.1.into())).collect();
+        let about: Vec<(RunId, u32)> = about.iter().map(|it| (run(it.0), it.1.into())).collect();
         let verdicts = it.delegated.handle_answer(answer, &about, at(asked), at(now));
         it.delegated.handle_leader(answer.epoch);
         state.is_astray |= !verdicts.is_empty() && answer.epoch.0 < it.heard;

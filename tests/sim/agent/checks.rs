@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use chrono::{DateTime, Utc};
 use quorate_core::coordinator::{RunReport, Stored};
 use quorate_core::records::Values;
-use quorate_core::task::{Data, Outcome, Purpose, Query, RunId, Seen, Start, TaskSpec};
+use quorate_core::task::{Data, Outcome, Purpose, Query, RunId, Seen, Start, TaskName, TaskSpec};
 
 use super::scenario::{BACKUP, CALM_FROM, MANUAL, MODULE, OF_API, query};
 use super::world::{Life, World};
@@ -29,7 +29,7 @@ pub(super) struct Checks {
     /// The ticks that must not come again.
     served: BTreeSet<(Definition, DateTime<Utc>)>,
     /// The runs of the tasks in the files that had a process before the calm.
-    runs: BTreeMap<RunId, String>,
+    runs: BTreeMap<RunId, TaskName>,
     /// When the newest acknowledged request for a run was sent, and when the newest such process began.
     pub(super) requested_at: Option<Real>,
     manual_run_at: Option<Real>,
@@ -38,7 +38,7 @@ pub(super) struct Checks {
 }
 
 fn definition(spec: &TaskSpec) -> Definition {
-    (spec.name.clone(), spec.description.clone())
+    (spec.name.to_string(), spec.description.clone())
 }
 
 impl Checks {
@@ -132,7 +132,7 @@ impl World {
         }
         let histories = Stored::decode(&values).histories;
         for (run, task) in &self.checks.runs {
-            let events = histories.get(task).map_or(0, |it| it.events.iter().filter(|event| event.id == run.0).count());
+            let events = histories.get(task).map_or(0, |it| it.events.iter().filter(|event| event.id == *run).count());
             if events != 1 {
                 return Err(("one event", format!("the run {run} of {task} has {events} events")));
             }

@@ -54,18 +54,18 @@ impl World {
                 let (spec, id) = self.any_task(name, run);
                 (Request::Create { by, spec: Box::new(spec), run }, Some(Op::Create(id)))
             }
-            23..=28 => (Request::Delete { by, task }, Some(Op::Delete)),
+            23..=28 => (Request::Delete { by, task: task.into() }, Some(Op::Delete)),
             29..=31 => {
                 let enabled = self.rng.percent(50);
                 self.checks.excuse(name);
-                (Request::SetEnabled { by, task, enabled, run }, Some(Op::Enable(enabled)))
+                (Request::SetEnabled { by, task: task.into(), enabled, run }, Some(Op::Enable(enabled)))
             }
-            32..=34 => (Request::Run { by, task }, None),
+            32..=34 => (Request::Run { by, task: task.into() }, None),
             35 => {
                 self.checks.excuse(name);
-                (Request::Cancel { by, task, force: false }, None)
+                (Request::Cancel { by, task: task.into(), force: false }, None)
             }
-            36 => (Request::SetEnabled { by, task, enabled: true, run: RunMode::Inspect }, None),
+            36 => (Request::SetEnabled { by, task: task.into(), enabled: true, run: RunMode::Inspect }, None),
             37 => (Request::Drain { by, member: self.hosts[0].id.clone(), drained: self.rng.percent(30) }, None),
             _ => return self.request_run(life, by, false),
         };
@@ -131,7 +131,7 @@ impl World {
                 world.checks.requested_at = world.checks.requested_at.max(Some(asked));
             }
         };
-        let request = Request::Run { by, task: MANUAL.to_owned() };
+        let request = Request::Run { by, task: MANUAL.into() };
         self.request(life, if force { Request::Forced(Box::new(request)) } else { request }, Box::new(then));
     }
 }

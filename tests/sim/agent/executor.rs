@@ -6,7 +6,6 @@ use quorate_core::delegation::calls::{Call, Reply, RunEnd, RunQuery};
 use quorate_core::delegation::{Answer, DelegatedRuns, DelegationTiming, Rules, Taken};
 use quorate_core::task::{Outcome, RunId, Start};
 use quorate_proto::MemberId;
-use uuid::Uuid;
 
 use super::host::Then;
 use super::scenario::{MS, SECOND};
@@ -19,7 +18,7 @@ const TIMEOUT: Real = 1_500 * MS;
 pub(super) struct Executor {
     pub(super) runs: DelegatedRuns,
     /// What it says about each run, until the leader has its end.
-    queries: BTreeMap<Uuid, RunQuery>,
+    queries: BTreeMap<RunId, RunQuery>,
     is_stopping: bool,
 }
 
@@ -86,11 +85,11 @@ impl World {
         let (began, asked) = (self.wall().timestamp_micros(), self.time(life.host).now);
         let executor = &mut self.process(life).unwrap().executor;
         let Start { run, attempt, epoch, .. } = start;
-        if executor.is_stopping || executor.runs.assigned(&start.task, run.0, attempt, epoch) != Taken::New {
+        if executor.is_stopping || executor.runs.assigned(&start.task, run, attempt, epoch) != Taken::New {
             return false;
         }
         let query = RunQuery {
-            run: run.0.into_bytes(),
+            run,
             task: start.task.clone(),
             epoch,
             trigger: start.trigger.as_str().to_owned(),
@@ -101,13 +100,13 @@ impl World {
             tickets: start.tickets.clone(),
             progress: None,
         };
-        executor.queries.insert(run.0, query);
+        executor.queries.insert(run, query);
         self.stats.count("runs delegated");
         let Some(begin) = self.prepare(life, start, true) else { return true };
         let then = move |world: &mut Self, reply| match authority(reply) {
             Some(answer) => {
                 let now = world.time(life.host).now;
-                world.process(life).unwrap().executor.runs.handle_answer(&answer, &[(run.0, attempt)], asked, now);
+                world.process(life).unwrap().executor.runs.handle_answer(&answer, &[(run, attempt)], asked, now);
                 world.spawn(life, run);
             }
             None => world.end(life, run, Outcome::Interrupted("the leader has not let it begin".to_owned())),
@@ -140,8 +139,7 @@ impl World {
             ..query.clone()
         });
         let queries: Vec<RunQuery> = queries.collect();
-        let about: Vec<_> =
-            queries.iter().filter(|it| it.begun).map(|it| (Uuid::from_bytes(it.run), it.attempt)).collect();
+        let about: Vec<_> = queries.iter().filter(|it| it.begun).map(|it| (it.run, it.attempt)).collect();
         let call = Call::Ask { from, labels: Vec::new(), capacity: if *is_stopping { 0 } else { 2 }, runs: queries };
         let then = move |world: &mut Self, reply| {
             let (now, Some(answer)) = (world.time(life.host).now, authority(reply)) else { return };
@@ -155,19 +153,19 @@ impl World {
 
     /// Reports an end until a leader has it, or none needs it. `stopped_at`: since when nobody confirms the run.
     pub(super) fn report_end(&mut self, life: Life, run: RunId, attempt: u32, end: RunEnd, stopped_at: Option<Real>) {
-        let call = Call::Ended { from: self.me(life), run: run.0.into_bytes(), attempt, end: end.clone() };
+        let call = Call::Ended { from: self.me(life), run, attempt, end: end.clone() };
         let then = move |world: &mut Self, reply| {
             let now = world.now;
             let executor = &mut world.process(life).unwrap().executor;
-            let stopped_at = executor.runs.is_stopped(run.0).then(|| stopped_at.unwrap_or(now));
+            let stopped_at = executor.runs.is_stopped(run).then(|| stopped_at.unwrap_or(now));
             let is_over = match reply {
                 Some(Reply::Done) => true,
-                Some(Reply::Refused(_)) => stopped_at.is_some() || executor.runs.lease(run.0).is_none(),
+                Some(Reply::Refused(_)) => stopped_at.is_some() || executor.runs.lease(run).is_none(),
                 _ => stopped_at.is_some_and(|at| now >= at + 5 * SECOND),
             };
             if is_over {
-                executor.queries.remove(&run.0);
-                executor.runs.forget(run.0);
+                executor.queries.remove(&run);
+                executor.runs.forget(run);
             } else {
                 world.later(life, 50 * MS, move |world| world.report_end(life, run, attempt, end, stopped_at));
             }
@@ -179,6 +177,5 @@ impl World {
 
 fn authority(reply: Option<Reply>) -> Option<Answer> {
     let Reply::Authority { epoch, left, keep, runs, undecided } = reply? else { return None };
-    let [runs, undecided] = [runs, undecided].map(|runs| runs.into_iter().map(Uuid::from_bytes).collect());
     Some(Answer { epoch, left, keep, runs, undecided })
 }

@@ -39,7 +39,7 @@ impl World {
             };
             let hold = Hold::new(MODULE, Reason::UnsavedState, "not saved".to_owned());
             let changes = vec![if places { Change::Place(hold) } else { Change::Dismiss }];
-            world.request(life, Request::ChangeHolds { task: MODULE.to_owned(), changes }, Box::new(then));
+            world.request(life, Request::ChangeHolds { task: MODULE.into(), changes }, Box::new(then));
         });
     }
 

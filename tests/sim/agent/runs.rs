@@ -87,7 +87,7 @@ impl World {
             self.end(life, run, Outcome::Unchanged);
             return None;
         }
-        Some(Call::Begin { from: self.me(life), run: run.0.into_bytes(), attempt })
+        Some(Call::Begin { from: self.me(life), run, attempt })
     }
 
     /// Starts the process, if the attempt still has authority.
@@ -96,7 +96,7 @@ impl World {
         let process = self.process(life).unwrap();
         let Attempt { start, is_delegated, cancelled } = &process.attempts[&run];
         let lease = if *is_delegated {
-            process.executor.runs.lease(run.0).filter(|_| !process.executor.runs.is_stopped(run.0))
+            process.executor.runs.lease(run).filter(|_| !process.executor.runs.is_stopped(run))
         } else {
             process.lease.filter(|lease| lease.epoch() == start.epoch && start.epoch > process.guardian.stopped_until)
         };
@@ -137,7 +137,7 @@ impl World {
         let (run, attempt, now) = (child.start.run, &process.attempts[&child.start.run], host.clock.now(self.now));
         let may_go_on = if attempt.is_delegated {
             let runs = &process.executor.runs;
-            !runs.is_stopped(run.0) && runs.lease(run.0).is_some_and(|lease| lease.keeps_until().boot > now.boot)
+            !runs.is_stopped(run) && runs.lease(run).is_some_and(|lease| lease.keeps_until().boot > now.boot)
         } else {
             let lease = process.guardian.lease.filter(|lease| lease.epoch() == child.start.epoch);
             child.start.epoch > process.guardian.stopped_until

@@ -77,9 +77,9 @@ impl World {
             }
             Step::Unlock | Step::Over(_) => Request::Unlock { info },
         };
-        let (host, token) = (child.life.host, Token { epoch: child.start.epoch, run: child.start.run.0.into_bytes() });
+        let (host, token) = (child.life.host, Token { epoch: child.start.epoch, run: child.start.run });
         let caller = Caller::Run { token, agent: self.hosts[host].id.clone() };
-        let call = StateCall { task: MODULE.to_owned(), caller, request };
+        let call = StateCall { task: MODULE.into(), caller, request };
         let then = move |world: &mut Self, answer| world.handle_state_answer(number, step, answer);
         self.send(host, leader, move |world| world.serve_state(leader, call, Box::new(then)));
     }
@@ -125,7 +125,7 @@ impl World {
     fn serve_state(&mut self, life: Life, call: StateCall, then: Then<StateAnswer>) {
         let Some(leadership) = self.leadership(life) else { return };
         let request = self.number();
-        self.process(life).unwrap().state_locks.insert(call.task.clone(), request);
+        self.process(life).unwrap().state_locks.insert(call.task.to_string(), request);
         let prefixes = vec![RUN.register.key(MODULE), STATE_CONTENT.key(MODULE), state::index_key(MODULE)];
         let serve = move |world: &mut Self, values: Values| {
             if world.process(life).unwrap().state_locks.get(MODULE) != Some(&request) {
@@ -156,8 +156,7 @@ impl World {
 
     /// The resources in the state that this leader has. `Err`: it cannot be read.
     pub(super) fn stored_resources(&mut self, life: Life, values: &Values) -> Result<Vec<u64>, String> {
-        let call =
-            StateCall { task: MODULE.to_owned(), caller: Caller::Operator, request: Request::Get { version: None } };
+        let call = StateCall { task: MODULE.into(), caller: Caller::Operator, request: Request::Get { version: None } };
         match decide(call, values, &self.leadership(life).ok_or("nobody leads")?).answer {
             StateAnswer::Content { content, .. } => Ok(parse(&content).1),
             StateAnswer::Nothing => Ok(Vec::new()),

@@ -35,7 +35,7 @@ pub(super) fn newest_runs(journal: &BTreeMap<String, Vec<u8>>) -> BTreeMap<usize
     let read = |(key, value): (&String, &Vec<u8>)| {
         let task = task_of(key)?;
         let entered: Entered = codec::decode_frame(value).ok()?;
-        let run = u64::from_be_bytes(entered.run[..8].try_into().ok()?);
+        let run = u64::from_be_bytes(entered.run.into_bytes()[..8].try_into().ok()?);
         Some((task, (entered.epoch, run)))
     };
     journal.iter().filter_map(read).collect()

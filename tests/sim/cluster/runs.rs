@@ -4,6 +4,7 @@
 
 use quorate_core::cluster::Cluster;
 use quorate_core::journal::Entered;
+use quorate_core::task::RunId;
 use quorate_proto::Epoch;
 use quorate_proto::message::Put;
 
@@ -115,6 +116,7 @@ impl World {
         }
         let mut id = [0; 16];
         id[..8].copy_from_slice(&run.to_be_bytes());
+        let id = RunId::from_bytes(id);
         let entered = Entered { epoch: held.epoch, run: id, agent, grace_ms: GRACE / MS, finished, interrupted: false };
         let entry = quorate_core::records::RUN.put(&format!("t{}", held.task), &entered);
         let purpose = if finished { Purpose::Ended(run) } else { Purpose::Started(run) };

@@ -11,7 +11,7 @@ use quorate_proto::{MemberId, codec};
 use crate::records::{INPUT_CHANGES, RUN_EXECUTORS, RUN_REVISIONS, Values};
 use crate::revision::RevisionId;
 use crate::task::report::RunEvent;
-use crate::task::{ChangedKind, InputChange, InputChanges, InputHashes, SavedHistory};
+use crate::task::{ChangedKind, InputChange, InputChanges, InputHashes, RunId, SavedHistory};
 
 /// The largest size of one of these registers in bytes, before encryption. The newest runs come first.
 pub(super) const REGISTER_SIZE_MAX: usize = 1536;
@@ -20,7 +20,7 @@ pub(super) const REGISTER_SIZE_MAX: usize = 1536;
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
 pub struct StoredChanges {
-    run: [u8; 16],
+    run: RunId,
     /// Number of the kind in [`ChangedKind::ALL`], name, added, removed, changed.
     names: Vec<(u8, String, u32, u32, u32)>,
     more: u32,
@@ -34,11 +34,7 @@ impl StoredChanges {
             let kind = u8::try_from(kind(of.kind)?).ok()?;
             Some((kind, of.name.clone(), of.added, of.removed, of.changed))
         };
-        Some(Self {
-            run: event.id.into_bytes(),
-            names: changed.names.iter().filter_map(name).collect(),
-            more: changed.more,
-        })
+        Some(Self { run: event.id, names: changed.names.iter().filter_map(name).collect(), more: changed.more })
     }
 
     fn read(self) -> InputChanges {
@@ -68,9 +64,9 @@ pub(super) fn changed_entry(task: &str, kept: &SavedHistory) -> Option<Entry> {
 /// Adds the changed inputs to the events.
 pub(super) fn add_changes(task: &str, events: &mut VecDeque<RunEvent>, values: &Values) {
     let Some(all) = INPUT_CHANGES.get(values, task) else { return };
-    let mut by_run: BTreeMap<[u8; 16], StoredChanges> = all.into_iter().map(|stored| (stored.run, stored)).collect();
+    let mut by_run: BTreeMap<RunId, StoredChanges> = all.into_iter().map(|stored| (stored.run, stored)).collect();
     for event in events {
-        event.changed = by_run.remove(event.id.as_bytes()).map(|stored| Arc::new(stored.read()));
+        event.changed = by_run.remove(&event.id).map(|stored| Arc::new(stored.read()));
     }
 }
 
@@ -83,7 +79,7 @@ pub struct StoredExecutors {
     pub(super) runs: Vec<([u8; 8], u8, Option<i32>)>,
 }
 
-pub(super) fn short(run: uuid::Uuid) -> [u8; 8] {
+pub(super) fn short(run: RunId) -> [u8; 8] {
     let (mut short, id) = ([0; 8], run.into_bytes());
     short.copy_from_slice(&id[..8]);
     short

@@ -10,6 +10,7 @@ use quorate_proto::{ClusterId, Epoch};
 use super::super::document::index_key;
 use super::super::{SET_ASIDE_MAX, VERSIONS};
 use super::*;
+use crate::task::RunId;
 
 /// The registers of a task, with functions that send requests.
 #[derive(Debug, Clone)]
@@ -28,7 +29,7 @@ impl World {
     }
 
     fn ask(&mut self, caller: Caller, request: Request) -> StateAnswer {
-        let call = StateCall { task: "fw".to_owned(), caller, request };
+        let call = StateCall { task: "fw".into(), caller, request };
         let document = self.document();
         let content = needs(&call, &document).and_then(|key| self.registers.get(&key).cloned());
         let leadership = Leadership { leader: agent("a9"), epoch: Epoch(9), cluster: ClusterId([7; 16]) };
@@ -81,7 +82,7 @@ fn agent(name: &str) -> MemberId {
 }
 
 fn token(epoch: u64, run: u8) -> Token {
-    Token { epoch: Epoch(epoch), run: [run; 16] }
+    Token { epoch: Epoch(epoch), run: RunId::from_bytes([run; 16]) }
 }
 
 fn info(id: &str) -> Vec<u8> {
@@ -446,7 +447,7 @@ fn invalid_names_do_not_become_keys() {
     assert!(is_task_name(&"x".repeat(64)) && !is_task_name(&"x".repeat(65)));
     let leadership = Leadership { leader: agent("a9"), epoch: Epoch(9), cluster: ClusterId([7; 16]) };
     let push = Request::Push { content: state("a", 1, ""), force: true };
-    let call = StateCall { task: "fw/3".to_owned(), caller: Caller::Operator, request: push };
+    let call = StateCall { task: "fw/3".into(), caller: Caller::Operator, request: push };
     let Decision { answer, writes } = decide(call, Document::default(), None, None, &leadership, 0);
     assert!(matches!(answer, StateAnswer::Invalid(_)) && writes.is_empty());
 }

@@ -7,7 +7,7 @@ use chrono::{DateTime, Local};
 use quorate_proto::MemberId;
 
 use super::{BufferState, Moment, PendingTrigger, Run, Slot, Step};
-use crate::task::output::RunId;
+use crate::task::RunId;
 use crate::task::report::{ActiveRun, Activity, Progress, TaskReport};
 use crate::task::spec::{TaskSpec, Work};
 use crate::task::unplaced::Unplaced;
@@ -64,9 +64,9 @@ impl Slot {
             deleted: self.definition.removed,
             holds: self.holds.clone(),
             run: self.shown_run().map(|run| ActiveRun {
-                id: run.id.0,
+                id: run.id,
                 start_time: run.began,
-                trigger: run.trigger.as_str().to_owned(),
+                trigger: run.trigger,
                 cancelled_by: run.cancelled.clone(),
                 changed: run.changed.clone(),
                 agent: self.last_run.home.clone(),

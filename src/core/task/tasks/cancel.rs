@@ -4,13 +4,13 @@
 //! because the cancelled run has not seen their data. A take-over is not such a trigger ([`Tasks::stays_cancelled`]).
 
 use chrono::{DateTime, Local};
-use uuid::Uuid;
 
 use super::TaskError;
 use super::Tasks;
 use crate::cluster::Now;
+use crate::task::RunId;
 use crate::task::fingerprint::Fingerprint;
-use crate::task::output::{Level, Outcome, RunId, Trigger};
+use crate::task::output::{Level, Outcome, Trigger};
 use crate::task::report::{Activity, CutShort, RunEvent};
 use crate::task::slot::{Moment, Slot, Step};
 use crate::task::spec::{Condition, TaskSpec};
@@ -27,7 +27,7 @@ pub struct Cancelling {
     /// The queued run was requested and promised.
     pub promised: bool,
     /// The run before it.
-    pub before: Option<Uuid>,
+    pub before: Option<RunId>,
     /// A hash of what its condition sees now.
     pub watched: Fingerprint,
     /// Its task is deleted, so nothing of the run is stored.
@@ -41,13 +41,13 @@ impl Tasks {
         let at = Moment { mono: now.mono, wall };
         self.lease.ok_or(TaskError::NotLeading)?;
         let index = self.slots.iter().position(|slot| slot.name() == task);
-        let index = index.ok_or_else(|| TaskError::Unknown(task.to_owned()))?;
+        let index = index.ok_or_else(|| TaskError::Unknown(task.into()))?;
         let watched = self.watched(&self.slots[index].definition.spec);
         let slot = &mut self.slots[index];
         let before = slot.history.newest().map(|event| event.id);
         let pending = slot.pending.as_ref().filter(|_| slot.definition.is_wanted()).map(|pending| pending.trigger);
         let Some(run) = &mut slot.run else {
-            return Err(TaskError::Idle(task.to_owned(), self.why_idle(index)));
+            return Err(TaskError::Idle(task.into(), self.why_idle(index)));
         };
         let by = run.cancelled.get_or_insert_with(|| by.to_owned()).clone();
         let cancelling = Cancelling {
@@ -92,7 +92,7 @@ impl Tasks {
             return false;
         }
         let by = cancelled.event.error.clone().unwrap_or_default();
-        let name = slot.name().to_owned();
+        let name = slot.name().clone();
         self.slots[index].pending = None;
         self.log(Level::Info, &name, None, format!("not run at the take-over: its newest run was {by}"));
         true

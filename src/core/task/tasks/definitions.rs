@@ -8,6 +8,7 @@ use chrono::{DateTime, Local};
 use super::{Tasks, report_served};
 use crate::cluster::Now;
 use crate::rules::Rule;
+use crate::task::TaskName;
 use crate::task::cron::Cron;
 use crate::task::history::History;
 use crate::task::output::{Level, Outcome, Output};
@@ -24,8 +25,8 @@ impl Tasks {
 
     pub(super) fn define_all(&mut self, specs: Vec<TaskSpec>) {
         let mut old: Vec<Option<Slot>> = std::mem::take(&mut self.slots).into_iter().map(Some).collect();
-        let named = |(place, slot): (usize, &Option<Slot>)| Some((slot.as_ref()?.name().to_owned(), place));
-        let places: BTreeMap<String, usize> = old.iter().enumerate().rev().filter_map(named).collect();
+        let named = |(place, slot): (usize, &Option<Slot>)| Some((slot.as_ref()?.name().clone(), place));
+        let places: BTreeMap<TaskName, usize> = old.iter().enumerate().rev().filter_map(named).collect();
         let mut names = BTreeSet::new();
         for spec in specs {
             if !names.insert(spec.name.clone()) {
@@ -48,7 +49,7 @@ impl Tasks {
     /// Like [`Self::replace`] with one more task at the end. It does not copy or compare the other tasks.
     pub fn add(&mut self, spec: TaskSpec, now: Now, wall: DateTime<Local>) {
         self.redefine(now, wall, |tasks| {
-            let place = tasks.slots.iter().position(|slot| slot.name() == spec.name);
+            let place = tasks.slots.iter().position(|slot| *slot.name() == spec.name);
             let before = place.map(|place| tasks.slots.remove(place));
             let slot = tasks.define(spec, before);
             tasks.slots.insert(tasks.first_removed(), slot);
@@ -138,7 +139,7 @@ impl Tasks {
     fn forget_removed(&mut self) {
         self.retain_data();
         if let Some(assigner) = &mut self.assigner {
-            let names: BTreeSet<&str> = self.slots.iter().map(Slot::name).collect();
+            let names: BTreeSet<&str> = self.slots.iter().map(|slot| slot.name().as_str()).collect();
             assigner.forget(|task| names.contains(task));
         }
     }

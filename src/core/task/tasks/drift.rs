@@ -1,7 +1,8 @@
 //! Drift checks: runs that change nothing, while the task has nothing else to do.
 
 use super::Tasks;
-use crate::task::output::{Level, Outcome, RunId, Trigger};
+use crate::task::RunId;
+use crate::task::output::{Level, Outcome, Trigger};
 use crate::task::slot::{Moment, Slot};
 
 impl Slot {

@@ -12,10 +12,11 @@ use super::data::instances;
 use super::{Tasks, report_served};
 use crate::cluster::Feature;
 use crate::revision::RevisionId;
+use crate::task::RunId;
 use crate::task::fingerprint::{Fingerprint, MODULE_HASH};
 use crate::task::history::Basis;
 use crate::task::input_changes::{ChangedKind, RunInputs};
-use crate::task::output::{Level, Output, Purpose, RunId, Start, Trigger};
+use crate::task::output::{Level, Output, Purpose, Start, Trigger};
 use crate::task::report::{CutShort, RunEvent};
 use crate::task::resource_changes::ResourceChanges;
 use crate::task::slot::{Attempt, CLOCK_STEP_MAX, Moment, PendingTrigger, Run, RunRequest, Slot, Step};
@@ -38,7 +39,7 @@ impl Tasks {
         let slot = self.slots.iter_mut().find(|slot| slot.name() == task && slot.definition.exists());
         let is_news = slot.is_some_and(|slot| slot.history.record_cut_off(event, Basis::default()));
         if is_news {
-            self.outputs.push_back(Output::Recorded(task.to_owned()));
+            self.outputs.push_back(Output::Recorded(task.into()));
             self.changed();
         }
         is_news
@@ -125,7 +126,7 @@ impl Tasks {
         let slot = &mut self.slots[index];
         let (retry, is_wanted) = (slot.definition.spec.retry, slot.definition.is_wanted());
         // Another attempt would not know what this one has made.
-        let is_behind = slot.holds.iter().any(|hold| hold.blocks || hold.run == Some(run.0.into_bytes()));
+        let is_behind = slot.holds.iter().any(|hold| hold.blocks || hold.run == Some(run));
         let Some(here) = &mut slot.run else { return };
         here.causes.push(cause.to_owned());
         if !is_behind && is_tried_again(lease, is_wanted, here, retry) {
@@ -198,7 +199,7 @@ impl Tasks {
             let ticked = slot.schedule.next.take_if(|next| *next <= at.wall);
             changed |= ripened || ticked.is_some();
             if let Some(text) = over {
-                let name = self.slots[index].name().to_owned();
+                let name = self.slots[index].name().clone();
                 self.log(Level::Info, &name, None, format!("waits no longer: {text}"));
             }
             if let Some(tick) = ticked {
@@ -213,7 +214,7 @@ impl Tasks {
         let slot = &mut self.slots[index];
         slot.schedule.last_tick = Some(tick);
         if let Some(run) = slot.own_run() {
-            let (run, name) = (run.id, slot.name().to_owned());
+            let (run, name) = (run.id, slot.name().clone());
             let text = format!("task '{name}' is active and cannot be run at this time");
             self.log(Level::Error, &name, Some(run), text);
         } else if slot.has_news() {
@@ -221,7 +222,7 @@ impl Tasks {
         } else {
             let (epoch, id) = (self.lease.unwrap_or_default(), run_id(&mut self.rng));
             slot.conclude_idle(id, epoch, at);
-            let name = slot.name().to_owned();
+            let name = slot.name().clone();
             self.log(Level::Info, &name, Some(id), "scheduled task triggered but had no changes".to_owned());
         }
     }
@@ -237,7 +238,7 @@ impl Tasks {
                 continue;
             }
             changed = true;
-            let name = slot.name().to_owned();
+            let name = slot.name().clone();
             match &guard {
                 Some(why) => self.log(Level::Warn, &name, None, format!("does not run, {why}")),
                 None => self.log(Level::Info, &name, None, "its guard no longer prevents a run".to_owned()),
@@ -292,7 +293,7 @@ impl Tasks {
             _ => false,
         };
         let unless = slot.history.unchanged_since().filter(|_| may_skip);
-        let task = slot.name().to_owned();
+        let task = slot.name().clone();
         let inputs = self.inputs_for(&spec);
         let executor = self.assign(&task, id, place);
         if purpose == Purpose::Apply {
@@ -349,5 +350,5 @@ fn pause(retry: Retry, n: u32, rng: &mut StdRng) -> Duration {
 pub(super) fn run_id(rng: &mut StdRng) -> RunId {
     let mut bytes = [0; 16];
     rng.fill_bytes(&mut bytes);
-    RunId(uuid::Builder::from_random_bytes(bytes).into_uuid())
+    uuid::Builder::from_random_bytes(bytes).into_uuid().into()
 }

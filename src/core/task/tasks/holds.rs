@@ -8,6 +8,7 @@ use chrono::{DateTime, Local};
 use super::Tasks;
 use crate::cluster::Now;
 use crate::hold::Hold;
+use crate::task::TaskName;
 use crate::task::output::{Outcome, Purpose, Trigger};
 use crate::task::slot::{Moment, PendingTrigger};
 
@@ -66,7 +67,7 @@ impl Tasks {
     }
 
     /// Replaces all holds by those that former leaders stored. Call it before [`Tasks::handle_lease`].
-    pub fn restore_holds(&mut self, holds: BTreeMap<String, Vec<Hold>>) {
+    pub fn restore_holds(&mut self, holds: BTreeMap<TaskName, Vec<Hold>>) {
         self.holds = holds;
         self.note_holds();
     }
@@ -89,7 +90,7 @@ impl Tasks {
         if holds.is_empty() {
             self.holds.remove(task);
         } else {
-            self.holds.insert(task.to_owned(), holds);
+            self.holds.insert(task.into(), holds);
         }
         let slot = self.slots.iter_mut().find(|slot| slot.name() == task && slot.definition.is_wanted());
         if let Some(slot) = slot.filter(|slot| is_released && slot.run.is_none() && slot.pending.is_none())

@@ -11,17 +11,18 @@ use crate::cluster::Now;
 use crate::task::assigner::Assigner;
 use crate::task::fingerprint::Fingerprint;
 use crate::task::history::Basis;
-use crate::task::output::{Level, Outcome, RunId, Trigger};
+use crate::task::output::{Level, Outcome, Trigger};
 use crate::task::report::RunEvent;
 use crate::task::run_on::Executor;
 use crate::task::slot::{Attempt, BufferState, Moment, PendingTrigger, Run, RunRequest, RunWait, Slot};
 use crate::task::unplaced::Unplaced;
+use crate::task::{RunId, TaskName};
 
 /// A run of a former leader that goes on under this one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdoptedRun {
     /// The task.
-    pub task: String,
+    pub task: TaskName,
     /// The id of the run.
     pub run: RunId,
     /// Its executor.
@@ -54,7 +55,7 @@ impl Tasks {
     /// [`Tasks::handle_lease`].
     pub fn begin_delegation(
         &mut self,
-        homes: BTreeMap<String, MemberId>,
+        homes: BTreeMap<TaskName, MemberId>,
         drained: BTreeSet<MemberId>,
         alive: BTreeSet<MemberId>,
         here: BTreeMap<MemberId, Executor>,
@@ -105,7 +106,7 @@ impl Tasks {
     pub fn adopt(&mut self, adopted: AdoptedRun, epoch: Epoch, now: Now, wall: DateTime<Local>) -> bool {
         let at = Moment { mono: now.mono, wall };
         let AdoptedRun { task, run, executor, trigger, began, attempt, tickets, inputs } = adopted;
-        let Some(slot) = self.slots.iter_mut().find(|slot| slot.name() == task && slot.run.is_none()) else {
+        let Some(slot) = self.slots.iter_mut().find(|slot| *slot.name() == task && slot.run.is_none()) else {
             return false;
         };
         slot.obstacles.hold = None;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{TaskError, Tasks};
-use crate::task::output::RunId;
+use crate::task::RunId;
 use crate::task::report::{Progress, TaskReport};
 use crate::task::slot::Slot;
 
@@ -27,9 +27,9 @@ impl Tasks {
         let slot = &self.slots[self.index(task)?];
         let is_due = slot.pending.is_some() && !slot.is_paused();
         if slot.run.is_some() || slot.trial.is_some() || is_due || slot.obstacles.hold.is_some() {
-            return Err(TaskError::Active(task.to_owned()));
+            return Err(TaskError::Active(task.into()));
         }
-        if slot.definition.enabled { Ok(()) } else { Err(TaskError::Disabled(task.to_owned())) }
+        if slot.definition.enabled { Ok(()) } else { Err(TaskError::Disabled(task.into())) }
     }
 
     /// Whether this task has an active run.

@@ -4,6 +4,7 @@ use chrono::{DateTime, Local};
 
 use super::{TaskError, Tasks};
 use crate::cluster::Now;
+use crate::task::TaskName;
 use crate::task::output::{Level, Trigger};
 use crate::task::slot::{Moment, Run, Step};
 
@@ -46,7 +47,7 @@ impl Tasks {
         let index = self.index(task)?;
         let slot = &mut self.slots[index];
         if !slot.definition.enabled {
-            return Err(TaskError::Disabled(task.to_owned()));
+            return Err(TaskError::Disabled(task.into()));
         }
         self.tickets += 1;
         slot.requests.add([self.tickets], by);
@@ -62,13 +63,18 @@ impl Tasks {
 
     /// The configuration of these tasks is new or has changed. They run, so that their resources follow it. A command
     /// with a schedule waits for its next time.
-    pub fn handle_reload<'a>(&mut self, tasks: impl IntoIterator<Item = &'a String>, now: Now, wall: DateTime<Local>) {
+    pub fn handle_reload<'a>(
+        &mut self,
+        tasks: impl IntoIterator<Item = &'a TaskName>,
+        now: Now,
+        wall: DateTime<Local>,
+    ) {
         let at = Moment { mono: now.mono, wall };
         if self.lease.is_none() {
             return;
         }
         for task in tasks {
-            let slot = self.slots.iter_mut().find(|slot| slot.name() == *task && slot.definition.is_wanted());
+            let slot = self.slots.iter_mut().find(|slot| slot.name() == task && slot.definition.is_wanted());
             let slot = slot.filter(|slot| !slot.definition.spec.runs_only_on_schedule());
             if let Some(slot) = slot {
                 slot.ask(Trigger::Reload, None, at);

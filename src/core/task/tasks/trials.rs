@@ -10,9 +10,10 @@ use super::flow::run_id;
 use super::{TaskError, Tasks};
 use crate::cluster::Now;
 use crate::rules::Rule;
+use crate::task::RunId;
 use crate::task::history::Basis;
 use crate::task::manual::ManualRun;
-use crate::task::output::{Outcome, Output, Purpose, RunId, Trigger};
+use crate::task::output::{Outcome, Output, Purpose, Trigger};
 use crate::task::report::CutShort;
 use crate::task::slot::{Moment, Slot, Trial};
 use crate::task::spec::TaskSpec;
@@ -58,7 +59,7 @@ impl Tasks {
     ) -> Result<RunId, TaskError> {
         self.lease.filter(|_| !self.stopping).ok_or(TaskError::NotLeading)?;
         let is_busy = |slot: &Slot| match slot.name() {
-            name if name == spec.name => {
+            name if *name == spec.name => {
                 slot.run.is_some() || slot.trial.is_some() || slot.obstacles.hold.is_some() && !self.only_trials
             }
             name => slot.definition.provisional && name.eq_ignore_ascii_case(&spec.name),
@@ -166,7 +167,7 @@ impl Tasks {
         match &outcome {
             _ if purpose == Some(Purpose::Terraform) => {
                 let event = slot.run.take().map(|run| run.event(error, cut_short, at.wall));
-                self.outputs.extend(event.map(|event| Output::TerraformEnded(slot.name().to_owned(), event)));
+                self.outputs.extend(event.map(|event| Output::TerraformEnded(slot.name().clone(), event)));
             }
             Outcome::Unchanged => slot.run = None,
             _ if let (Some(Purpose::Destroy), Some(run)) = (purpose, &mut slot.run) => {

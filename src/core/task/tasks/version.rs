@@ -39,7 +39,7 @@ impl Tasks {
                 continue;
             }
             changed = true;
-            let name = slot.name().to_owned();
+            let name = slot.name().clone();
             match &too_old {
                 Some(why) => self.log(Level::Warn, &name, None, format!("waits: {why}")),
                 None => self.log(Level::Info, &name, None, "the cluster version allows its runs now".to_owned()),

@@ -20,10 +20,10 @@ fn a_cancelled_run_is_an_event_and_is_not_tried_again() {
     let start = world.started();
     let cancelling = world.cancel("a").unwrap();
     assert!(cancelling.started && cancelling.queued.is_none() && !cancelling.promised);
-    assert_eq!(cancelling.event.id, start.run.0);
+    assert_eq!(cancelling.event.id, start.run);
     assert!(matches!(world.activity("a"), Activity::Running(_)), "until its process has ended");
     assert_eq!(world.report("a").run.unwrap().cancelled_by.as_deref(), Some(BY));
-    assert_eq!(world.cancel("a").unwrap().event.id, start.run.0, "asking again is no mistake");
+    assert_eq!(world.cancel("a").unwrap().event.id, start.run, "asking again is no mistake");
     world.finish(&start, Outcome::Cancelled(BY.to_owned()));
     world.pass(60.0);
     assert_eq!(world.take_starts(), [""; 0]);
@@ -87,7 +87,7 @@ fn between_two_attempts_the_run_ends_at_once() {
 #[test]
 fn an_idle_task_has_nothing_to_cancel() {
     let mut world = World::calm(vec![command("a"), on_members("b", Some((5, 20)))]);
-    assert_eq!(world.cancel("none"), Err(TaskError::Unknown("none".to_owned())));
+    assert_eq!(world.cancel("none"), Err(TaskError::Unknown("none".into())));
     let text = |error: TaskError| error.to_string();
     assert_eq!(world.cancel("a").map_err(text), Err("task 'a' is not running: there is nothing to cancel".to_owned()));
     world.members(&["x"]);
@@ -135,7 +135,7 @@ fn next_leader(spec: TaskSpec, cancelling: &Cancelling, before: &[&str], after: 
         queued: cancelling.queued.is_some(),
     };
     let kept = SavedHistory { cancelled: Some(cancelled), ..SavedHistory::default() };
-    next.tasks.restore([("a".to_owned(), kept)].into(), &BTreeSet::new());
+    next.tasks.restore([("a".into(), kept)].into(), &BTreeSet::new());
     next.lead(2);
     next
 }
@@ -154,7 +154,7 @@ fn a_take_over_does_not_start_a_cancelled_run_again_and_makes_its_event() {
     // The leader after that does not start it either. It has the event.
     let kept = next.tasks.kept("a").cloned().unwrap();
     next.lose();
-    next.tasks.restore([("a".to_owned(), kept)].into(), &BTreeSet::new());
+    next.tasks.restore([("a".into(), kept)].into(), &BTreeSet::new());
     next.lead(3);
     assert_eq!((next.take_starts(), next.events("a").len()), (Vec::new(), 1));
     // It runs on request.

@@ -251,7 +251,7 @@ fn too_large_a_loss_is_not_acted_on_also_by_the_next_leader() {
     world.succeed();
     let kept = world.tasks.kept("a").unwrap().clone();
     let mut next = World::new(vec![spec]);
-    next.tasks.restore(BTreeMap::from([("a".to_owned(), kept)]), &BTreeSet::default());
+    next.tasks.restore(BTreeMap::from([("a".into(), kept)]), &BTreeSet::default());
     next.lead(2);
     next.data(&service("web"), instances(&["w2", "other", "one", "more"]));
     assert!(next.starts.is_empty(), "two of three are gone");
@@ -290,7 +290,7 @@ fn a_task_that_keeps_failing_is_parked_for_longer_each_time() {
 #[test]
 fn a_reload_runs_what_it_changed() {
     let mut world = World::calm(vec![command("a"), command("b")]);
-    world.tasks.handle_reload(&["a".to_owned()], world.now(), world.wall);
+    world.tasks.handle_reload(&["a".into()], world.now(), world.wall);
     world.drain();
     let start = world.succeed();
     assert_eq!((start.task.as_str(), start.trigger), ("a", Trigger::Reload));

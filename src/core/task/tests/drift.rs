@@ -36,7 +36,7 @@ fn a_drift_check_comes_an_hour_after_the_run_and_then_hourly() {
     let look = world.started();
     world.finish(&look, Outcome::Drifted("one".to_owned()));
     let first = found(&world).unwrap();
-    assert_eq!((first.text.as_str(), first.run), ("one", look.run.0));
+    assert_eq!((first.text.as_str(), first.run), ("one", look.run));
     assert!(world.starts.is_empty(), "it is only told");
     world.pass(HOUR);
     let look = world.started();
@@ -115,7 +115,7 @@ fn the_next_leader_checks_drift_on_schedule_and_not_at_take_over() {
     world.finish(&look, Outcome::Drifted("one".to_owned()));
     world.pass(HOUR / 2.0);
     let kept = world.tasks.kept("edge").cloned().unwrap();
-    world.tasks.restore([("edge".to_owned(), kept)].into(), &BTreeSet::new());
+    world.tasks.restore([("edge".into(), kept)].into(), &BTreeSet::new());
     world.lead(2);
     let run = world.started();
     assert_eq!(run.trigger, Trigger::TakeOver);

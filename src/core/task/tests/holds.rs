@@ -32,7 +32,7 @@ fn no_retry_follows_an_apply_whose_state_was_not_stored() {
 #[test]
 fn a_hold_outlasts_a_new_lease_and_a_new_definition() {
     let mut world = World::new(Vec::new());
-    world.tasks.restore_holds(BTreeMap::from([("net".to_owned(), vec![unsaved()])]));
+    world.tasks.restore_holds(BTreeMap::from([("net".into(), vec![unsaved()])]));
     world.replace(vec![module(command("net")), command("other")]);
     world.lead(2);
     assert_eq!(world.take_starts(), ["other take-over 0"]);
@@ -43,7 +43,7 @@ fn a_mark_ends_the_retries_of_its_run_and_stops_nothing_else() {
     let mut world = World::calm(vec![module(command("net"))]);
     world.request("net").unwrap();
     let start = world.started();
-    world.hold("net", vec![Hold::lost_apply("net", start.run.0.into_bytes(), &"a")]);
+    world.hold("net", vec![Hold::lost_apply("net", start.run, &"a")]);
     world.fail(&start, "killed");
     world.pass(10.0);
     assert!(world.starts.is_empty());

@@ -46,7 +46,7 @@ fn at_most_max_parallel_run_and_the_rest_follow_in_order() {
 fn an_unfinished_run_holds_back_its_task_alone_until_its_time() {
     let mut world = World::new(vec![command("a"), command("b")]);
     let until = world.mono + Duration::from_secs(30);
-    let unfinished = |task: &str| Unfinished { task: task.to_owned(), until, text: "run of cts-01".to_owned() };
+    let unfinished = |task: &str| Unfinished { task: task.into(), until, text: "run of cts-01".to_owned() };
     world.lead_after(2, vec![unfinished("a"), unfinished("gone")]);
     assert_eq!(world.take_starts(), ["b take-over 0"]);
     assert!(matches!(world.activity("a"), Activity::Held { why, until: Some(_) } if why == "run of cts-01"));
@@ -61,7 +61,7 @@ fn an_unfinished_run_holds_back_its_task_alone_until_its_time() {
 fn a_result_that_arrives_ends_the_hold_early() {
     let mut world = World::new(vec![command("a")]);
     let until = world.mono + Duration::from_secs(30);
-    world.lead_after(2, vec![Unfinished { task: "a".to_owned(), until, text: String::new() }]);
+    world.lead_after(2, vec![Unfinished { task: "a".into(), until, text: String::new() }]);
     world.tasks.handle_unfinished_over("a", world.now(), world.wall);
     world.drain();
     assert_eq!(world.take_starts(), ["a take-over 0"]);
@@ -170,7 +170,7 @@ fn a_disabled_task_neither_runs_nor_has_events_until_its_next_trigger_after_enab
     let off = TaskSpec { enabled: false, ..on_members("a", Some((5, 20))) };
     let mut world = World::calm(vec![off]);
     world.members(&["a", "b"]);
-    assert_eq!(world.request("a"), Err(TaskError::Disabled("a".to_owned())));
+    assert_eq!(world.request("a"), Err(TaskError::Disabled("a".into())));
     world.enable("a", true).unwrap();
     world.pass(60.0);
     assert_eq!((world.take_starts(), world.events("a").len()), (vec![], 0));
@@ -218,10 +218,10 @@ fn a_task_that_is_disabled_between_two_attempts_has_failed() {
 #[test]
 fn unknown_tasks_and_unknown_runs_change_nothing() {
     let mut world = World::calm(vec![command("a")]);
-    assert_eq!(world.request("b"), Err(TaskError::Unknown("b".to_owned())));
-    assert_eq!(world.enable("b", true), Err(TaskError::Unknown("b".to_owned())));
+    assert_eq!(world.request("b"), Err(TaskError::Unknown("b".into())));
+    assert_eq!(world.enable("b", true), Err(TaskError::Unknown("b".into())));
     let before = world.tasks.uncached_reports();
-    world.tasks.handle_run_finished(RunId(uuid::Uuid::nil()), Outcome::Success, world.now(), world.wall);
+    world.tasks.handle_run_finished(RunId::from_u128(0), Outcome::Success, world.now(), world.wall);
     world.drain();
     assert_eq!(world.tasks.uncached_reports(), before);
     assert!(world.logged("not active"));
@@ -253,7 +253,7 @@ fn a_new_configuration_keeps_events_and_never_runs_a_task_twice_at_once() {
     world.drain();
     world.finish(&again, Outcome::Success);
     assert!(world.served.contains(&(ticket, None)), "the waiting caller is told");
-    assert_eq!((names(&world), world.tasks.running()), (vec!["kept".to_owned()], 0));
+    assert_eq!((names(&world), world.tasks.running()), (vec!["kept".into()], 0));
     assert!(world.tasks.kept("removed").is_none(), "its events went with it");
 }
 

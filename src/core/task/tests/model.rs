@@ -53,8 +53,8 @@ struct Model {
     stopping: bool,
     running: BTreeMap<RunId, Start>,
     /// Tasks with a trigger that no later start has served.
-    owed: BTreeSet<String>,
-    enabled: BTreeSet<String>,
+    owed: BTreeSet<TaskName>,
+    enabled: BTreeSet<TaskName>,
 }
 
 impl Model {
@@ -68,7 +68,7 @@ impl Model {
             stopping: false,
             running: BTreeMap::new(),
             owed: BTreeSet::new(),
-            enabled: NAMES.iter().map(|&name| name.to_owned()).collect(),
+            enabled: NAMES.iter().map(|&name| TaskName::from(name)).collect(),
         }
     }
 
@@ -79,7 +79,7 @@ impl Model {
                 (self.leads, self.stopping) = (true, false);
                 self.owed = self.enabled.clone();
                 let until = self.world.mono + Duration::from_secs(5);
-                let hold = |task: usize| Unfinished { task: NAMES[task].to_owned(), until, text: String::new() };
+                let hold = |task: usize| Unfinished { task: TaskName::from(NAMES[task]), until, text: String::new() };
                 self.world.lead_after(self.epoch, unfinished.map(hold).into_iter().collect());
             }
             Step::Lose => {
@@ -92,20 +92,20 @@ impl Model {
                 let before = self.world.tasks.sources.members.clone();
                 self.world.tasks.handle_members(&[member(&id)], self.world.now(), self.world.wall);
                 if self.leads && before != self.world.tasks.sources.members {
-                    let watchers = ["watch", "buffered"].map(str::to_owned);
+                    let watchers = ["watch", "buffered"].map(TaskName::from);
                     self.owed.extend(watchers.into_iter().filter(|task| self.enabled.contains(task)));
                 }
                 self.world.drain();
             }
             Step::Request(task) => {
                 if self.world.tasks.trigger(NAMES[task], self.world.now(), self.world.wall).is_ok() {
-                    self.owed.insert(NAMES[task].to_owned());
+                    self.owed.insert(TaskName::from(NAMES[task]));
                 }
                 self.world.drain();
             }
             Step::Enable(task, enabled) => {
                 if self.world.enable(NAMES[task], enabled).is_ok() {
-                    let name = NAMES[task].to_owned();
+                    let name = TaskName::from(NAMES[task]);
                     if enabled {
                         self.enabled.insert(name);
                     } else {

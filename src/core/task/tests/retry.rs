@@ -23,7 +23,7 @@ fn a_failed_run_is_tried_twice_more_with_growing_pauses_and_then_recorded() {
     let event = world.events("a").remove(0);
     let text = "retry attempt #2 failed 'three': retry attempt #1 failed 'two'";
     assert_eq!((event.success, event.error.as_deref()), (false, Some(text)));
-    assert_eq!((event.id, event.start_time), (first.run.0, began));
+    assert_eq!((event.id, event.start_time), (first.run, began));
     assert!(event.end_time < world.wall);
     assert!(world.logged("one"), "the first cause is in the log");
     assert!(world.logged(&format!("could not apply changes for task a: {text}")));
@@ -53,7 +53,7 @@ fn a_run_whose_retry_never_begins_has_an_event() {
     let second = world.started();
     world.finish(&second, Outcome::Interrupted("refused".to_owned()));
     let event = world.events("a").remove(0);
-    assert_eq!((event.id, event.outcome()), (first.run.0, "interrupted"));
+    assert_eq!((event.id, event.outcome()), (first.run, "interrupted"));
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn only_the_last_attempt_makes_the_event() {
     world.note_end(&second, Some([8; 32]));
     world.finish(&second, Outcome::Success);
     let kept = world.tasks.kept("a").unwrap();
-    assert_eq!((kept.count, kept.events[0].id, kept.last_success), (2, first.run.0, Some([8; 32])));
+    assert_eq!((kept.count, kept.events[0].id, kept.last_success), (2, first.run, Some([8; 32])));
     assert_eq!(world.served, [(ticket, None)]);
 }
 

@@ -115,8 +115,8 @@ fn a_schedule_that_is_over_or_wrong_still_lets_its_module_run_at_take_over() {
 fn take_over(world: &mut World, epoch: u64, due_since: Option<DateTime<Local>>, interrupted: &[&str]) {
     let mut kept = world.tasks.kept("a").unwrap().clone();
     kept.due_since = due_since.map(|at| at.timestamp());
-    let interrupted = interrupted.iter().map(|&task| task.to_owned()).collect();
-    world.tasks.restore(BTreeMap::from([("a".to_owned(), kept)]), &interrupted);
+    let interrupted = interrupted.iter().map(|&task| task.into()).collect();
+    world.tasks.restore(BTreeMap::from([("a".into(), kept)]), &interrupted);
     world.lead(epoch);
 }
 
@@ -150,7 +150,7 @@ fn a_command_runs_at_its_times_and_not_because_the_leader_changes() {
     let added = world.wall;
     world.lead(1);
     assert_eq!(world.take_starts(), ["other take-over 0"], "not when it is new");
-    world.tasks.handle_reload(&["a".to_owned()], world.now(), world.wall);
+    world.tasks.handle_reload(&["a".into()], world.now(), world.wall);
     world.drain();
     assert_eq!(world.take_starts(), [""; 0], "not when its configuration has changed");
     let due = world.report("a").next_run.unwrap();
@@ -196,7 +196,7 @@ fn a_tick_does_not_come_again_if_the_next_leader_has_a_slower_clock() {
     let mut next = World::new(vec![on_schedule("a", "0 * * * *")]);
     next.wall = world.wall - TimeDelta::seconds(5);
     let kept = world.tasks.kept("a").unwrap().clone();
-    next.tasks.restore(BTreeMap::from([("a".to_owned(), kept)]), &BTreeSet::new());
+    next.tasks.restore(BTreeMap::from([("a".into(), kept)]), &BTreeSet::new());
     next.lead(2);
     next.pass(60.0);
     assert_eq!(next.take_starts(), [""; 0]);

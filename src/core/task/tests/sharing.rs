@@ -32,8 +32,8 @@ fn shared(specs: Vec<TaskSpec>, here: &[&str]) -> World {
 
 fn adopted(task: &str, tickets: &[u64]) -> AdoptedRun {
     AdoptedRun {
-        task: task.to_owned(),
-        run: RunId(uuid::Uuid::from_u128(7)),
+        task: task.into(),
+        run: RunId::from_u128(7),
         executor: id("a2"),
         trigger: Trigger::Request,
         began: DateTime::from_timestamp(1_793_491_100, 0).unwrap().with_timezone(&Local),
@@ -90,18 +90,12 @@ fn a_run_that_is_taken_over_keeps_the_promise_that_it_was_made_for() {
         let mut world = shared(vec![without_retry(command("t"))], &["a2", "a3"]);
         world.tasks.note_promise("t", 41, Some("token b".to_owned()));
         let until = world.mono + Duration::from_secs(30);
-        world.lead_after(2, vec![Unfinished { task: "t".to_owned(), until, text: String::new() }]);
+        world.lead_after(2, vec![Unfinished { task: "t".into(), until, text: String::new() }]);
         assert!(world.tasks.adopt(adopted("t", &of_run), Epoch(2), world.now(), world.wall));
         world.drain();
         assert_eq!(world.starts, []);
-        world.tasks.note_end(
-            RunId(uuid::Uuid::from_u128(7)),
-            MemberId::new("a2").unwrap(),
-            None,
-            Some([7; 32]),
-            world.wall,
-        );
-        world.tasks.handle_run_finished(RunId(uuid::Uuid::from_u128(7)), Outcome::Success, world.now(), world.wall);
+        world.tasks.note_end(RunId::from_u128(7), MemberId::new("a2").unwrap(), None, Some([7; 32]), world.wall);
+        world.tasks.handle_run_finished(RunId::from_u128(7), Outcome::Success, world.now(), world.wall);
         world.drain();
         assert_eq!(world.served == [(41, None)], served);
         let start = world.started();
@@ -116,7 +110,7 @@ fn a_run_that_is_taken_over_keeps_the_promise_that_it_was_made_for() {
 fn a_task_whose_run_was_not_taken_over_waits_until_that_is_over() {
     let mut world = shared(vec![command("t")], &["a2", "a3"]);
     let until = world.mono + Duration::from_secs(1);
-    world.lead_after(2, vec![Unfinished { task: "t".to_owned(), until, text: String::new() }]);
+    world.lead_after(2, vec![Unfinished { task: "t".into(), until, text: String::new() }]);
     let until = world.mono + Duration::from_secs(5);
     world.tasks.hold_until("t", &id("a2"), until, world.now(), world.wall);
     world.pass(4.9);
@@ -129,15 +123,15 @@ fn a_task_whose_run_was_not_taken_over_waits_until_that_is_over() {
 fn after_a_run_that_was_taken_over_the_guard_compares_with_the_run_before() {
     let mut world = shared(vec![command("t")], &["a2", "a3"]);
     let kept = SavedHistory { applied: Some(BTreeSet::from([7])), ..SavedHistory::default() };
-    world.tasks.restore(BTreeMap::from([("t".to_owned(), kept)]), &BTreeSet::new());
+    world.tasks.restore(BTreeMap::from([("t".into(), kept)]), &BTreeSet::new());
     let until = world.mono + Duration::from_secs(30);
-    world.lead_after(2, vec![Unfinished { task: "t".to_owned(), until, text: String::new() }]);
+    world.lead_after(2, vec![Unfinished { task: "t".into(), until, text: String::new() }]);
     assert!(world.tasks.adopt(adopted("t", &[]), Epoch(2), world.now(), world.wall));
-    world.tasks.handle_run_finished(RunId(uuid::Uuid::from_u128(7)), Outcome::Success, world.now(), world.wall);
+    world.tasks.handle_run_finished(RunId::from_u128(7), Outcome::Success, world.now(), world.wall);
     assert_eq!(world.tasks.kept("t").unwrap().applied, Some(BTreeSet::from([7])));
 }
 
-const ADOPTED: RunId = RunId(uuid::Uuid::from_u128(7));
+const ADOPTED: RunId = RunId::from_u128(7);
 
 /// The task has had a successful run with the member `a1`. An hour later, a new leader sees `members` and adopts another
 /// run with the inputs of the first one.
@@ -154,10 +148,10 @@ fn adopting(spec: TaskSpec, members: &[&str]) -> World {
     world.lose();
     world.members(members);
     world.pass(3600.0);
-    let kept = BTreeMap::from([("t".to_owned(), world.tasks.kept("t").unwrap().clone())]);
-    world.tasks.restore(kept, &BTreeSet::from(["t".to_owned()]));
+    let kept = BTreeMap::from([("t".into(), world.tasks.kept("t").unwrap().clone())]);
+    world.tasks.restore(kept, &BTreeSet::from(["t".into()]));
     let until = world.mono + Duration::from_secs(30);
-    world.lead_after(2, vec![Unfinished { task: "t".to_owned(), until, text: String::new() }]);
+    world.lead_after(2, vec![Unfinished { task: "t".into(), until, text: String::new() }]);
     assert!(world.tasks.adopt(AdoptedRun { inputs, ..adopted("t", &[]) }, Epoch(2), world.now(), world.wall));
     world
 }

@@ -25,7 +25,7 @@ fn a_provisional_task_is_hidden_and_keeps_its_first_run_and_its_triggers() {
     assert_eq!((world.take_starts(), world.tasks.reports(|_| None).len()), (vec![], 0));
     world.tasks.confirm("new", world.now(), world.wall);
     world.drain();
-    assert_eq!(world.events("new")[0].id, first.run.0);
+    assert_eq!(world.events("new")[0].id, first.run);
     assert_eq!(world.take_starts(), ["new members 0"]);
 }
 
@@ -47,7 +47,7 @@ fn a_provisional_task_ends_with_the_lease_and_keeps_its_name_while_its_process_l
     world.lose();
     world.lead(2);
     let again = world.tasks.begin_trial(command("new"), Purpose::Apply, None, world.now(), world.wall);
-    assert_eq!(again, Err(TaskError::Active("new".to_owned())));
+    assert_eq!(again, Err(TaskError::Active("new".into())));
     world.finish(&first, Outcome::Success);
     assert_eq!(world.tasks.all_specs().count(), 0);
 }
@@ -88,7 +88,7 @@ fn a_command_of_terraform_is_shown_while_it_runs_and_leaves_the_history_alone() 
     let mut world = World::calm(vec![module(on_members("a", None))]);
     let before = world.tasks.kept("a").cloned();
     let run = manual(&mut world, ManualRun::Terraform(TerraformCommand::parse(&["output".to_owned()]).unwrap()));
-    assert_eq!(world.report("a").run.unwrap().trigger, "terraform");
+    assert_eq!(world.report("a").run.unwrap().trigger, Trigger::Terraform);
     world.members(&["a", "b"]);
     assert_eq!(world.take_starts(), [""; 0]);
     world.fail(&run, "no");

@@ -133,14 +133,14 @@ fn a_report_tells_what_runs_and_why() {
     assert_eq!((report.source.as_str(), report.providers), ("/modules/net", vec!["aws.east".to_owned()]));
     world.request("c").unwrap();
     let start = world.started();
-    assert_eq!(start.run.0.get_version_num(), 4);
+    assert_eq!(start.run.uuid().get_version_num(), 4);
     let began = world.wall;
     world.pass(7.0);
     let changes = world.changes;
     world.finish(&start, Outcome::Success);
     assert!(world.changes > changes);
     let event = world.events("c").remove(0);
-    assert_eq!((event.id, event.start_time, event.end_time), (start.run.0, began, world.wall));
+    assert_eq!((event.id, event.start_time, event.end_time), (start.run, began, world.wall));
     assert_eq!((event.success, event.error, event.trigger.as_str()), (true, None, "request"));
 }
 

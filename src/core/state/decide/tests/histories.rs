@@ -53,7 +53,7 @@ proptest! {
             match step {
                 Move::Start { later } => {
                     let last = *runs.last().unwrap();
-                    let next = token(last.epoch.0 + u64::from(later), last.run[0].wrapping_add(1));
+                    let next = token(last.epoch.0 + u64::from(later), last.run.into_bytes()[0].wrapping_add(1));
                     runs.push(next);
                     world.start(next);
                 }

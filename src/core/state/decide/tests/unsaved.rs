@@ -32,7 +32,7 @@ impl World {
 
     /// The reasons of the holds that a request places, each with whether it blocks.
     fn placed(&mut self, caller: Caller, request: Request) -> Vec<(Reason, bool)> {
-        let call = StateCall { task: "fw".to_owned(), caller, request };
+        let call = StateCall { task: "fw".into(), caller, request };
         let (cause, before) = (Cause::of(&call), self.document());
         assert_eq!(self.ask(call.caller, call.request), StateAnswer::Done);
         let reason = |change| if let Change::Place(hold) = change { Some((hold.reason, hold.blocks)) } else { None };
