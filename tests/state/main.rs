@@ -13,6 +13,7 @@ use quorate::agent::handle::{self, ApiRequest};
 use quorate::api::answer_state as answer;
 use quorate::cluster::settings::LeadershipMode;
 use quorate::state::{ALIVE_MODE, CONTENT_MAX, Caller, Content, Request, SetAside, StateAnswer};
+use quorate::task::RunId;
 use quorate::terraform::backend_http;
 
 use self::support::{Agent, Cluster, Module, call, id, text, token, wait_until};
