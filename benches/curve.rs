@@ -81,9 +81,9 @@ fn pauses(site: &mut Site, pause: Duration) -> Outcomes {
     for _ in 0..TRIALS {
         let before = site.calm();
         sleep(crate::support::wait::random(Duration::from_millis(500)));
-        site[before.leader].signal(Signal::STOP);
+        site[before.leader].strike(Signal::STOP);
         sleep(pause);
-        site[before.leader].signal(Signal::CONT);
+        site[before.leader].strike(Signal::CONT);
         // The effects are visible after this time.
         sleep(Duration::from_millis(1_500));
         let after = site.calm();

@@ -1,9 +1,10 @@
 //! False fail-overs: how often the leader changes without a failure, while packets are lost or the CPU is busy.
 
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use serde_json::json;
+use test_support::Running;
 
 use crate::failover_arguments::Arguments;
 use crate::support::report::{Report, round};
@@ -66,23 +67,14 @@ fn watch(arguments: &Arguments, report: &mut Report, sites: &[(String, &Site)]) 
 }
 
 /// Processes that only use CPU. Killed when dropped.
-struct Spinners(Vec<Child>);
+struct Spinners(Vec<Running>);
 
 impl Spinners {
     fn start() -> Self {
         let exe = std::env::current_exe().expect("this program");
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let spinner = |_| Command::new(&exe).arg("spin").stdin(Stdio::null()).spawn().expect("start a busy loop");
+        let spinner = |_| Running::start(Command::new(&exe).arg("spin").stdin(Stdio::null()), None);
         Self((0..cores * SPINNERS).map(spinner).collect())
-    }
-}
-
-impl Drop for Spinners {
-    fn drop(&mut self) {
-        for child in &mut self.0 {
-            drop(child.kill());
-            drop(child.wait());
-        }
     }
 }
 

@@ -12,15 +12,16 @@ use std::time::Duration;
 use clap::Args;
 use rustix::process::Signal;
 use serde_json::{Value, json};
+use test_support::Shape;
+use test_support::net::Island;
 
 use crate::program::{LogEvent, Program, SEEDS, api, gossip, name, number, seeds};
 use crate::serf::Serf;
-use crate::support::agent::{Agent, Shape, new_key};
-use crate::support::net::Island;
-use crate::support::process;
+use crate::support::agent::MeasuredAgent;
 use crate::support::report::{Report, Summary, load, round, with};
 use crate::support::run_starts::now;
 use crate::support::wait::{random, sleep, until};
+use crate::support::{net, process};
 
 /// Cold start, detection and traffic of many agents on the loopback, side by side with Serf
 ///
@@ -70,7 +71,7 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
         load(),
         arguments.profile
     );
-    let island = Island::new();
+    let island = net::island();
     if island.is_none() {
         println!("without root and ip (iproute2): on the machine's own loopback, the traffic is not counted");
     }
@@ -218,15 +219,14 @@ fn drain<T>(receiver: &Receiver<T>) -> impl Iterator<Item = T> {
 
 /// Our own program.
 struct Quorate {
-    profile: String,
-    key: String,
-    agents: Vec<Agent>,
+    shape: Shape,
+    agents: Vec<MeasuredAgent>,
     dir: Option<tempfile::TempDir>,
 }
 
 impl Quorate {
     fn new(profile: &str) -> Self {
-        Self { profile: profile.to_owned(), key: new_key(), agents: Vec::new(), dir: None }
+        Self { shape: Shape::new("bench", SEEDS, profile, "1h"), agents: Vec::new(), dir: None }
     }
 }
 
@@ -238,18 +238,11 @@ impl Program for Quorate {
     fn start(&mut self, number: usize, nodes: usize, namespace: Option<&str>) -> Box<dyn Read + Send> {
         let make = || tempfile::Builder::new().prefix("quorate-bench-").tempdir().expect("make a directory");
         let dir = self.dir.get_or_insert_with(make);
-        let shape = Shape {
-            profile: self.profile.clone(),
-            settle: "1h".to_owned(),
-            expect: SEEDS.min(nodes),
-            join: seeds(nodes).map(|seed| seed.to_string()).collect(),
-            key: self.key.clone(),
-            command: Vec::new(),
-            blocks: String::new(),
-        };
+        self.shape.expect = SEEDS.min(nodes);
+        let join: Vec<String> = seeds(nodes).map(|seed| seed.to_string()).collect();
         let namespace = namespace.map(str::to_owned);
-        let mut agent = Agent::new(name(number), dir.path(), gossip(number), api(number), namespace);
-        agent.configure(&shape);
+        let mut agent = MeasuredAgent::new(&name(number), dir.path(), gossip(number), api(number), namespace);
+        agent.configure(&self.shape, &join, None);
         let log = agent.start_piped();
         self.agents.push(agent);
         Box::new(log)

@@ -5,15 +5,16 @@
 //! that takes longer than [`SLOW`] prints the logs of the survivors.
 
 use std::fmt::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use rustix::process::Signal;
 use serde_json::json;
+use test_support::Shape;
 
-use crate::support::agent::{self, Agent, Shape};
+use crate::support::agent::MeasuredAgent;
 use crate::support::report::{Report, Summary, load, round, with};
 use crate::support::run_starts::{self, now};
 use crate::support::wait::{random, sleep, until};
@@ -161,41 +162,33 @@ fn measure(scenario: &Scenario, arguments: &Arguments) -> Outcome {
     outcome
 }
 
-fn found(scenario: &Scenario, arguments: &Arguments, dir: &Path, record: &Path) -> Vec<Agent> {
-    let exe = std::env::current_exe().expect("this program");
-    let words = [exe, PathBuf::from("mark"), record.to_owned()];
+fn found(scenario: &Scenario, arguments: &Arguments, dir: &Path, record: &Path) -> Vec<MeasuredAgent> {
     let at = |number: usize, of: u16| {
         let port = scenario.port + of + u16::try_from(number).expect("few agents");
         std::net::SocketAddr::from(([127, 0, 0, 1], port))
     };
     // This task never ends by itself.
     let hangs = "\ntask {\n  name    = \"hangs\"\n  command = [\"sleep\", \"100000\"]\n}\n";
-    let shape = Shape {
-        profile: arguments.profile.clone(),
-        settle: "10s".to_owned(),
-        expect: scenario.nodes,
-        join: (0..scenario.nodes).map(|number| at(number, PORTS).to_string()).collect(),
-        key: agent::new_key(),
-        command: words.iter().map(|word| word.display().to_string()).collect(),
-        blocks: if scenario.run { hangs.to_owned() } else { String::new() },
-    };
-    let agent = |number| Agent::new(format!("a{}", number + 1), dir, at(number, PORTS), at(number, 0), None);
-    let mut agents: Vec<Agent> = (0..scenario.nodes).map(agent).collect();
+    let more = if scenario.run { hangs.to_owned() } else { String::new() };
+    let shape = Shape { more, ..Shape::new("bench", scenario.nodes, &arguments.profile, "10s") };
+    let join: Vec<String> = (0..scenario.nodes).map(|number| at(number, PORTS).to_string()).collect();
+    let agent = |number| MeasuredAgent::new(&format!("a{}", number + 1), dir, at(number, PORTS), at(number, 0), None);
+    let mut agents: Vec<MeasuredAgent> = (0..scenario.nodes).map(agent).collect();
     for agent in &mut agents {
-        agent.configure(&shape);
+        agent.configure(&shape, &join, Some(record));
         agent.start();
     }
     agents
 }
 
 /// Waits until all agents see each other as alive and follow one leader, which has run its task.
-fn calm(agents: &[Agent], record: &Path) -> usize {
+fn calm(agents: &[MeasuredAgent], record: &Path) -> usize {
     let mut leader = None;
     until("all agents are alive and follow one leader", Duration::from_millis(100), || {
-        let views: Option<Vec<_>> = agents.iter().map(Agent::view).collect();
+        let views: Option<Vec<_>> = agents.iter().map(MeasuredAgent::view).collect();
         let Some(views) = views else { return false };
         let Some(first) = views.first() else { return false };
-        let one = |view: &quorate::api::bodies::Cluster| {
+        let one = |view: &test_support::bodies::Cluster| {
             view.leader.is_some()
                 && view.leader == first.leader
                 && view.epoch == first.epoch
@@ -207,15 +200,22 @@ fn calm(agents: &[Agent], record: &Path) -> usize {
     leader.expect("the wait has ended")
 }
 
-fn once(scenario: &Scenario, number: usize, leader: usize, agents: &mut [Agent], record: &Path, outcome: &mut Outcome) {
+fn once(
+    scenario: &Scenario,
+    number: usize,
+    leader: usize,
+    agents: &mut [MeasuredAgent],
+    record: &Path,
+    outcome: &mut Outcome,
+) {
     let before = run_starts::read(record).iter().map(|mark| mark.epoch).max().unwrap_or_default();
-    let logs: Vec<u64> = agents.iter().map(Agent::log_length).collect();
+    let logs: Vec<u64> = agents.iter().map(MeasuredAgent::log_length).collect();
     let id = agents[leader].id.clone();
     agents[leader].pids();
     let struck = now();
     match scenario.strike {
-        Fault::Kill => agents[leader].signal(Signal::KILL),
-        Fault::Abort => agents[leader].signal(Signal::ABORT),
+        Fault::Kill => agents[leader].strike(Signal::KILL),
+        Fault::Abort => agents[leader].strike(Signal::ABORT),
         Fault::Guardian => agents[leader].signal_guardian(Signal::KILL),
         Fault::Host => agents[leader].die(),
     }
@@ -240,6 +240,5 @@ fn once(scenario: &Scenario, number: usize, leader: usize, agents: &mut [Agent],
         let seconds = took.as_secs_f64();
         outcome.slow.push(format!("    round {number}, {id} struck: {seconds:.3} s\n{report}"));
     }
-    agents[leader].wait_end();
-    agents[leader].start();
+    agents[leader].revive();
 }

@@ -2,7 +2,6 @@
 
 use std::io::Read;
 use std::net::SocketAddr;
-use std::process::Child;
 
 /// Number of agents that found the cluster. All others join through them.
 pub(crate) const SEEDS: usize = 3;
@@ -52,10 +51,4 @@ pub(crate) fn number(name: &str) -> Option<usize> {
 /// The addresses of the seeds.
 pub(crate) fn seeds(nodes: usize) -> impl Iterator<Item = SocketAddr> {
     (0..SEEDS.min(nodes)).map(gossip)
-}
-
-/// Kills a process and waits for its end.
-pub(crate) fn end(mut child: Child) {
-    drop(child.kill());
-    drop(child.wait());
 }

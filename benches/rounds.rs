@@ -95,16 +95,16 @@ pub(crate) fn once(site: &mut Site, strike: Fault) -> Duration {
     let took = site.fail_over(|site, leader| {
         struck = leader;
         match strike {
-            Fault::Kill => site[leader].signal(Signal::KILL),
+            Fault::Kill => site[leader].strike(Signal::KILL),
             Fault::Host => site[leader].die(),
-            Fault::Term => site[leader].signal(Signal::TERM),
+            Fault::Term => site[leader].strike(Signal::TERM),
             Fault::Cut => site.net.cut(leader),
         }
     });
     if strike == Fault::Cut {
         site.net.heal(struck);
     } else {
-        site.revive(struck);
+        site[struck].revive();
     }
     took
 }

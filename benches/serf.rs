@@ -2,16 +2,17 @@
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
-use crate::program::{LogEvent, Program, api, end, gossip, name, number, seeds};
-use crate::support::net::inside;
+use test_support::Running;
+
+use crate::program::{LogEvent, Program, api, gossip, name, number, seeds};
 
 /// The program and the agents that run.
 pub(crate) struct Serf {
     program: PathBuf,
     key: String,
-    agents: Vec<Child>,
+    agents: Vec<Running>,
     _unpacked: Option<tempfile::TempDir>,
 }
 
@@ -88,18 +89,14 @@ impl Program for Serf {
         command.arg(format!("-rpc-addr={}", api(number))).arg(format!("-encrypt={}", self.key));
         command.args(seeds(nodes).map(|seed| format!("-retry-join={seed}")));
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
-        let mut spawn = || command.spawn().expect("start serf");
-        let mut child = match namespace {
-            None => spawn(),
-            Some(namespace) => inside(namespace, spawn),
-        };
-        let log = child.stdout.take().expect("its log");
+        let child = Running::start(&mut command, namespace);
+        let log = child.child().stdout.take().expect("its log");
         self.agents.push(child);
         Box::new(log)
     }
 
     fn pids(&mut self, number: usize) -> Vec<u32> {
-        self.agents.get(number).map(Child::id).into_iter().collect()
+        self.agents.get(number).map(Running::pid).into_iter().collect()
     }
 
     fn parse(&self, line: &str) -> Option<(LogEvent, usize)> {
@@ -110,12 +107,6 @@ impl Program for Serf {
     }
 
     fn clear(&mut self) {
-        self.agents.drain(..).for_each(end);
-    }
-}
-
-impl Drop for Serf {
-    fn drop(&mut self) {
-        self.clear();
+        self.agents.clear();
     }
 }

@@ -144,6 +144,8 @@ fn tests_add_no_feature_to_a_dependency_of_the_agent() {
     let features = |edges: &str| -> BTreeSet<String> {
         let output = Command::new(env!("CARGO"))
             .args(["tree", "--locked", "--offline", "--workspace", "--depth", "1", "--prefix", "none", "--no-dedupe"])
+            // Only tests use it, so its dependencies count through the edge to it.
+            .args(["--exclude", "test-support"])
             .args(["--edges", edges, "--format", "{p} {f}"])
             .current_dir(env!("CARGO_MANIFEST_DIR"))
             .output()

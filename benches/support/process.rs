@@ -1,4 +1,4 @@
-//! Reads data about a process from `/proc`: its children, CPU time and memory.
+//! Reads data about a process from `/proc`: its CPU time and memory.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -20,14 +20,6 @@ pub(crate) fn signal(pid: u32, signal: Signal) {
         // It may have ended by itself.
         kill_process(pid, signal).ok();
     }
-}
-
-/// The guardian of an agent: its child of that name.
-pub(crate) fn guardian_of(agent: u32) -> Option<u32> {
-    let children = |task: PathBuf| std::fs::read_to_string(task.join("children")).unwrap_or_default();
-    let all: Vec<String> = tasks(agent).map(children).collect();
-    let mut pids = all.iter().flat_map(|text| text.split_whitespace()).filter_map(|pid| pid.parse().ok());
-    pids.find(|pid| words(*pid).nth(1).as_deref() == Some("guardian"))
 }
 
 /// CPU time of all current threads.
@@ -58,9 +50,4 @@ pub(crate) fn memory(pid: u32) -> Memory {
 
 fn tasks(pid: u32) -> impl Iterator<Item = PathBuf> {
     std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten().map(|entry| entry.path())
-}
-
-fn words(pid: u32) -> impl Iterator<Item = String> {
-    let bytes = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    String::from_utf8_lossy(&bytes).split('\0').map(str::to_owned).collect::<Vec<_>>().into_iter()
 }

@@ -4,17 +4,19 @@ use std::ops::{Index, IndexMut};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::agent::{self, Agent, Shape};
-use super::net::Net;
+use test_support::Shape;
+use test_support::net::Net;
+
+use super::agent::MeasuredAgent;
+use super::net::Cables;
 use super::run_starts::{self, RunStart, now};
 use super::wait::{random, until};
 
 /// Agents `a1`, `a2`, .. as number 0, 1, .. The agents are dropped first, then their hosts, then their files.
 #[derive(Debug)]
 pub(crate) struct Site {
-    agents: Vec<Agent>,
-    pub(crate) net: Net,
-    shape: Shape,
+    agents: Vec<MeasuredAgent>,
+    pub(crate) net: Cables,
     dir: tempfile::TempDir,
 }
 
@@ -27,14 +29,14 @@ pub(crate) struct StableCluster {
 }
 
 impl Index<usize> for Site {
-    type Output = Agent;
-    fn index(&self, number: usize) -> &Agent {
+    type Output = MeasuredAgent;
+    fn index(&self, number: usize) -> &MeasuredAgent {
         &self.agents[number]
     }
 }
 
 impl IndexMut<usize> for Site {
-    fn index_mut(&mut self, number: usize) -> &mut Agent {
+    fn index_mut(&mut self, number: usize) -> &mut MeasuredAgent {
         &mut self.agents[number]
     }
 }
@@ -43,28 +45,19 @@ impl Site {
     /// Starts `nodes` founders together and waits until all follow one leader.
     pub(crate) fn found(nodes: usize, profile: &str) -> Self {
         let dir = tempfile::Builder::new().prefix("quorate-bench-").tempdir().expect("make a directory");
-        let net = Net::new(nodes);
-        let exe = std::env::current_exe().expect("this program");
-        let words = [exe, PathBuf::from("mark"), record(dir.path())];
-        let shape = Shape {
-            profile: profile.to_owned(),
-            // The leadership must not return to a lower id during a measurement.
-            settle: "1h".to_owned(),
-            expect: nodes,
-            join: (0..nodes).map(|number| Net::gossip(number).to_string()).collect(),
-            key: agent::new_key(),
-            command: words.iter().map(|word| word.display().to_string()).collect(),
-            blocks: String::new(),
-        };
+        let net = Cables::new(nodes);
+        // The leadership must not return to a lower id during a measurement.
+        let shape = Shape::new("bench", nodes, profile, "1h");
+        let join: Vec<String> = (0..nodes).map(|number| Net::gossip(number).to_string()).collect();
         let http = ([127, 0, 0, 1], 8558).into();
         let agent = |number| {
             let namespace = Some(net.host(number));
-            Agent::new(format!("a{}", number + 1), dir.path(), Net::gossip(number), http, namespace)
+            MeasuredAgent::new(&format!("a{}", number + 1), dir.path(), Net::gossip(number), http, namespace)
         };
         let agents = (0..nodes).map(agent).collect();
-        let mut site = Self { agents, net, shape, dir };
+        let mut site = Self { agents, net, dir };
         for agent in &mut site.agents {
-            agent.configure(&site.shape);
+            agent.configure(&shape, &join, Some(&record(site.dir.path())));
             agent.start();
         }
         site.calm();
@@ -92,7 +85,7 @@ impl Site {
         }));
         if let Err(panic) = outcome {
             for agent in &self.agents {
-                eprintln!("---- {}: {:?}\n{}", agent.id, agent.view(), agent.tail());
+                eprintln!("---- {}: {:?}", agent.id, agent.view());
             }
             std::panic::resume_unwind(panic);
         }
@@ -100,10 +93,10 @@ impl Site {
     }
 
     fn look(&self) -> Option<StableCluster> {
-        let views: Option<Vec<_>> = self.agents.iter().map(Agent::view).collect();
+        let views: Option<Vec<_>> = self.agents.iter().map(MeasuredAgent::view).collect();
         let views = views?;
         let first = views.first()?;
-        let full = |view: &quorate::api::bodies::Cluster| {
+        let full = |view: &test_support::bodies::Cluster| {
             view.leader.is_some()
                 && view.leader == first.leader
                 && view.epoch == first.epoch
@@ -128,12 +121,6 @@ impl Site {
             next.is_some()
         });
         next.map_or(Duration::ZERO, |mark| mark.at.saturating_sub(struck))
-    }
-
-    /// Starts an agent that has ended.
-    pub(crate) fn revive(&mut self, number: usize) {
-        self[number].wait_end();
-        self[number].start();
     }
 
     /// The sum of a counter over all agents.

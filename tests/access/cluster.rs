@@ -2,7 +2,8 @@
 
 use std::time::Instant;
 
-use crate::harness::{Site, eventually, stderr, stdout, text};
+use test_support::api_site::text;
+use test_support::{ApiSite, stderr, stdout, until};
 
 const ACCESS: &str = "access { default = \"deny\" }\n";
 const TASKS: &str = "
@@ -18,21 +19,21 @@ task {
 }
 ";
 
-fn site() -> Site {
-    let mut site = Site::new(3, &format!("{ACCESS}{TASKS}"));
+fn site() -> ApiSite {
+    let mut site = ApiSite::new(3, &format!("{ACCESS}{TASKS}"));
     site.found();
     site
 }
 
-fn bootstrap(site: &Site, agent: usize) -> std::process::Output {
-    let dir = site.home(agent).join("data").display().to_string();
-    let mut command = std::process::Command::new(crate::harness::binary());
+fn bootstrap(site: &ApiSite, agent: usize) -> std::process::Output {
+    let dir = site[agent].dir.join("data").display().to_string();
+    let mut command = std::process::Command::new(test_support::binary());
     command.args(["token", "bootstrap", "-data-dir", &dir]);
     command.env_remove("QUORATE_HTTP_ADDR").env_remove("CTS_ADDRESS").env_remove("QUORATE_TOKEN").output().unwrap()
 }
 
 #[track_caller]
-pub(crate) fn first(site: &Site, agent: usize) -> String {
+pub(crate) fn first(site: &ApiSite, agent: usize) -> String {
     let output = bootstrap(site, agent);
     assert!(output.status.success(), "{output:?}");
     let secret = stdout(&output);
@@ -85,8 +86,8 @@ fn the_first_token_is_made_once_and_roles_hold_on_every_agent() {
 }
 
 /// A follower passes on the identity of the caller. Only operators see the output of a run.
-fn the_caller_travels(site: &Site, root: &str, reader: &str, operator: &str, accessor: &str) {
-    eventually("web-1 runs", || {
+fn the_caller_travels(site: &ApiSite, root: &str, reader: &str, operator: &str, accessor: &str) {
+    until("web-1 runs", || {
         let (_, now) = site.call(0, "GET", "/v1/cluster/tasks", Some(root));
         let tasks = now["tasks"].as_array().cloned().unwrap_or_default();
         tasks.iter().any(|task| task["name"] == "web-1" && task["activity"]["state"] == "running")
@@ -97,7 +98,7 @@ fn the_caller_travels(site: &Site, root: &str, reader: &str, operator: &str, acc
     let start = format!("cancelled by token {accessor} (ci) at 127.0.0.1:");
     assert!(by.starts_with(&start) && by.ends_with(" through a3"), "{by}");
     let events = |token: &str| site.call(1, "GET", "/v1/status/tasks/db?include=events", Some(token)).1.to_string();
-    eventually("db has failed", || events(root).contains("the-password-is-tiger"));
+    until("db has failed", || events(root).contains("the-password-is-tiger"));
     let seen = events(reader);
     assert!(seen.contains("requires the role operate") && !seen.contains("is-tiger"), "{seen}");
     // The same holds over the socket of the local administrator.
@@ -110,7 +111,7 @@ fn the_caller_travels(site: &Site, root: &str, reader: &str, operator: &str, acc
     );
 }
 
-fn secrets_are_nowhere(site: &Site, secrets: &[&str]) {
+fn secrets_are_nowhere(site: &ApiSite, secrets: &[&str]) {
     for secret in secrets {
         for part in [&secret[4..], &secret[4..68]] {
             assert_eq!(site.files_with(part), Vec::<std::path::PathBuf>::new(), "a secret is in a log or in a store");
@@ -121,7 +122,7 @@ fn secrets_are_nowhere(site: &Site, secrets: &[&str]) {
         assert!(!stdout(&metrics).contains("hash") && !stdout(&metrics).contains("qrt_"), "{metrics:?}");
     }
     // The search works: it finds other log lines about tokens.
-    assert!((0..3).any(|agent| site.log(agent).contains("token created")));
+    assert!((0..3).any(|agent| site[agent].log().contains("token created")));
 }
 
 #[test]
@@ -143,7 +144,7 @@ fn revoked_rotated_and_expired_tokens_are_refused_everywhere() {
     let refused = |token: &str, what: &str| {
         for agent in 0..3 {
             let gone = || site.call(agent, "GET", "/v1/cluster", Some(token)).0 == 401;
-            eventually(&format!("a{} takes no {what} token", agent + 1), gone);
+            until(&format!("a{} takes no {what} token", agent + 1), gone);
         }
     };
     refused(&revoked, "revoked");
@@ -174,28 +175,25 @@ fn tokens_outlive_their_leader_and_an_agent_alone_goes_on_with_what_it_knows() {
     let mut site = site();
     let root = first(&site, 0);
     let (reader, _) = site.create(0, &root, &["-role", "read"]);
-    site.kill(0);
+    site[0].kill();
     site.wait_leader(1);
     assert_eq!(site.call(1, "GET", "/v1/status", Some(&reader)).0, 200);
     assert_eq!(site.call(2, "POST", "/v1/tasks/db/run", Some(&reader)).0, 403);
     let (made_later, accessor) = site.create(2, &root, &["-role", "read"]);
-    site.start(0);
-    eventually("a1 is back with what was made meanwhile", || {
-        site.call(1, "GET", "/v1/cluster", Some(&made_later)).0 == 200
-    });
-    eventually("a1 knows it too", || {
-        crate::harness::send(site.addr(0), "GET", "/v1/cluster", Some(&made_later), None)
-            .is_some_and(|answer| answer.0 == 200)
+    site[0].start();
+    until("a1 is back with what was made meanwhile", || site.call(1, "GET", "/v1/cluster", Some(&made_later)).0 == 200);
+    until("a1 knows it too", || {
+        site.send(0, "GET", "/v1/cluster", Some(&made_later), None).is_some_and(|answer| answer.0 == 200)
     });
     let output = site.quorate(1, Some(&root), &["token", "revoke", &accessor]);
     assert!(output.status.success(), "{output:?}");
-    eventually("a3 knows that it is revoked", || site.call(2, "GET", "/v1/cluster", Some(&made_later)).0 == 401);
-    site.kill(0);
-    site.kill(1);
+    until("a3 knows that it is revoked", || site.call(2, "GET", "/v1/cluster", Some(&made_later)).0 == 401);
+    site[0].kill();
+    site[1].kill();
     let lone = Some(reader.as_str());
-    eventually("a3 has no leader", || site.call(2, "GET", "/v1/cluster", lone).1["leader"].is_null());
+    until("a3 has no leader", || site.call(2, "GET", "/v1/cluster", lone).1["leader"].is_null());
     assert_eq!(site.call(2, "GET", "/v1/cluster", None).0, 401);
-    eventually("a3 shows its copy to who may see it", || site.call(2, "GET", "/v1/status", lone).0 == 200);
+    until("a3 shows its copy to who may see it", || site.call(2, "GET", "/v1/status", lone).0 == 200);
     assert_ne!(site.call(2, "GET", "/v1/status", Some(&made_later)).0, 200);
     assert_eq!(site.call(2, "GET", "/v1/status", None).0, 401);
     assert_eq!(site.call(2, "POST", "/v1/tokens", Some(&root)).0, 503);
@@ -208,7 +206,7 @@ fn a_limited_role_stays_limited_however_the_path_is_written() {
     let root = first(&site, 0);
     let put = |agent: usize, path: &str, token: &str| {
         let state = "{\"version\": 4, \"serial\": 1, \"lineage\": \"l\", \"outputs\": {}}";
-        crate::harness::send(site.addr(agent), "PUT", path, Some(token), Some(state)).unwrap().0
+        site.send(agent, "PUT", path, Some(token), Some(state)).unwrap().0
     };
     assert_eq!(put(0, "/v1/cluster/state/net?force=true", &root), 200);
     let (limited, _) = site.create(0, &root, &["-role", "admin", "-tasks", "web-*"]);
@@ -243,8 +241,8 @@ fn an_unknown_token_is_refused_before_the_body_comes() {
     let (revoked, accessor) = site.create(1, &root, &["-role", "admin"]);
     assert!(site.quorate(1, Some(&root), &["token", "revoke", &accessor]).status.success());
     for agent in [1, 2] {
-        eventually("it is revoked", || site.call(agent, "GET", "/v1/cluster", Some(&revoked)).0 == 401);
-        let mut stream = std::net::TcpStream::connect(site.addr(agent)).unwrap();
+        until("it is revoked", || site.call(agent, "GET", "/v1/cluster", Some(&revoked)).0 == 401);
+        let mut stream = std::net::TcpStream::connect(site[agent].addr).unwrap();
         let head = format!(
             "PUT /v1/cluster/state/db HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {revoked}\r\n\
              Content-Length: 16000000\r\n\r\n"
@@ -264,18 +262,18 @@ fn an_unknown_token_is_refused_before_the_body_comes() {
 /// Agents' own requests to each other are not changes by a user.
 #[test]
 fn agents_leave_no_line_in_the_audit_trail() {
-    let mut site = Site::new(3, &format!("{ACCESS}audit {{ file = \"audit.log\" }}\n{TASKS}"));
+    let mut site = ApiSite::new(3, &format!("{ACCESS}audit {{ file = \"audit.log\" }}\n{TASKS}"));
     // a3 tells the leader that its files differ.
-    let file = site.home(2).join("agent.hcl");
+    let file = site[2].config();
     let more = "task {\n  name = \"more\"\n  command = [\"true\"]\n}\n";
     let own = std::fs::read_to_string(&file).unwrap();
     std::fs::write(&file, own + more).unwrap();
     site.found();
     let root = first(&site, 0);
-    eventually("the leader knows how the files of a3 differ", || {
+    until("the leader knows how the files of a3 differ", || {
         !site.call(0, "GET", "/v1/cluster/tasks", Some(&root)).1["differences"]["a3"].is_null()
     });
-    let trail = std::fs::read_to_string(site.home(0).join("audit.log")).unwrap();
+    let trail = std::fs::read_to_string(site[0].dir.join("audit.log")).unwrap();
     let actions: Vec<String> = trail
         .lines()
         .map(|line| text(&serde_json::from_str::<serde_json::Value>(line).unwrap()["action"]))

@@ -5,9 +5,10 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use serde_json::Value;
+use test_support::api_site::text;
+use test_support::{ApiSite, until};
 
 use crate::cluster::first;
-use crate::harness::{Site, eventually, text};
 
 const TEXT: &str = "
 access { default = \"deny\" }
@@ -46,8 +47,8 @@ struct Listener {
 }
 
 impl Listener {
-    fn open(site: &Site, agent: usize, token: &str, query: &str, last: Option<&str>) -> Self {
-        let mut stream = TcpStream::connect(site.addr(agent)).unwrap();
+    fn open(site: &ApiSite, agent: usize, token: &str, query: &str, last: Option<&str>) -> Self {
+        let mut stream = TcpStream::connect(site[agent].addr).unwrap();
         stream.set_read_timeout(Some(Duration::from_mins(2))).unwrap();
         let last = last.map_or_else(String::new, |last| format!("Last-Event-ID: {last}\r\n"));
         let head =
@@ -95,10 +96,10 @@ fn find<'a>(events: &'a [Event], kind: &str, what: &str, about: &str) -> &'a Eve
 
 #[test]
 fn any_agent_streams_events_and_resumes_after_the_last_one() {
-    let mut site = Site::new(3, TEXT);
+    let mut site = ApiSite::new(3, TEXT);
     site.found();
     let root = first(&site, 1);
-    eventually("both tasks have run", || {
+    until("both tasks have run", || {
         let (_, body) = site.call(2, "GET", "/v1/runs", Some(&root));
         body["runs"].as_array().is_some_and(|runs| runs.len() >= 2 && runs.iter().all(|run| run["state"] == "ended"))
     });
@@ -118,7 +119,7 @@ fn any_agent_streams_events_and_resumes_after_the_last_one() {
 
     // Each caller sees only what its role allows.
     let (reader, _) = site.create(0, &root, &["-role", "read", "-tasks", "db"]);
-    eventually("the token is known on a2", || site.call(1, "GET", "/v1/tokens/self", Some(&reader)).0 == 200);
+    until("the token is known on a2", || site.call(1, "GET", "/v1/tokens/self", Some(&reader)).0 == 200);
     let mut limited = Listener::open(&site, 1, &reader, "", Some("1-0"));
     let of_db = limited.until("run", "ended", "db");
     assert!(of_db.iter().all(|event| event.data["task"] != "web"), "{of_db:#?}");
@@ -132,7 +133,7 @@ fn any_agent_streams_events_and_resumes_after_the_last_one() {
     assert!(first_again.number() > ended.number(), "{first_again:?}");
     drop(again);
 
-    site.kill(0);
+    site[0].kill();
     let change = all.until("leadership", "gained", "a2");
     let epoch = change.last().unwrap().data["epoch"].as_u64().unwrap();
     assert!(epoch > 1, "{change:#?}");

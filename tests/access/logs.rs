@@ -6,9 +6,10 @@ use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
 use serde_json::Value;
+use test_support::api_site::text;
+use test_support::{ApiSite, binary, stderr, stdout, until};
 
 use crate::cluster::first;
-use crate::harness::{Site, binary, eventually, stderr, stdout, text};
 
 const SECRET: &str = "swordfish-Qx81";
 
@@ -39,20 +40,20 @@ task {{
     )
 }
 
-fn runs(site: &Site, agent: usize, token: &str, task: &str) -> Vec<Value> {
+fn runs(site: &ApiSite, agent: usize, token: &str, task: &str) -> Vec<Value> {
     let (status, body) = site.call(agent, "GET", &format!("/v1/runs?task={task}"), Some(token));
     if status == 200 { body["runs"].as_array().unwrap().clone() } else { Vec::new() }
 }
 
-fn logs(site: &Site, agent: usize, token: &str, words: &[&str]) -> String {
+fn logs(site: &ApiSite, agent: usize, token: &str, words: &[&str]) -> String {
     let output = site.quorate(agent, Some(token), &[&["task", "logs"], words].concat());
     assert!(output.status.success(), "{}", stderr(&output));
     stdout(&output)
 }
 
 /// Returns the raw answer to a request with these headers.
-fn raw(site: &Site, agent: usize, token: &str, path: &str, headers: &str) -> String {
-    let mut stream = TcpStream::connect(site.addr(agent)).unwrap();
+fn raw(site: &ApiSite, agent: usize, token: &str, path: &str, headers: &str) -> String {
+    let mut stream = TcpStream::connect(site[agent].addr).unwrap();
     let head =
         format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nAuthorization: Bearer {token}\r\n");
     stream.write_all(format!("{head}{headers}\r\n").as_bytes()).unwrap();
@@ -65,22 +66,22 @@ fn raw(site: &Site, agent: usize, token: &str, path: &str, headers: &str) -> Str
 fn a_log_is_followed_on_any_agent_and_outlives_its_leader() {
     let gate_dir = tempfile::tempdir().unwrap();
     let authorizer = gate_dir.path().join("gate");
-    let mut site = Site::new(3, &tasks(&authorizer.display().to_string()));
+    let mut site = ApiSite::new(3, &tasks(&authorizer.display().to_string()));
     for agent in 0..3 {
-        std::fs::write(site.home(agent).join("secret"), SECRET).unwrap();
+        std::fs::write(site[agent].dir.join("secret"), SECRET).unwrap();
     }
     site.found();
     let root = first(&site, 1);
 
     // The log can be read while the run goes on.
-    eventually("the run has said something", || {
+    until("the run has said something", || {
         let Some(run) = runs(&site, 2, &root, "talk").first().map(|run| text(&run["id"])) else { return false };
         let (_, said) = site.call(2, "GET", &format!("/v1/runs/{run}/log"), Some(&root));
         said.as_str().is_some_and(|said| said.contains("first line"))
     });
     let mut command = Command::new(binary());
     command.args(["task", "logs", "-follow", "talk"]).env("QUORATE_TOKEN", &root);
-    command.env("QUORATE_HTTP_ADDR", format!("http://{}", site.addr(2))).stdout(Stdio::piped());
+    command.env("QUORATE_HTTP_ADDR", format!("http://{}", site[2].addr)).stdout(Stdio::piped());
     let mut follower = command.spawn().unwrap();
     let mut lines = BufReader::new(follower.stdout.take().unwrap()).lines().map(Result::unwrap);
     let mut seen: Vec<String> = lines.by_ref().take_while(|line| line != "first line").collect();
@@ -101,7 +102,7 @@ fn a_log_is_followed_on_any_agent_and_outlives_its_leader() {
     // Only callers with the right role may read it.
     let (reader, _) = site.create(0, &root, &["-role", "read"]);
     let (other, _) = site.create(0, &root, &["-role", "operate", "-tasks", "count"]);
-    eventually("both tokens are known on a3", || {
+    until("both tokens are known on a3", || {
         [&reader, &other].iter().all(|token| site.call(2, "GET", "/v1/tokens/self", Some(token)).0 == 200)
     });
     for agent in 0..3 {
@@ -119,27 +120,27 @@ fn a_log_is_followed_on_any_agent_and_outlives_its_leader() {
     // A run that still waits for its start would also serve the requests that come meanwhile.
     let over = || runs(&site, 1, &root, "count").iter().filter(|run| run["state"] == "ended").count();
     for number in 1..=5 {
-        eventually("the run before is over", || over() >= number);
+        until("the run before is over", || over() >= number);
         assert!(site.quorate(1, Some(&root), &["task", "run", "count"]).status.success());
     }
-    eventually("the last run is over", || over() == 6);
-    eventually("three logs are left", || ended("count").len() == 3);
-    eventually("all runs are told", || runs(&site, 1, &root, "count").len() == 6);
+    until("the last run is over", || over() == 6);
+    until("three logs are left", || ended("count").len() == 3);
+    until("all runs are told", || runs(&site, 1, &root, "count").len() == 6);
     assert!(logs(&site, 1, &root, &["count"]).contains("\nthis is run 6\n"));
-    eventually("the flood is over", || !ended("flood").is_empty());
+    until("the flood is over", || !ended("flood").is_empty());
     let flood = logs(&site, 2, &root, &["flood"]);
     assert!(flood.contains("\nthe beginning\n") && flood.contains("\nthe end\n"), "{}", flood.len());
     assert!(flood.contains(" bytes are left out here") && flood.len() < 40_000, "{}", flood.len());
 
     // The logs survive the death of the leader.
-    eventually("the log of talk is kept", || ended("talk").len() == 1);
+    until("the log of talk is kept", || ended("talk").len() == 1);
     let id = text(&run["id"]);
     let before = logs(&site, 0, &root, &["talk"]);
     let flood = logs(&site, 0, &root, &["-run", &ended("flood")[0], "flood"]);
-    site.kill(0);
+    site[0].kill();
     site.wait_leader(1);
     for agent in 1..3 {
-        eventually("the next leader tells the runs", || !runs(&site, agent, &root, "talk").is_empty());
+        until("the next leader tells the runs", || !runs(&site, agent, &root, "talk").is_empty());
         assert_eq!(logs(&site, agent, &root, &["-run", &id, "talk"]), before);
         let (_, shown) = site.call(agent, "GET", &format!("/v1/runs/{id}"), Some(&root));
         assert_eq!(shown["run"]["outcome"], "success", "{shown}");
@@ -148,8 +149,8 @@ fn a_log_is_followed_on_any_agent_and_outlives_its_leader() {
         assert_eq!(logs(&site, agent, &root, &["-run", &text(&first["id"]), "flood"]), flood);
     }
     // Without a majority, an agent shows its own copy.
-    site.kill(1);
-    eventually("a3 knows that nobody leads", || site.call(2, "GET", "/v1/cluster", Some(&root)).1["leader"].is_null());
+    site[1].kill();
+    until("a3 knows that nobody leads", || site.call(2, "GET", "/v1/cluster", Some(&root)).1["leader"].is_null());
     assert_eq!(logs(&site, 2, &root, &["-run", &id, "talk"]), before);
 
     let mut found = site.files_with(SECRET);

@@ -4,15 +4,7 @@
 #![expect(clippy::disallowed_methods, reason = "tests wait on the real clock")]
 #![expect(clippy::print_stdout, reason = "times are printed for reading")]
 
-#[path = "../certificates/mod.rs"]
-#[expect(dead_code, reason = "shared with others that use all of it")]
-mod certificates;
 mod cluster;
 mod events;
-mod harness;
 mod logs;
-#[path = "../polling/mod.rs"]
-mod polling;
-#[path = "../ports/mod.rs"]
-mod ports;
 mod single;

@@ -7,30 +7,30 @@ use std::process::Command;
 
 use quorate::access::Secret;
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, KeyPair};
-
-use crate::certificates::{Authority, Use, authority, issue};
-use crate::harness::{Site, binary, eventually, stderr, stdout, text};
+use test_support::api_site::text;
+use test_support::certificates::{Authority, Use, authority, issue};
+use test_support::{ApiSite, binary, stderr, stdout, until};
 
 const TASK: &str = "task {\n  name = \"web-1\"\n  command = [\"true\"]\n}\n";
 
 #[test]
 fn without_an_access_block_everything_is_as_before() {
-    let mut site = Site::new(1, TASK);
+    let mut site = ApiSite::new(1, TASK);
     site.found();
     assert_eq!(site.call(0, "GET", "/v1/status", None).0, 200);
     assert_eq!(site.call(0, "GET", "/v1/status", Some("whatever")).0, 200, "nobody looks at tokens");
     assert_eq!(site.call(0, "POST", "/v1/tasks/web-1/run", None).0, 202);
-    assert!(!site.home(0).join("data/admin.sock").exists());
+    assert!(!site[0].dir.join("data/admin.sock").exists());
     let refused = site.quorate(0, None, &["token", "create", "-role", "admin"]);
     assert!(stderr(&refused).contains("access control is off: add an `access` block"), "{}", stderr(&refused));
-    assert!(site.log(0).contains("(there are no credentials)"));
+    assert!(site[0].log().contains("(there are no credentials)"));
 }
 
 #[test]
 fn the_local_administrator_always_has_access_by_the_socket() {
-    let mut site = Site::new(1, &format!("access {{ default = \"read\" }}\n{TASK}"));
+    let mut site = ApiSite::new(1, &format!("access {{ default = \"read\" }}\n{TASK}"));
     site.found();
-    let socket = site.home(0).join("data/admin.sock");
+    let socket = site[0].dir.join("data/admin.sock");
     let meta = socket.metadata().unwrap();
     assert!(meta.file_type().is_socket() && meta.permissions().mode() & 0o777 == 0o600, "{meta:?}");
     // Wrong tokens lock the loopback address.
@@ -45,24 +45,24 @@ fn the_local_administrator_always_has_access_by_the_socket() {
         let output = site.admin(0, words);
         assert!(output.status.success(), "{output:?}");
     }
-    assert!(site.log(0).contains("too many wrong tokens from this address"));
+    assert!(site[0].log().contains("too many wrong tokens from this address"));
     // A wrong token in the environment does not lock out the administrator.
     let address = format!("-http-addr=unix://{}", socket.display());
     let output = site.quorate(0, Some(&guess), &["token", "list", &address]);
     assert!(output.status.success() && stdout(&output).contains("the first token (bootstrap)"), "{output:?}");
-    site.stop(0);
+    assert!(site[0].stop().success());
     assert!(!socket.exists(), "a clean stop takes it away");
 }
 
 /// Waits for the cleanup, which runs every minute.
 #[test]
 fn expired_tokens_are_removed_and_the_last_use_is_recorded_by_the_hour() {
-    let mut site = Site::new(1, "access {}\n");
+    let mut site = ApiSite::new(1, "access {}\n");
     site.found();
     let output = site.admin(0, &["token", "bootstrap"]);
     let root = stdout(&output).trim().to_owned();
     let (_, brief) = site.create(0, &root, &["-role", "read", "-ttl", "1s"]);
-    eventually("the expired token is gone and the use is written down", || {
+    until("the expired token is gone and the use is written down", || {
         let output = site.admin(0, &["token", "list", "-json"]);
         let list: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
         let tokens = list["tokens"].as_array().unwrap();
@@ -88,23 +88,23 @@ fn a_certificate_carries_a_role() {
     let text = "tls {\n  cert = \"server.pem\"\n  key = \"server.key\"\n  verify_incoming = true\n  ca_cert = \"ca.pem\"\n}\n\
                 access {\n  open = []\n  by_certificate \"ops-*\" { role = \"admin\" }\n  \
                 by_certificate \"ci\" { role = \"operate\" tasks = [\"web-*\"] }\n}\n";
-    let mut site = Site::new(1, &format!("{text}{TASK}"));
-    let home = site.home(0);
+    let mut site = ApiSite::new(1, &format!("{text}{TASK}"));
+    let home = site[0].dir.clone();
     let ca = authority("the authority");
     fs::write(home.join("ca.pem"), ca.pem()).unwrap();
     issue(&home, &ca, "server", Use::Server);
     for name in ["ops-1", "ci", "someone"] {
         client(&home, &ca, name);
     }
-    site.start(0);
+    site[0].start();
     let ask = |name: &str, words: &[&str]| {
         let mut command = Command::new(binary());
         command.args(words).current_dir(&home).env_remove("QUORATE_TOKEN");
-        command.arg(format!("-http-addr=https://localhost:{}", site.addr(0).port()));
+        command.arg(format!("-http-addr=https://localhost:{}", site[0].addr.port()));
         command.args(["-ca-cert=ca.pem", &format!("-client-cert={name}.pem"), &format!("-client-key={name}.key")]);
         command.output().unwrap()
     };
-    eventually("the agent leads", || ask("ops-1", &["task", "run", "web-1"]).status.success());
+    until("the agent leads", || ask("ops-1", &["task", "run", "web-1"]).status.success());
     assert!(ask("ops-1", &["token", "create", "-role", "read"]).status.success());
     assert!(ask("ci", &["task", "disable", "web-1"]).status.success());
     let refused = ask("ci", &["token", "list"]);
@@ -122,7 +122,7 @@ fn a_certificate_carries_a_role() {
     assert!(shown.is_empty(), "{shown}");
 }
 
-fn check(place: &Site, config: &str) -> (Option<i32>, String) {
+fn check(place: &ApiSite, config: &str) -> (Option<i32>, String) {
     fs::write(place.dir.path().join("c.hcl"), config).unwrap();
     let output = Command::new(binary())
         .args(["config", "check", "-json", "-config-file", "c.hcl"])
@@ -134,8 +134,8 @@ fn check(place: &Site, config: &str) -> (Option<i32>, String) {
 
 #[test]
 fn an_api_open_to_the_network_must_be_configured_explicitly() {
-    let site = Site::new(1, "");
-    let port = site.addr(0).port();
+    let site = ApiSite::new(1, "");
+    let port = site[0].addr.port();
     let open = format!("id = \"a1\"\nhttp_addr = \"0.0.0.0:{port}\"\n");
     let (code, said) = check(&site, &open);
     assert!(code == Some(15) && said.contains("would listen on 0.0.0.0"), "{code:?} {said}");
@@ -154,15 +154,15 @@ fn an_api_open_to_the_network_must_be_configured_explicitly() {
 
 #[test]
 fn an_open_api_is_reported_at_the_start_and_in_the_status() {
-    let mut site = Site::new(1, TASK);
-    let (home, port) = (site.home(0), site.addr(0).port());
+    let mut site = ApiSite::new(1, TASK);
+    let port = site[0].addr.port();
     let config = format!("id = \"a1\"\nhttp_addr = \"0.0.0.0:{port}\"\ninsecure = true\ndata_dir = \"data\"\n{TASK}");
-    fs::write(home.join("agent.hcl"), config).unwrap();
+    fs::write(site[0].config(), config).unwrap();
     site.found();
     assert!(
-        site.log(0).contains("INSECURE: everybody who reaches the API may run and change everything"),
+        site[0].log().contains("INSECURE: everybody who reaches the API may run and change everything"),
         "{}",
-        site.log(0)
+        site[0].log()
     );
     let status = stdout(&site.quorate(0, None, &["status"]));
     assert!(status.starts_with("ALARM") && status.contains("insecure = true"), "{status}");
@@ -176,15 +176,15 @@ fn an_open_api_is_reported_at_the_start_and_in_the_status() {
 fn a_flood_of_refusals_leaves_few_lines_and_a_count() {
     let access =
         "access {\n  default = \"deny\"\n  open = [\"/leader\", \"/metrics\"]\n}\naudit { file = \"audit.log\" }\n";
-    let mut site = Site::new(1, &format!("{access}{TASK}"));
+    let mut site = ApiSite::new(1, &format!("{access}{TASK}"));
     site.found();
     for _ in 0..300 {
         assert_eq!(site.call(0, "GET", "/v1/status", None).0, 401);
     }
     let output = site.admin(0, &["token", "bootstrap"]);
     assert!(output.status.success(), "{output:?}");
-    let trail = || fs::read_to_string(site.home(0).join("audit.log")).unwrap();
-    eventually("the change is there", || trail().contains("token.bootstrap"));
+    let trail = || fs::read_to_string(site[0].dir.join("audit.log")).unwrap();
+    until("the change is there", || trail().contains("token.bootstrap"));
     // A new minute may have begun once in between.
     let lines = trail().matches("\"status\":401").count();
     assert!((60..=120).contains(&lines), "{lines} lines of 300 refusals");
@@ -193,5 +193,5 @@ fn a_flood_of_refusals_leaves_few_lines_and_a_count() {
         line.strip_prefix("quorate_audit_refusals_counted_total ").and_then(|count| count.parse::<usize>().ok())
     });
     assert_eq!(counted, Some(300 - lines));
-    assert!(site.log(0).contains("too many refused requests from this address"));
+    assert!(site[0].log().contains("too many refused requests from this address"));
 }

@@ -6,8 +6,7 @@ use std::process::Command;
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
-
-use super::harness::{Site, Task, eventually};
+use test_support::{Site, Task, eventually};
 
 /// Part of a token, a body and a query. No line may contain it.
 const SECRET: &str = "s3cr3t-of-nobody-else";
@@ -157,7 +156,7 @@ fn a_forwarded_request_names_its_client_and_is_reported_once() {
 
 #[test]
 fn a_trail_is_rotated_by_size_and_opened_again_when_asked() {
-    let (mut site, trail) =
+    let (site, trail) =
         site(1, |trail| format!("\naudit {{ file = {trail:?} rotate_bytes = 4096 rotate_max_files = 2 }}\n"));
     let change = |site: &Site| assert_eq!(site[0].send("DELETE", "/v1/tasks/nobody", None).unwrap().status, 404);
     let old = |number: u32| PathBuf::from(format!("{}.{number}", trail.display()));

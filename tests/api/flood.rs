@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use super::harness::{Site, Task, eventually};
+use test_support::{Site, Task, eventually};
+
 use super::sockets::{ask, connect, metric, raise_descriptors};
 
 const HEAD: &[u8] = b"GET /v1/status HTTP/1.1\r\nhost: localh";

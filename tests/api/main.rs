@@ -5,10 +5,5 @@
 
 mod audit;
 mod flood;
-#[path = "../cluster/harness/mod.rs"]
-#[expect(dead_code, unused_imports, reason = "the harness of the cluster tests, of which a part is needed")]
-mod harness;
-#[path = "../polling/mod.rs"]
-mod polling;
 mod slow;
 mod sockets;

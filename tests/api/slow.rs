@@ -4,7 +4,8 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use super::harness::{Site, Task, eventually};
+use test_support::{Site, Task, eventually};
+
 use super::sockets::{ask, connect, metric};
 
 const HOME: Ipv4Addr = Ipv4Addr::LOCALHOST;

@@ -14,10 +14,7 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
-
-use crate::harness::http::ApiClient;
-use crate::harness::wait::within;
-use crate::harness::{client, net};
+use test_support::{ApiClient, client, net, within};
 
 /// The known state of one task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use quorate::api::bodies::{RunBody, Runs};
+use test_support::ApiClient;
 
-use crate::harness::http::ApiClient;
 use crate::recorder::Record;
 
 /// The tasks that are never deleted, so that their history stays.

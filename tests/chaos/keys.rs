@@ -14,9 +14,7 @@ use quorate::api::bodies::{Keyring, KeyringChanged};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::json;
-
-use crate::harness::http::ApiClient;
-use crate::harness::wait::within;
+use test_support::{ApiClient, within};
 
 /// The acknowledged steps by name, and the number of steps that were refused or not answered.
 #[derive(Debug, Default, Clone)]

@@ -13,14 +13,9 @@
 
 mod clients;
 mod faults;
-#[path = "../cluster/harness/mod.rs"]
-#[expect(dead_code, unused_imports, reason = "made for the tests of clusters; this one needs a part of it")]
-mod harness;
 mod history;
 mod keys;
 mod options;
-#[path = "../polling/mod.rs"]
-mod polling;
 mod recorder;
 mod report;
 mod watch;

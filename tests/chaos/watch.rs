@@ -5,8 +5,9 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use test_support::ApiClient;
+
 use crate::faults::Fault;
-use crate::harness::http::ApiClient;
 
 /// Pause between two polls of all agents.
 const POLL: Duration = Duration::from_millis(40);

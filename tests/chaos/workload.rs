@@ -15,11 +15,10 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
+use test_support::net::{self, Net};
+use test_support::{ApiClient, eventually};
 
 use crate::clients::{call, call_within};
-use crate::harness::http::ApiClient;
-use crate::harness::net::{self, Net};
-use crate::harness::wait::eventually;
 use crate::history::{self, History};
 use crate::recorder::Recorder;
 

@@ -8,12 +8,11 @@ use std::time::{Duration, Instant};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rustix::process::Signal;
+use test_support::agent::faketime;
+use test_support::{Site, within};
 
 use crate::clients::Clients;
 use crate::faults::{self, Disk, Fault};
-use crate::harness::Site;
-use crate::harness::agent::faketime;
-use crate::harness::wait::within;
 use crate::keys::Operator;
 use crate::options::Options;
 use crate::recorder::{self, Recorder};
@@ -136,7 +135,7 @@ pub(crate) fn run(options: &Options) -> Vec<String> {
         site.end();
     } else {
         for host in 0..HOSTS {
-            println!("---- {}\n{}", site[host].id, crate::harness::agent::tail(&site[host].log(), 40));
+            println!("---- {}\n{}", site[host].id, test_support::agent::tail(&site[host].log(), 40));
         }
         drop(site);
     }

@@ -4,7 +4,7 @@ use std::process::{Command, Stdio};
 
 use base64::Engine as _;
 
-use super::{Agent, answers, code, quorate, stderr, stdout};
+use super::{FakeApi, answers, code, quorate, stderr, stdout};
 
 #[test]
 fn exit_codes_are_those_of_cts() {
@@ -136,7 +136,7 @@ fn the_name_of_cts_gets_the_forms_of_cts() {
 
 #[test]
 fn an_old_port_is_taken_with_a_warning() {
-    let agent = Agent::start(answers);
+    let agent = FakeApi::start(answers);
     let port = agent.url.rsplit_once(':').unwrap().1.to_owned();
     let out = quorate(&["members", "-http-addr", "http://127.0.0.1:1", "-port", &port]).output().unwrap();
     assert_eq!(code(&out), 0, "{out:?}");

@@ -3,11 +3,9 @@
 
 use std::process::Command;
 
-use quorate::api::bodies::Cluster;
 use serde_json::json;
-
-use crate::harness::agent::binary;
-use crate::harness::{Site, eventually, net};
+use test_support::bodies::Cluster;
+use test_support::{Site, binary, eventually, net};
 
 const ALL: [usize; 3] = [0, 1, 2];
 const V4: [&str; 3] = ["10.77.0.1:8559", "10.77.0.2:8559", "10.77.0.3:8559"];

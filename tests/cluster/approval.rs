@@ -4,8 +4,7 @@
 use std::path::PathBuf;
 
 use serde_json::Value;
-
-use crate::harness::{Site, eventually};
+use test_support::{Site, eventually};
 
 /// Each of these resources writes its name to a file when it is created.
 fn resource(name: &str, made: &str) -> String {
@@ -137,7 +136,7 @@ fn a_plan_outlives_its_leader_and_is_applied_unchanged() {
 #[test]
 fn a_plan_that_another_member_made_outlives_the_leader() {
     let more = "approval = \"always\"\n run_on { ids = [\"a3\"] }";
-    let mut net = Net::found_in("executors = \"members\"", more, &["one"]);
+    let net = Net::found_in("executors = \"members\"", more, &["one"]);
     let plan = net.waits(1, &[]);
     net.site[0].kill_with_guardian();
     net.site.wait_leader(1, &[1, 2]);
@@ -157,7 +156,7 @@ fn a_plan_that_another_member_made_outlives_the_leader() {
 
 #[test]
 fn an_approval_that_was_acknowledged_holds_though_the_leader_dies_at_once() {
-    let mut net = Net::found("approval = \"always\"", &["one"]);
+    let net = Net::found("approval = \"always\"", &["one"]);
     let plan = net.waits(0, &[]);
     assert_eq!(net.decide(1, "approve", &plan).0, 202);
     net.site[0].kill();
@@ -212,7 +211,7 @@ fn an_outdated_plan_is_not_applied() {
 
 #[test]
 fn a_rejected_plan_is_not_made_again_until_something_asks_for_it() {
-    let mut net = Net::found("approval = \"always\"", &["one"]);
+    let net = Net::found("approval = \"always\"", &["one"]);
     let plan = net.waits(0, &[]);
     assert_eq!(net.decide(1, "reject", &plan).0, 200);
     let (status, text) = net.decide(1, "approve", &plan);

@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
-use crate::harness::{Site, Task, eventually};
+use test_support::{Site, Task, eventually};
 
 /// Writes the file of the agent into a new directory, and lets the link `..data` point there.
 fn publish(site: &Site, version: &str, text: &str) {

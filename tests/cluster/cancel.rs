@@ -2,8 +2,7 @@
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
-
-use crate::harness::{Site, Task, eventually};
+use test_support::{Site, Task, eventually};
 
 /// Waits until the run of an agent has its grandchild. From then on it does not end at once.
 fn wait_slow_to_stop(site: &Site, agent: &str) {

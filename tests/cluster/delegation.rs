@@ -7,8 +7,7 @@ use std::time::Duration;
 use quorate::api::bodies::ClusterTaskBody;
 use rustix::process::Signal;
 use serde_json::json;
-
-use crate::harness::{Site, eventually, new_key, within};
+use test_support::{Site, eventually, new_key, within};
 
 /// A task that runs for `milliseconds` on one of the members `ids`.
 struct Shared {
@@ -85,7 +84,7 @@ fn went_well(site: &Site, number: usize, task: &str) -> u64 {
 
 #[test]
 fn a_run_goes_on_when_its_leader_is_killed_and_the_next_one_tells_its_end() {
-    let mut site = shared(&[Shared { name: "long", milliseconds: 6_000, ids: &["a3"] }]);
+    let site = shared(&[Shared { name: "long", milliseconds: 6_000, ids: &["a3"] }]);
     assert_eq!(begun(&site, "long", 0), "a3");
     site[0].kill_with_guardian();
     site.wait_leader(1, &[1, 2]);
@@ -116,7 +115,7 @@ fn a_run_goes_on_when_its_leader_steps_down() {
 
 #[test]
 fn an_adopted_run_stays_cancelled() {
-    let mut site = shared(&[Shared { name: "long", milliseconds: 600_000, ids: &["a3"] }]);
+    let site = shared(&[Shared { name: "long", milliseconds: 600_000, ids: &["a3"] }]);
     assert_eq!(begun(&site, "long", 0), "a3");
     site[0].kill_with_guardian();
     site[1].wait_log("the run of the former leader continues");
@@ -129,9 +128,9 @@ fn an_adopted_run_stays_cancelled() {
 
 #[test]
 fn a_run_whose_agent_is_killed_begins_at_once_elsewhere() {
-    let mut site = shared(&[Shared { name: "long", milliseconds: 3_000, ids: &["a2", "a3"] }]);
+    let site = shared(&[Shared { name: "long", milliseconds: 3_000, ids: &["a2", "a3"] }]);
     let first = begun(&site, "long", 0);
-    let died = crate::harness::now();
+    let died = test_support::resource::now();
     let number = number_of(&site, &first);
     site[number].kill();
     let second = begun(&site, "long", 1);
@@ -145,7 +144,7 @@ fn a_run_whose_agent_is_killed_begins_at_once_elsewhere() {
 
 #[test]
 fn a_run_whose_agent_is_stopped_is_waited_for_and_never_overlaps_with_the_next() {
-    let mut site = shared(&[Shared { name: "long", milliseconds: 8_000, ids: &["a2", "a3"] }]);
+    let site = shared(&[Shared { name: "long", milliseconds: 8_000, ids: &["a2", "a3"] }]);
     let first = begun(&site, "long", 0);
     let number = number_of(&site, &first);
     site[number].signal(Signal::STOP);
@@ -160,7 +159,7 @@ fn a_run_whose_agent_is_stopped_is_waited_for_and_never_overlaps_with_the_next()
 
 #[test]
 fn the_executor_itself_becomes_the_leader_and_its_run_goes_on() {
-    let mut site = shared(&[Shared { name: "long", milliseconds: 6_000, ids: &["a2"] }]);
+    let site = shared(&[Shared { name: "long", milliseconds: 6_000, ids: &["a2"] }]);
     assert_eq!(begun(&site, "long", 0), "a2");
     site[0].kill_with_guardian();
     site.wait_leader(1, &[1, 2]);
@@ -172,7 +171,7 @@ fn the_executor_itself_becomes_the_leader_and_its_run_goes_on() {
 
 #[test]
 fn a_run_elsewhere_is_cancelled_and_an_agent_that_stops_gives_its_run_to_another() {
-    let mut site = shared(&[
+    let site = shared(&[
         Shared { name: "long", milliseconds: 600_000, ids: &["a3"] },
         Shared { name: "moves", milliseconds: 3_000, ids: &["a2", "a3"] },
     ]);

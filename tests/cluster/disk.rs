@@ -2,8 +2,8 @@
 
 use std::process::{Command, Stdio};
 
-use crate::harness::processes::Process;
-use crate::harness::{Site, Task, eventually};
+use test_support::processes::Process;
+use test_support::{Site, Task, eventually};
 
 #[test]
 fn a_leader_whose_disk_fails_stops_with_a_clear_error_and_the_others_elect() {

@@ -3,8 +3,7 @@
 use std::os::unix::fs::PermissionsExt as _;
 
 use serde_json::Value;
-
-use crate::harness::{Site, eventually};
+use test_support::{Site, eventually};
 
 const MODULE: &str = "variable \"services\" {}\nresource \"terraform_data\" \"it\" { input = \"as configured\" }\n";
 
@@ -55,7 +54,7 @@ fn tamper(site: &Site) {
 
 #[test]
 fn drift_is_reported_is_still_known_after_a_failover_and_goes_with_the_next_run() {
-    let mut site = applied("report");
+    let site = applied("report");
     eventually("it is looked", || task(&site, 1).is_some_and(|task| task["drift"]["checked"].is_string()));
     assert!(task(&site, 1).unwrap()["drift"]["found"].is_null());
     tamper(&site);
@@ -100,7 +99,7 @@ fn drift_is_reported_is_still_known_after_a_failover_and_goes_with_the_next_run(
 
 #[test]
 fn a_drift_check_that_dies_with_its_leader_is_made_again_and_applies_nothing() {
-    let mut site = applied("report");
+    let site = applied("report");
     let calls = || std::fs::read_to_string(site.path().join("calls")).unwrap();
     let (gate, applies) = (site.path().join("gate"), calls().matches("apply").count());
     std::fs::write(&gate, "").unwrap();

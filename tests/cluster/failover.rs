@@ -5,12 +5,11 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use rustix::process::Signal;
-
-use crate::harness::agent::tail;
-use crate::harness::processes::{self, Process};
-use crate::harness::resource::{between, now};
-use crate::harness::site::LeaderWatch;
-use crate::harness::{Site, Task, eventually};
+use test_support::agent::tail;
+use test_support::processes::{self, Process};
+use test_support::resource::{between, now};
+use test_support::site::LeaderWatch;
+use test_support::{Site, Task, eventually};
 
 #[test]
 fn a_killed_leader_is_followed_by_the_next_and_gets_leadership_back_by_hand_over() {
@@ -267,7 +266,7 @@ fn a_change_during_a_clock_jump_waits_for_the_next_renewal() {
         match answer.status {
             201 => {}
             503 => assert_ne!(leader.get(&format!("/v1/tasks/{name}")).unwrap().status, 200, "refused, but there"),
-            _ => leader.wait_log("this agent does not lead any more"),
+            _ => drop(leader.wait_log("this agent does not lead any more")),
         }
         answer.status == 201 && round >= 3
     });

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::harness::{Site, Task, eventually};
+use test_support::{Site, Task, eventually};
 
 #[test]
 fn agents_started_together_agree_on_the_lowest_id_under_epoch_1() {
@@ -116,7 +116,7 @@ fn agree(site: Site) {
     site.wait_leader(0, &[0, 1, 2]);
     for number in 0..3 {
         site.wait_view(number, "all three vote and are alive", |view| {
-            let fine = |m: &quorate::api::bodies::Member| m.voter && m.state == "alive" && m.leader == (m.id == "a1");
+            let fine = |m: &test_support::bodies::Member| m.voter && m.state == "alive" && m.leader == (m.id == "a1");
             view.members.len() == 3 && view.members.iter().all(fine) && view.quorum.voters == 3 && view.quorum.held
         });
         assert_eq!(site.view(number).unwrap().epoch, 1);

@@ -5,8 +5,7 @@ use std::path::PathBuf;
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
-
-use crate::harness::{Site, eventually};
+use test_support::{Site, eventually};
 
 /// The first resource notes each creation. The second one waits for a file.
 const MODULE: &str = r#"

@@ -1,6 +1,6 @@
 //! Two agents with the same identity. Profile `lan`.
 
-use crate::harness::{Site, Task, eventually};
+use test_support::{Site, Task, eventually};
 
 #[test]
 fn a_second_agent_with_a_taken_id_is_notified_and_exits() {

@@ -6,9 +6,7 @@ use std::io::Read as _;
 use std::process::{Command, Stdio};
 
 use serde_json::Value;
-
-use crate::harness::agent::binary;
-use crate::harness::{Site, Task, eventually};
+use test_support::{Site, Task, binary, eventually};
 
 fn runs(site: &Site, agent: usize, task: &str) -> Vec<Value> {
     let answer = site[agent].get(&format!("/v1/runs?task={task}")).filter(|answer| answer.status == 200);

@@ -1,9 +1,8 @@
 //! The runs of an agent that is killed together with its guardian.
 
 use rustix::process::Signal;
-
-use crate::harness::processes::{self, Process};
-use crate::harness::{Site, Task, eventually};
+use test_support::processes::{self, Process};
+use test_support::{Site, Task, eventually};
 
 /// A single agent whose run has a grandchild in another session, which ignores all signals. Also returns its reaper.
 fn running() -> (Site, Process) {
@@ -26,7 +25,7 @@ fn of_runs(site: &Site) -> Vec<Process> {
 
 #[test]
 fn they_end_although_no_agent_starts_again() {
-    let (mut site, reaper) = running();
+    let (site, reaper) = running();
     site[0].kill_with_guardian();
     eventually("the run and the reaper have ended", || of_runs(&site).is_empty() && !reaper.is_alive());
     site.end();

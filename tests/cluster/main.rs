@@ -3,7 +3,7 @@
 //!
 //! The file is the resource that must never be touched by two runs of one task at once. Runs append a line when they
 //! start, every few milliseconds while they live, and when they end; the order of the lines is the order of the
-//! effects, so overlaps and falling epochs are seen without trusting any clock ([`harness::resource`]).
+//! effects, so overlaps and falling epochs are seen without trusting any clock ([`test_support::resource`]).
 //!
 //! Each test has its own directory, ports (or network namespaces), key and agents. It waits for conditions, never for
 //! time to pass, and a failure prints the end of each agent's log. Times that a test prints (`cargo test --test cluster
@@ -23,7 +23,6 @@ mod disk;
 mod drift;
 mod failover;
 mod formation;
-mod harness;
 mod holds;
 mod identity;
 mod interrupted;
@@ -34,8 +33,6 @@ mod notify;
 mod partition;
 mod pause;
 mod placement;
-#[path = "../polling/mod.rs"]
-mod polling;
 mod rename;
 mod replication;
 mod requests;

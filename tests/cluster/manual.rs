@@ -5,9 +5,7 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Command, Stdio};
 
 use serde_json::Value;
-
-use crate::harness::agent::binary;
-use crate::harness::{Site, eventually};
+use test_support::{Site, binary, eventually};
 
 /// Each resource notes its creation and its destruction in the file `RECORD`. The file `SLOW` delays the destruction.
 const MODULE: &str = r#"
@@ -108,7 +106,7 @@ impl Net {
 
 #[test]
 fn terraforms_own_commands_work_on_a_task_and_are_no_apply() {
-    let mut net = Net::found("");
+    let net = Net::found("");
     let shown = net.ok("task terraform net -- state show module.net.terraform_data.login");
     assert!(shown.contains("(sensitive value)") && !shown.contains("hunter22"), "{shown}");
     net.refused("task terraform net -- apply", "use `quorate task run`");
@@ -147,8 +145,7 @@ fn terraforms_own_commands_work_on_a_task_and_are_no_apply() {
 
 #[test]
 fn a_destruction_is_the_one_that_was_shown_and_no_leader_undoes_it() {
-    let mut net =
-        Net::found("policy {\n    command = [\"test\", \"!\", \"-e\", \"DIR/forbidden\"]\n    retries = 0\n  }");
+    let net = Net::found("policy {\n    command = [\"test\", \"!\", \"-e\", \"DIR/forbidden\"]\n    retries = 0\n  }");
     net.refused("task destroy net", "nobody approved");
 
     // Another resource is made while the question is open.

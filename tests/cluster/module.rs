@@ -3,8 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
-
-use crate::harness::{Site, eventually};
+use test_support::{Site, eventually};
 
 const MODULE: &str = r#"
 variable "services" {}

@@ -1,12 +1,12 @@
 //! Notices to a receiver outside of the cluster, across a failover. Profile `lan`.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::Write;
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
 use serde_json::Value;
-
-use crate::harness::{Site, eventually};
+use test_support::request::Request;
+use test_support::{Site, eventually};
 
 /// The data that a receiver got: the heads, in lower case, and the body.
 type Received = Arc<Mutex<Vec<(String, Value)>>>;
@@ -29,22 +29,7 @@ fn receiver() -> (u16, Received) {
 }
 
 fn take(mut stream: &TcpStream, is_refused: bool) -> Option<(String, Value)> {
-    let mut reader = BufReader::new(stream);
-    let (mut head, mut length) = (String::new(), 0);
-    loop {
-        let mut line = String::new();
-        reader.read_line(&mut line).ok()?;
-        let line = line.trim().to_ascii_lowercase();
-        if let Some(text) = line.strip_prefix("content-length: ") {
-            length = text.parse().ok()?;
-        }
-        if line.is_empty() {
-            break;
-        }
-        head += &(line + "\n");
-    }
-    let mut body = vec![0; length];
-    reader.read_exact(&mut body).ok()?;
+    let Request { head, body, .. } = Request::read(stream)?;
     let status = if is_refused { "503 Service Unavailable" } else { "204 No Content" };
     write!(stream, "HTTP/1.1 {status}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n").ok()?;
     Some((head, serde_json::from_slice(&body).ok()?))
@@ -83,7 +68,7 @@ notify "ops" {{
 #[test]
 fn a_new_leader_sends_old_notices_before_its_own() {
     let (port, received) = receiver();
-    let (mut site, flag) = failing(port);
+    let (site, flag) = failing(port);
     eventually("the first delivery is refused", || !received.lock().unwrap().is_empty());
     site[0].wait_log("could not apply changes for task web");
     std::fs::write(&flag, "").unwrap();
@@ -99,7 +84,7 @@ fn a_new_leader_sends_old_notices_before_its_own() {
 #[test]
 fn failures_are_reported_once_however_often_the_leader_changes() {
     let (port, received) = receiver();
-    let (mut site, flag) = failing(port);
+    let (site, flag) = failing(port);
     eventually("the failure is told", || !ids(&received, "failure").is_empty() && !ids(&received, "leader").is_empty());
     let first = received.lock().unwrap().iter().find(|(_, body)| body["kind"] == "failure").cloned().unwrap();
     assert!(

@@ -1,7 +1,7 @@
 //! A leader whose network is cut, both ways and one way. Each agent has a network namespace. Profile `lan`.
 
-use crate::harness::resource::{between, now};
-use crate::harness::{Site, Task, eventually};
+use test_support::resource::{between, now};
+use test_support::{Site, Task, eventually};
 
 #[test]
 fn a_leader_cut_off_both_ways_stops_and_the_others_elect() {

@@ -3,8 +3,7 @@
 use std::process::Output;
 
 use quorate::api::bodies::{ClusterTasksBody, PauseStatus};
-
-use crate::harness::{Site, Task, eventually};
+use test_support::{Site, Task, eventually};
 
 #[test]
 fn a_pause_outlives_its_leader_and_each_task_catches_up_once() {

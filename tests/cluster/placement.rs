@@ -2,8 +2,7 @@
 
 use quorate::api::bodies::{ClusterTaskBody, ClusterTasksBody, ExecutorBody, Executors};
 use serde_json::{Value, json};
-
-use crate::harness::{Site, eventually};
+use test_support::{Site, eventually};
 
 /// Three agents with these tasks that share the runs. Each agent has its own label `site`.
 fn shared(tasks: &str) -> Site {

@@ -1,6 +1,7 @@
 //! A task that is renamed in the files creates nothing twice. Needs `terraform` or `tofu` on the PATH. Profile `lan`.
 
-use crate::harness::eventually;
+use test_support::eventually;
+
 use crate::manual::Net;
 
 /// Gives these agents files in which the only task has this name. `more` is added to them.

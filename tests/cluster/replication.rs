@@ -1,8 +1,7 @@
 //! Changes at run time outlive the leader: flags, deleted tasks, events. Also reloads.
 
 use serde_json::{Value, json};
-
-use crate::harness::{Shape, Site, Task, eventually};
+use test_support::{Shape, Site, Task, eventually};
 
 fn enabled(site: &Site, number: usize, task: &str) -> Option<bool> {
     site[number].tasks()?.get(task).map(|task| task.enabled)

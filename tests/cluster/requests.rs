@@ -2,10 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use quorate::api::bodies::Cluster;
 use rustix::process::Signal;
-
-use crate::harness::{Site, Task};
+use test_support::bodies::Cluster;
+use test_support::{Site, Task};
 
 #[test]
 fn followers_forward_and_an_operator_moves_leadership() {

@@ -5,8 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use serde_json::{Value, json};
-
-use crate::harness::{Site, eventually};
+use test_support::{Site, eventually};
 
 #[test]
 fn only_an_edit_on_the_leader_or_an_upgrade_moves_the_revision() {

@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use serde_json::{Value, json};
-
-use crate::harness::{Site, Task, agent, eventually, new_key};
+use test_support::{Site, Task, binary, eventually, new_key};
 
 const ALL: [usize; 3] = [0, 1, 2];
 
@@ -32,7 +31,7 @@ fn parsed(output: &Output) -> Value {
 
 /// `quorate snapshot WORDS..` without an agent.
 fn offline(words: &[&str]) -> Output {
-    Command::new(agent::binary()).arg("snapshot").args(words).output().unwrap()
+    Command::new(binary()).arg("snapshot").args(words).output().unwrap()
 }
 
 fn restore(site: &Site, number: usize, words: &[&str]) -> Output {

@@ -1,8 +1,7 @@
 //! Terraform state kept by the cluster, with the real program: no backend is configured. Profile `lan`.
 
 use serde_json::Value;
-
-use crate::harness::{Site, eventually};
+use test_support::{Site, eventually};
 
 const MODULE: &str = r#"
 variable "services" {}
@@ -96,7 +95,7 @@ fn a_run_that_is_cancelled_writes_its_state_to_the_cluster_and_unlocks_it() {
         eventually("the run has ended", || {
             let tasks = site[1].tasks().unwrap_or_default();
             let events = tasks.get("net").and_then(|task| task.events.clone()).unwrap_or_default();
-            let cancelled = |error: &quorate::api::bodies::Message| error.message.starts_with("cancelled by ");
+            let cancelled = |error: &test_support::bodies::Message| error.message.starts_with("cancelled by ");
             events.len() == round && events.iter().all(|event| event.error.as_ref().is_some_and(cancelled))
         });
         let names = state(&site, 1)["resources"].to_string();

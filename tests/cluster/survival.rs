@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-
-use crate::harness::{Mode, Site, Task, eventually};
+use test_support::{Mode, Site, Task, eventually};
 
 #[test]
 fn a_leader_without_a_majority_stops_says_why_and_leads_again_when_one_returns() {

@@ -1,7 +1,7 @@
 //! Traces of runs, as a collector gets them: the protobuf is decoded with the messages of OpenTelemetry. Profile `lan`.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::Write;
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
@@ -10,8 +10,8 @@ use opentelemetry_proto::tonic::common::v1::KeyValue;
 use opentelemetry_proto::tonic::common::v1::any_value::Value;
 use opentelemetry_proto::tonic::trace::v1::Span;
 use prost::Message as _;
-
-use crate::harness::{Site, Task, eventually};
+use test_support::request::Request;
+use test_support::{Site, Task, eventually};
 
 /// The data of a collector: the heads of requests in lower case, the attributes of resources, and all spans.
 #[derive(Default)]
@@ -40,24 +40,7 @@ fn collector() -> (u16, Collector) {
 }
 
 fn take(mut stream: &TcpStream, kept: &Mutex<Received>) -> Option<()> {
-    let mut reader = BufReader::new(stream);
-    let (mut head, mut length) = (String::new(), 0);
-    loop {
-        let mut line = String::new();
-        if reader.read_line(&mut line).ok()? == 0 {
-            return None;
-        }
-        let line = line.trim().to_ascii_lowercase();
-        if let Some(text) = line.strip_prefix("content-length: ") {
-            length = text.parse().ok()?;
-        }
-        if line.is_empty() {
-            break;
-        }
-        head += &(line + "\n");
-    }
-    let mut body = vec![0; length];
-    reader.read_exact(&mut body).ok()?;
+    let Request { head, body, .. } = Request::read(stream)?;
     let request = ExportTraceServiceRequest::decode(body.as_slice()).expect("a request of OTLP");
     {
         let mut kept = kept.lock().unwrap();

@@ -4,8 +4,7 @@ use std::io::Write;
 use std::net::{TcpStream, UdpSocket};
 use std::time::Duration;
 
-use crate::harness::site::new_key;
-use crate::harness::{Shape, Site, Task, eventually};
+use test_support::{Shape, Site, Task, eventually, new_key};
 
 #[test]
 fn agents_with_another_key_or_name_or_none_do_not_join_and_are_counted() {
@@ -92,7 +91,7 @@ fn dropped(site: &Site, reason: &str) -> u64 {
     counts.sum()
 }
 
-fn undisturbed(mut site: Site) {
+fn undisturbed(site: Site) {
     for number in 0..3 {
         assert!(site[number].is_running());
         site.wait_view(number, "a1 still leads three members", |view| {

@@ -2,8 +2,7 @@
 //! ones. Profile `calm`.
 
 use serde_json::{Value, json};
-
-use crate::harness::{Site, eventually};
+use test_support::{Site, eventually};
 
 fn details(site: &Site, number: usize) -> Value {
     site[number].get("/v1/cluster").map_or(Value::Null, |answer| answer.json::<Value>()["details"].clone())

@@ -1,8 +1,7 @@
 //! Changes of the voters. Profile `lan`.
 
-use quorate::api::bodies::Cluster;
-
-use crate::harness::{Site, Task, eventually};
+use test_support::bodies::Cluster;
+use test_support::{Site, Task, eventually};
 
 #[test]
 fn later_agents_become_voters_and_one_that_leaves_is_none_any_more() {

@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
-use quorate::api::bodies::Cluster;
 use serde_json::{Value, json};
-
-use crate::harness::resource::{between, now};
-use crate::harness::site::LeaderWatch;
-use crate::harness::{Shape, Site, Task, eventually};
+use test_support::bodies::Cluster;
+use test_support::resource::{between, now};
+use test_support::{Shape, Site, Task, eventually};
 
 /// `a3` of each site.
 const W: usize = 2;
@@ -277,19 +275,10 @@ fn a_leader_that_is_killed_again_and_again_is_followed_with_the_vote_of_the_witn
     site.end();
 }
 
-/// Kills the leader, and starts it again when the other agent leads. Returns how long no agent answered as the leader.
+/// [`Site::take_over`], after which the agent that was killed takes part again.
 fn take_over(site: &mut Site, leader: usize, with_guardian: bool) -> Duration {
     let next = 1 - leader;
-    let watch = LeaderWatch::start(site, &[0, 1]);
-    if with_guardian {
-        site[leader].kill_with_guardian();
-    } else {
-        site[leader].kill();
-    }
-    site.wait_leader(next, &[next, W]);
-    let gap = watch.stop(&site[next].id);
-    site.wait_all_ran(next);
-    site.start(leader);
+    let gap = site.take_over(leader, &[W], with_guardian);
     site.wait_view(next, "all are alive", all_vote);
     eventually("the agent that came back takes part", || {
         site[leader].api_client().get("/readyz").is_some_and(|answer| answer.status == 200)

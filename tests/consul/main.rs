@@ -9,8 +9,6 @@ mod agent;
 mod many;
 mod newer;
 mod outages;
-#[path = "../ports/mod.rs"]
-mod ports;
 mod queries;
 mod rights;
 mod watcher;
@@ -20,7 +18,7 @@ use quorate::task::consul_data::{KvQuery, Query, RegexpQuery, ServiceQuery};
 use rand::SeedableRng as _;
 use serde_json::json;
 
-use agent::Consul;
+use agent::WatchedConsul;
 
 /// Services by name.
 fn service(name: &str) -> Query {
@@ -39,7 +37,7 @@ fn key(path: &str, recurse: bool) -> Query {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_registers_itself_and_goes_away_again() {
-    let consul = Consul::start();
+    let consul = WatchedConsul::start();
     let registrar = Registrar {
         client: quorate::source::consul::Client::new(&consul.settings()).await.unwrap(),
         settings: Registration::default(),

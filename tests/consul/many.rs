@@ -6,7 +6,7 @@ use quorate::source::consul::Settings;
 use quorate::task::consul_data::{Query, ServiceQuery};
 use serde_json::json;
 
-use super::agent::Consul;
+use super::agent::WatchedConsul;
 use super::service;
 use super::watcher::TestWatcher;
 
@@ -23,17 +23,17 @@ fn connections(port: u16) -> usize {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn five_hundred_services_need_fewer_than_ten_connections() {
-    let consul = Consul::start();
+    let consul = WatchedConsul::start();
     let queries: Vec<Query> = (0..500).map(|n| service(&format!("s{n}"))).collect();
     for n in 0..500 {
-        consul.register(&format!("n{}", n % 10), &format!("s{n}"), "passing");
+        consul.register_node(&format!("n{}", n % 10), &format!("s{n}"), "passing");
     }
     let began = std::time::Instant::now();
     let mut watcher = TestWatcher::start(&consul.settings(), &queries).await;
     let mut most = 0;
     for n in (20..=500).step_by(20) {
         watcher.until("first answers", |it| it.told.len() >= n).await;
-        most = most.max(connections(consul.port()));
+        most = most.max(connections(consul.watched_port()));
     }
     eprintln!("500 services watched after {:?}, at most {most} connections", began.elapsed());
     assert!(most > 0, "the count counts nothing");
@@ -42,28 +42,28 @@ async fn five_hundred_services_need_fewer_than_ten_connections() {
     consul.put("catalog/register", &json!({"Node": "new", "Address": "10.0.0.1", "Service": {"Service": "s7"}}));
     watcher.until_instances(&service("s7"), &["n7/s7", "new/s7"]).await;
     eprintln!("an instance without checks is told after {:?}", began.elapsed());
-    assert!(connections(consul.port()) < 10);
+    assert!(connections(consul.watched_port()) < 10);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_consul_that_refuses_connections_is_watched_with_a_few() {
-    let consul = Consul::with_connections(15);
+    let consul = WatchedConsul::with_connections(15);
     let queries: Vec<Query> = (0..25).map(|n| service(&format!("s{n}"))).collect();
     for n in 0..25 {
-        consul.register("n", &format!("s{n}"), "passing");
+        consul.register_node("n", &format!("s{n}"), "passing");
     }
     let mut watcher = TestWatcher::start(&consul.settings(), &queries).await;
     watcher.until("first answers", |it| it.last.len() == 25).await;
-    consul.deregister("n");
+    consul.deregister_node("n");
     watcher
         .until("the end of all", |it| queries.iter().all(|query| it.instances(query).is_some_and(<[_]>::is_empty)))
         .await;
-    assert!(connections(consul.port()) < 15);
+    assert!(connections(consul.watched_port()) < 15);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_kind_of_change_goes_unnoticed_when_services_are_watched_together() {
-    let consul = Consul::start();
+    let consul = WatchedConsul::start();
     let register = |address: &str, meta: &str, service: serde_json::Value, status: &str, output: &str| {
         let check = json!({"Node": "n", "CheckID": "c", "ServiceID": "i", "Status": status, "Output": output});
         consul.put(
@@ -92,7 +92,7 @@ async fn no_kind_of_change_goes_unnoticed_when_services_are_watched_together() {
             let service = json!({"ID": "i", "Service": "web", "Port": 2, "Weights": weights});
             register("10.0.0.1", "1", service, "warning", "ok");
         }),
-        ("node's address", &|| consul.put("catalog/register", &json!({"Node": "n", "Address": "10.0.0.2"}))),
+        ("node's address", &|| drop(consul.put("catalog/register", &json!({"Node": "n", "Address": "10.0.0.2"})))),
         ("node's metadata", &|| {
             consul.put("catalog/register", &json!({"Node": "n", "Address": "10.0.0.2", "NodeMeta": {"m": "2"}}));
         }),
@@ -103,9 +103,9 @@ async fn no_kind_of_change_goes_unnoticed_when_services_are_watched_together() {
         ("instance with the name in another case", &|| {
             consul.put("catalog/register", &json!({"Node": "m", "Address": "10.0.0.3", "Service": {"Service": "Web"}}));
         }),
-        ("node removed", &|| consul.deregister("m")),
-        ("check removed", &|| consul.put("catalog/deregister", &json!({"Node": "n", "CheckID": "c"}))),
-        ("service removed", &|| consul.put("catalog/deregister", &json!({"Node": "n", "ServiceID": "i"}))),
+        ("node removed", &|| consul.deregister_node("m")),
+        ("check removed", &|| drop(consul.put("catalog/deregister", &json!({"Node": "n", "CheckID": "c"})))),
+        ("service removed", &|| drop(consul.put("catalog/deregister", &json!({"Node": "n", "ServiceID": "i"})))),
     ];
     for (what, change) in changes {
         let before = watcher.last[&web].clone();

@@ -3,35 +3,35 @@
 use quorate::task::consul_data::{CatalogQuery, Data, Query, ServiceQuery};
 use serde_json::json;
 
-use super::agent::Consul;
+use super::agent::WatchedConsul;
 use super::watcher::TestWatcher;
 use super::{key, regexp, service};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn services_by_name_and_by_regexp_follow_health() {
-    follow_health(&Consul::start()).await;
+    follow_health(&WatchedConsul::start()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn answers_of_the_streaming_backend_are_used() {
-    let mut consul = Consul::start();
+    let mut consul = WatchedConsul::start();
     consul.as_newer();
     follow_health(&consul).await;
-    consul.register("a", "web", "passing");
+    consul.register_node("a", "web", "passing");
     let (web, streamed) = (service("web"), consul.as_newer().streamed());
     let mut watcher = TestWatcher::start(&consul.settings(), std::slice::from_ref(&web)).await;
     // The first blocking query of a watch ends after a short time, without a change.
     while consul.as_newer().streamed() == streamed {
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
-    consul.register("b", "web", "passing");
+    consul.register_node("b", "web", "passing");
     watcher.until_instances(&web, &["a/web", "b/web"]).await;
     assert_eq!((watcher.told.len(), watcher.failures.len()), (2, 0), "{:?}", watcher.told);
 }
 
-async fn follow_health(consul: &Consul) {
-    consul.register("a", "web", "passing");
-    consul.register("b", "web", "critical");
+async fn follow_health(consul: &WatchedConsul) {
+    consul.register_node("a", "web", "passing");
+    consul.register_node("b", "web", "critical");
     let filter = "Checks.Status != \"\"".to_owned();
     let all = Query::Service(ServiceQuery { name: "web".to_owned(), filter, ..ServiceQuery::default() });
     let found = regexp("^we");
@@ -41,16 +41,16 @@ async fn follow_health(consul: &Consul) {
     watcher.until_instances(&found, &["a/web"]).await;
     watcher.until_instances(&all, &["a/web", "b/web"]).await;
     assert_eq!(watcher.instances(&all).unwrap()[1].status, "critical");
-    consul.register("b", "web", "passing");
+    consul.register_node("b", "web", "passing");
     alone.until_instances(&service("web"), &["a/web", "b/web"]).await;
     watcher.until_instances(&found, &["a/web", "b/web"]).await;
-    consul.register("a", "web", "critical");
+    consul.register_node("a", "web", "critical");
     alone.until_instances(&service("web"), &["b/web"]).await;
     watcher.until_instances(&found, &["b/web"]).await;
-    consul.register("c", "wet", "passing");
+    consul.register_node("c", "wet", "passing");
     watcher.until_instances(&found, &["b/web", "c/wet"]).await;
     for node in ["a", "b", "c"] {
-        consul.deregister(node);
+        consul.deregister_node(node);
     }
     alone.until_instances(&service("web"), &[]).await;
     watcher.until_instances(&found, &[]).await;
@@ -60,7 +60,7 @@ async fn follow_health(consul: &Consul) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_catalog_and_keys_are_followed() {
-    let consul = Consul::start();
+    let consul = WatchedConsul::start();
     let catalog = Query::Catalog(CatalogQuery { regexp: "^web".to_owned(), ..CatalogQuery::default() });
     let (one, prefix) = (key("a b", false), key("a", true));
     let mut watcher = TestWatcher::start(&consul.settings(), &[catalog.clone(), one.clone(), prefix.clone()]).await;
@@ -87,7 +87,7 @@ async fn the_catalog_and_keys_are_followed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn questions_that_cannot_be_answered_are_refused_in_consuls_words() {
-    let consul = Consul::start();
+    let consul = WatchedConsul::start();
     let of = |datacenter: &str, namespace: &str, filter: &str| {
         let [datacenter, namespace, filter] = [datacenter, namespace, filter].map(ToOwned::to_owned);
         Query::Service(ServiceQuery { name: "web".to_owned(), datacenter, namespace, filter })

@@ -4,7 +4,7 @@ use quorate::source::consul::{ConsulError, Settings};
 use quorate::task::consul_data::{CatalogQuery, Data, Query};
 use serde_json::json;
 
-use super::agent::Consul;
+use super::agent::WatchedConsul;
 use super::watcher::TestWatcher;
 use super::{key, regexp, service};
 
@@ -24,7 +24,7 @@ fn catalog(regexp: &str) -> Query {
 }
 
 /// Gives the token the right to read these, and forbids those.
-fn grant(consul: &Consul, read: &[&str], deny: &[&str]) {
+fn grant(consul: &WatchedConsul, read: &[&str], deny: &[&str]) {
     let rules = |all: &[&str], policy: &str| -> Vec<String> {
         all.iter().map(|rule| format!("{rule} {{ policy = \"{policy}\" }}\n")).collect()
     };
@@ -33,13 +33,13 @@ fn grant(consul: &Consul, read: &[&str], deny: &[&str]) {
     consul.put(&format!("acl/policy/{id}"), &json!({"Name": "tasks", "Rules": rules}));
 }
 
-fn with_token(consul: &Consul) -> Settings {
+fn with_token(consul: &WatchedConsul) -> Settings {
     Settings { token: TOKEN.into(), ..consul.settings() }
 }
 
-fn fill(consul: &Consul) {
+fn fill(consul: &WatchedConsul) {
     for (node, name) in [("a", "web"), ("b", "web"), ("a", "api"), ("a", "db")] {
-        consul.register(node, name, "passing");
+        consul.register_node(node, name, "passing");
     }
     consul.put_key("app/x", "1");
     consul.put_key("app/y", "1");
@@ -53,7 +53,7 @@ async fn until_hidden(watcher: &mut TestWatcher, query: &Query, missing: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hidden_data_is_a_fault_with_an_old_consul_and_with_a_newer_one() {
-    let mut consul = Consul::with_acls();
+    let mut consul = WatchedConsul::with_acls();
     consul.put("acl/policy", &json!({"Name": "tasks", "Rules": ""}));
     consul.put("acl/token", &json!({"SecretID": TOKEN, "Policies": [{"Name": "tasks"}]}));
     for _ in 0..2 {
@@ -64,13 +64,13 @@ async fn hidden_data_is_a_fault_with_an_old_consul_and_with_a_newer_one() {
         consul.as_newer();
     }
     // Only the header shows that the one node with a rule of its own has instances.
-    consul.register("a", "web", "passing");
+    consul.register_node("a", "web", "passing");
     grant(&consul, &["service_prefix \"\"", "node_prefix \"\""], &["node \"a\""]);
     let mut watcher = TestWatcher::start(&with_token(&consul), &[service("web")]).await;
     until_hidden(&mut watcher, &service("web"), "for all instances").await;
 }
 
-async fn a_first_answer_without_rights_does_not_count(consul: &Consul) {
+async fn a_first_answer_without_rights_does_not_count(consul: &WatchedConsul) {
     let anonymous = [
         (service("web"), "it has no token, and the anonymous token lacks service:read for \"web\""),
         (regexp("^web"), "service:read for the services that match \"^web\""),
@@ -92,7 +92,7 @@ async fn a_first_answer_without_rights_does_not_count(consul: &Consul) {
     }
 }
 
-async fn withdrawn_rights_keep_the_last_data(consul: &Consul) {
+async fn withdrawn_rights_keep_the_last_data(consul: &WatchedConsul) {
     grant(consul, &LIMITED, &[]);
     let (web, api, names, keys) = (service("web"), regexp("^api"), catalog(".*"), key("app/", true));
     let queries = [web.clone(), api.clone(), names.clone(), keys.clone()];
@@ -137,16 +137,16 @@ async fn withdrawn_rights_keep_the_last_data(consul: &Consul) {
     }
 }
 
-async fn a_limited_token_follows_what_it_sees(consul: &Consul) {
+async fn a_limited_token_follows_what_it_sees(consul: &WatchedConsul) {
     let (all, names, keys) = (regexp(".*"), catalog(".*"), key("app/", true));
     let absent = [service("web-none"), regexp("^web-none$"), catalog("^web-none$"), key("old/", true)];
     let queries = [&absent[..], &[all.clone(), names.clone(), keys.clone()]].concat();
     let mut watcher = TestWatcher::start(&with_token(consul), &queries).await;
     watcher.until("first answers", |it| it.last.len() == queries.len()).await;
     watcher.until_instances(&all, &["a/api", "a/web", "b/web"]).await;
-    consul.deregister("b");
+    consul.deregister_node("b");
     watcher.until_instances(&all, &["a/api", "a/web"]).await;
-    consul.deregister("a");
+    consul.deregister_node("a");
     consul.delete_key("app/?recurse");
     watcher.until_instances(&all, &[]).await;
     watcher.until_pairs(&keys, &[]).await;

@@ -3,9 +3,9 @@
 use std::fs;
 
 use serde_json::{Value, json};
+use test_support::{Consul, Site, until, wait_for};
 
-use crate::cluster::Site;
-use crate::harness::{Consul, Sandbox, eventually, until};
+use crate::harness::CtsSandbox;
 
 const LIMITED: &str = "7d8a1f52-9f6e-4a53-8b8e-0c4f6a1d2e3b";
 
@@ -52,7 +52,7 @@ fn an_agent_with_fewer_rights_is_named_and_does_not_keep_the_leadership() {
     let checks = ready.json::<Value>()["checks"].as_array().unwrap().clone();
     assert!(checks.iter().any(|it| it["check"] == "consul" && it["passed"] == false), "{checks:?}");
     assert!(ready.status == 200 && !ready.body.contains("node:read"), "{}", ready.body);
-    let status = eventually("status names a2", || {
+    let status = wait_for("status names a2", || {
         let status = String::from_utf8(site.command(2, &["status"]).stdout).unwrap();
         Some(status.split_whitespace().collect::<Vec<_>>().join(" ")).filter(|it| it.contains("a2 cannot do the work"))
     });
@@ -67,7 +67,7 @@ fn an_agent_with_fewer_rights_is_named_and_does_not_keep_the_leadership() {
 #[test]
 fn rights_that_are_gone_after_a_restart_count_only_when_an_operator_accepts_that() {
     let consul = consul();
-    let mut sandbox = Sandbox::new(&consul);
+    let mut sandbox = CtsSandbox::new(&consul);
     let file = sandbox.path().join("inputs");
     sandbox.more = "token = \"root\"".to_owned();
     let agent = sandbox.ready(&task(&file));
@@ -88,7 +88,7 @@ fn rights_that_are_gone_after_a_restart_count_only_when_an_operator_accepts_that
 #[test]
 fn a_failed_task_runs_again_by_itself() {
     let consul = Consul::start();
-    let sandbox = Sandbox::new(&consul);
+    let sandbox = CtsSandbox::new(&consul);
     let agent = sandbox.ready(
         "task {\n name = \"t\"\n command = [\"test\", \"-e\", \"device\"]\n condition \"services\" { names = [\"web\"] }\n \
          policy { retries = 0 retry_later = true retry_later_base = \"1s\" retry_later_cap = \"1s\" }\n}\n",

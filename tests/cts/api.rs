@@ -3,8 +3,9 @@
 use std::fs;
 
 use serde_json::{Value, json};
+use test_support::{Consul, until};
 
-use crate::harness::{Consul, Sandbox, task, until};
+use crate::harness::{CtsSandbox, task};
 
 const API: &str = "condition \"services\" {\n names = [\"api\"]\n }";
 
@@ -16,7 +17,7 @@ fn object(name: &str, module: &str) -> Value {
 fn status_of_good_failing_and_disabled_tasks() {
     let consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
-    let sandbox = Sandbox::new(&consul);
+    let sandbox = CtsSandbox::new(&consul);
     let retries = "policy {\n retries = 0\n }";
     let agent = sandbox.ready(&format!(
         "{}{}{}",
@@ -69,7 +70,7 @@ fn enable_inspect_run_and_disable() {
     let consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
     consul.register("api", "api-2", "10.0.0.2");
-    let sandbox = Sandbox::new(&consul);
+    let sandbox = CtsSandbox::new(&consul);
     let agent = sandbox.ready(&task("edge", "addresses", &format!("{API}\n enabled = false")));
     assert_eq!((agent.status("edge"), agent.events("edge").len()), ("unknown".to_owned(), 0));
     // The task's directory is prepared, so that users can inspect it. Nothing has run there, and it contains no data.
@@ -117,7 +118,7 @@ fn create_get_and_delete() {
     let consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
     consul.register("api", "api-2", "10.0.0.2");
-    let sandbox = Sandbox::new(&consul);
+    let sandbox = CtsSandbox::new(&consul);
     let agent = sandbox.ready(&task("first", "addresses", API));
 
     let (status, body) = agent.create(&object("planned", "addresses"), "?run=inspect");
@@ -182,7 +183,7 @@ fn create_get_and_delete() {
 fn a_busy_task_is_deleted_after_its_run() {
     let consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
-    let sandbox = Sandbox::new(&consul);
+    let sandbox = CtsSandbox::new(&consul);
     let agent = sandbox.serve(&task("slow", "slow", API));
     until("the run is in its middle", || sandbox.path().join("begun").exists());
     let progress = || agent.get("cluster/tasks")["tasks"][0]["activity"]["progress"].clone();
@@ -212,7 +213,7 @@ fn a_busy_task_is_deleted_after_its_run() {
 #[test]
 fn bodies_that_do_not_match_the_schema() {
     let consul = Consul::start();
-    let sandbox = Sandbox::new(&consul);
+    let sandbox = CtsSandbox::new(&consul);
     let agent = sandbox.serve("");
     let mut wrong = object("a", "addresses");
     wrong["version"] = json!(1);

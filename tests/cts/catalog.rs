@@ -1,13 +1,14 @@
 //! Condition `catalog-services`.
 
 use serde_json::json;
+use test_support::Consul;
 
-use crate::harness::{Consul, Sandbox, task};
+use crate::harness::{CtsSandbox, task};
 
 #[test]
 fn the_first_and_the_last_instance_of_a_matching_service() {
     let consul = Consul::start();
-    let sandbox = Sandbox::new(&consul);
+    let sandbox = CtsSandbox::new(&consul);
     let api = "condition \"catalog-services\" {\n regexp = \"^api$\"\n }\n module_input \"services\" {\n names = [\"db\"]\n }";
     let plain = "condition \"catalog-services\" {\n regexp = \"^(api|web)\"\n use_as_module_input = false\n }";
     let agent = sandbox.ready(&format!("{}{}", task("api", "with-catalog", api), task("plain", "addresses", plain)));
@@ -40,7 +41,7 @@ fn the_first_and_the_last_instance_of_a_matching_service() {
 #[test]
 fn nothing_matches() {
     let consul = Consul::start();
-    let sandbox = Sandbox::new(&consul);
+    let sandbox = CtsSandbox::new(&consul);
     let agent = sandbox.serve("");
     let object = |name: &str| {
         json!({"name": name, "module": "./modules/with-catalog",

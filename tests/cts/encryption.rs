@@ -1,8 +1,9 @@
 //! OpenTofu with encrypted states, which the cluster stores as they are.
 
 use serde_json::{Value, json};
+use test_support::Consul;
 
-use crate::harness::{Consul, Sandbox, conda, task};
+use crate::harness::{CtsSandbox, conda, task};
 use crate::state::{KEY, SERVICES, cluster, made, runs};
 
 /// OpenTofu's lowest number of iterations.
@@ -18,9 +19,9 @@ state {
 }
 "#;
 
-fn sandbox(consul: &Consul) -> Sandbox {
+fn sandbox(consul: &Consul) -> CtsSandbox {
     consul.register("api", "api-1", "10.0.0.1");
-    let mut sandbox = Sandbox::new(consul);
+    let mut sandbox = CtsSandbox::new(consul);
     let (path, encryption) = (json!(conda("opentofu").join("bin/tofu")), json!(ENCRYPTION));
     sandbox.driver = format!(
         "driver \"terraform\" {{\n path = {path}\n}}\nrun_env {{\n set = {{ TF_ENCRYPTION = {encryption} }}\n}}\n"
@@ -46,7 +47,7 @@ fn a_first_run_writes_an_encrypted_state_and_an_old_version_can_be_restored() {
     consul.register("api", "api-2", "10.0.0.2");
     checkpoint.wait(1);
     assert_ne!(agent.get("cluster/state/edge"), first);
-    crate::harness::until("the state is restored", || {
+    test_support::until("the state is restored", || {
         agent.call("POST", &format!("cluster/state/edge/restore?version={version}"), None).0 == 200
     });
     assert_eq!(agent.get("cluster/state/edge"), first);

@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
-use crate::cluster::Site;
-use crate::harness::{Consul, until};
+use test_support::{Consul, Site, until};
 
 /// Writes lines with Terraform's process id to `record`: the beginning of a run, each created instance, and the end
 /// with the number of instances. Another run with the same data writes nothing.
@@ -45,9 +44,6 @@ fn leaders_die_and_consul_stands_still_while_instances_come() {
          condition \"services\" {{\n names = [\"api\"]\n }}\n}}\n",
         consul.address()
     );
-    for number in 0..3 {
-        site[number].env.push(("CHECKPOINT_DISABLE".to_owned(), "1".to_owned()));
-    }
     let mut registered = 0;
     let mut register = |count: usize| {
         for _ in 0..count {

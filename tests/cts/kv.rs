@@ -1,12 +1,14 @@
 //! Condition `consul-kv`.
 
-use crate::harness::{Consul, Sandbox, task};
+use test_support::Consul;
+
+use crate::harness::{CtsSandbox, task};
 
 #[test]
 fn keys_come_change_and_go() {
     let consul = Consul::start();
     consul.put_key("there/a", "1");
-    let sandbox = Sandbox::new(&consul);
+    let sandbox = CtsSandbox::new(&consul);
     let key = |path: &str, rest: &str| format!("condition \"consul-kv\" {{\n path = \"{path}\"\n {rest}\n }}");
     let input = "module_input \"services\" {\n names = [\"db\"]\n }";
     let agent = sandbox.ready(&format!(

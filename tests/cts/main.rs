@@ -10,11 +10,6 @@
 #![expect(clippy::unwrap_used, reason = "a test stops where something is not as it must be")]
 #![expect(clippy::disallowed_methods, reason = "tests wait on the real clock")]
 
-#[path = "../certificates/mod.rs"]
-mod certificates;
-#[expect(dead_code, unused_imports, reason = "only the cluster tests need some parts")]
-#[path = "../cluster/harness/mod.rs"]
-mod cluster;
 mod harness;
 
 mod ability;
@@ -26,8 +21,6 @@ mod kv;
 mod manual;
 mod moving;
 mod operations;
-#[path = "../polling/mod.rs"]
-mod polling;
 mod process;
 mod providers;
 mod proxy;

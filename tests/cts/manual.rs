@@ -6,14 +6,14 @@
 use std::collections::VecDeque;
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use quorate::api::bodies::{Cluster, ClusterTasksBody};
+use quorate::api::bodies::ClusterTasksBody;
 use rustix::process::Signal;
-
-use crate::cluster::Site;
-use crate::harness::eventually;
+use test_support::bodies::Cluster;
+use test_support::files::text_of;
+use test_support::{Site, wait_for};
 
 /// What the shell of a machine has besides real programs. There is no user or group `quorate`.
 const PRELUDE: &str = r#"
@@ -44,7 +44,7 @@ pub(crate) struct Procedure(VecDeque<String>);
 impl Procedure {
     /// The blocks between this heading of a page in `docs` and the next heading.
     pub(crate) fn read(page: &str, heading: &str) -> Self {
-        let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(page)).unwrap();
+        let text = text_of(&format!("docs/{page}"));
         let (_, rest) = text.split_once(&format!("# {heading}\n")).unwrap_or_else(|| panic!("{page}: no {heading:?}"));
         let section = rest.split("\n##").next().unwrap();
         let blocks = section.split("```sh\n").skip(1).map(|block| block.split("```").next().unwrap().to_owned());
@@ -94,7 +94,6 @@ impl Machines {
         self.count += 1;
         let id = format!("edge-{}", self.count);
         let number = self.site.add_as(&id, &id);
-        self.site[number].env.push(("CHECKPOINT_DISABLE".to_owned(), "1".to_owned()));
         fs::create_dir(self.secrets(number)).unwrap();
         number
     }
@@ -223,7 +222,7 @@ task {{
 
     /// Waits until the newest run of the task is successful and another one than `before`. Returns its id.
     fn wait_success(&self, on: usize, before: Option<&str>) -> String {
-        eventually("the task has run", || {
+        wait_for("the task has run", || {
             let answer =
                 self.site[on].get("/v1/cluster/tasks").filter(|it| it.status == 200 && it.stale_since.is_none());
             let task = answer?.json::<ClusterTasksBody>().tasks.into_iter().find(|task| task.name == "edge")?;

@@ -5,7 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use crate::harness::{Agent, Consul, Sandbox, until};
+use test_support::{Consul, until};
+
+use crate::harness::{CtsAgent, CtsSandbox};
 
 /// The tasks of `examples/cts`.
 const TASKS: [&str; 3] = ["edge-backends", "edge-settings", "nightly"];
@@ -20,7 +22,7 @@ fn a_configuration_of_cts_with_its_state() {
     consul
         .register_as(&serde_json::json!({"Name": "api", "ID": "api-2", "Address": "10.0.0.3", "Port": 80, "Tags": []}));
     consul.put_key("edge/settings/mode", "strict \"and\" ${quoted}");
-    let sandbox = Sandbox::new(&consul);
+    let sandbox = CtsSandbox::new(&consul);
     copy(&Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/cts"), sandbox.path());
     let config = fs::read_to_string(sandbox.path().join("config.hcl")).unwrap();
     let config = config.replace("localhost:8500", &consul.address()).replace("8558", &sandbox.port.to_string());
@@ -57,7 +59,7 @@ fn a_configuration_of_cts_with_its_state() {
 }
 
 /// The tasks follow changes as with CTS.
-fn follows(sandbox: &Sandbox, consul: &Consul, agent: &Agent<'_>) {
+fn follows(sandbox: &CtsSandbox, consul: &Consul, agent: &CtsAgent<'_>) {
     let checkpoint = agent.checkpoint("edge-backends");
     consul.register("web", "web-2", "10.0.0.4");
     checkpoint.wait(1);
@@ -82,7 +84,7 @@ const SETTINGS: &str = "\
 
 /// The files of CTS: a directory whose root module has a backend, a module of the task's name and the services, and
 /// state in the workspace of the task's name.
-fn as_cts_left_it(sandbox: &Sandbox, consul: &Consul, task: &str, inputs: &str) {
+fn as_cts_left_it(sandbox: &CtsSandbox, consul: &Consul, task: &str, inputs: &str) {
     let dir = sandbox.of(task, "");
     fs::create_dir_all(&dir).unwrap();
     let module = if task == "edge-backends" { "backends" } else { "settings" };
@@ -125,7 +127,7 @@ fn run(output: &Output) -> (i32, String) {
 }
 
 /// When the modules wrote their files.
-fn made(sandbox: &Sandbox) -> Vec<(PathBuf, std::time::SystemTime)> {
+fn made(sandbox: &CtsSandbox) -> Vec<(PathBuf, std::time::SystemTime)> {
     let files = [("edge-backends", "backends.cfg"), ("edge-settings", "settings.json"), ("nightly", "settings.json")];
     let paths = files.map(|(task, file)| sandbox.of(task, file));
     paths.into_iter().map(|path| (path.clone(), fs::metadata(&path).unwrap().modified().unwrap())).collect()

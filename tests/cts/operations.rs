@@ -1,7 +1,8 @@
 //! The procedures of `docs/operations.md`, with its commands as written. Where one adds a voter, the test ends with losses
 //! that the cluster survives only with that vote.
 
-use crate::harness::until;
+use test_support::until;
+
 use crate::manual::{Machines, Procedure};
 
 fn procedure(heading: &str) -> Procedure {

@@ -2,7 +2,9 @@
 
 use std::fs;
 
-use crate::harness::{Consul, Sandbox, task, until};
+use test_support::{Consul, until};
+
+use crate::harness::{CtsSandbox, task};
 
 fn services(names: &[&str]) -> String {
     format!("condition \"services\" {{\n names = {names:?}\n }}")
@@ -14,7 +16,7 @@ fn two_tasks_with_their_state_in_consul_and_a_restart() {
     let consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
     consul.register("web", "web-1", "10.0.0.2");
-    let sandbox = Sandbox::new(&consul);
+    let sandbox = CtsSandbox::new(&consul);
     let tasks = format!(
         "{}{}",
         task("both", "addresses", &services(&["api", "web"])),
@@ -55,7 +57,7 @@ fn two_tasks_with_their_state_in_consul_and_a_restart() {
 fn without_tasks() {
     let consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
-    let sandbox = Sandbox::new(&consul);
+    let sandbox = CtsSandbox::new(&consul);
     let agent = sandbox.serve("");
     let object = serde_json::json!({"name": "edge", "module": "./modules/addresses",
                                     "condition": {"services": {"names": ["api"]}}});
@@ -76,7 +78,7 @@ fn without_tasks() {
 fn consul_comes_back_empty() {
     let mut consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
-    let mut sandbox = Sandbox::new(&consul);
+    let mut sandbox = CtsSandbox::new(&consul);
     // The state must not be lost with Consul's data.
     sandbox.driver = "driver \"terraform\" {\n log = true\n backend \"local\" {}\n}\n".to_owned();
     let agent = sandbox.ready(&task("edge", "addresses", &services(&["api"])));
@@ -102,7 +104,7 @@ fn local_state() {
         ("workspace_dir = \"spaces\"", "", "sync-tasks/edge/spaces/edge/terraform.tfstate"),
         ("", "working_dir = \"elsewhere\"", "elsewhere/terraform.tfstate.d/edge/terraform.tfstate"),
     ] {
-        let mut sandbox = Sandbox::new(&consul);
+        let mut sandbox = CtsSandbox::new(&consul);
         sandbox.driver = format!("driver \"terraform\" {{\n backend \"local\" {{\n {backend}\n }}\n}}\n");
         let rest = format!("{}\n {more}", services(&["api"]));
         let (code, log) = sandbox.start(&task("edge", "addresses", &rest), &["-once"]);
@@ -117,7 +119,7 @@ fn local_state() {
 #[test]
 fn a_module_without_the_services_variable() {
     let consul = Consul::start();
-    let sandbox = Sandbox::new(&consul);
+    let sandbox = CtsSandbox::new(&consul);
     let tasks = task("edge", "no-services", &format!("{}\n policy {{\n retries = 0\n }}", services(&["api"])));
     let text = "module for task \"edge\" is missing the \"services\" variable";
     let (code, log) = sandbox.start(&tasks, &["-once"]);
@@ -133,7 +135,7 @@ fn changes_during_a_run_are_one_run_more() {
     let consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
     consul.register("web", "web-1", "10.0.0.9");
-    let sandbox = Sandbox::new(&consul);
+    let sandbox = CtsSandbox::new(&consul);
     let agent = sandbox.serve(&format!(
         "{}{}{}",
         task("slow", "slow", &services(&["api"])),
@@ -169,7 +171,7 @@ fn tasks_with_shared_services() {
     for name in ["api", "web", "db"] {
         consul.register(name, &format!("{name}-1"), "10.0.0.1");
     }
-    let sandbox = Sandbox::new(&consul);
+    let sandbox = CtsSandbox::new(&consul);
     let sets = [("first", vec!["api", "web"]), ("second", vec!["web", "db"]), ("third", vec!["api", "db", "web"])];
     let tasks = sets.iter().map(|(name, names)| task(name, "addresses", &services(names)));
     let _agent = sandbox.ready(&tasks.collect::<String>());
@@ -202,7 +204,7 @@ fn a_hundred_services_are_all_in_the_first_run() {
     for name in &names {
         consul.register(name, name, "10.0.0.1");
     }
-    let mut sandbox = Sandbox::new(&consul);
+    let mut sandbox = CtsSandbox::new(&consul);
     sandbox.driver = "driver \"terraform\" {\n backend \"local\" {}\n}\n".to_owned();
     let condition = format!("condition \"services\" {{\n names = {names:?}\n }}");
     let agent = sandbox.ready(&task("edge", "counted", &condition));

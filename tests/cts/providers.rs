@@ -5,8 +5,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use serde_json::json;
+use test_support::{Consul, wait_for};
 
-use crate::harness::{Consul, Sandbox, conda, eventually, task};
+use crate::harness::{CtsSandbox, conda, task};
 use crate::state::SERVICES;
 
 /// A module that needs a provider of HashiCorp.
@@ -16,7 +17,7 @@ fn module(provider: &str, resources: &str) -> String {
 }
 
 /// Lets runs find providers only in the mirror. `more` is for the CLI configuration.
-fn install_from(sandbox: &mut Sandbox, mirror: &Path, more: &str) {
+fn install_from(sandbox: &mut CtsSandbox, mirror: &Path, more: &str) {
     let file = sandbox.path().join("terraformrc");
     let text = format!("provider_installation {{\n filesystem_mirror {{\n path = {}\n }}\n}}\n{more}", json!(mirror));
     fs::write(&file, text).unwrap();
@@ -26,13 +27,13 @@ fn install_from(sandbox: &mut Sandbox, mirror: &Path, more: &str) {
 #[test]
 fn empty_values_that_a_refresh_fills_in_are_no_drift() {
     let consul = Consul::start();
-    let mut sandbox = Sandbox::new(&consul);
+    let mut sandbox = CtsSandbox::new(&consul);
     install_from(&mut sandbox, &conda("terraform-provider-consul").join("plugins"), "");
     let node = "resource \"consul_node\" \"it\" {\n name = \"router\"\n address = \"10.0.0.1\"\n}";
     sandbox.module("node", &module("consul", node));
     let agent = sandbox.ready(&task("edge", "node", &format!("drift {{ every = \"10s\" }}\n{SERVICES}")));
     assert_eq!(agent.status("edge"), "successful");
-    let drift = eventually("a check", || {
+    let drift = wait_for("a check", || {
         Some(agent.get("cluster/tasks")["tasks"][0]["drift"].clone()).filter(|drift| drift["checked"].is_string())
     });
     assert!(drift["found"].is_null(), "{drift}");
@@ -43,7 +44,7 @@ fn empty_values_that_a_refresh_fills_in_are_no_drift() {
 #[test]
 fn a_new_task_does_not_write_a_cached_provider_again() {
     let consul = Consul::start();
-    let mut sandbox = Sandbox::new(&consul);
+    let mut sandbox = CtsSandbox::new(&consul);
     let (mirror, cache) = (sandbox.path().join("mirror"), sandbox.path().join("cache"));
     let provider = Path::new("registry.terraform.io/hashicorp/null");
     let (name, program) = ("terraform-provider-null_v3.3.0", provider.join("3.3.0/linux_amd64"));
@@ -71,7 +72,7 @@ fn a_new_task_does_not_write_a_cached_provider_again() {
 #[test]
 fn a_provider_keeps_its_version_until_the_constraint_is_raised() {
     let consul = Consul::start();
-    let mut sandbox = Sandbox::new(&consul);
+    let mut sandbox = CtsSandbox::new(&consul);
     let (mirror, provider) = (sandbox.path().join("mirror"), Path::new("registry.terraform.io/hashicorp/null"));
     let original = conda("terraform-provider-null").join("plugins").join(provider).join("3.3.0");
     let release = |version: &str| {
@@ -86,7 +87,7 @@ fn a_provider_keeps_its_version_until_the_constraint_is_raised() {
         sandbox.module("null", &text);
         // A single agent is stopped, edited and started.
         let agent = sandbox.serve(&task("edge", "null", SERVICES));
-        let ended = eventually("a run", || Some(agent.enable("edge", true, "?run=now")).filter(|it| it.0 != 409));
+        let ended = wait_for("a run", || Some(agent.enable("edge", true, "?run=now")).filter(|it| it.0 != 409));
         assert_eq!(ended.0, 200, "{}", ended.1);
         assert!(agent.interrupt().success());
         let lock = fs::read_to_string(sandbox.of("edge", ".terraform.lock.hcl")).unwrap();

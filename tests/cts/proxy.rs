@@ -4,7 +4,9 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 use std::sync::mpsc;
 
-use crate::harness::{Consul, Sandbox};
+use test_support::Consul;
+
+use crate::harness::CtsSandbox;
 
 const TASK: &str = "task {\n name = \"t\"\n command = [\"true\"]\n condition \"services\" { names = [\"api\"] }\n}\n";
 
@@ -21,7 +23,7 @@ fn the_loopback_is_asked_directly_and_an_error_names_the_proxy() {
         }
     });
     let consul = Consul::start();
-    let mut sandbox = Sandbox::new(&consul);
+    let mut sandbox = CtsSandbox::new(&consul);
     let mut once = |address: &str, more: &str| {
         (sandbox.consul, sandbox.more) = (address.to_owned(), more.to_owned());
         sandbox.configure(TASK);

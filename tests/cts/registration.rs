@@ -1,16 +1,16 @@
 //! 8.5: the daemon as a service in Consul.
 
 use serde_json::json;
+use test_support::{Consul, Site, until};
 
-use crate::cluster::Site;
-use crate::harness::{Consul, Sandbox, task, until};
+use crate::harness::{CtsSandbox, task};
 
 const API: &str = "condition \"services\" {\n names = [\"api\"]\n }";
 
 #[test]
 fn the_agent_registers_with_defaults_and_deregisters_at_exit() {
     let consul = Consul::start();
-    let mut sandbox = Sandbox::new(&consul);
+    let mut sandbox = CtsSandbox::new(&consul);
     sandbox.driver.push_str("id = \"cts-01\"\n");
     let agent = sandbox.serve("");
     until("it is registered", || consul.get("agent/services").get("cts-01").is_some());
@@ -32,7 +32,7 @@ fn the_agent_registers_with_defaults_and_deregisters_at_exit() {
 #[test]
 fn the_agent_registers_again_when_consul_has_lost_it() {
     let mut consul = Consul::start();
-    let mut sandbox = Sandbox::new(&consul);
+    let mut sandbox = CtsSandbox::new(&consul);
     sandbox.driver.push_str("id = \"cts-03\"\n");
     let agent = sandbox.serve("");
     let is_known = |consul: &Consul| consul.get("agent/services").get("cts-03").is_some();
@@ -50,7 +50,7 @@ fn the_agent_registers_again_when_consul_has_lost_it() {
 #[test]
 fn configured() {
     let consul = Consul::start();
-    let mut sandbox = Sandbox::new(&consul);
+    let mut sandbox = CtsSandbox::new(&consul);
     sandbox.driver.push_str("id = \"cts-02\"\n");
     sandbox.more = format!(
         "service_registration {{\n service_name = \"edge\"\n address = \"127.0.0.1\"\n default_check {{\n address = \
@@ -69,7 +69,7 @@ fn configured() {
 fn switched_off() {
     let consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
-    let mut sandbox = Sandbox::new(&consul);
+    let mut sandbox = CtsSandbox::new(&consul);
     "service_registration {\n enabled = false\n }".clone_into(&mut sandbox.more);
     let agent = sandbox.ready(&task("edge", "addresses", API));
     assert_eq!(consul.get("agent/services").as_object().unwrap().keys().collect::<Vec<_>>(), ["api-1"]);
@@ -88,7 +88,7 @@ fn refused_by_consul() {
                  key_prefix \"consul-terraform-sync/\" { policy = \"write\" } session_prefix \"\" { policy = \"write\" }";
     consul.put("acl/policy", &json!({"Name": "tasks", "Rules": rules}));
     let token = consul.put("acl/token", &json!({"Policies": [{"Name": "tasks"}]}));
-    let mut sandbox = Sandbox::new(&consul);
+    let mut sandbox = CtsSandbox::new(&consul);
     sandbox.more = format!("token = {}", token["SecretID"]);
     let agent = sandbox.ready(&task("edge", "addresses", API));
     until("it says so", || sandbox.log().contains("without registering itself as a service with Consul"));

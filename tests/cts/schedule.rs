@@ -2,8 +2,9 @@
 
 use chrono::{DateTime, Timelike as _};
 use serde_json::{Value, json};
+use test_support::{Consul, until};
 
-use crate::harness::{Agent, Consul, Sandbox, task, until};
+use crate::harness::{CtsAgent, CtsSandbox, task};
 
 const EVERY_THREE_SECONDS: &str = "condition \"schedule\" {\n cron = \"*/3 * * * * * *\"\n }";
 
@@ -12,7 +13,7 @@ fn only_the_schedule_triggers_a_run_and_the_run_gets_the_data() {
     let consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
     consul.put_key("mode", "one");
-    let sandbox = Sandbox::new(&consul);
+    let sandbox = CtsSandbox::new(&consul);
     let inputs =
         "module_input \"services\" {\n names = [\"api\"]\n }\n module_input \"consul-kv\" {\n path = \"mode\"\n }";
     let agent = sandbox.ready(&format!(
@@ -45,7 +46,7 @@ fn only_the_schedule_triggers_a_run_and_the_run_gets_the_data() {
 }
 
 /// Waits for this many more events.
-fn wait_ticks(agent: &Agent<'_>, task: &str, count: usize) {
+fn wait_ticks(agent: &CtsAgent<'_>, task: &str, count: usize) {
     let checkpoint = agent.checkpoint(task);
     until("the next tick", || checkpoint.events().len() >= count);
 }
@@ -57,7 +58,7 @@ fn second(event: &Value) -> u32 {
 #[test]
 fn made_and_deleted_at_run_time() {
     let consul = Consul::start();
-    let sandbox = Sandbox::new(&consul);
+    let sandbox = CtsSandbox::new(&consul);
     let agent = sandbox.serve("");
     let object = json!({"name": "ticks", "module": "./modules/addresses", "condition": {"schedule": {"cron": "*/2 * * * * * *"}}});
     // An inspection, like a cancelled create command, schedules nothing.

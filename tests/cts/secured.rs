@@ -3,9 +3,10 @@
 use std::fs;
 
 use serde_json::{Value, json};
+use test_support::certificates::{Use, authority, issue, own};
+use test_support::{Consul, free_port, until};
 
-use crate::certificates::{Use, authority, issue, own};
-use crate::harness::{Consul, Sandbox, free_port, task, until};
+use crate::harness::{CtsSandbox, task};
 
 const API: &str = "condition \"services\" {\n names = [\"api\"]\n }";
 /// The permissions that a daemon with these tasks needs (`docs/moving-from-cts.md`).
@@ -56,8 +57,8 @@ impl Secured {
     }
 
     /// A configuration that reaches it, with this authority and more.
-    fn sandbox(&self, authority: &str, more: &str) -> Sandbox {
-        let mut sandbox = Sandbox::new(&self.consul);
+    fn sandbox(&self, authority: &str, more: &str) -> CtsSandbox {
+        let mut sandbox = CtsSandbox::new(&self.consul);
         sandbox.consul = format!("localhost:{}", self.https);
         let file = |name: &str| json!(self.dir.path().join(name));
         sandbox.more = format!(
@@ -124,7 +125,7 @@ fn a_consul_whose_certificate_is_trusted_by_itself_is_taken() {
     let (cert, key) = (file("server.pem"), file("server.key"));
     let consul = Consul::start_with(&format!("ports {{ https = {https} }} cert_file = {cert} key_file = {key}"), None);
     consul.register("api", "api-1", "10.0.0.1");
-    let mut sandbox = Sandbox::new(&consul);
+    let mut sandbox = CtsSandbox::new(&consul);
     sandbox.consul = format!("localhost:{https}");
     sandbox.more = format!("tls {{\n    enabled = true\n    ca_cert = {cert}\n  }}");
     let (code, log) = sandbox.start(&task("edge", "addresses", API), &["-once"]);
@@ -137,7 +138,7 @@ fn a_consul_on_a_socket_serves_all_that_one_on_a_port_does() {
     let socket = format!("unix://{}", dir.path().join("consul.sock").display());
     let consul = Consul::start_with(&format!("addresses {{ http = \"127.0.0.1 {socket}\" }}"), None);
     consul.register("api", "api-1", "10.0.0.1");
-    let mut sandbox = Sandbox::new(&consul);
+    let mut sandbox = CtsSandbox::new(&consul);
     sandbox.consul.clone_from(&socket);
     sandbox.driver.push_str("id = \"cts-01\"\n");
     let agent = sandbox.ready(&task("edge", "addresses", API));

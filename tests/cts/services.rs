@@ -1,14 +1,15 @@
 //! Condition `services`.
 
 use serde_json::json;
+use test_support::{Consul, until};
 
-use crate::harness::{Agent, Consul, Sandbox, task, until};
+use crate::harness::{CtsAgent, CtsSandbox, task};
 
 #[test]
 fn names_and_regexp_with_and_without_input() {
     let consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
-    let sandbox = Sandbox::new(&consul);
+    let sandbox = CtsSandbox::new(&consul);
     let condition = |which: &str| format!("condition \"services\" {{\n {which}\n }}");
     let (names, regexp) = ("names = [\"api\", \"web\"]", "regexp = \"^(api|web)$\"");
     let unused = "\n use_as_module_input = false";
@@ -44,7 +45,7 @@ fn names_and_regexp_with_and_without_input() {
 }
 
 /// The tasks with services as input have exactly these instances.
-fn assert_fed(sandbox: &Sandbox, instances: &[&str]) {
+fn assert_fed(sandbox: &CtsSandbox, instances: &[&str]) {
     for task in ["names", "regexp"] {
         assert_eq!(sandbox.resources(task), instances, "{task}");
         let text = sandbox.tfvars(task);
@@ -61,7 +62,7 @@ fn module_input_is_taken_along_and_makes_nothing_run() {
     let consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
     consul.put_key("mode", "one");
-    let sandbox = Sandbox::new(&consul);
+    let sandbox = CtsSandbox::new(&consul);
     let services =
         "condition \"services\" {\n names = [\"api\"]\n }\n module_input \"consul-kv\" {\n path = \"mode\"\n }";
     // The same key and the same service, with condition and input exchanged.
@@ -101,7 +102,7 @@ fn module_input_is_taken_along_and_makes_nothing_run() {
 fn queries_that_consul_refuses() {
     let consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
-    let sandbox = Sandbox::new(&consul);
+    let sandbox = CtsSandbox::new(&consul);
     let schedule = "condition \"schedule\" {\n cron = \"0 0 1 1 *\"\n }";
     let cases = [
         (
@@ -167,7 +168,7 @@ fn only_passing_instances_unless_the_filter_speaks_of_checks() {
     consul.register("api", "api-1", "10.0.0.1");
     consul.register("api", "api-2", "10.0.0.2");
     consul.check("api-2", "critical");
-    let sandbox = Sandbox::new(&consul);
+    let sandbox = CtsSandbox::new(&consul);
     let all = "condition \"services\" {\n names = [\"api\"]\n filter = \"Checks.Status != \\\"\\\"\"\n }";
     let agent = sandbox.ready(&format!(
         "{}{}",
@@ -181,6 +182,6 @@ fn only_passing_instances_unless_the_filter_speaks_of_checks() {
     agent_has(&agent, "passing", &["api-1", "api-2"]);
 }
 
-fn agent_has(agent: &Agent<'_>, task: &str, instances: &[&str]) {
+fn agent_has(agent: &CtsAgent<'_>, task: &str, instances: &[&str]) {
     until("the instances are there", || agent.sandbox.resources(task) == instances);
 }

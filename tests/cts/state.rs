@@ -4,24 +4,26 @@
 use std::fs;
 use std::path::Path;
 
-use crate::harness::{Consul, Sandbox, eventually, free_port, task, until};
+use test_support::{Consul, free_port, until, wait_for};
+
+use crate::harness::{CtsSandbox, task};
 
 /// The state key of CTS and single agents.
 pub(crate) const KEY: &str = "consul-terraform-sync/terraform-env:edge";
 
 /// How often the resources of the task were created.
-pub(crate) fn made(sandbox: &Sandbox) -> usize {
+pub(crate) fn made(sandbox: &CtsSandbox) -> usize {
     fs::read_to_string(sandbox.path().join("counted")).unwrap_or_default().lines().count()
 }
 
-fn directory(sandbox: &Sandbox) -> std::path::PathBuf {
+fn directory(sandbox: &CtsSandbox) -> std::path::PathBuf {
     sandbox.path().join("sync-tasks")
 }
 
 /// Starts the agent, lets the task run, and checks that this is successful and creates nothing. Returns the number of the
 /// state's current version in the cluster, if it is there.
 #[track_caller]
-pub(crate) fn runs(sandbox: &Sandbox, tasks: &str, what: &str) -> Option<u64> {
+pub(crate) fn runs(sandbox: &CtsSandbox, tasks: &str, what: &str) -> Option<u64> {
     let agent = sandbox.ready(tasks);
     let checkpoint = agent.checkpoint("edge");
     until("the run is accepted", || agent.call("POST", "tasks/edge/run", None).0 == 202);
@@ -37,10 +39,10 @@ pub(crate) fn runs(sandbox: &Sandbox, tasks: &str, what: &str) -> Option<u64> {
 
 /// Starts the agent, waits until a run fails, and returns its error.
 #[track_caller]
-fn fails(sandbox: &Sandbox, tasks: &str) -> String {
+fn fails(sandbox: &CtsSandbox, tasks: &str) -> String {
     let agent = sandbox.serve(tasks);
     let newest = || agent.events("edge").first().cloned().filter(|event| event["success"] == false);
-    let event = eventually("a run fails", newest);
+    let event = wait_for("a run fails", newest);
     assert!(agent.interrupt().success());
     event["error"]["message"].to_string()
 }
@@ -63,7 +65,7 @@ fn in_consul(path: &str, more: &str) -> String {
 fn a_task_without_a_state_runs_after_a_failed_first_run() {
     let consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
-    let sandbox = Sandbox::new(&consul);
+    let sandbox = CtsSandbox::new(&consul);
     fails(&sandbox, &cluster(&task("edge", "no-services", SERVICES)));
     let note = fs::read_to_string(directory(&sandbox).join("edge/.terraform/terraform.tfstate")).unwrap();
     assert!(note.contains("\"http\""), "{note}");
@@ -76,7 +78,7 @@ fn a_task_without_a_state_runs_after_a_failed_first_run() {
 fn the_state_follows_the_configuration_from_every_directory() {
     let consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
-    let mut sandbox = Sandbox::new(&consul);
+    let mut sandbox = CtsSandbox::new(&consul);
     let single = task("edge", "counted", SERVICES);
     let broken = cluster(&task("edge", "no-services", SERVICES));
     let disabled = cluster(&task("edge", "counted", &format!("enabled = false\n {SERVICES}")));
@@ -151,7 +153,7 @@ fn the_state_follows_the_configuration_from_every_directory() {
 fn a_state_at_the_path_of_the_first_release_is_found() {
     let consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
-    let mut sandbox = Sandbox::new(&consul);
+    let mut sandbox = CtsSandbox::new(&consul);
     let single = task("edge", "counted", SERVICES);
     sandbox.more = "kv_path = \"team\"".to_owned();
     sandbox.driver = in_consul("teamterraform", "");

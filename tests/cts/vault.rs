@@ -1,12 +1,13 @@
 //! A real Vault, whose dynamic secrets are tokens of a real Consul.
 
 use std::fs;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use test_support::{Consul, Running, client, free_port, until, wait_for};
 
-use crate::harness::{Agent, Consul, Sandbox, client, conda, eventually, free_port, task, until};
+use crate::harness::{CtsAgent, CtsSandbox, conda, task};
 use crate::state::SERVICES;
 
 /// With Vault's default policy, a token can renew its leases and cannot revoke them.
@@ -29,18 +30,11 @@ resource "terraform_data" "it" {
 "#;
 
 struct Vault {
-    child: Child,
+    _process: Running,
     port: u16,
     root: String,
     key: Value,
     _dir: tempfile::TempDir,
-}
-
-impl Drop for Vault {
-    fn drop(&mut self) {
-        drop(self.child.kill());
-        drop(self.child.wait());
-    }
 }
 
 impl Vault {
@@ -51,10 +45,15 @@ impl Vault {
         fs::write(&file, format!("storage \"inmem\" {{}}\ndisable_mlock = true\n{listener}\n")).unwrap();
         let mut command = Command::new(conda("vault").join("bin/vault"));
         command.args(["server", "-config"]).arg(file).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        let mut vault =
-            Self { child: command.spawn().unwrap(), port, root: String::new(), key: Value::Null, _dir: dir };
+        let mut vault = Self {
+            _process: Running::start(&mut command, None),
+            port,
+            root: String::new(),
+            key: Value::Null,
+            _dir: dir,
+        };
         let shares = json!({"secret_shares": 1, "secret_threshold": 1});
-        let made = eventually("Vault starts", || vault.send("PUT", "sys/init", &[], &shares));
+        let made = wait_for("Vault starts", || vault.send("PUT", "sys/init", &[], &shares));
         (vault.root, vault.key) = (made["root_token"].as_str().unwrap().to_owned(), made["keys"][0].clone());
         vault.unseal();
         vault.put("sys/policies/acl/agent", &json!({"policy": POLICY}));
@@ -71,7 +70,7 @@ impl Vault {
     /// Repeats the request while an engine is not ready.
     #[track_caller]
     fn put(&self, path: &str, body: &Value) -> Value {
-        eventually(path, || self.send("PUT", path, &[], body))
+        wait_for(path, || self.send("PUT", path, &[], body))
     }
 
     fn unseal(&self) {
@@ -108,7 +107,7 @@ fn tokens_and_leases_live_as_long_as_they_are_used() {
         vault.put(&format!("consul/roles/{role}"), &terms);
     }
     let token = vault.put("auth/token/create", &json!({"policies": ["agent"], "period": "1h"}));
-    let mut sandbox = Sandbox::new(&consul);
+    let mut sandbox = CtsSandbox::new(&consul);
     sandbox.module("token", MODULE);
     sandbox.more = format!("token = {}", template("consul/creds/agent", "token"));
     sandbox.driver = vault.block(&token["auth"]["client_token"], "");
@@ -116,7 +115,7 @@ fn tokens_and_leases_live_as_long_as_they_are_used() {
     let agent = sandbox.serve(&task("edge", "token", &format!("approval = \"always\"\n{variables}\n{SERVICES}")));
     let first = vault.leases("agent");
     let plan =
-        eventually("a plan waits", || agent.get("cluster/tasks")["tasks"][0]["plan"]["id"].as_str().map(str::to_owned));
+        wait_for("a plan waits", || agent.get("cluster/tasks")["tasks"][0]["plan"]["id"].as_str().map(str::to_owned));
     until("the lease of the plan is over", || vault.leases("run").is_empty());
 
     until("the agent has another token", || sandbox.log().contains("new credentials for Consul"));
@@ -137,7 +136,7 @@ fn tokens_and_leases_live_as_long_as_they_are_used() {
 }
 
 /// The watches use the newest token.
-fn follows_consul(consul: &Consul, agent: &Agent<'_>) {
+fn follows_consul(consul: &Consul, agent: &CtsAgent<'_>) {
     consul.register("api", "api-1", "10.0.0.1");
     until("the instance is known", || agent.sandbox.tfvars("edge").contains("api-1"));
 }
@@ -149,7 +148,7 @@ fn a_wrapped_token_is_unwrapped_once_and_renewed(consul: &Consul, vault: &Vault)
     let wrapped = vault.send("PUT", "auth/token/create", &[("x-vault-wrap-ttl", "10m")], &periodic).unwrap();
     vault.put("sys/seal", &json!({}));
 
-    let mut sandbox = Sandbox::new(consul);
+    let mut sandbox = CtsSandbox::new(consul);
     "token = \"root\"".clone_into(&mut sandbox.more);
     sandbox.driver = vault.block(&wrapped["wrap_info"]["token"], "unwrap_token = true");
     let (password, version) =

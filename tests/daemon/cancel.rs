@@ -1,8 +1,7 @@
 //! Runs that are stopped early, on a single agent with real programs. Needs Terraform on the PATH.
 
 use serde_json::{Value, json};
-
-use super::agent::{Agent, Sandbox, eventually};
+use test_support::{Agent, Sandbox, poll};
 
 /// Writes its process id and then runs for ever. Tests put their trap for SIGINT in front.
 const HANG: &str = "echo $$ > pid; while :; do sleep 0.05; done";
@@ -13,9 +12,7 @@ fn task(name: &str, script: &str, more: &str) -> String {
 
 /// Waits until the run has begun, and returns its process id.
 fn pid(sandbox: &Sandbox) -> String {
-    eventually(|| std::fs::read_to_string(sandbox.path("pid")).ok().filter(|text| text.ends_with('\n')))
-        .trim()
-        .to_owned()
+    poll(|| std::fs::read_to_string(sandbox.path("pid")).ok().filter(|text| text.ends_with('\n'))).trim().to_owned()
 }
 
 fn is_alive(pid: &str) -> bool {
@@ -54,7 +51,7 @@ fn a_command_that_ignores_the_interrupt_is_killed_after_its_grace() {
     );
     let (well, text) = command(&sandbox, &agent, &["task", "show", "hang"]);
     assert!(well && text.contains("  cancelled\n") && text.contains("10m, then SIGINT and 1s until SIGKILL"), "{text}");
-    assert_eq!(agent.get("/v1/cluster/tasks")["tasks"][0]["events"][0]["outcome"], "cancelled");
+    assert_eq!(agent.json("/v1/cluster/tasks")["tasks"][0]["events"][0]["outcome"], "cancelled");
     // Nothing runs any more, not even another attempt, although three are configured.
     let (status, body) = agent.post("/v1/tasks/hang/cancel", "");
     assert_eq!(status, 409, "{body}");
@@ -74,19 +71,17 @@ fn a_command_whose_program_does_not_begin_can_be_cancelled() {
     std::fs::set_permissions(&program, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
     let mut holder = std::process::Command::new("perl");
     let mut holder = holder.args(["-e", HOLD]).current_dir(sandbox.path("")).spawn().unwrap();
-    eventually(|| {
-        std::fs::read_to_string("/proc/locks").unwrap().contains(&format!(" {} ", holder.id())).then_some(())
-    });
+    poll(|| std::fs::read_to_string("/proc/locks").unwrap().contains(&format!(" {} ", holder.id())).then_some(()));
     let agent = sandbox.start(&task("held", "", "").replace("\"sh\", \"-c\", \"\"", &format!("{program:?}")));
     // Waits for the process that is about to execute the program.
-    eventually(|| {
+    poll(|| {
         let words = std::fs::read_dir("/proc").unwrap().flatten();
         let mut words = words.filter_map(|entry| std::fs::read_to_string(entry.path().join("cmdline")).ok());
         words.any(|words| words.contains("--launch") && words.contains(program.to_str().unwrap())).then_some(())
     });
     cancel(&agent, "held", "");
     assert_eq!(agent.event("held")["success"], false);
-    assert_eq!(agent.get("/v1/cluster/tasks")["tasks"][0]["events"][0]["outcome"], "cancelled");
+    assert_eq!(agent.json("/v1/cluster/tasks")["tasks"][0]["events"][0]["outcome"], "cancelled");
     assert!(!sandbox.path("ran").exists());
     holder.kill().unwrap();
     holder.wait().unwrap();
@@ -115,7 +110,7 @@ fn a_command_gets_time_to_clean_up_unless_the_cancel_is_immediate() {
     assert_eq!(agent.post("/v1/tasks/deaf/run", "").0, 202);
     let deaf = pid(&sandbox);
     cancel(&agent, "deaf", "");
-    let running = |agent: &Agent| agent.get("/v1/cluster/tasks")["tasks"][1]["activity"].clone();
+    let running = |agent: &Agent| agent.json("/v1/cluster/tasks")["tasks"][1]["activity"].clone();
     assert!(running(&agent)["why"].as_str().unwrap().contains("it ends within its grace"), "{}", running(&agent));
     let (well, text) = command(&sandbox, &agent, &["task", "cancel", "-force", "deaf"]);
     assert!(well && text.contains("sent SIGKILL"), "{text}");
@@ -132,7 +127,7 @@ fn a_run_queued_behind_a_cancelled_run_starts() {
     let body = cancel(&agent, "twice", "");
     assert_eq!(body["queued"], json!({"trigger": "request"}));
     assert!(body["message"].as_str().unwrap().contains("another run is queued (trigger request)"), "{body}");
-    let events = eventually(|| Some(agent.events("twice")).filter(|events| events.len() == 2));
+    let events = poll(|| Some(agent.events("twice")).filter(|events| events.len() == 2));
     assert_eq!((&events[0]["success"], &events[1]["success"]), (&json!(true), &json!(false)));
 }
 
@@ -148,7 +143,7 @@ fn a_task_is_disabled_while_it_runs() {
     assert_eq!(patch("?run=now", "{\"enabled\": true}").0, 409, "it does not wait for the run that hangs");
     let (status, body) = patch("", "{\"enabled\": false}");
     assert_eq!((status, &body["active_run"]["trigger"]), (200, &json!("take-over")));
-    let task = agent.get("/v1/cluster/tasks")["tasks"][0].clone();
+    let task = agent.json("/v1/cluster/tasks")["tasks"][0].clone();
     assert_eq!((&task["enabled"], &task["activity"]["state"]), (&json!(false), &json!("running")));
     assert!(is_alive(&pid));
     let (well, text) = command(&sandbox, &agent, &["task", "disable", "busy"]);
@@ -173,10 +168,10 @@ fn a_task_is_deleted_while_it_runs() {
         assert_eq!((status, body.get("active_run").is_some()), (202, !cancels), "{body}");
         if !cancels {
             // The deleted task stays visible until its run has ended. An operator can cancel the run.
-            assert!(is_alive(&pid) && agent.get("/v1/status/tasks").get("gone").is_some());
+            assert!(is_alive(&pid) && agent.json("/v1/status/tasks").get("gone").is_some());
             cancel(&agent, "gone", "");
         }
-        eventually(|| agent.get("/v1/status/tasks").get("gone").is_none().then_some(()));
+        poll(|| agent.json("/v1/status/tasks").get("gone").is_none().then_some(()));
         assert!(!is_alive(&pid));
         assert_eq!(agent.call("GET", "/v1/tasks/gone", None).0, 404);
     }
@@ -192,7 +187,7 @@ fn a_run_that_takes_longer_than_its_timeout_is_ended_and_not_tried_again() {
     assert!(!is_alive(&pid(&sandbox)));
     let (well, text) = command(&sandbox, &agent, &["task", "show", "late"]);
     assert!(well && text.contains("  timed out\n") && text.contains("3s, then SIGINT"), "{text}");
-    let now = &agent.get("/v1/cluster/tasks")["tasks"][0];
+    let now = &agent.json("/v1/cluster/tasks")["tasks"][0];
     assert_eq!((&now["activity"]["state"], &now["events"][0]["outcome"]), (&json!("idle"), &json!("timed-out")));
 }
 
@@ -217,7 +212,7 @@ fn terraform_writes_its_state_and_gives_its_lock_back_when_its_run_is_cancelled(
         go.display()
     ));
     let begun = sandbox.path("go.begun");
-    eventually(|| begun.exists().then_some(()));
+    poll(|| begun.exists().then_some(()));
     let body = cancel(&agent, "net", "");
     assert_eq!(body["ends_within"], "30s");
     let event = agent.event("net");
@@ -231,7 +226,7 @@ fn terraform_writes_its_state_and_gives_its_lock_back_when_its_run_is_cancelled(
     // The next run continues from this state.
     std::fs::write(&go, "").unwrap();
     assert_eq!(agent.post("/v1/tasks/net/run", "").0, 202);
-    let events = eventually(|| Some(agent.events("net")).filter(|events| events.len() == 2));
+    let events = poll(|| Some(agent.events("net")).filter(|events| events.len() == 2));
     assert_eq!(events[0]["success"], true, "{events:?}");
 }
 
@@ -240,13 +235,13 @@ fn a_task_created_by_the_api_can_be_cancelled_and_a_busy_task_answers_409() {
     let sandbox = Sandbox::new();
     sandbox.file("module/main.tf", MODULE);
     let agent = sandbox.start("");
-    agent.ready();
+    agent.wait_leading();
     let go = format!("{:?}", sandbox.path("go").display().to_string());
     let body = json!({"task": {"name": "new", "module": sandbox.path("module"), "variables": {"go": go},
         "condition": {"schedule": {"cron": "0 0 1 1 *"}}}});
     std::thread::scope(|scope| {
         let maker = scope.spawn(|| agent.post("/v1/tasks?run=now", &body.to_string()));
-        eventually(|| sandbox.path("go.begun").exists().then_some(()));
+        poll(|| sandbox.path("go.begun").exists().then_some(()));
         let (status, second) = agent.post("/v1/tasks?run=now", &body.to_string());
         assert_eq!(status, 409, "{second}");
         assert!(second["error"]["message"].as_str().unwrap().contains("is active"), "{second}");

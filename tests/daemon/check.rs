@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
-use super::agent::Sandbox;
+use test_support::Sandbox;
 
 const MODULE: &str =
     "task {\n  name = \"net\"\n  module = \"./module\"\n  condition \"schedule\" { cron = \"@daily\" }\n}\n";
@@ -193,15 +193,15 @@ fn a_running_agent_is_no_obstacle_to_its_check() {
 fn without_a_configured_id_an_agent_keeps_the_one_of_its_data() {
     let sandbox = Sandbox::new();
     let agent = sandbox.start("");
-    agent.ready();
+    agent.wait_leading();
     assert!(agent.stop().success());
     sandbox.file("agent.hcl", "http_addr = \"127.0.0.1:0\"\n");
     let check = sandbox.run(&["config", "check", "-config-file", "agent.hcl"]);
     let said = String::from_utf8_lossy(&check.stdout);
     assert!(check.status.success() && said.contains("agent    a1,") && said.contains("keeps the id"), "{said}");
-    let mut agent = sandbox.begin(&["start", "-config-file", "agent.hcl"]);
-    agent.ready();
-    assert_eq!(agent.get("/v1/cluster")["observed_by"], "a1");
-    agent.logged("this agent keeps the id of its data directory, a1");
+    let agent = sandbox.begin(&["start", "-config-file", "agent.hcl"]);
+    agent.wait_leading();
+    assert_eq!(agent.json("/v1/cluster")["observed_by"], "a1");
+    agent.wait_log("this agent keeps the id of its data directory, a1");
     assert!(agent.stop().success());
 }

@@ -7,8 +7,7 @@ use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-
-use super::agent::{Agent, Sandbox, eventually};
+use test_support::{Agent, Sandbox, poll};
 
 /// Writes a file at each change of `text`.
 const MODULE: &str = r#"variable "services" {}
@@ -28,7 +27,7 @@ const EVERY_SECOND: &str = "* * * * * * *";
 fn wrong_use_and_refusals_have_their_texts_and_codes() {
     let sandbox = sandbox();
     let agent = sandbox.start("");
-    agent.ready();
+    agent.wait_leading();
     for command in ["enable", "disable", "delete"] {
         let check = |args: &[&str], expected: i32, words: &[&str]| {
             let out = cli(&sandbox, &agent, &[&["task", command], args].concat(), "yes\n");
@@ -47,7 +46,7 @@ fn wrong_use_and_refusals_have_their_texts_and_codes() {
     assert_eq!(out.status.code(), Some(13), "{out:?}");
     let words = "no task file provided\n    For additional help try 'quorate task create --help'";
     assert!(stderr(&out).contains(words), "{out:?}");
-    assert_eq!(agent.get("/v1/tasks")["tasks"], json!([]));
+    assert_eq!(agent.json("/v1/tasks")["tasks"], json!([]));
 }
 
 #[test]
@@ -56,7 +55,7 @@ fn a_task_is_enabled_with_a_yes_without_being_asked_or_not_at_all() {
     let tasks: String =
         ["asked", "told", "left"].iter().map(|name| task(&sandbox, name, NEVER, "enabled = false")).collect();
     let agent = sandbox.start(&tasks);
-    agent.ready();
+    agent.wait_leading();
 
     let no = cli(&sandbox, &agent, &["task", "enable", "left"], "no\n");
     assert_eq!(no.status.code(), Some(0), "{no:?}");
@@ -84,7 +83,7 @@ fn a_task_is_enabled_with_a_yes_without_being_asked_or_not_at_all() {
 fn a_disabled_task_rests_until_it_is_enabled_again() {
     let sandbox = sandbox();
     let agent = sandbox.start(&task(&sandbox, "clock", EVERY_SECOND, ""));
-    eventually(|| (agent.events("clock").len() > 1).then_some(()));
+    poll(|| (agent.events("clock").len() > 1).then_some(()));
     let out = cli(&sandbox, &agent, &["task", "disable", "clock"], "");
     assert_eq!((out.status.code(), stdout(&out).as_str()), (Some(0), "==> 'clock' disable complete!\n"));
     assert!(!enabled(&agent, "clock") && made(&sandbox, "clock").exists());
@@ -93,14 +92,14 @@ fn a_disabled_task_rests_until_it_is_enabled_again() {
     assert_eq!(agent.event("clock")["id"], newest, "no run after it was disabled");
     let out = cli(&sandbox, &agent, &["task", "enable", "clock"], "");
     assert!(out.status.success() && enabled(&agent, "clock"), "{out:?}");
-    eventually(|| (agent.event("clock")["id"] != newest).then_some(()));
+    poll(|| (agent.event("clock")["id"] != newest).then_some(()));
 }
 
 #[test]
 fn a_task_is_created_from_a_file_after_a_yes() {
     let sandbox = sandbox();
     let agent = sandbox.start("");
-    agent.ready();
+    agent.wait_leading();
     sandbox.file("asked.hcl", task(&sandbox, "asked", NEVER, ""));
     let no = cli(&sandbox, &agent, &["task", "create", "-task-file=asked.hcl"], "no\n");
     assert_eq!(no.status.code(), Some(0), "{no:?}");
@@ -133,7 +132,7 @@ fn a_task_is_created_from_a_file_after_a_yes() {
 fn variables_of_a_created_task_are_files_of_the_client() {
     let sandbox = sandbox();
     let agent = sandbox.start("");
-    agent.ready();
+    agent.wait_leading();
     // These files are with the client, not with the agent.
     let out = made(&sandbox, "filed");
     sandbox.file("client/one.tfvars", format!("out = \"{}\"\ntext = \"first\"\n", out.display()));
@@ -152,7 +151,7 @@ fn variables_of_a_created_task_are_files_of_the_client() {
     let created = created.output().unwrap();
     assert!(created.status.success() && !stdout(&created).contains("Do you want"), "{created:?}");
     assert_eq!(std::fs::read_to_string(out).unwrap(), "second\n");
-    assert_eq!(agent.get("/v1/tasks/filed")["task"]["variables"]["text"], "\"second\"");
+    assert_eq!(agent.json("/v1/tasks/filed")["task"]["variables"]["text"], "\"second\"");
 }
 
 #[test]
@@ -197,7 +196,7 @@ fn a_task_is_deleted_after_a_yes() {
     assert!(again.status.success(), "{again:?}");
     assert!(stdout(&cli(&sandbox, &agent, &["status"], "")).contains("Deleted  asked: "), "it is back");
     assert!(cli(&sandbox, &agent, &["task", "delete", "-auto-approve", "told"], "").status.success());
-    eventually(|| (agent.get("/v1/tasks")["tasks"] == json!([])).then_some(()));
+    poll(|| (agent.json("/v1/tasks")["tasks"] == json!([])).then_some(()));
     assert!(made(&sandbox, "asked").exists(), "its output stays");
 }
 
@@ -205,7 +204,7 @@ fn a_task_is_deleted_after_a_yes() {
 fn a_name_is_used_again_and_each_creation_is_one_event() {
     let sandbox = sandbox();
     let agent = sandbox.start("");
-    agent.ready();
+    agent.wait_leading();
     sandbox.file("task.hcl", task(&sandbox, "again", NEVER, ""));
     for _ in 0..2 {
         let created = cli(&sandbox, &agent, &["task", "create", "-auto-approve", "-task-file=task.hcl"], "");
@@ -213,7 +212,7 @@ fn a_name_is_used_again_and_each_creation_is_one_event() {
         assert_eq!(agent.events("again").len(), 1);
         let deleted = cli(&sandbox, &agent, &["task", "delete", "-auto-approve", "again"], "");
         assert!(deleted.status.success(), "{deleted:?}");
-        eventually(|| (agent.call("GET", "/v1/tasks/again", None).0 == 404).then_some(()));
+        poll(|| (agent.call("GET", "/v1/tasks/again", None).0 == 404).then_some(()));
     }
 }
 
@@ -221,7 +220,7 @@ fn a_name_is_used_again_and_each_creation_is_one_event() {
 fn a_creation_that_fails_leaves_nothing_behind() {
     let sandbox = sandbox();
     let agent = sandbox.start("");
-    agent.ready();
+    agent.wait_leading();
     sandbox.file("bad.hcl", task(&sandbox, "bad", NEVER, "").replace("module\"\n", "broken\"\n"));
     let create =
         |file: &str| cli(&sandbox, &agent, &["task", "create", "-auto-approve", &format!("-task-file={file}")], "");
@@ -241,16 +240,16 @@ fn a_creation_that_fails_leaves_nothing_behind() {
 fn a_schedule_begins_with_the_creation_and_ends_with_the_deletion() {
     let sandbox = sandbox();
     let agent = sandbox.start("");
-    agent.ready();
+    agent.wait_leading();
     sandbox.file("task.hcl", task(&sandbox, "clock", EVERY_SECOND, ""));
     let create = |answer: &str| cli(&sandbox, &agent, &["task", "create", "-task-file=task.hcl"], answer);
     assert!(stdout(&create("no\n")).ends_with("==> Cancelled creating task 'clock'\n"));
     std::thread::sleep(Duration::from_millis(2200));
     assert!(!agent.log().contains("running task task=\"clock\""), "a cancelled creation schedules nothing");
     assert!(create("yes\n").status.success());
-    eventually(|| (agent.events("clock").len() > 2).then_some(()));
+    poll(|| (agent.events("clock").len() > 2).then_some(()));
     assert!(cli(&sandbox, &agent, &["task", "delete", "-auto-approve", "clock"], "").status.success());
-    eventually(|| (agent.call("GET", "/v1/tasks/clock", None).0 == 404).then_some(()));
+    poll(|| (agent.call("GET", "/v1/tasks/clock", None).0 == 404).then_some(()));
     let runs = || agent.log().matches("running task task=\"clock\"").count();
     let seen = runs();
     std::thread::sleep(Duration::from_millis(2200));
@@ -264,7 +263,7 @@ fn a_task_runs_when_it_is_asked_to_and_is_listed_and_shown() {
     let first = agent.event("net")["id"].clone();
     let out = cli(&sandbox, &agent, &["task", "run", "net"], "");
     assert!(out.status.success(), "{out:?}");
-    eventually(|| (agent.event("net")["id"] != first).then_some(()));
+    poll(|| (agent.event("net")["id"] != first).then_some(()));
     let list = cli(&sandbox, &agent, &["task", "list", "-json"], "");
     let list: Value = serde_json::from_slice(&list.stdout).unwrap();
     assert_eq!(list["tasks"][0]["name"], "net");
@@ -295,7 +294,7 @@ fn made(sandbox: &Sandbox, name: &str) -> PathBuf {
 }
 
 fn enabled(agent: &Agent, name: &str) -> bool {
-    agent.get("/v1/status/tasks")[name]["enabled"] == json!(true)
+    agent.json("/v1/status/tasks")[name]["enabled"] == json!(true)
 }
 
 /// A command for this agent, with this on standard input.
@@ -319,8 +318,8 @@ fn stderr(out: &Output) -> String {
 
 /// Waits until the task does not run, and returns the id of its newest event.
 fn quiet(agent: &Agent, name: &str) -> Value {
-    eventually(|| {
-        let now = agent.get("/v1/cluster/tasks");
+    poll(|| {
+        let now = agent.json("/v1/cluster/tasks");
         let task = now["tasks"].as_array().unwrap().iter().find(|task| task["name"] == name).cloned().unwrap();
         (task["activity"]["state"] != "running").then(|| task["events"][0]["id"].clone())
     })

@@ -3,8 +3,9 @@
 
 use std::process::Output;
 
-use super::agent::{Agent, Sandbox, eventually};
-use super::certificates::own;
+use test_support::certificates::own;
+use test_support::{Agent, Sandbox, poll};
+
 use super::tls::sandbox;
 
 const SERVER: &str = "tls {\n  cert = \"server.pem\"\n  key = \"server.key\"\n}\n";
@@ -220,10 +221,10 @@ fn start(sandbox: &Sandbox, server: &str) -> Agent {
     let agent = sandbox.start(&format!("{server}{}", TASK.replace("NAME", "there")));
     // The agent shows its tasks before it leads, but changes them only afterwards.
     let all = [&["task", "disable", "-ca-cert=ca.pem"], &IDENTITY[..], &["there"]].concat();
-    eventually(|| ask(sandbox, &agent, &all, &[]).status.success().then_some(()));
+    poll(|| ask(sandbox, &agent, &all, &[]).status.success().then_some(()));
     // The first run of the task may still be active, and then the task cannot be enabled.
     let all = [&["task", "show", "-json", "-ca-cert=ca.pem"], &IDENTITY[..], &["there"]].concat();
-    eventually(|| {
+    poll(|| {
         let shown: serde_json::Value = serde_json::from_slice(&ask(sandbox, &agent, &all, &[]).stdout).ok()?;
         (shown["activity"]["state"] == "idle").then_some(())
     });

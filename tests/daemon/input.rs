@@ -2,8 +2,7 @@
 //! file; these tests cover what the running program must withstand. Needs Terraform on the PATH.
 
 use serde_json::{Value, json};
-
-use super::agent::Sandbox;
+use test_support::Sandbox;
 
 const GOOD: &str = "variable \"services\" {}\nresource \"terraform_data\" \"x\" { input = var.services }\n";
 const NEVER: &str = "condition \"schedule\" { cron = \"0 0 1 1 *\" }";
@@ -12,11 +11,11 @@ const NEVER: &str = "condition \"schedule\" { cron = \"0 0 1 1 *\" }";
 fn a_schedule_is_shown_with_its_next_times_and_an_unknown_local_zone_is_named() {
     let sandbox = Sandbox::new();
     let agent = sandbox.start("timezone = \"Asia/Tokyo\"\n");
-    agent.ready();
+    agent.wait_leading();
     let task = json!({"name": "t", "command": ["true"], "condition": {"schedule": {"cron": "0 9 1 1, * 2099"}}});
     let (status, body) = agent.post("/v1/tasks", &json!({"task": task}).to_string());
     assert_eq!((status, &body["task"]["condition"]["schedule"]["timezone"]), (201, &json!("Asia/Tokyo")), "{body}");
-    let schedule = &agent.get("/v1/cluster/tasks?task=t")["tasks"][0]["schedule"];
+    let schedule = &agent.json("/v1/cluster/tasks?task=t")["tasks"][0]["schedule"];
     assert_eq!(schedule["next"], json!(["2099-01-01T09:00:00+09:00"]));
     assert!(schedule["warnings"][0].as_str().unwrap().contains("beside a comma"), "{schedule}");
 
@@ -36,7 +35,7 @@ fn a_task_that_cannot_run_says_why_and_the_others_run() {
             "task {{\n  name = \"{name}\"\n  module = \"./{module}\"\n  policy {{ retries = 0 }}\n  {more}\n  {NEVER}\n}}\n"
         )
     };
-    let mut agent = sandbox.start(&format!(
+    let agent = sandbox.start(&format!(
         "{}{}{}{}terraform_provider \"nope\" {{\n  a = 1\n}}\ndriver \"terraform\" {{\n  required_providers {{\n    nope = \
          {{ source = \"localhost:1/acme/nope\" version = \"1.0.0\" }}\n  }}\n}}\n",
         task("good", "good", ""),
@@ -44,7 +43,7 @@ fn a_task_that_cannot_run_says_why_and_the_others_run() {
         task("mute", "mute", ""),
         task("provider", "good", "providers = [\"nope\"]"),
     ));
-    let warned = agent.logged("there is no module at");
+    let warned = agent.wait_log("there is no module at");
     assert!(warned.contains("place=\"agent.hcl:"), "{warned}");
     let failed = |name: &str| {
         let event = agent.event(name);
@@ -68,7 +67,7 @@ fn a_task_that_cannot_run_says_why_and_the_others_run() {
 fn a_bad_task_object_is_refused_and_nothing_is_added() {
     let sandbox = sandbox();
     let agent = sandbox.start("");
-    agent.ready();
+    agent.wait_leading();
     let module = |name: &str| sandbox.path(name).display().to_string();
     let good = json!({"name": "x", "module": module("good"), "condition": {"schedule": {"cron": "0 0 1 1 *"}}});
     let with = |changes: Value| {
@@ -103,12 +102,12 @@ fn a_bad_task_object_is_refused_and_nothing_is_added() {
     }
     let (status, answer) = agent.post("/v1/tasks", "{\"task\":");
     assert_eq!(status, 400, "{answer}");
-    assert_eq!(agent.get("/v1/tasks")["tasks"], json!([]));
+    assert_eq!(agent.json("/v1/tasks")["tasks"], json!([]));
 
     assert_eq!(agent.post("/v1/tasks", &with(json!({})).to_string()).0, 201);
     let (status, answer) = agent.post("/v1/tasks", &with(json!({"name": "X"})).to_string());
     assert_eq!((status, answer["error"]["message"].as_str()), (400, Some("task with name X already exists")));
-    assert_eq!(agent.get("/v1/tasks")["tasks"].as_array().unwrap().len(), 1);
+    assert_eq!(agent.json("/v1/tasks")["tasks"].as_array().unwrap().len(), 1);
 }
 
 #[test]

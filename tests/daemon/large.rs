@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use sha2::Digest as _;
-
-use super::agent::Sandbox;
+use test_support::Sandbox;
 
 const SIZE: usize = 5 << 20;
 

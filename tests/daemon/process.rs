@@ -1,6 +1,6 @@
 //! The process as operators start it: forms of flags, and where state is. Needs Terraform.
 
-use super::agent::{Sandbox, eventually};
+use test_support::{Sandbox, poll};
 
 #[test]
 fn flags_take_both_forms_with_and_without_start() {
@@ -19,8 +19,8 @@ fn flags_take_both_forms_with_and_without_start() {
         sandbox.file("conf/a.hcl", config);
         sandbox.file("agent.hcl", config);
         let agent = sandbox.begin(args);
-        agent.ready();
-        assert_eq!(agent.get("/v1/cluster")["members"][0]["id"], "a1", "{args:?}");
+        agent.wait_leading();
+        assert_eq!(agent.json("/v1/cluster")["members"][0]["id"], "a1", "{args:?}");
         assert!(agent.stop().success());
     }
 }
@@ -45,7 +45,7 @@ fn a_local_backend_has_its_state_in_four_places() {
         ));
         assert_eq!(agent.event(name)["success"], true, "{name}: {}", agent.log());
         let file = sandbox.path(state).join("terraform.tfstate");
-        eventually(|| file.exists().then_some(()));
+        poll(|| file.exists().then_some(()));
         agent.stop();
     }
 }
@@ -62,7 +62,7 @@ fn a_second_start_on_the_same_state_changes_nothing() {
     assert!(agent.stop().success());
     let before = std::fs::read(&state).unwrap();
     let agent = sandbox.start(config);
-    agent.ready();
+    agent.wait_leading();
     assert_eq!(agent.event("net")["success"], true);
     assert!(agent.stop().success());
     assert_eq!(std::fs::read(&state).unwrap(), before);

@@ -3,34 +3,14 @@
 use std::io::{Read as _, Write as _};
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::os::unix::net::UnixStream;
-use std::process::{Child, Stdio};
 
-use super::agent::{Sandbox, eventually};
+use test_support::{Agent, Sandbox, poll};
 
 const TASK: &str =
     "task {\n  name = \"there\"\n  command = [\"true\"]\n  condition \"schedule\" { cron = \"0 0 1 1 *\" }\n}\n";
 
-/// A running agent; it ends with this.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // It may have ended.
-        drop(self.0.kill());
-        drop(self.0.wait());
-    }
-}
-
-fn begin(sandbox: &Sandbox) -> Running {
-    let log = std::fs::File::create(sandbox.path("log")).unwrap();
-    let mut command = sandbox.command(&["start", "-config-file", "agent.hcl"]);
-    let mut running = Running(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap());
-    eventually(|| {
-        let log = std::fs::read_to_string(sandbox.path("log")).unwrap();
-        assert!(running.0.try_wait().unwrap().is_none(), "{log}");
-        log.contains("the HTTP API listens").then_some(())
-    });
-    running
+fn begin(sandbox: &Sandbox) -> Agent {
+    sandbox.begin(&["start", "-config-file", "agent.hcl"])
 }
 
 #[test]
@@ -39,12 +19,12 @@ fn commands_find_an_agent_by_its_socket() {
     sandbox.file("agent.hcl", format!("id = \"a1\"\nhttp_addr = \"unix://api.sock\"\n{TASK}"));
     let socket = sandbox.path("api.sock");
     let address = format!("unix://{}", socket.display());
-    let mut running = begin(&sandbox);
+    let running = begin(&sandbox);
     let meta = socket.metadata().unwrap();
     assert!(meta.file_type().is_socket() && meta.permissions().mode() & 0o777 == 0o600, "{meta:?}");
 
     let flag = format!("-http-addr={address}");
-    eventually(|| sandbox.run(&["task", "disable", &flag, "there"]).status.success().then_some(()));
+    poll(|| sandbox.run(&["task", "disable", &flag, "there"]).status.success().then_some(()));
     let out = sandbox.run(&["task", "list", &flag]);
     assert!(out.status.success() && String::from_utf8_lossy(&out.stdout).contains("there"), "{out:?}");
     for (name, args) in [("CTS_ADDRESS", &["status"][..]), ("QUORATE_HTTP_ADDR", &["members"])] {
@@ -66,19 +46,16 @@ fn commands_find_an_agent_by_its_socket() {
     assert!(sandbox.run(&["task", "list", &flag]).status.success());
 
     // A killed agent leaves its socket behind, and the next one replaces it.
-    running.0.kill().unwrap();
-    running.0.wait().unwrap();
+    running.kill();
     assert!(socket.exists());
     let out = sandbox.run(&["task", "list", &flag]);
     let said = String::from_utf8_lossy(&out.stderr);
     assert!(out.status.code() == Some(11) && said.contains(&format!("no agent answers at {address}")), "{said}");
-    let mut again = begin(&sandbox);
-    eventually(|| sandbox.run(&["task", "list", &flag]).status.success().then_some(()));
+    let again = begin(&sandbox);
+    poll(|| sandbox.run(&["task", "list", &flag]).status.success().then_some(()));
 
     // An agent that stops removes its socket.
-    let pid = rustix::process::Pid::from_child(&again.0);
-    rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
-    assert!(again.0.wait().unwrap().success());
+    assert!(again.stop().success());
     assert!(!socket.exists());
     let said = sandbox.run(&["task", "list", &flag]);
     assert!(String::from_utf8_lossy(&said.stderr).contains("No such file or directory"), "{said:?}");

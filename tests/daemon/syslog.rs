@@ -4,7 +4,7 @@ use std::os::unix::net::UnixDatagram;
 use std::sync::mpsc;
 use std::time::Duration;
 
-use super::agent::Sandbox;
+use test_support::Sandbox;
 
 const BLOCK: &str = "syslog {\n  name = \"edge-cts\"\n  facility = \"LOCAL3\"\n  path = \"syslog\"\n}\n";
 
@@ -26,8 +26,8 @@ fn every_line_of_the_log_is_copied() {
 #[test]
 fn a_syslog_that_is_away_is_reported_once_and_found_again() {
     let sandbox = Sandbox::new();
-    let mut agent = sandbox.start(BLOCK);
-    let line = agent.logged("syslog does not answer");
+    let agent = sandbox.start(BLOCK);
+    let line = agent.wait_log("syslog does not answer");
     assert!(line.contains("No such file"), "{line}");
     let receiver = receiver(&sandbox);
     agent.stop();

@@ -5,8 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-
-use super::agent::{Agent, Sandbox, eventually};
+use test_support::{Agent, Sandbox, poll};
 
 /// Writes a file, and has a second resource for plans to count.
 const MODULE: &str = r#"variable "services" {}
@@ -29,7 +28,7 @@ fn the_api_refuses_a_second_task_for_a_provider_that_commits() {
         "terraform_provider \"fw\" { auto_commit = true }\n\
          task {\n name = \"first\"\n enabled = false\n module = \"./module\"\n providers = [\"fw\"]\n condition \"members\" {}\n}\n",
     );
-    agent.ready();
+    agent.wait_leading();
     let condition = json!({"schedule": {"cron": NEVER}});
     let task = json!({"task": {"name": "second", "module": "./module", "providers": ["fw"], "condition": condition}});
     let (status, answer) = agent.post("/v1/tasks", &task.to_string());
@@ -42,7 +41,7 @@ fn a_reload_refuses_a_second_task_for_a_provider_that_commits() {
     // Terraform has this provider built in.
     let provider = "terraform_provider \"terraform\" { auto_commit = true }\n";
     let agent = sandbox.start(provider);
-    agent.ready();
+    agent.wait_leading();
     let condition = json!({"schedule": {"cron": NEVER}});
     let task = json!({"name": "first", "module": "./broken", "providers": ["terraform"], "condition": condition});
     let (status, answer) = agent.post("/v1/tasks", &json!({"task": task}).to_string());
@@ -74,23 +73,23 @@ fn status_endpoints_tell_of_good_bad_and_disabled_tasks() {
     assert_eq!(broken["success"], false);
     assert!(broken["error"]["message"].as_str().unwrap().contains("error tf-apply for 'broken'"), "{broken}");
     assert_eq!(
-        agent.get("/v1/status"),
+        agent.json("/v1/status"),
         json!({"task_summary": {
             "status": {"successful": 1, "errored": 1, "critical": 0, "unknown": 1},
             "enabled": {"true": 2, "false": 1}}})
     );
-    let names = |path: &str| agent.get(path).as_object().unwrap().keys().cloned().collect::<Vec<_>>();
+    let names = |path: &str| agent.json(path).as_object().unwrap().keys().cloned().collect::<Vec<_>>();
     assert_eq!(names("/v1/status/tasks"), ["broken", "fine", "off"]);
     assert_eq!(names("/v1/status/tasks?status=ERRORED"), ["broken"]);
     assert_eq!(names("/v1/status/tasks?status=unknown"), ["off"]);
     assert_eq!(names("/v1/status/tasks/fine?status=errored"), [""; 0]);
-    let plain = agent.get("/v1/status/tasks/fine");
+    let plain = agent.json("/v1/status/tasks/fine");
     assert_eq!(
         plain["fine"],
         json!({"task_name": "fine", "status": "successful", "enabled": true, "providers": [], "services": [],
                "events_url": "/v1/status/tasks/fine?include=events"})
     );
-    assert_eq!(agent.get("/v1/status/tasks/off")["off"]["events_url"], "");
+    assert_eq!(agent.json("/v1/status/tasks/off")["off"]["events_url"], "");
     assert_eq!(agent.call("GET", "/v1/status/tasks/none", None).0, 404);
     assert_eq!(agent.call("GET", "/v1/status/tasks?status=odd", None).0, 400);
     assert_eq!((agent.call("GET", "/v1/health", None)), (200, "{}".to_owned()));
@@ -105,7 +104,7 @@ fn a_task_is_enabled_inspected_run_and_disabled() {
          condition \"schedule\" {{ cron = \"{EVERY_SECOND}\" }}\n}}\n",
         out.display()
     ));
-    agent.ready();
+    agent.wait_leading();
     let patch = |query: &str, body: &str| {
         let (status, text) = agent.call("PATCH", &format!("/v1/tasks/flag{query}"), Some(body));
         assert_eq!(status, 200, "{text}");
@@ -115,14 +114,14 @@ fn a_task_is_enabled_inspected_run_and_disabled() {
     assert_eq!(inspected["inspect"]["changes_present"], true);
     let plan = inspected["inspect"]["plan"].as_str().unwrap();
     assert!(plan.contains("Plan: 2 to add, 0 to change, 0 to destroy."), "{plan}");
-    assert_eq!(agent.get("/v1/status/tasks/flag")["flag"]["enabled"], false);
+    assert_eq!(agent.json("/v1/status/tasks/flag")["flag"]["enabled"], false);
     assert!(!out.exists() && agent.events("flag").is_empty(), "an inspection changes nothing");
 
     assert_eq!(patch("?run=now", "{\"enabled\": true}"), json!({}));
     assert!(out.exists());
     // The schedule makes it run again.
     let seen = agent.events("flag").len();
-    eventually(|| (agent.events("flag").len() > seen.min(4)).then_some(()));
+    poll(|| (agent.events("flag").len() > seen.min(4)).then_some(()));
 
     patch("", "{\"enabled\": false}");
     let newest = quiet(&agent, "flag");
@@ -154,41 +153,41 @@ fn an_earlier_request_does_not_enable_a_disabled_task() {
         "driver \"terraform\" {{ path = \"bin\" }}\ntask {{\n  name = \"flag\"\n  enabled = false\n  module = \"./empty\"\n  \
          condition \"schedule\" {{ cron = \"{NEVER}\" }}\n}}\n"
     ));
-    agent.ready();
+    agent.wait_leading();
     let patch = |enabled: bool| agent.call("PATCH", "/v1/tasks/flag", Some(&json!({"enabled": enabled}).to_string()));
     std::thread::scope(|scope| {
         let enabled = scope.spawn(|| patch(true));
-        eventually(|| begun.exists().then_some(()));
+        poll(|| begun.exists().then_some(()));
         assert_eq!(patch(false).0, 200, "the later change is acknowledged first");
         std::fs::write(&go, "").unwrap();
         let (status, text) = enabled.join().unwrap();
         assert!(status == 409 && text.contains("changed while it was inspected"), "{status} {text}");
     });
-    assert_eq!(agent.get("/v1/status/tasks/flag")["flag"]["enabled"], false);
+    assert_eq!(agent.json("/v1/status/tasks/flag")["flag"]["enabled"], false);
     assert_eq!(patch(true).0, 200);
-    assert_eq!(agent.get("/v1/status/tasks/flag")["flag"]["enabled"], true);
+    assert_eq!(agent.json("/v1/status/tasks/flag")["flag"]["enabled"], true);
 }
 
 #[test]
 fn a_task_is_created_triggered_and_deleted_and_its_name_used_again() {
     let sandbox = sandbox();
     let agent = sandbox.start("");
-    agent.ready();
-    assert_eq!(agent.get("/v1/tasks")["tasks"], json!([]));
+    agent.wait_leading();
+    assert_eq!(agent.json("/v1/tasks")["tasks"], json!([]));
     let (out, body) = object(&sandbox, "more", EVERY_SECOND, 0);
     for round in 0..2 {
         let (status, answer) = agent.post("/v1/tasks", &body.to_string());
         assert_eq!((status, &answer["task"]["name"]), (201, &json!("more")), "{answer}");
         assert!(answer["request_id"].is_string());
-        let shown = agent.get("/v1/tasks/more");
+        let shown = agent.json("/v1/tasks/more");
         assert_eq!(shown["task"]["condition"], json!({"schedule": {"cron": EVERY_SECOND}}));
-        assert_eq!(shown["task"], agent.get("/v1/tasks")["tasks"][0]);
+        assert_eq!(shown["task"], agent.json("/v1/tasks")["tasks"][0]);
         // A later trigger works.
         assert_eq!(agent.event("more")["success"], true, "round {round}");
-        eventually(|| out.exists().then_some(()));
+        poll(|| out.exists().then_some(()));
 
         assert_eq!(agent.call("DELETE", "/v1/tasks/more", None).0, 202);
-        eventually(|| (agent.call("GET", "/v1/tasks/more", None).0 == 404).then_some(()));
+        poll(|| (agent.call("GET", "/v1/tasks/more", None).0 == 404).then_some(()));
         assert_eq!(agent.call("GET", "/v1/status/tasks/more", None).0, 404);
         assert_eq!(agent.call("DELETE", "/v1/tasks/more", None).0, 404);
         assert!(out.exists(), "its output stays");
@@ -211,7 +210,7 @@ fn costs(runs: &str, most: u32) {
     let task = "task {\n  name = \"hand\"\n  command = [\"true\"]\n}\n";
     let agent = sandbox.start(&format!("log_level = \"DEBUG\"\n{runs}{task}"));
     // This write comes a second after the start, and belongs to no run.
-    eventually(|| agent.log().contains("the new leader is stored").then_some(()));
+    poll(|| agent.log().contains("the new leader is stored").then_some(()));
     let first = agent.event("hand")["id"].clone();
     let writes = || {
         let (_, text) = agent.call("GET", "/metrics", None);
@@ -221,7 +220,7 @@ fn costs(runs: &str, most: u32) {
     // Waits until there are no further writes.
     let settled = || {
         let mut before = writes();
-        eventually(|| {
+        poll(|| {
             std::thread::sleep(Duration::from_secs(1));
             let now = writes();
             (std::mem::replace(&mut before, now) == now).then_some(now)
@@ -231,7 +230,7 @@ fn costs(runs: &str, most: u32) {
     let (mut last, mut before) = (first, settled());
     for round in 0..5 {
         assert_eq!(agent.call("POST", "/v1/tasks/hand/run", None).0, 202);
-        let newest = eventually(|| Some(agent.event("hand")["id"].clone()).filter(|newest| *newest != last));
+        let newest = poll(|| Some(agent.event("hand")["id"].clone()).filter(|newest| *newest != last));
         last = newest;
         let after = settled();
         let cost = after - std::mem::replace(&mut before, after);
@@ -243,21 +242,21 @@ fn costs(runs: &str, most: u32) {
 fn a_task_that_runs_is_deleted_when_it_has_run() {
     let sandbox = sandbox();
     let agent = sandbox.start("");
-    agent.ready();
+    agent.wait_leading();
     let (out, body) = object(&sandbox, "slow", EVERY_SECOND, 4);
     assert_eq!(agent.post("/v1/tasks", &body.to_string()).0, 201);
-    eventually(|| agent.log().contains("running task task=\"slow\"").then_some(()));
+    poll(|| agent.log().contains("running task task=\"slow\"").then_some(()));
     assert_eq!(agent.call("DELETE", "/v1/tasks/slow", None).0, 202);
     assert!(!out.exists(), "the run is still under way");
-    eventually(|| (agent.call("GET", "/v1/tasks/slow", None).0 == 404).then_some(()));
-    eventually(|| out.exists().then_some(()));
+    poll(|| (agent.call("GET", "/v1/tasks/slow", None).0 == 404).then_some(()));
+    poll(|| out.exists().then_some(()));
 }
 
 #[test]
 fn a_task_created_with_run_now_has_run_or_is_not_there() {
     let sandbox = sandbox();
     let agent = sandbox.start("");
-    agent.ready();
+    agent.wait_leading();
     let (out, body) = object(&sandbox, "now", NEVER, 0);
     let (status, answer) = agent.post("/v1/tasks?run=now", &body.to_string());
     assert_eq!(status, 201, "{answer}");
@@ -282,7 +281,7 @@ fn a_task_created_with_run_now_has_run_or_is_not_there() {
 fn a_task_is_inspected_without_being_made() {
     let sandbox = sandbox();
     let agent = sandbox.start("");
-    agent.ready();
+    agent.wait_leading();
     let (out, body) = object(&sandbox, "dry", NEVER, 0);
     let (status, answer) = agent.post("/v1/tasks?run=inspect", &body.to_string());
     assert_eq!((status, &answer["run"]["changes_present"]), (200, &json!(true)), "{answer}");
@@ -313,8 +312,8 @@ fn object(sandbox: &Sandbox, name: &str, cron: &str, pause: u8) -> (PathBuf, Val
 
 /// Waits until nothing runs, and gives the newest event's id.
 fn quiet(agent: &Agent, name: &str) -> Value {
-    eventually(|| {
-        let now = agent.get("/v1/cluster/tasks");
+    poll(|| {
+        let now = agent.json("/v1/cluster/tasks");
         let task = now["tasks"].as_array().unwrap().iter().find(|task| task["name"] == name).cloned().unwrap();
         (task["activity"]["state"] != "running").then(|| task["events"][0]["id"].clone())
     })
@@ -324,7 +323,7 @@ fn quiet(agent: &Agent, name: &str) -> Value {
 fn a_task_file_is_typed_as_weakly_as_a_configuration_and_stray_arguments_are_ignored() {
     let sandbox = Sandbox::new();
     let agent = sandbox.start("");
-    agent.ready();
+    agent.wait_leading();
     let address = format!("-http-addr=http://{}", agent.addr);
     sandbox.file(
         "task.hcl",
@@ -344,7 +343,7 @@ fn a_task_file_is_typed_as_weakly_as_a_configuration_and_stray_arguments_are_ign
     ] {
         assert!(said.contains(words), "{words}: {said}");
     }
-    assert_eq!(agent.get("/v1/tasks/made")["task"]["description"], "8");
+    assert_eq!(agent.json("/v1/tasks/made")["task"]["description"], "8");
     // The API itself checks types, as CTS does.
     let body =
         r#"{"task": {"name": ["typed"], "command": ["true"], "condition": {"schedule": {"cron": "0 0 1 1 *"}}}}"#;

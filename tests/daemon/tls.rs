@@ -5,10 +5,8 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use reqwest::{Certificate, Client, Identity};
-
-use super::agent::{Sandbox, eventually};
-use super::certificates::{Use, authority, issue};
-use super::ports::free_port;
+use test_support::certificates::{Use, authority, issue};
+use test_support::{Sandbox, free_port, poll};
 
 const SERVER_ONLY: &str = "tls {\n  cert = \"server.pem\"\n  key = \"server.key\"\n}\n";
 
@@ -17,7 +15,7 @@ fn the_api_speaks_tls_and_nothing_else() {
     let sandbox = sandbox();
     let agent = sandbox.start(SERVER_ONLY);
     assert!(agent.log().contains("tls=true"), "{}", agent.log());
-    eventually(|| get(agent.addr, "/readyz", Some("ca.pem"), None, &sandbox).ok().filter(|(status, _)| *status == 200));
+    poll(|| get(agent.addr, "/readyz", Some("ca.pem"), None, &sandbox).ok().filter(|(status, _)| *status == 200));
     assert_eq!(get(agent.addr, "/v1/health", Some("ca.pem"), None, &sandbox), Ok((200, "{}".to_owned())));
     let unknown = get(agent.addr, "/v1/health", Some("other.pem"), None, &sandbox).unwrap_err();
     assert!(unknown.contains("UnknownIssuer"), "{unknown}");
@@ -49,7 +47,7 @@ fn clients_show_a_certificate_of_the_authority() {
 #[test]
 fn a_renewed_certificate_is_shown_without_a_restart() {
     let sandbox = sandbox();
-    let mut agent = sandbox.start(SERVER_ONLY);
+    let agent = sandbox.start(SERVER_ONLY);
     let trusting = |ca: &str| get(agent.addr, "/livez", Some(ca), None, &sandbox).is_ok();
     assert!(trusting("ca.pem") && !trusting("other.pem"));
     // Tools replace one file after the other. In between the agent uses the old pair.
@@ -59,8 +57,8 @@ fn a_renewed_certificate_is_shown_without_a_restart() {
     assert!(trusting("other.pem") && !trusting("ca.pem"));
     std::fs::remove_file(sandbox.path("server.pem")).unwrap();
     assert!(trusting("other.pem"), "a file that is away changes nothing");
-    agent.logged("the API has a new certificate");
-    agent.logged("the API keeps its old certificate: the key in ");
+    agent.wait_log("the API has a new certificate");
+    agent.wait_log("the API keeps its old certificate: the key in ");
 }
 
 #[test]
@@ -85,9 +83,9 @@ fn a_follower_forwards_to_the_leader_with_or_without_tls() {
     };
     let led = |i: usize| agents[i].log().contains("this agent leads");
     // Before an agent leads, each agent answers from its own copy.
-    eventually(|| (0..3).any(led).then_some(()));
+    poll(|| (0..3).any(led).then_some(()));
     for i in [1, 2, 0] {
-        eventually(|| ask(i).is_ok_and(|(status, body)| status == 200 && body.contains("\"one\"")).then_some(()));
+        poll(|| ask(i).is_ok_and(|(status, body)| status == 200 && body.contains("\"one\"")).then_some(()));
     }
     assert_eq!((0..3).filter(|i| led(*i)).count(), 1, "the others were asked as followers");
 }

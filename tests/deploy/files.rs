@@ -6,8 +6,7 @@ use std::process::Command;
 use hcl_edit::structure::Body;
 use regex::Regex;
 use serde_json::Value;
-
-use super::agent::text;
+use test_support::files::text_of;
 
 /// Names of metrics in a text, without the endings of a histogram's series.
 fn metrics_in(text: &str) -> BTreeSet<String> {
@@ -18,7 +17,7 @@ fn metrics_in(text: &str) -> BTreeSet<String> {
 }
 
 fn known_metrics() -> BTreeSet<String> {
-    let page = text("docs/metrics.md");
+    let page = text_of("docs/metrics.md");
     let rows = page.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next().map(str::to_owned));
     let known: BTreeSet<String> = rows.collect();
     assert!(known.len() > 40, "only {known:?} were found: has the page another form?");
@@ -26,7 +25,7 @@ fn known_metrics() -> BTreeSet<String> {
 }
 
 fn alerts() -> BTreeSet<String> {
-    let rules = text("deploy/prometheus/alerts.yml");
+    let rules = text_of("deploy/prometheus/alerts.yml");
     let name = |line: &str| line.trim().strip_prefix("- alert: ").map(str::to_owned);
     let names: Vec<String> = rules.lines().filter_map(name).collect();
     let unique: BTreeSet<String> = names.iter().cloned().collect();
@@ -44,7 +43,7 @@ fn every_metric_of_the_alerts_and_the_dashboard_exists() {
         "deploy/grafana/dashboard.json",
         "docs/operations.md",
     ] {
-        let unknown: Vec<String> = metrics_in(&text(file)).difference(&known).cloned().collect();
+        let unknown: Vec<String> = metrics_in(&text_of(file)).difference(&known).cloned().collect();
         assert!(unknown.is_empty(), "{file} names what docs/metrics.md has not: {unknown:?}");
     }
 }
@@ -52,9 +51,9 @@ fn every_metric_of_the_alerts_and_the_dashboard_exists() {
 #[test]
 fn every_alert_has_a_case_and_a_place_in_the_runbook() {
     let (rules, cases, page) = (
-        text("deploy/prometheus/alerts.yml"),
-        text("deploy/prometheus/alerts_test.yml") + &text("deploy/prometheus/alerts_hours_test.yml"),
-        text("docs/operations.md"),
+        text_of("deploy/prometheus/alerts.yml"),
+        text_of("deploy/prometheus/alerts_test.yml") + &text_of("deploy/prometheus/alerts_hours_test.yml"),
+        text_of("docs/operations.md"),
     );
     for alert in alerts() {
         assert!(
@@ -74,7 +73,7 @@ fn every_alert_has_a_case_and_a_place_in_the_runbook() {
 
 #[test]
 fn the_dashboard_is_one_that_grafana_can_read() {
-    let dashboard: Value = serde_json::from_str(&text("deploy/grafana/dashboard.json")).unwrap();
+    let dashboard: Value = serde_json::from_str(&text_of("deploy/grafana/dashboard.json")).unwrap();
     let panels = dashboard["panels"].as_array().unwrap();
     let ids: BTreeSet<i64> = panels.iter().map(|panel| panel["id"].as_i64().unwrap()).collect();
     assert!(ids.len() == panels.len() && panels.len() > 20, "an id for each panel");
@@ -97,7 +96,7 @@ fn the_dashboard_is_one_that_grafana_can_read() {
 
 #[test]
 fn the_chart_is_of_this_version() {
-    let chart = text("deploy/helm/quorate/Chart.yaml");
+    let chart = text_of("deploy/helm/quorate/Chart.yaml");
     let version = env!("CARGO_PKG_VERSION");
     assert!(chart.contains(&format!("\nversion: {version}\n")), "{chart}");
     assert!(chart.contains(&format!("\nappVersion: \"{version}\"\n")), "{chart}");
@@ -106,7 +105,7 @@ fn the_chart_is_of_this_version() {
 /// Nomad itself checks the file in `scripts/package-check`, if it is installed.
 #[test]
 fn the_job_of_nomad_is_hcl_with_what_an_agent_needs() {
-    let source = text("deploy/nomad/quorate.nomad.hcl");
+    let source = text_of("deploy/nomad/quorate.nomad.hcl");
     let body: Body = source.parse().unwrap_or_else(|error| panic!("deploy/nomad/quorate.nomad.hcl: {error}"));
     let job = body.get_blocks("job").next().unwrap();
     let group = job.body.get_blocks("group").next().unwrap();

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
-use super::agent::text;
+use test_support::files::text_of;
 
 /// Lines of the page's shell blocks that call the program, without what comes behind a `#`.
 fn calls(page: &str) -> Vec<String> {
@@ -46,7 +46,7 @@ fn help(words: &[&str]) -> Option<String> {
 
 #[test]
 fn the_commands_of_the_page_exist_with_their_flags() {
-    let page = text("docs/operations.md");
+    let page = text_of("docs/operations.md");
     let calls = calls(&page);
     assert!(calls.len() > 35, "only {calls:#?} were found");
     let groups = ["task", "state", "token", "config", "keyring", "snapshot"];

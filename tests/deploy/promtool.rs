@@ -2,12 +2,14 @@
 //! names another).
 
 use std::io::Write as _;
-use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
+use test_support::files::{repository, text_of};
+use test_support::programs::fetch;
+use test_support::until;
 
-use super::agent::{Agent, eventually, text};
+use super::agent::Service;
 
 const TASK: &str = r#"
 audit { file = "audit.log" }
@@ -20,12 +22,8 @@ task {
 "#;
 
 fn promtool() -> Command {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let found = Command::new(root.join("scripts/fetch-promtool")).output().unwrap();
-    assert!(found.status.success(), "{}", String::from_utf8_lossy(&found.stderr));
-    let path = String::from_utf8(found.stdout).unwrap();
-    let mut command = Command::new(PathBuf::from(path.trim()));
-    command.current_dir(root.join("deploy/prometheus"));
+    let mut command = Command::new(fetch("promtool", &[]));
+    command.current_dir(repository().join("deploy/prometheus"));
     command
 }
 
@@ -40,12 +38,12 @@ fn succeeds(command: &mut Command) -> String {
 
 #[test]
 fn the_metrics_of_a_real_agent_are_as_prometheus_wants_them() {
-    let agent = Agent::start(TASK, &[]);
+    let agent = Service::start(TASK, &[]);
     assert!(agent.quorate(&["ready", "-wait", "2m"]).0, "{}", agent.log());
-    eventually("a run has ended", || {
+    until("a run has ended", || {
         agent.metrics().contains("quorate_runs_finished_total{task=\"web\",outcome=\"success\"}")
     });
-    eventually("its result is published", || agent.metrics().contains("quorate_task_last_run_success{task=\"web\"} "));
+    until("its result is published", || agent.metrics().contains("quorate_task_last_run_success{task=\"web\"} "));
     let text = agent.metrics();
     for line in
         ["quorate_task_last_run_success{task=\"web\"} 1", "quorate_readiness_check_passed{check=\"majority\"} 1"]
@@ -67,7 +65,7 @@ fn the_metrics_of_a_real_agent_are_as_prometheus_wants_them() {
 
 #[test]
 fn prometheus_understands_what_the_dashboard_asks() {
-    let dashboard: Value = serde_json::from_str(&text("deploy/grafana/dashboard.json")).unwrap();
+    let dashboard: Value = serde_json::from_str(&text_of("deploy/grafana/dashboard.json")).unwrap();
     let targets = dashboard["panels"].as_array().unwrap().iter().filter_map(|panel| panel["targets"].as_array());
     let rule = |(number, target): (usize, &Value)| {
         let expression = target["expr"].as_str().unwrap().replace("$job", "quorate-edge");

@@ -9,8 +9,10 @@ use std::time::Duration;
 
 use quorate::guardian::{Containment, Datagram, Guardian, Notice, OnDeath};
 use rustix::process::{Resource, Rlimit, Signal, kill_process_group, prlimit};
+use test_support::eventually;
+use test_support::wait::LIMIT;
 
-use crate::support::{Agent, BOTH, LIMIT, alive, eventually, exists, lease, long_lease, marker, pid_of, shell, signal};
+use crate::support::{BOTH, GuardianClient, alive, exists, lease, long_lease, marker, pid_of, shell, signal};
 
 const NOBODY: [u32; 0] = [];
 const SEALED: &[u8] = b"sealed release";
@@ -76,7 +78,7 @@ async fn be_an_agent(script: &str) {
     let say = |text: String| std::io::stdout().write_all(format!("{text}\n").as_bytes()).unwrap();
     let containment = if var(NO_CGROUPS).is_some() { Containment::NoCgroups } else { Containment::Best };
     let length = Duration::from_millis(var(LEASE_MS).unwrap().parse().unwrap());
-    let mut agent = Agent::start(containment);
+    let mut agent = GuardianClient::start(containment);
     let to = var(PEER).unwrap().parse().unwrap();
     agent.guardian.on_death(OnDeath {
         from: None,
@@ -191,7 +193,7 @@ fn a_signal_to_the_agents_group_reaches_neither_guardian_nor_run() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_agent_that_loses_its_guardian_hears_of_it_and_sweeps() {
     for containment in BOTH {
-        let mut agent = Agent::start(containment);
+        let mut agent = GuardianClient::start(containment);
         let marker = marker();
         let hidden = "(setsid env -i PATH=$PATH sh -c 'trap \"\" INT TERM; sleep MARK; sleep MARK' &) &";
         let script = format!("{hidden} {RESIST}").replace("MARK", &marker);
@@ -232,7 +234,7 @@ async fn a_guardian_writes_no_core_dump_regardless_of_its_limit_and_runs_keep_th
         line.split_whitespace().nth(4).unwrap_or_default().to_owned()
     };
     let own = limit(&std::fs::read_to_string("/proc/self/limits").unwrap());
-    let mut agent = Agent::start(Containment::Best);
+    let mut agent = GuardianClient::start(Containment::Best);
     assert_eq!(limit(&agent.run(shell("cat /proc/self/limits")).await.stdout), own);
     let dir = tempfile::tempdir().unwrap();
     let (ours, theirs) = std::os::unix::net::UnixStream::pair().unwrap();

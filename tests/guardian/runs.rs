@@ -8,13 +8,16 @@ use quorate::clock;
 use quorate::guardian::{Cause, Containment, Exit, GuardianError, Launch, Notice, Refusal, RunKey};
 use quorate_proto::Epoch;
 use rustix::io::FdFlags;
+use test_support::eventually;
+use test_support::processes::state;
+use test_support::wait::LIMIT;
 
-use crate::support::{Agent, BOTH, LIMIT, alive, eventually, exists, lease, long_lease, marker, shell, state};
+use crate::support::{BOTH, GuardianClient, alive, exists, lease, long_lease, marker, shell};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_run_reports_its_output_and_its_exit_code() {
     for containment in BOTH {
-        let mut agent = Agent::start(containment);
+        let mut agent = GuardianClient::start(containment);
         let ended = agent.run(shell("echo out; echo err >&2; exit 3")).await;
         assert_eq!((ended.stdout.as_str(), ended.stderr.as_str()), ("out\n", "err\n"));
         assert_eq!((ended.exit, ended.by, ended.swept, ended.lost), (Exit::Code(3), Cause::Itself, 0, 0));
@@ -24,7 +27,7 @@ async fn a_run_reports_its_output_and_its_exit_code() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn standard_input_arrives_whole_and_ends() {
-    let mut agent = Agent::start(Containment::Best);
+    let mut agent = GuardianClient::start(Containment::Best);
     let mut spawn = shell("wc -c");
     spawn.stdin = vec![b'x'; 1_000_000];
     assert_eq!(agent.run(spawn).await.stdout.trim(), "1000000");
@@ -35,7 +38,7 @@ async fn standard_input_arrives_whole_and_ends() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_environment_is_what_was_given_and_the_three_marks() {
-    let mut agent = Agent::start(Containment::Best);
+    let mut agent = GuardianClient::start(Containment::Best);
     let mut spawn = shell("env | sort");
     spawn.env.push((OsString::from("COLOUR"), OsString::from("blue")));
     spawn.env.push((OsString::from("QUORATE_EPOCH"), OsString::from("forged")));
@@ -52,7 +55,7 @@ async fn the_environment_is_what_was_given_and_the_three_marks() {
 /// With `LD_DEBUG` the loader prints which program it starts. The variable must not take effect for our own launcher.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_environment_of_an_unprivileged_run_reaches_its_program_and_not_the_launcher() {
-    let mut agent = Agent::start(Containment::Best);
+    let mut agent = GuardianClient::start(Containment::Best);
     let mut spawn = shell("env");
     for (name, value) in [("LD_DEBUG", "files"), ("COLOUR", "blue"), ("QUORATE_EPOCH", "forged")] {
         spawn.env.push((OsString::from(name), OsString::from(value)));
@@ -73,7 +76,7 @@ async fn a_run_inherits_no_descriptors_of_the_agent() {
     let passed = tempfile::NamedTempFile::new().expect("a file");
     // A shell leaves descriptors open for its children in this way.
     rustix::io::fcntl_setfd(passed.as_file(), FdFlags::empty()).expect("pass it on");
-    let mut agent = Agent::start(Containment::Best);
+    let mut agent = GuardianClient::start(Containment::Best);
     let guardian = format!("/proc/{}/fd", agent.guardian.pid());
     let is_passed = |entry: std::fs::DirEntry| std::fs::read_link(entry.path()).is_ok_and(|to| to == passed.path());
     assert!(std::fs::read_dir(guardian).expect("its descriptors").flatten().any(is_passed), "the guardian has it");
@@ -88,7 +91,7 @@ async fn a_run_inherits_no_descriptors_of_the_agent() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_run_that_cannot_start_is_refused_with_the_reason() {
-    let agent = Agent::start(Containment::Best);
+    let agent = GuardianClient::start(Containment::Best);
     let mut missing = shell("");
     missing.argv = vec![OsString::from("quorate-no-such-program")];
     let error = agent.spawn(missing, &long_lease()).await.unwrap_err().to_string();
@@ -105,7 +108,7 @@ async fn a_run_that_cannot_start_is_refused_with_the_reason() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_live_lease_nothing_starts() {
-    let agent = Agent::start(Containment::Best);
+    let agent = GuardianClient::start(Containment::Best);
     let over = lease(1, Duration::ZERO);
     assert_eq!(agent.spawn(shell("true"), &over).await, Err(GuardianError::NoLease(Epoch(1))));
     let margin = Duration::from_secs(5);
@@ -122,7 +125,7 @@ async fn without_a_live_lease_nothing_starts() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_older_epoch_and_a_second_run_of_a_task_are_refused() {
-    let mut agent = Agent::start(Containment::Best);
+    let mut agent = GuardianClient::start(Containment::Best);
     let spawn = shell("echo up; sleep 1000");
     let key = spawn.run.clone();
     agent.spawn(spawn.clone(), &lease(7, LIMIT)).await.unwrap();
@@ -141,7 +144,7 @@ async fn an_older_epoch_and_a_second_run_of_a_task_are_refused() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lossless_run_waits_for_a_slow_reader() {
-    let mut agent = Agent::start(Containment::Best);
+    let mut agent = GuardianClient::start(Containment::Best);
     let mut spawn = shell("yes | head -c 10000000");
     spawn.lossless = true;
     let key = spawn.run.clone();
@@ -154,7 +157,7 @@ async fn a_lossless_run_waits_for_a_slow_reader() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_run_that_prints_without_end_costs_output_and_nothing_else() {
-    let mut agent = Agent::start(Containment::Best);
+    let mut agent = GuardianClient::start(Containment::Best);
     let spawn = shell("yes | head -c 30000000; echo; echo last");
     let key = spawn.run.clone();
     let pid = agent.spawn(spawn, &long_lease()).await.unwrap();
@@ -178,7 +181,7 @@ async fn a_run_that_prints_without_end_costs_output_and_nothing_else() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bye_ends_the_guardian_and_its_runs() {
-    let mut agent = Agent::start(Containment::Best);
+    let mut agent = GuardianClient::start(Containment::Best);
     let marker = marker();
     agent.spawn(shell(&format!("echo up; sleep {marker}; sleep {marker}")), &long_lease()).await.unwrap();
     agent.up().await;
@@ -197,7 +200,7 @@ async fn bye_ends_the_guardian_and_its_runs() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_guardian_whose_handle_is_dropped_stops_its_runs_and_exits() {
-    let Agent { guardian, mut notices } = Agent::start(Containment::Best);
+    let GuardianClient { guardian, mut notices } = GuardianClient::start(Containment::Best);
     let marker = marker();
     let spawn = shell(&format!("sleep {marker}; sleep {marker}"));
     guardian.spawn(spawn, &long_lease(), Duration::ZERO, clock::now()).await.unwrap();

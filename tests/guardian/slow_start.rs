@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use quorate::clock;
 use quorate::guardian::{Cause, Exit, Spawn};
+use test_support::eventually;
+use test_support::wait::LIMIT;
 
-use crate::support::{Agent, BOTH, LIMIT, alive, eventually, lease, long_lease, marker, shell};
+use crate::support::{BOTH, GuardianClient, alive, lease, long_lease, marker, shell};
 
 /// A program that cannot be executed while this value lives. The kernel makes every attempt wait until the holder of a
 /// lease on the file gives it back, at most 45 s.
@@ -64,7 +66,7 @@ impl Drop for Held {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_program_that_does_not_begin_keeps_no_lease_from_ending() {
     for containment in BOTH {
-        let mut agent = Agent::start(containment);
+        let mut agent = GuardianClient::start(containment);
         let held = Held::new();
         let marker = marker();
         let other = shell(&format!("echo up; sleep {marker}"));
@@ -94,7 +96,7 @@ async fn a_program_that_does_not_begin_keeps_no_lease_from_ending() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_program_that_begins_late_runs_as_any_other() {
-    let mut agent = Agent::start(quorate::guardian::Containment::Best);
+    let mut agent = GuardianClient::start(quorate::guardian::Containment::Best);
     let mut held = Held::new();
     let late = held.spawn();
     let run = late.run.clone();

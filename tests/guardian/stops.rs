@@ -7,15 +7,17 @@ use quorate::cluster::Now;
 use quorate::guardian::{Cause, Containment, Exit, GuardianError, Refusal};
 use quorate_proto::Epoch;
 use rustix::process::{Signal, kill_process};
+use test_support::eventually;
+use test_support::wait::LIMIT;
 
-use crate::support::{Agent, BOTH, LIMIT, alive, eventually, exists, lease, long_lease, marker, pid_of, shell, signal};
+use crate::support::{BOTH, GuardianClient, alive, exists, lease, long_lease, marker, pid_of, shell, signal};
 
 const NOBODY: [u32; 0] = [];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_interrupted_run_may_tidy_up_within_its_grace() {
     for containment in BOTH {
-        let mut agent = Agent::start(containment);
+        let mut agent = GuardianClient::start(containment);
         let mut spawn = shell("trap 'sleep 0.3; echo tidy; exit 7' INT; echo up; while :; do sleep 0.05; done");
         spawn.grace = LIMIT;
         let key = spawn.run.clone();
@@ -30,7 +32,7 @@ async fn an_interrupted_run_may_tidy_up_within_its_grace() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_run_is_interrupted_once_only() {
-    let mut agent = Agent::start(Containment::Best);
+    let mut agent = GuardianClient::start(Containment::Best);
     let mut spawn = shell("trap 'echo again' INT; echo up; while :; do sleep 0.05; done");
     spawn.grace = Duration::from_secs(1);
     let key = spawn.run.clone();
@@ -48,7 +50,7 @@ async fn a_run_is_interrupted_once_only() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_run_that_ignores_the_interrupt_is_killed_after_its_grace() {
     for containment in BOTH {
-        let mut agent = Agent::start(containment);
+        let mut agent = GuardianClient::start(containment);
         let marker = marker();
         let spawn = shell(&format!("trap '' INT TERM; echo up; sleep {marker}; sleep {marker}"));
         let key = spawn.run.clone();
@@ -65,13 +67,13 @@ async fn a_run_that_ignores_the_interrupt_is_killed_after_its_grace() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stopped_process_hears_the_interrupt_too() {
-    let mut agent = Agent::start(Containment::Best);
+    let mut agent = GuardianClient::start(Containment::Best);
     let mut spawn = shell("trap 'exit 7' INT; echo up; kill -STOP $$; while :; do sleep 0.05; done");
     spawn.grace = LIMIT;
     let key = spawn.run.clone();
     let pid = agent.spawn(spawn, &long_lease()).await.unwrap();
     agent.up().await;
-    eventually("it is stopped", || crate::support::state(pid) == Some('T'));
+    eventually("it is stopped", || test_support::processes::state(pid) == Some('T'));
     agent.guardian.stop(&key, "told to", None);
     assert_eq!(agent.ended(&key).await.exit, Exit::Code(7));
 }
@@ -89,7 +91,7 @@ async fn nothing_is_left_of_a_run_that_hides_its_children() {
             "for n in 1 2 3 4 5 6 7 8; do setsid sh -c 'trap \"\" TERM; sleep MARK & sleep MARK; sleep 1' & done;",
         ] {
             for end in ["exit 0", "trap '' INT; sleep MARK; sleep MARK"] {
-                let mut agent = Agent::start(containment);
+                let mut agent = GuardianClient::start(containment);
                 let marker = marker();
                 let script = format!("{hide} sleep 0.2; echo up; {end}").replace("MARK", &marker);
                 let spawn = shell(&script);
@@ -132,7 +134,7 @@ impl Drop for EndsAll {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_run_that_forks_without_end_is_ended() {
     for containment in BOTH {
-        let mut agent = Agent::start(containment);
+        let mut agent = GuardianClient::start(containment);
         let marker = marker();
         let _rest = EndsAll(marker.clone());
         // Each generation starts the next one in a new session and ends. The last one starts none.
@@ -155,7 +157,7 @@ async fn a_run_that_forks_without_end_is_ended() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_the_run_that_ends_is_swept() {
     for containment in BOTH {
-        let mut agent = Agent::start(containment);
+        let mut agent = GuardianClient::start(containment);
         let (stays, goes) = (marker(), marker());
         let daemon = |marker: &str| shell(&format!("(setsid sleep {marker} &) ; sleep 0.1; echo up; sleep {marker}"));
         let (first, second) = (daemon(&stays), daemon(&goes));
@@ -173,7 +175,7 @@ async fn only_the_run_that_ends_is_swept() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_run_ends_with_its_lease_unless_the_lease_is_extended() {
-    let mut agent = Agent::start(Containment::Best);
+    let mut agent = GuardianClient::start(Containment::Best);
     let marker = marker();
     let spawn = shell(&format!("echo up; sleep {marker}; sleep {marker}"));
     let key = spawn.run.clone();
@@ -197,7 +199,7 @@ async fn a_run_ends_with_its_lease_unless_the_lease_is_extended() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_epoch_that_was_stopped_starts_nothing_more() {
-    let mut agent = Agent::start(Containment::Best);
+    let mut agent = GuardianClient::start(Containment::Best);
     let spawn = shell("echo up; sleep 1000");
     agent.spawn(spawn.clone(), &lease(4, LIMIT)).await.unwrap();
     agent.up().await;
@@ -212,7 +214,7 @@ async fn an_epoch_that_was_stopped_starts_nothing_more() {
 /// epoch.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lease_lent_to_one_run_keeps_no_other_alive() {
-    let mut agent = Agent::start(Containment::Best);
+    let mut agent = GuardianClient::start(Containment::Best);
     agent.ready().await;
     let own = lease(4, Duration::from_secs(2));
     let lent = shell("echo up; sleep 1000");
@@ -235,7 +237,7 @@ async fn a_lease_lent_to_one_run_keeps_no_other_alive() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_guardian_does_not_mind_signals() {
-    let mut agent = Agent::start(Containment::Best);
+    let mut agent = GuardianClient::start(Containment::Best);
     let pid = agent.guardian.pid();
     agent.run(shell("true")).await;
     for kind in [Signal::INT, Signal::TERM, Signal::HUP, Signal::QUIT, Signal::USR1] {

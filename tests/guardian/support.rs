@@ -1,4 +1,4 @@
-//! Shared test code: an agent in this process, leases, and readers of `/proc`.
+//! Shared test code: a client of the guardian, leases, and readers of `/proc`.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -9,17 +9,17 @@ use quorate::cluster::Lease;
 use quorate::guardian::{Cause, Containment, Exit, Guardian, GuardianError, Notice, RunKey, Spawn, Stream};
 use quorate_proto::Epoch;
 use rustix::process::{Pid, Signal, kill_process};
+use test_support::processes::{self, state};
+use test_support::wait::LIMIT;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use uuid::Uuid;
 
-/// Generous: the machine may be busy. No test waits this long when it passes.
-pub(crate) const LIMIT: Duration = Duration::from_secs(30);
 /// Both ways to hold a run together.
 pub(crate) const BOTH: [Containment; 2] = [Containment::Best, Containment::NoCgroups];
 
-/// An agent with its guardian.
-pub(crate) struct Agent {
+/// The agent's side of a guardian, in this process.
+pub(crate) struct GuardianClient {
     pub(crate) guardian: Guardian,
     pub(crate) notices: mpsc::Receiver<Notice>,
 }
@@ -59,7 +59,7 @@ pub(crate) fn shell(script: &str) -> Spawn {
     spawn
 }
 
-impl Agent {
+impl GuardianClient {
     pub(crate) fn start(containment: Containment) -> Self {
         let exe = Path::new(env!("CARGO_BIN_EXE_quorate"));
         let (guardian, notices) = Guardian::start_with(exe, containment).expect("start the guardian");
@@ -134,27 +134,7 @@ impl Agent {
 
 /// Processes whose command line holds `marker`. A zombie has none, nor has a process in the middle of `exec`.
 pub(crate) fn alive(marker: &str) -> Vec<u32> {
-    let pids = std::fs::read_dir("/proc").expect("read /proc").flatten();
-    let pids = pids.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-    let has_it = |pid: &u32| {
-        let words = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        String::from_utf8_lossy(&words).contains(marker)
-    };
-    pids.filter(has_it).collect()
-}
-
-pub(crate) fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let begun = clock::now();
-    while !condition() {
-        assert!(clock::now().since(begun) < LIMIT, "not within {LIMIT:?}: {what}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
-}
-
-/// The state letter of a process; `None` when there is none.
-pub(crate) fn state(pid: u32) -> Option<char> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    stat.rsplit_once(") ")?.1.chars().next()
+    processes::marked(marker).iter().map(|process| process.pid).collect()
 }
 
 /// Whether a process exists and is not a zombie.

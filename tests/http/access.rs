@@ -13,7 +13,7 @@ use quorate::api::FollowerRequests;
 use serde_json::json;
 use tokio::sync::oneshot;
 
-use super::{Agent, Answer, at, contract, exchange, follower, leader, tasks};
+use super::{Answer, ApiServer, at, contract, exchange, follower, leader, tasks};
 
 /// Tokens by their first byte: what each may do.
 pub(crate) const READ: u8 = 1;
@@ -50,12 +50,12 @@ fn authorizer(default: Anonymous, open: &[&str]) -> Authorizer {
     Authorizer::fixed(Rules { default, open, certificates: Vec::<CertificateRule>::new() }, TokenTable::new(tokens))
 }
 
-fn guarded(default: Anonymous) -> Agent {
-    Agent::guarded(leader(), FollowerRequests::Forward, authorizer(default, &[]))
+fn guarded(default: Anonymous) -> ApiServer {
+    ApiServer::guarded(leader(), FollowerRequests::Forward, authorizer(default, &[]))
 }
 
 /// An agent that shows nothing without a token.
-pub(crate) fn guarded_for_runs() -> Agent {
+pub(crate) fn guarded_for_runs() -> ApiServer {
     guarded(Anonymous::Deny)
 }
 
@@ -72,7 +72,7 @@ pub(crate) fn bearer(byte: u8) -> String {
     format!("Authorization: Bearer {}\r\n", Secret::new([byte; 32]).reveal())
 }
 
-pub(crate) fn get(agent: &Agent, path: &str, header: &str) -> Answer {
+pub(crate) fn get(agent: &ApiServer, path: &str, header: &str) -> Answer {
     with(agent.addr, "GET", path, header, "")
 }
 
@@ -150,7 +150,7 @@ fn a_token_comes_in_either_header_and_a_wrong_one_is_refused_with_any_default_ro
 #[test]
 fn open_paths_need_no_token() {
     let agent =
-        Agent::guarded(leader(), FollowerRequests::Forward, authorizer(Anonymous::Deny, &["/livez", "/leader"]));
+        ApiServer::guarded(leader(), FollowerRequests::Forward, authorizer(Anonymous::Deny, &["/livez", "/leader"]));
     for (path, status) in [("/livez", 200), ("/leader", 200), ("/readyz", 401), ("/metrics", 401), ("/v1/cluster", 401)]
     {
         assert_eq!(get(&agent, path, "").status, status, "{path}");
@@ -200,7 +200,7 @@ fn creating_a_task_needs_permission_for_its_name() {
         Rules { open: BTreeSet::new(), ..Rules::default() },
         TokenTable::new(BTreeMap::from([("0a".to_owned(), record(ADMIN, Role::Admin, &["web*"]))])),
     );
-    let mut agent = Agent::guarded(leader(), FollowerRequests::Forward, authorizer);
+    let mut agent = ApiServer::guarded(leader(), FollowerRequests::Forward, authorizer);
     let body = |name: &str| {
         json!({"task": {"name": name, "module": "./m", "condition": {"schedule": {"cron": "* * * * *"}}}}).to_string()
     };
@@ -271,7 +271,7 @@ fn the_leader_looks_at_the_evidence_of_a_request_that_was_passed_on() {
 
 #[test]
 fn a_follower_asks_the_leader_about_a_token_that_it_does_not_know_and_counts_the_attempts() {
-    let mut agent = Agent::guarded(follower(), FollowerRequests::Forward, authorizer(Anonymous::Deny, &[]));
+    let mut agent = ApiServer::guarded(follower(), FollowerRequests::Forward, authorizer(Anonymous::Deny, &[]));
     for byte in 100..110 {
         let addr = agent.addr;
         let client = std::thread::spawn(move || with(addr, "GET", "/v1/status", &bearer(byte), ""));
@@ -293,7 +293,7 @@ fn a_follower_asks_the_leader_about_a_token_that_it_does_not_know_and_counts_the
 #[test]
 fn an_agent_without_a_leader_shows_its_copy_only_to_permitted_callers() {
     for (token, shows) in [(READ, true), (READ_DB, false), (UNKNOWN_TOKEN, false)] {
-        let mut agent = Agent::guarded(follower(), FollowerRequests::Forward, authorizer(Anonymous::Deny, &[]));
+        let mut agent = ApiServer::guarded(follower(), FollowerRequests::Forward, authorizer(Anonymous::Deny, &[]));
         let addr = agent.addr;
         let client = std::thread::spawn(move || with(addr, "GET", "/v1/status/tasks", &bearer(token), ""));
         let Request::Forward(_, reply) = agent.asked() else { panic!("the leader is asked") };
@@ -314,7 +314,7 @@ fn an_agent_without_a_leader_shows_its_copy_only_to_permitted_callers() {
 #[test]
 fn grants_of_an_open_agent_are_everything() {
     assert!(ScopedRoles::everything().see_all());
-    let agent = Agent::leading();
+    let agent = ApiServer::leading();
     let who = get(&agent, "/v1/tokens/self", &bearer(UNKNOWN_TOKEN));
     assert_eq!((who.status, who.json()["access"].clone()), (200, json!(false)));
     let refused = with(agent.addr, "POST", "/v1/tokens", "", "{\"role\":\"admin\"}");

@@ -4,7 +4,7 @@ use quorate::agent::handle::ExecutorView;
 
 use super::*;
 
-fn share(agent: &Agent, drained: bool, unplaced: Option<&str>) {
+fn share(agent: &ApiServer, drained: bool, unplaced: Option<&str>) {
     let executor = |id: &str, running| ExecutorView {
         id: MemberId::new(id).unwrap(),
         labels: [("site".to_owned(), "fra".to_owned())].into(),
@@ -24,7 +24,7 @@ fn share(agent: &Agent, drained: bool, unplaced: Option<&str>) {
 
 #[test]
 fn the_api_shows_where_runs_execute() {
-    let agent = Agent::leading();
+    let agent = ApiServer::leading();
     let none = agent.get("/v1/cluster/executors").json();
     assert_eq!((&none["shared"], &none["executors"]), (&json!(false), &json!([])));
     assert!(agent.get("/v1/cluster/tasks").json()["executors"].is_null());
@@ -45,7 +45,7 @@ fn the_api_shows_where_runs_execute() {
 
 #[test]
 fn the_leader_drains_a_member() {
-    let mut agent = Agent::leading();
+    let mut agent = ApiServer::leading();
     share(&agent, false, None);
     for (body, expected) in
         [(r#"{"member": "cts-01", "drained": true}"#, true), (r#"{"member": "cts-01", "drained": false}"#, false)]
@@ -84,7 +84,7 @@ fn the_leader_drains_a_member() {
 
 #[test]
 fn a_follower_passes_a_drain_on() {
-    let mut agent = Agent::following();
+    let mut agent = ApiServer::following();
     let client = agent.spawn("PUT", "/v1/cluster/drain", r#"{"member": "cts-01", "drained": true}"#);
     match agent.asked() {
         Request::Forward(request, reply) => {
@@ -99,8 +99,8 @@ fn a_follower_passes_a_drain_on() {
 
 #[test]
 fn a_task_without_an_executor_is_a_check_that_makes_no_agent_unready() {
-    let agent = Agent::leading();
-    let places = |agent: &Agent| {
+    let agent = ApiServer::leading();
+    let places = |agent: &ApiServer| {
         let answer = agent.get("/readyz?verbose");
         assert_eq!(answer.status, 200);
         let all = answer.json()["checks"].as_array().unwrap().clone();

@@ -10,11 +10,11 @@ use quorate::api::FollowerRequests;
 use quorate::task::RunId;
 use serde_json::json;
 
-use super::{Agent, at, follower, id, spec, tasks};
+use super::{ApiServer, at, follower, id, spec, tasks};
 
 #[test]
 fn a_follower_returns_the_answer_of_the_leader() {
-    let mut agent = Agent::following();
+    let mut agent = ApiServer::following();
     let client = agent.spawn("PATCH", "/v1/tasks/a%20b?x=1", "{\"enabled\":true}");
     match agent.asked() {
         Request::Forward(request, reply) => {
@@ -34,7 +34,7 @@ fn a_follower_returns_the_answer_of_the_leader() {
 #[test]
 fn without_a_leader_a_follower_says_so_and_when_to_come_back() {
     for (path, with_id) in [("/v1/status", false), ("/v1/status/tasks/x", false), ("/v1/tasks", true)] {
-        let mut agent = Agent::following();
+        let mut agent = ApiServer::following();
         let client = agent.spawn("GET", path, "");
         match agent.asked() {
             Request::Forward(_, reply) => {
@@ -58,7 +58,7 @@ fn without_a_leader_a_follower_says_so_and_when_to_come_back() {
 
 #[test]
 fn a_single_agent_that_does_not_lead_answers_reads_from_its_disk_and_refuses_changes() {
-    let mut agent = Agent::following();
+    let mut agent = ApiServer::following();
     agent.change(|snapshot| (snapshot.high_availability, snapshot.view.leader) = (false, None));
     agent.tasks.send_replace(Arc::default());
     let client = agent.spawn("GET", "/v1/tasks/web", "");
@@ -76,7 +76,7 @@ fn reads_without_a_leader_are_answered_from_the_copy_and_say_how_old_it_is() {
     let mut paths = vec!["/v1/status", "/v1/status/tasks?include=events", "/v1/status/tasks/web", "/v1/cluster/tasks"];
     paths.extend(["/v1/tasks", "/v1/tasks/web"]);
     for path in paths {
-        let mut agent = Agent::following();
+        let mut agent = ApiServer::following();
         let client = agent.spawn("GET", path, "");
         let Request::Forward(_, reply) = agent.asked() else { panic!("the leader is asked first") };
         let error =
@@ -91,7 +91,7 @@ fn reads_without_a_leader_are_answered_from_the_copy_and_say_how_old_it_is() {
         assert_eq!(answer.header("x-quorate-stale-since"), Some("2026-11-23T04:00:00.250Z"));
         assert!(answer.header("age").unwrap().parse::<u64>().is_ok());
         assert_eq!(answer.header("retry-after"), None);
-        let leader = Agent::leading().get(path);
+        let leader = ApiServer::leading().get(path);
         assert_eq!((leader.status, leader.header("x-quorate-stale")), (200, None));
         let (mut copy, mut told) = (answer.json(), leader.json());
         if path == "/v1/cluster/tasks" {
@@ -105,7 +105,7 @@ fn reads_without_a_leader_are_answered_from_the_copy_and_say_how_old_it_is() {
         assert_eq!(copy, told, "otherwise as the leader says it");
     }
     // Changes wait for a leader.
-    let mut agent = Agent::following();
+    let mut agent = ApiServer::following();
     let client = agent.spawn("POST", "/v1/tasks/web/cancel", "");
     let Request::Forward(_, reply) = agent.asked() else { panic!("the leader is asked") };
     drop(reply.send(Err(ForwardError::NoLeader { why: "away".to_owned(), retry_after: Duration::from_secs(1) })));
@@ -115,7 +115,7 @@ fn reads_without_a_leader_are_answered_from_the_copy_and_say_how_old_it_is() {
 
 #[test]
 fn a_cancel_carries_its_requester_and_origin() {
-    let mut agent = Agent::leading();
+    let mut agent = ApiServer::leading();
     let client = agent.spawn("POST", "/v1/tasks/web/cancel?force=true&caller=somebody", "");
     match agent.asked() {
         Request::Cancel { task, by, force, reply } => {
@@ -150,7 +150,7 @@ fn a_cancel_carries_its_requester_and_origin() {
 
 #[test]
 fn a_task_is_disabled_and_deleted_with_a_run_under_way() {
-    let mut agent = Agent::leading();
+    let mut agent = ApiServer::leading();
     let client = agent.spawn("PATCH", "/v1/tasks/web", r#"{"enabled":false}"#);
     let Request::SetEnabled { reply, .. } = agent.asked() else { panic!("a flag") };
     reply.send(Ok(None)).unwrap();
@@ -188,7 +188,7 @@ fn a_task_is_disabled_and_deleted_with_a_run_under_way() {
 
 #[test]
 fn a_leader_that_does_not_answer_is_504() {
-    let mut agent = Agent::following();
+    let mut agent = ApiServer::following();
     let client = agent.spawn("GET", "/v1/status", "");
     match agent.asked() {
         Request::Forward(_, reply) => {
@@ -207,7 +207,7 @@ fn a_leader_that_does_not_answer_is_504() {
 #[test]
 fn a_change_whose_leader_was_lost_goes_to_the_next_one_or_is_reported_as_unknown() {
     let lost = || Err(ForwardError::Lost { leader: id("cts-01") });
-    let mut agent = Agent::following();
+    let mut agent = ApiServer::following();
     let client = agent.spawn("PATCH", "/v1/tasks/web", r#"{"enabled":false}"#);
     let Request::Forward(first, reply) = agent.asked() else { panic!("it is passed on") };
     reply.send(lost()).unwrap();
@@ -236,7 +236,7 @@ fn a_change_whose_leader_was_lost_goes_to_the_next_one_or_is_reported_as_unknown
 
 #[test]
 fn redirecting_followers_use_the_texts_of_cts() {
-    let agent = Agent::start(follower(), FollowerRequests::Redirect);
+    let agent = ApiServer::start(follower(), FollowerRequests::Redirect);
     let message = |path: &str| {
         let answer = agent.get(path);
         assert_eq!(answer.status, 400);
@@ -254,7 +254,7 @@ fn redirecting_followers_use_the_texts_of_cts() {
 
 #[test]
 fn forwarded_requests_get_the_same_answer_as_local_ones() {
-    let agent = Agent::leading();
+    let agent = ApiServer::leading();
     let (status, body) = agent.forward("GET", "/v1/status", b"");
     assert_eq!(status, 200);
     assert_eq!(String::from_utf8(body).unwrap(), agent.get("/v1/status").text());
@@ -266,7 +266,7 @@ fn forwarded_requests_get_the_same_answer_as_local_ones() {
 
 #[test]
 fn a_forwarded_request_is_never_forwarded_again() {
-    let agent = Agent::following();
+    let agent = ApiServer::following();
     let (status, body) = agent.forward("GET", "/v1/status", b"");
     assert_eq!(status, 503);
     assert!(String::from_utf8(body).unwrap().contains("cts-02 is not the leader any more, ask cts-01"));
@@ -274,7 +274,7 @@ fn a_forwarded_request_is_never_forwarded_again() {
 
 #[test]
 fn step_down_and_leave_say_what_happened() {
-    let mut agent = Agent::leading();
+    let mut agent = ApiServer::leading();
     let client = agent.spawn("POST", "/v1/cluster/step-down", "");
     match agent.asked() {
         Request::StepDown(reply) => reply.send(Ok(Some(id("cts-01")))).unwrap(),
@@ -304,7 +304,7 @@ fn step_down_and_leave_say_what_happened() {
 
 #[test]
 fn an_agent_that_stops_says_so() {
-    let mut agent = Agent::leading();
+    let mut agent = ApiServer::leading();
     agent.requests.close();
     let answer = agent.call("POST", "/v1/cluster/leave", "");
     assert_eq!(answer.status, 503);

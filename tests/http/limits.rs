@@ -9,11 +9,11 @@ use quorate::api::{self, FollowerRequests};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::{Agent, exchange, follower, handle, settings};
+use super::{ApiServer, exchange, follower, handle, settings};
 
 #[test]
 fn bodies_are_limited_also_chunked() {
-    let agent = Agent::leading();
+    let agent = ApiServer::leading();
     let mebibyte = 1 << 20;
     let fits = format!("{{\"enabled\":true}}{}", " ".repeat(mebibyte - 16));
     assert_eq!(agent.call("PATCH", "/v1/tasks/nope", &fits).status, 404, "exactly the limit is read");
@@ -32,7 +32,7 @@ fn bodies_are_limited_also_chunked() {
 
 #[test]
 fn ambiguous_lengths_are_refused() {
-    let agent = Agent::leading();
+    let agent = ApiServer::leading();
     let head = "PATCH /v1/tasks/web HTTP/1.1\r\nHost: localhost\r\n";
     for headers in [
         "Content-Length: 5\r\nTransfer-Encoding: chunked\r\n",
@@ -48,7 +48,7 @@ fn ambiguous_lengths_are_refused() {
 
 #[test]
 fn host_names_of_others_and_pages_of_others_are_refused() {
-    let agent = Agent::leading();
+    let agent = ApiServer::leading();
     let ask = |line: &str, headers: &str| exchange(agent.addr, format!("{line}\r\n{headers}\r\n").as_bytes()).status;
     assert_eq!(ask("GET /v1/status HTTP/1.1", "Host: localhost:8558\r\n"), 200);
     assert_eq!(ask("GET /v1/status HTTP/1.1", "Host: [::1]:8558\r\n"), 200);
@@ -66,7 +66,7 @@ fn five_hundred_slow_clients_do_not_delay_the_others() {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     let raised = rustix::process::Rlimit { current: limit.maximum, ..limit };
     rustix::process::setrlimit(rustix::process::Resource::Nofile, raised).unwrap();
-    let agent = Agent::following();
+    let agent = ApiServer::following();
     let mut slow: Vec<TcpStream> = (0..500).map(|_| TcpStream::connect(agent.addr).unwrap()).collect();
     for client in &mut slow {
         client.write_all(b"G").unwrap();
@@ -100,7 +100,7 @@ fn five_hundred_slow_clients_do_not_delay_the_others() {
 
 #[test]
 fn a_taken_address_is_an_error_that_names_it() {
-    let agent = Agent::following();
+    let agent = ApiServer::following();
     let (handle, _ends) = handle(follower(), Authorizer::open());
     let settings = settings(agent.addr, FollowerRequests::Forward);
     let (_forward, forwarded) = mpsc::channel(1);

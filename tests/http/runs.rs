@@ -2,13 +2,13 @@
 
 use serde_json::Value;
 
-use super::{Agent, access};
+use super::{ApiServer, access};
 
 const RUN: &str = "00000000-0000-0000-0000-000000000009";
 
 #[test]
 fn runs_are_listed_and_an_invalid_run_id_is_refused() {
-    let agent = Agent::leading();
+    let agent = ApiServer::leading();
     let list = agent.get("/v1/runs").json();
     let runs = list["runs"].as_array().unwrap();
     assert_eq!((runs.len(), &runs[0]["id"], &runs[0]["task"]), (1, &RUN.into(), &"web".into()));

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use chrono::DateTime;
 use serde_json::{Value, json};
 
-use super::{Agent, get};
+use super::{ApiServer, get};
 
 #[test]
 fn cluster_status_is_the_contract_to_the_letter() {
-    let agent = Agent::following();
+    let agent = ApiServer::following();
     for path in ["/v1/status/cluster", "/status/cluster"] {
         let answer = agent.get(path);
         assert_eq!(answer.status, 200);
@@ -36,7 +36,7 @@ fn cluster_status_is_the_contract_to_the_letter() {
 
 #[test]
 fn reasons_and_alarms_are_there_when_there_are_any() {
-    let agent = Agent::following();
+    let agent = ApiServer::following();
     agent.change(|snapshot| {
         snapshot.view.leader = None;
         snapshot.view.reason = "2 of 3 voters are down".to_owned();
@@ -50,7 +50,7 @@ fn reasons_and_alarms_are_there_when_there_are_any() {
 
 #[test]
 fn cluster_status_without_high_availability_is_refused_as_in_cts() {
-    let agent = Agent::leading();
+    let agent = ApiServer::leading();
     agent.change(|snapshot| snapshot.high_availability = false);
     let answer = agent.get("/v1/status/cluster");
     assert_eq!(answer.status, 405);
@@ -62,7 +62,7 @@ fn cluster_status_without_high_availability_is_refused_as_in_cts() {
 
 #[test]
 fn answers_about_the_same_cluster_differ_only_in_their_id() {
-    let agent = Agent::following();
+    let agent = ApiServer::following();
     let (mut first, second) = (agent.get("/status/cluster").json(), agent.get("/v1/status/cluster?index=1").json());
     assert_ne!(first["request_id"], second["request_id"]);
     first["request_id"] = second["request_id"].clone();
@@ -74,7 +74,7 @@ fn answers_about_the_same_cluster_differ_only_in_their_id() {
 
 #[test]
 fn a_long_poll_ends_with_the_change() {
-    let agent = Agent::following();
+    let agent = ApiServer::following();
     let addr = agent.addr;
     let started = Instant::now();
     let poll = std::thread::spawn(move || get(addr, "/v1/status/cluster?index=42&wait=30s"));
@@ -86,7 +86,7 @@ fn a_long_poll_ends_with_the_change() {
 
 #[test]
 fn a_long_poll_ends_with_its_wait() {
-    let agent = Agent::following();
+    let agent = ApiServer::following();
     let started = Instant::now();
     let answer = agent.get("/v1/status/cluster?index=42&wait=300ms");
     assert_eq!(answer.json()["index"], 42);
@@ -99,7 +99,7 @@ fn a_long_poll_ends_with_its_wait() {
 
 #[test]
 fn a_bad_long_poll_is_400() {
-    let agent = Agent::following();
+    let agent = ApiServer::following();
     for query in ["index=x", "index=1&wait=30", "index=1&wait=-1s"] {
         let answer = agent.get(&format!("/v1/status/cluster?{query}"));
         assert_eq!(answer.status, 400, "{query}");
@@ -109,7 +109,7 @@ fn a_bad_long_poll_is_400() {
 
 #[test]
 fn shutdown_answers_long_polls_and_is_quick_also_with_idle_and_slow_clients() {
-    let agent = Agent::following();
+    let agent = ApiServer::following();
     let addr = agent.addr;
     let mut idle = TcpStream::connect(addr).unwrap();
     idle.write_all(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
@@ -134,7 +134,7 @@ fn shutdown_answers_long_polls_and_is_quick_also_with_idle_and_slow_clients() {
 
 #[test]
 fn overall_status_counts_tasks() {
-    let agent = Agent::leading();
+    let agent = ApiServer::leading();
     assert_eq!(
         agent.get("/v1/status").text(),
         concat!(
@@ -153,7 +153,7 @@ fn overall_status_counts_tasks() {
 
 #[test]
 fn task_statuses_have_the_shape_of_cts() {
-    let agent = Agent::leading();
+    let agent = ApiServer::leading();
     let body = agent.get("/v1/status/tasks").json();
     assert_eq!(body.as_object().unwrap().len(), 3);
     assert_eq!(
@@ -180,7 +180,7 @@ fn task_statuses_have_the_shape_of_cts() {
 
 #[test]
 fn task_statuses_are_filtered_as_in_cts() {
-    let agent = Agent::leading();
+    let agent = ApiServer::leading();
     let names = |path: &str| {
         let answer = agent.get(path);
         assert_eq!(answer.status, 200, "{path}");
@@ -197,7 +197,7 @@ fn task_statuses_are_filtered_as_in_cts() {
 
 #[test]
 fn bad_task_status_requests_are_refused() {
-    let agent = Agent::leading();
+    let agent = ApiServer::leading();
     for path in [
         "/v1/status/tasks?include=all",
         "/v1/status/tasks?include=events&include=events",
@@ -223,7 +223,7 @@ fn bad_task_status_requests_are_refused() {
 
 #[test]
 fn current_task_status_has_fields_that_cts_lacks() {
-    let agent = Agent::leading();
+    let agent = ApiServer::leading();
     let body = agent.get("/v1/cluster/tasks").json();
     assert_eq!(body["answered_by"], "cts-02");
     assert_eq!(body["tasks"][0]["name"], "web");

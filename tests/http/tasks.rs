@@ -3,11 +3,11 @@
 use quorate::agent::handle::{ChangeError, Plan, Request, RunMode};
 use serde_json::json;
 
-use super::{Agent, contract, exchange, get};
+use super::{ApiServer, contract, exchange, get};
 
 #[test]
 fn a_task_is_enabled_by_patch() {
-    let mut agent = Agent::leading();
+    let mut agent = ApiServer::leading();
     let client = agent.spawn("PATCH", "/v1/tasks/new", r#"{"enabled":true}"#);
     match agent.asked() {
         Request::SetEnabled { task, enabled, reply, .. } => {
@@ -33,7 +33,7 @@ fn a_task_is_made_inspected_and_deleted() {
             200,
         ),
     ] {
-        let mut agent = Agent::leading();
+        let mut agent = ApiServer::leading();
         let client = agent.spawn("POST", path, body);
         match agent.asked() {
             Request::Create { spec, run, reply, .. } => {
@@ -48,7 +48,7 @@ fn a_task_is_made_inspected_and_deleted() {
         assert_eq!(json["task"]["name"], "more");
         assert_eq!(json["run"]["plan"].as_str(), plan.as_ref().map(|plan| plan.text.as_str()));
     }
-    let mut agent = Agent::leading();
+    let mut agent = ApiServer::leading();
     let client = agent.spawn("DELETE", "/v1/tasks/more", "");
     match agent.asked() {
         Request::Delete { task, reply, .. } => {
@@ -62,7 +62,7 @@ fn a_task_is_made_inspected_and_deleted() {
 
 #[test]
 fn tasks_are_shown_as_they_are_defined() {
-    let agent = Agent::leading();
+    let agent = ApiServer::leading();
     assert_eq!(agent.get("/v1/tasks").json()["tasks"], json!([{"name": "web"}]));
     assert_eq!(agent.get("/v1/tasks/web").json()["task"], json!({"name": "web"}));
     assert_eq!(agent.get("/v1/tasks/none").status, 404);
@@ -70,7 +70,7 @@ fn tasks_are_shown_as_they_are_defined() {
 
 #[test]
 fn requests_are_checked_against_the_document() {
-    let agent = Agent::leading();
+    let agent = ApiServer::leading();
     let check = |body: &str, part: &str| {
         let answer = agent.call("POST", "/v1/tasks", body);
         assert_eq!(answer.status, 400, "{body}");
@@ -88,7 +88,7 @@ fn requests_are_checked_against_the_document() {
 
 #[test]
 fn a_task_is_taken_as_json_only() {
-    let agent = Agent::leading();
+    let agent = ApiServer::leading();
     for headers in ["", "Content-Type: text/plain\r\n", "Content-Type: application/x-www-form-urlencoded\r\n"] {
         let head = format!("POST /v1/tasks HTTP/1.1\r\nHost: localhost\r\n{headers}Content-Length: 2\r\n\r\n{{}}");
         let answer = exchange(agent.addr, head.as_bytes());
@@ -99,7 +99,7 @@ fn a_task_is_taken_as_json_only() {
 
 #[test]
 fn a_hundred_mebibytes_are_refused_before_they_are_sent() {
-    let agent = Agent::leading();
+    let agent = ApiServer::leading();
     let head = "POST /v1/tasks HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n";
     // Not one byte of the body is sent.
     let answer = exchange(agent.addr, format!("{head}Content-Length: 104857600\r\n\r\n").as_bytes());
@@ -110,7 +110,7 @@ fn a_hundred_mebibytes_are_refused_before_they_are_sent() {
 #[test]
 fn the_document_has_every_path() {
     contract::check_paths(|path| {
-        let mut agent = Agent::leading();
+        let mut agent = ApiServer::leading();
         // Requests that need the agent's loop get an answer, even when the loop has ended.
         agent.requests.close();
         get(agent.addr, path).status
@@ -119,7 +119,7 @@ fn the_document_has_every_path() {
 
 #[test]
 fn a_failed_patch_says_why() {
-    let mut agent = Agent::leading();
+    let mut agent = ApiServer::leading();
     let client = agent.spawn("PATCH", "/v1/tasks/new", r#"{"enabled":true}"#);
     match agent.asked() {
         Request::SetEnabled { reply, .. } => {
@@ -136,7 +136,7 @@ fn a_failed_patch_says_why() {
 
 #[test]
 fn bad_patches_are_refused_in_the_shapes_of_cts() {
-    let agent = Agent::leading();
+    let agent = ApiServer::leading();
     let check = |path: &str, body: &str, status: u16, with_id: bool, part: &str| {
         let answer = agent.call("PATCH", path, body);
         assert_eq!(answer.status, status, "{path} {body}");

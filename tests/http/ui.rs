@@ -1,8 +1,8 @@
 //! The files of the web page over a real socket.
 
-use crate::{Agent, Answer, access, exchange};
+use crate::{Answer, ApiServer, access, exchange};
 
-fn get(agent: &Agent, path: &str, headers: &str) -> Answer {
+fn get(agent: &ApiServer, path: &str, headers: &str) -> Answer {
     let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{headers}\r\n");
     exchange(agent.addr, request.as_bytes())
 }
@@ -36,7 +36,7 @@ fn the_page_comes_with_a_strict_policy_and_without_a_token() {
 
 #[test]
 fn a_browser_is_redirected_to_the_page_and_other_clients_are_not() {
-    let agent = Agent::following();
+    let agent = ApiServer::following();
     for (path, accept) in [("/", "text/html,application/xhtml+xml;q=0.9"), ("/ui", "*/*")] {
         let answer = get(&agent, path, &format!("Accept: {accept}\r\n"));
         // Relative, because a proxy may add a prefix to the path.
@@ -52,14 +52,14 @@ fn a_browser_is_redirected_to_the_page_and_other_clients_are_not() {
 
 #[test]
 fn the_page_is_not_served_under_a_name_that_was_rebound() {
-    let agent = Agent::following();
+    let agent = ApiServer::following();
     let request = "GET /ui/ HTTP/1.1\r\nHost: evil.example\r\nAccept: text/html\r\nConnection: close\r\n\r\n";
     assert_eq!(exchange(agent.addr, request.as_bytes()).status, 403);
 }
 
 #[test]
 fn a_request_for_one_task_returns_only_that_task() {
-    let agent = Agent::leading();
+    let agent = ApiServer::leading();
     let names = |path: &str| -> Vec<String> {
         let tasks = agent.get(path).json()["tasks"].as_array().unwrap().clone();
         tasks.iter().map(|task| task["name"].as_str().unwrap().to_owned()).collect()
@@ -72,7 +72,7 @@ fn a_request_for_one_task_returns_only_that_task() {
 
 #[test]
 fn past_leaderships_are_listed() {
-    let details = Agent::following().get("/v1/cluster").json()["details"].clone();
+    let details = ApiServer::following().get("/v1/cluster").json()["details"].clone();
     assert_eq!(details["leaderships"][0]["end"], "cts-03 is down");
     assert_eq!(details["leaderships"][0]["until"], "2026-11-23T04:00:00.500Z");
     assert_eq!(

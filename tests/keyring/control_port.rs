@@ -5,7 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::harness::{Site, eventually};
+use test_support::{Site, eventually};
+
 use crate::support::{founded, keyring, list, metric, stop};
 
 /// A connection from this address; none when it is refused.

@@ -9,12 +9,7 @@
 
 mod control_port;
 mod flood;
-#[path = "../cluster/harness/mod.rs"]
-#[expect(dead_code, unused_imports, reason = "made for the tests of clusters; this one needs a part of it")]
-mod harness;
 mod missed_rotation;
 mod plain;
-#[path = "../polling/mod.rs"]
-mod polling;
 mod rotation;
 mod support;

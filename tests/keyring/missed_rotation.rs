@@ -1,6 +1,7 @@
 //! Members that were away while the key was changed.
 
-use crate::harness::{Shape, eventually};
+use test_support::{Shape, eventually};
+
 use crate::support::{all_is_well, founded, install_and_use, keyring, metric, primary, stop, wait_list};
 
 #[test]

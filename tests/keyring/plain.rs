@@ -1,7 +1,7 @@
 //! A cluster without a key.
 
-use crate::harness::site::new_key;
-use crate::harness::{Site, Task};
+use test_support::{Site, Task, new_key};
+
 use crate::support::keyring;
 
 #[test]

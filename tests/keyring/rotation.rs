@@ -1,6 +1,7 @@
 //! Key rotation in a running cluster.
 
-use crate::harness::site::new_key;
+use test_support::new_key;
+
 use crate::support::{all_is_well, founded, install_and_use, keyring, list, primary, stop, undisturbed, wait_list};
 
 #[test]
@@ -20,7 +21,7 @@ fn a_key_rotation_does_not_disturb_a_scheduled_task() {
     assert_eq!((&listed.keys[0].fingerprint, listed.keys[0].primary_on.len()), (&new, 3));
     println!("{}", keyring(&site, 0, &["list"]).unwrap());
     site.wait_all_informed(0);
-    crate::harness::eventually("the task goes on", || site.resource.runs().len() > before + 3);
+    test_support::eventually("the task goes on", || site.resource.runs().len() > before + 3);
     undisturbed(&site);
 
     // a3 comes back with the keys that it has stored, although its file still has the old key.

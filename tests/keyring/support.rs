@@ -4,8 +4,7 @@ use std::path::PathBuf;
 
 use quorate::api::bodies::Keyring;
 use rustix::process::Signal;
-
-use crate::harness::{Site, Task, eventually};
+use test_support::{Site, Task, eventually};
 
 /// Three agents with one key and a task that ticks.
 pub(crate) fn founded() -> Site {

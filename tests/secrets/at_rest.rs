@@ -2,9 +2,8 @@
 //! events. Needs Terraform.
 
 use serde_json::json;
-
-use super::harness::{Site, eventually};
-use super::search::files_with;
+use test_support::files::files_with;
+use test_support::{Site, eventually};
 
 /// This text is repeated in a value that is large enough for a file in `blobs`.
 const MARK: &str = "mark-Tz6uY1";

@@ -1,6 +1,6 @@
 //! Limits of memory, CPU and processes, by cgroups of either version. Needs root, and controllers that may be used.
 
-use super::agent::Sandbox;
+use test_support::Sandbox;
 
 fn task(name: &str, script: &str, limits: &str) -> String {
     format!(
@@ -23,7 +23,7 @@ fn a_run_that_needs_more_memory_is_killed_and_reported_and_others_have_their_bou
         task("small", "exit 0", "memory = \"64MiB\" cpu = 1 pids = 20"),
     ];
     let agent = sandbox.start(&tasks.concat());
-    agent.ready();
+    agent.wait_leading();
     let error = |name: &str| agent.event(name)["error"]["message"].as_str().unwrap_or_default().to_owned();
     assert_eq!(agent.event("small")["success"], true, "{}", error("small"));
     let hungry = error("hungry");

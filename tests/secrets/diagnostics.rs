@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use quorate::config::{self, Overrides};
+use test_support::Sandbox;
 
-use super::agent::Sandbox;
 use super::planted::{self, ENV, TASK_FILE, assert_clean, has_mark, mistakes};
 
 const JSON: &str = r#"{

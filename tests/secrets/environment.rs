@@ -1,8 +1,6 @@
 //! The environment of runs, and the variables that remain in the agent's own.
 
-use super::agent::Sandbox;
-use super::harness::ports::free_port;
-use super::harness::processes;
+use test_support::{Sandbox, free_port, processes};
 
 const SCHEDULE: &str = "condition \"schedule\" { cron = \"0 0 1 1 *\" }";
 /// A key as `quorate keygen` makes them.
@@ -67,7 +65,7 @@ resource "terraform_data" "x" {
         ("OTHER", "thing"),
     ];
     let agent = sandbox.begin_with(&["start", "-config-file", "agent.hcl"], &env);
-    agent.ready();
+    agent.wait_leading();
     for task in ["plain", "more", "whole", "pattern", "net", "small"] {
         assert_eq!(agent.event(task)["success"], true, "{task}: {}", agent.log());
     }

@@ -6,9 +6,8 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
 use serde_json::json;
+use test_support::{Agent, Sandbox, free_port, poll};
 
-use super::agent::{Agent, Sandbox, eventually};
-use super::harness::ports::free_port;
 use super::planted::{self, ENV, MARK, assert_clean};
 use super::vault::Vault;
 
@@ -18,20 +17,19 @@ fn a_planted_secret_is_in_no_output() {
     let (server, vault) = (Server::new(), Vault::new("hvs.Zq9xKw7v", "vault-Zq9xKw7v"));
     let good = planted::configuration(&sandbox, server.addr, vault.addr, free_port());
     sandbox.file("agent.hcl", &good);
-    let mut agent = sandbox.begin_with(&["start", "-config-file", "agent.hcl"], &ENV);
-    agent.ready();
+    let agent = sandbox.begin_with(&["start", "-config-file", "agent.hcl"], &ENV);
+    agent.wait_leading();
     let run = |words: &[&str]| command(&sandbox, &agent, words);
 
     let failed = agent.event("cmd")["error"]["message"].to_string();
     assert!(failed.contains("(sensitive value) (sensitive value)"), "{failed}");
     run(&["task", "run", "net"]);
-    let plan =
-        eventually(|| Some(agent.call("GET", "/v1/tasks/net/plan", None)).filter(|(status, _)| *status == 200)).1;
+    let plan = poll(|| Some(agent.call("GET", "/v1/tasks/net/plan", None)).filter(|(status, _)| *status == 200)).1;
     assert!(plan.contains("(sensitive value)") && plan.contains("\"on\":true"), "{plan}");
     read_routes(&agent);
     run(&["task", "plan", "net"]);
     run(&["task", "approve", "-auto-approve", "net"]);
-    let failed = eventually(|| agent.event("net")["error"]["message"].as_str().map(str::to_owned));
+    let failed = poll(|| agent.event("net")["error"]["message"].as_str().map(str::to_owned));
     assert!(failed.contains("local-exec") && failed.contains("(sensitive value)"), "{failed}");
     let made = run(&["task", "create", "-auto-approve", "-task-file", "made.hcl"]);
     assert!(made.contains("Task 'made' created"), "{made}");
@@ -53,12 +51,12 @@ fn a_planted_secret_is_in_no_output() {
     every_command(&sandbox, &agent);
     write_routes(&agent);
 
-    agent.logged("Cannot POST");
+    agent.wait_log("Cannot POST");
     for part in ["task net failed", "waits for approval", "```", "quorate"] {
-        eventually(|| server.bodies().contains(part).then_some(()));
+        poll(|| server.bodies().contains(part).then_some(()));
     }
     let file = |name: &str| std::fs::read_to_string(sandbox.path(name)).unwrap_or_default();
-    eventually(|| (file("paged").contains("task net failed") && server.bodies().contains("apply")).then_some(()));
+    poll(|| (file("paged").contains("task net failed") && server.bodies().contains("apply")).then_some(()));
     agent.stop();
     assert_clean("notices and traces", &server.bodies());
     for name in ["log", "audit.log", "paged"] {
@@ -114,10 +112,10 @@ fn every_command(sandbox: &Sandbox, agent: &Agent) {
 
 /// Every route as method and path, with the names of tasks and the ids of runs filled in.
 fn routes(agent: &Agent) -> Vec<(String, String)> {
-    let runs = agent.get("/v1/runs")["runs"].as_array().unwrap().clone();
+    let runs = agent.json("/v1/runs")["runs"].as_array().unwrap().clone();
     let ids: Vec<&str> = runs.iter().filter_map(|run| run["id"].as_str()).collect();
     let mut all = Vec::new();
-    for (path, methods) in agent.get("/openapi.json")["paths"].as_object().unwrap() {
+    for (path, methods) in agent.json("/openapi.json")["paths"].as_object().unwrap() {
         let (name, values) =
             if path.contains("{run}") { ("{run}", ids.as_slice()) } else { ("{name}", &["net", "cmd", "made"][..]) };
         for method in methods.as_object().unwrap().keys().filter(|key| *key != "parameters") {

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use super::agent::Sandbox;
+use test_support::Sandbox;
 
 /// Every planted secret contains this. It is base64, so keys can begin with it.
 pub(crate) const MARK: &str = "Zq9xKw7v";

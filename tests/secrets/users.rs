@@ -2,7 +2,9 @@
 
 use std::os::unix::fs::MetadataExt as _;
 
-use super::agent::Sandbox;
+use test_support::Sandbox;
+
+use super::runs::run_now;
 
 const SCHEDULE: &str = "condition \"schedule\" { cron = \"0 0 1 1 *\" }";
 /// A user that every machine has.
@@ -25,7 +27,7 @@ fn a_command_has_the_ids_of_its_user_and_no_others() {
          }}\n}}\ntask {{\n  name = \"lost\"\n  command = [\"true\"]\n  run_as = \"no-such-user\"\n  policy {{ \
          retries = 0 }}\n}}\n"
     ));
-    agent.ready();
+    agent.wait_leading();
     let event = agent.event("who");
     let said = event["error"]["message"].as_str().unwrap().replace('\t', " ");
     for part in [
@@ -57,10 +59,10 @@ fn terraform_runs_as_its_user_in_a_directory_of_theirs_also_when_that_was_the_ag
         |more: &str| format!("task {{\n  name = \"net\"\n  module = \"./module\"\n  {more}\n  {SCHEDULE}\n}}\n");
     for (more, uid) in [("", "0"), ("run_as = \"nobody\"", "65534"), ("run_as = \"1:1\"\n  no_new_privs = true", "1")] {
         let agent = sandbox.start(&config(more));
-        agent.ready();
+        agent.wait_leading();
         let first = agent.event("net");
         assert_eq!(first["success"], true, "{more}: {first}");
-        let ran = agent.run_now(&sandbox, "net");
+        let ran = run_now(&agent, &sandbox, "net");
         assert_eq!(ran["success"], true, "{more}: {ran}");
         let found = std::fs::read_to_string(sandbox.path("sync-tasks/net/uid")).unwrap();
         assert_eq!(found.trim(), uid);
@@ -91,13 +93,13 @@ fn a_replaced_input_file_neither_misleads_nor_blocks_the_agent() {
     };
     let link = format!("ln -s {}", victim.display());
     let agent = sandbox.start(&[task("link", &link), task("pipe", "mkfifo")].concat());
-    agent.ready();
+    agent.wait_leading();
     for name in ["link", "pipe"] {
         let first = agent.event(name);
         assert_eq!(first["success"], true, "{first}");
         let dir = sandbox.path("sync-tasks").join(name);
         assert!(!std::fs::symlink_metadata(dir.join("input.json.new")).unwrap().is_file(), "{name} has put it there");
-        let again = agent.run_now(&sandbox, name);
+        let again = run_now(&agent, &sandbox, name);
         assert_eq!(again["success"], true, "{again}");
     }
     assert_eq!(std::fs::read_to_string(&victim).unwrap(), "precious");

@@ -3,9 +3,10 @@
 use std::path::Path;
 
 use serde_json::json;
+use test_support::Sandbox;
+use test_support::files::files_with;
 
-use super::agent::Sandbox;
-use super::search::files_with;
+use super::runs::run_now;
 use super::vault::Vault;
 
 const FROM_FILE: &str = "file-Kq7vZ2";
@@ -77,20 +78,20 @@ task {{
         ),
     );
     let agent = sandbox.begin_with(&["start", "-config-file", "agent.hcl"], &[("RUN_SECRET", FROM_ENV)]);
-    agent.ready();
+    agent.wait_leading();
     assert_eq!(agent.event("net")["success"], true, "{}", agent.log());
     assert!(proves(&out, &[FROM_FILE, FROM_ENV, FROM_VAULT]), "the module was given other values");
 
     let changed = "file-Zz9yX8";
     std::fs::write(&file, changed).unwrap();
     vault.change("vault-Jj6hG5");
-    assert_eq!(agent.run_now(&sandbox, "net")["success"], true, "{}", agent.log());
+    assert_eq!(run_now(&agent, &sandbox, "net")["success"], true, "{}", agent.log());
     assert!(proves(&out, &[changed, FROM_ENV, "vault-Jj6hG5"]));
 
     let shown = [
-        agent.get("/v1/tasks").to_string(),
-        agent.get("/v1/tasks/net").to_string(),
-        agent.get("/v1/status/tasks?include=events").to_string(),
+        agent.json("/v1/tasks").to_string(),
+        agent.json("/v1/tasks/net").to_string(),
+        agent.json("/v1/status/tasks?include=events").to_string(),
         agent.log(),
     ];
     let environ = |pid: u32| std::fs::read(format!("/proc/{pid}/environ")).unwrap();
@@ -105,7 +106,7 @@ task {{
         found.retain(|path| !["secret", "vault-token"].iter().any(|name| *path == sandbox.path(name)));
         assert_eq!(found, Vec::<std::path::PathBuf>::new(), "{secret}");
     }
-    assert_eq!(agent.get("/v1/tasks/net")["task"]["variables"]["a"], r#"{{ file "secret" }}"#);
+    assert_eq!(agent.json("/v1/tasks/net")["task"]["variables"]["a"], r#"{{ file "secret" }}"#);
     assert!(agent.stop().success());
 }
 
@@ -121,7 +122,7 @@ fn an_unreadable_value_fails_the_run_with_its_location_and_a_later_run_finds_it(
 }
 "#,
     );
-    agent.ready();
+    agent.wait_leading();
     let checked = sandbox.run(&["config", "check", "-config-file", "agent.hcl"]);
     let checked = String::from_utf8_lossy(&checked.stdout).into_owned();
     assert!(checked.contains("task \"cmd\" cannot run") && checked.contains("file \"missing\""), "{checked}");
@@ -130,10 +131,10 @@ fn an_unreadable_value_fails_the_run_with_its_location_and_a_later_run_finds_it(
         assert!(error.contains(part), "{part}: {error}");
     }
     sandbox.file("missing", "wrong-Pw0\n");
-    let error = agent.run_now(&sandbox, "cmd")["error"]["message"].to_string();
+    let error = run_now(&agent, &sandbox, "cmd")["error"]["message"].to_string();
     assert!(error.contains("said (sensitive value)") && !error.contains("wrong-Pw0"), "{error}");
     sandbox.file("missing", "right-Pw1\n");
-    let ran = agent.run_now(&sandbox, "cmd");
+    let ran = run_now(&agent, &sandbox, "cmd");
     assert_eq!(ran["success"], true, "{ran}");
     for secret in ["wrong-Pw0", "right-Pw1"] {
         let found = files_with(&sandbox.path(""), secret);
@@ -163,10 +164,10 @@ fn a_sensitive_variable_is_never_shown() {
         out.display()
     );
     let agent = sandbox.start(&config);
-    agent.ready();
+    agent.wait_leading();
     assert_eq!(agent.event("net")["success"], true, "{}", agent.log());
     assert!(proves(&out, &["top-Hq2w", "top-Er4t", "open"]));
-    let task = &agent.get("/v1/tasks/net")["task"];
+    let task = &agent.json("/v1/tasks/net")["task"];
     assert_eq!(task["variables"]["a"], "(sensitive value)");
     assert_eq!(task["sensitive_variables"], json!(["a", "b"]));
     let (status, answer) = agent.post(

@@ -16,7 +16,7 @@ use quorate::state::{ALIVE_MODE, CONTENT_MAX, Caller, Content, Request, SetAside
 use quorate::task::RunId;
 use quorate::terraform::backend_http;
 
-use self::support::{Agent, Cluster, Module, call, id, text, token, wait_until};
+use self::support::{Cluster, Module, StateListener, call, id, text, token};
 
 const INIT: [&str; 3] = ["init", "-no-color", "-input=false"];
 const APPLY: [&str; 4] = ["apply", "-no-color", "-auto-approve", "-input=false"];
@@ -30,7 +30,7 @@ const SLOW: &str = "resource \"terraform_data\" \"it\" {\n  provisioner \"local-
 #[test]
 fn a_second_run_on_another_agent_begins_at_apply_and_changes_nothing() {
     let cluster = Cluster::new(LeadershipMode::Quorum);
-    let (a1, a2) = (Agent::start("a1", &cluster), Agent::start("a2", &cluster));
+    let (a1, a2) = (StateListener::start("a1", &cluster), StateListener::start("a2", &cluster));
     let module = Module::new(ONE);
     let first = a1.begin(&cluster, token(6, 1));
     module.ok(&a1, &first, &INIT);
@@ -59,7 +59,7 @@ fn a_second_run_on_another_agent_begins_at_apply_and_changes_nothing() {
 #[test]
 fn a_second_holder_of_the_lock_is_refused() {
     let cluster = Cluster::new(LeadershipMode::Quorum);
-    let agent = Agent::start("a1", &cluster);
+    let agent = StateListener::start("a1", &cluster);
     let module = Module::new(ONE);
     let run = agent.begin(&cluster, token(6, 1));
     module.ok(&agent, &run, &INIT);
@@ -83,7 +83,7 @@ fn a_second_holder_of_the_lock_is_refused() {
 #[test]
 fn a_state_of_ten_mebibytes_is_kept_and_one_above_sixteen_is_not() {
     let cluster = Cluster::new(LeadershipMode::Quorum);
-    let agent = Agent::start("a1", &cluster);
+    let agent = StateListener::start("a1", &cluster);
     // Input and output of the resource: five mebibytes each.
     let module = Module::new(&format!(
         "resource \"terraform_data\" \"it\" {{ input = join(\"\", [for i in range(1024) : \"{}\"]) }}\n",
@@ -104,7 +104,7 @@ fn a_state_of_ten_mebibytes_is_kept_and_one_above_sixteen_is_not() {
 #[test]
 fn a_body_that_was_damaged_on_its_way_is_refused() {
     let cluster = Cluster::new(LeadershipMode::Quorum);
-    let agent = Agent::start("a1", &cluster);
+    let agent = StateListener::start("a1", &cluster);
     let run = agent.begin(&cluster, token(6, 1));
     assert_eq!(call(agent.addr(), Some(&run), "LOCK", PATH, "", br#"{"ID":"l"}"#).status, 200);
     let state = br#"{"version":4,"serial":1,"lineage":"l"}"#;
@@ -122,12 +122,12 @@ fn a_body_that_was_damaged_on_its_way_is_refused() {
 #[test]
 fn a_deposed_run_keeps_its_state_aside_and_a_person_pushes_it() {
     let cluster = Cluster::new(LeadershipMode::Quorum);
-    let agent = Agent::start("a1", &cluster);
+    let agent = StateListener::start("a1", &cluster);
     let module = Module::new(SLOW);
     let run = agent.begin(&cluster, token(6, 1));
     module.ok(&agent, &run, &INIT);
     let apply = module.start(&agent, &run, &APPLY);
-    wait_until("the apply has begun", || module.path("begun").exists());
+    test_support::until("the apply has begun", || module.path("begun").exists());
     // The successor has waited W, and the run has not ended.
     cluster.lead("a2", 7);
     cluster.journal(token(7, 2), false);
@@ -176,12 +176,12 @@ fn a_deposed_run_keeps_its_state_aside_and_a_person_pushes_it() {
 #[test]
 fn a_draining_run_saves_through_the_new_leader() {
     let cluster = Cluster::new(LeadershipMode::Quorum);
-    let agent = Agent::start("a1", &cluster);
+    let agent = StateListener::start("a1", &cluster);
     let module = Module::new(SLOW);
     let run = agent.begin(&cluster, token(6, 1));
     module.ok(&agent, &run, &INIT);
     let apply = module.start(&agent, &run, &APPLY);
-    wait_until("the apply has begun", || module.path("begun").exists());
+    test_support::until("the apply has begun", || module.path("begun").exists());
     cluster.lose_leader();
     fs::write(module.path("go"), "").unwrap();
     // Terraform itself would give up earlier without an answer. So it is the agent that repeats the request.
@@ -197,12 +197,12 @@ fn a_draining_run_saves_through_the_new_leader() {
 #[test]
 fn the_lock_of_a_killed_run_is_taken_over_by_the_next() {
     let cluster = Cluster::new(LeadershipMode::Quorum);
-    let (a1, a2) = (Agent::start("a1", &cluster), Agent::start("a2", &cluster));
+    let (a1, a2) = (StateListener::start("a1", &cluster), StateListener::start("a2", &cluster));
     let module = Module::new(SLOW);
     let first = a1.begin(&cluster, token(6, 1));
     module.ok(&a1, &first, &INIT);
     let mut apply = module.start(&a1, &first, &APPLY);
-    wait_until("the apply has begun", || module.path("begun").exists());
+    test_support::until("the apply has begun", || module.path("begun").exists());
     apply.kill().unwrap();
     apply.wait().unwrap();
     fs::write(module.path("go"), "").unwrap();
@@ -226,7 +226,7 @@ fn the_lock_of_a_killed_run_is_taken_over_by_the_next() {
 #[test]
 fn state_in_files_of_the_task_moves_in_by_itself() {
     let cluster = Cluster::new(LeadershipMode::Quorum);
-    let agent = Agent::start("a1", &cluster);
+    let agent = StateListener::start("a1", &cluster);
     let module = Module::new(ONE);
     let run = agent.begin(&cluster, token(6, 1));
     // The task had a local backend before, with a workspace of its name.
@@ -246,12 +246,13 @@ fn state_in_files_of_the_task_moves_in_by_itself() {
 #[test]
 fn only_the_run_itself_gets_in() {
     let cluster = Cluster::new(LeadershipMode::Quorum);
-    let (a1, a2) = (Agent::start("a1", &cluster), Agent::start("a2", &cluster));
+    let (a1, a2) = (StateListener::start("a1", &cluster), StateListener::start("a2", &cluster));
     let run = a1.begin(&cluster, token(6, 1));
     let mut wrong = run.clone();
     wrong.password = "0".repeat(32);
-    let status =
-        |agent: &Agent, who, path: &str, headers: &str| call(agent.addr(), who, "GET", path, headers, b"").status;
+    let status = |agent: &StateListener, who, path: &str, headers: &str| {
+        call(agent.addr(), who, "GET", path, headers, b"").status
+    };
     assert_eq!(status(&a1, Some(&run), PATH, ""), 404, "there is no state yet");
     assert_eq!(status(&a1, None, PATH, ""), 401);
     assert_eq!(status(&a1, Some(&wrong), PATH, ""), 401);
@@ -267,7 +268,7 @@ fn only_the_run_itself_gets_in() {
 #[test]
 fn without_a_majority_nothing_is_kept_and_the_reason_is_reported() {
     let cluster = Cluster::new(LeadershipMode::Alive);
-    let agent = Agent::start("a1", &cluster);
+    let agent = StateListener::start("a1", &cluster);
     let run = agent.begin(&cluster, token(6, 1));
     let refused = call(agent.addr(), Some(&run), "LOCK", PATH, "", br#"{"ID":"l"}"#);
     assert_eq!((refused.status, refused.json()["error"]["message"].as_str()), (501, Some(ALIVE_MODE)));

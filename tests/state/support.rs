@@ -142,13 +142,13 @@ pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
 }
 
 /// An agent's listener for runs.
-pub(crate) struct Agent {
+pub(crate) struct StateListener {
     pub(crate) listener: RunListener,
     pub(crate) credentials: RunCredentials,
     shutdown: CancellationToken,
 }
 
-impl Agent {
+impl StateListener {
     pub(crate) fn start(name: &str, cluster: &Arc<Cluster>) -> Self {
         let credentials = RunCredentials::new(id(name));
         let shutdown = CancellationToken::new();
@@ -168,7 +168,7 @@ impl Agent {
     }
 }
 
-impl Drop for Agent {
+impl Drop for StateListener {
     fn drop(&mut self) {
         self.shutdown.cancel();
     }
@@ -234,7 +234,7 @@ impl Module {
         self.dir.path().join(name)
     }
 
-    fn command(&self, agent: &Agent, who: &Credential, arguments: &[&str]) -> Command {
+    fn command(&self, agent: &StateListener, who: &Credential, arguments: &[&str]) -> Command {
         let kept = |name: &str| !name.starts_with("TF_") || name == "TF_PLUGIN_CACHE_DIR";
         let base: Vec<_> = std::env::vars().filter(|(name, _)| kept(name)).collect();
         let env = backend_http::env_for_run(base, agent.addr(), "edge", &who.username, &who.password);
@@ -244,17 +244,17 @@ impl Module {
         command
     }
 
-    pub(crate) fn run(&self, agent: &Agent, who: &Credential, arguments: &[&str]) -> Output {
+    pub(crate) fn run(&self, agent: &StateListener, who: &Credential, arguments: &[&str]) -> Output {
         self.command(agent, who, arguments).output().expect("these tests need terraform or tofu on the PATH")
     }
 
-    pub(crate) fn ok(&self, agent: &Agent, who: &Credential, arguments: &[&str]) -> String {
+    pub(crate) fn ok(&self, agent: &StateListener, who: &Credential, arguments: &[&str]) -> String {
         let output = self.run(agent, who, arguments);
         assert!(output.status.success(), "{arguments:?}: {}", text(&output));
         text(&output)
     }
 
-    pub(crate) fn start(&self, agent: &Agent, who: &Credential, arguments: &[&str]) -> Child {
+    pub(crate) fn start(&self, agent: &StateListener, who: &Credential, arguments: &[&str]) -> Child {
         let mut command = self.command(agent, who, arguments);
         command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
     }
@@ -277,15 +277,4 @@ pub(crate) fn id(name: &str) -> MemberId {
 
 pub(crate) fn token(epoch: u64, run: u8) -> Token {
     Token { epoch: Epoch(epoch), run: RunId::from_bytes([run; 16]) }
-}
-
-/// Waits for a condition, for a minute at most.
-pub(crate) fn wait_until(what: &str, condition: impl Fn() -> bool) {
-    for _ in 0..6000 {
-        if condition() {
-            return;
-        }
-        std::thread::sleep(Duration::from_millis(10));
-    }
-    panic!("gave up waiting until {what}");
 }

@@ -11,7 +11,6 @@ use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
-use std::time::Duration;
 
 use quorate::task::MemberInput;
 use quorate::task::consul_data::{Data, Query};
@@ -189,7 +188,7 @@ fn one_interrupt_ends_a_run_with_its_state_saved_and_its_lock_released() {
     let run = bench.run_with(true, |step, mut command| {
         let child = command.process_group(0).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         if step.kind == StepKind::Apply {
-            wait_until("the provisioner runs", || started.exists());
+            test_support::until("the provisioner runs", || started.exists());
             let group = rustix::process::Pid::from_child(&child);
             rustix::process::kill_process_group(group, rustix::process::Signal::INT).unwrap();
         }
@@ -438,15 +437,4 @@ fn member(id: &str) -> MemberInput {
 
 fn object(text: &str) -> serde_json::Map<String, serde_json::Value> {
     serde_json::from_str(text).unwrap()
-}
-
-/// Waits for a condition, for a minute at most.
-fn wait_until(what: &str, condition: impl Fn() -> bool) {
-    for _ in 0..6000 {
-        if condition() {
-            return;
-        }
-        std::thread::sleep(Duration::from_millis(10));
-    }
-    panic!("gave up waiting until {what}");
 }

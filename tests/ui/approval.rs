@@ -3,8 +3,9 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
+use test_support::{stdout, until};
+
 use crate::browser::Browser;
-use crate::harness::{eventually, stdout};
 use crate::site::{fits, open_gate, page, screenshot, site, task};
 
 fn write(module: &Path, resources: &[&str]) {
@@ -39,7 +40,7 @@ fn a_plan_is_read_and_approved_or_rejected() {
     browser.press("Approve");
     browser.wait_for("2 to add, 0 to change, 0 to destroy. Exactly this plan is applied, or none.");
     browser.press("Apply it");
-    eventually("it is applied", || task(&site, "net")["events"][0]["outcome"] == "success");
+    until("it is applied", || task(&site, "net")["events"][0]["outcome"] == "success");
     browser.wait("nothing waits", |page| !page.contains("A plan waits for approval") && page.contains("success"));
 
     // Shows the changes of a run without running it.
@@ -88,7 +89,7 @@ fn a_reader_gets_the_counts_of_a_run_and_no_addresses() {
     let net = format!("task {{\n  name = \"net\"\n  module = \"{}\"\n}}\n", module.path().display());
     let site = site(1, &format!("access {{ default = \"read\" }}\ndriver \"terraform\" {{}}\n{net}"));
     open_gate(&site);
-    eventually("it is applied", || task(&site, "net")["events"][0]["outcome"] == "success");
+    until("it is applied", || task(&site, "net")["events"][0]["outcome"] == "success");
     let (_, runs) = site.call(0, "GET", "/v1/runs?changes=true", None);
     for changes in [&task(&site, "net")["events"][0]["changes"], &runs["runs"][0]["changes"]] {
         assert!(changes["summary"]["add"] == 1 && changes["more_resources"] == 1, "{changes}");

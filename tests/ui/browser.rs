@@ -9,9 +9,7 @@ use base64::Engine as _;
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-
-use crate::harness::{client, eventually};
-use crate::ports::free_port;
+use test_support::{client, free_port, until};
 
 /// Longer than a browser takes to start on a busy machine.
 const TIMEOUT: Duration = Duration::from_mins(2);
@@ -41,7 +39,7 @@ impl Browser {
         let profile = tempfile::Builder::new().prefix("quorate-ui-").tempdir().unwrap();
         let base = format!("http://{}:{port}", Ipv4Addr::LOCALHOST);
         let mut browser = Self { driver, base, session: String::new(), profile };
-        eventually("chromedriver is ready", || {
+        until("chromedriver is ready", || {
             browser.try_send("GET", "/status", None).is_some_and(|status| status["ready"] == true)
         });
         let mut args = vec![format!("--user-data-dir={}", browser.profile.path().display())];
@@ -136,7 +134,7 @@ impl Browser {
     pub(crate) fn wait(&self, what: &str, holds: impl Fn(&str) -> bool) {
         let seen = std::cell::RefCell::new(String::new());
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            eventually(what, || {
+            until(what, || {
                 *seen.borrow_mut() = self.text();
                 holds(&seen.borrow())
             });
@@ -151,7 +149,7 @@ impl Browser {
     #[track_caller]
     fn find(&self, selector: &str) -> String {
         let mut found = None;
-        eventually(&format!("there is {selector}"), || {
+        until(&format!("there is {selector}"), || {
             let body = json!({"using": "css selector", "value": selector});
             let answer = self.try_send("POST", &format!("/session/{}/element", self.session), Some(body));
             let fields = answer.and_then(|it| it.as_object().cloned()).unwrap_or_default();
@@ -167,7 +165,7 @@ impl Browser {
     /// Clicks like a person: covered or invisible elements cannot be clicked. Tries again when the page is redrawn.
     #[track_caller]
     pub(crate) fn click(&self, selector: &str) {
-        eventually(&format!("{selector} is clicked"), || {
+        until(&format!("{selector} is clicked"), || {
             let path = format!("/session/{}/element/{}/click", self.session, self.find(selector));
             self.try_send("POST", &path, Some(json!({}))).is_some_and(|answer| answer.is_null())
         });
@@ -180,7 +178,7 @@ impl Browser {
             "const found = [...document.querySelectorAll('button')].reverse().find((it) => it.textContent === {button:?} && \
              !it.disabled); if (found) found.click(); return Boolean(found)"
         );
-        eventually(&format!("there is a button {button}"), || self.run(&script) == true);
+        until(&format!("there is a button {button}"), || self.run(&script) == true);
     }
 
     #[track_caller]

@@ -1,16 +1,17 @@
 //! The page shows the work of each executor, a drain button, and tasks without an executor.
 
+use test_support::{ApiSite, until};
+
 use crate::browser::Browser;
-use crate::harness::{Site, eventually};
 use crate::site::{assert_quiet, page};
 
 const TASKS: &str = "capacity = 3\ntask {\n  name = \"lost\"\n  command = [\"true\"]\n  run_on { labels = { site = \"ams\" } }\n}\n\
                      task {\n  name = \"third\"\n  command = [\"true\"]\n  run_on { ids = [\"a3\"] }\n}\n";
 
-fn shared(head: &str) -> Site {
-    let mut site = Site::new(3, &format!("{head}{TASKS}"));
+fn shared(head: &str) -> ApiSite {
+    let mut site = ApiSite::new(3, &format!("{head}{TASKS}"));
     for agent in 0..3 {
-        let file = site.home(agent).join("agent.hcl");
+        let file = site[agent].config();
         let own = std::fs::read_to_string(&file).unwrap();
         let own = own.replace("name = \"access\"", "name = \"access\"\n    executors = \"members\"");
         std::fs::write(file, format!("labels = {{ site = \"s{}\" }}\n{own}", agent + 1)).unwrap();
@@ -23,9 +24,9 @@ fn shared(head: &str) -> Site {
 fn loads_drains_and_tasks_without_an_executor_are_on_the_page() {
     let site = shared("");
     let third = || site.call(0, "GET", "/v1/cluster/tasks?task=third", None).1["tasks"][0].clone();
-    eventually("one task has run", || third()["events"][0]["success"] == true);
+    until("one task has run", || third()["events"][0]["success"] == true);
     let browser = Browser::start();
-    let ours = [format!("http://{}/", site.addr(1))];
+    let ours = [format!("http://{}/", site[1].addr)];
 
     browser.go(&page(&site, 1, "tasks"));
     browser.wait_for("no member");
@@ -46,11 +47,11 @@ fn loads_drains_and_tasks_without_an_executor_are_on_the_page() {
     browser.wait_for("Drain a1?");
     browser.press("Drain it");
     browser.wait_for("drained");
-    eventually("a1 is drained", || drained() == true);
+    until("a1 is drained", || drained() == true);
     browser.press("Take runs again");
     browser.wait_for("Let a1 take runs again?");
     browser.press("Let it take runs");
-    eventually("a1 takes runs again", || drained() == false);
+    until("a1 takes runs again", || drained() == false);
     for width in [1280, 360] {
         browser.resize(width, 800);
         let wide = browser.run("return document.documentElement.scrollWidth - window.innerWidth");
@@ -68,6 +69,6 @@ fn a_reader_sees_that_it_may_not_drain() {
     browser.wait_for("needs the role operate");
     let open = "return [...document.querySelectorAll('main td button')].filter(one => !one.disabled).length";
     let all = "return document.querySelectorAll('main td button').length";
-    eventually("every member has its button", || browser.run(all) == 3);
+    until("every member has its button", || browser.run(all) == 3);
     assert_eq!(browser.run(open), 0);
 }

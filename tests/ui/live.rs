@@ -8,7 +8,7 @@ const MARK: &str = "window.mark = 1";
 
 #[test]
 fn the_page_of_a_follower_sees_the_kill_of_the_leader() {
-    let mut site = site(3, "");
+    let site = site(3, "");
     open_gate(&site);
     let browser = Browser::start();
     browser.go(&page(&site, 2, "cluster"));
@@ -22,15 +22,15 @@ fn the_page_of_a_follower_sees_the_kill_of_the_leader() {
     let lead =
         "const row = document.querySelector('main tr.lead'); return row ? row.querySelector('th').innerText : ''";
     assert!(browser.run(lead).as_str().unwrap().contains("a1 leader"));
-    site.kill(0);
+    site[0].kill();
     browser.wait("a2 leads, and why", |page| page.contains("a1 is down"));
-    crate::harness::eventually("a2 is marked", || browser.run(lead).as_str().unwrap().contains("a2 leader"));
+    test_support::until("a2 is marked", || browser.run(lead).as_str().unwrap().contains("a2 leader"));
     browser.wait("the leader has told of it", |page| page.contains("a2 leads with epoch"));
     let ended = "return [...document.querySelectorAll('main tbody')].at(-1).rows.length";
     assert!(browser.run(ended).as_u64().unwrap() >= 2, "former leaders are listed too");
     assert!(browser.run("return document.querySelectorAll('svg.strip rect').length").as_u64() >= Some(2));
     // No agent is left that could lead.
-    site.kill(1);
+    site[1].kill();
     browser.wait("a3 says that it is cut off", |page| page.contains("a3 is cut off from the majority"));
     browser.run("location.hash = '#/tasks'");
     browser.wait("a3 says how old its copy is", |page| {
@@ -47,7 +47,7 @@ fn the_page_of_a_follower_sees_the_kill_of_the_leader() {
         browser.run(&format!("location.hash = '#/{route}'"));
         browser.wait(route, |page| page.contains(says) && !page.contains("Loading"));
     }
-    site.kill(2);
+    site[2].kill();
     browser.wait("the page says that it hears nothing", |page| page.contains("This agent does not answer."));
     assert_eq!(browser.run("return window.mark"), 1, "the page was not loaded again");
 }
@@ -56,15 +56,15 @@ fn the_page_of_a_follower_sees_the_kill_of_the_leader() {
 fn a_newly_started_agent_knows_past_leaders() {
     let mut site = site(3, "");
     open_gate(&site);
-    site.kill(0);
+    site[0].kill();
     site.wait_leader(1);
-    crate::harness::eventually("both leaders have written it down", || {
+    test_support::until("both leaders have written it down", || {
         site_led(&site, 2).iter().any(|(epoch, ..)| *epoch == 2)
     });
-    site.stop(2);
-    site.start(2);
+    assert!(site[2].stop().success());
+    site[2].start();
     // On a slow machine the lease of a2 ends before a3 is back.
-    crate::harness::eventually("a3 knows who led before it started", || {
+    test_support::until("a3 knows who led before it started", || {
         let led = site_led(&site, 2);
         let has = |epoch: u64, leader: &str| led.iter().find(|of| of.0 == epoch && of.1 == leader);
         has(1, "a1").is_some_and(|first| !first.2.is_empty()) && has(2, "a2").is_some()
@@ -79,12 +79,12 @@ fn a_newly_started_agent_knows_past_leaders() {
 }
 
 /// Epoch, leader and why it ended, of those that leaders wrote down or this agent saw.
-fn site_led(site: &crate::harness::Site, agent: usize) -> Vec<(u64, String, String)> {
+fn site_led(site: &test_support::ApiSite, agent: usize) -> Vec<(u64, String, String)> {
     // An agent that has just started does not answer at once.
-    let answer = crate::harness::send(site.addr(agent), "GET", "/v1/cluster?full=true", None, None);
+    let answer = site.send(agent, "GET", "/v1/cluster?full=true", None, None);
     let body = answer.map(|(_, body)| body).unwrap_or_default();
     let all = body["details"]["leaderships"].as_array().cloned().unwrap_or_default();
-    let text = crate::harness::text;
+    let text = test_support::api_site::text;
     all.iter().map(|of| (of["epoch"].as_u64().unwrap_or_default(), text(&of["leader"]), text(&of["end"]))).collect()
 }
 
@@ -92,7 +92,7 @@ fn site_led(site: &crate::harness::Site, agent: usize) -> Vec<(u64, String, Stri
 fn task_inputs_and_the_changes_of_a_run_are_shown() {
     let fed =
         "task {\n  name = \"fed\"\n  command = [\"true\"]\n  condition \"members\" { use_as_module_input = true }\n}";
-    let mut site = site(3, fed);
+    let site = site(3, fed);
     open_gate(&site);
     let first = run_of(&site, None, "fed");
     let browser = Browser::start();
@@ -102,10 +102,10 @@ fn task_inputs_and_the_changes_of_a_run_are_shown() {
     browser.wait("every member is there", |page| {
         page.contains("members 3") && ["a1", "a2", "a3"].iter().all(|id| page.contains(id))
     });
-    site.kill(2);
+    site[2].kill();
     browser.wait("the inputs follow", |page| page.contains("members 2"));
     let mut run = String::new();
-    crate::harness::eventually("it has run because of that", || {
+    test_support::until("it has run because of that", || {
         run = run_of(&site, None, "fed");
         run != first
     });
@@ -120,20 +120,20 @@ fn task_inputs_and_the_changes_of_a_run_are_shown() {
 
 #[test]
 fn the_log_of_a_run_stays_on_the_page_when_its_leader_dies() {
-    let mut site = site(3, "");
+    let site = site(3, "");
     let run = run_of(&site, None, "talk");
     let browser = Browser::start();
     browser.go(&page(&site, 1, &format!("runs/{run}")));
     browser.wait_for("first green line");
     browser.run(MARK);
-    site.kill(0);
+    site[0].kill();
     browser.wait("the run is told as interrupted", |page| page.contains("its leader was lost before the run was over"));
     browser.wait("with what is known of it", |page| {
         page.contains("first green line") && page.contains("The log is complete.")
     });
     open_gate(&site);
     let outcome = "return document.querySelector('main dl .badge').textContent";
-    crate::harness::eventually("the outcome is shown", || browser.run(outcome) == "interrupted");
+    test_support::until("the outcome is shown", || browser.run(outcome) == "interrupted");
     assert_eq!(browser.run("return window.mark"), 1, "the page was not loaded again");
 }
 

@@ -7,16 +7,9 @@
 mod approval;
 mod browser;
 mod delegation;
-#[path = "../access/harness.rs"]
-#[expect(dead_code, reason = "shared with others that use all of it")]
-mod harness;
 mod live;
 mod overview;
 mod pages;
-#[path = "../polling/mod.rs"]
-mod polling;
-#[path = "../ports/mod.rs"]
-mod ports;
 mod prefix;
 mod site;
 mod token;

@@ -2,8 +2,9 @@
 
 use std::fs;
 
+use test_support::{stdout, until};
+
 use crate::browser::Browser;
-use crate::harness::{eventually, stdout};
 use crate::site::{fits, open_gate, page, push_state, screenshot, site, task};
 
 #[test]
@@ -21,7 +22,7 @@ fn the_first_page_shows_a_failure_a_drift_and_a_waiting_plan() {
         (of_module("edge", "drift { every = \"10s\" }"), of_module("firewall", "approval = \"always\""));
     let site = site(1, &format!("driver \"terraform\" {{}}\n{edge}{firewall}"));
     open_gate(&site);
-    eventually("edge is applied", || task(&site, "edge")["events"][0]["changes"]["summary"]["add"] == 1);
+    until("edge is applied", || task(&site, "edge")["events"][0]["changes"]["summary"]["add"] == 1);
     fs::write(&outside, "two").unwrap();
 
     let browser = Browser::start();

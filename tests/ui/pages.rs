@@ -1,7 +1,8 @@
 //! Every page shows the right content, violates no policy, sends no requests to others, and fits on a phone.
 
+use test_support::until;
+
 use crate::browser::{Browser, ENTER, TAB};
-use crate::harness::eventually;
 use crate::site::{assert_quiet, fits, open_gate, page, push_state, run_of, site};
 
 #[test]
@@ -11,10 +12,10 @@ fn every_page_opens_without_an_error_and_fits_on_a_phone() {
     push_state(&site, 2, "large", "swordfish-2");
     let (talk, fails) = (run_of(&site, None, "talk"), run_of(&site, None, "fails"));
     let browser = Browser::start();
-    let ours = [format!("http://{}/", site.addr(1))];
+    let ours = [format!("http://{}/", site[1].addr)];
 
     // The address of an agent leads to the page.
-    browser.go(&format!("http://{}/", site.addr(1)));
+    browser.go(&format!("http://{}/", site[1].addr));
     browser.wait("the first page", |page| page.contains("a1 leads") && page.contains("survives the loss of 1 voter"));
     assert!(browser.url().contains("/ui/"), "{}", browser.url());
     assert_quiet(&browser, &ours);
@@ -61,7 +62,7 @@ fn first_paint(browser: &Browser, page: &str) -> u64 {
         browser.go("about:blank");
         browser.go(page);
         let mut shown = None;
-        eventually("the page is painted", || {
+        until("the page is painted", || {
             shown = browser.run(painted).as_u64();
             shown.is_some()
         });
@@ -109,16 +110,16 @@ fn tasks_are_found_switched_and_run_by_hand() {
     browser.press("Disable");
     browser.press("Disable it");
     let flag = || site.call(0, "GET", "/v1/tasks/fails", None).1["task"]["enabled"].clone();
-    eventually("it is disabled", || flag() == false);
+    until("it is disabled", || flag() == false);
     browser.press("Enable");
     browser.press("Enable it");
-    eventually("it is enabled", || flag() == true);
+    until("it is enabled", || flag() == true);
     let runs = || site.call(0, "GET", "/v1/runs?task=fails", None).1["runs"].as_array().unwrap().len();
     let before = runs();
     browser.press("Run now");
     browser.press("Run it");
-    eventually("it has run once more", || runs() > before);
-    eventually("the page shows all of its runs", || {
+    until("it has run once more", || runs() > before);
+    until("the page shows all of its runs", || {
         browser.run("return document.querySelectorAll('main tbody tr').length").as_u64()
             >= u64::try_from(before + 1).ok()
     });

@@ -41,7 +41,7 @@ fn pass(mut client: TcpStream, agent: SocketAddr) -> std::io::Result<()> {
 fn the_page_works_below_a_path_prefix() {
     let site = site(1, "");
     let run = run_of(&site, None, "talk");
-    let at = format!("http://{}/net/quorate/", proxy(site.addr(0)));
+    let at = format!("http://{}/net/quorate/", proxy(site[0].addr));
     let browser = Browser::start();
     browser.go(&at);
     browser.wait_for("a1 runs alone");

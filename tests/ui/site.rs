@@ -3,14 +3,15 @@
 use std::fs;
 
 use serde_json::{Value, json};
+use test_support::api_site::text;
+use test_support::{ApiSite, until};
 
 use crate::browser::Browser;
-use crate::harness::{Site, eventually, send, text};
 
 /// Starts `count` agents, with `head` before their tasks. `talk` waits for the file `gate` in the directory of the
 /// site.
-pub(crate) fn site(count: usize, head: &str) -> Site {
-    let mut site = Site::new(count, "");
+pub(crate) fn site(count: usize, head: &str) -> ApiSite {
+    let mut site = ApiSite::new(count, "");
     let authorizer = site.dir.path().join("gate");
     let script = site.dir.path().join("talk.sh");
     let said = format!(
@@ -26,7 +27,7 @@ pub(crate) fn site(count: usize, head: &str) -> Site {
         script.display()
     );
     for agent in 0..count {
-        let file = site.home(agent).join("agent.hcl");
+        let file = site[agent].config();
         let own = fs::read_to_string(&file).unwrap();
         fs::write(file, own + &tasks).unwrap();
     }
@@ -34,18 +35,18 @@ pub(crate) fn site(count: usize, head: &str) -> Site {
     site
 }
 
-pub(crate) fn open_gate(site: &Site) {
+pub(crate) fn open_gate(site: &ApiSite) {
     fs::write(site.dir.path().join("gate"), "").unwrap();
 }
 
-pub(crate) fn page(site: &Site, agent: usize, route: &str) -> String {
-    format!("http://{}/ui/#/{route}", site.addr(agent))
+pub(crate) fn page(site: &ApiSite, agent: usize, route: &str) -> String {
+    format!("http://{}/ui/#/{route}", site[agent].addr)
 }
 
 #[track_caller]
-pub(crate) fn run_of(site: &Site, token: Option<&str>, task: &str) -> String {
+pub(crate) fn run_of(site: &ApiSite, token: Option<&str>, task: &str) -> String {
     let mut run = String::new();
-    eventually(&format!("{task} has a run"), || {
+    until(&format!("{task} has a run"), || {
         let (_, body) = site.call(0, "GET", &format!("/v1/runs?task={task}"), token);
         let Some(first) = body["runs"].as_array().and_then(|runs| runs.first()) else { return false };
         run = text(&first["id"]);
@@ -55,7 +56,7 @@ pub(crate) fn run_of(site: &Site, token: Option<&str>, task: &str) -> String {
 }
 
 /// A task with its activity.
-pub(crate) fn task(site: &Site, name: &str) -> Value {
+pub(crate) fn task(site: &ApiSite, name: &str) -> Value {
     site.call(0, "GET", &format!("/v1/cluster/tasks?task={name}"), None).1["tasks"][0].clone()
 }
 
@@ -78,7 +79,7 @@ pub(crate) fn fits(browser: &Browser, what: &str) {
 }
 
 /// Stores a state of `idle`. Terraform marks one password in it; others only have the name of a secret.
-pub(crate) fn push_state(site: &Site, serial: u64, size: &str, password: &str) {
+pub(crate) fn push_state(site: &ApiSite, serial: u64, size: &str, password: &str) {
     let attributes = json!({
         "id": "w1", "size": size, "login": password, "api_token": password, "note": "<i>kept</i>",
         "private_ip": format!("10.0.0.{serial}"), "private_key": password,
@@ -95,8 +96,8 @@ pub(crate) fn push_state(site: &Site, serial: u64, size: &str, password: &str) {
     });
     let state = state.to_string();
     // No state can be pushed during a run.
-    eventually("the state is taken", || {
-        let answer: Option<(u16, Value)> = send(site.addr(0), "PUT", "/v1/cluster/state/idle", None, Some(&state));
+    until("the state is taken", || {
+        let answer: Option<(u16, Value)> = site.send(0, "PUT", "/v1/cluster/state/idle", None, Some(&state));
         answer.is_some_and(|(status, body)| {
             assert!(matches!(status, 200 | 409), "{body}");
             status == 200

@@ -1,14 +1,15 @@
 //! The page when all access requires a token.
 
+use test_support::{ApiSite, stdout, until};
+
 use crate::browser::{Browser, ENTER};
-use crate::harness::{Site, eventually, send, stdout};
 use crate::site::{open_gate, page, site};
 
-fn first(site: &Site) -> String {
+fn first(site: &ApiSite) -> String {
     let output = site.admin(0, &["token", "create", "-role", "admin", "-json"]);
     assert!(output.status.success(), "{output:?}");
     let made: serde_json::Value = serde_json::from_str(&stdout(&output)).unwrap();
-    crate::harness::text(&made["secret"])
+    test_support::api_site::text(&made["secret"])
 }
 
 #[test]
@@ -61,13 +62,13 @@ fn a_token_is_asked_for_kept_in_the_tab_and_a_refusal_says_what_it_lacks() {
     let before = runs();
     browser.press("Run now");
     browser.press("Run it");
-    eventually("idle has run", || runs() > before);
+    until("idle has run", || runs() > before);
     browser.run("location.hash = '#/tasks'");
     browser.wait_for("1 of 1 tasks");
 
     // Events and logs use the token as well.
     let hears = "return document.getElementById('live').textContent";
-    eventually("the page hears what happens", || browser.run(hears) == "live");
+    until("the page hears what happens", || browser.run(hears) == "live");
     browser.click("#token");
     browser.press("Forget the token");
     browser.wait_for("Sign in with a token");
@@ -84,8 +85,8 @@ fn the_contents_of_a_state_depend_on_the_role() {
         "outputs": {"door": {"value": "swordfish", "sensitive": true}, "size": {"value": "x".repeat(5000)}},
         "resources": [{"mode": "managed", "type": "wall", "name": "north", "instances": instances}],
     });
-    eventually("the state is taken", || {
-        let answer = send(site.addr(0), "PUT", "/v1/cluster/state/old", Some(&root), Some(&state.to_string()));
+    until("the state is taken", || {
+        let answer = site.send(0, "PUT", "/v1/cluster/state/old", Some(&root), Some(&state.to_string()));
         answer.is_some_and(|(status, _)| status == 200)
     });
     let get =

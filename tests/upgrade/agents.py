@@ -28,7 +28,7 @@ HERE = Path(__file__).resolve().parent
 PREFIX = "quorate-upgrade-"
 #: A schedule that no test lives to see.
 NEVER = "0 0 0 1 1 * 2099"
-#: Below the ports of the other tests (tests/ports).
+#: Below the ports of the other tests (tests/support/ports.rs).
 FIRST_PORT = 11_500
 #: Seconds. Only a failure waits that long.
 PATIENCE = 120

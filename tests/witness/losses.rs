@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use crate::cluster::site::LeaderWatch;
-use crate::cluster::{Site, Task, eventually};
-use crate::consul::Consul;
 use crate::{LONG, found, switch, tasks, wait_names, wait_switched};
+use serde_json::json;
+use test_support::{Consul, Site, Task, eventually};
 
 #[test]
 fn any_one_of_two_agents_and_a_consul_may_be_lost() {
-    let mut consul = Consul::start(None);
+    let mut consul = Consul::on_disk(&json!({}), None);
     let mut site = Site::new(2, "lan", "3200ms", tasks());
     found(&mut site, &consul);
     let epoch = site.view(0).unwrap().epoch;
@@ -58,7 +57,7 @@ fn any_one_of_two_agents_and_a_consul_may_be_lost() {
 
 #[test]
 fn an_agent_that_lacks_what_the_other_wrote_alone_waits_for_it() {
-    let consul = Consul::start(None);
+    let consul = Consul::on_disk(&json!({}), None);
     let mut site = Site::new(2, "lan", "3200ms", tasks());
     found(&mut site, &consul);
     site[1].kill_with_guardian();
@@ -80,7 +79,7 @@ fn an_agent_that_lacks_what_the_other_wrote_alone_waits_for_it() {
 
 #[test]
 fn a_leader_that_is_lost_again_and_again_is_followed_with_the_vote_of_consul() {
-    let consul = Consul::start(None);
+    let consul = Consul::on_disk(&json!({}), None);
     let mut site = Site::new(2, "lan", "1h", vec![Task::ticking("tick")]);
     found(&mut site, &consul);
     // First with the guardian, as when a machine loses power. Then without it, so that it tells the other agent.
@@ -92,19 +91,10 @@ fn a_leader_that_is_lost_again_and_again_is_followed_with_the_vote_of_consul() {
     site.end();
 }
 
-/// Kills the leader, and starts it again when the other agent leads. Returns how long no agent answered as the leader.
+/// [`Site::take_over`], after which the agent that was killed takes part again.
 fn take_over(site: &mut Site, leader: usize, with_guardian: bool) -> Duration {
     let next = 1 - leader;
-    let watch = LeaderWatch::start(site, &[0, 1]);
-    if with_guardian {
-        site[leader].kill_with_guardian();
-    } else {
-        site[leader].kill();
-    }
-    site.wait_leader(next, &[next]);
-    let gap = watch.stop(&site[next].id);
-    site.wait_all_ran(next);
-    site.start(leader);
+    let gap = site.take_over(leader, &[], with_guardian);
     wait_names(site, next, &["a1", "a2"]);
     eventually("the agent that came back takes part", || {
         site[leader].api_client().get("/readyz").is_some_and(|answer| answer.status == 200)

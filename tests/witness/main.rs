@@ -4,24 +4,15 @@
 //! Needs Consul (`scripts/fetch-consul`) and, for the partitions, root with iproute2 and nftables.
 
 #![expect(clippy::unwrap_used, reason = "a test stops where something is not as it must be")]
-#![expect(clippy::disallowed_methods, reason = "tests wait on the real clock")]
 #![expect(clippy::print_stdout, reason = "times are printed for reading")]
 
-#[expect(dead_code, unused_imports, reason = "only the cluster tests need some parts")]
-#[path = "../cluster/harness/mod.rs"]
-mod cluster;
-mod consul;
 mod losses;
 mod partition;
-#[path = "../polling/mod.rs"]
-mod polling;
 
 use std::time::Duration;
 
-use cluster::{Site, Task, eventually};
 use serde_json::json;
-
-use consul::Consul;
+use test_support::{Consul, Site, Task, eventually};
 
 /// Gives both agents the witness, founds the cluster, and waits until the witness names both.
 fn found(site: &mut Site, consul: &Consul) {

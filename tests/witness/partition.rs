@@ -1,8 +1,8 @@
 //! The network between both agents is cut, and Consul is reached by both, one, or none of them. Each has a network
 //! namespace.
 
-use crate::cluster::{Site, eventually};
-use crate::consul::Consul;
+use test_support::{Consul, Site, eventually};
+
 use crate::{LONG, found, switch, tasks, wait_names, wait_switched};
 
 /// Number of Consul's host.
@@ -10,7 +10,7 @@ const CONSUL: usize = 2;
 
 fn site() -> (Site, Consul) {
     let mut site = Site::on_hosts_and(2, 1, "lan", "3200ms", tasks());
-    let consul = Consul::start(Some(("10.77.0.3", site.net.as_ref().unwrap().host(CONSUL))));
+    let consul = Consul::on_host("10.77.0.3", site.net.as_ref().unwrap().host(CONSUL));
     found(&mut site, &consul);
     (site, consul)
 }

@@ -2,17 +2,16 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::Duration;
+use std::process::{Command, ExitStatus};
 
 use serde_json::{Value, json};
+use test_support::{Agent, ApiClient, Consul, free_port, quorate, until, wait_for};
 
-use super::consul::Consul;
-use super::{client, eventually, free_port, modules, until};
+use super::modules;
 
 /// A process directory: modules and the address of a Consul.
 #[derive(Debug)]
-pub(crate) struct Sandbox {
+pub(crate) struct CtsSandbox {
     dir: tempfile::TempDir,
     /// `host:port`.
     pub(crate) consul: String,
@@ -22,7 +21,7 @@ pub(crate) struct Sandbox {
     pub(crate) port: u16,
 }
 
-impl Sandbox {
+impl CtsSandbox {
     pub(crate) fn new(consul: &Consul) -> Self {
         let dir = tempfile::tempdir().unwrap();
         modules::write(dir.path());
@@ -73,16 +72,13 @@ impl Sandbox {
     }
 
     pub(crate) fn command(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
-        command.current_dir(self.path()).args(args).stdin(Stdio::null()).env("CHECKPOINT_DISABLE", "1");
-        for name in ["CONSUL_HTTP_ADDR", "CONSUL_HTTP_TOKEN", "CONSUL_TOKEN", "VAULT_ADDR"] {
-            command.env_remove(name);
-        }
+        let mut command = quorate(args);
+        command.current_dir(self.path());
         command
     }
 
     /// Starts a daemon and waits until it leads and shows all its tasks.
-    pub(crate) fn serve(&self, tasks: &str) -> Agent<'_> {
+    pub(crate) fn serve(&self, tasks: &str) -> CtsAgent<'_> {
         self.configure(tasks);
         let agent = self.spawn();
         agent.wait_up(tasks.matches("task {\n").count());
@@ -90,17 +86,17 @@ impl Sandbox {
     }
 
     /// As [`Self::serve`], and every enabled task has run.
-    pub(crate) fn ready(&self, tasks: &str) -> Agent<'_> {
+    pub(crate) fn ready(&self, tasks: &str) -> CtsAgent<'_> {
         let agent = self.serve(tasks);
         agent.wait_ready();
         agent
     }
 
     /// Starts a daemon with what was configured last.
-    pub(crate) fn spawn(&self) -> Agent<'_> {
-        let log = fs::OpenOptions::new().create(true).append(true).open(self.path().join("log")).unwrap();
-        let child = self.command(&["start", "-config-file=config.hcl"]).stdout(Stdio::null()).stderr(log).spawn();
-        Agent { sandbox: self, child: std::cell::RefCell::new(child.unwrap()) }
+    pub(crate) fn spawn(&self) -> CtsAgent<'_> {
+        let mut daemon = Agent::single("the daemon", self.path().to_owned(), ApiClient::local(self.port));
+        daemon.start_as(&mut self.command(&["start", "-config-file=config.hcl"]));
+        CtsAgent { sandbox: self, daemon }
     }
 
     /// Runs to the end: exit code and log.
@@ -116,64 +112,33 @@ impl Sandbox {
     }
 }
 
+/// An agent whose API is asked by paths below `/v1/`. Each request checks that it still runs.
 #[derive(Debug)]
-pub(crate) struct Agent<'a> {
-    pub(crate) sandbox: &'a Sandbox,
-    child: std::cell::RefCell<Child>,
+pub(crate) struct CtsAgent<'a> {
+    pub(crate) sandbox: &'a CtsSandbox,
+    daemon: Agent,
 }
 
-impl Drop for Agent<'_> {
-    fn drop(&mut self) {
-        let child = self.child.get_mut();
-        if std::thread::panicking() {
-            let log = self.sandbox.log();
-            let lines: Vec<_> = log.lines().collect();
-            eprintln!("---- the end of the log\n{}", lines[lines.len().saturating_sub(60)..].join("\n"));
-        }
-        drop(child.kill());
-        drop(child.wait());
-    }
-}
-
-impl Agent<'_> {
-    #[track_caller]
-    fn assert_runs(&self) {
-        let ended = self.child.borrow_mut().try_wait().unwrap();
-        assert!(ended.is_none(), "the daemon ended ({ended:?}):\n{}", self.sandbox.log());
-    }
-
+impl CtsAgent<'_> {
     /// Waits until it leads and shows this many tasks.
     pub(crate) fn wait_up(&self, tasks: usize) {
         until("the daemon leads", || {
-            self.assert_runs();
-            let leads = ask("GET", &format!("http://127.0.0.1:{}/leader", self.sandbox.port), None);
-            leads.is_some_and(|(status, _)| status == 200)
-                && self.get("status/tasks").as_object().is_some_and(|it| it.len() == tasks)
+            self.daemon.assert_runs();
+            self.daemon.leads() && self.get("status/tasks").as_object().is_some_and(|it| it.len() == tasks)
         });
     }
 
     /// SIGINT, and how it ended.
     pub(crate) fn interrupt(&self) -> ExitStatus {
-        let pid = rustix::process::Pid::from_child(&self.child.borrow());
-        rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
-        self.wait()
+        self.daemon.interrupt()
     }
 
-    /// Waits until it has ended by itself.
-    pub(crate) fn wait(&self) -> ExitStatus {
-        eventually("the daemon ends", || self.child.borrow_mut().try_wait().unwrap())
-    }
-
-    /// The URL of a path below `/v1/`.
-    pub(crate) fn url(&self, path: &str) -> String {
-        format!("http://127.0.0.1:{}/v1/{path}", self.sandbox.port)
-    }
-
-    /// Status and body.
+    /// Status and body; a body that is not JSON becomes a text.
     #[track_caller]
     pub(crate) fn call(&self, method: &str, path: &str, body: Option<&Value>) -> (u16, Value) {
-        self.assert_runs();
-        ask(method, &self.url(path), body).unwrap_or_else(|| panic!("no answer to {method} {path}"))
+        self.daemon.assert_runs();
+        let answer = self.daemon.send(method, &format!("/v1/{path}"), body);
+        answer.unwrap_or_else(|| panic!("no answer to {method} {path}")).parts()
     }
 
     #[track_caller]
@@ -200,7 +165,7 @@ impl Agent<'_> {
     /// Waits until each enabled task has run.
     #[track_caller]
     pub(crate) fn wait_ready(&self) {
-        eventually("every enabled task has run", || {
+        wait_for("every enabled task has run", || {
             let tasks = self.get("status/tasks");
             let waits = |task: &Value| task["enabled"] == true && task["status"] == "unknown";
             (!tasks.as_object()?.values().any(waits)).then_some(())
@@ -228,7 +193,7 @@ impl Agent<'_> {
 /// A moment in the life of a task.
 #[derive(Debug)]
 pub(crate) struct Checkpoint<'a> {
-    agent: &'a Agent<'a>,
+    agent: &'a CtsAgent<'a>,
     task: String,
     last: Option<Value>,
 }
@@ -250,14 +215,8 @@ impl Checkpoint<'_> {
     #[track_caller]
     pub(crate) fn wait(&self, count: usize) {
         let what = format!("{count} new events of {}", self.task);
-        let found = eventually(&what, || Some(self.events()).filter(|found| found.len() >= count));
+        let found = wait_for(&what, || Some(self.events()).filter(|found| found.len() >= count));
         assert_eq!(found.len(), count, "{}: {found:#?}", self.task);
         assert!(found.iter().all(|event| event["success"] == true), "{}: {found:#?}", self.task);
     }
-}
-
-/// Returns status and body; a body that is not JSON becomes a text. `None` if there was no answer.
-pub(crate) fn ask(method: &str, url: &str, body: Option<&Value>) -> Option<(u16, Value)> {
-    let (status, _, text) = client::send(method, url, &[], body.map(Value::to_string), Duration::from_mins(1))?;
-    Some((status, serde_json::from_str(&text).unwrap_or(Value::String(text))))
 }

@@ -1,23 +1,27 @@
 //! HTTP requests of tests, each on a connection of its own, in the network namespace of the calling thread.
 
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use quorate::tls;
 use reqwest::header::HeaderMap;
 use reqwest::{Client, Method, redirect};
 
 /// Status, headers and the whole body.
-pub(crate) type Answer = (u16, HeaderMap, String);
+pub type Answer = (u16, HeaderMap, String);
 
 static CLIENT: LazyLock<Client> = LazyLock::new(|| {
-    let trust = tls::Client { verify: false, ..tls::Client::default() }.config().expect("no files are read");
+    // reqwest wants settings for TLS, although no request here uses it.
+    let trust = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .expect("versions that ring has")
+        .with_root_certificates(rustls::RootCertStore::empty())
+        .with_no_client_auth();
     let builder = Client::builder().no_proxy().redirect(redirect::Policy::none()).pool_max_idle_per_host(0);
     builder.tls_backend_preconfigured(trust).build().expect("a client")
 });
 
 /// Sends a request, with a JSON body if one is given. Returns `None` if there was no complete answer within `limit`.
-pub(crate) fn send(
+pub fn send(
     method: &str,
     url: &str,
     headers: &[(&str, &str)],

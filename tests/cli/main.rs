@@ -1,23 +1,20 @@
 //! The program against a small HTTP server that plays the agent.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::io::{BufRead, BufReader, Write};
+use std::net::{SocketAddr, TcpListener};
 use std::process::{Command, Output, Stdio};
 use std::sync::{Arc, Mutex};
 
 use serde_json::{Value, json};
+use test_support::request::Request;
+use test_support::{free_port, quorate};
 
-#[path = "ports/mod.rs"]
-mod ports;
-#[path = "cli/usage.rs"]
 mod usage;
-
-use ports::free_port;
 
 #[test]
 fn members_is_a_table() {
-    let agent = Agent::start(answers);
+    let agent = FakeApi::start(answers);
     let out = agent.run(&["members"]);
     assert_eq!(code(&out), 0);
     let expected = "\
@@ -30,7 +27,7 @@ cts-02  suspect  no     no      10.0.0.2:8559   10.0.0.2:8558  0.1.0    -
 
 #[test]
 fn status_is_one_screen() {
-    let agent = Agent::start(answers);
+    let agent = FakeApi::start(answers);
     let out = agent.run(&["status"]);
     assert_eq!(code(&out), 0);
     let expected = "\
@@ -50,7 +47,7 @@ web   unknown  never                    idle
 
 #[test]
 fn status_without_a_leader_is_still_a_screen() {
-    let agent = Agent::start(|request| {
+    let agent = FakeApi::start(|request| {
         if request.path == "/v1/cluster/tasks" {
             return (
                 503,
@@ -70,7 +67,7 @@ fn status_without_a_leader_is_still_a_screen() {
 
 #[test]
 fn json_output_is_the_answer_of_the_agent() {
-    let agent = Agent::start(answers);
+    let agent = FakeApi::start(answers);
     let out = agent.run(&["members", "-json"]);
     assert_eq!(serde_json::from_slice::<Value>(&out.stdout).unwrap(), cluster(1, "alive"));
     let out = agent.run(&["status", "--json"]);
@@ -85,7 +82,7 @@ fn json_output_is_the_answer_of_the_agent() {
 
 #[test]
 fn a_watch_appends_every_change_to_a_pipe() {
-    let agent = Agent::start(|request| {
+    let agent = FakeApi::start(|request| {
         let state = match request.path.as_str() {
             "/v1/cluster" => "alive",
             "/v1/cluster?index=1&wait=30s" => "down",
@@ -111,7 +108,7 @@ fn a_watch_appends_every_change_to_a_pipe() {
 fn a_watch_in_json_is_silent_while_only_request_ids_change() {
     let asked = Arc::new(Mutex::new(0));
     let count = asked.clone();
-    let agent = Agent::start(move |request| {
+    let agent = FakeApi::start(move |request| {
         if request.path == "/v1/cluster/tasks" {
             return (200, tasks());
         }
@@ -133,7 +130,7 @@ fn a_watch_in_json_is_silent_while_only_request_ids_change() {
 
 #[test]
 fn a_task_is_enabled_after_a_plan_and_a_yes() {
-    let agent = Agent::start(|request| match request.path.as_str() {
+    let agent = FakeApi::start(|request| match request.path.as_str() {
         "/v1/tasks/web?run=inspect" => {
             (200, json!({"inspect": {"changes_present": true, "plan": "Plan: 1 to add\n  + \u{1b}[1mx"}}))
         }
@@ -176,12 +173,12 @@ fn a_task_is_enabled_after_a_plan_and_a_yes() {
         ]
     );
     let mut changes = seen.iter().filter(|request| request.line().starts_with("PATCH"));
-    assert!(changes.all(|request| request.body == r#"{"enabled":true}"#));
+    assert!(changes.all(|request| request.body == br#"{"enabled":true}"#));
 }
 
 #[test]
 fn only_a_whole_yes_is_a_yes() {
-    let agent = Agent::start(|request| match request.path.as_str() {
+    let agent = FakeApi::start(|request| match request.path.as_str() {
         "/v1/tasks/web?run=inspect" => (200, json!({"inspect": {"changes_present": true, "plan": "p"}})),
         _ => (202, json!({"request_id": "r"})),
     });
@@ -202,7 +199,7 @@ fn only_a_whole_yes_is_a_yes() {
 
 #[test]
 fn a_task_is_disabled_deleted_and_run() {
-    let agent = Agent::start(|_| (200, json!({})));
+    let agent = FakeApi::start(|_| (200, json!({})));
     let out = agent.run(&["task", "disable", "a b"]);
     assert_eq!((code(&out), stdout(&out).as_str()), (0, "==> 'a b' disable complete!\n"));
     let out = agent.run(&["task", "delete", "-auto-approve", "web"]);
@@ -213,13 +210,13 @@ fn a_task_is_disabled_deleted_and_run() {
     let seen = agent.seen();
     let lines: Vec<_> = seen.iter().map(Request::line).collect();
     assert_eq!(lines, ["PATCH /v1/tasks/a%20b", "DELETE /v1/tasks/web", "POST /v1/tasks/web/run"]);
-    assert_eq!(seen[0].body, r#"{"enabled":false}"#);
+    assert_eq!(seen[0].body, br#"{"enabled":false}"#);
 }
 
 #[test]
 fn a_refusal_is_reported_in_the_words_of_cts() {
     let refusal = json!({"error": {"message": "a task with name 'x' does not exist"}, "request_id": "r-1"});
-    let agent = Agent::start(move |_| (404, refusal.clone()));
+    let agent = FakeApi::start(move |_| (404, refusal.clone()));
     for (args, what, reason) in [
         (&["task", "enable", "x"][..], "generate plan for", "request returned 404 status code with error: "),
         (&["task", "disable", "x"], "disable", "request returned 404 status code with error: "),
@@ -237,14 +234,14 @@ fn a_refusal_is_reported_in_the_words_of_cts() {
 
 #[test]
 fn an_unknown_task_is_an_error() {
-    let agent = Agent::start(answers);
+    let agent = FakeApi::start(answers);
     let out = agent.run(&["task", "show", "nope"]);
     assert_eq!((code(&out), stderr(&out).as_str()), (11, "==> Error: a task with name 'nope' does not exist\n"));
 }
 
 #[test]
 fn leave_and_step_down_say_what_happened() {
-    let agent = Agent::start(|request| match request.path.as_str() {
+    let agent = FakeApi::start(|request| match request.path.as_str() {
         "/v1/cluster/leave" => (200, json!({"left": "cts-02", "request_id": "r"})),
         _ => (200, json!({"former": "cts-01", "successor": "cts-02", "request_id": "r"})),
     });
@@ -263,7 +260,7 @@ fn leave_and_step_down_say_what_happened() {
 
 #[test]
 fn a_leave_needs_a_yes_and_names_the_agent() {
-    let agent = Agent::start(|request| match request.path.as_str() {
+    let agent = FakeApi::start(|request| match request.path.as_str() {
         "/v1/cluster/leave" => (200, json!({"left": "cts-02", "request_id": "r"})),
         _ => answers(request),
     });
@@ -283,14 +280,14 @@ fn a_leave_needs_a_yes_and_names_the_agent() {
 
 #[test]
 fn the_warning_about_a_pushed_state_is_shown() {
-    let agent = Agent::start(|_| (200, json!({"warning": "there is no task 'wep'", "request_id": "r"})));
+    let agent = FakeApi::start(|_| (200, json!({"warning": "there is no task 'wep'", "request_id": "r"})));
     let pushed = agent.answer(&["state", "push", "wep", "/dev/stdin"], "{}");
     assert_eq!((code(&pushed), stderr(&pushed).trim()), (0, "==> Warning: there is no task 'wep'"));
 }
 
 #[test]
 fn a_step_down_that_did_not_happen_is_no_success() {
-    let agent = Agent::start(|_| (409, json!({"error": {"message": "nobody could follow"}, "request_id": "r"})));
+    let agent = FakeApi::start(|_| (409, json!({"error": {"message": "nobody could follow"}, "request_id": "r"})));
     let out = agent.run(&["step-down"]);
     assert_eq!(code(&out), 11);
     assert!(stderr(&out).contains("unable to step down\n    request returned 409 status code with error: nobody"));
@@ -306,7 +303,7 @@ fn a_silent_address_is_reported_clearly() {
 
 #[test]
 fn a_server_that_is_not_an_agent_is_reported_clearly() {
-    let agent = Agent::start(|_| (200, json!(["something", "else"])));
+    let agent = FakeApi::start(|_| (200, json!(["something", "else"])));
     let out = agent.run(&["members"]);
     assert_eq!(code(&out), 11);
     assert!(stderr(&out).contains("does not answer as an agent does"), "{out:?}");
@@ -314,7 +311,7 @@ fn a_server_that_is_not_an_agent_is_reported_clearly() {
 
 #[test]
 fn the_flag_beats_the_environment() {
-    let agent = Agent::start(answers);
+    let agent = FakeApi::start(answers);
     let nowhere = "http://127.0.0.1:1";
     let ok = |command: &mut Command| assert_eq!(code(&command.output().unwrap()), 0);
     ok(quorate(&["members"]).env("CTS_ADDRESS", &agent.url));
@@ -353,26 +350,13 @@ fn answers(request: &Request) -> (u16, Value) {
     }
 }
 
-#[derive(Debug, Clone)]
-struct Request {
-    method: String,
-    path: String,
-    body: String,
-}
-
-impl Request {
-    fn line(&self) -> String {
-        format!("{} {}", self.method, self.path)
-    }
-}
-
 /// Answers one request on each connection, with the result of the given function.
-struct Agent {
+struct FakeApi {
     url: String,
     seen: Arc<Mutex<Vec<Request>>>,
 }
 
-impl Agent {
+impl FakeApi {
     fn start(answer: impl Fn(&Request) -> (u16, Value) + Send + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -381,7 +365,7 @@ impl Agent {
         std::thread::spawn(move || {
             for stream in listener.incoming() {
                 let stream = stream.unwrap();
-                let request = read(&stream);
+                let request = Request::read(&stream).expect("a whole request");
                 let (status, body) = answer(&request);
                 log.lock().unwrap().push(request);
                 let body = body.to_string();
@@ -417,30 +401,6 @@ impl Agent {
     fn seen(&self) -> Vec<Request> {
         self.seen.lock().unwrap().clone()
     }
-}
-
-fn read(stream: &TcpStream) -> Request {
-    let mut reader = BufReader::new(stream);
-    let mut head = String::new();
-    while !head.ends_with("\r\n\r\n") {
-        assert_ne!(reader.read_line(&mut head).unwrap(), 0, "closed after {head:?}");
-    }
-    let length = head.lines().filter_map(|line| line.split_once(": "));
-    let mut length = length.filter(|(name, _)| name.eq_ignore_ascii_case("content-length"));
-    let mut body = vec![0; length.next().map_or(0, |(_, value)| value.parse().unwrap())];
-    reader.read_exact(&mut body).unwrap();
-    let mut line = head.split(' ');
-    Request {
-        method: line.next().unwrap().to_owned(),
-        path: line.next().unwrap().to_owned(),
-        body: String::from_utf8(body).unwrap(),
-    }
-}
-
-fn quorate(args: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
-    command.args(args).env_remove("CTS_ADDRESS").env_remove("QUORATE_HTTP_ADDR").stdin(Stdio::null());
-    command
 }
 
 fn code(out: &Output) -> i32 {

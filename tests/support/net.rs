@@ -8,21 +8,20 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 /// A bridge and its hosts; removed when dropped.
 #[derive(Debug)]
-pub(crate) struct Net {
+pub struct Net {
     prefix: String,
     hosts: usize,
 }
 
 impl Net {
     /// Creates `hosts` hosts with the addresses 10.77.0.1, .2, ..
-    pub(crate) fn new(hosts: usize) -> Self {
+    pub fn new(hosts: usize) -> Self {
         assert!(
             rustix::process::geteuid().is_root(),
             "partitions are made with network namespaces, which needs root: run this test as root"
         );
-        let prefix = format!("qu{}", &uuid::Uuid::new_v4().simple().to_string()[..8]);
         // Created first, so that it is removed when a command below fails.
-        let net = Self { prefix, hosts };
+        let net = Self { prefix: unique_name(), hosts };
         let switch = net.switch();
         run("ip", &["netns", "add", &switch]);
         run("ip", &["-n", &switch, "link", "add", "br0", "type", "bridge"]);
@@ -46,15 +45,20 @@ impl Net {
         net
     }
 
-    pub(crate) fn host(&self, host: usize) -> String {
+    pub fn host(&self, host: usize) -> String {
         format!("{}-{host}", self.prefix)
     }
 
-    pub(crate) fn switch(&self) -> String {
+    /// The namespaces of all hosts.
+    pub fn hosts(&self) -> impl Iterator<Item = String> {
+        (0..self.hosts).map(|host| self.host(host))
+    }
+
+    pub fn switch(&self) -> String {
         format!("{}-sw", self.prefix)
     }
 
-    pub(crate) fn gossip(host: usize) -> SocketAddr {
+    pub fn gossip(host: usize) -> SocketAddr {
         SocketAddr::from((Self::ip(host), 8559))
     }
 
@@ -63,18 +67,18 @@ impl Net {
     }
 
     /// From now on `host` receives nothing from `from`.
-    pub(crate) fn drop_incoming(&self, host: usize, from: usize) {
+    pub fn drop_incoming(&self, host: usize, from: usize) {
         nft(&self.host(host), &format!("add element inet chaos cut {{ {} }}", Self::ip(from)));
     }
 
     /// From now on `host` accepts no control connection from `from`. Its own connections and gossip still work.
-    pub(crate) fn shut_out(&self, host: usize, from: usize) {
+    pub fn shut_out(&self, host: usize, from: usize) {
         let rule = format!("add rule inet chaos in ip saddr {} tcp dport 8559 drop", Self::ip(from));
         nft(&self.host(host), &rule);
     }
 
     /// Removes all faults between the hosts.
-    pub(crate) fn heal(&self) {
+    pub fn heal(&self) {
         for host in 0..self.hosts {
             nft(&self.host(host), "flush set inet chaos cut");
         }
@@ -83,15 +87,61 @@ impl Net {
 
 impl Drop for Net {
     fn drop(&mut self) {
-        let hosts = (0..self.hosts).map(|host| self.host(host));
-        for name in hosts.chain([self.switch()]) {
+        for name in self.hosts().chain([self.switch()]) {
             drop(Command::new("ip").args(["netns", "del", &name]).output());
         }
     }
 }
 
+/// A namespace with only a loopback: all its ports are free, and all its traffic is ours. Removed when dropped.
+#[derive(Debug)]
+pub struct Island(String);
+
+impl Island {
+    pub fn create() -> Self {
+        let island = Self(format!("{}-lo", unique_name()));
+        run("ip", &["netns", "add", &island.0]);
+        run("ip", &["-n", &island.0, "link", "set", "lo", "up"]);
+        island
+    }
+
+    /// Its namespace.
+    pub fn name(&self) -> &str {
+        &self.0
+    }
+
+    /// Bytes and packets that its loopback has carried, headers included, each counted once.
+    pub fn carried(&self) -> (u64, u64) {
+        // The file shows the namespace of the thread that opens it.
+        let text = inside(&self.0, || {
+            std::fs::read_to_string("/proc/thread-self/net/dev").expect("read the counters of the loopback")
+        });
+        let line = text.lines().find_map(|line| line.trim().strip_prefix("lo:")).unwrap_or_default();
+        let mut fields = line.split_whitespace().map(|field| field.parse().unwrap_or(0));
+        (fields.next().unwrap_or(0), fields.next().unwrap_or(0))
+    }
+}
+
+impl Drop for Island {
+    fn drop(&mut self) {
+        drop(Command::new("ip").args(["netns", "del", &self.0]).output());
+    }
+}
+
+fn unique_name() -> String {
+    format!("qu{}", &uuid::Uuid::new_v4().simple().to_string()[..8])
+}
+
+/// Runs `work` [`inside`] a namespace if one is given, and otherwise here.
+pub fn on<T: Send>(namespace: Option<&str>, work: impl FnOnce() -> T + Send) -> T {
+    match namespace {
+        Some(namespace) => inside(namespace, work),
+        None => work(),
+    }
+}
+
 /// Runs `work` on a thread inside a namespace. A process that it starts stays there.
-pub(crate) fn inside<T: Send>(namespace: &str, work: impl FnOnce() -> T + Send) -> T {
+pub fn inside<T: Send>(namespace: &str, work: impl FnOnce() -> T + Send) -> T {
     let enter = || {
         let file = std::fs::File::open(format!("/run/netns/{namespace}")).expect("open the namespace");
         move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network)).expect("enter the namespace");
@@ -103,12 +153,13 @@ pub(crate) fn inside<T: Send>(namespace: &str, work: impl FnOnce() -> T + Send) 
     })
 }
 
-fn nft(namespace: &str, rules: &str) {
+/// Gives rules to the nftables of a namespace.
+pub fn nft(namespace: &str, rules: &str) {
     run("ip", &["netns", "exec", namespace, "nft", rules]);
 }
 
-pub(crate) fn run(program: &str, args: &[&str]) {
+pub fn run(program: &str, args: &[&str]) {
     let output = Command::new(program).args(args).output();
-    let output = output.unwrap_or_else(|error| panic!("partitions need {program} (iproute2, nftables): {error}"));
+    let output = output.unwrap_or_else(|error| panic!("namespaces need {program} (iproute2, nftables): {error}"));
     assert!(output.status.success(), "{program} {args:?}: {}", String::from_utf8_lossy(&output.stderr));
 }

@@ -6,15 +6,15 @@ use std::path::Path;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair};
 
 /// Signs certificates.
-pub(crate) type Authority = CertifiedIssuer<'static, KeyPair>;
+pub type Authority = CertifiedIssuer<'static, KeyPair>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Use {
+pub enum Use {
     Server,
     Client,
 }
 
-pub(crate) fn authority(name: &str) -> Authority {
+pub fn authority(name: &str) -> Authority {
     let mut params = CertificateParams::new(Vec::new()).unwrap();
     params.distinguished_name.push(rcgen::DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -22,7 +22,7 @@ pub(crate) fn authority(name: &str) -> Authority {
 }
 
 /// Writes `<name>.pem` and `<name>.key` into a directory.
-pub(crate) fn issue(dir: &Path, authority: &Authority, name: &str, purpose: Use) {
+pub fn issue(dir: &Path, authority: &Authority, name: &str, purpose: Use) {
     let key = KeyPair::generate().unwrap();
     let mut params = CertificateParams::new(vec!["localhost".to_owned(), "127.0.0.1".to_owned()]).unwrap();
     params.extended_key_usages = vec![match purpose {
@@ -34,7 +34,7 @@ pub(crate) fn issue(dir: &Path, authority: &Authority, name: &str, purpose: Use)
 }
 
 /// Writes a self-signed certificate with `CA:TRUE`, as `openssl req -x509` makes it, and its key.
-pub(crate) fn own(dir: &Path, name: &str) {
+pub fn own(dir: &Path, name: &str) {
     let mut params = CertificateParams::new(vec!["localhost".to_owned(), "127.0.0.1".to_owned()]).unwrap();
     params.distinguished_name.push(rcgen::DnType::CommonName, "own");
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

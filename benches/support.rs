@@ -1,8 +1,6 @@
 //! Helpers for all benchmarks.
 
 pub(crate) mod agent;
-#[path = "../../tests/client/mod.rs"]
-pub(crate) mod client;
 pub(crate) mod net;
 pub(crate) mod process;
 pub(crate) mod report;

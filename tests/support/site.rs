@@ -2,35 +2,32 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::{Index, IndexMut};
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use quorate::api::bodies::Cluster;
 use rustix::process::Signal;
 
-use super::agent::{self, Agent, tail};
-use super::config::{AgentLocation, Mode, Shape, Task};
-use super::http::ApiClient;
-use super::net::Net;
-use super::ports::free_port;
-use super::processes;
-use super::resource::Resource;
-use super::wait::{LIMIT, eventually, within};
-
-/// Number of lines of each log that a failure prints.
-const TAIL: usize = 60;
+use crate::agent::{Agent, tail};
+use crate::bodies::Cluster;
+use crate::config::{Mode, Shape, Task};
+use crate::http::ApiClient;
+use crate::net::Net;
+use crate::ports::free_port;
+use crate::processes;
+use crate::programs::quorate;
+use crate::resource::Resource;
+use crate::wait::{LIMIT, eventually, within};
 
 /// Agents `a1`, `a2`, .. as number 0, 1, ..
 #[derive(Debug)]
-pub(crate) struct Site {
-    pub(crate) shape: Shape,
-    pub(crate) resource: Resource,
-    pub(crate) net: Option<Net>,
+pub struct Site {
+    pub shape: Shape,
+    pub resource: Resource,
+    pub net: Option<Net>,
     /// The value of `join` in every file.
-    pub(crate) join: Vec<String>,
+    pub join: Vec<String>,
     agents: Vec<Agent>,
     dir: tempfile::TempDir,
 }
@@ -50,17 +47,17 @@ impl IndexMut<usize> for Site {
 
 impl Site {
     /// `founders` agents on loopback that know each other's addresses. No agent is started and no file is written yet.
-    pub(crate) fn new(founders: usize, profile: &'static str, settle: &'static str, tasks: Vec<Task>) -> Self {
+    pub fn new(founders: usize, profile: &'static str, settle: &'static str, tasks: Vec<Task>) -> Self {
         Self::build(founders, profile, settle, tasks, None)
     }
 
     /// Each agent on a host of its own, with a network between them that can be cut.
-    pub(crate) fn on_hosts(founders: usize, profile: &'static str, settle: &'static str, tasks: Vec<Task>) -> Self {
+    pub fn on_hosts(founders: usize, profile: &'static str, settle: &'static str, tasks: Vec<Task>) -> Self {
         Self::on_hosts_and(founders, 0, profile, settle, tasks)
     }
 
     /// The same, with `more` hosts for other programs.
-    pub(crate) fn on_hosts_and(
+    pub fn on_hosts_and(
         founders: usize,
         more: usize,
         profile: &'static str,
@@ -74,10 +71,7 @@ impl Site {
         let dir = tempfile::Builder::new().prefix("quorate-cluster-").tempdir().expect("make a directory");
         let name = dir.path().file_name().and_then(|name| name.to_str()).expect("a name").to_owned();
         let resource = Resource::new(dir.path());
-        let key = Some(new_key());
-        let (expect, mode, more) = (founders, Mode::Quorum, String::new());
-        let in_cluster = String::new();
-        let shape = Shape { name, key, profile, settle, expect, mode, tasks, more, in_cluster };
+        let shape = Shape { tasks, ..Shape::new(&name, founders, profile, settle) };
         let mut site = Self { shape, resource, net, join: Vec::new(), agents: Vec::new(), dir };
         for _ in 0..founders {
             site.add();
@@ -87,19 +81,16 @@ impl Site {
     }
 
     /// Adds an agent without starting it. Returns its number.
-    pub(crate) fn add(&mut self) -> usize {
+    pub fn add(&mut self) -> usize {
         let number = self.agents.len();
         self.add_as(&format!("a{}", number + 1), &format!("a{}", number + 1))
     }
 
     /// Adds an agent with this id in this directory. Returns its number.
-    pub(crate) fn add_as(&mut self, id: &str, dir: &str) -> usize {
+    pub fn add_as(&mut self, id: &str, dir: &str) -> usize {
         let number = self.agents.len();
         let (gossip, api_client) = match &self.net {
-            None => {
-                let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
-                (SocketAddr::from((Ipv4Addr::LOCALHOST, free_port())), ApiClient { addr, namespace: None })
-            }
+            None => (SocketAddr::from((Ipv4Addr::LOCALHOST, free_port())), ApiClient::local(free_port())),
             Some(net) => {
                 let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, 8558));
                 (Net::gossip(number), ApiClient { addr, namespace: Some(net.host(number)) })
@@ -110,42 +101,41 @@ impl Site {
         number
     }
 
-    pub(crate) fn path(&self) -> &std::path::Path {
+    pub fn path(&self) -> &std::path::Path {
         self.dir.path()
     }
 
-    pub(crate) fn configure(&self, number: usize) {
+    pub fn configure(&self, number: usize) {
         let shape = self.shape.clone();
         self.configure_as(number, &shape);
     }
 
     /// Writes the file of one agent, which differs from the others.
-    pub(crate) fn configure_as(&self, number: usize, shape: &Shape) {
-        let Agent { id, dir, gossip, .. } = &self.agents[number];
-        let location = AgentLocation { id, dir, http: self.agents[number].addr, gossip: *gossip, join: &self.join };
-        std::fs::write(self.agents[number].config(), shape.render(&location, &self.resource)).expect("write the file");
+    pub fn configure_as(&self, number: usize, shape: &Shape) {
+        let agent = &self.agents[number];
+        std::fs::write(agent.config(), shape.render(agent, &self.join, &self.resource)).expect("write the file");
     }
 
     /// Writes the file and starts one agent, and waits until it answers.
-    pub(crate) fn start(&mut self, number: usize) {
+    pub fn start(&mut self, number: usize) {
         self.configure(number);
         self.agents[number].start();
         self.agents[number].wait_up();
     }
 
     /// Starts all founders at once.
-    pub(crate) fn start_all(&mut self) {
+    pub fn start_all(&mut self) {
         for number in 0..self.agents.len() {
             self.configure(number);
             self.agents[number].start();
         }
-        for agent in &mut self.agents {
+        for agent in &self.agents {
             agent.wait_up();
         }
     }
 
     /// Starts all agents and waits until the first one leads and has run every task.
-    pub(crate) fn found(&mut self) -> Duration {
+    pub fn found(&mut self) -> Duration {
         let begun = Instant::now();
         self.start_all();
         let all: Vec<usize> = (0..self.agents.len()).collect();
@@ -156,7 +146,7 @@ impl Site {
     }
 
     /// Waits until the agents `among` and `leader` itself all say that `leader` leads.
-    pub(crate) fn wait_leader(&self, leader: usize, among: &[usize]) -> Duration {
+    pub fn wait_leader(&self, leader: usize, among: &[usize]) -> Duration {
         let id = self.agents[leader].id.clone();
         eventually(&format!("{id} leads and everybody knows"), || {
             self.agents[leader].leads()
@@ -166,7 +156,7 @@ impl Site {
 
     /// Waits until `leader` has begun a run of each task under its current epoch. Returns the start time of the first
     /// of these runs.
-    pub(crate) fn wait_all_ran(&self, leader: usize) -> f64 {
+    pub fn wait_all_ran(&self, leader: usize) -> f64 {
         let epoch = self.view(leader).expect("the leader answers").epoch;
         let id = &self.agents[leader].id;
         let runs = || self.resource.runs().into_iter().filter(|run| run.epoch >= epoch && run.agent == *id);
@@ -178,7 +168,7 @@ impl Site {
 
     /// Waits until the leader reports that every task has succeeded. Runs that it starts later are not part of its
     /// take-over.
-    pub(crate) fn wait_all_informed(&self, leader: usize) {
+    pub fn wait_all_informed(&self, leader: usize) {
         let id = &self.agents[leader].id;
         eventually(&format!("{id} tells that every task went well"), || {
             self.agents[leader].tasks().is_some_and(|tasks| tasks.values().all(|task| task.status == "successful"))
@@ -186,16 +176,16 @@ impl Site {
     }
 
     /// The state of the cluster as one agent sees it.
-    pub(crate) fn view(&self, number: usize) -> Option<Cluster> {
+    pub fn view(&self, number: usize) -> Option<Cluster> {
         self.agents[number].cluster()
     }
 
     /// Waits until the view of an agent satisfies a condition.
-    pub(crate) fn wait_view(&self, number: usize, what: &str, condition: impl Fn(&Cluster) -> bool) -> Duration {
+    pub fn wait_view(&self, number: usize, what: &str, condition: impl Fn(&Cluster) -> bool) -> Duration {
         self.wait_view_within(LIMIT, number, what, condition)
     }
 
-    pub(crate) fn wait_view_within(
+    pub fn wait_view_within(
         &self,
         limit: Duration,
         number: usize,
@@ -207,14 +197,33 @@ impl Site {
     }
 
     /// Runs `quorate WORDS.. -http-addr` against an agent.
-    pub(crate) fn command(&self, number: usize, words: &[&str]) -> std::process::Output {
-        let mut command = Command::new(agent::binary());
-        command.args(words).arg("-http-addr").arg(format!("http://{}", self.agents[number].addr));
-        command.output().expect("run quorate")
+    pub fn command(&self, number: usize, words: &[&str]) -> std::process::Output {
+        quorate(words)
+            .arg("-http-addr")
+            .arg(format!("http://{}", self.agents[number].addr))
+            .output()
+            .expect("run quorate")
+    }
+
+    /// Kills the leader among the agents 0 and 1, and starts it again when the other one leads and `witnesses` know that.
+    /// Returns how long no agent answered as the leader.
+    pub fn take_over(&mut self, leader: usize, witnesses: &[usize], with_guardian: bool) -> Duration {
+        let next = 1 - leader;
+        let watch = LeaderWatch::start(self, &[0, 1]);
+        if with_guardian {
+            self[leader].kill_with_guardian();
+        } else {
+            self[leader].kill();
+        }
+        self.wait_leader(next, &[&[next], witnesses].concat());
+        let gap = watch.stop(&self[next].id);
+        self.wait_all_ran(next);
+        self.start(leader);
+        gap
     }
 
     /// Ends the test: the record of the resource must be correct, and no process may be left.
-    pub(crate) fn end(mut self) {
+    pub fn end(self) {
         let left = self.clear_away();
         // Mode `alive` promises nothing about two leaders that do not see each other.
         if self.shape.mode == Mode::Quorum {
@@ -228,8 +237,8 @@ impl Site {
 
     /// Ends all agents and waits until their guardians have ended everything else. Returns the processes that did not
     /// end.
-    fn clear_away(&mut self) -> Vec<String> {
-        for agent in &mut self.agents {
+    fn clear_away(&self) -> Vec<String> {
+        for agent in &self.agents {
             agent.clear_away();
         }
         let mark = self.dir.path().to_str().expect("a path").to_owned();
@@ -256,13 +265,6 @@ impl Drop for Site {
     fn drop(&mut self) {
         let left = self.clear_away();
         if std::thread::panicking() {
-            for agent in &self.agents {
-                eprintln!(
-                    "---- the end of the log of {}\n{}",
-                    agent.id,
-                    tail(&log_without_successes(&agent.log()), TAIL)
-                );
-            }
             let record = std::fs::read_to_string(&self.resource.record).unwrap_or_default();
             eprintln!("---- the end of the record\n{}", tail(&record, 20));
             eprintln!("---- left in the process table: {left:?}");
@@ -270,26 +272,14 @@ impl Drop for Site {
     }
 }
 
-/// A log without the lines of successful runs.
-fn log_without_successes(log: &str) -> String {
-    let routine = ["running task", "task completed", "run succeeded"];
-    let lines = log.lines().filter(|line| !routine.iter().any(|words| line.contains(words)));
-    lines.collect::<Vec<_>>().join("\n")
-}
-
-pub(crate) fn new_key() -> String {
-    let output = Command::new(agent::binary()).arg("keygen").output().expect("run quorate keygen");
-    String::from_utf8(output.stdout).expect("text").trim().to_owned()
-}
-
 /// Measures the longest time without a leader.
-pub(crate) struct LeaderWatch {
+pub struct LeaderWatch {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<Vec<(Instant, String)>>,
 }
 
 impl LeaderWatch {
-    pub(crate) fn start(site: &Site, among: &[usize]) -> Self {
+    pub fn start(site: &Site, among: &[usize]) -> Self {
         let api_clients: Vec<(String, ApiClient)> =
             among.iter().map(|n| (site[*n].id.clone(), site[*n].api_client())).collect();
         let stop = Arc::new(AtomicBool::new(false));
@@ -311,7 +301,7 @@ impl LeaderWatch {
     }
 
     /// Returns the longest time between two answers of a leader. `last` must be the agent that answered last.
-    pub(crate) fn stop(self, last: &str) -> Duration {
+    pub fn stop(self, last: &str) -> Duration {
         self.stop.store(true, Ordering::Relaxed);
         let seen = self.thread.join().expect("the watching thread");
         assert_eq!(seen.last().map(|(_, id)| id.as_str()), Some(last));

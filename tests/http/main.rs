@@ -24,30 +24,20 @@ use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
-#[path = "http/access.rs"]
 mod access;
-#[path = "http/contract.rs"]
 mod contract;
-#[path = "http/executors.rs"]
 mod executors;
-#[path = "http/forwarding.rs"]
 mod forwarding;
-#[path = "http/limits.rs"]
 mod limits;
-#[path = "http/runs.rs"]
 mod runs;
-#[path = "http/samples.rs"]
 mod samples;
-#[path = "http/status.rs"]
 mod status;
-#[path = "http/tasks.rs"]
 mod tasks;
-#[path = "http/ui.rs"]
 mod ui;
 
 #[test]
 fn health_of_the_process() {
-    let agent = Agent::following();
+    let agent = ApiServer::following();
     assert_eq!(agent.get("/livez").status, 200);
     assert_eq!(agent.get("/readyz").status, 200);
     assert_eq!(agent.get("/v1/health").text(), "{}");
@@ -71,10 +61,10 @@ fn health_of_the_process() {
 
 #[test]
 fn leader_is_200_on_the_leader_only() {
-    let follower = Agent::following();
+    let follower = ApiServer::following();
     let answer = follower.get("/leader");
     assert_eq!((answer.status, answer.text().as_str()), (503, "cts-02 follows cts-01\n"));
-    let leader = Agent::leading();
+    let leader = ApiServer::leading();
     let answer = leader.get("/leader");
     assert_eq!((answer.status, answer.text().as_str()), (200, "cts-02 leads with epoch 7\n"));
     leader.change(|snapshot| snapshot.leading = false);
@@ -83,7 +73,7 @@ fn leader_is_200_on_the_leader_only() {
 
 #[test]
 fn a_head_request_gets_the_head_only() {
-    let agent = Agent::leading();
+    let agent = ApiServer::leading();
     for path in ["/leader", "/v1/status"] {
         let mut stream = TcpStream::connect(agent.addr).unwrap();
         let head = format!("HEAD {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
@@ -97,7 +87,7 @@ fn a_head_request_gets_the_head_only() {
 
 #[test]
 fn metrics_count_requests() {
-    let agent = Agent::following();
+    let agent = ApiServer::following();
     agent.get("/livez");
     agent.get("/made/up");
     let answer = agent.get("/metrics");
@@ -115,7 +105,7 @@ fn metrics_count_requests() {
 
 #[test]
 fn the_command_line_reads_what_the_api_writes() {
-    let agent = Agent::leading();
+    let agent = ApiServer::leading();
     let run = |args: &[&str]| {
         let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_quorate"));
         let out = command.args(args).arg(format!("-http-addr={}", agent.addr)).output().unwrap();
@@ -134,7 +124,7 @@ fn the_command_line_reads_what_the_api_writes() {
 
 #[test]
 fn unknown_paths_are_404_and_options_200() {
-    let agent = Agent::following();
+    let agent = ApiServer::following();
     for path in ["/v1/nope", "/v1", "/", "/v1/status/nope", "/v1/tasksx"] {
         assert_eq!(agent.get(path).status, 404, "{path}");
     }
@@ -144,8 +134,8 @@ fn unknown_paths_are_404_and_options_200() {
     assert_eq!(agent.call("POST", "/livez", "").status, 405);
 }
 
-/// An agent made of channels, and its API.
-struct Agent {
+/// The API of an agent that is made of channels.
+struct ApiServer {
     addr: SocketAddr,
     cluster: watch::Sender<Arc<ClusterSnapshot>>,
     health: watch::Sender<Health>,
@@ -236,7 +226,7 @@ fn settings(addr: SocketAddr, follower_requests: FollowerRequests) -> Settings {
     }
 }
 
-impl Agent {
+impl ApiServer {
     fn start(snapshot: ClusterSnapshot, mode: FollowerRequests) -> Self {
         Self::guarded(snapshot, mode, Authorizer::open())
     }

@@ -6,15 +6,10 @@ use std::path::PathBuf;
 
 use quorate::config::{self, Overrides, Report, Settings};
 
-#[path = "config/files.rs"]
 mod files;
-#[path = "config/merge.rs"]
 mod merge;
-#[path = "config/moving.rs"]
 mod moving;
-#[path = "config/paths.rs"]
 mod paths;
-#[path = "config/syntax.rs"]
 mod syntax;
 
 const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";

@@ -33,7 +33,7 @@ impl Block {
 }
 
 /// A port that is free for UDP and TCP, and that this program has not given out lately.
-pub(crate) fn free_port() -> u16 {
+pub fn free_port() -> u16 {
     static BLOCK_OF_THIS_PROGRAM: Mutex<Option<Block>> = Mutex::new(None);
     let mut block = BLOCK_OF_THIS_PROGRAM.lock().expect("the block of ports");
     let block = block.get_or_insert_with(Block::take);

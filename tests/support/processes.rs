@@ -4,24 +4,24 @@ use rustix::process::{Pid, Signal, kill_process};
 
 /// A process. Its start time distinguishes it from a later one with the same id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Process {
-    pub(crate) pid: u32,
+pub struct Process {
+    pub pid: u32,
     started: u64,
 }
 
 impl Process {
     /// The process that has this id now.
-    pub(crate) fn of(pid: u32) -> Option<Self> {
+    pub fn of(pid: u32) -> Option<Self> {
         Some(Self { pid, started: stat(pid)?.get(19)?.parse().ok()? })
     }
 
     /// Whether it exists and is no zombie.
-    pub(crate) fn is_alive(self) -> bool {
+    pub fn is_alive(self) -> bool {
         Self::of(self.pid) == Some(self) && state(self.pid).is_some_and(|state| state != 'Z')
     }
 
     /// Signals it, unless it is gone.
-    pub(crate) fn signal(self, signal: Signal) {
+    pub fn signal(self, signal: Signal) {
         if self.is_alive()
             && let Some(pid) = i32::try_from(self.pid).ok().and_then(Pid::from_raw)
         {
@@ -32,23 +32,23 @@ impl Process {
 }
 
 /// The state letter of a process (`T` stopped, `Z` zombie); `None` when there is none.
-pub(crate) fn state(pid: u32) -> Option<char> {
+pub fn state(pid: u32) -> Option<char> {
     stat(pid)?.first()?.chars().next()
 }
 
 /// Living processes with `mark` in their arguments.
-pub(crate) fn marked(mark: &str) -> Vec<Process> {
+pub fn marked(mark: &str) -> Vec<Process> {
     living(|pid| words(pid).contains(mark)).collect()
 }
 
 /// The guardian of an agent: its child of that name.
-pub(crate) fn guardian_of(agent: u32) -> Option<Process> {
+pub fn guardian_of(agent: u32) -> Option<Process> {
     let child = |pid: u32| stat(pid).and_then(|stat| stat.get(1)?.parse().ok()) == Some(agent);
     living(|pid| words(pid).split(' ').any(|word| word == "guardian") && child(pid)).next()
 }
 
 /// The arguments, with blanks between them.
-pub(crate) fn words(pid: u32) -> String {
+pub fn words(pid: u32) -> String {
     let bytes = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     String::from_utf8_lossy(&bytes).replace('\0', " ")
 }

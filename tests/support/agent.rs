@@ -1,0 +1,305 @@
+//! One agent: its directory, its file, its process, its guardian.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::ops::Deref;
+use std::path::{Path, PathBuf};
+use std::process::{ChildStderr, Command, ExitStatus, Stdio};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use rustix::process::Signal;
+
+use crate::http::ApiClient;
+use crate::processes::{self, Process};
+use crate::programs::{binary, isolated};
+use crate::running::Running;
+use crate::wait::{LIMIT, LONG_LIMIT, eventually, wait_for, within};
+
+/// Number of lines of each log that a failure prints.
+const TAIL: usize = 60;
+
+/// The program as an agent, which can be started again and again. Derefs to the [`ApiClient`] to its API.
+///
+/// It is killed when dropped. If the test has failed, that prints the end of its log.
+#[derive(Debug)]
+pub struct Agent {
+    pub id: String,
+    pub dir: PathBuf,
+    /// Unspecified for an agent that is in no cluster.
+    pub gossip: SocketAddr,
+    pub env: Vec<(String, String)>,
+    /// A command that gets the agent's command line as its last arguments, and becomes the agent.
+    pub launcher: Vec<String>,
+    /// That of this build, unless a benchmark measures another one.
+    pub program: PathBuf,
+    api_client: ApiClient,
+    /// The newest process, also after its end.
+    process: Option<Running>,
+    /// The test has ended that process, or has waited for its end.
+    is_stopped: AtomicBool,
+    /// All guardians that this agent has had. They must not outlive the test.
+    guardians: Mutex<Vec<Process>>,
+}
+
+impl Deref for Agent {
+    type Target = ApiClient;
+    fn deref(&self) -> &ApiClient {
+        &self.api_client
+    }
+}
+
+impl Agent {
+    /// An agent that is in no cluster. It is not started yet.
+    pub fn single(id: &str, dir: PathBuf, api_client: ApiClient) -> Self {
+        Self::new(id, dir, (Ipv4Addr::UNSPECIFIED, 0).into(), api_client)
+    }
+
+    /// A member of a cluster. It is not started yet.
+    pub fn new(id: &str, dir: PathBuf, gossip: SocketAddr, api_client: ApiClient) -> Self {
+        std::fs::create_dir_all(&dir).expect("make the agent's directory");
+        Self {
+            id: id.to_owned(),
+            dir,
+            gossip,
+            env: Vec::new(),
+            launcher: Vec::new(),
+            program: binary().to_owned(),
+            api_client,
+            process: None,
+            is_stopped: AtomicBool::new(true),
+            guardians: Mutex::default(),
+        }
+    }
+
+    pub fn config(&self) -> PathBuf {
+        self.dir.join("quorate.hcl")
+    }
+
+    pub fn data(&self) -> PathBuf {
+        self.dir.join("data")
+    }
+
+    pub fn log_file(&self) -> PathBuf {
+        self.dir.join("log")
+    }
+
+    /// All that the agent has ever logged.
+    pub fn log(&self) -> String {
+        std::fs::read_to_string(self.log_file()).unwrap_or_default()
+    }
+
+    /// Waits for a line with these words, and returns it. A thread of its own writes the log a moment later.
+    #[track_caller]
+    pub fn wait_log(&self, words: &str) -> String {
+        eventually(&format!("{} logs {words:?}", self.id), || self.log().contains(words));
+        self.line_with(words).unwrap_or_default()
+    }
+
+    fn line_with(&self, words: &str) -> Option<String> {
+        self.log().lines().find(|line| line.contains(words)).map(str::to_owned)
+    }
+
+    /// The way to its API, for other threads.
+    pub fn api_client(&self) -> ApiClient {
+        self.api_client.clone()
+    }
+
+    /// Lets [`Self::set_clock`] move the wall clock, from the next start on. A change takes up to two seconds.
+    pub fn use_fake_clock(&mut self) {
+        assert!(faketime().exists(), "this test needs {}: install the package faketime", faketime().display());
+        self.set_clock(0);
+        let env = [
+            ("LD_PRELOAD", faketime().display().to_string()),
+            ("FAKETIME_TIMESTAMP_FILE", self.dir.join("clock").display().to_string()),
+            ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
+            ("FAKETIME_CACHE_DURATION", "1".to_owned()),
+        ];
+        self.env.extend(env.map(|(name, value)| (name.to_owned(), value)));
+    }
+
+    /// Sets the wall clock this many seconds ahead of the real one.
+    pub fn set_clock(&self, seconds: i64) {
+        let next = self.dir.join("next-clock");
+        std::fs::write(&next, format!("{seconds:+}")).expect("write the clock's offset");
+        std::fs::rename(next, self.dir.join("clock")).expect("move the clock");
+    }
+
+    /// `quorate start -config-file ..`, with its launcher and its variables.
+    pub fn start_command(&self) -> Command {
+        let mut words = self.launcher.iter().map(Path::new).chain([self.program.as_path()]);
+        let mut command = isolated(words.next().expect("a program"));
+        command.args(words).args(["start", "-config-file"]).arg(self.config()).current_dir(&self.dir);
+        command.envs(self.env.iter().map(|(name, value)| (name, value)));
+        command
+    }
+
+    /// Starts it, logging to its file.
+    pub fn start(&mut self) {
+        self.start_as(&mut self.start_command());
+    }
+
+    /// The same with another command line.
+    pub fn start_as(&mut self, command: &mut Command) {
+        assert!(self.is_stopped.swap(false, Ordering::Relaxed), "{} runs already", self.id);
+        self.process = Some(Running::logging(command, self.namespace.as_deref(), &self.log_file()));
+    }
+
+    /// Starts it with its log on a pipe.
+    pub fn start_piped(&mut self) -> ChildStderr {
+        assert!(self.is_stopped.swap(false, Ordering::Relaxed), "{} runs already", self.id);
+        let mut command = self.start_command();
+        let process = Running::start(command.stdout(Stdio::null()).stderr(Stdio::piped()), self.namespace.as_deref());
+        self.process.insert(process).child().stderr.take().expect("the log")
+    }
+
+    /// Waits until its API answers and its guardian is known.
+    pub fn wait_up(&self) {
+        eventually(&format!("the API of {} answers", self.id), || {
+            self.assert_runs();
+            self.get("/livez").is_some()
+        });
+        self.find_guardian();
+    }
+
+    /// Waits until it logs where its API listens. From then on requests go there, unless that is a Unix socket.
+    #[track_caller]
+    pub fn wait_listening(&mut self) {
+        let line = wait_for("the API listens", || {
+            let line = self.line_with("the HTTP API listens");
+            if line.is_none() {
+                self.assert_runs();
+            }
+            line
+        });
+        let address = line.split("address=").nth(1).and_then(|rest| rest.split_whitespace().next());
+        if let Ok(addr) = address.expect("an address").parse() {
+            self.api_client.addr = addr;
+        }
+    }
+
+    /// Its newest process.
+    pub fn process(&self) -> &Running {
+        self.process.as_ref().expect("a started agent")
+    }
+
+    pub fn pid(&self) -> u32 {
+        self.process().pid()
+    }
+
+    pub fn find_guardian(&self) -> Option<Process> {
+        let guardian = self.is_running().then(|| processes::guardian_of(self.pid()))??;
+        let mut known = self.guardians.lock().unwrap();
+        if !known.contains(&guardian) {
+            known.push(guardian);
+        }
+        Some(guardian)
+    }
+
+    pub fn is_running(&self) -> bool {
+        self.process.as_ref().is_some_and(|process| process.ended().is_none())
+    }
+
+    /// Whether it should not run. An agent that has crashed unnoticed is not stopped.
+    pub fn is_stopped(&self) -> bool {
+        self.is_stopped.load(Ordering::Relaxed)
+    }
+
+    #[track_caller]
+    pub fn assert_runs(&self) {
+        assert!(self.is_running(), "{} ended ({:?}): {}", self.id, self.process().ended(), tail(&self.log(), 20));
+    }
+
+    #[track_caller]
+    pub fn signal(&self, signal: Signal) {
+        assert!(!self.is_stopped(), "{} is stopped", self.id);
+        self.find_guardian();
+        self.process().signal(signal);
+    }
+
+    /// SIGTERM, and how it ended.
+    #[track_caller]
+    pub fn stop(&self) -> ExitStatus {
+        self.end_by(Signal::TERM)
+    }
+
+    /// SIGINT, and how it ended.
+    #[track_caller]
+    pub fn interrupt(&self) -> ExitStatus {
+        self.end_by(Signal::INT)
+    }
+
+    /// The agent first ends its runs, so this can take as long as Terraform.
+    #[track_caller]
+    fn end_by(&self, signal: Signal) -> ExitStatus {
+        self.signal(signal);
+        self.wait_end_within(LONG_LIMIT)
+    }
+
+    /// Sends SIGKILL and waits for the end.
+    pub fn kill(&self) {
+        self.signal(Signal::KILL);
+        self.process().kill();
+        self.wait_end();
+    }
+
+    /// Kills the agent and its guardian with SIGKILL, so that neither can send a message.
+    pub fn kill_with_guardian(&self) {
+        let guardian = self.find_guardian().expect("a guardian");
+        // Each of the two would report the death of the other.
+        self.process().signal(Signal::STOP);
+        guardian.signal(Signal::KILL);
+        self.kill();
+    }
+
+    #[track_caller]
+    pub fn wait_end(&self) -> ExitStatus {
+        self.wait_end_within(LIMIT)
+    }
+
+    #[track_caller]
+    fn wait_end_within(&self, limit: Duration) -> ExitStatus {
+        within(limit, &format!("{} ends", self.id), || !self.is_running());
+        self.is_stopped.store(true, Ordering::Relaxed);
+        self.process().ended().expect("its status")
+    }
+
+    /// Kills the agent, if it runs. The guardians stay alive, because they end its runs.
+    pub(crate) fn clear_away(&self) {
+        self.find_guardian();
+        self.process.iter().for_each(Running::kill);
+    }
+
+    pub(crate) fn living_guardians(&self) -> Vec<Process> {
+        self.guardians.lock().unwrap().iter().copied().filter(|guardian| guardian.is_alive()).collect()
+    }
+}
+
+impl Drop for Agent {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("---- the end of the log of {}\n{}", self.id, tail(&without_routine(self.log()), TAIL));
+        }
+    }
+}
+
+/// A long log without the lines of successful runs and those for debugging.
+fn without_routine(log: String) -> String {
+    if log.lines().count() <= TAIL {
+        return log;
+    }
+    let routine = ["running task", "task completed", "run succeeded", "DEBUG"];
+    let lines = log.lines().filter(|line| !routine.iter().any(|words| line.contains(words)));
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+/// The last lines of a text.
+pub fn tail(text: &str, lines: usize) -> String {
+    let all: Vec<&str> = text.lines().collect();
+    all[all.len().saturating_sub(lines)..].join("\n")
+}
+
+/// The library that moves the wall clock of a process.
+pub fn faketime() -> PathBuf {
+    format!("/usr/lib/{}-linux-gnu/faketime/libfaketime.so.1", std::env::consts::ARCH).into()
+}

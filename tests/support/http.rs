@@ -1,0 +1,144 @@
+//! HTTP requests to agents and other servers, also to those in a network namespace.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::bodies::{Cluster, TaskStatuses};
+use crate::wait::{until, wait_for};
+use crate::{client, net};
+
+/// The limit of a request that may wait for a run.
+const SLOW: Duration = Duration::from_mins(1);
+
+/// Access to an API. It is cheap to clone, for other threads.
+#[derive(Debug, Clone)]
+pub struct ApiClient {
+    pub addr: SocketAddr,
+    /// The network namespace to ask from.
+    pub namespace: Option<String>,
+}
+
+#[derive(Debug, Clone)]
+pub struct Answer {
+    pub status: u16,
+    pub retry_after: Option<String>,
+    /// For an answer from a follower's copy: since when no leader has confirmed it.
+    pub stale_since: Option<String>,
+    pub body: String,
+}
+
+impl Answer {
+    pub fn json<T: serde::de::DeserializeOwned>(&self) -> T {
+        serde_json::from_str(&self.body).unwrap_or_else(|error| panic!("{error} in {}", self.body))
+    }
+
+    /// Status and body; a body that is not JSON becomes a text.
+    pub fn parts(self) -> (u16, Value) {
+        (self.status, serde_json::from_str(&self.body).unwrap_or(Value::String(self.body)))
+    }
+}
+
+impl ApiClient {
+    /// For a port of the loopback.
+    pub fn local(port: u16) -> Self {
+        Self { addr: ([127, 0, 0, 1], port).into(), namespace: None }
+    }
+
+    /// Returns `None` if there was no answer within `limit`.
+    pub fn request(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: Option<String>,
+        limit: Duration,
+    ) -> Option<Answer> {
+        let url = format!("http://{}{path}", self.addr);
+        let (status, headers, body) =
+            net::on(self.namespace.as_deref(), || client::send(method, &url, headers, body, limit))?;
+        let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
+        let (retry_after, stale_since) = (header("retry-after"), header("x-quorate-stale-since"));
+        Some(Answer { status, retry_after, stale_since, body })
+    }
+
+    /// Returns `None` if there was no answer.
+    pub fn get(&self, path: &str) -> Option<Answer> {
+        self.ask("GET", path, Duration::from_secs(5))
+    }
+
+    /// Returns `None` if there was no answer within `limit`.
+    pub fn ask(&self, method: &str, path: &str, limit: Duration) -> Option<Answer> {
+        self.request(method, path, &[], None, limit)
+    }
+
+    /// Sends a request with a JSON body, if one is given. Returns `None` if there was no answer.
+    pub fn send(&self, method: &str, path: &str, body: Option<&Value>) -> Option<Answer> {
+        self.request(method, path, &[], body.map(ToString::to_string), SLOW)
+    }
+
+    /// Sends any text as the body. There must be an answer: returns its status and body.
+    #[track_caller]
+    pub fn call(&self, method: &str, path: &str, body: Option<&str>) -> (u16, String) {
+        let Answer { status, body, .. } = self.answer(method, path, body);
+        (status, body)
+    }
+
+    /// `GET`, whose answer must be JSON.
+    #[track_caller]
+    pub fn json(&self, path: &str) -> Value {
+        self.answer("GET", path, None).json()
+    }
+
+    /// `POST`, whose answer must be JSON.
+    #[track_caller]
+    pub fn post(&self, path: &str, body: &str) -> (u16, Value) {
+        let answer = self.answer("POST", path, Some(body));
+        (answer.status, answer.json())
+    }
+
+    #[track_caller]
+    fn answer(&self, method: &str, path: &str, body: Option<&str>) -> Answer {
+        let Some(answer) = self.request(method, path, &[], body.map(str::to_owned), SLOW) else {
+            panic!("no answer from {} to {method} {path}", self.addr)
+        };
+        answer
+    }
+
+    /// The events of a task, newest first.
+    pub fn events(&self, task: &str) -> Vec<Value> {
+        let events = &self.json("/v1/status/tasks?include=events")[task]["events"];
+        events.as_array().cloned().unwrap_or_default()
+    }
+
+    /// The newest event of a task. Waits for the first one.
+    #[track_caller]
+    pub fn event(&self, task: &str) -> Value {
+        wait_for(&format!("{task} has an event"), || self.events(task).into_iter().next())
+    }
+
+    /// `/status/cluster`, if the agent answers.
+    pub fn cluster(&self) -> Option<Cluster> {
+        let answer = self.get("/status/cluster").filter(|answer| answer.status == 200)?;
+        Some(answer.json())
+    }
+
+    /// `/v1/status/tasks?include=events`, if somebody leads.
+    pub fn tasks(&self) -> Option<TaskStatuses> {
+        let answer = self.get("/v1/status/tasks?include=events")?;
+        let answer = Some(answer).filter(|answer| answer.status == 200 && answer.stale_since.is_none())?;
+        Some(answer.json())
+    }
+
+    /// Whether a load balancer would treat this agent as the leader.
+    pub fn leads(&self) -> bool {
+        self.ask("GET", "/leader", Duration::from_secs(2)).is_some_and(|answer| answer.status == 200)
+    }
+
+    /// Waits until an agent that answers already leads and shows its tasks.
+    #[track_caller]
+    pub fn wait_leading(&self) {
+        until("the agent leads", || self.call("GET", "/leader", None).0 == 200);
+    }
+}

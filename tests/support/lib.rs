@@ -1,0 +1,44 @@
+//! What the tests and benchmarks with real processes share. It knows the agent only from outside, as a user does.
+//!
+//! [`Agent`] is one process of the program, and [`ApiClient`] asks its API. Three types give agents their files:
+//!
+//! - [`Sandbox`]: a directory for single agents, one after the other.
+//! - [`Site`]: a cluster whose tasks write to a [`resource`], which shows whether two runs ever overlapped.
+//! - [`ApiSite`]: agents that share a text of the test, and are asked with tokens.
+//!
+//! Every process is a [`Running`], so it ends with its test.
+#![expect(clippy::unwrap_used, reason = "a test stops where something is not as it must be")]
+#![expect(clippy::disallowed_methods, reason = "tests wait on the real clock")]
+#![expect(missing_docs, reason = "only tests use these items; those whose name says everything have no comment")]
+
+pub mod agent;
+pub mod api_site;
+pub mod bodies;
+pub mod certificates;
+pub mod client;
+pub mod config;
+pub mod consul;
+pub mod files;
+pub mod http;
+pub mod net;
+pub mod ports;
+pub mod processes;
+pub mod programs;
+pub mod request;
+pub mod resource;
+pub mod running;
+pub mod sandbox;
+pub mod site;
+pub mod wait;
+
+pub use agent::Agent;
+pub use api_site::ApiSite;
+pub use config::{Mode, Shape, Task};
+pub use consul::Consul;
+pub use http::ApiClient;
+pub use ports::free_port;
+pub use programs::{binary, new_key, quorate, stderr, stdout};
+pub use running::Running;
+pub use sandbox::Sandbox;
+pub use site::Site;
+pub use wait::{eventually, poll, until, wait_for, within};

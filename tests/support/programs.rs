@@ -1,0 +1,72 @@
+//! Finds the programs that tests start: ours, and those that the scripts fetch.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output, Stdio};
+use std::sync::LazyLock;
+
+use crate::files::repository;
+
+/// With these variables, the shell of a developer would send a test to real servers.
+const NOT_INHERITED: [&str; 8] = [
+    "CONSUL_HTTP_ADDR",
+    "CONSUL_HTTP_TOKEN",
+    "CONSUL_TOKEN",
+    "CTS_ADDRESS",
+    "QUORATE_HTTP_ADDR",
+    "QUORATE_TOKEN",
+    "QUORATE_TOKEN_FILE",
+    "VAULT_ADDR",
+];
+
+/// The program `quorate` of this build. Cargo names it; without Cargo it is above `deps`, where the test program is.
+pub fn binary() -> &'static Path {
+    static PATH: LazyLock<PathBuf> = LazyLock::new(|| {
+        let above = || std::env::current_exe().unwrap().parent().unwrap().with_file_name("quorate");
+        let path = std::env::var_os("CARGO_BIN_EXE_quorate").map_or_else(above, PathBuf::from);
+        assert!(path.is_file(), "{} is missing: set CARGO_BIN_EXE_quorate to the program", path.display());
+        path
+    });
+    &PATH
+}
+
+/// A command without input, which knows of no server of this machine. Its Terraform does not ask for new versions.
+pub fn isolated(program: impl AsRef<Path>) -> Command {
+    let mut command = Command::new(program.as_ref());
+    for name in NOT_INHERITED {
+        command.env_remove(name);
+    }
+    command.env("CHECKPOINT_DISABLE", "1").stdin(Stdio::null());
+    command
+}
+
+/// `quorate ARGS..`, [`isolated`].
+pub fn quorate(args: &[&str]) -> Command {
+    let mut command = isolated(binary());
+    command.args(args);
+    command
+}
+
+/// `quorate keygen`.
+pub fn new_key() -> String {
+    printed(&mut quorate(&["keygen"]))
+}
+
+/// The path that `scripts/fetch-TOOL ARGS..` prints.
+pub fn fetch(tool: &str, args: &[&str]) -> PathBuf {
+    printed(Command::new(repository().join(format!("scripts/fetch-{tool}"))).args(args)).into()
+}
+
+pub fn stdout(output: &Output) -> String {
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+pub fn stderr(output: &Output) -> String {
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+/// The line that a command prints. The command must succeed.
+fn printed(command: &mut Command) -> String {
+    let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
+    assert!(output.status.success(), "this test needs {command:?}: {}", stderr(&output));
+    stdout(&output).trim().to_owned()
+}
