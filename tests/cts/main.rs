@@ -17,6 +17,7 @@ mod api;
 mod catalog;
 mod encryption;
 mod failover;
+mod getting_started;
 mod kv;
 mod manual;
 mod moving;
