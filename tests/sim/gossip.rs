@@ -7,4 +7,5 @@ mod leaving;
 mod loss;
 mod mutations;
 mod names;
+mod size;
 mod world;

@@ -32,9 +32,12 @@ pub(super) fn addr(number: usize) -> SocketAddr {
 
 pub(super) fn identity(number: usize, generation: u64) -> Identity {
     let gossip_addr = addr(number);
+    let [high, low] = u16::try_from(number).unwrap().to_be_bytes();
+    let mut instance = [low; 16];
+    instance[15] ^= high;
     Identity {
         id: id(number),
-        instance: Instance([u8::try_from(number).unwrap(); 16]),
+        instance: Instance(instance),
         generation: Generation(generation),
         bump: 0,
         gossip_addr,

@@ -1,0 +1,46 @@
+//! A large cluster: the time to form it, its traffic, and its failure detection under loss. `scripts/sim --members N` sets the size.
+
+use quorate_core::cluster::member::MemberState;
+
+use super::world::{World, identity, ms, secs};
+use crate::leadership::number;
+use crate::net::{Counts, Link};
+
+/// What a datagram carries besides the packet: the envelope, the kind, and the headers of UDP and IPv4.
+const OVERHEAD: u64 = 36 + 1 + 28;
+const WATCHED: u64 = 10;
+
+/// The bytes that one member sends in a second, on average.
+fn traffic(world: &mut World) -> u64 {
+    world.net.counts = Counts::default();
+    world.run_for(secs(WATCHED));
+    let Counts { sent, bytes, .. } = world.net.counts;
+    (bytes + sent * OVERHEAD) / world.agents.len() as u64 / WATCHED
+}
+
+#[test]
+fn a_large_cluster_forms_stays_quiet_and_notices_a_death() {
+    let size = usize::try_from(number("SIM_MEMBERS").unwrap_or(100)).unwrap();
+    let mut world = World::new(1, Link::LAN);
+    for member in 0..size {
+        world.start(identity(member, 1_000));
+        world.run_for(ms(1));
+    }
+    let knows_all = |world: &World| world.agents.values().all(|agent| agent.membership.stats().members[0] == size);
+    world.run_until("all know all", secs(30), knows_all);
+    println!("{size} members: formed after {:.1?}", world.net.now());
+    let has_rest = |world: &World| world.agents.values().all(|agent| agent.membership.stats().backlog == 0);
+    world.run_until("the news of the start are told", secs(120), has_rest);
+    println!("quiet after {:.1?}", world.net.now());
+
+    let idle = traffic(&mut world);
+    world.net.set_link(Link::LAN.losing(0.05));
+    println!("each member sends {idle} B/s, and {} B/s at 5 % loss", traffic(&mut world));
+    world.kill(size - 1);
+    let took = world.run_until("all know of the death", secs(30), |world| world.all_see(size - 1, MemberState::Down));
+    println!("a death is known to all after {took:.1?} at 5 % loss; {} false deaths", world.false_downs.len());
+
+    assert_eq!(world.false_downs, []);
+    assert!(idle < 2_500, "{idle} B/s");
+    assert!(took < secs(5), "{took:?}");
+}
