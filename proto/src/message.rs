@@ -440,4 +440,47 @@ pub enum Body {
         /// Its first epoch after the restore.
         epoch: Epoch,
     },
+    /// U, leader to a learner, with each round: pass my renewals and batches on. Never answered.
+    Relay {
+        /// The leader's epoch.
+        epoch: Epoch,
+        /// The learners that get them.
+        share: Share,
+    },
+    /// U, relay to learners: a [`Body::Renew`] of the leader. Never answered.
+    RelayedRenew {
+        /// The sender of the renewal.
+        leader: Process,
+        /// As in the renewal.
+        epoch: Epoch,
+        /// As in the renewal.
+        committed: Seq,
+    },
+    /// T, relay to learners: a [`Body::Write`] of the leader, whose large values the relay has. Never answered.
+    RelayedWrite {
+        /// The sender of the batch.
+        leader: Process,
+        /// As in the batch.
+        epoch: Epoch,
+        /// As in the batch.
+        seq: Seq,
+        /// As in the batch.
+        entries: Vec<Put>,
+    },
+}
+
+/// One of several shares of the learners.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Encode, Decode)]
+pub struct Share {
+    /// Which one, counting from 0.
+    pub index: u8,
+    /// How many there are.
+    pub of: u8,
+}
+
+impl Share {
+    /// Whether the learner with this data directory belongs to it.
+    pub fn contains(self, learner: Instance) -> bool {
+        learner.0[0].checked_rem(self.of) == Some(self.index)
+    }
 }

@@ -10,8 +10,8 @@ use std::path::Path;
 use quorate_proto::codec::{self, Wire};
 use quorate_proto::identity::{AgentRole, Versions};
 use quorate_proto::message::{
-    Body, Commits, Header, Message, Process, Proposal, Put, RefuseReason, Register, Renewal, Round, Value, Voter,
-    Voters,
+    Body, Commits, Header, Message, Process, Proposal, Put, RefuseReason, Register, Renewal, Round, Share, Value,
+    Voter, Voters,
 };
 use quorate_proto::noise::Handshake;
 use quorate_proto::seal::{Key, Kind, Opener, Sealer};
@@ -206,6 +206,9 @@ fn bodies() -> Vec<(String, Body)> {
         Body::LeaseEnded { epoch, holder: process("a"), dead: true },
         Body::RunsEnded { holder: process("a") },
         Body::Replaced { lost: vec![ClusterId([0xc1; 16])], epoch },
+        Body::Relay { epoch, share: Share { index: 1, of: 4 } },
+        Body::RelayedRenew { leader: process("a"), epoch, committed: Seq(5) },
+        Body::RelayedWrite { leader: process("a"), epoch, seq: Seq(5), entries: vec![put("gone", None)] },
     ]
     .into_iter()
     .map(|body| (name(&body), body))
@@ -234,6 +237,9 @@ fn name(body: &Body) -> String {
         Body::LeaseEnded { .. } => "LeaseEnded",
         Body::RunsEnded { .. } => "RunsEnded",
         Body::Replaced { .. } => "Replaced",
+        Body::Relay { .. } => "Relay",
+        Body::RelayedRenew { .. } => "RelayedRenew",
+        Body::RelayedWrite { .. } => "RelayedWrite",
     };
     format!("message/{name}")
 }

@@ -135,6 +135,9 @@ fn idle(scenario: &Scenario, stats: &Stats) -> Vec<&'static str> {
     if scenario.small {
         due.extend(["deletions", "deletions forgotten"]);
     }
+    if scenario.crowded {
+        due.push("relayed writes");
+    }
     due.retain(|what| stats.get(what) == 0);
     due
 }

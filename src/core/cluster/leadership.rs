@@ -65,7 +65,7 @@ pub use self::node::leaderships::Leaderships;
 pub use self::node::outputs::Output;
 pub use self::node::peer::Peer;
 use self::node::{AfterPersist, Node};
-use self::replication::Replication;
+use self::replication::{Batch, Replication};
 pub use self::rules::{Rule, Rules};
 use self::voters::founding::{Found, FoundingMachine};
 use self::voters::id_conflicts;
@@ -161,7 +161,24 @@ impl Leadership {
                 replication.handle_renew(node, election, sender, (epoch, round), committed, now);
             }
             Body::Write { epoch, seq, entries } => {
-                replication.handle_write(node, election, sender, (epoch, seq), &entries, now);
+                replication.handle_write(
+                    node,
+                    election,
+                    Batch { addr, leader: from.clone(), epoch, seq, entries, is_relayed: false },
+                    now,
+                );
+            }
+            Body::Relay { epoch, share } => replication.relay.take_duty(node, epoch, share, now),
+            Body::RelayedRenew { leader, epoch, committed } if leader.id != node.me.id => {
+                replication.handle_relayed_renew(node, election, &leader, epoch, committed, now);
+            }
+            Body::RelayedWrite { leader, epoch, seq, entries } if leader.id != node.me.id => {
+                replication.handle_write(
+                    node,
+                    election,
+                    Batch { addr, leader, epoch, seq, entries, is_relayed: true },
+                    now,
+                );
             }
             Body::Pull { epoch, round, have } => {
                 replication.handle_pull(node, election, sender, (epoch, round), &have, now);
@@ -181,8 +198,8 @@ impl Leadership {
             Body::OldCopy { instance, boot, known } => {
                 stale_copies::handle_old_copy_notice(node, election, from, (instance, boot), known, now);
             }
-            // One is meant for agents of other clusters, and the other speaks for another process.
-            Body::Replaced { .. } | Body::RunsEnded { .. } => {}
+            // These are meant for other clusters, speak for another process, or bring this agent its own news.
+            Body::Replaced { .. } | Body::RunsEnded { .. } | Body::RelayedRenew { .. } | Body::RelayedWrite { .. } => {}
         }
     }
 
@@ -235,7 +252,13 @@ impl Leadership {
                 Some(AfterPersist::Accepted) => founding.handle_accepted(node, now),
                 Some(AfterPersist::Formed) => founding.handle_formed_durable(node),
                 Some(AfterPersist::Replaced) => replaced::stop_if_replaced(node),
-                Some(AfterPersist::Promised(_) | AfterPersist::Ack { .. } | AfterPersist::CaughtUp { .. }) | None => {}
+                Some(
+                    AfterPersist::Promised(_)
+                    | AfterPersist::Ack { .. }
+                    | AfterPersist::Applied { .. }
+                    | AfterPersist::CaughtUp { .. },
+                )
+                | None => {}
             }
         }
         self.advance(now);

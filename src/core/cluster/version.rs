@@ -60,6 +60,8 @@ pub enum Feature {
     Ability,
     /// A delegated run has the trigger `retry`.
     RetryLater,
+    /// Learners get renewals and batches from other learners. This depends on the version of each member.
+    Relays,
 }
 
 impl Feature {
@@ -76,7 +78,8 @@ impl Feature {
             | Self::TimeZone
             | Self::Revisions
             | Self::Ability
-            | Self::RetryLater => 6,
+            | Self::RetryLater
+            | Self::Relays => 6,
         }
     }
 
@@ -97,6 +100,7 @@ impl Feature {
             Self::TimeZone => "`timezone` in a schedule",
             Self::Revisions => "storing the revisions of tasks",
             Self::Ability => "the hand-over to an agent that is able to work",
+            Self::Relays => "relays between learners",
             Self::RetryLater => "`retry_later` with `executors = \"members\"`",
         }
     }

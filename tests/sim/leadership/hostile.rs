@@ -25,6 +25,7 @@ fn inject_into_body(body: &mut Body, huge: u64, rng: &mut Rng) {
         | Body::Claim { epoch, .. }
         | Body::Release { epoch, .. }
         | Body::LeaseEnded { epoch, .. }
+        | Body::Relay { epoch, .. }
         | Body::Pull { epoch, .. } => *epoch = Epoch(huge),
         Body::Grant { epoch, lease_ms, .. } => {
             if first {
@@ -39,7 +40,11 @@ fn inject_into_body(body: &mut Body, huge: u64, rng: &mut Rng) {
                 *promised = Epoch(huge);
             }
         }
-        Body::Renew { epoch, committed: seq, .. } | Body::Write { epoch, seq, .. } | Body::Ack { epoch, seq } => {
+        Body::Renew { epoch, committed: seq, .. }
+        | Body::RelayedRenew { epoch, committed: seq, .. }
+        | Body::RelayedWrite { epoch, seq, .. }
+        | Body::Write { epoch, seq, .. }
+        | Body::Ack { epoch, seq } => {
             if first {
                 *epoch = Epoch(huge);
             } else {

@@ -72,6 +72,8 @@ pub(crate) struct Scenario {
     pub(crate) deletes: u32,
     /// Deletions are forgotten early, and a recovery takes many batches.
     pub(crate) small: bool,
+    /// Only two learners are near the leader. They relay to the others.
+    pub(crate) crowded: bool,
     /// Share of the last agent's messages that contain a huge number, in percent.
     pub(crate) hostile: u32,
     /// Number of first agents that run the previous version, while the others take them for new ones.
@@ -113,6 +115,7 @@ impl Scenario {
             keys: 5,
             deletes: 0,
             small: false,
+            crowded: false,
             hostile: 0,
             older: 0,
             witnesses: 0,
@@ -198,6 +201,19 @@ impl Scenario {
     /// Large values while voters come and go.
     pub(crate) fn large_changing() -> Self {
         Self { name: "large-changing", large: 50, ..Self::changing() }
+    }
+
+    /// Three voters come and go among eight agents. Most learners get their data from relays, large values too.
+    pub(crate) fn relays() -> Self {
+        Self {
+            name: "relays",
+            agents: 8,
+            max_voters: 3,
+            crowded: true,
+            large: 20,
+            until: 40 * SECOND,
+            ..Self::changing()
+        }
     }
 
     /// Keys are deleted, and their names forgotten, all the time.
@@ -291,6 +307,7 @@ impl Scenario {
             Self::frozen(),
             Self::large(),
             Self::large_changing(),
+            Self::relays(),
             Self::hostile(),
             Self::forgetting(),
             Self::forgetting_changing(),

@@ -224,12 +224,10 @@ impl Election {
         node.outputs.event(Event::GrantGiven { epoch, to: claimant.id.clone() });
     }
 
-    /// Renews the lease of the leader to which this voter is bound.
-    pub(crate) fn renew_grant(&mut self, node: &mut Node, to: SocketAddr, epoch: Epoch, round: Round, now: Now) {
+    /// Renews the lease of the leader to which this voter is bound. Returns its length.
+    pub(crate) fn renew_grant(&mut self, node: &mut Node, now: Now) -> Duration {
         self.tiebreaker.decide_together(node);
-        let lease_ms = millis(node.acceptor.extend(node.timing.grant, now.mono));
-        let clock_ms = u64::try_from(now.mono.as_millis()).unwrap_or(u64::MAX);
-        node.send(to, Body::Renewed { epoch, round, lease_ms, clock_ms, applied: node.acceptor.applied() });
+        node.acceptor.extend(node.timing.grant, now.mono)
     }
 
     /// Another agent leads under this epoch. Returns whether this one may follow it.

@@ -32,9 +32,6 @@ use crate::cluster::lease::Lease;
 use crate::cluster::output::{Event, WriteId};
 use crate::cluster::settings::LeadershipMode;
 
-/// The largest number of unanswered batches to a member that follows without a gap.
-const IN_FLIGHT_MAX: u64 = 16;
-
 /// The leadership must end at once, for this reason.
 #[derive(Debug)]
 pub(crate) struct Lost(pub(crate) String);
@@ -135,8 +132,7 @@ impl Leading {
 
     /// Whether this voter answers now, and lacks at most the batches that may be on their way.
     pub(crate) fn is_nearly_caught_up(&self, node: &Node, voter: &Voter, now: Now) -> bool {
-        let near = Seq(self.writes.committed.0.saturating_sub(IN_FLIGHT_MAX));
-        self.followers.has(&voter.id, voter.instance, near, node.timing.grant, now)
+        self.followers.has(&voter.id, voter.instance, self.writes.nearly_committed(), node.timing.grant, now)
     }
 
     /// Whether the other one of two voters has not answered for half the window, or does not acknowledge writes.
@@ -172,10 +168,10 @@ impl Leading {
         self.watch_window(now)?;
         self.watch_restore(node, now)?;
         self.watch_writes(node, succession, now)?;
-        if self.renewals.send_due(node, &mut self.followers, self.writes.committed, now) {
+        if self.renewals.send_due(node, &mut self.followers, &self.writes, now) {
             self.extend_window(node, now);
         }
-        self.writes.send_due(node, now);
+        self.writes.send_due(node, |node| self.followers.audience(node), now);
         self.raise_version(node, now)?;
         if may_hand_over {
             self.settle(node, succession, now)?;
@@ -308,7 +304,7 @@ impl Leading {
         if node.persist_then(changes, vec![AfterPersist::OwnAck { epoch, seq }], now).is_some() {
             self.handle_own_ack(node, epoch, seq, now)?;
         }
-        self.writes.send_due(node, now);
+        self.writes.send_due(node, |node| self.followers.audience(node), now);
         Ok(())
     }
 

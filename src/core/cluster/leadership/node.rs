@@ -42,6 +42,8 @@ pub(crate) enum AfterPersist {
     Claim(Epoch),
     /// The batch is durable: acknowledge it.
     Ack { to: SocketAddr, epoch: Epoch, seq: Seq },
+    /// A relayed batch is durable. Nobody waits for that.
+    Applied { epoch: Epoch, seq: Seq },
     /// The registers of a catch-up are durable.
     CaughtUp { epoch: Epoch, upto: Seq },
     /// The own batch is durable on the own disk.
@@ -159,9 +161,10 @@ impl Node {
         self.keeps(match after {
             AfterPersist::Promised(_) | AfterPersist::Grant { .. } => Rule::PromiseIsDurable,
             AfterPersist::Claim(_) => Rule::OwnPromiseFirst,
-            AfterPersist::Ack { .. } | AfterPersist::OwnAck { .. } | AfterPersist::CaughtUp { .. } => {
-                Rule::WriteIsDurable
-            }
+            AfterPersist::Ack { .. }
+            | AfterPersist::Applied { .. }
+            | AfterPersist::OwnAck { .. }
+            | AfterPersist::CaughtUp { .. } => Rule::WriteIsDurable,
             AfterPersist::Accepted | AfterPersist::Formed | AfterPersist::Replaced => return true,
         })
     }
@@ -174,6 +177,7 @@ impl Node {
                 self.acceptor.handle_applied(epoch, seq);
                 self.send(to, Body::Ack { epoch, seq });
             }
+            AfterPersist::Applied { epoch, seq } => self.acceptor.handle_applied(epoch, seq),
             AfterPersist::CaughtUp { epoch, upto } => self.acceptor.handle_caught_up(epoch, upto),
             AfterPersist::OwnAck { epoch, seq } => {
                 self.acceptor.handle_applied(epoch, seq);

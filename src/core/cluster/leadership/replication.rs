@@ -1,5 +1,5 @@
 //! Replication: a member stores the batches of its leader, and [`pull`]s what it has missed. The leader's side is
-//! [`writes`] and [`forgetting`].
+//! [`writes`] and [`forgetting`]. In a large cluster most members get their batches from a [`relay`].
 //!
 //! A register that names a large value is accepted only when the contents are on this disk. A message that names missing
 //! contents is *held*: a write is not acknowledged, a catch-up is not finished. When the contents are on disk, the held
@@ -7,16 +7,19 @@
 
 pub(super) mod forgetting;
 mod pull;
+pub(super) mod relay;
 pub(super) mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate_proto::message::{Process, Put, RefuseReason, Register, Round, Value};
+use quorate_proto::message::{Body, Process, Put, RefuseReason, Register, Round, Value};
 use quorate_proto::{BlobHash, Epoch, Seq, Stamp};
 
 use self::pull::{LargeAnswers, Pulling};
+use self::relay::Relay;
+use super::election::window::millis;
 use super::election::{Election, Role};
 use super::node::acceptor::Refusal;
 use super::node::{AfterPersist, Node};
@@ -26,11 +29,16 @@ use crate::cluster::Now;
 /// Most writes held at once. Further ones are dropped: the leader repeats them, or this member catches up later.
 const HELD_MAX: usize = 256;
 
+/// A batch as it has arrived.
 #[derive(Debug, Clone, Hash)]
-struct HeldWrite {
-    addr: SocketAddr,
-    from: Process,
-    entries: Vec<Put>,
+pub(crate) struct Batch {
+    /// The address of the leader or its relay. That member has the large values.
+    pub(crate) addr: SocketAddr,
+    pub(crate) leader: Process,
+    pub(crate) epoch: Epoch,
+    pub(crate) seq: Seq,
+    pub(crate) entries: Vec<Put>,
+    pub(crate) is_relayed: bool,
 }
 
 /// The answer to a pull, or the rest of it.
@@ -54,12 +62,13 @@ struct HeldValues {
 #[derive(Debug, Clone, Hash, Default)]
 pub(crate) struct Replication {
     /// The batches that wait for contents.
-    writes: BTreeMap<(Epoch, Seq), HeldWrite>,
+    writes: BTreeMap<(Epoch, Seq), Batch>,
     /// The answer to a pull that waits for contents or a commit.
     values: Option<HeldValues>,
     /// The last pull that this agent sent as a follower.
     pulling: Option<Pulling>,
     large_answers: LargeAnswers,
+    pub(super) relay: Relay,
 }
 
 impl Replication {
@@ -77,8 +86,11 @@ impl Replication {
             return;
         }
         if node.acceptor.is_bound_to(epoch, from) {
-            election.renew_grant(node, addr, epoch, round, now);
+            let lease_ms = millis(election.renew_grant(node, now));
+            let clock_ms = u64::try_from(now.mono.as_millis()).unwrap_or(u64::MAX);
             let applied = node.acceptor.applied();
+            node.send(addr, Body::Renewed { epoch, round, lease_ms, clock_ms, applied });
+            self.relay.pass_on(node, epoch, || Body::RelayedRenew { leader: from.clone(), epoch, committed }, now);
             self.take_committed_values(node, election, epoch, committed, now);
             if applied < committed {
                 self.pull_from_leader(node, addr, from, epoch, committed, now);
@@ -90,16 +102,35 @@ impl Replication {
         }
     }
 
-    pub(crate) fn handle_write(
+    /// A distant learner follows its leader as after a renewal, but answers nothing.
+    pub(crate) fn handle_relayed_renew(
         &mut self,
         node: &mut Node,
         election: &mut Election,
-        (addr, from): Sender<'_>,
-        (epoch, seq): (Epoch, Seq),
-        entries: &[Put],
+        leader: &Process,
+        epoch: Epoch,
+        committed: Seq,
         now: Now,
     ) {
-        if !election.hear_leader(node, addr, from, epoch, now) {
+        let Some(addr) = node.peers.get(&leader.id).map(|peer| peer.addr) else { return };
+        if !election.hear_leader(node, addr, leader, epoch, now) || epoch < node.acceptor.promised() {
+            return;
+        }
+        let pulls = if node.acceptor.is_bound_to(epoch, leader) {
+            election.renew_grant(node, now);
+            self.take_committed_values(node, election, epoch, committed, now);
+            self.relay.stays_behind(node, epoch, committed, now)
+        } else {
+            node.acceptor.holder() != Some(leader) || epoch > node.acceptor.promised()
+        };
+        if pulls {
+            self.pull_from_leader(node, addr, leader, epoch, committed, now);
+        }
+    }
+
+    pub(crate) fn handle_write(&mut self, node: &mut Node, election: &mut Election, batch: Batch, now: Now) {
+        let Batch { addr, ref leader, epoch, seq, ref entries, is_relayed } = batch;
+        if !election.hear_leader(node, addr, leader, epoch, now) {
             return;
         }
         if node.disk.is_full() {
@@ -108,16 +139,23 @@ impl Replication {
         let missing = node.lacks(Stamp { epoch, seq }, entries);
         if epoch >= node.acceptor.promised() && !missing.is_empty() {
             if self.writes.len() < HELD_MAX || self.writes.contains_key(&(epoch, seq)) {
-                self.writes.insert((epoch, seq), HeldWrite { addr, from: from.clone(), entries: entries.to_vec() });
+                self.writes.insert((epoch, seq), batch);
                 node.want(missing, &[addr], now);
             }
             return;
         }
-        match node.acceptor.write(epoch, seq, entries, from) {
+        match node.acceptor.write(epoch, seq, entries, leader) {
+            Ok(changes) if is_relayed => {
+                election.yield_to(node, epoch, now);
+                node.persist(changes, vec![node.promised(), AfterPersist::Applied { epoch, seq }], now);
+            }
             Ok(changes) => {
                 election.yield_to(node, epoch, now);
                 node.persist(changes, vec![node.promised(), AfterPersist::Ack { to: addr, epoch, seq }], now);
+                let news = || Body::RelayedWrite { leader: leader.clone(), epoch, seq, entries: entries.clone() };
+                self.relay.pass_on_once(node, Stamp { epoch, seq }, news, now);
             }
+            Err(_) if is_relayed => {}
             Err(refusal) => node.refuse(addr, epoch, Round(0), refusal),
         }
     }
@@ -175,8 +213,8 @@ impl Replication {
         let ready: Vec<(Epoch, Seq)> =
             self.writes.iter().filter(|(_, w)| w.entries.iter().any(names)).map(|(at, _)| *at).collect();
         for at in ready {
-            if let Some(HeldWrite { addr, from, entries }) = self.writes.remove(&at) {
-                self.handle_write(node, election, (addr, &from), at, &entries, now);
+            if let Some(batch) = self.writes.remove(&at) {
+                self.handle_write(node, election, batch, now);
             }
         }
         if let Some(held) = self.values.take() {

@@ -86,6 +86,8 @@ pub enum Rule {
 const FORGET_ABOVE: usize = 4_096;
 /// Bytes of keys and values in one batch of a recovery, or of the rewrite before a horizon.
 const BATCH_BYTES: usize = 256 * 1024;
+/// Learners that the leader serves itself: enough for all relays and for a whole new set of voters.
+const NEAR_LEARNERS: usize = 8;
 
 /// The rules in force.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
@@ -96,6 +98,9 @@ pub struct Rules {
     /// Small numbers in place of the usual ones: few deletions are kept, and batches have one key each.
     #[cfg(feature = "testing")]
     small: bool,
+    /// Only two learners are near, so that a small cluster has relays.
+    #[cfg(feature = "testing")]
+    crowded: bool,
     /// The agent behaves like older versions, which knew no horizon.
     #[cfg(feature = "testing")]
     older: bool,
@@ -120,6 +125,13 @@ impl Rules {
     #[must_use]
     pub fn small(self) -> Self {
         Self { small: true, ..self }
+    }
+
+    /// A small cluster has relays.
+    #[cfg(feature = "testing")]
+    #[must_use]
+    pub fn crowded(self) -> Self {
+        Self { crowded: true, ..self }
     }
 
     /// Behaves like the previous version, which knows no horizon.
@@ -156,6 +168,16 @@ impl Rules {
             return 1;
         }
         BATCH_BYTES
+    }
+
+    /// How many learners the leader serves itself.
+    #[cfg_attr(not(feature = "testing"), expect(clippy::unused_self, reason = "the rules of the simulator differ"))]
+    pub(crate) fn near_learners(self) -> usize {
+        #[cfg(feature = "testing")]
+        if self.crowded {
+            return 2;
+        }
+        NEAR_LEARNERS
     }
 
     /// Whether the rule is in force: `true` in every build that users get.

@@ -56,6 +56,7 @@ impl World {
 
     fn rules_of(&self, host: usize) -> Rules {
         let rules = if self.scenario.small { self.rules.small() } else { self.rules };
+        let rules = if self.scenario.crowded { rules.crowded() } else { rules };
         if host < self.scenario.older { rules.older() } else { rules }
     }
 

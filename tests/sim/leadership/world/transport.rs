@@ -26,6 +26,12 @@ impl World {
                 }
                 self.leads(host, who, *epoch);
             }
+            Body::RelayedWrite { epoch, seq, entries, .. } => {
+                self.stats.count("relayed writes");
+                for Put { key, value } in entries {
+                    self.fact(&Fact::Stamped { key, stamp: Stamp { epoch: *epoch, seq: *seq }, value: value.as_ref() });
+                }
+            }
             Body::Conflict { .. } => self.stats.count("conflicts told"),
             Body::OldCopy { .. } => self.stats.count("old copies told"),
             Body::Renew { epoch, .. } => self.leads(host, who, *epoch),
@@ -46,7 +52,7 @@ impl World {
             return;
         }
         let loss = match &message.body {
-            Body::Write { .. } => self.scenario.write_loss,
+            Body::Write { .. } | Body::RelayedWrite { .. } => self.scenario.write_loss,
             Body::Values { .. } => self.scenario.values_loss,
             _ => 0,
         };

@@ -53,11 +53,16 @@ fn odd_number(
         | Body::Claim { epoch, .. }
         | Body::Release { epoch, .. }
         | Body::LeaseEnded { epoch, .. }
+        | Body::Relay { epoch, .. }
         | Body::Pull { epoch, .. } => epochs(*epoch),
         Body::Grant { epoch, lease_ms, .. } => epochs(*epoch).or_else(|| long(*lease_ms)),
         Body::Refuse { epoch, promised, .. } => epochs(*epoch).or_else(|| epochs(*promised)),
-        Body::Renew { epoch, committed, .. } => batches(*epoch, *committed),
-        Body::Write { epoch, seq, .. } | Body::Ack { epoch, seq } => batches(*epoch, *seq),
+        Body::Renew { epoch, committed, .. } | Body::RelayedRenew { epoch, committed, .. } => {
+            batches(*epoch, *committed)
+        }
+        Body::Write { epoch, seq, .. } | Body::RelayedWrite { epoch, seq, .. } | Body::Ack { epoch, seq } => {
+            batches(*epoch, *seq)
+        }
         Body::Renewed { epoch, lease_ms, applied, .. } => {
             let beyond = written.is_some_and(|(leads, last)| leads == *epoch && *applied > last);
             batches(*epoch, *applied).or_else(|| beyond.then_some("batch")).or_else(|| long(*lease_ms))

@@ -1,15 +1,19 @@
 //! The other members as the leader sees them: what they have answered, how their clocks run, and which of them decide.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorate_proto::message::{Process, Round, Voter};
-use quorate_proto::{BootNonce, Instance, MemberId, Seq};
+use quorate_proto::{BootNonce, Epoch, Instance, MemberId, Seq};
 
 use crate::cluster::Now;
+use crate::cluster::leadership::Peer;
 use crate::cluster::leadership::node::Node;
 use crate::cluster::leadership::quorum::Quorum;
+use crate::cluster::leadership::replication::relay;
 use crate::cluster::lease::RATE_BOUND;
+use crate::cluster::member::MemberState;
 
 /// Time over which two clocks are compared before anything is concluded.
 const CLOCK_SAMPLE: Duration = Duration::from_mins(1);
@@ -82,6 +86,8 @@ impl Follower {
 #[derive(Debug, Clone, Hash)]
 pub(crate) struct Followers {
     members: BTreeMap<MemberId, Follower>,
+    /// The learners that relays serve in this round.
+    distant: BTreeSet<MemberId>,
     /// The voters that decide.
     pub(super) quorum: Quorum,
     /// The old and the new voters, while a change of them waits until both cover the window. Until then the lease is
@@ -91,7 +97,7 @@ pub(crate) struct Followers {
 
 impl Followers {
     pub(super) fn new(quorum: Quorum) -> Self {
-        Self { members: BTreeMap::new(), quorum, next_quorum: None }
+        Self { members: BTreeMap::new(), distant: BTreeSet::new(), quorum, next_quorum: None }
     }
 
     /// The process of this member that was heard last.
@@ -112,6 +118,22 @@ impl Followers {
         }
         follower.heard_at = now.mono;
         follower
+    }
+
+    /// Names the relays of the next round: learners that have answered the last one and have this batch.
+    pub(super) fn appoint_relays(&mut self, node: &mut Node, epoch: Epoch, upto: Seq, now: Now) {
+        let within = node.timing.renew * 3 / 2;
+        let decides =
+            |id: &MemberId| self.next_quorum.iter().chain([&self.quorum]).flat_map(Quorum::ids).any(|it| it == id);
+        self.distant = relay::appoint(node, epoch, decides, |id, peer| self.has(id, peer.instance, upto, within, now));
+    }
+
+    /// The members that get renewals and batches from the leader itself.
+    pub(crate) fn audience(&self, node: &Node) -> Vec<(MemberId, SocketAddr)> {
+        let is_served = |(id, peer): &(&MemberId, &Peer)| {
+            **id != node.me.id && peer.state != MemberState::Left && !self.distant.contains(*id)
+        };
+        node.peers.iter().filter(is_served).map(|(id, peer)| (id.clone(), peer.addr)).collect()
     }
 
     pub(super) fn forget_answers(&mut self) {

@@ -14,6 +14,7 @@ use crate::cluster::leadership::Rule;
 use crate::cluster::leadership::election::window::{Rounds, Window, holder_length};
 use crate::cluster::leadership::node::Node;
 use crate::cluster::leadership::quorum::Quorum;
+use crate::cluster::leadership::replication::writes::Writes;
 use crate::cluster::lease::Lease;
 use crate::cluster::settings::LeadershipMode;
 
@@ -60,7 +61,7 @@ impl Renewals {
     }
 
     /// Begins a round or repeats one, when that is due. Returns whether it did.
-    pub(super) fn send_due(&mut self, node: &mut Node, followers: &mut Followers, committed: Seq, now: Now) -> bool {
+    pub(super) fn send_due(&mut self, node: &mut Node, followers: &mut Followers, writes: &Writes, now: Now) -> bool {
         let (first, again) = (now.mono >= self.next_round, now.mono >= self.next_retry);
         if !first && (!again || self.unanswered.is_empty()) {
             return false;
@@ -69,7 +70,10 @@ impl Renewals {
         if node.voting.mode == LeadershipMode::Alive {
             followers.quorum = node.quorum();
         }
-        let mut receivers = node.everyone();
+        if first {
+            followers.appoint_relays(node, self.lease.epoch(), writes.nearly_committed(), now);
+        }
+        let mut receivers = followers.audience(node);
         if first {
             self.round = node.outputs.next_round();
             self.rounds.sent(self.round, now);
@@ -86,7 +90,7 @@ impl Renewals {
         // This agent is a grantor as well, and extends its own grant with each round.
         node.acceptor.extend(node.timing.grant, now.mono);
         for (_, addr) in receivers {
-            node.send(addr, Body::Renew { epoch: self.lease.epoch(), round: self.round, committed });
+            node.send(addr, Body::Renew { epoch: self.lease.epoch(), round: self.round, committed: writes.committed });
         }
         true
     }

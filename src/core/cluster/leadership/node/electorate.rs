@@ -10,8 +10,8 @@ use quorate_proto::{Instance, MemberId};
 use super::Node;
 use super::peer::is_here;
 use crate::cluster::Now;
+use crate::cluster::leadership::Rule;
 use crate::cluster::leadership::quorum::Quorum;
-use crate::cluster::leadership::{Peer, Rule};
 use crate::cluster::member::MemberState;
 use crate::cluster::settings::LeadershipMode;
 
@@ -98,12 +98,6 @@ impl Node {
     pub(crate) fn reachable(&self) -> Vec<SocketAddr> {
         let others = self.peers.iter().filter(|(id, _)| **id != self.me.id);
         others.filter(|(_, peer)| peer.state != MemberState::Left).map(|(_, peer)| peer.addr).collect()
-    }
-
-    /// The voters and learners, which get writes and renewals.
-    pub(crate) fn everyone(&self) -> Vec<(MemberId, SocketAddr)> {
-        let here = |(id, peer): &(&MemberId, &Peer)| **id != self.me.id && peer.state != MemberState::Left;
-        self.peers.iter().filter(here).map(|(id, peer)| (id.clone(), peer.addr)).collect()
     }
 
     /// The known addresses of the other voters, also of those that gossip considers down.

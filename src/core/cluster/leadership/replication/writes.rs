@@ -1,6 +1,7 @@
 //! Quorum writes (R9): the leader sends batches, repeats them, and counts the acknowledgements.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorate_proto::message::{Body, Put};
@@ -19,6 +20,8 @@ const RECOVERY_MIN: Duration = Duration::from_secs(10);
 /// The same for one write of an active leader. It is longer, because giving up interrupts runs.
 const WRITE_MIN: Duration = Duration::from_mins(2);
 
+/// The largest number of unanswered batches to a member that follows without a gap.
+const IN_FLIGHT_MAX: u64 = 16;
 /// A recovery sends this many batches at a time. All at once would overflow the queues and delay the renewals.
 const RECOVERY_IN_FLIGHT: usize = 4;
 
@@ -64,6 +67,11 @@ impl Writes {
         Stamp { epoch: self.epoch, seq: self.last.next() }
     }
 
+    /// A member with all batches up to this one lacks at most those that may be on their way.
+    pub(crate) fn nearly_committed(&self) -> Seq {
+        Seq(self.committed.0.saturating_sub(IN_FLIGHT_MAX))
+    }
+
     /// Adds the next batch.
     pub(crate) fn append(&mut self, entries: Vec<Put>, id: Option<WriteId>, now: Now) {
         self.last = self.last.next();
@@ -72,11 +80,16 @@ impl Writes {
     }
 
     /// Sends the batches that are new, or have waited too long for an answer, to the members that lack them.
-    pub(crate) fn send_due(&mut self, node: &mut Node, now: Now) {
+    pub(crate) fn send_due(
+        &mut self,
+        node: &mut Node,
+        audience: impl FnOnce(&Node) -> Vec<(MemberId, SocketAddr)>,
+        now: Now,
+    ) {
         if self.next_send().is_none_or(|at| now.mono < at) {
             return;
         }
-        let (everyone, limit) = (node.everyone(), self.send_limit());
+        let (audience, limit) = (audience(node), self.send_limit());
         // A batch waits in the same queues as those before it.
         let mut bytes = 0;
         for (seq, pending) in self.pending.iter_mut().take(limit) {
@@ -86,7 +99,7 @@ impl Writes {
             }
             let transfer = registers::transfer_time(bytes).min(node.timing.grant * 3);
             pending.next_send = now.mono + node.timing.retry + transfer;
-            for (_, addr) in everyone.iter().filter(|(id, _)| !pending.acks.contains(id)) {
+            for (_, addr) in audience.iter().filter(|(id, _)| !pending.acks.contains(id)) {
                 node.send(*addr, Body::Write { epoch: self.epoch, seq: *seq, entries: pending.entries.clone() });
             }
         }
