@@ -3,6 +3,8 @@
 //! The sentinels name a service if its checks or tags have changed. After any other change they only show that
 //! something has changed. The node dump then names the services. Without a usable dump, all are read (a *sweep*).
 //!
+//! Consul does not document its node dump. So the dump only selects the services to read, and never supplies their data.
+//!
 //! Two equal hashes do not prove that a service was the same all the time in between: an instance may have come and
 //! gone. So a service is also read again if its last read may have seen a newer state than the older hash.
 

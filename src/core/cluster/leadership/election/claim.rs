@@ -1,5 +1,8 @@
 //! One claim: it counts the grants (R7) and merges the registers of the voters that granted (R8).
 //!
+//! A new leader compares and writes back all keys, so a take-over costs more with each task, and the comparison must fit into
+//! one lease.
+//!
 //! Many registers can take longer than a lease. A claim that a majority has granted then goes on as long as data arrives,
 //! and is repeated to get new grants. To a voter, a repeated claim is the same as a late one: it grants again only while its
 //! promise stands. Nobody has acted under the epoch yet, so only the grants at the moment of the win must be live.

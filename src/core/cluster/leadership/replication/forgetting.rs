@@ -1,7 +1,8 @@
 //! The leader forgets old deletions (R22), so that the store stays small however many keys are created and deleted.
 //!
-//! A deletion is kept so that a member that was away does not bring the old value back. A *horizon* replaces old
-//! deletions: one stamp for all of them, in the register of the voters. The leader takes three steps:
+//! A deletion costs about 100 bytes. It is kept so that a member that was away does not bring the old value back.
+//! A *horizon* replaces old deletions: one stamp for all of them, in the register of the voters.
+//! The leader takes three steps:
 //!
 //! 1. When enough deletions are kept, the leader notes the stamp H of its newest batch, and writes every register that has
 //!    a value and a stamp up to H again, under newer stamps, batch by batch. It waits until all of this, and all up to H, is
