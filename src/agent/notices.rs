@@ -16,19 +16,20 @@ use quorate_proto::{MemberId, codec};
 use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
-use super::event_stream::{ClusterEvent, Entry, EventStream, PlanEvent};
+use super::event_stream::{ClusterEvent, Entry, EventStream};
 use super::settings::{Mode, Settings};
 use super::snapshot::ClusterSnapshot;
 use crate::clock;
 use crate::cluster::Lease;
 use crate::cluster::member::MemberState;
+use crate::coordinator::{Happened, TaskEvent};
 use crate::guardian::run_env;
 use crate::peer::replica::Replica;
 use crate::report::metrics::Metrics;
 use crate::report::notify::{self, Kind, Notice, Sender, Subject, Undelivered};
 use crate::report::tasks_snapshot::TasksSnapshot;
 use crate::task::Trigger;
-use crate::task::report::{CutShort, RunEvent};
+use crate::task::report::CutShort;
 
 /// Register prefix of the delivered notices.
 const PREFIX: &str = "notified/";
@@ -167,8 +168,7 @@ impl Notifier {
                 warn!(notify = name, "too many events: notices are sent only for the newest runs of each task");
             }
             // Runs of the epoch before come first. Otherwise an old recovery could follow a new failure.
-            let is_former =
-                |entry: &&Entry| matches!(&entry.happened, ClusterEvent::Ended { event, .. } if event.epoch != place.0);
+            let is_former = |entry: &&Entry| is_of_former_epoch(entry, place.0);
             let (former, own) = batch.entries.split_at(batch.entries.iter().take_while(is_former).count());
             looks |= batch.gap;
             let now = if former.len() < BATCH && std::mem::take(&mut looks) { self.now(place.0) } else { Vec::new() };
@@ -194,9 +194,7 @@ impl Notifier {
             return true;
         }
         // The run ended before this block was configured.
-        let is_old =
-            is_first && matches!(&entry.happened, ClusterEvent::Ended { event, .. } if event.epoch != lease.epoch().0);
-        if is_old {
+        if is_first && is_of_former_epoch(entry, lease.epoch().0) {
             delivered.add(&notice.id);
             return true;
         }
@@ -215,20 +213,15 @@ impl Notifier {
     /// The current state as entries. The former leader may not have reported it, or some entries were dropped.
     fn now(&self, epoch: u64) -> Vec<Entry> {
         let (tasks, cluster, at) = (self.tasks.borrow().clone(), self.cluster.borrow().clone(), clock::utc());
-        let mut all = Vec::new();
+        let mut events = Vec::new();
         for task in &tasks.tasks {
-            let events = task.events.iter().rev().filter(|event| event.epoch == epoch);
-            all.extend(events.map(|event| ClusterEvent::Ended { task: task.name.clone(), event: event.clone() }));
-            all.extend(task.drift.clone().map(|state| ClusterEvent::Drift { task: task.name.clone(), state }));
-            let holds = task.holds.iter().cloned();
-            all.extend(holds.map(|hold| ClusterEvent::Hold { task: task.name.clone(), hold, is_released: false }));
+            events.extend(TaskEvent::ends(task).filter(|end| end.result().is_some_and(|event| event.epoch == epoch)));
+            let standing = task.drift.clone().map(Happened::Drift).into_iter();
+            let standing = standing.chain(task.holds.iter().cloned().map(Happened::Held));
+            let standing = standing.chain(tasks.plans.get(&task.name).cloned().map(Happened::Plan));
+            events.extend(standing.map(|what| TaskEvent { task: task.name.clone(), what }));
         }
-        let waiting = tasks.plans.iter().filter(|(_, plan)| plan.decision.is_none());
-        all.extend(waiting.map(|(task, plan)| ClusterEvent::Plan {
-            task: task.clone(),
-            what: PlanEvent::Waits,
-            plan: plan.clone(),
-        }));
+        let mut all: Vec<_> = events.into_iter().map(|event| ClusterEvent::Task(Box::new(event))).collect();
         let members = cluster.view.members.iter();
         all.extend(members.map(|it| ClusterEvent::Member {
             id: it.id.clone(),
@@ -283,8 +276,8 @@ impl Notifier {
 
     /// The notice of this block about an entry, if there is one.
     fn notice(&self, entry: &Entry, epoch: u64, delivered: &Delivered) -> Option<Notice> {
-        let (tasks, cluster) = (self.tasks.borrow().clone(), self.cluster.borrow().clone());
-        let (kind, id, subject, text, detail) = about(entry, epoch, &tasks, &cluster, delivered)?;
+        let cluster = self.cluster.borrow().clone();
+        let (kind, id, subject, text, detail) = about(entry, epoch, &cluster, delivered)?;
         self.sender.settings().on.contains(&kind).then(|| Notice {
             id,
             kind,
@@ -308,54 +301,18 @@ fn down(id: &MemberId) -> String {
     format!("down-{id}")
 }
 
-/// The kind, id, subject, sentence and details of the notice about an entry. `None`: there is no notice about it.
-fn about(
-    entry: &Entry,
-    epoch: u64,
-    tasks: &TasksSnapshot,
-    cluster: &ClusterSnapshot,
-    delivered: &Delivered,
-) -> Option<(Kind, String, Subject, String, String)> {
-    let of_task = |task: &str, run: Option<String>| Subject::Task { task: task.to_owned(), run };
+/// Whether this is the end of a run of another epoch.
+fn is_of_former_epoch(entry: &Entry, epoch: u64) -> bool {
+    matches!(&entry.happened, ClusterEvent::Task(event) if event.result().is_some_and(|run| run.epoch != epoch))
+}
+
+/// The kind, id, subject, sentence and details of a notice.
+type About = (Kind, String, Subject, String, String);
+
+/// The notice about an entry, if there is one.
+fn about(entry: &Entry, epoch: u64, cluster: &ClusterSnapshot, delivered: &Delivered) -> Option<About> {
     match &entry.happened {
-        // The result of a drift check is reported as drift.
-        ClusterEvent::Ended { event, .. } if event.has_trigger(Trigger::DriftCheck) => None,
-        ClusterEvent::Ended { task, event } => {
-            let (id, subject) = (format!("run-{}", event.id), of_task(task, Some(event.id.to_string())));
-            if event.is_failure() {
-                let error = event.error.clone().unwrap_or_default();
-                let how = if event.cut_short == Some(CutShort::TimedOut) { "timed out" } else { "failed" };
-                return Some((Kind::Failure, id, subject, format!("task {task} {how}"), error));
-            }
-            let report = tasks.tasks.iter().find(|report| report.name == *task)?;
-            // A waiting plan is no success yet, and an interrupted run says nothing about the task.
-            let says = |event: &&RunEvent| event.is_failure() || event.success && event.cut_short.is_none();
-            let mut before = report.events.iter().skip_while(|known| known.id != event.id).skip(1).filter(says);
-            let recovers = says(&event) && before.next().is_some_and(RunEvent::is_failure);
-            recovers.then(|| (Kind::Recovery, id, subject, format!("task {task} is successful again"), String::new()))
-        }
-        ClusterEvent::Plan { task, what: PlanEvent::Waits, plan } => {
-            let (id, subject) = (format!("plan-{}", plan.id), of_task(task, Some(plan.id.to_string())));
-            let text =
-                format!("task {task}: a plan ({}) waits for approval: quorate task approve {task}", plan.summary);
-            Some((Kind::Approval, id, subject, text, String::new()))
-        }
-        ClusterEvent::Drift { task, state } => {
-            let found = state.found.as_ref()?;
-            let id = format!("drift-{task}-{}", found.since.timestamp_micros());
-            let subject = of_task(task, Some(found.run.to_string()));
-            let named = found.resources.iter().flat_map(|it| &it.named);
-            let lines = named.map(|it| format!("{} {}", it.action.as_str(), it.address));
-            let text = [found.text.clone()].into_iter().chain(lines).collect::<Vec<_>>().join("\n");
-            Some((Kind::Drift, id, subject, format!("task {task}: its resources have drifted"), text))
-        }
-        ClusterEvent::Hold { task, hold, is_released } => {
-            let id = format!("hold-{task}-{}-{}", hold.reason.as_str(), hold.since_ms);
-            let subject = of_task(task, hold.run.map(|run| run.to_string()));
-            let how = if hold.blocks { "held" } else { "marked" };
-            let text = format!("task {task} is {how} ({}): {}", hold.reason.as_str(), hold.command);
-            (!is_released).then(|| (Kind::Hold, id, subject, text, hold.line()))
-        }
+        ClusterEvent::Task(event) => about_task(event),
         ClusterEvent::Leads { leader, why } => {
             let text = format!("{leader} leads with epoch {epoch}: {why}");
             Some((Kind::Leader, format!("leader-{epoch}"), Subject::Member(leader.to_string()), text, String::new()))
@@ -374,40 +331,60 @@ fn about(
             let key = format!("member-{id}-{}-{process}", state.map_or("", MemberState::as_str));
             Some((Kind::Member, key, Subject::Member(id.to_string()), format!("{id} {what}"), String::new()))
         }
-        ClusterEvent::Started { .. } | ClusterEvent::Cancelled { .. } | ClusterEvent::Plan { .. } => None,
+    }
+}
+
+fn about_task(TaskEvent { task, what }: &TaskEvent) -> Option<About> {
+    let of_task = |run: Option<String>| Subject::Task { task: task.to_string(), run };
+    match what {
+        // The result of a drift check is reported as drift.
+        Happened::Ended { event, .. } if event.has_trigger(Trigger::DriftCheck) => None,
+        Happened::Ended { event, recovers } => {
+            let (id, subject) = (format!("run-{}", event.id), of_task(Some(event.id.to_string())));
+            if event.is_failure() {
+                let error = event.error.clone().unwrap_or_default();
+                let how = if event.cut_short == Some(CutShort::TimedOut) { "timed out" } else { "failed" };
+                return Some((Kind::Failure, id, subject, format!("task {task} {how}"), error));
+            }
+            recovers.then(|| (Kind::Recovery, id, subject, format!("task {task} is successful again"), String::new()))
+        }
+        Happened::Plan(plan) if plan.decision.is_none() => {
+            let (id, subject) = (format!("plan-{}", plan.id), of_task(Some(plan.id.to_string())));
+            let text =
+                format!("task {task}: a plan ({}) waits for approval: quorate task approve {task}", plan.summary);
+            Some((Kind::Approval, id, subject, text, String::new()))
+        }
+        Happened::Drift(state) => {
+            let found = state.found.as_ref()?;
+            let id = format!("drift-{task}-{}", found.since.timestamp_micros());
+            let subject = of_task(Some(found.run.to_string()));
+            let named = found.resources.iter().flat_map(|it| &it.named);
+            let lines = named.map(|it| format!("{} {}", it.action.as_str(), it.address));
+            let text = [found.text.clone()].into_iter().chain(lines).collect::<Vec<_>>().join("\n");
+            Some((Kind::Drift, id, subject, format!("task {task}: its resources have drifted"), text))
+        }
+        Happened::Held(hold) => {
+            let id = format!("hold-{task}-{}-{}", hold.reason.as_str(), hold.since_ms);
+            let subject = of_task(hold.run.map(|run| run.to_string()));
+            let how = if hold.blocks { "held" } else { "marked" };
+            let text = format!("task {task} is {how} ({}): {}", hold.reason.as_str(), hold.command);
+            Some((Kind::Hold, id, subject, text, hold.line()))
+        }
+        Happened::Started(_)
+        | Happened::Cancelled(_)
+        | Happened::Released(_)
+        | Happened::Plan(_)
+        | Happened::PlanGone(_) => None,
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::agent::event_stream::tests::{cluster, event, tasks};
+    use crate::agent::event_stream::tests::cluster;
 
     fn entry(happened: ClusterEvent) -> Entry {
         Entry { number: 1, at: DateTime::UNIX_EPOCH, happened }
-    }
-
-    /// The kind of notice after these runs, newest first, when the newest has ended.
-    fn told(outcomes: &[(bool, Option<CutShort>)]) -> Option<Kind> {
-        let events = outcomes.iter().zip((1..10).rev());
-        let events = events.map(|((success, cut_short), n)| RunEvent {
-            success: *success,
-            cut_short: *cut_short,
-            ..event(n, 7)
-        });
-        let events: Vec<RunEvent> = events.collect();
-        let ended = entry(ClusterEvent::Ended { task: "web".into(), event: events[0].clone() });
-        about(&ended, 7, &tasks(&events, None), &cluster(7, &[]), &Delivered::default()).map(|(kind, ..)| kind)
-    }
-
-    #[test]
-    fn only_a_run_that_made_something_well_is_a_recovery() {
-        let (good, bad) = ((true, None), (false, None));
-        let (planned, interrupted) = ((true, Some(CutShort::Planned)), (false, Some(CutShort::Interrupted)));
-        assert_eq!((told(&[good, bad]), told(&[good, good])), (Some(Kind::Recovery), None));
-        assert_eq!(told(&[planned, bad]), None, "a plan that waits");
-        assert_eq!(told(&[good, planned, interrupted, bad]), Some(Kind::Recovery));
-        assert_eq!((told(&[interrupted, good]), told(&[bad, good])), (None, Some(Kind::Failure)));
     }
 
     #[test]
@@ -416,7 +393,7 @@ mod tests {
         let mut delivered = Delivered::default();
         let mut see = |state: MemberState| {
             let member = entry(ClusterEvent::Member { id: id.clone(), state: Some(state), voter: true });
-            let found = about(&member, 7, &tasks(&[], None), &cluster(7, &[("a2", state)]), &delivered);
+            let found = about(&member, 7, &cluster(7, &[("a2", state)]), &delivered);
             if found.is_some() {
                 delivered.set(&down(&id), state == MemberState::Down);
             }

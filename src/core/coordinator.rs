@@ -14,13 +14,14 @@
 //! | [`revisions`] | the stored revision of each task, and its upgrades |
 //! | [`delegator`] | the answers to members that execute runs |
 //! | [`sequence`] | the modes that run or inspect each task once |
+//! | [`events`] | what the leader tells about its tasks |
 //! | [`recorder`] | the order of writes, and what must wait for them |
 //!
 //! Each machine has its own fields and borrows the [`State`] that they share. This file only routes.
 //!
 //! A decision changes the memory at once and queues its write. Everything that shows a decision to the outside waits until
-//! that write and all earlier ones are committed: answers, the [`Snapshot`], the permission to start a process. When the
-//! leadership ends, the memory is dropped, and the next leader reads what a majority has.
+//! that write and all earlier ones are committed: answers, the [`Snapshot`], events, the permission to start a process. When
+//! the leadership ends, the memory is dropped, and the next leader reads what a majority has.
 //!
 //! The driver passes an input, then calls [`Coordinator::poll_output`] until it returns nothing.
 
@@ -28,6 +29,7 @@ mod ability;
 mod changes;
 mod context;
 mod delegator;
+mod events;
 mod last_seen;
 mod manual;
 mod messages;
@@ -55,6 +57,7 @@ pub use self::ability::Ability;
 use self::changes::Changes;
 use self::context::Context;
 use self::delegator::Delegator;
+pub use self::events::{Happened, Recap, TaskEvent};
 pub use self::last_seen::LastSeen;
 pub use self::messages::{
     Answer, CallId, CancelledReport, ChangeError, ClusterCommand, InputsView, Load, LogEnd, Mode, Output, Plan,
@@ -137,6 +140,7 @@ impl Coordinator {
                 self.tenure.note_stepped_down(stored.stepped_down.take(), &mut self.state);
                 self.changes.begin(&stored.requests);
                 self.recovery.take_over(epoch, stored, self.delegator.members(), &mut self.state);
+                self.state.begin_events(epoch);
                 self.sequence.begin(&mut self.state);
             }
         }
@@ -388,6 +392,7 @@ impl Coordinator {
                 continue;
             }
             let state = &mut self.state;
+            state.hold_events();
             if state.is_recovered && state.recorder.is_ready() && std::mem::take(&mut state.is_outdated) {
                 let snapshot = state.snapshot();
                 state.recorder.hold_first(Held::Show(snapshot));
@@ -439,7 +444,7 @@ impl Coordinator {
                 self.shown = Some(snapshot);
                 state.emit(Output::Publish);
             }
-            Held::Output(output) => state.emit(output),
+            Held::Output(output) | Held::Event(output) => state.emit(output),
             Held::Answer { id, result, .. } => state.emit(Output::Answer(id, result)),
             Held::Reply(id, reply) => state.emit(Output::Reply(id, reply)),
             Held::Entered(id, run) => {
@@ -455,7 +460,7 @@ impl Coordinator {
     fn abandon(&mut self, held: Held) {
         let state = &mut self.state;
         match held {
-            Held::Show(_) | Held::Adopted(_) => {}
+            Held::Show(_) | Held::Event(_) | Held::Adopted(_) => {}
             Held::Output(Output::Finished(_)) => {
                 state.emit(Output::Finished(Err(ProposeError::Unknown.to_string())));
             }

@@ -23,6 +23,8 @@ pub enum Rule {
     PauseOutlivesLeader,
     /// O10: a new leader reads the holds before it starts anything.
     HoldOutlivesLeader,
+    /// O11: an event waits for the writes of its decision.
+    TellCommitted,
 }
 
 /// The rules in force.

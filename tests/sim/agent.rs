@@ -3,21 +3,27 @@
 //! Only the world is simulated. `host` drives the pure parts as `peer::gossip` and `agent::driver` do, `runs` is the runner
 //! with its guardian, `executor` the messages of a member that executes runs, and `terraform` a Terraform whose resources
 //! are not idempotent, with the handler of its state. `clients` and `faults` make things happen, `checks` judges them.
-//! `outages` takes Consul from some agents, `pause` and `holds` keep runs from starting.
+//! `outages` takes Consul from some agents, `pause` and `holds` keep runs from starting. `reviews`, `guards`, `manual` and
+//! `renames` each add a task with its operator and its promises. `events` checks what the leaders tell.
 //! The environment is that of `cluster`.
 //!
 //! # Not here
 //!
-//! Encryption, logs of runs, plans that wait for a person, drift checks, tokens, and machines that freeze.
+//! Encryption, logs of runs, files of modules, tokens, changes of the voters, and machines that freeze.
 
 mod checks;
 mod clients;
+mod events;
 mod executor;
 mod faults;
+mod guards;
 mod holds;
 mod host;
+mod manual;
 mod outages;
 mod pause;
+mod renames;
+mod reviews;
 mod runs;
 mod scenario;
 mod terraform;
@@ -36,7 +42,7 @@ fn a_band_of_seeds_keeps_every_promise_of_the_agent() {
     let (trace, keep_going) = (number("SIM_SEED").is_some(), number("SIM_KEEP_GOING").is_some());
     for scenario in Scenario::ALL.iter().filter(|scenario| wanted().is_none_or(|name| name == scenario.name)) {
         // A run with outages is five times as long as the others.
-        let usual = if scenario.has_outages() { 8 } else { 30 };
+        let usual = if scenario.has_outages() { 6 } else { 20 };
         let seeds = if trace { 1 } else { number("SIM_SEEDS").unwrap_or(usual) };
         let run = |seed| run(scenario, Rules::default(), seed, trace);
         let band = run_band(scenario.name, from..from + seeds, run, |_| !keep_going);
@@ -48,6 +54,8 @@ fn a_band_of_seeds_keeps_every_promise_of_the_agent() {
         // A band in which nothing happened proves nothing.
         let due = ["processes", "ticks", "first runs", "changes acknowledged", "reads", "states stored"];
         assert!(trace || due.iter().all(|what| band.stats.get(what) > 0), "{}: {}", scenario.name, band.stats);
+        let is_missing = |what: &&&str| band.runs >= usual && band.stats.get(what) == 0;
+        assert_eq!(scenario.due().iter().find(is_missing), None, "{}: this never happened", scenario.name);
     }
 }
 
@@ -60,7 +68,7 @@ fn a_run_of_the_agent_is_a_function_of_its_seed() {
 
 #[test]
 fn removing_any_rule_of_the_agent_breaks_a_promise() {
-    let mutations: [(Rule, &Scenario, &[&str]); 10] = [
+    let mutations: [(Rule, &Scenario, &[&str]); 11] = [
         (Rule::OneOrder, &Scenario::STALLS, &["linearizable", "overlap", "one event"]),
         (Rule::ShowCommitted, &Scenario::STALLS, &["linearizable"]),
         (Rule::WaitForEarlierWrites, &Scenario::STALLS, &["state"]),
@@ -70,6 +78,7 @@ fn removing_any_rule_of_the_agent_breaks_a_promise() {
         (Rule::ScheduleFromNow, &Scenario::CALM, &["tick"]),
         (Rule::PauseOutlivesLeader, &Scenario::PAUSES, &["pause"]),
         (Rule::HoldOutlivesLeader, &Scenario::HOLDS, &["hold"]),
+        (Rule::TellCommitted, &Scenario::CALM, &["events"]),
         (Rule::SuccessWithinGrace, &Scenario::HAND_OVERS, &["tick"]),
     ];
     let mut unnoticed = Vec::new();

@@ -6,6 +6,9 @@
 //! (linearizability). Environment, read by `scripts/sim`: `SIM_SCENARIO`, `SIM_SEED` (one run with a trace),
 //! `SIM_SEEDS` and `SIM_FROM` (a band).
 //!
+//! `runs` is a small stand-in for the coordinator. It puts the journal and the guardian under the faults that `agent` lacks:
+//! frozen machines, clocks that change, lost disks and changes of the voters.
+//!
 //! # Not here
 //!
 //! Encryption and framing (corruption is loss), and names. Torn sectors are not simulated either: the store's checksums

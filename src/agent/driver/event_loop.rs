@@ -431,6 +431,8 @@ impl EventLoop {
                 }
             }
             Output::Publish => self.publish(),
+            Output::Recap(recap) => self.published.events.begin(*recap, &self.published.cluster.borrow(), clock::utc()),
+            Output::Event(event) => self.published.events.add(event, clock::utc()),
             Output::Expect(expected) => {
                 if let Some(consul) = &self.consul {
                     consul.expect(expected);

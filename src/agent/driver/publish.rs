@@ -10,6 +10,7 @@ use tracing::{info, warn};
 use super::base::Base;
 use super::readiness;
 use crate::agent::epochs;
+use crate::agent::event_stream::EventStream;
 use crate::agent::leadership::Leadership;
 use crate::agent::settings::Settings;
 use crate::agent::snapshot::{ClusterHistory, ClusterSnapshot};
@@ -32,6 +33,7 @@ pub(super) struct Published {
     pub(super) cluster: watch::Sender<Arc<ClusterSnapshot>>,
     pub(super) tasks: watch::Sender<Arc<TasksSnapshot>>,
     pub(super) health: watch::Sender<Health>,
+    pub(super) events: Arc<EventStream>,
     pub(super) findings: Findings,
     metrics: Arc<Metrics>,
     /// Agents whose files define tasks differently, while this agent leads.
@@ -55,6 +57,7 @@ impl Published {
             cluster: watch::Sender::new(first),
             tasks: watch::Sender::new(Arc::new(TasksSnapshot::default())),
             health: watch::Sender::new(Health::default()),
+            events: Arc::default(),
             findings: Findings::default(),
             metrics: base.metrics.clone(),
             differences: BTreeMap::new(),
@@ -107,6 +110,7 @@ impl Published {
         self.metrics.observe_view(&view, leading);
         self.tasks.send_replace(Arc::new(tasks.unwrap_or_default()));
         self.cluster.send_replace(self.history.snapshot(&view, leading));
+        self.events.observe(&self.cluster.borrow(), clock::utc());
         let health = readiness::health(&view, coordinator.tenure(), leading, self.disk_full.as_deref());
         self.health.send_replace(Health { findings: self.findings.clone(), ..health });
     }

@@ -8,7 +8,7 @@ use super::base::Base;
 use super::publish::Published;
 use crate::agent::access::Authorizer;
 use crate::agent::backup::Backup;
-use crate::agent::event_stream::EventStream;
+
 use crate::agent::handle::{Handle, Snapshots};
 use crate::agent::keyring::KeyringService;
 use crate::agent::member_health::MemberHealthService;
@@ -76,8 +76,8 @@ impl Services {
         senders: Vec<Sender>,
     ) -> Handle {
         let (cluster, tasks) = (published.cluster.subscribe(), published.tasks.subscribe());
-        let event_stream = Arc::new(EventStream::default());
-        tokio::spawn(event_stream.clone().follow(cluster.clone(), tasks.clone()));
+        let event_stream = published.events.clone();
+
         notices::start(senders, |sender| Notifier {
             sender,
             cluster_name: settings.cluster.name.clone(),

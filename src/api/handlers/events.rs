@@ -14,7 +14,7 @@ use crate::access::Role;
 use crate::agent::event_stream::{Batch, ClusterEvent, Entry};
 use crate::agent::handle::ApiResponse;
 use crate::api::bodies::{EventBody, EventsBody, RunBody};
-use crate::task::TaskName;
+use crate::coordinator::{Happened, TaskEvent};
 
 /// Maximum number of events in one answer.
 const BATCH: usize = 500;
@@ -99,43 +99,8 @@ fn shown(known: &AtLeader<'_>, epoch: u64, entry: &Entry) -> EventBody {
         epoch: Some(epoch),
         ..EventBody::default()
     };
-    let of_run = |what: &str, task: &TaskName, run: RunBody| EventBody {
-        kind: "run".to_owned(),
-        what: what.to_owned(),
-        task: Some(task.to_string()),
-        run: Some(run),
-        ..head.clone()
-    };
     match &entry.happened {
-        ClusterEvent::Started { task, run } => of_run("started", task, runs::active(task, run, known.cluster)),
-        ClusterEvent::Cancelled { task, run } => of_run("cancelled", task, runs::active(task, run, known.cluster)),
-        ClusterEvent::Ended { task, event } => of_run("ended", task, runs::of_event(task, event, known.roles)),
-        ClusterEvent::Drift { task, state } => EventBody {
-            kind: "drift".to_owned(),
-            what: if state.found.is_some() { "found" } else { "gone" }.to_owned(),
-            task: Some(task.to_string()),
-            why: state.found.as_ref().map(|found| found.text.clone()),
-            ..head
-        },
-        ClusterEvent::Hold { task, hold, is_released } => EventBody {
-            kind: "hold".to_owned(),
-            what: match (is_released, hold.blocks) {
-                (true, _) => "released",
-                (false, true) => "held",
-                (false, false) => "marked",
-            }
-            .to_owned(),
-            task: Some(task.to_string()),
-            why: Some(hold.line()),
-            ..head
-        },
-        ClusterEvent::Plan { task, what, plan } => EventBody {
-            kind: "approval".to_owned(),
-            what: what.as_str().to_owned(),
-            task: Some(task.to_string()),
-            plan: Some(approve::shown(plan)),
-            ..head
-        },
+        ClusterEvent::Task(event) => of_task(known, event, head),
         ClusterEvent::Leads { leader, why } => EventBody {
             kind: "leadership".to_owned(),
             what: "gained".to_owned(),
@@ -150,6 +115,34 @@ fn shown(known: &AtLeader<'_>, epoch: u64, entry: &Entry) -> EventBody {
             voter: Some(*voter),
             ..head
         },
+    }
+}
+
+fn of_task(known: &AtLeader<'_>, TaskEvent { task, what }: &TaskEvent, head: EventBody) -> EventBody {
+    let body = |kind: &str, what: &str| EventBody {
+        kind: kind.to_owned(),
+        what: what.to_owned(),
+        task: Some(task.to_string()),
+        ..head
+    };
+    let of_run = |run: RunBody, body: EventBody| EventBody { run: Some(run), ..body };
+    match what {
+        Happened::Started(run) => of_run(runs::active(task, run, known.cluster), body("run", "started")),
+        Happened::Cancelled(run) => of_run(runs::active(task, run, known.cluster), body("run", "cancelled")),
+        Happened::Ended { event, .. } => of_run(runs::of_event(task, event, known.roles), body("run", "ended")),
+        Happened::Drift(state) => EventBody {
+            why: state.found.as_ref().map(|found| found.text.clone()),
+            ..body("drift", if state.found.is_some() { "found" } else { "gone" })
+        },
+        Happened::Held(hold) => {
+            EventBody { why: Some(hold.line()), ..body("hold", if hold.blocks { "held" } else { "marked" }) }
+        }
+        Happened::Released(hold) => EventBody { why: Some(hold.line()), ..body("hold", "released") },
+        Happened::Plan(plan) => {
+            let what = plan.decision.as_ref().map_or("waits", |it| if it.approved { "approved" } else { "rejected" });
+            EventBody { plan: Some(approve::shown(plan)), ..body("approval", what) }
+        }
+        Happened::PlanGone(plan) => EventBody { plan: Some(approve::shown(plan)), ..body("approval", "gone") },
     }
 }
 

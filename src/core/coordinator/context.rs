@@ -80,6 +80,7 @@ impl Context<'_> {
             self.wait_for_former_run(&task);
             self.state.watch();
         }
+        self.state.events.note_holds(&task, &[], self.state.tasks.holds(&task));
         self.catch_up_after_pause(&task);
         Ok(())
     }
@@ -183,7 +184,11 @@ impl Context<'_> {
             }
             self.state.recorder.end_decision();
         }
+        for task in &difference.removed {
+            self.state.events.note_removed(task);
+        }
         for task in &difference.added {
+            self.state.events.note_holds(task, &[], self.state.tasks.holds(task));
             self.wait_for_former_run(task);
             let why = self.state.check_decodable(task).err();
             self.state.tasks.block(task, why.map(|why| why.to_string()));
@@ -205,6 +210,7 @@ impl Context<'_> {
         // The next leader does not repeat trial runs, so nothing is stored.
         if let Some((run, started)) = state.tasks.cancel_trial(task, &text) {
             info!(task = task.as_str(), %run, by = %by, "the trial run is cancelled");
+            state.events.note_cancel(task, run, &text, &state.tasks);
             let ends_within = started.then(|| self.runs.cancel(run, &text, grace, state));
             let (start_time, trigger) = (state.time.wall, Trigger::Request.as_str().to_owned());
             return Ok(CancelledReport { run, start_time, trigger, by: text, ends_within, queued: None });
@@ -213,6 +219,7 @@ impl Context<'_> {
         let event = &cancelling.event;
         let text = event.error.clone().unwrap_or(text);
         info!(task = task.as_str(), run = %event.id, by = %by, force, "the run is cancelled");
+        state.events.note_cancel(task, event.id, &text, &state.tasks);
         let ends_within = cancelling.started.then(|| self.runs.cancel(event.id, &text, grace, state));
         if !cancelling.deleted {
             state.recorder.write([CANCELLATION.put(task, &Cancellation::new(&cancelling, by))]);
@@ -257,7 +264,7 @@ impl Context<'_> {
         let decision = Decision { plan, approved, by, at: state.time.wall.timestamp() };
         state.recorder.write([APPROVAL.put(task, &decision)]);
         let decided = PlanView { decision: Some(decision), ..PlanView::clone(shown) };
-        state.plans.insert(task.clone(), decided.clone().into());
+        state.set_plan(task, decided.clone());
         Ok(decided)
     }
 

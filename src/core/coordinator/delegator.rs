@@ -225,7 +225,6 @@ impl Delegator {
         let trigger = Trigger::parse(&query.trigger).unwrap_or(Trigger::TakeOver);
         let (purpose, executor) = (Purpose::of(trigger), Some(from.clone()));
         runs.begin(run, Attempt { task: task.clone(), epoch, purpose, grace, executor, since: now.mono, start: None });
-        runs.enter(run, state);
         let adopted = AdoptedRun {
             task: task.clone(),
             run,
@@ -237,13 +236,15 @@ impl Delegator {
             inputs: former.run.inputs.filter(|stored| stored.attempt == query.attempt).map(|stored| stored.hash),
         };
         let is_adopted = state.tasks.adopt(adopted, epoch, now, wall);
+        runs.enter(run, state);
         state.tasks.note_revision(run, state.revisions.id(&task));
         debug_assert!(is_adopted, "the task exists and has no run");
         info!(task = task.as_str(), %run, member = %from.id, %epoch, "the run of the former leader continues");
         self.adopting.insert(run);
         self.logs.insert(run, 0);
         state.recorder.hold(Held::Adopted(run));
-        state.emit(Output::Delegated { task, run, is_adopted });
+        state.emit(Output::Delegated { task: task.clone(), run, is_adopted });
+        repeat_cancellation(&task, run, runs, state);
     }
 
     /// The journal has an adopted run under this epoch.
@@ -341,6 +342,17 @@ impl Delegator {
 
     pub(super) fn poll_timeout(&self) -> Option<Duration> {
         self.next_check
+    }
+}
+
+/// The former leader may have stored the cancellation of an adopted run without reaching its executor.
+fn repeat_cancellation(task: &TaskName, run: RunId, runs: &mut Runs, state: &mut State) {
+    let cancelled = state.tasks.kept(task).and_then(|kept| kept.cancelled.as_ref()).filter(|it| it.event.id == run);
+    if let Some(by) = cancelled.and_then(|it| it.event.error.clone())
+        && state.tasks.cancel(task, &by, state.time.now, state.time.wall).is_ok()
+    {
+        state.events.note_cancel(task, run, &by, &state.tasks);
+        runs.cancel(run, &by, None, state);
     }
 }
 

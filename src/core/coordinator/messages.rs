@@ -9,7 +9,7 @@ use chrono::{DateTime, Local};
 use quorate_proto::message::Entry;
 use quorate_proto::{Epoch, MemberId};
 
-use super::UpgradeReport;
+use super::{Recap, TaskEvent, UpgradeReport};
 use crate::access::Caller;
 use crate::cluster::{Lease, Now};
 use crate::delegation::DelegationTiming;
@@ -297,6 +297,10 @@ pub enum Output {
     Lease(Option<Lease>),
     /// The snapshot or the tenure has changed. Show that before the next output.
     Publish,
+    /// The first events of a new leader. The tasks that it has found are published.
+    Recap(Box<Recap>),
+    /// The next event. It is committed and published.
+    Event(Box<TaskEvent>),
     /// Compare the next answers to these queries with these names, in place of any earlier answer.
     Expect(BTreeMap<Query, Seen>),
     /// Watch exactly these queries.

@@ -29,6 +29,8 @@ pub(super) enum Held {
     /// These tasks are shown.
     Show(Arc<Snapshot>),
     Output(Output),
+    /// An output that is dropped if the leadership ends first.
+    Event(Output),
     /// The answer to a request, and its error if the leadership ends first.
     Answer {
         id: CallId,

@@ -218,7 +218,7 @@ impl Recovery {
         let interrupted = journal.0.iter().filter(|(_, run)| run.is_interrupted() && !run.only_looks());
         let mut due: BTreeSet<TaskName> = interrupted.map(|(task, _)| task.clone()).collect();
         for (task, cancellation) in cancellations {
-            let newest = journal.0.get(&task).map(|run| run.entered.run);
+            let newest = newest_apply(journal.0.get(&task), histories.get(&task));
             if let Some(cancelled) = cancellation.in_force(newest) {
                 due.remove(&task);
                 histories.entry(task).or_default().cancelled = Some(cancelled);
@@ -354,6 +354,11 @@ impl Recovery {
     }
 }
 
+/// The newest run of a task that was no inspection or check. Those replace it in the journal.
+fn newest_apply(run: Option<&NewestRun>, history: Option<&SavedHistory>) -> Option<RunId> {
+    run.filter(|run| !run.only_looks()).map(|run| run.entered.run).or_else(|| Some(history?.events.front()?.id))
+}
+
 /// Makes the stored records agree with this agent's files, and defines the tasks.
 fn adopt_files(records: BTreeMap<TaskName, roster::Record>, state: &mut State) {
     state.roster.set_records(records);
@@ -425,6 +430,20 @@ fn event_of(run: &NewestRun, end_time: DateTime<Local>) -> Option<RunEvent> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_inspection_does_not_count_as_the_run_after_a_cancelled_one() {
+        let entered = |number, only_looks| {
+            let (run, agent) = (RunId::from_u128(number), MemberId::new("a1").unwrap());
+            let entered = Entered { epoch: Epoch(1), run, agent, grace_ms: 0, finished: true, interrupted: false };
+            let begun = Some(journal::Begun { run, trigger: "request".to_owned(), at: 0, only_looks });
+            NewestRun { entered, placed: None, begun, inputs: None }
+        };
+        let events = event_of(&entered(1, false), DateTime::UNIX_EPOCH.into()).into_iter().collect();
+        let history = SavedHistory { events, ..SavedHistory::default() };
+        let newest = |only_looks| newest_apply(Some(&entered(2, only_looks)), Some(&history));
+        assert_eq!((newest(true), newest(false)), (Some(RunId::from_u128(1)), Some(RunId::from_u128(2))));
+    }
 
     #[test]
     fn any_record_of_a_task_that_cannot_be_decoded_holds_the_task() {

@@ -168,15 +168,13 @@ impl Runs {
                     state.forget_plan_parts(&task);
                     state.plan_parts.extend(record.parts().map(|parts| (task.clone(), parts)));
                     state.recorder.write(plans::keep(&task, &record));
-                    state.plans.insert(task, record.shown(None).into());
-                    state.is_outdated = true;
+                    state.set_plan(&task, record.shown(None));
                 }
             }
             Call::ForgetPlan { .. } => {
-                if state.plans.remove(&task).is_some() {
+                if state.take_plan(&task) {
                     state.forget_plan_parts(&task);
                     state.recorder.write(plans::forget(&task));
-                    state.is_outdated = true;
                 }
             }
             Call::KeepRevision { base, revision, content, .. } => {
@@ -206,6 +204,7 @@ impl Runs {
             entries.push(RUN_PLACE.put(&attempt.task, &Placed { run, boot, outlives_ms }));
         }
         state.recorder.write(entries);
+        state.events.note_start(&attempt.task, run, &state.tasks);
     }
 
     /// Ends a run early, with this grace if it is not the run's own. Returns the time that it has to end.
@@ -259,6 +258,11 @@ impl Runs {
             outcome = journal::outcome(outcome, if is_ours { Ok(()) } else { Err(ProposeError::NotLeader) });
             state.tasks.note_end(run, attempt.agent(state), end.exit_code, end.fingerprint, wall);
         }
+        if is_ours && !matches!(outcome, Outcome::Unchanged | Outcome::Interrupted(_)) {
+            // It may have failed before it was in the journal.
+            state.events.note_start(&attempt.task, run, &state.tasks);
+        }
+        state.events.note_attempt(run, &outcome, end.exit_code);
         let is_first_run = state.tasks.is_provisional(&attempt.task);
         let is_trial = state.tasks.trials().any(|trial| trial == run);
         state.tasks.handle_run_finished(run, outcome.clone(), now, wall);

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use quorate_proto::MemberId;
+use quorate_proto::{Epoch, MemberId};
 use tracing::{info, warn};
 
 use super::ability::Abilities;
+use super::events::{Events, Happened};
 use super::last_seen::LastSeen;
 use super::pausing::Pausing;
 use super::recorder::{Held, Recorder};
@@ -18,6 +19,7 @@ use crate::parts::PartSet;
 use crate::records::plans::PlanView;
 use crate::records::{self, HOLDS, Owner, TASK, TERRAFORM_RUNS, TerraformRuns, history};
 use crate::roster::{LastChanges, Roster, Write};
+use crate::rules::Rule;
 use crate::task::report::RunEvent;
 use crate::task::spec::Work;
 use crate::task::{Assigner, Query, RunId, TaskName, TaskSpec, Tasks};
@@ -50,6 +52,7 @@ pub(super) struct State {
     pub(super) pause: Pausing,
     pub(super) last_seen: LastSeen,
     pub(super) abilities: Abilities,
+    pub(super) events: Events,
     pub(super) recorder: Recorder,
     /// The tasks have changed since the last snapshot.
     pub(super) is_outdated: bool,
@@ -96,6 +99,7 @@ impl State {
             pause: Pausing::default(),
             last_seen: LastSeen::default(),
             abilities: Abilities::default(),
+            events: Events::default(),
             is_outdated: false,
             definitions: Definitions::default(),
             outputs: VecDeque::new(),
@@ -118,6 +122,7 @@ impl State {
         self.revisions = Revisions::default();
         self.pause = Pausing::default();
         self.last_seen = LastSeen::default();
+        self.events = Events::default();
         self.abilities.end();
         self.tasks.handle_lease_lost();
         // Without a watch the data would become outdated unnoticed.
@@ -157,6 +162,28 @@ impl State {
     /// Answers a request that has changed nothing. This waits too, because the answer may show an earlier decision.
     pub(super) fn answer_unchanged(&mut self, id: CallId, result: Result<Answer, ChangeError>) {
         self.recorder.hold(Held::Answer { id, result, otherwise: ChangeError::NotLeading });
+    }
+
+    /// The take-over is decided. Events follow from here on.
+    pub(super) fn begin_events(&mut self, epoch: Epoch) {
+        let (events, recap) = Events::begin(epoch, &self.snapshot());
+        self.events = events;
+        self.hold_event(Output::Recap(Box::new(recap)));
+    }
+
+    /// Lets the events of the decisions so far wait for their writes.
+    pub(super) fn hold_events(&mut self) {
+        for event in self.events.take(&self.tasks, self.time.wall) {
+            self.hold_event(Output::Event(Box::new(event)));
+        }
+    }
+
+    fn hold_event(&mut self, output: Output) {
+        if self.settings.rules.keep(Rule::TellCommitted) {
+            self.recorder.hold(Held::Event(output));
+        } else {
+            self.emit(output);
+        }
     }
 
     /// Watches exactly the queries of the tasks. To be called after every change of them.
@@ -210,6 +237,7 @@ impl State {
         let Some(kept) = self.tasks.kept(task).filter(|kept| may_write && kept.count > 0) else { return };
         let stored = self.stored_events.insert(task.clone(), kept.count).unwrap_or_default();
         self.recorder.write(history::entries(task, kept, stored, &self.view.version));
+        self.events.note_history(task, kept);
     }
 
     /// Writes the end of one of Terraform's own commands. Returns whether it is new.
@@ -225,7 +253,8 @@ impl State {
 
     /// Deletes what is stored about a task that does not exist, except its journal entry.
     pub(super) fn forget_task(&mut self, task: &TaskName) {
-        self.plans.remove(task);
+        self.events.note_removed(task);
+        self.take_plan(task);
         self.forget_plan_parts(task);
         self.last_seen.forget(task);
         self.stored_events.remove(task);
@@ -242,6 +271,22 @@ impl State {
         if let Some(epoch) = self.recorder.epoch() {
             self.recorder.hold(Held::Output(Output::ForgetLogs(epoch, task.clone())));
         }
+    }
+
+    /// A task has this plan, or this decision about it. The caller writes it.
+    pub(super) fn set_plan(&mut self, task: &TaskName, plan: PlanView) {
+        let plan = Arc::new(plan);
+        self.events.note(task, Happened::Plan(plan.clone()));
+        self.plans.insert(task.clone(), plan);
+        self.is_outdated = true;
+    }
+
+    /// Drops the plan of a task. Returns whether it had one. The caller deletes its records.
+    pub(super) fn take_plan(&mut self, task: &TaskName) -> bool {
+        let Some(plan) = self.plans.remove(task) else { return false };
+        self.events.note(task, Happened::PlanGone(plan));
+        self.is_outdated = true;
+        true
     }
 
     /// Deletes the parts of a task's plan, which is deleted or replaced.
@@ -285,6 +330,9 @@ impl State {
 
     fn record_holds(&mut self, task: &TaskName, holds: Vec<Hold>) {
         self.recorder.write([if holds.is_empty() { HOLDS.delete(task) } else { HOLDS.put(task, &holds) }]);
+        if self.roster.has(task) {
+            self.events.note_holds(task, self.tasks.holds(task), &holds);
+        }
         self.tasks.set_holds(task, holds, self.time.now, self.time.wall);
     }
 

@@ -6,14 +6,15 @@ use chrono::{DateTime, Utc};
 use quorate_core::coordinator::{RunReport, Stored};
 use quorate_core::records::Values;
 use quorate_core::task::{Data, Outcome, Purpose, Query, RunId, Seen, Start, TaskName, TaskSpec};
+use quorate_proto::MemberId;
 
-use super::scenario::{BACKUP, CALM_FROM, MANUAL, MODULE, OF_API, query};
+use super::scenario::{CALM_FROM, MANUAL, OF_API, query};
 use super::world::{Life, World};
 use crate::history::{self, Call};
 use crate::leadership::clock::Real;
 
 /// A broken promise, and a description.
-type Broken = (&'static str, String);
+pub(super) type Broken = (&'static str, String);
 /// One definition of a task: its name and its description.
 type Definition = (String, String);
 
@@ -41,6 +42,12 @@ fn definition(spec: &TaskSpec) -> Definition {
     (spec.name.to_string(), spec.description.clone())
 }
 
+/// The value of the key in Consul that an attempt has.
+pub(super) fn consul_value(start: &Start) -> Option<u64> {
+    let Data::Kv(pairs) = &**start.inputs.data.get(&query())? else { return None };
+    pairs["k"].parse().ok()
+}
+
 impl Checks {
     pub(super) fn note_created(&mut self, spec: &TaskSpec, at: DateTime<Utc>, has_first_run: bool) {
         self.created.insert(definition(spec), at);
@@ -54,10 +61,8 @@ impl Checks {
 
     /// A process has done its work. `must_count`: nothing can keep that from a majority.
     pub(super) fn note_success(&mut self, start: &Start, must_count: bool) {
-        if let (Purpose::Apply, Some(Data::Kv(pairs))) =
-            (start.purpose, start.inputs.data.get(&query()).map(AsRef::as_ref))
-        {
-            self.applied.insert(definition(&start.spec), pairs["k"].parse().unwrap());
+        if let (Purpose::Apply, Some(value)) = (start.purpose, consul_value(start)) {
+            self.applied.insert(definition(&start.spec), value);
         }
         self.served.extend(self.ticks.get(&start.run).filter(|_| must_count).cloned());
     }
@@ -68,6 +73,17 @@ impl Checks {
 }
 
 impl World {
+    /// A leader decides to start an attempt on this member.
+    pub(super) fn check_start(&mut self, life: Life, start: &Start, member: &MemberId) {
+        let is_current = self.leader() == Some(life);
+        self.check_pause(start, is_current);
+        self.check_holds(start, is_current);
+        if is_current {
+            self.check_guards(start);
+            self.check_drain(start, member);
+        }
+    }
+
     /// A process begins.
     pub(super) fn check_spawn(&mut self, life: Life, start: &Start) {
         self.stats.count("processes");
@@ -77,7 +93,7 @@ impl World {
             return self
                 .fail("overlap", format!("{} of {} begins while {run} lives on n{host}", start.run, start.task));
         }
-        if [MODULE, BACKUP, MANUAL].contains(&start.task.as_str()) && self.now < CALM_FROM {
+        if self.scenario.keeps(&start.task) && start.purpose == Purpose::Apply && self.now < CALM_FROM {
             self.checks.runs.insert(start.run, start.task.clone());
         }
         if start.task == MANUAL {
@@ -96,7 +112,7 @@ impl World {
 
     /// A new leader must know what the module has applied, to compare its first answer with that.
     pub(super) fn check_expected(&mut self, expected: &BTreeMap<Query, Seen>) {
-        let has_run = self.checks.applied.keys().any(|(task, _)| task == MODULE);
+        let has_run = self.checks.applied.keys().any(|(task, _)| task == self.module);
         if has_run && !expected.get(&query()).is_some_and(|seen| seen.keys.contains("k")) {
             self.fail("seen", format!("the module has applied the key, and a new leader expects {expected:?}"));
         }
@@ -114,18 +130,22 @@ impl World {
         let values: Values =
             registers.filter_map(|(key, (_, value))| Some((key, self.load(leader, value?)?))).collect();
 
-        let stored = self.stored_resources(leader, &values).map_err(|why| ("state", why))?;
+        let stored = self.stored_resources(leader, self.module, &values).map_err(|why| ("state", why))?;
         if let Some(lost) = self.checks.resources.iter().find(|resource| !stored.contains(resource)) {
             return Err(("state", format!("the acknowledged resource {lost} is not in the state")));
         }
         for task in shown.specs.iter().map(|spec| definition(spec)) {
             let applied = self.checks.applied.get(&task);
-            if (task.0 == MODULE || self.checks.following.contains(&task)) && applied != Some(&self.consul) {
+            if (task.0 == self.module || self.checks.following.contains(&task)) && applied != Some(&self.consul) {
                 return Err((
                     "newest inputs",
                     format!("{task:?} has applied {applied:?}, and Consul has {}", self.consul),
                 ));
             }
+        }
+        if self.scenario.is_operated() {
+            self.check_reviews()?;
+            self.check_guarded()?;
         }
         if self.checks.manual_run_at < self.checks.requested_at {
             return Err(("request", format!("no run follows the request of {:?}", self.checks.requested_at)));

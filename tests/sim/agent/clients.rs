@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use quorate_core::access::Caller;
 use quorate_core::coordinator::{Answer as Served, ChangeError, Request, RunMode};
-use quorate_core::task::TaskSpec;
+use quorate_core::task::{Purpose, Start, TaskSpec};
+use quorate_proto::MemberId;
 
 use super::scenario::{self, MANUAL, MS, OF_API};
 use super::world::{Life, World};
@@ -17,6 +18,9 @@ const CALLS_MAX: usize = 100;
 pub(super) struct Clients {
     /// The calls about each task of the API. `None`: it had no effect and says nothing.
     pub(super) histories: BTreeMap<&'static str, Vec<Option<Call>>>,
+    /// The first member was drained, and no request about that was sent since.
+    is_drained: bool,
+    drains: u64,
 }
 
 impl World {
@@ -25,10 +29,23 @@ impl World {
             return;
         }
         self.consul += 1;
+        self.answer_watches();
+        self.soon(1_600 * MS, Self::change_consul);
+    }
+
+    pub(super) fn answer_watches(&mut self) {
         for life in (0..self.hosts.len()).filter_map(|host| self.life_of(host)).collect::<Vec<_>>() {
             self.answer_watch(life);
         }
-        self.soon(1_600 * MS, Self::change_consul);
+    }
+
+    pub(super) fn caller(&self, life: Life) -> Caller {
+        Caller::member(&self.hosts[life.host].id)
+    }
+
+    /// Sends a request whose answer nobody reads.
+    pub(super) fn send_request(&mut self, life: Life, request: Request) {
+        self.later(life, 0, move |world| world.request(life, request, Box::new(|_, _| {})));
     }
 
     /// The next request, mostly to the leader.
@@ -66,7 +83,7 @@ impl World {
                 (Request::Cancel { by, task: task.into(), force: false }, None)
             }
             36 => (Request::SetEnabled { by, task: task.into(), enabled: true, run: RunMode::Inspect }, None),
-            37 => (Request::Drain { by, member: self.hosts[0].id.clone(), drained: self.rng.percent(30) }, None),
+            37 => return self.drain(life, by),
             _ => return self.request_run(life, by, false),
         };
         self.trace(|| format!("a client asks n{} about {name}: {op:?} {run:?}", life.host + 1));
@@ -74,6 +91,27 @@ impl World {
         let place = calls.len();
         calls.push(op.map(|op| Call { op, asked: self.now, answered: None }));
         self.request(life, request, Box::new(move |world, result| world.note_answer(name, place, &result)));
+    }
+
+    fn drain(&mut self, life: Life, by: Caller) {
+        let drained = self.rng.percent(30);
+        self.clients.drains += 1;
+        self.clients.is_drained &= drained;
+        let number = self.clients.drains;
+        let then = move |world: &mut Self, result: Result<Served, ChangeError>| {
+            world.clients.is_drained |= drained && result.is_ok() && world.clients.drains == number;
+        };
+        self.request(life, Request::Drain { by, member: self.hosts[0].id.clone(), drained }, Box::new(then));
+    }
+
+    /// The current leader gives an attempt to this member. Runs that only serve a caller stay on the leader.
+    pub(super) fn check_drain(&mut self, start: &Start, member: &MemberId) {
+        if self.clients.is_drained
+            && *member == self.hosts[0].id
+            && matches!(start.purpose, Purpose::Apply | Purpose::Drift)
+        {
+            self.fail("drain", format!("{} of {} goes to the drained member", start.run, start.task));
+        }
     }
 
     /// A new definition. Its description is its number.

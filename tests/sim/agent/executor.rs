@@ -60,6 +60,18 @@ impl World {
         self.exchange(life, leader, Box::new(move |world, answer| world.call(leader.unwrap(), call, answer)), then);
     }
 
+    /// The process that answers the calls of a run.
+    pub(super) fn leader_of(&mut self, life: Life, run: RunId) -> Option<Life> {
+        if self.process(life)?.attempts[&run].is_delegated { self.known_leader(life) } else { Some(life) }
+    }
+
+    pub(super) fn call_for_run(&mut self, life: Life, run: RunId, call: Call, then: Then<Option<Reply>>) {
+        match self.leader_of(life, run) {
+            Some(leader) if leader == life => self.call(life, call, Box::new(|world, reply| then(world, Some(reply)))),
+            leader => self.call_leader(life, leader, call, then),
+        }
+    }
+
     fn known_leader(&mut self, life: Life) -> Option<Life> {
         let leader = self.process(life)?.cluster.view().leader.clone()?;
         self.life_of_member(&leader)

@@ -65,21 +65,24 @@ impl World {
                     }
                 });
             }
-            (Fault::StepDown, Some(life)) => {
-                self.later(life, 0, move |world| world.request(life, Request::StepDown, Box::new(|_, _| {})));
-            }
+            (Fault::StepDown, Some(life)) => self.send_request(life, Request::StepDown),
             // Without a majority the ends of runs could not be stored.
             (Fault::Terminate, Some(life)) if self.is_whole() => {
                 self.later(life, 0, move |world| world.with_coordinator(life, Coordinator::stop));
             }
             (Fault::Reload, _) => {
                 self.hosts[any].has_extra_task ^= true;
-                let reload = Request::Reload(scenario::files(self.hosts[any].has_extra_task));
-                if let Some(life) = self.life_of(any) {
-                    self.later(life, 0, move |world| world.request(life, reload, Box::new(|_, _| {})));
-                }
+                self.reload(any);
             }
             _ => {}
+        }
+    }
+
+    /// An agent reads its files again.
+    pub(super) fn reload(&mut self, host: usize) {
+        let files = scenario::files(&self.scenario, self.module, self.hosts[host].has_extra_task);
+        if let Some(life) = self.life_of(host) {
+            self.send_request(life, Request::Reload(files));
         }
     }
 
@@ -95,7 +98,7 @@ impl World {
         }
     }
 
-    fn cut(&mut self, host: usize, length: Real, only_tcp: bool) {
+    pub(super) fn cut(&mut self, host: usize, length: Real, only_tcp: bool) {
         let others = (0..self.hosts.len()).filter(|other| *other != host);
         for link in others.flat_map(|other| [(host, other), (other, host)]) {
             if only_tcp { &mut self.tcp_cuts } else { &mut self.cuts }.insert(link);

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_core::cluster::member::MemberState;
 use quorate_core::cluster::settings::{LeadershipMode, Profile};
 use quorate_core::cluster::{self, Cluster, Durable, Event, Lease, Now, leadership, version};
 use quorate_core::commit::{CommitQueue, Finished, Freshness, ProposeError};
@@ -21,6 +22,7 @@ use quorate_proto::message::{Entry, INLINE_MAX, Put, Value};
 use quorate_proto::seal::{KIND_CONTROL, KIND_RENEWAL, PLAIN_MAX};
 use quorate_proto::{BlobHash, BootNonce, Epoch, Generation, Identity, Instance, MemberId};
 
+use super::events::Told;
 use super::executor::Executor;
 use super::runs::{Attempt, Guardian};
 use super::scenario::{self, MS, SECOND};
@@ -52,6 +54,7 @@ pub(super) struct Process {
     /// The lease and the tasks as the loop has published them.
     pub(super) lease: Option<Lease>,
     pub(super) shown: Option<Arc<Snapshot>>,
+    pub(super) told: Told,
     pub(super) guardian: Guardian,
     pub(super) attempts: BTreeMap<RunId, Attempt>,
     pub(super) executor: Executor,
@@ -168,7 +171,8 @@ impl World {
             committing_providers: BTreeSet::new(),
             rules: self.rules,
         };
-        let (files, view) = (scenario::files(machine.has_extra_task), Arc::new(cluster.view().clone()));
+        let (files, view) =
+            (scenario::files(&self.scenario, self.module, machine.has_extra_task), Arc::new(cluster.view().clone()));
         let coordinator = Coordinator::new(settings, files, view, seeds[1], time);
         machine.process = Some(Process {
             life,
@@ -178,6 +182,7 @@ impl World {
             shown: coordinator.snapshot().cloned(),
             coordinator,
             lease: None,
+            told: Told::default(),
             guardian: Guardian::default(),
             attempts: BTreeMap::new(),
             executor: Executor::new(delegation),
@@ -307,7 +312,12 @@ impl World {
         process.seen_view = view.index;
         process.guardian.death_notice = process.cluster.death_notice();
         process.guardian.runs_ended = process.cluster.runs_ended_message();
-        self.pass(life, LOOP, move |world| world.with_coordinator(life, |it, time| it.handle_view(view, None, time)));
+        let here = view.members.iter().filter(|it| matches!(it.state, MemberState::Alive | MemberState::Suspect));
+        let members = here.map(|it| task::MemberInput { id: it.id.to_string(), ..task::MemberInput::default() });
+        let members: Option<Vec<_>> = self.scenario.is_operated().then(|| members.collect());
+        self.pass(life, LOOP, move |world| {
+            world.with_coordinator(life, |it, time| it.handle_view(view, members.as_deref(), time));
+        });
     }
 
     fn obey(&mut self, life: Life, output: cluster::Output) {
@@ -468,6 +478,10 @@ impl World {
             let is_blind = world.outages.blind.contains(&life.host);
             if !is_blind && world.process(life).is_some_and(|process| process.watches) {
                 world.with_coordinator(life, |it, time| it.handle_data(&scenario::query(), &data, time));
+                if world.scenario.is_operated() {
+                    let data = Arc::new(world.guarded.data());
+                    world.with_coordinator(life, |it, time| it.handle_data(&scenario::services_query(), &data, time));
+                }
             }
         });
     }
@@ -480,6 +494,7 @@ impl World {
             let load = || Load { writes_logs: false, executes_for_others: !process.executor.runs.is_empty() };
             let Some(output) = process.coordinator.poll_output(load) else {
                 let timeout = process.coordinator.poll_timeout();
+                self.check_told(life);
                 return self.wake(life, LOOP, timeout);
             };
             self.carry_out(life, output);
@@ -498,10 +513,10 @@ impl World {
             Output::Lease(_) | Output::Publish | Output::Watch(_) => String::new(),
             other => format!("n{} {other:?}", life.host + 1),
         });
-        if let Output::Run(start) | Output::Assign(start, _) = &output {
-            let is_current = self.leader() == Some(life);
-            self.check_pause(start, is_current);
-            self.check_holds(start, is_current);
+        match &output {
+            Output::Run(start) => self.check_start(life, start, &self.hosts[life.host].id.clone()),
+            Output::Assign(start, member) => self.check_start(life, start, member),
+            _ => {}
         }
         let Some(process) = self.process(life) else { return };
         match output {
@@ -511,14 +526,20 @@ impl World {
                 });
             }
             Output::Propose(epoch, entries) => {
-                let then = move |world: &mut Self, outcome| {
+                let written = entries.clone();
+                let then = move |world: &mut Self, outcome: Result<(), ProposeError>| {
+                    if outcome.is_ok() {
+                        world.process(life).unwrap().told.note_committed(written);
+                    }
                     world.with_coordinator(life, |it, time| it.handle_written(epoch, outcome, time));
                 };
                 self.propose(life, epoch, entries, Box::new(then));
             }
             Output::Recover(epoch) => {
                 let then = move |world: &mut Self, values: Values| {
-                    world.with_coordinator(life, |it, time| it.handle_stored(epoch, Ok(Stored::decode(&values)), time));
+                    let stored = Stored::decode(&values);
+                    world.process(life).unwrap().told.committed = values;
+                    world.with_coordinator(life, |it, time| it.handle_stored(epoch, Ok(stored), time));
                 };
                 self.read(life, String::new(), Box::new(then));
             }
@@ -526,7 +547,12 @@ impl World {
                 process.lease = lease;
                 process.guardian.lease = lease.or(process.guardian.lease);
             }
-            Output::Publish => process.shown = process.coordinator.snapshot().cloned(),
+            Output::Publish => {
+                (process.shown, process.told.has_published) = (process.coordinator.snapshot().cloned(), true);
+            }
+            Output::Recap(recap) => self.check_recap(life, *recap),
+            Output::Event(event) => self.check_event(life, *event),
+            Output::ReadStates(epoch, tasks) => self.read_states(life, epoch, tasks),
             Output::Expect(expected) => self.check_expected(&expected),
             Output::Watch(queries) => {
                 let watched = std::mem::replace(&mut process.watches, !queries.is_empty());

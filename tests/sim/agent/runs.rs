@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use quorate_core::cluster::settings::Profile;
 use quorate_core::cluster::{DeathNotice, Lease};
+use quorate_core::coordinator::TrialResult;
 use quorate_core::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd};
 use quorate_core::task::{Fingerprint, Outcome, Purpose, RunId, Start};
 use quorate_proto::Epoch;
 
-use super::scenario::{MODULE, MS, SECOND};
+use super::scenario::{GUARDED, LAB, MODULE, MS, RENAMED, REVIEWED, SECOND};
 use super::terraform::Apply;
 use super::world::{Life, World};
 use crate::leadership::clock::Real;
@@ -33,6 +34,8 @@ pub(super) struct Attempt {
     /// It runs under the authority of another leader.
     pub(super) is_delegated: bool,
     cancelled: Option<String>,
+    /// What its caller gets.
+    found: Option<TrialResult>,
 }
 
 /// The process of an attempt.
@@ -79,9 +82,12 @@ impl World {
 
     /// Takes an attempt. Returns the call that enters it in the journal, unless it is not needed.
     pub(super) fn prepare(&mut self, life: Life, start: Start, is_delegated: bool) -> Option<Call> {
-        let (run, attempt, is_needed) =
-            (start.run, start.attempt, start.unless != Some(Self::fingerprint(life, &start)));
-        self.process(life)?.attempts.insert(run, Attempt { start, is_delegated, cancelled: None });
+        let (run, attempt, is_needed) = (
+            start.run,
+            start.attempt,
+            start.purpose != Purpose::Apply || start.unless != Some(Self::fingerprint(life, &start)),
+        );
+        self.process(life)?.attempts.insert(run, Attempt { start, is_delegated, cancelled: None, found: None });
         if !is_needed {
             self.stats.count("runs not needed");
             self.end(life, run, Outcome::Unchanged);
@@ -94,7 +100,7 @@ impl World {
     pub(super) fn spawn(&mut self, life: Life, run: RunId) {
         let (now, margin) = (self.time(life.host).now, Profile::Local.timing().lease.start_margin);
         let process = self.process(life).unwrap();
-        let Attempt { start, is_delegated, cancelled } = &process.attempts[&run];
+        let Attempt { start, is_delegated, cancelled, .. } = &process.attempts[&run];
         let lease = if *is_delegated {
             process.executor.runs.lease(run).filter(|_| !process.executor.runs.is_stopped(run))
         } else {
@@ -107,13 +113,20 @@ impl World {
             return self.end(life, run, Outcome::Interrupted("no lease".to_owned()));
         }
         let start = start.clone();
+        if start.task == REVIEWED && !self.begin_reviewed(life, &start) {
+            return self.end(life, run, Outcome::Failure("the leader does not answer".to_owned()));
+        }
+        if start.task == LAB {
+            self.check_lab(&start);
+        }
         self.check_spawn(life, &start);
         let length = if self.rng.percent(25) && !self.is_calm() {
             self.rng.range(SECOND, 3 * SECOND)
         } else {
             self.rng.around(120 * MS)
         };
-        let apply = (start.task == MODULE && start.purpose == Purpose::Apply).then(Apply::default);
+        let apply =
+            ([MODULE, RENAMED].contains(&start.task.as_str()) && start.purpose == Purpose::Apply).then(Apply::default);
         let (number, is_stubborn) = (self.number(), self.rng.percent(60));
         let child =
             Child { life, start, ends_at: self.now + length, is_stubborn, kill_at: None, apply, orphaned: None };
@@ -175,27 +188,38 @@ impl World {
     fn exit(&mut self, number: u64, status: Option<i32>) {
         let Child { life, start, kill_at, orphaned, .. } = self.children.remove(&number).unwrap();
         self.trace(|| format!("n{} the process of {} {} ends with {status:?}", life.host + 1, start.task, start.run));
+        let (done, found) = match start.task.as_str() {
+            _ if status != Some(0) => (Outcome::Failure("exit status 1".to_owned()), None),
+            REVIEWED => (self.finish_reviewed(&start), None),
+            GUARDED => (self.guarded.finish(&start), None),
+            LAB => self.finish_lab(&start),
+            _ => (Outcome::Success, None),
+        };
         if let Some(guardian) = orphaned {
             return self.release(life, guardian);
         }
-        let cancelled =
-            self.process(life).unwrap().attempts[&start.run].cancelled.clone().filter(|_| kill_at.is_some());
+        let attempt = self.process(life).unwrap().attempts.get_mut(&start.run).unwrap();
+        attempt.found = found.filter(|_| kill_at.is_none());
+        let cancelled = attempt.cancelled.clone().filter(|_| kill_at.is_some());
         if status == Some(0) && cancelled.is_none() {
             self.checks.note_success(&start, self.scenario.loses_no_result());
         }
         let outcome = match (cancelled, kill_at, status) {
             (Some(by), ..) => Outcome::Cancelled(by),
-            (_, None, Some(0)) => Outcome::Success,
-            (_, None, _) => Outcome::Failure("exit status 1".to_owned()),
+            (_, None, _) => done,
             (.., Some(status)) if start.succeeds_although_stopped(status, self.rules) => Outcome::Success,
             _ => Outcome::Interrupted("stopped".to_owned()),
         };
-        self.later(life, 300, move |world| world.end(life, start.run, outcome));
+        self.later(life, 300, move |world| match start.task.as_str() {
+            REVIEWED => world.end_reviewed(life, &start, outcome),
+            LAB => world.end_lab(life, &start, outcome),
+            _ => world.end(life, start.run, outcome),
+        });
     }
 
     /// Reports the end of an attempt to its leader.
     pub(super) fn end(&mut self, life: Life, run: RunId, outcome: Outcome) {
-        let Attempt { start, is_delegated, .. } = self.process(life).unwrap().attempts.remove(&run).unwrap();
+        let Attempt { start, is_delegated, found, .. } = self.process(life).unwrap().attempts.remove(&run).unwrap();
         let (fingerprint, interrupted) = (Some(Self::fingerprint(life, &start)), start.must_be_repeated(&outcome));
         let end = RunEnd {
             counts: outcome != Outcome::Unchanged,
@@ -207,7 +231,7 @@ impl World {
         if is_delegated {
             self.report_end(life, run, start.attempt, end, None);
         } else {
-            self.with_coordinator(life, |coordinator, time| coordinator.handle_run_ended(run, end, None, time));
+            self.with_coordinator(life, |coordinator, time| coordinator.handle_run_ended(run, end, found, time));
         }
     }
 

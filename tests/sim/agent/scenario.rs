@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_core::task::consul_data::KvQuery;
-use quorate_core::task::spec::{Condition, Retry, TerraformWork, Work};
+use quorate_core::task::consul_data::{KvQuery, ServiceQuery};
+use quorate_core::task::spec::{
+    Approval, Buffer, Condition, Drift, Guards, NamedService, Park, Retry, RetryLater, Services, TerraformWork, Work,
+};
 use quorate_core::task::{Query, TaskSpec};
 
 use super::faults::Fault;
@@ -21,6 +23,15 @@ pub(super) const MODULE: &str = "net";
 pub(super) const BACKUP: &str = "backup";
 /// A command that runs only on request.
 pub(super) const MANUAL: &str = "manual";
+/// The later name of [`MODULE`], if it is renamed.
+pub(super) const RENAMED: &str = "network";
+/// A module whose plans wait for approval, with drift checks.
+pub(super) const REVIEWED: &str = "edge";
+/// A command that follows services, with guards.
+pub(super) const GUARDED: &str = "lb";
+pub(super) const MIN_INSTANCES: u16 = 2;
+/// A module on which a person uses Terraform.
+pub(super) const LAB: &str = "lab";
 /// The names that clients create and delete.
 pub(super) const OF_API: [&str; 2] = ["t0", "t1"];
 
@@ -75,7 +86,13 @@ impl Scenario {
         faults: &[Fault::Kill, Fault::PowerLoss, Fault::Partition, Fault::LoseTcp, Fault::StopLeader, Fault::Terminate],
         ..Self::MIXED
     };
-    pub(super) const ALL: [Self; 9] = [
+    const OPERATED: Self = Self { name: "agent-operated", ..Self::MIXED };
+    const OPERATED_DELEGATED: Self = Self { name: "agent-operated-delegated", ..Self::DELEGATED };
+    const RENAMES: Self = Self { name: "agent-renames", ..Self::MIXED };
+    pub(super) const ALL: [Self; 12] = [
+        Self::OPERATED,
+        Self::OPERATED_DELEGATED,
+        Self::RENAMES,
         Self::OUTAGES,
         Self::MIXED,
         Self::DELEGATED,
@@ -86,6 +103,39 @@ impl Scenario {
         Self::SINGLE,
         Self::CALM,
     ];
+
+    /// Whether it has [`REVIEWED`], [`GUARDED`] and [`LAB`].
+    pub(super) fn is_operated(&self) -> bool {
+        [Self::OPERATED.name, Self::OPERATED_DELEGATED.name].contains(&self.name)
+    }
+
+    pub(super) fn renames(&self) -> bool {
+        self.name == Self::RENAMES.name
+    }
+
+    /// Whether this task is in the files from the start to the end.
+    pub(super) fn keeps(&self, task: &str) -> bool {
+        [BACKUP, MANUAL, REVIEWED, GUARDED].contains(&task) || task == MODULE && !self.renames()
+    }
+
+    /// What a band of this scenario must have done.
+    pub(super) fn due(&self) -> &'static [&'static str] {
+        if self.is_operated() {
+            &[
+                "plans applied",
+                "rejections",
+                "drift checks",
+                "cancellations",
+                "later retries",
+                "manual runs",
+                "destructions",
+            ]
+        } else if self.renames() {
+            &["states moved"]
+        } else {
+            &["events"]
+        }
+    }
 
     pub(super) fn has_holds(&self) -> bool {
         self.name == Self::HOLDS.name
@@ -109,6 +159,14 @@ pub(super) fn query() -> Query {
     Query::Kv(key())
 }
 
+fn service() -> ServiceQuery {
+    ServiceQuery { name: "web".to_owned(), ..ServiceQuery::default() }
+}
+
+pub(super) fn services_query() -> Query {
+    Query::Service(service())
+}
+
 pub(super) fn on_consul() -> Condition {
     Condition::ConsulKv { kv: key(), use_as_module_input: true }
 }
@@ -130,12 +188,30 @@ pub(super) fn module(name: &str, condition: Condition) -> TaskSpec {
 }
 
 /// The tasks of the configuration files. Reloads add and remove the last one.
-pub(super) fn files(has_extra: bool) -> Vec<TaskSpec> {
+pub(super) fn files(scenario: &Scenario, module_name: &str, has_extra: bool) -> Vec<TaskSpec> {
     let mut files = vec![
-        module(MODULE, on_consul()),
+        module(module_name, on_consul()),
         command(BACKUP, on_schedule("*/2 * * * * * *")),
         command(MANUAL, on_schedule("0 0 1 1 * 2090")),
     ];
+    if scenario.is_operated() {
+        files.extend(operated());
+    }
     files.extend(has_extra.then(|| command("extra", on_consul())));
     files
+}
+
+fn operated() -> [TaskSpec; 4] {
+    let ms = Duration::from_millis;
+    let retry_later = RetryLater { enabled: Some(true), base: ms(300), cap: ms(1_000) };
+    let mut reviewed = module(REVIEWED, on_consul());
+    reviewed.run.review.approval = Approval::Always;
+    (reviewed.run.drift, reviewed.run.retry_later) = (Some(Drift { every: ms(300), corrects: true }), retry_later);
+
+    let services = Services::Names(vec![NamedService { query: service(), meta: BTreeMap::new() }]);
+    let mut guarded = command(GUARDED, Condition::Services { services, use_as_module_input: true });
+    guarded.guards = Guards { min_instances: Some(MIN_INSTANCES.into()), max_change_percent: Some(50) };
+    guarded.buffer = Some(Buffer { min: ms(100), max: ms(400) });
+    (guarded.park, guarded.run.retry_later) = (Some(Park { after: 2, base: ms(400), cap: ms(1_500) }), retry_later);
+    [reviewed, guarded, module(LAB, on_consul()), command("peers", Condition::Members { use_as_module_input: true })]
 }

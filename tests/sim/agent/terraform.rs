@@ -8,7 +8,7 @@ use quorate_core::state::{self, Caller, Document, Fence, Leadership, Request, St
 use serde_json::{Value, json};
 
 use super::host::Then;
-use super::scenario::{MODULE, MS};
+use super::scenario::MS;
 use super::world::{Life, World};
 use crate::leadership::clock::Real;
 
@@ -44,15 +44,16 @@ impl Apply {
 /// The serial and the resources of a state.
 fn parse(content: &[u8]) -> (u64, Vec<u64>) {
     let state: Value = serde_json::from_slice(content).unwrap();
-    (state["serial"].as_u64().unwrap(), serde_json::from_value(state["resources"].clone()).unwrap())
+    let resources = state["resources"].as_array().unwrap().iter().map(|it| it["id"].as_u64().unwrap());
+    (state["serial"].as_u64().unwrap(), resources.collect())
 }
 
 /// The decision of the real state service about a call, from these registers.
 fn decide(call: StateCall, values: &Values, leadership: &Leadership) -> state::Decision {
-    let document = Document::decode(values.get(&state::index_key(MODULE)).map(Vec::as_slice)).unwrap();
+    let document = Document::decode(values.get(&state::index_key(&call.task)).map(Vec::as_slice)).unwrap();
     let content = state::needs(&call, &document).and_then(|key| values.get(&key).cloned());
     let fence = RUN
-        .get(values, MODULE)
+        .get(values, &call.task)
         .map(|it| Fence { token: Token { epoch: it.epoch, run: it.run }, finished: it.finished });
     state::decide(call, document, content, fence, leadership, 0)
 }
@@ -71,15 +72,18 @@ impl World {
             Step::Lock => Request::Lock { info },
             Step::Get => Request::Get { version: None },
             Step::Put => {
+                let module = format!("module.{}", child.start.task);
+                let resources: Vec<_> = apply.resources.iter().map(|id| json!({"module": module, "id": id})).collect();
                 // It is too large for a register, so it needs TCP.
-                let state = json!({"lineage": "l", "serial": apply.serial, "resources": apply.resources, "more": " ".repeat(2_100)});
+                let state =
+                    json!({"lineage": "l", "serial": apply.serial, "resources": resources, "more": " ".repeat(2_100)});
                 Request::Put { lock_id: Some(number.to_string()), content: state.to_string().into_bytes() }
             }
             Step::Unlock | Step::Over(_) => Request::Unlock { info },
         };
         let (host, token) = (child.life.host, Token { epoch: child.start.epoch, run: child.start.run });
         let caller = Caller::Run { token, agent: self.hosts[host].id.clone() };
-        let call = StateCall { task: MODULE.into(), caller, request };
+        let call = StateCall { task: child.start.task.clone(), caller, request };
         let then = move |world: &mut Self, answer| world.handle_state_answer(number, step, answer);
         self.send(host, leader, move |world| world.serve_state(leader, call, Box::new(then)));
     }
@@ -97,6 +101,9 @@ impl World {
             (Step::Get, answer @ (StateAnswer::Content { .. } | StateAnswer::Nothing)) => {
                 if let StateAnswer::Content { content, .. } = answer {
                     (apply.serial, apply.resources) = parse(&content);
+                }
+                if let Some(lacking) = self.checks.resources.iter().find(|it| !apply.resources.contains(it)) {
+                    return self.fail("state", format!("an apply begins without the resource {lacking}"));
                 }
                 apply.serial += 1;
                 apply.resources.push(resource);
@@ -122,13 +129,13 @@ impl World {
 
     /// As `run::state`: reads the registers one after the other, decides, and writes. A later request of the task
     /// replaces one that is not answered, because its caller has given up.
-    fn serve_state(&mut self, life: Life, call: StateCall, then: Then<StateAnswer>) {
+    pub(super) fn serve_state(&mut self, life: Life, call: StateCall, then: Then<StateAnswer>) {
         let Some(leadership) = self.leadership(life) else { return };
         let request = self.number();
         self.process(life).unwrap().state_locks.insert(call.task.to_string(), request);
-        let prefixes = vec![RUN.register.key(MODULE), STATE_CONTENT.key(MODULE), state::index_key(MODULE)];
+        let prefixes = vec![RUN.register.key(&call.task), STATE_CONTENT.key(&call.task), state::index_key(&call.task)];
         let serve = move |world: &mut Self, values: Values| {
-            if world.process(life).unwrap().state_locks.get(MODULE) != Some(&request) {
+            if world.process(life).unwrap().state_locks.get(call.task.as_str()) != Some(&request) {
                 return;
             }
             let state::Decision { answer, writes } = decide(call, &values, &leadership);
@@ -155,8 +162,8 @@ impl World {
     }
 
     /// The resources in the state that this leader has. `Err`: it cannot be read.
-    pub(super) fn stored_resources(&mut self, life: Life, values: &Values) -> Result<Vec<u64>, String> {
-        let call = StateCall { task: MODULE.into(), caller: Caller::Operator, request: Request::Get { version: None } };
+    pub(super) fn stored_resources(&mut self, life: Life, task: &str, values: &Values) -> Result<Vec<u64>, String> {
+        let call = StateCall { task: task.into(), caller: Caller::Operator, request: Request::Get { version: None } };
         match decide(call, values, &self.leadership(life).ok_or("nobody leads")?).answer {
             StateAnswer::Content { content, .. } => Ok(parse(&content).1),
             StateAnswer::Nothing => Ok(Vec::new()),

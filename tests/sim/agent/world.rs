@@ -9,12 +9,15 @@ use quorate_proto::BlobHash;
 
 use super::checks::Checks;
 use super::clients::Clients;
+use super::guards::Guarded;
 use super::holds::Holds;
 use super::host::{Host, Input};
+use super::manual::Lab;
 use super::outages::Outages;
 use super::pause::Operator;
+use super::reviews::Reviews;
 use super::runs::Child;
-use super::scenario::{CALM_FROM, MS, SECOND, Scenario};
+use super::scenario::{CALM_FROM, MODULE, MS, SECOND, Scenario};
 use crate::event_queue::EventQueue;
 use crate::leadership::clock::Real;
 use crate::leadership::facts::Violation;
@@ -57,6 +60,11 @@ pub(super) struct World {
     pub(super) clients: Clients,
     pub(super) operator: Operator,
     pub(super) holds: Holds,
+    pub(super) reviews: Reviews,
+    pub(super) guarded: Guarded,
+    pub(super) lab: Lab,
+    /// The name of the module in the files.
+    pub(super) module: &'static str,
     pub(super) checks: Checks,
     pub(super) stats: Stats,
     numbers: u64,
@@ -95,6 +103,10 @@ impl World {
             clients: Clients::default(),
             operator: Operator::default(),
             holds: Holds::default(),
+            reviews: Reviews::default(),
+            guarded: Guarded::default(),
+            lab: Lab::default(),
+            module: MODULE,
             checks: Checks::default(),
             stats: Stats::default(),
             numbers: 0,
@@ -115,6 +127,14 @@ impl World {
         }
         if self.scenario.has_holds() {
             self.after(2 * SECOND, Self::change_holds);
+        }
+        if self.scenario.is_operated() {
+            for operator in [Self::review, Self::change_services, Self::operate_guarded, Self::operate_lab] {
+                self.after(SECOND, operator);
+            }
+        }
+        if self.scenario.renames() {
+            self.soon(CALM_FROM, Self::rename);
         }
         self.run_until(CALM_FROM)?;
         let mut unmet = Ok(());

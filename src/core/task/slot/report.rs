@@ -63,20 +63,24 @@ impl Slot {
             progress,
             deleted: self.definition.removed,
             holds: self.holds.clone(),
-            run: self.shown_run().map(|run| ActiveRun {
-                id: run.id,
-                start_time: run.began,
-                trigger: run.trigger,
-                cancelled_by: run.cancelled.clone(),
-                changed: run.changed.clone(),
-                agent: self.last_run.home.clone(),
-            }),
+            run: self.active_run(),
             grace: self.definition.spec.grace,
             timeout: self.definition.spec.timeout,
             drift: self.history.kept().drift.clone(),
             agent: self.last_run.home.clone(),
             unplaced: self.obstacles.unplaced.as_ref().filter(|unplaced| unplaced.is_for_good()).map(Unplaced::text),
         }
+    }
+
+    pub(in crate::task) fn active_run(&self) -> Option<ActiveRun> {
+        self.shown_run().map(|run| ActiveRun {
+            id: run.id,
+            start_time: run.began,
+            trigger: run.trigger,
+            cancelled_by: run.cancelled.clone(),
+            changed: run.changed.clone(),
+            agent: self.last_run.home.clone(),
+        })
     }
 
     pub(in crate::task) fn activity(&self, queued: impl FnOnce(&Self) -> String, at: Option<Moment>) -> Activity {

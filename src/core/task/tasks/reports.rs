@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{TaskError, Tasks};
 use crate::task::RunId;
-use crate::task::report::{Progress, TaskReport};
+use crate::task::report::{ActiveRun, Progress, TaskReport};
 use crate::task::slot::Slot;
 
 impl Tasks {
@@ -30,6 +30,11 @@ impl Tasks {
             return Err(TaskError::Active(task.into()));
         }
         if slot.definition.enabled { Ok(()) } else { Err(TaskError::Disabled(task.into())) }
+    }
+
+    /// The run that the report about this task shows.
+    pub fn active_run(&self, task: &str) -> Option<ActiveRun> {
+        self.slots.iter().find(|slot| slot.name() == task)?.active_run()
     }
 
     /// Whether this task has an active run.

@@ -1,0 +1,294 @@
+//! What a leader tells about its tasks: the source of `/v1/events` and of notices (docs/protocol.md, O11).
+//!
+//! The machine that makes a decision notes its event here. The event waits for the writes of that decision, so events come
+//! in the order of the commits, and none is merged with another.
+//!
+//! # Invariants
+//!
+//! - After its [`Recap`], a leader tells the end of a run at most once, and nothing about the run afterwards.
+//! - A run whose start it has told gets its end, unless the leadership ends first. This includes runs that leave nothing in
+//!   the history: drift checks, and runs of deleted tasks.
+//!
+//! An end has no start if the run was a tick without work, the first run of a new task, or that of a former leader.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use chrono::{DateTime, Local};
+use quorate_proto::Epoch;
+
+use super::Snapshot;
+use crate::hold::Hold;
+use crate::records::plans::PlanView;
+use crate::task::drift::DriftState;
+use crate::task::report::{ActiveRun, CutShort, EVENTS_SHOWN, RunEvent};
+use crate::task::{Outcome, RunId, SavedHistory, TaskName, TaskReport, Tasks, Trigger};
+
+/// Limit of the ends that a new leader tells again.
+const REPEATED_MAX: usize = 500;
+
+/// Something that has happened to a task.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TaskEvent {
+    /// The task.
+    pub task: TaskName,
+    /// What has happened.
+    pub what: Happened,
+}
+
+/// The kinds of [`TaskEvent`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Happened {
+    /// A run began, or this leader has adopted it.
+    Started(ActiveRun),
+    /// Somebody has cancelled a run, which ends within its grace.
+    Cancelled(ActiveRun),
+    /// A run has ended.
+    Ended {
+        /// Its result.
+        event: RunEvent,
+        /// It is the first success after a failure.
+        recovers: bool,
+    },
+    /// Drift was found, or is gone.
+    Drift(DriftState),
+    /// The task is held or marked.
+    Held(Hold),
+    /// That is over.
+    Released(Hold),
+    /// A plan waits for a person, or is decided.
+    Plan(Arc<PlanView>),
+    /// The plan is gone, because it was applied or a run found that nothing needs approval.
+    PlanGone(Arc<PlanView>),
+}
+
+impl TaskEvent {
+    /// The ends of the runs in a report, oldest first.
+    pub fn ends(report: &TaskReport) -> impl Iterator<Item = Self> {
+        let ended = |(place, event)| Happened::ended(event, &report.events[place + 1..]);
+        report.events.iter().enumerate().rev().map(ended).map(|what| Self { task: report.name.clone(), what })
+    }
+
+    /// The result, if this is the end of a run.
+    pub fn result(&self) -> Option<&RunEvent> {
+        if let Happened::Ended { event, .. } = &self.what { Some(event) } else { None }
+    }
+}
+
+impl Happened {
+    /// `before`: the runs before it, newest first.
+    fn ended<'a>(event: &RunEvent, before: impl IntoIterator<Item = &'a RunEvent>) -> Self {
+        // A waiting plan is no success yet, and an interrupted run says nothing about the task.
+        let is_good = |event: &RunEvent| event.success && event.cut_short.is_none();
+        let last = || before.into_iter().find(|event| event.is_failure() || is_good(event));
+        Self::Ended { event: event.clone(), recovers: is_good(event) && last().is_some_and(RunEvent::is_failure) }
+    }
+}
+
+/// What a new leader tells first, because the former one may have ended before it could.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Recap {
+    /// The epoch of the new leader.
+    pub epoch: Epoch,
+    /// The newest earlier epoch in which a run has ended.
+    pub former: Option<u64>,
+    /// The newest ends of that epoch, oldest first.
+    pub ended: Vec<TaskEvent>,
+    /// Older ends of that epoch may be missing.
+    pub is_cut: bool,
+    /// The holds and the plans.
+    pub standing: Vec<TaskEvent>,
+}
+
+impl Recap {
+    fn new(epoch: Epoch, found: &Snapshot) -> Self {
+        let epochs = found.tasks.iter().flat_map(|task| &task.events).map(|event| event.epoch);
+        let former = epochs.filter(|of| *of < epoch.0).max();
+        let is_recent = |end: &TaskEvent| end.result().is_some_and(|it| Some(it.epoch) >= former);
+        let mut ended: Vec<_> = found.tasks.iter().flat_map(|task| TaskEvent::ends(task)).filter(is_recent).collect();
+        ended.sort_by_key(|end| end.result().map(|event| event.end_time));
+        let is_whole = |task: &Arc<TaskReport>| {
+            task.events.len() < EVENTS_SHOWN || task.events.iter().any(|event| Some(event.epoch) < former)
+        };
+        let is_cut = ended.len() > REPEATED_MAX || !found.tasks.iter().all(is_whole);
+        ended.drain(..ended.len().saturating_sub(REPEATED_MAX));
+        let holds =
+            found.tasks.iter().flat_map(|it| it.holds.iter().map(|hold| (&it.name, Happened::Held(hold.clone()))));
+        let plans = found.plans.iter().map(|(task, plan)| (task, Happened::Plan(plan.clone())));
+        let standing = holds.chain(plans).map(|(task, what)| TaskEvent { task: task.clone(), what }).collect();
+        Self { epoch, former, ended, is_cut, standing }
+    }
+}
+
+/// How far the history of a task is told.
+#[derive(Debug, Default)]
+struct Cursor {
+    /// Its newest run, and the epoch of that.
+    newest: Option<(RunId, u64)>,
+    drifts_since: Option<DateTime<Local>>,
+}
+
+/// A run whose start is told, and whose end is not.
+#[derive(Debug)]
+struct Open {
+    task: TaskName,
+    run: ActiveRun,
+    /// How its newest attempt has ended, and with which exit code.
+    last: Option<(Outcome, Option<i32>)>,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Events {
+    /// `None`: this agent does not lead, or still takes over. It tells nothing.
+    epoch: Option<Epoch>,
+    cursors: BTreeMap<TaskName, Cursor>,
+    open: BTreeMap<RunId, Open>,
+    /// Open runs that may be over without an entry in the history.
+    doubtful: Vec<RunId>,
+    noted: Vec<TaskEvent>,
+}
+
+impl Events {
+    /// A new leader has found these tasks.
+    pub(super) fn begin(epoch: Epoch, found: &Snapshot) -> (Self, Recap) {
+        let cursor = |task: &Arc<TaskReport>| {
+            let (newest, drifts_since) =
+                (task.events.first().map(|it| (it.id, it.epoch)), drifts_since(task.drift.as_ref()));
+            (task.name.clone(), Cursor { newest, drifts_since })
+        };
+        let events = Self { epoch: Some(epoch), cursors: found.tasks.iter().map(cursor).collect(), ..Self::default() };
+        (events, Recap::new(epoch, found))
+    }
+
+    pub(super) fn note(&mut self, task: &TaskName, what: Happened) {
+        self.noted.extend(self.epoch.map(|_| TaskEvent { task: task.clone(), what }));
+    }
+
+    /// A run enters the journal, or gets an end without that. Only the first call for a run counts.
+    pub(super) fn note_start(&mut self, task: &TaskName, id: RunId, tasks: &Tasks) {
+        if self.epoch.is_none() || self.open.contains_key(&id) {
+            return;
+        }
+        // The end of one of Terraform's own commands is no event of the task.
+        let Some(run) = tasks.active_run(task).filter(|run| run.id == id && run.trigger != Trigger::Terraform) else {
+            return;
+        };
+        let run = ActiveRun { cancelled_by: None, ..run };
+        self.note(task, Happened::Started(run.clone()));
+        self.open.insert(id, Open { task: task.clone(), run, last: None });
+    }
+
+    /// Only the first caller that cancels a run counts.
+    pub(super) fn note_cancel(&mut self, task: &TaskName, id: RunId, by: &str, tasks: &Tasks) {
+        self.note_start(task, id, tasks);
+        if let Some(Open { run, .. }) = self.open.get_mut(&id).filter(|open| open.run.cancelled_by.is_none()) {
+            run.cancelled_by = Some(by.to_owned());
+            let cancelled = Happened::Cancelled(run.clone());
+            self.note(task, cancelled);
+        }
+    }
+
+    /// An attempt has ended. Another one may follow.
+    pub(super) fn note_attempt(&mut self, id: RunId, outcome: &Outcome, exit_code: Option<i32>) {
+        if let Some(open) = self.open.get_mut(&id) {
+            open.last = Some((outcome.clone(), exit_code));
+            self.doubtful.push(id);
+        }
+    }
+
+    /// The history of a task is written.
+    pub(super) fn note_history(&mut self, task: &TaskName, history: &SavedHistory) {
+        if self.epoch.is_none() {
+            return;
+        }
+        let (newest, drifts_since) =
+            (history.events.front().map(|it| (it.id, it.epoch)), drifts_since(history.drift.as_ref()));
+        let before = self.cursors.insert(task.clone(), Cursor { newest, drifts_since }).unwrap_or_default();
+        let is_new = |event: &&RunEvent| before.newest.is_none_or(|(id, _)| id != event.id);
+        let new = history.events.iter().take_while(is_new).count();
+        // The real end of a cancelled run that was adopted replaces the one from the take-over.
+        let is_replaced = history.events.get(new).is_some_and(|it| before.newest != Some((it.id, it.epoch)));
+        for place in (0..new + usize::from(is_replaced)).rev() {
+            self.open.remove(&history.events[place].id);
+            self.note(task, Happened::ended(&history.events[place], history.events.range(place + 1..)));
+        }
+        if let Some(drift) = history.drift.as_ref().filter(|_| drifts_since != before.drifts_since) {
+            self.note(task, Happened::Drift(drift.clone()));
+        }
+    }
+
+    /// The holds of a task are written.
+    pub(super) fn note_holds(&mut self, task: &TaskName, before: &[Hold], after: &[Hold]) {
+        let lacks = |holds: &[Hold], hold: &Hold| {
+            !holds.iter().any(|it| (it.reason, it.since_ms) == (hold.reason, hold.since_ms))
+        };
+        let released = before.iter().filter(|hold| lacks(after, hold)).cloned().map(Happened::Released);
+        let placed = after.iter().filter(|hold| lacks(before, hold)).cloned().map(Happened::Held);
+        for what in released.chain(placed) {
+            self.note(task, what);
+        }
+    }
+
+    /// A task is removed. Its run ends here if it is between two attempts.
+    pub(super) fn note_removed(&mut self, task: &TaskName) {
+        self.cursors.remove(task);
+        self.doubtful.extend(self.open.iter().filter(|(_, open)| open.task == *task).map(|(run, _)| *run));
+    }
+
+    /// The events of the decisions so far. Call it when the changed histories are written.
+    pub(super) fn take(&mut self, tasks: &Tasks, now: DateTime<Local>) -> Vec<TaskEvent> {
+        for run in std::mem::take(&mut self.doubtful) {
+            if self.open.contains_key(&run)
+                && !tasks.is_open(run)
+                && let Some((open, epoch)) = self.open.remove(&run).zip(self.epoch)
+            {
+                self.noted.push(open.end(epoch, now));
+            }
+        }
+        std::mem::take(&mut self.noted)
+    }
+}
+
+impl Open {
+    /// The end of a run that no history has.
+    fn end(self, epoch: Epoch, now: DateTime<Local>) -> TaskEvent {
+        let Self { task, run, last } = self;
+        let (outcome, exit_code) = last.unwrap_or_else(|| (Outcome::Interrupted("the task is gone".to_owned()), None));
+        let (error, cut_short) = match (outcome, run.cancelled_by) {
+            (Outcome::Unchanged, _) if run.trigger == Trigger::Destroy => {
+                (Some("nothing was destroyed".to_owned()), Some(CutShort::Cancelled))
+            }
+            (Outcome::Success | Outcome::Unchanged | Outcome::Drifted(_), _) => (None, None),
+            (Outcome::Planned(_), _) => (None, Some(CutShort::Planned)),
+            (Outcome::Cancelled(by), _) | (_, Some(by)) => (Some(by), Some(CutShort::Cancelled)),
+            (Outcome::Failure(why), None) => (Some(why), None),
+            (Outcome::TimedOut(why), None) => (Some(why), Some(CutShort::TimedOut)),
+            (Outcome::Interrupted(why), None) => (Some(why), Some(CutShort::Interrupted)),
+        };
+        let event = RunEvent {
+            id: run.id,
+            success: error.is_none(),
+            start_time: run.start_time,
+            end_time: now,
+            error,
+            epoch: epoch.0,
+            trigger: run.trigger.as_str().to_owned(),
+            cut_short,
+            asked_by: None,
+            resources: None,
+            changed: run.changed,
+            agent: run.agent,
+            exit_code,
+            revision: None,
+        };
+        TaskEvent { task, what: Happened::Ended { event, recovers: false } }
+    }
+}
+
+fn drifts_since(drift: Option<&DriftState>) -> Option<DateTime<Local>> {
+    Some(drift?.found.as_ref()?.since)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,127 @@
+use std::time::Duration;
+
+use super::*;
+use crate::cluster::Now;
+use crate::hold::Reason;
+use crate::records::plans;
+use crate::task::spec::Work;
+use crate::task::{self, TaskSpec};
+
+const GOOD: (bool, Option<CutShort>) = (true, None);
+const BAD: (bool, Option<CutShort>) = (false, None);
+const NOW: Now = Now { mono: Duration::ZERO, boot: Duration::ZERO };
+
+fn wall() -> DateTime<Local> {
+    DateTime::UNIX_EPOCH.into()
+}
+
+fn event(run: u64, epoch: u64, (success, cut_short): (bool, Option<CutShort>)) -> RunEvent {
+    RunEvent {
+        id: RunId::from_u128(run.into()),
+        success,
+        start_time: wall(),
+        end_time: wall() + Duration::from_secs(run),
+        error: None,
+        epoch,
+        trigger: "schedule".to_owned(),
+        cut_short,
+        agent: None,
+        exit_code: None,
+        revision: None,
+        asked_by: None,
+        resources: None,
+        changed: None,
+    }
+}
+
+/// `events`: oldest first.
+fn history(events: &[RunEvent]) -> SavedHistory {
+    SavedHistory { events: events.iter().rev().cloned().collect(), ..SavedHistory::default() }
+}
+
+/// The task `web` with these events, and what a leader of epoch 9 finds.
+fn found(events: &[RunEvent]) -> (Tasks, Snapshot) {
+    let spec = TaskSpec::new("web", Work::Command { argv: vec!["true".to_owned()] });
+    let mut tasks = Tasks::new(vec![spec], task::Settings::default(), [0; 32]);
+    tasks.restore([("web".into(), history(events))].into(), &[].into());
+    let snapshot = Snapshot { tasks: tasks.reports(|_| None), ..Snapshot::default() };
+    (tasks, snapshot)
+}
+
+fn words(events: &[TaskEvent]) -> Vec<String> {
+    let words = |event: &TaskEvent| match &event.what {
+        Happened::Started(_) => "started".to_owned(),
+        Happened::Cancelled(_) => "cancelled".to_owned(),
+        Happened::Ended { recovers: true, .. } => "recovers".to_owned(),
+        Happened::Ended { event, .. } => format!("ended: {}", event.outcome()),
+        Happened::Drift(_) => "drift".to_owned(),
+        Happened::Held(hold) => format!("held: {}", hold.reason.as_str()),
+        Happened::Released(hold) => format!("released: {}", hold.reason.as_str()),
+        Happened::Plan(_) | Happened::PlanGone(_) => "plan".to_owned(),
+    };
+    events.iter().map(words).collect()
+}
+
+#[test]
+fn only_a_run_that_made_something_well_is_a_recovery() {
+    let (planned, interrupted) = ((true, Some(CutShort::Planned)), (false, Some(CutShort::Interrupted)));
+    let recovers = |outcomes: &[(bool, Option<CutShort>)]| {
+        let events: Vec<_> = outcomes.iter().map(|outcome| event(1, 7, *outcome)).collect();
+        matches!(Happened::ended(&events[0], &events[1..]), Happened::Ended { recovers: true, .. })
+    };
+    assert!(recovers(&[GOOD, BAD]) && recovers(&[GOOD, planned, interrupted, BAD]));
+    assert!(!recovers(&[GOOD, GOOD, BAD]) && !recovers(&[planned, BAD]) && !recovers(&[BAD, BAD]));
+}
+
+#[test]
+fn each_new_end_is_told_once_however_many_one_write_has() {
+    let all: Vec<_> = (0..9).map(|run| event(run, 9, if run == 0 { BAD } else { GOOD })).collect();
+    let (tasks, snapshot) = found(&all[..1]);
+    let (mut events, _) = Events::begin(Epoch(9), &snapshot);
+    events.note_history(&"web".into(), &history(&all));
+    events.note_history(&"web".into(), &history(&all));
+    let told = events.take(&tasks, wall());
+    assert!(told.iter().filter_map(TaskEvent::result).eq(&all[1..]));
+    assert_eq!(words(&told)[..2], ["recovers", "ended: success"]);
+}
+
+#[test]
+fn a_hold_that_is_released_at_once_is_told_too() {
+    let (tasks, snapshot) = found(&[]);
+    let (mut events, _) = Events::begin(Epoch(9), &snapshot);
+    let holds = [Hold::new("web", Reason::Renamed, String::new())];
+    for (before, after) in [(&[][..], &holds[..]), (&holds, &holds), (&holds, &[])] {
+        events.note_holds(&"web".into(), before, after);
+    }
+    assert_eq!(words(&events.take(&tasks, wall())), ["held: renamed", "released: renamed"]);
+}
+
+#[test]
+fn the_run_of_a_deleted_task_has_one_start_one_cancellation_and_one_end() {
+    let ((mut tasks, snapshot), web) = (found(&[]), TaskName::from("web"));
+    let (mut events, _) = Events::begin(Epoch(9), &snapshot);
+    tasks.handle_lease(Epoch(9), Vec::new(), NOW, wall());
+    let run = tasks.active_run(&web).unwrap().id;
+    for _ in 0..2 {
+        events.note_start(&web, run, &tasks);
+        events.note_cancel(&web, run, "cancelled by a1", &tasks);
+    }
+    tasks.remove(&web, NOW, wall());
+    events.note_removed(&web);
+    assert_eq!(words(&events.take(&tasks, wall())), ["started", "cancelled"]);
+    let outcome = Outcome::Interrupted("stopped".to_owned());
+    events.note_attempt(run, &outcome, None);
+    tasks.handle_run_finished(run, outcome, NOW, wall());
+    assert_eq!(words(&events.take(&tasks, wall())), ["ended: cancelled"]);
+}
+
+#[test]
+fn a_new_leader_repeats_the_ends_of_the_epoch_before_and_the_plans() {
+    let all = [event(1, 3, GOOD), event(4, 7, BAD), event(5, 7, GOOD)];
+    let plans = [("web".into(), Arc::new(plans::sample(1).shown(None)))].into();
+    let recap = Recap::new(Epoch(9), &Snapshot { plans, ..found(&all).1 });
+    assert_eq!(words(&recap.ended), ["ended: failure", "recovers"]);
+    assert_eq!((recap.former, recap.is_cut, words(&recap.standing)), (Some(7), false, vec!["plan".to_owned()]));
+    let many: Vec<_> = (1..=5).map(|run| event(run, 7, GOOD)).collect();
+    assert!(Recap::new(Epoch(9), &found(&many).1).is_cut, "a report has no more than these");
+}

@@ -1,0 +1,150 @@
+//! What the leaders tell about their tasks, compared with what they have committed and with what they show.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_core::coordinator::{Happened, Recap, Snapshot, TaskEvent};
+use quorate_core::records::{HISTORY, RUN, Values, history};
+use quorate_core::rules::{Rule, Rules};
+use quorate_core::task::{RunId, TaskName, Trigger};
+use quorate_proto::Epoch;
+use quorate_proto::message::Entry;
+
+use super::scenario::GUARDED;
+use super::world::{Life, World};
+
+/// What one leader has told.
+#[derive(Debug, Default)]
+pub(super) struct Told {
+    epoch: Epoch,
+    /// The registers that it has found, with the writes that a majority has acknowledged since.
+    pub(super) committed: Values,
+    /// The runs with a start and without an end.
+    open: BTreeMap<RunId, TaskName>,
+    ended: BTreeSet<RunId>,
+    /// The number of holds of each task, and its plan.
+    holds: BTreeMap<TaskName, usize>,
+    plans: BTreeMap<TaskName, (RunId, Option<bool>)>,
+    /// It has published tasks since they were last compared with all this.
+    pub(super) has_published: bool,
+}
+
+impl Told {
+    pub(super) fn note_committed(&mut self, entries: Vec<Entry>) {
+        for Entry { key, value } in entries {
+            match value {
+                Some(value) => self.committed.insert(key, value),
+                None => self.committed.remove(&key),
+            };
+        }
+    }
+
+    fn is_in_history(&self, task: &TaskName, run: RunId) -> bool {
+        let stored = HISTORY.get(&self.committed, task).map(|newest| history::read(task, newest, &self.committed));
+        stored.is_some_and(|stored| stored.events.iter().any(|event| event.id == run))
+    }
+
+    /// `stays`: the task is never deleted, which may take its records in the same write.
+    fn add(&mut self, TaskEvent { task, what }: TaskEvent, stays: bool) -> Result<(), String> {
+        match what {
+            Happened::Started(run) => {
+                let is_entered = RUN.get(&self.committed, &task).is_some_and(|entered| entered.run == run.id);
+                // Only this task is cancelled, which may happen before its run is in the journal.
+                if stays && task != GUARDED && !is_entered && !self.is_in_history(&task, run.id) {
+                    return Err(format!("the start of {} of {task} is told before its commit", run.id));
+                }
+                if self.ended.contains(&run.id) || self.open.insert(run.id, task).is_some() {
+                    return Err(format!("{} starts again", run.id));
+                }
+            }
+            Happened::Cancelled(run) if !self.open.contains_key(&run.id) => {
+                return Err(format!("{} is cancelled while it does not run", run.id));
+            }
+            Happened::Ended { event, .. } => {
+                if stays && !event.has_trigger(Trigger::DriftCheck) && !self.is_in_history(&task, event.id) {
+                    return Err(format!("the end of {} of {task} is told before its commit", event.id));
+                }
+                let has_started = self.open.remove(&event.id).is_some();
+                if stays && !has_started && event.epoch == self.epoch.0 && event.agent.is_some() {
+                    return Err(format!("{} of {task} ends without a start", event.id));
+                }
+                if !self.ended.insert(event.id) {
+                    return Err(format!("{} ends again", event.id));
+                }
+            }
+            Happened::Held(_) => *self.holds.entry(task).or_default() += 1,
+            Happened::Released(_) => {
+                let holds = self.holds.entry(task).or_default();
+                *holds = holds.checked_sub(1).ok_or("a hold is released that was not told")?;
+            }
+            Happened::Plan(plan) => {
+                self.plans.extend([(task, (plan.id, plan.decision.as_ref().map(|it| it.approved)))]);
+            }
+            Happened::PlanGone(_) => self.plans.retain(|of, _| *of != task),
+            Happened::Cancelled(_) | Happened::Drift(_) => {}
+        }
+        Ok(())
+    }
+
+    /// The events so far lead to the tasks that the API shows.
+    fn compare(&self, shown: &Snapshot) -> Result<(), String> {
+        let is_shown = |run: RunId| shown.tasks.iter().any(|task| task.run.as_ref().is_some_and(|it| it.id == run));
+        if let Some((run, task)) = self.open.iter().find(|(run, _)| !is_shown(**run)) {
+            return Err(format!("{run} of {task} is over, and its end is not told"));
+        }
+        for task in shown.tasks.iter().filter(|task| !task.deleted) {
+            if let Some(event) = task.events.iter().find(|it| it.epoch == self.epoch.0 && !self.ended.contains(&it.id))
+            {
+                return Err(format!("the end of {} of {} is shown, and not told", event.id, task.name));
+            }
+            let plan = shown.plans.get(&task.name).map(|plan| (plan.id, plan.decision.as_ref().map(|it| it.approved)));
+            let told = (self.holds.get(&task.name).copied().unwrap_or_default(), self.plans.get(&task.name).copied());
+            if told != (task.holds.len(), plan) {
+                return Err(format!(
+                    "{} has the holds {:?} and the plan {plan:?}, not {told:?}",
+                    task.name, task.holds
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl World {
+    pub(super) fn check_recap(&mut self, life: Life, recap: Recap) {
+        let told = &mut self.process(life).unwrap().told;
+
+        *told = Told {
+            epoch: recap.epoch,
+            committed: std::mem::take(&mut told.committed),
+            has_published: true,
+            ..Told::default()
+        };
+        for event in recap.standing {
+            self.check_event(life, event);
+        }
+    }
+
+    pub(super) fn check_event(&mut self, life: Life, event: TaskEvent) {
+        self.stats.count("events");
+        let stays = self.scenario.keeps(&event.task);
+        let result = self.process(life).unwrap().told.add(event, stays);
+        self.judge_events(result);
+    }
+
+    /// The coordinator has no more outputs.
+    pub(super) fn check_told(&mut self, life: Life) {
+        let process = self.process(life).unwrap();
+        if let (true, Some(shown)) = (std::mem::take(&mut process.told.has_published), &process.shown) {
+            let result = process.told.compare(shown);
+            self.judge_events(result);
+        }
+    }
+
+    fn judge_events(&mut self, result: Result<(), String>) {
+        // Without another rule this would fail first, and hide whether the checker of that rule bites.
+        let applies = [Rules::default(), Rules::without(Rule::TellCommitted)].contains(&self.rules);
+        if let (true, Err(text)) = (applies, result) {
+            self.fail("events", text);
+        }
+    }
+}

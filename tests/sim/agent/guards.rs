@@ -1,0 +1,147 @@
+//! A command on services that come and go, for a device that fails: guards, retries, parking and cancellation.
+
+use std::collections::BTreeSet;
+
+use quorate_core::coordinator::{Answer, ChangeError, Request, RunMode};
+use quorate_core::task::consul_data::Instance;
+use quorate_core::task::{Data, Outcome, Purpose, RunId, Start, Trigger};
+
+use super::checks::Broken;
+use super::scenario::{CALM_FROM, GUARDED, MIN_INSTANCES, MS, SECOND, services_query};
+use super::world::{Life, World};
+
+const ALL_INSTANCES: u16 = 6;
+
+#[derive(Debug, Default)]
+pub(super) struct Guarded {
+    /// The number of instances in Consul, and their port, which only grows.
+    instances: u16,
+    port: u16,
+    /// The port with which the task last succeeded.
+    applied: Option<u16>,
+    is_device_down: bool,
+    /// The runs whose cancellation was acknowledged.
+    cancelled: BTreeSet<RunId>,
+    /// The newest attempt that a leader has started, and its port. `None`: it has come to its own end.
+    newest: Option<(RunId, Option<u16>)>,
+    /// The newest cancelled run that had no trigger behind it.
+    stays_cancelled: Option<RunId>,
+}
+
+impl Guarded {
+    pub(super) fn data(&self) -> Data {
+        let instance =
+            |n: u16| Instance { id: n.to_string(), name: "web".to_owned(), port: self.port, ..Instance::default() };
+        Data::Services((0..self.instances).map(instance).collect())
+    }
+
+    /// A process of the task has come to its end.
+    pub(super) fn finish(&mut self, start: &Start) -> Outcome {
+        if start.purpose != Purpose::Apply {
+            return Outcome::Success;
+        }
+        self.newest = None;
+        if self.is_device_down {
+            return Outcome::Failure("the device does not answer".to_owned());
+        }
+        self.applied = instances(start).first().map(|instance| instance.port);
+        Outcome::Success
+    }
+}
+
+fn instances(start: &Start) -> &[Instance] {
+    let Data::Services(instances) = &*start.inputs.data[&services_query()] else { panic!("{start:?} has no services") };
+    instances
+}
+
+impl World {
+    /// In the end all instances are back. The device follows later, without another trigger.
+    pub(super) fn change_services(&mut self) {
+        let is_last = self.is_calm();
+        self.guarded.port += 1;
+        self.guarded.instances = if is_last { ALL_INSTANCES } else { [0, 1, 2, 5, 6, 6, 6][self.rng.index(7)] };
+        self.answer_watches();
+        if is_last {
+            self.soon(SECOND, |world| world.guarded.is_device_down = false);
+        } else {
+            self.guarded.is_device_down ^= self.rng.percent(30);
+            self.soon(1_500 * MS, Self::change_services);
+        }
+    }
+
+    /// Cancels the task, runs it in spite of its guards, or looks at its inputs.
+    pub(super) fn operate_guarded(&mut self) {
+        // The last change of the services must come after the last cancellation, also at a stopped agent.
+        if self.now + 3 * SECOND >= CALM_FROM {
+            return;
+        }
+        self.soon(600 * MS, Self::operate_guarded);
+        let Some(life) = self.leader() else { return };
+        let (by, task) = (self.caller(life), GUARDED.into());
+        let request = match self.rng.index(8) {
+            0..=1 => Request::Run { by, task },
+            2 => Request::ShowInputs { task },
+            n => Request::Cancel { by, task, force: n == 3 },
+        };
+        // A majority stores the cancellation over UDP. The executor does not hear of it before the next leader adopts the run.
+        let is_elsewhere = self.children.values().any(|child| child.start.task == GUARDED && child.life != life);
+        if is_elsewhere && matches!(request, Request::Cancel { .. }) && self.rng.percent(50) {
+            self.cut(life.host, 100 * MS, true);
+            self.after(30 * MS, move |world| world.kill(life.host, false));
+        }
+        let then = move |world: &mut Self, result: Result<Answer, ChangeError>| {
+            if let Ok(Answer::Cancelled(report)) = result {
+                world.stats.count("cancellations");
+                world.guarded.cancelled.insert(report.run);
+                world.guarded.stays_cancelled = report.queued.is_none().then_some(report.run);
+                if world.rng.percent(40) {
+                    world.later(life, 100 * MS, move |world| world.inspect_and_step_down(life));
+                }
+            }
+        };
+        self.later(life, 0, move |world| world.request(life, request, Box::new(then)));
+    }
+
+    /// The inspection replaces the cancelled run in the journal.
+    fn inspect_and_step_down(&mut self, life: Life) {
+        let request =
+            Request::SetEnabled { by: self.caller(life), task: GUARDED.into(), enabled: true, run: RunMode::Inspect };
+        self.request(
+            life,
+            request,
+            Box::new(move |world, result| {
+                if result.is_ok() {
+                    world.send_request(life, Request::StepDown);
+                }
+            }),
+        );
+    }
+
+    /// A leader decides to start an attempt.
+    pub(super) fn check_guards(&mut self, start: &Start) {
+        if start.task != GUARDED || start.purpose != Purpose::Apply {
+            return;
+        }
+        self.stats.add("later retries", u64::from(start.trigger == Trigger::Retry));
+        if self.guarded.cancelled.contains(&start.run) {
+            self.fail("cancel", format!("attempt {} of {} follows its cancellation", start.attempt, start.run));
+        }
+        let port = instances(start).first().map(|instance| instance.port);
+        let before = self.guarded.newest.replace((start.run, port));
+        let repeats = before.is_some_and(|(run, then)| Some(run) == self.guarded.stays_cancelled && then == port);
+        if repeats && start.trigger == Trigger::TakeOver && start.tickets.is_empty() {
+            self.fail("cancel", format!("a take-over repeats the cancelled run as {}", start.run));
+        }
+        if start.tickets.is_empty() && instances(start).len() < usize::from(MIN_INSTANCES) {
+            self.fail("guard", format!("{} runs by itself with {} instances", start.run, instances(start).len()));
+        }
+    }
+
+    pub(super) fn check_guarded(&self) -> Result<(), Broken> {
+        let Guarded { applied, port, instances, .. } = self.guarded;
+        if applied == Some(port) && instances == ALL_INSTANCES {
+            return Ok(());
+        }
+        Err(("newest inputs", format!("{GUARDED} has applied {applied:?}, and Consul has {port}")))
+    }
+}

@@ -1,0 +1,121 @@
+//! A person who uses Terraform on a module, destroys its resources and upgrades it, and the revisions of that module.
+
+use quorate_core::coordinator::{Answer, ChangeError, Request, RunMode, TrialResult};
+use quorate_core::delegation::calls::{Call, Reply};
+use quorate_core::records::{REVISION, REVISION_CONTENT};
+use quorate_core::revision::{Content, Digest, Revision, RevisionId};
+use quorate_core::task::manual::{DestroyPlan, ManualResult, ManualRun, Printed, TerraformCommand};
+use quorate_core::task::{Outcome, Purpose, Start};
+
+use super::scenario::{LAB, MS};
+use super::world::{Life, World};
+use crate::leadership::clock::Real;
+
+#[derive(Debug, Default)]
+pub(super) struct Lab {
+    /// When the last request to enable the task was sent.
+    enabled_at: Real,
+    /// The resources are destroyed, and no such request has followed the one to destroy them.
+    is_destroyed: bool,
+    /// The upgrade that the person has seen.
+    planned: Option<RevisionId>,
+    /// The number of the newest revision that a run or the person was told is stored.
+    revision: u64,
+}
+
+impl World {
+    pub(super) fn operate_lab(&mut self) {
+        if self.is_calm() {
+            return;
+        }
+        self.soon(700 * MS, Self::operate_lab);
+        let Some(life) = self.leader() else { return };
+        self.later(life, 0, move |world| {
+            let request = world.any_lab_request(life);
+            let then = |world: &mut Self, result: Result<Answer, ChangeError>| match result {
+                Ok(Answer::Upgrade(report)) if report.plan.is_some() => world.lab.planned = Some(report.to.id()),
+                Ok(Answer::Upgrade(report)) => {
+                    world.stats.count("upgrades");
+                    world.lab.revision = world.lab.revision.max(report.to.number);
+                }
+                Ok(Answer::Manual(..)) => world.stats.count("manual runs"),
+                _ => {}
+            };
+            world.request(life, request, Box::new(then));
+        });
+    }
+
+    fn any_lab_request(&mut self, life: Life) -> Request {
+        let (by, task) = (self.caller(life), LAB.into());
+        let run = match self.rng.index(10) {
+            0 => ManualRun::Terraform(TerraformCommand::parse(&["output".to_owned()]).unwrap()),
+            1 => ManualRun::PlanDestroy,
+            // The id of the plan is the time of the request.
+            2..=3 => ManualRun::Destroy { plan: self.now.to_string(), deletes_task: false },
+            4..=7 => return Request::Upgrade { by, task, revision: self.lab.planned.take() },
+            n => {
+                (self.lab.enabled_at, self.lab.is_destroyed) = (self.now, false);
+                return Request::SetEnabled { by, task, enabled: true, run: [RunMode::Later, RunMode::Now][n % 2] };
+            }
+        };
+        Request::Manual { by, task, run }
+    }
+
+    /// A process of the task begins.
+    pub(super) fn check_lab(&mut self, start: &Start) {
+        if start.purpose == Purpose::Apply && self.lab.is_destroyed {
+            self.fail("destroy", format!("{} creates the destroyed resources again", start.run));
+        }
+    }
+
+    /// A process of the task has done its work. Returns its outcome and what its caller gets.
+    pub(super) fn finish_lab(&mut self, start: &Start) -> (Outcome, Option<TrialResult>) {
+        let result = match &start.manual {
+            None => return (Outcome::Success, None),
+            Some(ManualRun::Destroy { .. }) if self.rng.percent(30) => {
+                return (Outcome::Unchanged, Some(TrialResult::Manual(ManualResult::Refused("policy".to_owned()))));
+            }
+            Some(ManualRun::Destroy { plan, .. }) => {
+                self.stats.count("destructions");
+                self.lab.is_destroyed = self.lab.enabled_at < plan.parse().unwrap();
+                ManualResult::Plan(DestroyPlan::default())
+            }
+            Some(ManualRun::PlanDestroy) => ManualResult::Plan(DestroyPlan::default()),
+            Some(_) => ManualResult::Printed(Printed::default()),
+        };
+        (Outcome::Success, Some(TrialResult::Manual(result)))
+    }
+
+    /// As the runner: stores the first revision or the draft of an upgrade, and ends the attempt.
+    pub(super) fn end_lab(&mut self, life: Life, start: &Start, outcome: Outcome) {
+        let (from, run, is_stored) = (self.me(life), start.run, start.purpose != Purpose::Inspect);
+        let leader = self.leader_of(life, run).filter(|leader| self.leader() == Some(*leader));
+        let facts = leader.and_then(|it| self.process(it).unwrap().coordinator.revision_facts(&from, run).ok());
+        let Some((.., facts)) = facts.flatten().filter(|_| outcome == Outcome::Success) else {
+            return self.end(life, run, outcome);
+        };
+        let number = facts.stored.as_ref().map_or(0, |stored| stored.number);
+        if number < self.lab.revision {
+            self.fail("revision", format!("{run} has revision {number}, after {}", self.lab.revision));
+        }
+        if facts.stored.is_some() && !facts.is_upgrade {
+            return self.end(life, run, outcome);
+        }
+        let draft =
+            Revision { variables: Digest::of(&self.number()), ..Revision::default() }.after(facts.stored.as_deref());
+        let call = Call::KeepRevision {
+            from,
+            run,
+            base: facts.stored.map(|stored| stored.id()),
+            revision: REVISION.put(LAB, &draft).value.unwrap(),
+            content: REVISION_CONTENT.put(LAB, &Content { id: draft.id(), ..Content::default() }).value.unwrap(),
+        };
+        let then = move |world: &mut Self, reply| {
+            if is_stored && reply == Some(Reply::Done) {
+                world.lab.revision = world.lab.revision.max(draft.number);
+            }
+            world.end(life, run, outcome);
+        };
+        self.call_for_run(life, run, call, Box::new(then));
+    }
+}

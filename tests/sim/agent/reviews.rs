@@ -1,0 +1,153 @@
+//! A module whose plans wait for a person and whose resources drift, and the promises about both.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_core::coordinator::{Answer, ChangeError, Request};
+use quorate_core::delegation::calls::{Call, Reply};
+use quorate_core::records::{PLAN, plans};
+use quorate_core::task::{Outcome, Purpose, RunId, Start, Trigger};
+
+use super::checks::{Broken, consul_value};
+use super::scenario::{MS, REVIEWED};
+use super::world::{Life, World};
+
+#[derive(Debug, Default)]
+pub(super) struct Reviews {
+    /// The value in Consul that the resources have. `None`: there are none, or somebody has changed them.
+    real: Option<u64>,
+    /// The number of applies. Terraform refuses a plan from before the last one.
+    serial: u64,
+    /// The serial and the value of each plan.
+    plans: BTreeMap<RunId, (u64, u64)>,
+    /// The plan that each living run has got to apply.
+    given: BTreeMap<RunId, RunId>,
+    /// The plans whose approval was sent.
+    approved: BTreeSet<RunId>,
+    /// The plans whose rejection or deletion was acknowledged.
+    closed: BTreeSet<RunId>,
+    /// The plans whose approval was acknowledged, and those that a run has got.
+    owed: BTreeSet<RunId>,
+    taken: BTreeSet<RunId>,
+    /// The storing of a plan was acknowledged, and its deletion was not sent.
+    has_plan: bool,
+    deletions: u64,
+}
+
+impl World {
+    /// Decides about the plan that the leader shows. In the end every plan is approved.
+    pub(super) fn review(&mut self) {
+        self.soon(500 * MS, Self::review);
+        if !self.is_calm() && self.rng.percent(8) {
+            self.reviews.real = None;
+        }
+        let Some(life) = self.leader() else { return };
+        let shown = self.process(life).unwrap().shown.as_ref().and_then(|shown| shown.plans.get(REVIEWED).cloned());
+        let Some((plan, decision)) = shown.map(|plan| (plan.id, plan.decision.as_ref().map(|it| it.approved))) else {
+            return;
+        };
+        let (by, task, approved) = (self.caller(life), REVIEWED.into(), self.is_calm() || self.rng.percent(80));
+        if decision == Some(false) && (self.is_calm() || self.rng.percent(50)) {
+            return self.send_request(life, Request::Run { by, task });
+        }
+        // A second decision must be refused.
+        self.reviews.approved.extend(approved.then_some(plan));
+        let then = move |world: &mut Self, result: Result<Answer, ChangeError>| {
+            if result.is_ok() {
+                world.stats.count(if approved { "approvals" } else { "rejections" });
+                if world.reviews.owed.contains(&plan) || world.reviews.closed.contains(&plan) {
+                    world.fail("approval", format!("the plan {plan} is decided again"));
+                }
+                if approved { &mut world.reviews.owed } else { &mut world.reviews.closed }.insert(plan);
+            }
+        };
+        let request = Request::Decide { by, task, plan, approved };
+        self.later(life, 0, move |world| world.request(life, request, Box::new(then)));
+    }
+
+    /// A process of the task begins. `false`: no leader says which plan it must apply.
+    pub(super) fn begin_reviewed(&mut self, life: Life, start: &Start) -> bool {
+        if start.trigger == Trigger::DriftCheck {
+            self.stats.count("drift checks");
+            if start.purpose != Purpose::Drift || start.writes_state() || !start.tickets.is_empty() {
+                self.fail("drift", format!("the check {} would apply, or serve a request", start.run));
+            } else if self.reviews.has_plan {
+                self.fail("drift", format!("the check {} begins while a plan waits", start.run));
+            }
+            return true;
+        }
+        let (from, Some(leader)) =
+            (self.me(life), self.leader_of(life, start.run).filter(|it| self.leader() == Some(*it)))
+        else {
+            return false;
+        };
+        let Ok(approved) = self.process(leader).unwrap().coordinator.approved_plan(&from, start.run) else {
+            return false;
+        };
+        self.reviews.given.remove(&start.run);
+        if let Some(plan) = approved.map(|(_, plan)| plan.id) {
+            if !self.reviews.approved.contains(&plan) || self.reviews.closed.contains(&plan) {
+                self.fail("approval", format!("{} gets the plan {plan}, which is not approved, or applied", start.run));
+            }
+            self.reviews.given.insert(start.run, plan);
+            self.reviews.taken.insert(plan);
+        }
+        true
+    }
+
+    /// A process of the task has done its work: it applies its plan if that still fits, or makes a new one.
+    pub(super) fn finish_reviewed(&mut self, start: &Start) -> Outcome {
+        let reviews = &mut self.reviews;
+        if start.purpose == Purpose::Drift {
+            return reviews.real.map_or_else(|| Outcome::Drifted("changed".to_owned()), |_| Outcome::Success);
+        }
+        let wanted = (reviews.serial, consul_value(start).unwrap());
+        if reviews.given.get(&start.run).is_some_and(|plan| reviews.plans[plan] == wanted) {
+            (reviews.serial, reviews.real) = (wanted.0 + 1, Some(wanted.1));
+            self.stats.count("plans applied");
+        }
+        if reviews.real == Some(wanted.1) {
+            return Outcome::Success;
+        }
+        reviews.plans.insert(start.run, wanted);
+        Outcome::Planned("a plan waits".to_owned())
+    }
+
+    /// As the runner: stores the new plan or deletes the old one, and ends the attempt.
+    pub(super) fn end_reviewed(&mut self, life: Life, start: &Start, outcome: Outcome) {
+        let (from, run, given) = (self.me(life), start.run, self.reviews.given.get(&start.run).copied());
+        let call = match outcome {
+            Outcome::Planned(_) => {
+                let plan = PLAN.put(REVIEWED, &plans::Record { run, ..plans::sample(0) }).value.unwrap();
+                Call::KeepPlan { from, run, plan }
+            }
+            Outcome::Success | Outcome::Failure(_) if start.purpose == Purpose::Apply => {
+                self.reviews.has_plan = false;
+                self.reviews.deletions += 1;
+                Call::ForgetPlan { from, run }
+            }
+            _ => return self.end(life, run, outcome),
+        };
+        let deletions = self.reviews.deletions;
+        let then = move |world: &mut Self, reply| {
+            let (is_done, is_plan) = (reply == Some(Reply::Done), matches!(outcome, Outcome::Planned(_)));
+            world.reviews.closed.extend(given.filter(|_| is_done));
+            world.reviews.has_plan |= is_done && is_plan && world.reviews.deletions == deletions;
+            let lost = Outcome::Interrupted("the plan could not be stored".to_owned());
+            world.end(life, run, if is_plan && !is_done { lost } else { outcome });
+        };
+        self.call_for_run(life, run, call, Box::new(then));
+    }
+
+    pub(super) fn check_reviews(&self) -> Result<(), Broken> {
+        if let Some(plan) = self.reviews.owed.difference(&self.reviews.taken).next() {
+            return Err(("approval", format!("no run has got the approved plan {plan}")));
+        }
+        if self.reviews.real != Some(self.consul) {
+            return Err((
+                "drift",
+                format!("the resources have {:?}, and Consul has {}", self.reviews.real, self.consul),
+            ));
+        }
+        Ok(())
+    }
+}
