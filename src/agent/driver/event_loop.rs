@@ -196,7 +196,7 @@ impl EventLoop {
                 Some(reports) = queues.probes.abilities.recv() => self.coordinator.handle_abilities(&reports, time()),
                 _ = consul.tick(), if self.consul.is_some() => self.handle_consul(None),
                 _ = progress.tick(), if self.coordinator.has_runs() => {
-                    if self.published.lacks_progress(&self.execution.runner.observers.progress) {
+                    if self.published.lacks_progress(&self.execution.runner.progress) {
                         self.publish();
                     }
                 }
@@ -252,19 +252,19 @@ impl EventLoop {
     }
 
     fn handle_guardian(&mut self, notice: Option<guardian::Notice>) -> Option<End> {
-        let exits = &self.execution.runner.processes.exits;
+        let processes = &self.execution.runner.processes;
         match notice {
             None => return Some(End::Failed("the guardian is gone".to_owned())),
             Some(guardian::Notice::Ready { cgroups }) => info!(cgroups, "the guardian is up"),
             Some(guardian::Notice::Lost { why }) => {
-                exits.clear();
+                processes.handle_guardian_lost();
                 return Some(End::GuardianLost(format!(
                     "the guardian is gone ({why}): runs cannot be watched any more"
                 )));
             }
             Some(notice) => {
                 if let guardian::Notice::Output { run, .. } | guardian::Notice::Exited { run, .. } = &notice {
-                    exits.handle(&run.clone(), notice);
+                    processes.handle(&run.clone(), notice);
                 }
             }
         }
@@ -338,7 +338,7 @@ impl EventLoop {
             }
             Call::Ask { runs, .. } => {
                 for run in runs.iter().filter(|run| self.coordinator.is_open(run.run)) {
-                    self.execution.runner.observers.progress.show(&run.task, run.progress.as_ref());
+                    self.execution.runner.progress.show(&run.task, run.progress.as_ref());
                 }
             }
             _ => {}
@@ -413,13 +413,7 @@ impl EventLoop {
                 self.published.take_over(epoch, &self.base);
                 self.execution.revisions.survey(&self.coordinator, true);
                 if self.settings.mode == Mode::Daemon {
-                    self.execution.runner.observers.traces.took_over(
-                        &self.cluster_name,
-                        epoch,
-                        since,
-                        tasks,
-                        unfinished,
-                    );
+                    self.execution.runner.traces.took_over(&self.cluster_name, epoch, since, tasks, unfinished);
                     tokio::spawn(keep_sealed(self.base.replica.clone(), epoch));
                 }
             }
@@ -499,7 +493,7 @@ impl EventLoop {
 
     fn publish(&mut self) {
         let (view, consul) = (self.base.views.borrow().clone(), self.consul.as_ref().and_then(ConsulWatches::report));
-        self.published.publish(&view, &self.coordinator, consul, &self.execution.runner.observers.progress);
+        self.published.publish(&view, &self.coordinator, consul, &self.execution.runner.progress);
     }
 
     fn prepare_death_notice(&self, notice: DeathNotice) {
@@ -555,7 +549,7 @@ impl EventLoop {
                 Err(why)
             }
         };
-        self.execution.runner.observers.traces.flush().await;
+        self.execution.runner.traces.flush().await;
         result
     }
 

@@ -25,8 +25,7 @@ use crate::run::delegation::{self, DelegatedLeases, Executor, LeaderCall, Transp
 use crate::run::logs::{self, LogWriter};
 use crate::run::revisions::{Copies, Drafter};
 use crate::run::runner::{
-    Authority, Collectors, Environment, Exits, Interruptions, Observers, Processes, ProgressTable, RunOutcome,
-    RunRevisions, Runner, SecretsByRun, StateAccess, TerraformTools,
+    Authority, Environment, Processes, ProgressTable, RunOutcome, RunRevisions, Runner, StateAccess, TerraformTools,
 };
 use crate::run::traces::{Span, Traces};
 use crate::task::RunId;
@@ -99,7 +98,7 @@ impl Execution {
             && (settings.network.is_none() || settings.cluster.mode == LeadershipMode::Quorum);
         let runner = Arc::new(Runner {
             me: settings.id.clone(),
-            processes: Processes { guardian, exits: Exits::default(), interruptions: Interruptions::default() },
+            processes: Processes::new(guardian),
             authority: Authority {
                 own: base.lease.subscribe(),
                 lent: leases.clone(),
@@ -110,19 +109,15 @@ impl Execution {
                 own_secrets: settings.runs.environment.own_secrets.clone(),
                 run_env: settings.runs.environment.run_env.clone(),
                 fill_in: settings.runs.environment.secrets.clone(),
-                known: SecretsByRun::default(),
             },
             terraform: TerraformTools::new(
                 settings.runs.terraform.clone(),
                 RunRevisions::new(copies.clone(), leases.clone()),
             ),
-            observers: Observers {
-                metrics: base.metrics.clone(),
-                logs,
-                progress,
-                resources: Collectors::default(),
-                traces,
-            },
+            metrics: base.metrics.clone(),
+            logs,
+            progress,
+            traces,
             state: state_of_runs(settings, services, address),
         });
         let revisions = Revisions::new(Arc::new(drafter), base.replica.clone(), runner.clone(), has_revisions);
@@ -144,7 +139,7 @@ impl Execution {
 
     /// The work for which a hand-over or the end of the agent waits.
     pub(super) fn load(&self) -> Load {
-        let writes_logs = !self.runner.observers.logs.are_written();
+        let writes_logs = !self.runner.logs.are_written();
         Load { writes_logs, executes_for_others: !self.executor.leases.is_idle() }
     }
 
@@ -158,13 +153,13 @@ impl Execution {
     pub(super) fn note_end(&mut self, run: RunId, outcome: &RunOutcome) {
         self.runner.processes.interruptions.forget(run);
         if outcome.end.is_some() {
-            self.storing.insert(run, self.runner.observers.traces.span(run, "event"));
+            self.storing.insert(run, self.runner.traces.span(run, "event"));
         }
     }
 
     /// Carries out an output about runs, their logs or their traces.
     pub(super) fn carry_out(&mut self, output: Output) {
-        let (runner, logs) = (&self.runner, &self.runner.observers.logs);
+        let (runner, logs) = (&self.runner, &self.runner.logs);
         match output {
             Output::Cancel { task, run, by, grace } => runner.cancel(&task, run, &by, grace),
             Output::StopRuns { epoch, why } => {
@@ -174,7 +169,7 @@ impl Execution {
             Output::Delegated { task, run, is_adopted } => {
                 logs.begin(&task, run);
                 if !is_adopted {
-                    runner.observers.metrics.run_started(&task);
+                    runner.metrics.run_started(&task);
                 }
             }
             Output::Log(run, text) => {
@@ -184,7 +179,7 @@ impl Execution {
             }
             Output::RunEnded(report) => self.report_end(&report),
             Output::RunFound { task, run, agent, epoch } => {
-                runner.observers.traces.interrupted(&task, run, &agent, epoch);
+                runner.traces.interrupted(&task, run, &agent, epoch);
             }
             Output::CloseLog { epoch, task, run, line } => logs.cut_off(epoch, &task, run, &line),
             Output::ForgetLogs(epoch, task) => logs.forget(epoch, &task),
@@ -198,23 +193,23 @@ impl Execution {
     }
 
     fn report_end(&mut self, report: &RunReport) {
-        let (run, observers) = (report.run, &self.runner.observers);
+        let (run, runner) = (report.run, &self.runner);
         match self.storing.remove(&run) {
             Some(span) => span.end(None),
-            None => observers.progress.show(&report.task, None),
+            None => runner.progress.show(&report.task, None),
         }
-        self.runner.report_end(&report.task, run, report.begun, &report.outcome);
+        runner.report_end(&report.task, run, report.begun, &report.outcome);
         match report.log {
-            LogEnd::Store { epoch, is_over } => observers.logs.ended(run, epoch, is_over),
+            LogEnd::Store { epoch, is_over } => runner.logs.ended(run, epoch, is_over),
             LogEnd::Continue => {}
-            LogEnd::Close => observers.logs.close(run),
-            LogEnd::Discard => observers.logs.discard(run),
+            LogEnd::Close => runner.logs.close(run),
+            LogEnd::Discard => runner.logs.discard(run),
         }
     }
 
     /// Sends the traces of the runs that are over.
     pub(super) fn close_traces(&self, is_open: impl Fn(RunId) -> bool) {
-        self.runner.observers.traces.close(|run| is_open(run) || self.executor.leases.holds(run));
+        self.runner.traces.close(|run| is_open(run) || self.executor.leases.holds(run));
     }
 
     /// Kills the processes of the lost guardian, which this agent has inherited as a subreaper. Returns whether none is
@@ -249,5 +244,6 @@ fn state_of_runs(
         address,
         service: services.state_service.clone(),
         consul: settings.runs.consul_backend.clone(),
+        secrets: settings.runs.environment.secrets.clone(),
     }
 }

@@ -107,7 +107,7 @@ impl Executor {
                 return;
             }
             Ok(RunOutcome { end: Some(end), .. }) => {
-                self.runner.observers.traces.over(run, &end.outcome.clone().into());
+                self.runner.traces.over(run, &end.outcome.clone().into());
                 end
             }
             Err(error) => {
@@ -117,10 +117,10 @@ impl Executor {
                 RunEnd { outcome, fingerprint: None, counts: begun, interrupted: true, exit_code: None }
             }
         };
-        self.runner.observers.traces.close(|other| other != run);
+        self.runner.traces.close(|other| other != run);
         self.report(&task, run, attempt, end).await;
         self.runner.processes.interruptions.forget(run);
-        self.runner.observers.logs.discard(run);
+        self.runner.logs.discard(run);
         let mut delegated = lock(&self.leases.delegated);
         lock(&self.leases.runs).remove(&run);
         delegated.forget(run);
@@ -168,7 +168,7 @@ impl Executor {
 
     /// Sends the new part of a log. A new leader answers that it has nothing, and then gets the whole log.
     async fn send_log(&self, run: RunId) {
-        let Some(live) = self.runner.observers.logs.of(run) else { return };
+        let Some(live) = self.runner.logs.of(run) else { return };
         let mut at = lock(&self.leases.runs).get(&run).map_or(0, |it| it.shipped);
         loop {
             let Some((piece, _)) = live.read(at, LOG_MAX) else { return };
@@ -300,7 +300,7 @@ impl Executor {
             grace: it.grace,
             begun: delegated.lease(*run).is_some(),
             tickets: it.tickets.clone(),
-            progress: self.runner.observers.progress.of(&it.task).map(|it| (it.step.to_owned(), it.done, it.total)),
+            progress: self.runner.progress.of(&it.task).map(|it| (it.step.to_owned(), it.done, it.total)),
         });
         asked.collect()
     }

@@ -11,23 +11,36 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 use tracing::debug;
 
-use super::Runner;
+use super::run_context::RunContext;
+use super::secrets::Environment;
+use super::state_access::StateAccess;
+use super::terraform_tools::TerraformTools;
 use crate::task::spec::{TerraformWork, Work};
 use crate::task::{Fingerprint, MODULE_HASH, Start};
 use crate::terraform::directory::open_regular;
 use crate::terraform::fingerprint::{fingerprint, of_first_release, with_module};
-use crate::terraform::{Chosen, DefaultBackend, backend, backend_http, workspace};
+use crate::terraform::{Inputs, workspace};
 
 /// Programs up to this size are hashed. With a larger program the fingerprint is unknown.
 const PROGRAM_MAX: u64 = 64 << 20;
 
-impl Runner {
+/// Hashes what one run depends on.
+#[derive(Clone, Copy)]
+pub(super) struct InputHasher<'a> {
+    pub(super) run: &'a RunContext<'a>,
+    pub(super) environment: &'a Environment,
+    pub(super) terraform: &'a TerraformTools,
+    pub(super) state: &'a StateAccess,
+}
+
+impl InputHasher<'_> {
     /// The fingerprint of a run. `None`: it is unknown, so the task must run.
-    pub(super) async fn fingerprint(&self, start: &Start) -> Option<Fingerprint> {
+    pub(super) async fn fingerprint(&self) -> Option<Fingerprint> {
+        let start = self.run.start;
         let watched = start.inputs.only_watched(&start.spec);
         let found = match &start.spec.work {
-            Work::Command { argv } => self.of_command(start, argv).await,
-            Work::Terraform(work) => self.of_module(start, work, start.unless.filter(|_| watched.is_none())).await,
+            Work::Command { argv } => self.of_command(argv).await,
+            Work::Terraform(work) => self.of_module(work, start.unless.filter(|_| watched.is_none())).await,
         };
         let found = found.map(|found| with_watched(found, watched.as_ref()));
         found
@@ -39,19 +52,20 @@ impl Runner {
 
     /// The fingerprint of a command includes the agent, because the effect of a command may be only on its machine. So
     /// another agent runs it again.
-    async fn of_command(&self, start: &Start, argv: &[String]) -> Result<Fingerprint, String> {
+    async fn of_command(&self, argv: &[String]) -> Result<Fingerprint, String> {
+        let start = self.run.start;
         let mut hasher = blake3::Hasher::new();
         let mut add = |bytes: &[u8]| {
             hasher.update(&(bytes.len() as u64).to_le_bytes());
             hasher.update(bytes);
         };
-        add(self.me.as_str().as_bytes());
+        add(self.run.me.as_str().as_bytes());
         for word in argv {
             add(word.as_bytes());
         }
         let document = start.inputs.document(&start.spec);
         add(serde_json::to_string(&document).map_err(|error| error.to_string())?.as_bytes());
-        let secrets = self.secrets(start).await.map_err(|stopped| stopped.text().to_owned())?.stable();
+        let secrets = self.run.secrets.clone().stable();
         for (name, value) in &secrets.set {
             add(name.as_bytes());
             add(value.as_bytes());
@@ -63,32 +77,21 @@ impl Runner {
     }
 
     /// `stored`: the fingerprint of the last successful run, which the first release may have made.
-    async fn of_module(
-        &self,
-        start: &Start,
-        work: &TerraformWork,
-        stored: Option<Fingerprint>,
-    ) -> Result<Fingerprint, String> {
-        let secrets = self.secrets(start).await.map_err(|stopped| stopped.text().to_owned())?.stable();
+    async fn of_module(&self, work: &TerraformWork, stored: Option<Fingerprint>) -> Result<Fingerprint, String> {
+        let secrets = self.run.secrets.clone().stable();
         let configured = secrets.settings.backend.as_ref();
         let in_files = configured.map_or(!self.state.kept && self.state.consul.is_none(), |own| own.kind == "local");
         if self.state.clustered && in_files {
             return Err("the state is in files that other agents may not have".to_owned());
         }
-        let consul = self.stable_consul_access();
-        let default = match (&consul, self.state.kept) {
-            (_, true) => DefaultBackend::Cluster(Chosen { backend: backend_http::backend(), ..Chosen::default() }),
-            (Some(access), false) => DefaultBackend::Consul(access.clone()),
-            (None, false) => DefaultBackend::Local,
-        };
-        let plain = backend::choose(configured, consul.as_ref(), &default);
+        let plain = self.state.without_run(configured, self.state.stable_consul().as_ref());
         let mut state = plain.clone();
         let work = secrets.work(work).clone();
         let binary =
             self.terraform.binary(&self.environment.own).await.map_err(|_| "there is no Terraform".to_owned())?;
-        let inputs = Self::inputs(start);
+        let inputs = inputs_of(self.run.start);
         let (spec, settings) = (secrets.spec.clone(), secrets.settings.clone());
-        let module = self.terraform.revisions.of(start.run).map(|revision| revision.module_hash());
+        let module = self.run.revision.as_ref().map(|revision| revision.module_hash());
         let hash = move || {
             state.env.extend(workspace::by_env(&spec, &work, &settings).map_err(|error| error.to_string())?);
             let now = match module {
@@ -101,6 +104,12 @@ impl Runner {
         };
         tokio::task::spawn_blocking(hash).await.map_err(|error| error.to_string())?
     }
+}
+
+/// The data of a run in the form for modules.
+pub(super) fn inputs_of(start: &Start) -> Inputs {
+    let members = start.inputs.members.as_ref().and_then(|members| members.as_object()).cloned();
+    Inputs { members: members.unwrap_or_default(), data: start.inputs.data.clone() }
 }
 
 /// Adds the content of a program. The run waits for this, and reading a large one into memory takes longer than hashing it.

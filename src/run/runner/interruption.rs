@@ -10,11 +10,9 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
-use super::Runner;
 use super::stopped::Stopped;
 use crate::clock;
-use crate::guardian::RunKey;
-use crate::task::{RunId, Start, duration};
+use crate::task::{RunId, duration};
 
 /// The interruptions of all current runs.
 #[derive(Debug, Default)]
@@ -58,7 +56,7 @@ impl Interruption {
         self.stop_request().limit = timeout.map(|timeout| (clock::now().mono.saturating_add(timeout), timeout));
     }
 
-    fn cancel(&self, by: &str, grace: Option<Duration>) {
+    pub(super) fn cancel(&self, by: &str, grace: Option<Duration>) {
         {
             let mut asked = self.stop_request();
             if asked.by.is_empty() {
@@ -86,6 +84,18 @@ impl Interruption {
         }
     }
 
+    /// Does work of the agent for a run. The work is dropped when the run is cancelled or times out.
+    pub(super) fn or<T>(&self, work: impl Future<Output = T>) -> impl Future<Output = Result<T, Stopped>> {
+        // Some work is large, and would stay a part of the future of each run.
+        let work = Box::pin(work);
+        async move {
+            tokio::select! {
+                done = work => Ok(done),
+                stopped = self.triggered() => Err(stopped),
+            }
+        }
+    }
+
     /// Waits until the run is cancelled or its timeout is over.
     pub(super) async fn triggered(&self) -> Stopped {
         let limit = self.stop_request().limit;
@@ -104,29 +114,6 @@ impl Interruption {
 
 fn timed_out(limit: Duration) -> String {
     format!("timed out: it took longer than its `timeout` of {}", duration::show(limit))
-}
-
-impl Runner {
-    /// Ends a run: SIGINT to its current process, then SIGKILL after its grace, or after this one. No further step
-    /// starts.
-    pub(crate) fn cancel(&self, task: &str, run: RunId, by: &str, grace: Option<Duration>) {
-        self.processes.interruptions.of(run).cancel(by, grace);
-        self.processes.guardian.stop(&RunKey::new(task, run.uuid()), by, grace);
-    }
-
-    /// Does work of the agent for a run. The work is dropped when the run is cancelled or times out.
-    pub(super) async fn interruptible<T>(
-        &self,
-        start: &Start,
-        work: impl Future<Output = Result<T, Stopped>>,
-    ) -> Result<T, Stopped> {
-        let interruption = self.processes.interruptions.of(start.run);
-        let work = Box::pin(work);
-        tokio::select! {
-            done = work => done,
-            stopped = interruption.triggered() => Err(stopped),
-        }
-    }
 }
 
 #[cfg(test)]

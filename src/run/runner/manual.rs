@@ -2,15 +2,14 @@
 
 use serde_json::{Value, json};
 
-use super::exec::{ProcessResult, end_span, join_trace};
-use super::module_run::PreparedWorkspace;
 use super::state_migration::Migration;
 use super::state_move::StateMove;
+use super::steps::Steps;
 use super::stopped::Stopped;
-use super::{FinishedRun, Runner};
-use crate::guardian::{Cause, Exit, RunKey, Spawn};
+use super::workspace::exit_of;
+use crate::guardian::Exit;
 use crate::task::manual::{DestroyPlan, ManualResult, ManualRun, Printed, TerraformCommand};
-use crate::task::{Outcome, Purpose, Start};
+use crate::task::{Outcome, Purpose};
 use crate::terraform::{self, Action, StepKind, plan_json};
 
 /// Limit of standard output in bytes. With the escapes of JSON, it must fit into an answer between agents.
@@ -18,42 +17,41 @@ const STDOUT_MAX: usize = 6 << 20;
 
 /// One manual run in its written workspace.
 pub(super) struct Manual<'a> {
-    pub(super) runner: &'a Runner,
-    pub(super) start: &'a Start,
-    pub(super) ready: &'a PreparedWorkspace,
+    pub(super) steps: Steps<'a>,
     pub(super) migration: Migration,
 }
 
 impl Manual<'_> {
-    pub(super) async fn run(&self, run: &ManualRun) -> Result<FinishedRun, Stopped> {
+    pub(super) async fn run(&self, run: &ManualRun) -> Result<(Outcome, ManualResult), Stopped> {
         let manual = match run {
             ManualRun::Terraform(command) => self.command(command).await,
             ManualRun::MoveState { from } => {
                 self.prepare(Migration { init_needed: true, ..self.migration }).await?;
-                StateMove { manual: self, from }.run().await
+                StateMove { workspace: self.steps.workspace, from }.run().await
             }
             ManualRun::PlanDestroy => self.plan().await.map(|(_, plan)| (Outcome::Success, ManualResult::Plan(plan))),
             ManualRun::Destroy { plan, .. } => self.destroy(plan).await,
         };
-        self.runner.remove_plan(self.start).await;
-        Ok(FinishedRun { manual: Some(manual?), ..FinishedRun::default() })
+        self.steps.review.remove_plan().await;
+        manual
     }
 
     /// Initialises the directory if that is needed.
     async fn prepare(&self, migration: Migration) -> Result<(), Stopped> {
-        Box::pin(self.runner.steps(self.start, self.ready, migration, Purpose::Prepare, None)).await.map(drop)
+        Box::pin(self.steps.run(migration, Purpose::Prepare, None)).await.map(drop)
     }
 
     async fn command(&self, command: &TerraformCommand) -> Result<(Outcome, ManualResult), Stopped> {
+        let workspace = self.steps.workspace;
         self.prepare(self.migration).await?;
         let (words, shown) = (command.words().collect::<Vec<_>>(), command.shown());
-        let mut ended = self.exec(&words, &shown, None).await?;
-        let was_initialised = self.migration.init_needed || !self.ready.is_initialised;
+        let mut ended = workspace.command(&words, &shown, None).await?;
+        let was_initialised = self.migration.init_needed || !workspace.is_initialised;
         if !was_initialised && ended.0.exit != Exit::Code(0) && terraform::run::wants_init(&ended.0.said()) {
             self.prepare(Migration { init_needed: true, ..self.migration }).await?;
-            ended = self.exec(&words, &shown, None).await?;
+            ended = workspace.command(&words, &shown, None).await?;
         }
-        let ((ended, stdout), mask) = (ended, self.runner.mask(self.start.run));
+        let ((ended, stdout), mask) = (ended, workspace.run.mask());
         if stdout.len() > STDOUT_MAX {
             let (name, limit) = (command.name(), STDOUT_MAX >> 20);
             let advice = "`quorate state pull` prints a whole state";
@@ -73,107 +71,58 @@ impl Manual<'_> {
         Ok((outcome, ManualResult::Printed(printed)))
     }
 
-    /// Only the caller gets the output. It may show the state, and a log needs a lower role than that.
-    /// `shown`: the command for the log. `workspace`: the command uses this one, not the task's.
-    pub(super) async fn exec(
-        &self,
-        words: &[&str],
-        shown: &str,
-        workspace: Option<&str>,
-    ) -> Result<(ProcessResult, Vec<u8>), Stopped> {
-        let Self { runner, start, ready, .. } = *self;
-        runner.note(start, &runner.mask(start.run).hide_text(&format!("terraform {shown}")));
-        let argv = std::iter::once(ready.binary.path.clone().into_os_string()).chain(words.iter().map(Into::into));
-        let mut spawn = Spawn::new(RunKey::new(start.task.as_str(), start.run.uuid()), argv, &start.spec.working_dir);
-        spawn.env = ready.env.iter().map(|(name, value)| (name.into(), value.into())).collect();
-        spawn.env.extend(workspace.map(|name| ("TF_WORKSPACE".into(), name.into())));
-        spawn.launch = runner.secrets(start).await?.launch();
-        spawn.grace = start.spec.grace;
-        let span = runner.observers.traces.span(start.run, "terraform");
-        join_trace(&mut spawn.env, &span);
-        let mut stdout = Vec::new();
-        let ended = runner.data(start, spawn, false).await.map(|(ended, printed)| {
-            stdout = printed;
-            ended
-        });
-        end_span(span, &ended, &[0]);
-        let ended = ended?;
-        if ended.by == Cause::Itself { Ok((ended, stdout)) } else { Err(Stopped::Interrupted(ended.by.to_string())) }
-    }
-
     /// Plans the destruction and asks the policy. The returned run stands before its apply.
     async fn plan(&self) -> Result<(terraform::Run, DestroyPlan), Stopped> {
-        let Self { runner, start, ready, migration } = *self;
-        self.prepare(migration).await?;
-        let mut steps = terraform::Run::new(ready.binary.clone(), &start.task, false).reviewed();
-        steps = steps.hiding(std::sync::Arc::new(runner.mask(start.run)));
-        if !ready.state.has_workspaces() || migration.is_copy {
-            steps = steps.without_workspaces();
-        }
+        let Steps { workspace, review, .. } = self.steps;
+        self.prepare(self.migration).await?;
+        let mut steps = workspace.steps(false, self.migration.is_copy).reviewed();
         let json = self.advance(&mut steps).await?;
         let mut changes = Value::Null;
         if let Some(json) = json {
             changes = plan_json::read(&json).map_err(Stopped::Failed)?.changes;
-            let policy = &start.spec.run.review.policy;
-            if !policy.is_empty() {
-                runner.ask_policy(start, &ready.env, policy, json).await?;
-            }
+            review.ask_policy(json).await?;
         }
         let text = steps.plan().map(|plan| plan.text.clone()).unwrap_or_default();
-        Ok((steps, described(&start.task, &runner.mask(start.run).hide_changes(&changes), text)))
+        Ok((steps, described(&workspace.run.start.task, &workspace.run.mask().hide_changes(&changes), text)))
     }
 
     async fn destroy(&self, wanted: &str) -> Result<(Outcome, ManualResult), Stopped> {
-        let Self { runner, start, ready, .. } = *self;
+        let Steps { workspace, review, .. } = self.steps;
         let (mut steps, plan) = match self.plan().await {
             Ok((_, plan)) if plan.id != wanted => {
                 let why = "nothing was destroyed: the task has other resources than that plan names. Make a new plan";
                 return Ok((Outcome::Unchanged, ManualResult::Conflict(why.to_owned())));
             }
             Err(Stopped::Failed(why)) => {
-                let why = runner.mask(start.run).hide_text(&format!("nothing was destroyed: {why}"));
+                let why = workspace.run.mask().hide_text(&format!("nothing was destroyed: {why}"));
                 return Ok((Outcome::Unchanged, ManualResult::Refused(why)));
             }
             planned => planned?,
         };
         // A waiting plan counts on the resources.
-        runner.forget_plan(start).await;
+        review.forget_plan().await;
         steps.apply_plan();
         self.advance(&mut steps).await?;
-        for handler in &ready.handlers {
-            runner.authority.of(start).await?;
-            let call = async { handler.run(&runner.terraform.called).await.map_err(Stopped::Failed) };
-            runner.interruptible(start, call).await?;
-        }
+        workspace.call_handlers().await?;
         Ok((Outcome::Success, ManualResult::Plan(plan)))
     }
 
     /// Runs steps until the run is over, or until its plan is to be reviewed. Returns that plan as JSON.
     async fn advance(&self, steps: &mut terraform::Run) -> Result<Option<Vec<u8>>, Stopped> {
-        let Self { runner, start, ready, .. } = *self;
+        let workspace = self.steps.workspace;
         let mut json = Vec::new();
         loop {
             match steps.next() {
                 Action::Done(result) => return result.map(|()| None).map_err(Stopped::Failed),
                 Action::Review => return Ok(Some(json)),
                 Action::Remember | Action::Pushed(_) => {}
-                Action::Wait(time) => {
-                    let pause = async {
-                        tokio::time::sleep(time).await;
-                        Ok(())
-                    };
-                    runner.interruptible(start, pause).await?;
-                }
+                Action::Wait(time) => workspace.run.pause(time).await?,
                 Action::Exec(mut step) => {
                     if step.kind == StepKind::SavePlan {
                         step.argv.push("-destroy".into());
                     }
-                    let ended = runner.step(start, &start.spec.working_dir, step, &ready.env, &mut json).await?;
-                    let exit = match ended.exit {
-                        Exit::Code(code) => terraform::Exit::Code(code),
-                        Exit::Signal(signal) => terraform::Exit::Signal(signal),
-                    };
-                    steps.handle_exit(exit, &ended.stdout, &ended.stderr);
+                    let ended = workspace.step(step, &workspace.env, &mut json).await?;
+                    steps.handle_exit(exit_of(&ended), &ended.stdout, &ended.stderr);
                 }
             }
         }

@@ -3,48 +3,39 @@
 
 use tracing::{debug, warn};
 
-use super::Runner;
-use super::secrets::unfilled;
+use super::secrets::{Environment, unfilled};
+use super::state_access::StateAccess;
+use super::terraform_tools::TerraformTools;
 use crate::task::spec::{TaskSpec, Work};
-use crate::terraform::{Chosen, DefaultBackend, backend, backend_http, workspace};
+use crate::terraform::workspace;
 
-impl Runner {
-    /// Writes the directories, one after the other. Errors are only logged. The task can still be enabled, and its run
-    /// then fails.
-    pub(crate) async fn prepare_disabled(&self, tasks: Vec<TaskSpec>) {
-        for task in tasks.into_iter().filter(|task| !task.enabled) {
-            let Work::Terraform(work) = task.work.clone() else { continue };
-            let binary = match self.terraform.binary(&self.environment.own).await {
-                Ok(binary) => binary,
-                Err(stopped) => {
-                    let why = stopped.text();
-                    return warn!(task = task.name.as_str(), "the directory of a disabled task is not prepared: {why}");
-                }
-            };
-            let (task, settings) = unfilled(&task, &self.terraform.settings);
-            let work = if let Work::Terraform(work) = task.work.clone() { work } else { work };
-            let (name, state) = (task.name.clone(), self.state_of_disabled());
-            // If the task is enabled now, its run writes the same files.
-            let _alone = self.terraform.workspaces.write().await;
-            let write = move || workspace::prepare(&task.working_dir, &task, &work, &binary, &settings, &state);
-            match tokio::task::spawn_blocking(write).await.map_err(|error| error.to_string()) {
-                Ok(Ok(_)) => debug!(task = name.as_str(), "the directory of a disabled task is prepared"),
-                Ok(Err(error)) => {
-                    warn!(task = name.as_str(), "the directory of a disabled task is not prepared: {error}");
-                }
-                Err(error) => warn!(task = name.as_str(), error, "the directory of a disabled task is not prepared"),
+/// Writes the directories, one after the other. Errors are only logged. The task can still be enabled, and its run then
+/// fails.
+pub(super) async fn disabled(
+    tasks: Vec<TaskSpec>,
+    terraform: &TerraformTools,
+    environment: &Environment,
+    state: &StateAccess,
+) {
+    for task in tasks.into_iter().filter(|task| !task.enabled) {
+        let Work::Terraform(work) = task.work.clone() else { continue };
+        let binary = match terraform.binary(&environment.own).await {
+            Ok(binary) => binary,
+            Err(why) => {
+                return warn!(task = task.name.as_str(), "the directory of a disabled task is not prepared: {why}");
             }
-        }
-    }
-
-    /// The backend that a run would have, without credentials because there is no run.
-    fn state_of_disabled(&self) -> Chosen {
-        let configured = self.terraform.settings.backend.as_ref();
-        let default = if configured.is_none() && self.state.kept {
-            DefaultBackend::Cluster(Chosen { backend: backend_http::backend(), ..Chosen::default() })
-        } else {
-            self.state.consul.clone().map_or(DefaultBackend::Local, DefaultBackend::Consul)
         };
-        backend::choose(configured, self.state.consul.as_ref(), &default)
+        let (task, settings) = unfilled(&task, &terraform.settings);
+        let work = if let Work::Terraform(work) = task.work.clone() { work } else { work };
+        let name = task.name.clone();
+        let state = state.without_run(terraform.settings.backend.as_ref(), state.consul.as_ref());
+        // If the task is enabled now, its run writes the same files.
+        let _alone = terraform.workspaces.write().await;
+        let write = move || workspace::prepare(&task.working_dir, &task, &work, &binary, &settings, &state);
+        match tokio::task::spawn_blocking(write).await.map_err(|error| error.to_string()) {
+            Ok(Ok(_)) => debug!(task = name.as_str(), "the directory of a disabled task is prepared"),
+            Ok(Err(error)) => warn!(task = name.as_str(), "the directory of a disabled task is not prepared: {error}"),
+            Err(error) => warn!(task = name.as_str(), error, "the directory of a disabled task is not prepared"),
+        }
     }
 }

@@ -8,11 +8,11 @@ use std::time::Duration;
 use tracing::info;
 
 use super::mask::Mask;
-use super::resource_changes::Collectors;
+use super::resource_changes::ChangedResources;
 use crate::clock;
 use crate::guardian::Stream;
+use crate::task::TaskName;
 use crate::task::report::Progress;
-use crate::task::{RunId, TaskName};
 use crate::terraform::StepKind;
 use crate::terraform::events::{self, Changes, Lines};
 
@@ -75,7 +75,7 @@ pub(super) struct Listener<'a> {
     progress: &'a ProgressTable,
     mask: Mask,
     /// Gets the changed resources of this run.
-    collects: Option<(&'a Collectors, RunId)>,
+    collects: Option<&'a ChangedResources>,
 }
 
 impl Drop for Listener<'_> {
@@ -99,8 +99,8 @@ impl<'a> Listener<'a> {
     }
 
     /// Gives the resources that the step names to the collector of a run.
-    pub(super) fn collecting(mut self, collectors: &'a Collectors, run: RunId) -> Self {
-        self.collects = Some((collectors, run));
+    pub(super) fn collecting(mut self, resources: &'a ChangedResources) -> Self {
+        self.collects = Some(resources);
         self
     }
 
@@ -138,9 +138,9 @@ impl<'a> Listener<'a> {
         for line in lines {
             moved |= is_events && self.changes.handle_line(&line);
             match self.collects {
-                Some((all, run)) if is_events => all.with(run, |it| it.handle_event(&line)),
-                Some((all, run)) if self.step == StepKind::Plan && stream == Stream::Stdout => {
-                    all.with(run, |it| it.handle_plan_line(&String::from_utf8_lossy(&line)));
+                Some(resources) if is_events => resources.with(|it| it.handle_event(&line)),
+                Some(resources) if self.step == StepKind::Plan && stream == Stream::Stdout => {
+                    resources.with(|it| it.handle_plan_line(&String::from_utf8_lossy(&line)));
                 }
                 _ => {}
             }

@@ -1,30 +1,29 @@
-//! The changed resources of the current attempts, until they are reported to the leader.
+//! The changed resources of one attempt, until they are reported to the leader.
 
-use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use super::mask::Mask;
 use crate::task::resource_changes::{ResourceChange, ResourceChanges};
-use crate::task::{Outcome, Purpose, RunId, Start};
+use crate::task::{Outcome, Purpose};
 use crate::terraform::resource_changes::Collector;
 
-/// A [`Collector`] for each current run of a module.
+/// See the module. It is empty until Terraform says something about resources.
 #[derive(Debug, Default)]
-pub(crate) struct Collectors(Mutex<BTreeMap<RunId, Collector>>);
+pub(super) struct ChangedResources(Mutex<Option<Collector>>);
 
-impl Collectors {
-    /// Gives something to the collector of a run.
-    pub(super) fn with(&self, run: RunId, give: impl FnOnce(&mut Collector)) {
-        give(self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(run).or_default());
+impl ChangedResources {
+    /// Gives something to the collector.
+    pub(super) fn with(&self, give: impl FnOnce(&mut Collector)) {
+        give(self.0.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_default());
     }
 
     /// The changes of an attempt that has ended, without secrets in their addresses. `None`: unknown.
-    pub(super) fn take(&self, start: &Start, outcome: &Outcome, mask: &Mask) -> Option<ResourceChanges> {
-        let collector = self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&start.run)?;
+    pub(super) fn take(&self, purpose: Purpose, outcome: &Outcome, mask: &Mask) -> Option<ResourceChanges> {
+        let collector = self.0.lock().unwrap_or_else(PoisonError::into_inner).take()?;
         let changes = match outcome {
             Outcome::Drifted(_) => collector.drifted(),
             Outcome::Planned(_) => collector.planned()?,
-            _ if matches!(start.purpose, Purpose::Apply | Purpose::Destroy) => {
+            _ if matches!(purpose, Purpose::Apply | Purpose::Destroy) => {
                 collector.applied(*outcome == Outcome::Success)?
             }
             _ => return None,

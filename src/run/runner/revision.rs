@@ -1,6 +1,5 @@
 //! The revision of one run: asks the leader for it, installs it, and has a draft stored before anything is planned.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_proto::codec;
@@ -17,11 +16,10 @@ use crate::task::{Purpose, RunId, Start};
 use crate::terraform::revision::{InstallError, Installation};
 use crate::terraform::{self, RequiredProvider};
 
-/// The revisions of all current runs.
+/// Gives runs their revisions.
 pub(crate) struct RunRevisions {
     copies: Arc<Copies>,
     leader: Arc<DelegatedLeases>,
-    runs: Mutex<BTreeMap<RunId, Arc<RunRevision>>>,
 }
 
 /// See the module.
@@ -52,11 +50,16 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl RunRevisions {
     pub(crate) fn new(copies: Arc<Copies>, leader: Arc<DelegatedLeases>) -> Self {
-        Self { copies, leader, runs: Mutex::default() }
+        Self { copies, leader }
     }
 
-    /// Asks the leader for the revision. Returns the run with its module and variables. `None`: the run has no revision.
-    pub(super) async fn pin(&self, start: &Start, settings: &terraform::Settings) -> Result<Option<Start>, Stopped> {
+    /// Asks the leader for the revision. Returns it, after the run with its module and variables. `None`: the run has no
+    /// revision.
+    pub(super) async fn pin(
+        &self,
+        start: &Start,
+        settings: &terraform::Settings,
+    ) -> Result<Option<(Box<Start>, Arc<RunRevision>)>, Stopped> {
         let Work::Terraform(work) = &start.spec.work else { return Ok(None) };
         // A check for drift, a destruction and most commands of Terraform are about what is applied.
         let takes_edits = start.manual.as_ref().is_none_or(ManualRun::takes_edits) && start.purpose != Purpose::Drift;
@@ -84,18 +87,7 @@ impl RunRevisions {
             Mutex::new(Progress { order, content: content.map(Arc::new), is_unchecked: false, has_copy: false });
         let (run, copies, leader) = (start.run, self.copies.clone(), self.leader.clone());
         let revision = RunRevision { run, spec: spec.clone(), definition: pinned, copies, leader, progress };
-        lock(&self.runs).insert(run, Arc::new(revision));
-        Ok(Some(Start { spec, ..start.clone() }))
-    }
-
-    /// The revision of a run, if it has one.
-    pub(super) fn of(&self, run: RunId) -> Option<Arc<RunRevision>> {
-        lock(&self.runs).get(&run).cloned()
-    }
-
-    /// The attempt is over.
-    pub(super) fn forget(&self, run: RunId) {
-        lock(&self.runs).remove(&run);
+        Ok(Some((Box::new(Start { spec, ..start.clone() }), Arc::new(revision))))
     }
 }
 

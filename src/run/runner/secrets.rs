@@ -5,20 +5,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
-use super::Runner;
+use super::interruption::Interruption;
 use super::mask::Mask;
+use super::revision::RunRevision;
 use super::run_user::RunUser;
 use super::stopped::Stopped;
 use crate::guardian::{Bounds, Launch, run_env};
 use crate::run::{RunValues, Secrets};
 use crate::secret::is_secret_name;
 use crate::source::vault::Lease;
+use crate::task::Start;
 use crate::task::spec::{Inherit, Limits, RunEnv, TaskSpec, TerraformWork, Work};
-use crate::task::{RunId, Start};
 use crate::terraform::template::RunTexts;
-use crate::terraform::{self, ConsulAccess, literal};
+use crate::terraform::{self, literal};
 
 /// The secrets of one run.
 #[derive(Debug)]
@@ -91,25 +92,6 @@ impl RunSecrets {
     }
 }
 
-/// The secrets of all current runs.
-#[derive(Debug, Default)]
-pub(crate) struct SecretsByRun(Mutex<BTreeMap<RunId, Arc<RunSecrets>>>);
-
-impl SecretsByRun {
-    fn of(&self, run: RunId) -> Option<Arc<RunSecrets>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&run).cloned()
-    }
-
-    fn set(&self, run: RunId, secrets: Arc<RunSecrets>) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(run, secrets);
-    }
-
-    /// Removes the secrets of a run that is over.
-    pub(super) fn forget(&self, run: RunId) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&run);
-    }
-}
-
 /// The environment and the secrets of this agent, from which runs get theirs.
 pub(crate) struct Environment {
     /// The variables of the agent. Runs inherit them as far as they may.
@@ -120,8 +102,6 @@ pub(crate) struct Environment {
     pub(crate) run_env: RunEnv,
     /// Fills in the secrets of runs from files, the environment and Vault.
     pub(crate) fill_in: Arc<dyn Secrets>,
-    /// The secrets of current runs.
-    pub(crate) known: SecretsByRun,
 }
 
 impl Environment {
@@ -148,14 +128,15 @@ impl Environment {
         base.extend(secrets.set.iter().map(|(name, value)| (name.into(), value.into())));
         base
     }
-}
 
-impl Runner {
-    /// The secrets of the run, read at the first call.
-    pub(super) async fn secrets(&self, start: &Start) -> Result<Arc<RunSecrets>, Stopped> {
-        if let Some(known) = self.environment.known.of(start.run) {
-            return Ok(known);
-        }
+    /// Reads the secrets of a run. Do this once for each attempt.
+    pub(super) async fn read_secrets(
+        &self,
+        start: &Start,
+        settings: &terraform::Settings,
+        revision: Option<&RunRevision>,
+        interruption: &Interruption,
+    ) -> Result<Arc<RunSecrets>, Stopped> {
         let account = match &start.spec.run.run_as {
             Some(run_as) => {
                 let run_as = run_as.clone();
@@ -166,13 +147,13 @@ impl Runner {
             }
             None => None,
         };
-        let mut texts = self.texts(&start.spec);
-        if let Some(revision) = self.terraform.revisions.of(start.run) {
+        let mut texts = self.texts(&start.spec, settings);
+        if let Some(revision) = revision {
             revision.constrain(&mut texts.settings);
         }
         let (variables, providers) = (texts.templated_variables(), texts.templated_providers());
-        let fill = async { self.environment.fill_in.fill(&texts).await.map_err(Stopped::Failed) };
-        let RunValues { filled, stable, leases } = self.interruptible(start, fill).await?;
+        let values = interruption.or(self.fill_in.fill(&texts)).await?;
+        let RunValues { filled, stable, leases } = values.map_err(Stopped::Failed)?;
         let stable = stable.map(|stable| Arc::new(RunSecrets::of_stable(&start.spec, &texts, stable)));
         let mut texts = filled.texts;
         texts.quote(&variables);
@@ -190,7 +171,7 @@ impl Runner {
         secrets.extend(named_secrets(&texts.settings, &texts.set));
         let mask =
             Mask::of(&secrets).map_err(|why| Stopped::Failed(format!("task {:?} cannot run: {why}", start.task)))?;
-        let secrets = Arc::new(RunSecrets {
+        Ok(Arc::new(RunSecrets {
             settings: texts.settings,
             spec,
             set: texts.set,
@@ -198,43 +179,20 @@ impl Runner {
             account,
             stable,
             _leases: leases,
-        });
-        self.environment.known.set(start.run, secrets.clone());
-        Ok(secrets)
-    }
-
-    /// How Terraform reaches the agent's Consul now.
-    pub(super) fn consul_access(&self) -> Option<ConsulAccess> {
-        let access = self.state.consul.clone()?;
-        Some(match self.environment.fill_in.leased_for_consul() {
-            Some(leased) => ConsulAccess { token: leased.token, auth: leased.auth, ..access },
-            None => access,
-        })
-    }
-
-    /// The same for comparing runs: without credentials that Vault replaces.
-    pub(super) fn stable_consul_access(&self) -> Option<ConsulAccess> {
-        let access = self.state.consul.clone()?;
-        let is_leased = self.environment.fill_in.leased_for_consul().is_some();
-        Some(if is_leased { ConsulAccess { token: "".into(), auth: None, ..access } } else { access })
-    }
-
-    /// Hides the known secrets of the run. Before they are read, it hides nothing.
-    pub(super) fn mask(&self, run: RunId) -> Mask {
-        self.environment.known.of(run).map(|known| known.mask.clone()).unwrap_or_default()
+        }))
     }
 
     /// All texts of a run that may be templates.
-    pub(crate) fn texts(&self, spec: &TaskSpec) -> RunTexts {
+    pub(super) fn texts(&self, spec: &TaskSpec, settings: &terraform::Settings) -> RunTexts {
         let (settings, variables) = match &spec.work {
             Work::Command { .. } => (terraform::Settings::default(), BTreeMap::new()),
             Work::Terraform(work) => {
-                let mut settings = self.terraform.settings.clone();
+                let mut settings = settings.clone();
                 settings.providers.retain(|provider| work.providers.contains(&provider.id()));
                 (settings, work.variables.clone())
             }
         };
-        RunTexts { task: spec.name.to_string(), settings, variables, set: self.environment.env_of(spec).set }
+        RunTexts { task: spec.name.to_string(), settings, variables, set: self.env_of(spec).set }
     }
 }
 

@@ -26,14 +26,14 @@
 use quorate_proto::hex;
 use tracing::{info, warn};
 
-use super::Runner;
-use super::module_run::PreparedWorkspace;
-use super::stopped::Stopped;
+use super::run_context::RunContext;
+use super::state_access::StateAccess;
+use super::stopped::{Stopped, blocking};
+use super::workspace::Workspace;
 use crate::guardian::Exit;
-use crate::state::{Caller, Content, ContentKind, Request, StateAnswer, StateCall, StateService as _, Summary, Token};
+use crate::state::{Caller, Content, ContentKind, Request, StateAnswer, StateCall, StateService as _, Summary};
 use crate::task::Start;
 use crate::terraform::binary::Kind;
-use crate::terraform::directory::DirectoryError;
 use crate::terraform::{Backend, Chosen, DefaultBackend, StepKind, backend, backend_http, last_backend, steps};
 
 /// Where a state was found.
@@ -61,35 +61,43 @@ pub(super) struct Migration {
     pub(super) init_needed: bool,
 }
 
-impl Runner {
+/// Finds and moves the state for one run.
+#[derive(Clone, Copy)]
+pub(super) struct StateMigration<'a> {
+    pub(super) run: &'a RunContext<'a>,
+    pub(super) workspace: &'a Workspace<'a>,
+    pub(super) access: &'a StateAccess,
+}
+
+impl StateMigration<'_> {
     /// Finds the state. Stores it in the cluster, or puts it where `state push` finds it.
-    pub(super) async fn find_state(&self, start: &Start, ready: &PreparedWorkspace) -> Result<Migration, Stopped> {
-        let stored = self.stored_state(start).await?;
-        self.unlock_after_kill(start, &stored).await?;
-        let dir = start.spec.working_dir.clone();
+    pub(super) async fn find_state(&self) -> Result<Migration, Stopped> {
+        let stored = self.stored_state().await?;
+        self.unlock_after_kill(&stored).await?;
+        let dir = self.run.dir().to_owned();
         let last = blocking(move || last_backend::recorded(&dir)).await?;
-        let last = self.without_old_secrets(start, ready, last).await?;
-        let own = &ready.state.backend;
+        let last = self.without_old_secrets(last).await?;
+        let own = &self.workspace.state.backend;
         let other = last.as_ref().filter(|last| !last_backend::is_same(last, own));
         // CTS may have used the directory since.
-        let is_initialised = ready.is_initialised && other.is_none_or(|other| other.kind == own.kind);
-        let former = self.former_path(ready).filter(|_| stored.versions.is_empty());
-        let mut found = match (ready.kept, stored.current.is_some()) {
+        let is_initialised = self.workspace.is_initialised && other.is_none_or(|other| other.kind == own.kind);
+        let former = self.former_path().filter(|_| stored.versions.is_empty());
+        let mut found = match (self.workspace.is_kept(), stored.current.is_some()) {
             (true, true) if other.is_none() => return Ok(Migration::default()),
             (true, true) => None,
-            (false, true) => Some((self.content(start).await?, Origin::Cluster)),
+            (false, true) => Some((self.content().await?, Origin::Cluster)),
             (true, false) if is_initialised && !moved_out(&stored) => return Ok(Migration::default()),
-            (true, false) => self.find_for_cluster(start, ready, &stored, other).await?,
+            (true, false) => self.find_for_cluster(&stored, other).await?,
             (false, false) if is_initialised => return Ok(Migration::default()),
             (false, false) if other.is_none() && former.is_some() => None,
             (false, false) if other.is_none() && !moved_out(&stored) => return Ok(Migration::default()),
-            (false, false) => self.find_for_backend(start, ready, &stored, last.as_ref()).await?,
+            (false, false) => self.find_for_backend(&stored, last.as_ref()).await?,
         };
         if let (None, Some(former)) = (&found, &former) {
-            found = self.find_at_former_path(start, ready, former).await?;
+            found = self.find_at_former_path(former).await?;
         }
         let origin = found.as_ref().map(|(_, origin)| *origin);
-        let is_copy = found.is_some() && !start.writes_state();
+        let is_copy = found.is_some() && !self.run.start.writes_state();
         if let Some(origin) = origin {
             let state = match origin {
                 Origin::Cluster => "the state in the cluster",
@@ -97,41 +105,36 @@ impl Runner {
                 Origin::Consul => "the state that CTS or a single agent has left in Consul",
                 Origin::FormerPath => "the state that an earlier release has left at another path in Consul",
             };
-            let to = match (is_copy, ready.kept) {
+            let to = match (is_copy, self.workspace.is_kept()) {
                 (true, _) => "a file for this run, which changes nothing".to_owned(),
                 (false, true) => "the cluster".to_owned(),
                 (false, false) => format!("backend \"{}\"", own.kind),
             };
             let text = format!("{state} is copied to {to}");
-            info!(task = start.task.as_str(), "{text}");
-            self.note(start, &text);
+            info!(task = self.run.start.task.as_str(), "{text}");
+            self.run.note(&text);
         }
-        let is_pushed = found.is_some() && !ready.kept && !is_copy;
+        let is_pushed = found.is_some() && !self.workspace.is_kept() && !is_copy;
         let found = match found {
-            Some((content, origin)) => Some((self.recoded(start, ready, content, is_pushed).await?, origin)),
+            Some((content, origin)) => Some((self.recoded(content, is_pushed).await?, origin)),
             None => None,
         };
-        let (dir, backend, run) = (start.spec.working_dir.clone(), own.clone(), run_name(start));
+        let (dir, backend, run) = (self.run.dir().to_owned(), own.clone(), run_name(self.run.start));
         match found {
             Some((content, _)) if is_copy => blocking(move || last_backend::lend_state(&dir, &content, &run)).await?,
             found => {
                 blocking(move || last_backend::forget(&dir, &backend, &run)).await?;
-                self.store(start, ready, found.map(|(content, _)| content)).await?;
+                self.store(found.map(|(content, _)| content)).await?;
             }
         }
-        self.chown_directory(start).await?;
+        self.run.chown_directory().await?;
         Ok(Migration { origin, is_pushed, is_copy, init_needed: true })
     }
 
     /// If the backend of the last `init` differs from the task's only in dynamic secrets, it is the same backend. The
     /// directory forgets it, because `init` would use the old secrets, which are revoked.
-    async fn without_old_secrets(
-        &self,
-        start: &Start,
-        ready: &PreparedWorkspace,
-        last: Option<Backend>,
-    ) -> Result<Option<Backend>, Stopped> {
-        let (own, stable) = (&ready.state.backend, self.secrets(start).await?.stable());
+    async fn without_old_secrets(&self, last: Option<Backend>) -> Result<Option<Backend>, Stopped> {
+        let (own, stable) = (&self.workspace.state.backend, self.run.secrets.clone().stable());
         let (Some(old), Some(stable)) = (&last, &stable.settings.backend) else { return Ok(last) };
         let mut renewed = old.clone();
         let dynamic = own.body.iter().filter(|(name, value)| stable.body.get(*name).is_some_and(|it| it != *value));
@@ -139,21 +142,15 @@ impl Runner {
         if last_backend::is_same(old, own) || !last_backend::is_same(&renewed, own) {
             return Ok(last);
         }
-        let (dir, backend, run) = (start.spec.working_dir.clone(), own.clone(), run_name(start));
+        let (dir, backend, run) = (self.run.dir().to_owned(), own.clone(), run_name(self.run.start));
         blocking(move || last_backend::forget(&dir, &backend, &run).and_then(|()| last_backend::settle(&dir))).await?;
-        self.chown_directory(start).await?;
+        self.run.chown_directory().await?;
         Ok(Some(renewed))
     }
 
     /// The state in plain text if it `is_pushed`, and otherwise as the program of this run would have written it.
-    async fn recoded(
-        &self,
-        start: &Start,
-        ready: &PreparedWorkspace,
-        content: Vec<u8>,
-        is_pushed: bool,
-    ) -> Result<Vec<u8>, Stopped> {
-        if ready.binary.kind != Kind::OpenTofu || is_encrypted(&content) != is_pushed {
+    async fn recoded(&self, content: Vec<u8>, is_pushed: bool) -> Result<Vec<u8>, Stopped> {
+        if self.workspace.binary.kind != Kind::OpenTofu || is_encrypted(&content) != is_pushed {
             return Ok(content);
         }
         let (lend, step): (fn(&_, &_, &_) -> _, _) = if is_pushed {
@@ -161,32 +158,34 @@ impl Runner {
         } else {
             (last_backend::lend_output, StepKind::StatePush)
         };
-        let (dir, copy, run) = (start.spec.working_dir.clone(), content.clone(), run_name(start));
+        let (dir, copy, run) = (self.run.dir().to_owned(), content.clone(), run_name(self.run.start));
         blocking(move || lend(dir.as_path(), copy.as_slice(), run.as_str())).await?;
-        self.chown_directory(start).await?;
+        self.run.chown_directory().await?;
         let mut printed = Vec::new();
         for kind in [StepKind::Init, step] {
-            printed = self.old_step(start, ready, kind, &ready.env).await?.map_err(|said| {
+            printed = self.old_step(kind, &self.workspace.env).await?.map_err(|said| {
                 let why = "OpenTofu must encrypt or decrypt the state of the task before it is moved";
-                Stopped::Failed(format!("error tf-{} for '{}': {said}\n\n{why}", kind.as_str(), start.task))
+                Stopped::Failed(format!("error tf-{} for '{}': {said}\n\n{why}", kind.as_str(), self.run.start.task))
             })?;
         }
         if is_pushed {
             return Ok(printed);
         }
-        let dir = start.spec.working_dir.clone();
+        let dir = self.run.dir().to_owned();
         let written = blocking(move || last_backend::take_output(&dir)).await?;
         Ok(written.filter(|written| is_encrypted(written)).unwrap_or(content))
     }
 
     /// Stores the state in the cluster. For another backend, Terraform does it later.
-    async fn store(&self, start: &Start, ready: &PreparedWorkspace, found: Option<Vec<u8>>) -> Result<(), Stopped> {
-        let dir = start.spec.working_dir.clone();
+    async fn store(&self, found: Option<Vec<u8>>) -> Result<(), Stopped> {
+        let dir = self.run.dir().to_owned();
         match found {
-            Some(content) if !ready.kept => return blocking(move || last_backend::put_state(&dir, &content)).await,
+            Some(content) if !self.workspace.is_kept() => {
+                return blocking(move || last_backend::put_state(&dir, &content)).await;
+            }
             // Terraform would give it another lineage, and then it could not be moved back.
             Some(content) => {
-                self.change_stored(start, |lock| Request::Put { lock_id: Some(lock), content }).await?;
+                self.change_stored(|lock| Request::Put { lock_id: Some(lock), content }).await?;
             }
             None => {}
         }
@@ -196,8 +195,6 @@ impl Runner {
     /// The state for a cluster that has none. `other`: the backend of the last `init`, if it was not the cluster.
     async fn find_for_cluster(
         &self,
-        start: &Start,
-        ready: &PreparedWorkspace,
         stored: &Summary,
         other: Option<&Backend>,
     ) -> Result<Option<(Vec<u8>, Origin)>, Stopped> {
@@ -206,38 +203,36 @@ impl Runner {
             places.push((self.earlier(other), Origin::Directory));
         }
         // Files may be left from before the state was in Consul.
-        if let Some(access) = self.consul_access().filter(|_| other.is_none_or(|other| other.kind == "local")) {
+        if let Some(access) = self.access.consul_now().filter(|_| other.is_none_or(|other| other.kind == "local")) {
             let chosen = backend::choose(None, Some(&access), &DefaultBackend::Consul(access.clone()));
             places.push((chosen, Origin::Consul));
         }
         for (old, origin) in places {
-            let Some(content) = self.pull(start, ready, &old, origin).await? else { continue };
+            let Some(content) = self.pull(&old, origin).await? else { continue };
             let is_it = if moved_out(stored) { is_current(&content, stored) } else { has_resources(&content) };
             if is_it {
                 Content::of(&content).map_err(|error| Stopped::Failed(error.to_string()))?;
                 return Ok(Some((content, origin)));
             }
         }
-        if moved_out(stored) { Err(lost(&start.task, stored)) } else { Ok(None) }
+        if moved_out(stored) { Err(lost(&self.run.start.task, stored)) } else { Ok(None) }
     }
 
     /// The state for a configured backend, if the cluster has none. `None`: that backend has it, or there is none.
     /// `last`: the backend of the last `init`.
     async fn find_for_backend(
         &self,
-        start: &Start,
-        ready: &PreparedWorkspace,
         stored: &Summary,
         last: Option<&Backend>,
     ) -> Result<Option<(Vec<u8>, Origin)>, Stopped> {
         let of_cluster = backend_http::backend();
-        let is_noted = last.is_some_and(|last| last_backend::is_same(last, &ready.state.backend));
+        let is_noted = last.is_some_and(|last| last_backend::is_same(last, &self.workspace.state.backend));
         let other = last.filter(|_| !is_noted);
         if !moved_out(stored) && other.is_some_and(|other| last_backend::is_same(other, &of_cluster)) {
-            return Err(unseen(start));
+            return Err(unseen(self.run.start));
         }
         if let Some(other) = other.filter(|other| !last_backend::is_same(other, &of_cluster)) {
-            match self.pull(start, ready, &self.earlier(other), Origin::Directory).await {
+            match self.pull(&self.earlier(other), Origin::Directory).await {
                 // Another agent has moved a newer version out of the cluster.
                 Ok(Some(content)) if is_older(&content, stored) => {}
                 Ok(Some(content)) if has_resources(&content) => return Ok(Some((content, Origin::Directory))),
@@ -245,8 +240,8 @@ impl Runner {
                 Ok(_) if !moved_out(stored) => return Ok(None),
                 Ok(_) => {}
                 // Consul has another address now, and the old one does not answer any more.
-                Err(Stopped::Failed(why)) if last_backend::differs_in_access(other, &ready.state.backend) => {
-                    let here = self.pull(start, ready, &ready.state, Origin::Directory).await?;
+                Err(Stopped::Failed(why)) if last_backend::differs_in_access(other, &self.workspace.state.backend) => {
+                    let here = self.pull(&self.workspace.state, Origin::Directory).await?;
                     return if here.is_some_and(|here| has_resources(&here) && !is_older(&here, stored)) {
                         Ok(None)
                     } else {
@@ -256,35 +251,30 @@ impl Runner {
                 Err(stopped) => return Err(stopped),
             }
         }
-        let here = self.pull(start, ready, &ready.state, Origin::Directory).await?;
+        let here = self.pull(&self.workspace.state, Origin::Directory).await?;
         // This agent has used that backend: people may have replaced the state there meanwhile.
         let is_it =
             |here: &[u8]| is_current(here, stored) || is_noted && has_resources(here) && !is_older(here, stored);
-        if here.is_some_and(|here| is_it(&here)) { Ok(None) } else { Err(lost(&start.task, stored)) }
+        if here.is_some_and(|here| is_it(&here)) { Ok(None) } else { Err(lost(&self.run.start.task, stored)) }
     }
 
     /// Where the first release kept the state of this task in Consul, if that is another place than today.
-    fn former_path(&self, ready: &PreparedWorkspace) -> Option<Chosen> {
-        let access = &self.consul_access()?;
-        if ready.kept {
+    fn former_path(&self) -> Option<Chosen> {
+        let access = &self.access.consul_now()?;
+        if self.workspace.is_kept() {
             backend::at_former_path(&backend::choose(None, None, &DefaultBackend::Consul(access.clone())), access)
         } else {
-            backend::at_former_path(&ready.state, access)
+            backend::at_former_path(&self.workspace.state, access)
         }
     }
 
     /// The state at that place, unless the backend of the task has one that was ever used.
-    async fn find_at_former_path(
-        &self,
-        start: &Start,
-        ready: &PreparedWorkspace,
-        former: &Chosen,
-    ) -> Result<Option<(Vec<u8>, Origin)>, Stopped> {
-        let found = self.pull(start, ready, former, Origin::FormerPath).await?;
-        let Some(content) = found.filter(|content| is_of_task(content, &start.task)) else { return Ok(None) };
-        if ready.kept {
+    async fn find_at_former_path(&self, former: &Chosen) -> Result<Option<(Vec<u8>, Origin)>, Stopped> {
+        let found = self.pull(former, Origin::FormerPath).await?;
+        let Some(content) = found.filter(|content| is_of_task(content, &self.run.start.task)) else { return Ok(None) };
+        if self.workspace.is_kept() {
             Content::of(&content).map_err(|error| Stopped::Failed(error.to_string()))?;
-        } else if let Some(here) = self.pull(start, ready, &ready.state, Origin::Directory).await?
+        } else if let Some(here) = self.pull(&self.workspace.state, Origin::Directory).await?
             && (has_resources(&here) || continues(&here, &content))
         {
             return Ok(None);
@@ -294,45 +284,43 @@ impl Runner {
 
     /// A backend of the last `init`, with what this agent knows about the access to it.
     fn earlier(&self, last: &Backend) -> Chosen {
-        let known = backend::choose(Some(last), self.consul_access().as_ref(), &DefaultBackend::Local);
+        let known = backend::choose(Some(last), self.access.consul_now().as_ref(), &DefaultBackend::Local);
         Chosen { backend: last.clone(), env: known.env }
     }
 
     /// Terraform has stored the state, or the configured backend has a newer version of it (`refusal`).
-    pub(super) async fn state_pushed(
-        &self,
-        start: &Start,
-        moved: Migration,
-        refusal: Option<String>,
-    ) -> Result<(), Stopped> {
+    pub(super) async fn state_pushed(&self, moved: Migration, refusal: Option<String>) -> Result<(), Stopped> {
         if let Some(why) = refusal {
             let text = format!("the configured backend has a newer state of this task, which is used: {why}");
-            warn!(task = start.task.as_str(), "{text}");
-            self.note(start, &text);
+            warn!(task = self.run.start.task.as_str(), "{text}");
+            self.run.note(&text);
         }
         if moved.origin == Some(Origin::Cluster) {
-            self.delete_stored(start).await?;
+            self.delete_stored().await?;
         }
-        let dir = start.spec.working_dir.clone();
+        let dir = self.run.dir().to_owned();
         blocking(move || last_backend::settle(&dir)).await
     }
 
     /// The run is over: removes the file with the state. If the state was not moved, the directory becomes as it was.
-    pub(super) async fn end_migration(&self, start: &Start) {
-        let dir = start.spec.working_dir.clone();
+    pub(super) async fn end(&self) {
+        let dir = self.run.dir().to_owned();
         if let Err(stopped) = blocking(move || last_backend::resume(&dir)).await {
             let reason = stopped.text();
-            warn!(task = start.task.as_str(), reason, "the files of an unfinished move stay; they may hold secrets");
+            warn!(
+                task = self.run.start.task.as_str(),
+                reason, "the files of an unfinished move stay; they may hold secrets"
+            );
         }
     }
 
     /// A summary of the state that the cluster, or this single agent, has stored for the task.
-    async fn stored_state(&self, start: &Start) -> Result<Summary, Stopped> {
-        match self.ask_state(start, Caller::Operator, Request::Show).await? {
+    async fn stored_state(&self) -> Result<Summary, Stopped> {
+        match self.ask_state(Caller::Operator, Request::Show).await? {
             StateAnswer::Shown(summary) => Ok(*summary),
             // In mode `alive` the cluster stores no state.
             _ => Ok(Summary {
-                task: start.task.to_string(),
+                task: self.run.start.task.to_string(),
                 current: None,
                 versions: Vec::new(),
                 lock: None,
@@ -342,36 +330,37 @@ impl Runner {
     }
 
     /// Removes the lock of an earlier attempt of this run that was killed, for example because it needed too much memory.
-    async fn unlock_after_kill(&self, start: &Start, stored: &Summary) -> Result<(), Stopped> {
-        let token = Token { epoch: start.epoch, run: start.run };
+    async fn unlock_after_kill(&self, stored: &Summary) -> Result<(), Stopped> {
+        let token = self.run.token();
         let Some(lock) = stored.lock.as_ref().filter(|lock| lock.run == hex(&token.run.into_bytes())) else {
             return Ok(());
         };
         let info = serde_json::json!({"ID": lock.id}).to_string().into_bytes();
-        let caller = Caller::Run { token, agent: self.me.clone() };
-        self.ask_state(start, caller, Request::Unlock { info }).await.map(drop)
+        let caller = Caller::Run { token, agent: self.run.me.clone() };
+        self.ask_state(caller, Request::Unlock { info }).await.map(drop)
     }
 
-    async fn content(&self, start: &Start) -> Result<Vec<u8>, Stopped> {
-        match self.ask_state(start, Caller::Operator, Request::Get { version: None }).await? {
+    async fn content(&self) -> Result<Vec<u8>, Stopped> {
+        match self.ask_state(Caller::Operator, Request::Get { version: None }).await? {
             StateAnswer::Content { content, .. } => Ok(content),
             other => Err(Stopped::Interrupted(format!("the state in the cluster has changed meanwhile: {other:?}"))),
         }
     }
 
     /// Deletes the current version. The others are kept, so that people can restore it.
-    async fn delete_stored(&self, start: &Start) -> Result<(), Stopped> {
-        self.change_stored(start, |lock| Request::Delete { lock_id: Some(lock) }).await
+    async fn delete_stored(&self) -> Result<(), Stopped> {
+        self.change_stored(|lock| Request::Delete { lock_id: Some(lock) }).await
     }
 
     /// Changes the state in the cluster in the name of the run. `change` gets the id of the lock.
-    async fn change_stored(&self, start: &Start, change: impl FnOnce(String) -> Request + Send) -> Result<(), Stopped> {
-        let token = Token { epoch: start.epoch, run: start.run };
-        let id = start.run.to_string();
-        let info = serde_json::json!({"ID": id, "Operation": "move", "Who": self.me.as_str()}).to_string().into_bytes();
+    async fn change_stored(&self, change: impl FnOnce(String) -> Request + Send) -> Result<(), Stopped> {
+        let token = self.run.token();
+        let id = self.run.start.run.to_string();
+        let info =
+            serde_json::json!({"ID": id, "Operation": "move", "Who": self.run.me.as_str()}).to_string().into_bytes();
         for request in [Request::Lock { info: info.clone() }, change(id), Request::Unlock { info }] {
-            let caller = Caller::Run { token, agent: self.me.clone() };
-            let answer = self.ask_state(start, caller, request).await?;
+            let caller = Caller::Run { token, agent: self.run.me.clone() };
+            let answer = self.ask_state(caller, request).await?;
             if answer != StateAnswer::Done {
                 return Err(Stopped::Failed(format!("the state in the cluster could not be changed: {answer:?}")));
             }
@@ -379,9 +368,9 @@ impl Runner {
         Ok(())
     }
 
-    async fn ask_state(&self, start: &Start, caller: Caller, request: Request) -> Result<StateAnswer, Stopped> {
-        let call = StateCall { task: start.task.clone(), caller, request };
-        let answer = self.interruptible(start, async { Ok(self.state.service.handle(call).await) }).await?;
+    async fn ask_state(&self, caller: Caller, request: Request) -> Result<StateAnswer, Stopped> {
+        let call = StateCall { task: self.run.start.task.clone(), caller, request };
+        let answer = self.run.wait_for(self.access.service.handle(call)).await?;
         match answer {
             StateAnswer::NoLeader(why) | StateAnswer::Unknown(why) => {
                 Err(Stopped::Interrupted(format!("the state in the cluster cannot be read: {why}")))
@@ -392,23 +381,17 @@ impl Runner {
     }
 
     /// Reads the task's state from a backend. `None`: there is none.
-    async fn pull(
-        &self,
-        start: &Start,
-        ready: &PreparedWorkspace,
-        old: &Chosen,
-        origin: Origin,
-    ) -> Result<Option<Vec<u8>>, Stopped> {
-        let (dir, backend, run) = (start.spec.working_dir.clone(), old.backend.clone(), run_name(start));
+    async fn pull(&self, old: &Chosen, origin: Origin) -> Result<Option<Vec<u8>>, Stopped> {
+        let (dir, backend, run) = (self.run.dir().to_owned(), old.backend.clone(), run_name(self.run.start));
         blocking(move || last_backend::point_to(&dir, &backend, &run)).await?;
-        self.chown_directory(start).await?;
-        let mut env = ready.env.clone();
+        self.run.chown_directory().await?;
+        let mut env = self.workspace.env.clone();
         env.retain(|(name, _)| {
-            !(old.env.contains_key(name) || ready.kept && name.starts_with(backend_http::VARIABLES))
+            !(old.env.contains_key(name) || self.workspace.is_kept() && name.starts_with(backend_http::VARIABLES))
         });
         env.extend(old.env.clone());
-        if let Err(said) = self.old_step(start, ready, StepKind::Init, &env).await? {
-            let dir = start.spec.working_dir.clone();
+        if let Err(said) = self.old_step(StepKind::Init, &env).await? {
+            let dir = self.run.dir().to_owned();
             let noted = blocking(move || last_backend::recorded(&dir)).await?;
             let is_guess = matches!(origin, Origin::Consul | Origin::FormerPath);
             if is_guess && said.contains("403") && said.contains("ermission denied") {
@@ -417,45 +400,33 @@ impl Runner {
                 } else {
                     "this agent may not look in Consul for a state that an earlier release has left at another path"
                 };
-                warn!(task = start.task.as_str(), "{text}");
-                self.note(start, text);
+                warn!(task = self.run.start.task.as_str(), "{text}");
+                self.run.note(text);
                 return Ok(None);
             }
             // If the backend is noted, only a module or a provider is missing. The run itself reports that.
             if !noted.is_some_and(|noted| last_backend::is_same(&noted, &old.backend)) {
-                return Err(unreadable(start, old, origin, StepKind::Init, &said));
+                return Err(unreadable(self.run.start, old, origin, StepKind::Init, &said));
             }
         }
         if old.has_workspaces()
-            && let Err(said) = self.old_step(start, ready, StepKind::WorkspaceSelect, &env).await?
+            && let Err(said) = self.old_step(StepKind::WorkspaceSelect, &env).await?
         {
             if said.contains("doesn't exist") || said.contains("does not exist") {
                 return Ok(None);
             }
-            return Err(unreadable(start, old, origin, StepKind::WorkspaceSelect, &said));
+            return Err(unreadable(self.run.start, old, origin, StepKind::WorkspaceSelect, &said));
         }
-        match self.old_step(start, ready, StepKind::StatePull, &env).await? {
+        match self.old_step(StepKind::StatePull, &env).await? {
             Ok(content) => Ok(Some(content).filter(|content| !content.trim_ascii().is_empty())),
-            Err(said) => Err(unreadable(start, old, origin, StepKind::StatePull, &said)),
+            Err(said) => Err(unreadable(self.run.start, old, origin, StepKind::StatePull, &said)),
         }
-    }
-
-    /// Gives the directory to the user of the run.
-    async fn chown_directory(&self, start: &Start) -> Result<(), Stopped> {
-        let secrets = self.secrets(start).await?;
-        blocking_text(move || secrets.chown_directory()).await
     }
 
     /// Runs a step with an earlier backend. The inner error is what it printed.
-    async fn old_step(
-        &self,
-        start: &Start,
-        ready: &PreparedWorkspace,
-        kind: StepKind,
-        env: &[(String, String)],
-    ) -> Result<Result<Vec<u8>, String>, Stopped> {
-        let (step, mut data) = (steps::step(&ready.binary, &start.task, kind), Vec::new());
-        let ended = self.step(start, &start.spec.working_dir, step, env, &mut data).await?;
+    async fn old_step(&self, kind: StepKind, env: &[(String, String)]) -> Result<Result<Vec<u8>, String>, Stopped> {
+        let (step, mut data) = (steps::step(&self.workspace.binary, &self.run.start.task, kind), Vec::new());
+        let ended = self.workspace.step(step, env, &mut data).await?;
         let said = if ended.stderr.trim_ascii().is_empty() { &ended.stdout } else { &ended.stderr };
         let said = String::from_utf8_lossy(said).trim().to_owned();
         Ok(if ended.exit == Exit::Code(0) { Ok(data) } else { Err(said) })
@@ -560,19 +531,6 @@ fn lost(task: &str, stored: &Summary) -> Stopped {
          configure that backend again, or bring the state back with `quorate state push {task} FILE` or `quorate state \
          restore {task} -version {newest}`"
     ))
-}
-
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, DirectoryError> + Send + 'static,
-) -> Result<T, Stopped> {
-    blocking_text(move || work().map_err(|error| error.to_string())).await
-}
-
-async fn blocking_text<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, String> + Send + 'static,
-) -> Result<T, Stopped> {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|error| error.to_string()).flatten().map_err(Stopped::Failed)
 }
 
 #[cfg(test)]

@@ -3,8 +3,8 @@
 
 use std::path::PathBuf;
 
-use super::manual::Manual;
-use super::stopped::Stopped;
+use super::stopped::{Stopped, blocking};
+use super::workspace::Workspace;
 use crate::guardian::Exit;
 use crate::state::{Content, rename};
 use crate::task::Outcome;
@@ -20,18 +20,17 @@ const LOCAL_MAX: u64 = 256 << 20;
 
 /// The move of one state.
 pub(super) struct StateMove<'a> {
-    pub(super) manual: &'a Manual<'a>,
+    pub(super) workspace: &'a Workspace<'a>,
     pub(super) from: &'a str,
 }
 
 impl StateMove<'_> {
     /// The old state is removed last, so a second attempt completes an interrupted move.
     pub(super) async fn run(&self) -> Result<(Outcome, ManualResult), Stopped> {
-        let (&Manual { runner, start, ready, .. }, from) = (self.manual, self.from);
-        let (to, kind) = (&start.task, &ready.state.backend.kind);
+        let (Workspace { run, state, .. }, from) = (self.workspace, self.from);
+        let (to, kind) = (&run.start.task, &state.backend.kind);
         let conflict = |why: String| Ok((Outcome::Failure(why.clone()), ManualResult::Conflict(why)));
-        let listed =
-            if ready.state.has_workspaces() { self.exec(&["workspace", "list"], None).await? } else { Vec::new() };
+        let listed = if state.has_workspaces() { self.exec(&["workspace", "list"], None).await? } else { Vec::new() };
         let is_workspace = String::from_utf8_lossy(&listed).lines().any(|line| line.trim() == from);
         let content =
             if is_workspace { self.exec(&["state", "pull"], Some(from)).await? } else { self.read_local().await? };
@@ -51,7 +50,7 @@ impl StateMove<'_> {
             return conflict(format!("task '{to}' has a state with resources of its own"));
         }
         if is_empty {
-            let (dir, secrets) = (start.spec.working_dir.clone(), runner.secrets(start).await?);
+            let (dir, secrets) = (run.dir().to_owned(), run.secrets.clone());
             let put = move || last_backend::put_state(&dir, &content).map_err(|error| error.to_string());
             blocking(move || put().and_then(|()| secrets.chown_directory())).await?;
             self.exec(&["state", "push", "-force", EARLIER_FILE], None).await?;
@@ -70,7 +69,7 @@ impl StateMove<'_> {
     async fn exec(&self, words: &[&str], workspace: Option<&str>) -> Result<Vec<u8>, Stopped> {
         let (name, (command, arguments)) = (words[..2].join(" "), words.split_at(2));
         let (ended, stdout) =
-            self.manual.exec(&[command, &["-no-color"], arguments].concat(), &name, workspace).await?;
+            self.workspace.command(&[command, &["-no-color"], arguments].concat(), &name, workspace).await?;
         if ended.exit == Exit::Code(0) {
             Ok(stdout)
         } else {
@@ -80,12 +79,12 @@ impl StateMove<'_> {
 
     /// Where the backend `local` has the state by default: in the directory of the old task, beside that of the new one.
     fn local_directory(&self) -> PathBuf {
-        self.manual.start.spec.working_dir.with_file_name(self.from).join("terraform.tfstate.d").join(self.from)
+        self.workspace.run.dir().with_file_name(self.from).join("terraform.tfstate.d").join(self.from)
     }
 
     /// Empty: there is no such file.
     async fn read_local(&self) -> Result<Vec<u8>, Stopped> {
-        if self.manual.ready.state.backend.kind != "local" {
+        if self.workspace.state.backend.kind != "local" {
             return Ok(Vec::new());
         }
         let dir = self.local_directory();
@@ -95,8 +94,4 @@ impl StateMove<'_> {
         })
         .await
     }
-}
-
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, String> + Send + 'static) -> Result<T, Stopped> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| error.to_string()).flatten().map_err(Stopped::Failed)
 }

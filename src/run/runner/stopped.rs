@@ -1,5 +1,7 @@
 //! The reason why a process of a run, or the run itself, did not end by itself.
 
+use std::fmt::Display;
+
 use crate::task::Outcome;
 
 /// Why a process did not end by itself.
@@ -29,6 +31,11 @@ impl From<Stopped> for Outcome {
 }
 
 impl Stopped {
+    /// A failure with the text of this error.
+    pub(super) fn failed(error: impl Display) -> Self {
+        Self::Failed(error.to_string())
+    }
+
     /// A text for people.
     pub(super) fn text(&self) -> &str {
         match self {
@@ -39,4 +46,11 @@ impl Stopped {
             | Self::Lost(text) => text,
         }
     }
+}
+
+/// Does work on a thread that may block. Its error is a failure of the run.
+pub(super) async fn blocking<T: Send + 'static, E: Display + Send + 'static>(
+    work: impl FnOnce() -> Result<T, E> + Send + 'static,
+) -> Result<T, Stopped> {
+    tokio::task::spawn_blocking(work).await.map_err(Stopped::failed)?.map_err(Stopped::failed)
 }

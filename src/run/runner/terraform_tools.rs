@@ -7,8 +7,8 @@ use tokio::sync::{OnceCell, RwLock};
 use tracing::{info, warn};
 
 use super::revision::RunRevisions;
-use super::stopped::Stopped;
-use crate::terraform::{self, binary};
+use crate::terraform;
+use crate::terraform::binary::{self, BinaryError};
 
 /// See the module.
 pub(crate) struct TerraformTools {
@@ -47,7 +47,7 @@ impl TerraformTools {
         environment: &[(OsString, OsString)],
         may_download: bool,
     ) -> Result<PathBuf, String> {
-        let failed = |error: binary::BinaryError| error.to_string();
+        let failed = |error: BinaryError| error.to_string();
         if let Some(known) = self.binary.get() {
             let settings = terraform::Settings { path: Some(known.path.clone()), ..terraform::Settings::default() };
             return binary::find(&settings, "").await.map(|found| found.path).map_err(failed);
@@ -56,18 +56,13 @@ impl TerraformTools {
             let path = environment.iter().find(|(name, _)| name == "PATH").map(|(_, path)| path.to_string_lossy());
             binary::find(&self.settings, &path.unwrap_or_default()).await.map_err(failed)?;
         }
-        match self.binary(environment).await {
-            Ok(found) => Ok(found.path),
-            Err(Stopped::Failed(why)) => Err(why),
-            Err(other) => Err(format!("{other:?}")),
-        }
+        self.binary(environment).await.map(|found| found.path).map_err(failed)
     }
 
     /// The program. The first call finds or installs it, with this environment of the agent.
-    pub(super) async fn binary(&self, environment: &[(OsString, OsString)]) -> Result<terraform::Binary, Stopped> {
+    pub(super) async fn binary(&self, environment: &[(OsString, OsString)]) -> Result<terraform::Binary, BinaryError> {
         let find = || async {
-            let found = binary::find_or_install_in(environment, &self.settings).await;
-            let found = found.map_err(|e| Stopped::Failed(e.to_string()))?;
+            let found = binary::find_or_install_in(environment, &self.settings).await?;
             info!(program = %found.path.display(), version = %found.version, "found {}", found.kind);
             if let Some(warning) = binary::version_warning(&self.settings, &found) {
                 warn!("{warning}");

@@ -2,21 +2,23 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use quorate_proto::{Epoch, hex};
+use quorate_proto::{Epoch, MemberId, hex};
 use tokio::task::spawn_blocking;
 
-use super::Runner;
-use super::module_run::PreparedWorkspace;
+use super::run_context::RunContext;
 use super::stopped::Stopped;
+use super::workspace::Workspace;
 use crate::guardian::Exit;
 use crate::hold::{Hold, Reason, dismiss_command};
 use crate::journal;
+use crate::run::state::service::ClusterState;
 use crate::run::state::unsaved::{Delivery, RETRY_PAUSE, UnsavedState};
 use crate::state::{Caller, Request, StateAnswer, StateCall, StateService, Token, quoted};
+use crate::task::Purpose;
 use crate::task::spec::{TaskSpec, Work};
-use crate::task::{Purpose, Start};
 use crate::terraform::backend_http::{self, ERRORED};
 use crate::terraform::directory::Directory;
 use crate::terraform::{StepKind, steps};
@@ -29,48 +31,49 @@ const NOT_SAVED: &str = "Failed to persist state to backend";
 /// When `errored.tfstate` was written, if there is one.
 pub(super) type ErroredAt = Option<SystemTime>;
 
-impl Runner {
+/// Keeps one run from applying over a state that is behind.
+#[derive(Clone, Copy)]
+pub(super) struct StateGuard<'a> {
+    pub(super) run: &'a RunContext<'a>,
+    pub(super) workspace: &'a Workspace<'a>,
+    pub(super) service: &'a Arc<ClusterState>,
+}
+
+impl StateGuard<'_> {
     /// Before the first step: delivers what earlier runs have left, and refuses an apply of a held task.
-    pub(super) async fn check_state_is_current(&self, start: &Start, kept: bool) -> Result<ErroredAt, Stopped> {
-        if kept {
-            let delivered = async { Ok(self.deliver_unsaved(start, unknown_run()).await) };
-            if self.interruptible(start, delivered).await?.contains(&Delivery::Unanswered) {
-                return Err(Stopped::Interrupted("an earlier run has left a state that is not stored yet".to_owned()));
-            }
+    pub(super) async fn check_state_is_current(&self) -> Result<ErroredAt, Stopped> {
+        let kept = self.workspace.is_kept();
+        if kept && self.run.wait_for(self.deliver_unsaved(unknown_run())).await?.contains(&Delivery::Unanswered) {
+            return Err(Stopped::Interrupted("an earlier run has left a state that is not stored yet".to_owned()));
         }
-        match self.interruptible(start, async { Ok(self.settle(start).await) }).await? {
-            StateAnswer::Conflict(held) if start.purpose == Purpose::Apply => Err(Stopped::Interrupted(held)),
+        match self.run.wait_for(self.settle()).await? {
+            StateAnswer::Conflict(held) if self.run.start.purpose == Purpose::Apply => Err(Stopped::Interrupted(held)),
             StateAnswer::NoLeader(why) | StateAnswer::Unknown(why) if kept => {
                 Err(Stopped::Interrupted(format!("the state in the cluster cannot be read: {why}")))
             }
-            _ => Ok(errored_at(&start.spec.working_dir).await),
+            _ => Ok(errored_at(self.run.dir()).await),
         }
     }
 
     /// After a run that has stopped: stores the state that Terraform could not save, or holds the task. Returns the
     /// reason of the stop, with that of the hold.
-    pub(super) async fn secure_state(
-        &self,
-        start: &Start,
-        ready: &PreparedWorkspace,
-        before: ErroredAt,
-        stopped: Stopped,
-    ) -> Stopped {
-        let has_file = errored_at(&start.spec.working_dir).await.is_some_and(|at| Some(at) != before);
-        let delivered = if ready.kept { self.deliver_unsaved(start, token(start)).await } else { Vec::new() };
+    pub(super) async fn secure_state(&self, before: ErroredAt, stopped: Stopped) -> Stopped {
+        let has_file = errored_at(self.run.dir()).await.is_some_and(|at| Some(at) != before);
+        let delivered =
+            if self.workspace.is_kept() { self.deliver_unsaved(self.run.token()).await } else { Vec::new() };
         if delivered.contains(&Delivery::Unanswered) {
             // The next leader decides. A failure would be tried again.
             return if let Stopped::Failed(why) = stopped { Stopped::Interrupted(why) } else { stopped };
         }
-        if delivered.contains(&Delivery::Stored) || has_file && !ready.kept && self.push_errored(start, ready).await {
-            self.note(start, "the agent has stored the state that Terraform could not save");
+        if delivered.contains(&Delivery::Stored) || has_file && !self.workspace.is_kept() && self.push_errored().await {
+            self.run.note("the agent has stored the state that Terraform could not save");
         } else if delivered.is_empty() && (has_file || stopped.text().contains(NOT_SAVED)) {
-            self.hold(start, self.not_saved(start, has_file, ready.kept)).await;
+            self.hold(self.not_saved(has_file)).await;
         }
         match stopped {
             // A process may be alive, and hold the lock.
             Stopped::Lost(_) => stopped,
-            _ => match (self.settle(start).await, stopped) {
+            _ => match (self.settle().await, stopped) {
                 (StateAnswer::Conflict(held), Stopped::Failed(why)) => Stopped::Failed(format!("{why}\n\n{held}")),
                 (_, stopped) => stopped,
             },
@@ -78,11 +81,11 @@ impl Runner {
     }
 
     /// Holds the task of a run. Without a leader, this goes on in the background.
-    pub(super) async fn hold(&self, start: &Start, hold: Hold) {
-        let request = Request::Hold(hold.of_run(token(start).run, &self.me));
-        let call = StateCall { task: start.task.clone(), caller: Caller::Agent(self.me.clone()), request };
-        if is_unanswered(&self.ask_with_authority(start, &call).await) {
-            let service = self.state.service.clone();
+    pub(super) async fn hold(&self, hold: Hold) {
+        let request = Request::Hold(hold.of_run(self.run.start.run, self.run.me));
+        let call = StateCall { task: self.run.start.task.clone(), caller: Caller::Agent(self.run.me.clone()), request };
+        if is_unanswered(&self.ask_with_authority(&call).await) {
+            let service = self.service.clone();
             tokio::spawn(async move {
                 while is_unanswered(&service.handle_borrowed(&call).await) {
                     tokio::time::sleep(RETRY_PAUSE).await;
@@ -91,38 +94,15 @@ impl Runner {
         }
     }
 
-    /// Delivers the unsaved states of runs whose agent died on this machine, at the start of the next agent. It looks
-    /// twice, because the old runs may still be ending. `working_dir` has the directories of the tasks of the API.
-    pub(crate) async fn report_unsaved_states(&self, tasks: Vec<TaskSpec>, working_dir: PathBuf) {
-        if !self.state.kept || self.terraform.settings.backend.is_some() {
-            return;
-        }
-        let modules: Vec<_> = tasks.into_iter().filter(|task| matches!(task.work, Work::Terraform(_))).collect();
-        let of_api = TaskSpec::new("", Work::Command { argv: Vec::new() }).grace;
-        let longest = modules.iter().map(|task| task.grace).fold(of_api, Duration::max);
-        let of_files: BTreeMap<PathBuf, String> =
-            modules.into_iter().map(|it| (it.working_dir, it.name.to_string())).collect();
-        for pause in [Duration::ZERO, Duration::from_secs(3), journal::wait(longest)] {
-            tokio::time::sleep(pause).await;
-            let working_dir = working_dir.clone();
-            let mut dirs = spawn_blocking(move || backend_http::directories(&working_dir)).await.unwrap_or_default();
-            dirs.extend(of_files.clone());
-            for (dir, task) in dirs {
-                let found =
-                    UnsavedState::find(self.state.service.clone(), self.me.clone(), task.into(), dir, unknown_run());
-                found.await.into_iter().for_each(UnsavedState::deliver_later);
-            }
-        }
-    }
-
     /// Delivers the unsaved states in the directory of a run. The run does not end before a leader knows of them,
     /// unless it loses its authority.
-    async fn deliver_unsaved(&self, start: &Start, token: Token) -> Vec<Delivery> {
-        let (service, dir) = (self.state.service.clone(), start.spec.working_dir.clone());
+    async fn deliver_unsaved(&self, token: Token) -> Vec<Delivery> {
+        let (service, dir) = (self.service.clone(), self.run.dir().to_owned());
         let mut deliveries = Vec::new();
-        for mut state in UnsavedState::find(service, self.me.clone(), start.task.clone(), dir, token).await {
+        for mut state in UnsavedState::find(service, self.run.me.clone(), self.run.start.task.clone(), dir, token).await
+        {
             let mut delivery = state.deliver().await;
-            while delivery == Delivery::Unanswered && self.authority.of(start).await.is_ok() {
+            while delivery == Delivery::Unanswered && self.run.check_authority().await.is_ok() {
                 tokio::time::sleep(RETRY_PAUSE).await;
                 delivery = state.deliver().await;
             }
@@ -135,16 +115,17 @@ impl Runner {
     }
 
     /// See [`Request::Settle`].
-    async fn settle(&self, start: &Start) -> StateAnswer {
-        let caller = Caller::Run { token: token(start), agent: self.me.clone() };
-        self.ask_with_authority(start, &StateCall { task: start.task.clone(), caller, request: Request::Settle }).await
+    async fn settle(&self) -> StateAnswer {
+        let caller = Caller::Run { token: self.run.token(), agent: self.run.me.clone() };
+        self.ask_with_authority(&StateCall { task: self.run.start.task.clone(), caller, request: Request::Settle })
+            .await
     }
 
     /// Repeats a call while no leader answers and the run has authority.
-    async fn ask_with_authority(&self, start: &Start, call: &StateCall) -> StateAnswer {
+    async fn ask_with_authority(&self, call: &StateCall) -> StateAnswer {
         loop {
-            let answer = self.state.service.handle_borrowed(call).await;
-            if !is_unanswered(&answer) || self.authority.of(start).await.is_err() {
+            let answer = self.service.handle_borrowed(call).await;
+            if !is_unanswered(&answer) || self.run.check_authority().await.is_err() {
                 return answer;
             }
             tokio::time::sleep(RETRY_PAUSE).await;
@@ -152,22 +133,19 @@ impl Runner {
     }
 
     /// Pushes `errored.tfstate` to a configured backend. Terraform compares lineage and serial.
-    async fn push_errored(&self, start: &Start, ready: &PreparedWorkspace) -> bool {
-        let dir = &start.spec.working_dir;
+    async fn push_errored(&self) -> bool {
+        let dir = self.run.dir();
         for pause in PUSH_PAUSES {
-            let mut step = steps::step(&ready.binary, &start.task, StepKind::StatePush);
+            let mut step = steps::step(&self.workspace.binary, &self.run.start.task, StepKind::StatePush);
             step.argv.pop();
             step.argv.push(ERRORED.into());
-            let waited = async {
-                tokio::time::sleep(pause).await;
-                Ok(())
-            };
-            if self.interruptible(start, waited).await.is_err() {
+            if self.run.pause(pause).await.is_err() {
                 return false;
             }
-            match Box::pin(self.step(start, dir, step, &ready.env, &mut Vec::new())).await {
+            match Box::pin(self.workspace.step(step, &self.workspace.env, &mut Vec::new())).await {
                 Ok(ended) if ended.exit == Exit::Code(0) => {
-                    let (dir, name) = (dir.clone(), format!("errored-{}.tfstate", hex(&token(start).run.into_bytes())));
+                    let (dir, name) =
+                        (dir.to_owned(), format!("errored-{}.tfstate", hex(&self.run.start.run.into_bytes())));
                     drop(spawn_blocking(move || Directory::existing(&dir)?.rename(ERRORED, &name)).await);
                     return true;
                 }
@@ -179,10 +157,10 @@ impl Runner {
     }
 
     /// The hold for a state that the agent could not store either.
-    fn not_saved(&self, start: &Start, has_file: bool, kept: bool) -> Hold {
-        let (task, me, dir) = (&start.task, &self.me, start.spec.working_dir.display().to_string());
+    fn not_saved(&self, has_file: bool) -> Hold {
+        let (task, me, dir) = (&self.run.start.task, self.run.me, self.run.dir().display().to_string());
         let head = "an apply could not save its state, so the stored one is behind";
-        if has_file && !kept {
+        if has_file && !self.workspace.is_kept() {
             let text =
                 format!("{head}. The state is in {dir}/{ERRORED} on {me}. Make the backend work, and go to {me}");
             let push = format!("terraform -chdir={} state push {ERRORED}", quoted(&dir));
@@ -197,8 +175,29 @@ impl Runner {
     }
 }
 
-fn token(start: &Start) -> Token {
-    Token { epoch: start.epoch, run: start.run }
+/// Delivers the unsaved states of runs whose agent died on this machine, at the start of the next agent. It looks twice,
+/// because the old runs may still be ending. `working_dir` has the directories of the tasks of the API.
+pub(super) async fn deliver_left_behind(
+    tasks: Vec<TaskSpec>,
+    working_dir: PathBuf,
+    service: &Arc<ClusterState>,
+    me: &MemberId,
+) {
+    let modules: Vec<_> = tasks.into_iter().filter(|task| matches!(task.work, Work::Terraform(_))).collect();
+    let of_api = TaskSpec::new("", Work::Command { argv: Vec::new() }).grace;
+    let longest = modules.iter().map(|task| task.grace).fold(of_api, Duration::max);
+    let of_files: BTreeMap<PathBuf, String> =
+        modules.into_iter().map(|it| (it.working_dir, it.name.to_string())).collect();
+    for pause in [Duration::ZERO, Duration::from_secs(3), journal::wait(longest)] {
+        tokio::time::sleep(pause).await;
+        let working_dir = working_dir.clone();
+        let mut dirs = spawn_blocking(move || backend_http::directories(&working_dir)).await.unwrap_or_default();
+        dirs.extend(of_files.clone());
+        for (dir, task) in dirs {
+            let found = UnsavedState::find(service.clone(), me.clone(), task.into(), dir, unknown_run());
+            found.await.into_iter().for_each(UnsavedState::deliver_later);
+        }
+    }
 }
 
 /// Stands for a run that died with its agent.

@@ -1,23 +1,26 @@
-//! One process of a run: the guardian starts it under the lease, and this module waits for its end.
+//! The processes of runs: the guardian starts each one under the lease, and this module waits for its end.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::sync::Mutex;
-use tokio::sync::mpsc;
-use tracing::{debug, warn};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use super::Runner;
-use super::interruption::Interruption;
+use tokio::sync::mpsc;
+
+use super::interruption::{Interruption, Interruptions};
 use super::mask::Mask;
 use super::output_tail::OutputTail;
-use super::recorder::Recorder;
 use super::stopped::Stopped;
-use crate::clock;
 use crate::cluster::{Lease, Now};
-use crate::guardian::{Cause, Exit, GuardianError, Notice, Refusal, RunKey, Spawn, Stream};
+use crate::guardian::{Cause, Exit, Guardian, GuardianError, Notice, Refusal, RunKey, Spawn, Stream};
 use crate::run::traces::Span;
 use crate::task::spec::Limits;
-use crate::task::{RunId, Start};
+
+/// The part of a failed program's output that its event contains, in bytes.
+const ERROR_TAIL: usize = 2 * 1024;
+
+/// Gets the output of a process as it comes, each time with the number of lost bytes before it.
+pub(super) type Told<'a> = &'a mut (dyn FnMut(Stream, &[u8], u64) + Send);
 
 /// The kind of data on standard output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,8 +51,20 @@ impl ProcessResult {
         String::from_utf8_lossy(&self.mask.hide(said)).trim().to_owned()
     }
 
+    /// Adds the end of the output to an error.
+    pub(super) fn with_tail(&self, text: &str) -> String {
+        let said = self.said();
+        let tail = &said[said.ceil_char_boundary(said.len().saturating_sub(ERROR_TAIL))..];
+        if tail.is_empty() { text.to_owned() } else { format!("{text}: {tail}") }
+    }
+
+    /// Fails if the process did not end by itself.
+    pub(super) fn unless_stopped(self) -> Result<Self, Stopped> {
+        if self.by == Cause::Itself { Ok(self) } else { Err(Stopped::Interrupted(self.by.to_string())) }
+    }
+
     /// The error of a failed process, if the kernel killed a process of the run because of the memory limit.
-    fn over_the_limit(&self, limits: Limits) -> Option<String> {
+    pub(super) fn over_the_limit(&self, limits: Limits) -> Option<String> {
         let killed = self.out_of_memory && self.by == Cause::Itself && self.exit != Exit::Code(0);
         killed.then(|| {
             let limit = limits.memory.map_or_else(String::new, |bytes| format!(" of {} MiB", bytes >> 20));
@@ -63,149 +78,93 @@ impl ProcessResult {
     }
 }
 
-/// The receivers of the guardian's notices, by run, and the end of the last process of each run.
-#[derive(Debug, Default)]
-pub(crate) struct Exits {
+/// Starts the processes of runs, interrupts them, and receives their exits.
+pub(crate) struct Processes {
+    pub(crate) guardian: Guardian,
+    pub(crate) interruptions: Interruptions,
+    /// The receivers of the guardian's notices.
     waiting: Mutex<BTreeMap<RunKey, mpsc::UnboundedSender<Notice>>>,
-    codes: Mutex<BTreeMap<RunId, i32>>,
 }
 
-impl Exits {
+impl Processes {
+    pub(crate) fn new(guardian: Guardian) -> Self {
+        Self { guardian, interruptions: Interruptions::default(), waiting: Mutex::default() }
+    }
+
     /// Passes a notice of the guardian to the run that waits for it.
     pub(crate) fn handle(&self, run: &RunKey, notice: Notice) {
-        let waiting = self.waiting.lock().ok().and_then(|map| map.get(run).cloned());
-        if let Some(waiting) = waiting {
+        if let Some(waiting) = self.waiting().get(run) {
             drop(waiting.send(notice));
         }
     }
 
-    fn wait_for(&self, run: &RunKey) -> mpsc::UnboundedReceiver<Notice> {
-        let (sender, receiver) = mpsc::unbounded_channel();
-        if let Ok(mut map) = self.waiting.lock() {
-            map.insert(run.clone(), sender);
-        }
-        receiver
-    }
-
-    fn forget(&self, run: &RunKey) {
-        if let Ok(mut map) = self.waiting.lock() {
-            map.remove(run);
-        }
-    }
-
-    /// Stores the exit code of an ended process. A process that was stopped has none, unless it is 0.
-    fn note_code(&self, run: RunId, ended: &Result<ProcessResult, Stopped>) {
-        let Ok(mut codes) = self.codes.lock() else { return };
-        match ended {
-            Ok(ProcessResult { by: Cause::Itself, exit: Exit::Code(code), .. }) => codes.insert(run, *code),
-            Ok(ProcessResult { exit: Exit::Code(0), .. }) => codes.insert(run, 0),
-            _ => codes.remove(&run),
-        };
-    }
-
-    /// The exit code of the last process of a run that is over.
-    pub(super) fn take_code(&self, run: RunId) -> Option<i32> {
-        self.codes.lock().ok()?.remove(&run)
-    }
-
     /// The guardian is gone, so no run gets another notice.
-    pub(crate) fn clear(&self) {
-        if let Ok(mut map) = self.waiting.lock() {
-            map.clear();
-        }
+    pub(crate) fn handle_guardian_lost(&self) {
+        self.waiting().clear();
+    }
+
+    /// Begins to receive the notices about the next process of a run.
+    pub(super) fn expect<'a>(&'a self, run: RunKey, interruption: &'a Interruption) -> Process<'a> {
+        let (sender, notices) = mpsc::unbounded_channel();
+        self.waiting().insert(run.clone(), sender);
+        Process { all: self, run, notices, interruption }
+    }
+
+    fn waiting(&self) -> MutexGuard<'_, BTreeMap<RunKey, mpsc::UnboundedSender<Notice>>> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Runner {
-    /// Runs one process to its end. `told` gets the output as it comes, each time with the number of lost bytes before
-    /// it.
-    pub(super) async fn exec(
-        &self,
-        spawn: Spawn,
-        start: &Start,
-        prints: OutputKind,
-        told: &mut (dyn FnMut(Stream, &[u8], u64) + Send),
-    ) -> Result<ProcessResult, Stopped> {
-        let interruption = self.processes.interruptions.of(start.run);
-        interruption.check()?;
-        let run = spawn.run.clone();
-        let mut notices = self.processes.exits.wait_for(&run);
-        let lease = self.authority.of(start).await;
-        let asked = clock::now();
-        let ended = match lease {
-            Ok(lease) => match self.start_process(spawn, &lease, asked, &interruption).await {
-                Ok(pid) => {
-                    let took = clock::now().mono.saturating_sub(asked.mono);
-                    debug!(task = start.task.as_str(), run = %start.run, pid, ?took, "the guardian has started a process");
-                    let mask = self.mask(start.run);
-                    let live = self.observers.logs.of(start.run).filter(|_| prints != OutputKind::Data);
-                    let mut recorder = Recorder::new(live, mask.clone(), prints == OutputKind::Events);
-                    let told = &mut |stream, bytes: &[u8], lost| {
-                        recorder.handle(stream, bytes, lost);
-                        told(stream, bytes, lost);
-                    };
-                    let ended = self.follow(&run, &mut notices, &interruption, &mask, prints, told).await;
-                    recorder.end();
-                    ended
-                }
-                Err(error) => Err(not_started(&error)),
-            },
-            Err(stopped) => Err(stopped),
-        };
-        self.processes.exits.forget(&run);
-        self.processes.exits.note_code(start.run, &ended);
-        let ended = ended?;
-        if ended.out_of_memory && ended.exit == Exit::Code(0) {
-            warn!(
-                task = start.task.as_str(),
-                "the kernel killed a process of the run because memory was short; the run was successful"
-            );
-        }
-        match ended.over_the_limit(start.spec.run.limits) {
-            Some(why) => Err(Stopped::Failed(why)),
-            None => Ok(ended),
-        }
-    }
+/// One process of a run.
+pub(super) struct Process<'a> {
+    all: &'a Processes,
+    run: RunKey,
+    notices: mpsc::UnboundedReceiver<Notice>,
+    interruption: &'a Interruption,
+}
 
-    /// Starts a process. It can be cancelled even if its program never starts.
-    async fn start_process(
-        &self,
-        spawn: Spawn,
-        lease: &Lease,
-        asked: Now,
-        interruption: &Interruption,
-    ) -> Result<u32, GuardianError> {
-        let run = spawn.run.clone();
-        let begun = self.processes.guardian.spawn(spawn, lease, self.authority.start_margin, asked);
+impl Drop for Process<'_> {
+    fn drop(&mut self) {
+        self.all.waiting().remove(&self.run);
+    }
+}
+
+impl Process<'_> {
+    /// Starts it, and returns its id. It can be cancelled even if its program never starts.
+    pub(super) async fn start(&self, spawn: Spawn, lease: &Lease, margin: Duration, now: Now) -> Result<u32, Stopped> {
+        let begun = self.all.guardian.spawn(spawn, lease, margin, now);
         tokio::pin!(begun);
-        tokio::select! {
+        let begun = tokio::select! {
             // The start is polled first, so that the guardian knows the run when it is asked to stop it.
             biased;
-            begun = &mut begun => return begun,
-            stopped = interruption.triggered() => {
-                self.processes.guardian.stop(&run, stopped.text(), interruption.grace());
+            begun = &mut begun => begun,
+            stopped = self.interruption.triggered() => {
+                self.stop(&stopped);
+                begun.await
             }
-        }
-        begun.await
+        };
+        begun.map_err(|error| not_started(&error))
     }
 
-    async fn follow(
-        &self,
-        run: &RunKey,
-        notices: &mut mpsc::UnboundedReceiver<Notice>,
-        interruption: &Interruption,
+    fn stop(&self, why: &Stopped) {
+        self.all.guardian.stop(&self.run, why.text(), self.interruption.grace());
+    }
+
+    /// Waits for its end.
+    pub(super) async fn follow(
+        &mut self,
         mask: &Mask,
         prints: OutputKind,
-        told: &mut (dyn FnMut(Stream, &[u8], u64) + Send),
+        told: Told<'_>,
     ) -> Result<ProcessResult, Stopped> {
         let (mut stdout, mut stderr) = (OutputTail::default(), OutputTail::default());
         let mut cut_short = None;
         loop {
             let notice = tokio::select! {
-                notice = notices.recv() => notice,
-                stopped = interruption.triggered(), if cut_short.is_none() => {
+                notice = self.notices.recv() => notice,
+                stopped = self.interruption.triggered(), if cut_short.is_none() => {
                     // This also stops a process that was starting when its run was cancelled.
-                    self.processes.guardian.stop(run, stopped.text(), interruption.grace());
+                    self.stop(&stopped);
                     cut_short = Some(stopped);
                     continue;
                 }

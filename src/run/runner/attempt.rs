@@ -1,0 +1,269 @@
+//! One attempt of a run of any kind, from its revision to its result.
+//!
+//! The order follows docs/protocol.md, "Runs and fencing": a majority has the journal entry before anything starts. The
+//! lease is checked after that, and again in the guardian immediately before the start. Files are written and hashed
+//! while the journal is being written.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use tracing::{debug, info};
+
+use super::command::CommandRun;
+use super::fingerprint::InputHasher;
+use super::module::ModuleRun;
+use super::resource_changes::ChangedResources;
+use super::run_context::RunContext;
+use super::stopped::Stopped;
+use super::workspace::Workspace;
+use super::{RunOutcome, Runner};
+use crate::clock;
+use crate::coordinator::{Plan, TrialResult};
+use crate::delegation::calls::RunEnd;
+use crate::guardian::Spawn;
+use crate::task::spec::Work;
+use crate::task::{Fingerprint, Outcome, Purpose, Start};
+
+/// See the module.
+pub(super) struct Attempt<'a> {
+    runner: &'a Runner,
+    start: &'a Start,
+    /// By `Now::mono`.
+    begun: Duration,
+    /// See [`RunEnd::counts`]. An inspection is for its caller alone: it has no log and does not count as a run.
+    counts: bool,
+}
+
+impl<'a> Attempt<'a> {
+    pub(super) fn new(runner: &'a Runner, start: &'a Start) -> Self {
+        let counts = matches!(start.purpose, Purpose::Apply | Purpose::Drift | Purpose::Destroy);
+        Self { runner, start, begun: clock::now().mono, counts }
+    }
+
+    pub(super) async fn carry_out(&self) -> RunOutcome {
+        let Self { runner, start, .. } = *self;
+        let Attempted { outcome, found, fingerprint, counts, is_lost, exit_code } = self.attempt().await;
+        if let Some(live) = runner.logs.of(start.run) {
+            live.note(&ended(&outcome));
+        }
+        if !counts {
+            runner.traces.over(start.run, &outcome);
+        }
+        let interrupted = start.must_be_repeated(&outcome);
+        let exit_code = exit_code.filter(|_| !interrupted);
+        let end = RunEnd { outcome: outcome.into(), fingerprint, counts, interrupted, exit_code };
+        RunOutcome { end: Some(end).filter(|_| !is_lost), found }
+    }
+
+    /// Gets the revision and the secrets, and runs with them. They end with this function.
+    async fn attempt(&self) -> Attempted {
+        let Self { runner, start, counts, .. } = *self;
+        if let (Work::Command { argv }, false) = (&start.spec.work, counts) {
+            let text = format!("runs {}; its changes cannot be predicted", argv.join(" "));
+            return Attempted {
+                found: Some(TrialResult::Plan(Plan { changes_present: true, text })),
+                ..Outcome::Success.into()
+            };
+        }
+        let (interruption, settings) = (&runner.processes.interruptions.of(start.run), &runner.terraform.settings);
+        let pinned = match interruption.or(runner.terraform.revisions.pin(start, settings)).await.flatten() {
+            Ok(pinned) => pinned,
+            Err(failed @ Stopped::Failed(_)) => return self.not_started(failed),
+            Err(stopped) => return Outcome::from(stopped).into(),
+        };
+        let (pinned, revision) = pinned.unzip();
+        let start = pinned.as_deref().unwrap_or(start);
+        let secrets = runner.environment.read_secrets(start, settings, revision.as_deref(), interruption);
+        let secrets = match Box::pin(secrets).await {
+            Ok(secrets) => secrets,
+            Err(stopped) => return self.not_started(stopped),
+        };
+        let run = RunContext {
+            start,
+            revision,
+            secrets,
+            interruption,
+            resources: ChangedResources::default(),
+            exit_code: Mutex::default(),
+            me: &runner.me,
+            authority: &runner.authority,
+            processes: &runner.processes,
+            logs: &runner.logs,
+            traces: &runner.traces,
+        };
+        let mut attempted = self.unless_unchanged(&run).await;
+        if let Outcome::Failure(why) | Outcome::Interrupted(why) = &mut attempted.outcome {
+            // Secrets in the output of programs are already hidden, but this text may also contain values from the
+            // agent.
+            *why = run.mask().hide_text(why);
+        }
+        if let Some(changes) = run.resources.take(start.purpose, &attempted.outcome, run.mask()) {
+            runner.authority.lent.report_changes(start.run, changes).await;
+        }
+        Attempted { exit_code: run.exit_code.into_inner().unwrap_or_else(PoisonError::into_inner), ..attempted }
+    }
+
+    /// Counts the start and opens the trace. Only the leader counts, even if another member executes the run.
+    fn open(&self) {
+        let Self { runner, start, begun, counts } = *self;
+        if counts && !runner.authority.is_lent(start.run) {
+            runner.metrics.run_started(&start.task);
+        }
+        runner.traces.open(start, begun);
+    }
+
+    /// The end of a run that has no revision or no secrets.
+    fn not_started(&self, stopped: Stopped) -> Attempted {
+        self.open();
+        Attempted { counts: self.counts, ..Outcome::from(stopped).into() }
+    }
+
+    async fn unless_unchanged(&self, run: &RunContext<'_>) -> Attempted {
+        let (start, task, counts) = (run.start, &run.start.task, self.counts);
+        let hasher = self.hasher(run);
+        // The fingerprint is needed before the start only if the run is skipped when nothing has changed.
+        let applies = start.purpose == Purpose::Apply;
+        let known = match start.unless.filter(|_| applies) {
+            Some(_) => match run.wait_for(hasher.fingerprint()).await {
+                Ok(fingerprint) => Some(fingerprint),
+                Err(stopped) => return Outcome::from(stopped).into(),
+            },
+            None => None,
+        };
+        if let Some(fingerprint @ Some(_)) = known
+            && fingerprint == start.unless
+        {
+            info!(task = task.as_str(), "not run: nothing has changed since its last successful run");
+            return Attempted { fingerprint, ..Outcome::Unchanged.into() };
+        }
+        self.open();
+        if counts || start.purpose == Purpose::Terraform {
+            let trigger = start.trigger.as_str();
+            let tried = if start.attempt == 0 { String::new() } else { format!(", retry {}", start.attempt) };
+            let began = format!("run {} of {task} by {}, epoch {}: {trigger}{tried}", start.run, run.me, start.epoch);
+            run.logs.begin(task, start.run).note(&began);
+        }
+        let revision = run.revision.as_ref().map(|revision| revision.id());
+        if let Some(Some(id)) = revision {
+            run.note(&format!("revision {id}"));
+        }
+        let attempted = self.journalled(run, known.is_none() && applies).await;
+        // A draft is complete only after `init`.
+        let known = if applies && revision == Some(None) { Some(Box::pin(hasher.fingerprint()).await) } else { known };
+        Attempted { fingerprint: known.unwrap_or(attempted.fingerprint), counts, ..attempted }
+    }
+
+    /// Journals the start and prepares the run at the same time. No process starts before a majority has the journal
+    /// entry.
+    async fn journalled(&self, run: &RunContext<'_>, asks_fingerprint: bool) -> Attempted {
+        let RunContext { start, authority, interruption, .. } = *run;
+        interruption.begin(start.spec.timeout);
+        let live = if authority.is_lent(start.run) { Ok(()) } else { authority.own_lease(start.epoch).map(|_| ()) };
+        if let Err(stopped) = interruption.check().and(live) {
+            return Outcome::from(stopped).into();
+        }
+        let begun = clock::now().mono;
+        let since = || clock::now().mono.saturating_sub(begun);
+        let journal = async {
+            let span = run.span("journal");
+            let entered = authority.lent.begin(start.run, start.attempt).await;
+            span.end(entered.as_ref().err().map(String::as_str));
+            (entered, since())
+        };
+        let ready = async {
+            let span = run.span("prepare");
+            let ready = Box::pin(self.prepare(run)).await;
+            let why = ready.as_ref().err().map(|stopped| run.mask().hide_text(stopped.text()));
+            span.end(why.as_deref());
+            (ready, since())
+        };
+        let asked = async { if asks_fingerprint { self.hasher(run).fingerprint().await } else { None } };
+        let fingerprint = async { run.wait_for(asked).await.unwrap_or_default() };
+        let ((written, journal), (ready, prepared), fingerprint) = tokio::join!(journal, ready, fingerprint);
+        if let Err(why) = written {
+            return Outcome::Interrupted(why).into();
+        }
+        debug!(task = start.task.as_str(), run = %start.run, ?journal, ?prepared, all = ?since(), "journalled and ready");
+        match Box::pin(execute(start, ready)).await {
+            Ok((outcome, found)) => Attempted { found, fingerprint, ..outcome.into() },
+            // The next leader finds the run unfinished, and waits until it is certainly over.
+            Err(lost @ Stopped::Lost(_)) => Attempted { is_lost: true, ..Outcome::from(lost).into() },
+            Err(stopped) => Attempted { fingerprint, ..Outcome::from(stopped).into() },
+        }
+    }
+
+    /// Prepares everything before the run may start. The files are only on this agent, and have no effect until a
+    /// process uses them.
+    async fn prepare<'r>(&'r self, run: &'r RunContext<'r>) -> Result<Ready<'r>, Stopped> {
+        let Runner { environment, terraform, state, progress, .. } = self.runner;
+        match &run.start.spec.work {
+            Work::Command { argv } => {
+                let command = CommandRun { run, argv, environment };
+                Ok(Ready::Command(command, Box::new(command.prepare().await?)))
+            }
+            Work::Terraform(work) => {
+                let module = ModuleRun { run, work, environment, terraform, state, progress };
+                Ok(Ready::Module(module, Box::new(Box::pin(module.prepare()).await?)))
+            }
+        }
+    }
+
+    fn hasher<'r>(&'r self, run: &'r RunContext<'r>) -> InputHasher<'r> {
+        let Runner { environment, terraform, state, .. } = self.runner;
+        InputHasher { run, environment, terraform, state }
+    }
+}
+
+/// Work that is ready to start.
+enum Ready<'a> {
+    Command(CommandRun<'a>, Box<Spawn>),
+    Module(ModuleRun<'a>, Box<Workspace<'a>>),
+}
+
+/// Returns the outcome of a run that was not stopped, and what its caller gets.
+async fn execute(start: &Start, ready: Result<Ready<'_>, Stopped>) -> Result<(Outcome, Option<TrialResult>), Stopped> {
+    let Start { task, run, epoch, trigger, purpose, .. } = start;
+    info!(task = task.as_str(), %run, %epoch, trigger = trigger.as_str(), attempt = start.attempt, "{} task", purpose.as_str());
+    match ready? {
+        Ready::Command(command, spawn) => command.execute(spawn).await.map(|()| (Outcome::Success, None)),
+        // The future of a module is large, and thousands of commands may run at the same time.
+        Ready::Module(module, workspace) => Box::pin(module.execute(&workspace)).await,
+    }
+}
+
+/// The result of an attempt.
+struct Attempted {
+    outcome: Outcome,
+    found: Option<TrialResult>,
+    fingerprint: Option<Fingerprint>,
+    /// See [`RunEnd::counts`].
+    counts: bool,
+    is_lost: bool,
+    exit_code: Option<i32>,
+}
+
+impl From<Outcome> for Attempted {
+    fn from(outcome: Outcome) -> Self {
+        Self { outcome, found: None, fingerprint: None, counts: false, is_lost: false, exit_code: None }
+    }
+}
+
+/// The last line of a log: the result and the beginning of the reason.
+fn ended(outcome: &Outcome) -> String {
+    /// Limit in bytes. The complete reason is above in the log.
+    const MAX: usize = 400;
+    let why = |word: &str, why: &str| {
+        let first = why.trim().lines().next().unwrap_or_default();
+        let first = &first[..first.floor_char_boundary(MAX)];
+        if first.starts_with(word) { first.to_owned() } else { format!("{word}: {first}") }
+    };
+    match outcome {
+        Outcome::Success | Outcome::Unchanged => "success".to_owned(),
+        Outcome::Planned(text) => text.clone(),
+        Outcome::Drifted(text) => format!("drift: {text}"),
+        Outcome::Failure(text) => why("failure", text),
+        Outcome::Interrupted(text) => why("interrupted", text),
+        Outcome::Cancelled(text) => why("cancelled", text),
+        Outcome::TimedOut(text) => why("timed out", text),
+    }
+}

@@ -1,0 +1,110 @@
+//! Which backend has the Terraform state of a run, and how the run reaches it.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use quorate_proto::codec;
+use tokio::sync::watch;
+
+use super::run_context::RunContext;
+use super::stopped::Stopped;
+use crate::journal;
+use crate::run::Secrets;
+use crate::run::state::RunCredentials;
+use crate::run::state::service::ClusterState;
+use crate::state::{self, Token};
+use crate::terraform::{Backend, Chosen, ConsulAccess, DefaultBackend, backend, backend_http};
+
+/// Access to Terraform's state for runs.
+pub(crate) struct StateAccess {
+    /// Whether the cluster keeps the state of tasks that configure no backend.
+    pub(crate) kept: bool,
+    /// Whether there are other agents.
+    pub(crate) clustered: bool,
+    pub(crate) credentials: RunCredentials,
+    /// The address of the listener for runs, when it is ready.
+    pub(crate) address: watch::Receiver<Option<SocketAddr>>,
+    pub(crate) service: Arc<ClusterState>,
+    /// The settings for the backend `consul`.
+    pub(crate) consul: Option<ConsulAccess>,
+    /// Has the present credentials for Consul.
+    pub(crate) secrets: Arc<dyn Secrets>,
+}
+
+/// The access of one run to its state in the cluster. It ends when this is dropped.
+pub(super) struct OpenState<'a> {
+    credentials: &'a RunCredentials,
+    token: Token,
+}
+
+impl Drop for OpenState<'_> {
+    fn drop(&mut self) {
+        self.credentials.close(self.token.run);
+    }
+}
+
+impl StateAccess {
+    /// The backend of a run, and its access if the cluster stores the state.
+    pub(super) async fn open(&self, run: &RunContext<'_>) -> Result<(Chosen, Option<OpenState<'_>>), Stopped> {
+        let (start, configured, consul) = (run.start, run.secrets.settings.backend.as_ref(), self.consul_now());
+        if configured.is_some() || !self.kept {
+            let default = consul.clone().map_or(DefaultBackend::Local, DefaultBackend::Consul);
+            return Ok((backend::choose(configured, consul.as_ref(), &default), None));
+        }
+        // Terraform would only report that the answer was an error.
+        self.service.can_be_read(&start.task).await.map_err(Stopped::Failed)?;
+        let mut address = self.address.clone();
+        let address = address.wait_for(Option::is_some).await.ok().and_then(|address| *address);
+        let Some(address) = address else {
+            return Err(Stopped::Interrupted("the listener for Terraform state is gone".to_owned()));
+        };
+        let (token, retry_window) = (run.token(), journal::wait(start.spec.grace));
+        let access = state::StateAccess { task: start.task.clone(), token, retry_window };
+        let credential = self.credentials.open(access, secret());
+        let open = OpenState { credentials: &self.credentials, token };
+        let relay = self.service.relay(&self.credentials, address.port());
+        run.processes.guardian.prepare_state_relay(codec::encode(&relay).unwrap_or_default());
+        let (user, password) = (&credential.username, &credential.password);
+        let env = BTreeMap::from_iter(backend_http::env_for_run(Vec::new(), address, &start.task, user, password));
+        let default = DefaultBackend::Cluster(Chosen { backend: backend_http::backend(), env });
+        Ok((backend::choose(None, consul.as_ref(), &default), Some(open)))
+    }
+
+    /// The backend that a run would have, without the credentials that only a run gets.
+    pub(super) fn without_run(&self, configured: Option<&Backend>, consul: Option<&ConsulAccess>) -> Chosen {
+        let default = if self.kept {
+            DefaultBackend::Cluster(Chosen { backend: backend_http::backend(), ..Chosen::default() })
+        } else {
+            consul.cloned().map_or(DefaultBackend::Local, DefaultBackend::Consul)
+        };
+        backend::choose(configured, consul, &default)
+    }
+
+    /// How Terraform reaches the agent's Consul now.
+    pub(super) fn consul_now(&self) -> Option<ConsulAccess> {
+        let access = self.consul.clone()?;
+        Some(match self.secrets.leased_for_consul() {
+            Some(leased) => ConsulAccess { token: leased.token, auth: leased.auth, ..access },
+            None => access,
+        })
+    }
+
+    /// The same for comparing runs: without credentials that Vault replaces.
+    pub(super) fn stable_consul(&self) -> Option<ConsulAccess> {
+        let access = self.consul.clone()?;
+        let is_leased = self.secrets.leased_for_consul().is_some();
+        Some(if is_leased { ConsulAccess { token: "".into(), auth: None, ..access } } else { access })
+    }
+}
+
+/// 128 random bits.
+fn secret() -> [u8; 16] {
+    let mut hasher = blake3::Hasher::new();
+    for _ in 0..2 {
+        hasher.update(uuid::Uuid::new_v4().as_bytes());
+    }
+    let mut secret = [0; 16];
+    secret.copy_from_slice(&hasher.finalize().as_bytes()[..16]);
+    secret
+}

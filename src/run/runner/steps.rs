@@ -1,0 +1,157 @@
+//! Carries out the steps that [`terraform::Run`] decides on, from `init` to the handlers.
+
+use tracing::{debug, warn};
+
+use super::fingerprint::InputHasher;
+use super::review::{PlanReview, Review, ReviewDecision};
+use super::state_migration::{Migration, StateMigration};
+use super::stopped::Stopped;
+use super::workspace::{Workspace, exit_of};
+use crate::coordinator::{Plan, TrialResult};
+use crate::task::{Outcome, Purpose};
+use crate::terraform::{self, Action, StepKind, initialised, plan_json};
+
+/// The steps of one run in its workspace.
+#[derive(Clone, Copy)]
+pub(super) struct Steps<'a> {
+    pub(super) workspace: &'a Workspace<'a>,
+    pub(super) states: StateMigration<'a>,
+    pub(super) review: PlanReview<'a>,
+    pub(super) hasher: InputHasher<'a>,
+}
+
+impl Steps<'_> {
+    /// Applies the plan of a task with reviews, or leaves it for an approval.
+    pub(super) async fn run_reviewed(&self, migration: Migration) -> Result<(Outcome, Option<TrialResult>), Stopped> {
+        // The plan names the earlier backend, and Terraform would write the state there.
+        let approved = if migration.origin.is_some() { None } else { self.review.approved_plan().await? };
+        let review = match &approved {
+            None => Review::New,
+            Some(record) if self.workspace.run.secrets.is_dynamic() => Review::SameAs(record),
+            Some(record) => {
+                self.review.put_plan(record).await?;
+                Review::Stored
+            }
+        };
+        let outcome = self.run(migration, Purpose::Apply, Some(review)).await;
+        // An older waiting plan is out of date now, unless the effect of this run is unknown.
+        match &outcome {
+            Ok((Outcome::Planned(_), _)) | Err(Stopped::Interrupted(_) | Stopped::Lost(_)) => {}
+            Ok(_) | Err(_) => self.review.forget_plan().await,
+        }
+        outcome
+    }
+
+    /// Returns the outcome, and the plan if one was made. `reviewed`: the run stops at its plan for the review.
+    pub(super) async fn run(
+        &self,
+        migration: Migration,
+        purpose: Purpose,
+        reviewed: Option<Review<'_>>,
+    ) -> Result<(Outcome, Option<TrialResult>), Stopped> {
+        let (workspace, run, task) = (self.workspace, self.workspace.run, &self.workspace.run.start.task);
+        let mut steps = self.begin(migration, purpose, reviewed).await?;
+        let (mut json, mut waits) = (Vec::new(), None);
+        loop {
+            match steps.next() {
+                Action::Done(Ok(())) => break,
+                Action::Done(Err(error)) => return Err(Stopped::Failed(error)),
+                Action::Remember => {
+                    if let Err(error) = initialised::remember(run.dir(), &workspace.binary) {
+                        debug!(task = task.as_str(), %error, "the next run will initialise again");
+                    }
+                }
+                Action::Pushed(refusal) => self.states.state_pushed(migration, refusal).await?,
+                Action::Wait(time) => {
+                    debug!(task = task.as_str(), "another task creates its workspace");
+                    run.pause(time).await?;
+                }
+                Action::Review => match self.review.decide(steps.plan(), std::mem::take(&mut json), reviewed).await? {
+                    ReviewDecision::Apply => steps.apply_plan(),
+                    ReviewDecision::Waits(text) => {
+                        waits = Some(text);
+                        steps.leave_plan();
+                    }
+                },
+                Action::Exec(step) => self.exec(&mut steps, step, purpose, &mut json).await?,
+            }
+        }
+        workspace.settle_revision().await?;
+        if steps.plan().is_some_and(|plan| !plan.changes) {
+            run.resources.with(|it| it.handle_plan(Vec::new()));
+        }
+        if purpose == Purpose::Apply && waits.is_none() {
+            workspace.call_handlers().await?;
+        }
+        for warning in steps.take_warnings() {
+            warn!(task = task.as_str(), warning, "terraform warns");
+        }
+        let outcome = match (waits, steps.drift()) {
+            (Some(text), _) => Outcome::Planned(text),
+            (None, Some(text)) => Outcome::Drifted(text.to_owned()),
+            (None, None) => Outcome::Success,
+        };
+        let plan = steps.plan().map(|plan| Plan { changes_present: plan.changes, text: plan.text.clone() });
+        Ok((outcome, plan.map(TrialResult::Plan)))
+    }
+
+    async fn begin(
+        &self,
+        migration: Migration,
+        purpose: Purpose,
+        reviewed: Option<Review<'_>>,
+    ) -> Result<terraform::Run, Stopped> {
+        let (workspace, run) = (self.workspace, self.workspace.run);
+        let mut steps = workspace.steps(!workspace.is_initialised || migration.init_needed, migration.is_copy);
+        if migration.is_pushed {
+            steps = steps.with_earlier_state();
+        }
+        Ok(match purpose {
+            Purpose::Apply => match reviewed {
+                None => steps,
+                Some(Review::New | Review::SameAs(_)) => steps.reviewed(),
+                Some(Review::Stored) => steps.approved(),
+            },
+            Purpose::Inspect => steps.inspecting(),
+            // If the inputs differ from those of the newest run, the differences are no drift.
+            Purpose::Drift => {
+                let now = run.wait_for(self.hasher.fingerprint()).await?;
+                steps.looking_for_drift(now.is_some() && now == run.start.unless && !run.secrets.is_dynamic())
+            }
+            Purpose::Prepare | Purpose::Terraform | Purpose::Destroy => steps.preparing(),
+        })
+    }
+
+    /// Runs one step, and tells `steps` its result.
+    async fn exec(
+        &self,
+        steps: &mut terraform::Run,
+        step: terraform::Step,
+        purpose: Purpose,
+        json: &mut Vec<u8>,
+    ) -> Result<(), Stopped> {
+        let (workspace, run) = (self.workspace, self.workspace.run);
+        let shows_drift = purpose == Purpose::Drift && step.kind == StepKind::ShowPlan;
+        let ended = match workspace.step(step, &workspace.env, json).await {
+            // The plan is too large to be read, so its differences count as they are.
+            Err(Stopped::Failed(_)) if shows_drift => {
+                steps.handle_exit(terraform::Exit::Code(1), &[], &[]);
+                return Ok(());
+            }
+            ended => ended?,
+        };
+        if shows_drift {
+            let drifted = plan_json::drifted(json);
+            run.resources.with(|it| it.handle_drift(drifted));
+        }
+        let was_stale = steps.stale().is_some();
+        steps.handle_exit(exit_of(&ended), if shows_drift { json } else { &ended.stdout }, &ended.stderr);
+        if let Some(why) = steps.stale().filter(|_| !was_stale) {
+            let why = why.lines().next().unwrap_or_default();
+            let text = "the approved plan is out of date: creating a new one";
+            warn!(task = run.start.task.as_str(), reason = why, "{text}");
+            run.note(&format!("{text} ({why})"));
+        }
+        Ok(())
+    }
+}

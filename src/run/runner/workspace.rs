@@ -1,0 +1,232 @@
+//! The written directory of a module's run, and the processes of Terraform in it.
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::sync::Arc;
+
+use tracing::debug;
+
+use super::processes::{OutputKind, ProcessResult, end_span, join_trace};
+use super::progress::{Listener, ProgressTable};
+use super::run_context::RunContext;
+use super::state_access::OpenState;
+use super::stopped::Stopped;
+use super::terraform_tools::TerraformTools;
+use crate::guardian::{Exit, Spawn, Stream};
+use crate::state::CONTENT_MAX;
+use crate::state::holds::mebibytes;
+use crate::task::Purpose;
+use crate::task::plan_filter::PlanFilter;
+use crate::terraform::directory::Directory;
+use crate::terraform::{self, Chosen, StepKind};
+
+/// The JSON of a plan is kept whole up to this size, which the guardian can pass to a policy.
+const JSON_MAX: usize = 7 << 20;
+/// The file in the task's directory from which a policy reads a larger one.
+pub(super) const JSON_FILE: &str = "quorate.tfplan.json";
+
+/// See the module.
+pub(super) struct Workspace<'a> {
+    pub(super) run: &'a RunContext<'a>,
+    pub(super) terraform: &'a TerraformTools,
+    pub(super) progress: &'a ProgressTable,
+    pub(super) state: Chosen,
+    /// `None`: another backend than the cluster has the state.
+    pub(super) in_cluster: Option<OpenState<'a>>,
+    pub(super) binary: terraform::Binary,
+    pub(super) env: Vec<(String, String)>,
+    pub(super) handlers: Vec<terraform::handler::Handler>,
+    pub(super) is_initialised: bool,
+}
+
+impl Workspace<'_> {
+    /// Whether the cluster keeps the state.
+    pub(super) fn is_kept(&self) -> bool {
+        self.in_cluster.is_some()
+    }
+
+    /// What decides the next step. `is_copy`: the steps use a copy of the state in a file.
+    pub(super) fn steps(&self, init_needed: bool, is_copy: bool) -> terraform::Run {
+        let steps = terraform::Run::new(self.binary.clone(), &self.run.start.task, init_needed);
+        let steps = steps.hiding(Arc::new(self.run.mask().clone()));
+        if !self.state.has_workspaces() || is_copy { steps.without_workspaces() } else { steps }
+    }
+
+    /// Runs one step until it ends. Nothing is planned before the directory is known to have the stored revision.
+    /// `printed` gets the output of a step that prints data.
+    pub(super) async fn step(
+        &self,
+        step: terraform::Step,
+        env: &[(String, String)],
+        printed: &mut Vec<u8>,
+    ) -> Result<ProcessResult, Stopped> {
+        use StepKind::{Init, StatePull, StatePush, Validate, WorkspaceNew, WorkspaceSelect};
+        if !matches!(step.kind, Init | WorkspaceNew | WorkspaceSelect | StatePull | StatePush | Validate) {
+            self.settle_revision().await?;
+        }
+        let revision = self.run.revision.as_ref().filter(|_| step.kind == Init);
+        if let Some(revision) = revision {
+            revision.note_init();
+        }
+        // Only a draft may get other providers, and only those that a changed constraint demands.
+        let may_unlock = step.kind == Init && revision.is_none_or(|revision| revision.id().is_none());
+        loop {
+            let ended = self.process(step.clone(), env, printed).await?;
+            if !may_unlock || ended.exit == Exit::Code(0) {
+                return Ok(ended);
+            }
+            let (dir, said) = (self.run.dir().to_owned(), String::from_utf8_lossy(&ended.stderr).into_owned());
+            let secrets = self.run.secrets.clone();
+            let unlock = move || {
+                let unlocked = terraform::revision::unlock_outdated(&dir, &said).ok()?;
+                secrets.chown_directory().ok().filter(|()| !unlocked.is_empty()).map(|()| unlocked.join(", "))
+            };
+            let Ok(Some(unlocked)) = tokio::task::spawn_blocking(unlock).await else { return Ok(ended) };
+            self.run.note(&format!("the version constraints have changed: choosing a new version of {unlocked}"));
+        }
+    }
+
+    /// Runs a command of a person, and returns its output. Only the caller gets that: it may show the state, and a log
+    /// needs a lower role. `shown`: the command for the log. `workspace`: the command uses this one, not the task's.
+    pub(super) async fn command(
+        &self,
+        words: &[&str],
+        shown: &str,
+        workspace: Option<&str>,
+    ) -> Result<(ProcessResult, Vec<u8>), Stopped> {
+        let run = self.run;
+        run.note(&run.mask().hide_text(&format!("terraform {shown}")));
+        let argv = std::iter::once(self.binary.path.clone().into_os_string()).chain(words.iter().map(Into::into));
+        let mut spawn = run.spawn(argv, run.dir());
+        spawn.env = os_env(&self.env);
+        spawn.env.extend(workspace.map(|name| ("TF_WORKSPACE".into(), name.into())));
+        let span = run.span("terraform");
+        join_trace(&mut spawn.env, &span);
+        let mut stdout = Vec::new();
+        let ended = self.data(spawn, false, &mut stdout).await;
+        end_span(span, &ended, &[0]);
+        Ok((ended?.unless_stopped()?, stdout))
+    }
+
+    /// Checks that the directory has the revision, or has its draft stored.
+    pub(super) async fn settle_revision(&self) -> Result<(), Stopped> {
+        let Some(revision) = &self.run.revision else { return Ok(()) };
+        if let Some(line) = self.run.wait_for(revision.settle()).await?? {
+            self.run.note(&line);
+        }
+        Ok(())
+    }
+
+    /// Calls the handlers of the providers, after an apply.
+    pub(super) async fn call_handlers(&self) -> Result<(), Stopped> {
+        for handler in &self.handlers {
+            self.run.check_authority().await?;
+            self.run.wait_for(handler.run(&self.terraform.called)).await?.map_err(Stopped::Failed)?;
+        }
+        Ok(())
+    }
+
+    async fn process(
+        &self,
+        step: terraform::Step,
+        env: &[(String, String)],
+        printed: &mut Vec<u8>,
+    ) -> Result<ProcessResult, Stopped> {
+        let (run, task, kind, events) = (self.run, &self.run.start.task, step.kind, step.events);
+        debug!(task = task.as_str(), step = kind.as_str(), "terraform");
+        run.note(kind.as_str());
+        let mut spawn = run.spawn(step.argv, run.dir());
+        spawn.env = os_env(env);
+        let span = run.span(kind.as_str());
+        join_trace(&mut spawn.env, &span);
+        // Tasks with the same cache initialise one after the other. This wait ends with the run, because the other task
+        // may hang.
+        let init_lock = match kind {
+            StepKind::Init => run.wait_for(self.terraform.caches.init_lock(env)).await?,
+            _ => None,
+        };
+        let variable = init_lock.as_ref().and_then(|turn| turn.variable);
+        if let Some((name, value)) = variable {
+            spawn.env.retain(|(known, _)| known != name);
+            spawn.env.push((name.into(), value.into()));
+        }
+        let is_data = matches!(kind, StepKind::ShowPlan | StepKind::StatePull);
+        let listener = Listener::new(task, kind, events, self.terraform.settings.log && !is_data, self.progress);
+        let mut listener = listener.hiding(run.mask().clone()).collecting(&run.resources);
+        let ended = if is_data {
+            self.data(spawn, kind == StepKind::ShowPlan, printed).await
+        } else {
+            let prints = if events { OutputKind::Events } else { OutputKind::Text };
+            run.exec(spawn, prints, &mut |stream, bytes, lost| listener.handle(stream, bytes, lost)).await
+        };
+        if let Some(planned) = listener.planned() {
+            span.part("plan", planned);
+        }
+        // Exit code 2 of `plan` means that there are changes.
+        end_span(span, &ended, if kind.as_str() == "plan" { &[0, 2] } else { &[0] });
+        let ended = ended?;
+        listener.end();
+        drop(init_lock);
+        ended.unless_stopped()
+    }
+
+    /// Runs a process whose output is not logged, such as `show -json` (`is_plan`) or `state pull`. `printed` gets that
+    /// output: of a large plan only the changes, and a policy finds all of it in [`JSON_FILE`].
+    async fn data(&self, mut spawn: Spawn, is_plan: bool, printed: &mut Vec<u8>) -> Result<ProcessResult, Stopped> {
+        let start = self.run.start;
+        let mut file: io::Result<Option<File>> = Ok(None);
+        if is_plan && start.purpose != Purpose::Drift && !start.spec.run.review.policy.is_empty() {
+            let dir = self.run.dir().to_owned();
+            let created = tokio::task::spawn_blocking(move || Directory::existing(&dir)?.create(JSON_FILE).map(Some));
+            file = created.await.map_err(io::Error::other).flatten();
+        }
+        spawn.lossless = true;
+        let limit = if is_plan { JSON_MAX } else { CONTENT_MAX };
+        let (mut json, mut filter, mut size) = (Vec::new(), PlanFilter::default(), 0);
+        let mut has_gaps = false;
+        let collect = &mut |stream, bytes: &[u8], lost| {
+            if stream != Stream::Stdout {
+                return;
+            }
+            has_gaps |= lost > 0;
+            size += bytes.len();
+            if size <= limit {
+                json.extend_from_slice(bytes);
+            } else if is_plan {
+                for piece in [std::mem::take(&mut json).as_slice(), bytes] {
+                    filter.push(piece);
+                    if let Ok(Some(open)) = &mut file
+                        && let Err(error) = open.write_all(piece)
+                    {
+                        file = Err(error);
+                    }
+                }
+            }
+        };
+        let ended = self.run.exec(spawn, OutputKind::Data, collect).await?;
+        if has_gaps {
+            return Err(Stopped::Failed("a part of the output of Terraform was lost".to_owned()));
+        }
+        if size > limit && !is_plan {
+            let (size, limit) = (mebibytes(size as u64), mebibytes(limit as u64));
+            return Err(Stopped::Failed(format!("the state has {size}, and the limit is {limit}")));
+        }
+        file.map_err(|error| Stopped::Failed(format!("cannot write {JSON_FILE} for the policy: {error}")))?;
+        *printed = if size <= limit { json } else { filter.finish() };
+        Ok(ended)
+    }
+}
+
+/// An environment in the form for the guardian.
+pub(super) fn os_env(env: &[(String, String)]) -> Vec<(OsString, OsString)> {
+    env.iter().map(|(name, value)| (name.into(), value.into())).collect()
+}
+
+/// The end of a process in the form for [`terraform::Run`].
+pub(super) fn exit_of(ended: &ProcessResult) -> terraform::Exit {
+    match ended.exit {
+        Exit::Code(code) => terraform::Exit::Code(code),
+        Exit::Signal(signal) => terraform::Exit::Signal(signal),
+    }
+}
