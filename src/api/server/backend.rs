@@ -155,7 +155,7 @@ async fn respond(request: HttpRequest, payload: web::Payload, context: web::Data
     let mut response = match admit(&request, &context) {
         Err(refused) => *refused,
         Ok((task, access)) => match ask(&request, payload).await {
-            Err((status, why)) => refused(status, &why),
+            Err(error) => refused(error.status(), &error.to_string()),
             Ok(asked) => {
                 let caller = Caller::Run { token: access.token, agent: context.credentials.agent().clone() };
                 let call = StateCall { task: task.into(), caller, request: asked };
@@ -203,23 +203,47 @@ fn basic(request: &HttpRequest) -> Option<(String, String)> {
     text.split_once(':').map(|(username, password)| (username.to_owned(), password.to_owned()))
 }
 
+/// Why the request of a run cannot be read.
+#[derive(Debug, thiserror::Error)]
+enum RequestError {
+    #[error("'{0}' is not a method of a state")]
+    Method(Method),
+    #[error(transparent)]
+    Body(#[from] body::BodyError),
+    /// The agent is stopping.
+    #[error(transparent)]
+    NotHashed(#[from] tokio::task::JoinError),
+    #[error("the body does not match its Content-MD5")]
+    Damaged,
+}
+
+impl RequestError {
+    fn status(&self) -> StatusCode {
+        match self {
+            Self::Method(_) => StatusCode::METHOD_NOT_ALLOWED,
+            Self::Body(error) => error.status(),
+            Self::NotHashed(_) => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Damaged => StatusCode::BAD_REQUEST,
+        }
+    }
+}
+
 /// Reads the request of a run and checks the MD5 of its body.
-async fn ask(request: &HttpRequest, payload: web::Payload) -> Result<Request, (StatusCode, String)> {
+async fn ask(request: &HttpRequest, payload: web::Payload) -> Result<Request, RequestError> {
     let method = request.method().as_str();
     let lock_id = form_pairs(request.query_string()).into_iter().find(|(key, _)| key == "ID").map(|(_, id)| id);
     match method {
         "GET" => return Ok(Request::Get { version: None }),
         "DELETE" => return Ok(Request::Delete { lock_id }),
         "POST" | "LOCK" | "UNLOCK" => {}
-        _ => return Err((StatusCode::METHOD_NOT_ALLOWED, format!("'{method}' is not a method of a state"))),
+        _ => return Err(RequestError::Method(request.method().clone())),
     }
     let limit = if *request.method() == Method::POST { limits::STATE_CONTENT } else { limits::BODY };
     let body = body::read(request, payload, limit).await?;
     // The hash of a large state takes long, and other runs must not wait for it.
-    let hashed = tokio::task::spawn_blocking(move || (content_md5(&body), body)).await;
-    let (md5, body) = hashed.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
+    let (md5, body) = tokio::task::spawn_blocking(move || (content_md5(&body), body)).await?;
     if request.headers().get(CONTENT_MD5).is_some_and(|given| given.as_bytes() != STANDARD.encode(md5).as_bytes()) {
-        return Err((StatusCode::BAD_REQUEST, "the body does not match its Content-MD5".to_owned()));
+        return Err(RequestError::Damaged);
     }
     Ok(match method {
         "POST" => Request::Put { lock_id, content: body },

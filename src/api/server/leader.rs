@@ -2,8 +2,7 @@
 //!
 //! If this agent does not lead (any more), the answer is 503; the request is not forwarded a second time.
 
-use actix_web::http::StatusCode;
-
+use super::body::BodyError;
 use crate::access::ScopedRoles;
 use crate::agent::handle::{ApiRequest, ApiResponse, Handle};
 use crate::api::handlers::access::{self, Refused};
@@ -17,8 +16,8 @@ pub(super) async fn answer(handle: &Handle, operation: &Operation, mut request: 
     let call = operation.call(&request);
     let limit = operation.route.body.bytes;
     if request.body.len() > limit {
-        let text = format!("the request's body may have {limit} bytes at most");
-        return call.error(StatusCode::PAYLOAD_TOO_LARGE, call.shape, &text);
+        let why = BodyError::TooLarge(limit);
+        return call.error(why.status(), call.shape, &why.to_string());
     }
     if !operation.is_plain {
         return refusal::empty_part(&call);

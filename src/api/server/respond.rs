@@ -7,6 +7,7 @@ use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder, web};
 
 use super::answer::Answer;
 use super::audited::Draft;
+use super::body::BodyError;
 use super::follow::OpenStream;
 use super::snapshot::{Download, Transfer};
 use super::stream::{Busy, TableEntry};
@@ -87,8 +88,9 @@ async fn accept(
     draft: &mut Draft,
 ) -> Result<ApiRequest, Answer> {
     let route = &operation.route;
-    let refuse = |(status, why): body::Refusal| error(status, route.shape, &why, &request.request_id);
-    context.guard.check(http).map_err(|why| refuse((StatusCode::FORBIDDEN, why)))?;
+    let refuse = |status, why: &str| error(status, route.shape, why, &request.request_id);
+    let refuse_body = |why: BodyError| refuse(why.status(), &why.to_string());
+    context.guard.check(http).map_err(|why| refuse(StatusCode::FORBIDDEN, &why))?;
     if *http.method() == Method::OPTIONS {
         return Err(ApiResponse { status: 200, content_type: String::new(), body: Vec::new() }.into());
     }
@@ -102,10 +104,10 @@ async fn accept(
         return Err(Answer { response, retry_after: refused.retry_after(), stale: None });
     }
     if route.json_only {
-        body::is_json(http).map_err(refuse)?;
+        body::is_json(http).map_err(refuse_body)?;
     }
     if let Some(payload) = payload.filter(|_| route.is_of_leader()) {
-        request.body = body::read(http, payload, route.body).await.map_err(refuse)?;
+        request.body = body::read(http, payload, route.body).await.map_err(refuse_body)?;
     }
     if !operation.reads {
         busy.into_iter().for_each(Busy::changes);
