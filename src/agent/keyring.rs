@@ -14,7 +14,6 @@ use quorate_proto::seal::{Fingerprint, Key};
 use quorate_proto::{Epoch, MemberId};
 use tokio::sync::{mpsc, watch};
 
-use crate::access::Caller;
 use crate::clock;
 use crate::cluster::member::MemberState;
 use crate::cluster::settings::LeadershipMode;
@@ -197,13 +196,7 @@ impl KeyringService {
     }
 
     async fn ask(&self, me: &MemberId, member: &MemberView) -> MemberKeyState {
-        let request = ApiRequest {
-            method: "GET".to_owned(),
-            target: PATH.to_owned(),
-            body: Vec::new(),
-            request_id: String::new(),
-            caller: Caller::member(me),
-        };
+        let request = ApiRequest::of_member(me, "GET", PATH, Vec::new());
         match self.control.ask(member.gossip_addr, request, MEMBER_TIMEOUT).await {
             None => MemberKeyState::Silent("it does not answer".to_owned()),
             Some(answer) if answer.status == 200 => serde_json::from_slice(&answer.body).map_or_else(

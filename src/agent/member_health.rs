@@ -16,7 +16,6 @@ use tokio::sync::{Mutex, watch};
 
 use super::epochs;
 use super::leadership::Leadership;
-use crate::access::Caller;
 use crate::clock;
 use crate::cluster::View;
 use crate::cluster::member::MemberState;
@@ -184,13 +183,7 @@ impl MemberHealthService {
 
     /// Asks one member. `None`: there was no answer, or an older version answered.
     async fn ask(&self, me: &MemberId, member: &MemberView, timeout: Duration) -> Option<MemberHealth> {
-        let request = ApiRequest {
-            method: "GET".to_owned(),
-            target: PATH.to_owned(),
-            body: Vec::new(),
-            request_id: String::new(),
-            caller: Caller::member(me),
-        };
+        let request = ApiRequest::of_member(me, "GET", PATH, Vec::new());
         let answer = self.control.ask(member.gossip_addr, request, timeout).await?;
         (answer.status == 200).then(|| serde_json::from_slice(&answer.body).ok()).flatten()
     }

@@ -23,6 +23,14 @@ pub struct ApiRequest {
     pub caller: Caller,
 }
 
+impl ApiRequest {
+    /// A request that the agent `me` makes in its own name.
+    pub(crate) fn of_member(me: &MemberId, method: &str, target: &str, body: Vec<u8>) -> Self {
+        let (method, target) = (method.to_owned(), target.to_owned());
+        Self { method, target, body, request_id: String::new(), caller: Caller::member(me) }
+    }
+}
+
 /// Bodies may contain secrets, so only their length is shown.
 impl std::fmt::Debug for ApiRequest {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

@@ -7,7 +7,6 @@ use quorate_proto::{MemberId, codec};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::start::StartRecord;
-use crate::access::Caller;
 use crate::clock;
 use crate::cluster::View;
 use crate::delegation::calls::{Call, Reply};
@@ -68,13 +67,7 @@ impl Transport {
     /// Calls another member. `None`: no answer came in time.
     pub(crate) async fn send(&self, to: &MemberId, call: &Call, limit: Duration) -> Option<Reply> {
         let address = self.views.borrow().members.iter().find(|member| member.id == *to)?.gossip_addr;
-        let request = ApiRequest {
-            method: "POST".to_owned(),
-            target: RUNS_PATH.to_owned(),
-            body: codec::encode(call).unwrap_or_default(),
-            request_id: String::new(),
-            caller: Caller::member(&self.me),
-        };
+        let request = ApiRequest::of_member(&self.me, "POST", RUNS_PATH, codec::encode(call).unwrap_or_default());
         let response = self.control.ask(address, request, limit).await?;
         // Another version answers differently, or not at all.
         if response.status == 200 { codec::decode_frame(&response.body).ok() } else { None }

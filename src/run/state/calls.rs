@@ -9,7 +9,6 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, select_ok};
 use quorate_proto::{MemberId, codec};
 
-use crate::access;
 use crate::peer::api_request::{ApiRequest, ApiResponse};
 use crate::peer::control::{Contact, Control};
 use crate::state::{StateAnswer, StateCall};
@@ -109,14 +108,9 @@ impl Routes<'_> {
     }
 
     async fn ask(&self, Route { to, passes_on }: Route, call: &StateCall, limit: Duration) -> StateAnswer {
+        let target = if passes_on { format!("{PATH}?{PASS_ON}") } else { PATH.to_owned() };
         let request = match codec::encode(call) {
-            Ok(body) => ApiRequest {
-                method: "POST".to_owned(),
-                target: if passes_on { format!("{PATH}?{PASS_ON}") } else { PATH.to_owned() },
-                body,
-                request_id: String::new(),
-                caller: access::Caller::member(self.agent),
-            },
+            Ok(body) => ApiRequest::of_member(self.agent, "POST", &target, body),
             Err(error) => return StateAnswer::Invalid(error.to_string()),
         };
         // The limit of a connection does not include the time until the request is sent.
