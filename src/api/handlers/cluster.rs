@@ -30,7 +30,7 @@ use crate::task::duration;
 
 /// `GET /v1/status/cluster`: 405 without high availability, as in CTS.
 pub(crate) async fn status(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResponse {
-    if !at.api.handle.cluster().high_availability {
+    if !at.api.handle.snapshots.cluster.borrow().high_availability {
         let text = "this endpoint is only available with high availability configured";
         return call.error(StatusCode::METHOD_NOT_ALLOWED, Shape::WithId, text);
     }

@@ -57,7 +57,7 @@ fn user(users: &str, uid: u32) -> Option<String> {
 
 /// The caller, by its connection.
 pub(crate) fn of(request: &HttpRequest, context: &ApiContext) -> Caller {
-    let agent = context.handle.cluster().view.observer.to_string();
+    let agent = context.handle.snapshots.cluster.borrow().view.observer.as_str().to_owned();
     let address = request.peer_addr().map_or_else(|| "a local socket".to_owned(), |peer| peer.to_string());
     let identity = match request.conn_data::<PeerCredential>() {
         None | Some(PeerCredential::Nothing) => Identity::Anonymous,

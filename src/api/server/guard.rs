@@ -5,9 +5,11 @@
 //! still has the page's name. *Cross-site requests*: a form or script posts to `http://localhost:8558` and ignores the
 //! answer. The `Origin` header has the page's origin. A page cannot change these headers.
 
+use std::borrow::Cow;
 use std::net::{IpAddr, SocketAddr};
 
 use actix_web::HttpRequest;
+use actix_web::http::uri::Authority;
 use actix_web::http::{Method, header};
 
 /// The host names that requests may use.
@@ -21,7 +23,7 @@ impl Guard {
     /// `addr` is the address of the listener; `None`: a Unix socket, which browsers cannot reach. `allowed` are further
     /// host names for a listener on the loopback.
     pub(crate) fn new(addr: Option<SocketAddr>, allowed: &[String]) -> Self {
-        let allowed = allowed.iter().map(|name| host_of(name).to_ascii_lowercase()).collect();
+        let allowed = allowed.iter().map(|name| host_of(name).to_owned()).collect();
         Self { loopback: addr.is_some_and(|addr| addr.ip().to_canonical().is_loopback()), allowed }
     }
 
@@ -29,9 +31,9 @@ impl Guard {
     pub(crate) fn check(&self, request: &HttpRequest) -> Result<(), String> {
         let host = header_of(request, &header::HOST);
         // An absolute target contains the host too.
-        let named = request.uri().authority().map(|authority| authority.as_str().to_owned());
+        let named = request.uri().authority().map(Authority::as_str);
         if self.loopback {
-            for host in host.iter().chain(&named) {
+            for host in host.as_deref().into_iter().chain(named) {
                 if !self.known(host_of(host)) {
                     return Err(format!(
                         "this API listens on the loopback and does not answer to the host name {:?}; call it by \
@@ -52,16 +54,16 @@ impl Guard {
     }
 
     fn known(&self, host: &str) -> bool {
-        let host = host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase();
-        host == "localhost"
+        let host = host.strip_suffix('.').unwrap_or(host);
+        host.eq_ignore_ascii_case("localhost")
             || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
-            || self.allowed.contains(&host)
+            || self.allowed.iter().any(|allowed| allowed.eq_ignore_ascii_case(host))
     }
 }
 
 /// A header as text. Invalid text is replaced, so it matches no name.
-fn header_of(request: &HttpRequest, name: &header::HeaderName) -> Option<String> {
-    request.headers().get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
+fn header_of<'a>(request: &'a HttpRequest, name: &header::HeaderName) -> Option<Cow<'a, str>> {
+    request.headers().get(name).map(|value| String::from_utf8_lossy(value.as_bytes()))
 }
 
 /// The host of `host:port`, without the brackets of an IPv6 address.

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use actix_web::http::{Method, StatusCode, header};
+use actix_web::http::header::{self, HeaderValue};
+use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder, web};
 
 use super::answer::Answer;
@@ -38,7 +39,7 @@ pub(crate) async fn respond(http: HttpRequest, payload: web::Payload, context: w
         count(file.status().as_u16());
         return file;
     }
-    let request_id = uuid::Uuid::new_v4().to_string();
+    let request_id = new_request_id();
     let request = ApiRequest {
         // The server leaves out the body of the answer to `HEAD`.
         method: if *http.method() == Method::HEAD { "GET" } else { http.method().as_str() }.to_owned(),
@@ -54,11 +55,13 @@ pub(crate) async fn respond(http: HttpRequest, payload: web::Payload, context: w
     let accepted = accept(&http, payload, &context, &operation, request, busy.as_ref(), &mut draft).await;
     let transfer = |request| Transfer::new(&context.handle, &operation, request);
     let (answer, rest) = match (accepted, upload) {
-        (Ok(request), Some(upload)) => (transfer(request).restore(upload, draft.take()).await, Rest::Nothing),
-        (Ok(request), None) if operation.route.stream == Some(Streamed::Save) => match transfer(request).save().await {
-            Ok((head, download)) => (head, Rest::Snapshot(Box::new(download))),
-            Err(refused) => (refused, Rest::Nothing),
-        },
+        (Ok(request), Some(upload)) => (Box::pin(transfer(request).restore(upload, draft.take())).await, Rest::Nothing),
+        (Ok(request), None) if operation.route.stream == Some(Streamed::Save) => {
+            match Box::pin(transfer(request).save()).await {
+                Ok((head, download)) => (head, Rest::Snapshot(Box::new(download))),
+                Err(refused) => (refused, Rest::Nothing),
+            }
+        }
         (Ok(request), None) => {
             let (answer, stream) = dispatch(&http, &context, &operation, request, &mut draft).await;
             (answer, stream.map_or(Rest::Nothing, |stream| Rest::Stream(Box::new(stream))))
@@ -75,6 +78,14 @@ pub(crate) async fn respond(http: HttpRequest, payload: web::Payload, context: w
         Rest::Snapshot(download) => builder.body(download.into_body(busy)),
         Rest::Nothing => builder.body(answer.response.body),
     }
+}
+
+/// A random UUID. `Uuid::new_v4` would make a system call for each request.
+fn new_request_id() -> String {
+    let mut bytes = [0; 16];
+    rand::fill(&mut bytes);
+    let id = uuid::Builder::from_random_bytes(bytes).into_uuid();
+    id.hyphenated().encode_lower(&mut uuid::Uuid::encode_buffer()).to_owned()
 }
 
 /// Checks a request, and completes it with the identity of its caller and its body. `Err`: it ends with this answer.
@@ -128,6 +139,17 @@ async fn dispatch(
         let at = AtAgent { api: context, headers: http.headers() };
         return (handler(&at, &operation.call(&request)).await.into(), None);
     }
+    // The future of each request is allocated and copied, and those that ask the leader are the largest.
+    Box::pin(ask_leader(http, context, operation, request, draft)).await
+}
+
+async fn ask_leader(
+    http: &HttpRequest,
+    context: &ApiContext,
+    operation: &Operation,
+    request: ApiRequest,
+    draft: &mut Draft,
+) -> (Answer, Option<OpenStream>) {
     if !operation.reads {
         return (to_its_end(context, operation.clone(), request, draft.take()).await, None);
     }
@@ -158,7 +180,7 @@ fn write_head(answer: &Answer) -> HttpResponseBuilder {
     // The status and the type of a forwarded answer come from another agent.
     let status = StatusCode::from_u16(response.status).unwrap_or(StatusCode::BAD_GATEWAY);
     let mut builder = HttpResponse::build(status);
-    if let Ok(content_type) = header::HeaderValue::try_from(response.content_type.as_str())
+    if let Ok(content_type) = HeaderValue::try_from(response.content_type.as_str())
         && !response.content_type.is_empty()
     {
         builder.insert_header((header::CONTENT_TYPE, content_type));
@@ -176,8 +198,8 @@ fn write_head(answer: &Answer) -> HttpResponseBuilder {
         builder.insert_header((header::AGE, age.to_string()));
     }
     // Answers are valid only for the moment, and none of them is a web page.
-    builder.insert_header((header::CACHE_CONTROL, "no-store"));
-    builder.insert_header((header::X_CONTENT_TYPE_OPTIONS, "nosniff"));
+    builder.insert_header((header::CACHE_CONTROL, HeaderValue::from_static("no-store")));
+    builder.insert_header((header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")));
     builder
 }
 

@@ -97,12 +97,14 @@ pub(crate) struct Watched {
     stream: Stream,
     place: TableEntry,
     head: Head,
+    /// What the table knows: the client does not read.
+    is_blocked: bool,
 }
 
 impl Watched {
     pub(crate) fn new(stream: Stream, place: TableEntry) -> Self {
         place.set(Phase::New);
-        Self { stream, place, head: Head::default() }
+        Self { stream, place, head: Head::default(), is_blocked: false }
     }
 
     pub(crate) fn stream(&self) -> &Stream {
@@ -136,14 +138,16 @@ impl Watched {
         }
     }
 
-    fn wrote(&self, outcome: &Poll<io::Result<usize>>, offered: usize) {
+    fn wrote(&mut self, outcome: &Poll<io::Result<usize>>, offered: usize) {
         let blocked = match outcome {
             Poll::Pending => true,
             Poll::Ready(Ok(taken)) if *taken == offered => false,
             Poll::Ready(Ok(_)) => return,
             Poll::Ready(Err(error)) => return self.failed(error),
         };
-        self.place.table.borrow_mut().set_blocked(self.place.id, blocked, TableEntry::now());
+        if std::mem::replace(&mut self.is_blocked, blocked) != blocked {
+            self.place.table.borrow_mut().set_blocked(self.place.id, blocked, TableEntry::now());
+        }
     }
 }
 
