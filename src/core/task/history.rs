@@ -8,6 +8,7 @@ use chrono::{DateTime, Local};
 use super::drift::DriftState;
 use super::fingerprint::Fingerprint;
 use super::input_changes::InputHashes;
+use super::output::Trigger;
 use super::report::{CutShort, ERROR_MAX, EVENTS_MAX, EVENTS_SHOWN, RunEvent, Status};
 
 /// The stored history of one task, which the next leader restores ([`super::Tasks::restore`]).
@@ -181,10 +182,11 @@ impl History {
         self.kept.events.iter().take(EVENTS_SHOWN).cloned().collect()
     }
 
-    /// CTS's rule, without interrupted runs, because CTS has none. A cancelled run is an error, but only failures make
-    /// a task critical.
+    /// CTS's rule, without interrupted runs, because CTS has none. A cancelled run is an error, and so is an
+    /// interrupted destruction, which nothing repeats. Only failures make a task critical.
     pub(super) fn status(&self) -> Status {
-        let mut events = self.kept.events.iter().filter(|event| !event.is_interrupted()).take(EVENTS_SHOWN);
+        let counts = |event: &&RunEvent| !event.is_interrupted() || event.trigger == Trigger::Destroy.as_str();
+        let mut events = self.kept.events.iter().filter(counts).take(EVENTS_SHOWN);
         match events.next() {
             None => Status::Unknown,
             Some(newest) if newest.success => Status::Successful,

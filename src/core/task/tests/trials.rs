@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::task::manual::{ManualRun, TerraformCommand};
+use crate::task::report::Status;
 
 fn manual(world: &mut World, run: ManualRun) -> Start {
     let spec = module(on_members("a", None));
@@ -107,4 +108,14 @@ fn a_destruction_is_an_event_unless_it_was_refused_and_matches_no_inputs() {
     world.note_end(&run, Some([7; 32]));
     world.finish(&run, Outcome::Success);
     assert_eq!((world.events("a")[0].trigger.as_str(), world.tasks.kept("a").unwrap().last_success), ("destroy", None));
+}
+
+#[test]
+fn an_interrupted_destruction_is_an_error_of_its_task() {
+    let mut world = World::calm(vec![module(on_members("a", None))]);
+    assert_eq!(world.report("a").status, Status::Successful);
+    let run = manual(&mut world, ManualRun::Destroy { plan: String::new(), deletes_task: false });
+    world.note_end(&run, None);
+    world.finish(&run, Outcome::Interrupted("the lease has ended".to_owned()));
+    assert_eq!((world.events("a")[0].outcome(), world.report("a").status), ("interrupted", Status::Errored));
 }
