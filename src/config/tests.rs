@@ -40,6 +40,15 @@ fn without_warnings(settings: Settings) -> Settings {
 }
 
 #[test]
+fn two_slashes_in_the_path_of_a_module_get_a_warning_with_the_form_that_works() {
+    let warnings = |module: &str| format!("{:?}", good(&task(&format!("module = {module:?}"))).metadata.warnings);
+    assert!(warnings("./dir//sub").contains("file:///srv/dir//sub"), "{}", warnings("./dir//sub"));
+    for plain in ["./dir/sub", "./dir//", "file:///srv/dir//sub"] {
+        assert!(!warnings(plain).contains("two slashes"), "{plain}");
+    }
+}
+
+#[test]
 fn the_documented_default_is_the_default() {
     let documented = good(DEFAULT);
     assert_eq!(documented.metadata.warnings, Vec::new());

@@ -121,6 +121,13 @@ fn module(module: &Spanned<String>, world: &ConfigContext<'_>, problems: &mut Pr
         let warning = Diagnostic::warning(message).at(&module.span, "not a directory on this agent");
         problems.add(warning.help("a relative path starts at the directory in which the agent is started"));
     }
+    // Generated files must stay the same for a configuration, so the slashes cannot get Terraform's meaning here.
+    if let Some((package, inner)) = text.split_once("//").filter(|(a, b)| !a.is_empty() && !b.is_empty()) {
+        let warning = Diagnostic::warning("two slashes in the path of a module count as one");
+        let source = format!("file://{}//{inner}", world.path(package).display());
+        let help = format!("if the module uses directories beside it, write: module = {source:?}");
+        problems.add(warning.at(&module.span, "the module gets only its own directory").help(help));
+    }
     path.display().to_string()
 }
 
