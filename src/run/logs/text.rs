@@ -3,6 +3,7 @@
 //!
 //! Offsets count the bytes of the whole text, including removed parts, so a reader can continue where it stopped.
 
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::io::{Read as _, Write as _};
 
@@ -38,10 +39,13 @@ struct Block {
 
 impl Block {
     fn of(offset: u64, text: &str) -> Self {
-        let mut encoder = DeflateEncoder::new(Vec::new(), Compression::fast());
+        thread_local! {
+            /// It has 400 KiB. A new one for each block would leave holes in the heap, about 120 KiB for each run.
+            static ENCODER: RefCell<DeflateEncoder<Vec<u8>>> = RefCell::new(DeflateEncoder::new(Vec::new(), Compression::fast()));
+        }
         // Writing to a vector does not fail.
-        let written = encoder.write_all(text.as_bytes());
-        let bytes = written.and_then(|()| encoder.finish()).unwrap_or_default();
+        let bytes = ENCODER.with_borrow_mut(|it| it.write_all(text.as_bytes()).and_then(|()| it.reset(Vec::new())));
+        let bytes = bytes.unwrap_or_default();
         Self { offset, len: u32::try_from(text.len()).unwrap_or(u32::MAX), bytes }
     }
 
