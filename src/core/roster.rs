@@ -112,6 +112,8 @@ pub type LastChanges = BTreeMap<TaskName, Arc<Changed>>;
 #[derive(Debug, Clone, Default)]
 pub struct Roster {
     files: Vec<TaskSpec>,
+    /// The place of each name in `files`.
+    places: BTreeMap<TaskName, usize>,
     records: BTreeMap<TaskName, Record>,
     last_changes: LastChanges,
     /// The name of each record, after the same name in lower case.
@@ -124,7 +126,8 @@ pub struct Roster {
 impl Roster {
     /// From this agent's files and the current records.
     pub fn new(files: Vec<TaskSpec>, records: BTreeMap<TaskName, Record>) -> Self {
-        let mut roster = Self { files, ..Self::default() };
+        let mut roster = Self::default();
+        roster.set_files(files);
         roster.set_records(records);
         roster
     }
@@ -173,10 +176,15 @@ impl Roster {
         self.has(name) || self.records.get(name).is_some_and(|record| !record.deleted)
     }
 
+    /// A task of this agent's files.
+    pub fn file(&self, name: &str) -> Option<&TaskSpec> {
+        self.places.get(name).map(|place| &self.files[*place])
+    }
+
     /// A task as it is defined, with its record.
     fn find(&self, name: &str) -> Option<(&TaskSpec, Option<&Record>)> {
         let record = self.records.get(name);
-        let file = self.files.iter().find(|spec| spec.name == name).filter(|_| !record.is_some_and(Record::hides));
+        let file = self.file(name).filter(|_| !record.is_some_and(Record::hides));
         match (file, record.map(|record| &record.origin)) {
             (Some(spec), _) => Some((spec, record)),
             (None, Some(Origin::Api { spec, .. })) => Some((spec, record)),
@@ -230,7 +238,7 @@ impl Roster {
         let mut writes = Vec::new();
         for spec in &files {
             let record = self.records.get(&spec.name);
-            let before = self.files.iter().find(|file| file.name == spec.name);
+            let before = self.file(&spec.name);
             // A deleted task comes back if an operator has changed its definition in the file.
             let changed = before.is_none_or(|before| hash(before) != hash(spec));
             let record = match record {
@@ -247,8 +255,7 @@ impl Roster {
                 self.put(name, None, &mut writes);
             }
         }
-        self.files = files;
-        self.version += 1;
+        self.set_files(files);
         let mut difference = Difference::default();
         let after = self.tasks();
         for spec in &after {
@@ -258,7 +265,7 @@ impl Roster {
                 Some(_) => {}
             }
         }
-        let gone = before.keys().filter(|name| !after.iter().any(|spec| spec.name == **name));
+        let gone = before.keys().filter(|name| !self.has(name));
         difference.removed = gone.cloned().collect();
         difference.still_deleted = self.deleted();
         (difference, writes)
@@ -272,6 +279,7 @@ impl Roster {
 
     /// Takes over new files while another agent leads. They apply when this agent leads.
     pub fn set_files(&mut self, files: Vec<TaskSpec>) {
+        self.places = files.iter().enumerate().rev().map(|(place, spec)| (spec.name.clone(), place)).collect();
         self.files = files;
         self.version += 1;
     }
@@ -285,7 +293,7 @@ impl Roster {
         if known.any(|other| other.eq_ignore_ascii_case(&name) && self.has(other)) {
             return Err(RosterError::Exists(name));
         }
-        let shadow = self.files.iter().find(|file| file.name == name).map(hash);
+        let shadow = self.file(&name).map(hash);
         let schedule = Schedule::of(&spec, at);
         let origin = Origin::Api { order: self.next_order, spec: Box::new(spec), shadow };
         let record =
@@ -298,7 +306,7 @@ impl Roster {
         if !self.has(name) {
             return Err(RosterError::Unknown(name.into()));
         }
-        let file = self.files.iter().find(|spec| spec.name == name);
+        let file = self.file(name);
         // Without a file that would bring it back, nothing needs to be remembered.
         let record = file.map(|spec| Record { deleted: true, schedule: None, ..Record::of_files(spec, 0) });
         Ok(Write { task: name.into(), record })
@@ -310,7 +318,7 @@ impl Roster {
         if !self.has(name) {
             return Err(unknown());
         }
-        let file = self.files.iter().find(|spec| spec.name == name);
+        let file = self.file(name);
         let record = self.records.get(name).cloned();
         let record = record.or_else(|| file.map(|spec| Record::of_files(spec, at))).ok_or_else(unknown)?;
         Ok(Write { task: name.into(), record: Some(Record { enabled: Some(enabled), enabled_at: Some(at), ..record }) })
@@ -345,10 +353,9 @@ impl Roster {
                 None => drop(differences.insert(spec.name.clone(), Differs::OnlyHere)),
             }
         }
-        let own: BTreeSet<&TaskName> = self.files.iter().map(|spec| &spec.name).collect();
         for (name, record) in &self.records {
             let of_files = matches!(record.origin, Origin::Files { .. });
-            if of_files && !own.contains(name) {
+            if of_files && self.file(name).is_none() {
                 differences.insert(name.clone(), Differs::MissingHere);
             }
         }
