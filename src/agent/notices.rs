@@ -214,7 +214,7 @@ impl Notifier {
     fn now(&self, epoch: u64) -> Vec<Entry> {
         let (tasks, cluster, at) = (self.tasks.borrow().clone(), self.cluster.borrow().clone(), clock::utc());
         let mut events = Vec::new();
-        for task in &tasks.tasks {
+        for task in tasks.tasks.iter() {
             events.extend(TaskEvent::ends(task).filter(|end| end.result().is_some_and(|event| event.epoch == epoch)));
             let standing = task.drift.clone().map(Happened::Drift).into_iter();
             let standing = standing.chain(task.holds.iter().cloned().map(Happened::Held));

@@ -327,7 +327,7 @@ impl Coordinator {
         let state = &self.state;
         let attempt = self.runs.get(run).filter(|attempt| state.recorder.epoch() == Some(attempt.epoch));
         let (attempt, task) = attempt.zip(self.runs.task_at(from, run)).ok_or(Reply::NotLeading)?;
-        let spec = state.tasks.all_specs().find(|spec| spec.name == *task).ok_or(Reply::NotLeading)?;
+        let spec = state.tasks.spec(task).ok_or(Reply::NotLeading)?;
         let has_revisions = state.view.version.allows(Feature::Revisions) || state.revisions.stored.contains_key(task);
         Ok(has_revisions.then(|| (attempt.epoch, attempt.purpose, state.revisions.facts(spec.clone()))))
     }

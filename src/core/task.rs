@@ -18,6 +18,7 @@
 mod assigner;
 pub mod consul_data;
 pub mod cron;
+mod document;
 pub mod drift;
 pub mod duration;
 mod fingerprint;
@@ -48,6 +49,7 @@ mod unplaced;
 pub use assigner::{Assigner, NoExecutor};
 pub use consul_data::{Data, Query};
 pub use cron::{Cron, CronError};
+pub use document::Document;
 pub use fingerprint::{Fingerprint, MODULE_HASH};
 pub use history::{CancelledRun, SavedHistory};
 pub use input_changes::{ChangedKind, InputChange, InputChanges, InputHashes};

@@ -20,9 +20,9 @@ pub struct TasksSnapshot {
     /// This agent leads and knows the tasks; otherwise all of this is empty.
     pub leading: bool,
     /// The tasks in the order of the configuration.
-    pub tasks: Vec<Arc<TaskReport>>,
+    pub tasks: Arc<[Arc<TaskReport>]>,
     /// The definitions of these tasks, with the current enabled flag.
-    pub specs: Vec<Arc<TaskSpec>>,
+    pub specs: Arc<[Arc<TaskSpec>]>,
     /// Agents whose files define tasks differently from the leader's.
     pub differences: BTreeMap<MemberId, BTreeMap<TaskName, Differs>>,
     /// The state of Consul; `None`: no task uses it.

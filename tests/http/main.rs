@@ -178,7 +178,7 @@ fn handle(snapshot: ClusterSnapshot, authorizer: Authorizer) -> (Handle, Ends) {
     let (tasks_sender, tasks) = watch::channel(Arc::new(TasksSnapshot {
         leading,
         tasks: tasks(),
-        specs: vec![Arc::new(spec("web"))],
+        specs: [Arc::new(spec("web"))].into(),
         ..TasksSnapshot::default()
     }));
     let (health_sender, health) = watch::channel(Health::default());

@@ -83,7 +83,7 @@ pub(super) fn leaderships() -> Vec<Leadership> {
     vec![first.clone(), Leadership { leader, epoch: Epoch(7), from, until: None, end: String::new(), ..first }]
 }
 
-pub(super) fn tasks() -> Vec<Arc<TaskReport>> {
+pub(super) fn tasks() -> Arc<[Arc<TaskReport>]> {
     let moment: DateTime<Local> = at("2026-11-23T04:00:00Z").into();
     let event = |success: bool, error: Option<&str>| RunEvent {
         id: RunId::from_u128(7),
@@ -130,9 +130,9 @@ pub(super) fn tasks() -> Vec<Arc<TaskReport>> {
             unplaced: None,
         })
     };
-    vec![
+    Arc::new([
         task("web", true, Status::Successful, vec![event(true, None)], Activity::Running(moment)),
         task("db", true, Status::Errored, vec![event(false, Some("exit status 1"))], Activity::Retrying(moment)),
         task("new", false, Status::Unknown, vec![], Activity::Idle),
-    ]
+    ])
 }

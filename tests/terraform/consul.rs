@@ -35,7 +35,7 @@ fn services_of_a_regexp_reach_the_module_with_all_attributes() {
         ..Instance::default()
     };
     let instances = HOSTILE.iter().map(|id| instance(id)).collect();
-    bench.data = BTreeMap::from([(Query::Services(query), Arc::new(Data::Services(instances)))]);
+    bench.data = BTreeMap::from([(Query::Services(query), Arc::new(Data::Services(Arc::new(instances))))]);
     let run = bench.run();
     assert_eq!(run.result, Ok(()), "{}", run.printed());
     let kept = bench.kept();

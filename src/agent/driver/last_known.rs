@@ -62,8 +62,8 @@ async fn last_known(
     let mut tasks = Tasks::new(specs.clone(), task::Settings::default(), [0; 32]);
     tasks.restore(kept, &BTreeSet::new());
     tasks.restore_holds(holds);
-    let reports = tasks.reports(|_| None).into_iter();
-    let reports = reports.map(|report| Arc::new(waiting(Arc::unwrap_or_clone(report), &active_runs))).collect();
+    let reports = tasks.reports();
+    let reports = reports.iter().map(|report| Arc::new(waiting(TaskReport::clone(report), &active_runs))).collect();
     let specs = specs.into_iter().map(Arc::new).collect();
     let pause = PAUSE.get(&values, "").map(Arc::new);
     Ok(LastKnown {

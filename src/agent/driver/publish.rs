@@ -86,9 +86,11 @@ impl Published {
             let Snapshot { mut tasks, specs, trials, changed, deleted, pause, plans, revisions, executors } =
                 Snapshot::clone(shown);
             let progress = progress.all();
-            for task in tasks.iter_mut().filter(|task| task.run.is_some()) {
-                if let Some(progress) = progress.get(&task.name) {
-                    *task = Arc::new(TaskReport { progress: Some(*progress), ..TaskReport::clone(task) });
+            if !progress.is_empty() {
+                for task in Arc::make_mut(&mut tasks).iter_mut().filter(|task| task.run.is_some()) {
+                    if let Some(progress) = progress.get(&task.name) {
+                        *task = Arc::new(TaskReport { progress: Some(*progress), ..TaskReport::clone(task) });
+                    }
                 }
             }
             let differences = self.differences.clone();

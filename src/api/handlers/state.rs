@@ -225,7 +225,7 @@ mod tests {
     #[test]
     fn a_state_for_an_unknown_task_gets_a_warning() {
         let spec = |name: &str| std::sync::Arc::new(TaskSpec::new(name, Work::Command { argv: Vec::new() }));
-        let tasks = TasksSnapshot { specs: vec![spec("fw"), spec("web")], ..TasksSnapshot::default() };
+        let tasks = TasksSnapshot { specs: [spec("fw"), spec("web")].into(), ..TasksSnapshot::default() };
         let warning = |method: &str, target: &str| {
             parsed_and(method, target, |_, asked| unknown_task(&asked, &tasks, &ScopedRoles::everything())).unwrap()
         };

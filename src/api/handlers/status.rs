@@ -63,7 +63,7 @@ fn consul_body(report: &ConsulReport) -> ConsulBody {
 pub(crate) fn overall(at: &AtLeader<'_>, _: &Call<'_>) -> ApiResponse {
     let mut status = StatusCounts::default();
     let mut enabled = EnabledCounts::default();
-    for task in &at.tasks.tasks {
+    for task in at.tasks.tasks.iter() {
         *match task.status {
             Status::Successful => &mut status.successful,
             Status::Errored => &mut status.errored,

@@ -107,18 +107,21 @@ fn answer(query: &Query) -> Data {
     let pairs = BTreeMap::from([("edge/on".to_owned(), "a \"text\" with ${braces}\n".to_owned())]);
     let tags = vec!["blue".to_owned(), "v2".to_owned()];
     match query {
-        Query::Service(_) | Query::Services(_) => Data::Services(vec![Instance {
-            id: "web-1".to_owned(),
-            name: "web".to_owned(),
-            address: "10.0.0.7".to_owned(),
-            port: 80,
-            meta: pairs,
-            tags,
-            status: "passing".to_owned(),
-            node: "n1".to_owned(),
-            node_datacenter: "dc1".to_owned(),
-            ..Instance::default()
-        }]),
+        Query::Service(_) | Query::Services(_) => Data::Services(
+            vec![Instance {
+                id: "web-1".to_owned(),
+                name: "web".to_owned(),
+                address: "10.0.0.7".to_owned(),
+                port: 80,
+                meta: pairs,
+                tags,
+                status: "passing".to_owned(),
+                node: "n1".to_owned(),
+                node_datacenter: "dc1".to_owned(),
+                ..Instance::default()
+            }]
+            .into(),
+        ),
         Query::Catalog(_) => Data::Catalog(BTreeMap::from([("web".to_owned(), tags)])),
         Query::Kv(_) => Data::Kv(pairs),
     }

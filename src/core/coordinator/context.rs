@@ -290,7 +290,10 @@ impl Context<'_> {
         let spec = self.task(task)?;
         let inputs = self.state.tasks.inputs_for(&spec);
         let missing = spec.queries().into_iter().filter(|query| !inputs.data.contains_key(query));
-        Ok(InputsView { missing: missing.map(|query| query.to_string()).collect(), inputs: inputs.document(&spec) })
+        Ok(InputsView {
+            missing: missing.map(|query| query.to_string()).collect(),
+            inputs: inputs.document(&spec).to_map(),
+        })
     }
 }
 

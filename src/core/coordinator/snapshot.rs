@@ -15,9 +15,9 @@ use crate::task::{Assigner, RunId, TaskName, TaskReport, TaskSpec};
 #[derive(Debug, Clone, Default)]
 pub struct Snapshot {
     /// The tasks in the order of the configuration.
-    pub tasks: Vec<Arc<TaskReport>>,
+    pub tasks: Arc<[Arc<TaskReport>]>,
     /// Their definitions, with the current enabled flag.
-    pub specs: Vec<Arc<TaskSpec>>,
+    pub specs: Arc<[Arc<TaskSpec>]>,
     /// The trial runs. No task's report has them.
     pub trials: BTreeSet<RunId>,
     /// The last change of each task at run time.

@@ -65,7 +65,7 @@ pub(super) struct State {
 struct Definitions {
     /// The version of the roster.
     version: Option<u64>,
-    specs: Vec<Arc<TaskSpec>>,
+    specs: Arc<[Arc<TaskSpec>]>,
     changed: Arc<LastChanges>,
     deleted: Vec<TaskName>,
 }
@@ -210,9 +210,13 @@ impl State {
                 deleted: self.roster.deleted(),
             };
         }
+        let specs = match self.tasks.being_removed().next() {
+            None => self.definitions.specs.clone(),
+            Some(_) => self.definitions.specs.iter().chain(self.tasks.being_removed()).cloned().collect(),
+        };
         Arc::new(Snapshot {
-            tasks: self.tasks.reports(|_| None),
-            specs: self.definitions.specs.iter().chain(self.tasks.being_removed()).cloned().collect(),
+            tasks: self.tasks.reports(),
+            specs,
             trials: self.tasks.trials().collect(),
             changed: self.definitions.changed.clone(),
             deleted: self.definitions.deleted.clone(),

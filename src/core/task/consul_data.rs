@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -79,7 +80,7 @@ pub struct KvQuery {
 #[serde(rename_all = "kebab-case")]
 pub enum Data {
     /// Sorted by service name, then node, then id (for a regexp: by node, then id).
-    Services(Vec<Instance>),
+    Services(Arc<Vec<Instance>>),
     /// Name to sorted tags.
     Catalog(BTreeMap<String, Vec<String>>),
     /// Full path to value; empty when the key is absent. Bytes of a value that are not UTF-8 are replaced.

@@ -58,19 +58,12 @@ pub(super) struct Basis {
 #[derive(Debug, Default)]
 pub(super) struct History {
     kept: SavedHistory,
-    /// Grows with every change.
-    revision: u64,
 }
 
 impl History {
     pub(super) fn restore(&mut self, kept: SavedHistory) {
         self.kept = kept;
         self.kept.events.truncate(EVENTS_MAX);
-        self.revision += 1;
-    }
-
-    pub(super) fn revision(&self) -> u64 {
-        self.revision
     }
 
     pub(super) fn kept(&self) -> &SavedHistory {
@@ -90,7 +83,6 @@ impl History {
                 (drift.found, drift.error) = (None, None);
             }
         }
-        self.revision += 1;
         event.error = event.error.map(end_of);
         // A run has one event. It is here already if a majority knew it before this leadership began.
         if self.kept.events.front().is_some_and(|newest| newest.id == event.id) {
@@ -105,7 +97,6 @@ impl History {
     /// Stores the result of a drift check.
     pub(super) fn record_drift(&mut self, drift: DriftState) {
         self.kept.drift = Some(drift);
-        self.revision += 1;
     }
 
     /// The time from which the next drift check is counted. `None`: no check, as the newest run had no complete
@@ -185,7 +176,7 @@ impl History {
     /// CTS's rule, without interrupted runs, because CTS has none. A cancelled run is an error, and so is an
     /// interrupted destruction, which nothing repeats. Only failures make a task critical.
     pub(super) fn status(&self) -> Status {
-        let counts = |event: &&RunEvent| !event.is_interrupted() || event.trigger == Trigger::Destroy.as_str();
+        let counts = |event: &&RunEvent| !event.is_interrupted() || event.has_trigger(Trigger::Destroy);
         let mut events = self.kept.events.iter().filter(counts).take(EVENTS_SHOWN);
         match events.next() {
             None => Status::Unknown,

@@ -342,14 +342,14 @@ mod tests {
         let before = run_inputs(
             &["a1", "a2"],
             vec![
-                (web(), Data::Services(vec![instance("web", "1", 80), instance("web", "2", 80)])),
+                (web(), Data::Services(vec![instance("web", "1", 80), instance("web", "2", 80)].into())),
                 (kv(), Data::Kv([pair("cfg/old", "x"), pair("cfg/pass", "hunter2")].into())),
             ],
         );
         let now = run_inputs(
             &["a1", "a3"],
             vec![
-                (web(), Data::Services(vec![instance("web", "1", 81), instance("web", "3", 80)])),
+                (web(), Data::Services(vec![instance("web", "1", 81), instance("web", "3", 80)].into())),
                 (kv(), Data::Kv([pair("cfg/pass", "hunter3")].into())),
                 (catalog(), Data::Catalog([("api".to_owned(), Vec::new())].into())),
             ],

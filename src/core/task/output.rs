@@ -6,14 +6,15 @@ use std::time::Duration;
 
 use chrono::{DateTime, SecondsFormat, Utc};
 use quorate_proto::{Epoch, MemberId};
-use serde_json::{Map, Value};
+use serde_json::Value;
 
-use super::consul_data::{Data, Instance, Query};
+use super::consul_data::{Data, Query};
+use super::document::{Document, Field};
 use super::fingerprint::Fingerprint;
 use super::manual::ManualRun;
 use super::report::RunEvent;
 use super::run_data::{Subject, parts};
-use super::spec::{Services, TaskSpec};
+use super::spec::TaskSpec;
 use crate::rules::{Rule, Rules};
 use crate::task::{RunId, TaskName};
 
@@ -131,15 +132,16 @@ pub struct TriggerTimes {
 impl Start {
     /// The input of a command: one JSON object with `task`, `epoch`, `run_id`, `trigger`, `scheduled_time` for a
     /// tick, and what [`Inputs::document`] holds.
-    pub fn document(&self) -> Value {
-        let mut fields = Map::new();
-        fields.insert("task".to_owned(), self.task.as_str().into());
-        fields.insert("epoch".to_owned(), self.epoch.0.into());
-        fields.insert("run_id".to_owned(), self.run.to_string().into());
-        fields.insert("trigger".to_owned(), self.trigger.as_str().into());
-        fields.extend(self.scheduled_time().map(|time| ("scheduled_time".to_owned(), time.into())));
-        fields.extend(self.inputs.document(&self.spec));
-        Value::Object(fields)
+    pub fn document(&self) -> Document<'_> {
+        let mut fields = vec![
+            ("task", Field::Text(self.task.to_string())),
+            ("epoch", Field::Number(self.epoch.0)),
+            ("run_id", Field::Text(self.run.to_string())),
+            ("trigger", Field::Text(self.trigger.as_str().to_owned())),
+        ];
+        fields.extend(self.scheduled_time().map(|time| ("scheduled_time", Field::Text(time))));
+        fields.extend(self.inputs.document(&self.spec).0);
+        Document(fields)
     }
 
     /// Whether it may write the task's state.
@@ -182,20 +184,15 @@ pub struct Inputs {
 impl Inputs {
     /// The inputs of a command, under the names of the variables that a module would get: `services`,
     /// `catalog_services`, `consul_kv`, `members`, each in the same shape.
-    pub fn document(&self, task: &TaskSpec) -> Map<String, Value> {
-        let mut fields = Map::new();
-        for part in parts(task).into_iter().filter(|part| part.rendered) {
-            if let Some(value) = self.value(part.subject) {
-                fields.insert(part.subject.variable().to_owned(), value);
-            }
-        }
-        fields
+    pub fn document<'a>(&'a self, task: &'a TaskSpec) -> Document<'a> {
+        let rendered = parts(task).into_iter().filter(|part| part.rendered);
+        Document(rendered.filter_map(|part| Some((part.subject.variable(), Field::of(self, part.subject)?))).collect())
     }
 
     /// The data that only triggers the task: that of its condition, if the task does not get it.
     pub fn only_watched(&self, task: &TaskSpec) -> Option<Value> {
         let part = parts(task).into_iter().find(|part| !part.rendered)?;
-        let value = self.value(part.subject)?;
+        let value = Field::of(self, part.subject)?.to_value();
         match (part.subject, value) {
             // Only names trigger it, not their tags.
             (Subject::Catalog(_), Value::Object(names)) => Some(names.into_iter().map(|(name, _)| name).collect()),
@@ -210,51 +207,6 @@ impl Inputs {
         let text = serde_json::to_vec(&(portable, self.document(task), self.only_watched(task)));
         *blake3::hash(&text.unwrap_or_default()).as_bytes()
     }
-
-    fn value(&self, subject: Subject<'_>) -> Option<Value> {
-        match subject {
-            Subject::Members => self.members.clone(),
-            Subject::Services(services) => Some(self.services(services)),
-            Subject::Catalog(query) => self.answer(&Query::Catalog(query.clone())),
-            Subject::Kv(query) => self.answer(&Query::Kv(query.clone())),
-        }
-    }
-
-    fn answer(&self, query: &Query) -> Option<Value> {
-        match self.data.get(query)?.as_ref() {
-            Data::Catalog(names) => serde_json::to_value(names).ok(),
-            Data::Kv(pairs) => serde_json::to_value(pairs).ok(),
-            Data::Services(_) => None,
-        }
-    }
-
-    fn services(&self, services: &Services) -> Value {
-        let mut all = Map::new();
-        let mut add = |query: &Query, meta: &BTreeMap<String, String>| {
-            if let Some(Data::Services(instances)) = self.data.get(query).map(AsRef::as_ref) {
-                all.extend(instances.iter().map(|instance| (instance.key(), object(instance, meta))));
-            }
-        };
-        match services {
-            Services::Names(names) => {
-                for named in names {
-                    add(&Query::Service(named.query.clone()), &named.meta);
-                }
-            }
-            Services::Regexp { query, meta } => add(&Query::Services(query.clone()), meta),
-        }
-        Value::Object(all)
-    }
-}
-
-/// An instance as a module gets it.
-fn object(instance: &Instance, meta: &BTreeMap<String, String>) -> Value {
-    let mut value = serde_json::to_value(instance).unwrap_or_default();
-    if let Some(fields) = value.as_object_mut() {
-        fields.shift_remove("revision");
-        fields.insert("cts_user_defined_meta".to_owned(), serde_json::to_value(meta).unwrap_or_default());
-    }
-    value
 }
 
 /// The trigger of a run.
@@ -400,8 +352,8 @@ mod tests {
         };
         let bare =
             r#"{"task":"render","epoch":7,"run_id":"00000000-0000-0000-0000-000000000000","trigger":"take-over""#;
-        assert_eq!(start.document().to_string(), format!("{bare}}}"));
-        start.inputs.members = Some(Value::Object(Map::new()));
-        assert_eq!(start.document().to_string(), format!("{bare},\"members\":{{}}}}"));
+        assert_eq!(start.document().to_bytes(), format!("{bare}}}").as_bytes());
+        start.inputs.members = Some(Value::Object(serde_json::Map::new()));
+        assert_eq!(start.document().to_bytes(), format!("{bare},\"members\":{{}}}}").as_bytes());
     }
 }

@@ -16,10 +16,10 @@ use chrono::{DateTime, Local, TimeDelta, TimeZone};
 use quorate_proto::{Epoch, MemberId};
 
 use self::known_inputs::KnownInputs;
-use self::report::CachedReport;
 use self::requests::Requests;
 pub(super) use self::schedule::CLOCK_STEP_MAX;
 use self::schedule::Schedule;
+use super::assigner::NoExecutor;
 use super::cron::Cron;
 use super::drift::DriftState;
 use super::fingerprint::Fingerprint;
@@ -207,6 +207,8 @@ pub(super) struct Obstacles {
     pub(super) too_old: Option<TooOld>,
     /// The cluster is paused.
     pub(super) is_paused: bool,
+    /// An input has not arrived yet.
+    pub(super) lacks_inputs: bool,
     /// It has failed too often. Nothing starts before this time.
     pub(super) parked: Option<Moment>,
     /// Why its guards prevent a start, for people. This is logged once.
@@ -230,7 +232,8 @@ pub(super) struct Slot {
     pub(super) run: Option<Run>,
     pub(super) last_run: LastRun,
     pub(super) history: History,
-    pub(super) reporting: Reporting,
+    /// Its history has changed, and that is not reported yet.
+    pub(super) history_changed: bool,
 }
 
 /// The specification of a task, and whether it may run.
@@ -272,15 +275,6 @@ pub(super) struct LastRun {
     pub(super) adopted_inputs: Option<Fingerprint>,
 }
 
-/// The last report about a task, and whether its history has changed since.
-#[derive(Debug, Default)]
-pub(super) struct Reporting {
-    /// Its history has changed since the last report.
-    pub(super) history_changed: bool,
-    /// The last report.
-    cached_report: Option<CachedReport>,
-}
-
 impl Slot {
     pub(super) fn new(spec: TaskSpec, cron: Option<Cron>) -> Self {
         Self {
@@ -295,7 +289,7 @@ impl Slot {
             run: None,
             last_run: LastRun::default(),
             history: History::default(),
-            reporting: Reporting::default(),
+            history_changed: false,
         }
     }
 
@@ -334,6 +328,11 @@ impl Slot {
     /// The current run, unless only its caller sees it.
     pub(super) fn shown_run(&self) -> Option<&Run> {
         self.run.as_ref().filter(|run| !run.is_trial || matches!(run.purpose, Purpose::Terraform | Purpose::Destroy))
+    }
+
+    /// Its trial run, waiting or started.
+    pub(super) fn trial_run(&self) -> Option<RunId> {
+        self.run.as_ref().filter(|run| run.is_trial).map(|run| run.id).or(self.trial.as_ref().map(|trial| trial.id))
     }
 
     pub(super) fn is_started(&self) -> bool {
@@ -429,6 +428,16 @@ impl Slot {
         }
     }
 
+    /// Why no member takes it, if that was not logged yet. The reason is dropped when the task could not start anyway.
+    pub(super) fn newly_unplaced(&mut self) -> Option<NoExecutor> {
+        if self.ready().is_none() {
+            self.obstacles.unplaced = None;
+        }
+        let unplaced = self.obstacles.unplaced.as_mut().filter(|unplaced| !unplaced.is_logged)?;
+        unplaced.is_logged = true;
+        Some(unplaced.why.clone())
+    }
+
     /// Its timers: when, and why.
     pub(super) fn deadlines(&self) -> impl Iterator<Item = (Duration, &'static str)> {
         let hold = self.obstacles.hold.as_ref().map(|hold| (hold.until, "unfinished run over"));
@@ -519,7 +528,7 @@ impl Slot {
             found.resources = run.resources.map(Arc::new);
         }
         self.history.record_drift(state);
-        self.reporting.history_changed = true;
+        self.history_changed = true;
     }
 
     /// A tick since the newest event that was missed because there was no leader. Ticks of a disabled task, and of a
@@ -560,7 +569,8 @@ impl Slot {
         let event = run.event(error.clone(), cut_short, at.wall);
         self.requests.serve(run.request.tickets, error.as_deref());
         self.history.record(event, run.attempt.basis);
-        self.reporting.history_changed = true;
+        self.history_changed = true;
+        self.inputs.end_run();
         self.park(at);
         error
     }
@@ -598,7 +608,7 @@ impl Slot {
             exit_code: None,
             revision: None,
         });
-        self.reporting.history_changed = true;
+        self.history_changed = true;
     }
 
     /// Parks the task after too many failed runs in a row, for twice as long each time.

@@ -9,6 +9,12 @@
 //! - **An interrupted run** is no failure, and has an event only if it had begun. If this agent leads, the task runs
 //!   again.
 //! - **Order**: tasks start in the order in which they become due, at most `max_parallel` at a time.
+//! - **A trial run** is for one caller, who decides afterwards what its result means. It inspects a task, or checks it
+//!   before it is created or enabled. It starts like any other run and has no retries. A task that is tried before its
+//!   creation is *provisional*: nobody sees it, but it is triggered like any task, so no change during its first run is lost.
+//!
+//! This file has the inputs. They change [`slots`] and [`sources`], and end in [`settle`], which starts the runs.
+//! [`ending`] decides what the end of an attempt means.
 //!
 //! # Steps of the wall clock
 //!
@@ -17,42 +23,44 @@
 //! the task waits for the next new one. Only a step back of more than three hours counts as the correction of a wrong
 //! clock, and the schedule starts again from the corrected time.
 
-mod cancel;
-mod data;
-mod definitions;
-mod drift;
-mod flow;
-mod holds;
-mod placement;
-mod reports;
-mod requests;
-mod trials;
-mod version;
+mod ending;
+mod outbox;
+mod settle;
+mod slots;
+mod sources;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use chrono::{DateTime, Local};
-use quorate_proto::Epoch;
+use chrono::{DateTime, Local, Utc};
+use quorate_proto::{Epoch, MemberId};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use serde_json::Value;
 
-pub use self::cancel::Cancelling;
-pub use self::placement::AdoptedRun;
-use super::assigner::Assigner;
-use super::consul_data::{Data, Query};
-use super::history::SavedHistory;
+use self::ending::Ending;
+use self::outbox::Outbox;
+use self::settle::run_id;
+use self::slots::{SlotId, Slots};
+use self::sources::{Sources, concerns, follow};
+use super::history::{Basis, History};
+use super::manual::ManualRun;
 use super::members::{self, MemberInput};
-use super::output::{Level, Log, Outcome, Output, Trigger};
-use super::report::CutShort;
-use super::slot::{Moment, RunWait, Slot};
-use super::spec::{Condition, TaskSpec};
-use crate::cluster::{ClusterVersion, Now};
-use crate::hold;
-use crate::rules::Rules;
-use crate::task::{RunId, TaskName};
+use super::report::{ActiveRun, Activity, CutShort, RunEvent, TaskReport};
+use super::resource_changes::ResourceChanges;
+use super::slot::{
+    Attempt, BufferState, Definition, Moment, PendingTrigger, Run, RunRequest, RunWait, Slot, Step, Trial,
+};
+use super::spec::{Condition, Executor};
+use super::{
+    Assigner, ChangedKind, Cron, Data, Fingerprint, Inputs, Level, MODULE_HASH, Outcome, Output, Purpose, Query, RunId,
+    SavedHistory, TaskName, TaskSpec, Trigger,
+};
+use crate::cluster::version::TooOld;
+use crate::cluster::{ClusterVersion, Feature, Now};
+use crate::hold::Hold;
+use crate::revision::RevisionId;
+use crate::rules::{Rule, Rules};
 
 /// How often the wall clock is checked while a schedule waits. Timers do not notice when somebody sets it.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -84,6 +92,46 @@ pub struct Unfinished {
     pub text: String,
 }
 
+/// A run of a former leader that goes on under this one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AdoptedRun {
+    /// The task.
+    pub task: TaskName,
+    /// The id of the run.
+    pub run: RunId,
+    /// Its executor.
+    pub executor: MemberId,
+    /// Its trigger.
+    pub trigger: Trigger,
+    /// When it was decided.
+    pub began: DateTime<Local>,
+    /// 0, or the number of the retry.
+    pub attempt: u32,
+    /// The promises that this run fulfils. Requests after its start have another run.
+    pub tickets: Vec<u64>,
+    /// [`Inputs::hash`](crate::task::Inputs::hash) at its start. `None`: its leader did not store it.
+    pub inputs: Option<Fingerprint>,
+}
+
+/// A run that ends because it was cancelled.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Cancelling {
+    /// Its event, if it ends at this moment.
+    pub event: RunEvent,
+    /// A process is under way and must be stopped; otherwise the run is over.
+    pub started: bool,
+    /// The trigger that runs the task again after this run.
+    pub queued: Option<Trigger>,
+    /// The queued run was requested and promised.
+    pub promised: bool,
+    /// The run before it.
+    pub before: Option<RunId>,
+    /// A hash of what its condition sees now.
+    pub watched: Fingerprint,
+    /// Its task is deleted, so nothing of the run is stored.
+    pub deleted: bool,
+}
+
 /// Why a command to the tasks was refused. Nothing changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TaskError {
@@ -110,32 +158,22 @@ pub struct Tasks {
     pub(super) settings: Settings,
     pub(crate) rules: Rules,
     rng: StdRng,
-    slots: Vec<Slot>,
+    slots: Slots,
     lease: Option<Epoch>,
     stopping: bool,
     only_trials: bool,
     is_paused: bool,
     version: ClusterVersion,
     /// The holds and marks, by task. They may be older than their task.
-    holds: BTreeMap<TaskName, Vec<hold::Hold>>,
+    holds: BTreeMap<TaskName, Vec<Hold>>,
     pub(super) sources: Sources,
-    outputs: VecDeque<Output>,
+    outbox: Outbox,
     /// Chooses executors; `None`: this agent runs everything.
     assigner: Option<Assigner>,
     /// The last ticket that was given out.
     tickets: u64,
     /// The last reading of the clocks.
     last: Option<Moment>,
-}
-
-/// The newest inputs from the cluster and from Consul.
-#[derive(Debug, Default)]
-pub(super) struct Sources {
-    pub(super) members: Option<Value>,
-    /// The last answer to each query.
-    data: BTreeMap<Query, Arc<Data>>,
-    /// Queries that fail at the moment, and why.
-    faults: BTreeMap<Query, String>,
 }
 
 impl Tasks {
@@ -145,7 +183,7 @@ impl Tasks {
             settings,
             rules: Rules::default(),
             rng: StdRng::from_seed(seed),
-            slots: Vec::new(),
+            slots: Slots::default(),
             lease: None,
             stopping: false,
             only_trials: false,
@@ -153,7 +191,7 @@ impl Tasks {
             version: ClusterVersion::default(),
             holds: BTreeMap::new(),
             sources: Sources::default(),
-            outputs: VecDeque::new(),
+            outbox: Outbox::default(),
             assigner: None,
             tickets: 0,
             last: None,
@@ -161,6 +199,8 @@ impl Tasks {
         tasks.define_all(specs);
         tasks
     }
+
+    // The leadership.
 
     /// This agent leads from now on: every enabled task runs once, unless nothing it depends on has changed. A command
     /// with a schedule does not. A task that was due while there was no leader runs in any case.
@@ -186,20 +226,21 @@ impl Tasks {
         // Every leader gives different tickets.
         self.tickets = self.tickets.max(epoch.0.wrapping_shl(32));
         for Unfinished { task, until, text } in unfinished {
-            match self.slots.iter_mut().find(|slot| *slot.name() == task) {
+            match self.slots.named(&task).map(|id| &mut self.slots[id]) {
                 Some(slot) => {
                     let until = slot.obstacles.hold.as_ref().map_or(until, |hold| hold.until.max(until));
                     slot.obstacles.hold = Some(RunWait { until, text: text.clone() });
-                    self.log(Level::Info, &task, None, format!("waits: {text}"));
+                    self.outbox.log(Level::Info, &task, None, format!("waits: {text}"));
                 }
-                None => self.log(Level::Warn, &task, None, "has an unfinished run but is not configured".to_owned()),
+                None => {
+                    self.outbox.log(Level::Warn, &task, None, "has an unfinished run but is not configured".to_owned());
+                }
             }
         }
         if self.only_trials {
             return self.settle(true, at);
         }
-        for index in 0..self.slots.len() {
-            let slot = &mut self.slots[index];
+        for slot in self.slots.iter_mut() {
             let promised = slot.requests.promised.take();
             if !slot.definition.is_wanted() {
                 slot.requests.serve(promised.map(|(ticket, _)| ticket), Some("the task is disabled"));
@@ -220,8 +261,7 @@ impl Tasks {
                 // The unfinished run of a task that waits may be the run of this tick.
                 if slot.obstacles.hold.is_none() {
                     let text = format!("was due at {tick} while there was no leader: it runs now");
-                    let name = slot.name().clone();
-                    self.log(Level::Info, &name, None, text);
+                    self.outbox.log(Level::Info, slot.name(), None, text);
                 }
             }
         }
@@ -231,19 +271,41 @@ impl Tasks {
     /// Replaces the histories of the tasks by those that former leaders stored. Call it before [`Tasks::handle_lease`].
     /// `interrupted`: tasks whose newest run was interrupted. They run again, even if nothing has changed.
     pub fn restore(&mut self, mut kept: BTreeMap<TaskName, SavedHistory>, interrupted: &BTreeSet<TaskName>) {
-        for slot in &mut self.slots {
+        for slot in self.slots.iter_mut() {
             slot.history.restore(kept.remove(slot.name()).unwrap_or_default());
             slot.inputs.stale = true;
             slot.requests.promised = None;
             slot.last_run.interrupted = interrupted.contains(slot.name());
             // If the end of a cancelled run was not stored on a majority, this leader adds its event.
-            slot.reporting.history_changed = slot.history.record_cancelled();
+            slot.history_changed = slot.history.record_cancelled();
         }
     }
 
-    /// The history of a task, to be stored for the next leader; `None`: there is no such task.
-    pub fn kept(&self, task: &str) -> Option<&SavedHistory> {
-        self.slots.iter().find(|slot| slot.name() == task && slot.definition.exists()).map(|slot| slot.history.kept())
+    /// A former leader promised a run of this task under this ticket; the next lease starts it. `by` is for people.
+    pub fn note_promise(&mut self, task: &str, ticket: u64, by: Option<String>) {
+        if let Some(id) = self.slots.named(task) {
+            self.slots[id].requests.promised = Some((ticket, by));
+        }
+    }
+
+    /// A run of a former leader is over, and nobody saw its end. Adds it to the events of its task. Returns whether it
+    /// is new.
+    pub fn note_cut_off(&mut self, task: &str, event: RunEvent) -> bool {
+        let Ok(id) = self.existing(task) else { return false };
+        let slot = &mut self.slots[id];
+        let is_news = slot.history.record_cut_off(event, Basis::default());
+        if is_news {
+            self.outbox.push(Output::Recorded(slot.name().clone()));
+            self.outbox.changed();
+        }
+        is_news
+    }
+
+    /// A hand-over begins. Current runs may end, but nothing new starts, not even retries.
+    pub fn stop_starting(&mut self) {
+        self.stopping = true;
+        self.slots.touch_all();
+        self.outbox.changed();
     }
 
     /// This agent leads no longer: nothing starts until the next `handle_lease`.
@@ -255,32 +317,205 @@ impl Tasks {
         for task in provisional.map(|slot| slot.name().clone()).collect::<Vec<_>>() {
             self.undefine(&task);
         }
-        self.changed();
+        self.outbox.changed();
     }
+
+    /// Nothing but trial runs starts from now on, and they start on this agent.
+    pub fn start_only_trials(&mut self) {
+        self.only_trials = true;
+    }
+
+    // Definitions.
+
+    /// Takes over a new configuration. A task with a known name keeps its events and its run. Its new settings apply
+    /// from its next start, and `enabled` at once. A new task waits for its first
+    /// trigger. A removed task starts nothing more and disappears when its process has ended.
+    pub fn replace(&mut self, specs: Vec<TaskSpec>, now: Now, wall: DateTime<Local>) {
+        self.redefine(now, wall, |tasks| tasks.define_all(specs));
+    }
+
+    /// Like [`Self::replace`] with one more task at the end. It does not copy or compare the other tasks.
+    pub fn add(&mut self, spec: TaskSpec, now: Now, wall: DateTime<Local>) {
+        self.redefine(now, wall, |tasks| {
+            tasks.define(spec);
+        });
+    }
+
+    /// Like [`Self::replace`] without this task, which may be provisional.
+    pub fn remove(&mut self, task: &str, now: Now, wall: DateTime<Local>) {
+        self.redefine(now, wall, |tasks| tasks.undefine(task));
+    }
+
+    /// Makes a change at the present time: ticks up to now belong to the old schedules, later ones to the new.
+    fn redefine(&mut self, now: Now, wall: DateTime<Local>, change: impl FnOnce(&mut Self)) {
+        let stale = self.last.filter(|_| !self.rules.keep(Rule::ScheduleFromNow));
+        let at = stale.unwrap_or(Moment { mono: now.mono, wall });
+        self.pass_time(at);
+        change(self);
+        self.settle(true, at);
+    }
+
+    fn define_all(&mut self, specs: Vec<TaskSpec>) {
+        let mut names = BTreeSet::new();
+        for spec in specs {
+            if names.insert(spec.name.clone()) {
+                self.define(spec);
+            } else {
+                self.outbox.log(
+                    Level::Error,
+                    &spec.name,
+                    None,
+                    "is configured twice, the second is ignored".to_owned(),
+                );
+            }
+        }
+        for id in self.slots.ids() {
+            if names.contains(self.slots[id].name()) {
+                continue;
+            }
+            let slot = self.slots.remove(id);
+            if slot.definition.provisional && !slot.definition.removed {
+                self.slots.push(slot);
+            } else {
+                self.retire(slot);
+            }
+        }
+        self.forget_removed();
+    }
+
+    /// Defines a task, which comes after all others. It keeps what a task of this name had.
+    fn define(&mut self, spec: TaskSpec) -> SlotId {
+        let cron = self.cron_of(&spec);
+        let Some(before) = self.slots.named(&spec.name) else { return self.slots.push(Slot::new(spec, cron)) };
+        let mut slot = self.slots.remove(before);
+        if slot.definition.removed {
+            // This is another task with the same name. It inherits only the process that has not ended.
+            slot.history = History::default();
+        }
+        slot.definition.enabled = spec.enabled;
+        if let Some(last) = self.last.filter(|_| !slot.definition.enabled) {
+            slot.drop_pending(last);
+        }
+        slot.set_spec(spec);
+        slot.schedule.set(cron);
+        (slot.definition.removed, slot.definition.provisional) = (false, false);
+        self.slots.push(slot)
+    }
+
+    fn undefine(&mut self, task: &str) {
+        let Some(id) = self.slots.named_if(task, |slot| !slot.definition.removed) else { return };
+        let slot = self.slots.remove(id);
+        self.retire(slot);
+        self.forget_removed();
+    }
+
+    /// Refuses the requests for a removed task. Its slot stays at the end while it has a process.
+    fn retire(&mut self, mut slot: Slot) {
+        slot.requests.refuse("the task is gone");
+        if let Some(trial) = slot.trial.take() {
+            let outcome = Outcome::Interrupted("the task is gone".to_owned());
+            self.outbox.push(Output::Tried { run: trial.id, outcome });
+        }
+        self.outbox.report_served(&mut slot);
+        if slot.is_started() {
+            slot.forget();
+            slot.definition.removed = true;
+            self.slots.push(slot);
+        }
+    }
+
+    /// Drops the inputs and the executors of tasks that are gone.
+    fn forget_removed(&mut self) {
+        let asked = self.queries();
+        self.sources.data.retain(|query, _| asked.contains(query));
+        if let Some(assigner) = &mut self.assigner {
+            assigner.forget(|task| self.slots.named(task).is_some());
+        }
+    }
+
+    fn cron_of(&mut self, spec: &TaskSpec) -> Option<Cron> {
+        let Condition::Schedule { cron, timezone } = &spec.condition else { return None };
+        match Cron::in_zone(cron, timezone.as_deref()) {
+            Ok(cron) => Some(cron),
+            Err(error) => {
+                self.outbox.log(Level::Error, &spec.name, None, format!("has an invalid schedule: {error}"));
+                None
+            }
+        }
+    }
+
+    // Members, data and time.
 
     /// Sets the present members, whether this agent leads or not. If they have changed, tasks with the condition
     /// `members` run. Other tasks that use the members get the newest ones at their next start.
     pub fn handle_members(&mut self, members: &[MemberInput], now: Now, wall: DateTime<Local>) {
         let at = Moment { mono: now.mono, wall };
-        let rendered = members::render(members);
-        let differs = self.sources.members.as_ref().is_some_and(|before| *before != rendered);
-        let first = self.sources.members.is_none();
-        if differs {
-            self.slots
-                .iter_mut()
-                .filter(|slot| slot.definition.takes_members())
-                .for_each(|slot| slot.inputs.stale = true);
+        let before = self.sources.members.replace(members::render(members));
+        if before == self.sources.members {
+            return self.settle(false, at);
         }
-        if differs && self.lease.is_some() {
-            let watches = |slot: &&mut Slot| {
-                matches!(slot.definition.spec.condition, Condition::Members { .. }) && slot.definition.enabled
-            };
-            for slot in self.slots.iter_mut().filter(watches) {
+        for id in self.slots.ids() {
+            if !self.slots[id].definition.takes_members() {
+                continue;
+            }
+            let slot = &mut self.slots[id];
+            slot.inputs.stale |= before.is_some();
+            let watches =
+                matches!(slot.definition.spec.condition, Condition::Members { .. }) && slot.definition.enabled;
+            if watches && before.is_some() && self.lease.is_some() {
                 slot.ask(Trigger::Members, slot.definition.spec.buffer, at);
             }
         }
-        self.sources.members = Some(rendered);
-        self.settle(differs || first, at);
+        self.settle(true, at);
+    }
+
+    /// Handles a complete new answer. If it differs from the one before, the tasks run whose condition it concerns.
+    /// Other tasks that use it get it at their next start. A first answer only lets tasks start that wait for it.
+    pub fn handle_data(&mut self, query: &Query, data: &Arc<Data>, now: Now, wall: DateTime<Local>) {
+        let at = Moment { mono: now.mono, wall };
+        let before = self.sources.data.insert(query.clone(), Arc::clone(data));
+        if before.as_ref() == Some(data) {
+            return self.settle(false, at);
+        }
+        for id in self.slots.users(query) {
+            self.slots.touch(id);
+            let Some(before) = &before else { continue };
+            let slot = &mut self.slots[id];
+            slot.inputs.stale = true;
+            if slot.definition.enabled
+                && self.lease.is_some()
+                && let Some(trigger) = concerns(&slot.definition.spec.condition, query, before, data)
+            {
+                slot.ask(trigger, slot.definition.spec.buffer.or_else(|| follow(&slot.definition.spec)), at);
+            }
+        }
+        self.settle(true, at);
+    }
+
+    /// Sets the queries that fail at the moment, and why, for people. Their last answers stay valid.
+    pub fn handle_faults(&mut self, faults: BTreeMap<Query, String>) {
+        let before = std::mem::replace(&mut self.sources.faults, faults);
+        for query in before.keys().chain(self.sources.faults.keys()) {
+            self.slots.users(query).into_iter().for_each(|id| self.slots.touch(id));
+        }
+        self.fail_stuck_trials();
+        self.outbox.changed();
+    }
+
+    /// Forgets all answers. Their watches have ended, so the answers would become outdated without notice.
+    pub fn forget_data(&mut self) {
+        self.sources.data.clear();
+        self.sources.faults.clear();
+        self.slots.touch_all();
+    }
+
+    /// Sets the cluster version, whether this agent leads or not. Tasks that waited for it keep their triggers.
+    pub fn handle_version(&mut self, version: &ClusterVersion, now: Now, wall: DateTime<Local>) {
+        if self.version != *version {
+            self.version = version.clone();
+            self.slots.touch_all();
+            self.settle(true, Moment { mono: now.mono, wall });
+        }
     }
 
     /// Time has passed.
@@ -292,7 +527,7 @@ impl Tasks {
     pub fn poll_timeout(&self) -> Option<(Duration, &'static str)> {
         self.lease?;
         let last = self.last?;
-        let ticks = self.slots.iter().filter_map(|slot| slot.schedule.next).min().map(|next| {
+        let ticks = self.slots.next_tick().map(|next| {
             let wait = (next - last.wall).to_std().unwrap_or_default();
             if wait > CLOCK_CHECK_INTERVAL {
                 (CLOCK_CHECK_INTERVAL, "look at the wall clock")
@@ -303,101 +538,642 @@ impl Tasks {
         let ticks = ticks.map(|(wait, why)| (last.mono.saturating_add(wait), why));
         let place = self.assigner.as_ref().and_then(|it| it.poll_timeout(last.mono));
         let place = place.map(|at| (at, "full for too long"));
-        self.slots.iter().flat_map(Slot::deadlines).chain(ticks).chain(place).min()
+        self.slots.next_timer().into_iter().chain(ticks).chain(place).min()
+    }
+
+    /// The next output.
+    pub fn poll_output(&mut self) -> Option<Output> {
+        self.outbox.pop()
+    }
+
+    // Requests of people.
+
+    /// Enables or disables a task. Disabling drops a pending trigger, but a current process goes on to its end.
+    /// Enabling starts nothing until the next trigger.
+    pub fn set_enabled(&mut self, task: &str, enabled: bool, now: Now, wall: DateTime<Local>) -> Result<(), TaskError> {
+        let at = Moment { mono: now.mono, wall };
+        self.lease.ok_or(TaskError::NotLeading)?;
+        let id = self.existing(task)?;
+        let slot = &mut self.slots[id];
+        if slot.definition.enabled == enabled {
+            return Ok(());
+        }
+        slot.definition.enabled = enabled;
+        slot.drop_pending(at);
+        self.outbox.log(Level::Info, slot.name(), None, if enabled { "enabled" } else { "disabled" }.to_owned());
+        self.settle(true, at);
+        Ok(())
+    }
+
+    /// Like [`Tasks::trigger_by`], without the name of a person.
+    pub fn trigger(&mut self, task: &str, now: Now, wall: DateTime<Local>) -> Result<u64, TaskError> {
+        self.trigger_by(task, None, now, wall)
+    }
+
+    /// Runs a task at once. If it has a process, it runs once more afterwards. Between two attempts, the next attempt
+    /// begins now. Returns a ticket: [`Output::Served`](crate::task::Output::Served) says how the run ended. The ticket
+    /// is forgotten when the lease ends. `by`: who requests the run, for people and for its event. During a hand-over
+    /// the run does not start, so the caller must store the request for the next leader.
+    pub fn trigger_by(
+        &mut self,
+        task: &str,
+        by: Option<String>,
+        now: Now,
+        wall: DateTime<Local>,
+    ) -> Result<u64, TaskError> {
+        let at = Moment { mono: now.mono, wall };
+        self.lease.ok_or(TaskError::NotLeading)?;
+        let id = self.existing(task)?;
+        let slot = &mut self.slots[id];
+        if !slot.definition.enabled {
+            return Err(TaskError::Disabled(task.into()));
+        }
+        self.tickets += 1;
+        slot.requests.add([self.tickets], by);
+        match &mut slot.run {
+            Some(Run { step: step @ Step::Pausing(_), .. }) => *step = Step::Due(at.mono),
+            Some(Run { step: Step::Due(_), .. }) => {}
+            Some(Run { step: Step::Started, .. }) | None => slot.ask(Trigger::Request, None, at),
+        }
+        let ticket = self.tickets;
+        self.settle(true, at);
+        Ok(ticket)
+    }
+
+    /// The configuration of these tasks is new or has changed. They run, so that their resources follow it. A command
+    /// with a schedule waits for its next time.
+    pub fn handle_reload<'a>(
+        &mut self,
+        tasks: impl IntoIterator<Item = &'a TaskName>,
+        now: Now,
+        wall: DateTime<Local>,
+    ) {
+        let at = Moment { mono: now.mono, wall };
+        if self.lease.is_none() {
+            return;
+        }
+        for task in tasks {
+            let runs = |slot: &Slot| slot.definition.is_wanted() && !slot.definition.spec.runs_only_on_schedule();
+            if let Some(id) = self.slots.named_if(task, runs) {
+                self.slots[id].ask(Trigger::Reload, None, at);
+            }
+        }
+        self.settle(true, at);
+    }
+
+    /// Ends the run of a task. `by`: who asks, for people. The caller stops the process, if there is one, and reports
+    /// its end as usual. A second call changes nothing.
+    pub fn cancel(&mut self, task: &str, by: &str, now: Now, wall: DateTime<Local>) -> Result<Cancelling, TaskError> {
+        let at = Moment { mono: now.mono, wall };
+        self.lease.ok_or(TaskError::NotLeading)?;
+        let id = self.slots.named(task).ok_or_else(|| TaskError::Unknown(task.into()))?;
+        let watched = self.sources.watched(&self.slots[id].definition.spec);
+        let slot = &mut self.slots[id];
+        let before = slot.history.newest().map(|event| event.id);
+        let pending = slot.pending.as_ref().filter(|_| slot.definition.is_wanted()).map(|pending| pending.trigger);
+        let Some(run) = &mut slot.run else {
+            return Err(TaskError::Idle(task.into(), self.why_idle(id)));
+        };
+        let by = run.cancelled.get_or_insert_with(|| by.to_owned()).clone();
+        let cancelling = Cancelling {
+            event: run.event(Some(by.clone()), Some(CutShort::Cancelled), at.wall),
+            started: matches!(run.step, Step::Started),
+            queued: pending,
+            promised: !slot.requests.tickets.is_empty(),
+            before,
+            watched,
+            deleted: slot.definition.removed,
+        };
+        if !cancelling.started {
+            let run = run.id;
+            self.ending(id, run, at).cut_short(CutShort::Cancelled, &by);
+        }
+        self.settle(true, at);
+        Ok(cancelling)
+    }
+
+    fn why_idle(&self, id: SlotId) -> String {
+        let slot = &self.slots[id];
+        match slot.activity(|_| "for its turn".to_owned(), self.last) {
+            Activity::Waiting(why) | Activity::Held { why, .. } => format!(" (it waits: {why})"),
+            Activity::Buffering(_) => " (its trigger is in the buffer period)".to_owned(),
+            Activity::Idle | Activity::Running(_) | Activity::Retrying(_) => String::new(),
+        }
+    }
+
+    // Trial runs.
+
+    /// Asks for a trial run with this definition. An unknown task becomes provisional, until [`Tasks::confirm`] or
+    /// [`Tasks::remove`]. [`Output::Tried`] has the result, unless the lease ends before the run starts.
+    pub fn begin_trial(
+        &mut self,
+        spec: TaskSpec,
+        purpose: Purpose,
+        by: Option<String>,
+        now: Now,
+        wall: DateTime<Local>,
+    ) -> Result<RunId, TaskError> {
+        self.begin(spec, purpose, None, by, Moment { mono: now.mono, wall })
+    }
+
+    /// Asks for a manual run, which is a trial run too.
+    pub fn begin_manual(
+        &mut self,
+        spec: TaskSpec,
+        run: ManualRun,
+        by: String,
+        now: Now,
+        wall: DateTime<Local>,
+    ) -> Result<RunId, TaskError> {
+        self.begin(spec, run.purpose(), Some(run), Some(by), Moment { mono: now.mono, wall })
+    }
+
+    fn begin(
+        &mut self,
+        spec: TaskSpec,
+        purpose: Purpose,
+        manual: Option<ManualRun>,
+        by: Option<String>,
+        at: Moment,
+    ) -> Result<RunId, TaskError> {
+        self.lease.filter(|_| !self.stopping).ok_or(TaskError::NotLeading)?;
+        let is_busy = |slot: &Slot| match slot.name() {
+            name if *name == spec.name => {
+                slot.run.is_some() || slot.trial.is_some() || slot.obstacles.hold.is_some() && !self.only_trials
+            }
+            name => slot.definition.provisional && name.eq_ignore_ascii_case(&spec.name),
+        };
+        if self.slots.iter().any(is_busy) {
+            return Err(TaskError::Active(spec.name));
+        }
+        let id = self.existing(&spec.name).unwrap_or_else(|_| {
+            let id = self.define(spec.clone());
+            self.slots[id].definition.provisional = true;
+            id
+        });
+        let run = run_id(&mut self.rng);
+        let trigger = if self.only_trials { Trigger::TakeOver } else { Trigger::Request };
+        let trigger = manual.as_ref().map_or(trigger, ManualRun::trigger);
+        self.slots[id].trial = Some(Trial { id: run, purpose, trigger, manual, spec: spec.into(), by, since: at.mono });
+        self.settle(true, at);
+        Ok(run)
+    }
+
+    /// A provisional task is created. It keeps the event of its first run and the triggers that came meanwhile.
+    pub fn confirm(&mut self, task: &str, now: Now, wall: DateTime<Local>) {
+        let Some(id) = self.slots.named_if(task, |slot| !slot.definition.removed) else { return };
+        let mut slot = self.slots.remove(id);
+        slot.definition.provisional = false;
+        if !self.rules.keep(Rule::FirstRunSeesChanges) {
+            slot.pending = None;
+        }
+        self.slots.push(slot);
+        self.settle(true, Moment { mono: now.mono, wall });
+    }
+
+    /// Cancels the trial run of a task. Returns it, and whether the caller must stop its process.
+    pub fn cancel_trial(&mut self, task: &str, by: &str) -> Option<(RunId, bool)> {
+        let id = self.slots.named(task)?;
+        let slot = &mut self.slots[id];
+        if let Some(run) = slot.run.as_mut().filter(|run| run.is_trial) {
+            run.cancelled.get_or_insert_with(|| by.to_owned());
+            return Some((run.id, true));
+        }
+        let run = slot.trial.as_ref()?.id;
+        self.outbox.drop_trial(slot, Outcome::Cancelled(by.to_owned()));
+        Some((run, false))
+    }
+
+    // Runs.
+
+    /// The present attempt of a run was in the journal and has ended. Call this before [`Tasks::handle_run_finished`];
+    /// without it an interrupted run counts as never begun.
+    pub fn note_end(
+        &mut self,
+        run: RunId,
+        executor: MemberId,
+        exit_code: Option<i32>,
+        fingerprint: Option<Fingerprint>,
+        wall: DateTime<Local>,
+    ) {
+        let Some(id) = self.started(run) else { return };
+        let slot = &mut self.slots[id];
+        let (before, module) = (slot.history.unchanged_since(), slot.definition.spec.module());
+        let Some(here) = &mut slot.run else { return };
+        (here.attempt.executor, here.attempt.exit_code) = (Some(executor), exit_code);
+        (here.attempt.ended, here.attempt.basis.fingerprint) = (Some(wall), fingerprint);
+        if let (Some(changed), Some(module), Some(before), Some(now)) = (&here.changed, module, before, fingerprint)
+            && before[..MODULE_HASH] != now[..MODULE_HASH]
+            && !changed.names.iter().any(|change| change.kind == ChangedKind::Module)
+        {
+            here.changed = Some(Arc::new(changed.and_module(module)));
+        }
+    }
+
+    /// The present attempt of a run uses this revision. `None`: it has a draft.
+    pub fn note_revision(&mut self, run: RunId, revision: Option<RevisionId>) {
+        let Some(slot) = self.slots.of_run(run).map(|id| &mut self.slots[id]) else { return };
+        let is_same = revision.is_some() && slot.history.newest().is_some_and(|before| before.revision == revision);
+        let Some(here) = &mut slot.run else { return };
+        here.attempt.revision = revision;
+        if let Some(changed) = here.changed.as_mut().filter(|_| is_same) {
+            *changed = Arc::new(changed.without_revision(&slot.definition.spec));
+        }
+    }
+
+    /// The present attempt of a run has changed these resources, or has found them drifted. Call this before its end.
+    pub fn note_resources(&mut self, run: RunId, changes: ResourceChanges) {
+        if let Some(here) = self.slots.of_run(run).and_then(|id| self.slots[id].run.as_mut()) {
+            here.resources = Some(here.resources.take().unwrap_or_default().and(changes));
+        }
     }
 
     /// A process that a [`Output::Start`] asked for has ended, or could not be started. Once per `Start`.
     pub fn handle_run_finished(&mut self, run: RunId, outcome: Outcome, now: Now, wall: DateTime<Local>) {
         let at = Moment { mono: now.mono, wall };
         self.release_capacity(run, &outcome);
-        let is_it = |slot: &Slot| slot.is_started() && slot.run.as_ref().is_some_and(|here| here.id == run);
-        let Some(index) = self.slots.iter().position(is_it) else {
-            self.log(Level::Warn, "", Some(run), "the end of a run that is not active was reported".to_owned());
-            return;
+        let Some(id) = self.started(run) else {
+            let text = "the end of a run that is not active was reported".to_owned();
+            return self.outbox.log(Level::Warn, &TaskName::default(), Some(run), text);
         };
-        match self.slots[index].after_cancel(outcome) {
-            outcome if self.slots[index].own_run().is_none() => self.tried(index, run, outcome, at),
-            Outcome::Cancelled(by) => self.cut_short(index, run, CutShort::Cancelled, &by, at),
-            outcome if self.slots[index].is_checking() => self.checked(index, run, outcome, at),
-            Outcome::Success | Outcome::Drifted(_) => {
-                self.slots[index].conclude(true, None, at);
-                self.slots[index].last_run.interrupted = false;
-                self.log_at(index, Level::Info, run, "run succeeded".to_owned());
-            }
-            Outcome::Planned(text) => {
-                self.slots[index].conclude(true, Some(CutShort::Planned), at);
-                self.slots[index].last_run.interrupted = false;
-                self.log_at(index, Level::Info, run, text);
-            }
-            Outcome::Unchanged => {
-                let tickets = self.slots[index].run.take().map(|run| run.request.tickets).unwrap_or_default();
-                self.slots[index].requests.serve(tickets, None);
-                self.slots[index].last_run.interrupted = false;
-                self.log_at(
-                    index,
-                    Level::Info,
-                    run,
-                    "not needed: nothing has changed since the last successful run".to_owned(),
-                );
-            }
-            Outcome::Interrupted(why) => self.interrupted(index, run, &why, at),
-            Outcome::Failure(cause) => self.failed(index, run, &cause, at),
-            Outcome::TimedOut(text) => self.cut_short(index, run, CutShort::TimedOut, &text, at),
+        self.ending(id, run, at).handle(outcome);
+        if self.slots[id].definition.removed {
+            // A removed task keeps no events, but a request may wait for the end of its run.
+            self.outbox.report_served(&mut self.slots.remove(id));
         }
-        // A removed task keeps no events, but a request may wait for the end of its run.
-        for slot in self.slots.iter_mut().filter(|slot| slot.definition.removed) {
-            report_served(slot, &mut self.outputs);
-        }
-        self.slots.retain(|slot| !slot.definition.removed || slot.is_started());
         self.settle(true, at);
     }
 
-    /// A hand-over begins. Current runs may end, but nothing new starts, not even retries.
-    pub fn stop_starting(&mut self) {
-        self.stopping = true;
-        self.changed();
+    fn ending(&mut self, id: SlotId, run: RunId, at: Moment) -> Ending<'_> {
+        let Self { slots, lease, assigner, rng, outbox, .. } = self;
+        Ending { slot: &mut slots[id], run, at, lease: *lease, assigner: assigner.as_ref(), rng, outbox }
     }
 
-    /// The next output.
-    pub fn poll_output(&mut self) -> Option<Output> {
-        self.outputs.pop_front()
+    // What keeps a task from starting.
+
+    /// The unfinished run of this task is known to be over, so the task may start.
+    pub fn handle_unfinished_over(&mut self, task: &str, now: Now, wall: DateTime<Local>) {
+        let at = Moment { mono: now.mono, wall };
+        let held = self.slots.named(task).and_then(|id| self.slots[id].obstacles.hold.take());
+        self.settle(held.is_some(), at);
+    }
+
+    /// During a pause only trial runs and forced runs start. Triggers stay, and active processes go on.
+    pub fn set_paused(&mut self, is_paused: bool, now: Now, wall: DateTime<Local>) {
+        if std::mem::replace(&mut self.is_paused, is_paused) == is_paused {
+            return;
+        }
+        for slot in self.slots.iter_mut() {
+            if is_paused {
+                if slot.trial.as_ref().is_some_and(|trial| trial.purpose == Purpose::Apply) {
+                    self.outbox
+                        .drop_trial(slot, Outcome::Cancelled("the cluster was paused before its run began".to_owned()));
+                }
+            } else if let (Some(tick), Some(pending)) = (slot.missed_tick(wall), &mut slot.pending)
+                && matches!(pending.trigger, Trigger::TakeOver | Trigger::Reload | Trigger::DriftCheck)
+            {
+                // A task with a trigger gets no ticks, and these triggers may end without a change.
+                (pending.trigger, slot.schedule.last_tick) = (Trigger::Schedule, Some(tick));
+            }
+        }
+        self.settle(true, Moment { mono: now.mono, wall });
+    }
+
+    /// The requested run with this ticket starts also during a pause, with all its attempts.
+    pub fn force(&mut self, task: &str, ticket: u64, now: Now, wall: DateTime<Local>) {
+        let Some(slot) = self.slots.named(task).map(|id| &mut self.slots[id]) else { return };
+        slot.requests.forced = Some(ticket);
+        if slot.requests.tickets.contains(&ticket) {
+            // The trigger of a take-over can be days old by now, and is not why the task runs.
+            let is_stale = |it: &&mut PendingTrigger| it.trigger == Trigger::TakeOver && !slot.last_run.interrupted;
+            if let Some(pending) = slot.pending.as_mut().filter(is_stale) {
+                pending.trigger = Trigger::Request;
+            }
+            self.settle(true, Moment { mono: now.mono, wall });
+        }
+    }
+
+    /// Nothing of this task starts until the lease ends, or until a call without a reason. Its triggers stay.
+    pub fn block(&mut self, task: &str, why: Option<String>) {
+        if let Some(id) = self.slots.named(task) {
+            self.slots[id].obstacles.blocked = why;
+            self.outbox.changed();
+        }
+    }
+
+    /// Replaces all holds by those that former leaders stored. Call it before [`Tasks::handle_lease`].
+    pub fn restore_holds(&mut self, holds: BTreeMap<TaskName, Vec<Hold>>) {
+        self.holds = holds;
+        self.slots.touch_all();
+        self.note_holds();
+    }
+
+    /// Replaces the holds of a task. A released task keeps its triggers, and runs again if its last run had failed.
+    pub fn set_holds(&mut self, task: &str, holds: Vec<Hold>, now: Now, wall: DateTime<Local>) {
+        let at = Moment { mono: now.mono, wall };
+        let is_released = self.held(task).is_some() && !holds.iter().any(|hold| hold.blocks);
+        if holds.is_empty() {
+            self.holds.remove(task);
+        } else {
+            self.holds.insert(task.into(), holds);
+        }
+        let slot = self.slots.named(task).map(|id| &mut self.slots[id]).filter(|slot| slot.definition.is_wanted());
+        if let Some(slot) = slot.filter(|slot| is_released && slot.run.is_none() && slot.pending.is_none())
+            && slot.history.newest().is_some_and(|event| event.is_failure() || event.is_interrupted())
+        {
+            slot.ask(Trigger::Request, None, at);
+        }
+        self.settle(true, at);
+    }
+
+    // Executors.
+
+    /// Members execute runs from now on.
+    pub fn delegate_with(&mut self, assigner: Assigner) {
+        self.assigner = Some(assigner);
+        self.slots.touch_all();
+    }
+
+    /// A new leadership begins. `homes`: the last executor of each task. `alive`: the members. `here`: the members that
+    /// have already reported that they execute runs; they do not report again. Call this before
+    /// [`Tasks::handle_lease`].
+    pub fn begin_delegation(
+        &mut self,
+        homes: BTreeMap<TaskName, MemberId>,
+        drained: BTreeSet<MemberId>,
+        alive: BTreeSet<MemberId>,
+        here: BTreeMap<MemberId, Executor>,
+        now: Now,
+    ) {
+        let Some(assigner) = &mut self.assigner else { return };
+        for slot in self.slots.iter_mut() {
+            slot.last_run.home = homes.get(slot.name()).cloned();
+        }
+        assigner.begin(homes, drained, alive, now.mono);
+        assigner.handle_members(here);
+    }
+
+    /// Sets the list of other members that execute runs.
+    pub fn handle_executors(&mut self, here: BTreeMap<MemberId, Executor>, now: Now, wall: DateTime<Local>) {
+        let Some(assigner) = &mut self.assigner else { return };
+        if assigner.handle_members(here) {
+            self.settle(true, Moment { mono: now.mono, wall });
+        }
+    }
+
+    /// A member refuses a run of this task; the reason is for people. Other members are asked, and this one again
+    /// later.
+    pub fn handle_refusal(&mut self, task: &str, member: &MemberId, why: String, now: Now, wall: DateTime<Local>) {
+        let Some(assigner) = &mut self.assigner else { return };
+        assigner.refused(task, member, why, now.mono);
+        self.settle(true, Moment { mono: now.mono, wall });
+    }
+
+    /// A member takes no new runs, or takes them again. Runs under way come to their end.
+    pub fn drain(&mut self, id: &MemberId, drained: bool, now: Now, wall: DateTime<Local>) {
+        let Some(assigner) = &mut self.assigner else { return };
+        assigner.drain(id, drained);
+        self.settle(true, Moment { mono: now.mono, wall });
+    }
+
+    /// A run is over: its member has free capacity again.
+    fn release_capacity(&mut self, run: RunId, outcome: &Outcome) {
+        let Some(assigner) = &mut self.assigner else { return };
+        let slot = self.slots.of_run(run).map(|id| &self.slots[id]);
+        if let Some(slot) = slot.filter(|_| !matches!(outcome, Outcome::Interrupted(_))) {
+            assigner.taken(slot.name(), run);
+        }
+        assigner.finished(run);
+    }
+
+    /// Takes over a run of a former leader, until its end is reported. False: the task is gone or has another run.
+    pub fn adopt(&mut self, adopted: AdoptedRun, epoch: Epoch, now: Now, wall: DateTime<Local>) -> bool {
+        let at = Moment { mono: now.mono, wall };
+        let AdoptedRun { task, run, executor, trigger, began, attempt, tickets, inputs } = adopted;
+        let Some(id) = self.slots.named_if(&task, |slot| slot.run.is_none()) else { return false };
+        let slot = &mut self.slots[id];
+        slot.obstacles.hold = None;
+        let (own, others) = std::mem::take(&mut slot.requests.tickets).into_iter().partition(|it| tickets.contains(it));
+        slot.requests.tickets = others;
+        let is_promised = slot.definition.enabled && !slot.requests.tickets.is_empty();
+        let asked_by = if is_promised { slot.requests.asked_by.clone() } else { slot.requests.asked_by.take() };
+        // Its instances are unknown here. Its guard goes on with the instances of the run before.
+        let basis = Basis { instances: slot.history.applied().cloned(), ..Basis::default() };
+        slot.run = Some(Run {
+            attempt: Attempt { number: attempt, basis, ..Attempt::default() },
+            request: RunRequest { tickets: own, asked_by },
+            ..Run::new(run, trigger, epoch, began)
+        });
+        if trigger != Trigger::DriftCheck {
+            slot.skip_ticks();
+            slot.last_run.adopted_inputs = inputs;
+        }
+        if is_promised {
+            slot.pending = Some(PendingTrigger {
+                trigger: Trigger::Request,
+                first: at.mono,
+                buffer_state: BufferState::Due(at.mono),
+            });
+        }
+        slot.last_run.home = Some(executor.clone());
+        let text = format!("continues on {executor} under epoch {epoch}");
+        self.outbox.log(Level::Info, &task, Some(run), text);
+        if let Some(assigner) = &mut self.assigner {
+            assigner.assign(&task, run, executor);
+        }
+        self.settle(true, at);
+        true
+    }
+
+    /// A run of a former leader may be alive until `until`, so its task waits.
+    pub fn hold_until(&mut self, task: &str, executor: &MemberId, until: Duration, now: Now, wall: DateTime<Local>) {
+        if let Some(id) = self.slots.named_if(task, |slot| slot.run.is_none()) {
+            self.slots[id].obstacles.hold = Some(RunWait { until, text: format!("waiting for the run of {executor}") });
+        }
+        self.settle(true, Moment { mono: now.mono, wall });
+    }
+
+    // Questions.
+
+    /// The reports about all tasks, in the order of the configuration. Removed tasks come last, until their process has
+    /// ended. For a task without changes, the report is the same object as before.
+    pub fn reports(&mut self) -> Arc<[Arc<TaskReport>]> {
+        self.slots.reports(|slot| slot.report(|slot| waits_for(slot, &self.sources, self.stopping), self.last))
+    }
+
+    /// The same reports, all built again.
+    #[cfg(test)]
+    pub(super) fn uncached_reports(&self) -> Vec<TaskReport> {
+        self.slots
+            .iter()
+            .map(|slot| slot.report(|slot| waits_for(slot, &self.sources, self.stopping), self.last))
+            .collect()
+    }
+
+    /// Makes the next input look at every task.
+    #[cfg(test)]
+    pub(super) fn touch_all(&mut self) {
+        self.slots.touch_all();
+    }
+
+    /// The number of tasks that the next input looks at in any case.
+    #[cfg(test)]
+    pub(super) fn touched(&self) -> usize {
+        self.slots.touched().len()
+    }
+
+    /// The definitions of the tasks in their order, with the enabled flags that apply.
+    /// [`Self::being_removed`] has the removed ones.
+    pub fn specs(&self) -> impl Iterator<Item = Arc<TaskSpec>> {
+        let present = self.slots.iter().map(|slot| &slot.definition).filter(|definition| definition.exists());
+        present.map(|Definition { spec, enabled, .. }| {
+            if spec.enabled == *enabled {
+                Arc::clone(spec)
+            } else {
+                Arc::new(TaskSpec { enabled: *enabled, ..TaskSpec::clone(spec) })
+            }
+        })
+    }
+
+    /// Removed tasks whose process has not ended yet.
+    pub fn being_removed(&self) -> impl Iterator<Item = &Arc<TaskSpec>> {
+        let removed = self.slots.removed().map(|slot| &slot.definition);
+        removed.filter(|definition| !definition.provisional).map(|definition| &definition.spec)
+    }
+
+    /// The definitions of all tasks that may run: also provisional ones, and removed ones whose process has not ended.
+    pub fn all_specs(&self) -> impl Iterator<Item = &TaskSpec> {
+        self.slots.iter().map(|slot| &*slot.definition.spec)
+    }
+
+    /// One of [`Self::all_specs`].
+    pub fn spec(&self, task: &str) -> Option<&TaskSpec> {
+        self.slots.named(task).map(|id| &*self.slots[id].definition.spec)
+    }
+
+    /// The history of a task, to be stored for the next leader; `None`: there is no such task.
+    pub fn kept(&self, task: &str) -> Option<&SavedHistory> {
+        self.existing(task).ok().map(|id| self.slots[id].history.kept())
+    }
+
+    /// All queries to Consul that the tasks need, each once. Also those of disabled tasks, so that they can start at
+    /// once.
+    pub fn queries(&self) -> BTreeSet<Query> {
+        self.slots.queries().cloned().collect()
+    }
+
+    /// Whether this query fails at the moment.
+    pub fn is_failing(&self, query: &Query) -> bool {
+        self.sources.faults.contains_key(query)
+    }
+
+    /// The newest inputs of a task with this definition, as far as they are known.
+    pub fn inputs_for(&self, spec: &TaskSpec) -> Inputs {
+        self.sources.inputs_for(spec)
+    }
+
+    /// The holds and marks of a task, oldest first.
+    pub fn holds(&self, task: &str) -> &[Hold] {
+        self.holds.get(task).map_or(&[], Vec::as_slice)
+    }
+
+    /// Why this task may not apply, and the command that releases it, for people. `None`: it is not held.
+    pub fn held(&self, task: &str) -> Option<String> {
+        let hold = self.holds(task).iter().rfind(|hold| hold.blocks)?;
+        Some(format!("task '{task}' is held: {}", hold.line()))
+    }
+
+    /// The assigner, with delegation.
+    pub fn assigner(&self) -> Option<&Assigner> {
+        self.assigner.as_ref()
+    }
+
+    /// Checks that the cluster version allows the runs of this task.
+    pub fn check_version(&self, spec: &TaskSpec) -> Result<(), TooOld> {
+        let needs_member = self.assigner.as_ref().is_some_and(|it| !it.may_run_here(&spec.run.run_on));
+        let needs = [
+            (matches!(spec.condition, Condition::Schedule { timezone: Some(_), .. }), Feature::TimeZone),
+            (spec.run.review.is_on(), Feature::Approval),
+            (needs_member, Feature::Delegation),
+        ];
+        needs.into_iter().filter(|(is_needed, _)| *is_needed).try_for_each(|(_, feature)| self.version.require(feature))
+    }
+
+    /// `Err`: this task has a run or is about to start one, or it is disabled.
+    pub fn check_idle(&self, task: &str) -> Result<(), TaskError> {
+        let slot = &self.slots[self.existing(task)?];
+        let is_due = slot.pending.is_some() && !slot.is_paused();
+        if slot.run.is_some() || slot.trial.is_some() || is_due || slot.obstacles.hold.is_some() {
+            return Err(TaskError::Active(task.into()));
+        }
+        if slot.definition.enabled { Ok(()) } else { Err(TaskError::Disabled(task.into())) }
+    }
+
+    /// Whether this name belongs to a task that is tried before its creation.
+    pub fn is_provisional(&self, task: &str) -> bool {
+        self.slots.named_if(task, |slot| slot.definition.provisional && !slot.definition.removed).is_some()
+    }
+
+    /// The run that the report about this task shows.
+    pub fn active_run(&self, task: &str) -> Option<ActiveRun> {
+        self.slots[self.slots.named(task)?].active_run()
+    }
+
+    /// Whether this task has an active run.
+    pub fn is_running(&self, task: &str) -> bool {
+        self.slots.named_if(task, |slot| slot.own_run().is_some()).is_some()
+    }
+
+    /// Whether this task has a run of any kind, or waits for a trial run.
+    pub fn has_run(&self, task: &str) -> bool {
+        self.slots.named_if(task, |slot| slot.run.is_some() || slot.trial.is_some()).is_some()
+    }
+
+    /// Whether this run is not over: it has a process, or another attempt follows.
+    pub fn is_open(&self, run: RunId) -> bool {
+        self.slots.of_run(run).is_some()
+    }
+
+    /// The trial runs that wait or run.
+    pub fn trials(&self) -> impl Iterator<Item = RunId> {
+        self.slots.tried().filter_map(|id| self.slots[id].trial_run())
     }
 
     /// The number of current processes.
     pub fn running(&self) -> usize {
-        self.slots.iter().filter(|slot| slot.is_started()).count()
+        self.slots.started()
     }
 
-    fn index(&self, task: &str) -> Result<usize, TaskError> {
-        let found = self.slots.iter().position(|slot| slot.name() == task && slot.definition.exists());
-        found.ok_or_else(|| TaskError::Unknown(task.into()))
+    /// [`Start::tick`] of a current run. Ask after [`Tasks::note_cut_off`] has added the run that it repeats.
+    pub fn tick_of(&self, run: RunId) -> Option<DateTime<Utc>> {
+        let slot = &self.slots[self.slots.of_run(run)?];
+        slot.tick_of(slot.own_run()?).map(|tick| tick.to_utc())
     }
 
-    fn changed(&mut self) {
-        if self.outputs.back() != Some(&Output::Changed) {
-            self.outputs.push_back(Output::Changed);
-        }
+    /// The slot of a task that is neither removed nor provisional.
+    fn existing(&self, task: &str) -> Result<SlotId, TaskError> {
+        self.slots.named_if(task, |slot| slot.definition.exists()).ok_or_else(|| TaskError::Unknown(task.into()))
     }
 
-    fn log_at(&mut self, index: usize, level: Level, run: RunId, text: String) {
-        let task = self.slots[index].name().clone();
-        self.log(level, &task, Some(run), text);
-    }
-
-    fn log(&mut self, level: Level, task: &str, run: Option<RunId>, text: String) {
-        // Each event is one line, also if the output of a failed program has several.
-        let text = if text.contains('\n') { text.split_whitespace().collect::<Vec<_>>().join(" ") } else { text };
-        self.outputs.push_back(Output::Log(Log { level, task: task.into(), run, text }));
+    /// The slot in which this run has a process.
+    fn started(&self, run: RunId) -> Option<SlotId> {
+        self.slots.of_run(run).filter(|id| self.slots[*id].is_started())
     }
 }
 
-/// Reports the tickets whose run is over. `Recorded` follows, so that answers can wait until the history is stored.
-fn report_served(slot: &mut Slot, outputs: &mut VecDeque<Output>) {
-    slot.reporting.history_changed |= !slot.requests.served.is_empty();
-    for (ticket, error) in slot.requests.served.drain(..) {
-        outputs.push_back(Output::Served { ticket, task: slot.definition.spec.name.clone(), error });
-    }
-    if std::mem::take(&mut slot.reporting.history_changed) {
-        outputs.push_back(Output::Recorded(slot.definition.spec.name.clone()));
+/// The reason why a due task waits.
+fn waits_for(slot: &Slot, sources: &Sources, stopping: bool) -> String {
+    if stopping {
+        "for the next leader".to_owned()
+    } else if slot.is_paused() {
+        "until the pause ends".to_owned()
+    } else if let Some(lacking) = sources.lacks(slot) {
+        lacking
+    } else if let Some(guard) = &slot.obstacles.guard {
+        guard.clone()
+    } else if let Some(unplaced) = &slot.obstacles.unplaced {
+        unplaced.text()
+    } else {
+        "for another run to end".to_owned()
     }
 }

@@ -4,6 +4,7 @@ mod cancel;
 mod data;
 mod drift;
 mod holds;
+mod indexes;
 mod lease;
 mod model;
 mod pause;

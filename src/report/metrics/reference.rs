@@ -123,7 +123,7 @@ fn sources() -> (Sources, (watch::Sender<Arc<TasksSnapshot>>, watch::Sender<Heal
     };
     let tasks = TasksSnapshot {
         leading: true,
-        tasks: vec![Arc::new(report())],
+        tasks: [Arc::new(report())].into(),
         consul: Some(ConsulReport::default()),
         pause: Some(Arc::new(Pause::new("a".to_owned(), "b".to_owned(), plan.made.to_utc(), Some(plan.made.to_utc())))),
         plans: BTreeMap::from([("web".into(), Arc::new(plan))]),

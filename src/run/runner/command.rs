@@ -24,7 +24,7 @@ impl CommandRun<'_> {
     /// Writes the input and prepares the process.
     pub(super) async fn prepare(&self) -> Result<Spawn, Stopped> {
         let (run, start) = (self.run, self.run.start);
-        let input = start.document().to_string().into_bytes();
+        let input = start.document().to_bytes();
         let (dir, bytes, secrets) = (run.dir().to_owned(), input.clone(), run.secrets.clone());
         // This file is for people, and for programs that do not read standard input. It is private, because it may
         // contain secrets.

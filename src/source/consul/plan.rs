@@ -144,19 +144,19 @@ pub(super) fn compose<'a>(
 ) -> Option<Data> {
     let content = |endpoint: &Endpoint| get(endpoint);
     match query {
-        Query::Service(_) | Query::Services(_) => {
-            if matches!(query, Query::Services(_)) {
-                content(&catalog(query))?;
-            }
+        Query::Service(query) => match content(&Endpoint::of_service(query))? {
+            Content::Service(found) => Some(Data::Services(Arc::clone(found))),
+            _ => None,
+        },
+        Query::Services(_) => {
+            content(&catalog(query))?;
             let mut all = Vec::new();
             for endpoint in basis(query, compiled, &get) {
                 let Content::Service(found) = content(&endpoint)? else { return None };
                 all.extend(found.iter().cloned());
             }
-            if matches!(query, Query::Services(_)) {
-                all.sort_by(|a, b| (&a.node, &a.id).cmp(&(&b.node, &b.id)));
-            }
-            Some(Data::Services(all))
+            all.sort_by(|a, b| (&a.node, &a.id).cmp(&(&b.node, &b.id)));
+            Some(Data::Services(all.into()))
         }
         Query::Catalog(_) => match content(&catalog(query))? {
             Content::Catalog(names) => {

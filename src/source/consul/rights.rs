@@ -302,7 +302,7 @@ mod tests {
                 node: (*node).into(),
                 ..Instance::default()
             };
-            Data::Services(all.iter().map(one).collect())
+            Data::Services(all.iter().map(one).collect::<Vec<_>>().into())
         };
         let seen = data(&[("web", "a"), ("web", "b"), ("db", "a")]);
         for before in [Before::Run(Seen::of(&seen).into()), Before::Answer(seen.into())] {

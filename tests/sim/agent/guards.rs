@@ -32,7 +32,7 @@ impl Guarded {
     pub(super) fn data(&self) -> Data {
         let instance =
             |n: u16| Instance { id: n.to_string(), name: "web".to_owned(), port: self.port, ..Instance::default() };
-        Data::Services((0..self.instances).map(instance).collect())
+        Data::Services((0..self.instances).map(instance).collect::<Vec<_>>().into())
     }
 
     /// A process of the task has come to its end.

@@ -40,6 +40,11 @@ impl KnownInputs {
         changes
     }
 
+    /// The newest run has no further attempt to compare with the run before.
+    pub(super) fn end_run(&mut self) {
+        self.before = None;
+    }
+
     /// Another leader may run the task with other inputs in the meantime.
     pub(super) fn forget_runs(&mut self) {
         (self.newest, self.before) = (None, None);

@@ -1,51 +1,15 @@
 //! The report about a task.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use chrono::{DateTime, Local};
-use quorate_proto::MemberId;
-
 use super::{BufferState, Moment, PendingTrigger, Run, Slot, Step};
-use crate::task::RunId;
-use crate::task::report::{ActiveRun, Activity, Progress, TaskReport};
-use crate::task::spec::{TaskSpec, Work};
+use crate::task::report::{ActiveRun, Activity, TaskReport};
+use crate::task::spec::Work;
 use crate::task::unplaced::Unplaced;
 
 impl Slot {
-    /// The report for people, the same object while nothing changes. `queued`: what a task that could start waits for.
-    pub(in crate::task) fn report(
-        &mut self,
-        queued: impl FnOnce(&Self) -> String,
-        progress: Option<Progress>,
-        at: Option<Moment>,
-    ) -> Arc<TaskReport> {
-        let activity = self.activity(queued, at);
-        let run = self.shown_run().map(|run| (run.id, run.cancelled.clone()));
-        let told = ReportInputs {
-            revision: self.history.revision(),
-            flags: (self.definition.enabled, self.definition.removed),
-            next: self.schedule.next,
-            next_retry: self.schedule.next_retry,
-            run,
-            progress,
-            home: self.last_run.home.clone(),
-        };
-        if let Some(cached_report) = &self.reporting.cached_report
-            && Arc::ptr_eq(&cached_report.spec, &self.definition.spec)
-            && cached_report.told == told
-            && cached_report.report.activity == activity
-            && cached_report.report.holds == self.holds
-        {
-            return Arc::clone(&cached_report.report);
-        }
-        let report = Arc::new(self.report_with(activity, progress));
-        self.reporting.cached_report =
-            Some(CachedReport { spec: Arc::clone(&self.definition.spec), told, report: Arc::clone(&report) });
-        report
-    }
-
-    pub(in crate::task) fn report_with(&self, activity: Activity, progress: Option<Progress>) -> TaskReport {
+    /// The report for people. `queued`: what a task that could start waits for.
+    pub(in crate::task) fn report(&self, queued: impl FnOnce(&Self) -> String, at: Option<Moment>) -> TaskReport {
         let (source, providers) = match &self.definition.spec.work {
             Work::Command { argv } => (argv.join(" "), Vec::new()),
             Work::Terraform(work) => (work.module.clone(), work.providers.clone()),
@@ -55,12 +19,12 @@ impl Slot {
             enabled: self.definition.enabled,
             status: self.history.status(),
             events: self.history.events(),
-            activity,
+            activity: self.activity(queued, at),
             source,
             providers,
             next_run: self.schedule.next,
             next_retry: self.schedule.next_retry.map(|next| next.wall),
-            progress,
+            progress: None,
             deleted: self.definition.removed,
             holds: self.holds.clone(),
             run: self.active_run(),
@@ -118,27 +82,4 @@ impl Slot {
             (None, _, None) => Activity::Idle,
         }
     }
-}
-
-/// A report with the data that it was made from. It is valid while these do not change.
-#[derive(Debug)]
-pub(super) struct CachedReport {
-    spec: Arc<TaskSpec>,
-    told: ReportInputs,
-    report: Arc<TaskReport>,
-}
-
-/// The data of a report besides the specification and the activity.
-#[derive(Debug, PartialEq)]
-struct ReportInputs {
-    /// The revision of the history.
-    revision: u64,
-    /// Enabled, removed.
-    flags: (bool, bool),
-    next: Option<DateTime<Local>>,
-    next_retry: Option<Moment>,
-    /// The current run, and who has cancelled it.
-    run: Option<(RunId, Option<String>)>,
-    progress: Option<Progress>,
-    home: Option<MemberId>,
 }

@@ -11,17 +11,19 @@ fn named(name: &str) -> NamedService {
     NamedService { query, meta: BTreeMap::new() }
 }
 
-fn on_services(name: &str, services: &[&str]) -> TaskSpec {
+pub(super) fn on_services(name: &str, services: &[&str]) -> TaskSpec {
     let services = Services::Names(services.iter().map(|name| named(name)).collect());
     TaskSpec { condition: Condition::Services { services, use_as_module_input: true }, ..command(name) }
 }
 
-fn service(name: &str) -> Query {
+pub(super) fn service(name: &str) -> Query {
     Query::Service(named(name).query)
 }
 
-fn instances(ids: &[&str]) -> Data {
-    Data::Services(ids.iter().map(|id| Instance { id: (*id).to_owned(), ..Instance::default() }).collect())
+pub(super) fn instances(ids: &[&str]) -> Data {
+    Data::Services(
+        ids.iter().map(|id| Instance { id: (*id).to_owned(), ..Instance::default() }).collect::<Vec<_>>().into(),
+    )
 }
 
 impl World {
@@ -202,8 +204,11 @@ fn data_that_only_triggers_a_task_is_known_apart_from_its_inputs() {
     };
     let inputs = Inputs { members: None, data: BTreeMap::from([(service("web"), Arc::new(instances(&["w1"])))]) };
     let [given, watched] = [true, false].map(|given| TaskSpec { condition: condition(given), ..command("a") });
-    assert!(inputs.only_watched(&given).is_none() && inputs.document(&given).contains_key("services"));
-    assert!(inputs.only_watched(&watched).unwrap().to_string().contains("w1") && inputs.document(&watched).is_empty());
+    assert!(inputs.only_watched(&given).is_none() && inputs.document(&given).to_map().contains_key("services"));
+    assert!(
+        inputs.only_watched(&watched).unwrap().to_string().contains("w1")
+            && inputs.document(&watched).to_map().is_empty()
+    );
 }
 
 #[test]

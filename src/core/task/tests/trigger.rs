@@ -21,7 +21,7 @@ fn the_newest_members_are_fed_at_any_start_to_those_who_take_them() {
     let mut world = World::calm(vec![run_inputs, deaf]);
     world.members(&["a", "b"]);
     let start = world.started();
-    assert!(start.document().get("members").is_none() && start.inputs.only_watched(&start.spec).is_some());
+    assert!(!start.document().to_map().contains_key("members") && start.inputs.only_watched(&start.spec).is_some());
     world.request("fed").unwrap();
     let members = world.started().inputs.members.unwrap();
     assert_eq!(members.as_object().unwrap().keys().collect::<Vec<_>>(), ["a", "b"]);

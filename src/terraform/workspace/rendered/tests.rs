@@ -14,8 +14,8 @@ fn services_are_rendered_as_cts_does() {
     let task = task(Condition::Services { services, use_as_module_input: true }, Vec::new());
     let api = Instance { id: "api-1".to_owned(), name: "api".to_owned(), port: 0, ..Instance::default() };
     let inputs = Inputs::default().with([
-        (service("web"), Arc::new(Data::Services(vec![web()]))),
-        (service("api"), Arc::new(Data::Services(vec![api]))),
+        (service("web"), Arc::new(Data::Services(vec![web()].into()))),
+        (service("api"), Arc::new(Data::Services(vec![api].into()))),
     ]);
     check(
         &task,
@@ -111,7 +111,7 @@ fn without_an_answer_nothing_is_rendered() {
     let task = task(Condition::ConsulKv { kv: kv.clone(), use_as_module_input: true }, Vec::new());
     let error = body(&task, &Inputs::default()).unwrap_err();
     assert!(matches!(&error, WorkspaceError::NoData(query) if **query == Query::Kv(kv.clone())), "{error}");
-    let wrong = Inputs::default().with([(Query::Kv(kv.clone()), Arc::new(Data::Services(Vec::new())))]);
+    let wrong = Inputs::default().with([(Query::Kv(kv.clone()), Arc::new(Data::Services(Arc::default())))]);
     assert!(matches!(body(&task, &wrong), Err(WorkspaceError::WrongData("consul_kv"))));
     let absent = Inputs::default().with([(Query::Kv(kv), Arc::new(Data::Kv(BTreeMap::new())))]);
     check(&task, &absent, "consul_kv = {\n}\n\nservices = {\n}\n");
@@ -146,7 +146,7 @@ proptest! {
         let inputs = Inputs::default().with([
             (Query::Catalog(catalog), Arc::new(Data::Catalog(names.clone()))),
             (Query::Kv(kv), Arc::new(Data::Kv(map.clone()))),
-            (services.queries()[0].clone(), Arc::new(Data::Services(vec![instance.clone()]))),
+            (services.queries()[0].clone(), Arc::new(Data::Services(vec![instance.clone()].into()))),
         ]);
         let rendered = body(&task, &inputs).unwrap().to_text();
         let parsed: hcl_edit::structure::Body = rendered.parse().unwrap();

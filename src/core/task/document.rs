@@ -1,0 +1,156 @@
+//! The JSON form of a task's inputs. It borrows the data: a tree of values would take several times their memory.
+//!
+//! The text is hashed, so it must stay the same for the same inputs.
+
+use std::collections::BTreeMap;
+
+use serde::{Serialize, Serializer};
+use serde_json::{Map, Value};
+
+use super::consul_data::{Data, Instance, Query};
+use super::output::Inputs;
+use super::run_data::Subject;
+use super::spec::Services;
+
+/// A JSON object, with its fields in order.
+#[derive(Debug)]
+pub struct Document<'a>(pub(super) Vec<(&'static str, Field<'a>)>);
+
+impl Document<'_> {
+    /// Its text.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        serde_json::to_vec(self).unwrap_or_default()
+    }
+
+    /// Its fields as values.
+    pub fn to_map(&self) -> Map<String, Value> {
+        self.0.iter().map(|(name, field)| ((*name).to_owned(), field.to_value())).collect()
+    }
+}
+
+impl Serialize for Document<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        in_order(&self.0, serializer)
+    }
+}
+
+/// The value of a field.
+#[derive(Debug, Serialize)]
+#[serde(untagged)]
+pub(super) enum Field<'a> {
+    Text(String),
+    Number(u64),
+    Members(&'a Value),
+    #[serde(serialize_with = "in_order")]
+    Services(Vec<(String, Service<'a>)>),
+    Catalog(&'a BTreeMap<String, Vec<String>>),
+    Kv(&'a BTreeMap<String, String>),
+}
+
+impl<'a> Field<'a> {
+    /// `None`: the data has not arrived.
+    pub(super) fn of(inputs: &'a Inputs, subject: Subject<'a>) -> Option<Self> {
+        let query = match subject {
+            Subject::Members => return inputs.members.as_ref().map(Self::Members),
+            Subject::Services(wanted) => return Some(Self::Services(services(inputs, wanted))),
+            Subject::Catalog(query) => Query::Catalog(query.clone()),
+            Subject::Kv(query) => Query::Kv(query.clone()),
+        };
+        match inputs.data.get(&query)?.as_ref() {
+            Data::Catalog(names) => Some(Self::Catalog(names)),
+            Data::Kv(pairs) => Some(Self::Kv(pairs)),
+            Data::Services(_) => None,
+        }
+    }
+
+    pub(super) fn to_value(&self) -> Value {
+        serde_json::to_value(self).unwrap_or_default()
+    }
+}
+
+/// The instances by their keys. Of those with the same key, the last one takes the place of the first.
+fn services<'a>(inputs: &'a Inputs, wanted: &'a Services) -> Vec<(String, Service<'a>)> {
+    let queries = match wanted {
+        Services::Names(names) => names.iter().map(|it| (Query::Service(it.query.clone()), &it.meta)).collect(),
+        Services::Regexp { query, meta } => vec![(Query::Services(query.clone()), meta)],
+    };
+    let (mut all, mut places) = (Vec::new(), BTreeMap::new());
+    for (query, meta) in queries {
+        let Some(Data::Services(instances)) = inputs.data.get(&query).map(AsRef::as_ref) else { continue };
+        for instance in instances.iter() {
+            let entry = (instance.key(), Service { instance, meta });
+            match *places.entry(entry.0.clone()).or_insert(all.len()) {
+                place if place == all.len() => all.push(entry),
+                place => all[place] = entry,
+            }
+        }
+    }
+    all
+}
+
+/// An instance as a module gets it.
+#[derive(Debug)]
+pub(super) struct Service<'a> {
+    instance: &'a Instance,
+    meta: &'a BTreeMap<String, String>,
+}
+
+impl Serialize for Service<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        use serde::ser::SerializeStruct as _;
+        let (it, mut fields) = (self.instance, serializer.serialize_struct("Service", 16)?);
+        fields.serialize_field("id", &it.id)?;
+        fields.serialize_field("name", &it.name)?;
+        fields.serialize_field("kind", &it.kind)?;
+        fields.serialize_field("address", &it.address)?;
+        fields.serialize_field("port", &it.port)?;
+        fields.serialize_field("meta", &it.meta)?;
+        fields.serialize_field("tags", &it.tags)?;
+        fields.serialize_field("namespace", &it.namespace)?;
+        fields.serialize_field("status", &it.status)?;
+        fields.serialize_field("node", &it.node)?;
+        fields.serialize_field("node_id", &it.node_id)?;
+        fields.serialize_field("node_address", &it.node_address)?;
+        fields.serialize_field("node_datacenter", &it.node_datacenter)?;
+        fields.serialize_field("node_tagged_addresses", &it.node_tagged_addresses)?;
+        fields.serialize_field("node_meta", &it.node_meta)?;
+        fields.serialize_field("cts_user_defined_meta", self.meta)?;
+        fields.end()
+    }
+}
+
+fn in_order<K: Serialize, V: Serialize, S: Serializer>(fields: &[(K, V)], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_map(fields.iter().map(|(key, value)| (key, value)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::task::consul_data::ServiceQuery;
+    use crate::task::spec::NamedService;
+
+    #[test]
+    fn services_have_each_key_once_and_all_fields_but_the_revision() {
+        let instance = |id: &str, name: &str| Instance { id: id.into(), name: name.into(), ..Instance::default() };
+        let named = |name: &str| NamedService {
+            query: ServiceQuery { name: name.into(), ..ServiceQuery::default() },
+            meta: [("of".into(), name.into())].into(),
+        };
+        let (mut inputs, mut expected) = (Inputs::default(), Map::new());
+        for (name, ids) in [("web", ["z", "b"]), ("db", ["a", "z"])] {
+            let instances = ids.map(|id| instance(id, name));
+            for instance in &instances {
+                let Ok(Value::Object(mut fields)) = serde_json::to_value(instance) else { panic!("an object") };
+                fields.shift_remove("revision");
+                fields.insert("cts_user_defined_meta".into(), serde_json::json!({"of": name}));
+                expected.insert(instance.key(), fields.into());
+            }
+            inputs.data.insert(Query::Service(named(name).query), Arc::new(Data::Services(Arc::new(instances.into()))));
+        }
+        let wanted = Services::Names(vec![named("web"), named("db")]);
+        let text = serde_json::to_string(&Field::of(&inputs, Subject::Services(&wanted))).unwrap();
+        assert_eq!(text, Value::Object(expected).to_string());
+    }
+}

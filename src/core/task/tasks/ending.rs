@@ -1,0 +1,225 @@
+//! What the end of an attempt means for its task: an event, another attempt, a new trigger, or the answer to a caller.
+//!
+//! A cancelled run has an event and is not retried. Triggers that came during the run stay and run the task afterwards,
+//! because the cancelled run has not seen their data.
+
+use std::time::Duration;
+
+use quorate_proto::Epoch;
+use rand::RngExt;
+use rand::rngs::StdRng;
+
+use super::outbox::Outbox;
+use crate::task::history::Basis;
+use crate::task::report::CutShort;
+use crate::task::slot::{Moment, Run, Slot, Step};
+use crate::task::spec::{Buffer, Retry};
+use crate::task::{Assigner, Level, Outcome, Output, Purpose, RunId, Trigger};
+
+/// Pause before an interrupted run starts again under the same lease, so that the cause has time to disappear.
+const INTERRUPTED_PAUSE: Duration = Duration::from_secs(1);
+
+/// The current run of a slot, whose attempt has ended.
+pub(super) struct Ending<'a> {
+    pub(super) slot: &'a mut Slot,
+    pub(super) run: RunId,
+    pub(super) at: Moment,
+    pub(super) lease: Option<Epoch>,
+    pub(super) assigner: Option<&'a Assigner>,
+    pub(super) rng: &'a mut StdRng,
+    pub(super) outbox: &'a mut Outbox,
+}
+
+impl Ending<'_> {
+    /// The process of the attempt has ended.
+    pub(super) fn handle(&mut self, outcome: Outcome) {
+        let is_check = self.slot.run.as_ref().is_some_and(|run| run.trigger == Trigger::DriftCheck);
+        match self.after_cancel(outcome) {
+            outcome if self.slot.own_run().is_none() => self.tried(outcome),
+            Outcome::Cancelled(by) => self.cut_short(CutShort::Cancelled, &by),
+            outcome if is_check => self.checked(outcome),
+            Outcome::Success | Outcome::Drifted(_) => self.succeeded(None, "run succeeded".to_owned()),
+            Outcome::Planned(text) => self.succeeded(Some(CutShort::Planned), text),
+            Outcome::Unchanged => self.unchanged(),
+            Outcome::Interrupted(why) => self.interrupted(&why),
+            Outcome::Failure(cause) => self.failed(&cause),
+            Outcome::TimedOut(text) => self.cut_short(CutShort::TimedOut, &text),
+        }
+    }
+
+    /// The outcome of an attempt whose run may have been cancelled in the meantime. A success stays a success.
+    fn after_cancel(&self, outcome: Outcome) -> Outcome {
+        let cancelled = self.slot.run.as_ref().and_then(|run| run.cancelled.clone());
+        match (outcome, cancelled) {
+            (outcome @ (Outcome::Success | Outcome::Unchanged | Outcome::Planned(_) | Outcome::Drifted(_)), _)
+            | (outcome, None) => outcome,
+            (Outcome::Failure(cause), Some(by)) => Outcome::Cancelled(format!("{by}; it had failed: {cause}")),
+            (Outcome::Interrupted(_) | Outcome::Cancelled(_) | Outcome::TimedOut(_), Some(by)) => {
+                Outcome::Cancelled(by)
+            }
+        }
+    }
+
+    fn succeeded(&mut self, cut_short: Option<CutShort>, text: String) {
+        self.slot.conclude(true, cut_short, self.at);
+        self.slot.last_run.interrupted = false;
+        self.log(Level::Info, text);
+    }
+
+    fn unchanged(&mut self) {
+        let tickets = self.slot.run.take().map(|run| run.request.tickets).unwrap_or_default();
+        self.slot.requests.serve(tickets, None);
+        self.slot.last_run.interrupted = false;
+        self.log(Level::Info, "not needed: nothing has changed since the last successful run".to_owned());
+    }
+
+    fn interrupted(&mut self, why: &str) {
+        let leads = self.lease.is_some();
+        let (slot, at) = (&mut *self.slot, self.at);
+        // There is no pause if the executor is gone or refuses the run, because another member takes it.
+        let is_gone = self.assigner.zip(slot.last_run.home.as_ref()).is_some_and(|(assigner, home)| {
+            !assigner.is_here(home) || assigner.refusal(slot.name(), home, at.mono).is_some()
+        });
+        let pause = Some(Buffer { min: INTERRUPTED_PAUSE, max: INTERRUPTED_PAUSE }).filter(|_| !is_gone);
+        let trigger = slot.run.take().map_or(Trigger::TakeOver, |run| {
+            // A run that never began leaves no event. One with a failed attempt has begun.
+            if run.attempt.ended.is_some() || !run.causes.is_empty() {
+                let event = run.event(Some(why.to_owned()), Some(CutShort::Interrupted), at.wall);
+                slot.history_changed |= slot.history.record_cut_off(event, run.attempt.basis);
+            }
+            slot.requests.add(run.request.tickets, run.request.asked_by);
+            run.trigger
+        });
+        // It is unknown what the run did. So the task runs again, even if nothing has changed.
+        slot.last_run.interrupted = true;
+        slot.last_run.adopted_inputs = None;
+        if leads && slot.definition.is_wanted() && slot.pending.is_none() {
+            slot.ask(trigger, pause, at);
+        }
+        self.log(Level::Warn, format!("run interrupted: {why}"));
+    }
+
+    fn failed(&mut self, cause: &str) {
+        let lease = self.lease;
+        let (slot, at) = (&mut *self.slot, self.at);
+        let (retry, is_wanted) = (slot.definition.spec.retry, slot.definition.is_wanted());
+        // Another attempt would not know what this one has made.
+        let is_behind = slot.holds.iter().any(|hold| hold.blocks || hold.run == Some(self.run));
+        let Some(here) = &mut slot.run else { return };
+        here.causes.push(cause.to_owned());
+        if !is_behind && is_tried_again(lease, is_wanted, here, retry) {
+            let wait = pause(retry, here.attempt.number, self.rng);
+            here.step = Step::Pausing(at.plus(wait));
+            here.attempt.number += 1;
+            let text = format!("run failed, tries again in {:.1} s: {cause}", wait.as_secs_f64());
+            self.log(Level::Warn, text);
+        } else {
+            let error = slot.conclude(false, None, at).unwrap_or_default();
+            let text = format!("could not apply changes for task {}: {error}", slot.name());
+            self.log(Level::Error, text);
+        }
+    }
+
+    /// Ends the run here, with an event and without another attempt.
+    pub(super) fn cut_short(&mut self, how: CutShort, text: &str) {
+        let (slot, at) = (&mut *self.slot, self.at);
+        if let Some(run) = &mut slot.run {
+            run.causes = vec![text.to_owned()];
+        }
+        slot.conclude(false, Some(how), at);
+        let level = if how == CutShort::Cancelled { Level::Warn } else { Level::Error };
+        self.log(level, format!("run was stopped early: {text}"));
+    }
+
+    /// A drift check has ended. It is no event of the task. Its result is stored separately.
+    fn checked(&mut self, outcome: Outcome) {
+        let leads = self.lease.is_some();
+        let (slot, at) = (&mut *self.slot, self.at);
+        let knew = slot.history.kept().drift.as_ref().is_some_and(|drift| drift.found.is_some());
+        let (level, text) = match outcome {
+            Outcome::Drifted(text) => {
+                let level = if knew { Level::Info } else { Level::Warn };
+                let said = format!("drift: {text}");
+                slot.conclude_check(Ok(Some(text)), at);
+                let corrects = slot.definition.spec.run.drift.is_some_and(|drift| drift.corrects);
+                if leads && slot.definition.is_wanted() && corrects {
+                    slot.ask(Trigger::Drift, None, at);
+                }
+                (level, said)
+            }
+            Outcome::Success | Outcome::Unchanged | Outcome::Planned(_) => {
+                slot.conclude_check(Ok(None), at);
+                (Level::Info, if knew { "drift: none any more" } else { "drift: none" }.to_owned())
+            }
+            Outcome::Failure(why) | Outcome::TimedOut(why) => {
+                let said = format!("the drift check failed: {why}");
+                slot.conclude_check(Err(why), at);
+                (Level::Warn, said)
+            }
+            Outcome::Interrupted(why) | Outcome::Cancelled(why) => {
+                // It has changed nothing, and the next check comes as usual.
+                slot.run = None;
+                (Level::Info, format!("the drift check was interrupted: {why}"))
+            }
+        };
+        self.log(level, text);
+    }
+
+    /// The process of a trial run has ended. Only a destruction and the successful first run of a provisional task are
+    /// events of their task.
+    fn tried(&mut self, outcome: Outcome) {
+        let (slot, at) = (&mut *self.slot, self.at);
+        let purpose = slot.run.as_ref().map(|run| run.purpose);
+        let applied = purpose == Some(Purpose::Apply);
+        let (error, cut_short) = ending(&outcome);
+        match &outcome {
+            _ if purpose == Some(Purpose::Terraform) => {
+                let event = slot.run.take().map(|run| run.event(error, cut_short, at.wall));
+                if let Some(event) = event {
+                    self.outbox.push(Output::TerraformEnded(slot.name().clone(), event));
+                }
+            }
+            Outcome::Unchanged => slot.run = None,
+            _ if let (Some(Purpose::Destroy), Some(run)) = (purpose, &mut slot.run) => {
+                // The resources match no inputs any more, so no later run is skipped.
+                (run.attempt.basis, slot.inputs.stale) = (Basis::default(), true);
+                run.causes.extend(error.clone());
+                slot.conclude(error.is_none(), cut_short, at);
+            }
+            Outcome::Success | Outcome::Planned(_) if applied && slot.definition.provisional => {
+                slot.conclude(true, matches!(outcome, Outcome::Planned(_)).then_some(CutShort::Planned), at);
+            }
+            _ => slot.run = None,
+        }
+        self.outbox.push(Output::Tried { run: self.run, outcome });
+    }
+
+    fn log(&mut self, level: Level, text: String) {
+        self.outbox.log(level, self.slot.name(), Some(self.run), text);
+    }
+}
+
+/// Whether another attempt follows a failed one.
+fn is_tried_again(lease: Option<Epoch>, is_wanted: bool, run: &Run, retry: Retry) -> bool {
+    lease == Some(run.epoch) && is_wanted && run.attempt.number < retry.retries
+}
+
+/// CTS's back-off before retry `n`, from 0: a doubling step plus up to half of it at random, never above the cap.
+fn pause(retry: Retry, n: u32, rng: &mut StdRng) -> Duration {
+    let step = retry.base.saturating_mul(2_u32.saturating_pow(n));
+    if step >= retry.cap {
+        return retry.cap;
+    }
+    (step + (step / 2).mul_f64(rng.random::<f64>())).min(retry.cap)
+}
+
+/// The error of a run with this outcome, and why it ended early.
+fn ending(outcome: &Outcome) -> (Option<String>, Option<CutShort>) {
+    match outcome.clone() {
+        Outcome::Success | Outcome::Unchanged | Outcome::Planned(_) | Outcome::Drifted(_) => (None, None),
+        Outcome::Failure(why) => (Some(why), None),
+        Outcome::Interrupted(why) => (Some(why), Some(CutShort::Interrupted)),
+        Outcome::Cancelled(by) => (Some(by), Some(CutShort::Cancelled)),
+        Outcome::TimedOut(why) => (Some(why), Some(CutShort::TimedOut)),
+    }
+}

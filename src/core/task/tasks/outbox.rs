@@ -1,0 +1,52 @@
+//! The outputs of the tasks, until the coordinator takes them.
+
+use std::collections::VecDeque;
+
+use crate::task::slot::Slot;
+use crate::task::{Level, Log, Outcome, Output, RunId, TaskName};
+
+/// The outputs, oldest first.
+#[derive(Debug, Default)]
+pub(super) struct Outbox(VecDeque<Output>);
+
+impl Outbox {
+    pub(super) fn push(&mut self, output: Output) {
+        self.0.push_back(output);
+    }
+
+    pub(super) fn pop(&mut self) -> Option<Output> {
+        self.0.pop_front()
+    }
+
+    /// The reports may have changed.
+    pub(super) fn changed(&mut self) {
+        if !matches!(self.0.back(), Some(Output::Changed)) {
+            self.push(Output::Changed);
+        }
+    }
+
+    pub(super) fn log(&mut self, level: Level, task: &TaskName, run: Option<RunId>, text: String) {
+        // Each event is one line, also if the output of a failed program has several.
+        let text = if text.contains('\n') { text.split_whitespace().collect::<Vec<_>>().join(" ") } else { text };
+        self.push(Output::Log(Log { level, task: task.clone(), run, text }));
+    }
+
+    /// Ends a trial run that has not started.
+    pub(super) fn drop_trial(&mut self, slot: &mut Slot, outcome: Outcome) {
+        if let Some(trial) = slot.trial.take() {
+            self.push(Output::Tried { run: trial.id, outcome });
+            self.changed();
+        }
+    }
+
+    /// Reports the tickets whose run is over. `Recorded` follows, so that answers can wait until the history is stored.
+    pub(super) fn report_served(&mut self, slot: &mut Slot) {
+        slot.history_changed |= !slot.requests.served.is_empty();
+        for (ticket, error) in slot.requests.served.drain(..) {
+            self.push(Output::Served { ticket, task: slot.definition.spec.name.clone(), error });
+        }
+        if std::mem::take(&mut slot.history_changed) {
+            self.push(Output::Recorded(slot.name().clone()));
+        }
+    }
+}

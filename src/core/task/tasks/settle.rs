@@ -1,0 +1,358 @@
+//! The common end of every input of [`Tasks`]: timers expire, pending triggers become runs, and changes are reported.
+//! It looks only at the slots that the input has touched, and at those whose time has come.
+
+use std::sync::Arc;
+
+use chrono::{DateTime, Local};
+use quorate_proto::MemberId;
+use rand::Rng;
+use rand::rngs::StdRng;
+
+use super::Tasks;
+use super::slots::SlotId;
+use crate::cluster::Feature;
+use crate::task::history::Basis;
+use crate::task::input_changes::RunInputs;
+use crate::task::slot::{Attempt, CLOCK_STEP_MAX, Moment, PendingTrigger, Run, RunRequest, Slot, Step, Trial};
+use crate::task::unplaced::Unplaced;
+use crate::task::{Level, Outcome, Output, Purpose, RunId, Start, Trigger};
+
+impl Tasks {
+    /// The work after each input. `changed`: the input has changed a report.
+    pub(super) fn settle(&mut self, mut changed: bool, at: Moment) {
+        changed |= self.note_holds();
+        changed |= self.pass_time(at);
+        let mut concerned = self.slots.take_touched();
+        if self.lease.is_some() {
+            for &id in &concerned {
+                changed |= self.note_obstacles(id);
+            }
+        }
+        if self.lease.is_some() && !self.stopping {
+            while let Some((id, place)) = self.next_to_start(at) {
+                if !self.stays_cancelled(id) {
+                    self.start(id, place, at);
+                }
+                self.slots.reindex(id);
+                changed = true;
+            }
+            self.fail_stuck_trials();
+        }
+        // These stay touched, because their obstacles may have changed.
+        concerned.extend(self.slots.touched());
+        for id in concerned {
+            changed |= self.plan_ahead(id, at);
+        }
+        if changed {
+            self.outbox.changed();
+        }
+    }
+
+    /// Gives each touched task its holds, and fails the trial runs that would apply in spite of one. Returns whether
+    /// anything has changed.
+    pub(super) fn note_holds(&mut self) -> bool {
+        let mut changed = false;
+        for id in self.slots.touched() {
+            let held = self.held(self.slots[id].name());
+            let slot = &mut self.slots[id];
+            let holds = self.holds.get(slot.name()).map_or(&[][..], Vec::as_slice);
+            if slot.holds != holds {
+                slot.holds = holds.to_vec();
+                changed = true;
+            }
+            if let Some(why) = held.filter(|_| slot.trial.as_ref().is_some_and(|it| it.purpose == Purpose::Apply)) {
+                self.outbox.drop_trial(slot, Outcome::Failure(why));
+            }
+        }
+        changed
+    }
+
+    /// Handles the timers and ticks up to this time, and starts nothing. Returns whether anything changed.
+    pub(super) fn pass_time(&mut self, at: Moment) -> bool {
+        if self.last.replace(at).is_some_and(|last| is_set_back(last, at)) {
+            self.slots.iter_mut().for_each(|slot| slot.schedule.restart());
+        }
+        if self.lease.is_none() {
+            return false;
+        }
+        self.slots.touch_due(at);
+        let mut changed = false;
+        for id in self.slots.touched() {
+            let slot = &mut self.slots[id];
+            let (ripened, over) = slot.expire_timers(at);
+            let ticked = slot.schedule.next.take_if(|next| *next <= at.wall);
+            changed |= ripened || ticked.is_some();
+            if let Some(text) = over {
+                self.outbox.log(Level::Info, slot.name(), None, format!("waits no longer: {text}"));
+            }
+            if let Some(tick) = ticked {
+                self.tick(id, tick, at);
+            }
+            changed |= self.compare_adopted(id);
+        }
+        changed
+    }
+
+    fn tick(&mut self, id: SlotId, tick: DateTime<Local>, at: Moment) {
+        let slot = &mut self.slots[id];
+        slot.schedule.last_tick = Some(tick);
+        if let Some(run) = slot.own_run() {
+            let text = format!("task '{}' is active and cannot be run at this time", slot.name());
+            self.outbox.log(Level::Error, slot.name(), Some(run.id), text);
+        } else if slot.has_news() {
+            slot.ask(Trigger::Schedule, None, at);
+        } else {
+            let (epoch, run) = (self.lease.unwrap_or_default(), run_id(&mut self.rng));
+            slot.conclude_idle(run, epoch, at);
+            self.outbox.log(
+                Level::Info,
+                slot.name(),
+                Some(run),
+                "scheduled task triggered but had no changes".to_owned(),
+            );
+        }
+    }
+
+    /// An adopted run with the present inputs serves the take-over, whatever its result will be. With other inputs the
+    /// former leader had a trigger, so the task runs again. Returns whether the take-over was dropped.
+    fn compare_adopted(&mut self, id: SlotId) -> bool {
+        let slot = &self.slots[id];
+        let Some(adopted) = slot.last_run.adopted_inputs.filter(|_| self.sources.lacks(slot).is_none()) else {
+            return false;
+        };
+        let spec = &slot.definition.spec;
+        let is_served = slot.requests.tickets.is_empty() && self.inputs_for(spec).hash(spec) == adopted;
+        let slot = &mut self.slots[id];
+        slot.last_run.adopted_inputs = None;
+        slot.pending.take_if(|pending| is_served && pending.trigger == Trigger::TakeOver).is_some()
+    }
+
+    /// Notes what keeps a task from starting: the pause, the cluster version, missing inputs, or its guards. Returns
+    /// whether that has changed for people.
+    fn note_obstacles(&mut self, id: SlotId) -> bool {
+        let too_old = self.check_version(&self.slots[id].definition.spec).err();
+        self.slots.review(id, |slot| {
+            let mut changed = false;
+            let mut log = |slot: &Slot, obstacle: Option<String>, otherwise: &str| {
+                let (level, text) =
+                    obstacle.map_or_else(|| (Level::Info, otherwise.to_owned()), |text| (Level::Warn, text));
+                self.outbox.log(level, slot.name(), None, text);
+                changed = true;
+            };
+            if too_old != slot.obstacles.too_old {
+                log(
+                    slot,
+                    too_old.as_ref().map(|why| format!("waits: {why}")),
+                    "the cluster version allows its runs now",
+                );
+                slot.obstacles.too_old = too_old;
+            }
+            slot.obstacles.is_paused = self.is_paused;
+            slot.obstacles.lacks_inputs = self.sources.lacks(slot).is_some();
+            let could_start = slot.ready().is_some() && !slot.obstacles.lacks_inputs;
+            let guard = if could_start { self.sources.guarded(slot) } else { None };
+            if guard != slot.obstacles.guard {
+                log(
+                    slot,
+                    guard.as_ref().map(|why| format!("does not run, {why}")),
+                    "its guard no longer prevents a run",
+                );
+                slot.obstacles.guard = guard;
+            }
+            changed
+        })
+    }
+
+    /// The next task to start, with its executor. A task without an executor does not block others.
+    fn next_to_start(&mut self, at: Moment) -> Option<(SlotId, Option<MemberId>)> {
+        let trial = self.next_local_trial();
+        if trial.is_some() || self.only_trials {
+            return trial.map(|id| (id, None));
+        }
+        let Some(assigner) = &mut self.assigner else {
+            let has_capacity = self.slots.started() < self.settings.max_parallel.max(1);
+            return self.slots.next_turn(None, false).filter(|_| has_capacity).map(|turn| (turn.id, None));
+        };
+        let (is_full, mut last) = (assigner.is_full(), None);
+        while let Some(turn) = self.slots.next_turn(last, is_full) {
+            last = Some(turn);
+            let slot = &self.slots[turn.id];
+            let found = assigner.find(slot.name(), &slot.definition.spec.run.run_on, at.mono);
+            let unplaced = found.clone().err().map(|why| Unplaced::after(slot.obstacles.unplaced.as_ref(), why));
+            if unplaced != slot.obstacles.unplaced {
+                self.slots[turn.id].obstacles.unplaced = unplaced;
+                self.slots.reindex(turn.id);
+            }
+            if let Ok(place) = found {
+                return Some((turn.id, Some(place)));
+            }
+        }
+        assigner.tried_all();
+        None
+    }
+
+    /// A trial run that needs no executor and can start. Its caller waits, so it does not count against `max_parallel`.
+    fn next_local_trial(&self) -> Option<SlotId> {
+        let is_local = |trial: &Trial| trial.purpose != Purpose::Apply || self.assigner.is_none() || self.only_trials;
+        let can_start = |slot: &Slot| slot.ready().is_some() && !slot.obstacles.lacks_inputs;
+        self.slots
+            .tried()
+            .find(|id| self.slots[*id].trial.as_ref().is_some_and(is_local) && can_start(&self.slots[*id]))
+    }
+
+    /// Whether a task that could start stays cancelled: its only trigger is the take-over, and nothing has triggered it
+    /// since its newest run was cancelled. Then its trigger is dropped.
+    fn stays_cancelled(&mut self, id: SlotId) -> bool {
+        let slot = &self.slots[id];
+        let pending = slot
+            .pending
+            .as_ref()
+            .filter(|pending| slot.run.is_none() && slot.trial.is_none() && pending.trigger == Trigger::TakeOver);
+        let Some(cancelled) = slot.history.cancelled().filter(|_| pending.is_some()) else { return false };
+        let wanted = slot.is_requested() || slot.last_run.interrupted || cancelled.queued;
+        if wanted || cancelled.watched != self.sources.watched(&slot.definition.spec) {
+            return false;
+        }
+        let by = cancelled.event.error.clone().unwrap_or_default();
+        let name = slot.name().clone();
+        self.slots[id].pending = None;
+        self.outbox.log(Level::Info, &name, None, format!("not run at the take-over: its newest run was {by}"));
+        true
+    }
+
+    fn start(&mut self, id: SlotId, place: Option<MemberId>, at: Moment) {
+        let Some(epoch) = self.lease else { return };
+        let slot = &mut self.slots[id];
+        let mut trial = slot.trial.take();
+        let manual = trial.as_mut().and_then(|trial| trial.manual.take());
+        // Each attempt has the newest inputs, so it serves all triggers so far, unless it only looks for a caller.
+        let serves = trial.as_ref().is_none_or(|trial| trial.purpose == Purpose::Apply);
+        let pending = slot.pending.take_if(|_| serves);
+        slot.last_run.adopted_inputs = None;
+        let asked = pending.as_ref().map(PendingTrigger::times);
+        let trigger = pending.map_or(Trigger::Request, |pending| pending.trigger);
+        let spec = trial.as_ref().map_or(&slot.definition.spec, |trial| &trial.spec).clone();
+        let run = slot.run.get_or_insert_with(|| match trial {
+            Some(trial) => Run {
+                purpose: trial.purpose,
+                is_trial: true,
+                request: RunRequest { tickets: Vec::new(), asked_by: trial.by },
+                ..Run::new(trial.id, trial.trigger, epoch, at.wall)
+            },
+            None => Run::new(run_id(&mut self.rng), trigger, epoch, at.wall),
+        });
+        run.step = Step::Started;
+        let compares = slot.definition.spec.guards.max_change_percent.is_some();
+        let instances = compares.then(|| self.sources.instances(&slot.definition.spec));
+        let basis = Basis { fingerprint: None, instances, run_inputs: None };
+        run.attempt = Attempt { number: run.attempt.number, basis, ..Attempt::default() };
+        if !run.is_trial {
+            run.request.tickets.append(&mut slot.requests.tickets);
+            run.request.asked_by = slot.requests.asked_by.take().or(run.request.asked_by.take());
+        }
+        let purpose = run.purpose;
+        if purpose == Purpose::Apply {
+            slot.inputs.stale = false;
+        }
+        (slot.schedule.next_check, slot.schedule.next_retry) = (None, None);
+        let (run, trigger, attempt, tickets) = (run.id, run.trigger, run.attempt.number, run.request.tickets.clone());
+        // A retry follows an attempt that may have done half of its work.
+        let first = attempt == 0 && slot.own_run().is_some() && !slot.last_run.interrupted && tickets.is_empty();
+        let may_skip = match trigger {
+            Trigger::TakeOver => first && !self.settings.take_over_all,
+            Trigger::Reload => first,
+            Trigger::DriftCheck => true,
+            _ => false,
+        };
+        let unless = slot.history.unchanged_since().filter(|_| may_skip);
+        let task = slot.name().clone();
+        let inputs = self.inputs_for(&spec);
+        let executor = self.assign(id, run, place);
+        if purpose == Purpose::Apply {
+            self.note_inputs(id, attempt == 0, RunInputs { spec: spec.clone(), inputs: inputs.clone() });
+        }
+        let start = Start {
+            task,
+            run,
+            epoch,
+            trigger,
+            purpose,
+            manual,
+            tick: None,
+            attempt,
+            spec,
+            inputs,
+            unless,
+            executor,
+            asked,
+            tickets,
+        };
+        self.outbox.push(Output::Start(start));
+    }
+
+    /// Notes the executor of a run. Returns it if it is another member.
+    fn assign(&mut self, id: SlotId, run: RunId, place: Option<MemberId>) -> Option<MemberId> {
+        let (assigner, place, slot) = (self.assigner.as_mut()?, place?, &mut self.slots[id]);
+        assigner.assign(slot.name(), run, place.clone());
+        slot.last_run.home = Some(place.clone());
+        Some(place).filter(|place| place != assigner.me())
+    }
+
+    /// Notes the inputs of an attempt. Every attempt is compared with the run before.
+    fn note_inputs(&mut self, id: SlotId, is_first: bool, now: RunInputs) {
+        let slot = &mut self.slots[id];
+        if let Some(run) = &mut slot.run {
+            run.attempt.basis.run_inputs = Some(Arc::new(now.hashes()));
+            run.changed = slot.inputs.note(now, is_first, slot.history.kept().run_inputs.as_deref()).map(Arc::new);
+        }
+    }
+
+    /// Fails the trial runs that might wait for ever: for an answer of Consul, or for an executor.
+    pub(super) fn fail_stuck_trials(&mut self) {
+        for id in self.slots.tried().filter(|id| self.slots[*id].trial.is_some()).collect::<Vec<_>>() {
+            let slot = &self.slots[id];
+            let unplaced = slot.obstacles.unplaced.as_ref().filter(|unplaced| unplaced.is_for_good());
+            let unplaced = unplaced.map(|it| format!("no member takes the run: {}", it.why));
+            if let Some(why) = self.sources.fault(slot).or(unplaced) {
+                self.outbox.drop_trial(&mut self.slots[id], Outcome::Failure(why));
+            }
+        }
+    }
+
+    /// Finds the next times of a task, and reports what has happened to it. Returns whether its report has changed.
+    fn plan_ahead(&mut self, id: SlotId, at: Moment) -> bool {
+        let leads = self.lease.is_some();
+        // An older member refuses a run with a trigger that it does not know.
+        let may_retry = self.assigner.is_none() || self.version.allows(Feature::RetryLater);
+        self.slots.review(id, |slot| {
+            let mut changed = false;
+            if leads
+                && !self.stopping
+                && let Some(why) = slot.newly_unplaced()
+            {
+                let level = if why.is_for_good() { Level::Warn } else { Level::Info };
+                self.outbox.log(level, slot.name(), None, why.to_string());
+                changed = true;
+            }
+            if leads && !self.only_trials {
+                let before = slot.schedule.next;
+                changed |= slot.update_retry(may_retry, at);
+                slot.update_schedule(at);
+                changed |= slot.schedule.next != before;
+            }
+            self.outbox.report_served(slot);
+            changed
+        })
+    }
+}
+
+/// Whether the wall clock went back by more than a repeated hour could explain.
+fn is_set_back(last: Moment, at: Moment) -> bool {
+    last.plus(at.mono.saturating_sub(last.mono)).wall - at.wall > CLOCK_STEP_MAX
+}
+
+pub(super) fn run_id(rng: &mut StdRng) -> RunId {
+    let mut bytes = [0; 16];
+    rng.fill_bytes(&mut bytes);
+    uuid::Builder::from_random_bytes(bytes).into_uuid().into()
+}

@@ -1,0 +1,310 @@
+//! The slots of all tasks, with the indexes by which an input reaches only the tasks that it concerns.
+//!
+//! A slot that is borrowed for a change becomes *touched*. After each input the touched slots are reviewed, which brings
+//! the indexes up to date. Whatever a review depends on must touch its slots when it changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Bound, Index, IndexMut};
+use std::sync::Arc;
+use std::time::Duration;
+
+use chrono::{DateTime, Local};
+
+use crate::task::report::{RunEvent, TaskReport};
+use crate::task::slot::{Moment, Slot};
+use crate::task::unplaced::Unplaced;
+use crate::task::{Query, RunId, TaskName};
+
+/// The place of a slot: in the order of the configuration, with removed tasks last.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct SlotId {
+    is_removed: bool,
+    number: u64,
+}
+
+/// The place of a task among those that could start. Tasks whose newest run was interrupted come first, because that
+/// run may have changed a part. Then those that were due first, at equal times in the order of the configuration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Turn {
+    is_whole: bool,
+    since: Duration,
+    pub(super) id: SlotId,
+}
+
+/// When a timer expires, and why.
+type Timer = (Duration, &'static str);
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Slots {
+    all: BTreeMap<SlotId, Box<Entry>>,
+    /// The number of the newest slot.
+    newest: u64,
+    by_name: BTreeMap<TaskName, SlotId>,
+    /// Without removed tasks.
+    by_query: BTreeMap<Query, BTreeSet<SlotId>>,
+    indexes: Indexes,
+    touched: BTreeSet<SlotId>,
+    /// Without provisional tasks.
+    reports: BTreeMap<SlotId, Arc<TaskReport>>,
+    /// The slots whose report may have changed.
+    outdated: BTreeSet<SlotId>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    slot: Slot,
+    /// What the indexes have about it.
+    keys: Keys,
+}
+
+impl Slots {
+    /// Adds a slot at the end. Its name must be free. Its name and queries do not change while it is here.
+    pub(super) fn push(&mut self, slot: Slot) -> SlotId {
+        self.newest += 1;
+        let id = SlotId { is_removed: slot.definition.removed, number: self.newest };
+        let before = self.by_name.insert(slot.name().clone(), id);
+        debug_assert!(before.is_none(), "two slots have the name {}", slot.name());
+        for query in slot.inputs.queries.iter().filter(|_| !id.is_removed) {
+            self.by_query.entry(query.clone()).or_default().insert(id);
+        }
+        self.all.insert(id, Box::new(Entry { slot, keys: Keys::default() }));
+        self.touch(id);
+        self.reindex(id);
+        id
+    }
+
+    pub(super) fn remove(&mut self, id: SlotId) -> Slot {
+        let Entry { slot, keys } = *self.all.remove(&id).expect("the slot exists");
+        self.indexes.remove(id, keys);
+        self.by_name.remove(slot.name());
+        for query in &slot.inputs.queries {
+            if let Some(users) = self.by_query.get_mut(query)
+                && users.remove(&id)
+                && users.is_empty()
+            {
+                self.by_query.remove(query);
+            }
+        }
+        self.touched.remove(&id);
+        self.outdated.remove(&id);
+        self.reports.remove(&id);
+        slot
+    }
+
+    // Lookups.
+
+    pub(super) fn ids(&self) -> Vec<SlotId> {
+        self.all.keys().copied().collect()
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Slot> {
+        self.all.values().map(|entry| &entry.slot)
+    }
+
+    pub(super) fn removed(&self) -> impl Iterator<Item = &Slot> {
+        self.all.range(SlotId { is_removed: true, number: 0 }..).map(|(_, entry)| &entry.slot)
+    }
+
+    pub(super) fn named(&self, task: &str) -> Option<SlotId> {
+        self.by_name.get(task).copied()
+    }
+
+    /// The slot of this name, if it fulfils the condition.
+    pub(super) fn named_if(&self, task: &str, condition: impl FnOnce(&Slot) -> bool) -> Option<SlotId> {
+        self.named(task).filter(|id| condition(&self[*id]))
+    }
+
+    /// The slot whose current run this is.
+    pub(super) fn of_run(&self, run: RunId) -> Option<SlotId> {
+        self.indexes.runs.get(&run).copied().filter(|id| self[*id].run.as_ref().is_some_and(|here| here.id == run))
+    }
+
+    pub(super) fn queries(&self) -> impl Iterator<Item = &Query> {
+        self.by_query.keys()
+    }
+
+    /// The slots that need the answer to this query.
+    pub(super) fn users(&self, query: &Query) -> Vec<SlotId> {
+        self.by_query.get(query).into_iter().flatten().copied().collect()
+    }
+
+    /// The slots that had a trial run at their last review, waiting or started.
+    pub(super) fn tried(&self) -> impl Iterator<Item = SlotId> {
+        self.indexes.tried.iter().copied()
+    }
+
+    /// The number of current processes.
+    pub(super) fn started(&self) -> usize {
+        self.indexes.started
+    }
+
+    pub(super) fn next_timer(&self) -> Option<Timer> {
+        self.indexes.timers.first().map(|(timer, _)| *timer)
+    }
+
+    pub(super) fn next_tick(&self) -> Option<DateTime<Local>> {
+        self.indexes.ticks.first().map(|(tick, _)| *tick)
+    }
+
+    /// The next task that could start. `is_full`: without those that are known to wait for free capacity.
+    pub(super) fn next_turn(&self, after: Option<Turn>, is_full: bool) -> Option<Turn> {
+        let turns = if is_full { &self.indexes.turns_when_full } else { &self.indexes.turns };
+        turns.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)).next().copied()
+    }
+
+    // Changes.
+
+    pub(super) fn touch(&mut self, id: SlotId) {
+        self.touched.insert(id);
+        self.outdated.insert(id);
+    }
+
+    pub(super) fn touch_all(&mut self) {
+        self.touched = self.all.keys().copied().collect();
+        self.outdated.clone_from(&self.touched);
+    }
+
+    /// Touches the slots with a timer or a tick up to this time.
+    pub(super) fn touch_due(&mut self, at: Moment) {
+        let timers = self.indexes.timers.iter().take_while(|((due, _), _)| *due <= at.mono).map(|(_, id)| *id);
+        let ticks = self.indexes.ticks.iter().take_while(|(due, _)| *due <= at.wall).map(|(_, id)| *id);
+        for id in timers.chain(ticks).collect::<Vec<_>>() {
+            self.touch(id);
+        }
+    }
+
+    /// All slots, touched.
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Slot> {
+        self.touch_all();
+        self.all.values_mut().map(|entry| &mut entry.slot)
+    }
+
+    pub(super) fn touched(&self) -> Vec<SlotId> {
+        self.touched.iter().copied().collect()
+    }
+
+    /// The touched slots, which the caller must review.
+    pub(super) fn take_touched(&mut self) -> BTreeSet<SlotId> {
+        std::mem::take(&mut self.touched)
+    }
+
+    /// Changes a slot without touching it, and brings the indexes up to date.
+    pub(super) fn review<T>(&mut self, id: SlotId, change: impl FnOnce(&mut Slot) -> T) -> T {
+        let result = change(&mut self.entry(id).slot);
+        self.outdated.insert(id);
+        self.reindex(id);
+        result
+    }
+
+    /// Brings the indexes up to date for one slot.
+    pub(super) fn reindex(&mut self, id: SlotId) {
+        let entry = self.entry(id);
+        let keys = Keys::of(id, &entry.slot);
+        let before = std::mem::replace(&mut entry.keys, keys);
+        if before != keys {
+            self.indexes.remove(id, before);
+            self.indexes.add(id, keys);
+        }
+    }
+
+    /// The reports in order. `report` is called only for slots that may have changed. An equal report stays the same object.
+    pub(super) fn reports(&mut self, report: impl Fn(&Slot) -> TaskReport) -> Arc<[Arc<TaskReport>]> {
+        for id in std::mem::take(&mut self.outdated) {
+            let new = Some(&self[id]).filter(|slot| !slot.definition.provisional).map(&report);
+            if let Some(new) = new.filter(|new| self.reports.get(&id).is_none_or(|old| **old != *new)) {
+                self.reports.insert(id, Arc::new(new));
+            }
+        }
+        self.reports.values().cloned().collect()
+    }
+
+    fn entry(&mut self, id: SlotId) -> &mut Entry {
+        self.all.get_mut(&id).expect("the slot exists")
+    }
+}
+
+impl Index<SlotId> for Slots {
+    type Output = Slot;
+
+    fn index(&self, id: SlotId) -> &Slot {
+        &self.all[&id].slot
+    }
+}
+
+impl IndexMut<SlotId> for Slots {
+    fn index_mut(&mut self, id: SlotId) -> &mut Slot {
+        self.touch(id);
+        &mut self.entry(id).slot
+    }
+}
+
+/// The facts by which a slot is found.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct Keys {
+    run: Option<RunId>,
+    is_started: bool,
+    is_tried: bool,
+    timer: Option<Timer>,
+    tick: Option<DateTime<Local>>,
+    turn: Option<Turn>,
+    waits_for_capacity: bool,
+}
+
+impl Keys {
+    fn of(id: SlotId, slot: &Slot) -> Self {
+        let is_whole = !slot.history.newest().is_some_and(RunEvent::is_interrupted);
+        let ready = slot.ready().filter(|_| slot.obstacles.guard.is_none() && !slot.obstacles.lacks_inputs);
+        Self {
+            run: slot.run.as_ref().map(|run| run.id),
+            is_started: slot.is_started(),
+            is_tried: slot.trial_run().is_some(),
+            timer: slot.deadlines().min(),
+            tick: slot.schedule.next,
+            turn: ready.map(|since| Turn { is_whole, since, id }),
+            waits_for_capacity: slot.obstacles.unplaced.as_ref().is_some_and(Unplaced::waits_for_capacity),
+        }
+    }
+}
+
+/// The slots by their [`Keys`].
+#[derive(Debug, Default)]
+struct Indexes {
+    runs: BTreeMap<RunId, SlotId>,
+    started: usize,
+    tried: BTreeSet<SlotId>,
+    timers: BTreeSet<(Timer, SlotId)>,
+    ticks: BTreeSet<(DateTime<Local>, SlotId)>,
+    turns: BTreeSet<Turn>,
+    turns_when_full: BTreeSet<Turn>,
+}
+
+impl Indexes {
+    fn add(&mut self, id: SlotId, keys: Keys) {
+        self.runs.extend(keys.run.map(|run| (run, id)));
+        self.started += usize::from(keys.is_started);
+        self.tried.extend(keys.is_tried.then_some(id));
+        self.timers.extend(keys.timer.map(|timer| (timer, id)));
+        self.ticks.extend(keys.tick.map(|tick| (tick, id)));
+        self.turns.extend(keys.turn);
+        self.turns_when_full.extend(keys.turn.filter(|_| !keys.waits_for_capacity));
+    }
+
+    fn remove(&mut self, id: SlotId, keys: Keys) {
+        self.started -= usize::from(keys.is_started);
+        self.tried.remove(&id);
+        if let Some(run) = keys.run {
+            self.runs.remove(&run);
+        }
+        if let Some(timer) = keys.timer {
+            self.timers.remove(&(timer, id));
+        }
+        if let Some(tick) = keys.tick {
+            self.ticks.remove(&(tick, id));
+        }
+        if let Some(turn) = keys.turn {
+            self.turns.remove(&turn);
+            self.turns_when_full.remove(&turn);
+        }
+    }
+}

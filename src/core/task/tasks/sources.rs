@@ -1,0 +1,143 @@
+//! The newest inputs from the cluster and from Consul: which tasks a change triggers, what a task lacks, and which
+//! changes are too suspicious to use.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::task::consul_data::Instance;
+use crate::task::slot::Slot;
+use crate::task::spec::{Buffer, Condition, Guards};
+use crate::task::{Data, Fingerprint, Inputs, Query, TaskSpec, Trigger};
+
+/// A new service appears in two answers on two connections: in that of the catalog and in that about its instances. The
+/// run that the first answer triggers should have the second one too. CTS sleeps a second before each answer of the
+/// catalog. This time is longer than the shortest time between two answers of a query.
+const INPUTS_DELAY: Duration = Duration::from_millis(500);
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(in crate::task) struct Sources {
+    pub(in crate::task) members: Option<Value>,
+    /// The last answer to each query.
+    pub(super) data: BTreeMap<Query, Arc<Data>>,
+    /// Queries that fail at the moment, and why.
+    pub(super) faults: BTreeMap<Query, String>,
+}
+
+impl Sources {
+    /// The newest inputs of a task with this definition, as far as they are known.
+    pub(super) fn inputs_for(&self, spec: &TaskSpec) -> Inputs {
+        let data = spec.queries().into_iter().filter_map(|query| {
+            let data = Arc::clone(self.data.get(&query)?);
+            Some((query, data))
+        });
+        Inputs { members: self.members.clone().filter(|_| spec.takes_members()), data: data.collect() }
+    }
+
+    /// The missing inputs of a task, as text.
+    pub(super) fn lacks(&self, slot: &Slot) -> Option<String> {
+        if slot.definition.takes_members() && self.members.is_none() {
+            return Some("for the first view of the members".to_owned());
+        }
+        let query = slot.inputs.queries.iter().find(|query| !self.data.contains_key(query))?;
+        Some(match self.faults.get(query) {
+            Some(why) => format!("for Consul's first answer about {query}: {why}"),
+            None => format!("for Consul's first answer about {query}"),
+        })
+    }
+
+    /// Why an answer that a task lacks may never come.
+    pub(super) fn fault(&self, slot: &Slot) -> Option<String> {
+        let mut missing = slot.inputs.queries.iter().filter(|query| !self.data.contains_key(query));
+        missing.find_map(|query| {
+            Some(format!("unable to retrieve data from Consul: {query}: {}", self.faults.get(query)?))
+        })
+    }
+
+    /// Why the guards of a task prevent its start. They do not apply to a run that an operator requests.
+    pub(super) fn guarded(&self, slot: &Slot) -> Option<String> {
+        let Guards { min_instances, max_change_percent } = slot.definition.spec.guards;
+        if slot.is_requested() || (min_instances.is_none() && max_change_percent.is_none()) {
+            return None;
+        }
+        let now = self.instances(&slot.definition.spec);
+        if let Some(min) = min_instances
+            && now.len() < usize::try_from(min).unwrap_or(usize::MAX)
+        {
+            return Some(format!(
+                "guard: only {} instances are there and min_instances is {min}; it runs when there are more, or by `quorate task run {}`",
+                now.len(),
+                slot.name()
+            ));
+        }
+        let (percent, applied) = (max_change_percent?, slot.history.applied()?);
+        let gone = applied.iter().filter(|key| !now.contains(key)).count();
+        (gone * 100 > applied.len() * usize::from(percent)).then(|| {
+            format!(
+                "guard: {gone} of the {} instances that were applied last are gone and max_change_percent is {percent}; it runs \
+                 when they are back, or by `quorate task run {}`",
+                applied.len(),
+                slot.name()
+            )
+        })
+    }
+
+    /// A hash of what its condition sees. Other inputs trigger nothing, so they do not count.
+    pub(super) fn watched(&self, spec: &TaskSpec) -> Fingerprint {
+        let mut hasher = blake3::Hasher::new();
+        for query in spec.condition.queries() {
+            hasher.update(format!("{query}={:?};", self.data.get(&query)).as_bytes());
+        }
+        if matches!(spec.condition, Condition::Members { .. }) {
+            hasher.update(format!("{:?}", self.members).as_bytes());
+        }
+        *hasher.finalize().as_bytes()
+    }
+
+    /// Hashed names of all instances that a task uses or watches.
+    pub(super) fn instances(&self, spec: &TaskSpec) -> BTreeSet<u64> {
+        let answers = spec.queries().into_iter().filter_map(|query| self.data.get(&query).cloned());
+        let mut all = BTreeSet::new();
+        for answer in answers {
+            if let Data::Services(found) = answer.as_ref() {
+                all.extend(found.iter().map(name));
+            }
+        }
+        all
+    }
+}
+
+/// Time for which a task without a buffer period waits for related data.
+pub(super) fn follow(spec: &TaskSpec) -> Option<Buffer> {
+    let waits = matches!(spec.condition, Condition::CatalogServices { .. }) && spec.queries().len() > 1;
+    waits.then_some(Buffer { min: INPUTS_DELAY, max: INPUTS_DELAY })
+}
+
+/// Whether this change makes tasks with this condition run, as in CTS.
+pub(super) fn concerns(condition: &Condition, query: &Query, before: &Data, after: &Data) -> Option<Trigger> {
+    if !condition.queries().contains(query) {
+        return None;
+    }
+    match (condition, before, after) {
+        // Only names count, not their tags.
+        (Condition::CatalogServices { .. }, Data::Catalog(before), Data::Catalog(after)) => {
+            (!before.keys().eq(after.keys())).then_some(Trigger::CatalogServices)
+        }
+        (Condition::ConsulKv { .. }, ..) => Some(Trigger::ConsulKv),
+        _ => Some(Trigger::Services),
+    }
+}
+
+/// The hash is stored, so it must be the same in all versions and on all machines.
+fn name(instance: &Instance) -> u64 {
+    let mut hasher = blake3::Hasher::new();
+    for part in [instance.name.as_bytes(), &[0], instance.key().as_bytes()] {
+        hasher.update(part);
+    }
+    let mut first = [0; 8];
+    first.copy_from_slice(&hasher.finalize().as_bytes()[..8]);
+    u64::from_le_bytes(first)
+}

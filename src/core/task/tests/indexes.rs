@@ -1,0 +1,126 @@
+//! An input looks only at the tasks that it concerns, and decides the same as if it had looked at all.
+
+use std::sync::Arc;
+
+use proptest::prelude::*;
+use quorate_proto::MemberId;
+
+use super::data::{instances, on_services, service};
+use super::*;
+use crate::cluster::ClusterVersion;
+use crate::hold::{Hold, Reason};
+
+fn specs() -> Vec<TaskSpec> {
+    let mut elsewhere = command("elsewhere");
+    elsewhere.run.run_on.ids = ["a2".to_owned()].into();
+    let mut drifts = module(on_services("drifts", &["db"]));
+    drifts.run.drift = Some(Drift { every: Duration::from_secs(7), corrects: true });
+    let zoned = Condition::Schedule { cron: "*/9 * * * * * *".to_owned(), timezone: Some("Europe/Oslo".to_owned()) };
+    let park = Some(Park { after: 1, base: Duration::from_secs(3), cap: Duration::from_secs(9) });
+    vec![
+        TaskSpec { park, ..without_retry(command("parks")) },
+        on_members("buffered", Some((2, 6))),
+        on_schedule("ticks", "*/5 * * * * * *"),
+        TaskSpec { condition: zoned, ..command("zoned") },
+        TaskSpec {
+            guards: Guards { min_instances: Some(2), ..Guards::default() },
+            ..on_services("guarded", &["web", "db"])
+        },
+        elsewhere,
+        drifts,
+    ]
+}
+
+fn executor() -> Executor {
+    Executor { labels: BTreeMap::new(), capacity: 1 }
+}
+
+/// Gives one input to the tasks. `a` and `b` choose its arguments.
+fn apply(world: &mut World, (input, a, b): (u8, usize, usize), epoch: u64) {
+    let (now, wall, mut specs) = (world.now(), world.wall, specs());
+    let spec = specs[a % specs.len()].clone();
+    let (task, query, yes) = (spec.name.clone(), service(["web", "db"][a % 2]), b.is_multiple_of(2));
+    let (other, why, tasks) = (MemberId::new("a2").unwrap(), || "why".to_owned(), &mut world.tasks);
+    let until = now.mono + Duration::from_secs(4);
+    match input {
+        0 | 1 => tasks.handle_lease(Epoch(epoch), vec![Unfinished { task, until, text: why() }], now, wall),
+        2 if yes => tasks.handle_lease_lost(),
+        2 => tasks.stop_starting(),
+        3 => tasks.handle_members(&[member(&(b % 3).to_string())], now, wall),
+        4..=7 => tasks.handle_data(&query, &Arc::new(instances(&["x", "y", "z"][..b % 4])), now, wall),
+        8 => tasks.handle_faults(yes.then(|| (query, why())).into_iter().collect()),
+        9 => tasks.forget_data(),
+        10 | 11 => drop(tasks.trigger(&task, now, wall)),
+        12 => drop(tasks.set_enabled(&task, !b.is_multiple_of(4), now, wall)),
+        13 => drop(tasks.cancel(&task, "me", now, wall)),
+        14 => tasks.set_paused(b.is_multiple_of(4), now, wall),
+        15 => tasks.block(&task, b.is_multiple_of(4).then(why)),
+        16 => {
+            let hold = b.is_multiple_of(3).then(|| Hold::new(&task, Reason::Renamed, why()));
+            tasks.set_holds(&task, hold.into_iter().collect(), now, wall);
+        }
+        17 => tasks.remove(&task, now, wall),
+        18 => {
+            specs.rotate_left(b % 3);
+            tasks.replace(specs, now, wall);
+        }
+        19 => drop(tasks.begin_trial(spec, if yes { Purpose::Apply } else { Purpose::Inspect }, None, now, wall)),
+        20 if yes => tasks.confirm(&task, now, wall),
+        20 => drop(tasks.cancel_trial(&task, "me")),
+        21 => tasks.handle_executors(yes.then(|| (other, executor())).into_iter().collect(), now, wall),
+        22 => tasks.handle_refusal(&task, &other, why(), now, wall),
+        23 => {
+            tasks.handle_version(&ClusterVersion { number: if yes { 6 } else { 4 }, ..Default::default() }, now, wall);
+        }
+        24..=31 if !world.starts.is_empty() => {
+            let outcomes =
+                [Outcome::Failure(why()), Outcome::Interrupted(why()), Outcome::Drifted(why()), Outcome::Success];
+            let start = world.starts.remove(a % world.starts.len());
+            tasks.handle_run_finished(start.run, outcomes[b % 4].clone(), now, wall);
+        }
+        _ => {
+            world.go_to(now.mono + Duration::from_millis(500 * (b % 12) as u64));
+            world.tasks.handle_timeout(world.now(), world.wall);
+        }
+    }
+    world.drain();
+}
+
+proptest! {
+    #[test]
+    fn a_look_at_all_tasks_finds_nothing_more(
+        inputs in proptest::collection::vec((0..38_u8, 0..84_usize, 0..84_usize), 0..150),
+        delegates in any::<bool>(),
+    ) {
+        let [mut few, mut all] = [(); 2].map(|()| World::with(specs(), Settings { max_parallel: 2, ..Settings::default() }));
+        for world in [&mut few, &mut all].into_iter().filter(|_| delegates) {
+            world.tasks.delegate_with(Assigner::new(MemberId::new("a1").unwrap(), executor()));
+        }
+        for (epoch, input) in (1..).zip(inputs) {
+            all.tasks.touch_all();
+            apply(&mut few, input, epoch);
+            apply(&mut all, input, epoch);
+            prop_assert_eq!((&few.starts, &few.served), (&all.starts, &all.served));
+            prop_assert_eq!(std::mem::take(&mut few.logs), std::mem::take(&mut all.logs));
+            prop_assert_eq!(few.tasks.poll_timeout(), all.tasks.poll_timeout());
+            prop_assert_eq!(few.tasks.running(), few.starts.len());
+            let mut expected = all.tasks.uncached_reports();
+            expected.retain(|report| all.tasks.kept(&report.name).is_some() || all.tasks.being_removed().any(|it| it.name == report.name));
+            let reports: Vec<_> = few.tasks.reports().iter().map(|it| TaskReport::clone(it)).collect();
+            prop_assert_eq!(reports, expected);
+        }
+    }
+}
+
+#[test]
+fn the_end_of_a_run_concerns_its_task_and_the_next_one() {
+    let mut world = World::new((0..100).map(|number| command(&format!("t{number}"))).collect());
+    world.lead(1);
+    let before = world.tasks.reports();
+    let first = world.starts.remove(0);
+    world.finish(&first, Outcome::Success);
+    assert_eq!(world.tasks.touched(), 1, "the task that has started");
+    let after = world.tasks.reports();
+    let new = before.iter().zip(after.iter()).filter(|(before, after)| !Arc::ptr_eq(before, after));
+    assert_eq!(new.map(|(_, report)| report.name.as_str()).collect::<Vec<_>>(), ["t0", "t8"]);
+}
