@@ -42,6 +42,7 @@ pub(crate) fn view(epoch: u64, members: &[(&str, MemberState)]) -> View {
         voters_alive: members.len(),
         voter_set: std::sync::Arc::default(),
         founded_paused: false,
+        strands_learners: false,
         needed: members.len() / 2 + 1,
         formed: true,
         cluster: Some(ClusterId([7; 16])),

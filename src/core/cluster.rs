@@ -139,6 +139,7 @@ impl Cluster {
             voters_alive: 0,
             voter_set: Arc::default(),
             founded_paused: false,
+            strands_learners: false,
             needed: 0,
             formed: false,
             cluster: None,

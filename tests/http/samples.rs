@@ -48,6 +48,7 @@ pub(super) fn follower() -> ClusterSnapshot {
         voters_alive: 3,
         voter_set: std::sync::Arc::default(),
         founded_paused: false,
+        strands_learners: false,
         needed: 2,
         formed: true,
         cluster: Some(ClusterId([7; 16])),

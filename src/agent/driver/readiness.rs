@@ -21,8 +21,7 @@ pub(super) fn health(view: &View, tenure: &Tenure, shows_tasks: bool, disk_full:
     let stopping = tenure.is_stopping().then_some("stopping");
     let ending = stopping.or(tenure.is_leaving().then_some("leaving the cluster for good"));
     let founding = (!view.formed).then(|| view.reason.clone());
-    let is_stranded =
-        view.reason.contains(NEVER_A_VOTE) && !view.members.iter().any(|it| it.id == view.observer && it.voter);
+    let is_stranded = view.strands_learners && !view.members.iter().any(|it| it.id == view.observer && it.voter);
     let no_vote = if is_stranded {
         Some(format!("this agent {NEVER_A_VOTE}"))
     } else {

@@ -227,16 +227,15 @@ impl Cluster {
         Arc::from(&*voters)
     }
 
-    /// Adds the way out for learners without a majority, and logs it once.
-    fn with_recovery(&mut self, reason: String, members: &[MemberView], needed: usize, now: Now) -> String {
+    /// The way out for learners without a majority. It is logged once.
+    fn advice_for_learners(&mut self, members: &[MemberView], needed: usize, now: Now) -> Option<String> {
         let has_voters = self.settings.mode == settings::LeadershipMode::Quorum && self.leadership.is_formed();
         let is_leaderless = has_voters && self.leadership.leader().is_none() && self.missing.are_known(now.mono);
-        let Some(advice) = is_leaderless.then(|| tolerance::stranded(members, needed)).flatten() else { return reason };
-        let reason = format!("{reason}; {advice}");
-        if !self.view.reason.contains(tolerance::NEVER_A_VOTE) {
-            self.outputs.queue.push_back(Output::Event(Event::LearnersStranded { advice }));
+        let advice = is_leaderless.then(|| tolerance::stranded(members, needed)).flatten()?;
+        if !self.view.strands_learners {
+            self.outputs.queue.push_back(Output::Event(Event::LearnersStranded { advice: advice.clone() }));
         }
-        reason
+        Some(advice)
     }
 
     fn renew_view(&mut self, reason: String, now: Now) {
@@ -254,7 +253,8 @@ impl Cluster {
             settings::LeadershipMode::Quorum => size / 2 + 1,
             settings::LeadershipMode::Alive => 1,
         };
-        let reason = self.with_recovery(reason, &members, needed, now);
+        let way_out = self.advice_for_learners(&members, needed, now);
+        let reason = if let Some(advice) = &way_out { format!("{reason}; {advice}") } else { reason };
         let reason = self.with_advice(reason, &members, now);
         let fresh = View {
             index: self.view.index,
@@ -273,6 +273,7 @@ impl Cluster {
             mode: self.settings.mode,
             formed: self.leadership.is_formed(),
             founded_paused: self.leadership.was_founded_paused(),
+            strands_learners: way_out.is_some(),
             cluster: self.leadership.durable().cluster,
             reason,
             alarms: self

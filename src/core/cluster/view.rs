@@ -114,6 +114,8 @@ pub struct View {
     pub formed: bool,
     /// A founder asked that the cluster begins with a pause.
     pub founded_paused: bool,
+    /// There are learners, and no majority that could give them a vote. `reason` names the way out.
+    pub strands_learners: bool,
     /// The cluster's own id, since the founding.
     pub cluster: Option<ClusterId>,
     /// Whether this agent or the leader that it follows has a live lease.

@@ -2,6 +2,9 @@
 //!
 //! Nothing starts before the stored data is read (R8). The task of an interrupted run waits until that run is certainly
 //! over, also if the task is deleted and created again. Then the journal says so, and the run becomes an event.
+//!
+//! Data that cannot be read never counts as missing. A leader that cannot decrypt the stored tasks starts nothing and gives
+//! up the leadership. A record that cannot be decoded holds its task.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

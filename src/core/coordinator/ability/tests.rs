@@ -125,6 +125,7 @@ impl Leader {
             voter_set: std::sync::Arc::default(),
             formed: true,
             founded_paused: false,
+            strands_learners: false,
             cluster: None,
             held: true,
             caught_up: true,
