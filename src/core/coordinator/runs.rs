@@ -172,6 +172,9 @@ impl Runs {
                 }
             }
             Call::ForgetPlan { .. } => {
+                if state.plans.get(&task).and_then(|plan| plan.decision.as_ref()).is_some_and(|it| it.approved) {
+                    state.tasks.note_approval_used(run);
+                }
                 if state.take_plan(&task) {
                     state.forget_plan_parts(&task);
                     state.recorder.write(plans::forget(&task));

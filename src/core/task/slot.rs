@@ -119,7 +119,20 @@ pub(super) struct Run {
     pub(super) resources: Option<ResourceChanges>,
     /// The caller that cancelled it.
     pub(super) cancelled: Option<String>,
+    pub(super) approval: Approval,
     pub(super) step: Step,
+}
+
+/// What a run has done with an approved plan.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Approval {
+    Unused,
+    /// The present attempt has used it up.
+    Used,
+    /// That attempt has failed. A retry can only make a new plan.
+    Failed {
+        exit_code: Option<i32>,
+    },
 }
 
 /// The newest attempt of a run.
@@ -158,6 +171,7 @@ impl Run {
             began,
             attempt: Attempt::default(),
             causes: Vec::new(),
+            approval: Approval::Unused,
             request: RunRequest::default(),
             changed: None,
             resources: None,

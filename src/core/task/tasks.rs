@@ -49,7 +49,7 @@ use super::members::{self, MemberInput};
 use super::report::{ActiveRun, Activity, CutShort, RunEvent, TaskReport};
 use super::resource_changes::ResourceChanges;
 use super::slot::{
-    Attempt, BufferState, Definition, Moment, PendingTrigger, Run, RunRequest, RunWait, Slot, Step, Trial,
+    Approval, Attempt, BufferState, Definition, Moment, PendingTrigger, Run, RunRequest, RunWait, Slot, Step, Trial,
 };
 use super::spec::{Condition, Executor};
 use super::{
@@ -785,6 +785,13 @@ impl Tasks {
     pub fn note_resources(&mut self, run: RunId, changes: ResourceChanges) {
         if let Some(here) = self.slots.of_run(run).and_then(|id| self.slots[id].run.as_mut()) {
             here.resources = Some(here.resources.take().unwrap_or_default().and(changes));
+        }
+    }
+
+    /// The present attempt of a run has used up an approved plan. Call this before its end.
+    pub fn note_approval_used(&mut self, run: RunId) {
+        if let Some(here) = self.slots.of_run(run).and_then(|id| self.slots[id].run.as_mut()) {
+            here.approval = Approval::Used;
         }
     }
 

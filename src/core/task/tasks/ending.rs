@@ -12,7 +12,7 @@ use rand::rngs::StdRng;
 use super::outbox::Outbox;
 use crate::task::history::Basis;
 use crate::task::report::CutShort;
-use crate::task::slot::{Moment, Run, Slot, Step};
+use crate::task::slot::{Approval, Moment, Run, Slot, Step};
 use crate::task::spec::{Buffer, Retry};
 use crate::task::{Assigner, Level, Outcome, Output, Purpose, RunId, Trigger};
 
@@ -39,7 +39,7 @@ impl Ending<'_> {
             Outcome::Cancelled(by) => self.cut_short(CutShort::Cancelled, &by),
             outcome if is_check => self.checked(outcome),
             Outcome::Success | Outcome::Drifted(_) => self.succeeded(None, "run succeeded".to_owned()),
-            Outcome::Planned(text) => self.succeeded(Some(CutShort::Planned), text),
+            Outcome::Planned(text) => self.planned(text),
             Outcome::Unchanged => self.unchanged(),
             Outcome::Interrupted(why) => self.interrupted(&why),
             Outcome::Failure(cause) => self.failed(&cause),
@@ -64,6 +64,18 @@ impl Ending<'_> {
         self.slot.conclude(true, cut_short, self.at);
         self.slot.last_run.interrupted = false;
         self.log(Level::Info, text);
+    }
+
+    /// A plan waits. If the apply of the approved plan has failed before, the run is a failure nevertheless.
+    fn planned(&mut self, text: String) {
+        if let Some(run) = &mut self.slot.run
+            && let Approval::Failed { exit_code } = run.approval
+        {
+            run.attempt.exit_code = exit_code;
+            self.log(Level::Info, text);
+            return self.give_up();
+        }
+        self.succeeded(Some(CutShort::Planned), text);
     }
 
     fn unchanged(&mut self) {
@@ -107,6 +119,9 @@ impl Ending<'_> {
         let is_behind = slot.holds.iter().any(|hold| hold.blocks || hold.run == Some(self.run));
         let Some(here) = &mut slot.run else { return };
         here.causes.push(cause.to_owned());
+        if here.approval == Approval::Used {
+            here.approval = Approval::Failed { exit_code: here.attempt.exit_code };
+        }
         if !is_behind && is_tried_again(lease, is_wanted, here, retry) {
             let wait = pause(retry, here.attempt.number, self.rng);
             here.step = Step::Pausing(at.plus(wait));
@@ -114,10 +129,15 @@ impl Ending<'_> {
             let text = format!("run failed, tries again in {:.1} s: {cause}", wait.as_secs_f64());
             self.log(Level::Warn, text);
         } else {
-            let error = slot.conclude(false, None, at).unwrap_or_default();
-            let text = format!("could not apply changes for task {}: {error}", slot.name());
-            self.log(Level::Error, text);
+            self.give_up();
         }
+    }
+
+    /// Ends the run as a failure, with the causes of its attempts.
+    fn give_up(&mut self) {
+        let error = self.slot.conclude(false, None, self.at).unwrap_or_default();
+        let text = format!("could not apply changes for task {}: {error}", self.slot.name());
+        self.log(Level::Error, text);
     }
 
     /// Ends the run here, with an event and without another attempt.

@@ -44,6 +44,24 @@ fn a_retry_that_succeeds_is_one_good_event() {
 }
 
 #[test]
+fn a_new_plan_does_not_hide_that_the_approved_one_has_failed() {
+    for (uses_approval, outcome, error) in [(true, "failure", Some("tainted")), (false, "planned", None)] {
+        let mut world = World::calm(vec![command("a")]);
+        world.request("a").unwrap();
+        let first = world.started();
+        if uses_approval {
+            world.tasks.note_approval_used(first.run);
+        }
+        world.fail(&first, "tainted");
+        world.pass(1.5);
+        let second = world.started();
+        world.finish(&second, Outcome::Planned("a plan waits".to_owned()));
+        let event = world.events("a").remove(0);
+        assert_eq!((event.outcome(), event.error.as_deref()), (outcome, error));
+    }
+}
+
+#[test]
 fn a_run_whose_retry_never_begins_has_an_event() {
     let mut world = World::calm(vec![command("a")]);
     world.request("a").unwrap();
