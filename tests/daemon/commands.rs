@@ -85,7 +85,9 @@ fn a_disabled_task_rests_until_it_is_enabled_again() {
     let agent = sandbox.start(&task(&sandbox, "clock", EVERY_SECOND, ""));
     poll(|| (agent.events("clock").len() > 1).then_some(()));
     let out = cli(&sandbox, &agent, &["task", "disable", "clock"], "");
-    assert_eq!((out.status.code(), stdout(&out).as_str()), (Some(0), "==> 'clock' disable complete!\n"));
+    // A tick may have begun a moment before.
+    let said = stdout(&out).replace("    A run is still active and will finish ('task cancel clock' ends it).\n", "");
+    assert_eq!((out.status.code(), said.as_str()), (Some(0), "==> 'clock' disable complete!\n"));
     assert!(!enabled(&agent, "clock") && made(&sandbox, "clock").exists());
     let newest = quiet(&agent, "clock");
     std::thread::sleep(Duration::from_millis(2500));
