@@ -9,13 +9,14 @@ use std::path::{Path, PathBuf};
 const CORE: &[(&str, &[&str])] = &[
     ("cluster", &[]),
     ("rules", &[]),
-    ("revision", &[]),
-    ("task", &["cluster", "revision", "rules"]), // Only `cluster::Now`, see below.
-    ("delegation", &["cluster", "revision", "task"]), // Its clock, its lease and its timing.
+    ("ids", &[]),
+    ("revision", &["ids"]),
+    ("task", &["cluster", "ids", "revision", "rules"]), // Only `cluster::Now`, see below.
+    ("delegation", &["cluster", "revision", "task"]),   // Its clock, its lease and its timing.
     ("journal", &["cluster", "records", "task"]),
     ("roster", &["task"]),
     ("parts", &[]),
-    ("state", &["parts"]),
+    ("state", &["ids", "parts"]),
     ("keyring", &[]),
     ("access", &[]),
     ("records", &["access", "cluster", "journal", "keyring", "parts", "revision", "roster", "task"]),

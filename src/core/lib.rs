@@ -11,6 +11,7 @@ pub mod commit;
 pub mod coordinator;
 pub mod delegation;
 pub mod hold;
+mod ids;
 pub mod journal;
 pub mod keyring;
 pub mod parts;

@@ -26,7 +26,7 @@ use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::message::VALUE_MAX;
 use serde::{Deserialize, Serialize};
 
-use crate::task::{RunId, TaskName};
+use crate::ids::{RunId, TaskName};
 
 pub use self::baseline::{Baseline, Choice, Leader, Listing, OwnCopy, Part};
 pub use self::digest::{Digest, RevisionId};

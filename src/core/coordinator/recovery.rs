@@ -359,7 +359,13 @@ impl Recovery {
 
 /// The newest run of a task that was no inspection or check. Those replace it in the journal.
 fn newest_apply(run: Option<&NewestRun>, history: Option<&SavedHistory>) -> Option<RunId> {
-    run.filter(|run| !run.only_looks()).map(|run| run.entered.run).or_else(|| Some(history?.events.front()?.id))
+    let entered = run.filter(|run| !run.only_looks()).map(|run| run.entered.run);
+    let Some((newest, events)) = history.and_then(|it| Some((it.events.front()?, &it.events))) else { return entered };
+    // A run that is cancelled early has an event and no journal entry. The journal then has one of the runs before it.
+    let is_later = |entered: &RunId| {
+        newest.cut_short == Some(CutShort::Cancelled) && events.iter().any(|event| event.id == *entered)
+    };
+    entered.filter(|entered| !is_later(entered)).or(Some(newest.id))
 }
 
 /// Makes the stored records agree with this agent's files, and defines the tasks.
@@ -434,14 +440,24 @@ fn event_of(run: &NewestRun, end_time: DateTime<Local>) -> Option<RunEvent> {
 mod tests {
     use super::*;
 
+    fn entered(number: u128, only_looks: bool) -> NewestRun {
+        let (run, agent) = (RunId::from_u128(number), MemberId::new("a1").unwrap());
+        let entered = Entered { epoch: Epoch(1), run, agent, grace_ms: 0, finished: true, interrupted: false };
+        let begun = Some(journal::Begun { run, trigger: "request".to_owned(), at: 0, only_looks });
+        NewestRun { entered, placed: None, begun, inputs: None }
+    }
+
+    #[test]
+    fn a_run_that_was_cancelled_before_its_journal_entry_is_the_newest() {
+        let event = |number| event_of(&entered(number, false), DateTime::UNIX_EPOCH.into()).unwrap();
+        let events = [RunEvent { cut_short: Some(CutShort::Cancelled), ..event(2) }, event(1)].into();
+        let history = SavedHistory { events, ..SavedHistory::default() };
+        let newest = |in_journal| newest_apply(Some(&entered(in_journal, false)), Some(&history));
+        assert_eq!((newest(1), newest(3)), (Some(RunId::from_u128(2)), Some(RunId::from_u128(3))));
+    }
+
     #[test]
     fn an_inspection_does_not_count_as_the_run_after_a_cancelled_one() {
-        let entered = |number, only_looks| {
-            let (run, agent) = (RunId::from_u128(number), MemberId::new("a1").unwrap());
-            let entered = Entered { epoch: Epoch(1), run, agent, grace_ms: 0, finished: true, interrupted: false };
-            let begun = Some(journal::Begun { run, trigger: "request".to_owned(), at: 0, only_looks });
-            NewestRun { entered, placed: None, begun, inputs: None }
-        };
         let events = event_of(&entered(1, false), DateTime::UNIX_EPOCH.into()).into_iter().collect();
         let history = SavedHistory { events, ..SavedHistory::default() };
         let newest = |only_looks| newest_apply(Some(&entered(2, only_looks)), Some(&history));

@@ -9,7 +9,7 @@ use super::list::Summary;
 use super::parts::PartSet;
 use super::token::Token;
 use crate::hold::Hold;
-use crate::task::TaskName;
+use crate::ids::TaskName;
 
 /// The newest run of a task, as the journal of runs has it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -12,7 +12,7 @@ use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::hex;
 
 use super::token::Token;
-use crate::task::{RunId, TaskName};
+use crate::ids::{RunId, TaskName};
 
 /// The credential that a run gets in its environment.
 #[derive(Clone, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use std::fmt;
 use quorate_proto::Epoch;
 use quorate_proto::bincode_derive::{Decode, Encode};
 
-use crate::task::RunId;
+use crate::ids::RunId;
 
 /// The fencing token of a run. Tokens compare by epoch; two of one epoch are told apart by the run.
 #[derive(Clone, Copy, PartialEq, Eq, Encode, Decode)]

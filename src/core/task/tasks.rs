@@ -1151,7 +1151,7 @@ impl Tasks {
         self.slots.started()
     }
 
-    /// [`Start::tick`] of a current run. Ask after [`Tasks::note_cut_off`] has added the run that it repeats.
+    /// [`tick`](super::Start::tick) of a current run. Ask after [`Tasks::note_cut_off`] has added the run that it repeats.
     pub fn tick_of(&self, run: RunId) -> Option<DateTime<Utc>> {
         let slot = &self.slots[self.slots.of_run(run)?];
         slot.tick_of(slot.own_run()?).map(|tick| tick.to_utc())

@@ -1,7 +1,7 @@
 //! Registers: the data that a voter stores, and how two stores are compared and merged.
 //!
 //! A deleted key is kept for a while with a stamp and without a value, so that a member that was away for long does not
-//! bring the old value back. It is removed when a horizon makes it unnecessary ([`super::forgetting`]). The number of
+//! bring the old value back. It is removed when a horizon makes it unnecessary (`replication::forgetting`). The number of
 //! keys is limited.
 //!
 //! Each key is a register of its own; the highest stamp wins (docs/protocol.md, "Overview"). A stamp names one value
