@@ -200,6 +200,10 @@ impl Recovery {
         renames::note(renames::suspects(&records, &state.roster, true, |task| histories.get(task)), state);
         // Before the first task is written, because a cluster with one is not new.
         Pausing::take_over(stored.pause, state);
+        let is_void =
+            |task: &TaskName, run| records.get(task).is_some_and(|it| serves_former_schedule(run, it.due_since()));
+        let void: BTreeSet<&TaskName> =
+            journal.0.iter().filter(|(task, run)| is_void(task, run)).map(|(task, _)| task).collect();
         adopt_files(records, state);
         state.watched = stored.watched;
         watched::compare(&[], state);
@@ -220,6 +224,9 @@ impl Recovery {
         // These tasks run even if nothing has changed: their run was interrupted and not cancelled, or is requested.
         let interrupted = journal.0.iter().filter(|(_, run)| run.is_interrupted() && !run.only_looks());
         let mut due: BTreeSet<TaskName> = interrupted.map(|(task, _)| task.clone()).collect();
+        due.retain(|task| {
+            !void.contains(task) || !state.roster.task(task).is_some_and(|it| it.runs_only_on_schedule())
+        });
         for (task, cancellation) in cancellations {
             let newest = newest_apply(journal.0.get(&task), histories.get(&task));
             if let Some(cancelled) = cancellation.in_force(newest) {
@@ -357,6 +364,14 @@ impl Recovery {
     }
 }
 
+/// Whether a run is for a tick from before its task was created again, enabled or given another schedule.
+fn serves_former_schedule(run: &NewestRun, due_since: Option<i64>) -> bool {
+    run.begun.as_ref().is_some_and(|begun| {
+        matches!(Trigger::parse(&begun.trigger), Some(Trigger::Schedule | Trigger::TakeOver))
+            && Some(begun.at.div_euclid(1_000_000)) <= due_since
+    })
+}
+
 /// The newest run of a task that was no inspection or check. Those replace it in the journal.
 fn newest_apply(run: Option<&NewestRun>, history: Option<&SavedHistory>) -> Option<RunId> {
     let entered = run.filter(|run| !run.only_looks()).map(|run| run.entered.run);
@@ -445,6 +460,22 @@ mod tests {
         let entered = Entered { epoch: Epoch(1), run, agent, grace_ms: 0, finished: true, interrupted: false };
         let begun = Some(journal::Begun { run, trigger: "request".to_owned(), at: 0, only_looks });
         NewestRun { entered, placed: None, begun, inputs: None }
+    }
+
+    #[test]
+    fn a_tick_from_before_the_creation_of_a_task_is_not_repeated() {
+        let run = |trigger: &str| {
+            let begun = journal::Begun {
+                run: RunId::from_u128(1),
+                trigger: trigger.to_owned(),
+                at: 9_000_021,
+                only_looks: false,
+            };
+            NewestRun { begun: Some(begun), ..entered(1, false) }
+        };
+        let is_former = |due_since| serves_former_schedule(&run("schedule"), due_since);
+        assert_eq!([None, Some(8), Some(9), Some(10)].map(is_former), [false, false, true, true]);
+        assert!(!serves_former_schedule(&run("request"), Some(10)));
     }
 
     #[test]

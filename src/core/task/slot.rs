@@ -559,7 +559,8 @@ impl Slot {
             Trigger::Schedule => run.began,
             Trigger::TakeOver => {
                 let mut interrupted = self.history.kept().events.iter().take_while(|event| event.is_interrupted());
-                interrupted.find(|event| event.has_trigger(Trigger::Schedule))?.start_time
+                let began = interrupted.find(|event| event.has_trigger(Trigger::Schedule))?.start_time;
+                Some(began).filter(|began| Some(began.timestamp()) > self.history.kept().due_since)?
             }
             _ => return None,
         };
