@@ -60,6 +60,24 @@ fn a_band_of_seeds_keeps_every_promise_of_the_agent() {
 }
 
 #[test]
+fn seeds_that_once_found_a_defect_of_the_agent_pass() {
+    let seeds = [
+        // A take-over repeated a run that was cancelled before its journal entry.
+        ("agent-operated-delegated", 1_000_103),
+        // A task that was created again repeated a tick of the deleted one.
+        ("agent-pauses", 2_000_067),
+        ("agent-holds", 2_000_039),
+        // It also got the end of that task's run as an event.
+        ("agent-holds", 2_000_246),
+        ("agent-renames", 2_000_127),
+    ];
+    for (name, seed) in seeds {
+        let scenario = Scenario::ALL.iter().find(|scenario| scenario.name == name).unwrap();
+        assert_eq!(run(scenario, Rules::default(), seed, false).result, Ok(()), "{name} {seed}");
+    }
+}
+
+#[test]
 fn a_run_of_the_agent_is_a_function_of_its_seed() {
     let stats = |seed| run(&Scenario::MIXED, Rules::default(), seed, false).stats.to_string();
     assert_eq!(stats(5), stats(5));

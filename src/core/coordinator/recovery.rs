@@ -268,6 +268,7 @@ impl Recovery {
                 state.emit(Output::RunFound { task: task.clone(), run: id, agent, epoch });
             }
             let until = ends.get(&task).copied().unwrap_or(self.since);
+            state.awaits_former_run.extend(state.roster.is_known(&task).then(|| task.clone()));
             self.former.insert(task, FormerRun { run, until });
         }
         unfinished.retain(|it| it.until > state.time.now.mono);
@@ -408,6 +409,12 @@ fn close(task: &TaskName, run: &NewestRun, state: &mut State) {
     let Some(epoch) = state.recorder.epoch().filter(|_| !state.undecodable.contains_key(task)) else { return };
     if !state.roster.is_known(task) {
         return state.recorder.write(records::forget(Owner::Run, task));
+    }
+    if !state.awaits_former_run.remove(task) {
+        // The run belongs to a deleted task of this name, so it is neither an event of the new one nor repeated.
+        return state
+            .recorder
+            .write([RUN.put(task, &Entered { finished: true, interrupted: false, ..run.entered.clone() })]);
     }
     if !run.entered.finished {
         let closed = Entered { finished: true, interrupted: !run.only_looks(), ..run.entered.clone() };

@@ -45,6 +45,8 @@ pub(super) struct State {
     pub(super) undecodable: BTreeMap<TaskName, String>,
     /// The number of events of each task when its history was last written.
     pub(super) stored_events: BTreeMap<TaskName, u64>,
+    /// Tasks whose history waits for the end of a former leader's run. A task that is created again does not inherit that.
+    pub(super) awaits_former_run: BTreeSet<TaskName>,
     pub(super) terraform_runs: BTreeMap<TaskName, TerraformRuns>,
     /// New tasks that may be renamed ones.
     pub(super) renames: BTreeMap<TaskName, records::Rename>,
@@ -93,6 +95,7 @@ impl State {
             plan_parts: BTreeMap::new(),
             undecodable: BTreeMap::new(),
             stored_events: BTreeMap::new(),
+            awaits_former_run: BTreeSet::new(),
             renames: BTreeMap::new(),
             watched: BTreeMap::new(),
             terraform_runs: BTreeMap::new(),
@@ -119,6 +122,7 @@ impl State {
     pub(super) fn end_leadership(&mut self) -> VecDeque<Held> {
         self.is_recovered = false;
         self.plans.clear();
+        self.awaits_former_run.clear();
         self.revisions = Revisions::default();
         self.pause = Pausing::default();
         self.last_seen = LastSeen::default();
@@ -262,6 +266,7 @@ impl State {
         self.forget_plan_parts(task);
         self.last_seen.forget(task);
         self.stored_events.remove(task);
+        self.awaits_former_run.remove(task);
         self.renames.remove(task);
         self.watched.remove(task);
         self.terraform_runs.remove(task);
