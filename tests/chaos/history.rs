@@ -12,7 +12,7 @@ use test_support::ApiClient;
 use crate::recorder::Record;
 
 /// The tasks that are never deleted, so that their history stays.
-const TASKS: [&str; 7] = ["tick", "long", "fenced", "flock", "net", "sync", "asked"];
+pub(crate) const TASKS: [&str; 7] = ["tick", "long", "fenced", "flock", "net", "sync", "asked"];
 
 #[derive(Debug, Default)]
 pub(crate) struct History {
@@ -21,9 +21,11 @@ pub(crate) struct History {
     contradictions: BTreeSet<String>,
 }
 
-/// The newest runs, if a leader answers.
-pub(crate) fn read(api_client: &ApiClient) -> Option<Vec<RunBody>> {
-    let runs: Runs = api_client.get("/v1/runs?limit=200").filter(|answer| answer.status == 200)?.json();
+/// The newest runs of all tasks, or the whole history of one, if a leader answers. The list is sorted by the wall clock, so
+/// a run of a leader whose clock is hours behind is never among the newest.
+pub(crate) fn read(api_client: &ApiClient, task: Option<&str>) -> Option<Vec<RunBody>> {
+    let path = format!("/v1/runs?limit=200{}", task.map(|task| format!("&task={task}")).unwrap_or_default());
+    let runs: Runs = api_client.get(&path).filter(|answer| answer.status == 200)?.json();
     runs.stale_since.is_none().then_some(runs.runs)
 }
 

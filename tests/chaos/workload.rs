@@ -278,10 +278,12 @@ impl Shared {
     }
 
     fn read_history(&self, rng: &mut StdRng) {
+        let mut turns = history::TASKS.into_iter().flat_map(|task| [None, Some(task)]).cycle().peekable();
         while !self.is_over.load(Ordering::Relaxed) {
-            if let Some(runs) = history::read(self.agent(rng)) {
+            if let Some(runs) = history::read(self.agent(rng), turns.peek().copied().flatten()) {
                 self.progress().history.note(&runs);
-                std::thread::sleep(Duration::from_secs(1));
+                turns.next();
+                std::thread::sleep(Duration::from_millis(700));
             }
             std::thread::sleep(Duration::from_millis(100));
         }
