@@ -116,7 +116,9 @@ fn a_follower_that_is_left_alone_or_started_alone_tells_what_it_knew() {
     assert!(chrono::DateTime::parse_from_rfc3339(&since).unwrap() <= now, "{since}");
     // With a leader, the answer is not marked as old.
     site.start(1);
-    site.wait_leader(1, &[1, 2]);
+    // a3 has waited for long, so it is its turn too.
+    eventually("one of them leads", || site[1].leads() || site[2].leads());
+    site.wait_leader(if site[1].leads() { 1 } else { 2 }, &[1, 2]);
     assert_eq!(site[2].get("/v1/status").unwrap().stale_since, None);
     site.end();
 }
