@@ -268,7 +268,7 @@ impl Recovery {
                 state.emit(Output::RunFound { task: task.clone(), run: id, agent, epoch });
             }
             let until = ends.get(&task).copied().unwrap_or(self.since);
-            state.awaits_former_run.extend(state.roster.is_known(&task).then(|| task.clone()));
+            state.lacks_former_end.extend(state.roster.is_known(&task).then(|| task.clone()));
             self.former.insert(task, FormerRun { run, until });
         }
         unfinished.retain(|it| it.until > state.time.now.mono);
@@ -410,7 +410,7 @@ fn close(task: &TaskName, run: &NewestRun, state: &mut State) {
     if !state.roster.is_known(task) {
         return state.recorder.write(records::forget(Owner::Run, task));
     }
-    if !state.awaits_former_run.remove(task) {
+    if !state.lacks_former_end.remove(task) {
         // The run belongs to a deleted task of this name, so it is neither an event of the new one nor repeated.
         return state
             .recorder

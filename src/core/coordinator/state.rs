@@ -46,7 +46,7 @@ pub(super) struct State {
     /// The number of events of each task when its history was last written.
     pub(super) stored_events: BTreeMap<TaskName, u64>,
     /// Tasks whose history waits for the end of a former leader's run. A task that is created again does not inherit that.
-    pub(super) awaits_former_run: BTreeSet<TaskName>,
+    pub(super) lacks_former_end: BTreeSet<TaskName>,
     pub(super) terraform_runs: BTreeMap<TaskName, TerraformRuns>,
     /// New tasks that may be renamed ones.
     pub(super) renames: BTreeMap<TaskName, records::Rename>,
@@ -95,7 +95,7 @@ impl State {
             plan_parts: BTreeMap::new(),
             undecodable: BTreeMap::new(),
             stored_events: BTreeMap::new(),
-            awaits_former_run: BTreeSet::new(),
+            lacks_former_end: BTreeSet::new(),
             renames: BTreeMap::new(),
             watched: BTreeMap::new(),
             terraform_runs: BTreeMap::new(),
@@ -122,7 +122,7 @@ impl State {
     pub(super) fn end_leadership(&mut self) -> VecDeque<Held> {
         self.is_recovered = false;
         self.plans.clear();
-        self.awaits_former_run.clear();
+        self.lacks_former_end.clear();
         self.revisions = Revisions::default();
         self.pause = Pausing::default();
         self.last_seen = LastSeen::default();
@@ -266,7 +266,7 @@ impl State {
         self.forget_plan_parts(task);
         self.last_seen.forget(task);
         self.stored_events.remove(task);
-        self.awaits_former_run.remove(task);
+        self.lacks_former_end.remove(task);
         self.renames.remove(task);
         self.watched.remove(task);
         self.terraform_runs.remove(task);
