@@ -7,7 +7,7 @@
 //!
 //! # Not here
 //!
-//! Hiding secrets and receiving output: `runs::recorder`. Access control: `http`.
+//! Hiding secrets and receiving output: `runner::recorder`. Access control: `api`.
 
 mod index;
 mod reader;
