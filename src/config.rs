@@ -170,14 +170,4 @@ fn resolve(
 }
 
 #[cfg(test)]
-mod consul_tests;
-#[cfg(test)]
-mod executors_tests;
-#[cfg(test)]
-mod role_tests;
-#[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod typing_tests;
-#[cfg(test)]
-mod witness_tests;

@@ -148,7 +148,7 @@ pub struct HighAvailability {
     pub profile: cluster::settings::Profile,
     /// The address for gossip and control connections.
     pub bind: SocketAddr,
-    /// The address for other agents. `None`: `bind` is unspecified, so the runtime takes the address of this
+    /// The address for other agents. `None`: `bind` is unspecified, so the agent takes the address of this
     /// machine that leads to the seeds.
     pub advertise: Option<SocketAddr>,
     /// The key that encrypts all traffic, then others that only decrypt; empty: no encryption.

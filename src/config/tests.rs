@@ -6,9 +6,14 @@ use super::*;
 use crate::cluster::settings::{LeadershipMode, Profile};
 use crate::task::spec::{Buffer, Condition, Work};
 
+mod consul;
 mod dialects;
+mod executors;
 mod releases;
+mod role;
 mod telemetry;
+mod typing;
+mod witness;
 
 const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 

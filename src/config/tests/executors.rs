@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::tests::{bad, good};
+use super::{bad, good};
 use crate::config::check::Check;
 use crate::task::spec::{Executors, RunOn};
 

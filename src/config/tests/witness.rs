@@ -1,6 +1,5 @@
 //! Tests of `witness "consul"`, which only a cluster of two agents can have.
 
-use super::tests::{bad, good, over};
 use super::*;
 
 fn cluster(witness: &str, gossip: &str) -> String {

@@ -2,7 +2,6 @@
 
 use quorate_proto::identity::AgentRole;
 
-use super::tests::{bad, good, over};
 use super::*;
 use crate::config::diagnostic::Severity;
 

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use super::tests::{bad, good};
 use super::*;
 use crate::task::spec::{Condition, Services};
 
