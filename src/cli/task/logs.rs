@@ -95,8 +95,8 @@ fn went_well(client: &Client, run: &RunBody) -> Result<(), Failure> {
     for _ in 0..RESULT_RETRIES.0 {
         last = client.get(&format!("/v1/runs/{}", encode(&run.id))).ok();
         let known: Option<RunText> = last.as_ref().and_then(|value| client.typed(value).ok());
-        if let Some(outcome) = known.and_then(|known| known.run.outcome) {
-            return verdict(&run.id, &outcome);
+        if let Some(ended) = known.map(|known| known.run).filter(|run| run.outcome.is_some()) {
+            return verdict(&ended);
         }
         std::thread::sleep(RESULT_RETRIES.1);
     }
@@ -104,11 +104,19 @@ fn went_well(client: &Client, run: &RunBody) -> Result<(), Failure> {
     Err(Failure::new(format!("the log of run {} has ended\n{why}", clean(&run.id))))
 }
 
-pub(super) fn verdict(id: &str, outcome: &str) -> Result<(), Failure> {
-    match outcome {
-        "success" | "planned" => Ok(()),
-        _ => Err(Failure::new(format!("run {} was not successful: {}", clean(id), clean(outcome)))),
+/// The result of a run that has ended. One that failed before its start has no log, so the cause is added.
+pub(super) fn verdict(run: &RunBody) -> Result<(), Failure> {
+    let outcome = run.outcome.as_deref().unwrap_or_default();
+    if matches!(outcome, "success" | "planned") {
+        return Ok(());
     }
+    let cause = run.error.as_deref().filter(|_| run.log.is_none()).map(|why| format!("\n{}", clean(why)));
+    Err(Failure::new(format!(
+        "run {} was not successful: {}{}",
+        clean(&run.id),
+        clean(outcome),
+        cause.unwrap_or_default()
+    )))
 }
 
 fn read_failure(error: &ClientError, name: &str) -> Failure {
@@ -177,7 +185,10 @@ mod tests {
     #[test]
     fn only_a_run_that_went_well_is_a_success() {
         let outcomes = ["success", "planned", "failure", "cancelled", "timed-out", "interrupted"];
-        assert_eq!(outcomes.map(|outcome| verdict("1a2b", outcome).is_ok()), [true, true, false, false, false, false]);
+        let ended = |outcome: &str| RunBody { outcome: Some(outcome.to_owned()), ..RunBody::of("1a2b", "web") };
+        assert_eq!(outcomes.map(|outcome| verdict(&ended(outcome)).is_ok()), [true, true, false, false, false, false]);
+        let without_log = RunBody { error: Some("Vault is sealed".to_owned()), ..ended("failure") };
+        assert!(format!("{:?}", verdict(&without_log)).contains("Vault is sealed"));
     }
 
     #[test]

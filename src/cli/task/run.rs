@@ -50,12 +50,11 @@ pub(super) fn run(args: &RunArgs) -> Result<(), Failure> {
         return print_stdout(&if args.json { pretty(&answer) } else { text });
     }
     let run = follow(&client, name, &Search::after(&before), !args.json)?;
-    let outcome = run.outcome.clone().unwrap_or_default();
-    let verdict = logs::verdict(&run.id, &outcome);
+    let verdict = logs::verdict(&run);
     if args.json {
         let request_id = answer["request_id"].as_str().unwrap_or_default().to_owned();
         print_stdout(&pretty(&serde_json::json!(RunText { run, stale_since: None, request_id })))?;
-    } else if outcome == "planned" {
+    } else if run.outcome.as_deref() == Some("planned") {
         print_stdout(&format!("==> Nothing was applied: the plan waits for approval ('task approve {shown}').\n"))?;
     }
     verdict
