@@ -7,10 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_core::coordinator::Ability;
 use quorate_core::records::UNABLE;
 
-use super::scenario::{MS, SECOND};
+use super::scenario::{CALM_FROM, MS, SECOND};
 use super::world::{Life, World};
 use crate::leadership::clock::Real;
 use crate::leadership::facts::Violation;
+
+/// `settle` grows to five minutes for an agent that has failed often.
+const HANDS_BACK_WITHIN: Real = 330 * SECOND;
 
 #[derive(Debug, Default)]
 pub(super) struct Outages {
@@ -41,7 +44,9 @@ impl World {
     }
 
     pub(super) fn play_outages(&mut self) -> Result<(), Violation> {
-        self.await_order("after the other faults", 60 * SECOND)?;
+        // A leader may still be killed at the end of the last of them.
+        self.run_until(self.now.max(CALM_FROM + 3 * SECOND))?;
+        self.await_order("after the other faults", HANDS_BACK_WITHIN)?;
 
         let leaders = self.stats.get("leaders");
         for blind in [&[0, 1, 2][..], &[]] {
@@ -53,7 +58,10 @@ impl World {
 
         let blind = [&[0][..], &[1], &[0, 1], &[0, 2]][self.rng.index(4)];
         self.set_blind(blind);
-        self.await_order("after an outage of some", 30 * SECOND)?;
+        let can_work = |world: &mut Self| world.leader().is_some_and(|life| !blind.contains(&life.host));
+        self.await_that("a leader that can work", 25 * SECOND, can_work)?;
+        // A new leader watches the others for ten seconds of its own before it marks one.
+        self.await_order("after an outage of some", 20 * SECOND)?;
 
         if let (Some(leader), 1) = (self.leader(), blind.len()) {
             let with_machine = self.rng.percent(50);
@@ -63,7 +71,7 @@ impl World {
             self.require(!blind.contains(&next), "an agent that cannot work has taken over")?;
         }
         self.set_blind(&[]);
-        self.await_order("after the end of the outage", 90 * SECOND)?;
+        self.await_order("after the end of the outage", HANDS_BACK_WITHIN)?;
         self.await_that("the newest inputs", 10 * SECOND, |world| world.check_outcome().is_ok())
     }
 

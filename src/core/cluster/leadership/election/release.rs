@@ -192,7 +192,8 @@ impl Releases {
             (true, Some(_)) => "it was stopped and handed over",
             (false, _) => "it handed over",
         };
-        if leaving && !node.processes.is_past(holder) {
+        // A guardian releases when the last run has ended. By then its agent may be back, and a candidate again.
+        if leaving && epoch >= node.acceptor.highest() && !node.processes.is_past(holder) {
             succession.withdraw(node, holder, None);
         }
         let body = Body::Release { epoch, holder: holder.clone(), successor: successor.clone(), leaving };
