@@ -10,7 +10,7 @@
 use quorate_proto::bincode_derive::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use crate::task::RunId;
+use crate::ids::RunId;
 
 /// Limit of holds and marks of one task.
 const HOLDS_MAX: usize = 10;
@@ -81,7 +81,7 @@ pub struct Hold {
 mod run_as_numbers {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    use crate::task::RunId;
+    use crate::ids::RunId;
 
     #[expect(clippy::ref_option, reason = "serde passes a reference to the field")]
     pub(super) fn serialize<S: Serializer>(run: &Option<RunId>, serializer: S) -> Result<S::Ok, S::Error> {
@@ -133,12 +133,7 @@ pub enum Change {
     /// Remove those with this reason.
     Release(Reason),
     /// The state that a run left in a file is stored, so it is known what that run made.
-    Saved {
-        /// The run, as its file names it.
-        run: RunId,
-        /// The file was found after the end of this agent, so the run is the last one that was lost there.
-        found_by: Option<String>,
-    },
+    Saved(RunId),
     /// A person has dealt with all of them.
     Dismiss,
 }
@@ -150,14 +145,7 @@ impl Change {
         match self {
             Self::Place(hold) => place(holds, hold, now_ms),
             Self::Release(reason) => holds.retain(|hold| hold.reason != reason),
-            Self::Saved { run, found_by } => {
-                let is_its =
-                    |hold: &Hold| hold.reason == Reason::LostApply && found_by.is_some() && hold.agent == found_by;
-                if let Some(newest) = holds.iter().rposition(is_its) {
-                    holds.remove(newest);
-                }
-                holds.retain(|hold| hold.run != Some(run));
-            }
+            Self::Saved(run) => holds.retain(|hold| hold.run != Some(run)),
             Self::Dismiss => holds.clear(),
         }
         *holds != before
@@ -214,10 +202,8 @@ mod tests {
     fn a_saved_state_ends_only_what_its_run_caused() {
         let lost = |run: u8, agent: &str| Hold::lost_apply("web", RunId::from_bytes([run; 16]), &agent);
         let mut holds = vec![lost(1, "a1"), lost(2, "a1"), lost(3, "a2"), unsaved(3), unsaved(4)];
-        Change::Saved { run: RunId::from_bytes([3; 16]), found_by: None }.apply(&mut holds, 1);
+        Change::Saved(RunId::from_bytes([3; 16])).apply(&mut holds, 1);
         assert_eq!(holds, [lost(1, "a1"), lost(2, "a1"), unsaved(4)]);
-        Change::Saved { run: RunId::from_bytes([4; 16]), found_by: Some("a1".to_owned()) }.apply(&mut holds, 1);
-        assert_eq!(holds, [lost(1, "a1")]);
     }
 
     #[test]

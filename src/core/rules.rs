@@ -25,6 +25,14 @@ pub enum Rule {
     HoldOutlivesLeader,
     /// O11: an event waits for the writes of its decision.
     TellCommitted,
+    /// O12: a cancellation is stored, so that no later leader continues or repeats its run.
+    CancelOutlivesLeader,
+    /// O13: only the newest plan is decided, and only once.
+    DecideOnce,
+    /// O14: a task is disabled before its resources are destroyed.
+    DisableBeforeDestroy,
+    /// O15: a drain is stored, so that no later leader gives the member a run.
+    DrainOutlivesLeader,
 }
 
 /// The rules in force.

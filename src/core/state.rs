@@ -17,7 +17,7 @@
 //!
 //! # Not here
 //!
-//! Reading and writing registers, and one request after the other per task: `agent::state`. HTTP: `http::state`.
+//! Reading and writing registers, and one request after the other per task: `run::state`. HTTP: `api`.
 
 mod call;
 mod content;

@@ -11,10 +11,12 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use quorate_proto::Epoch;
 use serde_json::Map;
 
 use super::Backend;
-use super::directory::Directory;
+use super::directory::{Directory, DirectoryError};
+use crate::state::Token;
 
 /// The beginning of the names of variables that tell Terraform where a state is.
 pub const VARIABLES: &str = "TF_HTTP_";
@@ -22,7 +24,10 @@ pub const VARIABLES: &str = "TF_HTTP_";
 /// The file in the task's directory with a state that Terraform could not store.
 pub const ERRORED: &str = "errored.tfstate";
 
-/// Largest such file that is picked up; a larger one stays where it is.
+/// The file in the task's directory with the epoch and the id of its last run, if the cluster stores the state.
+const LAST_RUN: &str = ".last-run";
+
+/// Largest [`ERRORED`] that is picked up; a larger one stays where it is.
 const ERRORED_MAX: u64 = 1 << 30;
 
 /// The block: `backend "http" {}`.
@@ -76,6 +81,22 @@ pub struct Errored {
     pub content: Vec<u8>,
     /// The text that was given when it was picked up.
     pub note: String,
+}
+
+/// Notes the run that starts Terraform next. Its agent may be dead when it leaves a state. Blocks on the disk.
+pub fn note_run(dir: &Path, token: Option<Token>) -> Result<(), DirectoryError> {
+    let directory = Directory::open(dir)?;
+    match token {
+        Some(Token { epoch, run }) => directory.replace(LAST_RUN, format!("{epoch} {run}").as_bytes()).map(drop),
+        None => directory.remove(LAST_RUN).map(drop),
+    }
+}
+
+/// The run of the last [`note_run`]. Blocks on the disk.
+pub fn last_run(dir: &Path) -> Option<Token> {
+    let note = String::from_utf8(Directory::existing(dir).ok()?.read(LAST_RUN, 1024).ok()?).ok()?;
+    let (epoch, run) = note.split_once(' ')?;
+    Some(Token { epoch: Epoch(epoch.parse().ok()?), run: run.parse().ok()? })
 }
 
 /// Renames `errored.tfstate` to `errored-<run>.tfstate` after a run, and stores `note` beside it until
@@ -194,6 +215,16 @@ mod tests {
         fs::remove_file(&found[1].path).unwrap();
         assert_eq!(unreported(dir.path()).unwrap(), []);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "no note is left");
+    }
+
+    #[test]
+    fn a_directory_knows_its_last_run_until_one_with_another_backend() {
+        let (dir, token) = (tempfile::tempdir().unwrap(), Token { epoch: Epoch(7), run: uuid::Uuid::new_v4().into() });
+        assert_eq!(last_run(dir.path()), None);
+        for noted in [Some(token), None] {
+            note_run(dir.path(), noted).unwrap();
+            assert_eq!(last_run(dir.path()), noted);
+        }
     }
 
     #[test]

@@ -2,10 +2,10 @@
 //!
 //! Only the world is simulated. `host` drives the pure parts as `peer::gossip` and `agent::driver` do, `runs` is the runner
 //! with its guardian, `executor` the messages of a member that executes runs, and `terraform` a Terraform whose resources
-//! are not idempotent, with the handler of its state. `clients` and `faults` make things happen, `checks` judges them.
+//! are not idempotent, with its `state_handler`. `clients` and `faults` make things happen, `checks` judges them.
 //! `outages` takes Consul from some agents, `pause` and `holds` keep runs from starting. `reviews`, `guards`, `manual` and
-//! `renames` each add a task with its operator and its promises. `events` checks what the leaders tell.
-//! The environment is that of `cluster`.
+//! `renames` each add a task with its operator and its promises. In `unsaved`, applies leave their states in files.
+//! `events` checks what the leaders tell. The environment is that of `cluster`.
 //!
 //! # Not here
 //!
@@ -26,10 +26,13 @@ mod renames;
 mod reviews;
 mod runs;
 mod scenario;
+mod state_handler;
 mod terraform;
+mod unsaved;
 mod world;
 
 use quorate_core::rules::{Rule, Rules};
+use quorate_core::task::spec::Guards;
 
 use self::scenario::Scenario;
 use self::world::run;
@@ -70,6 +73,11 @@ fn seeds_that_once_found_a_defect_of_the_agent_pass() {
         // It also got the end of that task's run as an event.
         ("agent-holds", 2_000_246),
         ("agent-renames", 2_000_127),
+        // An unsaved state replaced what a person had pushed, or the unsaved state of another run.
+        ("agent-unsaved", 847),
+        ("agent-unsaved-delegated", 1_418),
+        // The late release of a dead leader kept its next process out of the line of candidates.
+        ("agent-outages", 3_003_551),
     ];
     for (name, seed) in seeds {
         let scenario = Scenario::ALL.iter().find(|scenario| scenario.name == name).unwrap();
@@ -86,7 +94,7 @@ fn a_run_of_the_agent_is_a_function_of_its_seed() {
 
 #[test]
 fn removing_any_rule_of_the_agent_breaks_a_promise() {
-    let mutations: [(Rule, &Scenario, &[&str]); 11] = [
+    let mutations: [(Rule, &Scenario, &[&str]); 15] = [
         (Rule::OneOrder, &Scenario::STALLS, &["linearizable", "overlap", "one event"]),
         (Rule::ShowCommitted, &Scenario::STALLS, &["linearizable"]),
         (Rule::WaitForEarlierWrites, &Scenario::STALLS, &["state"]),
@@ -98,6 +106,10 @@ fn removing_any_rule_of_the_agent_breaks_a_promise() {
         (Rule::HoldOutlivesLeader, &Scenario::HOLDS, &["hold"]),
         (Rule::TellCommitted, &Scenario::CALM, &["events"]),
         (Rule::SuccessWithinGrace, &Scenario::HAND_OVERS, &["tick"]),
+        (Rule::CancelOutlivesLeader, &Scenario::OPERATED_DELEGATED, &["cancel"]),
+        (Rule::DecideOnce, &Scenario::OPERATED, &["approval"]),
+        (Rule::DisableBeforeDestroy, &Scenario::OPERATED, &["destroy"]),
+        (Rule::DrainOutlivesLeader, &Scenario::DELEGATED, &["drain"]),
     ];
     let mut unnoticed = Vec::new();
     for (rule, scenario, breaks) in mutations {
@@ -112,4 +124,15 @@ fn removing_any_rule_of_the_agent_breaks_a_promise() {
         assert_eq!(kept.result, Ok(()), "{} {} fails with all rules", scenario.name, found.seed);
     }
     assert_eq!(unnoticed, [], "the rule is not in force, or no checker bites");
+}
+
+#[test]
+fn a_task_without_its_guards_or_its_drift_checks_breaks_their_promise() {
+    let unguarded = Scenario { weaken: |task| task.guards = Guards::default(), ..Scenario::OPERATED };
+    let unchecked = Scenario { weaken: |task| task.run.drift = None, ..Scenario::OPERATED };
+    for (scenario, promise) in [(unguarded, "guard"), (unchecked, "drift")] {
+        let run = |seed| run(&scenario, Rules::default(), seed, false);
+        let band = run_band(scenario.name, 1..200, run, |found| found.invariant == promise);
+        assert!(band.failures.iter().any(|found| found.violation.invariant == promise), "{promise}: {band}");
+    }
 }

@@ -38,7 +38,7 @@
 //!
 //! # Not here
 //!
-//! Sealing and replay protection (`quorate_proto::seal`), resolving seed names (`runtime`), and which of two agents
+//! Sealing and replay protection (`quorate_proto::seal`), resolving seed names (`peer::resolve`), and which of two agents
 //! with one name must stop (`leadership`).
 
 mod addresses;

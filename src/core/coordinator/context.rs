@@ -221,7 +221,7 @@ impl Context<'_> {
         info!(task = task.as_str(), run = %event.id, by = %by, force, "the run is cancelled");
         state.events.note_cancel(task, event.id, &text, &state.tasks);
         let ends_within = cancelling.started.then(|| self.runs.cancel(event.id, &text, grace, state));
-        if !cancelling.deleted {
+        if !cancelling.deleted && state.settings.rules.keep(Rule::CancelOutlivesLeader) {
             state.recorder.write([CANCELLATION.put(task, &Cancellation::new(&cancelling, by))]);
         }
         if !cancelling.promised {
@@ -248,7 +248,9 @@ impl Context<'_> {
         }
         let state = &mut *self.state;
         let shown = state.plans.get(task).ok_or_else(|| ChangeError::no_plan(task))?;
-        may_decide(task, shown, plan)?;
+        if state.settings.rules.keep(Rule::DecideOnce) {
+            may_decide(task, shown, plan)?;
+        }
         match state.tasks.check_idle(task) {
             Err(TaskError::Active(_)) if approved => {
                 return Err(ChangeError::Conflict(format!(
@@ -280,8 +282,8 @@ impl Context<'_> {
         }
         info!(%member, drained, %by, "the member {}", if drained { "takes no new runs" } else { "takes runs again" });
         state.tasks.drain(member, drained, state.time.now, state.time.wall);
-        let member = member.as_str();
-        state.recorder.write([if drained { DRAINED.put(member, &by.kept()) } else { DRAINED.delete(member) }]);
+        let (member, is_stored) = (member.as_str(), drained && state.settings.rules.keep(Rule::DrainOutlivesLeader));
+        state.recorder.write([if is_stored { DRAINED.put(member, &by.kept()) } else { DRAINED.delete(member) }]);
         Ok(())
     }
 

@@ -11,6 +11,7 @@ use super::context::Context;
 use super::state::State;
 use super::{Answer, CallId, ChangeError, Output, renames};
 use crate::access::Caller;
+use crate::rules::Rule;
 use crate::task::manual::{ManualResult, ManualRun};
 use crate::task::{Outcome, RunId, TaskError, TaskName};
 
@@ -61,7 +62,7 @@ impl ManualRuns {
             }
             begun => begun?,
         };
-        if has_disabled {
+        if has_disabled && cx.state.settings.rules.keep(Rule::DisableBeforeDestroy) {
             cx.set_enabled(&task, false, &by)?;
         }
         self.0.insert(id, Waiting { caller, by, task, run, has_disabled, is_outdated: false, result: None });

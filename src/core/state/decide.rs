@@ -16,6 +16,7 @@ use super::document::{Document, Lock, SetAside, slot_key};
 use super::list::summary;
 use super::parts::Manifest;
 use super::token::Token;
+use crate::ids::RunId;
 
 /// Longest lock id; Terraform's is a UUID.
 const LOCK_ID_MAX: usize = 128;
@@ -258,7 +259,7 @@ impl RequestContext<'_> {
             self.fits(&content)?;
         }
         let leader = self.leadership.leader.clone();
-        self.store(content, bytes, None, leader)
+        self.store_between_runs(content, bytes, None, leader)
     }
 
     /// A state without lineage comes from a first run that could not read whether there was a state. It gets a new
@@ -295,7 +296,7 @@ impl RequestContext<'_> {
         let content = head(&bytes)?;
         self.document.lock = None;
         let leader = self.leadership.leader.clone();
-        self.store(content, bytes, None, leader)
+        self.store_between_runs(content, bytes, None, leader)
     }
 
     fn dismiss(mut self) -> Outcome {
@@ -334,12 +335,8 @@ impl RequestContext<'_> {
         if self.document.versions.iter().any(|version| version.hash == content.hash) {
             return Ok(StateAnswer::Done.into());
         }
-        let is_of_the_file = |lock: &Lock| match aside.token.epoch {
-            Epoch(0) => lock.agent == aside.agent && lock.token.epoch < self.leadership.epoch,
-            _ => lock.token.run == aside.token.run,
-        };
         if let Some(lock) = &self.document.lock {
-            if is_of_the_file(lock) {
+            if lock.token.run == aside.token.run {
                 self.document.lock = None;
             } else if self.fence.is_some_and(|fence| !fence.finished && fence.token.run == lock.token.run) {
                 return Err(StateAnswer::Locked { info: lock.info.clone() });
@@ -347,7 +344,9 @@ impl RequestContext<'_> {
         }
         self.loses_nothing(aside.token, &content, &bytes, current)?;
         self.document.set_aside.retain(|known| known.hash != aside.hash);
-        self.store(content, bytes, Some(aside.token).filter(|token| token.epoch != Epoch(0)), aside.agent.clone())
+        // Runs of the epochs in between have not read this version.
+        let token = (aside.token.epoch != Epoch(0)).then_some(Token { epoch: self.leadership.epoch, ..aside.token });
+        self.store_between_runs(content, bytes, token, aside.agent.clone())
     }
 
     /// Whether the unsaved state of the run `token` may replace the current one. The serial alone does not say that,
@@ -370,12 +369,12 @@ impl RequestContext<'_> {
             return Ok(());
         }
         self.fits(content)?;
-        let is_newest = self.document.fence.is_some_and(|fence| fence.run == token.run)
+        let has_read_it = self.document.fence.is_some_and(|fence| fence.run == token.run)
             || version.token.is_some_and(|writer| writer.run == token.run || writer.epoch < token.epoch);
-        if is_newest || covers(bytes, &current) {
+        if has_read_it || covers(bytes, &current) {
             Ok(())
         } else {
-            conflict("a later run has stored resources that it lacks")
+            conflict("a later version has resources that it lacks")
         }
     }
 
@@ -446,6 +445,18 @@ impl RequestContext<'_> {
         let mut decision = self.keep()?;
         decision.writes.push(Entry { key: slot_key(self.task, number), value: Some(bytes) });
         Ok(decision)
+    }
+
+    /// Stores a version that the last run has not read, so the fence stops naming that run.
+    fn store_between_runs(
+        mut self,
+        content: Content,
+        bytes: Vec<u8>,
+        token: Option<Token>,
+        agent: MemberId,
+    ) -> Outcome {
+        self.document.fence = self.document.fence.map(|fence| Token { run: RunId::from_u128(0), ..fence });
+        self.store(content, bytes, token, agent)
     }
 
     fn keep(&self) -> Outcome {

@@ -30,7 +30,7 @@ pub fn slot_key(task: &str, version: u64) -> String {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
 pub struct Document {
-    /// The highest token that changed it. Never falls.
+    /// The highest token that changed it. Its epoch never falls. Its run is zero after a version that no run has written itself.
     pub fence: Option<Token>,
     /// Number of the newest version ever made; the first is 1.
     pub newest: u64,
@@ -62,7 +62,7 @@ pub struct Version {
     pub hash: [u8; 32],
     /// When it was written, Unix milliseconds on the leader's clock. For people.
     pub at_ms: u64,
-    /// The run that wrote it; `None`: a person.
+    /// The run that wrote it, and the epoch in which it was stored; `None`: a person.
     pub token: Option<Token>,
     /// The agent of that run, or the leader that a person asked.
     pub agent: MemberId,
@@ -117,7 +117,7 @@ impl SetAside {
     pub fn text(&self, task: &str) -> String {
         let lineage = if self.lineage.is_empty() { "none yet" } else { &self.lineage };
         let run = match self.token.epoch {
-            // The file was found at the start of an agent.
+            // The directory did not say which run has left the file.
             Epoch(0) => format!("a run of {} that died with its agent", self.agent),
             epoch => format!("a run of {} (epoch {epoch})", self.agent),
         };

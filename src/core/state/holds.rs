@@ -3,7 +3,6 @@
 //! Terraform holds the lock from the start of an apply until it has stored the result. So the lock of an apply whose
 //! process is gone shows that nobody knows what it made.
 
-use quorate_proto::Epoch;
 use serde_json::Value;
 
 use super::call::{Request, StateCall};
@@ -24,6 +23,8 @@ pub enum Cause {
     Rescue(SetAside),
     /// [`Request::Push`]
     Push,
+    /// [`Request::Restore`]
+    Restore,
     /// [`Request::Dismiss`]
     Dismiss,
     /// Any other request.
@@ -47,6 +48,7 @@ impl Cause {
             Request::SetAside(aside) => Self::SetAside(aside.clone()),
             Request::Rescue { aside, .. } => Self::Rescue(aside.clone()),
             Request::Push { .. } => Self::Push,
+            Request::Restore { .. } => Self::Restore,
             Request::Dismiss => Self::Dismiss,
             _ => Self::Other,
         }
@@ -54,12 +56,11 @@ impl Cause {
 
     /// The changes when the request is done and has turned the index `before` into `after`. `limit`: that of a state.
     pub fn changes(&self, task: &str, before: &Document, after: &Document, limit: u64) -> HoldChanges {
-        let (mut placed, mut released) = (None, Vec::new());
+        let is_left_over = matches!(self, Self::Settle | Self::Push | Self::Restore) && after.lock.is_none();
+        let lost = before.lock.as_ref().filter(|lock| is_left_over && is_of_apply(lock));
+        let mut placed = lost.map(|lock| Hold::lost_apply(task, lock.token.run, &lock.agent));
+        let mut released = Vec::new();
         match self {
-            Self::Settle => {
-                let lost = before.lock.as_ref().filter(|lock| is_of_apply(lock));
-                placed = lost.map(|lock| Hold::lost_apply(task, lock.token.run, &lock.agent));
-            }
             Self::SetAside(aside) => {
                 let is_noted = after.set_aside.iter().any(|known| known.hash == aside.hash);
                 placed = is_noted.then(|| unsaved(task, aside, limit));
@@ -72,7 +73,7 @@ impl Cause {
                 }
             }
             Self::Dismiss => released.push(Change::Dismiss),
-            Self::Other => {}
+            Self::Settle | Self::Restore | Self::Other => {}
         }
         let near = |document: &Document| {
             document.version(None).map(|version| version.size).filter(|size| is_near(*size, limit))
@@ -92,7 +93,7 @@ fn is_of_apply(lock: &Lock) -> bool {
 }
 
 fn saved(aside: &SetAside) -> Change {
-    Change::Saved { run: aside.token.run, found_by: (aside.token.epoch == Epoch(0)).then(|| aside.agent.to_string()) }
+    Change::Saved(aside.token.run)
 }
 
 fn unsaved(task: &str, aside: &SetAside, limit: u64) -> Hold {

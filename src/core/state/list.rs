@@ -42,7 +42,7 @@ pub struct VersionSummary {
     pub written_ms: u64,
     /// The run that wrote it, 32 hex digits; null: a person did.
     pub run: Option<String>,
-    /// The epoch of that run.
+    /// The epoch in which that run's state was stored.
     pub epoch: Option<u64>,
     /// The agent of that run, or the leader that a person asked.
     pub agent: String,

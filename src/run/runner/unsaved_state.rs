@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use quorate_proto::{Epoch, MemberId, hex};
+use quorate_proto::{MemberId, hex};
 use tokio::task::spawn_blocking;
 
 use super::run_context::RunContext;
@@ -16,7 +16,7 @@ use crate::hold::{Hold, Reason, dismiss_command};
 use crate::journal;
 use crate::run::state::service::ClusterState;
 use crate::run::state::unsaved::{Delivery, RETRY_PAUSE, UnsavedState};
-use crate::state::{Caller, Request, StateAnswer, StateCall, StateService, Token, quoted};
+use crate::state::{Caller, Request, StateAnswer, StateCall, StateService, quoted};
 use crate::task::Purpose;
 use crate::task::spec::{TaskSpec, Work};
 use crate::terraform::backend_http::{self, ERRORED};
@@ -43,7 +43,7 @@ impl StateGuard<'_> {
     /// Before the first step: delivers what earlier runs have left, and refuses an apply of a held task.
     pub(super) async fn check_state_is_current(&self) -> Result<ErroredAt, Stopped> {
         let kept = self.workspace.is_kept();
-        if kept && self.run.wait_for(self.deliver_unsaved(unknown_run())).await?.contains(&Delivery::Unanswered) {
+        if kept && self.run.wait_for(self.deliver_unsaved()).await?.contains(&Delivery::Unanswered) {
             return Err(Stopped::Interrupted("an earlier run has left a state that is not stored yet".to_owned()));
         }
         match self.run.wait_for(self.settle()).await? {
@@ -51,7 +51,12 @@ impl StateGuard<'_> {
             StateAnswer::NoLeader(why) | StateAnswer::Unknown(why) if kept => {
                 Err(Stopped::Interrupted(format!("the state in the cluster cannot be read: {why}")))
             }
-            _ => Ok(errored_at(self.run.dir()).await),
+            _ => {
+                let (dir, token) = (self.run.dir().to_owned(), kept.then(|| self.run.token()));
+                let noted = spawn_blocking(move || backend_http::note_run(&dir, token)).await;
+                noted.map_err(Stopped::failed)?.map_err(Stopped::failed)?;
+                Ok(errored_at(self.run.dir()).await)
+            }
         }
     }
 
@@ -59,8 +64,7 @@ impl StateGuard<'_> {
     /// reason of the stop, with that of the hold.
     pub(super) async fn secure_state(&self, before: ErroredAt, stopped: Stopped) -> Stopped {
         let has_file = errored_at(self.run.dir()).await.is_some_and(|at| Some(at) != before);
-        let delivered =
-            if self.workspace.is_kept() { self.deliver_unsaved(self.run.token()).await } else { Vec::new() };
+        let delivered = if self.workspace.is_kept() { self.deliver_unsaved().await } else { Vec::new() };
         if delivered.contains(&Delivery::Unanswered) {
             // The next leader decides. A failure would be tried again.
             return if let Stopped::Failed(why) = stopped { Stopped::Interrupted(why) } else { stopped };
@@ -96,11 +100,10 @@ impl StateGuard<'_> {
 
     /// Delivers the unsaved states in the directory of a run. The run does not end before a leader knows of them,
     /// unless it loses its authority.
-    async fn deliver_unsaved(&self, token: Token) -> Vec<Delivery> {
+    async fn deliver_unsaved(&self) -> Vec<Delivery> {
         let (service, dir) = (self.service.clone(), self.run.dir().to_owned());
         let mut deliveries = Vec::new();
-        for mut state in UnsavedState::find(service, self.run.me.clone(), self.run.start.task.clone(), dir, token).await
-        {
+        for mut state in UnsavedState::find(service, self.run.me.clone(), self.run.start.task.clone(), dir).await {
             let mut delivery = state.deliver().await;
             while delivery == Delivery::Unanswered && self.run.check_authority().await.is_ok() {
                 tokio::time::sleep(RETRY_PAUSE).await;
@@ -194,15 +197,10 @@ pub(super) async fn deliver_left_behind(
         let mut dirs = spawn_blocking(move || backend_http::directories(&working_dir)).await.unwrap_or_default();
         dirs.extend(of_files.clone());
         for (dir, task) in dirs {
-            let found = UnsavedState::find(service.clone(), me.clone(), task.into(), dir, unknown_run());
+            let found = UnsavedState::find(service.clone(), me.clone(), task.into(), dir);
             found.await.into_iter().for_each(UnsavedState::deliver_later);
         }
     }
-}
-
-/// Stands for a run that died with its agent.
-fn unknown_run() -> Token {
-    Token { epoch: Epoch(0), run: uuid::Uuid::new_v4().into() }
 }
 
 fn is_unanswered(answer: &StateAnswer) -> bool {

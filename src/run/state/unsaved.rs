@@ -41,15 +41,16 @@ pub(crate) enum Delivery {
 }
 
 impl UnsavedState {
-    /// The unsaved states in the directory of a task. A new file gets a name of its own, as that of the run `token`.
+    /// The unsaved states in the directory of a task. A new file gets a name of its own, as that of the last run there.
     pub(crate) async fn find(
         service: Arc<dyn StateService>,
         agent: MemberId,
         task: TaskName,
         dir: PathBuf,
-        token: Token,
     ) -> Vec<Self> {
         let find = move || {
+            let unknown = || Token { epoch: Epoch(0), run: uuid::Uuid::new_v4().into() };
+            let token = backend_http::last_run(&dir).unwrap_or_else(unknown);
             let (run, note) = (hex(&token.run.into_bytes()), token.epoch.to_string());
             let picked_up =
                 backend_http::pick_up_errored(&dir, &run, &note, |content| Content::of_file(content).is_ok());

@@ -134,6 +134,7 @@ impl World {
         if let Some(lost) = self.checks.resources.iter().find(|resource| !stored.contains(resource)) {
             return Err(("state", format!("the acknowledged resource {lost} is not in the state")));
         }
+        self.check_unsaved(leader, &stored)?;
         for task in shown.specs.iter().map(|spec| definition(spec)) {
             let applied = self.checks.applied.get(&task);
             if (task.0 == self.module || self.checks.following.contains(&task)) && applied != Some(&self.consul) {

@@ -200,6 +200,9 @@ impl World {
         if self.scenario.delegates {
             self.poll_leader(life);
         }
+        if self.scenario.loses_states() {
+            self.deliver_left_behind(life);
+        }
         if self.scenario.has_outages() {
             let delay = self.rng.range(MS, 5 * SECOND);
             self.later(life, delay, move |world| world.probe(life));

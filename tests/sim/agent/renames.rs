@@ -72,7 +72,7 @@ impl World {
     /// As `agent::driver::states_read`.
     pub(super) fn read_states(&mut self, life: Life, epoch: Epoch, tasks: BTreeSet<TaskName>) {
         let then = move |world: &mut Self, values| {
-            let has_resources = |task: &&TaskName| world.stored_resources(life, task, &values) != Ok(Vec::new());
+            let has_resources = |task: &&TaskName| world.stored_resources(life, task, &values) != Ok(BTreeSet::new());
             let read =
                 StatesRead { with_resources: Some(tasks.iter().filter(has_resources).cloned().collect()), tasks };
             world.with_coordinator(life, |coordinator, time| coordinator.handle_states(epoch, &read, time));

@@ -96,8 +96,22 @@ impl World {
         Some(Call::Begin { from: self.me(life), run, attempt })
     }
 
-    /// Starts the process, if the attempt still has authority.
+    /// The journal has the attempt.
     pub(super) fn spawn(&mut self, life: Life, run: RunId) {
+        let start = self.process(life).unwrap().attempts[&run].start.clone();
+        if self.guards_state(&start) {
+            self.spawn_over_current_state(life, &start);
+        } else {
+            self.spawn_process(life, run);
+        }
+    }
+
+    fn guards_state(&self, start: &Start) -> bool {
+        self.scenario.loses_states() && start.task == MODULE && start.purpose == Purpose::Apply
+    }
+
+    /// Starts the process, if the attempt still has authority.
+    pub(super) fn spawn_process(&mut self, life: Life, run: RunId) {
         let (now, margin) = (self.time(life.host).now, Profile::Local.timing().lease.start_margin);
         let process = self.process(life).unwrap();
         let Attempt { start, is_delegated, cancelled, .. } = &process.attempts[&run];
@@ -143,25 +157,26 @@ impl World {
         });
     }
 
-    /// Whether the guardian must end a process.
-    fn has_lost_authority(&self, child: &Child) -> bool {
-        let host = &self.hosts[child.life.host];
-        let Some(process) = host.process.as_ref().filter(|process| process.life == child.life) else { return true };
-        let (run, attempt, now) = (child.start.run, &process.attempts[&child.start.run], host.clock.now(self.now));
+    /// Whether the guardian lets the process of an attempt live.
+    pub(super) fn has_authority(&self, life: Life, run: RunId) -> bool {
+        let host = &self.hosts[life.host];
+        let Some(process) = host.process.as_ref().filter(|process| process.life == life) else { return false };
+        let (attempt, now) = (&process.attempts[&run], host.clock.now(self.now));
         let may_go_on = if attempt.is_delegated {
             let runs = &process.executor.runs;
             !runs.is_stopped(run) && runs.lease(run).is_some_and(|lease| lease.keeps_until().boot > now.boot)
         } else {
-            let lease = process.guardian.lease.filter(|lease| lease.epoch() == child.start.epoch);
-            child.start.epoch > process.guardian.stopped_until
+            let lease = process.guardian.lease.filter(|lease| lease.epoch() == attempt.start.epoch);
+            attempt.start.epoch > process.guardian.stopped_until
                 && lease.is_some_and(|it| it.is_live(Duration::ZERO, now))
         };
-        !may_go_on || attempt.cancelled.is_some()
+        may_go_on && attempt.cancelled.is_none()
     }
 
     fn look_at(&mut self, number: u64) {
         let now = self.now;
-        let Some(must_end) = self.children.get(&number).map(|child| self.has_lost_authority(child)) else { return };
+        let Some(child) = self.children.get(&number) else { return };
+        let must_end = !self.has_authority(child.life, child.start.run);
         let child = self.children.get_mut(&number).unwrap();
         if must_end {
             let grace =
@@ -213,6 +228,7 @@ impl World {
         self.later(life, 300, move |world| match start.task.as_str() {
             REVIEWED => world.end_reviewed(life, &start, outcome),
             LAB => world.end_lab(life, &start, outcome),
+            _ if world.guards_state(&start) && status != Some(0) => world.secure_state(life, &start, outcome),
             _ => world.end(life, start.run, outcome),
         });
     }

@@ -43,6 +43,8 @@ pub(super) struct Scenario {
     pub(super) delegates: bool,
     /// An operator pauses and resumes the cluster.
     pub(super) pauses: bool,
+    /// A change of every task of the files, of which the checkers know nothing.
+    pub(super) weaken: fn(&mut TaskSpec),
     pub(super) faults: &'static [Fault],
 }
 
@@ -62,10 +64,10 @@ const ANY: &[Fault] = &[
 
 impl Scenario {
     pub(super) const MIXED: Self =
-        Self { name: "agent-mixed", agents: 3, delegates: false, pauses: false, faults: ANY };
+        Self { name: "agent-mixed", agents: 3, delegates: false, pauses: false, weaken: |_| {}, faults: ANY };
     pub(super) const PAUSES: Self = Self { name: "agent-pauses", pauses: true, ..Self::MIXED };
     pub(super) const HOLDS: Self = Self { name: "agent-holds", ..Self::MIXED };
-    const DELEGATED: Self = Self { name: "agent-delegated", delegates: true, ..Self::MIXED };
+    pub(super) const DELEGATED: Self = Self { name: "agent-delegated", delegates: true, ..Self::MIXED };
     /// Writes wait for less than a lease, and leaders die meanwhile.
     pub(super) const STALLS: Self =
         Self { name: "agent-stalls", faults: &[Fault::Stall, Fault::LoseTcp, Fault::KillLeader], ..Self::MIXED };
@@ -75,9 +77,8 @@ impl Scenario {
     pub(super) const SINGLE: Self = Self {
         name: "agent-single",
         agents: 1,
-        delegates: false,
-        pauses: false,
         faults: &[Fault::Kill, Fault::PowerLoss, Fault::SlowDisk, Fault::Terminate, Fault::Reload],
+        ..Self::MIXED
     };
     pub(super) const CALM: Self = Self { name: "agent-calm", faults: &[], ..Self::SINGLE };
     /// Agents check Consul, and lose it when these faults are over. A step-down would keep the lowest id from leading.
@@ -86,10 +87,14 @@ impl Scenario {
         faults: &[Fault::Kill, Fault::PowerLoss, Fault::Partition, Fault::LoseTcp, Fault::StopLeader, Fault::Terminate],
         ..Self::MIXED
     };
-    const OPERATED: Self = Self { name: "agent-operated", ..Self::MIXED };
-    const OPERATED_DELEGATED: Self = Self { name: "agent-operated-delegated", ..Self::DELEGATED };
+    pub(super) const OPERATED: Self = Self { name: "agent-operated", ..Self::MIXED };
+    pub(super) const OPERATED_DELEGATED: Self = Self { name: "agent-operated-delegated", ..Self::DELEGATED };
     const RENAMES: Self = Self { name: "agent-renames", ..Self::MIXED };
-    pub(super) const ALL: [Self; 12] = [
+    const UNSAVED: Self = Self { name: "agent-unsaved", ..Self::MIXED };
+    const UNSAVED_DELEGATED: Self = Self { name: "agent-unsaved-delegated", ..Self::DELEGATED };
+    pub(super) const ALL: [Self; 14] = [
+        Self::UNSAVED,
+        Self::UNSAVED_DELEGATED,
         Self::OPERATED,
         Self::OPERATED_DELEGATED,
         Self::RENAMES,
@@ -113,6 +118,11 @@ impl Scenario {
         self.name == Self::RENAMES.name
     }
 
+    /// Whether applies are slow, and give up a write of their state.
+    pub(super) fn loses_states(&self) -> bool {
+        [Self::UNSAVED.name, Self::UNSAVED_DELEGATED.name].contains(&self.name)
+    }
+
     /// Whether this task is in the files from the start to the end.
     pub(super) fn keeps(&self, task: &str) -> bool {
         [BACKUP, MANUAL, REVIEWED, GUARDED].contains(&task) || task == MODULE && !self.renames()
@@ -132,6 +142,8 @@ impl Scenario {
             ]
         } else if self.renames() {
             &["states moved"]
+        } else if self.loses_states() {
+            &["states rescued"]
         } else {
             &["events"]
         }
@@ -198,6 +210,7 @@ pub(super) fn files(scenario: &Scenario, module_name: &str, has_extra: bool) -> 
         files.extend(operated());
     }
     files.extend(has_extra.then(|| command("extra", on_consul())));
+    files.iter_mut().for_each(scenario.weaken);
     files
 }
 

@@ -18,6 +18,7 @@ use super::pause::Operator;
 use super::reviews::Reviews;
 use super::runs::Child;
 use super::scenario::{CALM_FROM, MODULE, MS, SECOND, Scenario};
+use super::unsaved::Unsaved;
 use crate::event_queue::EventQueue;
 use crate::leadership::clock::Real;
 use crate::leadership::facts::Violation;
@@ -63,6 +64,7 @@ pub(super) struct World {
     pub(super) reviews: Reviews,
     pub(super) guarded: Guarded,
     pub(super) lab: Lab,
+    pub(super) unsaved: Unsaved,
     /// The name of the module in the files.
     pub(super) module: &'static str,
     pub(super) checks: Checks,
@@ -106,6 +108,7 @@ impl World {
             reviews: Reviews::default(),
             guarded: Guarded::default(),
             lab: Lab::default(),
+            unsaved: Unsaved::default(),
             module: MODULE,
             checks: Checks::default(),
             stats: Stats::default(),
@@ -135,6 +138,9 @@ impl World {
         }
         if self.scenario.renames() {
             self.soon(CALM_FROM, Self::rename);
+        }
+        if self.scenario.loses_states() {
+            self.after(2 * SECOND, Self::import_resources);
         }
         self.run_until(CALM_FROM)?;
         let mut unmet = Ok(());

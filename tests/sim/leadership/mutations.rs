@@ -4,7 +4,7 @@
 //! must break within a bounded number of seeds.
 //!
 //! `HorizonFirst` is missing here, because without it only three rare losses in a row cause an error.
-//! `leadership::forgetting` tests that history.
+//! `leadership::replication::forgetting` tests that history.
 
 use quorate_core::cluster::leadership::{Rule, Rules};
 

@@ -8,7 +8,7 @@
 //!
 //! # Not here
 //!
-//! Gossip's generations and bumps (`membership::renewals`). Clocks of others, which are compared and never believed
+//! Gossip's generations and bumps (`membership::identity_renewals`). Clocks of others, which are compared and never believed
 //! (`leading::followers`).
 
 use std::net::SocketAddr;

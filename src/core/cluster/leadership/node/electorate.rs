@@ -77,7 +77,7 @@ impl Node {
         self.voters().iter().any(|v| v.id == self.me.id && v.instance == self.me.instance)
     }
 
-    /// Whether only `change_pair` changes the voters (K7).
+    /// Whether only `wanted_pair` changes the voters (K7).
     pub(crate) fn is_tiebreaker_in_use(&self) -> bool {
         self.acceptor.tiebreaker_generation().is_some()
     }

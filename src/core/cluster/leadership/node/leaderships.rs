@@ -4,7 +4,7 @@
 //!
 //! # Not here
 //!
-//! How long runs may outlive their leader (`runtime`). This state machine makes no decision with these times.
+//! How long runs may outlive their leader (`journal`). This state machine makes no decision with these times.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

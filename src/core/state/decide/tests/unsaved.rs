@@ -67,6 +67,28 @@ fn a_higher_serial_does_not_erase_the_resources_of_a_later_run() {
 }
 
 #[test]
+fn an_unsaved_state_does_not_erase_what_a_person_has_pushed() {
+    let mut world = World::new();
+    world.begin_apply(token(1, 1));
+    world.put(token(1, 1), "i", with(1, &["a"]));
+    world.finish();
+    let push = Request::Push { content: with(2, &["a", "imported"]), force: false };
+    assert_eq!(world.placed(Caller::Operator, push), [(Reason::LostApply, false)], "the push removes the lock");
+    assert!(matches!(world.rescue(token(1, 1), with(5, &["a", "b"])), StateAnswer::Conflict(_)));
+}
+
+#[test]
+fn an_unsaved_state_does_not_erase_that_of_an_earlier_run_which_came_late() {
+    let mut world = World::new();
+    world.begin_apply(token(1, 1));
+    world.put(token(1, 1), "i", with(1, &["a"]));
+    world.begin_apply(token(2, 2));
+    world.finish();
+    assert_eq!(world.rescue(token(1, 1), with(2, &["a", "b"])), StateAnswer::Done);
+    assert!(matches!(world.rescue(token(2, 2), with(5, &["a", "c"])), StateAnswer::Conflict(_)));
+}
+
+#[test]
 fn a_file_from_the_time_of_another_backend_is_not_the_first_state() {
     let mut world = World::new();
     assert!(matches!(world.rescue(token(0, 9), with(5, &["a"])), StateAnswer::Conflict(_)));

@@ -189,7 +189,7 @@ impl Pair {
         machine.runs_stopped(now);
     }
 
-    /// Stops an agent as the runtime does: when another one leads and does not need this one, or after two seconds.
+    /// Stops an agent as the agent does: when another one leads and does not need this one, or after two seconds.
     pub(super) fn stop_orderly(&mut self, number: u8) {
         self.step_down(number, true);
         for _ in 0..200 {

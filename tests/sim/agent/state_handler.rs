@@ -1,0 +1,140 @@
+//! The leader's handler of Terraform state, as `run::state`: the reads and writes around the decisions of the core.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_core::commit::ProposeError;
+use quorate_core::coordinator::{self, Answer, ChangeError};
+use quorate_core::hold::Change;
+use quorate_core::records::{RUN, STATE_CONTENT, Values};
+use quorate_core::state::holds::{Cause, HoldChanges};
+use quorate_core::state::{
+    self, Caller, Decision, Document, Fence, Leadership, Request, StateAnswer, StateCall, Token,
+};
+use quorate_core::task::TaskName;
+
+use super::host::Then;
+use super::terraform::State;
+use super::world::{Life, World};
+
+/// A request that is being answered. A later one of its task replaces it, because its caller has given up.
+#[derive(Debug, Clone)]
+struct Served {
+    life: Life,
+    leadership: Leadership,
+    task: TaskName,
+    number: u64,
+}
+
+/// The decision of the real state service about a call, from these registers.
+fn decide(call: StateCall, values: &Values, leadership: &Leadership) -> (Decision, HoldChanges) {
+    let (task, cause, index) = (call.task.clone(), Cause::of(&call), state::index_key(&call.task));
+    let before = Document::decode(values.get(&index).map(Vec::as_slice)).unwrap();
+    let content = state::needs(&call, &before).and_then(|key| values.get(&key).cloned());
+    let fence =
+        RUN.get(values, &task).map(|it| Fence { token: Token { epoch: it.epoch, run: it.run }, finished: it.finished });
+    let decision = state::decide(call, before.clone(), content, fence, leadership, 0);
+    if decision.answer != StateAnswer::Done {
+        return (decision, HoldChanges::default());
+    }
+    let written = decision.writes.iter().find(|entry| entry.key == index);
+    let after = written.map_or_else(|| before.clone(), |entry| Document::decode(entry.value.as_deref()).unwrap());
+    (decision, cause.changes(&task, &before, &after, state::CONTENT_MAX as u64))
+}
+
+impl World {
+    fn leadership(&mut self, life: Life) -> Option<Leadership> {
+        let now = self.time(life.host).now;
+        let process = self.process(life)?;
+        let (lease, view) = (process.lease.filter(|lease| lease.is_live(Duration::ZERO, now))?, process.cluster.view());
+        let leader = view.leader.clone().filter(|leader| *leader == view.observer)?;
+        Some(Leadership { leader, epoch: lease.epoch(), cluster: view.cluster? })
+    }
+
+    fn is_served(&mut self, served: &Served) -> bool {
+        self.process(served.life).is_some_and(|it| it.state_locks.get(served.task.as_str()) == Some(&served.number))
+    }
+
+    /// Reads the registers one after the other, decides, places holds, writes, and releases holds.
+    pub(super) fn serve_state(&mut self, life: Life, call: StateCall, then: Then<StateAnswer>) {
+        let Some(leadership) = self.leadership(life) else { return };
+        let served = Served { life, leadership, task: call.task.clone(), number: self.number() };
+        self.process(life).unwrap().state_locks.insert(call.task.to_string(), served.number);
+        let prefixes = vec![RUN.register.key(&call.task), STATE_CONTENT.key(&call.task), state::index_key(&call.task)];
+        let serve = move |world: &mut Self, values: Values| {
+            if !world.is_served(&served) {
+                return;
+            }
+            let settles = call.request == Request::Settle;
+            let (mut decision, HoldChanges { placed, released }) = decide(call, &values, &served.leadership);
+            if placed.is_empty() && !(settles && decision.answer == StateAnswer::Done) {
+                return world.write_state(served, decision, released, then);
+            }
+            let write = move |world: &mut Self, served, held: Option<String>| {
+                decision.answer = held.filter(|_| settles).map_or(decision.answer, StateAnswer::Conflict);
+                world.write_state(served, decision, released, then);
+            };
+            world.change_state_holds(served, placed, write);
+        };
+        self.read_each(life, prefixes, Values::new(), Box::new(serve));
+    }
+
+    fn write_state(&mut self, served: Served, decision: Decision, released: Vec<Change>, then: Then<StateAnswer>) {
+        let (Decision { answer, writes }, life, epoch) = (decision, served.life, served.leadership.epoch);
+        let has_writes = !writes.is_empty();
+        let written = move |world: &mut Self, outcome: Result<(), ProposeError>| match outcome {
+            Err(error) => then(world, StateAnswer::Unknown(error.to_string())),
+            Ok(()) if !released.is_empty() => {
+                world.change_state_holds(served, released, move |world, _, _| then(world, answer));
+            }
+            Ok(()) if has_writes || world.leadership(life) == Some(served.leadership) => then(world, answer),
+            Ok(()) => {}
+        };
+        if has_writes { self.propose(life, epoch, writes, Box::new(written)) } else { written(self, Ok(())) }
+    }
+
+    /// Goes on with the reason why the task is held afterwards. After a refusal the caller runs into its timeout.
+    fn change_state_holds(
+        &mut self,
+        served: Served,
+        changes: Vec<Change>,
+        next: impl FnOnce(&mut Self, Served, Option<String>) + 'static,
+    ) {
+        if !self.is_served(&served) {
+            return;
+        }
+        self.unsaved.note_changes(&changes);
+        let (life, request) = (served.life, coordinator::Request::ChangeHolds { task: served.task.clone(), changes });
+        let then = move |world: &mut Self, result: Result<Answer, ChangeError>| {
+            if let (Ok(Answer::Held(held)), true) = (result, world.is_served(&served)) {
+                world.deliver(life, Box::new(move |world| next(world, served, held)));
+            }
+        };
+        self.request(life, request, Box::new(then));
+    }
+
+    /// Reads these prefixes, the last one first.
+    fn read_each(&mut self, life: Life, mut prefixes: Vec<String>, mut values: Values, then: Then<Values>) {
+        let Some(prefix) = prefixes.pop() else { return then(self, values) };
+        let next = move |world: &mut Self, more| {
+            values.extend(more);
+            world.read_each(life, prefixes, values, then);
+        };
+        self.read(life, prefix, Box::new(next));
+    }
+
+    /// The resources in the state that this leader has. `Err`: it cannot be read.
+    pub(super) fn stored_resources(
+        &mut self,
+        life: Life,
+        task: &str,
+        values: &Values,
+    ) -> Result<BTreeSet<u64>, String> {
+        let call = StateCall { task: task.into(), caller: Caller::Operator, request: Request::Get { version: None } };
+        match decide(call, values, &self.leadership(life).ok_or("nobody leads")?).0.answer {
+            StateAnswer::Content { content, .. } => Ok(State::decode(&content).resources),
+            StateAnswer::Nothing => Ok(BTreeSet::new()),
+            other => Err(format!("{other:?}")),
+        }
+    }
+}
