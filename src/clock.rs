@@ -1,4 +1,4 @@
-//! The clocks of the agent. Besides this module, only the guardian reads one.
+//! The clocks of the agent and its guardian. They are the same for all processes of the machine, so readings can be compared.
 #![expect(clippy::disallowed_methods, reason = "this is the home of the clocks")]
 
 mod zone;

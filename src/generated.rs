@@ -12,6 +12,6 @@ pub(crate) fn check(page: &str, current: &str) {
     let differs = found.lines().zip(current.lines()).find(|(found, current)| found != current);
     assert!(
         found == current,
-        "{page} is not current, first at {differs:?}: write it by UPDATE_DOCS=1 cargo test --lib reference"
+        "{page} is not current, first at {differs:?}: write it by UPDATE_DOCS=1 cargo test --workspace --lib reference"
     );
 }

@@ -39,7 +39,7 @@
 //! nothing. Runs would inherit ignored or masked signals, but handlers are reset for them (also when the agent itself
 //! was started with SIGINT ignored, as shells do for background jobs).
 //!
-//! Only SIGKILL ends it early. Then the agent gets [`Notice::Lost`]. It is a subreaper too, so it inherits the runs,
+//! Only SIGKILL ends it early. Then the agent gets [`GuardianEvent::Lost`]. It is a subreaper too, so it inherits the runs,
 //! and [`Guardian::sweep_orphans`] kills them. The kernel has interrupted the first process of each run by then. If the
 //! agent dies too, the [`reaper`] kills the runs at once, and the next agent checks that again ([`end_leftovers`]).
 //!
@@ -51,7 +51,6 @@
 
 mod cgroup;
 mod client;
-mod clock;
 pub mod core_dumps;
 mod environment;
 mod frames;
@@ -68,7 +67,7 @@ mod spawn_request;
 mod stderr;
 mod tree;
 
-pub use client::{Containment, Guardian, GuardianError, Notice};
+pub use client::{Containment, Guardian, GuardianError, GuardianEvent};
 pub use environment::{RUN_ID, run_env};
 pub use leftovers::end_leftovers;
 pub use message::{Bounds, Cause, Datagram, Exit, Launch, OnDeath, Refusal, RunKey, Stream, User};

@@ -7,6 +7,7 @@ pub mod at_rest;
 pub mod blobs;
 pub mod control;
 pub mod fetch;
+pub mod forward;
 pub mod gossip;
 pub mod keepalive;
 pub mod persist;

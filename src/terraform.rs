@@ -1,9 +1,9 @@
 //! Terraform and OpenTofu: generates the workspace of a task, and decides the steps that apply it.
 //!
-//! This module decides *what* to run and what an exit code means, but starts no process. The runtime starts each step
+//! This module decides *what* to run and what an exit code means, but starts no process. The runner starts each step
 //! through the guardian, which ends it when the agent's authority ends.
 //!
-//! One run, from the runtime's side:
+//! One run, from the runner's side:
 //!
 //! 1. at start, once: [`binary::find`];
 //! 2. [`workspace::write`] the files of the task into its directory;

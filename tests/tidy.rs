@@ -10,16 +10,18 @@ const CORE: &[(&str, &[&str])] = &[
     ("cluster", &[]),
     ("rules", &[]),
     ("ids", &[]),
+    ("hold", &["ids"]),
     ("revision", &["ids"]),
-    ("task", &["cluster", "ids", "revision", "rules"]), // Only `cluster::Now`, see below.
-    ("delegation", &["cluster", "revision", "task"]),   // Its clock, its lease and its timing.
-    ("journal", &["cluster", "records", "task"]),
+    ("task", &["cluster", "hold", "ids", "revision", "rules"]), // Only `cluster::Now`, see below.
+    ("delegation", &["cluster", "revision", "task"]),           // Its clock, its lease and its timing.
+    ("journal", &["cluster", "records", "task"]),               // One layer with `records`, which names its types.
     ("roster", &["task"]),
     ("parts", &[]),
-    ("state", &["ids", "parts"]),
+    ("state", &["hold", "ids", "parts"]),
     ("keyring", &[]),
     ("access", &[]),
-    ("records", &["access", "cluster", "journal", "keyring", "parts", "revision", "roster", "task"]),
+    ("records", &["access", "cluster", "hold", "journal", "keyring", "parts", "revision", "roster", "task"]),
+    ("restore", &["cluster", "journal", "records"]),
     ("commit", &["cluster", "records", "rules"]),
     (
         "coordinator",
@@ -28,6 +30,7 @@ const CORE: &[(&str, &[&str])] = &[
             "cluster",
             "commit",
             "delegation",
+            "hold",
             "journal",
             "parts",
             "records",
@@ -76,6 +79,8 @@ const IMPURE: &[&str] = &[
 #[test]
 fn modules_use_only_lower_layers() {
     let mut wrong = Vec::new();
+    let declared = lines_of("src/core/lib").into_iter().filter(|(_, _, text)| text.starts_with("pub mod "));
+    assert_eq!(declared.count(), CORE.len(), "every module of the core needs its row");
     for (module, may) in CORE {
         let is_in_core = |named: &str| CORE.iter().any(|(name, _)| *name == named);
         wrong.extend(uses_of("src/core", module, |named| is_in_core(named) && !may.contains(&named)));
@@ -222,11 +227,14 @@ fn sources(dir: &Path, files: &mut Vec<PathBuf>) {
     }
 }
 
-/// The first segment of each `crate::x` in a line of code.
+/// The first segment of each `crate::x` or `crate::{x, y}` in a line of code.
 fn modules_named(text: &str) -> Vec<String> {
     let code = text.split("//").next().unwrap_or_default();
-    let after = code.split("crate::").skip(1);
-    after.map(|rest| rest.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect()).collect()
+    let paths = code.split("crate::").skip(1).flat_map(|rest| match rest.strip_prefix('{') {
+        Some(list) => list.split(", ").collect(),
+        None => vec![rest],
+    });
+    paths.map(|rest| rest.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect()).collect()
 }
 
 /// Every line of product code below a folder: test modules are left out.

@@ -7,7 +7,7 @@
 //!
 //! # Not here
 //!
-//! The role that a request needs (`http`), and the rights of a role (`access`).
+//! The role that a request needs (`api::routes`), and the rights of a role (`access`).
 
 mod token_store;
 

@@ -1,12 +1,11 @@
 //! Starts the parts of an agent in order and connects them. Then [`event_loop`] drives the coordinator.
 
-mod base;
 mod consul;
 mod event_loop;
 mod execution;
 pub mod files;
-mod forward;
 mod last_known;
+mod peer_handle;
 mod probes;
 mod publish;
 mod readiness;
@@ -23,10 +22,10 @@ use quorate_proto::identity::AgentRole;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use self::base::Base;
 use self::consul::ConsulWatches;
 use self::event_loop::{EventLoop, Queues};
 use self::execution::Execution;
+use self::peer_handle::PeerHandle;
 use self::probes::Probes;
 use self::publish::Published;
 use self::services::Services;
@@ -75,32 +74,32 @@ pub struct Agent {
 impl Agent {
     /// Starts all parts. `seed` is the only randomness of the core.
     pub async fn start(settings: Settings, seed: Seeds) -> Result<Self, StartError> {
-        let (base, from_base) = Base::start(&settings, &seed).await?;
-        let published = Published::new(&settings, &base);
+        let (peer, channels) = PeerHandle::start(&settings, &seed).await?;
+        let published = Published::new(&settings, &peer);
         let senders = notices::senders(&settings).map_err(|(name, why)| StartError::Notify { name, why })?;
         let (requests, request_queue) = mpsc::channel(REQUEST_QUEUE);
-        let services = Services::start(&settings, &base, &published, requests.clone());
+        let services = Services::start(&settings, &peer, &published, requests.clone());
         let (execution, from_execution) =
-            Execution::start(&settings, &seed, &base, &published, &services, from_base.runs)?;
+            Execution::start(&settings, &seed, &peer, &published, &services, channels.runs)?;
         let (consul, consul_queue) = watches(settings.tasks.consul.as_ref(), &seed).await?;
         let (reload, hang_up) = mpsc::channel(1);
         let shutdown = CancellationToken::new();
-        let watchdog = Watchdog { replica: base.replica.clone(), requests: requests.clone() };
+        let watchdog = Watchdog { replica: peer.replica.clone(), requests: requests.clone() };
         let (state, credentials) = (services.state_service.clone(), services.credentials.clone());
         let authorizer = services.authorizer.clone();
-        let handle = services.handle(&settings, &base, &published, from_execution.log_reader, requests, senders);
+        let handle = services.handle(&settings, &peer, &published, from_execution.log_reader, requests, senders);
         let may_take_over = settings.network.is_some() && settings.cluster.role == AgentRole::Agent;
         let (client, members) = (consul.as_ref().map(ConsulWatches::client), handle.member_health.clone());
-        let probes = Probes::start(&settings, &base, &execution, client, members.filter(|_| may_take_over));
+        let probes = Probes::start(&settings, &peer, &execution, client, members.filter(|_| may_take_over));
         let queues = Queues {
-            notices: from_base.notices,
+            notices: channels.notices,
             requests: request_queue,
             calls: from_execution.calls,
             hang_up,
             shutdown: shutdown.clone(),
-            failed: from_base.failed,
+            failed: channels.failed,
             guardian: from_execution.guardian,
-            death_notice: from_base.death_notice,
+            death_notice: channels.death_notice,
             consul: consul_queue,
             probes,
         };
@@ -109,10 +108,10 @@ impl Agent {
             let working_dir = settings.runs.working_dir.clone();
             tokio::spawn(async move { runner.report_unsaved_states(tasks, working_dir).await });
         }
-        let event_loop = EventLoop::new(settings, &seed, base, authorizer, execution, consul, published);
+        let event_loop = EventLoop::new(settings, &seed, peer, authorizer, execution, consul, published);
         Ok(Self {
             handle,
-            forwarded: from_base.forwarded,
+            forwarded: channels.forwarded,
             state,
             credentials,
             state_listener_addr: from_execution.state_listener_addr,

@@ -13,7 +13,7 @@ use quorate_proto::{Epoch, MemberId};
 use serde::{Deserialize, Serialize};
 use tracing::debug;
 
-use super::leadership::Leadership;
+use super::past_leader::PastLeader;
 use crate::peer::replica::Replica;
 
 /// Register prefix.
@@ -43,8 +43,8 @@ impl StoredLeadership {
         Entry::new(key(Epoch(self.epoch)), serde_json::to_vec(self).ok())
     }
 
-    fn read(self) -> Option<Leadership> {
-        Some(Leadership {
+    fn read(self) -> Option<PastLeader> {
+        Some(PastLeader {
             leader: MemberId::new(self.leader).ok()?,
             epoch: Epoch(self.epoch),
             from: DateTime::from_timestamp_millis(self.from)?,
@@ -55,8 +55,8 @@ impl StoredLeadership {
     }
 }
 
-impl From<&Leadership> for StoredLeadership {
-    fn from(of: &Leadership) -> Self {
+impl From<&PastLeader> for StoredLeadership {
+    fn from(of: &PastLeader) -> Self {
         let short = |text: &str| text[..text.floor_char_boundary(REASON_MAX)].to_owned();
         Self {
             epoch: of.epoch.0,
@@ -70,17 +70,17 @@ impl From<&Leadership> for StoredLeadership {
 }
 
 /// The stored leaderships that this agent has, oldest first.
-pub async fn all(replica: &Replica) -> Vec<Leadership> {
+pub async fn all(replica: &Replica) -> Vec<PastLeader> {
     // Without the key the list is empty. Nothing depends on it.
     let Ok(found) = replica.list(PREFIX).await else { return Vec::new() };
     let kept = found.iter().filter_map(|(_, value)| serde_json::from_slice::<StoredLeadership>(value).ok()?.read());
-    let mut kept: Vec<Leadership> = kept.collect();
+    let mut kept: Vec<PastLeader> = kept.collect();
     kept.sort_by_key(|of| of.epoch);
     kept
 }
 
 /// The stored leadership of this epoch, if this agent has it.
-pub(super) async fn of(replica: &Replica, leader: &MemberId, epoch: Epoch) -> Option<Leadership> {
+pub(super) async fn of(replica: &Replica, leader: &MemberId, epoch: Epoch) -> Option<PastLeader> {
     let value = replica.get(&key(epoch)).await.ok()??;
     let found = serde_json::from_slice::<StoredLeadership>(&value).ok()?.read()?;
     (found.epoch == epoch && found.leader == *leader).then_some(found)
@@ -91,7 +91,7 @@ fn key(epoch: Epoch) -> String {
 }
 
 /// Stores the new leadership, and how the one before ended. `seen`: the leaderships that this agent saw, oldest first.
-pub(super) async fn begin(replica: Replica, own: Leadership, seen: Arc<Vec<Leadership>>) {
+pub(super) async fn begin(replica: Replica, own: PastLeader, seen: Arc<Vec<PastLeader>>) {
     tokio::time::sleep(WRITE_DELAY).await;
     let entries: Vec<Entry> = entries(&all(&replica).await, &own, &seen).iter().map(StoredLeadership::entry).collect();
     match replica.propose(own.epoch, entries).await {
@@ -102,7 +102,7 @@ pub(super) async fn begin(replica: Replica, own: Leadership, seen: Arc<Vec<Leade
 
 /// The entries to write: earlier leaderships without an end, now with their end; leaderships that this agent saw and
 /// that ended before they were stored; and the new one.
-fn entries(kept: &[Leadership], own: &Leadership, seen: &[Leadership]) -> Vec<StoredLeadership> {
+fn entries(kept: &[PastLeader], own: &PastLeader, seen: &[PastLeader]) -> Vec<StoredLeadership> {
     let mut entries = Vec::new();
     for open in kept.iter().filter(|of| of.until.is_none() && of.epoch < own.epoch) {
         // This agent may have missed the end. Then it is only known that it was before the next leadership began.
@@ -114,7 +114,7 @@ fn entries(kept: &[Leadership], own: &Leadership, seen: &[Leadership]) -> Vec<St
             leader if *leader == open.leader => "it led again later; nobody saw the end of this leadership".to_owned(),
             _ => next.why.clone(),
         });
-        entries.push(StoredLeadership::from(&Leadership { until: Some(until), end, ..open.clone() }));
+        entries.push(StoredLeadership::from(&PastLeader { until: Some(until), end, ..open.clone() }));
     }
     // Leaderships that lasted less than `WRITE_DELAY`. Older ones than the newest stored entry were left out by an
     // earlier leader.
@@ -127,7 +127,7 @@ fn entries(kept: &[Leadership], own: &Leadership, seen: &[Leadership]) -> Vec<St
 
 /// Combines the stored leaderships with those that this agent saw, oldest first. The stored ones come from the leaders
 /// themselves. The end of the newest is often known only from what this agent saw.
-pub fn merged(kept: Vec<Leadership>, seen: &[Leadership]) -> Vec<Leadership> {
+pub fn merged(kept: Vec<PastLeader>, seen: &[PastLeader]) -> Vec<PastLeader> {
     let mut all = kept;
     for of in seen {
         match all.iter_mut().find(|known| known.epoch == of.epoch && known.leader == of.leader) {
@@ -156,8 +156,8 @@ mod tests {
         DateTime::from_timestamp_millis(millis).unwrap()
     }
 
-    fn led(leader: &str, epoch: u64, from: i64, until: Option<i64>, end: &str) -> Leadership {
-        Leadership {
+    fn led(leader: &str, epoch: u64, from: i64, until: Option<i64>, end: &str) -> PastLeader {
+        PastLeader {
             leader: MemberId::new(leader).unwrap(),
             epoch: Epoch(epoch),
             from: at(from),

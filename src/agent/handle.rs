@@ -15,12 +15,13 @@ use crate::cluster::Lease;
 use crate::run::logs;
 use crate::run::state::service::ClusterState;
 
-pub use super::leadership::{LEADERSHIPS_MAX, Leadership};
+pub use super::past_leader::{LEADERSHIPS_MAX, PastLeader};
 pub use super::request::{CancelledReport, ChangeError, InputsView, LastKnown, Plan, ReloadReport, Request, RunMode};
 pub use super::settings::TaskObjects;
 pub use super::snapshot::ClusterSnapshot;
 pub use crate::access::Caller;
 pub use crate::peer::api_request::{ApiRequest, ApiResponse, ForwardError, Forwarded};
+pub use crate::peer::forward::Forward;
 pub use crate::report::health::{Check, Health};
 pub use crate::report::metrics::text::MetricsText;
 pub use crate::report::tasks_snapshot::{ConsulFault, ConsulReport, ExecutorView, TasksSnapshot};
@@ -32,6 +33,8 @@ pub struct Handle {
     pub snapshots: Snapshots,
     /// The requests to the agent. The queue is bounded, so the API waits when it is full.
     pub requests: mpsc::Sender<Request>,
+    /// The requests for the leader, while this agent follows.
+    pub to_leader: mpsc::Sender<Forward>,
     /// The Terraform state that the cluster keeps; `None`: it keeps none.
     pub state: Option<Arc<ClusterState>>,
     /// Saves and restores snapshots; `None`: this agent stores no data.

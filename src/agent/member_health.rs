@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
 
 use super::epochs;
-use super::leadership::Leadership;
+use super::past_leader::PastLeader;
 use crate::clock;
 use crate::cluster::View;
 use crate::cluster::member::MemberState;
@@ -106,12 +106,12 @@ impl MemberHealthService {
     }
 
     /// Past leaders, oldest first: the stored list combined with those that this agent has `seen`.
-    pub async fn leaderships(&self, seen: &[Leadership]) -> Vec<Leadership> {
+    pub async fn leaderships(&self, seen: &[PastLeader]) -> Vec<PastLeader> {
         epochs::merged(epochs::all(&self.replica).await, seen)
     }
 
     /// The leadership of this epoch, as its leader stored it. `None`: that has not arrived here.
-    pub async fn leadership(&self, leader: &MemberId, epoch: Epoch) -> Option<Leadership> {
+    pub async fn leadership(&self, leader: &MemberId, epoch: Epoch) -> Option<PastLeader> {
         epochs::of(&self.replica, leader, epoch).await
     }
 

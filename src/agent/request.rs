@@ -11,7 +11,6 @@ use tokio::sync::oneshot;
 use crate::access::Caller;
 use crate::coordinator::UpgradeReport;
 pub use crate::coordinator::{CancelledReport, ChangeError, InputsView, Plan, RunMode};
-use crate::peer::api_request::{ApiRequest, ApiResponse, ForwardError};
 use crate::records::Pause;
 use crate::report::tasks_snapshot::TasksSnapshot;
 use crate::revision::RevisionId;
@@ -219,8 +218,6 @@ pub enum Request {
     },
     /// Leave the cluster for good, then stop the process.
     Leave(oneshot::Sender<Result<(), String>>),
-    /// Send a request to the leader over the control connection.
-    Forward(ApiRequest, oneshot::Sender<Result<ApiResponse, ForwardError>>),
     /// Enable or disable a task (leader only).
     SetEnabled {
         /// The caller.

@@ -1,4 +1,4 @@
-//! The settings of the runtime, completely resolved. This module reads no files and no environment.
+//! The settings of the agent, completely resolved. This module reads no files and no environment.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;

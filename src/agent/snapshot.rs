@@ -7,7 +7,7 @@ use chrono::{DateTime, Utc};
 use quorate_proto::MemberId;
 use quorate_proto::identity::AgentRole;
 
-use super::leadership::{LEADERSHIPS_MAX, Leadership};
+use super::past_leader::{LEADERSHIPS_MAX, PastLeader};
 use crate::clock;
 use crate::cluster::View;
 use crate::cluster::member::MemberState;
@@ -24,7 +24,7 @@ pub struct ClusterSnapshot {
     /// Why it leads (the text of the last change of leader), for people.
     pub leader_why: String,
     /// The leaderships that this agent saw since it started, oldest first: the newest [`LEADERSHIPS_MAX`].
-    pub leaderships: Arc<Vec<Leadership>>,
+    pub leaderships: Arc<Vec<PastLeader>>,
     /// False without a `gossip` block: a single agent (then `/status/cluster` is 405 as in CTS).
     pub high_availability: bool,
     /// Whether this agent encrypts stored data (tasks, events, Terraform state); `None`: a single agent.
@@ -45,7 +45,7 @@ pub(super) struct ClusterHistory {
     leader_since: Option<DateTime<Utc>>,
     why: String,
     /// Oldest first.
-    leaderships: Arc<Vec<Leadership>>,
+    leaderships: Arc<Vec<PastLeader>>,
     high_availability: bool,
     state_at_rest: Option<bool>,
 }
@@ -72,7 +72,7 @@ impl ClusterHistory {
     }
 
     /// Past leaders, oldest first.
-    pub(super) fn leaderships(&self) -> Arc<Vec<Leadership>> {
+    pub(super) fn leaderships(&self) -> Arc<Vec<PastLeader>> {
         self.leaderships.clone()
     }
 
@@ -132,7 +132,7 @@ impl ClusterHistory {
             past.remove(0);
         }
         let (leader, why) = (leader.clone(), self.why.clone());
-        past.push(Leadership { leader, epoch: view.epoch, from: now, until: None, why, end: String::new() });
+        past.push(PastLeader { leader, epoch: view.epoch, from: now, until: None, why, end: String::new() });
     }
 
     /// Ends the newest leadership, as far as this agent knows.

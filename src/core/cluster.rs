@@ -41,7 +41,7 @@ use dispatch::Shown;
 pub use durable::Durable;
 use encoding::{Renewals, control_bytes};
 use leadership::registers::Registers;
-use leadership::{Leadership, Leaderships, Peer, Released, Rules};
+use leadership::{Leadership, PastLeaders, Peer, Released, Rules};
 pub use lease::Lease;
 use membership::{Membership, Routes};
 use missing::MissingVoters;
@@ -424,7 +424,7 @@ impl Cluster {
     }
 
     /// The known leaderships, with the time when this agent first heard of them.
-    pub fn leaderships(&self) -> &Leaderships {
+    pub fn leaderships(&self) -> &PastLeaders {
         self.leadership.leaderships()
     }
 

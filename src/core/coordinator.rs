@@ -75,7 +75,7 @@ use self::sequence::Sequence;
 pub use self::snapshot::{ExecutorView, Snapshot};
 use self::state::State;
 pub use self::tenure::{SUCCESSOR_WAIT, Tenure};
-use crate::cluster::leadership::{Leaderships, Released};
+use crate::cluster::leadership::{PastLeaders, Released};
 use crate::cluster::{Event, Feature, Lease, View};
 use crate::commit::ProposeError;
 use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd};
@@ -121,7 +121,7 @@ impl Coordinator {
     // The cluster.
 
     /// This agent leads. `released` and `leaderships` are those of the cluster at that moment.
-    pub fn handle_lease(&mut self, lease: Lease, released: Released, leaderships: Leaderships, time: Time) {
+    pub fn handle_lease(&mut self, lease: Lease, released: Released, leaderships: PastLeaders, time: Time) {
         self.state.time = time;
         self.tenure.begin(lease, &mut self.state);
         self.recovery.begin(lease.epoch(), released, leaderships, &mut self.state);

@@ -57,7 +57,7 @@ fn is_of_service_manager(name: &std::ffi::OsStr) -> bool {
     service_manager::VARIABLES.iter().any(|variable| name == *variable)
 }
 
-/// Settings of the runtime.
+/// Settings of the agent.
 pub(super) fn of_runtime(
     settings: config::Settings,
     objects: Objects,

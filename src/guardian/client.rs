@@ -52,7 +52,7 @@ pub enum Containment {
 
 /// A message from the guardian. Those of one run are in order, and `Exited` is the last.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Notice {
+pub enum GuardianEvent {
     /// It is up; the first notice.
     Ready {
         /// Each run gets a cgroup of its own.
@@ -174,7 +174,7 @@ struct Starting {
 struct Open {
     shared: Arc<Shared>,
     /// For [`Guardian::none`]: keeps the channel open, so that the receiver does not report a loss.
-    _silent: Option<mpsc::Sender<Notice>>,
+    _silent: Option<mpsc::Sender<GuardianEvent>>,
 }
 
 impl Drop for Open {
@@ -239,7 +239,7 @@ impl Guardian {
     ///
     /// # Errors
     /// The process could not be started; nothing changed.
-    pub fn start(exe: &Path) -> io::Result<(Self, mpsc::Receiver<Notice>)> {
+    pub fn start(exe: &Path) -> io::Result<(Self, mpsc::Receiver<GuardianEvent>)> {
         Self::start_with(exe, Containment::Best)
     }
 
@@ -253,7 +253,7 @@ impl Guardian {
         exe: &Path,
         data_dir: &Path,
         state_socket: Option<&TcpListener>,
-    ) -> io::Result<(Self, mpsc::Receiver<Notice>)> {
+    ) -> io::Result<(Self, mpsc::Receiver<GuardianEvent>)> {
         Self::launch(exe, Containment::Best, Some(data_dir), state_socket)
     }
 
@@ -261,7 +261,7 @@ impl Guardian {
     ///
     /// # Errors
     /// As there.
-    pub fn start_with(exe: &Path, containment: Containment) -> io::Result<(Self, mpsc::Receiver<Notice>)> {
+    pub fn start_with(exe: &Path, containment: Containment) -> io::Result<(Self, mpsc::Receiver<GuardianEvent>)> {
         Self::launch(exe, containment, None, None)
     }
 
@@ -270,7 +270,7 @@ impl Guardian {
         containment: Containment,
         data_dir: Option<&Path>,
         state_socket: Option<&TcpListener>,
-    ) -> io::Result<(Self, mpsc::Receiver<Notice>)> {
+    ) -> io::Result<(Self, mpsc::Receiver<GuardianEvent>)> {
         set_child_subreaper(Some(getpid()))?;
         // The guardian writes nothing to it, and only holds it open.
         let pipe = io::pipe()?;
@@ -309,7 +309,7 @@ impl Guardian {
 
     /// A stand-in without a process, for a witness. A witness never starts a run and never leads, so its death needs no
     /// action. Every request fails with [`GuardianError::Lost`], and there are no notices.
-    pub fn none() -> (Self, mpsc::Receiver<Notice>) {
+    pub fn none() -> (Self, mpsc::Receiver<GuardianEvent>) {
         let (silent, receiver) = mpsc::channel(1);
         let state = State { closed: true, bye: true, lost: true, ..State::default() };
         let (state, wake, ended) = (Mutex::new(state), Notify::new(), watch::Sender::new(true));
@@ -327,7 +327,7 @@ impl Guardian {
     /// before. The guardian checks the clocks again itself, and stops the run at the end of the lease unless the lease
     /// is extended. Returns the process id when the program has started. If its file system does not answer, that may
     /// never happen; [`Guardian::stop`] ends this wait too. The steps of one run may follow each other under one key:
-    /// each ends with [`Notice::Exited`] before the next starts.
+    /// each ends with [`GuardianEvent::Exited`] before the next starts.
     ///
     /// # Errors
     /// See [`GuardianError`]: except for `Lost`, nothing of the run ever ran.
@@ -372,7 +372,7 @@ impl Guardian {
     }
 
     /// Stops a run: SIGINT, then SIGKILL after its grace, or after this one if that is earlier. Then
-    /// [`Notice::Exited`] comes.
+    /// [`GuardianEvent::Exited`] comes.
     pub fn stop(&self, run: &RunKey, why: impl Into<String>, grace: Option<Duration>) {
         self.shared.push(ToGuardian::Stop { run: run.clone(), why: why.into(), grace });
     }
@@ -415,7 +415,7 @@ impl Guardian {
         state.runs.keys().chain(state.starting.keys()).cloned().collect()
     }
 
-    /// Ends the runs that a lost guardian left, after [`Notice::Lost`]: SIGINT, the grace of each run, then SIGKILL
+    /// Ends the runs that a lost guardian left, after [`GuardianEvent::Lost`]: SIGINT, the grace of each run, then SIGKILL
     /// until nothing is left. Returns how many processes were killed. Blocks: call it on a blocking thread.
     ///
     /// # Errors
@@ -460,7 +460,7 @@ async fn write_requests(mut writer: OwnedWriteHalf, shared: Arc<Shared>) {
 /// Reads the messages of the guardian until it is gone.
 struct Listener {
     shared: Arc<Shared>,
-    notices: mpsc::Sender<Notice>,
+    notices: mpsc::Sender<GuardianEvent>,
     /// Bytes of output that were dropped here and are not reported yet.
     dropped: BTreeMap<(RunKey, Stream), u64>,
 }
@@ -498,7 +498,7 @@ impl Listener {
         drop(starting);
         if !bye {
             // This comes before the wait for the process, which may be stuck.
-            drop(self.notices.send(Notice::Lost { why }).await);
+            drop(self.notices.send(GuardianEvent::Lost { why }).await);
         }
         drop(child.wait().await);
         self.shared.ended.send_replace(true);
@@ -506,7 +506,7 @@ impl Listener {
 
     async fn handle_message(&mut self, message: FromGuardian) {
         let notice = match message {
-            FromGuardian::Ready { cgroups } => Notice::Ready { cgroups },
+            FromGuardian::Ready { cgroups } => GuardianEvent::Ready { cgroups },
             FromGuardian::Started { run, pid, cgroup } => {
                 let starting = {
                     let mut state = self.shared.state();
@@ -545,11 +545,11 @@ impl Listener {
                 self.shared.record();
                 for stream in [Stream::Stdout, Stream::Stderr] {
                     if let Some(lost) = self.dropped.remove(&(run.clone(), stream)) {
-                        let last = Notice::Output { run: run.clone(), stream, bytes: Vec::new(), lost };
+                        let last = GuardianEvent::Output { run: run.clone(), stream, bytes: Vec::new(), lost };
                         drop(self.notices.send(last).await);
                     }
                 }
-                Notice::Exited { run, exit, by, swept, out_of_memory }
+                GuardianEvent::Exited { run, exit, by, swept, out_of_memory }
             }
         };
         // This fails when the receiver was dropped. The handle may still be used to stop runs.
@@ -565,6 +565,6 @@ impl Listener {
         }
         let (run, stream) = key;
         // There is room, because no other task sends.
-        drop(self.notices.try_send(Notice::Output { run, stream, bytes, lost }));
+        drop(self.notices.try_send(GuardianEvent::Output { run, stream, bytes, lost }));
     }
 }

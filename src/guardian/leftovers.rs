@@ -21,8 +21,9 @@ use rustix::process::{Signal, getpid};
 use uuid::Uuid;
 
 use super::cgroup::{self, Cgroup};
+use super::signals;
 use super::tree::{self, Proc, Table};
-use super::{clock, signals};
+use crate::clock;
 
 /// The beginning of the name of a record. Each guardian has its own, because it may outlive the start of the next agent.
 const PREFIX: &str = "guardian-";

@@ -16,12 +16,12 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, waitpid};
 
 use super::cgroup::Cgroup;
-use super::clock;
 use super::launch;
 use super::leftovers::RecordedRun;
 use super::message::RunKey;
 use super::signals;
 use super::tree::{self, Members, Proc, Table, Tree};
+use crate::clock;
 
 /// Time limit for killing. It takes one round, or a few if a process forks without end. A process that lasts longer
 /// hangs in the kernel.

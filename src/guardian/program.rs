@@ -19,7 +19,7 @@ pub(super) const BUILT_FROM: u64 = number(&[
     env!("CARGO_PKG_VERSION").as_bytes(),
     include_bytes!("limits.rs"),
     include_bytes!("cgroup.rs"),
-    include_bytes!("clock.rs"),
+    include_bytes!("../clock.rs"),
     include_bytes!("core_dumps.rs"),
     include_bytes!("environment.rs"),
     include_bytes!("frames.rs"),

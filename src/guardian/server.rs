@@ -41,7 +41,8 @@ use super::cgroup::Cgroups;
 use super::message::{Cause, Exit, FromGuardian, OnDeath, RunKey, ToGuardian};
 use super::stderr::print_stderr;
 use super::tree::Members;
-use super::{clock, core_dumps, launch, program};
+use super::{core_dumps, launch, program};
+use crate::clock;
 use crate::cluster::Now;
 
 /// Limit of runs at once. An agent has tens of tasks with one run each. More is a defect that must not harm the

@@ -39,7 +39,7 @@ impl std::fmt::Debug for ApiRequest {
     }
 }
 
-/// A request that another agent forwarded to this one, the leader. The module `http` answers it.
+/// A request that another agent forwarded to this one, the leader. The module `api` answers it.
 #[derive(Debug)]
 pub struct Forwarded {
     /// The request as the other agent received it.

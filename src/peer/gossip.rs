@@ -30,7 +30,7 @@ use super::fetch::Fetch;
 use super::persist::Store;
 use super::tiebreaker::Ask;
 use crate::clock;
-use crate::cluster::leadership::{Leaderships, Released};
+use crate::cluster::leadership::{PastLeaders, Released};
 use crate::cluster::membership::Stats;
 use crate::cluster::{Cluster, Event, Lease, Output, View};
 use crate::report::metrics::{Direction, Metrics};
@@ -54,7 +54,7 @@ const IDLE_WAKE: Duration = Duration::from_secs(1);
 
 /// Notices of the core to the agent.
 #[derive(Debug)]
-pub enum Notice {
+pub enum PeerEvent {
     /// This agent leads now.
     Led {
         /// Its lease.
@@ -64,7 +64,7 @@ pub enum Notice {
         /// The released epochs, by agent: their runs have ended.
         released: Released,
         /// When this agent first heard of each later leadership.
-        leaderships: Leaderships,
+        leaderships: PastLeaders,
     },
     /// Any other event.
     Event(Event),
@@ -81,7 +81,7 @@ pub struct Core {
     /// From the agent.
     pub commands: mpsc::Receiver<Command>,
     /// To the agent.
-    pub notices: mpsc::UnboundedSender<Notice>,
+    pub notices: mpsc::UnboundedSender<PeerEvent>,
     /// The ways to the disk.
     pub storage: Storage,
     /// To the task that sends requests to the witness in Consul.
@@ -163,7 +163,7 @@ impl Core {
             }
             self.settle(&mut waiting);
             if self.cluster.has_left() {
-                drop(self.notices.send(Notice::Left));
+                drop(self.notices.send(PeerEvent::Left));
                 return;
             }
         }
@@ -211,7 +211,7 @@ impl Core {
             Command::Tiebreaker { id, answer } => self.cluster.handle_tiebreaker(id, answer, now),
             Command::DiskFull(why) => self.cluster.handle_disk_full(&why, now),
             Command::DiskOk => self.cluster.handle_disk_ok(now),
-            Command::Damaged(text) => drop(self.notices.send(Notice::Event(Event::Fatal { text }))),
+            Command::Damaged(text) => drop(self.notices.send(PeerEvent::Event(Event::Fatal { text }))),
             Command::Read { prefix, most, freshness, reply } => waiting.read(prefix, freshness, (most, reply)),
             Command::Cluster(command) => command.apply(&mut self.cluster, now),
             Command::NothingRuns => self.cluster.tell_runs_ended(now),
@@ -250,14 +250,14 @@ impl Core {
                     let released = self.cluster.released().clone();
                     let leaderships = self.cluster.leaderships().clone();
                     self.death_notices.renew(&self.cluster, &mut self.network.encryption);
-                    drop(self.notices.send(Notice::Led { lease, keyring, released, leaderships }));
+                    drop(self.notices.send(PeerEvent::Led { lease, keyring, released, leaderships }));
                 }
                 Output::Event(Event::Odd { number, text: None, .. }) => self.metrics.odd_message(number),
                 Output::Event(event) => {
                     if let Event::Odd { number, .. } = &event {
                         self.metrics.odd_message(number);
                     }
-                    drop(self.notices.send(Notice::Event(event)));
+                    drop(self.notices.send(PeerEvent::Event(event)));
                 }
             }
         }

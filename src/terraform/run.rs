@@ -62,7 +62,7 @@ pub enum Exit {
     Signal(i32),
 }
 
-/// The next action of the runtime.
+/// The next action of the runner.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Run this step and give its exit to [`Run::handle_exit`].

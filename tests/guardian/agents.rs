@@ -7,7 +7,7 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
-use quorate::guardian::{Containment, Datagram, Guardian, Notice, OnDeath};
+use quorate::guardian::{Containment, Datagram, Guardian, GuardianEvent, OnDeath};
 use rustix::process::{Resource, Rlimit, Signal, kill_process_group, prlimit};
 use test_support::eventually;
 use test_support::wait::LIMIT;
@@ -97,10 +97,10 @@ async fn be_an_agent(script: &str) {
         tokio::select! {
             _ = renewal.tick() => agent.guardian.deadline(&lease(1, length)),
             notice = agent.notices.recv() => match notice {
-                Some(Notice::Output { bytes, .. }) => say(String::from_utf8_lossy(&bytes).trim_end().to_owned()),
-                Some(Notice::Exited { by, .. }) => say(format!("exited {by:?}")),
-                Some(Notice::Ready { .. }) => {}
-                Some(Notice::Lost { .. }) | None => return,
+                Some(GuardianEvent::Output { bytes, .. }) => say(String::from_utf8_lossy(&bytes).trim_end().to_owned()),
+                Some(GuardianEvent::Exited { by, .. }) => say(format!("exited {by:?}")),
+                Some(GuardianEvent::Ready { .. }) => {}
+                Some(GuardianEvent::Lost { .. }) | None => return,
             },
         }
     }
@@ -203,7 +203,7 @@ async fn an_agent_that_loses_its_guardian_hears_of_it_and_sweeps() {
         agent.up().await;
         eventually("all of it is up", || alive(&marker).len() == 6);
         signal(agent.guardian.pid(), Signal::KILL);
-        assert!(matches!(agent.notice().await, Notice::Lost { .. }));
+        assert!(matches!(agent.notice().await, GuardianEvent::Lost { .. }));
         eventually("nobody else stops them", || alive(&marker).len() == 6);
         assert!(agent.spawn(shell("true"), &long_lease()).await.is_err());
         let guardian = agent.guardian.clone();
@@ -269,7 +269,7 @@ async fn the_small_program_is_the_guardian_only_when_it_is_of_the_same_build() {
     let beside = dir.path().join("quorate-guardian");
     let started = async || {
         let (guardian, mut notices) = Guardian::start(&own).unwrap();
-        assert!(matches!(notices.recv().await, Some(Notice::Ready { .. })));
+        assert!(matches!(notices.recv().await, Some(GuardianEvent::Ready { .. })));
         program_of(guardian.pid())
     };
     assert_eq!(started().await, own, "there is no other");

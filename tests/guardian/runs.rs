@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate::clock;
-use quorate::guardian::{Cause, Containment, Exit, GuardianError, Launch, Notice, Refusal, RunKey};
+use quorate::guardian::{Cause, Containment, Exit, GuardianError, GuardianEvent, Launch, Refusal, RunKey};
 use quorate_proto::Epoch;
 use rustix::io::FdFlags;
 use test_support::eventually;
@@ -191,7 +191,7 @@ async fn bye_ends_the_guardian_and_its_runs() {
     assert!(!exists(pid), "{:?}", state(pid));
     loop {
         match tokio::time::timeout(LIMIT, agent.notices.recv()).await.expect("an end") {
-            Some(Notice::Lost { why }) => panic!("a clean end is no loss: {why}"),
+            Some(GuardianEvent::Lost { why }) => panic!("a clean end is no loss: {why}"),
             Some(_) => {}
             None => break,
         }

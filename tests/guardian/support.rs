@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate::clock;
 use quorate::cluster::Lease;
-use quorate::guardian::{Cause, Containment, Exit, Guardian, GuardianError, Notice, RunKey, Spawn, Stream};
+use quorate::guardian::{Cause, Containment, Exit, Guardian, GuardianError, GuardianEvent, RunKey, Spawn, Stream};
 use quorate_proto::Epoch;
 use rustix::process::{Pid, Signal, kill_process};
 use test_support::processes::{self, state};
@@ -21,7 +21,7 @@ pub(crate) const BOTH: [Containment; 2] = [Containment::Best, Containment::NoCgr
 /// The agent's side of a guardian, in this process.
 pub(crate) struct GuardianClient {
     pub(crate) guardian: Guardian,
-    pub(crate) notices: mpsc::Receiver<Notice>,
+    pub(crate) notices: mpsc::Receiver<GuardianEvent>,
 }
 
 /// How a run ended, and all it printed.
@@ -72,21 +72,21 @@ impl GuardianClient {
             .expect("an answer in time")
     }
 
-    pub(crate) async fn notice(&mut self) -> Notice {
+    pub(crate) async fn notice(&mut self) -> GuardianEvent {
         timeout(LIMIT, self.notices.recv()).await.expect("a notice in time").expect("an open channel")
     }
 
     /// Waits until the guardian has started, so that its start does not use up a short lease.
     pub(crate) async fn ready(&mut self) {
-        assert!(matches!(self.notice().await, Notice::Ready { .. }));
+        assert!(matches!(self.notice().await, GuardianEvent::Ready { .. }));
     }
 
     /// Waits until a run has printed `up`.
     pub(crate) async fn up(&mut self) {
         loop {
             match self.notice().await {
-                Notice::Output { bytes, .. } if String::from_utf8_lossy(&bytes).contains("up") => return,
-                Notice::Output { .. } | Notice::Ready { .. } => {}
+                GuardianEvent::Output { bytes, .. } if String::from_utf8_lossy(&bytes).contains("up") => return,
+                GuardianEvent::Output { .. } | GuardianEvent::Ready { .. } => {}
                 other => panic!("not up: {other:?}"),
             }
         }
@@ -96,19 +96,19 @@ impl GuardianClient {
         let (mut stdout, mut stderr, mut all_lost) = (Vec::new(), Vec::new(), 0);
         loop {
             match self.notice().await {
-                Notice::Output { run, stream, bytes, lost } if run == *key => {
+                GuardianEvent::Output { run, stream, bytes, lost } if run == *key => {
                     all_lost += lost;
                     match stream {
                         Stream::Stdout => stdout.extend(bytes),
                         Stream::Stderr => stderr.extend(bytes),
                     }
                 }
-                Notice::Exited { run, exit, by, swept, .. } if run == *key => {
+                GuardianEvent::Exited { run, exit, by, swept, .. } if run == *key => {
                     let [stdout, stderr] = [stdout, stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
                     return Ended { exit, by, swept, stdout, stderr, lost: all_lost };
                 }
-                Notice::Lost { why } => panic!("the guardian is gone: {why}"),
-                Notice::Output { .. } | Notice::Exited { .. } | Notice::Ready { .. } => {}
+                GuardianEvent::Lost { why } => panic!("the guardian is gone: {why}"),
+                GuardianEvent::Output { .. } | GuardianEvent::Exited { .. } | GuardianEvent::Ready { .. } => {}
             }
         }
     }
@@ -117,9 +117,9 @@ impl GuardianClient {
     pub(crate) async fn next_end(&mut self) -> (RunKey, Cause) {
         loop {
             match self.notice().await {
-                Notice::Exited { run, by, .. } => return (run, by),
-                Notice::Lost { why } => panic!("the guardian is gone: {why}"),
-                Notice::Output { .. } | Notice::Ready { .. } => {}
+                GuardianEvent::Exited { run, by, .. } => return (run, by),
+                GuardianEvent::Lost { why } => panic!("the guardian is gone: {why}"),
+                GuardianEvent::Output { .. } | GuardianEvent::Ready { .. } => {}
             }
         }
     }

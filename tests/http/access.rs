@@ -8,7 +8,7 @@ use quorate::access::{
     Anonymous, CertificateRule, Identity, Record, Role, Rules, ScopedRoles, Secret, TokenIdentity, TokenTable,
 };
 use quorate::agent::access::Authorizer;
-use quorate::agent::handle::{ApiRequest, ApiResponse, Caller, ForwardError, Forwarded, LastKnown, Request};
+use quorate::agent::handle::{ApiRequest, ApiResponse, Caller, Forward, ForwardError, Forwarded, LastKnown, Request};
 use quorate::api::FollowerRequests;
 use serde_json::json;
 use tokio::sync::oneshot;
@@ -275,7 +275,7 @@ fn a_follower_asks_the_leader_about_a_token_that_it_does_not_know_and_counts_the
     for byte in 100..110 {
         let addr = agent.addr;
         let client = std::thread::spawn(move || with(addr, "GET", "/v1/status", &bearer(byte), ""));
-        let Request::Forward(request, reply) = agent.asked() else { panic!("the leader is asked") };
+        let Forward { request, reply, .. } = agent.passed_on();
         let Identity::Token(token) = &request.caller.identity else { panic!("{:?}", request.caller) };
         assert_eq!((token.hash, token.accessor.as_str()), (Secret::new([byte; 32]).hash(), ""));
         let said = format!("{request:?} {:?}", request.caller);
@@ -296,7 +296,7 @@ fn an_agent_without_a_leader_shows_its_copy_only_to_permitted_callers() {
         let mut agent = ApiServer::guarded(follower(), FollowerRequests::Forward, authorizer(Anonymous::Deny, &[]));
         let addr = agent.addr;
         let client = std::thread::spawn(move || with(addr, "GET", "/v1/status/tasks", &bearer(token), ""));
-        let Request::Forward(_, reply) = agent.asked() else { panic!("the leader is asked") };
+        let Forward { reply, .. } = agent.passed_on();
         let none = ForwardError::NoLeader { why: "away".to_owned(), retry_after: Duration::from_secs(1) };
         reply.send(Err(none)).unwrap();
         // When an agent does not know a token, it asks its leader first.

@@ -86,14 +86,10 @@ fn the_leader_drains_a_member() {
 fn a_follower_passes_a_drain_on() {
     let mut agent = ApiServer::following();
     let client = agent.spawn("PUT", "/v1/cluster/drain", r#"{"member": "cts-01", "drained": true}"#);
-    match agent.asked() {
-        Request::Forward(request, reply) => {
-            assert_eq!((request.method.as_str(), request.target.as_str()), ("PUT", "/v1/cluster/drain"));
-            let body = br#"{"member":"cts-01","drained":true,"running":0,"request_id":"r"}"#.to_vec();
-            reply.send(Ok(ApiResponse { status: 200, content_type: "application/json".to_owned(), body })).unwrap();
-        }
-        other => panic!("{other:?}"),
-    }
+    let Forward { request, reply, .. } = agent.passed_on();
+    assert_eq!((request.method.as_str(), request.target.as_str()), ("PUT", "/v1/cluster/drain"));
+    let body = br#"{"member":"cts-01","drained":true,"running":0,"request_id":"r"}"#.to_vec();
+    reply.send(Ok(ApiResponse { status: 200, content_type: "application/json".to_owned(), body })).unwrap();
     assert_eq!(client.join().unwrap().status, 200);
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::agent::handle::{
-    ApiResponse, CancelledReport, ChangeError, ForwardError, LastKnown, Request, TasksSnapshot,
+    ApiResponse, CancelledReport, ChangeError, Forward, ForwardError, LastKnown, Request, TasksSnapshot,
 };
 use quorate::api::FollowerRequests;
 use quorate::task::RunId;
@@ -16,17 +16,13 @@ use super::{ApiServer, at, follower, id, spec, tasks};
 fn a_follower_returns_the_answer_of_the_leader() {
     let mut agent = ApiServer::following();
     let client = agent.spawn("PATCH", "/v1/tasks/a%20b?x=1", "{\"enabled\":true}");
-    match agent.asked() {
-        Request::Forward(request, reply) => {
-            assert_eq!(request.method, "PATCH");
-            assert_eq!(request.target, "/v1/tasks/a%20b?x=1");
-            assert_eq!(request.body, b"{\"enabled\":true}");
-            assert!(uuid::Uuid::parse_str(&request.request_id).is_ok());
-            let body = b"{\"error\":{\"message\":\"of the leader\"}}".to_vec();
-            reply.send(Ok(ApiResponse { status: 404, content_type: "application/json".to_owned(), body })).unwrap();
-        }
-        other => panic!("{other:?}"),
-    }
+    let Forward { request, reply, .. } = agent.passed_on();
+    assert_eq!(request.method, "PATCH");
+    assert_eq!(request.target, "/v1/tasks/a%20b?x=1");
+    assert_eq!(request.body, b"{\"enabled\":true}");
+    assert!(uuid::Uuid::parse_str(&request.request_id).is_ok());
+    let body = b"{\"error\":{\"message\":\"of the leader\"}}".to_vec();
+    reply.send(Ok(ApiResponse { status: 404, content_type: "application/json".to_owned(), body })).unwrap();
     let answer = client.join().unwrap();
     assert_eq!((answer.status, answer.text().as_str()), (404, r#"{"error":{"message":"of the leader"}}"#));
 }
@@ -36,13 +32,9 @@ fn without_a_leader_a_follower_says_so_and_when_to_come_back() {
     for (path, with_id) in [("/v1/status", false), ("/v1/status/tasks/x", false), ("/v1/tasks", true)] {
         let mut agent = ApiServer::following();
         let client = agent.spawn("GET", path, "");
-        match agent.asked() {
-            Request::Forward(_, reply) => {
-                let why = "2 of 3 voters are down".to_owned();
-                reply.send(Err(ForwardError::NoLeader { why, retry_after: Duration::from_millis(2500) })).unwrap();
-            }
-            other => panic!("{other:?}"),
-        }
+        let Forward { reply, .. } = agent.passed_on();
+        let why = "2 of 3 voters are down".to_owned();
+        reply.send(Err(ForwardError::NoLeader { why, retry_after: Duration::from_millis(2500) })).unwrap();
         // The agent has no key to decrypt its own copy. It must not answer as if there were no tasks.
         let Request::LastKnown(reply) = agent.asked() else { panic!("a read is answered from the copy") };
         drop(reply.send(Err("it is sealed".to_owned())));
@@ -78,7 +70,7 @@ fn reads_without_a_leader_are_answered_from_the_copy_and_say_how_old_it_is() {
     for path in paths {
         let mut agent = ApiServer::following();
         let client = agent.spawn("GET", path, "");
-        let Request::Forward(_, reply) = agent.asked() else { panic!("the leader is asked first") };
+        let Forward { reply, .. } = agent.passed_on();
         let error =
             ForwardError::NoLeader { why: "a majority is away".to_owned(), retry_after: Duration::from_secs(1) };
         reply.send(Err(error)).unwrap();
@@ -107,7 +99,7 @@ fn reads_without_a_leader_are_answered_from_the_copy_and_say_how_old_it_is() {
     // Changes wait for a leader.
     let mut agent = ApiServer::following();
     let client = agent.spawn("POST", "/v1/tasks/web/cancel", "");
-    let Request::Forward(_, reply) = agent.asked() else { panic!("the leader is asked") };
+    let Forward { reply, .. } = agent.passed_on();
     drop(reply.send(Err(ForwardError::NoLeader { why: "away".to_owned(), retry_after: Duration::from_secs(1) })));
     let answer = client.join().unwrap();
     assert_eq!((answer.status, answer.header("retry-after")), (503, Some("1")));
@@ -190,13 +182,9 @@ fn a_task_is_disabled_and_deleted_with_a_run_under_way() {
 fn a_leader_that_does_not_answer_is_504() {
     let mut agent = ApiServer::following();
     let client = agent.spawn("GET", "/v1/status", "");
-    match agent.asked() {
-        Request::Forward(_, reply) => {
-            let error = ForwardError::NoAnswer { leader: id("cts-01"), waited: Duration::from_secs(5) };
-            reply.send(Err(error)).unwrap();
-        }
-        other => panic!("{other:?}"),
-    }
+    let Forward { reply, .. } = agent.passed_on();
+    let error = ForwardError::NoAnswer { leader: id("cts-01"), waited: Duration::from_secs(5) };
+    reply.send(Err(error)).unwrap();
     let Request::LastKnown(reply) = agent.asked() else { panic!("a read is answered from the copy") };
     drop(reply);
     let answer = client.join().unwrap();
@@ -209,12 +197,12 @@ fn a_change_whose_leader_was_lost_goes_to_the_next_one_or_is_reported_as_unknown
     let lost = || Err(ForwardError::Lost { leader: id("cts-01") });
     let mut agent = ApiServer::following();
     let client = agent.spawn("PATCH", "/v1/tasks/web", r#"{"enabled":false}"#);
-    let Request::Forward(first, reply) = agent.asked() else { panic!("it is passed on") };
+    let Forward { request: first, reply, .. } = agent.passed_on();
     reply.send(lost()).unwrap();
-    let Request::Forward(_, reply) = agent.asked() else { panic!("nobody leads yet") };
+    let Forward { reply, .. } = agent.passed_on();
     let why = "an election is under way".to_owned();
     reply.send(Err(ForwardError::NoLeader { why, retry_after: Duration::from_secs(1) })).unwrap();
-    let Request::Forward(again, reply) = agent.asked() else { panic!("and now somebody does") };
+    let Forward { request: again, reply, .. } = agent.passed_on();
     assert_eq!(first, again);
     let done = ApiResponse { status: 200, content_type: "application/json".to_owned(), body: b"{}".to_vec() };
     reply.send(Ok(done)).unwrap();
@@ -226,7 +214,7 @@ fn a_change_whose_leader_was_lost_goes_to_the_next_one_or_is_reported_as_unknown
         ("DELETE", "/v1/tasks/web", ""),
     ] {
         let client = agent.spawn(method, path, body);
-        let Request::Forward(_, reply) = agent.asked() else { panic!("it is passed on") };
+        let Forward { reply, .. } = agent.passed_on();
         reply.send(lost()).unwrap();
         let answer = client.join().unwrap();
         assert_eq!((answer.status, answer.header("retry-after")), (503, None), "{method} {path}");

@@ -11,7 +11,7 @@ use self::samples::{follower, tasks};
 use chrono::{DateTime, Utc};
 use quorate::agent::access::Authorizer;
 use quorate::agent::handle::{
-    ApiRequest, ApiResponse, Caller, ChangeError, Check, ClusterSnapshot, Forwarded, Handle, Health, Request,
+    ApiRequest, ApiResponse, Caller, ChangeError, Check, ClusterSnapshot, Forward, Forwarded, Handle, Health, Request,
     Snapshots, TaskObjects, TasksSnapshot,
 };
 use quorate::api::{self, FollowerRequests, Limits, Server, Settings};
@@ -140,6 +140,7 @@ struct ApiServer {
     cluster: watch::Sender<Arc<ClusterSnapshot>>,
     health: watch::Sender<Health>,
     requests: mpsc::Receiver<Request>,
+    to_leader: mpsc::Receiver<Forward>,
     forward: mpsc::Sender<Forwarded>,
     shutdown: CancellationToken,
     server: Server,
@@ -191,6 +192,7 @@ fn handle(snapshot: ClusterSnapshot, authorizer: Authorizer) -> (Handle, Ends) {
     let handle = Handle {
         snapshots: Snapshots { cluster, tasks, health, lease: watch::channel(Some(lease)).1 },
         requests,
+        to_leader: mpsc::channel(1).0,
         state,
         backup: None,
         event_stream,
@@ -233,11 +235,22 @@ impl ApiServer {
 
     fn guarded(snapshot: ClusterSnapshot, mode: FollowerRequests, authorizer: Authorizer) -> Self {
         let (handle, (cluster, tasks, health, requests)) = handle(snapshot, authorizer);
-        let (forward, forwarded) = mpsc::channel(8);
+        let ((forward, forwarded), (sender, to_leader)) = (mpsc::channel(8), mpsc::channel(8));
+        let handle = Handle { to_leader: sender, ..handle };
         let shutdown = CancellationToken::new();
         let settings = settings("127.0.0.1:0".parse().unwrap(), mode);
         let server = api::serve(&settings, handle, forwarded, shutdown.clone()).unwrap();
-        Self { addr: server.addr().tcp().unwrap(), cluster, health, requests, forward, shutdown, server, tasks }
+        Self {
+            addr: server.addr().tcp().unwrap(),
+            cluster,
+            health,
+            requests,
+            to_leader,
+            forward,
+            shutdown,
+            server,
+            tasks,
+        }
     }
 
     fn following() -> Self {
@@ -269,6 +282,11 @@ impl ApiServer {
     /// The next request of the API to the agent.
     fn asked(&mut self) -> Request {
         self.requests.blocking_recv().unwrap()
+    }
+
+    /// The next request of the API to the leader.
+    fn passed_on(&mut self) -> Forward {
+        self.to_leader.blocking_recv().unwrap()
     }
 
     fn forward(&self, method: &str, target: &str, body: &[u8]) -> (u16, Vec<u8>) {

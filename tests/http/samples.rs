@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chrono::{DateTime, Local};
-use quorate::agent::handle::{ClusterSnapshot, Leadership};
+use quorate::agent::handle::{ClusterSnapshot, PastLeader};
 use quorate::cluster::View;
 use quorate::cluster::member::MemberState;
 use quorate::cluster::settings::LeadershipMode;
@@ -71,8 +71,8 @@ pub(super) fn follower() -> ClusterSnapshot {
     }
 }
 
-pub(super) fn leaderships() -> Vec<Leadership> {
-    let first = Leadership {
+pub(super) fn leaderships() -> Vec<PastLeader> {
+    let first = PastLeader {
         leader: id("cts-03"),
         epoch: Epoch(6),
         from: at("2026-11-23T01:00:00Z"),
@@ -81,7 +81,7 @@ pub(super) fn leaderships() -> Vec<Leadership> {
         end: "cts-03 is down".to_owned(),
     };
     let (leader, from) = (id("cts-01"), at("2026-11-23T04:00:01Z"));
-    vec![first.clone(), Leadership { leader, epoch: Epoch(7), from, until: None, end: String::new(), ..first }]
+    vec![first.clone(), PastLeader { leader, epoch: Epoch(7), from, until: None, end: String::new(), ..first }]
 }
 
 pub(super) fn tasks() -> Arc<[Arc<TaskReport>]> {

@@ -26,7 +26,7 @@
 //!   reported.
 //! - Models named `bare` in the code claim without pre-claims: a superset of the behaviours with them.
 //! - Clocks are slow or fast for a whole behaviour, and advance together by steps of a third or half of D.
-//! - The thread, socket and process code of `runtime` and `guardian`: `guard` makes their moves (see there). Suspended
+//! - The thread, socket and process code of `peer`, `run`, `agent` and `guardian`: `guard` makes their moves (see there). Suspended
 //!   clocks, VM freezes, settle and flapping, mode `alive`, two agents of one name: the simulator has those.
 //! - Two states with one 64-bit fingerprint are taken for one (`leadership::fingerprint` says what is left out of it).
 

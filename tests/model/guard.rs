@@ -2,7 +2,7 @@
 //! (docs/protocol.md, "Runs and fencing").
 //!
 //! The journal (`journal`), the lease, the release and the death notice are production code. The few steps between them
-//! belong to the driver. They are written here as in `runtime`, whose own code needs a real process.
+//! belong to the driver. They are written here as in `run::runner`, whose own code needs a real process.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -351,7 +351,7 @@ impl Bench {
         state["resources"][0]["instances"][0]["attributes"]["input"]["value"].clone()
     }
 
-    /// Like the runtime: writes the files, runs `init` if needed, then the task.
+    /// Like the runner: writes the files, runs `init` if needed, then the task.
     fn run(&self) -> Ran {
         self.write();
         self.run_from(!initialised::is_initialised(&self.dir(), self.workspace(), &self.binary))

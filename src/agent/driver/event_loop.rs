@@ -12,15 +12,15 @@ use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info};
 
-use super::base::Base;
 use super::consul::ConsulWatches;
 use super::execution::Execution;
 use super::files::{Files, ReloadReply};
+use super::peer_handle::PeerHandle;
 use super::probes::Probes;
 use super::publish::Published;
 use super::requests::{self, Callers, Routed};
 use super::revisions::Found;
-use super::{Seeds, coordinator_settings, forward, last_known};
+use super::{Seeds, coordinator_settings, last_known};
 use crate::agent::access::Authorizer;
 use crate::agent::event_log;
 use crate::agent::request::Request;
@@ -31,8 +31,8 @@ use crate::cluster::member::MemberState;
 use crate::cluster::view::MemberView;
 use crate::coordinator::{self, CallId, ClusterCommand, Coordinator, Output, Stored, Time};
 use crate::delegation::calls::{Call, Reply, RunEnd};
-use crate::guardian::{self, Datagram, OnDeath};
-use crate::peer::gossip::Notice;
+use crate::guardian::{Datagram, GuardianEvent, OnDeath};
+use crate::peer::gossip::PeerEvent;
 use crate::peer::gossip::command::{Command, ProposeError};
 use crate::peer::gossip::death_notice::{Datagrams, DeathNotice};
 use crate::peer::persist::ADDRESS_BOOK_PERIOD;
@@ -59,13 +59,13 @@ const GOSSIP_LINGER: Duration = Duration::from_millis(250);
 
 /// The inputs of the loop.
 pub(super) struct Queues {
-    pub(super) notices: mpsc::UnboundedReceiver<Notice>,
+    pub(super) notices: mpsc::UnboundedReceiver<PeerEvent>,
     pub(super) requests: mpsc::Receiver<Request>,
     pub(super) calls: mpsc::UnboundedReceiver<LeaderCall>,
     pub(super) hang_up: mpsc::Receiver<()>,
     pub(super) shutdown: CancellationToken,
     pub(super) failed: mpsc::UnboundedReceiver<String>,
-    pub(super) guardian: mpsc::Receiver<guardian::Notice>,
+    pub(super) guardian: mpsc::Receiver<GuardianEvent>,
     pub(super) death_notice: watch::Receiver<DeathNotice>,
     pub(super) consul: mpsc::UnboundedReceiver<Update>,
     pub(super) probes: Probes,
@@ -98,7 +98,7 @@ pub(super) struct EventLoop {
     settings: coordinator::Settings,
     cluster_name: String,
     coordinator: Coordinator,
-    base: Base,
+    peer: PeerHandle,
     authorizer: Arc<Authorizer>,
     execution: Execution,
     /// `None`: no Consul is configured.
@@ -124,22 +124,22 @@ impl EventLoop {
     pub(super) fn new(
         all: Settings,
         seed: &Seeds,
-        base: Base,
+        peer: PeerHandle,
         authorizer: Arc<Authorizer>,
         execution: Execution,
         consul: Option<ConsulWatches>,
         published: Published,
     ) -> Self {
         let settings = coordinator_settings(&all, execution.is_shared);
-        let view = base.views.borrow().clone();
+        let view = peer.views.borrow().clone();
         let (completed, completions) = mpsc::unbounded_channel();
         Self {
             coordinator: Coordinator::new(settings.clone(), all.tasks.specs, view, seed.tasks, time()),
-            files: Files::new(all.tasks.reload, &base, settings.is_witness),
+            files: Files::new(all.tasks.reload, &peer, settings.is_witness),
             me: all.id,
             settings,
             cluster_name: all.cluster.name,
-            base,
+            peer,
             authorizer,
             execution,
             consul,
@@ -171,7 +171,7 @@ impl EventLoop {
                 why = queues.failed.recv() => {
                     break End::Failed(why.unwrap_or_else(|| "the store's thread has ended by itself".to_owned()));
                 }
-                Ok(()) = self.base.views.changed() => self.handle_view(),
+                Ok(()) = self.peer.views.changed() => self.handle_view(),
                 Some(completion) = self.completions.recv() => self.handle_completion(completion),
                 Some(request) = queues.requests.recv() => self.handle_request(request),
                 Some((call, reply)) = queues.calls.recv() => self.handle_call(call, reply),
@@ -208,21 +208,21 @@ impl EventLoop {
 
     // Inputs.
 
-    fn handle_notice(&mut self, notice: Option<Notice>) -> Option<End> {
+    fn handle_notice(&mut self, notice: Option<PeerEvent>) -> Option<End> {
         match notice {
             None => return Some(End::Failed("the gossip thread has ended by itself".to_owned())),
-            Some(Notice::Left) => return Some(End::Left),
-            Some(Notice::Led { lease, keyring, released, leaderships }) => {
+            Some(PeerEvent::Left) => return Some(End::Left),
+            Some(PeerEvent::Led { lease, keyring, released, leaderships }) => {
                 event_log::log(&Event::LeaseGained(lease));
                 // This must come before anything is read or written under this lease. If the register cannot be read,
                 // that is logged, and the agent keeps the keys that it knows.
                 if let Some(agreed) = keyring.map_or(Some(None), |value| traffic_keys::read(&value).map(Some)) {
-                    self.base.replica.at_rest().learn(agreed, true);
+                    self.peer.replica.at_rest().learn(agreed, true);
                 }
                 self.handle_view();
                 self.coordinator.handle_lease(lease, released, leaderships, time());
             }
-            Some(Notice::Event(event)) => {
+            Some(PeerEvent::Event(event)) => {
                 let was_handing_over = self.coordinator.tenure().is_handing_over();
                 self.coordinator.handle_event(&event, time());
                 let tenure = self.coordinator.tenure();
@@ -245,25 +245,25 @@ impl EventLoop {
     }
 
     fn handle_view(&mut self) {
-        let view = self.base.views.borrow_and_update().clone();
+        let view = self.peer.views.borrow_and_update().clone();
         let before = std::mem::replace(&mut self.members, members::members(&view));
         self.coordinator.handle_view(view, (before != self.members).then_some(&self.members), time());
         self.publish();
     }
 
-    fn handle_guardian(&mut self, notice: Option<guardian::Notice>) -> Option<End> {
+    fn handle_guardian(&mut self, notice: Option<GuardianEvent>) -> Option<End> {
         let processes = &self.execution.runner.processes;
         match notice {
             None => return Some(End::Failed("the guardian is gone".to_owned())),
-            Some(guardian::Notice::Ready { cgroups }) => info!(cgroups, "the guardian is up"),
-            Some(guardian::Notice::Lost { why }) => {
+            Some(GuardianEvent::Ready { cgroups }) => info!(cgroups, "the guardian is up"),
+            Some(GuardianEvent::Lost { why }) => {
                 processes.handle_guardian_lost();
                 return Some(End::GuardianLost(format!(
                     "the guardian is gone ({why}): runs cannot be watched any more"
                 )));
             }
             Some(notice) => {
-                if let guardian::Notice::Output { run, .. } | guardian::Notice::Exited { run, .. } = &notice {
+                if let GuardianEvent::Output { run, .. } | GuardianEvent::Exited { run, .. } = &notice {
                     processes.handle(&run.clone(), notice);
                 }
             }
@@ -311,16 +311,12 @@ impl EventLoop {
                     self.publish();
                 }
             }
-            Routed::Forward(request, reply) => {
-                let view = Published::shown_view(&self.base.views.borrow(), self.coordinator.tenure());
-                forward::forward(&self.base, &view, self.authorizer.rules().is_some(), request, reply);
-            }
             Routed::ShowPlan(task, reply) => {
-                requests::show_plan(self.coordinator.snapshot(), &self.base.replica, task, reply);
+                requests::show_plan(self.coordinator.snapshot(), &self.peer.replica, task, reply);
             }
             Routed::LastKnown(reply) => {
                 let roster = (!self.settings.is_witness).then(|| self.coordinator.roster().clone());
-                last_known::answer(&self.base.replica, roster, self.published.history.current_until(), reply);
+                last_known::answer(&self.peer.replica, roster, self.published.history.current_until(), reply);
             }
             // The answer shows that this loop works.
             Routed::Pulse(reply) => drop(reply.send(())),
@@ -331,7 +327,7 @@ impl EventLoop {
         match &call {
             Call::ApprovedPlan { from, run } => {
                 let approved = self.coordinator.approved_plan(from, *run);
-                return requests::send_approved_plan(approved, &self.base.replica, reply);
+                return requests::send_approved_plan(approved, &self.peer.replica, reply);
             }
             Call::Revision { .. } | Call::RevisionContent { .. } => {
                 return self.execution.revisions.answer(&self.coordinator, &call, reply);
@@ -386,11 +382,11 @@ impl EventLoop {
             match output {
                 Output::Cluster(command) => self.command(Command::Cluster(command)).await,
                 Output::Propose(epoch, entries) => {
-                    let (command, outcome) = self.base.replica.proposal(epoch, entries);
+                    let (command, outcome) = self.peer.replica.proposal(epoch, entries);
                     self.command(command).await;
                     self.spawn(async move { Some(Completion::Written(epoch, outcome.await)) });
                 }
-                Output::AskForRemoval(leader) => self.base.control.ask_to_be_removed(leader, self.me.clone()).await,
+                Output::AskForRemoval(leader) => self.peer.control.ask_to_be_removed(leader, self.me.clone()).await,
                 Output::Finished(Ok(())) => self.coordinator.stop(time()),
                 Output::Finished(Err(why)) => end = Some(End::Failed(why)),
                 output => self.carry_out_at_once(output),
@@ -410,16 +406,16 @@ impl EventLoop {
                 });
             }
             Output::TookOver { epoch, since, tasks, unfinished } => {
-                self.published.take_over(epoch, &self.base);
+                self.published.take_over(epoch, &self.peer);
                 self.execution.revisions.survey(&self.coordinator, true);
                 if self.settings.mode == Mode::Daemon {
                     self.execution.runner.traces.took_over(&self.cluster_name, epoch, since, tasks, unfinished);
-                    tokio::spawn(keep_sealed(self.base.replica.clone(), epoch));
+                    tokio::spawn(keep_sealed(self.peer.replica.clone(), epoch));
                 }
             }
             Output::Lease(lease) => {
-                self.base.lease.send_replace(lease);
-                self.base.metrics.set_lease_end(lease.map(|lease| lease.ends_boot()));
+                self.peer.lease.send_replace(lease);
+                self.peer.metrics.set_lease_end(lease.map(|lease| lease.ends_boot()));
                 if let Some(lease) = &lease {
                     self.execution.runner.processes.guardian.deadline(lease);
                 }
@@ -475,11 +471,11 @@ impl EventLoop {
     /// Sends a command to the gossip thread. Commands arrive in order.
     async fn command(&mut self, command: Command) {
         // This fails only when the thread has ended: after the goodbye, or after `Command::Halt`.
-        drop(self.base.commands.send(command).await);
+        drop(self.peer.commands.send(command).await);
     }
 
     fn recover(&self, epoch: Epoch) {
-        let (replica, authorizer) = (self.base.replica.clone(), self.authorizer.clone());
+        let (replica, authorizer) = (self.peer.replica.clone(), self.authorizer.clone());
         self.spawn(async move {
             // This leader must not accept tokens that were revoked under the previous leader.
             authorizer.refresh().await;
@@ -492,26 +488,26 @@ impl EventLoop {
     }
 
     fn publish(&mut self) {
-        let (view, consul) = (self.base.views.borrow().clone(), self.consul.as_ref().and_then(ConsulWatches::report));
+        let (view, consul) = (self.peer.views.borrow().clone(), self.consul.as_ref().and_then(ConsulWatches::report));
         self.published.publish(&view, &self.coordinator, consul, &self.execution.runner.progress);
     }
 
     fn prepare_death_notice(&self, notice: DeathNotice) {
         let datagrams = |all: Datagrams| all.into_iter().map(|(to, bytes)| Datagram { to, bytes }).collect();
-        let from: Option<IpAddr> = Some(self.base.bound.ip()).filter(|ip| !ip.is_unspecified());
+        let from: Option<IpAddr> = Some(self.peer.bound.ip()).filter(|ip| !ip.is_unspecified());
         let on_death = OnDeath { from, lease_ended: datagrams(notice.lease_ended), release: datagrams(notice.release) };
         self.execution.runner.processes.guardian.on_death(on_death);
     }
 
     /// Stores the addresses of the other agents if they have changed.
     fn remember_addresses(&mut self) {
-        let view = self.base.views.borrow().clone();
+        let view = self.peer.views.borrow().clone();
         let is_worth_it =
             |m: &&MemberView| m.id != self.me && m.state != MemberState::Left && m.gossip_addr.port() != 0;
         let peers: Vec<_> = view.members.iter().filter(is_worth_it).map(|m| (m.id.clone(), m.gossip_addr)).collect();
         if peers != self.address_book {
             self.address_book.clone_from(&peers);
-            self.base.store.remember(peers);
+            self.peer.store.remember(peers);
         }
     }
 

@@ -10,7 +10,7 @@ use quorate_proto::identity::AgentRole;
 use tokio::sync::{mpsc, watch};
 use tracing::{error, warn};
 
-use super::base::Base;
+use super::peer_handle::PeerHandle;
 use super::publish::Published;
 use super::revisions::Revisions;
 use super::services::Services;
@@ -19,7 +19,7 @@ use crate::agent::settings::{Mode, Settings};
 use crate::cluster::settings::LeadershipMode;
 use crate::coordinator::{Load, LogEnd, Output, RunReport};
 use crate::delegation::DelegationTiming;
-use crate::guardian::{self, Guardian};
+use crate::guardian::{Guardian, GuardianEvent};
 use crate::peer::api_request::Forwarded;
 use crate::run::delegation::{self, DelegatedLeases, Executor, LeaderCall, Transport};
 use crate::run::logs::{self, LogWriter};
@@ -46,7 +46,7 @@ pub(super) struct Execution {
 
 /// The channels from these parts, and the data that other parts need.
 pub(super) struct RunChannels {
-    pub(super) guardian: mpsc::Receiver<guardian::Notice>,
+    pub(super) guardian: mpsc::Receiver<GuardianEvent>,
     pub(super) calls: mpsc::UnboundedReceiver<LeaderCall>,
     pub(super) log_reader: logs::LogReader,
     /// The address of the listener for runs, when it is ready.
@@ -60,7 +60,7 @@ impl Execution {
     pub(super) fn start(
         settings: &Settings,
         seed: &Seeds,
-        base: &Base,
+        peer: &PeerHandle,
         published: &Published,
         services: &Services,
         runs: mpsc::Receiver<Forwarded>,
@@ -76,32 +76,32 @@ impl Execution {
             AgentRole::Witness => Guardian::none(),
         };
         let name = &settings.cluster.name;
-        let traces = Traces::start(settings.reporting.telemetry.as_ref(), &settings.id, name, base.metrics.clone());
+        let traces = Traces::start(settings.reporting.telemetry.as_ref(), &settings.id, name, peer.metrics.clone());
         let traces = traces.map_err(StartError::Telemetry)?;
         // Without replicated registers, logs stay on the agent that ran the task. An agent that ends with its runs
         // stores none.
         let keeps_logs = settings.mode == Mode::Daemon && settings.cluster.mode == LeadershipMode::Quorum;
-        let kept_by = keeps_logs.then(|| base.replica.clone());
-        let logs = LogWriter::start(settings.runs.logs, kept_by, base.lease.subscribe(), published.tasks.subscribe());
-        let log_reader = logs::LogReader::new(logs.clone(), base.replica.committed());
+        let kept_by = keeps_logs.then(|| peer.replica.clone());
+        let logs = LogWriter::start(settings.runs.logs, kept_by, peer.lease.subscribe(), published.tasks.subscribe());
+        let log_reader = logs::LogReader::new(logs.clone(), peer.replica.committed());
         let timing = DelegationTiming::of(&settings.cluster.timing.lease);
         let progress = Arc::<ProgressTable>::default();
         let (coordinator, calls) = mpsc::unbounded_channel();
-        let (views, control) = (base.views.clone(), base.control.clone());
+        let (views, control) = (peer.views.clone(), peer.control.clone());
         let transport = Transport { me: settings.id.clone(), views, control, coordinator };
         let leases = Arc::new(DelegatedLeases::new(seed.boot, timing, transport.clone()));
         let (state_listener_addr, address) = watch::channel(None);
         let sources = Sources::new(vec![settings.storage.data_dir.clone(), settings.runs.working_dir.clone()]);
         let copies = Arc::new(Copies::new(sources, settings.runs.terraform.clone()));
-        let drafter = Drafter::new(copies.clone(), base.replica.clone(), transport.clone(), services.survey.clone());
+        let drafter = Drafter::new(copies.clone(), peer.replica.clone(), transport.clone(), services.survey.clone());
         let has_revisions = settings.cluster.role == AgentRole::Agent
             && (settings.network.is_none() || settings.cluster.mode == LeadershipMode::Quorum);
         let runner = Arc::new(Runner {
             me: settings.id.clone(),
             processes: Processes::new(guardian),
             authority: Authority {
-                own: base.lease.subscribe(),
-                lent: leases.clone(),
+                own: peer.lease.subscribe(),
+                delegated: leases.clone(),
                 start_margin: settings.cluster.timing.lease.start_margin,
             },
             environment: Environment {
@@ -114,13 +114,13 @@ impl Execution {
                 settings.runs.terraform.clone(),
                 RunRevisions::new(copies.clone(), leases.clone()),
             ),
-            metrics: base.metrics.clone(),
+            metrics: peer.metrics.clone(),
             logs,
             progress,
             traces,
             state: state_of_runs(settings, services, address),
         });
-        let revisions = Revisions::new(Arc::new(drafter), base.replica.clone(), runner.clone(), has_revisions);
+        let revisions = Revisions::new(Arc::new(drafter), peer.replica.clone(), runner.clone(), has_revisions);
         let executor = Arc::new(Executor {
             leases,
             runner: runner.clone(),

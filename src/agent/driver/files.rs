@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tracing::{debug, error, info, warn};
 
-use super::base::Base;
+use super::peer_handle::PeerHandle;
 use super::requests::Answerer;
 use crate::access::Caller;
 use crate::agent::request::ReloadReport;
@@ -41,8 +41,8 @@ pub(super) struct Files {
 }
 
 impl Files {
-    pub(super) fn new(reload: Option<Arc<dyn Reload>>, base: &Base, is_witness: bool) -> Self {
-        let (replica, control, views) = (base.replica.clone(), base.control.clone(), base.views.clone());
+    pub(super) fn new(reload: Option<Arc<dyn Reload>>, peer: &PeerHandle, is_witness: bool) -> Self {
+        let (replica, control, views) = (peer.replica.clone(), peer.control.clone(), peer.views.clone());
         Self { reload, is_witness, replica, control, views }
     }
 

@@ -17,8 +17,8 @@ use tokio::time::{Instant, MissedTickBehavior, sleep_until, timeout};
 use tracing::{info, warn};
 
 use self::needs::{Needs, NeedsFinder};
-use super::base::Base;
 use super::execution::Execution;
+use super::peer_handle::PeerHandle;
 use crate::agent::member_health::MemberHealthService;
 use crate::agent::settings::Settings;
 use crate::cluster::Lease;
@@ -53,7 +53,7 @@ impl Probes {
     /// `members`: `None` for an agent that has no rival or never leads, and so checks nothing.
     pub(super) fn start(
         settings: &Settings,
-        base: &Base,
+        peer: &PeerHandle,
         execution: &Execution,
         client: Option<consul::Client>,
         members: Option<Arc<MemberHealthService>>,
@@ -62,7 +62,7 @@ impl Probes {
         let (found, findings) = watch::channel(Findings { delegates: execution.is_shared, ..Findings::default() });
         let (reports, abilities) = mpsc::channel(1);
         if let Some(members) = members {
-            let (runner, replica) = (execution.runner.clone(), base.replica.clone());
+            let (runner, replica) = (execution.runner.clone(), peer.replica.clone());
             let executor = execution.is_shared.then(|| settings.runs.executor.clone());
             let (sender, needs) = watch::channel(Arc::default());
             let finder = NeedsFinder { runner: runner.clone(), replica: replica.clone(), executor };
@@ -72,7 +72,7 @@ impl Probes {
             let of_vault = VaultProbe { runner: runner.clone(), probe: vault::Probe::default() };
             tokio::spawn(repeat(of_vault, needs.clone(), found.clone()));
             tokio::spawn(repeat(TerraformProbe { runner, working: None, downloaded: None }, needs, found));
-            tokio::spawn(collect(members, base.lease.subscribe(), reports));
+            tokio::spawn(collect(members, peer.lease.subscribe(), reports));
         }
         Self { roster, findings, abilities }
     }

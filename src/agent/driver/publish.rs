@@ -7,11 +7,11 @@ use quorate_proto::{Epoch, MemberId};
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use super::base::Base;
+use super::peer_handle::PeerHandle;
 use super::readiness;
 use crate::agent::epochs;
 use crate::agent::event_stream::EventStream;
-use crate::agent::leadership::Leadership;
+use crate::agent::past_leader::PastLeader;
 use crate::agent::settings::Settings;
 use crate::agent::snapshot::{ClusterHistory, ClusterSnapshot};
 use crate::clock;
@@ -48,10 +48,10 @@ pub(super) struct Published {
 
 impl Published {
     /// At first, only the members are published.
-    pub(super) fn new(settings: &Settings, base: &Base) -> Self {
+    pub(super) fn new(settings: &Settings, peer: &PeerHandle) -> Self {
         let sealed = settings.network.is_some().then(|| settings.storage.at_rest.seals());
         let mut history = ClusterHistory::new(settings.network.is_some(), sealed);
-        let first = history.snapshot(&base.views.borrow(), false);
+        let first = history.snapshot(&peer.views.borrow(), false);
         Self {
             history,
             cluster: watch::Sender::new(first),
@@ -59,7 +59,7 @@ impl Published {
             health: watch::Sender::new(Health::default()),
             events: Arc::default(),
             findings: Findings::default(),
-            metrics: base.metrics.clone(),
+            metrics: peer.metrics.clone(),
             differences: BTreeMap::new(),
             disk_full: None,
             moves: 0,
@@ -118,7 +118,7 @@ impl Published {
     }
 
     /// The view to publish. If this agent cannot lead, it contains the reason.
-    pub(super) fn shown_view(view: &Arc<View>, tenure: &Tenure) -> Arc<View> {
+    fn shown_view(view: &Arc<View>, tenure: &Tenure) -> Arc<View> {
         let Some(why) = tenure.unreadable() else { return view.clone() };
         let mut shown = View::clone(view);
         if shown.leader.is_none() {
@@ -147,9 +147,9 @@ impl Published {
     }
 
     /// This agent leads. It is added to the stored list of past leaders.
-    pub(super) fn take_over(&mut self, epoch: Epoch, base: &Base) {
+    pub(super) fn take_over(&mut self, epoch: Epoch, peer: &PeerHandle) {
         self.differences.clear();
-        let view = base.views.borrow().clone();
+        let view = peer.views.borrow().clone();
         if view.mode != LeadershipMode::Quorum {
             return;
         }
@@ -157,8 +157,8 @@ impl Published {
         let (me, seen) = (view.observer.clone(), self.history.leaderships());
         let newest = seen.last().filter(|of| of.leader == me && of.until.is_none());
         let (from, why) = newest.map_or((clock::utc(), String::new()), |of| (of.from, of.why.clone()));
-        let own = Leadership { leader: me, epoch, from, until: None, why, end: String::new() };
-        tokio::spawn(epochs::begin(base.replica.clone(), own, seen));
+        let own = PastLeader { leader: me, epoch, from, until: None, why, end: String::new() };
+        tokio::spawn(epochs::begin(peer.replica.clone(), own, seen));
     }
 
     /// Notes how the files of another agent differ from this leader's. Returns whether that is new.

@@ -9,7 +9,6 @@ use tokio::sync::oneshot;
 use crate::agent::request::{ChangeError, LastKnown, Plan, ReloadReport, Request};
 use crate::coordinator::{self, Answer, CallId, Snapshot};
 use crate::delegation::calls::Reply;
-use crate::peer::api_request::{ApiRequest, ApiResponse, ForwardError};
 use crate::peer::replica::Replica;
 use crate::roster::Differs;
 use crate::run::plans::{self, PlanDetail, PlanView};
@@ -49,7 +48,6 @@ pub(super) enum Routed {
     Coordinator(coordinator::Request, Answerer),
     Reload(oneshot::Sender<Result<ReloadReport, String>>),
     Differences(MemberId, BTreeMap<TaskName, Differs>),
-    Forward(ApiRequest, oneshot::Sender<Result<ApiResponse, ForwardError>>),
     ShowPlan(TaskName, oneshot::Sender<Result<PlanDetail, ChangeError>>),
     LastKnown(oneshot::Sender<Result<LastKnown, String>>),
     Pulse(oneshot::Sender<()>),
@@ -70,7 +68,6 @@ pub(super) fn route(request: Request) -> Routed {
         Request::Resume { by, reply } => (Of::Resume { by }, answerer(reply, pause)),
         Request::Reload(reply) => return Routed::Reload(reply),
         Request::Differences { agent, differs } => return Routed::Differences(agent, differs),
-        Request::Forward(request, reply) => return Routed::Forward(request, reply),
         Request::ShowPlan { task, reply } => return Routed::ShowPlan(task, reply),
         Request::LastKnown(reply) => return Routed::LastKnown(reply),
         Request::Pulse(reply) => return Routed::Pulse(reply),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::base::Base;
+use super::peer_handle::PeerHandle;
 use super::publish::Published;
 use crate::agent::access::Authorizer;
 use crate::agent::backup::Backup;
@@ -15,6 +15,7 @@ use crate::agent::member_health::MemberHealthService;
 use crate::agent::notices::{self, Notifier};
 use crate::agent::request::{ChangeError, Request};
 use crate::agent::settings::Settings;
+use crate::peer::forward;
 use crate::report::metrics::Sources;
 use crate::report::metrics::text::MetricsText;
 use crate::report::notify::Sender;
@@ -37,25 +38,25 @@ pub(super) struct Services {
 impl Services {
     pub(super) fn start(
         settings: &Settings,
-        base: &Base,
+        peer: &PeerHandle,
         published: &Published,
         requests: mpsc::Sender<Request>,
     ) -> Self {
-        let (replica, views, control) = (&base.replica, &base.views, &base.control);
+        let (replica, views, control) = (&peer.replica, &peer.views, &peer.control);
         let authorizer =
-            Arc::new(Authorizer::new(settings.api.access.clone(), replica.clone(), base.lease.subscribe()));
+            Arc::new(Authorizer::new(settings.api.access.clone(), replica.clone(), peer.lease.subscribe()));
         tokio::spawn(authorizer.clone().run(settings.id.clone(), views.clone(), control.clone()));
-        base.metrics.read_from(Sources {
+        peer.metrics.read_from(Sources {
             data_dir: settings.storage.data_dir.clone(),
             role: settings.cluster.role,
             tasks: published.tasks.subscribe(),
             health: published.health.subscribe(),
             tokens: authorizer.watch_token_table(),
         });
-        let lease = || base.lease.subscribe();
+        let lease = || peer.lease.subscribe();
         let state_service =
             ClusterState::new(replica.clone(), lease(), views.clone(), control.clone(), holds(requests));
-        let keyring = KeyringService::new(base.keys.clone(), replica.clone(), lease(), views.clone(), control.clone());
+        let keyring = KeyringService::new(peer.keys.clone(), replica.clone(), lease(), views.clone(), control.clone());
         Self {
             authorizer,
             state_service: Arc::new(state_service),
@@ -69,7 +70,7 @@ impl Services {
     pub(super) fn handle(
         self,
         settings: &Settings,
-        base: &Base,
+        peer: &PeerHandle,
         published: &Published,
         log_reader: LogReader,
         requests: mpsc::Sender<Request>,
@@ -82,22 +83,23 @@ impl Services {
             sender,
             cluster_name: settings.cluster.name.clone(),
             events: event_stream.clone(),
-            replica: base.replica.clone(),
-            lease: base.lease.subscribe(),
+            replica: peer.replica.clone(),
+            lease: peer.lease.subscribe(),
             cluster: cluster.clone(),
             tasks: tasks.clone(),
-            metrics: base.metrics.clone(),
+            metrics: peer.metrics.clone(),
         });
-        let metrics: Arc<dyn MetricsText> = base.metrics.clone();
+        let metrics: Arc<dyn MetricsText> = peer.metrics.clone();
         let health = published.health.subscribe();
-        let (views, control, replica) = (base.views.clone(), base.control.clone(), base.replica.clone());
+        let (views, control, replica) = (peer.views.clone(), peer.control.clone(), peer.replica.clone());
         let vitals =
             MemberHealthService::new(views, health.clone(), metrics.clone(), control, replica, self.survey.subscribe());
         Handle {
-            snapshots: Snapshots { cluster, tasks, health, lease: base.lease.subscribe() },
+            snapshots: Snapshots { cluster, tasks, health, lease: peer.lease.subscribe() },
             requests,
+            to_leader: forward::start(peer.control.clone(), peer.views.clone()),
             state: Some(self.state_service),
-            backup: Some(Arc::new(Backup::new(base.replica.clone(), base.lease.subscribe(), base.views.clone()))),
+            backup: Some(Arc::new(Backup::new(peer.replica.clone(), peer.lease.subscribe(), peer.views.clone()))),
             event_stream,
             logs: Some(Arc::new(log_reader)),
             keyring: Some(Arc::new(self.keyring)),

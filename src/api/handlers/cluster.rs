@@ -14,7 +14,7 @@ use super::error::{Shape, json};
 use super::query::form_pairs;
 use super::time::rfc3339;
 use crate::access::Role;
-use crate::agent::handle::{ApiResponse, ClusterSnapshot, Leadership, Request};
+use crate::agent::handle::{ApiResponse, ClusterSnapshot, PastLeader, Request};
 use crate::agent::member_health::MemberHealth;
 use crate::api::bodies::{
     AccessBody, Cluster, ClusterVersionBody, Details, LeadershipBody, Member, MemberHealthBody, Quorum, SteppedDown,
@@ -190,7 +190,7 @@ async fn add_full(context: &ApiContext, snapshot: &ClusterSnapshot, call: &Call<
     details.leaderships_kept = true;
 }
 
-fn leadership(of: &Leadership) -> LeadershipBody {
+fn leadership(of: &PastLeader) -> LeadershipBody {
     LeadershipBody {
         leader: of.leader.to_string(),
         epoch: of.epoch.0,

@@ -8,7 +8,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use super::answer::Answer;
 use super::audited::Draft;
 use super::{large_state, leader, stale};
-use crate::agent::handle::{ApiRequest, ApiResponse, ClusterSnapshot, ForwardError, Forwarded, Handle, Request};
+use crate::agent::handle::{ApiRequest, ApiResponse, ClusterSnapshot, Forward, ForwardError, Forwarded, Handle};
 use crate::api::handlers::call::{Call, NoAnswer};
 use crate::api::handlers::error::Shape;
 use crate::api::routes::{Operation, WithoutLeader};
@@ -66,8 +66,9 @@ type ForwardResult = Result<Result<ApiResponse, ForwardError>, NoAnswer>;
 async fn ask(handle: &Handle, operation: &Operation, request: &ApiRequest) -> ForwardResult {
     let (reply, answer) = oneshot::channel();
     let ask = async {
-        let message = Request::Forward(request.clone(), reply);
-        handle.requests.send(message).await.map_err(|_| NoAnswer::Stopping)?;
+        let (needs_caller, reason) = (handle.authorizer.rules().is_some(), handle.cluster().view.reason.clone());
+        let forward = Forward { request: request.clone(), needs_caller, reason, reply };
+        handle.to_leader.send(forward).await.map_err(|_| NoAnswer::Stopping)?;
         answer.await.map_err(|_| NoAnswer::Unknown)
     };
     match operation.route.timeout {

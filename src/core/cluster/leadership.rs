@@ -61,7 +61,7 @@ use self::admission::{replaced, stale_copies};
 pub use self::election::release::{DeathNotice, Released};
 use self::election::{Election, Grant, Refuse, tiebreaker};
 use self::leading::{Leading, Renewed};
-pub use self::node::leaderships::Leaderships;
+pub use self::node::leaderships::PastLeaders;
 pub use self::node::outputs::Output;
 pub use self::node::peer::Peer;
 use self::node::{AfterPersist, Node};

@@ -20,7 +20,7 @@ use super::revisions::Revisions;
 use super::state::{State, undecodable};
 use super::{LastSeen, Output, renames, watched};
 use crate::cluster::Feature;
-use crate::cluster::leadership::{Leaderships, Released};
+use crate::cluster::leadership::{PastLeaders, Released};
 use crate::cluster::member::MemberState;
 use crate::delegation::calls::ExecutorProcess;
 use crate::delegation::{self, Inherited};
@@ -156,7 +156,7 @@ pub(super) struct Recovery {
     /// When the newest lease began.
     since: Duration,
     released: Released,
-    leaderships: Leaderships,
+    leaderships: PastLeaders,
     /// Processes that have ended with all their runs; the newest reports.
     ended: EndedProcesses,
     /// Runs without an event, by task.
@@ -164,7 +164,7 @@ pub(super) struct Recovery {
 }
 
 impl Recovery {
-    pub(super) fn begin(&mut self, epoch: Epoch, released: Released, leaderships: Leaderships, state: &mut State) {
+    pub(super) fn begin(&mut self, epoch: Epoch, released: Released, leaderships: PastLeaders, state: &mut State) {
         (self.since, self.released, self.leaderships) = (state.time.now.mono, released, leaderships);
         state.emit(Output::Recover(epoch));
     }

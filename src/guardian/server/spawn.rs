@@ -4,8 +4,8 @@ use super::agent::Agent;
 use super::run::Run;
 use super::startup;
 use super::{RUNS_MAX, Server};
+use crate::clock;
 use crate::guardian::cgroup::Cgroup;
-use crate::guardian::clock;
 use crate::guardian::limits::LimitCgroups;
 use crate::guardian::message::{Bounds, EncodedSpawn, FromGuardian, Refusal, RunKey};
 

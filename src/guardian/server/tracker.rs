@@ -6,9 +6,9 @@ use std::io;
 use rustix::process::getpid;
 
 use super::run::Run;
+use crate::clock;
 use crate::cluster::Now;
 use crate::guardian::cgroup::Cgroups;
-use crate::guardian::clock;
 use crate::guardian::message::RunKey;
 use crate::guardian::tree::{self, Members, Tree};
 

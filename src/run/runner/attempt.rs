@@ -98,7 +98,7 @@ impl<'a> Attempt<'a> {
             *why = run.mask().hide_text(why);
         }
         if let Some(changes) = run.resources.take(start.purpose, &attempted.outcome, run.mask()) {
-            runner.authority.lent.report_changes(start.run, changes).await;
+            runner.authority.delegated.report_changes(start.run, changes).await;
         }
         Attempted { exit_code: run.exit_code.into_inner().unwrap_or_else(PoisonError::into_inner), ..attempted }
     }
@@ -106,7 +106,7 @@ impl<'a> Attempt<'a> {
     /// Counts the start and opens the trace. Only the leader counts, even if another member executes the run.
     fn open(&self) {
         let Self { runner, start, begun, counts } = *self;
-        if counts && !runner.authority.is_lent(start.run) {
+        if counts && !runner.authority.is_delegated(start.run) {
             runner.metrics.run_started(&start.task);
         }
         runner.traces.open(start, begun);
@@ -158,7 +158,8 @@ impl<'a> Attempt<'a> {
     async fn journalled(&self, run: &RunContext<'_>, asks_fingerprint: bool) -> Attempted {
         let RunContext { start, authority, interruption, .. } = *run;
         interruption.begin(start.spec.timeout);
-        let live = if authority.is_lent(start.run) { Ok(()) } else { authority.own_lease(start.epoch).map(|_| ()) };
+        let live =
+            if authority.is_delegated(start.run) { Ok(()) } else { authority.own_lease(start.epoch).map(|_| ()) };
         if let Err(stopped) = interruption.check().and(live) {
             return Outcome::from(stopped).into();
         }
@@ -166,7 +167,7 @@ impl<'a> Attempt<'a> {
         let since = || clock::now().mono.saturating_sub(begun);
         let journal = async {
             let span = run.span("journal");
-            let entered = authority.lent.begin(start.run, start.attempt).await;
+            let entered = authority.delegated.begin(start.run, start.attempt).await;
             span.end(entered.as_ref().err().map(String::as_str));
             (entered, since())
         };

@@ -16,21 +16,21 @@ use crate::task::{RunId, Start};
 pub(crate) struct Authority {
     pub(crate) own: watch::Receiver<Option<Lease>>,
     /// The authority that leaders have lent to this agent.
-    pub(crate) lent: Arc<DelegatedLeases>,
+    pub(crate) delegated: Arc<DelegatedLeases>,
     /// A process starts only if its lease lasts this much longer.
     pub(crate) start_margin: Duration,
 }
 
 impl Authority {
     /// Whether a leader has lent the authority for this run.
-    pub(super) fn is_lent(&self, run: RunId) -> bool {
-        self.lent.holds(run)
+    pub(super) fn is_delegated(&self, run: RunId) -> bool {
+        self.delegated.holds(run)
     }
 
     /// The lease under which a process of this run may start now.
     pub(super) async fn of(&self, start: &Start) -> Result<Lease, Stopped> {
-        if self.is_lent(start.run) {
-            return self.lent.authority(start.run, self.start_margin).await.map_err(Stopped::Interrupted);
+        if self.is_delegated(start.run) {
+            return self.delegated.authority(start.run, self.start_margin).await.map_err(Stopped::Interrupted);
         }
         self.own_lease(start.epoch)
     }

@@ -12,7 +12,7 @@ use super::mask::Mask;
 use super::output_tail::OutputTail;
 use super::stopped::Stopped;
 use crate::cluster::{Lease, Now};
-use crate::guardian::{Cause, Exit, Guardian, GuardianError, Notice, Refusal, RunKey, Spawn, Stream};
+use crate::guardian::{Cause, Exit, Guardian, GuardianError, GuardianEvent, Refusal, RunKey, Spawn, Stream};
 use crate::run::traces::Span;
 use crate::task::spec::Limits;
 
@@ -83,7 +83,7 @@ pub(crate) struct Processes {
     pub(crate) guardian: Guardian,
     pub(crate) interruptions: Interruptions,
     /// The receivers of the guardian's notices.
-    waiting: Mutex<BTreeMap<RunKey, mpsc::UnboundedSender<Notice>>>,
+    waiting: Mutex<BTreeMap<RunKey, mpsc::UnboundedSender<GuardianEvent>>>,
 }
 
 impl Processes {
@@ -92,7 +92,7 @@ impl Processes {
     }
 
     /// Passes a notice of the guardian to the run that waits for it.
-    pub(crate) fn handle(&self, run: &RunKey, notice: Notice) {
+    pub(crate) fn handle(&self, run: &RunKey, notice: GuardianEvent) {
         if let Some(waiting) = self.waiting().get(run) {
             drop(waiting.send(notice));
         }
@@ -110,7 +110,7 @@ impl Processes {
         Process { all: self, run, notices, interruption }
     }
 
-    fn waiting(&self) -> MutexGuard<'_, BTreeMap<RunKey, mpsc::UnboundedSender<Notice>>> {
+    fn waiting(&self) -> MutexGuard<'_, BTreeMap<RunKey, mpsc::UnboundedSender<GuardianEvent>>> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -119,7 +119,7 @@ impl Processes {
 pub(super) struct Process<'a> {
     all: &'a Processes,
     run: RunKey,
-    notices: mpsc::UnboundedReceiver<Notice>,
+    notices: mpsc::UnboundedReceiver<GuardianEvent>,
     interruption: &'a Interruption,
 }
 
@@ -170,7 +170,7 @@ impl Process<'_> {
                 }
             };
             match notice {
-                Some(Notice::Output { stream, bytes, lost, .. }) => {
+                Some(GuardianEvent::Output { stream, bytes, lost, .. }) => {
                     told(stream, &bytes, lost);
                     match stream {
                         Stream::Stdout if prints == OutputKind::Data => {}
@@ -178,7 +178,7 @@ impl Process<'_> {
                         Stream::Stderr => stderr.push(&bytes, lost),
                     }
                 }
-                Some(Notice::Exited { exit, by, out_of_memory, .. }) => {
+                Some(GuardianEvent::Exited { exit, by, out_of_memory, .. }) => {
                     let (stdout, stderr) = (stdout.printed(mask).to_vec(), stderr.printed(mask).to_vec());
                     return match cut_short.filter(|_| by != Cause::Itself) {
                         Some(stopped) => Err(stopped),

@@ -64,7 +64,7 @@ impl PlanReview<'_> {
     /// The approved plan that this run must apply. There is none if the inputs of the task have changed since it was
     /// made.
     pub(super) async fn approved_plan(&self) -> Result<Option<Record>, Stopped> {
-        let found = self.run.authority.lent.approved_plan(self.run.start.run).await;
+        let found = self.run.authority.delegated.approved_plan(self.run.start.run).await;
         let Some((record, by)) = found.map_err(Stopped::Failed)? else { return Ok(None) };
         let now = self.run.wait_for(self.hasher.fingerprint()).await?;
         if let (Some(then), Some(now)) = (record.fingerprint, now)
@@ -185,7 +185,7 @@ impl PlanReview<'_> {
         };
         self.run
             .authority
-            .lent
+            .delegated
             .keep_plan(self.run.start.run, &record)
             .await
             .map_err(|why| Stopped::Interrupted(format!("the plan could not be stored: {why}")))?;
@@ -198,7 +198,7 @@ impl PlanReview<'_> {
 
     /// Deletes the stored plan, because it was applied or this run has made it out of date.
     pub(super) async fn forget_plan(&self) {
-        if let Err(why) = self.run.authority.lent.forget_plan(self.run.start.run).await {
+        if let Err(why) = self.run.authority.delegated.forget_plan(self.run.start.run).await {
             // The next run of the task deletes it.
             warn!(
                 task = self.run.start.task.as_str(),

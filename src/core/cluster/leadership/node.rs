@@ -26,7 +26,7 @@ use self::peer::Peers;
 use self::processes::Processes;
 use super::election::window::millis;
 use super::registers::Registers;
-use super::{Leaderships, Output, Rule, Rules, registers, version};
+use super::{Output, PastLeaders, Rule, Rules, registers, version};
 use crate::cluster::Now;
 use crate::cluster::durable::{Change, Durable};
 use crate::cluster::settings::{LeadershipMode, LeaseTiming, Settings};
@@ -82,7 +82,7 @@ pub(crate) struct Node {
     pub(crate) peers: Peers,
     pub(crate) processes: Processes,
     /// The known leaderships, with the time when this agent first heard of them.
-    pub(crate) leaderships: Leaderships,
+    pub(crate) leaderships: PastLeaders,
     /// This agent is a majority of two by itself (K4). Only `election::tiebreaker` changes this.
     pub(crate) is_alone: bool,
     pub(crate) outputs: Outputs,
@@ -110,7 +110,7 @@ impl Node {
             blobs: Blobs::default(),
             peers: Peers::default(),
             processes: Processes::default(),
-            leaderships: Leaderships::default(),
+            leaderships: PastLeaders::default(),
             is_alone: false,
             outputs: Outputs::new(last_round),
         }

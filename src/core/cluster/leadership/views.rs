@@ -12,7 +12,7 @@ use super::election::{known_leader, tiebreaker};
 use super::leading::Leading;
 use super::restore::LostCluster;
 use super::{DeathNotice, Leadership, Released};
-use super::{Leaderships, version};
+use super::{PastLeaders, version};
 use crate::cluster::Now;
 use crate::cluster::durable::Durable;
 use crate::cluster::lease::Lease;
@@ -35,7 +35,7 @@ impl Leadership {
     }
 
     /// The known leaderships, with the time when this agent first heard of them.
-    pub fn leaderships(&self) -> &Leaderships {
+    pub fn leaderships(&self) -> &PastLeaders {
         &self.node.leaderships
     }
 

@@ -16,9 +16,9 @@ const LEADERSHIPS_MAX: usize = 256;
 
 /// Each known leadership, with the time when this agent first heard of it, by `Now::mono`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Leaderships(BTreeMap<Epoch, Duration>);
+pub struct PastLeaders(BTreeMap<Epoch, Duration>);
 
-impl Leaderships {
+impl PastLeaders {
     /// An agent has grants of a majority for this epoch.
     pub fn hear(&mut self, epoch: Epoch, now: Duration) {
         if self.0.contains_key(&epoch) {
@@ -47,7 +47,7 @@ mod tests {
 
     #[test]
     fn an_epoch_is_over_since_the_first_later_leadership_and_not_the_newest() {
-        let mut heard = Leaderships::default();
+        let mut heard = PastLeaders::default();
         heard.hear(Epoch(4), at(1));
         assert_eq!(heard.over_for(Epoch(4), at(9)), Duration::ZERO, "it may still lead");
         heard.hear(Epoch(6), at(3));
@@ -61,7 +61,7 @@ mod tests {
 
     #[test]
     fn remembered_leaderships_are_bounded_and_never_overcount() {
-        let mut heard = Leaderships::default();
+        let mut heard = PastLeaders::default();
         (1..=1_000).for_each(|epoch| heard.hear(Epoch(epoch), at(epoch)));
         assert_eq!(heard.0.len(), LEADERSHIPS_MAX);
         assert_eq!(heard.over_for(Epoch(1), at(1_000)), at(255));

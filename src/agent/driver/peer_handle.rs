@@ -1,4 +1,4 @@
-//! The base of an agent: its disk, ports and keys, the connections to other agents, and the core of the cluster.
+//! The parts that make an agent a peer: its disk, ports and keys, the connections to other agents, and the core of the cluster.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -27,7 +27,7 @@ use crate::peer::gossip::addresses::Addresses;
 use crate::peer::gossip::command::Command;
 use crate::peer::gossip::death_notice::{DeathNotice, DeathNotices};
 use crate::peer::gossip::encryption::Encryption;
-use crate::peer::gossip::{Core, KeyRegister, LargeValues, Network, Notice, Storage};
+use crate::peer::gossip::{Core, KeyRegister, LargeValues, Network, PeerEvent, Storage};
 use crate::peer::replica::Replica;
 use crate::peer::traffic_keys::TrafficKeys;
 use crate::peer::{blobs, fetch, gossip, persist, resolve, tiebreaker};
@@ -42,7 +42,7 @@ const COMMAND_QUEUE: usize = 1024;
 const CONTROL_QUEUE: usize = 64;
 
 /// The data from which all other parts are made.
-pub(super) struct Base {
+pub(super) struct PeerHandle {
     pub(super) metrics: Arc<Metrics>,
     pub(super) keys: TrafficKeys,
     pub(super) control: Control,
@@ -57,8 +57,8 @@ pub(super) struct Base {
 }
 
 /// The channels from these parts.
-pub(super) struct FromBase {
-    pub(super) notices: mpsc::UnboundedReceiver<Notice>,
+pub(super) struct PeerChannels {
+    pub(super) notices: mpsc::UnboundedReceiver<PeerEvent>,
     pub(super) failed: mpsc::UnboundedReceiver<String>,
     pub(super) death_notice: watch::Receiver<DeathNotice>,
     pub(super) forwarded: mpsc::Receiver<Forwarded>,
@@ -92,9 +92,9 @@ struct Links {
     runs: mpsc::Receiver<Forwarded>,
 }
 
-impl Base {
+impl PeerHandle {
     /// Starts all of it.
-    pub(super) async fn start(settings: &Settings, seed: &Seeds) -> Result<(Self, FromBase), StartError> {
+    pub(super) async fn start(settings: &Settings, seed: &Seeds) -> Result<(Self, PeerChannels), StartError> {
         let local = LocalResources::open(settings, seed).await?;
         let links = Links::open(settings, &local)?;
         start_core(settings, seed, local, links)
@@ -217,7 +217,7 @@ fn start_core(
     seed: &Seeds,
     local: LocalResources,
     links: Links,
-) -> Result<(Base, FromBase), StartError> {
+) -> Result<(PeerHandle, PeerChannels), StartError> {
     let identity = local.identity(settings);
     let LocalResources { metrics, store, opened, keys, at_rest, told_ring, socket, listener, routes, own } = local;
     let Links { control, commands, command_queue, outgoing, known, forwarded, runs } = links;
@@ -271,8 +271,14 @@ fn start_core(
         tokio::spawn(resolve::run(settings.cluster.seeds.clone(), listener, views.clone(), commands.clone()));
     }
     let bound = listener.bound;
-    let base = Base { metrics, keys, control, commands, store, replica, views, lease: watch::Sender::new(None), bound };
-    let queues =
-        FromBase { notices: notice_queue, failed: failed_queue, death_notice: newest_death_notices, forwarded, runs };
-    Ok((base, queues))
+    let peer =
+        PeerHandle { metrics, keys, control, commands, store, replica, views, lease: watch::Sender::new(None), bound };
+    let queues = PeerChannels {
+        notices: notice_queue,
+        failed: failed_queue,
+        death_notice: newest_death_notices,
+        forwarded,
+        runs,
+    };
+    Ok((peer, queues))
 }

@@ -8,7 +8,7 @@ pub const LEADERSHIPS_MAX: usize = 100;
 
 /// A leadership as this agent or the leader itself saw it. An agent that is cut off misses leaderships.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Leadership {
+pub struct PastLeader {
     /// The leader.
     pub leader: MemberId,
     /// The highest known epoch when the agent was first seen as leader. This is its own epoch, unless another agent was
