@@ -64,6 +64,16 @@ pub struct Begun {
     pub only_looks: bool,
 }
 
+/// Stands for the trigger of a run whose task was deleted.
+const OF_DELETED_TASK: &str = "deleted";
+
+impl Begun {
+    /// Replaces the start of a run when a new task gets the name of its deleted one. No leader repeats or adopts that run.
+    pub fn of_deleted_task(run: RunId) -> Self {
+        Self { run, trigger: OF_DELETED_TASK.to_owned(), at: 0, only_looks: true }
+    }
+}
+
 /// The inputs of a delegated run, for a leader that adopts it: register `inputs/<task>`.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
@@ -100,6 +110,11 @@ impl NewestRun {
     /// Whether it was stopped, or nobody saw its end.
     pub fn is_interrupted(&self) -> bool {
         !self.entered.finished || self.entered.interrupted
+    }
+
+    /// See [`Begun::of_deleted_task`].
+    pub fn is_of_deleted_task(&self) -> bool {
+        self.begun.as_ref().is_some_and(|begun| begun.trigger == OF_DELETED_TASK)
     }
 
     /// Whether it only checks or plans.

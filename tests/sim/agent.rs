@@ -78,6 +78,9 @@ fn seeds_that_once_found_a_defect_of_the_agent_pass() {
         ("agent-unsaved-delegated", 1_418),
         // The late release of a dead leader kept its next process out of the line of candidates.
         ("agent-outages", 3_003_551),
+        // A task that was created again adopted the run of the deleted one, under this leader and under the next.
+        ("agent-unsaved-delegated", 1_531),
+        ("agent-unsaved-delegated", 2_689),
     ];
     for (name, seed) in seeds {
         let scenario = Scenario::ALL.iter().find(|scenario| scenario.name == name).unwrap();

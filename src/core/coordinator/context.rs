@@ -11,8 +11,9 @@ use super::runs::Runs;
 use super::state::State;
 use super::{Answer, CallId, CancelledReport, ChangeError, InputsView, Output, Tenure, renames, watched};
 use crate::access::Caller;
+use crate::journal::Begun;
 use crate::records::plans::{Decision, PlanView};
-use crate::records::{self, APPROVAL, CANCELLATION, Cancellation, DRAINED, Owner, RUN_REQUEST, TASK};
+use crate::records::{self, APPROVAL, CANCELLATION, Cancellation, DRAINED, Owner, RUN_REQUEST, RUN_START, TASK};
 use crate::roster::{Difference, Write};
 use crate::rules::Rule;
 use crate::task::{RunId, Seen, TaskError, TaskName, TaskSpec, Trigger};
@@ -90,6 +91,7 @@ impl Context<'_> {
         let time = self.state.time;
         if let Some(it) = self.recovery.alive(task, self.state) {
             self.state.tasks.hold_until(task, &it.run.entered.agent, it.until, time.now, time.wall);
+            self.state.recorder.write([RUN_START.put(task, &Begun::of_deleted_task(it.run.entered.run))]);
         }
     }
 

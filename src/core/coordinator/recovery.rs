@@ -268,7 +268,8 @@ impl Recovery {
                 state.emit(Output::RunFound { task: task.clone(), run: id, agent, epoch });
             }
             let until = ends.get(&task).copied().unwrap_or(self.since);
-            state.lacks_former_end.extend(state.roster.is_known(&task).then(|| task.clone()));
+            let is_its_own = state.roster.is_known(&task) && !run.is_of_deleted_task();
+            state.lacks_former_end.extend(is_its_own.then(|| task.clone()));
             self.former.insert(task, FormerRun { run, until });
         }
         unfinished.retain(|it| it.until > state.time.now.mono);
@@ -298,7 +299,8 @@ impl Recovery {
         let inherited = Inherited { run: id, executor, boot: placed.as_ref()?.boot, until: *until };
         let is_it =
             inherited.may_be_adopted(delegation::Rules::default(), run, &from.id, from.boot, state.time.now.mono);
-        let can_go_on = state.roster.has(task) && !state.tasks.has_run(task) && !state.undecodable.contains_key(task);
+        let is_its_own = state.roster.has(task) && state.lacks_former_end.contains(task);
+        let can_go_on = is_its_own && !state.tasks.has_run(task) && !state.undecodable.contains_key(task);
         if is_it && can_go_on { self.former.remove(task) } else { None }
     }
 
