@@ -79,7 +79,8 @@ const IMPURE: &[&str] = &[
 #[test]
 fn modules_use_only_lower_layers() {
     let mut wrong = Vec::new();
-    let declared = lines_of("src/core/lib").into_iter().filter(|(_, _, text)| text.starts_with("pub mod "));
+    let declared =
+        lines_of("src/core/lib").into_iter().filter(|(_, _, text)| text.trim_start_matches("pub ").starts_with("mod "));
     assert_eq!(declared.count(), CORE.len(), "every module of the core needs its row");
     for (module, may) in CORE {
         let is_in_core = |named: &str| CORE.iter().any(|(name, _)| *name == named);

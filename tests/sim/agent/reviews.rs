@@ -23,6 +23,8 @@ pub(super) struct Reviews {
     given: BTreeMap<RunId, RunId>,
     /// The plans whose approval was sent.
     approved: BTreeSet<RunId>,
+    /// The plans with an acknowledged decision. A stopped leader acknowledges one long after it was carried out.
+    decided: BTreeSet<RunId>,
     /// The plans whose rejection or deletion was acknowledged.
     closed: BTreeSet<RunId>,
     /// The plans whose approval was acknowledged, and those that a run has got.
@@ -54,7 +56,7 @@ impl World {
         let then = move |world: &mut Self, result: Result<Answer, ChangeError>| {
             if result.is_ok() {
                 world.stats.count(if approved { "approvals" } else { "rejections" });
-                if world.reviews.owed.contains(&plan) || world.reviews.closed.contains(&plan) {
+                if !world.reviews.decided.insert(plan) {
                     world.fail("approval", format!("the plan {plan} is decided again"));
                 }
                 if approved { &mut world.reviews.owed } else { &mut world.reviews.closed }.insert(plan);
