@@ -434,6 +434,7 @@ impl Coordinator {
                 task::Output::Log(line) => log(&line),
             }
         }
+        self.changes.answer_held(state);
     }
 
     /// The writes before this are committed.

@@ -50,9 +50,9 @@ impl Reason {
         }
     }
 
-    /// Whether the stored state is known to be behind. That stays true when the task is deleted, as the state stays.
+    /// Whether the stored state is behind, or may be. That stays true when the task is deleted, as the state stays.
     pub fn is_behind(self) -> bool {
-        matches!(self, Self::UnsavedState | Self::StateTooLarge)
+        matches!(self, Self::UnsavedState | Self::StateTooLarge | Self::LostApply)
     }
 }
 

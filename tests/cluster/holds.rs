@@ -141,6 +141,31 @@ fn with_the_option_a_lost_apply_holds_the_task() {
 }
 
 #[test]
+fn a_lost_apply_answers_the_caller_whose_run_finds_it_and_moves_with_its_state() {
+    let mut site = applying(three(), "grace = \"1s\"\n  policy { lost_apply = \"hold\" }");
+    let enable = |site: &Site, enabled: bool, query: &str| {
+        site[1].send("PATCH", &format!("/v1/tasks/net{query}"), Some(&json!({"enabled": enabled}))).unwrap()
+    };
+    assert_eq!(enable(&site, false, "").status, 200);
+    lose_machine(&mut site);
+    eventually("the new leader has the tasks", || enable(&site, false, "").status == 200);
+    let refused = enable(&site, true, "?run=now");
+    assert!(refused.status == 409 && refused.body.contains("quorate state dismiss net"), "{}", refused.body);
+
+    assert_eq!(enable(&site, false, "").status, 200);
+    let file = site.path().join("empty.tfstate");
+    std::fs::write(&file, json!({"version": 4, "lineage": "l", "serial": 1, "resources": []}).to_string()).unwrap();
+    said(&site, 1, &["state", "push", "-force", "net", file.to_str().unwrap()]);
+    assert_eq!(site[1].send("DELETE", "/v1/tasks/net", None).unwrap().status, 202);
+    said(&site, 1, &["state", "move", "net", "next"]);
+    let next = json!({"name": "next", "command": ["true"], "condition": {"schedule": {"cron": "0 0 1 1 *"}}});
+    assert_eq!(site[1].send("POST", "/v1/tasks", Some(&json!({"task": next}))).unwrap().status, 201);
+    wait_hold(&site, 2, "lost-apply", true);
+    assert_eq!(task(&site, 2)["holds"][0]["command"], "quorate state dismiss next");
+    site.end();
+}
+
+#[test]
 fn a_cut_off_agent_pushes_its_state_when_it_is_back_and_that_releases_the_task() {
     let site = Site::on_hosts(3, "lan", "1h", Vec::new());
     let site = applying(site, "grace = \"8s\"\n  policy { lost_apply = \"hold\" }");

@@ -55,8 +55,8 @@ pub(super) struct Changes {
     plans: BTreeMap<RunId, Plan>,
     /// The tickets of the stored requests whose run is not over, by task.
     stored: BTreeMap<TaskName, BTreeSet<u64>>,
-    /// The callers that wait for the end of a run, by ticket.
-    waiting: BTreeMap<u64, CallId>,
+    /// The callers that wait for the end of a run, and their tasks, by ticket.
+    waiting: BTreeMap<u64, (CallId, TaskName)>,
     /// The answers of those of them that have confirmed an upgrade.
     upgrades: BTreeMap<u64, UpgradeReport>,
 }
@@ -76,7 +76,7 @@ impl Changes {
             let error = if purpose == Purpose::Apply { ChangeError::Lost } else { ChangeError::NotLeading };
             state.emit(Output::Answer(caller, Err(error)));
         }
-        for caller in waiting.into_values() {
+        for (caller, _) in waiting.into_values() {
             state.emit(Output::Answer(caller, Err(ChangeError::Lost)));
         }
     }
@@ -190,7 +190,7 @@ impl Changes {
         }
         let time = cx.state.time;
         let ticket = cx.state.tasks.trigger_by(task, Some(by.kept()), time.now, time.wall)?;
-        self.waiting.insert(ticket, id);
+        self.waiting.insert(ticket, (id, task.clone()));
         Pausing::force(task, ticket, cx.state);
         Ok(Progress::WaitsForRun)
     }
@@ -230,7 +230,7 @@ impl Changes {
         }
         self.request_run(task, by, cx.state)?;
         let ticket = self.stored.get(task).and_then(BTreeSet::last).copied().unwrap_or_default();
-        self.waiting.insert(ticket, id);
+        self.waiting.insert(ticket, (id, task.clone()));
         self.upgrades.insert(ticket, UpgradeReport { has_run: true, ..report });
         Ok(Progress::WaitsForRun)
     }
@@ -254,15 +254,25 @@ impl Changes {
             state.recorder.write([RUN_REQUEST.delete(task)]);
         }
         if let Some(report) = self.upgrades.remove(&ticket)
-            && let Some(caller) = self.waiting.remove(&ticket)
+            && let Some((caller, _)) = self.waiting.remove(&ticket)
         {
             let failed = |error| format!("the task has revision {}, but its run has failed: {error}", report.to.id());
             let error = error.map(failed).map(ChangeError::Failed);
             state.answer(caller, error.map_or(Ok(Answer::Upgrade(report)), Err));
-        } else if let Some(caller) = self.waiting.remove(&ticket) {
+        } else if let Some((caller, _)) = self.waiting.remove(&ticket) {
             let error = error.map(|error| ChangeError::Failed(format!("Unable to run the task: {error}")));
             state.answer(caller, error.map_or(Ok(Answer::Done), Err));
         }
+    }
+
+    /// Answers the callers whose task has become held, because their runs wait for a person.
+    pub(super) fn answer_held(&mut self, state: &mut State) {
+        self.waiting.retain(|ticket, (caller, task)| {
+            let Some(held) = state.tasks.held(task).filter(|_| !state.tasks.is_running(task)) else { return true };
+            self.upgrades.remove(ticket);
+            state.answer(*caller, Err(ChangeError::Conflict(format!("the requested run waits, because {held}"))));
+            false
+        });
     }
 
     // Trial runs.

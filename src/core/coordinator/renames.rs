@@ -124,6 +124,12 @@ pub(super) fn note_state_gone(former: &TaskName, to: Option<&TaskName>, cx: &mut
         cx.forget(former);
     }
     let state = &mut *cx.state;
+    if let Some(to) = to {
+        let lost = state.tasks.holds(former).iter().filter(|hold| hold.reason == Reason::LostApply);
+        for hold in lost.map(|hold| Hold { command: dismiss_command(to), ..hold.clone() }).collect::<Vec<_>>() {
+            state.change_holds(to, &Change::Place(hold));
+        }
+    }
     state.change_holds(former, &Change::Dismiss);
     for (task, mut rename) in state.renames.clone() {
         let before = rename.from.clone();

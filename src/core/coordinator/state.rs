@@ -311,7 +311,7 @@ impl State {
     pub(super) fn change_holds(&mut self, task: &TaskName, change: &Change) {
         let mut change = change.clone();
         if let Change::Place(hold @ Hold { reason: Reason::LostApply, .. }) = &mut change {
-            hold.blocks = self.roster.task(task).is_some_and(|spec| spec.run.holds_lost_apply);
+            hold.blocks |= self.roster.task(task).is_some_and(|spec| spec.run.holds_lost_apply);
         }
         let mut holds = self.tasks.holds(task).to_vec();
         if change == Change::Dismiss && holds.iter().any(|hold| hold.reason == Reason::OutdatedFiles) {

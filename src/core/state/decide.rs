@@ -369,9 +369,15 @@ impl RequestContext<'_> {
             return Ok(());
         }
         self.fits(content)?;
-        let has_read_it = self.document.fence.is_some_and(|fence| fence.run == token.run)
-            || version.token.is_some_and(|writer| writer.run == token.run || writer.epoch < token.epoch);
-        if has_read_it || covers(bytes, &current) {
+        let is_known = |writer: Token| writer.run == token.run || writer.epoch < token.epoch;
+        let later = self.document.versions.iter().rev().take_while(|version| !version.token.is_some_and(is_known));
+        let later: Vec<Option<Token>> = later.map(|version| version.token).collect();
+        if later.is_empty() || self.document.fence.is_some_and(|fence| fence.run == token.run) {
+            Ok(())
+        } else if later.contains(&None) {
+            // The person may have removed a resource so that no run destroys it.
+            conflict("a person has changed the state, maybe after that run had read it")
+        } else if covers(bytes, &current) {
             Ok(())
         } else {
             conflict("a later version has resources that it lacks")

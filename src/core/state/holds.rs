@@ -23,8 +23,8 @@ pub enum Cause {
     Rescue(SetAside),
     /// [`Request::Push`]
     Push,
-    /// [`Request::Restore`]
-    Restore,
+    /// [`Request::Restore`] or [`Request::Remove`]
+    Discard,
     /// [`Request::Dismiss`]
     Dismiss,
     /// Any other request.
@@ -48,7 +48,7 @@ impl Cause {
             Request::SetAside(aside) => Self::SetAside(aside.clone()),
             Request::Rescue { aside, .. } => Self::Rescue(aside.clone()),
             Request::Push { .. } => Self::Push,
-            Request::Restore { .. } => Self::Restore,
+            Request::Restore { .. } | Request::Remove { .. } => Self::Discard,
             Request::Dismiss => Self::Dismiss,
             _ => Self::Other,
         }
@@ -56,7 +56,7 @@ impl Cause {
 
     /// The changes when the request is done and has turned the index `before` into `after`. `limit`: that of a state.
     pub fn changes(&self, task: &str, before: &Document, after: &Document, limit: u64) -> HoldChanges {
-        let is_left_over = matches!(self, Self::Settle | Self::Push | Self::Restore) && after.lock.is_none();
+        let is_left_over = matches!(self, Self::Settle | Self::Push | Self::Discard) && after.lock.is_none();
         let lost = before.lock.as_ref().filter(|lock| is_left_over && is_of_apply(lock));
         let mut placed = lost.map(|lock| Hold::lost_apply(task, lock.token.run, &lock.agent));
         let mut released = Vec::new();
@@ -73,7 +73,7 @@ impl Cause {
                 }
             }
             Self::Dismiss => released.push(Change::Dismiss),
-            Self::Settle | Self::Restore | Self::Other => {}
+            Self::Settle | Self::Discard | Self::Other => {}
         }
         let near = |document: &Document| {
             document.version(None).map(|version| version.size).filter(|size| is_near(*size, limit))

@@ -75,6 +75,8 @@ fn an_unsaved_state_does_not_erase_what_a_person_has_pushed() {
     let push = Request::Push { content: with(2, &["a", "imported"]), force: false };
     assert_eq!(world.placed(Caller::Operator, push), [(Reason::LostApply, false)], "the push removes the lock");
     assert!(matches!(world.rescue(token(1, 1), with(5, &["a", "b"])), StateAnswer::Conflict(_)));
+    world.placed(Caller::Operator, Request::Push { content: with(3, &[]), force: false });
+    assert!(matches!(world.rescue(token(1, 1), with(5, &["a", "b"])), StateAnswer::Conflict(_)), "\"a\" was removed");
 }
 
 #[test]
