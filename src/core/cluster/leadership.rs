@@ -141,10 +141,12 @@ impl Leadership {
             }
             Body::Release { .. } => {
                 let leads = election.leading().is_some_and(Leading::is_active);
+                election.succession.note_farewell(node, from, &body);
                 election.releases.handle_release(node, &mut election.succession, body, leads, now);
             }
-            Body::LeaseEnded { epoch, holder, dead } => {
-                election.releases.handle_lease_ended(node, &mut election.succession, epoch, &holder, dead, now);
+            Body::LeaseEnded { epoch, ref holder, dead } => {
+                election.succession.note_farewell(node, from, &body);
+                election.releases.handle_lease_ended(node, epoch, holder, dead, now);
             }
             // The leader of the delegated runs of that process decides what follows.
             Body::RunsEnded { holder } if holder == *from => {

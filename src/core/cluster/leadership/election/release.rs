@@ -192,10 +192,6 @@ impl Releases {
             (true, Some(_)) => "it was stopped and handed over",
             (false, _) => "it handed over",
         };
-        // A guardian releases when the last run has ended. By then its agent may be back, and a candidate again.
-        if leaving && epoch >= node.acceptor.highest() && !node.processes.is_past(holder) {
-            succession.withdraw(node, holder, None);
-        }
         let body = Body::Release { epoch, holder: holder.clone(), successor: successor.clone(), leaving };
         if !self.end_lease_of(node, epoch, holder, body, how, now) {
             return;
@@ -212,21 +208,10 @@ impl Releases {
     }
 
     /// The lease of another agent is over, but its runs may still be ending. The next leader waits for them.
-    pub(crate) fn handle_lease_ended(
-        &mut self,
-        node: &mut Node,
-        succession: &mut Succession,
-        epoch: Epoch,
-        holder: &Process,
-        dead: bool,
-        now: Now,
-    ) {
+    pub(crate) fn handle_lease_ended(&mut self, node: &mut Node, epoch: Epoch, holder: &Process, dead: bool, now: Now) {
         if holder.id != node.me.id {
             let body = Body::LeaseEnded { epoch, holder: holder.clone(), dead };
             let how = if dead { PROCESS_ENDED } else { "it gave its lease up" };
-            if !node.processes.is_past(holder) {
-                succession.withdraw(node, holder, None);
-            }
             self.end_lease_of(node, epoch, holder, body, how, now);
         }
     }

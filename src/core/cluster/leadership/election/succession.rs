@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_proto::message::Process;
+use quorate_proto::message::{Body, Process};
 use quorate_proto::{BootNonce, Epoch, Generation, MemberId};
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -203,6 +203,21 @@ impl Succession {
     pub(crate) fn withdraw(&mut self, node: &Node, holder: &Process, until: Option<Duration>) {
         let generation = node.peers.get(&holder.id).map(|peer| peer.generation).unwrap_or_default();
         self.withdrawn.insert(holder.id.clone(), Withdrawal { boot: holder.boot, generation, until });
+    }
+
+    /// Withdraws a process that says, itself or through its guardian, that it never leads again. Late news does not count,
+    /// because the agent may be back: a release that another voter passes on, or one that has waited for a run.
+    pub(crate) fn note_farewell(&mut self, node: &Node, from: &Process, body: &Body) {
+        let (Body::Release { epoch, holder, leaving: true, .. } | Body::LeaseEnded { epoch, holder, .. }) = body else {
+            return;
+        };
+        if holder == from
+            && holder.id != node.me.id
+            && *epoch >= node.acceptor.highest()
+            && !node.processes.is_past(holder)
+        {
+            self.withdraw(node, holder, None);
+        }
     }
 
     /// Members that came back as another process are candidates again. Membership knows of them before they send a
