@@ -128,12 +128,17 @@ pub fn dismiss_command(task: &str) -> String {
 /// A change of the holds of one task.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// Add this. It replaces one with the same reason and run.
+    /// Add this. It replaces one with the same reason, run and agent.
     Place(Hold),
     /// Remove those with this reason.
     Release(Reason),
     /// The state that a run left in a file is stored, so it is known what that run made.
-    Saved(RunId),
+    Saved {
+        /// The run.
+        run: RunId,
+        /// The agent with the file. Other attempts of the run may have been elsewhere.
+        agent: String,
+    },
     /// A person has dealt with all of them.
     Dismiss,
 }
@@ -145,7 +150,9 @@ impl Change {
         match self {
             Self::Place(hold) => place(holds, hold, now_ms),
             Self::Release(reason) => holds.retain(|hold| hold.reason != reason),
-            Self::Saved(run) => holds.retain(|hold| hold.run != Some(run)),
+            Self::Saved { run, agent } => {
+                holds.retain(|hold| (hold.run, hold.agent.as_ref()) != (Some(run), Some(&agent)))
+            }
             Self::Dismiss => holds.clear(),
         }
         *holds != before
@@ -153,7 +160,9 @@ impl Change {
 }
 
 fn place(holds: &mut Vec<Hold>, hold: Hold, now_ms: i64) {
-    if let Some(known) = holds.iter_mut().find(|known| (known.reason, known.run) == (hold.reason, hold.run)) {
+    if let Some(known) =
+        holds.iter_mut().find(|known| (known.reason, known.run, &known.agent) == (hold.reason, hold.run, &hold.agent))
+    {
         *known = Hold { since_ms: known.since_ms, ..hold };
         return;
     }
@@ -201,9 +210,9 @@ mod tests {
     #[test]
     fn a_saved_state_ends_only_what_its_run_caused() {
         let lost = |run: u8, agent: &str| Hold::lost_apply("web", RunId::from_bytes([run; 16]), &agent);
-        let mut holds = vec![lost(1, "a1"), lost(2, "a1"), lost(3, "a2"), unsaved(3), unsaved(4)];
-        Change::Saved(RunId::from_bytes([3; 16])).apply(&mut holds, 1);
-        assert_eq!(holds, [lost(1, "a1"), lost(2, "a1"), unsaved(4)]);
+        let mut holds = vec![lost(1, "a1"), lost(2, "a1"), lost(3, "a1"), lost(3, "a2"), unsaved(3), unsaved(4)];
+        Change::Saved { run: RunId::from_bytes([3; 16]), agent: "a1".to_owned() }.apply(&mut holds, 1);
+        assert_eq!(holds, [lost(1, "a1"), lost(2, "a1"), lost(3, "a2"), unsaved(4)]);
     }
 
     #[test]

@@ -78,6 +78,11 @@ fn seeds_that_once_found_a_defect_of_the_agent_pass() {
         ("agent-unsaved-delegated", 1_418),
         // The late release of a dead leader kept its next process out of the line of candidates.
         ("agent-outages", 3_003_551),
+        ("agent-outages", 6_001_579),
+        // The file of one attempt took the lock of the next one, on another member.
+        ("agent-unsaved-delegated", 6_000_992),
+        // Its repeated delivery released the mark of the next one.
+        ("agent-unsaved", 6_000_647),
         // A task that was created again adopted the run of the deleted one, under this leader and under the next.
         ("agent-unsaved-delegated", 1_531),
         ("agent-unsaved-delegated", 2_689),

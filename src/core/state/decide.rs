@@ -12,7 +12,7 @@ use super::LOCK_INFO_MAX;
 use super::call::{Caller, Fence, Leadership, Request, StateAnswer, StateCall};
 use super::content::{Content, Kind, lineage_of, renamed};
 use super::covers::covers;
-use super::document::{Document, Lock, SetAside, slot_key};
+use super::document::{Document, Lock, SetAside, Version, slot_key};
 use super::list::summary;
 use super::parts::Manifest;
 use super::token::Token;
@@ -319,7 +319,7 @@ impl RequestContext<'_> {
             return Ok(StateAnswer::Done.into());
         }
         // The file says what that apply has made.
-        self.document.lock.take_if(|lock| lock.token.run == aside.token.run);
+        self.document.lock.take_if(|lock| aside.is_of(lock.token, &lock.agent));
         self.document.set_aside(aside);
         self.keep()
     }
@@ -336,24 +336,24 @@ impl RequestContext<'_> {
             return Ok(StateAnswer::Done.into());
         }
         if let Some(lock) = &self.document.lock {
-            if lock.token.run == aside.token.run {
+            if aside.is_of(lock.token, &lock.agent) {
                 self.document.lock = None;
             } else if self.fence.is_some_and(|fence| !fence.finished && fence.token.run == lock.token.run) {
                 return Err(StateAnswer::Locked { info: lock.info.clone() });
             }
         }
-        self.loses_nothing(aside.token, &content, &bytes, current)?;
+        self.loses_nothing(aside, &content, &bytes, current)?;
         self.document.set_aside.retain(|known| known.hash != aside.hash);
         // Runs of the epochs in between have not read this version.
         let token = (aside.token.epoch != Epoch(0)).then_some(Token { epoch: self.leadership.epoch, ..aside.token });
         self.store_between_runs(content, bytes, token, aside.agent.clone())
     }
 
-    /// Whether the unsaved state of the run `token` may replace the current one. The serial alone does not say that,
+    /// Whether an unsaved state may replace the current one. The serial alone does not say that,
     /// because Terraform raises it with each failed write, and a later run counts from the stored one.
     fn loses_nothing(
         &self,
-        token: Token,
+        aside: &SetAside,
         content: &Content,
         bytes: &[u8],
         current: Option<Vec<u8>>,
@@ -369,10 +369,12 @@ impl RequestContext<'_> {
             return Ok(());
         }
         self.fits(content)?;
-        let is_known = |writer: Token| writer.run == token.run || writer.epoch < token.epoch;
-        let later = self.document.versions.iter().rev().take_while(|version| !version.token.is_some_and(is_known));
-        let later: Vec<Option<Token>> = later.map(|version| version.token).collect();
-        if later.is_empty() || self.document.fence.is_some_and(|fence| fence.run == token.run) {
+        let is_known =
+            |it: &Version| it.token.is_some_and(|by| aside.is_of(by, &it.agent) || by.epoch < aside.token.epoch);
+        let later = self.document.versions.iter().rev().take_while(|version| !is_known(version));
+        let later: Vec<Option<RunId>> = later.map(|version| Some(version.token?.run)).collect();
+        let run = Some(aside.token.run);
+        if later.is_empty() || self.document.fence.map(|fence| fence.run) == run && !later.contains(&run) {
             Ok(())
         } else if later.contains(&None) {
             // The person may have removed a resource so that no run destroys it.

@@ -113,6 +113,11 @@ impl SetAside {
         Self { lineage, serial, size, hash, token, agent, path, at_ms }
     }
 
+    /// Whether this run on this agent has left the file. Its next attempt may be on another agent.
+    pub(super) fn is_of(&self, token: Token, agent: &MemberId) -> bool {
+        self.token.run == token.run && self.agent == *agent
+    }
+
     /// A text for people: what happened, and the command that saves the state.
     pub fn text(&self, task: &str) -> String {
         let lineage = if self.lineage.is_empty() { "none yet" } else { &self.lineage };

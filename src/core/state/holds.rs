@@ -65,7 +65,8 @@ impl Cause {
                 let is_noted = after.set_aside.iter().any(|known| known.hash == aside.hash);
                 placed = is_noted.then(|| unsaved(task, aside, limit));
             }
-            Self::Rescue(aside) => released.push(saved(aside)),
+            // When the request is repeated, a later attempt of the run may have been lost.
+            Self::Rescue(aside) => released.extend((after.newest > before.newest).then(|| saved(aside))),
             Self::Push => {
                 released.extend(before.set_aside.iter().filter(|it| !after.set_aside.contains(it)).map(saved));
                 if after.set_aside.is_empty() {
@@ -93,7 +94,7 @@ fn is_of_apply(lock: &Lock) -> bool {
 }
 
 fn saved(aside: &SetAside) -> Change {
-    Change::Saved(aside.token.run)
+    Change::Saved { run: aside.token.run, agent: aside.agent.to_string() }
 }
 
 fn unsaved(task: &str, aside: &SetAside, limit: u64) -> Hold {

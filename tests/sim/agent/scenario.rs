@@ -35,6 +35,9 @@ pub(super) const LAB: &str = "lab";
 /// The names that clients create and delete.
 pub(super) const OF_API: [&str; 2] = ["t0", "t1"];
 
+const RETRY_LATER: RetryLater =
+    RetryLater { enabled: Some(true), base: Duration::from_millis(300), cap: Duration::from_secs(1) };
+
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Scenario {
     pub(super) name: &'static str,
@@ -206,6 +209,10 @@ pub(super) fn files(scenario: &Scenario, module_name: &str, has_extra: bool) -> 
         command(BACKUP, on_schedule("*/2 * * * * * *")),
         command(MANUAL, on_schedule("0 0 1 1 * 2090")),
     ];
+    if scenario.loses_states() {
+        // A run that has marked its task gets no second attempt.
+        files[0].run.retry_later = RETRY_LATER;
+    }
     if scenario.is_operated() {
         files.extend(operated());
     }
@@ -216,15 +223,14 @@ pub(super) fn files(scenario: &Scenario, module_name: &str, has_extra: bool) -> 
 
 fn operated() -> [TaskSpec; 4] {
     let ms = Duration::from_millis;
-    let retry_later = RetryLater { enabled: Some(true), base: ms(300), cap: ms(1_000) };
     let mut reviewed = module(REVIEWED, on_consul());
     reviewed.run.review.approval = Approval::Always;
-    (reviewed.run.drift, reviewed.run.retry_later) = (Some(Drift { every: ms(300), corrects: true }), retry_later);
+    (reviewed.run.drift, reviewed.run.retry_later) = (Some(Drift { every: ms(300), corrects: true }), RETRY_LATER);
 
     let services = Services::Names(vec![NamedService { query: service(), meta: BTreeMap::new() }]);
     let mut guarded = command(GUARDED, Condition::Services { services, use_as_module_input: true });
     guarded.guards = Guards { min_instances: Some(MIN_INSTANCES.into()), max_change_percent: Some(50) };
     guarded.buffer = Some(Buffer { min: ms(100), max: ms(400) });
-    (guarded.park, guarded.run.retry_later) = (Some(Park { after: 2, base: ms(400), cap: ms(1_500) }), retry_later);
+    (guarded.park, guarded.run.retry_later) = (Some(Park { after: 2, base: ms(400), cap: ms(1_500) }), RETRY_LATER);
     [reviewed, guarded, module(LAB, on_consul()), command("peers", Condition::Members { use_as_module_input: true })]
 }

@@ -53,7 +53,7 @@ impl Unsaved {
             match change {
                 Change::Place(hold) => self.named.extend(hold.run),
                 Change::Dismiss => self.dismissed.extend(&self.named),
-                Change::Release(_) | Change::Saved(_) => {}
+                Change::Release(_) | Change::Saved { .. } => {}
             }
         }
     }
