@@ -151,7 +151,7 @@ impl Change {
             Self::Place(hold) => place(holds, hold, now_ms),
             Self::Release(reason) => holds.retain(|hold| hold.reason != reason),
             Self::Saved { run, agent } => {
-                holds.retain(|hold| (hold.run, hold.agent.as_ref()) != (Some(run), Some(&agent)))
+                holds.retain(|hold| (hold.run, hold.agent.as_ref()) != (Some(run), Some(&agent)));
             }
             Self::Dismiss => holds.clear(),
         }

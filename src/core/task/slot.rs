@@ -550,7 +550,14 @@ impl Slot {
     pub(super) fn missed_tick(&self, now: DateTime<Local>) -> Option<DateTime<Local>> {
         let newest = self.history.newest().map(|event| event.end_time);
         let since = newest.max(self.history.kept().due_since.and_then(|at| Local.timestamp_opt(at, 0).single()))?;
-        self.schedule.cron.as_ref()?.next_after(&since).filter(|tick| *tick <= now)
+        self.schedule.cron.as_ref()?.next_after(&since).filter(|tick| *tick <= now && !self.has_served_last_tick(now))
+    }
+
+    /// Whether a run has served the last tick before this time. A clock that was behind for a while makes that tick seem due.
+    pub(super) fn has_served_last_tick(&self, now: DateTime<Local>) -> bool {
+        let Some(tick) = self.schedule.last_until(now) else { return false };
+        let mut ticked = self.history.kept().events.iter().filter(|event| event.has_trigger(Trigger::Schedule));
+        ticked.any(|event| (tick..=now).contains(&event.start_time) && !event.is_interrupted())
     }
 
     /// The tick that a run serves: its own, or that of the interrupted run that it repeats.

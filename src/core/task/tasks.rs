@@ -21,7 +21,7 @@
 //! Each moment of a schedule comes once. The clock is checked every [`CLOCK_CHECK_INTERVAL`], so after a step forward
 //! over such a moment the task runs once, late by at most that. After a step back, past moments do not come again, and
 //! the task waits for the next new one. Only a step back of more than three hours counts as the correction of a wrong
-//! clock, and the schedule starts again from the corrected time.
+//! clock, and the schedule starts again from the corrected time. If the clock then returns, its last moment is not repeated.
 
 mod ending;
 mod outbox;

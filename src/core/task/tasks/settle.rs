@@ -8,8 +8,8 @@ use quorate_proto::MemberId;
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use super::Tasks;
 use super::slots::SlotId;
+use super::{CLOCK_CHECK_INTERVAL, Tasks};
 use crate::cluster::Feature;
 use crate::task::history::Basis;
 use crate::task::input_changes::RunInputs;
@@ -96,6 +96,10 @@ impl Tasks {
     fn tick(&mut self, id: SlotId, tick: DateTime<Local>, at: Moment) {
         let slot = &mut self.slots[id];
         slot.schedule.last_tick = Some(tick);
+        let has_jumped = (at.wall - tick).to_std().is_ok_and(|late| late > CLOCK_CHECK_INTERVAL);
+        if has_jumped && slot.has_served_last_tick(at.wall) {
+            return;
+        }
         if let Some(run) = slot.own_run() {
             let text = format!("task '{}' is active and cannot be run at this time", slot.name());
             self.outbox.log(Level::Error, slot.name(), Some(run.id), text);

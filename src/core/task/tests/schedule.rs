@@ -92,6 +92,26 @@ fn a_clock_corrected_by_years_begins_the_schedule_again() {
 }
 
 #[test]
+fn a_clock_that_was_a_day_behind_for_a_while_repeats_no_tick() {
+    for changes_leader in [false, true] {
+        let mut world = World::calm(vec![on_schedule("a", "0 * * * *")]);
+        world.pass(3600.0);
+        let start = world.started();
+        world.wall -= TimeDelta::days(1);
+        world.finish(&start, Outcome::Success);
+        world.wall += TimeDelta::days(1);
+        if changes_leader {
+            world.lose();
+            take_over(&mut world, 2, None, &[]);
+        }
+        world.pass(60.0);
+        assert_eq!(world.take_starts(), [""; 0]);
+        world.pass(3600.0);
+        assert_eq!(world.take_starts(), ["a schedule 0"]);
+    }
+}
+
+#[test]
 fn the_wall_clock_is_looked_at_again_before_a_distant_tick() {
     let world = World::calm(vec![on_schedule("a", "0 0 1 1 *")]);
     assert_eq!(world.tasks.poll_timeout(), Some((world.mono + Duration::from_secs(30), "look at the wall clock")));
