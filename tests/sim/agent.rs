@@ -83,6 +83,9 @@ fn seeds_that_once_found_a_defect_of_the_agent_pass() {
         ("agent-unsaved-delegated", 6_000_992),
         // Its repeated delivery released the mark of the next one.
         ("agent-unsaved", 6_000_647),
+        // A cancelled run that had nothing to do ended as a success, without an event.
+        ("agent-operated-delegated", 6_011_202),
+        ("agent-operated-delegated", 6_007_481),
         // A task that was created again adopted the run of the deleted one, under this leader and under the next.
         ("agent-unsaved-delegated", 1_531),
         ("agent-unsaved-delegated", 2_689),

@@ -51,6 +51,8 @@ impl Ending<'_> {
     fn after_cancel(&self, outcome: Outcome) -> Outcome {
         let cancelled = self.slot.run.as_ref().and_then(|run| run.cancelled.clone());
         match (outcome, cancelled) {
+            // Its start and its cancellation were told, so it needs an event.
+            (Outcome::Unchanged, Some(by)) if self.slot.own_run().is_some() => Outcome::Cancelled(by),
             (outcome @ (Outcome::Success | Outcome::Unchanged | Outcome::Planned(_) | Outcome::Drifted(_)), _)
             | (outcome, None) => outcome,
             (Outcome::Failure(cause), Some(by)) => Outcome::Cancelled(format!("{by}; it had failed: {cause}")),
