@@ -9,7 +9,7 @@
 //!
 //! # Not here
 //!
-//! Encryption, logs of runs, files of modules, tokens, changes of the voters, and machines that freeze.
+//! Encryption, logs of runs, files of modules, tokens, changes of the voters, steps of the wall clock, and machines that freeze.
 
 mod checks;
 mod clients;
