@@ -3,7 +3,7 @@
 use test_support::until;
 
 use crate::browser::{Browser, ENTER, TAB};
-use crate::site::{assert_quiet, fits, open_gate, page, push_state, run_of, site};
+use crate::site::{assert_quiet, fits, open_gate, page, push_state, run_of, site, task};
 
 #[test]
 fn every_page_opens_without_an_error_and_fits_on_a_phone() {
@@ -33,6 +33,8 @@ fn every_page_opens_without_an_error_and_fits_on_a_phone() {
         ("state", "a person, through a1"),
         ("state/idle", "wall.north"),
     ];
+    // A pause keeps the last attempt from starting.
+    until("the run of fails is over", || task(&site, "fails")["events"][0]["success"] == false);
     assert!(site.quorate(0, None, &["pause", "-reason", "<b id=bold>cables</b>", "-for", "1h"]).status.success());
     for (route, says) in routes {
         browser.go("about:blank");
