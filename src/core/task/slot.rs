@@ -496,7 +496,10 @@ impl Slot {
     pub(super) fn update_schedule(&mut self, at: Moment) {
         if self.is_idle() {
             self.schedule.next_check = self.schedule.next_check.or_else(|| self.drift_due(at));
-            self.schedule.find_next(at);
+            if self.schedule.next.is_none() && self.schedule.cron.is_some() {
+                self.continue_schedule(at.wall);
+                self.schedule.find_next(at);
+            }
         }
     }
 
@@ -548,7 +551,7 @@ impl Slot {
     /// A tick since the newest event that was missed because there was no leader. Ticks of a disabled task, and of a
     /// schedule that it did not have yet, do not count.
     pub(super) fn missed_tick(&self, now: DateTime<Local>) -> Option<DateTime<Local>> {
-        let newest = self.history.newest().map(|event| event.end_time);
+        let newest = self.history.newest().map(|event| event.end_time).max(self.ticked_until(now));
         let since = newest.max(self.history.kept().due_since.and_then(|at| Local.timestamp_opt(at, 0).single()))?;
         self.schedule.cron.as_ref()?.next_after(&since).filter(|tick| *tick <= now && !self.has_served_last_tick(now))
     }
@@ -604,12 +607,15 @@ impl Slot {
         always || self.inputs.stale || self.last_run.interrupted || !self.history.is_well()
     }
 
-    /// Continues the schedule of a former leader, whose clock may be ahead: no tick comes twice.
+    /// Continues after the newest scheduled run. The clock of its start may have been ahead, and no tick comes twice.
     pub(super) fn continue_schedule(&mut self, now: DateTime<Local>) {
-        let ticked = |event: &&RunEvent| event.has_trigger(Trigger::Schedule);
-        let last = self.history.kept().events.iter().find(ticked).map(|event| event.start_time);
-        let is_ahead = |last: &DateTime<Local>| *last > now && *last - now <= CLOCK_STEP_MAX;
-        self.schedule.last_tick = self.schedule.last_tick.max(last.filter(is_ahead));
+        self.schedule.last_tick = self.schedule.last_tick.max(self.ticked_until(now).filter(|last| *last > now));
+    }
+
+    /// The latest start of a scheduled run, by the clock of its leader. One that is hours ahead had a wrong clock.
+    fn ticked_until(&self, now: DateTime<Local>) -> Option<DateTime<Local>> {
+        let ticked = self.history.kept().events.iter().filter(|event| event.has_trigger(Trigger::Schedule));
+        ticked.map(|event| event.start_time).filter(|start| *start - now <= CLOCK_STEP_MAX).max()
     }
 
     /// The success of a tick that had nothing to do.

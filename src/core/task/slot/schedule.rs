@@ -52,12 +52,9 @@ impl Schedule {
         std::iter::successors(Some(first), next).last()
     }
 
-    /// Finds the next tick, if it is not known.
+    /// Finds the next tick.
     pub(super) fn find_next(&mut self, at: Moment) {
-        if self.next.is_none()
-            && let Some(cron) = &self.cron
-        {
-            self.next = cron.next_after(&self.last_tick.map_or(at.wall, |tick| tick.max(at.wall)));
-        }
+        let after = self.last_tick.map_or(at.wall, |tick| tick.max(at.wall));
+        self.next = self.cron.as_ref().and_then(|cron| cron.next_after(&after));
     }
 }

@@ -236,6 +236,8 @@ impl Tasks {
         let asked = pending.as_ref().map(PendingTrigger::times);
         let trigger = pending.map_or(Trigger::Request, |pending| pending.trigger);
         let spec = trial.as_ref().map_or(&slot.definition.spec, |trial| &trial.spec).clone();
+        // The start says which tick a run serves, and the clock may have been set back since that tick.
+        let began = slot.schedule.last_tick.filter(|tick| trigger == Trigger::Schedule && *tick > at.wall);
         let run = slot.run.get_or_insert_with(|| match trial {
             Some(trial) => Run {
                 purpose: trial.purpose,
@@ -243,7 +245,7 @@ impl Tasks {
                 request: RunRequest { tickets: Vec::new(), asked_by: trial.by },
                 ..Run::new(trial.id, trial.trigger, epoch, at.wall)
             },
-            None => Run::new(run_id(&mut self.rng), trigger, epoch, at.wall),
+            None => Run::new(run_id(&mut self.rng), trigger, epoch, began.unwrap_or(at.wall)),
         });
         run.step = Step::Started;
         let compares = slot.definition.spec.guards.max_change_percent.is_some();
