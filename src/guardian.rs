@@ -70,6 +70,6 @@ mod tree;
 pub use client::{Containment, Guardian, GuardianError, GuardianEvent};
 pub use environment::{RUN_ID, run_env};
 pub use leftovers::end_leftovers;
-pub use message::{Bounds, Cause, Datagram, Exit, Launch, OnDeath, Refusal, RunKey, Stream, User};
+pub use message::{Bounds, Cause, Datagram, Exit, Launch, OnDeath, OnSuccess, Refusal, RunKey, Stream, User};
 pub use server::main;
 pub use spawn_request::Spawn;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 /// A module of `src/core`, and the others there that it may use.
 const CORE: &[(&str, &[&str])] = &[
-    ("cluster", &[]),
+    ("cluster", &["ids"]),
     ("rules", &[]),
     ("ids", &[]),
     ("hold", &["ids"]),

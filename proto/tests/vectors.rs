@@ -209,6 +209,7 @@ fn bodies() -> Vec<(String, Body)> {
         Body::Relay { epoch, share: Share { index: 1, of: 4 } },
         Body::RelayedRenew { leader: process("a"), epoch, committed: Seq(5) },
         Body::RelayedWrite { leader: process("a"), epoch, seq: Seq(5), entries: vec![put("gone", None)] },
+        Body::RunSucceeded { run: [0x72; 16] },
     ]
     .into_iter()
     .map(|body| (name(&body), body))
@@ -240,6 +241,7 @@ fn name(body: &Body) -> String {
         Body::Relay { .. } => "Relay",
         Body::RelayedRenew { .. } => "RelayedRenew",
         Body::RelayedWrite { .. } => "RelayedWrite",
+        Body::RunSucceeded { .. } => "RunSucceeded",
     };
     format!("message/{name}")
 }

@@ -19,6 +19,7 @@ pub(super) fn log(event: &Event) {
         Event::MemberLeft { id } => info!(member = %id, "member has left"),
         Event::ProcessEnded { id } => warn!(member = %id, "the leader's process has ended, as its guardian reports"),
         Event::RunsEnded { id, .. } => debug!(member = %id, "its process and its runs have ended"),
+        Event::RunSucceeded { run, by } => debug!(%run, member = %by, "a scheduled command has succeeded there"),
         Event::IdentityRenewed { bump } => warn!(bump, "others saw this agent as down; it joins again"),
         Event::Late { by } => warn!(seconds = by.as_secs_f64(), "this agent did not run for a while"),
         Event::Founding { text } => info!("founding: {text}"),
@@ -53,7 +54,7 @@ pub(super) fn log(event: &Event) {
             warn!("the other agent is lost: this one continues without it, with the vote of the witness in Consul");
         }
         Event::DecidesWith { other } => info!(%other, "the other agent has all data: both agents decide again"),
-        Event::Committed(_) | Event::Unknown(_) | Event::Odd { text: None, .. } => {}
+        Event::MemberChanged(_) | Event::Committed(_) | Event::Unknown(_) | Event::Odd { text: None, .. } => {}
         Event::Odd { from, number, text: Some(text) } => warn!(member = %from, number, "{text}"),
         Event::Forgot { keys } => info!(keys, "removed the records of old deleted keys"),
         Event::DiskFull { why } => error!("{why}: this agent neither votes nor leads until the disk has free space"),

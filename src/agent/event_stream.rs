@@ -1,17 +1,17 @@
-//! The latest events in order, for `/v1/events` and the notices: those of the coordinator, and the changes of the members.
+//! The latest events of the coordinator in order, for `/v1/events` and the notices.
 //!
 //! Entries are numbered from 1 in each epoch, so epoch and number identify an entry for ever. A new leader starts with
 //! the known results of runs of the epoch before, and with members that are not alive. So clients can get these events
 //! twice, but miss none.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use chrono::{DateTime, Utc};
 use quorate_proto::MemberId;
 
 use super::snapshot::ClusterSnapshot;
-use crate::cluster::member::MemberState;
+use crate::cluster::view::MemberChange;
 use crate::coordinator::{Recap, TaskEvent};
 
 /// Limit of stored entries: some minutes of a busy cluster.
@@ -28,14 +28,7 @@ pub enum ClusterEvent {
         why: String,
     },
     /// The state of a member has changed, or the member is gone.
-    Member {
-        /// The member.
-        id: MemberId,
-        /// `None`: it is no longer a member.
-        state: Option<MemberState>,
-        /// Whether it is a voter.
-        voter: bool,
-    },
+    Member(MemberChange),
     /// Something has happened to a task.
     Task(Box<TaskEvent>),
 }
@@ -76,7 +69,6 @@ struct Ring {
     /// Some of those ends are missing.
     was_cut: bool,
     entries: VecDeque<Entry>,
-    members: BTreeMap<MemberId, (MemberState, bool)>,
 }
 
 /// See the module.
@@ -93,27 +85,16 @@ impl EventStream {
 
     /// This agent leads under a new epoch.
     pub(super) fn begin(&self, recap: Recap, cluster: &ClusterSnapshot, now: DateTime<Utc>) {
-        let Recap { epoch, former, ended, is_cut, standing } = recap;
+        let Recap { epoch, former, ended, is_cut, absent, standing } = recap;
         let mut ring = self.ring();
-        *ring = Ring {
-            epoch: Some(epoch.0),
-            leading: cluster.leading,
-            former,
-            was_cut: is_cut,
-            members: members(cluster),
-            ..Ring::default()
-        };
+        *ring = Ring { epoch: Some(epoch.0), leading: cluster.leading, former, was_cut: is_cut, ..Ring::default() };
         for end in ended {
             let at = end.result().map_or(now, |event| event.end_time.to_utc());
             ring.push(ClusterEvent::Task(Box::new(end)), at);
         }
         ring.push(ClusterEvent::Leads { leader: cluster.view.observer.clone(), why: cluster.leader_why.clone() }, now);
-        // The state of these members changed before this agent led. Most important is the state of the former leader.
-        for member in cluster.view.members.iter().filter(|member| member.state != MemberState::Alive) {
-            ring.push(
-                ClusterEvent::Member { id: member.id.clone(), state: Some(member.state), voter: member.voter },
-                now,
-            );
+        for change in absent {
+            ring.push(ClusterEvent::Member(change), now);
         }
         for event in standing {
             ring.push(ClusterEvent::Task(Box::new(event)), now);
@@ -121,17 +102,14 @@ impl EventStream {
     }
 
     /// Adds the next event of the coordinator.
-    pub(super) fn add(&self, event: Box<TaskEvent>, now: DateTime<Utc>) {
-        self.ring().push(ClusterEvent::Task(event), now);
+    pub(super) fn add(&self, event: ClusterEvent, now: DateTime<Utc>) {
+        self.ring().push(event, now);
     }
 
     /// The agent has published this view of the cluster.
-    pub(super) fn observe(&self, cluster: &ClusterSnapshot, now: DateTime<Utc>) {
+    pub(super) fn observe(&self, cluster: &ClusterSnapshot) {
         let mut ring = self.ring();
         ring.leading = cluster.leading && ring.epoch == Some(cluster.view.epoch.0);
-        if ring.leading {
-            ring.see_members(cluster, now);
-        }
     }
 
     /// The entries after the given one, at most `max`. For an entry of an earlier epoch these are all stored entries.
@@ -164,26 +142,6 @@ impl Ring {
             self.entries.pop_front();
         }
     }
-
-    fn see_members(&mut self, cluster: &ClusterSnapshot, now: DateTime<Utc>) {
-        let members = members(cluster);
-        if members == self.members {
-            return;
-        }
-        let before = std::mem::replace(&mut self.members, members.clone());
-        for (id, (state, voter)) in &members {
-            if before.get(id) != Some(&(*state, *voter)) {
-                self.push(ClusterEvent::Member { id: id.clone(), state: Some(*state), voter: *voter }, now);
-            }
-        }
-        for id in before.into_keys().filter(|id| !members.contains_key(id)) {
-            self.push(ClusterEvent::Member { id, state: None, voter: false }, now);
-        }
-    }
-}
-
-fn members(cluster: &ClusterSnapshot) -> BTreeMap<MemberId, (MemberState, bool)> {
-    cluster.view.members.iter().map(|member| (member.id.clone(), (member.state, member.voter))).collect()
 }
 
 #[cfg(test)]

@@ -22,6 +22,7 @@ use super::snapshot::ClusterSnapshot;
 use crate::clock;
 use crate::cluster::Lease;
 use crate::cluster::member::MemberState;
+use crate::cluster::view::MemberChange;
 use crate::coordinator::{Happened, TaskEvent};
 use crate::guardian::run_env;
 use crate::peer::replica::Replica;
@@ -202,7 +203,7 @@ impl Notifier {
             return false;
         }
         delivered.add(&notice.id);
-        if let ClusterEvent::Member { id, state: Some(state), .. } = &entry.happened {
+        if let ClusterEvent::Member(MemberChange { id, state: Some(state), .. }) = &entry.happened {
             delivered.set(&down(id), *state == MemberState::Down);
         }
         self.keep(lease, delivered).await;
@@ -223,11 +224,7 @@ impl Notifier {
         }
         let mut all: Vec<_> = events.into_iter().map(|event| ClusterEvent::Task(Box::new(event))).collect();
         let members = cluster.view.members.iter();
-        all.extend(members.map(|it| ClusterEvent::Member {
-            id: it.id.clone(),
-            state: Some(it.state),
-            voter: it.voter,
-        }));
+        all.extend(members.map(|it| ClusterEvent::Member(it.into())));
         all.into_iter().map(|happened| Entry { number: 0, at, happened }).collect()
     }
 
@@ -317,7 +314,7 @@ fn about(entry: &Entry, epoch: u64, cluster: &ClusterSnapshot, delivered: &Deliv
             let text = format!("{leader} leads with epoch {epoch}: {why}");
             Some((Kind::Leader, format!("leader-{epoch}"), Subject::Member(leader.to_string()), text, String::new()))
         }
-        ClusterEvent::Member { id, state, .. } => {
+        ClusterEvent::Member(MemberChange { id, state, .. }) => {
             let is_down = delivered.has(&down(id));
             let what = match state {
                 Some(MemberState::Down) if !is_down => "is down",
@@ -392,7 +389,7 @@ mod tests {
         let id = MemberId::new("a2").unwrap();
         let mut delivered = Delivered::default();
         let mut see = |state: MemberState| {
-            let member = entry(ClusterEvent::Member { id: id.clone(), state: Some(state), voter: true });
+            let member = entry(ClusterEvent::Member(MemberChange { id: id.clone(), state: Some(state), voter: true }));
             let found = about(&member, 7, &cluster(7, &[("a2", state)]), &delivered);
             if found.is_some() {
                 delivered.set(&down(&id), state == MemberState::Down);

@@ -35,6 +35,7 @@ use quorate_proto::{BlobHash, BootNonce, Epoch, Generation, Identity, MemberId};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
+use crate::ids::RunId;
 pub use clock::Now;
 use contact::Contact;
 use dispatch::Shown;
@@ -443,6 +444,18 @@ impl Cluster {
     pub fn runs_ended_message(&self) -> Option<(Vec<u8>, Vec<SocketAddr>)> {
         let (message, to) = self.leadership.runs_ended_message();
         Some((control_bytes(&message)?, to))
+    }
+
+    /// The message that a guardian may send when this scheduled command has succeeded, and its receivers.
+    pub fn success_message(&self, run: RunId) -> Option<(Vec<u8>, Vec<SocketAddr>)> {
+        let (message, to) = self.leadership.success_message(run);
+        Some((control_bytes(&message)?, to))
+    }
+
+    /// Sends that message from the process itself.
+    pub fn tell_success(&mut self, run: RunId) {
+        let Some((plain, voters)) = self.success_message(run) else { return };
+        self.outputs.queue.extend(voters.into_iter().map(|to| Output::Transmit { to, plain: plain.clone() }));
     }
 
     /// Tells the others that this process starts no more runs and that nothing of its runs is left.

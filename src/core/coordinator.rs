@@ -11,10 +11,11 @@
 //! | [`pausing`] | when the pause of the cluster begins and ends, and which requests pass it |
 //! | [`removals`] | requests to remove a member that is down |
 //! | [`runs`] | the journal entries and the event of each run |
+//! | [`successes`] | which scheduled commands have succeeded although their agent could not store that |
 //! | [`revisions`] | the stored revision of each task, and its upgrades |
 //! | [`delegator`] | the answers to members that execute runs |
 //! | [`sequence`] | the modes that run or inspect each task once |
-//! | [`events`] | what the leader tells about its tasks |
+//! | [`events`] | what the leader tells about its tasks and the members |
 //! | [`recorder`] | the order of writes, and what must wait for them |
 //!
 //! Each machine has its own fields and borrows the [`State`] that they share. This file only routes.
@@ -43,6 +44,7 @@ mod runs;
 mod sequence;
 mod snapshot;
 mod state;
+mod successes;
 mod tenure;
 mod watched;
 
@@ -165,11 +167,17 @@ impl Coordinator {
             Event::HandOver { successor, after_runs, .. } => {
                 self.tenure.hand_over(successor.as_ref(), *after_runs, &self.runs, state);
             }
+            Event::MemberChanged(change) => state.tell_member(change),
             Event::Released { epoch, by } => self.recovery.handle_released(*epoch, by, state),
             Event::RunsEnded { id, boot } => {
                 let process = ExecutorProcess { id: id.clone(), boot: *boot };
                 self.delegator.handle_process_ended(&process, &mut self.runs, state);
                 self.recovery.handle_process_ended(&process, state);
+            }
+            Event::RunSucceeded { run, by } => {
+                state.successes.note(*run, by, time.wall);
+                self.delegator.handle_success(*run, by, &mut self.runs, state);
+                self.recovery.close_succeeded(state);
             }
             _ => {}
         }
@@ -280,9 +288,14 @@ impl Coordinator {
 
     /// No process is left of the attempt of an [`Output::Run`]. `found`: what its caller gets.
     pub fn handle_run_ended(&mut self, run: RunId, end: RunEnd, found: Option<TrialResult>, time: Time) {
-        self.state.time = time;
+        let state = &mut self.state;
+        state.time = time;
         self.changes.note_result(run, found);
-        self.runs.end(run, end, &mut self.state);
+        if self.runs.is_late_success(run, &end, state) {
+            state.successes.note_own(run, &state.settings.me, time.wall);
+            self.recovery.close_succeeded(state);
+        }
+        self.runs.end(run, end, state);
     }
 
     /// The member of an [`Output::Assign`] has refused the run or has not answered. The reason is for people.
@@ -369,7 +382,8 @@ impl Coordinator {
         let tasks = state.tasks.poll_timeout().map(|(at, _)| at);
         let (recovery, delegator) = (self.recovery.poll_timeout(), self.delegator.poll_timeout());
         let all = [tasks, state.recorder.poll_timeout(), self.tenure.poll_timeout(state.time.now), recovery, delegator];
-        all.into_iter().flatten().chain(state.pause.poll_timeout()).chain(self.removals.poll_timeout()).min()
+        let more = [state.pause.poll_timeout(), self.removals.poll_timeout(), state.successes.poll_timeout()];
+        all.into_iter().chain(more).flatten().min()
     }
 
     /// The next output. `load`: the work of the driver, after it has carried out the outputs so far.

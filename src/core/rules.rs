@@ -33,6 +33,8 @@ pub enum Rule {
     DisableBeforeDestroy,
     /// O15: a drain is stored, so that no later leader gives the member a run.
     DrainOutlivesLeader,
+    /// O16: the success of a scheduled command counts also if its agent has died or lost its lease.
+    LateSuccess,
 }
 
 /// The rules in force.

@@ -25,7 +25,9 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use super::core_dumps;
 use super::frames::{FRAME_MAX, Frames, frame};
 use super::leftovers::{Record, RecordedRun};
-use super::message::{Cause, Ends, Exit, FromGuardian, OnDeath, Refusal, RunKey, StateRelay, Stream, ToGuardian};
+use super::message::{
+    Cause, Ends, Exit, FromGuardian, OnDeath, OnSuccess, Refusal, RunKey, StateRelay, Stream, ToGuardian,
+};
 use super::orphans::{self, KnownRun};
 use super::server::{CORE_LIMIT, NO_CGROUPS};
 use super::spawn_request::Spawn;
@@ -392,6 +394,11 @@ impl Guardian {
     /// Replaces the messages that the guardian sends after the death of the agent.
     pub fn on_death(&self, what: OnDeath) {
         self.shared.push(ToGuardian::OnDeath(what));
+    }
+
+    /// Replaces what the guardian sends for runs that have succeeded.
+    pub fn on_success(&self, what: Vec<OnSuccess>) {
+        self.shared.push(ToGuardian::OnSuccess(what));
     }
 
     /// Replaces the settings of the process through which runs save their Terraform state when the agent has died. It is

@@ -137,6 +137,17 @@ pub struct OnDeath {
     pub release: Vec<Datagram>,
 }
 
+/// The messages that say that a run has succeeded. They are sent if it has, and the agent has not withdrawn them when it
+/// dies or the authority of the run ends.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+pub struct OnSuccess {
+    /// The id of the run.
+    pub run: [u8; 16],
+    /// Each is sent three times, and before [`OnDeath::release`].
+    pub datagrams: Vec<Datagram>,
+}
+
 /// A process to start when the agent has died while runs are active. They save their Terraform state through it.
 #[derive(Clone, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
@@ -171,6 +182,8 @@ pub(super) enum ToGuardian {
     StopAll { epoch: Epoch, why: String, grace: Option<Duration>, except: Vec<RunKey> },
     /// Replaces what to send after the agent's death.
     OnDeath(OnDeath),
+    /// Replaces what to send for runs that have succeeded.
+    OnSuccess(Vec<OnSuccess>),
     /// Replaces the process that runs need after the agent's death.
     StateRelay(StateRelay),
     /// The agent ends cleanly: stop what still runs, then exit.

@@ -236,6 +236,7 @@ impl Server {
                 others.for_each(|(_, run)| run.stop(Cause::Stop(why.clone()), grace, now));
             }
             ToGuardian::OnDeath(datagrams) => self.notices.prepare(datagrams),
+            ToGuardian::OnSuccess(datagrams) => self.notices.prepare_successes(datagrams),
             ToGuardian::StateRelay(relay) => self.relay.prepare(relay),
             ToGuardian::StateSocket => {}
             ToGuardian::Bye => {
@@ -380,7 +381,10 @@ impl Server {
             // could be watched.
             return Next::In(Some(Duration::ZERO));
         }
-        if self.runs.is_empty() {
+        let successes = self.notices.send_successes(self.agent_end.announced || self.agent_end.gone.is_some(), now);
+        // After the release, the next leader repeats the runs of which it knows no success.
+        let is_done = self.runs.is_empty() && successes.is_none();
+        if is_done {
             if let Some(Gone { since, .. }) = self.agent_end.gone {
                 return self.after_death(since, now);
             }
@@ -388,7 +392,7 @@ impl Server {
                 return Next::Exit;
             }
         }
-        let died_with_runs = self.agent_process.is_dead() && !self.runs.is_empty();
+        let died_with_runs = self.agent_process.is_dead() && !is_done;
         let told = if died_with_runs { self.notices.send_lease_ended(now) } else { None };
         let phases = self.runs.values().filter_map(|run| run.phase.poll_timeout(run.has_main(), now));
         // The deadline of a run that is ending already starts the relay.
@@ -399,7 +403,7 @@ impl Server {
             .values()
             .any(|run| run.cgroups.tracking.is_none())
             .then(|| SCAN_INTERVAL.saturating_sub(now.since(self.tracker.scanned)));
-        Next::In(phases.map(|(after, _why)| after).chain(deadlines).chain(scan).chain(told).min())
+        Next::In(phases.map(|(after, _why)| after).chain(deadlines).chain(scan).chain(told).chain(successes).min())
     }
 
     fn after_death(&mut self, since: Now, now: Now) -> Next {

@@ -35,10 +35,11 @@ use crate::cluster::membership::Stats;
 use crate::cluster::{Cluster, Event, Lease, Output, View};
 use crate::report::metrics::{Direction, Metrics};
 use crate::rules::Rules;
+use crate::task::RunId;
 
 use addresses::Addresses;
 use command::{Command, ProposeError};
-use death_notice::DeathNotices;
+use death_notice::{Datagrams, DeathNotices};
 use encryption::Encryption;
 use poller::Poller;
 use registers::Waiting;
@@ -68,6 +69,8 @@ pub enum PeerEvent {
     },
     /// Any other event.
     Event(Event),
+    /// What the guardian may send for each run of [`Command::Unstored`].
+    OnSuccess(Vec<(RunId, Datagrams)>),
     /// The goodbye is sent; the thread has ended.
     Left,
 }
@@ -214,6 +217,10 @@ impl Core {
             Command::Damaged(text) => drop(self.notices.send(PeerEvent::Event(Event::Fatal { text }))),
             Command::Read { prefix, most, freshness, reply } => waiting.read(prefix, freshness, (most, reply)),
             Command::Cluster(command) => command.apply(&mut self.cluster, now),
+            Command::Unstored(runs) => {
+                self.death_notices.unstored = runs;
+                self.renew_successes();
+            }
             Command::NothingRuns => self.cluster.tell_runs_ended(now),
             Command::RemoveVoter(id, reply) => {
                 drop(reply.send(self.cluster.replace_voter(&id, now).map_err(str::to_owned)));
@@ -249,7 +256,7 @@ impl Core {
                     let keyring = keyring.and_then(|(_, value)| Some(value.as_ref()?.inline()?.to_vec()));
                     let released = self.cluster.released().clone();
                     let leaderships = self.cluster.leaderships().clone();
-                    self.death_notices.renew(&self.cluster, &mut self.network.encryption);
+                    self.renew_death_notices();
                     drop(self.notices.send(PeerEvent::Led { lease, keyring, released, leaderships }));
                 }
                 Output::Event(Event::Odd { number, text: None, .. }) => self.metrics.odd_message(number),
@@ -291,10 +298,22 @@ impl Core {
         if changed {
             self.view.send_replace(Arc::new(self.cluster.view().clone()));
             self.network.addresses.tell_known(self.cluster.view());
-            self.death_notices.renew(&self.cluster, &mut self.network.encryption);
+            self.renew_death_notices();
         }
         self.count_gossip();
         self.metrics.set_health_score(self.cluster.health_score());
+    }
+
+    fn renew_death_notices(&mut self) {
+        self.death_notices.renew(&self.cluster, &mut self.network.encryption);
+        if !self.death_notices.unstored.is_empty() {
+            self.renew_successes();
+        }
+    }
+
+    fn renew_successes(&mut self) {
+        let successes = self.death_notices.successes(&self.cluster, &mut self.network.encryption);
+        drop(self.notices.send(PeerEvent::OnSuccess(successes)));
     }
 
     fn transmit(&mut self, to: SocketAddr, plain: &[u8]) {

@@ -38,11 +38,13 @@ mod terraform_tools;
 mod unsaved_state;
 mod workspace;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_proto::MemberId;
+use tokio::sync::watch;
 use tracing::{debug, info};
 
 use self::attempt::Attempt;
@@ -60,6 +62,7 @@ use crate::coordinator::TrialResult;
 use crate::delegation::calls::RunEnd;
 use crate::guardian::RunKey;
 use crate::report::metrics::{Metrics, Outcome as Counted};
+use crate::rules::Rules;
 use crate::task::spec::TaskSpec;
 use crate::task::{Outcome, RunId, Start};
 use crate::terraform::template::RunTexts;
@@ -76,12 +79,30 @@ pub(crate) struct Runner {
     pub(crate) logs: Arc<Logs>,
     pub(crate) progress: Arc<ProgressTable>,
     pub(crate) traces: Traces,
+    /// The scheduled commands here whose end is not stored. The guardian may have to tell that they have succeeded.
+    pub(crate) unstored: watch::Sender<BTreeSet<RunId>>,
 }
 
 impl Runner {
     /// Executes an attempt. The leader stores its end.
     pub(crate) async fn carry_out(&self, start: &Start) -> RunOutcome {
+        if start.tells_success(Rules::default()) {
+            self.unstored.send_if_modified(|runs| runs.insert(start.run));
+        }
         Attempt::new(self, start).carry_out().await
+    }
+
+    /// Sends the traces of the runs that are over, and forgets these runs.
+    pub(crate) fn close(&self, is_open: impl Fn(RunId) -> bool) {
+        self.traces.close(&is_open);
+        // `is_open` takes locks, so it is not called while this one is held.
+        let runs = self.unstored.borrow().clone();
+        runs.into_iter().filter(|run| !is_open(*run)).for_each(|run| self.note_stored(run));
+    }
+
+    /// A leader has the end of this run, or none needs it.
+    pub(crate) fn note_stored(&self, run: RunId) {
+        self.unstored.send_if_modified(|runs| runs.remove(&run));
     }
 
     /// Ends a run: SIGINT to its current process, then SIGKILL after its grace, or after this one. No further step

@@ -1,15 +1,15 @@
 //! The whole agent under simulated faults: the real coordinator, commit queue, state decisions and cluster core.
 //!
 //! Only the world is simulated. `host` drives the pure parts as `peer::gossip` and `agent::driver` do, `runs` is the runner
-//! with its guardian, `executor` the messages of a member that executes runs, and `terraform` a Terraform whose resources
+//! with its guardian, which tells late `successes`, `executor` the messages of a member that executes runs, and `terraform` a Terraform whose resources
 //! are not idempotent, with its `state_handler`. `clients` and `faults` make things happen, `checks` judges them.
 //! `outages` takes Consul from some agents, `pause` and `holds` keep runs from starting. `reviews`, `guards`, `manual` and
 //! `renames` each add a task with its operator and its promises. In `unsaved`, applies leave their states in files.
-//! `events` checks what the leaders tell. The environment is that of `cluster`.
+//! Two agents have a `witness` in Consul, and `replacements` changes the voters. `events` checks what the leaders tell. The environment is that of `cluster`.
 //!
 //! # Not here
 //!
-//! Encryption, logs of runs, files of modules, tokens, changes of the voters, steps of the wall clock, and machines that freeze.
+//! Encryption, logs of runs, files of modules, tokens, snapshots, and machines that freeze.
 
 mod checks;
 mod clients;
@@ -23,12 +23,15 @@ mod manual;
 mod outages;
 mod pause;
 mod renames;
+mod replacements;
 mod reviews;
 mod runs;
 mod scenario;
 mod state_handler;
+mod successes;
 mod terraform;
 mod unsaved;
+mod witness;
 mod world;
 
 use quorate_core::rules::{Rule, Rules};
@@ -90,9 +93,13 @@ fn seeds_that_once_found_a_defect_of_the_agent_pass() {
         ("agent-unsaved-delegated", 1_531),
         ("agent-unsaved-delegated", 2_689),
     ];
-    for (name, seed) in seeds {
+    // The messages of this rule draw random numbers, and would lead these seeds elsewhere.
+    let seeds = seeds.map(|(name, seed)| (name, seed, Rules::without(Rule::LateSuccess)));
+    // A tick came again after a step of the clock, or under a leader whose clock was some seconds behind.
+    let clocks = [73, 100, 113, 341, 376, 402, 666].map(|seed| ("agent-clocks", seed, Rules::default()));
+    for (name, seed, rules) in seeds.into_iter().chain(clocks) {
         let scenario = Scenario::ALL.iter().find(|scenario| scenario.name == name).unwrap();
-        assert_eq!(run(scenario, Rules::default(), seed, false).result, Ok(()), "{name} {seed}");
+        assert_eq!(run(scenario, rules, seed, false).result, Ok(()), "{name} {seed}");
     }
 }
 
@@ -105,7 +112,7 @@ fn a_run_of_the_agent_is_a_function_of_its_seed() {
 
 #[test]
 fn removing_any_rule_of_the_agent_breaks_a_promise() {
-    let mutations: [(Rule, &Scenario, &[&str]); 15] = [
+    let mutations: [(Rule, &Scenario, &[&str]); 17] = [
         (Rule::OneOrder, &Scenario::STALLS, &["linearizable", "overlap", "one event"]),
         (Rule::ShowCommitted, &Scenario::STALLS, &["linearizable"]),
         (Rule::WaitForEarlierWrites, &Scenario::STALLS, &["state"]),
@@ -117,6 +124,8 @@ fn removing_any_rule_of_the_agent_breaks_a_promise() {
         (Rule::HoldOutlivesLeader, &Scenario::HOLDS, &["hold"]),
         (Rule::TellCommitted, &Scenario::CALM, &["events"]),
         (Rule::SuccessWithinGrace, &Scenario::HAND_OVERS, &["tick"]),
+        (Rule::LateSuccess, &Scenario::ONE_FAULT, &["tick"]),
+        (Rule::LateSuccess, &Scenario::ONE_FAULT_DELEGATED, &["tick"]),
         (Rule::CancelOutlivesLeader, &Scenario::OPERATED_DELEGATED, &["cancel"]),
         (Rule::DecideOnce, &Scenario::OPERATED, &["approval"]),
         (Rule::DisableBeforeDestroy, &Scenario::OPERATED, &["destroy"]),

@@ -23,6 +23,7 @@ use super::revisions::Found;
 use super::{Seeds, coordinator_settings, last_known};
 use crate::agent::access::Authorizer;
 use crate::agent::event_log;
+use crate::agent::event_stream::ClusterEvent;
 use crate::agent::request::Request;
 use crate::agent::settings::{Mode, Reloaded, Settings};
 use crate::clock;
@@ -31,7 +32,7 @@ use crate::cluster::member::MemberState;
 use crate::cluster::view::MemberView;
 use crate::coordinator::{self, CallId, ClusterCommand, Coordinator, Output, Stored, Time};
 use crate::delegation::calls::{Call, Reply, RunEnd};
-use crate::guardian::{Datagram, GuardianEvent, OnDeath};
+use crate::guardian::{Datagram, GuardianEvent, OnDeath, OnSuccess};
 use crate::peer::gossip::PeerEvent;
 use crate::peer::gossip::command::{Command, ProposeError};
 use crate::peer::gossip::death_notice::{Datagrams, DeathNotice};
@@ -120,6 +121,10 @@ fn time() -> Time {
     Time { now: clock::now(), wall: clock::wall() }
 }
 
+fn datagrams(all: Datagrams) -> Vec<Datagram> {
+    all.into_iter().map(|(to, bytes)| Datagram { to, bytes }).collect()
+}
+
 impl EventLoop {
     pub(super) fn new(
         all: Settings,
@@ -159,6 +164,7 @@ impl EventLoop {
         let mut consul = tokio::time::interval(CONSUL_PERIOD);
         let mut progress = tokio::time::interval(PROGRESS_PERIOD);
         progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut unstored = self.execution.runner.unstored.subscribe();
         self.handle_view();
         let end = loop {
             if let Some(end) = self.carry_out().await {
@@ -181,6 +187,10 @@ impl EventLoop {
                 Ok(()) = queues.death_notice.changed() => {
                     let notice = queues.death_notice.borrow_and_update().clone();
                     self.prepare_death_notice(notice);
+                }
+                Ok(()) = unstored.changed(), if self.settings.clustered => {
+                    let runs = unstored.borrow_and_update().clone();
+                    self.command(Command::Unstored(runs)).await;
                 }
                 () = queues.shutdown.cancelled(), if !self.coordinator.tenure().is_stopping() => self.coordinator.stop(time()),
                 _ = address_book.tick() => self.remember_addresses(),
@@ -212,6 +222,10 @@ impl EventLoop {
         match notice {
             None => return Some(End::Failed("the gossip thread has ended by itself".to_owned())),
             Some(PeerEvent::Left) => return Some(End::Left),
+            Some(PeerEvent::OnSuccess(runs)) => {
+                let of = |(run, all): (RunId, _)| OnSuccess { run: run.into_bytes(), datagrams: datagrams(all) };
+                self.execution.runner.processes.guardian.on_success(runs.into_iter().map(of).collect());
+            }
             Some(PeerEvent::Led { lease, keyring, released, leaderships }) => {
                 event_log::log(&Event::LeaseGained(lease));
                 // This must come before anything is read or written under this lease. If the register cannot be read,
@@ -392,7 +406,7 @@ impl EventLoop {
                 output => self.carry_out_at_once(output),
             }
         }
-        self.execution.close_traces(|run| self.coordinator.is_open(run));
+        self.execution.close_runs(|run| self.coordinator.is_open(run));
         end
     }
 
@@ -422,7 +436,8 @@ impl EventLoop {
             }
             Output::Publish => self.publish(),
             Output::Recap(recap) => self.published.events.begin(*recap, &self.published.cluster.borrow(), clock::utc()),
-            Output::Event(event) => self.published.events.add(event, clock::utc()),
+            Output::Event(event) => self.published.events.add(ClusterEvent::Task(event), clock::utc()),
+            Output::MemberEvent(change) => self.published.events.add(ClusterEvent::Member(change), clock::utc()),
             Output::Expect(expected) => {
                 if let Some(consul) = &self.consul {
                     consul.expect(expected);
@@ -493,7 +508,6 @@ impl EventLoop {
     }
 
     fn prepare_death_notice(&self, notice: DeathNotice) {
-        let datagrams = |all: Datagrams| all.into_iter().map(|(to, bytes)| Datagram { to, bytes }).collect();
         let from: Option<IpAddr> = Some(self.peer.bound.ip()).filter(|ip| !ip.is_unspecified());
         let on_death = OnDeath { from, lease_ended: datagrams(notice.lease_ended), release: datagrams(notice.release) };
         self.execution.runner.processes.guardian.on_death(on_death);

@@ -118,6 +118,7 @@ impl Execution {
             logs,
             progress,
             traces,
+            unstored: watch::Sender::default(),
             state: state_of_runs(settings, services, address),
         });
         let revisions = Revisions::new(Arc::new(drafter), peer.replica.clone(), runner.clone(), has_revisions);
@@ -207,9 +208,9 @@ impl Execution {
         }
     }
 
-    /// Sends the traces of the runs that are over.
-    pub(super) fn close_traces(&self, is_open: impl Fn(RunId) -> bool) {
-        self.runner.traces.close(|run| is_open(run) || self.executor.leases.holds(run));
+    /// See [`Runner::close`].
+    pub(super) fn close_runs(&self, is_open: impl Fn(RunId) -> bool) {
+        self.runner.close(|run| is_open(run) || self.executor.leases.holds(run));
     }
 
     /// Kills the processes of the lost guardian, which this agent has inherited as a subreaper. Returns whether none is

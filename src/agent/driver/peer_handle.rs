@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use quorate_proto::identity::Versions;
 use quorate_proto::message::Value;
-use quorate_proto::seal::Sealers;
 use quorate_proto::{Identity, Stamp};
 use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
@@ -244,10 +243,10 @@ fn start_core(
     let replica = Replica::new(commands.clone(), at_rest);
     let (notices, notice_queue) = mpsc::unbounded_channel();
     let (name, ring) = (&settings.cluster.name, keys.ring());
-    let sealers = Sealers::new(name, ring.as_ref(), seed.death_notices_sealing);
+    let makes_runs = settings.runs.executors == Executors::Members;
     let core = Core {
         cluster,
-        death_notices: DeathNotices::new(death_notice, sealers, settings.runs.executors == Executors::Members),
+        death_notices: DeathNotices::new(death_notice, name, ring.as_ref(), seed.death_notices_sealing, makes_runs),
         network: Network {
             socket,
             encryption: Encryption::new(name, ring, seed.sealing, now.mono),

@@ -112,7 +112,7 @@ impl Published {
         self.metrics.observe_view(&view, leading);
         self.tasks.send_replace(Arc::new(tasks.unwrap_or_default()));
         self.cluster.send_replace(self.history.snapshot(&view, leading));
-        self.events.observe(&self.cluster.borrow(), clock::utc());
+        self.events.observe(&self.cluster.borrow());
         let health = readiness::health(&view, coordinator.tenure(), leading, self.disk_full.as_deref());
         self.health.send_replace(Health { findings: self.findings.clone(), ..health });
     }

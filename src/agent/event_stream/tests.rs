@@ -1,9 +1,11 @@
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_proto::Epoch;
 
 use super::*;
 use crate::cluster::View;
+use crate::cluster::member::MemberState;
 use crate::coordinator::Happened;
 use crate::records::plans;
 
@@ -32,9 +34,17 @@ fn event(task: &str) -> TaskEvent {
     TaskEvent { task: task.into(), what: Happened::Plan(Arc::new(plans::sample(1).shown(None))) }
 }
 
-fn begun(recap: Recap, members: &[(&str, MemberState)]) -> EventStream {
+fn of_task(task: &str) -> ClusterEvent {
+    ClusterEvent::Task(event(task).into())
+}
+
+fn a2(state: Option<MemberState>) -> MemberChange {
+    MemberChange { id: id("a2"), state, voter: true }
+}
+
+fn begun(recap: Recap) -> EventStream {
     let stream = EventStream::default();
-    stream.begin(Recap { epoch: Epoch(9), ..recap }, &cluster(9, members), NOW);
+    stream.begin(Recap { epoch: Epoch(9), ..recap }, &cluster(9, TWO), NOW);
     stream
 }
 
@@ -43,7 +53,9 @@ fn told(stream: &EventStream, after: Option<(u64, u64)>) -> Vec<String> {
     assert!(!batch.gap);
     let words = |entry: &Entry| match &entry.happened {
         ClusterEvent::Leads { leader, .. } => format!("{leader} leads"),
-        ClusterEvent::Member { id, state, .. } => format!("{id} {}", state.map_or("gone", MemberState::as_str)),
+        ClusterEvent::Member(MemberChange { id, state, .. }) => {
+            format!("{id} {}", state.map_or("gone", MemberState::as_str))
+        }
         ClusterEvent::Task(event) => event.task.to_string(),
     };
     batch.entries.iter().map(words).collect()
@@ -52,10 +64,11 @@ fn told(stream: &EventStream, after: Option<(u64, u64)>) -> Vec<String> {
 #[test]
 fn events_are_sent_in_order_and_once() {
     assert_eq!(EventStream::default().after(None, 9), None);
-    let (stream, down) = (begun(Recap::default(), TWO), [("a1", MemberState::Alive), ("a2", MemberState::Down)]);
-    for (task, members) in [("web", TWO), ("db", &down), ("web", &down), ("db", &down[..1])] {
-        stream.add(event(task).into(), NOW);
-        stream.observe(&cluster(9, members), NOW);
+    let stream = begun(Recap::default());
+    for state in [Some(MemberState::Down), None] {
+        for happened in [of_task("web"), of_task("db"), ClusterEvent::Member(a2(state))] {
+            stream.add(happened, NOW);
+        }
     }
     assert_eq!(told(&stream, Some((9, 0))), ["a1 leads", "web", "db", "a2 down", "web", "db", "a2 gone"]);
     assert_eq!(told(&stream, None), Vec::<String>::new());
@@ -65,39 +78,39 @@ fn events_are_sent_in_order_and_once() {
 
 #[test]
 fn a_new_leader_tells_the_former_ends_first_and_which_members_are_not_well() {
-    let members = [("a1", MemberState::Alive), ("a2", MemberState::Down), ("a3", MemberState::Alive)];
-    let recap = Recap { ended: vec![event("ended")], standing: vec![event("standing")], ..Recap::default() };
-    assert_eq!(told(&begun(recap, &members), Some((7, 44))), ["ended", "a1 leads", "a2 down", "standing"]);
+    let absent = vec![a2(Some(MemberState::Down))];
+    let recap = Recap { ended: vec![event("ended")], absent, standing: vec![event("standing")], ..Recap::default() };
+    assert_eq!(told(&begun(recap), Some((7, 44))), ["ended", "a1 leads", "a2 down", "standing"]);
 }
 
 #[test]
 fn a_client_that_may_have_missed_the_end_of_a_run_is_notified() {
     let after = |stream: &EventStream, of: u64, number: u64| stream.after(Some((of, number)), 99).unwrap().gap;
-    let stream = begun(Recap { former: Some(7), ..Recap::default() }, TWO);
+    let stream = begun(Recap { former: Some(7), ..Recap::default() });
     assert!(!after(&stream, 7, 3) && !after(&stream, 8, 1), "all that ended under epoch 7 is here");
     assert!(after(&stream, 5, 3), "something may have ended between");
     assert!(after(&stream, 9, 400) && !after(&stream, 9, 1), "no such number was told");
-    let stream = begun(Recap { former: Some(7), is_cut: true, ..Recap::default() }, TWO);
+    let stream = begun(Recap { former: Some(7), is_cut: true, ..Recap::default() });
     assert!(after(&stream, 7, 3) && !after(&stream, 8, 3));
 }
 
 #[test]
 fn a_lease_that_is_away_for_a_moment_loses_no_event_and_does_not_change_the_numbers() {
-    let stream = begun(Recap::default(), TWO);
-    stream.observe(&ClusterSnapshot { leading: false, ..cluster(9, TWO) }, NOW);
-    stream.add(event("web").into(), NOW);
+    let stream = begun(Recap::default());
+    stream.observe(&ClusterSnapshot { leading: false, ..cluster(9, TWO) });
+    stream.add(of_task("web"), NOW);
     assert_eq!(stream.after(Some((9, 0)), 9), None);
-    stream.observe(&cluster(9, TWO), NOW);
+    stream.observe(&cluster(9, TWO));
     assert_eq!(told(&stream, Some((9, 1))), ["web"]);
-    stream.observe(&cluster(11, TWO), NOW);
+    stream.observe(&cluster(11, TWO));
     assert_eq!(stream.after(Some((9, 0)), 9), None, "the next leadership has not begun to tell");
 }
 
 #[test]
 fn a_client_that_was_away_too_long_is_notified() {
-    let stream = begun(Recap::default(), TWO);
+    let stream = begun(Recap::default());
     for _ in 0..2_500 {
-        stream.add(event("web").into(), NOW);
+        stream.add(of_task("web"), NOW);
     }
     let batch = stream.after(Some((9, 5)), 10).unwrap();
     assert!(batch.gap && batch.entries.len() == 10);

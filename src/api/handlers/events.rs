@@ -14,6 +14,7 @@ use crate::access::Role;
 use crate::agent::event_stream::{Batch, ClusterEvent, Entry};
 use crate::agent::handle::ApiResponse;
 use crate::api::bodies::{EventBody, EventsBody, RunBody};
+use crate::cluster::view::MemberChange;
 use crate::coordinator::{Happened, TaskEvent};
 
 /// Maximum number of events in one answer.
@@ -108,7 +109,7 @@ fn shown(known: &AtLeader<'_>, epoch: u64, entry: &Entry) -> EventBody {
             why: Some(why.clone()),
             ..head
         },
-        ClusterEvent::Member { id, state, voter } => EventBody {
+        ClusterEvent::Member(MemberChange { id, state, voter }) => EventBody {
             kind: "member".to_owned(),
             what: state.map_or("removed", crate::cluster::member::MemberState::as_str).to_owned(),
             agent: Some(id.to_string()),

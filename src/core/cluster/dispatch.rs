@@ -14,7 +14,7 @@ use super::clock::earliest;
 use super::encoding::{control_bytes, plain_bytes};
 use super::leadership::{self, Peer};
 use super::member::{Member, MemberState};
-use super::view::{MemberView, View};
+use super::view::{MemberChange, MemberView, View};
 use super::{Cluster, ClusterVersion, Event, Now, Output, membership, settings, tolerance};
 
 /// The facts that decide the list of members. Comparing them costs the same in a cluster of any size.
@@ -290,6 +290,10 @@ impl Cluster {
         let before = std::mem::take(&mut self.view.members);
         if fresh != self.view || !is_same && members != before {
             self.view = View { index: self.view.index + 1, ..fresh };
+        }
+        if !is_same {
+            let changes = MemberChange::between(&before, &members).into_iter();
+            self.outputs.queue.extend(changes.map(|change| Output::Event(Event::MemberChanged(change))));
         }
         self.view.members = members;
     }

@@ -75,6 +75,7 @@ use super::durable::Durable;
 use super::output::{Event, Ticket, WriteId};
 use super::settings::Settings;
 use super::tiebreaker::Answer;
+use crate::ids::RunId;
 
 /// See the module.
 #[derive(Debug)]
@@ -151,6 +152,9 @@ impl Leadership {
             // The leader of the delegated runs of that process decides what follows.
             Body::RunsEnded { holder } if holder == *from => {
                 node.outputs.event(Event::RunsEnded { id: holder.id, boot: holder.boot });
+            }
+            Body::RunSucceeded { run } => {
+                node.outputs.event(Event::RunSucceeded { run: RunId::from_bytes(run), by: from.id.clone() });
             }
             Body::Renewed { epoch, round, lease_ms, clock_ms, applied } => {
                 let renewed = Renewed { epoch, round, lease: duration(lease_ms), clock_ms, applied };

@@ -8,6 +8,8 @@ use quorate_proto::{BlobHash, BootNonce, Epoch, MemberId};
 use super::durable::Change;
 use super::lease::Lease;
 use super::tiebreaker::Request;
+use super::view::MemberChange;
+use crate::ids::RunId;
 
 /// Names one [`Output::Persist`], to be repeated in `handle_persisted`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -94,6 +96,8 @@ pub enum Event {
         /// The member.
         id: MemberId,
     },
+    /// The view shows another state of a member, or its vote has changed. Views may be skipped, and these events are not.
+    MemberChanged(MemberChange),
     /// The guardian of a dead leader says that its process has ended and that nothing of its runs is left.
     ProcessEnded {
         /// The member.
@@ -105,6 +109,13 @@ pub enum Event {
         id: MemberId,
         /// The process of the executor.
         boot: BootNonce,
+    },
+    /// A member or its guardian says that a scheduled command has ended with status 0.
+    RunSucceeded {
+        /// The run.
+        run: RunId,
+        /// The member that executed it.
+        by: MemberId,
     },
     /// Others considered this agent down, so it joins again with the same id.
     IdentityRenewed {

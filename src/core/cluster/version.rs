@@ -62,6 +62,8 @@ pub enum Feature {
     RetryLater,
     /// Learners get renewals and batches from other learners. This depends on the version of each member.
     Relays,
+    /// The voters hear of a scheduled command that has succeeded when its agent cannot store that.
+    LateSuccess,
 }
 
 impl Feature {
@@ -79,7 +81,8 @@ impl Feature {
             | Self::Revisions
             | Self::Ability
             | Self::RetryLater
-            | Self::Relays => 6,
+            | Self::Relays
+            | Self::LateSuccess => 6,
         }
     }
 
@@ -100,6 +103,7 @@ impl Feature {
             Self::TimeZone => "`timezone` in a schedule",
             Self::Revisions => "storing the revisions of tasks",
             Self::Ability => "the hand-over to an agent that is able to work",
+            Self::LateSuccess => "counting the success of a run whose agent is lost",
             Self::Relays => "relays between learners",
             Self::RetryLater => "`retry_later` with `executors = \"members\"`",
         }

@@ -42,6 +42,40 @@ pub struct MemberView {
     pub leader: bool,
 }
 
+/// The new state of a member.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MemberChange {
+    /// The member.
+    pub id: MemberId,
+    /// `None`: it is no longer a member.
+    pub state: Option<MemberState>,
+    /// Whether it is a voter.
+    pub voter: bool,
+}
+
+impl MemberChange {
+    /// The changes from one list of members to the next. Both are sorted by id.
+    pub(super) fn between(before: &[MemberView], after: &[MemberView]) -> Vec<Self> {
+        let (mut changes, mut before) = (Vec::new(), before.iter().peekable());
+        let gone = |it: &MemberView| Self { id: it.id.clone(), state: None, voter: false };
+        for member in after {
+            changes.extend(std::iter::from_fn(|| before.next_if(|it| it.id < member.id)).map(gone));
+            let was = before.next_if(|it| it.id == member.id);
+            if was.is_none_or(|was| (was.state, was.voter) != (member.state, member.voter)) {
+                changes.push(Self::from(member));
+            }
+        }
+        changes.extend(before.map(gone));
+        changes
+    }
+}
+
+impl From<&MemberView> for MemberChange {
+    fn from(member: &MemberView) -> Self {
+        Self { id: member.id.clone(), state: Some(member.state), voter: member.voter }
+    }
+}
+
 impl MemberView {
     pub(super) fn new(member: &Member, voter: bool, leader: bool) -> Self {
         let identity = &member.identity;
@@ -144,4 +178,31 @@ pub struct TiebreakerView {
     pub leader_needs_me: bool,
     /// The reason why the register does not answer.
     pub last_error: Option<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::leadership::fixtures::process;
+    use super::*;
+
+    #[test]
+    fn the_changes_between_two_lists_name_new_changed_and_removed_members() {
+        let member = |(number, state, voter)| {
+            let of = Voter { id: process(number).id, instance: process(number).instance };
+            MemberView { state, voter, ..MemberView::missing(&of, None) }
+        };
+        let (alive, down) = (MemberState::Alive, MemberState::Down);
+        let before = [(1, down, true), (2, alive, true), (3, alive, true), (5, alive, false), (7, down, false)];
+        let after = [(2, alive, true), (3, down, true), (4, alive, false), (5, alive, true)];
+        let changes = MemberChange::between(&before.map(member), &after.map(member));
+        let changes: Vec<_> = changes.iter().map(|it| (it.id.as_str(), it.state, it.voter)).collect();
+        let expected = [
+            ("a1", None, false),
+            ("a3", Some(down), true),
+            ("a4", Some(alive), false),
+            ("a5", Some(alive), true),
+            ("a7", None, false),
+        ];
+        assert_eq!(changes, expected);
+    }
 }

@@ -15,7 +15,7 @@ use super::state::State;
 use super::{CallId, Output};
 use crate::cluster::Lease;
 use crate::cluster::member::MemberState;
-use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd, RunQuery};
+use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd, RunQuery, WireOutcome};
 use crate::delegation::{self, Assignment, Delegations};
 use crate::journal;
 use crate::task::spec::Executor;
@@ -224,7 +224,11 @@ impl Delegator {
         self.delegations.adopt(assignment(&task, run, query.attempt, from.clone(), grace), lasts, now.mono);
         let trigger = Trigger::parse(&query.trigger).unwrap_or(Trigger::TakeOver);
         let (purpose, executor) = (Purpose::of(trigger), Some(from.clone()));
-        runs.begin(run, Attempt { task: task.clone(), epoch, purpose, grace, executor, since: now.mono, start: None });
+        let (since, tells_success) = (now.mono, false);
+        runs.begin(
+            run,
+            Attempt { task: task.clone(), epoch, purpose, grace, tells_success, executor, since, start: None },
+        );
         let adopted = AdoptedRun {
             task: task.clone(),
             run,
@@ -293,6 +297,15 @@ impl Delegator {
             runs.end(attempt.run, end, state);
         }
         self.ends.contains(&(attempt.run, attempt.number))
+    }
+
+    /// The guardian of an executor says that a scheduled command has succeeded. The executor may never say so itself.
+    pub(super) fn handle_success(&mut self, run: RunId, by: &MemberId, runs: &mut Runs, state: &mut State) {
+        let Some(it) = self.delegations.executor(run).filter(|it| it.executor == *by) else { return };
+        let attempt = ExecutorProcess { id: by.clone(), boot: it.boot }.attempt(run, it.attempt);
+        let outcome = WireOutcome::Success;
+        let end = RunEnd { outcome, fingerprint: None, counts: true, interrupted: false, exit_code: Some(0) };
+        self.ended(&attempt, end, runs, state);
     }
 
     /// A guardian says that nothing is left of the runs of a process.

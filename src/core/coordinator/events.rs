@@ -1,4 +1,4 @@
-//! What a leader tells about its tasks: the source of `/v1/events` and of notices (docs/protocol.md, O11).
+//! What a leader tells about its tasks and the members: the source of `/v1/events` and of notices (docs/protocol.md, O11).
 //!
 //! The machine that makes a decision notes its event here. The event waits for the writes of that decision, so events come
 //! in the order of the commits, and none is merged with another.
@@ -15,9 +15,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use chrono::{DateTime, Local};
-use quorate_proto::Epoch;
+use quorate_proto::{Epoch, MemberId};
 
 use super::Snapshot;
+use crate::cluster::member::MemberState;
+use crate::cluster::view::{MemberChange, MemberView};
 use crate::hold::Hold;
 use crate::records::plans::PlanView;
 use crate::task::drift::DriftState;
@@ -96,12 +98,14 @@ pub struct Recap {
     pub ended: Vec<TaskEvent>,
     /// Older ends of that epoch may be missing.
     pub is_cut: bool,
+    /// The members that are not alive, such as the former leader.
+    pub absent: Vec<MemberChange>,
     /// The holds and the plans.
     pub standing: Vec<TaskEvent>,
 }
 
 impl Recap {
-    fn new(epoch: Epoch, found: &Snapshot) -> Self {
+    fn new(epoch: Epoch, found: &Snapshot, members: &[MemberView]) -> Self {
         let epochs = found.tasks.iter().flat_map(|task| &task.events).map(|event| event.epoch);
         let former = epochs.filter(|of| *of < epoch.0).max();
         let is_recent = |end: &TaskEvent| end.result().is_some_and(|it| Some(it.epoch) >= former);
@@ -116,7 +120,8 @@ impl Recap {
             found.tasks.iter().flat_map(|it| it.holds.iter().map(|hold| (&it.name, Happened::Held(hold.clone()))));
         let plans = found.plans.iter().map(|(task, plan)| (task, Happened::Plan(plan.clone())));
         let standing = holds.chain(plans).map(|(task, what)| TaskEvent { task: task.clone(), what }).collect();
-        Self { epoch, former, ended, is_cut, standing }
+        let absent = members.iter().filter(|it| it.state != MemberState::Alive).map(MemberChange::from).collect();
+        Self { epoch, former, ended, is_cut, absent, standing }
     }
 }
 
@@ -147,18 +152,30 @@ pub(super) struct Events {
     /// Open runs that may be over without an entry in the history.
     doubtful: Vec<RunId>,
     noted: Vec<TaskEvent>,
+    /// The newest that is told about each member, or was so when this leader began.
+    members: BTreeMap<MemberId, MemberChange>,
 }
 
 impl Events {
-    /// A new leader has found these tasks.
-    pub(super) fn begin(epoch: Epoch, found: &Snapshot) -> (Self, Recap) {
+    /// A new leader has found these tasks and members.
+    pub(super) fn begin(epoch: Epoch, found: &Snapshot, members: &[MemberView]) -> (Self, Recap) {
         let cursor = |task: &Arc<TaskReport>| {
             let (newest, drifts_since) =
                 (task.events.first().map(|it| (it.id, it.epoch)), drifts_since(task.drift.as_ref()));
             (task.name.clone(), Cursor { newest, drifts_since })
         };
-        let events = Self { epoch: Some(epoch), cursors: found.tasks.iter().map(cursor).collect(), ..Self::default() };
-        (events, Recap::new(epoch, found))
+        let (cursors, recap) = (found.tasks.iter().map(cursor).collect(), Recap::new(epoch, found, members));
+        let members = members.iter().map(|it| (it.id.clone(), it.into())).collect();
+        (Self { epoch: Some(epoch), cursors, members, ..Self::default() }, recap)
+    }
+
+    /// Returns whether this change is to be told. The view at the start may have had it already.
+    pub(super) fn note_member(&mut self, change: &MemberChange) -> bool {
+        match change.state {
+            _ if self.epoch.is_none() => false,
+            Some(_) => self.members.insert(change.id.clone(), change.clone()).as_ref() != Some(change),
+            None => self.members.remove(&change.id).is_some(),
+        }
     }
 
     pub(super) fn note(&mut self, task: &TaskName, what: Happened) {

@@ -11,6 +11,7 @@ use quorate_proto::{Epoch, MemberId};
 
 use super::{Recap, TaskEvent, UpgradeReport};
 use crate::access::Caller;
+use crate::cluster::view::MemberChange;
 use crate::cluster::{Lease, Now};
 use crate::delegation::DelegationTiming;
 use crate::delegation::calls::Reply;
@@ -301,6 +302,8 @@ pub enum Output {
     Recap(Box<Recap>),
     /// The next event. It is committed and published.
     Event(Box<TaskEvent>),
+    /// The same for a member.
+    MemberEvent(MemberChange),
     /// Compare the next answers to these queries with these names, in place of any earlier answer.
     Expect(BTreeMap<Query, Seen>),
     /// Watch exactly these queries.
@@ -359,6 +362,8 @@ pub enum ClusterCommand {
     EndLease(String),
     /// No run of the lost epoch is alive.
     RunsEnded(Epoch),
+    /// Tell the voters that this scheduled command has succeeded.
+    RunSucceeded(RunId),
     /// Remove a member that is down.
     ForceLeave(MemberId),
     /// Say goodbye.
@@ -374,6 +379,7 @@ impl ClusterCommand {
             Self::RunsStopped => cluster.runs_stopped(now),
             Self::EndLease(why) => cluster.end_lease(&why, now),
             Self::RunsEnded(epoch) => cluster.runs_ended(epoch, now),
+            Self::RunSucceeded(run) => cluster.tell_success(run),
             Self::ForceLeave(member) => cluster.force_leave(&member, now),
             Self::Leave => cluster.leave(now),
         }

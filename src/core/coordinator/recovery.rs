@@ -263,7 +263,7 @@ impl Recovery {
         let ends: BTreeMap<&TaskName, Duration> = unfinished.iter().map(|it| (&it.task, it.until)).collect();
         // A run whose end is in the journal may have no event, because its next attempt never started.
         for (task, run) in journal.0.into_iter().filter(|(_, run)| run.is_interrupted() && run.entered.epoch < epoch) {
-            if !run.entered.finished {
+            if !run.entered.finished && success_of(&run, state).is_none() {
                 let (id, agent) = (run.entered.run, run.entered.agent.clone());
                 state.emit(Output::RunFound { task: task.clone(), run: id, agent, epoch });
             }
@@ -272,7 +272,8 @@ impl Recovery {
             state.lacks_former_end.extend(is_its_own.then(|| task.clone()));
             self.former.insert(task, FormerRun { run, until });
         }
-        unfinished.retain(|it| it.until > state.time.now.mono);
+        self.close_succeeded(state);
+        unfinished.retain(|it| it.until > state.time.now.mono && self.former.contains_key(&it.task));
         unfinished
     }
 
@@ -328,6 +329,16 @@ impl Recovery {
                 info!(task = task.as_str(), %epoch, member = %by, agent = %by, "the interrupted run has ended, as its agent reports");
                 state.tasks.handle_unfinished_over(task, now, state.time.wall);
             }
+        }
+    }
+
+    /// Closes the runs that have succeeded after all (O16). Their tasks neither wait for them nor repeat them.
+    pub(super) fn close_succeeded(&mut self, state: &mut State) {
+        let has_succeeded = |_: &TaskName, it: &mut FormerRun| success_of(&it.run, state).is_some();
+        for (task, it) in self.former.extract_if(.., has_succeeded).collect::<Vec<_>>() {
+            close(&task, &it.run, state);
+            state.recorder.end_decision();
+            state.tasks.handle_unfinished_over(&task, state.time.now, state.time.wall);
         }
     }
 
@@ -406,6 +417,11 @@ fn adopt_files(records: BTreeMap<TaskName, roster::Record>, state: &mut State) {
     state.tasks.replace(tasks, state.time.now, state.time.wall);
 }
 
+/// When a run without an end in the journal has succeeded, if this agent has heard that.
+fn success_of(run: &NewestRun, state: &State) -> Option<DateTime<Local>> {
+    state.successes.end_of(run.entered.run, &run.entered.agent).filter(|_| !run.entered.finished)
+}
+
 /// Ends an interrupted run in the journal, and gives it its event.
 fn close(task: &TaskName, run: &NewestRun, state: &mut State) {
     let Some(epoch) = state.recorder.epoch().filter(|_| !state.undecodable.contains_key(task)) else { return };
@@ -418,15 +434,25 @@ fn close(task: &TaskName, run: &NewestRun, state: &mut State) {
             .recorder
             .write([RUN.put(task, &Entered { finished: true, interrupted: false, ..run.entered.clone() })]);
     }
+    let success = success_of(run, state);
     if !run.entered.finished {
-        let closed = Entered { finished: true, interrupted: !run.only_looks(), ..run.entered.clone() };
-        state.recorder.write([RUN.put(task, &closed)]);
+        let interrupted = !run.only_looks() && success.is_none();
+        state.recorder.write([RUN.put(task, &Entered { finished: true, interrupted, ..run.entered.clone() })]);
     }
     let Some(event) = event_of(run, state.time.wall) else { return };
     let event = RunEvent { revision: state.revisions.id(task), ..event };
-    let (id, line) = (event.id, format!("interrupted: {LEADER_LOST}"));
+    let (id, word) = (event.id, if success.is_some() { "success, although" } else { "interrupted:" });
+    let line = format!("{word} {LEADER_LOST}");
     // A run that changes nothing causes no event. Of these runs only drift checks have a log, which gets its end too.
     let has_log = match Trigger::parse(&event.trigger) {
+        _ if let Some(at) = success => {
+            let agent = &run.entered.agent;
+            info!(task = task.as_str(), run = %id, member = %agent, "the run of a former leader has succeeded");
+            // The clock of this agent may be behind that of the former leader.
+            let (end_time, exit_code) = (at.max(event.start_time), Some(0));
+            let event = RunEvent { success: true, end_time, error: None, cut_short: None, exit_code, ..event };
+            state.tasks.note_late_success(task, event, state.time.now, state.time.wall)
+        }
         Some(Trigger::Terraform) => state.record_terraform_run(task, event),
         Some(Trigger::Destroy) => state.tasks.note_cut_off(task, event),
         trigger if run.only_looks() => trigger == Some(Trigger::DriftCheck) && !run.entered.finished,

@@ -14,7 +14,7 @@ use super::recorder::Held;
 use super::state::State;
 use super::{CallId, LogEnd, Output, RunReport, revisions};
 use crate::commit::ProposeError;
-use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd};
+use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd, WireOutcome};
 use crate::journal::{self, Begun, Entered, InputsHash, Placed};
 use crate::records::{self, Owner, PLAN, RUN, RUN_INPUTS, RUN_PLACE, RUN_START, plans};
 use crate::task::{Outcome, Purpose, RunId, Start, TaskName};
@@ -29,6 +29,8 @@ pub(super) struct Attempt {
     pub(super) epoch: Epoch,
     pub(super) purpose: Purpose,
     pub(super) grace: Duration,
+    /// This agent tells the voters of its success if it cannot store that (O16).
+    pub(super) tells_success: bool,
     /// `None`: this agent executes it under its own lease.
     pub(super) executor: Option<ExecutorProcess>,
     /// When this leader began to follow it.
@@ -50,14 +52,23 @@ struct Cancel {
 pub(super) struct Runs {
     attempts: BTreeMap<RunId, Attempt>,
     cancels: BTreeMap<RunId, Cancel>,
-    /// Attempts whose end is being stored, and whether this agent executed them.
-    ending: Vec<(RunId, bool)>,
+    ending: Vec<Ending>,
+}
+
+/// An attempt whose end is being stored.
+#[derive(Debug)]
+struct Ending {
+    run: RunId,
+    /// This agent has executed it.
+    is_here: bool,
+    /// See [`Attempt::tells_success`]; it has succeeded.
+    tells_success: bool,
 }
 
 impl Attempt {
     pub(super) fn new(start: &Start, executor: Option<ExecutorProcess>, state: &State) -> Self {
         let (task, run) = (&start.task, start.run);
-        let (trigger, at) = (start.trigger.as_str().to_owned(), state.time.wall.timestamp_micros());
+        let (trigger, at) = (start.trigger.as_str().to_owned(), start.began(state.time.wall).timestamp_micros());
         let mut entries =
             vec![RUN_START.put(task, &Begun { run, trigger, at, only_looks: start.purpose != Purpose::Apply })];
         if executor.is_some() {
@@ -69,6 +80,7 @@ impl Attempt {
             epoch: start.epoch,
             purpose: start.purpose,
             grace: start.spec.grace,
+            tells_success: executor.is_none() && start.tells_success(state.settings.rules),
             executor,
             since: state.time.now.mono,
             start: Some(entries),
@@ -95,7 +107,7 @@ impl Runs {
     }
 
     pub(super) fn has(&self, run: RunId) -> bool {
-        self.attempts.contains_key(&run) || self.ending.iter().any(|(ending, _)| *ending == run)
+        self.attempts.contains_key(&run) || self.ending.iter().any(|ending| ending.run == run)
     }
 
     pub(super) fn has_task(&self, task: &TaskName) -> bool {
@@ -112,7 +124,7 @@ impl Runs {
 
     /// Whether no run under this agent's own lease has a process or an end that is not stored.
     pub(super) fn none_here(&self) -> bool {
-        self.here().next().is_none() && !self.ending.iter().any(|(_, is_here)| *is_here)
+        self.here().next().is_none() && !self.ending.iter().any(|ending| ending.is_here)
     }
 
     pub(super) fn longest_grace_here(&self) -> Duration {
@@ -250,6 +262,12 @@ impl Runs {
         self.end(run, RunEnd::not_begun("the leadership ended; the next leader decides".to_owned()), state);
     }
 
+    /// Whether this end is the success of a scheduled command under a leadership that this agent has lost.
+    pub(super) fn is_late_success(&self, run: RunId, end: &RunEnd, state: &State) -> bool {
+        let is_late = |attempt: &Attempt| attempt.start.is_none() && state.recorder.epoch() != Some(attempt.epoch);
+        end.outcome == WireOutcome::Success && self.get(run).is_some_and(|it| it.tells_success && is_late(it))
+    }
+
     /// Nothing is left of an attempt. Its end goes to the journal and to its task.
     pub(super) fn end(&mut self, run: RunId, end: RunEnd, state: &mut State) {
         self.cancels.remove(&run);
@@ -257,8 +275,12 @@ impl Runs {
         let (now, wall) = (state.time.now, state.time.wall);
         let (is_entered, is_ours) = (attempt.start.is_none(), state.recorder.epoch() == Some(attempt.epoch));
         let mut outcome = Outcome::from(end.outcome);
+        let tells_success = attempt.tells_success && is_entered && outcome == Outcome::Success;
         if is_entered {
-            outcome = journal::outcome(outcome, if is_ours { Ok(()) } else { Err(ProposeError::NotLeader) });
+            // This agent may lead again, and have taken the success like that of any former leader.
+            let is_taken = tells_success && state.is_recovered && state.tasks.has_succeeded(&attempt.task, run);
+            let journalled = if is_ours || is_taken { Ok(()) } else { Err(ProposeError::NotLeader) };
+            outcome = journal::outcome(outcome, journalled);
             state.tasks.note_end(run, attempt.agent(state), end.exit_code, end.fingerprint, wall);
         }
         if is_ours && !matches!(outcome, Outcome::Unchanged | Outcome::Interrupted(_)) {
@@ -301,17 +323,19 @@ impl Runs {
             _ => LogEnd::Discard,
         };
         let begun = end.counts.then_some(attempt.since);
-        self.ending.push((run, attempt.executor.is_none()));
+        self.ending.push(Ending { run, is_here: attempt.executor.is_none(), tells_success: tells_success && is_ours });
         let report = RunReport { task: attempt.task, run, outcome, begun, log };
         if is_ours { state.recorder.hold(Held::Ended(report)) } else { self.report(report, true, state) }
     }
 
-    /// Reports an end. If a majority may not know it, the next leader repeats the run, so it is not reported as done.
+    /// Reports an end. If a majority may not know it, the next leader may repeat the run, so it is not reported as done.
     pub(super) fn report(&mut self, mut report: RunReport, is_committed: bool, state: &mut State) {
-        if let Some(place) = self.ending.iter().position(|(run, _)| *run == report.run) {
-            self.ending.swap_remove(place);
-        }
+        let place = self.ending.iter().position(|ending| ending.run == report.run);
+        let ending = place.map(|place| self.ending.swap_remove(place));
         if !is_committed {
+            if ending.is_some_and(|ending| ending.tells_success) {
+                state.successes.note_own(report.run, &state.settings.me, state.time.wall);
+            }
             report.outcome = journal::outcome(report.outcome, Err(ProposeError::Unknown));
         }
         state.emit(Output::RunEnded(Box::new(report)));

@@ -12,7 +12,9 @@ use super::last_seen::LastSeen;
 use super::pausing::Pausing;
 use super::recorder::{Held, Recorder};
 use super::revisions::Revisions;
+use super::successes::Successes;
 use super::{Answer, CallId, ChangeError, ExecutorView, Mode, Output, Settings, Snapshot, Time};
+use crate::cluster::view::MemberChange;
 use crate::cluster::{Feature, View};
 use crate::hold::{Change, Hold, Reason};
 use crate::parts::PartSet;
@@ -54,6 +56,7 @@ pub(super) struct State {
     pub(super) pause: Pausing,
     pub(super) last_seen: LastSeen,
     pub(super) abilities: Abilities,
+    pub(super) successes: Successes,
     pub(super) events: Events,
     pub(super) recorder: Recorder,
     /// The tasks have changed since the last snapshot.
@@ -102,6 +105,7 @@ impl State {
             pause: Pausing::default(),
             last_seen: LastSeen::default(),
             abilities: Abilities::default(),
+            successes: Successes::default(),
             events: Events::default(),
             is_outdated: false,
             definitions: Definitions::default(),
@@ -170,7 +174,7 @@ impl State {
 
     /// The take-over is decided. Events follow from here on.
     pub(super) fn begin_events(&mut self, epoch: Epoch) {
-        let (events, recap) = Events::begin(epoch, &self.snapshot());
+        let (events, recap) = Events::begin(epoch, &self.snapshot(), &self.view.members);
         self.events = events;
         self.hold_event(Output::Recap(Box::new(recap)));
     }
@@ -179,6 +183,13 @@ impl State {
     pub(super) fn hold_events(&mut self) {
         for event in self.events.take(&self.tasks, self.time.wall) {
             self.hold_event(Output::Event(Box::new(event)));
+        }
+    }
+
+    /// Tells a change of a member, after the events so far.
+    pub(super) fn tell_member(&mut self, change: &MemberChange) {
+        if self.events.note_member(change) {
+            self.hold_event(Output::MemberEvent(change.clone()));
         }
     }
 

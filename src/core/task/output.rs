@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chrono::{DateTime, SecondsFormat, Utc};
+use chrono::{DateTime, Local, SecondsFormat, Utc};
 use quorate_proto::{Epoch, MemberId};
 use serde_json::Value;
 
@@ -158,6 +158,16 @@ impl Start {
     /// scheduled command is taken at its word. Others run again, because a repeat with the newest inputs does no harm.
     pub fn succeeds_although_stopped(&self, status: i32, rules: Rules) -> bool {
         status == 0 && self.spec.runs_only_on_schedule() && rules.keep(Rule::SuccessWithinGrace)
+    }
+
+    /// The start of its run by a clock that shows this time now. It is not before the tick that the run serves.
+    pub fn began(&self, now: DateTime<Local>) -> DateTime<Local> {
+        self.tick.map_or(now, |tick| now.max(tick.into()))
+    }
+
+    /// Whether the voters hear of its success if its agent cannot store that.
+    pub fn tells_success(&self, rules: Rules) -> bool {
+        self.purpose == Purpose::Apply && self.spec.runs_only_on_schedule() && rules.keep(Rule::LateSuccess)
     }
 
     /// Whether the task must run again after this outcome, even if nothing has changed.

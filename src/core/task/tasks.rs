@@ -301,6 +301,23 @@ impl Tasks {
         is_news
     }
 
+    /// The same for a scheduled command that has succeeded. Its task runs only for a request, or for a later tick.
+    pub fn note_late_success(&mut self, task: &str, event: RunEvent, now: Now, wall: DateTime<Local>) -> bool {
+        let is_news = self.note_cut_off(task, event);
+        let is_scheduled = |slot: &Slot| slot.definition.exists() && slot.definition.spec.runs_only_on_schedule();
+        let Some(slot) = self.slots.named_if(task, is_scheduled).map(|id| &mut self.slots[id]) else { return is_news };
+        slot.last_run.interrupted = false;
+        if slot.pending.take().is_some() {
+            slot.continue_schedule(wall);
+            let (missed, at) = (slot.missed_tick(wall), Moment { mono: now.mono, wall });
+            slot.schedule.last_tick = slot.schedule.last_tick.max(missed);
+            if missed.is_some() || !slot.requests.tickets.is_empty() {
+                slot.ask(if missed.is_some() { Trigger::Schedule } else { Trigger::Request }, None, at);
+            }
+        }
+        is_news
+    }
+
     /// A hand-over begins. Current runs may end, but nothing new starts, not even retries.
     pub fn stop_starting(&mut self) {
         self.stopping = true;
@@ -1124,6 +1141,11 @@ impl Tasks {
     /// The run that the report about this task shows.
     pub fn active_run(&self, task: &str) -> Option<ActiveRun> {
         self.slots[self.slots.named(task)?].active_run()
+    }
+
+    /// Whether the newest event of this task is the success of this run.
+    pub fn has_succeeded(&self, task: &str, run: RunId) -> bool {
+        self.kept(task).and_then(|kept| kept.events.front()).is_some_and(|event| event.id == run && event.success)
     }
 
     /// Whether this task has an active run.

@@ -1,10 +1,11 @@
-//! Sends the datagrams that the dead agent has prepared. Each is sent three times, each time from a new socket.
+//! Sends the datagrams that a dead or hanging agent has prepared. Each is sent three times, each time from a new socket.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use crate::cluster::Now;
-use crate::guardian::message::{Datagram, OnDeath};
+use crate::guardian::message::{Datagram, Ends, OnDeath, OnSuccess};
 
 /// When to send, after the first time. One lost datagram in ten then costs nothing in 999 of 1000 cases.
 const REPEATS: [Duration; 3] = [Duration::ZERO, Duration::from_millis(20), Duration::from_millis(60)];
@@ -15,12 +16,40 @@ pub(super) struct DeathNotices {
     prepared: OnDeath,
     lease_ended: Option<Sending>,
     release: Option<Sending>,
+    on_success: Vec<OnSuccess>,
+    /// Those of these runs that have succeeded, each with the end of its authority.
+    succeeded: BTreeMap<[u8; 16], (Ends, Option<Sending>)>,
 }
 
 impl DeathNotices {
     /// Replaces the datagrams by those that the agent has prepared now.
     pub(super) fn prepare(&mut self, datagrams: OnDeath) {
         self.prepared = datagrams;
+    }
+
+    /// Replaces the datagrams about successes. A run that is missing now has a stored end.
+    pub(super) fn prepare_successes(&mut self, on_success: Vec<OnSuccess>) {
+        self.succeeded.retain(|run, _| on_success.iter().any(|it| it.run == *run));
+        self.on_success = on_success;
+    }
+
+    /// Nothing is left of a run that has ended with status 0.
+    pub(super) fn note_success(&mut self, run: [u8; 16], ends: Ends) {
+        if self.on_success.iter().any(|it| it.run == run) {
+            self.succeeded.insert(run, (ends, None));
+        }
+    }
+
+    /// Tells the successes that the agent cannot store any more. Returns the time until there is more to tell.
+    pub(super) fn send_successes(&mut self, agent_ends: bool, now: Now) -> Option<Duration> {
+        let next = self.on_success.iter().filter_map(|OnSuccess { run, datagrams }| {
+            let (ends, sending) = self.succeeded.get_mut(run)?;
+            if !agent_ends && !ends.left(now).is_zero() {
+                return Some(ends.left(now));
+            }
+            sending.get_or_insert_with(|| Sending::begin(now)).advance(self.prepared.from, datagrams, now)
+        });
+        next.min()
     }
 
     /// Whether there is something to tell when nothing is left of the runs.
@@ -89,6 +118,27 @@ fn socket(from: Option<IpAddr>, to: SocketAddr) -> Option<UdpSocket> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_success_is_told_only_if_its_agent_cannot_store_it() {
+        let peer = UdpSocket::bind("127.0.0.1:0").unwrap();
+        peer.set_nonblocking(true).unwrap();
+        let to = peer.local_addr().unwrap();
+        let of = |run: u8| OnSuccess { run: [run; 16], datagrams: vec![Datagram { to, bytes: vec![run] }] };
+        let at = |ms| Now { mono: Duration::from_millis(ms), boot: Duration::from_millis(ms) };
+        let mut notices = DeathNotices::default();
+        notices.prepare_successes([1, 2, 3, 4].map(of).to_vec());
+        for (run, ms) in [(1, 500), (2, 500), (3, 900), (5, 500)] {
+            notices.note_success([run; 16], Ends { boot: at(ms).boot, mono: at(ms).mono });
+        }
+        notices.prepare_successes([2, 3, 4].map(of).to_vec());
+        let mut told = |agent_ends, ms| {
+            notices.send_successes(agent_ends, at(ms));
+            let mut bytes = [0];
+            std::iter::from_fn(|| peer.recv(&mut bytes).ok().map(|_| bytes[0])).collect::<Vec<_>>()
+        };
+        assert_eq!([told(false, 499), told(false, 500), told(true, 501)], [vec![], vec![2], vec![3]]);
+    }
 
     #[test]
     fn each_datagram_is_sent_three_times_and_at_its_time() {

@@ -7,7 +7,7 @@ use super::{RUNS_MAX, Server};
 use crate::clock;
 use crate::guardian::cgroup::Cgroup;
 use crate::guardian::limits::LimitCgroups;
-use crate::guardian::message::{Bounds, EncodedSpawn, FromGuardian, Refusal, RunKey};
+use crate::guardian::message::{Bounds, EncodedSpawn, Exit, FromGuardian, Refusal, RunKey};
 
 impl Server {
     pub(super) fn spawn(&mut self, order: EncodedSpawn) -> Result<(), Refusal> {
@@ -90,6 +90,9 @@ impl Server {
         run.startup.fill();
         report_if_started(&mut self.agent, &key, &mut run);
         let failure = run.startup.failure();
+        if run.exit == Some(Exit::Code(0)) && failure.is_none() {
+            self.notices.note_success(key.id().into_bytes(), run.ends);
+        }
         let finished = run.finish();
         match failure {
             Some(why) => self.agent.send(&FromGuardian::Refused { run: key, why: Refusal::System(why) }),

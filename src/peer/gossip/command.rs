@@ -1,6 +1,6 @@
 //! The commands of the agent to the gossip thread.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use quorate_proto::message::{Entry, Put, Value};
@@ -15,6 +15,7 @@ pub use crate::commit::ProposeError;
 use crate::commit::{Freshness, Place};
 use crate::coordinator::ClusterCommand;
 use crate::store;
+use crate::task::RunId;
 
 /// Commands to the core.
 #[derive(Debug)]
@@ -93,6 +94,8 @@ pub enum Command {
     },
     /// A decision of the coordinator.
     Cluster(ClusterCommand),
+    /// The scheduled commands here whose end is not stored.
+    Unstored(BTreeSet<RunId>),
     /// No run is alive here, and none will start.
     NothingRuns,
     /// Encrypt and decrypt with these keys from now on.

@@ -1,5 +1,6 @@
-//! The messages that the guardian sends after the death of this agent.
+//! The messages that the guardian sends after the death of this agent, or while it hangs.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use quorate_proto::seal::{Ring, Sealers};
@@ -7,6 +8,7 @@ use tokio::sync::watch;
 
 use super::encryption::Encryption;
 use crate::cluster::Cluster;
+use crate::task::RunId;
 
 /// Encrypted datagrams and their receivers.
 pub type Datagrams = Vec<(SocketAddr, Vec<u8>)>;
@@ -29,30 +31,36 @@ pub struct DeathNotices {
     sealers: Sealers,
     /// This agent executes runs for others, so its guardian also has a message to send when the agent does not lead.
     makes_runs: bool,
+    /// The scheduled commands here whose end is not stored.
+    pub(super) unstored: BTreeSet<RunId>,
+    /// Encrypts the messages about them. A receiver refuses a datagram that is much older than the newest of its session.
+    success_sealers: Sealers,
 }
 
 impl DeathNotices {
-    /// Before the first messages.
-    pub fn new(newest: watch::Sender<DeathNotice>, sealers: Sealers, makes_runs: bool) -> Self {
-        Self { newest, sealers, makes_runs }
+    /// Before the first messages. `name`: that of the cluster. `seed`: see [`Sealers::new`].
+    pub fn new(
+        newest: watch::Sender<DeathNotice>,
+        name: &str,
+        ring: Option<&Ring>,
+        seed: [u8; 32],
+        makes_runs: bool,
+    ) -> Self {
+        let sealers = Sealers::new(name, ring, seed);
+        let success_sealers = Sealers::new(name, ring, blake3::derive_key("quorate successes", &seed));
+        Self { newest, sealers, makes_runs, unstored: BTreeSet::new(), success_sealers }
     }
 
     pub(super) fn set_ring(&mut self, ring: &Ring) {
         self.sealers.set_ring(ring);
+        self.success_sealers.set_ring(ring);
     }
 
     /// Prepares the messages. They are encrypted now, because the keys are lost with the process.
     pub(super) fn renew(&mut self, cluster: &Cluster, encryption: &mut Encryption) {
         let words = cluster.death_notice();
         let runs_ended = if self.makes_runs { cluster.runs_ended_message() } else { None };
-        let mut seal = |plain: &[u8], receivers: &[SocketAddr]| {
-            let mut sealed = Vec::with_capacity(receivers.len());
-            for to in receivers {
-                let by = encryption.key_for(*to);
-                sealed.extend(self.sealers.seal_plain(plain, by).ok().map(|datagram| (*to, datagram)));
-            }
-            sealed
-        };
+        let mut seal = |plain: &[u8], to: &[SocketAddr]| seal(plain, to, &mut self.sealers, encryption);
         let mut sealed = DeathNotice::default();
         if let Some(words) = words {
             sealed.lease_ended = seal(&words.lease_ended, &words.to);
@@ -65,4 +73,18 @@ impl DeathNotices {
             self.newest.send_replace(sealed);
         }
     }
+
+    /// For each of the unstored runs, the messages that say that it has succeeded.
+    pub(super) fn successes(&mut self, cluster: &Cluster, encryption: &mut Encryption) -> Vec<(RunId, Datagrams)> {
+        let sealed = |run: &RunId| {
+            let (plain, to) = cluster.success_message(*run)?;
+            Some((*run, seal(&plain, &to, &mut self.success_sealers, encryption)))
+        };
+        self.unstored.iter().filter_map(sealed).collect()
+    }
+}
+
+fn seal(plain: &[u8], receivers: &[SocketAddr], sealers: &mut Sealers, encryption: &mut Encryption) -> Datagrams {
+    let sealed = |to: &SocketAddr| Some((*to, sealers.seal_plain(plain, encryption.key_for(*to)).ok()?));
+    receivers.iter().filter_map(sealed).collect()
 }

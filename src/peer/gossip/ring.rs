@@ -59,6 +59,6 @@ impl Core {
     pub(super) fn take_ring(&mut self, ring: Ring) {
         self.death_notices.set_ring(&ring);
         self.network.encryption.set_ring(ring);
-        self.death_notices.renew(&self.cluster, &mut self.network.encryption);
+        self.renew_death_notices();
     }
 }

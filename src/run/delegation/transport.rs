@@ -49,7 +49,8 @@ impl Transport {
 
     /// Delegates an attempt to a member. `Err`: it has refused, or has not answered. The reason is for people.
     pub(crate) async fn assign(&self, start: &Start, member: &MemberId) -> Result<(), String> {
-        let record = serde_json::to_vec(&StartRecord::new(start, clock::utc().timestamp_micros())).unwrap_or_default();
+        let record = serde_json::to_vec(&StartRecord::new(start, start.began(clock::wall()).timestamp_micros()))
+            .unwrap_or_default();
         let call = Call::Assign { epoch: start.epoch, leader: self.me.clone(), start: record };
         match self.send(member, &call, ASSIGN_TIMEOUT).await {
             Some(Reply::Done) => Ok(()),

@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chrono::{DateTime, Utc};
+use chrono::{DateTime, TimeDelta, Utc};
 use quorate_core::coordinator::{RunReport, Stored};
 use quorate_core::records::Values;
 use quorate_core::task::{Data, Outcome, Purpose, Query, RunId, Seen, Start, TaskName, TaskSpec};
 use quorate_proto::MemberId;
 
+use super::faults::{CLOCK_ERROR_MAX, Fault};
 use super::scenario::{CALM_FROM, MANUAL, OF_API, query};
 use super::world::{Life, World};
 use crate::history::{self, Call};
@@ -64,11 +65,20 @@ impl Checks {
         if let (Purpose::Apply, Some(value)) = (start.purpose, consul_value(start)) {
             self.applied.insert(definition(&start.spec), value);
         }
-        self.served.extend(self.ticks.get(&start.run).filter(|_| must_count).cloned());
+        if must_count {
+            self.note_served(start.run);
+        }
+    }
+
+    /// The tick of this run must not come again.
+    pub(super) fn note_served(&mut self, run: RunId) {
+        self.served.extend(self.ticks.get(&run).cloned());
     }
 
     pub(super) fn note_report(&mut self, report: &RunReport) {
-        self.served.extend(self.ticks.get(&report.run).filter(|_| report.outcome == Outcome::Success).cloned());
+        if report.outcome == Outcome::Success {
+            self.note_served(report.run);
+        }
     }
 }
 
@@ -102,7 +112,9 @@ impl World {
         let Some(tick) = start.tick else { return };
         self.stats.count("ticks");
         let task = definition(&start.spec);
-        if tick > self.wall() || self.checks.created.get(&task).is_some_and(|created| tick < *created) {
+        // A tick is due by the clock of some leader.
+        let error = if self.scenario.faults.contains(&Fault::SetClock) { CLOCK_ERROR_MAX } else { TimeDelta::zero() };
+        if tick > self.wall() + error || self.checks.created.get(&task).is_some_and(|created| tick < *created - error) {
             self.fail("tick", format!("{task:?} runs for {tick}, which was not due"));
         } else if self.checks.served.contains(&(task.clone(), tick)) {
             self.fail("tick", format!("{task:?} runs again for {tick}, which has succeeded"));
@@ -122,10 +134,13 @@ impl World {
     pub(super) fn check_outcome(&mut self) -> Result<(), Broken> {
         let leader = self
             .leader()
-            .filter(|_| self.is_whole())
+            .filter(|_| self.is_whole() && (!self.scenario.faults.contains(&Fault::Leave) || self.all_vote()))
             .ok_or(("healing", "no leader, or an agent is down".to_owned()))?;
         let process = self.process(leader).unwrap();
         let shown = process.shown.clone().ok_or(("healing", "the leader shows no tasks".to_owned()))?;
+        if let Some((member, state)) = process.told.absent.first_key_value() {
+            return Err(("events", format!("all agents run, and the last event says that {member} is {state:?}")));
+        }
         let registers = process.cluster.registers().clone().into_iter();
         let values: Values =
             registers.filter_map(|(key, (_, value))| Some((key, self.load(leader, value?)?))).collect();

@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_core::cluster::member::MemberState;
+use quorate_core::cluster::view::MemberChange;
 use quorate_core::coordinator::{Happened, Recap, Snapshot, TaskEvent};
 use quorate_core::records::{HISTORY, RUN, Values, history};
 use quorate_core::rules::{Rule, Rules};
 use quorate_core::task::{RunId, TaskName, Trigger};
-use quorate_proto::Epoch;
 use quorate_proto::message::Entry;
+use quorate_proto::{Epoch, MemberId};
 
 use super::scenario::GUARDED;
 use super::world::{Life, World};
@@ -24,6 +26,8 @@ pub(super) struct Told {
     /// The number of holds of each task, and its plan.
     holds: BTreeMap<TaskName, usize>,
     plans: BTreeMap<TaskName, (RunId, Option<bool>)>,
+    /// The members that are not alive.
+    pub(super) absent: BTreeMap<MemberId, MemberState>,
     /// It has published tasks since they were last compared with all this.
     pub(super) has_published: bool,
 }
@@ -36,6 +40,13 @@ impl Told {
                 None => self.committed.remove(&key),
             };
         }
+    }
+
+    pub(super) fn note_member(&mut self, MemberChange { id, state, .. }: MemberChange) {
+        match state.filter(|state| *state != MemberState::Alive) {
+            Some(state) => self.absent.insert(id, state),
+            None => self.absent.remove(&id),
+        };
     }
 
     fn is_in_history(&self, task: &TaskName, run: RunId) -> bool {
@@ -119,6 +130,7 @@ impl World {
             has_published: true,
             ..Told::default()
         };
+        recap.absent.into_iter().for_each(|change| told.note_member(change));
         for event in recap.standing {
             self.check_event(life, event);
         }
@@ -142,7 +154,8 @@ impl World {
 
     fn judge_events(&mut self, result: Result<(), String>) {
         // Without another rule this would fail first, and hide whether the checker of that rule bites.
-        let applies = [Rules::default(), Rules::without(Rule::TellCommitted)].contains(&self.rules);
+        let applies = [Rules::default(), Rules::without(Rule::TellCommitted), Rules::without(Rule::LateSuccess)]
+            .contains(&self.rules);
         if let (true, Err(text)) = (applies, result) {
             self.fail("events", text);
         }

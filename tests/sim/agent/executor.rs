@@ -94,7 +94,7 @@ impl World {
     }
 
     fn take(&mut self, life: Life, leader: Life, start: Start) -> bool {
-        let (began, asked) = (self.wall().timestamp_micros(), self.time(life.host).now);
+        let (began, asked) = (start.began(self.time(leader.host).wall).timestamp_micros(), self.time(life.host).now);
         let executor = &mut self.process(life).unwrap().executor;
         let Start { run, attempt, epoch, .. } = start;
         if executor.is_stopping || executor.runs.assigned(&start.task, run, attempt, epoch) != Taken::New {

@@ -1,10 +1,14 @@
 //! Faults. They come at random moments and end by themselves.
 
+use chrono::TimeDelta;
+use quorate_core::cluster::Cluster;
 use quorate_core::coordinator::{Coordinator, Request};
 
 use super::scenario::{self, MS, SECOND};
-use super::world::World;
+use super::world::{Life, World};
 use crate::leadership::clock::Real;
+
+pub(super) const CLOCK_ERROR_MAX: TimeDelta = TimeDelta::seconds(5);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
@@ -15,6 +19,7 @@ pub(super) enum Fault {
     PowerLoss,
     /// One member is cut off, possibly for longer than a lease.
     Partition,
+    CutLeader,
     /// Nothing of the leader arrives, for less than a lease. It may die meanwhile or soon after.
     Stall,
     /// The leader has UDP and no TCP. It may lose its power meanwhile.
@@ -27,6 +32,14 @@ pub(super) enum Fault {
     Terminate,
     /// The files of one agent gain or lose a task.
     Reload,
+    FullDisk,
+    /// The witness in Consul does not answer.
+    LoseWitness,
+    /// An agent leaves for good, and its machine is replaced.
+    Leave,
+    LoseDisk,
+    /// The wall clock of one machine is set, and is wrong by up to [`CLOCK_ERROR_MAX`].
+    SetClock,
 }
 
 impl World {
@@ -34,7 +47,11 @@ impl World {
         if self.is_calm() || self.scenario.faults.is_empty() {
             return;
         }
-        self.soon(2_500 * MS, Self::inject_fault);
+        if self.scenario.has_one_fault_at_a_time() {
+            self.after(4 * SECOND, |world| world.soon(SECOND, Self::inject_fault));
+        } else {
+            self.soon(2_500 * MS, Self::inject_fault);
+        }
         let fault = self.scenario.faults[self.rng.index(self.scenario.faults.len())];
         let any = self.rng.index(self.hosts.len());
         let leader = self.leader().map_or(any, |life| life.host);
@@ -46,6 +63,7 @@ impl World {
             (Fault::KillLeader, _) => self.kill(leader, false),
             (Fault::PowerLoss, _) => self.kill(any, true),
             (Fault::Partition, _) => self.cut(any, length, false),
+            (Fault::CutLeader, _) => self.cut(leader, length, false),
             (Fault::Stall, _) => {
                 self.cut(leader, length / 7, false);
                 self.kill_within(leader, length / 4);
@@ -74,7 +92,36 @@ impl World {
                 self.hosts[any].has_extra_task ^= true;
                 self.reload(any);
             }
+            (Fault::FullDisk, _) => self.fill_disk(any, length),
+            (Fault::LoseWitness, _) => self.witness.down_until = self.now + length,
+            (Fault::Leave, _) if self.all_vote() => self.leave(self.life_of(any).unwrap()),
+            (Fault::LoseDisk, _) if self.all_vote() => self.lose_disk(any),
+            (Fault::SetClock, _) => self.set_clock(if length > SECOND { leader } else { any }),
             _ => {}
+        }
+    }
+
+    fn fill_disk(&mut self, host: usize, length: Real) {
+        let Some(life) = self.life_of(host) else { return };
+        self.hosts[host].disk.busy_until = self.hosts[host].disk.busy_until.max(self.now + length);
+        self.later(life, 0, move |world| world.with_cluster(life, |it, now| it.handle_disk_full("it is full", now)));
+        self.later(life, length, move |world| world.free_disk(life));
+    }
+
+    /// The agent hears of the free space when the writes that waited are done.
+    fn free_disk(&mut self, life: Life) {
+        if self.hosts[life.host].disk.pending.is_empty() {
+            self.with_cluster(life, Cluster::handle_disk_ok);
+        } else {
+            self.later(life, 5 * MS, move |world| world.free_disk(life));
+        }
+    }
+
+    fn set_clock(&mut self, host: usize) {
+        self.hosts[host].wall_error = CLOCK_ERROR_MAX * (i32::try_from(self.rng.index(2_001)).unwrap() - 1_000) / 1_000;
+        self.stats.count("steps of clocks");
+        if let Some(life) = self.life_of(host) {
+            self.later(life, 0, move |world| world.with_cluster(life, Cluster::distrust_clock));
         }
     }
 

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chrono::TimeDelta;
 use quorate_core::cluster::member::MemberState;
 use quorate_core::cluster::settings::{LeadershipMode, Profile};
 use quorate_core::cluster::{self, Cluster, Durable, Event, Lease, Now, leadership, version};
@@ -42,6 +43,10 @@ pub(super) struct Host {
     pub(super) disk: Disk,
     generation: Generation,
     pub(super) has_extra_task: bool,
+    /// The next start has an empty disk.
+    pub(super) is_replaced: bool,
+    /// How far its wall clock is ahead.
+    pub(super) wall_error: TimeDelta,
     pub(super) process: Option<Process>,
 }
 
@@ -94,6 +99,8 @@ impl Host {
             id,
             generation: Generation(0),
             has_extra_task: false,
+            is_replaced: false,
+            wall_error: TimeDelta::zero(),
             process: None,
         }
     }
@@ -129,6 +136,9 @@ impl World {
         let (time, agents, timing) = (self.time(host), self.hosts.len(), Profile::Local.timing());
         let (seeds, boot) = ([self.rng.seed32(), self.rng.seed32()], BootNonce(u128::from(life.number).to_le_bytes()));
         let machine = &mut self.hosts[host];
+        if std::mem::take(&mut machine.is_replaced) {
+            machine.disk = Disk::new(life.number, Durable::fresh(machine.id.clone(), Instance(boot.0)));
+        }
         machine.generation = Generation(machine.generation.0 + 1);
         let identity = Identity {
             id: machine.id.clone(),
@@ -153,7 +163,7 @@ impl World {
             replace_after: Duration::from_mins(5),
             founds_paused: false,
             role: AgentRole::Agent,
-            tiebreaker: false,
+            tiebreaker: agents == 2,
             version: version::NEWEST,
         };
         let rules = leadership::Rules::default();
@@ -226,8 +236,12 @@ impl World {
 
     /// Passes something to the other thread, after all that was passed before.
     fn pass(&mut self, life: Life, to: usize, input: impl FnOnce(&mut Self) + 'static) {
-        let (now, delay) = (self.now, self.rng.range(0, 400));
-        let Some(process) = self.process(life) else { return };
+        let delay = self.rng.range(0, 400);
+        self.pass_after(life, to, delay, input);
+    }
+
+    fn pass_after(&mut self, life: Life, to: usize, delay: Real, input: impl FnOnce(&mut Self) + 'static) {
+        let (now, Some(process)) = (self.now, self.process(life)) else { return };
         process.queues[to] = process.queues[to].max(now + delay);
         let delay = process.queues[to] - now;
         self.later(life, delay, input);
@@ -255,7 +269,7 @@ impl World {
 
     // The gossip thread.
 
-    fn with_cluster(&mut self, life: Life, call: impl FnOnce(&mut Cluster, Now)) {
+    pub(super) fn with_cluster(&mut self, life: Life, call: impl FnOnce(&mut Cluster, Now)) {
         let now = self.hosts[life.host].clock.now(self.now);
         let Some(process) = self.process(life) else { return };
         call(&mut process.cluster, now);
@@ -351,7 +365,7 @@ impl World {
                 }
             }),
             cluster::Output::DropBlob { hash } => drop(self.hosts[host].disk.durable.blobs.remove(&hash)),
-            cluster::Output::Ask { .. } => {}
+            cluster::Output::Ask { id, request } => self.ask_witness(life, id, request),
             cluster::Output::Event(event) => self.handle_event(life, event),
         }
     }
@@ -398,6 +412,9 @@ impl World {
                     world.with_coordinator(life, |it, time| it.handle_lease(lease, released, leaderships, time));
                 });
             }
+            event @ Event::MemberChanged(_) => self.pass_after(life, LOOP, 0, move |world| {
+                world.with_coordinator(life, |it, time| it.handle_event(&event, time));
+            }),
             event => self
                 .pass(life, LOOP, move |world| world.with_coordinator(life, |it, time| it.handle_event(&event, time))),
         }
@@ -555,6 +572,10 @@ impl World {
             }
             Output::Recap(recap) => self.check_recap(life, *recap),
             Output::Event(event) => self.check_event(life, *event),
+            Output::MemberEvent(change) => {
+                process.told.note_member(change);
+                self.stats.count("events about members");
+            }
             Output::ReadStates(epoch, tasks) => self.read_states(life, epoch, tasks),
             Output::Expect(expected) => self.check_expected(&expected),
             Output::Watch(queries) => {
@@ -578,6 +599,7 @@ impl World {
             Output::StopRuns { epoch, .. } => {
                 process.guardian.stopped_until = process.guardian.stopped_until.max(epoch);
             }
+            Output::AskForRemoval(leader) => self.remove_voter(life, host_of(leader)),
             Output::StopExecuting(_) => process.executor.stop(),
             Output::RunEnded(report) => self.checks.note_report(&report),
             Output::Delegated { is_adopted: true, .. } => self.stats.count("adoptions"),

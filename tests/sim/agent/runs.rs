@@ -49,8 +49,6 @@ pub(super) struct Child {
     /// When SIGKILL follows the SIGINT that it got.
     kill_at: Option<Real>,
     pub(super) apply: Option<Apply>,
-    /// What its guardian knew when the agent died.
-    orphaned: Option<Guardian>,
 }
 
 impl World {
@@ -134,6 +132,7 @@ impl World {
             self.check_lab(&start);
         }
         self.check_spawn(life, &start);
+        self.prepare_success(life, &start);
         let length = if self.rng.percent(25) && !self.is_calm() {
             self.rng.range(SECOND, 3 * SECOND)
         } else {
@@ -142,8 +141,7 @@ impl World {
         let apply =
             ([MODULE, RENAMED].contains(&start.task.as_str()) && start.purpose == Purpose::Apply).then(Apply::default);
         let (number, is_stubborn) = (self.number(), self.rng.percent(60));
-        let child =
-            Child { life, start, ends_at: self.now + length, is_stubborn, kill_at: None, apply, orphaned: None };
+        let child = Child { life, start, ends_at: self.now + length, is_stubborn, kill_at: None, apply };
         self.children.insert(number, child);
         self.look_at(number);
     }
@@ -157,20 +155,30 @@ impl World {
         });
     }
 
+    /// For how long the guardian would let the process of an attempt live, if nobody stopped it.
+    fn authority_left(&self, life: Life, run: RunId) -> Duration {
+        let host = &self.hosts[life.host];
+        let Some(process) = host.process.as_ref().filter(|process| process.life == life) else { return Duration::ZERO };
+        let (attempt, now) = (&process.attempts[&run], host.clock.now(self.now));
+        let left = if attempt.is_delegated {
+            process.executor.runs.lease(run).map(|lease| lease.keeps_until().boot.saturating_sub(now.boot))
+        } else {
+            process.guardian.lease.filter(|lease| lease.epoch() == attempt.start.epoch).map(|lease| lease.left(now))
+        };
+        left.unwrap_or_default()
+    }
+
     /// Whether the guardian lets the process of an attempt live.
     pub(super) fn has_authority(&self, life: Life, run: RunId) -> bool {
-        let host = &self.hosts[life.host];
-        let Some(process) = host.process.as_ref().filter(|process| process.life == life) else { return false };
-        let (attempt, now) = (&process.attempts[&run], host.clock.now(self.now));
-        let may_go_on = if attempt.is_delegated {
-            let runs = &process.executor.runs;
-            !runs.is_stopped(run) && runs.lease(run).is_some_and(|lease| lease.keeps_until().boot > now.boot)
+        let process = self.hosts[life.host].process.as_ref().filter(|process| process.life == life);
+        let Some(process) = process.filter(|_| !self.authority_left(life, run).is_zero()) else { return false };
+        let attempt = &process.attempts[&run];
+        let is_stopped = if attempt.is_delegated {
+            process.executor.runs.is_stopped(run)
         } else {
-            let lease = process.guardian.lease.filter(|lease| lease.epoch() == attempt.start.epoch);
-            attempt.start.epoch > process.guardian.stopped_until
-                && lease.is_some_and(|it| it.is_live(Duration::ZERO, now))
+            attempt.start.epoch <= process.guardian.stopped_until
         };
-        may_go_on && attempt.cancelled.is_none()
+        !is_stopped && attempt.cancelled.is_none()
     }
 
     fn look_at(&mut self, number: u64) {
@@ -201,7 +209,7 @@ impl World {
 
     /// A process ends with this status, or by a signal.
     fn exit(&mut self, number: u64, status: Option<i32>) {
-        let Child { life, start, kill_at, orphaned, .. } = self.children.remove(&number).unwrap();
+        let Child { life, start, kill_at, .. } = self.children.remove(&number).unwrap();
         self.trace(|| format!("n{} the process of {} {} ends with {status:?}", life.host + 1, start.task, start.run));
         let (done, found) = match start.task.as_str() {
             _ if status != Some(0) => (Outcome::Failure("exit status 1".to_owned()), None),
@@ -210,10 +218,14 @@ impl World {
             LAB => self.finish_lab(&start),
             _ => (Outcome::Success, None),
         };
-        if let Some(guardian) = orphaned {
-            return self.release(life, guardian);
-        }
-        let attempt = self.process(life).unwrap().attempts.get_mut(&start.run).unwrap();
+        self.note_exit(start.run, status == Some(0), self.authority_left(life, start.run));
+        let Some(process) = self.process(life) else {
+            if status == Some(0) && self.scenario.loses_no_result() {
+                self.checks.note_served(start.run);
+            }
+            return self.release(life);
+        };
+        let attempt = process.attempts.get_mut(&start.run).unwrap();
         attempt.found = found.filter(|_| kill_at.is_none());
         let cancelled = attempt.cancelled.clone().filter(|_| kill_at.is_some());
         if status == Some(0) && cancelled.is_none() {
@@ -258,24 +270,25 @@ impl World {
         self.hosts[host].disk.crash(&mut self.rng);
         self.soon(2 * SECOND, move |world| world.start(host));
         if with_machine {
+            self.successes.retain(|_, success| success.life.host != host);
+            self.orphans.retain(|(life, _)| life.host != host);
             return self.children.retain(|_, child| child.life.host != host);
-        }
-        for child in self.children.values_mut().filter(|child| child.life == process.life) {
-            child.orphaned = Some(process.guardian.clone());
         }
         if let Some(notice) = &process.guardian.death_notice {
             for to in &notice.to {
                 self.transmit(host, *to, notice.lease_ended.clone());
             }
         }
-        self.release(process.life, process.guardian);
+        self.orphans.push((process.life, process.guardian));
+        self.release(process.life);
     }
 
     /// The guardian of a dead agent tells the others when none of its processes is left.
-    fn release(&mut self, life: Life, guardian: Guardian) {
-        if self.children.values().any(|child| child.life == life) {
+    pub(super) fn release(&mut self, life: Life) {
+        if self.children.values().any(|it| it.life == life) || self.successes.values().any(|it| it.life == life) {
             return;
         }
+        let Some((_, guardian)) = self.orphans.extract_if(.., |(of, _)| *of == life).next() else { return };
         let release = guardian.death_notice.map(|notice| (notice.release, notice.to));
         for (message, members) in release.into_iter().chain(guardian.runs_ended) {
             for to in members {

@@ -77,6 +77,44 @@ impl Scenario {
     /// Nobody dies, so no result of a run may be lost.
     pub(super) const HAND_OVERS: Self =
         Self { name: "agent-hand-overs", faults: &[Fault::StepDown, Fault::Terminate], ..Self::MIXED };
+    /// A fault is over before the next one begins, and no guardian dies. So no result of a run may be lost here either.
+    pub(super) const ONE_FAULT: Self = Self {
+        name: "agent-one-fault",
+        faults: &[Fault::Kill, Fault::KillLeader, Fault::StopLeader, Fault::CutLeader],
+        ..Self::MIXED
+    };
+    pub(super) const ONE_FAULT_DELEGATED: Self =
+        Self { name: "agent-one-fault-delegated", delegates: true, ..Self::ONE_FAULT };
+    /// Two agents and the witness in Consul.
+    const PAIR: Self = Self {
+        name: "agent-pair",
+        agents: 2,
+        faults: &[
+            Fault::Kill,
+            Fault::KillLeader,
+            Fault::PowerLoss,
+            Fault::Partition,
+            Fault::Stall,
+            Fault::LoseTcp,
+            Fault::StopLeader,
+            Fault::FullDisk,
+            Fault::LoseWitness,
+            Fault::StepDown,
+            Fault::Terminate,
+        ],
+        ..Self::MIXED
+    };
+    const REPLACEMENTS: Self = Self {
+        name: "agent-replacements",
+        faults: &[Fault::Leave, Fault::LoseDisk, Fault::FullDisk, Fault::KillLeader, Fault::Partition],
+        ..Self::MIXED
+    };
+    const CLOCKS: Self = Self {
+        name: "agent-clocks",
+        faults: &[Fault::SetClock, Fault::SetClock, Fault::KillLeader, Fault::StepDown, Fault::Reload],
+        ..Self::MIXED
+    };
+    const CLOCKS_DELEGATED: Self = Self { name: "agent-clocks-delegated", delegates: true, ..Self::CLOCKS };
     pub(super) const SINGLE: Self = Self {
         name: "agent-single",
         agents: 1,
@@ -95,7 +133,13 @@ impl Scenario {
     const RENAMES: Self = Self { name: "agent-renames", ..Self::MIXED };
     const UNSAVED: Self = Self { name: "agent-unsaved", ..Self::MIXED };
     const UNSAVED_DELEGATED: Self = Self { name: "agent-unsaved-delegated", ..Self::DELEGATED };
-    pub(super) const ALL: [Self; 14] = [
+    pub(super) const ALL: [Self; 20] = [
+        Self::CLOCKS_DELEGATED,
+        Self::PAIR,
+        Self::REPLACEMENTS,
+        Self::CLOCKS,
+        Self::ONE_FAULT,
+        Self::ONE_FAULT_DELEGATED,
         Self::UNSAVED,
         Self::UNSAVED_DELEGATED,
         Self::OPERATED,
@@ -147,6 +191,12 @@ impl Scenario {
             &["states moved"]
         } else if self.loses_states() {
             &["states rescued"]
+        } else if self.agents == 2 {
+            &["changes of the witness"]
+        } else if self.faults.contains(&Fault::Leave) {
+            &["agents that left", "disks lost", "voters removed"]
+        } else if self.has_one_fault_at_a_time() {
+            &["events about members"]
         } else {
             &["events"]
         }
@@ -162,7 +212,11 @@ impl Scenario {
 
     /// Whether the end of every run reaches a majority.
     pub(super) fn loses_no_result(&self) -> bool {
-        self.faults.iter().all(|fault| matches!(fault, Fault::StepDown | Fault::Terminate))
+        self.has_one_fault_at_a_time() || self.faults.iter().all(|it| matches!(it, Fault::StepDown | Fault::Terminate))
+    }
+
+    pub(super) fn has_one_fault_at_a_time(&self) -> bool {
+        [Self::ONE_FAULT.name, Self::ONE_FAULT_DELEGATED.name].contains(&self.name)
     }
 }
 

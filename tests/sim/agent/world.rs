@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use chrono::{DateTime, Local};
 use quorate_core::coordinator::{CallId, Time};
 use quorate_core::rules::Rules;
+use quorate_core::task::RunId;
 use quorate_proto::BlobHash;
 
 use super::checks::Checks;
@@ -16,9 +17,11 @@ use super::manual::Lab;
 use super::outages::Outages;
 use super::pause::Operator;
 use super::reviews::Reviews;
-use super::runs::Child;
+use super::runs::{Child, Guardian};
 use super::scenario::{CALM_FROM, MODULE, MS, SECOND, Scenario};
+use super::successes::Success;
 use super::unsaved::Unsaved;
+use super::witness::Witness;
 use crate::event_queue::EventQueue;
 use crate::leadership::clock::Real;
 use crate::leadership::facts::Violation;
@@ -57,6 +60,10 @@ pub(super) struct World {
     pub(super) consul: u64,
     /// The living processes of runs, by a number.
     pub(super) children: BTreeMap<u64, Child>,
+    /// The guardians of dead agents that have not sent their release.
+    pub(super) orphans: Vec<(Life, Guardian)>,
+    pub(super) successes: BTreeMap<RunId, Success>,
+    pub(super) witness: Witness,
     pub(super) outages: Outages,
     pub(super) clients: Clients,
     pub(super) operator: Operator,
@@ -101,6 +108,9 @@ impl World {
             contents: BTreeMap::new(),
             consul: 1,
             children: BTreeMap::new(),
+            orphans: Vec::new(),
+            successes: BTreeMap::new(),
+            witness: Witness::default(),
             outages: Outages::default(),
             clients: Clients::default(),
             operator: Operator::default(),
@@ -201,7 +211,7 @@ impl World {
     }
 
     pub(super) fn time(&self, host: usize) -> Time {
-        Time { now: self.hosts[host].clock.now(self.now), wall: self.wall() }
+        Time { now: self.hosts[host].clock.now(self.now), wall: self.wall() + self.hosts[host].wall_error }
     }
 
     /// A number that nothing else has.

@@ -73,6 +73,7 @@ fn inject_into_body(body: &mut Body, huge: u64, rng: &mut Rng) {
         | Body::Conflict { .. }
         | Body::OldCopy { .. }
         | Body::Replaced { .. }
-        | Body::RunsEnded { .. } => {}
+        | Body::RunsEnded { .. }
+        | Body::RunSucceeded { .. } => {}
     }
 }

@@ -13,10 +13,12 @@ use super::leading::Leading;
 use super::restore::LostCluster;
 use super::{DeathNotice, Leadership, Released};
 use super::{PastLeaders, version};
+use crate::cluster::Feature;
 use crate::cluster::Now;
 use crate::cluster::durable::Durable;
 use crate::cluster::lease::Lease;
 use crate::cluster::view::TiebreakerView;
+use crate::ids::RunId;
 
 impl Leadership {
     /// The present lease, only while this agent is an active leader.
@@ -145,5 +147,13 @@ impl Leadership {
     pub fn runs_ended_message(&self) -> (Message, Vec<SocketAddr>) {
         let body = Body::RunsEnded { holder: self.node.me.clone() };
         (Message { header: self.node.header(), body }, self.node.reachable())
+    }
+
+    /// The message that a run of this process has succeeded, and the voters that get it.
+    pub fn success_message(&self, run: RunId) -> (Message, Vec<SocketAddr>) {
+        let body = Body::RunSucceeded { run: run.into_bytes() };
+        let is_allowed = self.version() >= Feature::LateSuccess.since();
+        let voters = self.node.voter_addrs(&self.node.quorum()).into_iter().filter(|_| is_allowed);
+        (Message { header: self.node.header(), body }, voters.map(|(_, addr)| addr).collect())
     }
 }

@@ -77,7 +77,8 @@ fn odd_number(
         | Body::Conflict { .. }
         | Body::OldCopy { .. }
         | Body::Replaced { .. }
-        | Body::RunsEnded { .. } => None,
+        | Body::RunsEnded { .. }
+        | Body::RunSucceeded { .. } => None,
     }
 }
 

@@ -82,7 +82,7 @@ enum SenderStatus {
 
 /// Whether a guardian may send this message after the death of the process.
 fn is_death_notice(body: &Body) -> bool {
-    matches!(body, Body::Release { .. } | Body::LeaseEnded { .. } | Body::RunsEnded { .. })
+    matches!(body, Body::Release { .. } | Body::LeaseEnded { .. } | Body::RunsEnded { .. } | Body::RunSucceeded { .. })
 }
 
 impl Directories {

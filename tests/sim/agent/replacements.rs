@@ -1,0 +1,74 @@
+//! An operator who replaces machines, one at a time: an agent leaves, or loses its disk and is removed. Its successor
+//! has the same id and an empty disk.
+
+use quorate_core::cluster::member::MemberState;
+use quorate_core::coordinator::{Answer, ChangeError, Request};
+use quorate_proto::Instance;
+
+use super::scenario::{MS, SECOND};
+use super::world::{Life, World};
+
+impl World {
+    /// Whether every agent knows that all of them vote with their present disks, and has the data.
+    pub(super) fn all_vote(&self) -> bool {
+        self.hosts.iter().all(|host| {
+            host.process.as_ref().is_some_and(|process| {
+                let view = process.cluster.view();
+                let votes = |host: &super::host::Host| {
+                    view.voter_set.iter().any(|voter| voter.instance == host.disk.durable.instance)
+                };
+                let is_well = view.members.iter().all(|member| member.state == MemberState::Alive);
+                view.caught_up && is_well && self.hosts.iter().all(votes) && !process.coordinator.tenure().is_leaving()
+            })
+        })
+    }
+
+    pub(super) fn leave(&mut self, life: Life) {
+        let then = move |world: &mut Self, result: Result<Answer, ChangeError>| {
+            if result.is_ok() {
+                world.stats.count("agents that left");
+                world.hosts[life.host].is_replaced = true;
+            } else {
+                // It does not lead again before it is restarted.
+                world.kill(life.host, false);
+            }
+        };
+        self.later(life, 0, move |world| world.request(life, Request::Leave, Box::new(then)));
+    }
+
+    /// The leader hears of a voter that leaves.
+    pub(super) fn remove_voter(&mut self, life: Life, leader: usize) {
+        let (id, Some(leader)) = (self.hosts[life.host].id.clone(), self.life_of(leader)) else { return };
+        self.send(life.host, leader, move |world| {
+            world.with_cluster(leader, |cluster, now| {
+                // It asks again after a refusal.
+                cluster.replace_voter(&id, now).ok();
+            });
+        });
+    }
+
+    pub(super) fn lose_disk(&mut self, host: usize) {
+        self.kill(host, true);
+        self.hosts[host].is_replaced = true;
+        self.stats.count("disks lost");
+        // Mostly the successor gets the vote before that. A leader that has never seen the lost voter would wait for minutes.
+        let within = if self.rng.percent(50) { SECOND } else { 20 * SECOND };
+        let lost = self.hosts[host].disk.durable.instance;
+        self.soon(within, move |world| world.force_leave(host, lost));
+    }
+
+    /// Asks until the lost voter has no vote.
+    fn force_leave(&mut self, host: usize, lost: Instance) {
+        if let Some(life) = self.leader() {
+            if self.process(life).unwrap().cluster.view().voter_set.iter().all(|voter| voter.instance != lost) {
+                return;
+            }
+            let then = |world: &mut Self, result: Result<Answer, ChangeError>| {
+                world.stats.add("voters removed", result.is_ok().into());
+            };
+            let request = Request::ForceLeave { by: self.caller(life), member: self.hosts[host].id.clone() };
+            self.later(life, 0, move |world| world.request(life, request, Box::new(then)));
+        }
+        self.after(500 * MS, move |world| world.force_leave(host, lost));
+    }
+}

@@ -1,0 +1,59 @@
+//! What a guardian tells about scheduled commands that have succeeded, when their agent is dead or hangs.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use quorate_core::task::{RunId, Start};
+
+use super::scenario::MS;
+use super::world::{Life, World};
+use crate::leadership::clock::Real;
+
+const PERIOD: Real = 20 * MS;
+const TELLINGS: u8 = 3;
+
+/// The message that an agent has prepared for the success of a run.
+pub(super) struct Success {
+    pub(super) life: Life,
+    message: (Vec<u8>, Vec<SocketAddr>),
+    /// The run has succeeded, and its authority lasts until then.
+    ends: Option<Real>,
+    told: u8,
+}
+
+impl World {
+    pub(super) fn prepare_success(&mut self, life: Life, start: &Start) {
+        if start.tells_success(self.rules)
+            && let Some(message) = self.process(life).unwrap().cluster.success_message(start.run)
+        {
+            self.successes.insert(start.run, Success { life, message, ends: None, told: 0 });
+        }
+    }
+
+    /// The process of an attempt has ended, with so much authority left.
+    pub(super) fn note_exit(&mut self, run: RunId, has_succeeded: bool, left: Duration) {
+        match self.successes.get_mut(&run).filter(|_| has_succeeded) {
+            Some(success) => success.ends = Some(self.now + Real::try_from(left.as_micros()).unwrap()),
+            None => drop(self.successes.remove(&run)),
+        }
+        self.tell_success(run);
+    }
+
+    fn tell_success(&mut self, run: RunId) {
+        let Some(mut success) = self.successes.remove(&run) else { return };
+        let (life, now) = (success.life, self.now);
+        let is_open = self.process(life).map(|it| it.coordinator.is_open(run) || it.executor.runs.epoch(run).is_some());
+        if is_open == Some(false) || success.told == TELLINGS {
+            return self.release(life);
+        }
+        if is_open.is_none() || success.ends <= Some(now) {
+            success.told += 1;
+            self.stats.count("successes told by guardians");
+            for to in &success.message.1 {
+                self.transmit(life.host, *to, success.message.0.clone());
+            }
+        }
+        self.successes.insert(run, success);
+        self.after(PERIOD, move |world| world.tell_success(run));
+    }
+}

@@ -1,0 +1,49 @@
+//! The key in Consul that has the third vote of two agents. Requests and answers may be late or lost.
+
+use quorate_core::cluster::tiebreaker::{Answer, Found, Record, Request};
+
+use super::scenario::MS;
+use super::world::{Life, World};
+use crate::leadership::clock::Real;
+
+#[derive(Debug, Default)]
+pub(super) struct Witness {
+    index: u64,
+    record: Option<Record>,
+    /// No request arrives before this time.
+    pub(super) down_until: Real,
+}
+
+impl Witness {
+    fn serve(&mut self, request: Request) -> Answer {
+        match request {
+            Request::Read => {
+                Answer::Read { index: self.index, found: self.record.clone().map_or(Found::Nothing, Found::Record) }
+            }
+            Request::Swap { index, record } if index == self.index => {
+                (self.index, self.record) = (index + 1, Some(record));
+                Answer::Swapped(true)
+            }
+            Request::Swap { .. } => Answer::Swapped(false),
+        }
+    }
+}
+
+impl World {
+    /// A request takes effect also if its sender has died meanwhile.
+    pub(super) fn ask_witness(&mut self, life: Life, id: u64, request: Request) {
+        let delay = self.witness_delay();
+        self.after(delay, move |world| {
+            let answer = (world.now >= world.witness.down_until).then(|| world.witness.serve(request));
+            world.stats.add("changes of the witness", (answer == Some(Answer::Swapped(true))).into());
+            let answer = answer.filter(|_| world.is_calm() || world.rng.percent(95));
+            let (answer, delay) = (answer.unwrap_or(Answer::Failed("no answer".to_owned())), world.witness_delay());
+            world.later(life, delay, move |it| it.with_cluster(life, |it, now| it.handle_tiebreaker(id, answer, now)));
+        });
+    }
+
+    fn witness_delay(&mut self) -> Real {
+        let most = if !self.is_calm() && self.rng.percent(5) { 1_500 * MS } else { 10 * MS };
+        self.rng.range(MS, most)
+    }
+}
