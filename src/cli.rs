@@ -17,6 +17,7 @@ mod color;
 mod completion;
 mod config;
 mod config_args;
+mod confirm;
 mod drain;
 mod keygen;
 mod keyring;

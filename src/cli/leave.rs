@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use super::address::Address;
 use super::client::Client;
 use super::color::clean;
+use super::confirm::Approval;
 use super::output::{Failure, pretty, print_stdout};
-use super::task::Approval;
 use crate::api::bodies::{Cluster, ForceLeaveWanted, Left, SteppedDown};
 
 /// Flags of `leave`.

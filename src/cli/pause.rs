@@ -68,7 +68,7 @@ impl Force {
 }
 
 fn span(text: &str) -> Result<String, String> {
-    let text = super::token::in_hours(text);
+    let text = super::time::in_hours(text);
     match duration::parse(&text) {
         Ok(duration) if !duration.is_zero() => Ok(text),
         _ => Err("write a time above 0, such as 90m, 2h or 3d".to_owned()),

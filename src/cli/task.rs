@@ -3,7 +3,6 @@
 mod approve;
 mod cancel;
 mod change;
-mod confirm;
 mod create;
 mod hidden;
 mod inputs;
@@ -34,7 +33,6 @@ use crate::api::bodies::{ClusterTaskBody, ClusterTasksBody, DriftBody, PlanBody,
 use crate::clock;
 use crate::task::cron::Upcoming;
 
-pub(super) use self::confirm::Approval;
 pub(super) use self::names::encode;
 use self::names::one_name;
 

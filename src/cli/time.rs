@@ -1,6 +1,14 @@
-//! Formats times and durations for people.
+//! Times and durations as people write and read them.
 
 use chrono::{DateTime, FixedOffset, TimeDelta};
+
+/// Converts days to hours, because the API reads Go's durations, which have no days.
+pub(super) fn in_hours(ttl: &str) -> String {
+    match ttl.strip_suffix('d').and_then(|days| days.parse::<u64>().ok()) {
+        Some(days) => format!("{}h", days.saturating_mul(24)),
+        None => ttl.to_owned(),
+    }
+}
 
 /// A time from an answer in the reader's zone; `None` if the text is not a time.
 pub(super) fn parse(text: &str, zone: &DateTime<FixedOffset>) -> Option<DateTime<FixedOffset>> {
@@ -66,5 +74,13 @@ mod tests {
         check("2026-11-22T22:30:00Z", "11-22 23:30:00");
         check("2025-11-22T22:30:00Z", "2025-11-22 23:30:00");
         assert_eq!(parse("soon", &now), None);
+    }
+
+    #[test]
+    fn days_become_hours() {
+        assert_eq!(
+            (in_hours("90d").as_str(), in_hours("12h").as_str(), in_hours("xd").as_str()),
+            ("2160h", "12h", "xd")
+        );
     }
 }

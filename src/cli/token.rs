@@ -20,6 +20,7 @@ use super::output::{Failure, pretty, print_stderr, print_stdout};
 use super::table::{Table, cell, plain};
 use super::task::encode;
 use super::time;
+use super::time::in_hours;
 use crate::api::bodies::{TokenBody, TokenMade, TokenSelf, TokenText, Tokens};
 use crate::clock;
 use crate::config::{self, Overrides};
@@ -179,14 +180,6 @@ fn create(args: &CreateArgs) -> Result<(), Failure> {
     });
     let value = client.post_json("/v1/tokens", &body).map_err(|error| failed("create a token", &error))?;
     print_created(&client, &value, args.json, "a token")
-}
-
-/// Converts days to hours, because the API reads Go's durations, which have no days.
-pub(super) fn in_hours(ttl: &str) -> String {
-    match ttl.strip_suffix('d').and_then(|days| days.parse::<u64>().ok()) {
-        Some(days) => format!("{}h", days.saturating_mul(24)),
-        None => ttl.to_owned(),
-    }
 }
 
 fn rotate(args: &RotateArgs) -> Result<(), Failure> {
@@ -377,13 +370,5 @@ mod tests {
         who.roles.push(crate::api::bodies::TokenRole { role: "operate".to_owned(), tasks });
         let text = render_self(&who);
         assert!(text.contains("operate for the tasks web-*") && text.contains("may do nothing"), "{text}");
-    }
-
-    #[test]
-    fn days_become_hours() {
-        assert_eq!(
-            (in_hours("90d").as_str(), in_hours("12h").as_str(), in_hours("xd").as_str()),
-            ("2160h", "12h", "xd")
-        );
     }
 }

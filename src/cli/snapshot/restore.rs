@@ -14,8 +14,8 @@ use crate::cli::address::Address;
 use crate::cli::client::Client;
 use crate::cli::client_error::ClientError;
 use crate::cli::color::clean;
+use crate::cli::confirm::Approval;
 use crate::cli::output::{Failure, pretty, print_stdout};
-use crate::cli::task::Approval;
 use crate::clock;
 use crate::store::snapshot::Header;
 

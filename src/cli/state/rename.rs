@@ -5,8 +5,9 @@ use clap::Args;
 use super::super::address::Address;
 use super::super::client::Client;
 use super::super::color::clean;
+use super::super::confirm::Approval;
 use super::super::output::{Failure, pretty, print_stderr, print_stdout};
-use super::super::task::{Approval, encode};
+use super::super::task::encode;
 use super::path;
 use crate::api::bodies::TaskState;
 

@@ -8,9 +8,9 @@ use super::super::address::Address;
 use super::super::client::Client;
 use super::super::client_error::ClientError;
 use super::super::color::clean;
+use super::super::confirm::{Approval, indented};
 use super::super::output::{Failure, print_stdout};
 use super::super::pause::Force;
-use super::confirm::{Approval, indented};
 use super::names::{encode, one_name};
 
 /// Flags of `task disable`.

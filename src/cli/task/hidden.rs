@@ -5,8 +5,8 @@ use clap::Args;
 use super::super::address::Address;
 use super::super::client::Client;
 use super::super::color::clean;
+use super::super::confirm::Approval;
 use super::super::output::{Failure, print_stdout};
-use super::confirm::Approval;
 use super::names::{encode, one_name};
 
 /// Flags of `task accept-hidden`.

@@ -11,9 +11,9 @@ use super::super::address::Address;
 use super::super::client::Client;
 use super::super::client_error::ClientError;
 use super::super::color::{clean, clean_lines};
+use super::super::confirm::{Approval, indented};
 use super::super::output::{Failure, pretty, print_stdout};
 use super::super::pause::Force;
-use super::confirm::{Approval, indented};
 use super::names::{encode, one_name};
 use crate::api::bodies::{ClusterTasksBody, RevisionBody, Upgrade};
 

@@ -2,12 +2,12 @@
 
 use std::io::BufRead as _;
 
-use super::super::color::{clean, clean_lines};
-use super::super::output::{Failure, print_stderr_unended, print_stdout};
+use super::color::{clean, clean_lines};
+use super::output::{Failure, print_stderr_unended, print_stdout};
 
 /// The flag that answers beforehand.
 #[derive(Debug, Clone, clap::Args)]
-pub(in crate::cli) struct Approval {
+pub(super) struct Approval {
     /// Do not ask
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false,
           action = clap::ArgAction::Set, hide_default_value = true, hide_possible_values = true)]
@@ -23,23 +23,17 @@ impl Approval {
     }
 
     /// Whether the flag is set, so that nobody is asked.
-    pub(in crate::cli) fn is_given(&self) -> bool {
+    pub(super) fn is_given(&self) -> bool {
         self.auto_approve
     }
 
     /// Asks for confirmation. `action` and `cancelled` name the action in the messages about no answer and about no.
-    pub(in crate::cli) fn given_for(&self, question: &str, action: &str, cancelled: &str) -> Result<bool, Failure> {
+    pub(super) fn given_for(&self, question: &str, action: &str, cancelled: &str) -> Result<bool, Failure> {
         self.ask(question, action, cancelled, print_stdout)
     }
 
     /// Shows a plan, then asks. With `json` both go to standard error, because standard output is for a program.
-    pub(in crate::cli) fn given_after(
-        &self,
-        plan: &str,
-        question: &str,
-        action: &str,
-        json: bool,
-    ) -> Result<bool, Failure> {
+    pub(super) fn given_after(&self, plan: &str, question: &str, action: &str, json: bool) -> Result<bool, Failure> {
         let print = |text: &str| {
             if !json {
                 return print_stdout(text);
