@@ -32,6 +32,7 @@ use super::tiebreaker::Ask;
 use crate::clock;
 use crate::cluster::leadership::{PastLeaders, Released};
 use crate::cluster::membership::Stats;
+use crate::cluster::settings::LeadershipMode;
 use crate::cluster::{Cluster, Event, Lease, Output, View};
 use crate::report::metrics::{Direction, Metrics};
 use crate::rules::Rules;
@@ -141,7 +142,12 @@ impl Core {
         let mut context = Context::from_waker(&poller.waker);
         // The queue wakes this thread only after it was found empty.
         let mut has_commands = true;
+        let mut is_preferred = false;
         loop {
+            if !is_preferred && self.has_leases() {
+                thread::prefer_this_thread();
+                is_preferred = true;
+            }
             let deadline = self.cluster.poll_timeout().map(|(at, _)| at);
             let sleep = deadline.map_or(IDLE_WAKE, |at| at.saturating_sub(clock::now().mono)).min(IDLE_WAKE);
             if poller.wait(if has_commands { Duration::ZERO } else { sleep }) {
@@ -170,6 +176,13 @@ impl Core {
                 return;
             }
         }
+    }
+
+    /// Whether this agent grants leases or executes runs under them.
+    fn has_leases(&self) -> bool {
+        let view = self.cluster.view();
+        let votes = view.mode == LeadershipMode::Alive || view.voter_set.iter().any(|voter| voter.id == view.observer);
+        votes || self.death_notices.makes_runs
     }
 
     fn command(&mut self, command: Command, waiting: &mut Waiting) {

@@ -132,7 +132,7 @@ fn a_tick_succeeds_on_a_lost_agent(executor: usize, signal: Signal) {
     site.shape.key = Some(new_key());
     let mut run_on = String::new();
     if executor != 0 {
-        site.shape.in_cluster = "executors = \"members\"".to_owned();
+        site.shape.in_cluster = String::from("executors = \"members\"");
         run_on = format!("run_on {{ ids = [\"a{}\"] }}", executor + 1);
     }
     site.shape.more = format!(
@@ -144,9 +144,9 @@ fn a_tick_succeeds_on_a_lost_agent(executor: usize, signal: Signal) {
     eventually("the first run has begun", || served().len() == 1);
 
     if signal == Signal::KILL {
-        site[executor].kill()
+        site[executor].kill();
     } else {
-        site[executor].signal(signal)
+        site[executor].signal(signal);
     }
     let mut first = Value::Null;
     eventually("the first run has its event", || {
@@ -155,9 +155,9 @@ fn a_tick_succeeds_on_a_lost_agent(executor: usize, signal: Signal) {
     });
     assert_eq!((first["outcome"].as_str(), first["exit_code"].as_i64()), (Some("success"), Some(0)), "{first}");
     if signal == Signal::KILL {
-        site.start(executor)
+        site.start(executor);
     } else {
-        site[executor].signal(Signal::CONT)
+        site[executor].signal(Signal::CONT);
     }
     eventually("later ticks run", || served().len() > 2);
     assert!(served().is_sorted_by(|one, next| one < next), "a tick was repeated: {:?}", served());

@@ -165,7 +165,7 @@ impl EventLoop {
         let mut progress = tokio::time::interval(PROGRESS_PERIOD);
         progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut unstored = self.execution.runner.unstored.subscribe();
-        self.handle_view();
+        self.handle_view(false);
         let end = loop {
             if let Some(end) = self.carry_out().await {
                 break end;
@@ -177,7 +177,7 @@ impl EventLoop {
                 why = queues.failed.recv() => {
                     break End::Failed(why.unwrap_or_else(|| "the store's thread has ended by itself".to_owned()));
                 }
-                Ok(()) = self.peer.views.changed() => self.handle_view(),
+                Ok(()) = self.peer.views.changed() => self.handle_view(self.coordinator.tenure().epoch().is_some()),
                 Some(completion) = self.completions.recv() => self.handle_completion(completion),
                 Some(request) = queues.requests.recv() => self.handle_request(request),
                 Some((call, reply)) = queues.calls.recv() => self.handle_call(call, reply),
@@ -233,7 +233,7 @@ impl EventLoop {
                 if let Some(agreed) = keyring.map_or(Some(None), |value| traffic_keys::read(&value).map(Some)) {
                     self.peer.replica.at_rest().learn(agreed, true);
                 }
-                self.handle_view();
+                self.handle_view(true);
                 self.coordinator.handle_lease(lease, released, leaderships, time());
             }
             Some(PeerEvent::Event(event)) => {
@@ -258,10 +258,14 @@ impl EventLoop {
         None
     }
 
-    fn handle_view(&mut self) {
+    /// `leads`: only then do the tasks need the members, whose list is costly in a large cluster.
+    fn handle_view(&mut self, leads: bool) {
         let view = self.peer.views.borrow_and_update().clone();
-        let before = std::mem::replace(&mut self.members, members::members(&view));
-        self.coordinator.handle_view(view, (before != self.members).then_some(&self.members), time());
+        let changed = leads.then(|| members::members(&view)).filter(|members| *members != self.members);
+        self.coordinator.handle_view(view, changed.as_deref(), time());
+        if let Some(members) = changed {
+            self.members = members;
+        }
         self.publish();
     }
 

@@ -463,7 +463,7 @@ impl Tasks {
 
     // Members, data and time.
 
-    /// Sets the present members, whether this agent leads or not. If they have changed, tasks with the condition
+    /// Sets the present members, at the latest before a lease begins. If they have changed, tasks with the condition
     /// `members` run. Other tasks that use the members get the newest ones at their next start.
     pub fn handle_members(&mut self, members: &[MemberInput], now: Now, wall: DateTime<Local>) {
         let at = Moment { mono: now.mono, wall };

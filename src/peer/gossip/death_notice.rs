@@ -30,7 +30,7 @@ pub struct DeathNotices {
     /// Encrypts them. It has a separate session, so that no nonce is used twice.
     sealers: Sealers,
     /// This agent executes runs for others, so its guardian also has a message to send when the agent does not lead.
-    makes_runs: bool,
+    pub(super) makes_runs: bool,
     /// The scheduled commands here whose end is not stored.
     pub(super) unstored: BTreeSet<RunId>,
     /// Encrypts the messages about them. A receiver refuses a datagram that is much older than the newest of its session.

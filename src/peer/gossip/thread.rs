@@ -50,20 +50,18 @@ pub fn bind(addr: SocketAddr) -> std::io::Result<std::net::UdpSocket> {
     Ok(socket.into())
 }
 
-/// Starts the thread, with a higher priority if the system allows it, because late timers cause false suspicions.
+/// Starts the thread.
 pub fn start(core: Core) -> std::io::Result<()> {
     let poller = Poller::new(&core.network.socket)?;
-    let work = move || {
-        prefer_this_thread();
-        core.run(&poller);
-    };
+    let work = move || core.run(&poller);
     std::thread::Builder::new().name("gossip".to_owned()).stack_size(1 << 20).spawn(work)?;
     Ok(())
 }
 
 /// Raises the priority of this thread alone, as Linux has a nice value for each thread. Without the permission, nothing
-/// changes.
-fn prefer_this_thread() {
+/// changes. It is for agents that vote or execute runs, whose late timers cost a lease. The gossip of all others would
+/// only compete with that where agents share a machine.
+pub(super) fn prefer_this_thread() {
     let thread = rustix::thread::gettid();
     if let Err(error) = rustix::process::setpriority_process(Some(thread), -10) {
         debug!(%error, "the gossip thread keeps the usual priority");
