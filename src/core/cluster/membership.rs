@@ -22,6 +22,7 @@
 //! | G11 inform suspects, so that they can refute | `maintenance` |
 //! | G12 check that probing continues, and start it again if not | `maintenance` |
 //! | G13 count suspicions, refutations and renewals | [`Stats`] |
+//! | G14 do not believe the verdicts that a member made while it was cut off | `inbound` |
 //! | an agent that is itself late does not accuse | `health`, `foca_calls` |
 //! | two processes with one id cause alarms, not a storm of packets | `id_conflicts`, `inbound` |
 //! | a voter keeps its id against another data directory | `owners`, `inbound` |

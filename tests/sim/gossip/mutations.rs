@@ -149,3 +149,22 @@ fn an_agent_that_slept_accuses_others_unless_its_sleep_is_discounted() {
     let (with, without) = (suspicions(|_| {}), suspicions(|membership| membership.take_away(Rule::Lateness)));
     assert!(with * 3 < without, "{with} with the rule, {without} without");
 }
+
+#[test]
+fn a_member_that_was_cut_off_turns_healthy_ones_out_unless_its_verdicts_are_ignored() {
+    let turned_out = |tweak: fn(&mut Membership)| {
+        let mut total = 0;
+        for seed in 0..30 {
+            let mut world = World::formed_with(seed, 5, Link::LAN, tweak);
+            world.net.part(&[addr(4)], &(0..4).map(addr).collect::<Vec<_>>());
+            world.run_for(ms(2_000 + 250 * seed));
+            world.net.heal();
+            world.run_until("all see all", secs(15), World::all_see_all);
+            world.run_for(secs(5));
+            total += world.false_downs.iter().filter(|(_, by, about)| *by != addr(4) && *about != id(4)).count();
+        }
+        total
+    };
+    let (with, without) = (turned_out(|_| {}), turned_out(|membership| membership.take_away(Rule::OldVerdicts)));
+    assert!(with == 0 && without > 30, "{with} with the rule, {without} without");
+}

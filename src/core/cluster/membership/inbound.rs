@@ -9,18 +9,21 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use foca::Message;
+use foca::{Message, State};
 use quorate_proto::{Generation, Identity};
 
 use super::identity_renewals::BUMP_MAX;
 use super::owners::Claim;
-use super::packet_filter::Parsed;
+use super::packet_filter::{Parsed, Record};
 use super::peer::Peer;
 use super::rules::Rule;
 use super::timers::MaintenanceTimer;
 use super::{Membership, Output, PACKET_MAX, Phase, short_probes, table};
 use crate::cluster::Now;
 use crate::cluster::member::MemberState;
+
+/// After so many rounds of gossip a member has sent its updates often enough.
+const SPREADING_ROUNDS: u32 = 30;
 
 impl Membership {
     /// Handles a SWIM datagram, decrypted and without the byte that says its kind. `from` is its source address on the
@@ -134,13 +137,36 @@ impl Membership {
             }
         }
         self.outputs.extend(events.into_iter().map(Output::Event));
+        let has_returned =
+            self.settings.rules.keep(Rule::OldVerdicts) && self.has_just_returned(&parsed.header.src, now);
         parsed.without(payload, |record| {
             let peer = record.member.id();
             if peer.key() == own.key() {
                 return *peer == own;
             }
+            if has_returned && self.is_unfounded(record) {
+                return false;
+            }
             !self.is_refused(peer) && (admitted.contains(&peer.key()) || self.knows(peer))
         })
+    }
+
+    /// G14: whether the sender counts as down, or did a moment ago. While it was cut off it has declared all others down,
+    /// and it had nobody to tell that to.
+    fn has_just_returned(&self, sender: &Peer, now: Duration) -> bool {
+        let Some((sender, known)) = sender.identity().and_then(|it| Some((it, self.member(&it.id)?))) else {
+            return false;
+        };
+        let spreads_until = known.alive_since + self.settings.timing.gossip_period * SPREADING_ROUNDS;
+        !table::is_active(known.state) || sender.bump > 0 && now < spreads_until
+    }
+
+    /// Whether a record declares a member down that this agent does not even suspect.
+    fn is_unfounded(&self, record: &Record) -> bool {
+        let known = record.member.id().identity().and_then(|identity| self.member(&identity.id));
+        record.member.state() == State::Down
+            && !record.is_leave()
+            && known.is_some_and(|it| it.state == MemberState::Alive)
     }
 
     /// Whether a record is about an agent with the id of a voter that answers.

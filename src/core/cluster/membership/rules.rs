@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-/// A rule of the driver (the header of `membership` lists G1 to G13).
+/// A rule of the driver (the header of `membership` lists G1 to G14).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rule {
     /// G3: while alone, announce until somebody answers.
@@ -27,6 +27,8 @@ pub enum Rule {
     Buddy,
     /// G12: probing that stopped is started again.
     Watchdog,
+    /// G14: a member that has just returned is not believed that a healthy one is down.
+    OldVerdicts,
     /// Other members are not suspected because of time in which this agent did not run.
     Lateness,
 }
