@@ -20,6 +20,7 @@ pub(crate) fn view(epoch: u64, members: &[(&str, MemberState)]) -> View {
         state: *state,
         generation: 1,
         incarnation: 0,
+        bump: 0,
         gossip_addr: addr(8559),
         api_addr: addr(8558),
         address: String::new(),

@@ -467,11 +467,13 @@ pub enum Body {
         /// As in the batch.
         entries: Vec<Put>,
     },
-    /// U, an agent or its guardian to the voters: a scheduled command of this process has ended with status 0, and no
-    /// majority may have stored that (O16). Never answered.
+    /// U, an agent or its guardian to the voters, and these to each other: a scheduled command has ended with status 0,
+    /// and no majority may have stored that (O16). Never answered.
     RunSucceeded {
         /// The id of the run.
         run: [u8; 16],
+        /// The newest request that it has served.
+        ticket: Option<u64>,
     },
 }
 

@@ -120,7 +120,7 @@ fn body() -> impl Strategy<Value = Body> {
         }),
         (epoch(), process(), any::<bool>()).prop_map(|(epoch, holder, dead)| Body::LeaseEnded { epoch, holder, dead }),
         process().prop_map(|holder| Body::RunsEnded { holder }),
-        any::<[u8; 16]>().prop_map(|run| Body::RunSucceeded { run }),
+        any::<([u8; 16], Option<u64>)>().prop_map(|(run, ticket)| Body::RunSucceeded { run, ticket }),
     ]
 }
 

@@ -209,7 +209,7 @@ fn bodies() -> Vec<(String, Body)> {
         Body::Relay { epoch, share: Share { index: 1, of: 4 } },
         Body::RelayedRenew { leader: process("a"), epoch, committed: Seq(5) },
         Body::RelayedWrite { leader: process("a"), epoch, seq: Seq(5), entries: vec![put("gone", None)] },
-        Body::RunSucceeded { run: [0x72; 16] },
+        Body::RunSucceeded { run: [0x72; 16], ticket: Some(9) },
     ]
     .into_iter()
     .map(|body| (name(&body), body))

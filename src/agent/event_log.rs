@@ -19,7 +19,9 @@ pub(super) fn log(event: &Event) {
         Event::MemberLeft { id } => info!(member = %id, "member has left"),
         Event::ProcessEnded { id } => warn!(member = %id, "the leader's process has ended, as its guardian reports"),
         Event::RunsEnded { id, .. } => debug!(member = %id, "its process and its runs have ended"),
-        Event::RunSucceeded { run, by } => debug!(%run, member = %by, "a scheduled command has succeeded there"),
+        Event::RunSucceeded(success) => {
+            debug!(run = %success.run, "a scheduled command has succeeded on another member");
+        }
         Event::IdentityRenewed { bump } => warn!(bump, "others saw this agent as down; it joins again"),
         Event::Late { by } => warn!(seconds = by.as_secs_f64(), "this agent did not run for a while"),
         Event::Founding { text } => info!("founding: {text}"),

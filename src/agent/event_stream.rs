@@ -145,4 +145,4 @@ impl Ring {
 }
 
 #[cfg(test)]
-pub(super) mod tests;
+mod tests;

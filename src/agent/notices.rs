@@ -191,7 +191,8 @@ impl Notifier {
     /// first.
     async fn send_notice(&self, lease: Lease, entry: &Entry, is_first: bool, delivered: &mut Delivered) -> bool {
         let Some(notice) = self.notice(entry, lease.epoch().0, delivered) else { return true };
-        if delivered.has(&notice.id) {
+        // Whether a member is down or back is news if the last notice about it said the opposite.
+        if delivered.has(&notice.id) && !matches!(entry.happened, ClusterEvent::Member(_)) {
             return true;
         }
         // The run ended before this block was configured.
@@ -274,7 +275,7 @@ impl Notifier {
     /// The notice of this block about an entry, if there is one.
     fn notice(&self, entry: &Entry, epoch: u64, delivered: &Delivered) -> Option<Notice> {
         let cluster = self.cluster.borrow().clone();
-        let (kind, id, subject, text, detail) = about(entry, epoch, &cluster, delivered)?;
+        let (kind, id, subject, text, detail) = about(entry, epoch, delivered)?;
         self.sender.settings().on.contains(&kind).then(|| Notice {
             id,
             kind,
@@ -307,25 +308,24 @@ fn is_of_former_epoch(entry: &Entry, epoch: u64) -> bool {
 type About = (Kind, String, Subject, String, String);
 
 /// The notice about an entry, if there is one.
-fn about(entry: &Entry, epoch: u64, cluster: &ClusterSnapshot, delivered: &Delivered) -> Option<About> {
+fn about(entry: &Entry, epoch: u64, delivered: &Delivered) -> Option<About> {
     match &entry.happened {
         ClusterEvent::Task(event) => about_task(event),
         ClusterEvent::Leads { leader, why } => {
             let text = format!("{leader} leads with epoch {epoch}: {why}");
             Some((Kind::Leader, format!("leader-{epoch}"), Subject::Member(leader.to_string()), text, String::new()))
         }
-        ClusterEvent::Member(MemberChange { id, state, .. }) => {
+        ClusterEvent::Member(MemberChange { id, state, life: (generation, incarnation, bump), .. }) => {
             let is_down = delivered.has(&down(id));
             let what = match state {
                 Some(MemberState::Down) if !is_down => "is down",
                 Some(MemberState::Alive) if is_down => "is back",
                 _ => return None,
             };
-            // The process of the member, as every agent knows it. So all leaders create the same id.
-            let process = cluster.view.members.iter().find(|member| member.id == *id);
-            let process =
-                process.map_or_else(|| rfc3339(entry.at), |it| format!("{}.{}", it.generation, it.incarnation));
-            let key = format!("member-{id}-{}-{process}", state.map_or("", MemberState::as_str));
+            // All leaders create the same id, and each outage has its own.
+            let (state, bump) =
+                (state.map_or("", MemberState::as_str), if *bump == 0 { String::new() } else { format!(".{bump}") });
+            let key = format!("member-{id}-{state}-{generation}.{incarnation}{bump}");
             Some((Kind::Member, key, Subject::Member(id.to_string()), format!("{id} {what}"), String::new()))
         }
     }
@@ -378,7 +378,6 @@ fn about_task(TaskEvent { task, what }: &TaskEvent) -> Option<About> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::agent::event_stream::tests::cluster;
 
     fn entry(happened: ClusterEvent) -> Entry {
         Entry { number: 1, at: DateTime::UNIX_EPOCH, happened }
@@ -388,20 +387,26 @@ mod tests {
     fn a_member_is_reported_as_down_once_and_as_back_only_after_that() {
         let id = MemberId::new("a2").unwrap();
         let mut delivered = Delivered::default();
-        let mut see = |state: MemberState| {
-            let member = entry(ClusterEvent::Member(MemberChange { id: id.clone(), state: Some(state), voter: true }));
-            let found = about(&member, 7, &cluster(7, &[("a2", state)]), &delivered);
+        let mut see = |state: MemberState, bump| {
+            let member = entry(ClusterEvent::Member(MemberChange {
+                id: id.clone(),
+                state: Some(state),
+                voter: true,
+                life: (1, 0, bump),
+            }));
+            let found = about(&member, 7, &delivered);
             if found.is_some() {
                 delivered.set(&down(&id), state == MemberState::Down);
             }
             found.map(|(_, id, _, text, _)| (id, text))
         };
-        assert_eq!((see(MemberState::Suspect), see(MemberState::Alive)), (None, None), "it was never down");
-        let (key, text) = see(MemberState::Down).unwrap();
+        assert_eq!((see(MemberState::Suspect, 0), see(MemberState::Alive, 0)), (None, None), "it was never down");
+        let (key, text) = see(MemberState::Down, 0).unwrap();
         assert_eq!((key.as_str(), text.as_str()), ("member-a2-down-1.0", "a2 is down"), "the same from any leader");
-        assert_eq!(see(MemberState::Down), None, "the next leader sees it again");
-        assert_eq!(see(MemberState::Alive).unwrap().1, "a2 is back");
-        assert_eq!(see(MemberState::Alive), None);
+        assert_eq!(see(MemberState::Down, 0), None, "the next leader sees it again");
+        assert_eq!(see(MemberState::Alive, 0).unwrap().1, "a2 is back");
+        assert_eq!(see(MemberState::Alive, 0), None);
+        assert_eq!(see(MemberState::Down, 1).unwrap().0, "member-a2-down-1.0.1", "another outage of the same process");
     }
 
     #[test]

@@ -35,7 +35,6 @@ use quorate_proto::{BlobHash, BootNonce, Epoch, Generation, Identity, MemberId};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::ids::RunId;
 pub use clock::Now;
 use contact::Contact;
 use dispatch::Shown;
@@ -46,7 +45,7 @@ use leadership::{Leadership, PastLeaders, Peer, Released, Rules};
 pub use lease::Lease;
 use membership::{Membership, Routes};
 use missing::MissingVoters;
-pub use output::{Event, Output, Ticket, WriteId};
+pub use output::{Event, Output, Success, Ticket, WriteId};
 pub use settings::Settings;
 pub use version::{ClusterVersion, Feature};
 pub use view::View;
@@ -446,15 +445,15 @@ impl Cluster {
         Some((control_bytes(&message)?, to))
     }
 
-    /// The message that a guardian may send when this scheduled command has succeeded, and its receivers.
-    pub fn success_message(&self, run: RunId) -> Option<(Vec<u8>, Vec<SocketAddr>)> {
-        let (message, to) = self.leadership.success_message(run);
+    /// The message that a guardian may send about this success, and its receivers.
+    pub fn success_message(&self, success: Success) -> Option<(Vec<u8>, Vec<SocketAddr>)> {
+        let (message, to) = self.leadership.success_message(success);
         Some((control_bytes(&message)?, to))
     }
 
     /// Sends that message from the process itself.
-    pub fn tell_success(&mut self, run: RunId) {
-        let Some((plain, voters)) = self.success_message(run) else { return };
+    pub fn tell_success(&mut self, success: Success) {
+        let Some((plain, voters)) = self.success_message(success) else { return };
         self.outputs.queue.extend(voters.into_iter().map(|to| Output::Transmit { to, plain: plain.clone() }));
     }
 

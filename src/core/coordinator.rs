@@ -76,6 +76,7 @@ use self::runs::Runs;
 use self::sequence::Sequence;
 pub use self::snapshot::{ExecutorView, Snapshot};
 use self::state::State;
+pub use self::successes::success_of;
 pub use self::tenure::{SUCCESSOR_WAIT, Tenure};
 use crate::cluster::leadership::{PastLeaders, Released};
 use crate::cluster::{Event, Feature, Lease, View};
@@ -174,9 +175,9 @@ impl Coordinator {
                 self.delegator.handle_process_ended(&process, &mut self.runs, state);
                 self.recovery.handle_process_ended(&process, state);
             }
-            Event::RunSucceeded { run, by } => {
-                state.successes.note(*run, by, time.wall);
-                self.delegator.handle_success(*run, by, &mut self.runs, state);
+            Event::RunSucceeded(success) => {
+                state.successes.note(*success, false, time.wall);
+                self.delegator.handle_success(success.run, &mut self.runs, state);
                 self.recovery.close_succeeded(state);
             }
             _ => {}
@@ -291,8 +292,8 @@ impl Coordinator {
         let state = &mut self.state;
         state.time = time;
         self.changes.note_result(run, found);
-        if self.runs.is_late_success(run, &end, state) {
-            state.successes.note_own(run, &state.settings.me, time.wall);
+        if let Some(success) = self.runs.late_success(run, &end, state) {
+            state.successes.note(success, true, time.wall);
             self.recovery.close_succeeded(state);
         }
         self.runs.end(run, end, state);

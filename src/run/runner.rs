@@ -38,13 +38,11 @@ mod terraform_tools;
 mod unsaved_state;
 mod workspace;
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_proto::MemberId;
-use tokio::sync::watch;
 use tracing::{debug, info};
 
 use self::attempt::Attempt;
@@ -58,7 +56,7 @@ pub(crate) use self::terraform_tools::TerraformTools;
 use super::logs::Logs;
 use super::traces::Traces;
 use crate::clock;
-use crate::coordinator::TrialResult;
+use crate::coordinator::{TrialResult, success_of};
 use crate::delegation::calls::RunEnd;
 use crate::guardian::RunKey;
 use crate::report::metrics::{Metrics, Outcome as Counted};
@@ -79,15 +77,13 @@ pub(crate) struct Runner {
     pub(crate) logs: Arc<Logs>,
     pub(crate) progress: Arc<ProgressTable>,
     pub(crate) traces: Traces,
-    /// The scheduled commands here whose end is not stored. The guardian may have to tell that they have succeeded.
-    pub(crate) unstored: watch::Sender<BTreeSet<RunId>>,
 }
 
 impl Runner {
     /// Executes an attempt. The leader stores its end.
     pub(crate) async fn carry_out(&self, start: &Start) -> RunOutcome {
-        if start.tells_success(Rules::default()) {
-            self.unstored.send_if_modified(|runs| runs.insert(start.run));
+        if let Some(success) = success_of(start, Rules::default()) {
+            self.processes.prepare_success(success);
         }
         Attempt::new(self, start).carry_out().await
     }
@@ -96,13 +92,8 @@ impl Runner {
     pub(crate) fn close(&self, is_open: impl Fn(RunId) -> bool) {
         self.traces.close(&is_open);
         // `is_open` takes locks, so it is not called while this one is held.
-        let runs = self.unstored.borrow().clone();
-        runs.into_iter().filter(|run| !is_open(*run)).for_each(|run| self.note_stored(run));
-    }
-
-    /// A leader has the end of this run, or none needs it.
-    pub(crate) fn note_stored(&self, run: RunId) {
-        self.unstored.send_if_modified(|runs| runs.remove(&run));
+        let unstored = self.processes.unstored.borrow().clone();
+        unstored.iter().filter(|it| !is_open(it.run)).for_each(|it| self.processes.withdraw_success(it.run));
     }
 
     /// Ends a run: SIGINT to its current process, then SIGKILL after its grace, or after this one. No further step

@@ -5,11 +5,10 @@ use std::fs::File;
 use std::io::Read as _;
 use std::process::{Command, Stdio};
 
-use rustix::process::Signal;
 use serde_json::Value;
-use test_support::{Site, Task, binary, eventually, new_key};
+use test_support::{Site, Task, binary, eventually};
 
-fn runs(site: &Site, agent: usize, task: &str) -> Vec<Value> {
+pub(crate) fn runs(site: &Site, agent: usize, task: &str) -> Vec<Value> {
     let answer = site[agent].get(&format!("/v1/runs?task={task}")).filter(|answer| answer.status == 200);
     answer.and_then(|answer| answer.json::<Value>()["runs"].as_array().cloned()).unwrap_or_default()
 }
@@ -119,67 +118,4 @@ fn the_log_of_a_run_that_a_step_down_interrupts_is_stored_to_its_end() {
     assert!(end.contains("the last words\n"), "{end}");
     assert!(!site[0].log().contains("could not be stored"));
     site.end();
-}
-
-/// The first run of a scheduled command ends with status 0 only when it is told to stop, which its agent never learns.
-fn a_tick_succeeds_on_a_lost_agent(executor: usize, signal: Signal) {
-    let mut site = Site::new(3, "lan", "1h", Vec::new());
-    let ticks = site.path().join("ticks");
-    let script = format!(
-        "trap 'exit 0' INT; echo $QUORATE_SCHEDULED_TIME >>{0}; [ $(wc -l <{0}) = 1 ] || exit 0; while :; do sleep 0.05; done",
-        ticks.display()
-    );
-    site.shape.key = Some(new_key());
-    let mut run_on = String::new();
-    if executor != 0 {
-        site.shape.in_cluster = String::from("executors = \"members\"");
-        run_on = format!("run_on {{ ids = [\"a{}\"] }}", executor + 1);
-    }
-    site.shape.more = format!(
-        "task {{\n name = \"backup\"\n command = [\"sh\", \"-c\", {script:?}]\n grace = \"10m\"\n {run_on}\n \
-         condition \"schedule\" {{ cron = \"* * * * * * *\" }}\n}}\n"
-    );
-    site.found();
-    let served = || std::fs::read_to_string(&ticks).unwrap_or_default().lines().map(str::to_owned).collect::<Vec<_>>();
-    eventually("the first run has begun", || served().len() == 1);
-
-    if signal == Signal::KILL {
-        site[executor].kill();
-    } else {
-        site[executor].signal(signal);
-    }
-    let mut first = Value::Null;
-    eventually("the first run has its event", || {
-        first = runs(&site, 2, "backup").pop().unwrap_or_default();
-        first["outcome"].is_string()
-    });
-    assert_eq!((first["outcome"].as_str(), first["exit_code"].as_i64()), (Some("success"), Some(0)), "{first}");
-    if signal == Signal::KILL {
-        site.start(executor);
-    } else {
-        site[executor].signal(Signal::CONT);
-    }
-    eventually("later ticks run", || served().len() > 2);
-    assert!(served().is_sorted_by(|one, next| one < next), "a tick was repeated: {:?}", served());
-    site.end();
-}
-
-#[test]
-fn a_tick_that_succeeds_after_the_kill_of_its_leader_is_not_repeated() {
-    a_tick_succeeds_on_a_lost_agent(0, Signal::KILL);
-}
-
-#[test]
-fn a_tick_that_succeeds_while_its_leader_hangs_is_not_repeated() {
-    a_tick_succeeds_on_a_lost_agent(0, Signal::STOP);
-}
-
-#[test]
-fn a_tick_that_succeeds_after_the_kill_of_its_executor_is_not_repeated() {
-    a_tick_succeeds_on_a_lost_agent(1, Signal::KILL);
-}
-
-#[test]
-fn a_tick_that_succeeds_while_its_executor_hangs_is_not_repeated() {
-    a_tick_succeeds_on_a_lost_agent(1, Signal::STOP);
 }

@@ -26,6 +26,7 @@ mod formation;
 mod holds;
 mod identity;
 mod interrupted;
+mod late_success;
 mod leftovers;
 mod manual;
 mod module;

@@ -4,6 +4,7 @@ use std::io::Write;
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
+use rustix::process::Signal;
 use serde_json::Value;
 use test_support::request::Request;
 use test_support::{Site, eventually};
@@ -119,5 +120,26 @@ fn failures_are_reported_once_however_often_the_leader_changes() {
     let metrics = site[1].get("/metrics").unwrap().body;
     assert!(metrics.contains("quorate_notices_total{notify=\"ops\",outcome=\"delivered\"}"), "{metrics}");
     assert!(!site[1].log().contains("a secret of ours") && !site[0].log().contains("/hook"));
+    site.end();
+}
+
+#[test]
+fn each_outage_of_a_member_has_its_notices() {
+    let (port, received) = receiver();
+    let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+    site.shape.more =
+        format!("notify \"ops\" {{\n on = [\"member\"]\n webhook = \"http://127.0.0.1:{port}/hook\"\n}}\n");
+    site.found();
+    let about_a3 = |what: &str| {
+        let ids = ids(&received, "member").into_iter().filter(|id| id.starts_with(&format!("member-a3-{what}")));
+        ids.collect::<std::collections::BTreeSet<_>>().len()
+    };
+    for _ in 0..2 {
+        let (down, back) = (about_a3("down"), about_a3("alive"));
+        site[2].signal(Signal::STOP);
+        eventually("it is reported as down", || about_a3("down") > down);
+        site[2].signal(Signal::CONT);
+        eventually("it is reported as back", || about_a3("alive") > back);
+    }
     site.end();
 }

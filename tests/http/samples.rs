@@ -26,6 +26,7 @@ pub(super) fn follower() -> ClusterSnapshot {
         state,
         generation: 1,
         incarnation: 3,
+        bump: 0,
         gossip_addr: SocketAddr::from(([10, 0, 0, number], 8559)),
         api_addr: SocketAddr::from(([10, 0, 0, number], 8558)),
         address: address.to_owned(),

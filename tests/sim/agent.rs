@@ -5,11 +5,12 @@
 //! are not idempotent, with its `state_handler`. `clients` and `faults` make things happen, `checks` judges them.
 //! `outages` takes Consul from some agents, `pause` and `holds` keep runs from starting. `reviews`, `guards`, `manual` and
 //! `renames` each add a task with its operator and its promises. In `unsaved`, applies leave their states in files.
-//! Two agents have a `witness` in Consul, and `replacements` changes the voters. `events` checks what the leaders tell. The environment is that of `cluster`.
+//! Two agents have a `witness` in Consul, `replacements` changes the voters, and `restores` takes the data back to a snapshot.
+//! `events` checks what the leaders tell. The environment is that of `cluster`.
 //!
 //! # Not here
 //!
-//! Encryption, logs of runs, files of modules, tokens, snapshots, and machines that freeze.
+//! Encryption, logs of runs, files of modules, tokens, and machines that freeze.
 
 mod checks;
 mod clients;
@@ -24,6 +25,7 @@ mod outages;
 mod pause;
 mod renames;
 mod replacements;
+mod restores;
 mod reviews;
 mod runs;
 mod scenario;

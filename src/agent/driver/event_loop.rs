@@ -164,7 +164,7 @@ impl EventLoop {
         let mut consul = tokio::time::interval(CONSUL_PERIOD);
         let mut progress = tokio::time::interval(PROGRESS_PERIOD);
         progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut unstored = self.execution.runner.unstored.subscribe();
+        let mut unstored = self.execution.runner.processes.unstored.subscribe();
         self.handle_view(false);
         let end = loop {
             if let Some(end) = self.carry_out().await {

@@ -118,7 +118,6 @@ impl Execution {
             logs,
             progress,
             traces,
-            unstored: watch::Sender::default(),
             state: state_of_runs(settings, services, address),
         });
         let revisions = Revisions::new(Arc::new(drafter), peer.replica.clone(), runner.clone(), has_revisions);

@@ -16,7 +16,7 @@ fn id(name: &str) -> MemberId {
     MemberId::new(name).unwrap()
 }
 
-pub(in crate::agent) fn cluster(epoch: u64, members: &[(&str, MemberState)]) -> ClusterSnapshot {
+fn cluster(epoch: u64, members: &[(&str, MemberState)]) -> ClusterSnapshot {
     let view = View { leader: Some(id("a1")), ..crate::samples::view(epoch, members) };
     ClusterSnapshot {
         view,
@@ -39,7 +39,7 @@ fn of_task(task: &str) -> ClusterEvent {
 }
 
 fn a2(state: Option<MemberState>) -> MemberChange {
-    MemberChange { id: id("a2"), state, voter: true }
+    MemberChange { id: id("a2"), state, voter: true, life: (1, 0, 0) }
 }
 
 fn begun(recap: Recap) -> EventStream {

@@ -109,7 +109,7 @@ fn shown(known: &AtLeader<'_>, epoch: u64, entry: &Entry) -> EventBody {
             why: Some(why.clone()),
             ..head
         },
-        ClusterEvent::Member(MemberChange { id, state, voter }) => EventBody {
+        ClusterEvent::Member(MemberChange { id, state, voter, .. }) => EventBody {
             kind: "member".to_owned(),
             what: state.map_or("removed", crate::cluster::member::MemberState::as_str).to_owned(),
             agent: Some(id.to_string()),

@@ -75,6 +75,7 @@ use super::durable::Durable;
 use super::output::{Event, Ticket, WriteId};
 use super::settings::Settings;
 use super::tiebreaker::Answer;
+use crate::cluster::Success;
 use crate::ids::RunId;
 
 /// See the module.
@@ -153,8 +154,8 @@ impl Leadership {
             Body::RunsEnded { holder } if holder == *from => {
                 node.outputs.event(Event::RunsEnded { id: holder.id, boot: holder.boot });
             }
-            Body::RunSucceeded { run } => {
-                node.outputs.event(Event::RunSucceeded { run: RunId::from_bytes(run), by: from.id.clone() });
+            Body::RunSucceeded { run, ticket } => {
+                node.outputs.event(Event::RunSucceeded(Success { run: RunId::from_bytes(run), ticket }));
             }
             Body::Renewed { epoch, round, lease_ms, clock_ms, applied } => {
                 let renewed = Renewed { epoch, round, lease: duration(lease_ms), clock_ms, applied };

@@ -19,6 +19,15 @@ pub struct Ticket(pub u64);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WriteId(pub u64);
 
+/// A scheduled command has ended with status 0.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Success {
+    /// The run.
+    pub run: RunId,
+    /// The newest request that it has served.
+    pub ticket: Option<u64>,
+}
+
 /// An action that the driver must do, in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
@@ -110,13 +119,8 @@ pub enum Event {
         /// The process of the executor.
         boot: BootNonce,
     },
-    /// A member or its guardian says that a scheduled command has ended with status 0.
-    RunSucceeded {
-        /// The run.
-        run: RunId,
-        /// The member that executed it.
-        by: MemberId,
-    },
+    /// A member or its guardian tells of a success.
+    RunSucceeded(Success),
     /// Others considered this agent down, so it joins again with the same id.
     IdentityRenewed {
         /// How often this has happened to this process.

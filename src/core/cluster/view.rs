@@ -24,6 +24,8 @@ pub struct MemberView {
     pub generation: u64,
     /// SWIM incarnation.
     pub incarnation: u16,
+    /// How often this process was declared down and has come back.
+    pub bump: u32,
     /// Its gossip address. Port 0: unknown.
     pub gossip_addr: SocketAddr,
     /// Its API address. Port 0: a Unix socket, or unknown.
@@ -51,13 +53,15 @@ pub struct MemberChange {
     pub state: Option<MemberState>,
     /// Whether it is a voter.
     pub voter: bool,
+    /// Its generation, incarnation and bump. All agents know the same ones, and each return changes one of them.
+    pub life: (u64, u16, u32),
 }
 
 impl MemberChange {
     /// The changes from one list of members to the next. Both are sorted by id.
     pub(super) fn between(before: &[MemberView], after: &[MemberView]) -> Vec<Self> {
         let (mut changes, mut before) = (Vec::new(), before.iter().peekable());
-        let gone = |it: &MemberView| Self { id: it.id.clone(), state: None, voter: false };
+        let gone = |it: &MemberView| Self { state: None, voter: false, ..Self::from(it) };
         for member in after {
             changes.extend(std::iter::from_fn(|| before.next_if(|it| it.id < member.id)).map(gone));
             let was = before.next_if(|it| it.id == member.id);
@@ -72,7 +76,8 @@ impl MemberChange {
 
 impl From<&MemberView> for MemberChange {
     fn from(member: &MemberView) -> Self {
-        Self { id: member.id.clone(), state: Some(member.state), voter: member.voter }
+        let life = (member.generation, member.incarnation, member.bump);
+        Self { id: member.id.clone(), state: Some(member.state), voter: member.voter, life }
     }
 }
 
@@ -85,6 +90,7 @@ impl MemberView {
             state: member.state,
             generation: identity.generation.0,
             incarnation: member.incarnation,
+            bump: identity.bump,
             gossip_addr: identity.gossip_addr,
             api_addr: identity.api_addr,
             address: identity.address.clone(),
@@ -105,6 +111,7 @@ impl MemberView {
             state: MemberState::Down,
             generation: 0,
             incarnation: 0,
+            bump: 0,
             gossip_addr: addr.unwrap_or(unknown),
             api_addr: unknown,
             address: String::new(),

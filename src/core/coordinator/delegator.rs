@@ -224,11 +224,8 @@ impl Delegator {
         self.delegations.adopt(assignment(&task, run, query.attempt, from.clone(), grace), lasts, now.mono);
         let trigger = Trigger::parse(&query.trigger).unwrap_or(Trigger::TakeOver);
         let (purpose, executor) = (Purpose::of(trigger), Some(from.clone()));
-        let (since, tells_success) = (now.mono, false);
-        runs.begin(
-            run,
-            Attempt { task: task.clone(), epoch, purpose, grace, tells_success, executor, since, start: None },
-        );
+        let (since, success) = (now.mono, None);
+        runs.begin(run, Attempt { task: task.clone(), epoch, purpose, grace, success, executor, since, start: None });
         let adopted = AdoptedRun {
             task: task.clone(),
             run,
@@ -300,9 +297,9 @@ impl Delegator {
     }
 
     /// The guardian of an executor says that a scheduled command has succeeded. The executor may never say so itself.
-    pub(super) fn handle_success(&mut self, run: RunId, by: &MemberId, runs: &mut Runs, state: &mut State) {
-        let Some(it) = self.delegations.executor(run).filter(|it| it.executor == *by) else { return };
-        let attempt = ExecutorProcess { id: by.clone(), boot: it.boot }.attempt(run, it.attempt);
+    pub(super) fn handle_success(&mut self, run: RunId, runs: &mut Runs, state: &mut State) {
+        let Some(it) = self.delegations.executor(run) else { return };
+        let attempt = ExecutorProcess { id: it.executor.clone(), boot: it.boot }.attempt(run, it.attempt);
         let outcome = WireOutcome::Success;
         let end = RunEnd { outcome, fingerprint: None, counts: true, interrupted: false, exit_code: Some(0) };
         self.ended(&attempt, end, runs, state);

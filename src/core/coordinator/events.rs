@@ -153,7 +153,7 @@ pub(super) struct Events {
     doubtful: Vec<RunId>,
     noted: Vec<TaskEvent>,
     /// The newest that is told about each member, or was so when this leader began.
-    members: BTreeMap<MemberId, MemberChange>,
+    members: BTreeMap<MemberId, (MemberState, bool)>,
 }
 
 impl Events {
@@ -165,7 +165,7 @@ impl Events {
             (task.name.clone(), Cursor { newest, drifts_since })
         };
         let (cursors, recap) = (found.tasks.iter().map(cursor).collect(), Recap::new(epoch, found, members));
-        let members = members.iter().map(|it| (it.id.clone(), it.into())).collect();
+        let members = members.iter().map(|it| (it.id.clone(), (it.state, it.voter))).collect();
         (Self { epoch: Some(epoch), cursors, members, ..Self::default() }, recap)
     }
 
@@ -173,7 +173,7 @@ impl Events {
     pub(super) fn note_member(&mut self, change: &MemberChange) -> bool {
         match change.state {
             _ if self.epoch.is_none() => false,
-            Some(_) => self.members.insert(change.id.clone(), change.clone()).as_ref() != Some(change),
+            Some(state) => self.members.insert(change.id.clone(), (state, change.voter)) != Some((state, change.voter)),
             None => self.members.remove(&change.id).is_some(),
         }
     }

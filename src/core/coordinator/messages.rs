@@ -363,7 +363,7 @@ pub enum ClusterCommand {
     /// No run of the lost epoch is alive.
     RunsEnded(Epoch),
     /// Tell the voters that this scheduled command has succeeded.
-    RunSucceeded(RunId),
+    RunSucceeded(crate::cluster::Success),
     /// Remove a member that is down.
     ForceLeave(MemberId),
     /// Say goodbye.
@@ -379,7 +379,7 @@ impl ClusterCommand {
             Self::RunsStopped => cluster.runs_stopped(now),
             Self::EndLease(why) => cluster.end_lease(&why, now),
             Self::RunsEnded(epoch) => cluster.runs_ended(epoch, now),
-            Self::RunSucceeded(run) => cluster.tell_success(run),
+            Self::RunSucceeded(success) => cluster.tell_success(success),
             Self::ForceLeave(member) => cluster.force_leave(&member, now),
             Self::Leave => cluster.leave(now),
         }

@@ -18,6 +18,7 @@ use super::pausing::{Pausing, StoredPause};
 use super::recorder::Held;
 use super::revisions::Revisions;
 use super::state::{State, undecodable};
+use super::successes::Heard;
 use super::{LastSeen, Output, renames, watched};
 use crate::cluster::Feature;
 use crate::cluster::leadership::{PastLeaders, Released};
@@ -263,7 +264,7 @@ impl Recovery {
         let ends: BTreeMap<&TaskName, Duration> = unfinished.iter().map(|it| (&it.task, it.until)).collect();
         // A run whose end is in the journal may have no event, because its next attempt never started.
         for (task, run) in journal.0.into_iter().filter(|(_, run)| run.is_interrupted() && run.entered.epoch < epoch) {
-            if !run.entered.finished && success_of(&run, state).is_none() {
+            if !run.entered.finished && heard_success(&run, state).is_none() {
                 let (id, agent) = (run.entered.run, run.entered.agent.clone());
                 state.emit(Output::RunFound { task: task.clone(), run: id, agent, epoch });
             }
@@ -334,7 +335,7 @@ impl Recovery {
 
     /// Closes the runs that have succeeded after all (O16). Their tasks neither wait for them nor repeat them.
     pub(super) fn close_succeeded(&mut self, state: &mut State) {
-        let has_succeeded = |_: &TaskName, it: &mut FormerRun| success_of(&it.run, state).is_some();
+        let has_succeeded = |_: &TaskName, it: &mut FormerRun| heard_success(&it.run, state).is_some();
         for (task, it) in self.former.extract_if(.., has_succeeded).collect::<Vec<_>>() {
             close(&task, &it.run, state);
             state.recorder.end_decision();
@@ -417,9 +418,9 @@ fn adopt_files(records: BTreeMap<TaskName, roster::Record>, state: &mut State) {
     state.tasks.replace(tasks, state.time.now, state.time.wall);
 }
 
-/// When a run without an end in the journal has succeeded, if this agent has heard that.
-fn success_of(run: &NewestRun, state: &State) -> Option<DateTime<Local>> {
-    state.successes.end_of(run.entered.run, &run.entered.agent).filter(|_| !run.entered.finished)
+/// The success of a run without an end in the journal, if this agent has heard of one.
+fn heard_success(run: &NewestRun, state: &State) -> Option<Heard> {
+    state.successes.of(run.entered.run).filter(|_| !run.entered.finished)
 }
 
 /// Ends an interrupted run in the journal, and gives it its event.
@@ -434,7 +435,7 @@ fn close(task: &TaskName, run: &NewestRun, state: &mut State) {
             .recorder
             .write([RUN.put(task, &Entered { finished: true, interrupted: false, ..run.entered.clone() })]);
     }
-    let success = success_of(run, state);
+    let success = heard_success(run, state);
     if !run.entered.finished {
         let interrupted = !run.only_looks() && success.is_none();
         state.recorder.write([RUN.put(task, &Entered { finished: true, interrupted, ..run.entered.clone() })]);
@@ -445,13 +446,13 @@ fn close(task: &TaskName, run: &NewestRun, state: &mut State) {
     let line = format!("{word} {LEADER_LOST}");
     // A run that changes nothing causes no event. Of these runs only drift checks have a log, which gets its end too.
     let has_log = match Trigger::parse(&event.trigger) {
-        _ if let Some(at) = success => {
+        _ if let Some(Heard { success, at, .. }) = success => {
             let agent = &run.entered.agent;
             info!(task = task.as_str(), run = %id, member = %agent, "the run of a former leader has succeeded");
             // The clock of this agent may be behind that of the former leader.
             let (end_time, exit_code) = (at.max(event.start_time), Some(0));
             let event = RunEvent { success: true, end_time, error: None, cut_short: None, exit_code, ..event };
-            state.tasks.note_late_success(task, event, state.time.now, state.time.wall)
+            state.tasks.note_late_success(task, event, success.ticket, state.time.now, state.time.wall)
         }
         Some(Trigger::Terraform) => state.record_terraform_run(task, event),
         Some(Trigger::Destroy) => state.tasks.note_cut_off(task, event),

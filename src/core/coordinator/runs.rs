@@ -12,7 +12,9 @@ use quorate_proto::{Epoch, MemberId};
 
 use super::recorder::Held;
 use super::state::State;
+use super::successes::success_of;
 use super::{CallId, LogEnd, Output, RunReport, revisions};
+use crate::cluster::Success;
 use crate::commit::ProposeError;
 use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd, WireOutcome};
 use crate::journal::{self, Begun, Entered, InputsHash, Placed};
@@ -29,8 +31,8 @@ pub(super) struct Attempt {
     pub(super) epoch: Epoch,
     pub(super) purpose: Purpose,
     pub(super) grace: Duration,
-    /// This agent tells the voters of its success if it cannot store that (O16).
-    pub(super) tells_success: bool,
+    /// What this agent tells the voters if the attempt succeeds and it cannot store that (O16).
+    pub(super) success: Option<Success>,
     /// `None`: this agent executes it under its own lease.
     pub(super) executor: Option<ExecutorProcess>,
     /// When this leader began to follow it.
@@ -61,8 +63,8 @@ struct Ending {
     run: RunId,
     /// This agent has executed it.
     is_here: bool,
-    /// See [`Attempt::tells_success`]; it has succeeded.
-    tells_success: bool,
+    /// See [`Attempt::success`]; it has succeeded.
+    success: Option<Success>,
 }
 
 impl Attempt {
@@ -80,7 +82,7 @@ impl Attempt {
             epoch: start.epoch,
             purpose: start.purpose,
             grace: start.spec.grace,
-            tells_success: executor.is_none() && start.tells_success(state.settings.rules),
+            success: success_of(start, state.settings.rules).filter(|_| executor.is_none()),
             executor,
             since: state.time.now.mono,
             start: Some(entries),
@@ -262,10 +264,10 @@ impl Runs {
         self.end(run, RunEnd::not_begun("the leadership ended; the next leader decides".to_owned()), state);
     }
 
-    /// Whether this end is the success of a scheduled command under a leadership that this agent has lost.
-    pub(super) fn is_late_success(&self, run: RunId, end: &RunEnd, state: &State) -> bool {
-        let is_late = |attempt: &Attempt| attempt.start.is_none() && state.recorder.epoch() != Some(attempt.epoch);
-        end.outcome == WireOutcome::Success && self.get(run).is_some_and(|it| it.tells_success && is_late(it))
+    /// This end, if it is the success of a scheduled command under a leadership that this agent has lost.
+    pub(super) fn late_success(&self, run: RunId, end: &RunEnd, state: &State) -> Option<Success> {
+        let is_late = |attempt: &&Attempt| attempt.start.is_none() && state.recorder.epoch() != Some(attempt.epoch);
+        self.get(run).filter(is_late)?.success.filter(|_| end.outcome == WireOutcome::Success)
     }
 
     /// Nothing is left of an attempt. Its end goes to the journal and to its task.
@@ -275,10 +277,10 @@ impl Runs {
         let (now, wall) = (state.time.now, state.time.wall);
         let (is_entered, is_ours) = (attempt.start.is_none(), state.recorder.epoch() == Some(attempt.epoch));
         let mut outcome = Outcome::from(end.outcome);
-        let tells_success = attempt.tells_success && is_entered && outcome == Outcome::Success;
+        let success = attempt.success.filter(|_| is_entered && outcome == Outcome::Success);
         if is_entered {
             // This agent may lead again, and have taken the success like that of any former leader.
-            let is_taken = tells_success && state.is_recovered && state.tasks.has_succeeded(&attempt.task, run);
+            let is_taken = success.is_some() && state.is_recovered && state.tasks.has_succeeded(&attempt.task, run);
             let journalled = if is_ours || is_taken { Ok(()) } else { Err(ProposeError::NotLeader) };
             outcome = journal::outcome(outcome, journalled);
             state.tasks.note_end(run, attempt.agent(state), end.exit_code, end.fingerprint, wall);
@@ -323,7 +325,7 @@ impl Runs {
             _ => LogEnd::Discard,
         };
         let begun = end.counts.then_some(attempt.since);
-        self.ending.push(Ending { run, is_here: attempt.executor.is_none(), tells_success: tells_success && is_ours });
+        self.ending.push(Ending { run, is_here: attempt.executor.is_none(), success: success.filter(|_| is_ours) });
         let report = RunReport { task: attempt.task, run, outcome, begun, log };
         if is_ours { state.recorder.hold(Held::Ended(report)) } else { self.report(report, true, state) }
     }
@@ -333,8 +335,8 @@ impl Runs {
         let place = self.ending.iter().position(|ending| ending.run == report.run);
         let ending = place.map(|place| self.ending.swap_remove(place));
         if !is_committed {
-            if ending.is_some_and(|ending| ending.tells_success) {
-                state.successes.note_own(report.run, &state.settings.me, state.time.wall);
+            if let Some(success) = ending.and_then(|ending| ending.success) {
+                state.successes.note(success, true, state.time.wall);
             }
             report.outcome = journal::outcome(report.outcome, Err(ProposeError::Unknown));
         }

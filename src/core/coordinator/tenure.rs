@@ -366,11 +366,11 @@ impl Tenure {
         }
         let has_leader =
             state.view.leader.as_ref().is_some_and(|it| *it != state.settings.me) || self.leading.is_some();
-        for run in state.successes.take_due(has_leader, state.time.now.mono) {
-            state.emit(Output::Cluster(ClusterCommand::RunSucceeded(run)));
+        for success in state.successes.take_due(has_leader, state.time.now.mono) {
+            state.emit(Output::Cluster(ClusterCommand::RunSucceeded(success)));
         }
         // The next leader need not wait for the runs of a lost epoch any longer. It then repeats those without a success.
-        if let Some(epoch) = self.lost.take_if(|_| runs.none_here() && state.successes.are_told()) {
+        if let Some(epoch) = self.lost.take_if(|_| runs.none_here() && state.successes.own_are_told()) {
             state.emit(Output::Cluster(ClusterCommand::RunsEnded(epoch)));
         }
         self.advance_leaving(state);

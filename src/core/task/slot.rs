@@ -567,7 +567,7 @@ impl Slot {
     pub(super) fn tick_of(&self, run: &Run) -> Option<DateTime<Local>> {
         let began = match run.trigger {
             Trigger::Schedule => run.began,
-            Trigger::TakeOver => {
+            Trigger::TakeOver | Trigger::Request => {
                 let mut interrupted = self.history.kept().events.iter().take_while(|event| event.is_interrupted());
                 let began = interrupted.find(|event| event.has_trigger(Trigger::Schedule))?.start_time;
                 Some(began).filter(|began| Some(began.timestamp()) > self.history.kept().due_since)?
@@ -575,6 +575,24 @@ impl Slot {
             _ => return None,
         };
         self.schedule.last_until(began)
+    }
+
+    /// The run of a former leader has succeeded after all. Only requests and later ticks stay of what the take-over found.
+    pub(super) fn drop_repeat(&mut self, at: Moment) {
+        self.last_run.interrupted = false;
+        if self.pending.take().is_none() {
+            return;
+        }
+        let missed = self.missed_tick(at.wall);
+        self.schedule.last_tick = self.schedule.last_tick.max(missed);
+        if missed.is_some() || !self.requests.tickets.is_empty() {
+            self.ask(if missed.is_some() { Trigger::Schedule } else { Trigger::Request }, None, at);
+        }
+    }
+
+    /// The first tick that has come since the start of its run.
+    pub(super) fn tick_during_run(&self, now: DateTime<Local>) -> Option<DateTime<Local>> {
+        self.schedule.cron.as_ref()?.next_after(&self.own_run()?.began).filter(|tick| *tick <= now)
     }
 
     /// An adopted run serves the ticks before it, and ticks during a run are skipped. So a command with a schedule

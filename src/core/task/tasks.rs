@@ -301,20 +301,21 @@ impl Tasks {
         is_news
     }
 
-    /// The same for a scheduled command that has succeeded. Its task runs only for a request, or for a later tick.
-    pub fn note_late_success(&mut self, task: &str, event: RunEvent, now: Now, wall: DateTime<Local>) -> bool {
-        let is_news = self.note_cut_off(task, event);
+    /// The same for a scheduled command that has succeeded, and has served the request with this ticket. Its task runs only
+    /// for a later request or tick.
+    pub fn note_late_success(
+        &mut self,
+        task: &str,
+        mut event: RunEvent,
+        ticket: Option<u64>,
+        now: Now,
+        wall: DateTime<Local>,
+    ) -> bool {
         let is_scheduled = |slot: &Slot| slot.definition.exists() && slot.definition.spec.runs_only_on_schedule();
-        let Some(slot) = self.slots.named_if(task, is_scheduled).map(|id| &mut self.slots[id]) else { return is_news };
-        slot.last_run.interrupted = false;
-        if slot.pending.take().is_some() {
-            slot.continue_schedule(wall);
-            let (missed, at) = (slot.missed_tick(wall), Moment { mono: now.mono, wall });
-            slot.schedule.last_tick = slot.schedule.last_tick.max(missed);
-            if missed.is_some() || !slot.requests.tickets.is_empty() {
-                slot.ask(if missed.is_some() { Trigger::Schedule } else { Trigger::Request }, None, at);
-            }
-        }
+        let Some(id) = self.slots.named_if(task, is_scheduled) else { return self.note_cut_off(task, event) };
+        event.asked_by = ticket.and_then(|ticket| self.slots[id].requests.serve_former(ticket));
+        let is_news = self.note_cut_off(task, event);
+        self.slots[id].drop_repeat(Moment { mono: now.mono, wall });
         is_news
     }
 

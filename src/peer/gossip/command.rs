@@ -1,6 +1,6 @@
 //! The commands of the agent to the gossip thread.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use quorate_proto::message::{Entry, Put, Value};
@@ -8,14 +8,13 @@ use quorate_proto::seal::Ring;
 use quorate_proto::{BlobHash, Epoch, Generation, MemberId, Stamp};
 use tokio::sync::oneshot;
 
-use crate::cluster::Ticket;
 use crate::cluster::membership::Routes;
 use crate::cluster::tiebreaker::Answer;
+use crate::cluster::{Success, Ticket};
 pub use crate::commit::ProposeError;
 use crate::commit::{Freshness, Place};
 use crate::coordinator::ClusterCommand;
 use crate::store;
-use crate::task::RunId;
 
 /// Commands to the core.
 #[derive(Debug)]
@@ -95,7 +94,7 @@ pub enum Command {
     /// A decision of the coordinator.
     Cluster(ClusterCommand),
     /// The scheduled commands here whose end is not stored.
-    Unstored(BTreeSet<RunId>),
+    Unstored(Vec<Success>),
     /// No run is alive here, and none will start.
     NothingRuns,
     /// Encrypt and decrypt with these keys from now on.

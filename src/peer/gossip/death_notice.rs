@@ -1,13 +1,12 @@
 //! The messages that the guardian sends after the death of this agent, or while it hangs.
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use quorate_proto::seal::{Ring, Sealers};
 use tokio::sync::watch;
 
 use super::encryption::Encryption;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Success};
 use crate::task::RunId;
 
 /// Encrypted datagrams and their receivers.
@@ -32,7 +31,7 @@ pub struct DeathNotices {
     /// This agent executes runs for others, so its guardian also has a message to send when the agent does not lead.
     pub(super) makes_runs: bool,
     /// The scheduled commands here whose end is not stored.
-    pub(super) unstored: BTreeSet<RunId>,
+    pub(super) unstored: Vec<Success>,
     /// Encrypts the messages about them. A receiver refuses a datagram that is much older than the newest of its session.
     success_sealers: Sealers,
 }
@@ -48,7 +47,7 @@ impl DeathNotices {
     ) -> Self {
         let sealers = Sealers::new(name, ring, seed);
         let success_sealers = Sealers::new(name, ring, blake3::derive_key("quorate successes", &seed));
-        Self { newest, sealers, makes_runs, unstored: BTreeSet::new(), success_sealers }
+        Self { newest, sealers, makes_runs, unstored: Vec::new(), success_sealers }
     }
 
     pub(super) fn set_ring(&mut self, ring: &Ring) {
@@ -76,9 +75,9 @@ impl DeathNotices {
 
     /// For each of the unstored runs, the messages that say that it has succeeded.
     pub(super) fn successes(&mut self, cluster: &Cluster, encryption: &mut Encryption) -> Vec<(RunId, Datagrams)> {
-        let sealed = |run: &RunId| {
-            let (plain, to) = cluster.success_message(*run)?;
-            Some((*run, seal(&plain, &to, &mut self.success_sealers, encryption)))
+        let sealed = |success: &Success| {
+            let (plain, to) = cluster.success_message(*success)?;
+            Some((success.run, seal(&plain, &to, &mut self.success_sealers, encryption)))
         };
         self.unstored.iter().filter_map(sealed).collect()
     }

@@ -119,7 +119,7 @@ impl Executor {
         };
         self.runner.traces.close(|other| other != run);
         self.report(&task, run, attempt, end).await;
-        self.runner.note_stored(run);
+        self.runner.processes.withdraw_success(run);
         self.runner.processes.interruptions.forget(run);
         self.runner.logs.discard(run);
         let mut delegated = lock(&self.leases.delegated);

@@ -5,15 +5,16 @@ use std::ffi::OsString;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use super::interruption::{Interruption, Interruptions};
 use super::mask::Mask;
 use super::output_tail::OutputTail;
 use super::stopped::Stopped;
-use crate::cluster::{Lease, Now};
+use crate::cluster::{Lease, Now, Success};
 use crate::guardian::{Cause, Exit, Guardian, GuardianError, GuardianEvent, Refusal, RunKey, Spawn, Stream};
 use crate::run::traces::Span;
+use crate::task::RunId;
 use crate::task::spec::Limits;
 
 /// The part of a failed program's output that its event contains, in bytes.
@@ -82,13 +83,31 @@ impl ProcessResult {
 pub(crate) struct Processes {
     pub(crate) guardian: Guardian,
     pub(crate) interruptions: Interruptions,
+    /// The scheduled commands here whose end is not stored. The guardian may have to tell that they have succeeded.
+    pub(crate) unstored: watch::Sender<Vec<Success>>,
     /// The receivers of the guardian's notices.
     waiting: Mutex<BTreeMap<RunKey, mpsc::UnboundedSender<GuardianEvent>>>,
 }
 
 impl Processes {
     pub(crate) fn new(guardian: Guardian) -> Self {
-        Self { guardian, interruptions: Interruptions::default(), waiting: Mutex::default() }
+        Self {
+            guardian,
+            interruptions: Interruptions::default(),
+            unstored: watch::Sender::default(),
+            waiting: Mutex::default(),
+        }
+    }
+
+    /// Replaces that of an earlier attempt.
+    pub(super) fn prepare_success(&self, success: Success) {
+        self.withdraw_success(success.run);
+        self.unstored.send_modify(|all| all.push(success));
+    }
+
+    /// A leader has the end of this run, none needs it, or it cannot be a success any more.
+    pub(crate) fn withdraw_success(&self, run: RunId) {
+        self.unstored.send_if_modified(|all| all.extract_if(.., |it| it.run == run).count() > 0);
     }
 
     /// Passes a notice of the guardian to the run that waits for it.
@@ -146,7 +165,9 @@ impl Process<'_> {
         begun.map_err(|error| not_started(&error))
     }
 
+    /// Its run is cancelled or has timed out, whatever status it ends with.
     fn stop(&self, why: &Stopped) {
+        self.all.withdraw_success(self.run.id().into());
         self.all.guardian.stop(&self.run, why.text(), self.interruption.grace());
     }
 

@@ -75,6 +75,12 @@ impl Checks {
         self.served.extend(self.ticks.get(&run).cloned());
     }
 
+    /// A restore has taken the data back, so the cluster owes nothing for what came before.
+    pub(super) fn forget_past(&mut self) {
+        let (created, following) = (std::mem::take(&mut self.created), std::mem::take(&mut self.following));
+        *self = Self { created, following, applied: std::mem::take(&mut self.applied), ..Self::default() };
+    }
+
     pub(super) fn note_report(&mut self, report: &RunReport) {
         if report.outcome == Outcome::Success {
             self.note_served(report.run);
@@ -90,6 +96,7 @@ impl World {
         self.check_holds(start, is_current);
         if is_current {
             self.check_guards(start);
+            self.check_restore_pause(start);
             self.check_drain(start, member);
         }
     }

@@ -557,6 +557,7 @@ impl World {
             }
             Output::Recover(epoch) => {
                 let then = move |world: &mut Self, values: Values| {
+                    world.check_restored(life, epoch, &values);
                     let stored = Stored::decode(&values);
                     world.process(life).unwrap().told.committed = values;
                     world.with_coordinator(life, |it, time| it.handle_stored(epoch, Ok(stored), time));

@@ -151,6 +151,7 @@ impl World {
         self.later(life, 200, move |world| {
             if let Some(attempt) = world.process(life).unwrap().attempts.get_mut(&run) {
                 attempt.cancelled.get_or_insert(by);
+                world.successes.remove(&run);
             }
         });
     }

@@ -115,6 +115,8 @@ impl Scenario {
         ..Self::MIXED
     };
     const CLOCKS_DELEGATED: Self = Self { name: "agent-clocks-delegated", delegates: true, ..Self::CLOCKS };
+    const RESTORES: Self = Self { name: "agent-restores", ..Self::MIXED };
+    const RESTORES_DELEGATED: Self = Self { name: "agent-restores-delegated", ..Self::DELEGATED };
     pub(super) const SINGLE: Self = Self {
         name: "agent-single",
         agents: 1,
@@ -133,7 +135,9 @@ impl Scenario {
     const RENAMES: Self = Self { name: "agent-renames", ..Self::MIXED };
     const UNSAVED: Self = Self { name: "agent-unsaved", ..Self::MIXED };
     const UNSAVED_DELEGATED: Self = Self { name: "agent-unsaved-delegated", ..Self::DELEGATED };
-    pub(super) const ALL: [Self; 20] = [
+    pub(super) const ALL: [Self; 22] = [
+        Self::RESTORES,
+        Self::RESTORES_DELEGATED,
         Self::CLOCKS_DELEGATED,
         Self::PAIR,
         Self::REPLACEMENTS,
@@ -191,6 +195,8 @@ impl Scenario {
             &["states moved"]
         } else if self.loses_states() {
             &["states rescued"]
+        } else if self.restores() {
+            &["restores"]
         } else if self.agents == 2 {
             &["changes of the witness"]
         } else if self.faults.contains(&Fault::Leave) {
@@ -200,6 +206,10 @@ impl Scenario {
         } else {
             &["events"]
         }
+    }
+
+    pub(super) fn restores(&self) -> bool {
+        [Self::RESTORES.name, Self::RESTORES_DELEGATED.name].contains(&self.name)
     }
 
     pub(super) fn has_holds(&self) -> bool {

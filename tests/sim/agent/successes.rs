@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use quorate_core::coordinator::success_of;
 use quorate_core::task::{RunId, Start};
 
 use super::scenario::MS;
@@ -23,8 +24,8 @@ pub(super) struct Success {
 
 impl World {
     pub(super) fn prepare_success(&mut self, life: Life, start: &Start) {
-        if start.tells_success(self.rules)
-            && let Some(message) = self.process(life).unwrap().cluster.success_message(start.run)
+        if let Some(success) = success_of(start, self.rules)
+            && let Some(message) = self.process(life).unwrap().cluster.success_message(success)
         {
             self.successes.insert(start.run, Success { life, message, ends: None, told: 0 });
         }

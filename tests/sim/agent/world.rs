@@ -16,6 +16,7 @@ use super::host::{Host, Input};
 use super::manual::Lab;
 use super::outages::Outages;
 use super::pause::Operator;
+use super::restores::Restores;
 use super::reviews::Reviews;
 use super::runs::{Child, Guardian};
 use super::scenario::{CALM_FROM, MODULE, MS, SECOND, Scenario};
@@ -64,6 +65,7 @@ pub(super) struct World {
     pub(super) orphans: Vec<(Life, Guardian)>,
     pub(super) successes: BTreeMap<RunId, Success>,
     pub(super) witness: Witness,
+    pub(super) restores: Restores,
     pub(super) outages: Outages,
     pub(super) clients: Clients,
     pub(super) operator: Operator,
@@ -111,6 +113,7 @@ impl World {
             orphans: Vec::new(),
             successes: BTreeMap::new(),
             witness: Witness::default(),
+            restores: Restores::default(),
             outages: Outages::default(),
             clients: Clients::default(),
             operator: Operator::default(),
@@ -152,13 +155,17 @@ impl World {
         if self.scenario.loses_states() {
             self.after(2 * SECOND, Self::import_resources);
         }
+        if self.scenario.restores() {
+            self.after(2 * SECOND, Self::operate_snapshots);
+        }
         self.run_until(CALM_FROM)?;
         let mut unmet = Ok(());
         while self.now < CALM_FROM + HEALS_WITHIN {
             self.run_until(self.now + 700 * MS)?;
             unmet = self.check_outcome();
             if unmet.is_ok() {
-                unmet = self.check_histories();
+                // A restore takes acknowledged changes back.
+                unmet = if self.scenario.restores() { Ok(()) } else { self.check_histories() };
                 break;
             }
         }

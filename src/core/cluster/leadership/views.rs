@@ -15,10 +15,10 @@ use super::{DeathNotice, Leadership, Released};
 use super::{PastLeaders, version};
 use crate::cluster::Feature;
 use crate::cluster::Now;
+use crate::cluster::Success;
 use crate::cluster::durable::Durable;
 use crate::cluster::lease::Lease;
 use crate::cluster::view::TiebreakerView;
-use crate::ids::RunId;
 
 impl Leadership {
     /// The present lease, only while this agent is an active leader.
@@ -149,9 +149,9 @@ impl Leadership {
         (Message { header: self.node.header(), body }, self.node.reachable())
     }
 
-    /// The message that a run of this process has succeeded, and the voters that get it.
-    pub fn success_message(&self, run: RunId) -> (Message, Vec<SocketAddr>) {
-        let body = Body::RunSucceeded { run: run.into_bytes() };
+    /// The message that a run has succeeded, and the voters that get it.
+    pub fn success_message(&self, Success { run, ticket }: Success) -> (Message, Vec<SocketAddr>) {
+        let body = Body::RunSucceeded { run: run.into_bytes(), ticket };
         let is_allowed = self.version() >= Feature::LateSuccess.since();
         let voters = self.node.voter_addrs(&self.node.quorum()).into_iter().filter(|_| is_allowed);
         (Message { header: self.node.header(), body }, voters.map(|(_, addr)| addr).collect())

@@ -27,6 +27,14 @@ impl Requests {
         self.served.extend(tickets.into_iter().map(|ticket| (ticket, error.map(str::to_owned))));
     }
 
+    /// A run of a former leader has served this promise. Returns who had requested it, if nobody has asked since.
+    pub(in crate::task) fn serve_former(&mut self, ticket: u64) -> Option<String> {
+        let promised = self.promised.take_if(|(promised, _)| *promised == ticket);
+        let waited = self.tickets.extract_if(.., |it| *it == ticket).count() > 0;
+        self.serve((promised.is_some() || waited).then_some(ticket), None);
+        promised.and_then(|(_, by)| by).or_else(|| self.asked_by.take_if(|_| waited && self.tickets.is_empty()))
+    }
+
     /// There will be no run for those who wait.
     pub(in crate::task) fn refuse(&mut self, why: &str) {
         let tickets = std::mem::take(&mut self.tickets);

@@ -34,6 +34,7 @@ impl Ending<'_> {
     /// The process of the attempt has ended.
     pub(super) fn handle(&mut self, outcome: Outcome) {
         let is_check = self.slot.run.as_ref().is_some_and(|run| run.trigger == Trigger::DriftCheck);
+        let skipped = self.slot.tick_during_run(self.at.wall).filter(|_| !matches!(outcome, Outcome::Interrupted(_)));
         match self.after_cancel(outcome) {
             outcome if self.slot.own_run().is_none() => self.tried(outcome),
             Outcome::Cancelled(by) => self.cut_short(CutShort::Cancelled, &by),
@@ -44,6 +45,10 @@ impl Ending<'_> {
             Outcome::Interrupted(why) => self.interrupted(&why),
             Outcome::Failure(cause) => self.failed(&cause),
             Outcome::TimedOut(text) => self.cut_short(CutShort::TimedOut, &text),
+        }
+        if let Some(tick) = skipped.filter(|_| self.slot.run.is_none()) {
+            let text = format!("was due at {tick} during its run: the ticks from then until now are skipped");
+            self.outbox.log(Level::Info, self.slot.name(), None, text);
         }
     }
 

@@ -1,0 +1,132 @@
+//! An operator who saves a snapshot, and later restores it into the same cluster while runs are active.
+//!
+//! The promises: a restore takes effect as a whole or not at all, an acknowledged one does, and nothing starts until the
+//! operator resumes. Runs from before it overlap with none after it.
+
+use quorate_core::cluster::leadership::restore::{DONE_KEY, PENDING_KEY, Restore, STAGED_PREFIX, staged_key};
+use quorate_core::commit::ProposeError;
+use quorate_core::coordinator::Request;
+use quorate_core::records::{PAUSE, Pause, Values};
+use quorate_core::restore::{self, Selection};
+use quorate_core::task::{Purpose, Start};
+use quorate_proto::message::Entry;
+use quorate_proto::{Epoch, codec};
+
+use super::scenario::{MS, SECOND};
+use super::world::{Life, World};
+
+/// Registers in one write. With few, faults come between the writes.
+const BATCH: usize = 6;
+
+#[derive(Debug, Default)]
+pub(super) struct Restores {
+    /// The snapshot, with the epoch of its leader.
+    saved: Option<(Epoch, Values)>,
+    /// The restores whose decision was proposed, with their registers.
+    proposed: Vec<(Restore, Values)>,
+    /// The newest restore that was acknowledged, and the newest that a leader has found complete.
+    acknowledged: Option<Restore>,
+    completed: Option<u64>,
+    is_paused: bool,
+}
+
+impl World {
+    pub(super) fn operate_snapshots(&mut self) {
+        self.soon(2 * SECOND, Self::operate_snapshots);
+        let Some(life) = self.leader() else { return };
+        let process = self.process(life).unwrap();
+        let (epoch, Some(shown)) = (process.lease.unwrap().epoch(), process.shown.clone()) else { return };
+        if shown.pause.is_some() {
+            self.restores.is_paused = false;
+            self.send_request(life, Request::Resume { by: self.caller(life) });
+        } else if self.is_calm() {
+        } else if self.restores.saved.is_none() || self.rng.percent(30) {
+            let save = move |world: &mut Self, mut values: Values| {
+                values.retain(|key, _| restore::is_saved(key));
+                if world.leader() == Some(life) && world.process(life).unwrap().lease.unwrap().epoch() == epoch {
+                    world.restores.saved = Some((epoch, values));
+                }
+            };
+            self.read(life, String::new(), Box::new(save));
+        } else {
+            self.begin_restore(life, epoch);
+        }
+    }
+
+    /// As `agent::backup::restores`.
+    fn begin_restore(&mut self, life: Life, epoch: Epoch) {
+        let (id, (saved, values), now) = (self.number(), self.restores.saved.clone().unwrap(), self.wall().to_utc());
+        let cluster = self.process(life).unwrap().cluster.view().cluster.unwrap();
+        let mut selection = Selection::new(cluster, cluster, saved);
+        let selected =
+            values.into_iter().filter_map(|(key, value)| Some((key.clone(), selection.select(&key, value)?)));
+        let mut values: Values = selected.collect();
+        let pause = PAUSE.put("", &Pause::new("operator".to_owned(), "restored".to_owned(), now, None));
+        values.insert(pause.key, pause.value.unwrap());
+        let first = restore::first_epoch(saved, epoch.next(), now.timestamp_millis().try_into().unwrap()).unwrap();
+        let decision = selection.decide(id, values.len() as u64, first, None);
+        let staged = values.iter().map(|(key, value)| Entry::new(staged_key(id, key), Some(value.clone()))).collect();
+        self.stage(life, epoch, staged, (decision, values));
+    }
+
+    fn stage(&mut self, life: Life, epoch: Epoch, mut staged: Vec<Entry>, restore: (Restore, Values)) {
+        if staged.is_empty() {
+            return self.decide_restore(life, epoch, restore);
+        }
+        let rest = staged.split_off(BATCH.min(staged.len()));
+        let then = move |world: &mut Self, outcome: Result<(), ProposeError>| {
+            let delay = world.rng.range(0, 60 * MS);
+            if outcome.is_ok() {
+                world.later(life, delay, move |world| world.stage(life, epoch, rest, restore));
+            }
+        };
+        self.propose(life, epoch, staged, Box::new(then));
+    }
+
+    fn decide_restore(&mut self, life: Life, epoch: Epoch, restore: (Restore, Values)) {
+        // The leader takes one restore at a time.
+        if self.is_calm()
+            || self.process(life).unwrap().cluster.registers().get(PENDING_KEY).is_some_and(|it| it.1.is_some())
+        {
+            return;
+        }
+        let (decision, entry) = (restore.0.clone(), Entry::new(PENDING_KEY, codec::encode(&restore.0).ok()));
+        self.trace(|| format!("n{} decides the restore {}", life.host + 1, decision.id));
+        self.restores.proposed.push(restore);
+        let then = move |world: &mut Self, outcome: Result<(), ProposeError>| {
+            world.restores.acknowledged = outcome.ok().map(|()| decision).or(world.restores.acknowledged.take());
+        };
+        self.propose(life, epoch, vec![entry], Box::new(then));
+    }
+
+    /// A new leader has read these registers.
+    pub(super) fn check_restored(&mut self, life: Life, epoch: Epoch, values: &Values) {
+        let done = values.get(DONE_KEY).map(|value| codec::decode_frame::<Restore>(value).unwrap().id);
+        let Restores { proposed, acknowledged, completed, .. } = &self.restores;
+        if self.leader() != Some(life) {
+            return;
+        }
+        if let Some(lost) = acknowledged.as_ref().filter(|it| done < Some(it.id) || epoch < it.epoch) {
+            return self.fail("restore", format!("epoch {epoch} begins with the restore {done:?}, not with {lost:?}"));
+        }
+        let Some((restore, wanted)) = proposed.iter().find(|(it, _)| done == Some(it.id) && done != *completed) else {
+            return;
+        };
+        let is_own = |key: &str| key.starts_with(STAGED_PREFIX) || key == DONE_KEY;
+        let is_restored = |key: &&String| !is_own(key) && !restore.kept.iter().any(|kept| key.starts_with(kept));
+        let mut keys = values.keys().chain(wanted.keys()).filter(is_restored);
+        if let Some(key) = keys.find(|key| values.get(*key) != wanted.get(*key)) {
+            return self.fail("restore", format!("after the restore {}, {key} is not as in the snapshot", restore.id));
+        }
+        (self.restores.completed, self.restores.is_paused) = (done, true);
+        self.stats.count("restores");
+        self.checks.forget_past();
+    }
+
+    /// The current leader starts an attempt.
+    pub(super) fn check_restore_pause(&mut self, start: &Start) {
+        if self.restores.is_paused && start.purpose == Purpose::Apply {
+            self.fail("restore", format!("{} of {} starts before the operator resumes", start.run, start.task));
+        }
+    }
+}
