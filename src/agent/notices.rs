@@ -30,7 +30,7 @@ use crate::report::metrics::Metrics;
 use crate::report::notify::{self, Kind, Notice, Sender, Subject, Undelivered};
 use crate::report::tasks_snapshot::TasksSnapshot;
 use crate::task::Trigger;
-use crate::task::report::CutShort;
+use crate::task::report::{CutShort, TaskReport};
 
 /// Register prefix of the delivered notices.
 const PREFIX: &str = "notified/";
@@ -158,7 +158,7 @@ impl Notifier {
             self.keep(lease, &delivered).await;
         }
         // Starts with the first entry of this epoch. The first entries repeat events of the epoch before.
-        let (mut place, mut looks) = ((lease.epoch().0, 0), true);
+        let (mut place, mut looks, mut looks_at_members) = ((lease.epoch().0, 0), true, true);
         while self.leads(lease) {
             let Some(batch) = self.events.after(Some(place), BATCH).filter(|batch| batch.epoch == place.0) else {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -172,7 +172,13 @@ impl Notifier {
             let is_former = |entry: &&Entry| is_of_former_epoch(entry, place.0);
             let (former, own) = batch.entries.split_at(batch.entries.iter().take_while(is_former).count());
             looks |= batch.gap;
-            let now = if former.len() < BATCH && std::mem::take(&mut looks) { self.now(place.0) } else { Vec::new() };
+            looks_at_members |= batch.gap;
+            let mut now =
+                if former.len() < BATCH && std::mem::take(&mut looks) { self.now(place.0) } else { Vec::new() };
+            // The present state of the members is newer than every event about them.
+            if batch.entries.is_empty() && std::mem::take(&mut looks_at_members) {
+                now.extend(self.members_now());
+            }
             for entry in former.iter().chain(&now).chain(own) {
                 if !self.send_notice(lease, entry, is_first, &mut delivered).await {
                     return;
@@ -207,14 +213,17 @@ impl Notifier {
         if let ClusterEvent::Member(MemberChange { id, state: Some(state), .. }) = &entry.happened {
             delivered.set(&down(id), *state == MemberState::Down);
         }
+        if let (Kind::Failure | Kind::Recovery, Subject::Task { task, .. }) = (notice.kind, &notice.subject) {
+            delivered.set(&failing(task), notice.kind == Kind::Failure);
+        }
         self.keep(lease, delivered).await;
         debug!("finished with the notice {}", notice.id);
         true
     }
 
-    /// The current state as entries. The former leader may not have reported it, or some entries were dropped.
+    /// The current state of the tasks as entries. The former leader may not have reported it, or some entries were dropped.
     fn now(&self, epoch: u64) -> Vec<Entry> {
-        let (tasks, cluster, at) = (self.tasks.borrow().clone(), self.cluster.borrow().clone(), clock::utc());
+        let (tasks, at) = (self.tasks.borrow().clone(), clock::utc());
         let mut events = Vec::new();
         for task in tasks.tasks.iter() {
             events.extend(TaskEvent::ends(task).filter(|end| end.result().is_some_and(|event| event.epoch == epoch)));
@@ -223,10 +232,13 @@ impl Notifier {
             let standing = standing.chain(tasks.plans.get(&task.name).cloned().map(Happened::Plan));
             events.extend(standing.map(|what| TaskEvent { task: task.name.clone(), what }));
         }
-        let mut all: Vec<_> = events.into_iter().map(|event| ClusterEvent::Task(Box::new(event))).collect();
-        let members = cluster.view.members.iter();
-        all.extend(members.map(|it| ClusterEvent::Member(it.into())));
-        all.into_iter().map(|happened| Entry { number: 0, at, happened }).collect()
+        events.into_iter().map(|event| Entry { number: 0, at, happened: ClusterEvent::Task(Box::new(event)) }).collect()
+    }
+
+    /// The same for the members.
+    fn members_now(&self) -> Vec<Entry> {
+        let (members, at) = (self.cluster.borrow().view.members.clone(), clock::utc());
+        members.iter().map(|it| Entry { number: 0, at, happened: ClusterEvent::Member(it.into()) }).collect()
     }
 
     async fn keep(&self, lease: Lease, delivered: &Delivered) {
@@ -272,10 +284,23 @@ impl Notifier {
         }
     }
 
+    /// The recovery of a task whose newest run has succeeded, although the last notice told of a failure. The first success
+    /// is not among the results that a new leader repeats.
+    fn lost_recovery(&self, entry: &Entry, delivered: &Delivered) -> Option<About> {
+        let ClusterEvent::Task(event) = &entry.happened else { return None };
+        let (task, run) = (&event.task, event.result().filter(|run| run.success && run.cut_short.is_none())?);
+        let is_newest = |it: &Arc<TaskReport>| it.name == *task && it.events.first().is_some_and(|it| it.id == run.id);
+        if !delivered.has(&failing(task)) || !self.tasks.borrow().tasks.iter().any(is_newest) {
+            return None;
+        }
+        about_task(&TaskEvent { task: task.clone(), what: Happened::Ended { event: run.clone(), recovers: true } })
+    }
+
     /// The notice of this block about an entry, if there is one.
     fn notice(&self, entry: &Entry, epoch: u64, delivered: &Delivered) -> Option<Notice> {
         let cluster = self.cluster.borrow().clone();
-        let (kind, id, subject, text, detail) = about(entry, epoch, delivered)?;
+        let (kind, id, subject, text, detail) =
+            about(entry, epoch, delivered).or_else(|| self.lost_recovery(entry, delivered))?;
         self.sender.settings().on.contains(&kind).then(|| Notice {
             id,
             kind,
@@ -297,6 +322,11 @@ fn rfc3339(at: DateTime<Utc>) -> String {
 /// The id that is in the list while the last notice about the member said that it is down.
 fn down(id: &MemberId) -> String {
     format!("down-{id}")
+}
+
+/// The id that is in the list while the last notice about a run of the task said that it has failed.
+fn failing(task: &str) -> String {
+    format!("failing-{task}")
 }
 
 /// Whether this is the end of a run of another epoch.

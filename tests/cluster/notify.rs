@@ -143,3 +143,23 @@ fn each_outage_of_a_member_has_its_notices() {
     }
     site.end();
 }
+
+#[test]
+fn a_recovery_is_told_although_the_next_leader_knows_only_later_successes() {
+    let (port, received) = receiver();
+    let (site, flag) = failing(port);
+    eventually("the failure is delivered", || ids(&received, "failure").len() + ids(&received, "leader").len() > 2);
+    site[0].wait_log(&format!("finished with the notice {}", ids(&received, "failure")[0]));
+    std::fs::write(&flag, "").unwrap();
+    {
+        // The receiver waits for this lock before it answers.
+        let _hangs = received.lock().unwrap();
+        for _ in 0..7 {
+            assert!(site.command(0, &["task", "run", "-wait", "web"]).status.success());
+        }
+        site[0].kill();
+        site.wait_leader(1, &[1, 2]);
+    }
+    site[1].wait_log("notice delivered: task web is successful again");
+    site.end();
+}
