@@ -43,6 +43,7 @@ pub(crate) fn view(epoch: u64, members: &[(&str, MemberState)]) -> View {
         voters_alive: members.len(),
         voter_set: std::sync::Arc::default(),
         founded_paused: false,
+        restored: Epoch(0),
         strands_learners: false,
         needed: members.len() / 2 + 1,
         formed: true,

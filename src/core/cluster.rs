@@ -139,6 +139,7 @@ impl Cluster {
             voters_alive: 0,
             voter_set: Arc::default(),
             founded_paused: false,
+            restored: Epoch(0),
             strands_learners: false,
             needed: 0,
             formed: false,

@@ -49,6 +49,7 @@ pub(super) fn follower() -> ClusterSnapshot {
         voters_alive: 3,
         voter_set: std::sync::Arc::default(),
         founded_paused: false,
+        restored: Epoch(0),
         strands_learners: false,
         needed: 2,
         formed: true,

@@ -94,7 +94,8 @@ impl Cluster {
     }
 
     pub(crate) fn lead(&self, leader: &str, epoch: u64) {
-        let leadership = Leadership { leader: id(leader), epoch: Epoch(epoch), cluster: ClusterId([7; 16]) };
+        let leadership =
+            Leadership { leader: id(leader), epoch: Epoch(epoch), cluster: ClusterId([7; 16]), restored: Epoch(0) };
         self.fake.0.lock().unwrap().leadership = Some(leadership);
     }
 

@@ -273,6 +273,7 @@ impl Cluster {
             mode: self.settings.mode,
             formed: self.leadership.is_formed(),
             founded_paused: self.leadership.was_founded_paused(),
+            restored: self.leadership.restored(),
             strands_learners: way_out.is_some(),
             cluster: self.leadership.durable().cluster,
             reason,

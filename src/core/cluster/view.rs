@@ -155,6 +155,8 @@ pub struct View {
     pub formed: bool,
     /// A founder asked that the cluster begins with a pause.
     pub founded_paused: bool,
+    /// The first epoch after the last restore of a snapshot. 0: there was none.
+    pub restored: Epoch,
     /// There are learners, and no majority that could give them a vote. `reason` names the way out.
     pub strands_learners: bool,
     /// The cluster's own id, since the founding.

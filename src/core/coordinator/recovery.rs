@@ -288,7 +288,8 @@ impl Recovery {
         self.former.contains_key(task)
     }
 
-    /// Gives up the wait for a run that goes on under this leader, if its task waits for exactly that run (D7).
+    /// Gives up the wait for a run that goes on under this leader, if its task waits for exactly that run (D7). No run
+    /// goes on after the restore of a snapshot.
     pub(super) fn adopt(
         &mut self,
         task: &TaskName,
@@ -302,7 +303,10 @@ impl Recovery {
         let is_it =
             inherited.may_be_adopted(delegation::Rules::default(), run, &from.id, from.boot, state.time.now.mono);
         let is_its_own = state.roster.has(task) && state.lacks_former_end.contains(task);
-        let can_go_on = is_its_own && !state.tasks.has_run(task) && !state.undecodable.contains_key(task);
+        let can_go_on = is_its_own
+            && entered.epoch >= state.view.restored
+            && !state.tasks.has_run(task)
+            && !state.undecodable.contains_key(task);
         if is_it && can_go_on { self.former.remove(task) } else { None }
     }
 

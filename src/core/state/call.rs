@@ -29,6 +29,8 @@ pub struct Leadership {
     pub epoch: Epoch,
     /// Its cluster.
     pub cluster: ClusterId,
+    /// Runs of lower epochs are from before the restore of a snapshot.
+    pub restored: Epoch,
 }
 
 /// The caller.

@@ -123,6 +123,7 @@ impl RequestContext<'_> {
     /// `errored.tfstate`.
     fn admit(&self, token: Token) -> Result<(), StateAnswer> {
         let why = match (self.fence, self.document.fence) {
+            _ if token.epoch < self.leadership.restored => "a snapshot was restored since it began".to_owned(),
             (None, _) => "no run of it is in the journal".to_owned(),
             (Some(fence), _) if fence.token != token => {
                 format!("its newest run was started in epoch {}", fence.token.epoch)
@@ -359,6 +360,9 @@ impl RequestContext<'_> {
         current: Option<Vec<u8>>,
     ) -> Result<(), StateAnswer> {
         let conflict = |why: &str| Err(StateAnswer::Conflict(why.to_owned()));
+        if aside.token.epoch != Epoch(0) && aside.token.epoch < self.leadership.restored {
+            return conflict("a snapshot was restored after that run had read the state");
+        }
         let Some(version) = self.document.version(None) else {
             let is_first = self.document.newest == 0 && self.document.fence.is_some();
             return if is_first { Ok(()) } else { conflict("the state of this task is not in the cluster") };

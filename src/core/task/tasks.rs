@@ -1196,7 +1196,8 @@ fn waits_for(slot: &Slot, sources: &Sources, stopping: bool) -> String {
     if stopping {
         "for the next leader".to_owned()
     } else if slot.is_paused() {
-        "until the pause ends".to_owned()
+        let has_failed = slot.run.as_ref().is_some_and(|run| !run.causes.is_empty());
+        format!("until the pause ends{}", if has_failed { ", after an attempt that has failed" } else { "" })
     } else if let Some(lacking) = sources.lacks(slot) {
         lacking
     } else if let Some(guard) = &slot.obstacles.guard {

@@ -60,7 +60,7 @@ impl ClusterState {
             // The view is the first to show that a leadership is lost, with its writes of unknown outcome.
             let view = own_view.borrow();
             let cluster = view.cluster.filter(|_| view.leader.as_ref() == Some(&me))?;
-            Some(Leadership { leader: me.clone(), epoch: lease.epoch(), cluster })
+            Some(Leadership { leader: me.clone(), epoch: lease.epoch(), cluster, restored: view.restored })
         });
         let handler = StateHandler::new(LocalRegisters { replica, leading, holds, views: views.clone() }, mode);
         Self { messages: Messages { handler, views, control } }

@@ -603,7 +603,10 @@ impl World {
             Output::AskForRemoval(leader) => self.remove_voter(life, host_of(leader)),
             Output::StopExecuting(_) => process.executor.stop(),
             Output::RunEnded(report) => self.checks.note_report(&report),
-            Output::Delegated { is_adopted: true, .. } => self.stats.count("adoptions"),
+            Output::Delegated { run, is_adopted: true, .. } => {
+                self.stats.count("adoptions");
+                self.check_adoption(life, run);
+            }
             Output::RunFound { .. } => self.stats.count("runs found interrupted"),
             _ => {}
         }

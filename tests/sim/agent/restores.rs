@@ -1,14 +1,14 @@
 //! An operator who saves a snapshot, and later restores it into the same cluster while runs are active.
 //!
 //! The promises: a restore takes effect as a whole or not at all, an acknowledged one does, and nothing starts until the
-//! operator resumes. Runs from before it overlap with none after it.
+//! operator resumes. Runs from before it do not go on, and overlap with none after it.
 
 use quorate_core::cluster::leadership::restore::{DONE_KEY, PENDING_KEY, Restore, STAGED_PREFIX, staged_key};
 use quorate_core::commit::ProposeError;
 use quorate_core::coordinator::Request;
 use quorate_core::records::{PAUSE, Pause, Values};
 use quorate_core::restore::{self, Selection};
-use quorate_core::task::{Purpose, Start};
+use quorate_core::task::{Purpose, RunId, Start};
 use quorate_proto::message::Entry;
 use quorate_proto::{Epoch, codec};
 
@@ -121,6 +121,14 @@ impl World {
         (self.restores.completed, self.restores.is_paused) = (done, true);
         self.stats.count("restores");
         self.checks.forget_past();
+    }
+
+    /// A leader lets a run of a former one go on.
+    pub(super) fn check_adoption(&mut self, life: Life, run: RunId) {
+        let restored = self.process(life).unwrap().cluster.view().restored;
+        if self.children.values().any(|child| child.start.run == run && child.start.epoch < restored) {
+            self.fail("restore", format!("{run} goes on after a restore"));
+        }
     }
 
     /// The current leader starts an attempt.

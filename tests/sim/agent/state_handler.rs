@@ -48,7 +48,7 @@ impl World {
         let process = self.process(life)?;
         let (lease, view) = (process.lease.filter(|lease| lease.is_live(Duration::ZERO, now))?, process.cluster.view());
         let leader = view.leader.clone().filter(|leader| *leader == view.observer)?;
-        Some(Leadership { leader, epoch: lease.epoch(), cluster: view.cluster? })
+        Some(Leadership { leader, epoch: lease.epoch(), cluster: view.cluster?, restored: view.restored })
     }
 
     fn is_served(&mut self, served: &Served) -> bool {

@@ -110,8 +110,7 @@ impl World {
 
     fn handle_state_answer(&mut self, number: u64, step: Step, answer: StateAnswer) {
         self.trace(|| format!("terraform {number}: {step:?}: {answer:?}"));
-        let (resource, loses_states, restores) =
-            (self.number(), self.scenario.loses_states(), self.scenario.restores());
+        let (resource, loses_states) = (self.number(), self.scenario.loses_states());
         let Some(child) = self.children.get_mut(&number) else { return };
         let Some(apply) = child.apply.as_mut().filter(|apply| apply.step == step) else { return };
         apply.ask_at = 0;
@@ -119,8 +118,6 @@ impl World {
             (_, StateAnswer::NoLeader(_) | StateAnswer::Unknown(_)) => step,
             (Step::Put, StateAnswer::Fenced { .. }) if loses_states => return self.leave_state(number),
             (_, StateAnswer::Fenced { .. }) => Step::Over(false),
-            // The restore has replaced its lock.
-            (_, StateAnswer::Conflict(_) | StateAnswer::Locked { .. }) if restores => Step::Over(false),
             (Step::Lock, StateAnswer::Done) => Step::Get,
             (Step::Get, answer @ (StateAnswer::Content { .. } | StateAnswer::Nothing)) => {
                 if let StateAnswer::Content { content, .. } = answer {

@@ -87,6 +87,11 @@ impl Leadership {
         replaced::lost_clusters(&self.node)
     }
 
+    /// The first epoch after the last complete restore. 0: there was none.
+    pub fn restored(&self) -> Epoch {
+        self.node.acceptor.last_restore().map_or(Epoch(0), |restore| restore.epoch)
+    }
+
     /// The witness in Consul, as far as this agent knows it.
     pub fn tiebreaker(&self) -> Option<TiebreakerView> {
         tiebreaker::status::view(&self.node, &self.election)

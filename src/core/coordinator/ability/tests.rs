@@ -125,6 +125,7 @@ impl Leader {
             voter_set: std::sync::Arc::default(),
             formed: true,
             founded_paused: false,
+            restored: Epoch(0),
             strands_learners: false,
             cluster: None,
             held: true,

@@ -123,3 +123,15 @@ fn sizes_near_the_limit_mark_and_sizes_above_it_hold() {
         assert_eq!(world.placed(Caller::Agent(agent("a1")), report), [(reason, true)]);
     }
 }
+
+#[test]
+fn a_run_from_before_a_restore_does_not_replace_the_restored_state() {
+    let mut world = World::new();
+    world.begin_apply(token(1, 1));
+    world.put(token(1, 1), "i", with(1, &["old"]));
+    world.restored = Epoch(2);
+    assert!(matches!(world.put(token(1, 1), "i", with(2, &["new"])), StateAnswer::Fenced { .. }));
+    assert!(matches!(world.rescue(token(1, 1), with(2, &["new"])), StateAnswer::Conflict(_)));
+    world.begin_apply(token(2, 2));
+    assert_eq!(world.rescue(token(2, 2), with(2, &["new"])), StateAnswer::Done);
+}
