@@ -1,8 +1,9 @@
 //! The whole agent under simulated faults: the real coordinator, commit queue, state decisions and cluster core.
 //!
 //! Only the world is simulated. `host` drives the pure parts as `peer::gossip` and `agent::driver` do, `runs` is the runner
-//! with its guardian, which tells late `successes`, `executor` the messages of a member that executes runs, and `terraform` a Terraform whose resources
-//! are not idempotent, with its `state_handler`. `clients` and `faults` make things happen, `checks` judges them.
+//! with its guardian, `successes` what that guardian tells, `executor` the messages of a member that executes runs, and
+//! `terraform` a Terraform whose resources are not idempotent, with its `state_handler`.
+//! `clients` and `faults` make things happen, `checks` judges them.
 //! `outages` takes Consul from some agents, `pause` and `holds` keep runs from starting. `reviews`, `guards`, `manual` and
 //! `renames` each add a task with its operator and its promises. In `unsaved`, applies leave their states in files.
 //! Two agents have a `witness` in Consul, `replacements` changes the voters, and `restores` takes the data back to a snapshot.
@@ -62,7 +63,9 @@ fn a_band_of_seeds_keeps_every_promise_of_the_agent() {
         // A band in which nothing happened proves nothing.
         let due = ["processes", "ticks", "first runs", "changes acknowledged", "reads", "states stored"];
         assert!(trace || due.iter().all(|what| band.stats.get(what) > 0), "{}: {}", scenario.name, band.stats);
-        let is_missing = |what: &&&str| band.runs >= usual && band.stats.get(what) == 0;
+        // Twenty seeds can miss a rare event by chance, so more of them look for it.
+        let happens = |what: &str| (from + seeds..from + seeds + 300).any(|seed| run(seed).stats.get(what) > 0);
+        let is_missing = |what: &&&str| band.runs >= usual && band.stats.get(what) == 0 && !happens(what);
         assert_eq!(scenario.due().iter().find(is_missing), None, "{}: this never happened", scenario.name);
     }
 }
@@ -151,10 +154,12 @@ fn removing_any_rule_of_the_agent_breaks_a_promise() {
 #[test]
 fn a_task_without_its_guards_or_its_drift_checks_breaks_their_promise() {
     let unguarded = Scenario { weaken: |task| task.guards = Guards::default(), ..Scenario::OPERATED };
-    let unchecked = Scenario { weaken: |task| task.run.drift = None, ..Scenario::OPERATED };
+    // After a fault the task mostly runs anyway, which corrects the drift too.
+    let unchecked = Scenario { weaken: |task| task.run.drift = None, faults: &[], ..Scenario::OPERATED };
     for (scenario, promise) in [(unguarded, "guard"), (unchecked, "drift")] {
         let run = |seed| run(&scenario, Rules::default(), seed, false);
         let band = run_band(scenario.name, 1..200, run, |found| found.invariant == promise);
+        println!("{promise}: {band}");
         assert!(band.failures.iter().any(|found| found.violation.invariant == promise), "{promise}: {band}");
     }
 }
