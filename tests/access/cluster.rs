@@ -112,6 +112,8 @@ fn the_caller_travels(site: &ApiSite, root: &str, reader: &str, operator: &str, 
 }
 
 fn secrets_are_nowhere(site: &ApiSite, secrets: &[&str]) {
+    // The search works: it finds other log lines about tokens.
+    until("a token is in a log", || (0..3).any(|agent| site[agent].log().contains("token created")));
     for secret in secrets {
         for part in [&secret[4..], &secret[4..68]] {
             assert_eq!(site.files_with(part), Vec::<std::path::PathBuf>::new(), "a secret is in a log or in a store");
@@ -121,8 +123,6 @@ fn secrets_are_nowhere(site: &ApiSite, secrets: &[&str]) {
         let (_, metrics) = (0, site.admin(agent, &["token", "list", "-json"]));
         assert!(!stdout(&metrics).contains("hash") && !stdout(&metrics).contains("qrt_"), "{metrics:?}");
     }
-    // The search works: it finds other log lines about tokens.
-    assert!((0..3).any(|agent| site[agent].log().contains("token created")));
 }
 
 #[test]

@@ -117,6 +117,8 @@ fn a_log_is_followed_on_any_agent_and_outlives_its_leader() {
         let found = runs(&site, 1, &root, task);
         found.iter().filter(|run| run["log"]["open"] == false).map(|run| text(&run["id"])).collect::<Vec<_>>()
     };
+    // Logs are stored in the order of their ends, so a majority has this one when old logs of `count` are removed.
+    until("the flood is over", || !ended("flood").is_empty());
     // A run that still waits for its start would also serve the requests that come meanwhile.
     let over = || runs(&site, 1, &root, "count").iter().filter(|run| run["state"] == "ended").count();
     for number in 1..=5 {
@@ -127,7 +129,6 @@ fn a_log_is_followed_on_any_agent_and_outlives_its_leader() {
     until("three logs are left", || ended("count").len() == 3);
     until("all runs are told", || runs(&site, 1, &root, "count").len() == 6);
     assert!(logs(&site, 1, &root, &["count"]).contains("\nthis is run 6\n"));
-    until("the flood is over", || !ended("flood").is_empty());
     let flood = logs(&site, 2, &root, &["flood"]);
     assert!(flood.contains("\nthe beginning\n") && flood.contains("\nthe end\n"), "{}", flood.len());
     assert!(flood.contains(" bytes are left out here") && flood.len() < 40_000, "{}", flood.len());

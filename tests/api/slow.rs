@@ -101,7 +101,8 @@ fn a_head_that_is_too_long_is_refused_and_a_long_one_is_not() {
         stream.read_exact(&mut answer).map(|()| String::from_utf8_lossy(&answer).into_owned())
     };
     assert_eq!(send(30 << 10).unwrap(), "HTTP/1.1 200");
-    assert!(send(100 << 10).is_ok_and(|answer| answer == "HTTP/1.1 431") || send(100 << 10).is_err());
+    let refused = send(100 << 10);
+    assert!(refused.as_ref().ok().is_none_or(|answer| answer == "HTTP/1.1 431"), "{refused:?}");
     assert_eq!(send(30 << 10).unwrap(), "HTTP/1.1 200");
     site.end();
 }

@@ -40,7 +40,7 @@ fn a_member_that_missed_the_removal_is_refused_and_returns_with_the_new_key() {
         (0..2).any(|number| site[number].log().contains("encrypted with a key that is not in the ring"))
     });
     let unknown = "quorate_packets_dropped_total{reason=\"unknown_key\"}";
-    assert!((0..2).any(|number| metric(&site, number, unknown) > 0));
+    eventually("a1 or a2 counts it", || (0..2).any(|number| metric(&site, number, unknown) > 0));
     let view = site.view(0).unwrap();
     assert!(view.members.iter().any(|member| member.id == "a3" && !member.healthy), "it is a stranger");
     assert_eq!(site.view(2).unwrap().leader, None);

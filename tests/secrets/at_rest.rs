@@ -3,7 +3,7 @@
 
 use serde_json::json;
 use test_support::files::files_with;
-use test_support::{Site, eventually};
+use test_support::{Site, eventually, until};
 
 /// This text is repeated in a value that is large enough for a file in `blobs`.
 const MARK: &str = "mark-Tz6uY1";
@@ -88,7 +88,7 @@ fn state_is_unreadable_on_disks_and_readable_by_any_leader_with_the_key() {
         made.display(),
     );
     site.found();
-    eventually("the task has run", || events(&site, 0).first().is_some_and(|event| event.0));
+    until("the task has run", || events(&site, 0).first().is_some_and(|event| event.0));
     for number in 0..3 {
         let (status, body) = state(&site, number);
         assert!(status == 200 && body.contains(MARK), "{status} {body}");
@@ -243,7 +243,7 @@ fn a_wrong_key_is_reported_and_loses_nothing_and_keys_are_rotated_by_a_list() {
     );
     // At first the values are stored in plain text.
     site.found();
-    eventually("the task has run", || events(&site, 0).first().is_some_and(|event| event.0));
+    until("the task has run", || events(&site, 0).first().is_some_and(|event| event.0));
     assert!(!files_with(&site[0].data().join("blobs"), MARK).is_empty(), "it is there to be found");
 
     std::fs::write(&keys, KEYS[0]).unwrap();

@@ -9,6 +9,7 @@ use serde_json::json;
 use test_support::{Agent, Sandbox, free_port, poll};
 
 use super::planted::{self, ENV, MARK, assert_clean};
+use super::runs::wait_idle;
 use super::vault::Vault;
 
 #[test]
@@ -24,6 +25,8 @@ fn a_planted_secret_is_in_no_output() {
     let failed = agent.event("cmd")["error"]["message"].to_string();
     assert!(failed.contains("(sensitive value) (sensitive value)"), "{failed}");
     run(&["task", "run", "net"]);
+    // This run replaces the plan that the run of the take-over has made.
+    wait_idle(&agent, "net");
     let plan = poll(|| Some(agent.call("GET", "/v1/tasks/net/plan", None)).filter(|(status, _)| *status == 200)).1;
     assert!(plan.contains("(sensitive value)") && plan.contains("\"on\":true"), "{plan}");
     read_routes(&agent);

@@ -1,7 +1,14 @@
 //! Runs on request.
 
 use serde_json::Value;
-use test_support::{Agent, Sandbox, poll};
+use test_support::{Agent, Sandbox, poll, until};
+
+/// Waits until a task has no run and waits for none.
+#[track_caller]
+pub(crate) fn wait_idle(agent: &Agent, name: &str) {
+    let path = format!("/v1/cluster/tasks?task={name}");
+    until(&format!("{name} is idle"), || agent.json(&path)["tasks"][0]["activity"]["state"] == "idle");
+}
 
 /// Asks for a run and waits for its event.
 #[track_caller]

@@ -4,7 +4,7 @@ use std::os::unix::fs::MetadataExt as _;
 
 use test_support::Sandbox;
 
-use super::runs::run_now;
+use super::runs::{run_now, wait_idle};
 
 const SCHEDULE: &str = "condition \"schedule\" { cron = \"0 0 1 1 *\" }";
 /// A user that every machine has.
@@ -60,6 +60,8 @@ fn terraform_runs_as_its_user_in_a_directory_of_theirs_also_when_that_was_the_ag
     for (more, uid) in [("", "0"), ("run_as = \"nobody\"", "65534"), ("run_as = \"1:1\"\n  no_new_privs = true", "1")] {
         let agent = sandbox.start(&config(more));
         agent.wait_leading();
+        // Until the run of the take-over has ended, the newest event is that of the agent before.
+        wait_idle(&agent, "net");
         let first = agent.event("net");
         assert_eq!(first["success"], true, "{more}: {first}");
         let ran = run_now(&agent, &sandbox, "net");

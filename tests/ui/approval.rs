@@ -37,6 +37,8 @@ fn a_plan_is_read_and_approved_or_rejected() {
     assert!(browser.run("return document.querySelectorAll('.plan .f-green').length").as_u64() > Some(1));
     screenshot(&browser, 1000, 1000);
     fits(&browser, "a plan");
+    // A plan is shown before its run has ended, and cannot be approved until then.
+    until("the run is over", || task(&site, "net")["activity"]["state"] == "idle");
     browser.press("Approve");
     browser.wait_for("2 to add, 0 to change, 0 to destroy. Exactly this plan is applied, or none.");
     browser.press("Apply it");

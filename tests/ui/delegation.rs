@@ -36,7 +36,7 @@ fn loads_drains_and_tasks_without_an_executor_are_on_the_page() {
     browser.go(&page(&site, 1, "tasks/third"));
     browser.wait_for("a3 ran it last");
     browser.go(&page(&site, 1, "tasks/lost"));
-    browser.wait_for("Where");
+    browser.wait("the page of lost", |page| page.contains("Task lost") && page.contains("Where"));
     assert_quiet(&browser, &ours);
 
     browser.go(&page(&site, 1, "cluster"));
