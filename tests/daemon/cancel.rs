@@ -3,6 +3,8 @@
 use serde_json::{Value, json};
 use test_support::{Agent, Sandbox, poll};
 
+use super::support::script;
+
 /// Writes its process id and then runs for ever. Tests put their trap for SIGINT in front.
 const HANG: &str = "echo $$ > pid; while :; do sleep 0.05; done";
 
@@ -67,8 +69,7 @@ fn a_command_that_ignores_the_interrupt_is_killed_after_its_grace() {
 fn a_command_whose_program_does_not_begin_can_be_cancelled() {
     const HOLD: &str = "$SIG{IO} = 'IGNORE'; open(F, '<', 'held') or die; fcntl(F, 1024, 1) or die $!; sleep 100";
     let sandbox = Sandbox::new();
-    let program = sandbox.file("held", "#!/bin/sh\n: > ran\n");
-    std::fs::set_permissions(&program, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+    let program = script(&sandbox, "held", "#!/bin/sh\n: > ran\n");
     let mut holder = std::process::Command::new("perl");
     let mut holder = holder.args(["-e", HOLD]).current_dir(sandbox.path("")).spawn().unwrap();
     poll(|| std::fs::read_to_string("/proc/locks").unwrap().contains(&format!(" {} ", holder.id())).then_some(()));

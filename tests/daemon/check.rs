@@ -1,8 +1,8 @@
 //! `quorate config check` as an operator runs it: what it finds on the machine, and its exit code.
 
-use std::os::unix::fs::PermissionsExt as _;
-
 use test_support::Sandbox;
+
+use super::support::script;
 
 const MODULE: &str =
     "task {\n  name = \"net\"\n  module = \"./module\"\n  condition \"schedule\" { cron = \"@daily\" }\n}\n";
@@ -11,12 +11,9 @@ const MODULE: &str =
 fn terraform_is_looked_for() {
     let sandbox = Sandbox::new();
     sandbox.file("module/main.tf", "variable \"services\" {}\n");
-    sandbox.file("bin/terraform", "#!/bin/sh\necho '{\"terraform_version\":\"1.9.8\"}'\n");
-    sandbox.file("old/terraform", "#!/bin/sh\necho '{\"terraform_version\":\"0.12.31\"}'\n");
+    script(&sandbox, "bin/terraform", "#!/bin/sh\necho '{\"terraform_version\":\"1.9.8\"}'\n");
+    script(&sandbox, "old/terraform", "#!/bin/sh\necho '{\"terraform_version\":\"0.12.31\"}'\n");
     sandbox.file("none/README", "");
-    for program in ["bin/terraform", "old/terraform"] {
-        std::fs::set_permissions(sandbox.path(program), std::fs::Permissions::from_mode(0o755)).unwrap();
-    }
     let command = MODULE.replace("module = \"./module\"", "command = [\"true\"]");
     for (tasks, path, code, expected) in [
         (MODULE, "bin", 0, "driver   Terraform 1.9.8 at "),

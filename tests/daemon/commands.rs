@@ -252,6 +252,10 @@ fn a_schedule_begins_with_the_creation_and_ends_with_the_deletion() {
     poll(|| (agent.events("clock").len() > 2).then_some(()));
     assert!(cli(&sandbox, &agent, &["task", "delete", "-auto-approve", "clock"], "").status.success());
     poll(|| (agent.call("GET", "/v1/tasks/clock", None).0 == 404).then_some(()));
+    // The log is written a moment later. With a newer line it has those of all runs.
+    let later = json!({"name": "later", "command": ["true"], "condition": {"schedule": {"cron": NEVER}}});
+    assert_eq!(agent.post("/v1/tasks", &json!({"task": later}).to_string()).0, 201);
+    agent.wait_log("task created through the API task=\"later\"");
     let runs = || agent.log().matches("running task task=\"clock\"").count();
     let seen = runs();
     std::thread::sleep(Duration::from_millis(2200));

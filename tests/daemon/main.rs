@@ -10,6 +10,7 @@ mod input;
 mod large;
 mod process;
 mod socket;
+mod support;
 mod syslog;
 mod tasks;
 mod tls;

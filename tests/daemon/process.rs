@@ -63,6 +63,8 @@ fn a_second_start_on_the_same_state_changes_nothing() {
     let before = std::fs::read(&state).unwrap();
     let agent = sandbox.start(config);
     agent.wait_leading();
+    // The event of the first start is there at once.
+    poll(|| (agent.json("/v1/cluster/tasks")["tasks"][0]["activity"]["state"] == "idle").then_some(()));
     assert_eq!(agent.event("net")["success"], true);
     assert!(agent.stop().success());
     assert_eq!(std::fs::read(&state).unwrap(), before);

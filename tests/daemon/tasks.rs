@@ -7,6 +7,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use test_support::{Agent, Sandbox, poll};
 
+use super::support::script;
+
 /// Writes a file, and has a second resource for plans to count.
 const MODULE: &str = r#"variable "services" {}
 variable "out" {}
@@ -139,16 +141,16 @@ fn an_earlier_request_does_not_enable_a_disabled_task() {
     let path = std::env::var_os("PATH").unwrap();
     let real = std::env::split_paths(&path).map(|dir| dir.join("terraform")).find(|file| file.is_file()).unwrap();
     // Every call of Terraform waits, except `version`.
-    let slow = sandbox.file(
+    script(
+        &sandbox,
         "bin/terraform",
-        format!(
+        &format!(
             "#!/bin/sh\n[ \"$1\" = version ] || {{ : > {}; while [ ! -e {} ]; do sleep 0.05; done; }}\nexec {} \"$@\"\n",
             begun.display(),
             go.display(),
             real.display()
         ),
     );
-    std::fs::set_permissions(slow, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
     let agent = sandbox.start(&format!(
         "driver \"terraform\" {{ path = \"bin\" }}\ntask {{\n  name = \"flag\"\n  enabled = false\n  module = \"./empty\"\n  \
          condition \"schedule\" {{ cron = \"{NEVER}\" }}\n}}\n"

@@ -77,15 +77,18 @@ fn a_follower_forwards_to_the_leader_with_or_without_tls() {
             places[i].begin(&["start", "-config-file", "agent.hcl"])
         })
         .collect();
-    let ask = |i: usize| match i {
-        2 => Ok(agents[2].call("GET", "/v1/tasks/one", None)),
-        i => get(agents[i].addr, "/v1/tasks/one", Some("ca.pem"), None, &places[i]),
+    let ask = |i: usize, path: &str| match i {
+        2 => Ok(agents[2].call("GET", path, None)),
+        i => get(agents[i].addr, path, Some("ca.pem"), None, &places[i]),
     };
     let led = |i: usize| agents[i].log().contains("this agent leads");
-    // Before an agent leads, each agent answers from its own copy.
-    poll(|| (0..3).any(led).then_some(()));
+    // Until an agent knows a leader that has read the tasks, it answers from its own copy.
+    let knows = |i: usize| ask(i, "/leader").is_ok_and(|(status, body)| status == 200 || body.contains(" follows "));
+    poll(|| ((0..3).any(led) && (0..3).all(knows)).then_some(()));
     for i in [1, 2, 0] {
-        poll(|| ask(i).is_ok_and(|(status, body)| status == 200 && body.contains("\"one\"")).then_some(()));
+        poll(|| {
+            ask(i, "/v1/tasks/one").is_ok_and(|(status, body)| status == 200 && body.contains("\"one\"")).then_some(())
+        });
     }
     assert_eq!((0..3).filter(|i| led(*i)).count(), 1, "the others were asked as followers");
 }

@@ -11,8 +11,9 @@ use quorate::guardian::{Containment, Datagram, Guardian, GuardianEvent, OnDeath}
 use rustix::process::{Resource, Rlimit, Signal, kill_process_group, prlimit};
 use test_support::eventually;
 use test_support::wait::LIMIT;
+use tokio::sync::Mutex;
 
-use crate::support::{BOTH, GuardianClient, alive, exists, lease, long_lease, marker, pid_of, shell, signal};
+use crate::support::{BOTH, GuardianClient, alive, exists, lease, long_lease, marker, pid_of, shell, signal, sleeping};
 
 const NOBODY: [u32; 0] = [];
 const SEALED: &[u8] = b"sealed release";
@@ -24,6 +25,9 @@ const SCRIPT: &str = "QUORATE_TEST_SCRIPT";
 const PEER: &str = "QUORATE_TEST_PEER";
 const LEASE_MS: &str = "QUORATE_TEST_LEASE_MS";
 const NO_CGROUPS: &str = "QUORATE_TEST_NO_CGROUPS";
+
+/// A sweep takes the exit status of every guardian of this process. Tests that need one do not run beside it.
+static EXIT_STATUSES: Mutex<()> = Mutex::const_new(());
 
 /// An agent in a process of its own, in a process group of its own.
 struct Other {
@@ -91,6 +95,7 @@ async fn be_an_agent(script: &str) {
         // This script ends by itself after the interrupt.
         spawn.grace = LIMIT / 2;
     }
+    agent.ready().await;
     agent.spawn(spawn, &lease(1, length)).await.unwrap();
     let mut renewal = tokio::time::interval(length / 8);
     loop {
@@ -192,6 +197,7 @@ fn a_signal_to_the_agents_group_reaches_neither_guardian_nor_run() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_agent_that_loses_its_guardian_hears_of_it_and_sweeps() {
+    let _alone = EXIT_STATUSES.lock().await;
     for containment in BOTH {
         let mut agent = GuardianClient::start(containment);
         let marker = marker();
@@ -201,7 +207,7 @@ async fn an_agent_that_loses_its_guardian_hears_of_it_and_sweeps() {
         order.grace = Duration::from_millis(200);
         agent.spawn(order, &long_lease()).await.unwrap();
         agent.up().await;
-        eventually("all of it is up", || alive(&marker).len() == 6);
+        eventually("all of it is up", || sleeping(&marker) == 3 && alive(&marker).len() == 6);
         signal(agent.guardian.pid(), Signal::KILL);
         assert!(matches!(agent.notice().await, GuardianEvent::Lost { .. }));
         eventually("nobody else stops them", || alive(&marker).len() == 6);
@@ -218,6 +224,7 @@ async fn an_agent_that_loses_its_guardian_hears_of_it_and_sweeps() {
 
 #[test]
 fn a_guardian_whose_agent_was_gone_before_it_came_up_ends() {
+    let _alone = EXIT_STATUSES.blocking_lock();
     let (ours, theirs) = std::os::unix::net::UnixStream::pair().unwrap();
     drop(ours);
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
@@ -229,6 +236,7 @@ fn a_guardian_whose_agent_was_gone_before_it_came_up_ends() {
 /// The memory of a guardian contains the sealed messages for a dead agent, and the secrets of runs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_guardian_writes_no_core_dump_regardless_of_its_limit_and_runs_keep_theirs() {
+    let _alone = EXIT_STATUSES.lock().await;
     let limit = |text: &str| {
         let line = text.lines().find(|line| line.starts_with("Max core file size")).unwrap_or_default().to_owned();
         line.split_whitespace().nth(4).unwrap_or_default().to_owned()

@@ -1,7 +1,6 @@
 //! Programs that do not begin, as on a network file system that does not answer.
 
 use std::io::{BufRead, BufReader};
-use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -28,8 +27,9 @@ impl Held {
             print "held\n"; sleep 100"#;
         let dir = tempfile::tempdir().unwrap();
         let program = dir.path().join(marker());
-        std::fs::write(&program, "#!/bin/sh\necho ran\n").unwrap();
-        std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
+        // A child of another test could inherit the open file from this process. Then the kernel would give no lease.
+        let write = r#"printf '#!/bin/sh\necho ran\n' > "$0" && chmod 755 "$0""#;
+        assert!(Command::new("sh").args(["-c", write]).arg(&program).status().unwrap().success());
         let mut command = Command::new("perl");
         let mut holder = command.args(["-e", HOLD]).arg(&program).stdout(Stdio::piped()).spawn().unwrap();
         let mut line = String::new();

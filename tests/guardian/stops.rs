@@ -10,7 +10,7 @@ use rustix::process::{Signal, kill_process};
 use test_support::eventually;
 use test_support::wait::LIMIT;
 
-use crate::support::{BOTH, GuardianClient, alive, exists, lease, long_lease, marker, pid_of, shell, signal};
+use crate::support::{BOTH, GuardianClient, alive, exists, lease, long_lease, marker, pid_of, shell, signal, sleeping};
 
 const NOBODY: [u32; 0] = [];
 
@@ -90,15 +90,15 @@ async fn nothing_is_left_of_a_run_that_hides_its_children() {
             // Many.
             "for n in 1 2 3 4 5 6 7 8; do setsid sh -c 'trap \"\" TERM; sleep MARK & sleep MARK; sleep 1' & done;",
         ] {
-            for end in ["exit 0", "trap '' INT; sleep MARK; sleep MARK"] {
+            for end in ["echo up; exit 0", "trap '' INT; echo up; sleep MARK; sleep MARK"] {
                 let mut agent = GuardianClient::start(containment);
                 let marker = marker();
-                let script = format!("{hide} sleep 0.2; echo up; {end}").replace("MARK", &marker);
+                let script = format!("{hide} sleep 0.2; {end}").replace("MARK", &marker);
                 let spawn = shell(&script);
                 let key = spawn.run.clone();
                 agent.spawn(spawn, &long_lease()).await.unwrap();
                 agent.up().await;
-                if end != "exit 0" {
+                if !end.ends_with("exit 0") {
                     eventually("something hides", || alive(&marker).len() > 2);
                     agent.guardian.stop(&key, "told to", None);
                 }
@@ -165,7 +165,8 @@ async fn only_the_run_that_ends_is_swept() {
         agent.up().await;
         agent.spawn(second.clone(), &long_lease()).await.unwrap();
         agent.up().await;
-        eventually("both trees are up", || alive(&stays).len() == 3 && alive(&goes).len() == 3);
+        let is_up = |marker: &str| sleeping(marker) == 2 && alive(marker).len() == 3;
+        eventually("both trees are up", || is_up(&stays) && is_up(&goes));
         agent.guardian.stop(&second.run, "told to", None);
         agent.ended(&second.run).await;
         assert_eq!(alive(&goes), NOBODY);

@@ -137,6 +137,11 @@ pub(crate) fn alive(marker: &str) -> Vec<u32> {
     processes::marked(marker).iter().map(|process| process.pid).collect()
 }
 
+/// How many of them have become `sleep`. A shell that is on its way there has the marker too.
+pub(crate) fn sleeping(marker: &str) -> usize {
+    alive(marker).into_iter().filter(|pid| processes::words(*pid).starts_with("sleep ")).count()
+}
+
 /// Whether a process exists and is not a zombie.
 pub(crate) fn exists(pid: u32) -> bool {
     state(pid).is_some_and(|state| state != 'Z')

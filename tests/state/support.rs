@@ -207,8 +207,8 @@ pub(crate) fn call(
         format!("{method} {target} HTTP/1.1\r\nHost: {addr}\r\nConnection: close\r\n{auth}{length}{headers}\r\n");
     let mut stream = TcpStream::connect(addr).unwrap();
     stream.set_read_timeout(Some(Duration::from_mins(1))).unwrap();
-    stream.write_all(head.as_bytes()).unwrap();
-    stream.write_all(body).unwrap();
+    // One write: a refusal needs only the head, and a body that comes after it can reset the connection.
+    stream.write_all(&[head.as_bytes(), body].concat()).unwrap();
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer).unwrap();
     let end = answer.windows(4).position(|window| window == b"\r\n\r\n").unwrap();
