@@ -72,6 +72,7 @@ fn a_new_leader_sends_old_notices_before_its_own() {
     let (site, flag) = failing(port);
     eventually("the first delivery is refused", || !received.lock().unwrap().is_empty());
     site[0].wait_log("could not apply changes for task web");
+    eventually("a majority has the failure", || !site[0].events("web").is_empty());
     std::fs::write(&flag, "").unwrap();
     site[0].kill();
     site[1].wait_log("notice delivered: task web is successful again");

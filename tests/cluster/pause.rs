@@ -11,6 +11,7 @@ fn a_pause_outlives_its_leader_and_each_task_catches_up_once() {
     // One founder is enough, also one that does not lead.
     site[2].launcher = ["sh", "-c", r#"exec "$@" -paused"#, "sh"].map(str::to_owned).into();
     site.start_all();
+    site.wait_leader(0, &[0, 1, 2]);
     wait_held(&site, 1, "web");
     assert_eq!(status(&site, 1).pause.unwrap().by, "start -paused");
 
@@ -52,6 +53,7 @@ fn a_pause_outlives_its_leader_and_each_task_catches_up_once() {
     site[2].kill();
     site.start(2);
     site.wait_leader(1, &[1, 2]);
+    site.wait_view(1, "a3 is alive", |view| view.members.iter().any(|m| m.id == "a3" && m.healthy));
     said(&site.command(1, &["step-down"]));
     site.wait_leader(2, &[1, 2]);
     assert!(!status(&site, 2).paused);

@@ -106,6 +106,7 @@ fn a_new_cluster_goes_on_from_a_snapshot_and_the_agents_of_the_lost_one_stop() {
     assert!(states(&site, 1).is_empty());
 
     let first = parsed(&restore(&site, 2, &[&saved]))["epoch"].as_u64().unwrap();
+    settled(&site, &ALL);
     push(&site, "own", 10);
     fails(&restore(&site, 0, &[&saved]), "-force");
     let second = parsed(&restore(&site, 0, &["-force", &saved]))["epoch"].as_u64().unwrap();

@@ -100,10 +100,12 @@ fn a_follower_that_is_left_alone_or_started_alone_tells_what_it_knew() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("one"), Task::long("long")]);
     site.found();
     eventually("the first run is told", || site[2].tasks().is_some_and(|tasks| tasks["one"].status == "successful"));
-    site[0].kill();
+    // Without a2, a result is shown only when a3 has it.
     site[1].kill();
+    assert_eq!(site[2].send("POST", "/v1/tasks/one/run", None).unwrap().status, 202);
+    eventually("the second run is told", || site[0].events("one").len() == 2);
+    site[0].kill();
     site.wait_view(2, "nobody leads", |view| view.leader.is_none() && view.reason.contains("no quorum"));
-    // Until now a2 may have led for a moment and stored that the other run was interrupted.
     let now = chrono::Utc::now();
     tells_what_it_knew(&site, 2);
     let tasks = site[2].get("/v1/cluster/tasks").unwrap().json::<Value>();
@@ -128,6 +130,9 @@ fn a_cluster_that_was_killed_whole_goes_on_where_it_was() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
     site.found();
     let before = site.view(2).unwrap().epoch;
+    for number in 0..3 {
+        site[number].wait_log("the cluster is formed");
+    }
     for number in 0..3 {
         site[number].kill();
     }

@@ -26,6 +26,7 @@ fn held(in_cluster: &str) -> Site {
         site[number].start();
     }
     site.wait_leader(0, &[0, 1, 2]);
+    site.wait_view(1, "a3 has a version", |view| view.members.iter().any(|m| m.id == "a3" && !m.version.is_empty()));
     site
 }
 

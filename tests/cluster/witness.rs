@@ -58,6 +58,7 @@ fn two_agents_and_a_witness_survive_the_loss_of_any_one() {
     let mut site = found("3200ms", vec![Task::once("one"), Task::ticking("tick")]);
     site.wait_all_informed(0);
     for number in 0..3 {
+        site.wait_view(number, "there are three members", |view| view.members.len() == 3);
         let view = site.view(number).unwrap();
         assert_eq!([role(&view, "a1"), role(&view, "a2"), role(&view, "a3")], ["", "", "witness"], "{view:?}");
     }
@@ -114,10 +115,10 @@ fn the_other_agent_recovers_data_that_only_the_witness_has() {
         site[number].get(&format!("/v1/runs/{id}/log")).map_or_else(String::new, |answer| answer.body)
     };
     eventually("its log is kept", || known.iter().all(|id| !log(&site, 0, id).is_empty()));
-    let logs: Vec<String> = known.iter().map(|id| log(&site, 0, id)).collect();
     // A log is shown before a majority has it. The writes of one more run come after it.
     assert_eq!(site[0].send("POST", "/v1/tasks/one/run", None).unwrap().status, 202);
     eventually("one more run has ended", || events(&site, 0).len() == 3);
+    let logs: Vec<String> = known.iter().map(|id| log(&site, 0, id)).collect();
     site[0].kill_with_guardian();
     site.start(1);
     site.wait_leader(1, &[1, W]);
@@ -167,8 +168,10 @@ fn a_witness_answers_as_a_follower_and_is_named() {
     let member = &site[0].get("/v1/status/cluster").unwrap().json::<Value>()["members"][2];
     assert_eq!((&member["id"], &member["role"], &member["voter"]), (&json!("a3"), &json!("witness"), &json!(true)));
     for number in 0..3 {
+        eventually("the witness is listed", || {
+            text_of(&site, number, &["members"]).contains("a3  alive  witness  no ")
+        });
         assert!(text_of(&site, number, &["status"]).contains("witness"));
-        assert!(text_of(&site, number, &["members"]).contains("a3  alive  witness  no "));
     }
     assert!(!text_of(&site, 0, &["status"]).contains("Files"), "it has no files to differ");
     let metrics = |number: usize| site[number].get("/metrics").unwrap().body;
@@ -182,13 +185,17 @@ fn a_witness_answers_as_a_follower_and_is_named() {
     site.wait_leader(0, &[0, 1, W]);
     // When the other agent is away, there is no successor.
     site[1].kill();
-    site.wait_view(0, "a2 is down", |view| view.members.iter().any(|m| m.id == "a2" && m.state == "down"));
+    for number in [0, W] {
+        site.wait_view(number, "a2 is down", |view| view.members.iter().any(|m| m.id == "a2" && m.state == "down"));
+    }
     let refused = site.command(0, &["step-down"]);
     let why = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(!refused.status.success() && why.contains("no other voter that can lead is alive"), "{why}");
     site.start(1);
-    site.wait_view(0, "all vote", all_vote);
-    // The witness leaves for good. Two voters remain.
+    for number in [0, W] {
+        site.wait_view(number, "all vote", all_vote);
+    }
+    // The witness leaves for good, if its own view allows that. Two voters remain.
     text_of(&site, W, &["leave", "-auto-approve"]);
     assert_eq!(site[W].wait_end().code(), Some(0));
     site.wait_view(0, "two vote", |view| view.quorum.voters == 2 && view.quorum.held);
