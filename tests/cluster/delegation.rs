@@ -118,6 +118,7 @@ fn an_adopted_run_stays_cancelled() {
     let site = shared(&[Shared { name: "long", milliseconds: 600_000, ids: &["a3"] }]);
     assert_eq!(begun(&site, "long", 0), "a3");
     site[0].kill_with_guardian();
+    site.wait_leader(1, &[1, 2]);
     site[1].wait_log("the run of the former leader continues");
     assert!(site.command(2, &["task", "cancel", "long"]).status.success());
     site.command(1, &["step-down"]);

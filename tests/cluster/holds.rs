@@ -91,7 +91,13 @@ fn a_stopped_agent_saves_its_state_and_files_that_fit_are_pushed_and_others_hold
     assert_eq!(task(&site, 1)["holds"], Value::Null);
     leave(&mut site, "lineage", json!("another"));
     wait_hold(&site, 1, "unsaved-state", true);
+    // The hold is stored before the path of the file.
+    eventually("the leader knows the file", || {
+        site[1].json("/v1/cluster/state")["states"][0]["errored"][0]["path"].is_string()
+    });
 
+    // Otherwise a3 would be the successor.
+    site.wait_view(1, "a1 is back", |view| view.members.iter().any(|m| m.id == "a1" && m.healthy));
     assert_eq!(site[1].send("POST", "/v1/cluster/step-down", None).unwrap().status, 200);
     site.wait_leader(0, &[0, 1, 2]);
     wait_hold(&site, 2, "unsaved-state", true);

@@ -75,13 +75,15 @@ fn a_run_that_dies_with_its_leader_stays_in_the_history_with_its_log() {
 #[test]
 fn a_lower_id_that_returns_interrupts_no_run_and_holds_up_no_task() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
-    let gate = site.path().join("gate");
+    let (begun, gate) = (site.path().join("begun"), site.path().join("gate"));
     site.shape.more = format!(
-        "task {{\n  name = \"long\"\n  command = [\"/bin/sh\", \"-c\", \"while [ ! -e {} ]; do sleep 0.05; done\"]\n  grace = \"1s\"\n}}\n\
+        "task {{\n  name = \"long\"\n  command = [\"/bin/sh\", \"-c\", \"touch {}; while [ ! -e {} ]; do sleep 0.05; done\"]\n  grace = \"1s\"\n}}\n\
          task {{\n  name = \"yearly\"\n  command = [\"true\"]\n  condition \"schedule\" {{ cron = \"0 0 1 1 *\" }}\n}}\n",
+        begun.display(),
         gate.display()
     );
     site.found();
+    eventually("the long run has begun", || begun.exists());
     site[0].kill();
     site.wait_leader(1, &[1, 2]);
     site.start(0);

@@ -13,7 +13,11 @@ const YEARLY: &str = "grace = \"10m\"\n condition \"schedule\" { cron = \"0 0 1 
 
 /// Three agents and the task `backup` with these options. Its first run waits for SIGINT, and then for the file `gate`.
 fn site(options: &str) -> Site {
-    let mut site = Site::new(3, "lan", "1h", Vec::new());
+    site_with("1h", options)
+}
+
+fn site_with(settle: &'static str, options: &str) -> Site {
+    let mut site = Site::new(3, "lan", settle, Vec::new());
     let script = format!(
         "cd {}; trap 'touch stopping; until [ -e gate ]; do sleep 0.02; done; exit 0' INT; \
          echo $QUORATE_SCHEDULED_TIME >>ticks; [ $(wc -l <ticks) = 1 ] || exit 0; while :; do sleep 0.05; done",
@@ -83,7 +87,8 @@ fn a_tick_is_not_repeated_when_its_leader_or_executor_hangs() {
 
 #[test]
 fn a_tick_is_not_repeated_by_the_next_process_of_its_agent() {
-    let mut site = site(EVERY_SECOND);
+    // After a slow restart a3 may win the election. It must then hand over.
+    let mut site = site_with("3200ms", EVERY_SECOND);
     eventually("the first run has begun", || ticks(&site).len() == 1);
     site[1].kill();
     site[0].kill();
@@ -101,9 +106,12 @@ fn a_request_that_the_run_has_served_gets_no_second_run() {
     site[0].kill();
     site.wait_leader(1, &[1, 2]);
     assert_succeeds(&site);
-    // The event and the next run would be decided together.
-    let shown = site[2].get("/v1/cluster/tasks").unwrap().json::<Value>();
-    let task = &shown["tasks"][0];
+    // The event and the next run would be decided together. The list of runs has the event before the task has.
+    let mut task = Value::Null;
+    eventually("the task shows the event", || {
+        task = site[2].get("/v1/cluster/tasks").unwrap().json::<Value>()["tasks"][0].clone();
+        task["events"][0].is_object()
+    });
     assert_eq!((task["activity"]["state"].as_str(), runs(&site, 2, "backup").len()), (Some("idle"), 1), "{task}");
     assert!(task["events"][0]["asked_by"].is_string(), "{task}");
     site.end();

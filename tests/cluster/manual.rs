@@ -131,6 +131,8 @@ fn terraforms_own_commands_work_on_a_task_and_are_no_apply() {
     net.site[0].kill();
     net.site.wait_leader(1, &[1, 2]);
     net.site[1].wait_log("not run: nothing has changed since its last successful run");
+    // Until its end is shown, that check is in the list of runs.
+    eventually("the take-over is through", || net.task("net")["activity"]["state"] == "idle");
     assert_eq!(net.task("net")["status"], "successful");
     let runs: Value = net.site[2].get("/v1/runs").unwrap().json();
     let summary = |run: &Value| format!("{} {}", run["trigger"].as_str().unwrap(), run["exit_code"]);

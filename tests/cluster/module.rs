@@ -39,11 +39,11 @@ driver "terraform" {{
         state = state.display()
     );
     site.found();
-    applied(&site, 0);
+    applied(&site, 0, 1);
     let before = read_state(&state);
     site[0].kill();
     site.wait_leader(1, &[1, 2]);
-    applied(&site, 1);
+    applied(&site, 1, 2);
     let after = read_state(&state);
     assert_eq!(before["lineage"], after["lineage"]);
     assert!(after["serial"].as_u64() >= before["serial"].as_u64());
@@ -52,13 +52,13 @@ driver "terraform" {{
     site.end();
 }
 
-/// Waits until the task has succeeded under this leader, which has reported no run before.
-fn applied(site: &Site, leader: usize) {
+/// Waits until this leader reports so many successful runs. Those of former leaders count too.
+fn applied(site: &Site, leader: usize, runs: usize) {
     eventually(&format!("{} applies the module", site[leader].id), || {
         let Some(tasks) = site[leader].tasks() else { return false };
         let events = tasks["net"].events.clone().unwrap_or_default();
         assert!(events.iter().all(|event| event.success), "{events:#?}");
-        !events.is_empty()
+        events.len() >= runs
     });
 }
 
