@@ -16,6 +16,9 @@ use rand::{RngExt, SeedableRng};
 use serde_json::json;
 use test_support::{ApiClient, within};
 
+/// The steps of a rotation.
+pub(crate) const STEPS: [&str; 3] = ["install", "use", "remove"];
+
 /// The acknowledged steps by name, and the number of steps that were refused or not answered.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Steps {
@@ -23,6 +26,13 @@ pub(crate) struct Steps {
     pub(crate) refused: u64,
     /// Answers that no operator should see.
     pub(crate) odd: Vec<String>,
+}
+
+impl Steps {
+    /// Whether a step of this name has changed the keys.
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.done.get(name).is_some_and(|count| *count > 0)
+    }
 }
 
 #[derive(Debug)]
@@ -49,21 +59,23 @@ impl Operator {
     }
 
     /// Stops the operator in a healed cluster, and continues the rotation until all agents have and use a single key.
+    /// Each step is done once, if need be after the faults.
     pub(crate) fn end(self, limit: Duration) -> Steps {
         self.stop.store(true, Ordering::Relaxed);
         let mut steps = self.thread.join().expect("the operator");
         let (mut rng, count) = (StdRng::seed_from_u64(0), self.api_clients.len());
         let mut turn = 0;
-        within(limit, "one key is left and every agent seals with it", || {
+        within(limit, "each step is done, one key is left and every agent seals with it", || {
             let listed = list(&self.api_clients[turn % count]);
             turn += 1;
             let Some(listed) = listed else { return false };
             let one = listed.keys.len() == 1 && listed.keys[0].primary_on.len() == count;
-            if !one {
+            let is_over = one && STEPS.iter().all(|name| steps.has(name));
+            if !is_over {
                 let api_client = &self.api_clients[turn % count];
                 step(api_client, count, &mut rng, &mut steps);
             }
-            one
+            is_over
         });
         steps
     }
@@ -102,7 +114,8 @@ fn step(api_client: &ApiClient, members: usize, rng: &mut StdRng, steps: &mut St
             let changed: KeyringChanged = answer.json();
             *steps.done.entry(name).or_default() += u64::from(changed.changed);
         }
-        Some(answer) if [404, 409, 500, 503, 504].contains(&answer.status) => steps.refused += 1,
+        // 408: the agent was paused for longer than it waits for a request.
+        Some(answer) if [404, 408, 409, 500, 503, 504].contains(&answer.status) => steps.refused += 1,
         Some(answer) => {
             steps.odd.push(format!("keyring {name} at {}: {} {}", api_client.addr, answer.status, answer.body));
         }

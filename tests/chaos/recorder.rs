@@ -4,6 +4,9 @@
 //! reports an overlap when a line comes from a run that another one has followed, or when an epoch falls. Tasks whose
 //! name begins with `fenced` have a fence: their late lines are refused instead, as by a resource that compares epochs.
 //!
+//! Each line has a connection of its own, and one thread serves them. So the lines are taken in the order in which they
+//! were begun, also if the server is slow and their run has been killed meanwhile.
+//!
 //! The server is also told which agents no leader can answer. The runs of these agents must fall silent. It also
 //! reports tasks that do not run any more.
 
@@ -135,8 +138,7 @@ impl Recorder {
         let shared = record.clone();
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                let record = shared.clone();
-                std::thread::spawn(move || serve(stream, &record));
+                serve(&stream, &shared);
             }
         });
         Self { socket, record }
@@ -147,15 +149,11 @@ impl Recorder {
     }
 }
 
-fn serve(stream: UnixStream, record: &Mutex<Record>) {
-    let Ok(mut answers) = stream.try_clone() else { return };
-    for line in BufReader::new(stream).lines() {
-        let Ok(line) = line else { return };
-        let taken = record.lock().expect("the judge has not panicked").take(&line, Instant::now());
-        if answers.write_all(if taken { b"ok\n" } else { b"stale\n" }).is_err() {
-            return;
-        }
-    }
+fn serve(mut stream: &UnixStream, record: &Mutex<Record>) {
+    let Some(Ok(line)) = BufReader::new(stream).lines().next() else { return };
+    let taken = record.lock().expect("the judge has not panicked").take(&line, Instant::now());
+    // The run may be gone.
+    drop(stream.write_all(if taken { b"ok\n" } else { b"stale\n" }));
 }
 
 /// Proves that the recorder reports broken histories and accepts good ones.

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use crate::clients::Ledger;
-use crate::keys::Steps;
+use crate::keys::{STEPS, Steps};
 use crate::options::Options;
 use crate::recorder::Record;
 use crate::watch::Gaps;
@@ -37,8 +37,8 @@ impl Report<'_> {
         }
         if let Some(steps) = &self.rotations {
             failures.extend(steps.odd.iter().take(5).cloned());
-            for name in ["install", "use", "remove"] {
-                if steps.done.get(name).is_none_or(|count| *count == 0) {
+            for name in STEPS {
+                if !steps.has(name) {
                     failures.push(format!("no key came to {name}: the operator proved nothing"));
                 }
             }

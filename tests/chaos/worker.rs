@@ -16,13 +16,11 @@ pub(crate) fn work(args: &[String]) -> ExitCode {
     let ([socket, milliseconds], Some(agent)) = (args, place()) else { return ExitCode::from(2) };
     let word = |name| std::env::var(name).unwrap_or_else(|_| "none".to_owned());
     let (task, epoch, run) = (word("QUORATE_TASK"), word("QUORATE_EPOCH"), word("QUORATE_RUN_ID"));
-    let Ok(stream) = UnixStream::connect(socket) else { return ExitCode::from(3) };
-    let Ok(mut say) = stream.try_clone() else { return ExitCode::from(3) };
-    let mut answers = BufReader::new(stream);
-    let mut print = |what: &str| {
+    let print = |what: &str| {
+        let Ok(mut stream) = UnixStream::connect(socket) else { return false };
         let mut answer = String::new();
-        say.write_all(format!("{task} {epoch} {run} {agent} {what}\n").as_bytes()).is_ok()
-            && answers.read_line(&mut answer).is_ok()
+        stream.write_all(format!("{task} {epoch} {run} {agent} {what}\n").as_bytes()).is_ok()
+            && BufReader::new(stream).read_line(&mut answer).is_ok()
             && answer == "ok\n"
     };
     let until = Instant::now() + Duration::from_millis(milliseconds.parse().unwrap_or(0));

@@ -234,11 +234,15 @@ impl ApiServer {
     }
 
     fn guarded(snapshot: ClusterSnapshot, mode: FollowerRequests, authorizer: Authorizer) -> Self {
+        Self::on_port(0, snapshot, mode, authorizer)
+    }
+
+    fn on_port(port: u16, snapshot: ClusterSnapshot, mode: FollowerRequests, authorizer: Authorizer) -> Self {
         let (handle, (cluster, tasks, health, requests)) = handle(snapshot, authorizer);
         let ((forward, forwarded), (sender, to_leader)) = (mpsc::channel(8), mpsc::channel(8));
         let handle = Handle { to_leader: sender, ..handle };
         let shutdown = CancellationToken::new();
-        let settings = settings("127.0.0.1:0".parse().unwrap(), mode);
+        let settings = settings(([127, 0, 0, 1], port).into(), mode);
         let server = api::serve(&settings, handle, forwarded, shutdown.clone()).unwrap();
         Self {
             addr: server.addr().tcp().unwrap(),

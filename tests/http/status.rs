@@ -5,9 +5,12 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use chrono::DateTime;
+use quorate::agent::access::Authorizer;
+use quorate::api::FollowerRequests;
 use serde_json::{Value, json};
+use test_support::free_port;
 
-use super::{ApiServer, get};
+use super::{ApiServer, follower, get};
 
 #[test]
 fn cluster_status_is_the_contract_to_the_letter() {
@@ -109,7 +112,8 @@ fn a_bad_long_poll_is_400() {
 
 #[test]
 fn shutdown_answers_long_polls_and_is_quick_also_with_idle_and_slow_clients() {
-    let agent = ApiServer::following();
+    // No other server gets this port when it is free again.
+    let agent = ApiServer::on_port(free_port(), follower(), FollowerRequests::Forward, Authorizer::open());
     let addr = agent.addr;
     let mut idle = TcpStream::connect(addr).unwrap();
     idle.write_all(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();

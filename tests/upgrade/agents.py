@@ -214,6 +214,16 @@ high_availability {{
         self.expect("POST", f"/v1/tasks/{task}/run")
         return until(f"a run of {task}", lambda: next((it for it in self.events(task) if it["id"] not in known), None))
 
+    def wait_for_members(self) -> None:
+        """Waits until this agent sees all agents alive. They can be ready before that."""
+
+        def sees_all() -> bool:
+            alive = {member["id"] for member in self.get("/v1/cluster")["members"] if member["state"] == "alive"}
+            return all(agent.id in alive for agent in self.site.agents)
+
+        if len(self.site.agents) > 1:
+            until(f"{self.id} to see all members", sees_all)
+
     def wait_for_rest(self, but: str = "") -> None:
         """Waits until no task runs or is about to."""
 

@@ -14,6 +14,7 @@ import json
 import re
 import shutil
 import signal
+import subprocess
 import sys
 import tarfile
 from collections.abc import Iterator
@@ -297,12 +298,16 @@ def pretend_terraform(site: Site, version: str) -> None:
     """The fingerprint of a run includes the version of Terraform. Nothing must run, so all other calls fail."""
     program = site.dir / "bin/terraform"
     program.parent.mkdir()
-    program.write_text(f"""#!/bin/sh\n[ "$1" = version ] && echo '{json.dumps({"terraform_version": version})}'\n""")
+    draft = site.dir / "draft"
+    draft.write_text(f"""#!/bin/sh\n[ "$1" = version ] && echo '{json.dumps({"terraform_version": version})}'\n""")
+    # A file that this process writes cannot be started (ETXTBSY) while a new child of another thread has it open.
+    subprocess.run(["cp", draft, program], check=True)
     program.chmod(0o755)
     site.environment["PATH"] = f"{program.parent}:{site.environment['PATH']}"
 
 
 def compare(leader: Agent, about: dict[str, Any]) -> None:
+    leader.wait_for_members()
     leader.wait_for_rest()
     problems = list(differences(about["answers"], shown(leader, list(about["answers"])), "GET"))
     kept = {run["id"] for run in leader.get("/v1/runs?task=often&limit=100")["runs"]}

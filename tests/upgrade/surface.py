@@ -233,6 +233,7 @@ class Survey:
             leader = site.start(self.program)
             if has_tokens:
                 leader.bootstrap()
+            leader.wait_for_members()
             leader.wait_for_rest()
             for task in ("fails", "sees"):
                 leader.run_task(task)
@@ -245,6 +246,7 @@ class Survey:
             yield from self.metrics(leader)
             yield "exit of quorate step-down", str(leader.command("step-down").returncode)
             until("another leader", lambda: site.leader() is not leader)
+            leader.wait_for_members()
             yield "exit of quorate leave", str(leader.command("leave").returncode)
             for agent in site.agents:
                 yield "exit of an agent that is stopped", str(agent.stop())
@@ -253,6 +255,8 @@ class Survey:
     def requests(self, agent: Agent) -> Iterator[Fact]:
         for line, body in REQUESTS + [(f"GET {path}", None) for path in READS]:
             method, path = line.split()[:2]
+            if path == "/v1/cluster?full=true":
+                until("the health of all members", lambda: self.has_all_vitals(agent))
             answer = agent.request(method, path, body)
             # A release that lacks a route promises nothing about it.
             if answer.status in (400, 404, 405) and not re.search("absent|99|other|again|empty|PUT /v1/tasks", line):
@@ -262,6 +266,12 @@ class Survey:
                 yield from self.shape(f"json of {line}", answer.json())
             if method != "GET":
                 agent.wait_for_rest()
+
+    @staticmethod
+    def has_all_vitals(agent: Agent) -> bool:
+        """A member that answers slowly is left out. The agent keeps the answers for two seconds. The first release has none."""
+        vitals = agent.get("/v1/cluster?full=true")["details"].get("vitals")
+        return vitals is None or len(vitals) == len(agent.site.agents)
 
     def command_lines(self, agent: Agent) -> Iterator[Fact]:
         (agent.dir / "state.json").write_text(json.dumps(terraform_state(5)))
