@@ -18,8 +18,11 @@ async fn answers_of_the_streaming_backend_are_used() {
     consul.as_newer();
     follow_health(&consul).await;
     consul.register_node("a", "web", "passing");
-    let (web, streamed) = (service("web"), consul.as_newer().streamed());
+    let web = service("web");
     let mut watcher = TestWatcher::start(&consul.settings(), std::slice::from_ref(&web)).await;
+    // The count also includes late answers to the watchers before.
+    watcher.until_instances(&web, &["a/web"]).await;
+    let streamed = consul.as_newer().streamed();
     // The first blocking query of a watch ends after a short time, without a change.
     while consul.as_newer().streamed() == streamed {
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;

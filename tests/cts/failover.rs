@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use test_support::{Consul, Site, until};
 
-/// Writes lines with Terraform's process id to `record`: the beginning of a run, each created instance, and the end
-/// with the number of instances. Another run with the same data writes nothing.
+/// Writes lines with the epoch and Terraform's process id to `record`: the beginning of a run, each created instance,
+/// and the end with the number of instances. Another run with the same data writes nothing.
 const MODULE: &str = r#"
 variable "services" {}
 locals {
@@ -17,17 +17,17 @@ locals {
 }
 resource "terraform_data" "begin" {
   triggers_replace = local.ids
-  provisioner "local-exec" { command = "echo $PPID begin >> ${local.record}" }
+  provisioner "local-exec" { command = "echo $QUORATE_EPOCH/$PPID begin >> ${local.record}" }
 }
 resource "terraform_data" "instance" {
   depends_on = [terraform_data.begin]
   for_each   = toset(local.ids)
-  provisioner "local-exec" { command = "echo $PPID make ${each.value} >> ${local.record}; sleep 0.02" }
+  provisioner "local-exec" { command = "echo $QUORATE_EPOCH/$PPID make ${each.value} >> ${local.record}; sleep 0.02" }
 }
 resource "terraform_data" "end" {
   depends_on       = [terraform_data.instance]
   triggers_replace = local.ids
-  provisioner "local-exec" { command = "echo $PPID end ${length(local.ids)} >> ${local.record}" }
+  provisioner "local-exec" { command = "echo $QUORATE_EPOCH/$PPID end ${length(local.ids)} >> ${local.record}" }
 }
 "#;
 
@@ -58,14 +58,15 @@ fn leaders_die_and_consul_stands_still_while_instances_come() {
     applied(&site, 0, &record, 1);
 
     // The leader dies while instances are applied.
-    let mut cut = Vec::new();
+    let mut take_overs = Vec::new();
     std::thread::scope(|scope| {
-        let registering = scope.spawn(|| register(30));
+        let registering = scope.spawn(|| register(29));
         until("some are applied", || ends(&record).last().is_some_and(|count| *count > 4));
-        cut.push(kill(&mut site, 0, &record));
-        site.wait_leader(1, &[1, 2]);
+        take_overs.push(kill_leader(&site));
         registering.join().unwrap();
     });
+    // If a1 has applied all the others, only this one makes a2 run.
+    register(1);
     applied(&site, 1, &record, 31);
 
     // a1 comes back and leads again. Then Consul stops answering, and a1 dies again meanwhile.
@@ -74,8 +75,7 @@ fn leaders_die_and_consul_stands_still_while_instances_come() {
     register(3);
     applied(&site, 0, &record, 34);
     consul.pause();
-    cut.push(kill(&mut site, 0, &record));
-    site.wait_leader(1, &[1, 2]);
+    take_overs.push(kill_leader(&site));
     let before = std::fs::read_to_string(&record).unwrap();
     until("the next leader waits for Consul", || {
         let tasks: serde_json::Value = site[1].get("/v1/cluster/tasks").unwrap().json();
@@ -85,7 +85,7 @@ fn leaders_die_and_consul_stands_still_while_instances_come() {
     consul.resume();
     let all = register(5);
     applied(&site, 1, &record, all);
-    check(&record, &cut);
+    check(&record, &take_overs);
     site.end();
 }
 
@@ -101,7 +101,7 @@ fn applied(site: &Site, leader: usize, record: &Path, count: usize) {
     assert_eq!(missing, None, "{text}");
 }
 
-/// Process, word and argument of each line.
+/// Run, word and argument of each line.
 fn lines(record: &Path) -> Vec<(String, String, String)> {
     let text = std::fs::read_to_string(record).unwrap_or_default();
     let parts = text.lines().map(|line| {
@@ -116,16 +116,20 @@ fn ends(record: &Path) -> Vec<usize> {
     lines(record).into_iter().filter(|line| line.1 == "end").map(|line| line.2.parse().unwrap()).collect()
 }
 
-/// Kills an agent with SIGKILL. Returns the run that may have done all its work without saving that.
-fn kill(site: &mut Site, agent: usize, record: &Path) -> String {
-    let newest = lines(record).last().unwrap().0.clone();
-    site[agent].kill();
-    lines(record).iter().map(|line| &line.0).skip_while(|run| **run != newest).last().unwrap().clone()
+/// Kills a1 with SIGKILL. Returns the epoch under which a2 takes over.
+fn kill_leader(site: &Site) -> u64 {
+    site[0].kill();
+    site.wait_leader(1, &[1, 2]);
+    site.view(1).unwrap().epoch
 }
 
-/// No two runs overlap, no run repeats what is applied, and only runs in `cut` may create an instance twice.
-fn check(record: &Path, cut: &[String]) {
+/// No two runs overlap, and no run repeats what is applied. Only the last run before each take-over may have done work
+/// without saving that.
+fn check(record: &Path, take_overs: &[u64]) {
     let lines = lines(record);
+    let epoch = |run: &str| run.split_once('/').unwrap().0.parse::<u64>().unwrap();
+    let last_before = |next: &u64| lines.iter().rfind(|line| epoch(&line.0) < *next).unwrap().0.clone();
+    let cut: Vec<String> = take_overs.iter().map(last_before).collect();
     let mut runs: Vec<&str> = lines.iter().map(|line| line.0.as_str()).collect();
     runs.dedup();
     assert_eq!(runs.len(), runs.iter().collect::<BTreeSet<_>>().len(), "runs overlap: {lines:?}");

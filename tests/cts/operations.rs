@@ -9,6 +9,16 @@ fn procedure(heading: &str) -> Procedure {
     Procedure::read("operations.md", heading)
 }
 
+/// Waits until each of these machines sees that a new one is alive. `quorate ready` shows only the new one's view.
+fn wait_seen(machines: &Machines, new: usize, by: &[usize]) {
+    let id = &machines.site[new].id;
+    for number in by {
+        machines.site.wait_view(*number, &format!("{id} is alive"), |view| {
+            view.members.iter().any(|it| it.id == *id && it.state == "alive")
+        });
+    }
+}
+
 #[test]
 fn a_machine_is_replaced_with_the_same_id() {
     let (mut machines, mut steps) = (Machines::found(), procedure("With the same id"));
@@ -29,12 +39,14 @@ fn machines_are_replaced_with_other_ids() {
     let (mut machines, mut steps) = (Machines::found(), procedure("With another id"));
     let new = [machines.provide(), machines.provide()];
     steps.run(&mut machines, &new[..1]);
+    wait_seen(&machines, new[0], &[0, 1, 2]);
     let printed = steps.run(&mut machines, &[0]);
     assert!(printed.contains("Voters: edge-2, edge-3, edge-4;") && !printed.contains("fewer"), "{printed}");
     assert!(machines.site[0].wait_end().success());
 
     machines.site[2].kill();
     machines.shell(new[1], "systemctl start quorate; quorate ready -wait 1m");
+    wait_seen(&machines, new[1], &[1, new[0]]);
     machines.site.wait_view(1, "edge-3 is down", |view| view.members[2].state == "down");
     let printed = steps.run(&mut machines, &new[1..]);
     assert!(printed.contains("Voters: edge-2, edge-4, edge-5; the cluster survives 1 more loss"), "{printed}");
@@ -70,8 +82,13 @@ fn the_keys_of_the_traffic_and_at_rest_are_changed() {
     steps.run(&mut machines, &[2]);
     machines.copy_secret("at-rest.new", 2, &all);
     steps.run(&mut machines, &all);
+    // The first leader may have logged this too, for the values of the founding.
+    let told = |machines: &Machines| -> usize {
+        all.iter().map(|it| machines.site[*it].log().matches("were encrypted again").count()).sum()
+    };
+    let before = told(&machines);
     steps.run(&mut machines, &all);
-    until("all is encrypted again", || all.iter().any(|it| machines.site[*it].log().contains("were encrypted again")));
+    until("all is encrypted again", || told(&machines) > before);
     steps.run(&mut machines, &all);
 
     // A new machine has only the new keys.

@@ -189,7 +189,10 @@ fn tasks_with_shared_services() {
             .collect();
         expected.push("web-4".to_owned());
         expected.sort();
-        until("the task has the newest", || sandbox.resources(name) == expected);
+        // A run with both `web-3` and `web-4` may have these files for a moment.
+        until("the task has the newest", || {
+            sandbox.resources(name) == expected && !sandbox.tfvars(name).contains("\"web-3.")
+        });
         let text = sandbox.tfvars(name);
         assert!(expected.iter().all(|id| text.contains(&format!("\"{id}.n1.dc1\" = {{"))), "{text}");
         assert_eq!(text.matches(" id  ").count(), expected.len(), "{text}");

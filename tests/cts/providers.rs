@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use serde_json::json;
-use test_support::{Consul, wait_for};
+use test_support::{Consul, until, wait_for};
 
 use crate::harness::{CtsSandbox, conda, task};
 use crate::state::SERVICES;
@@ -37,7 +37,7 @@ fn empty_values_that_a_refresh_fills_in_are_no_drift() {
         Some(agent.get("cluster/tasks")["tasks"][0]["drift"].clone()).filter(|drift| drift["checked"].is_string())
     });
     assert!(drift["found"].is_null(), "{drift}");
-    assert!(sandbox.log().contains("step=\"show\""), "the refresh has found differences");
+    until("the refresh has found differences", || sandbox.log().contains("step=\"show\""));
     assert!(!sandbox.of("edge", "quorate.tfplan").exists());
 }
 

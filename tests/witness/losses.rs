@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::{LONG, found, switch, tasks, wait_names, wait_switched};
+use crate::{LONG, found, lines_after_runs, switch, tasks, wait_names, wait_switched};
 use serde_json::json;
 use test_support::{Consul, Site, Task, eventually};
 
@@ -45,7 +45,7 @@ fn any_one_of_two_agents_and_a_consul_may_be_lost() {
     // A second loss stops the tasks until one of the two is back.
     site[0].kill_with_guardian();
     site.wait_view(1, "nobody can lead", |view| view.leader.is_none() && view.reason.contains("the witness in Consul"));
-    let lines = site.resource.lines().len();
+    let lines = lines_after_runs(&site);
     std::thread::sleep(LONG);
     assert_eq!(site.resource.lines().len(), lines, "nothing runs");
     consul.start_again();

@@ -12,7 +12,7 @@ mod partition;
 use std::time::Duration;
 
 use serde_json::json;
-use test_support::{Consul, Site, Task, eventually};
+use test_support::{Consul, Site, Task, eventually, processes};
 
 /// Gives both agents the witness, founds the cluster, and waits until the witness names both.
 fn found(site: &mut Site, consul: &Consul) {
@@ -45,6 +45,12 @@ fn wait_switched(site: &Site, leader: usize, enabled: bool) {
     eventually("the acknowledged data is there", || {
         site[leader].tasks().is_some_and(|tasks| tasks.get("one").is_some_and(|task| task.enabled == enabled))
     });
+}
+
+/// The number of lines in the record, once the runs that have started are over.
+fn lines_after_runs(site: &Site) -> usize {
+    eventually("no run is left", || processes::marked(site.resource.work.to_str().unwrap()).is_empty());
+    site.resource.lines().len()
 }
 
 fn tasks() -> Vec<Task> {

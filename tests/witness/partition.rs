@@ -3,7 +3,7 @@
 
 use test_support::{Consul, Site, eventually};
 
-use crate::{LONG, found, switch, tasks, wait_names, wait_switched};
+use crate::{LONG, found, lines_after_runs, switch, tasks, wait_names, wait_switched};
 
 /// Number of Consul's host.
 const CONSUL: usize = 2;
@@ -65,7 +65,7 @@ fn two_agents_that_are_cut_off_from_each_other_have_one_leader() {
     cut(&site, 1, CONSUL);
     cut(&site, 0, 1);
     eventually("nobody leads", || !site[0].leads() && !site[1].leads());
-    let lines = site.resource.lines().len();
+    let lines = lines_after_runs(&site);
     std::thread::sleep(LONG);
     assert!(!site[0].leads() && !site[1].leads());
     assert!(site.resource.lines().len() <= lines + 4, "started runs may still end");
