@@ -214,6 +214,8 @@ async fn serve(
         }
     };
     let http = api::Settings { limits: descriptors::make_room(http.limits), audit: audit.clone(), ..http };
+    // Signals must be caught before the API can report the agent as ready.
+    let signals = tokio::spawn(signals::wait(agent.shutdown.clone(), agent.reload.clone(), audit, manager.clone()));
     let stop_http = CancellationToken::new();
     let server = match api::serve(&http, agent.handle.clone(), agent.forwarded, stop_http.clone()) {
         Ok(server) => server,
@@ -227,9 +229,6 @@ async fn serve(
     if let Some(auto_reload) = auto_reload {
         tokio::spawn(auto_reload.run(agent.reload.clone()));
     }
-    // Signals must be caught before the agent is reported as ready.
-    let shutdown = agent.shutdown.clone();
-    let signals = tokio::spawn(signals::wait(shutdown, agent.reload.clone(), audit, manager.clone()));
     tracing::info!(
         address = %server.addr(), tls = http.tls.is_some(),
         "the HTTP API listens; change it with http_addr or -http-addr{}", credentials::required(&before, &http)

@@ -138,7 +138,7 @@ impl EventLoop {
         let settings = coordinator_settings(&all, execution.is_shared);
         let view = peer.views.borrow().clone();
         let (completed, completions) = mpsc::unbounded_channel();
-        Self {
+        let mut this = Self {
             coordinator: Coordinator::new(settings.clone(), all.tasks.specs, view, seed.tasks, time()),
             files: Files::new(all.tasks.reload, &peer, settings.is_witness),
             me: all.id,
@@ -155,7 +155,10 @@ impl EventLoop {
             completions,
             members: Vec::new(),
             address_book: Vec::new(),
-        }
+        };
+        // The API may answer before the loop runs, and a health without checks counts as ready.
+        this.publish();
+        this
     }
 
     pub(super) async fn run(mut self, mut queues: Queues) -> Result<(), String> {
