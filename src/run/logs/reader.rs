@@ -81,17 +81,20 @@ impl LogReader {
 
     /// The states of the logs of these runs.
     pub async fn logs(&self, task: &str, runs: &[RunId]) -> Result<BTreeMap<RunId, LogState>, Unreadable> {
+        // A log leaves the memory when it is stored. In the other order it could be found in neither place.
+        let live: Vec<_> = runs.iter().filter_map(|run| Some((*run, self.live_state(*run)?))).collect();
         let index = Index::decode(self.replica.get(&index_key(task)).await?.as_deref());
-        let state = |run: &RunId| Some((*run, self.state(*run, index.find(*run))?));
-        Ok(runs.iter().filter_map(state).collect())
+        let state = |kept: &StoredLog| LogState { bytes: kept.len, left_out: kept.left_out, open: kept.is_open() };
+        let stored = runs.iter().filter_map(|run| Some((*run, state(index.find(*run)?))));
+        let mut all: BTreeMap<_, _> = stored.collect();
+        all.extend(live);
+        Ok(all)
     }
 
-    fn state(&self, run: RunId, kept: Option<&StoredLog>) -> Option<LogState> {
-        if let Some(live) = self.logs.of(run) {
-            let state = live.state();
-            return Some(LogState { bytes: state.text.len(), left_out: state.text.left_out(), open: !state.over });
-        }
-        kept.map(|kept| LogState { bytes: kept.len, left_out: kept.left_out, open: kept.is_open() })
+    fn live_state(&self, run: RunId) -> Option<LogState> {
+        let live = self.logs.of(run)?;
+        let state = live.state();
+        Some(LogState { bytes: state.text.len(), left_out: state.text.left_out(), open: !state.over })
     }
 
     /// One run. `hint`: its task, if that is known.
