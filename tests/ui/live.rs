@@ -138,6 +138,30 @@ fn the_log_of_a_run_stays_on_the_page_when_its_leader_dies() {
 }
 
 #[test]
+fn a_log_that_begins_after_its_run_is_shown() {
+    let site = site(1, "");
+    let run = run_of(&site, None, "talk");
+    let browser = Browser::start();
+    browser.go(&page(&site, 0, "tasks"));
+    browser.wait_for("talk");
+    // The agent answers like this only for a moment.
+    browser.run(&format!(
+        "const real = window.fetch; window.early = true;
+         window.fetch = async (url, options) => {{
+           const [isEarly, path] = [window.early, url.pathname];
+           if (isEarly && path.endsWith('/log')) return new Response('', {{ status: 404 }});
+           const response = await real(url, options);
+           if (!isEarly || !path.endsWith('{run}')) return response;
+           return Response.json({{ run: {{ ...(await response.json()).run, log: null }} }});
+         }};
+         location.hash = '#/runs/{run}'"
+    ));
+    browser.wait_for("The log has not arrived yet");
+    browser.run("window.early = false");
+    browser.wait_for("first green line");
+}
+
+#[test]
 fn a_log_appears_line_by_line_with_its_colours() {
     let site = site(3, "");
     let run = run_of(&site, None, "talk");

@@ -76,6 +76,26 @@ fn a_token_is_asked_for_kept_in_the_tab_and_a_refusal_says_what_it_lacks() {
 }
 
 #[test]
+fn a_late_refusal_of_the_former_token_asks_for_no_other() {
+    let site = site(1, "access { default = \"deny\" }");
+    let root = first(&site);
+    let browser = Browser::start();
+    browser.go(&page(&site, 0, "tasks/idle"));
+    browser.wait_for("Sign in with a token");
+    browser.fill("#secret", &format!("{root}{ENTER}"));
+    browser.wait_for("Run now");
+    let refused = "return import('./api.js').then(api => {
+        const good = api.token();
+        api.setToken('');
+        const answer = api.get('v1/runs');
+        api.setToken(good);
+        return answer.catch(error => error.status);
+    })";
+    assert_eq!(browser.run(refused), 401);
+    assert!(!browser.text().contains("Sign in with a token"));
+}
+
+#[test]
 fn the_contents_of_a_state_depend_on_the_role() {
     let site = site(1, "access { default = \"deny\" }");
     let root = first(&site);

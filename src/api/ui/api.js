@@ -27,20 +27,21 @@ function headers(more) {
   return own ? { Authorization: `Bearer ${own}`, ...more } : { ...more };
 }
 
-/** The text of a refusal. */
-async function refusal(response) {
+/** The text of a refusal. `sent`: the token of the request, which may have been replaced since. */
+async function refusal(response, sent) {
   let message = "";
   try {
     message = (await response.json()).error.message;
   } catch {
     message = "";
   }
-  if (response.status === 401) wanted(message);
+  if (response.status === 401 && sent === token()) wanted(message);
   const lead = response.status === 403 ? "Not allowed: " : "";
   return new Refused(response.status, `${lead}${message || `the agent answered with status ${response.status}`}`);
 }
 
 async function call(path, options) {
+  const sent = token();
   let response;
   try {
     response = await fetch(new URL(path, BASE), { cache: "no-store", credentials: "omit", redirect: "error", ...options });
@@ -48,7 +49,7 @@ async function call(path, options) {
     if (error.name === "AbortError") throw error;
     throw new Refused(0, "this agent does not answer");
   }
-  if (!response.ok) throw await refusal(response);
+  if (!response.ok) throw await refusal(response, sent);
   return response;
 }
 

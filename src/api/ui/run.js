@@ -133,6 +133,7 @@ function steps(outline) {
 export function runPage(id, context) {
   const log = new Log();
   let connection = null;
+  let isFollowing = false;
   let left = false;
   const slot = h("p", { key: "log-state", id: "log-state", class: "hint", role: "status", "data-own": "" }, "The log has not arrived yet.");
   let run = null;
@@ -199,7 +200,14 @@ export function runPage(id, context) {
     }
   }
 
-  follow();
+  /** A run is listed before it has a log. */
+  function followWhenLogged() {
+    if (isFollowing) return;
+    isFollowing = Boolean(run.log) || run.state !== "running";
+    if (isFollowing) follow();
+    else context.again();
+  }
+
   return {
     every: 4000,
     cares: (event) => !event.data || !event.data.run || event.data.run.id === id,
@@ -212,6 +220,7 @@ export function runPage(id, context) {
     async look(signal) {
       if (run && run.state === "ended" && run.outcome) return;
       ({ run } = await context.get(`v1/runs/${part(id)}`, signal));
+      followWhenLogged();
       why = (await rights(signal))("operate", run.task);
       document.title = `Run ${brief(id)} of ${run.task} – Quorate`;
       render();
