@@ -1,6 +1,7 @@
 //! Reads files: those of the repository, and those that agents leave behind.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 /// The root of the repository.
@@ -20,7 +21,11 @@ pub fn files_with(dir: &Path, text: &str) -> Vec<PathBuf> {
     while let Some(path) = open.pop() {
         let Ok(about) = fs::symlink_metadata(&path) else { continue };
         if about.is_dir() {
-            open.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
+            match fs::read_dir(&path) {
+                // An agent that runs has removed it.
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                entries => open.extend(entries.unwrap().map(|entry| entry.unwrap().path())),
+            }
         } else if about.is_file() {
             let bytes = fs::read(&path).unwrap_or_default();
             if bytes.windows(text.len()).any(|part| part == text.as_bytes()) {
