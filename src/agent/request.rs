@@ -93,6 +93,13 @@ pub enum Request {
         /// Answered at the end of the run, with its id and its result.
         reply: oneshot::Sender<Result<(RunId, ManualResult), ChangeError>>,
     },
+    /// A person is about to replace or delete the state of a task (leader only).
+    ReplaceState {
+        /// The task.
+        task: TaskName,
+        /// Answered when a majority has stored that its waiting plan, if there is one, is out of date.
+        reply: oneshot::Sender<Result<(), ChangeError>>,
+    },
     /// The state of a task is deleted or moved (leader only).
     StateGone {
         /// The task.

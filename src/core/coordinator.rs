@@ -8,6 +8,7 @@
 //! | [`changes`] | requests of operators that wait for a run; [`context`] has those that are decided at once |
 //! | [`manual`] | the callers that wait for a command of Terraform, or for the destruction of resources |
 //! | [`renames`] | whether a new task of the files must wait for the state of a removed one |
+//! | [`plans`] | which plans wait for a person, and when one is out of date |
 //! | [`pausing`] | when the pause of the cluster begins and ends, and which requests pass it |
 //! | [`removals`] | requests to remove a member that is down |
 //! | [`runs`] | the journal entries and the event of each run |
@@ -35,6 +36,7 @@ mod last_seen;
 mod manual;
 mod messages;
 mod pausing;
+mod plans;
 mod recorder;
 mod recovery;
 mod removals;
@@ -66,6 +68,7 @@ pub use self::messages::{
     Request, RunMode, RunReport, Settings, Time, TrialResult,
 };
 use self::pausing::Pausing;
+pub use self::plans::ApprovedPlan;
 use self::recorder::Held;
 use self::recovery::Recovery;
 pub use self::recovery::Stored;
@@ -82,11 +85,10 @@ use crate::cluster::leadership::{PastLeaders, Released};
 use crate::cluster::{Event, Feature, Lease, View};
 use crate::commit::ProposeError;
 use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd};
-use crate::records::plans::PlanView;
 use crate::revision::Finding;
 use crate::roster::Roster;
 use crate::rules::Rule;
-use crate::task::{self, Data, MemberInput, Purpose, Query, RunId, TaskName, TaskSpec};
+use crate::task::{self, Data, MemberInput, Purpose, Query, RunId, TaskSpec};
 
 /// See the module.
 #[derive(Debug)]
@@ -250,8 +252,10 @@ impl Coordinator {
                 state.emit(Output::Answer(id, Ok(Answer::Done)));
             }
             Request::Reload(files) => {
-                Context { tenure: &self.tenure, recovery: &self.recovery, runs: &mut self.runs, state }
-                    .reload(id, files);
+                let context = Context { tenure: &self.tenure, recovery: &self.recovery, runs: &mut self.runs, state };
+                for task in context.reload(id, files) {
+                    self.changes.outdate(&task);
+                }
             }
             Request::ForceLeave { ref by, ref member } if self.tenure.may_answer(&request, state) => {
                 self.removals.begin(id, member.clone(), by, state);
@@ -515,14 +519,9 @@ impl Coordinator {
     }
 
     /// The approved plan that a current run must apply. `Err`: this leader does not know the run at that process.
-    pub fn approved_plan(
-        &self,
-        from: &ExecutorProcess,
-        run: RunId,
-    ) -> Result<Option<(TaskName, Arc<PlanView>)>, Reply> {
+    pub fn approved_plan(&self, from: &ExecutorProcess, run: RunId) -> Result<Option<ApprovedPlan>, Reply> {
         let task = self.runs.task_at(from, run).ok_or(Reply::NotLeading)?;
-        let is_approved = |plan: &&Arc<PlanView>| plan.decision.as_ref().is_some_and(|decision| decision.approved);
-        Ok(self.state.plans.get(task).filter(is_approved).map(|plan| (task.clone(), plan.clone())))
+        Ok(plans::approved(task, &self.state))
     }
 }
 

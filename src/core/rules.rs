@@ -35,6 +35,8 @@ pub enum Rule {
     DrainOutlivesLeader,
     /// O16: the success of a scheduled command counts also if its agent has died or lost its lease.
     LateSuccess,
+    /// O17: no plan is applied under another review, or to a state that a person has replaced since.
+    PlanKeepsBasis,
 }
 
 /// The rules in force.

@@ -55,6 +55,9 @@ pub type Held = Result<Option<String>, ChangeError>;
 /// Changes the holds of a task.
 pub type ChangeHolds = Box<dyn Fn(TaskName, Vec<Change>) -> BoxFuture<'static, Held> + Send + Sync>;
 
+/// Tells the coordinator that a person replaces the state of a task.
+pub type ReplaceState = Box<dyn Fn(TaskName) -> BoxFuture<'static, Result<(), ChangeError>> + Send + Sync>;
+
 /// The operations on registers that Terraform state needs.
 pub trait Registers: std::fmt::Debug + Send + Sync {
     /// One register of this agent's copy.
@@ -75,6 +78,10 @@ pub trait Registers: std::fmt::Debug + Send + Sync {
     fn change_holds(&self, _task: &str, _changes: Vec<Change>) -> BoxFuture<'_, Held> {
         Box::pin(async { Ok(None) })
     }
+    /// Marks the waiting plan of a task, if it has one, as made for another state. Without a coordinator it has none.
+    fn outdate_plan(&self, _task: &str) -> BoxFuture<'_, Result<(), ChangeError>> {
+        Box::pin(async { Ok(()) })
+    }
 }
 
 /// The registers of this agent, and a function that says whether it leads.
@@ -85,6 +92,8 @@ pub struct LocalRegisters<F> {
     pub leading: F,
     /// See [`Registers::change_holds`].
     pub holds: ChangeHolds,
+    /// See [`Registers::outdate_plan`].
+    pub plans: ReplaceState,
     /// For the cluster version.
     pub views: watch::Receiver<Arc<View>>,
 }
@@ -122,6 +131,10 @@ impl<F: Fn() -> Option<Leadership> + Send + Sync> Registers for LocalRegisters<F
 
     fn change_holds(&self, task: &str, changes: Vec<Change>) -> BoxFuture<'_, Held> {
         (self.holds)(task.into(), changes)
+    }
+
+    fn outdate_plan(&self, task: &str) -> BoxFuture<'_, Result<(), ChangeError>> {
+        (self.plans)(task.into())
     }
 }
 
@@ -219,6 +232,10 @@ impl<R: Registers> StateHandler<R> {
             let after = index.map_or_else(|| Ok(before.clone()), |entry| document(&task, entry.value.as_deref()))?;
             let limit = if self.registers.allows_parts().is_ok() { CONTENT_MAX } else { WHOLE_MAX };
             holds = cause.changes(&task, &before, &after, limit as u64);
+            // Before the write: if the leader dies in between, a plan is made once too often.
+            if cause.replaces_state(&before, &after) {
+                self.registers.outdate_plan(&task).await.map_err(not_changed)?;
+            }
         }
         if !holds.placed.is_empty() || cause == Cause::Settle && answer == StateAnswer::Done {
             let held = self.change_holds(&task, holds.placed).await?;
@@ -265,11 +282,7 @@ impl<R: Registers> StateHandler<R> {
     }
 
     async fn change_holds(&self, task: &str, changes: Vec<Change>) -> Result<Option<String>, StateAnswer> {
-        self.registers.change_holds(task, changes).await.map_err(|error| match error {
-            ChangeError::NotLeading => not_leading(),
-            ChangeError::Lost => StateAnswer::Unknown(error.to_string()),
-            error => StateAnswer::Broken(error.to_string()),
-        })
+        self.registers.change_holds(task, changes).await.map_err(not_changed)
     }
 
     async fn list(&self) -> StateAnswer {
@@ -312,6 +325,14 @@ fn not_written(error: ProposeError) -> StateAnswer {
         ProposeError::NotLeader => not_leading(),
         ProposeError::Unknown => StateAnswer::Unknown(error.to_string()),
         ProposeError::Refused(why) => StateAnswer::Invalid(why),
+    }
+}
+
+fn not_changed(error: ChangeError) -> StateAnswer {
+    match error {
+        ChangeError::NotLeading => not_leading(),
+        ChangeError::Lost => StateAnswer::Unknown(error.to_string()),
+        error => StateAnswer::Broken(error.to_string()),
     }
 }
 

@@ -210,6 +210,55 @@ fn an_outdated_plan_is_not_applied() {
 }
 
 #[test]
+fn a_plan_is_not_applied_to_another_state_with_the_same_serial() {
+    let net = Net::found("approval = \"destroy\"", &["one", "two"]);
+    eventually("both are made", || net.made().len() == 2);
+    net.wait_idle(0);
+    net.write(&["one"]);
+    assert_eq!(net.site[1].send("POST", "/v1/tasks/net/run", None).unwrap().status, 202);
+    let plan = net.waits(0, &[]);
+    let pull = || String::from_utf8(net.site.command(1, &["state", "pull", "net"]).stdout).unwrap();
+    let (file, pushed) = (net.site.path().join("pushed.tfstate"), pull().replace("\"two\"", "\"other\""));
+    std::fs::write(&file, &pushed).unwrap();
+    let output = net.site.command(1, &["state", "push", "-force", "net", file.to_str().unwrap()]);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
+    net.site[0].kill();
+    net.site.wait_leader(1, &[1, 2]);
+    assert_eq!(net.waits(1, &[]), plan);
+    assert_eq!(net.decide(1, "approve", &plan).0, 202);
+    net.waits(1, &[&plan]);
+    net.site[1].wait_log("a person has replaced the state");
+    assert_eq!(pull(), pushed);
+    net.site.end();
+}
+
+#[test]
+fn a_plan_does_not_outlive_the_review_that_it_has_passed() {
+    let mut net = Net::found("approval = \"always\"", &["one"]);
+    let first = net.waits(0, &[]);
+    let files = net.site.shape.more.clone();
+    let reload = |net: &mut Net, agent: usize, review: &str| {
+        net.site.shape.more = files.replace("approval = \"always\"", review);
+        net.site.configure(agent);
+        assert!(net.site.command(agent, &["reload"]).status.success());
+    };
+    reload(&mut net, 0, "approval = \"always\"\n policy {\n command = [\"false\"]\n retries = 0\n }");
+    assert_eq!(net.wait_idle(0), "failure");
+    assert_eq!(net.decide(0, "approve", &first).0, 409);
+    reload(&mut net, 0, "approval = \"always\"");
+    net.waits(0, &[&first]);
+
+    // The next leader needs no approval.
+    reload(&mut net, 1, "");
+    net.site[0].kill();
+    net.site.wait_leader(1, &[1, 2]);
+    net.eventually_made(&["made one"]);
+    assert_eq!(net.wait_idle(1), "success");
+    net.site.end();
+}
+
+#[test]
 fn a_rejected_plan_is_not_made_again_until_something_asks_for_it() {
     let net = Net::found("approval = \"always\"", &["one"]);
     let plan = net.waits(0, &[]);

@@ -77,6 +77,23 @@ fn a_cancel_that_was_acknowledged_holds_though_the_leader_dies_at_once() {
 }
 
 #[test]
+fn the_next_leader_runs_a_cancelled_task_that_was_enabled_in_a_pause() {
+    let mut site = Site::new(3, "lan", "3200ms", vec![Task::long("long")]);
+    site.found();
+    assert_eq!(site[0].send("POST", "/v1/tasks/long/cancel", None).unwrap().status, 202);
+    cancelled(&site, 0, "long");
+    assert!(site.command(0, &["pause"]).status.success());
+    for enabled in [false, true] {
+        assert_eq!(site[0].send("PATCH", "/v1/tasks/long", Some(&json!({"enabled": enabled}))).unwrap().status, 200);
+    }
+    site[0].kill();
+    site.wait_leader(1, &[1, 2]);
+    assert!(site.command(1, &["resume"]).status.success());
+    site.wait_all_ran(1);
+    site.end();
+}
+
+#[test]
 fn the_next_leader_starts_a_run_promised_behind_a_cancelled_one() {
     let mut site = Site::new(3, "lan", "3200ms", vec![slow_to_stop("long", "1s")]);
     site.found();

@@ -67,7 +67,7 @@ impl Net {
         block.replace("DIR", &self.site.path().display().to_string())
     }
 
-    fn write(&self, name: &str, text: &str) {
+    pub(crate) fn write(&self, name: &str, text: &str) {
         std::fs::write(self.site.path().join(name), text).unwrap();
     }
 
@@ -181,5 +181,39 @@ fn a_destruction_is_the_one_that_was_shown_and_no_leader_undoes_it() {
     net.refused("state pull net", "no such state");
     assert!(["gone a", "gone b"].iter().all(|line| net.record().contains(line)));
     assert_eq!(net.record().matches("made").count(), 2);
+    net.site.end();
+}
+
+#[test]
+fn a_task_that_a_reload_enables_during_its_destruction_is_not_deleted() {
+    let mut net = Net::found("");
+    net.write("slow", "");
+    let mut destroy = net.command("task destroy -auto-approve -delete net");
+    let destroying = destroy.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    eventually("the destruction has begun", || net.record().contains("gone"));
+    for more in ["enabled = false", ""] {
+        net.site.shape.more = net.task_block("net", more);
+        net.site.configure(0);
+        assert!(net.site.command(0, &["reload"]).status.success());
+    }
+    std::fs::remove_file(net.site.path().join("slow")).unwrap();
+    let said = destroying.wait_with_output().unwrap();
+    assert!(String::from_utf8_lossy(&said.stderr).contains("so it was not deleted"), "{said:?}");
+    eventually("the task has its resource again", || net.task("net")["events"][0]["trigger"] == "reload");
+    assert_eq!(net.record(), "made a\ngone a\nmade a\n");
+    net.site.end();
+}
+
+#[test]
+fn a_task_whose_state_was_repaired_in_a_pause_runs_afterwards_under_any_leader() {
+    let net = Net::found("");
+    for line in ["pause", "task disable net", "task terraform net -- taint module.net.terraform_data.it[\"a\"]"] {
+        net.ok(line);
+    }
+    assert!(net.ok("task enable -auto-approve net").contains("when the pause is over"));
+    net.site[0].kill();
+    net.site.wait_leader(1, &[1, 2]);
+    net.ok("resume");
+    eventually("the resource is replaced", || net.record().matches("made a").count() == 2);
     net.site.end();
 }

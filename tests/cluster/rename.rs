@@ -61,6 +61,25 @@ fn a_renamed_task_waits_for_its_state_after_a_reload_and_after_a_take_over() {
 }
 
 #[test]
+fn a_move_that_a_run_of_a_lost_leader_prevents_leaves_no_copy() {
+    let mut net = Net::found("");
+    net.site.shape.more = net.task_block("net", "").replace("1s", "10m");
+    net.site.configure(0);
+    assert!(net.site.command(0, &["reload"]).status.success());
+    net.write("slow", "");
+    net.write("names", "b");
+    net.ok("task run net");
+    eventually("the run is under way", || net.record().contains("gone a"));
+    assert_eq!(net.site[0].send("DELETE", "/v1/tasks/net", None).unwrap().status, 202);
+    net.site[0].kill_with_guardian();
+    net.site.wait_leader(1, &[1, 2]);
+    net.refused("state move net edge", "is in flight");
+    net.refused("state pull edge", "no such state");
+    std::fs::remove_file(net.site.path().join("slow")).unwrap();
+    net.site.end();
+}
+
+#[test]
 fn a_state_moves_between_the_workspaces_of_another_backend() {
     let backend = "driver \"terraform\" {\n  backend \"local\" { workspace_dir = \"DIR/states\" }\n}\n";
     let mut net = Net::found_with("", backend);

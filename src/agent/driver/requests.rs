@@ -7,11 +7,11 @@ use quorate_proto::{MemberId, codec};
 use tokio::sync::oneshot;
 
 use crate::agent::request::{ChangeError, LastKnown, Plan, ReloadReport, Request};
-use crate::coordinator::{self, Answer, CallId, Snapshot};
+use crate::coordinator::{self, Answer, ApprovedPlan, CallId, Snapshot};
 use crate::delegation::calls::Reply;
 use crate::peer::replica::Replica;
 use crate::roster::Differs;
-use crate::run::plans::{self, PlanDetail, PlanView};
+use crate::run::plans::{self, PlanDetail};
 use crate::task::TaskName;
 
 /// Gives the coordinator's answer to a caller.
@@ -81,6 +81,7 @@ pub(super) fn route(request: Request) -> Routed {
             let result = |answer| if let Answer::Manual(run, result) = answer { Some((run, result)) } else { None };
             (Of::Manual { by, task, run }, answerer(reply, result))
         }
+        Request::ReplaceState { task, reply } => (Of::ReplaceState { task }, answerer(reply, done)),
         Request::StateGone { task, to, reply } => (Of::StateGone { task, to }, answerer(reply, done)),
         Request::Cancel { task, by, force, reply } => {
             let report = |answer| if let Answer::Cancelled(report) = answer { Some(report) } else { None };
@@ -157,11 +158,11 @@ pub(super) fn show_plan(
 
 /// Sends a run the plan that it must apply, and who approved it.
 pub(super) fn send_approved_plan(
-    approved: Result<Option<(TaskName, Arc<PlanView>)>, Reply>,
+    approved: Result<Option<ApprovedPlan>, Reply>,
     replica: &Replica,
     reply: oneshot::Sender<Reply>,
 ) {
-    let (task, shown) = match approved {
+    let ApprovedPlan { task, plan: shown, is_state_replaced } = match approved {
         Ok(Some(approved)) => approved,
         Ok(None) => return drop(reply.send(Reply::Plan(None))),
         Err(refusal) => return drop(reply.send(refusal)),
@@ -170,9 +171,12 @@ pub(super) fn send_approved_plan(
     tokio::spawn(async move {
         drop(reply.send(match plans::read(&replica, &task).await {
             Ok(found) => {
-                let record = found.filter(|(record, _)| record.run == shown.id);
+                let mut record = found.map(|(record, _)| record).filter(|record| record.run == shown.id);
+                if let Some(record) = record.as_mut().filter(|_| is_state_replaced) {
+                    record.fingerprint = Some(plans::STATE_REPLACED);
+                }
                 let by = shown.decision.as_ref().map(|decision| decision.by.clone());
-                Reply::Plan(record.and_then(|(record, _)| codec::encode(&record).ok()).zip(by))
+                Reply::Plan(record.and_then(|record| codec::encode(&record).ok()).zip(by))
             }
             Err(why) => Reply::Refused(why.to_string()),
         }));

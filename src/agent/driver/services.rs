@@ -22,7 +22,7 @@ use crate::report::notify::Sender;
 use crate::run::logs::LogReader;
 use crate::run::revisions::Survey;
 use crate::run::state::service::ClusterState;
-use crate::run::state::{ChangeHolds, RunCredentials};
+use crate::run::state::{ChangeHolds, ReplaceState, RunCredentials};
 
 /// The services that answer without the loop.
 pub(super) struct Services {
@@ -54,8 +54,8 @@ impl Services {
             tokens: authorizer.watch_token_table(),
         });
         let lease = || peer.lease.subscribe();
-        let state_service =
-            ClusterState::new(replica.clone(), lease(), views.clone(), control.clone(), holds(requests));
+        let (holds, plans) = (holds(requests.clone()), plans(requests));
+        let state_service = ClusterState::new(replica.clone(), lease(), views.clone(), control.clone(), holds, plans);
         let keyring = KeyringService::new(peer.keys.clone(), replica.clone(), lease(), views.clone(), control.clone());
         Self {
             authorizer,
@@ -118,6 +118,18 @@ fn holds(requests: mpsc::Sender<Request>) -> ChangeHolds {
         Box::pin(async move {
             let (reply, answer) = oneshot::channel();
             drop(requests.send(Request::ChangeHolds { task, changes, reply }).await);
+            answer.await.unwrap_or(Err(ChangeError::NotLeading))
+        })
+    })
+}
+
+/// The same to its plans.
+fn plans(requests: mpsc::Sender<Request>) -> ReplaceState {
+    Box::new(move |task| {
+        let requests = requests.clone();
+        Box::pin(async move {
+            let (reply, answer) = oneshot::channel();
+            drop(requests.send(Request::ReplaceState { task, reply }).await);
             answer.await.unwrap_or(Err(ChangeError::NotLeading))
         })
     })

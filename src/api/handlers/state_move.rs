@@ -38,6 +38,8 @@ pub(crate) async fn move_to(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
             return Err(states.refuse(StatusCode::BAD_REQUEST, "the old and the new name are the same"));
         }
         states.check_unused(&from)?;
+        // A deleted task may still have a run of a former leader. The removal would be refused only after the copy.
+        states.ask(&from, stored::Request::CheckNoRun).await?;
         let exists = at.tasks.specs.iter().any(|spec| spec.name == to);
         let current = states.current(&from).await?;
         match current {

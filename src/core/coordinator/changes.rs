@@ -102,6 +102,10 @@ impl Changes {
             Request::Manual { by, task, run } => {
                 self.manual.begin(id, task, run, by, &mut cx).map(|()| Progress::WaitsForRun)
             }
+            Request::ReplaceState { task } => {
+                super::plans::note_state_replaced(&task, cx.state);
+                Ok(done(()))
+            }
             Request::StateGone { task, to } => {
                 super::renames::note_state_gone(&task, to.as_ref(), &mut cx);
                 Ok(done(()))
@@ -294,7 +298,8 @@ impl Changes {
         Ok(Progress::WaitsForRun)
     }
 
-    fn outdate(&mut self, task: &TaskName) {
+    /// A later request or reload has created, deleted, enabled or disabled this task.
+    pub(super) fn outdate(&mut self, task: &TaskName) {
         self.manual.outdate(task);
         for trial in self.trials.values_mut().filter(|trial| trial.task == *task) {
             trial.is_outdated = true;

@@ -9,12 +9,12 @@ use super::recorder::Held;
 use super::recovery::Recovery;
 use super::runs::Runs;
 use super::state::State;
-use super::{Answer, CallId, CancelledReport, ChangeError, InputsView, Output, Tenure, renames, watched};
+use super::{Answer, CallId, CancelledReport, ChangeError, InputsView, Output, Tenure, plans, renames, watched};
 use crate::access::Caller;
 use crate::journal::Begun;
 use crate::records::plans::{Decision, PlanView};
 use crate::records::{self, APPROVAL, CANCELLATION, Cancellation, DRAINED, Owner, RUN_REQUEST, RUN_START, TASK};
-use crate::roster::{Difference, Write};
+use crate::roster::{Difference, Roster, Write};
 use crate::rules::Rule;
 use crate::task::{RunId, Seen, TaskError, TaskName, TaskSpec, Trigger};
 
@@ -139,9 +139,27 @@ impl Context<'_> {
 
     /// A pause refuses the first run of a task that is created or enabled, so the task runs afterwards if it needs to.
     fn catch_up_after_pause(&mut self, task: &TaskName) {
+        if self.state.pause.current().is_some() {
+            self.expect_edited_state(task);
+            self.trigger_changed(&[task]);
+        }
+    }
+
+    /// These tasks run, also under the next leader.
+    fn trigger_changed(&mut self, tasks: &[&TaskName]) {
         let state = &mut *self.state;
-        if state.pause.current().is_some() {
-            state.tasks.handle_reload([task], state.time.now, state.time.wall);
+        for task in tasks {
+            if state.tasks.end_cancellation(task) {
+                state.recorder.write([CANCELLATION.delete(task)]);
+            }
+        }
+        state.tasks.handle_reload(tasks.iter().copied(), state.time.now, state.time.wall);
+    }
+
+    /// A module is disabled so that a person can change its state. So the run that follows its enabling is not skipped.
+    fn expect_edited_state(&mut self, task: &TaskName) {
+        if self.state.roster.task(task).is_some_and(|spec| spec.enabled && spec.module().is_some()) {
+            self.state.forbid_skip(task);
         }
     }
 
@@ -161,22 +179,32 @@ impl Context<'_> {
         Ok(())
     }
 
-    /// The files of this leader have these tasks now.
-    pub(super) fn reload(mut self, id: CallId, files: Vec<TaskSpec>) {
+    /// The files of this leader have these tasks now. Returns the tasks that this has added, removed, enabled or disabled.
+    pub(super) fn reload(mut self, id: CallId, files: Vec<TaskSpec>) -> Vec<TaskName> {
         let (now, wall) = (self.state.time.now, self.state.time.wall);
         let mut roster = self.state.roster.clone();
         let (difference, writes) = roster.reload(files, wall.timestamp());
         let tasks = roster.tasks();
         // The tasks of the API come last, and had the provider first.
         if let Some(conflict) = self.state.shared_provider(tasks.iter().rev()) {
-            return self.state.answer_unchanged(id, Err(ChangeError::Invalid(conflict)));
+            self.state.answer_unchanged(id, Err(ChangeError::Invalid(conflict)));
+            return Vec::new();
         }
         log_reload(&difference);
         let suspects =
             renames::suspects(self.state.roster.records(), &roster, false, |task| self.state.tasks.kept(task));
         renames::note(suspects, self.state);
         let before = std::mem::replace(&mut self.state.roster, roster);
-        self.state.tasks.replace(tasks, now, wall);
+        let is_enabled = |roster: &Roster, task: &TaskName| roster.task(task).map(|spec| spec.enabled);
+        let all = difference.added.iter().chain(&difference.changed).chain(&difference.removed);
+        let switched: Vec<TaskName> =
+            all.filter(|task| is_enabled(&before, task) != is_enabled(&self.state.roster, task)).cloned().collect();
+        self.state.tasks.begin_reload(tasks, now, wall);
+        plans::forget_all_of_other_reviews(self.state);
+        for task in &switched {
+            self.expect_edited_state(task);
+            self.state.recorder.end_decision();
+        }
         for write in writes {
             if write.record.is_none() {
                 self.forget(&write.task);
@@ -191,6 +219,7 @@ impl Context<'_> {
         }
         for task in &difference.added {
             self.state.events.note_holds(task, &[], self.state.tasks.holds(task));
+            self.runs.disown(task, self.state);
             self.wait_for_former_run(task);
             let why = self.state.check_decodable(task).err();
             self.state.tasks.block(task, why.map(|why| why.to_string()));
@@ -199,10 +228,11 @@ impl Context<'_> {
         for (task, why) in renames::read_states(self.state) {
             self.state.tasks.block(&task, Some(why));
         }
-        self.state.tasks.handle_reload(difference.added.iter().chain(&difference.changed), now, wall);
+        self.trigger_changed(&difference.added.iter().chain(&difference.changed).collect::<Vec<_>>());
         self.state.watch();
         self.state.prepare_disabled();
         self.state.answer(id, Ok(Answer::Reloaded(difference)));
+        switched
     }
 
     /// Stops the run of a task at once, and stores that, so that no later leader starts it again.

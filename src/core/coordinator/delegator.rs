@@ -225,7 +225,10 @@ impl Delegator {
         let trigger = Trigger::parse(&query.trigger).unwrap_or(Trigger::TakeOver);
         let (purpose, executor) = (Purpose::of(trigger), Some(from.clone()));
         let (since, success) = (now.mono, None);
-        runs.begin(run, Attempt { task: task.clone(), epoch, purpose, grace, success, executor, since, start: None });
+        let review = state.tasks.spec(&task).map(|spec| spec.run.review.clone()).unwrap_or_default();
+        let attempt =
+            Attempt { task: task.clone(), epoch, purpose, grace, review, success, executor, since, start: None };
+        runs.begin(run, attempt);
         let adopted = AdoptedRun {
             task: task.clone(),
             run,

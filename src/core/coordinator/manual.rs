@@ -130,6 +130,11 @@ impl Waiting {
             (true, true) if cx.state.roster.has(task) => Err(ChangeError::Conflict(format!(
                 "the resources are destroyed, but task '{task}' was changed meanwhile, so it was not deleted"
             ))),
+            (false, true) if cx.state.roster.task(task).is_some_and(|spec| spec.enabled) => {
+                Err(ChangeError::Conflict(format!(
+                    "the resources are destroyed, but task '{task}' was enabled meanwhile, so its next run creates them again"
+                )))
+            }
             _ => Ok(()),
         }
     }

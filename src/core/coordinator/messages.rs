@@ -100,6 +100,8 @@ pub enum Request {
     Run { by: Caller, task: TaskName },
     /// Use Terraform on a task. The answer comes at the end of the run.
     Manual { by: Caller, task: TaskName, run: ManualRun },
+    /// A person is about to replace or delete the state of a task, which need not exist.
+    ReplaceState { task: TaskName },
     /// The state of a task is deleted, or moved to the task `to`.
     StateGone { task: TaskName, to: Option<TaskName> },
     /// Cancel the run of a task. The answer does not wait for its end.

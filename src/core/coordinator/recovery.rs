@@ -60,6 +60,7 @@ pub struct Stored {
     plans: BTreeMap<TaskName, PlanView>,
     terraform_runs: BTreeMap<TaskName, records::TerraformRuns>,
     plan_parts: BTreeMap<TaskName, PartSet>,
+    plan_bases: BTreeMap<TaskName, plans::Basis>,
     renames: BTreeMap<TaskName, records::Rename>,
     watched: BTreeMap<TaskName, records::Watched>,
     drained: BTreeSet<MemberId>,
@@ -98,6 +99,7 @@ impl Stored {
         let plans = decode_all(&records::PLAN, values, &mut undecodable).into_iter();
         let plan_parts = plans.filter_map(|(task, plan)| Some((task, plan.parts()?))).collect();
         decode_all(&records::APPROVAL, values, &mut undecodable);
+        let plan_bases = decode_all(&records::PLAN_BASIS, values, &mut undecodable);
         decode_all(&records::RUN_REVISIONS, values, &mut undecodable);
         let revisions = decode_all(&records::REVISION, values, &mut undecodable);
         for block in &HISTORY_BLOCKS {
@@ -117,6 +119,7 @@ impl Stored {
             plans: plans::all(values),
             terraform_runs,
             plan_parts,
+            plan_bases,
             renames,
             watched,
             drained: DRAINED.each(values).filter_map(|(member, _)| MemberId::new(member).ok()).collect(),
@@ -189,7 +192,7 @@ impl Recovery {
         state.plans = plans.into_iter().map(|(task, plan)| (task, plan.into())).collect();
         state.revisions = Revisions::new(stored.revisions, &histories, &journal);
         state.terraform_runs = stored.terraform_runs;
-        state.plan_parts = stored.plan_parts;
+        (state.plan_parts, state.plan_bases) = (stored.plan_parts, stored.plan_bases);
         state.stored_events = histories.iter().map(|(task, history)| (task.clone(), history.count)).collect();
         if !state.view.version.allows(Feature::HistoryBlocks) {
             // A newer leader may have left blocks, so the first write of each history is a whole one.
@@ -237,6 +240,7 @@ impl Recovery {
         }
         due.extend(requests.keys().cloned());
         state.tasks.restore(histories, &due);
+        super::plans::forget_all_of_other_reviews(state);
         for (task, RunRequest { ticket, by }) in requests {
             state.tasks.note_promise(&task, ticket, by);
         }
@@ -383,11 +387,15 @@ impl Recovery {
     }
 }
 
-/// Whether a run is for a tick from before its task was created again, enabled or given another schedule.
+/// Whether a run is for a tick or a request from before its task was created again, enabled or given another schedule.
 fn serves_former_schedule(run: &NewestRun, due_since: Option<i64>) -> bool {
     run.begun.as_ref().is_some_and(|begun| {
-        matches!(Trigger::parse(&begun.trigger), Some(Trigger::Schedule | Trigger::TakeOver))
-            && Some(begun.at.div_euclid(1_000_000)) <= due_since
+        let second = Some(begun.at.div_euclid(1_000_000));
+        match Trigger::parse(&begun.trigger) {
+            Some(Trigger::Schedule | Trigger::TakeOver) => second <= due_since,
+            // The request that creates or enables a task has its run in the same second.
+            _ => second < due_since,
+        }
     })
 }
 
@@ -515,7 +523,7 @@ mod tests {
         };
         let is_former = |due_since| serves_former_schedule(&run("schedule"), due_since);
         assert_eq!([None, Some(8), Some(9), Some(10)].map(is_former), [false, false, true, true]);
-        assert!(!serves_former_schedule(&run("request"), Some(10)));
+        assert_eq!([9, 10].map(|since| serves_former_schedule(&run("request"), Some(since))), [false, true]);
     }
 
     #[test]

@@ -13,13 +13,14 @@ use quorate_proto::{Epoch, MemberId};
 use super::recorder::Held;
 use super::state::State;
 use super::successes::success_of;
-use super::{CallId, LogEnd, Output, RunReport, revisions};
+use super::{CallId, LogEnd, Output, RunReport, plans, revisions};
 use crate::cluster::Success;
 use crate::commit::ProposeError;
 use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd, WireOutcome};
 use crate::journal::{self, Begun, Entered, InputsHash, Placed};
-use crate::records::{self, Owner, PLAN, RUN, RUN_INPUTS, RUN_PLACE, RUN_START, plans};
-use crate::task::{Outcome, Purpose, RunId, Start, TaskName};
+use crate::records::{self, Owner, PLAN, RUN, RUN_INPUTS, RUN_PLACE, RUN_START};
+use crate::task::review::Review;
+use crate::task::{Outcome, Purpose, RunId, Start, TaskName, TaskSpec};
 
 /// Interval at which the request to end a run on another member is repeated.
 const CANCEL_PERIOD: Duration = Duration::from_secs(1);
@@ -31,6 +32,8 @@ pub(super) struct Attempt {
     pub(super) epoch: Epoch,
     pub(super) purpose: Purpose,
     pub(super) grace: Duration,
+    /// The review of its plan.
+    pub(super) review: Review,
     /// What this agent tells the voters if the attempt succeeds and it cannot store that (O16).
     pub(super) success: Option<Success>,
     /// `None`: this agent executes it under its own lease.
@@ -82,6 +85,7 @@ impl Attempt {
             epoch: start.epoch,
             purpose: start.purpose,
             grace: start.spec.grace,
+            review: start.spec.run.review.clone(),
             success: success_of(start, state.settings.rules).filter(|_| executor.is_none()),
             executor,
             since: state.time.now.mono,
@@ -177,22 +181,14 @@ impl Runs {
                 let Some(record) = PLAN.decode(&plan) else {
                     return state.emit(Output::Reply(id, Reply::Refused("the plan cannot be read".to_owned())));
                 };
-                // If only the answer was lost, there may already be a decision about the plan.
-                if state.plans.get(&task).is_none_or(|kept| kept.id != record.run) {
-                    state.forget_plan_parts(&task);
-                    state.plan_parts.extend(record.parts().map(|parts| (task.clone(), parts)));
-                    state.recorder.write(plans::keep(&task, &record));
-                    state.set_plan(&task, record.shown(None));
-                }
+                let review = self.get(run).map(|attempt| attempt.review.clone()).unwrap_or_default();
+                plans::keep(&task, &record, review, state);
             }
             Call::ForgetPlan { .. } => {
-                if state.plans.get(&task).and_then(|plan| plan.decision.as_ref()).is_some_and(|it| it.approved) {
+                if plans::approved(&task, state).is_some() {
                     state.tasks.note_approval_used(run);
                 }
-                if state.take_plan(&task) {
-                    state.forget_plan_parts(&task);
-                    state.recorder.write(plans::forget(&task));
-                }
+                plans::forget(&task, state);
             }
             Call::KeepRevision { base, revision, content, .. } => {
                 let purpose = self.get(run).map_or(Purpose::Inspect, |attempt| attempt.purpose);
@@ -222,6 +218,17 @@ impl Runs {
         }
         state.recorder.write(entries);
         state.events.note_start(&attempt.task, run, &state.tasks);
+    }
+
+    /// A new task has the name of a deleted one. No later leader takes the run of that one for a run of the new task.
+    pub(super) fn disown(&mut self, task: &TaskName, state: &mut State) {
+        for (run, attempt) in self.attempts.iter_mut().filter(|(_, attempt)| attempt.task == *task) {
+            let begun = RUN_START.put(task, &Begun::of_deleted_task(*run));
+            match &mut attempt.start {
+                Some(entries) => *entries = vec![begun],
+                None => state.recorder.write([begun]),
+            }
+        }
     }
 
     /// Ends a run early, with this grace if it is not the run's own. Returns the time that it has to end.
@@ -283,7 +290,15 @@ impl Runs {
             let is_taken = success.is_some() && state.is_recovered && state.tasks.has_succeeded(&attempt.task, run);
             let journalled = if is_ours || is_taken { Ok(()) } else { Err(ProposeError::NotLeader) };
             outcome = journal::outcome(outcome, journalled);
-            state.tasks.note_end(run, attempt.agent(state), end.exit_code, end.fingerprint, wall);
+            // A reload may have changed the review during the run. Then its plan does not count.
+            let is_other = |spec: &TaskSpec| spec.run.review != attempt.review;
+            let is_void =
+                matches!(outcome, Outcome::Planned(_)) && state.tasks.spec(&attempt.task).is_some_and(is_other);
+            let fingerprint = end.fingerprint.filter(|_| !is_void);
+            state.tasks.note_end(run, attempt.agent(state), end.exit_code, fingerprint, wall);
+        }
+        if is_ours {
+            plans::forget_of_other_review(&attempt.task, state);
         }
         if is_ours && !matches!(outcome, Outcome::Unchanged | Outcome::Interrupted(_)) {
             // It may have failed before it was in the journal.

@@ -18,7 +18,7 @@ use crate::cluster::view::MemberChange;
 use crate::cluster::{Feature, View};
 use crate::hold::{Change, Hold, Reason};
 use crate::parts::PartSet;
-use crate::records::plans::PlanView;
+use crate::records::plans::{Basis, PlanView};
 use crate::records::{self, HOLDS, Owner, TASK, TERRAFORM_RUNS, TerraformRuns, history};
 use crate::roster::{LastChanges, Roster, Write};
 use crate::rules::Rule;
@@ -40,9 +40,10 @@ pub(super) struct State {
     /// When they run.
     pub(super) tasks: Tasks,
     pub(super) plans: BTreeMap<TaskName, Arc<PlanView>>,
-    pub(super) revisions: Revisions,
     /// The parts of the large ones among these plans.
     pub(super) plan_parts: BTreeMap<TaskName, PartSet>,
+    pub(super) plan_bases: BTreeMap<TaskName, Basis>,
+    pub(super) revisions: Revisions,
     /// Tasks with a record that this agent cannot decode, and its key. They do not run, so nothing overwrites it.
     pub(super) undecodable: BTreeMap<TaskName, String>,
     /// The number of events of each task when its history was last written.
@@ -94,8 +95,9 @@ impl State {
             roster: Roster::new(files, BTreeMap::new()),
             tasks,
             plans: BTreeMap::new(),
-            revisions: Revisions::default(),
             plan_parts: BTreeMap::new(),
+            plan_bases: BTreeMap::new(),
+            revisions: Revisions::default(),
             undecodable: BTreeMap::new(),
             stored_events: BTreeMap::new(),
             lacks_former_end: BTreeSet::new(),
@@ -259,6 +261,13 @@ impl State {
         self.events.note_history(task, kept);
     }
 
+    /// The next run of a task is not skipped, even if its inputs are those of the last success. Every leader knows that.
+    pub(super) fn forbid_skip(&mut self, task: &TaskName) {
+        if self.tasks.forget_fingerprint(task) {
+            self.record_history(task);
+        }
+    }
+
     /// Writes the end of one of Terraform's own commands. Returns whether it is new.
     pub(super) fn record_terraform_run(&mut self, task: &TaskName, event: RunEvent) -> bool {
         if !self.is_recovered || !self.roster.is_known(task) {
@@ -303,6 +312,7 @@ impl State {
 
     /// Drops the plan of a task. Returns whether it had one. The caller deletes its records.
     pub(super) fn take_plan(&mut self, task: &TaskName) -> bool {
+        self.plan_bases.remove(task);
         let Some(plan) = self.plans.remove(task) else { return false };
         self.events.note(task, Happened::PlanGone(plan));
         self.is_outdated = true;

@@ -148,8 +148,13 @@ impl Tenure {
     /// Whether this agent may answer as the leader (R11). A single agent has no rival whose changes it could miss.
     pub(super) fn may_answer(&self, request: &Request, state: &State) -> bool {
         let lease = if state.settings.clustered { self.live_lease(state.time.now) } else { self.lease() };
-        let is_about_a_run =
-            matches!(request, Request::Cancel { .. } | Request::ShowInputs { .. } | Request::ChangeHolds { .. });
+        let is_about_a_run = matches!(
+            request,
+            Request::Cancel { .. }
+                | Request::ShowInputs { .. }
+                | Request::ChangeHolds { .. }
+                | Request::ReplaceState { .. }
+        );
         lease.is_some() && (self.takes_changes(state) || state.is_recovered && is_about_a_run)
     }
 

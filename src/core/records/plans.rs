@@ -2,7 +2,7 @@
 //!
 //! A reviewed run ([`crate::task::spec::Review`]) that stops at its plan stores it in `plan/<task>`: Terraform's file,
 //! its text, and a summary of the changes. `approval/<task>` has the decision and who made it. The next run applies an
-//! approved plan; then both registers are deleted. A new plan replaces the old one, whatever was decided about that.
+//! approved plan; then its registers are deleted. A new plan replaces the old one, whatever was decided about that.
 
 use std::collections::BTreeMap;
 
@@ -12,11 +12,15 @@ use quorate_proto::message::Entry;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
-use super::{APPROVAL, PLAN, Values};
+use super::{APPROVAL, PLAN, PLAN_BASIS, Values};
 use crate::parts::{Manifest, PartSet};
 use crate::task::resource_changes::ResourceChange;
 pub use crate::task::resource_changes::Summary;
+use crate::task::review::Review;
 use crate::task::{Fingerprint, RunId, TaskName};
+
+/// A run gets this as [`Record::fingerprint`] of an approved plan whose state a person has replaced. It fits no inputs.
+pub const STATE_REPLACED: Fingerprint = [0; 32];
 
 /// A plan in its stored form.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -84,6 +88,17 @@ pub struct Decision {
     pub at: i64,
 }
 
+/// What a plan depends on besides the inputs of its task, in the stored form.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Basis {
+    /// The id of the plan. An older leader replaces a plan and leaves this record.
+    pub plan: RunId,
+    /// The review that it has passed.
+    pub review: Review,
+    /// A person has replaced or deleted the state since it was made.
+    pub is_state_replaced: bool,
+}
+
 /// A plan without its contents.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlanView {
@@ -124,7 +139,7 @@ pub fn keep(task: &str, record: &Record) -> Vec<Entry> {
 
 /// The entries that delete the plan of a task.
 pub fn forget(task: &str) -> Vec<Entry> {
-    vec![PLAN.delete(task), APPROVAL.delete(task)]
+    vec![PLAN.delete(task), APPROVAL.delete(task), PLAN_BASIS.delete(task)]
 }
 
 /// All plans among these values, by task.

@@ -146,6 +146,8 @@ pub enum Request {
         /// The number of the newest version, which the caller has seen; 0: there is none.
         newest: u64,
     },
+    /// A person asks whether no run is active, as [`Self::Remove`] requires. Nothing changes.
+    CheckNoRun,
 }
 
 impl StateCall {
@@ -188,6 +190,7 @@ impl fmt::Debug for Request {
             Self::Push { content, force } => write!(f, "Push({} bytes, force {force})", content.len()),
             Self::Restore { version } => write!(f, "Restore({version})"),
             Self::Remove { newest } => write!(f, "Remove({newest})"),
+            Self::CheckNoRun => f.write_str("CheckNoRun"),
             Self::Show => f.write_str("Show"),
             Self::List => f.write_str("List"),
             Self::SetAside(_) => f.write_str("SetAside"),

@@ -82,6 +82,7 @@ pub fn decide(
         (Caller::Operator, Request::Restore { version }) => context.restore(version, content),
         (Caller::Operator, Request::Dismiss) => context.dismiss(),
         (Caller::Operator, Request::Remove { newest }) => context.remove(newest),
+        (Caller::Operator, Request::CheckNoRun) => context.at_rest().map(|()| StateAnswer::Done.into()),
         (Caller::Agent(_), Request::SetAside(aside)) => context.set_aside(aside),
         (Caller::Agent(_), Request::Rescue { aside, content: unsaved }) => context.rescue(&aside, unsaved, content),
         (Caller::Run { token, .. }, Request::Settle) => context.settle(token),

@@ -54,6 +54,11 @@ impl Cause {
         }
     }
 
+    /// Whether a person replaces or deletes the current state, if the request turns the index `before` into `after`.
+    pub fn replaces_state(&self, before: &Document, after: &Document) -> bool {
+        matches!(self, Self::Push | Self::Discard) && before.current != after.current
+    }
+
     /// The changes when the request is done and has turned the index `before` into `after`. `limit`: that of a state.
     pub fn changes(&self, task: &str, before: &Document, after: &Document, limit: u64) -> HoldChanges {
         let is_left_over = matches!(self, Self::Settle | Self::Push | Self::Discard) && after.lock.is_none();

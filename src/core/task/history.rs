@@ -117,9 +117,19 @@ impl History {
         self.kept.events.front().filter(|event| event.success).and(self.kept.last_success)
     }
 
+    /// Forgets that fingerprint. Returns whether there was one.
+    pub(super) fn forget_fingerprint(&mut self) -> bool {
+        self.kept.last_success.take().is_some()
+    }
+
     /// The inputs of the last successful run, if they are stored.
     pub(super) fn applied(&self) -> Option<&BTreeSet<u64>> {
         self.kept.applied.as_ref()
+    }
+
+    /// The last successful run had these instances. Returns whether that is new.
+    pub(super) fn set_applied(&mut self, instances: BTreeSet<u64>) -> bool {
+        self.kept.applied.replace(instances) != self.kept.applied
     }
 
     /// Whether the newest run was successful.
@@ -132,6 +142,12 @@ impl History {
         // If the run was over before the cancel reached it, its event has the real result.
         let newest = self.newest().filter(|event| event.cut_short == Some(CutShort::Cancelled)).map(|event| event.id);
         self.kept.cancelled.as_ref().filter(|run| newest == Some(run.event.id))
+    }
+
+    /// Something has triggered the task since its newest run. Returns whether that run was cancelled.
+    pub(super) fn end_cancellation(&mut self) -> bool {
+        self.kept.cancelled = None;
+        self.newest().is_some_and(|event| event.cut_short == Some(CutShort::Cancelled))
     }
 
     /// Adds the event of a cancelled run, if its leader could not do so any more. Returns whether it added one.

@@ -120,7 +120,18 @@ pub(super) struct Run {
     /// The caller that cancelled it.
     pub(super) cancelled: Option<String>,
     pub(super) approval: Approval,
+    /// What it was for is gone, so no attempt follows the present one.
+    pub(super) former: Option<Former>,
     pub(super) step: Step,
+}
+
+/// What a reload has replaced during a run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Former {
+    /// The condition that triggered it. The task is a command that runs only at the times of its new schedule.
+    Condition,
+    /// Its task. A new one has the name, and waits for the process.
+    Task,
 }
 
 /// What a run has done with an approved plan.
@@ -176,6 +187,7 @@ impl Run {
             changed: None,
             resources: None,
             cancelled: None,
+            former: None,
             step: Step::Started,
         }
     }
@@ -272,6 +284,11 @@ impl Definition {
         self.enabled && self.exists()
     }
 
+    /// Whether a change of its configuration triggers it.
+    pub(super) fn runs_at_reload(&self) -> bool {
+        self.is_wanted() && !self.spec.runs_only_on_schedule()
+    }
+
     /// Whether it is one of the tasks.
     pub(super) fn exists(&self) -> bool {
         !self.removed && !self.provisional
@@ -317,6 +334,27 @@ impl Slot {
             self.inputs.queries = spec.queries();
             self.definition.spec = spec.into();
             self.schedule.next_retry = None;
+        }
+    }
+
+    /// It has become a command with this schedule. Only requests stay of what its former condition has triggered.
+    pub(super) fn drop_former_triggers(&mut self, at: Moment) {
+        self.last_run.interrupted = false;
+        if self.pending.take().is_some() && !self.requests.tickets.is_empty() {
+            self.ask(Trigger::Request, None, at);
+        }
+        if let Some(run) = self.run.as_mut().filter(|run| !run.is_trial && run.request.tickets.is_empty()) {
+            run.former.get_or_insert(Former::Condition);
+            if !self.is_started() {
+                self.conclude(false, None, at);
+            }
+        }
+    }
+
+    /// A run between two attempts makes the next one now.
+    pub(super) fn end_back_off(&mut self, at: Moment) {
+        if let Some(Run { step: step @ Step::Pausing(_), .. }) = &mut self.run {
+            *step = Step::Due(at.mono);
         }
     }
 

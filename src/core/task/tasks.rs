@@ -49,7 +49,8 @@ use super::members::{self, MemberInput};
 use super::report::{ActiveRun, Activity, CutShort, RunEvent, TaskReport};
 use super::resource_changes::ResourceChanges;
 use super::slot::{
-    Approval, Attempt, BufferState, Definition, Moment, PendingTrigger, Run, RunRequest, RunWait, Slot, Step, Trial,
+    Approval, Attempt, BufferState, Definition, Former, Moment, PendingTrigger, Run, RunRequest, RunWait, Slot, Step,
+    Trial,
 };
 use super::spec::{Condition, Executor};
 use super::{
@@ -352,6 +353,12 @@ impl Tasks {
         self.redefine(now, wall, |tasks| tasks.define_all(specs));
     }
 
+    /// Like [`Self::replace`], but nothing starts before the next input. The caller goes on with [`Self::handle_reload`].
+    pub fn begin_reload(&mut self, specs: Vec<TaskSpec>, now: Now, wall: DateTime<Local>) {
+        self.catch_up(now, wall);
+        self.define_all(specs);
+    }
+
     /// Like [`Self::replace`] with one more task at the end. It does not copy or compare the other tasks.
     pub fn add(&mut self, spec: TaskSpec, now: Now, wall: DateTime<Local>) {
         self.redefine(now, wall, |tasks| {
@@ -364,13 +371,18 @@ impl Tasks {
         self.redefine(now, wall, |tasks| tasks.undefine(task));
     }
 
-    /// Makes a change at the present time: ticks up to now belong to the old schedules, later ones to the new.
     fn redefine(&mut self, now: Now, wall: DateTime<Local>, change: impl FnOnce(&mut Self)) {
+        let at = self.catch_up(now, wall);
+        change(self);
+        self.settle(true, at);
+    }
+
+    /// A change is made at the present time: ticks up to now belong to the old schedules, later ones to the new.
+    fn catch_up(&mut self, now: Now, wall: DateTime<Local>) -> Moment {
         let stale = self.last.filter(|_| !self.rules.keep(Rule::ScheduleFromNow));
         let at = stale.unwrap_or(Moment { mono: now.mono, wall });
         self.pass_time(at);
-        change(self);
-        self.settle(true, at);
+        at
     }
 
     fn define_all(&mut self, specs: Vec<TaskSpec>) {
@@ -409,6 +421,12 @@ impl Tasks {
         if slot.definition.removed {
             // This is another task with the same name. It inherits only the process that has not ended.
             slot.history = History::default();
+            slot.run.iter_mut().for_each(|run| run.former = Some(Former::Task));
+        }
+        let old = &slot.definition.spec;
+        let is_same_schedule = old.runs_only_on_schedule() && old.condition == spec.condition;
+        if let Some(last) = self.last.filter(|_| spec.runs_only_on_schedule() && !is_same_schedule) {
+            slot.drop_former_triggers(last);
         }
         slot.definition.enabled = spec.enabled;
         if let Some(last) = self.last.filter(|_| !slot.definition.enabled) {
@@ -608,18 +626,17 @@ impl Tasks {
         }
         self.tickets += 1;
         slot.requests.add([self.tickets], by);
-        match &mut slot.run {
-            Some(Run { step: step @ Step::Pausing(_), .. }) => *step = Step::Due(at.mono),
-            Some(Run { step: Step::Due(_), .. }) => {}
-            Some(Run { step: Step::Started, .. }) | None => slot.ask(Trigger::Request, None, at),
+        slot.end_back_off(at);
+        if slot.run.is_none() || slot.is_started() {
+            slot.ask(Trigger::Request, None, at);
         }
         let ticket = self.tickets;
         self.settle(true, at);
         Ok(ticket)
     }
 
-    /// The configuration of these tasks is new or has changed. They run, so that their resources follow it. A command
-    /// with a schedule waits for its next time.
+    /// The configuration of these tasks is new or has changed. They run, so that their resources follow it, and do
+    /// not wait because of the failures of the old one. A command with a schedule waits for its next time.
     pub fn handle_reload<'a>(
         &mut self,
         tasks: impl IntoIterator<Item = &'a TaskName>,
@@ -631,12 +648,26 @@ impl Tasks {
             return;
         }
         for task in tasks {
-            let runs = |slot: &Slot| slot.definition.is_wanted() && !slot.definition.spec.runs_only_on_schedule();
-            if let Some(id) = self.slots.named_if(task, runs) {
-                self.slots[id].ask(Trigger::Reload, None, at);
+            let runs = |slot: &Slot| slot.definition.runs_at_reload();
+            if let Some(slot) = self.slots.named_if(task, runs).map(|id| &mut self.slots[id]) {
+                slot.obstacles.parked = None;
+                slot.end_back_off(at);
+                slot.ask(Trigger::Reload, None, at);
             }
         }
         self.settle(true, at);
+    }
+
+    /// The last success of a task no longer shows that a run has nothing to do. Returns whether its history has changed.
+    pub fn forget_fingerprint(&mut self, task: &str) -> bool {
+        self.existing(task).is_ok_and(|id| self.slots[id].history.forget_fingerprint())
+    }
+
+    /// A task gets the trigger of a reload. Returns whether its newest run is over and was cancelled: the next leader must not
+    /// take that as a reason to leave the task alone.
+    pub fn end_cancellation(&mut self, task: &str) -> bool {
+        let runs = |slot: &Slot| slot.definition.runs_at_reload() && slot.run.is_none();
+        self.slots.named_if(task, runs).is_some_and(|id| self.slots[id].history.end_cancellation())
     }
 
     /// Ends the run of a task. `by`: who asks, for people. The caller stops the process, if there is one, and reports
@@ -982,7 +1013,7 @@ impl Tasks {
         slot.requests.tickets = others;
         let is_promised = slot.definition.enabled && !slot.requests.tickets.is_empty();
         let asked_by = if is_promised { slot.requests.asked_by.clone() } else { slot.requests.asked_by.take() };
-        // Its instances are unknown here. Its guard goes on with the instances of the run before.
+        // Its instances are those of the run before, unless this leader finds that it has the present inputs.
         let basis = Basis { instances: slot.history.applied().cloned(), ..Basis::default() };
         slot.run = Some(Run {
             attempt: Attempt { number: attempt, basis, ..Attempt::default() },

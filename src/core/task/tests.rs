@@ -8,6 +8,7 @@ mod indexes;
 mod lease;
 mod model;
 mod pause;
+mod reload;
 mod retry;
 mod retry_later;
 mod schedule;

@@ -13,7 +13,7 @@ use super::workspace::{JSON_FILE, os_env};
 use crate::clock;
 use crate::guardian::Exit;
 use crate::hold::{Hold, Reason};
-use crate::run::plans::Record;
+use crate::run::plans::{Record, STATE_REPLACED};
 use crate::run::state::service::ClusterState;
 use crate::state::holds::mebibytes;
 use crate::state::parts::{Manifest, PLAIN_MAX};
@@ -62,10 +62,14 @@ pub(super) struct PlanReview<'a> {
 
 impl PlanReview<'_> {
     /// The approved plan that this run must apply. There is none if the inputs of the task have changed since it was
-    /// made.
+    /// made, or a person has replaced the state.
     pub(super) async fn approved_plan(&self) -> Result<Option<Record>, Stopped> {
         let found = self.run.authority.delegated.approved_plan(self.run.start.run).await;
         let Some((record, by)) = found.map_err(Stopped::Failed)? else { return Ok(None) };
+        if record.fingerprint == Some(STATE_REPLACED) {
+            self.note_outdated("a person has replaced the state");
+            return Ok(None);
+        }
         let now = self.run.wait_for(self.hasher.fingerprint()).await?;
         if let (Some(then), Some(now)) = (record.fingerprint, now)
             && then != now
@@ -82,6 +86,13 @@ impl PlanReview<'_> {
             live.push(&format!("{}\n", record.text.trim_end()));
         }
         Ok(Some(record))
+    }
+
+    /// Says why the approved plan does not fit the state.
+    pub(super) fn note_outdated(&self, why: &str) {
+        let text = "the approved plan is out of date: creating a new one";
+        warn!(task = self.run.start.task.as_str(), reason = why, "{text}");
+        self.run.note(&format!("{text} ({why})"));
     }
 
     /// Writes an approved plan to the place where Terraform reads it.

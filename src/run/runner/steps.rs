@@ -147,10 +147,7 @@ impl Steps<'_> {
         let was_stale = steps.stale().is_some();
         steps.handle_exit(exit_of(&ended), if shows_drift { json } else { &ended.stdout }, &ended.stderr);
         if let Some(why) = steps.stale().filter(|_| !was_stale) {
-            let why = why.lines().next().unwrap_or_default();
-            let text = "the approved plan is out of date: creating a new one";
-            warn!(task = run.start.task.as_str(), reason = why, "{text}");
-            run.note(&format!("{text} ({why})"));
+            self.review.note_outdated(why.lines().next().unwrap_or_default());
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use super::calls::Routes;
 pub use super::calls::{PASS_ON, PATH};
 use super::relay::RelaySettings;
-use super::{ChangeHolds, LocalRegisters, RunCredentials, StateHandler, parts};
+use super::{ChangeHolds, LocalRegisters, ReplaceState, RunCredentials, StateHandler, parts};
 use crate::clock;
 use crate::cluster::member::MemberState;
 use crate::cluster::{Lease, View};
@@ -48,6 +48,7 @@ impl ClusterState {
         views: watch::Receiver<Arc<View>>,
         control: Control,
         holds: ChangeHolds,
+        plans: ReplaceState,
     ) -> Self {
         let (mode, me) = {
             let view = views.borrow();
@@ -62,7 +63,7 @@ impl ClusterState {
             let cluster = view.cluster.filter(|_| view.leader.as_ref() == Some(&me))?;
             Some(Leadership { leader: me.clone(), epoch: lease.epoch(), cluster, restored: view.restored })
         });
-        let handler = StateHandler::new(LocalRegisters { replica, leading, holds, views: views.clone() }, mode);
+        let handler = StateHandler::new(LocalRegisters { replica, leading, holds, plans, views: views.clone() }, mode);
         Self { messages: Messages { handler, views, control } }
     }
 

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_core::coordinator::{Answer, ChangeError, Request};
 use quorate_core::delegation::calls::{Call, Reply};
 use quorate_core::records::{PLAN, plans};
+use quorate_core::task::spec::Review;
 use quorate_core::task::{Outcome, Purpose, RunId, Start, Trigger};
 
 use super::checks::{Broken, consul_value};
@@ -19,6 +20,10 @@ pub(super) struct Reviews {
     serial: u64,
     /// The serial and the value of each plan.
     plans: BTreeMap<RunId, (u64, u64)>,
+    /// The review that each plan has passed.
+    passed: BTreeMap<RunId, Review>,
+    /// The plans whose state a person has replaced by one with the same serial.
+    replaced: BTreeSet<RunId>,
     /// The plan that each living run has got to apply.
     given: BTreeMap<RunId, RunId>,
     /// The plans whose approval was sent.
@@ -47,6 +52,9 @@ impl World {
         let Some((plan, decision)) = shown.map(|plan| (plan.id, plan.decision.as_ref().map(|it| it.approved))) else {
             return;
         };
+        if self.scenario.has_edits() && !self.is_calm() && self.rng.percent(20) {
+            return self.replace_state(life, plan);
+        }
         let (by, task, approved) = (self.caller(life), REVIEWED.into(), self.is_calm() || self.rng.percent(80));
         if decision == Some(false) && (self.is_calm() || self.rng.percent(50)) {
             return self.send_request(life, Request::Run { by, task });
@@ -63,6 +71,16 @@ impl World {
             }
         };
         let request = Request::Decide { by, task, plan, approved };
+        self.later(life, 0, move |world| world.request(life, request, Box::new(then)));
+    }
+
+    /// As the state service: the write follows the answer of the coordinator.
+    fn replace_state(&mut self, life: Life, plan: RunId) {
+        let then = move |world: &mut Self, result: Result<Answer, ChangeError>| {
+            world.stats.add("states replaced", result.is_ok().into());
+            world.reviews.replaced.extend(result.is_ok().then_some(plan));
+        };
+        let request = Request::ReplaceState { task: REVIEWED.into() };
         self.later(life, 0, move |world| world.request(life, request, Box::new(then)));
     }
 
@@ -86,12 +104,15 @@ impl World {
             return false;
         };
         self.reviews.given.remove(&start.run);
-        if let Some(plan) = approved.map(|(_, plan)| plan.id) {
+        self.reviews.taken.extend(approved.as_ref().map(|it| it.plan.id));
+        if let Some(plan) = approved.filter(|it| !it.is_state_replaced).map(|it| it.plan.id) {
+            if self.reviews.replaced.contains(&plan) || self.reviews.passed[&plan] != start.spec.run.review {
+                self.fail("outdated plan", format!("{} gets the plan {plan} of another state or review", start.run));
+            }
             if !self.reviews.approved.contains(&plan) || self.reviews.closed.contains(&plan) {
                 self.fail("approval", format!("{} gets the plan {plan}, which is not approved, or applied", start.run));
             }
             self.reviews.given.insert(start.run, plan);
-            self.reviews.taken.insert(plan);
         }
         true
     }
@@ -111,6 +132,7 @@ impl World {
             return Outcome::Success;
         }
         reviews.plans.insert(start.run, wanted);
+        reviews.passed.insert(start.run, start.spec.run.review.clone());
         Outcome::Planned("a plan waits".to_owned())
     }
 
@@ -141,7 +163,9 @@ impl World {
     }
 
     pub(super) fn check_reviews(&self) -> Result<(), Broken> {
-        if let Some(plan) = self.reviews.owed.difference(&self.reviews.taken).next() {
+        // Another review makes an approval void.
+        let mut owed = self.reviews.owed.difference(&self.reviews.taken);
+        if let Some(plan) = owed.next().filter(|_| !self.scenario.has_edits()) {
             return Err(("approval", format!("no run has got the approved plan {plan}")));
         }
         if self.reviews.real != Some(self.consul) {

@@ -132,10 +132,19 @@ impl Scenario {
     };
     pub(super) const OPERATED: Self = Self { name: "agent-operated", ..Self::MIXED };
     pub(super) const OPERATED_DELEGATED: Self = Self { name: "agent-operated-delegated", ..Self::DELEGATED };
+    /// The files of each agent gain and lose a policy, and a person replaces the state while plans wait.
+    pub(super) const EDITS: Self = Self {
+        name: "agent-edits",
+        faults: &[Fault::Reload, Fault::Reload, Fault::KillLeader, Fault::Stall, Fault::StepDown],
+        ..Self::MIXED
+    };
+    const EDITS_DELEGATED: Self = Self { name: "agent-edits-delegated", delegates: true, ..Self::EDITS };
     const RENAMES: Self = Self { name: "agent-renames", ..Self::MIXED };
     const UNSAVED: Self = Self { name: "agent-unsaved", ..Self::MIXED };
     const UNSAVED_DELEGATED: Self = Self { name: "agent-unsaved-delegated", ..Self::DELEGATED };
-    pub(super) const ALL: [Self; 22] = [
+    pub(super) const ALL: [Self; 24] = [
+        Self::EDITS,
+        Self::EDITS_DELEGATED,
         Self::RESTORES,
         Self::RESTORES_DELEGATED,
         Self::CLOCKS_DELEGATED,
@@ -162,7 +171,11 @@ impl Scenario {
 
     /// Whether it has [`REVIEWED`], [`GUARDED`] and [`LAB`].
     pub(super) fn is_operated(&self) -> bool {
-        [Self::OPERATED.name, Self::OPERATED_DELEGATED.name].contains(&self.name)
+        [Self::OPERATED.name, Self::OPERATED_DELEGATED.name].contains(&self.name) || self.has_edits()
+    }
+
+    pub(super) fn has_edits(&self) -> bool {
+        [Self::EDITS.name, Self::EDITS_DELEGATED.name].contains(&self.name)
     }
 
     pub(super) fn renames(&self) -> bool {
@@ -181,7 +194,9 @@ impl Scenario {
 
     /// What a band of this scenario must have done.
     pub(super) fn due(&self) -> &'static [&'static str] {
-        if self.is_operated() {
+        if self.has_edits() {
+            &["plans applied", "states replaced"]
+        } else if self.is_operated() {
             &[
                 "plans applied",
                 "rejections",
@@ -278,17 +293,18 @@ pub(super) fn files(scenario: &Scenario, module_name: &str, has_extra: bool) -> 
         files[0].run.retry_later = RETRY_LATER;
     }
     if scenario.is_operated() {
-        files.extend(operated());
+        files.extend(operated(scenario.has_edits() && has_extra));
     }
     files.extend(has_extra.then(|| command("extra", on_consul())));
     files.iter_mut().for_each(scenario.weaken);
     files
 }
 
-fn operated() -> [TaskSpec; 4] {
+fn operated(has_policy: bool) -> [TaskSpec; 4] {
     let ms = Duration::from_millis;
     let mut reviewed = module(REVIEWED, on_consul());
     reviewed.run.review.approval = Approval::Always;
+    reviewed.run.review.policy.extend(has_policy.then(|| "policy".to_owned()));
     (reviewed.run.drift, reviewed.run.retry_later) = (Some(Drift { every: ms(300), corrects: true }), RETRY_LATER);
 
     let services = Services::Names(vec![NamedService { query: service(), meta: BTreeMap::new() }]);

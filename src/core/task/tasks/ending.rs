@@ -12,7 +12,7 @@ use rand::rngs::StdRng;
 use super::outbox::Outbox;
 use crate::task::history::Basis;
 use crate::task::report::CutShort;
-use crate::task::slot::{Approval, Moment, Run, Slot, Step};
+use crate::task::slot::{Approval, Former, Moment, Run, Slot, Step};
 use crate::task::spec::{Buffer, Retry};
 use crate::task::{Assigner, Level, Outcome, Output, Purpose, RunId, Trigger};
 
@@ -34,9 +34,11 @@ impl Ending<'_> {
     /// The process of the attempt has ended.
     pub(super) fn handle(&mut self, outcome: Outcome) {
         let is_check = self.slot.run.as_ref().is_some_and(|run| run.trigger == Trigger::DriftCheck);
+        let former = self.slot.run.as_ref().and_then(|run| run.former);
         let skipped = self.slot.tick_during_run(self.at.wall).filter(|_| !matches!(outcome, Outcome::Interrupted(_)));
         match self.after_cancel(outcome) {
             outcome if self.slot.own_run().is_none() => self.tried(outcome),
+            outcome if former == Some(Former::Task) => self.of_former_task(&outcome),
             Outcome::Cancelled(by) => self.cut_short(CutShort::Cancelled, &by),
             outcome if is_check => self.checked(outcome),
             Outcome::Success | Outcome::Drifted(_) => self.succeeded(None, "run succeeded".to_owned()),
@@ -86,10 +88,21 @@ impl Ending<'_> {
     }
 
     fn unchanged(&mut self) {
-        let tickets = self.slot.run.take().map(|run| run.request.tickets).unwrap_or_default();
-        self.slot.requests.serve(tickets, None);
+        let Some(run) = self.slot.run.take() else { return };
+        self.slot.requests.serve(run.request.tickets, None);
+        // The guard may be newer than the last success.
+        if let Some(instances) = run.attempt.basis.instances {
+            self.slot.history_changed |= self.slot.history.set_applied(instances);
+        }
         self.slot.last_run.interrupted = false;
         self.log(Level::Info, "not needed: nothing has changed since the last successful run".to_owned());
+    }
+
+    /// The run is no event of the task that has its name now.
+    fn of_former_task(&mut self, outcome: &Outcome) {
+        let tickets = self.slot.run.take().map(|run| run.request.tickets).unwrap_or_default();
+        self.slot.requests.serve(tickets, ending(outcome).0.as_deref());
+        self.log(Level::Info, "the run of the deleted task with this name has ended".to_owned());
     }
 
     fn interrupted(&mut self, why: &str) {
@@ -100,6 +113,7 @@ impl Ending<'_> {
             !assigner.is_here(home) || assigner.refusal(slot.name(), home, at.mono).is_some()
         });
         let pause = Some(Buffer { min: INTERRUPTED_PAUSE, max: INTERRUPTED_PAUSE }).filter(|_| !is_gone);
+        let is_wanted = slot.run.as_ref().is_none_or(|run| run.former.is_none());
         let trigger = slot.run.take().map_or(Trigger::TakeOver, |run| {
             // A run that never began leaves no event. One with a failed attempt has begun.
             if run.attempt.ended.is_some() || !run.causes.is_empty() {
@@ -110,9 +124,9 @@ impl Ending<'_> {
             run.trigger
         });
         // It is unknown what the run did. So the task runs again, even if nothing has changed.
-        slot.last_run.interrupted = true;
+        slot.last_run.interrupted = is_wanted;
         slot.last_run.adopted_inputs = None;
-        if leads && slot.definition.is_wanted() && slot.pending.is_none() {
+        if leads && is_wanted && slot.definition.is_wanted() && slot.pending.is_none() {
             slot.ask(trigger, pause, at);
         }
         self.log(Level::Warn, format!("run interrupted: {why}"));
@@ -228,7 +242,7 @@ impl Ending<'_> {
 
 /// Whether another attempt follows a failed one.
 fn is_tried_again(lease: Option<Epoch>, is_wanted: bool, run: &Run, retry: Retry) -> bool {
-    lease == Some(run.epoch) && is_wanted && run.attempt.number < retry.retries
+    lease == Some(run.epoch) && is_wanted && run.former.is_none() && run.attempt.number < retry.retries
 }
 
 /// CTS's back-off before retry `n`, from 0: a doubling step plus up to half of it at random, never above the cap.

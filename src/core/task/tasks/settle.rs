@@ -125,8 +125,18 @@ impl Tasks {
             return false;
         };
         let spec = &slot.definition.spec;
-        let is_served = slot.requests.tickets.is_empty() && self.inputs_for(spec).hash(spec) == adopted;
+        let is_same = self.inputs_for(spec).hash(spec) == adopted;
+        let is_served = is_same && slot.requests.tickets.is_empty();
+        let compares = is_same && spec.guards.max_change_percent.is_some();
+        let instances = compares.then(|| self.sources.instances(spec));
         let slot = &mut self.slots[id];
+        match (instances, &mut slot.run) {
+            (Some(instances), Some(run)) => run.attempt.basis.instances = Some(instances),
+            (Some(instances), None) if slot.history.is_well() => {
+                slot.history_changed |= slot.history.set_applied(instances);
+            }
+            _ => {}
+        }
         slot.last_run.adopted_inputs = None;
         slot.pending.take_if(|pending| is_served && pending.trigger == Trigger::TakeOver).is_some()
     }

@@ -264,6 +264,60 @@ fn too_large_a_loss_is_not_acted_on_also_by_the_next_leader() {
     next.succeed();
 }
 
+/// The task `a` with `max_change_percent = 50`.
+fn guarded() -> TaskSpec {
+    TaskSpec { guards: Guards { min_instances: None, max_change_percent: Some(50) }, ..on_services("a", &["web"]) }
+}
+
+#[test]
+fn a_new_guard_compares_with_the_success_before_it() {
+    let mut world = World::new(vec![on_services("a", &["web"])]);
+    world.lead(1);
+    world.data(&service("web"), instances(&["w1", "w2", "w3"]));
+    world.succeed();
+    world.reload(guarded());
+    let check = world.started();
+    world.finish(&check, Outcome::Unchanged);
+    world.data(&service("web"), instances(&["w1"]));
+    assert!(world.starts.is_empty(), "two of three are gone");
+}
+
+#[test]
+fn a_guard_compares_with_an_adopted_run() {
+    for ends_first in [false, true] {
+        let mut former = World::new(vec![guarded()]);
+        former.lead(1);
+        former.data(&service("web"), instances(&["w1"]));
+        former.succeed();
+        former.data(&service("web"), instances(&["w1", "w2", "w3"]));
+        let start = former.started();
+
+        let mut next = World::new(vec![guarded()]);
+        next.tasks.restore(BTreeMap::from([("a".into(), former.tasks.kept("a").unwrap().clone())]), &BTreeSet::new());
+        next.lead(2);
+        let adopted = AdoptedRun {
+            task: "a".into(),
+            run: start.run,
+            executor: quorate_proto::MemberId::new("b").unwrap(),
+            trigger: start.trigger,
+            began: next.wall,
+            attempt: 0,
+            tickets: Vec::new(),
+            inputs: Some(start.inputs.hash(&start.spec)),
+        };
+        assert!(next.tasks.adopt(adopted, Epoch(2), next.now(), next.wall));
+        if ends_first {
+            next.finish(&start, Outcome::Success);
+        }
+        next.data(&service("web"), instances(&["w1", "w2", "w3"]));
+        if !ends_first {
+            next.finish(&start, Outcome::Success);
+        }
+        next.data(&service("web"), instances(&["w1"]));
+        assert!(next.starts.is_empty(), "two of three are gone");
+    }
+}
+
 #[test]
 fn a_task_that_keeps_failing_is_parked_for_longer_each_time() {
     let park = Park { after: 2, base: Duration::from_mins(1), cap: Duration::from_secs(90) };

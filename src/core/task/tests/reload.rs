@@ -1,0 +1,110 @@
+//! Reloads that meet a trigger, a run or its failures.
+
+use super::*;
+
+const YEARLY: &str = "0 3 1 1 *";
+
+fn repaired(spec: &TaskSpec) -> TaskSpec {
+    TaskSpec { work: Work::Command { argv: vec!["./repaired".to_owned()] }, ..spec.clone() }
+}
+
+impl World {
+    /// The files have only this task, which is new or changed.
+    pub(super) fn reload(&mut self, spec: TaskSpec) {
+        let name = spec.name.clone();
+        self.tasks.begin_reload(vec![spec], self.now(), self.wall);
+        self.tasks.handle_reload([&name], self.now(), self.wall);
+        self.drain();
+    }
+
+    fn set_pause(&mut self, is_paused: bool) {
+        self.tasks.set_paused(is_paused, self.now(), self.wall);
+        self.drain();
+    }
+}
+
+#[test]
+fn a_trigger_of_the_former_condition_does_not_run_a_scheduled_command() {
+    for (former, is_requested) in [on_schedule("a", "* * * * *"), on_members("a", None)]
+        .into_iter()
+        .flat_map(|it| [(it.clone(), false), (it, true)])
+    {
+        let mut world = World::calm(vec![former]);
+        world.set_pause(true);
+        world.members(&["a", "b"]);
+        world.pass(61.0);
+        if is_requested {
+            world.request("a").unwrap();
+        }
+        world.reload(on_schedule("a", YEARLY));
+        world.set_pause(false);
+        assert_eq!(world.take_starts(), Vec::from_iter(is_requested.then_some("a request 0")));
+    }
+}
+
+#[test]
+fn a_waiting_tick_stays_while_its_schedule_does() {
+    let spec = on_schedule("a", "* * * * *");
+    let mut world = World::calm(vec![spec.clone()]);
+    world.set_pause(true);
+    world.pass(61.0);
+    world.reload(repaired(&spec));
+    world.set_pause(false);
+    assert_eq!(world.take_starts(), ["a schedule 0"]);
+}
+
+#[test]
+fn a_tick_of_the_former_schedule_is_neither_retried_nor_repeated() {
+    let failure = Outcome::Failure("no".to_owned());
+    for (outcome, ends_first) in
+        [(failure.clone(), true), (failure, false), (Outcome::Interrupted("gone".to_owned()), false)]
+    {
+        let mut world = World::calm(vec![on_schedule("a", "* * * * *")]);
+        world.pass(60.0);
+        let tick = world.started();
+        world.note_end(&tick, None);
+        if !ends_first {
+            world.reload(on_schedule("a", YEARLY));
+        }
+        world.finish(&tick, outcome);
+        world.reload(on_schedule("a", YEARLY));
+        world.pass(600.0);
+        assert_eq!((world.take_starts(), world.events("a").len()), (vec![], 1));
+    }
+}
+
+#[test]
+fn the_run_of_a_deleted_task_is_no_run_of_the_next_one_with_its_name() {
+    for outcome in [Outcome::Success, Outcome::Failure("no".to_owned()), Outcome::Interrupted("gone".to_owned())] {
+        let spec = on_schedule("a", YEARLY);
+        let mut world = World::calm(vec![spec.clone()]);
+        let ticket = world.request("a").unwrap();
+        let run = world.started();
+        world.replace(Vec::new());
+        world.reload(repaired(&spec));
+        world.note_end(&run, None);
+        world.finish(&run, outcome.clone());
+        world.pass(600.0);
+        assert_eq!((world.take_starts(), world.events("a")), (vec![], vec![]));
+        let served: Vec<_> = world.served.iter().map(|(ticket, error)| (*ticket, error.is_none())).collect();
+        assert_eq!(served, [(ticket, outcome == Outcome::Success)]);
+    }
+}
+
+#[test]
+fn a_repaired_task_does_not_wait_for_the_failures_of_the_old_one() {
+    let hour = Duration::from_hours(1);
+    let backs_off = TaskSpec { retry: Retry { retries: 1, base: hour, cap: hour }, ..command("a") };
+    let parks = without_retry(TaskSpec { park: Some(Park { after: 1, base: hour, cap: hour }), ..command("a") });
+    for spec in [backs_off, parks] {
+        let mut world = World::new(vec![spec.clone()]);
+        world.lead(1);
+        let first = world.started();
+        world.fail(&first, "no");
+        world.reload(repaired(&spec));
+        let next = world.started();
+        assert_eq!(*next.spec, repaired(&spec));
+        world.finish(&next, Outcome::Success);
+        assert_eq!(world.take_starts(), [""; 0]);
+    }
+}
