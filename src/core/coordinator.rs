@@ -521,7 +521,7 @@ impl Coordinator {
     /// The approved plan that a current run must apply. `Err`: this leader does not know the run at that process.
     pub fn approved_plan(&self, from: &ExecutorProcess, run: RunId) -> Result<Option<ApprovedPlan>, Reply> {
         let task = self.runs.task_at(from, run).ok_or(Reply::NotLeading)?;
-        Ok(plans::approved(task, &self.state))
+        Ok(plans::approved(task, self.runs.get(run).and_then(|attempt| attempt.review.as_ref()), &self.state))
     }
 }
 

@@ -247,12 +247,16 @@ fn a_plan_does_not_outlive_the_review_that_it_has_passed() {
     assert_eq!(net.wait_idle(0), "failure");
     assert_eq!(net.decide(0, "approve", &first).0, 409);
     reload(&mut net, 0, "approval = \"always\"");
-    net.waits(0, &[&first]);
+    let second = net.waits(0, &[&first]);
 
-    // The next leader needs no approval.
+    // The next leader needs no approval, but its files may be behind.
     reload(&mut net, 1, "");
     net.site[0].kill();
     net.site.wait_leader(1, &[1, 2]);
+    net.site[1].wait_log("not run: nothing has changed");
+    assert_eq!((net.waits(1, &[]), net.made()), (second, vec![]));
+    // A reload is the will of an operator.
+    reload(&mut net, 1, "approval = \"destroy\"");
     net.eventually_made(&["made one"]);
     assert_eq!(net.wait_idle(1), "success");
     net.site.end();

@@ -162,7 +162,7 @@ pub(super) fn send_approved_plan(
     replica: &Replica,
     reply: oneshot::Sender<Reply>,
 ) {
-    let ApprovedPlan { task, plan: shown, is_state_replaced } = match approved {
+    let ApprovedPlan { task, plan: shown, is_outdated } = match approved {
         Ok(Some(approved)) => approved,
         Ok(None) => return drop(reply.send(Reply::Plan(None))),
         Err(refusal) => return drop(reply.send(refusal)),
@@ -172,8 +172,8 @@ pub(super) fn send_approved_plan(
         drop(reply.send(match plans::read(&replica, &task).await {
             Ok(found) => {
                 let mut record = found.map(|(record, _)| record).filter(|record| record.run == shown.id);
-                if let Some(record) = record.as_mut().filter(|_| is_state_replaced) {
-                    record.fingerprint = Some(plans::STATE_REPLACED);
+                if let Some(record) = record.as_mut().filter(|_| is_outdated) {
+                    record.fingerprint = Some(plans::OUTDATED);
                 }
                 let by = shown.decision.as_ref().map(|decision| decision.by.clone());
                 Reply::Plan(record.and_then(|record| codec::encode(&record).ok()).zip(by))

@@ -149,9 +149,7 @@ impl Context<'_> {
     fn trigger_changed(&mut self, tasks: &[&TaskName]) {
         let state = &mut *self.state;
         for task in tasks {
-            if state.tasks.end_cancellation(task) {
-                state.recorder.write([CANCELLATION.delete(task)]);
-            }
+            state.end_cancellation(task);
         }
         state.tasks.handle_reload(tasks.iter().copied(), state.time.now, state.time.wall);
     }
@@ -200,9 +198,11 @@ impl Context<'_> {
         let switched: Vec<TaskName> =
             all.filter(|task| is_enabled(&before, task) != is_enabled(&self.state.roster, task)).cloned().collect();
         self.state.tasks.begin_reload(tasks, now, wall);
-        plans::forget_all_of_other_reviews(self.state);
-        for task in &switched {
-            self.expect_edited_state(task);
+        for task in &difference.changed {
+            plans::handle_reload(task, self.state);
+            if is_enabled(&before, task) == Some(false) {
+                self.expect_edited_state(task);
+            }
             self.state.recorder.end_decision();
         }
         for write in writes {

@@ -224,8 +224,7 @@ impl Delegator {
         self.delegations.adopt(assignment(&task, run, query.attempt, from.clone(), grace), lasts, now.mono);
         let trigger = Trigger::parse(&query.trigger).unwrap_or(Trigger::TakeOver);
         let (purpose, executor) = (Purpose::of(trigger), Some(from.clone()));
-        let (since, success) = (now.mono, None);
-        let review = state.tasks.spec(&task).map(|spec| spec.run.review.clone()).unwrap_or_default();
+        let (since, success, review) = (now.mono, None, None);
         let attempt =
             Attempt { task: task.clone(), epoch, purpose, grace, review, success, executor, since, start: None };
         runs.begin(run, attempt);

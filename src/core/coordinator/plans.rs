@@ -4,7 +4,9 @@
 //! Neither sees two other changes, so the [`Basis`] of a plan is stored with it:
 //!
 //! - The task has another `approval` or `policy`. The plan is deleted, and the next run is not skipped.
-//! - A person has replaced the state, maybe by one with the same serial. The plan stays, and its approval makes a new one.
+//! - A person has replaced the state, maybe by one with the same serial.
+//!
+//! If such a plan stays, its approval makes a new one.
 
 use std::sync::Arc;
 
@@ -15,7 +17,7 @@ use crate::records::PLAN_BASIS;
 use crate::records::plans::{self, Basis, PlanView, Record};
 use crate::rules::Rule;
 use crate::task::review::{Approval, Review};
-use crate::task::{TaskName, TaskSpec};
+use crate::task::{Outcome, TaskName, TaskSpec};
 
 /// The plan that a run must apply.
 #[derive(Debug, Clone)]
@@ -24,12 +26,13 @@ pub struct ApprovedPlan {
     pub task: TaskName,
     /// The plan with its decision.
     pub plan: Arc<PlanView>,
-    /// A person has replaced the state since, so the run must make a new plan.
-    pub is_state_replaced: bool,
+    /// It was made for another state or under another review, so the run must make a new plan.
+    pub is_outdated: bool,
 }
 
-/// Stores the plan of a run that had this review.
-pub(super) fn keep(task: &TaskName, record: &Record, review: Review, state: &mut State) {
+/// Stores the plan of a run that had this review. `None`: the run is adopted, so no policy is known to have seen the plan.
+pub(super) fn keep(task: &TaskName, record: &Record, review: Option<Review>, state: &mut State) {
+    let review = review.unwrap_or_else(|| Review { policy: Vec::new(), ..present_review(task, state) });
     // If only the answer was lost, there may already be a decision about the plan.
     if state.plans.get(task).is_some_and(|kept| kept.id == record.run) {
         return;
@@ -49,50 +52,78 @@ pub(super) fn forget(task: &TaskName, state: &mut State) {
     }
 }
 
-/// The plan of a task, if it is approved.
-pub(super) fn approved(task: &TaskName, state: &State) -> Option<ApprovedPlan> {
+/// The plan of a task, if it is approved. `review`: that of the run that asks, if it is known.
+pub(super) fn approved(task: &TaskName, review: Option<&Review>, state: &State) -> Option<ApprovedPlan> {
     let plan = state.plans.get(task).filter(|plan| plan.decision.as_ref().is_some_and(|it| it.approved))?;
-    let is_state_replaced = basis(task, state).is_some_and(|basis| basis.is_state_replaced);
-    Some(ApprovedPlan { task: task.clone(), plan: plan.clone(), is_state_replaced })
+    let review = review.cloned().unwrap_or_else(|| present_review(task, state));
+    let is_outdated = basis(task, state).is_some_and(|basis| basis.is_state_replaced || basis.review != review);
+    Some(ApprovedPlan { task: task.clone(), plan: plan.clone(), is_outdated })
 }
 
 /// A person is about to replace or delete the state of a task.
 pub(super) fn note_state_replaced(task: &TaskName, state: &mut State) {
     let Some(plan) = state.plans.get(task).filter(|_| !state.undecodable.contains_key(task)) else { return };
-    let present = || state.roster.task(task).map(|spec| spec.run.review).unwrap_or_default();
-    let review = basis(task, state).map_or_else(present, |basis| basis.review.clone());
+    let review = basis(task, state).map_or_else(|| present_review(task, state), |basis| basis.review.clone());
     record_basis(task, Basis { plan: plan.id, review, is_state_replaced: true }, state);
 }
 
-/// Deletes the plans whose tasks have another review now. Call it before these tasks are triggered.
-pub(super) fn forget_all_of_other_reviews(state: &mut State) {
-    for task in state.plans.keys().cloned().collect::<Vec<_>>() {
-        if forget_of_other_review(&task, state) {
+/// A reload has changed this task. Call it before the task is triggered.
+pub(super) fn handle_reload(task: &TaskName, state: &mut State) {
+    if has_other_review(task, state).is_some() {
+        discard(task, state);
+    }
+}
+
+/// This agent has taken over, with its own files. They may be behind, so it deletes no plan whose changes its run would
+/// then apply without a person.
+pub(super) fn take_over(state: &mut State) {
+    for (task, plan) in state.plans.clone() {
+        let is_harmless =
+            |spec: TaskSpec| spec.module().is_none() || spec.run.review.approval.holds(plan.summary.destroy);
+        if has_other_review(&task, state).is_some_and(is_harmless) {
+            discard(&task, state);
             state.recorder.end_decision();
         }
     }
 }
 
-/// The same for one task. Returns whether it had such a plan.
-pub(super) fn forget_of_other_review(task: &TaskName, state: &mut State) -> bool {
-    let is_other = |spec: TaskSpec| {
+/// An attempt that had this review has ended. Returns whether it counts: its plan does not, if a reload has changed the
+/// review meanwhile.
+pub(super) fn handle_end(task: &TaskName, review: &Review, outcome: &Outcome, state: &mut State) -> bool {
+    let is_other = state.tasks.spec(task).is_some_and(|spec| spec.run.review != *review);
+    let is_void = is_other && matches!(outcome, Outcome::Planned(_));
+    // A run with a review deletes the earlier plan itself.
+    if is_void || review.is_off() && !matches!(outcome, Outcome::Interrupted(_)) {
+        forget(task, state);
+    }
+    !is_void
+}
+
+/// The definition of a task, if it has a plan that was made under another review.
+fn has_other_review(task: &TaskName, state: &State) -> Option<TaskSpec> {
+    if !state.plans.contains_key(task) || state.undecodable.contains_key(task) {
+        return None;
+    }
+    state.roster.task(task).filter(|spec| {
         let has_no_plans = spec.module().is_none() || spec.run.review.approval == Approval::Never;
         has_no_plans || basis(task, state).is_some_and(|basis| basis.review != spec.run.review)
-    };
-    let has_plan = state.plans.contains_key(task) && !state.undecodable.contains_key(task);
-    if !has_plan || !state.roster.task(task).is_some_and(is_other) {
-        return false;
-    }
+    })
+}
+
+fn discard(task: &TaskName, state: &mut State) {
     info!(task = task.as_str(), "the plan is deleted: the task has another `approval` or `policy` now");
     forget(task, state);
     state.forbid_skip(task);
-    true
 }
 
 /// `None`: there is no plan, or an older version has made it.
 fn basis<'a>(task: &TaskName, state: &'a State) -> Option<&'a Basis> {
     let plan = state.plans.get(task)?;
     state.plan_bases.get(task).filter(|basis| basis.plan == plan.id && state.settings.rules.keep(Rule::PlanKeepsBasis))
+}
+
+fn present_review(task: &TaskName, state: &State) -> Review {
+    state.tasks.spec(task).map(|spec| spec.run.review.clone()).unwrap_or_default()
 }
 
 fn record_basis(task: &TaskName, basis: Basis, state: &mut State) {

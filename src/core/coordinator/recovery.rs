@@ -240,7 +240,7 @@ impl Recovery {
         }
         due.extend(requests.keys().cloned());
         state.tasks.restore(histories, &due);
-        super::plans::forget_all_of_other_reviews(state);
+        super::plans::take_over(state);
         for (task, RunRequest { ticket, by }) in requests {
             state.tasks.note_promise(&task, ticket, by);
         }

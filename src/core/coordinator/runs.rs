@@ -20,7 +20,7 @@ use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd, WireOutcome
 use crate::journal::{self, Begun, Entered, InputsHash, Placed};
 use crate::records::{self, Owner, PLAN, RUN, RUN_INPUTS, RUN_PLACE, RUN_START};
 use crate::task::review::Review;
-use crate::task::{Outcome, Purpose, RunId, Start, TaskName, TaskSpec};
+use crate::task::{Outcome, Purpose, RunId, Start, TaskName, Trigger};
 
 /// Interval at which the request to end a run on another member is repeated.
 const CANCEL_PERIOD: Duration = Duration::from_secs(1);
@@ -32,8 +32,8 @@ pub(super) struct Attempt {
     pub(super) epoch: Epoch,
     pub(super) purpose: Purpose,
     pub(super) grace: Duration,
-    /// The review of its plan.
-    pub(super) review: Review,
+    /// The review of its plan. `None`: a former leader has started it.
+    pub(super) review: Option<Review>,
     /// What this agent tells the voters if the attempt succeeds and it cannot store that (O16).
     pub(super) success: Option<Success>,
     /// `None`: this agent executes it under its own lease.
@@ -85,7 +85,7 @@ impl Attempt {
             epoch: start.epoch,
             purpose: start.purpose,
             grace: start.spec.grace,
-            review: start.spec.run.review.clone(),
+            review: Some(start.spec.run.review.clone()),
             success: success_of(start, state.settings.rules).filter(|_| executor.is_none()),
             executor,
             since: state.time.now.mono,
@@ -181,11 +181,11 @@ impl Runs {
                 let Some(record) = PLAN.decode(&plan) else {
                     return state.emit(Output::Reply(id, Reply::Refused("the plan cannot be read".to_owned())));
                 };
-                let review = self.get(run).map(|attempt| attempt.review.clone()).unwrap_or_default();
+                let review = self.get(run).and_then(|attempt| attempt.review.clone());
                 plans::keep(&task, &record, review, state);
             }
             Call::ForgetPlan { .. } => {
-                if plans::approved(&task, state).is_some() {
+                if plans::approved(&task, None, state).is_some() {
                     state.tasks.note_approval_used(run);
                 }
                 plans::forget(&task, state);
@@ -290,15 +290,9 @@ impl Runs {
             let is_taken = success.is_some() && state.is_recovered && state.tasks.has_succeeded(&attempt.task, run);
             let journalled = if is_ours || is_taken { Ok(()) } else { Err(ProposeError::NotLeader) };
             outcome = journal::outcome(outcome, journalled);
-            // A reload may have changed the review during the run. Then its plan does not count.
-            let is_other = |spec: &TaskSpec| spec.run.review != attempt.review;
-            let is_void =
-                matches!(outcome, Outcome::Planned(_)) && state.tasks.spec(&attempt.task).is_some_and(is_other);
-            let fingerprint = end.fingerprint.filter(|_| !is_void);
-            state.tasks.note_end(run, attempt.agent(state), end.exit_code, fingerprint, wall);
-        }
-        if is_ours {
-            plans::forget_of_other_review(&attempt.task, state);
+            let review = attempt.review.as_ref().filter(|_| is_ours && attempt.purpose == Purpose::Apply);
+            let counts = review.is_none_or(|review| plans::handle_end(&attempt.task, review, &outcome, state));
+            state.tasks.note_end(run, attempt.agent(state), end.exit_code, end.fingerprint.filter(|_| counts), wall);
         }
         if is_ours && !matches!(outcome, Outcome::Unchanged | Outcome::Interrupted(_)) {
             // It may have failed before it was in the journal.
@@ -308,6 +302,9 @@ impl Runs {
         let is_first_run = state.tasks.is_provisional(&attempt.task);
         let is_trial = state.tasks.trials().any(|trial| trial == run);
         state.tasks.handle_run_finished(run, outcome.clone(), now, wall);
+        if is_ours && state.tasks.pending_trigger(&attempt.task) == Some(Trigger::Reload) {
+            state.end_cancellation(&attempt.task);
+        }
         let is_open = state.tasks.is_open(run);
         let exists = state.roster.has(&attempt.task);
         if is_entered && is_ours {

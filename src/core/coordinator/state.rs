@@ -268,6 +268,13 @@ impl State {
         }
     }
 
+    /// A task has the trigger of a reload, so no later leader leaves it alone because its newest run was cancelled.
+    pub(super) fn end_cancellation(&mut self, task: &TaskName) {
+        if self.tasks.end_cancellation(task) {
+            self.recorder.write([records::CANCELLATION.delete(task)]);
+        }
+    }
+
     /// Writes the end of one of Terraform's own commands. Returns whether it is new.
     pub(super) fn record_terraform_run(&mut self, task: &TaskName, event: RunEvent) -> bool {
         if !self.is_recovered || !self.roster.is_known(task) {

@@ -19,8 +19,8 @@ pub use crate::task::resource_changes::Summary;
 use crate::task::review::Review;
 use crate::task::{Fingerprint, RunId, TaskName};
 
-/// A run gets this as [`Record::fingerprint`] of an approved plan whose state a person has replaced. It fits no inputs.
-pub const STATE_REPLACED: Fingerprint = [0; 32];
+/// A run gets this as [`Record::fingerprint`] of an approved plan whose [`Basis`] has changed. It fits no inputs.
+pub const OUTDATED: Fingerprint = [0; 32];
 
 /// A plan in its stored form.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

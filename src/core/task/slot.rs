@@ -340,7 +340,8 @@ impl Slot {
     /// It has become a command with this schedule. Only requests stay of what its former condition has triggered.
     pub(super) fn drop_former_triggers(&mut self, at: Moment) {
         self.last_run.interrupted = false;
-        if self.pending.take().is_some() && !self.requests.tickets.is_empty() {
+        self.pending = None;
+        if !self.requests.tickets.is_empty() {
             self.ask(Trigger::Request, None, at);
         }
         if let Some(run) = self.run.as_mut().filter(|run| !run.is_trial && run.request.tickets.is_empty()) {

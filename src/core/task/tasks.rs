@@ -691,7 +691,7 @@ impl Tasks {
             promised: !slot.requests.tickets.is_empty(),
             before,
             watched,
-            deleted: slot.definition.removed,
+            deleted: slot.definition.removed || run.former == Some(Former::Task),
         };
         if !cancelling.started {
             let run = run.id;
@@ -1178,6 +1178,11 @@ impl Tasks {
     /// Whether the newest event of this task is the success of this run.
     pub fn has_succeeded(&self, task: &str, run: RunId) -> bool {
         self.kept(task).and_then(|kept| kept.events.front()).is_some_and(|event| event.id == run && event.success)
+    }
+
+    /// The trigger of this task that no run has served.
+    pub fn pending_trigger(&self, task: &str) -> Option<Trigger> {
+        Some(self.slots[self.slots.named(task)?].pending.as_ref()?.trigger)
     }
 
     /// Whether this task has an active run.

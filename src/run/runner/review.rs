@@ -13,7 +13,7 @@ use super::workspace::{JSON_FILE, os_env};
 use crate::clock;
 use crate::guardian::Exit;
 use crate::hold::{Hold, Reason};
-use crate::run::plans::{Record, STATE_REPLACED};
+use crate::run::plans::{OUTDATED, Record};
 use crate::run::state::service::ClusterState;
 use crate::state::holds::mebibytes;
 use crate::state::parts::{Manifest, PLAIN_MAX};
@@ -62,12 +62,12 @@ pub(super) struct PlanReview<'a> {
 
 impl PlanReview<'_> {
     /// The approved plan that this run must apply. There is none if the inputs of the task have changed since it was
-    /// made, or a person has replaced the state.
+    /// made, or its state or its review.
     pub(super) async fn approved_plan(&self) -> Result<Option<Record>, Stopped> {
         let found = self.run.authority.delegated.approved_plan(self.run.start.run).await;
         let Some((record, by)) = found.map_err(Stopped::Failed)? else { return Ok(None) };
-        if record.fingerprint == Some(STATE_REPLACED) {
-            self.note_outdated("a person has replaced the state");
+        if record.fingerprint == Some(OUTDATED) {
+            self.note_outdated("a person has replaced the state, or the present review has not seen the plan");
             return Ok(None);
         }
         let now = self.run.wait_for(self.hasher.fingerprint()).await?;
@@ -88,7 +88,7 @@ impl PlanReview<'_> {
         Ok(Some(record))
     }
 
-    /// Says why the approved plan does not fit the state.
+    /// Says why the approved plan is not applied.
     pub(super) fn note_outdated(&self, why: &str) {
         let text = "the approved plan is out of date: creating a new one";
         warn!(task = self.run.start.task.as_str(), reason = why, "{text}");

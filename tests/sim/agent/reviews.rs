@@ -105,7 +105,7 @@ impl World {
         };
         self.reviews.given.remove(&start.run);
         self.reviews.taken.extend(approved.as_ref().map(|it| it.plan.id));
-        if let Some(plan) = approved.filter(|it| !it.is_state_replaced).map(|it| it.plan.id) {
+        if let Some(plan) = approved.filter(|it| !it.is_outdated).map(|it| it.plan.id) {
             if self.reviews.replaced.contains(&plan) || self.reviews.passed[&plan] != start.spec.run.review {
                 self.fail("outdated plan", format!("{} gets the plan {plan} of another state or review", start.run));
             }

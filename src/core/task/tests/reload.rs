@@ -43,6 +43,19 @@ fn a_trigger_of_the_former_condition_does_not_run_a_scheduled_command() {
 }
 
 #[test]
+fn a_request_between_two_attempts_outlives_the_former_condition() {
+    let mut world = World::new(vec![command("a")]);
+    world.lead(1);
+    let first = world.started();
+    world.fail(&first, "no");
+    world.set_pause(true);
+    world.request("a").unwrap();
+    world.reload(on_schedule("a", YEARLY));
+    world.set_pause(false);
+    assert_eq!(world.take_starts(), ["a request 0"]);
+}
+
+#[test]
 fn a_waiting_tick_stays_while_its_schedule_does() {
     let spec = on_schedule("a", "* * * * *");
     let mut world = World::calm(vec![spec.clone()]);
