@@ -250,7 +250,8 @@ fn a_wrong_key_is_reported_and_loses_nothing_and_keys_are_rotated_by_a_list() {
     site.shape.in_cluster = format!("at_rest {{ key_file = \"{}\" }}", keys.display());
     restart(&mut site, 0);
     site[0].wait_log("stored values were encrypted again");
-    eventually("no file holds it in plain text", || files_with(&site[0].data().join("blobs"), MARK).is_empty());
+    // Replaced contents stay for half a minute.
+    until("no file holds it in plain text", || files_with(&site[0].data().join("blobs"), MARK).is_empty());
     assert!(state(&site, 0).1.contains(MARK));
 
     // The agent does not lead. It must not answer that there is no state or that there are no tasks.
