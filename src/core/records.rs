@@ -82,6 +82,9 @@ pub const WATCHED: Record<Watched> = Record::json("watched/", 6).owned_by(Owner:
 pub const RUN_REQUEST: Record<RunRequest> =
     Record::new("asked/", 1, Encoding::Own, |it| Some(RunRequest::encode(it)), |it| Some(RunRequest::decode(it)))
         .owned_by(Owner::Task);
+/// The ticket of the last request that has not overruled the guards of its task. Older agents ignore it, so it is written
+/// for them too.
+pub const GUARDED_REQUEST: Record<u64> = Record::json("guarded/", 6).owned_by(Owner::Task);
 /// The last cancelled run.
 pub const CANCELLATION: Record<Cancellation> = Record::json("cancelled/", 5).owned_by(Owner::Task);
 /// A plan that needs approval.
@@ -179,6 +182,7 @@ pub const OF_COORDINATOR: &[Register] = &[
     RESOURCE_COUNTS.register,
     RESOURCE_NAMES.register,
     RUN_REQUEST.register,
+    GUARDED_REQUEST.register,
     CANCELLATION.register,
     PLAN.register,
     APPROVAL.register,

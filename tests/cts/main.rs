@@ -18,6 +18,7 @@ mod catalog;
 mod encryption;
 mod failover;
 mod getting_started;
+mod guards;
 mod kv;
 mod manual;
 mod moving;

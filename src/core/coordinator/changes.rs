@@ -14,7 +14,7 @@ use super::{Answer, CallId, ChangeError, Output, Plan, Request, RunMode, TrialRe
 use crate::access::Caller;
 use crate::cluster::Feature;
 use crate::cluster::settings::LeadershipMode;
-use crate::records::{RUN_REQUEST, RunRequest};
+use crate::records::{GUARDED_REQUEST, RUN_REQUEST, RunRequest};
 use crate::revision::RevisionId;
 use crate::task::manual::ManualRun;
 use crate::task::{Outcome, Purpose, RunId, TaskError, TaskName, TaskSpec};
@@ -247,6 +247,7 @@ impl Changes {
         let ticket = state.tasks.trigger_by(task, by.clone(), state.time.now, state.time.wall)?;
         self.stored.entry(task.clone()).or_default().insert(ticket);
         state.recorder.write([RUN_REQUEST.put(task, &RunRequest { ticket, by })]);
+        state.recorder.write(state.tasks.is_guarded(task).then(|| GUARDED_REQUEST.put(task, &ticket)));
         Pausing::force(task, ticket, state);
         Ok(())
     }
@@ -269,10 +270,13 @@ impl Changes {
         }
     }
 
-    /// Answers the callers whose task has become held, because their runs wait for a person.
+    /// Answers the callers whose task has become held or is stopped by a guard, because their runs wait for a person.
     pub(super) fn answer_held(&mut self, state: &mut State) {
         self.waiting.retain(|ticket, (caller, task)| {
-            let Some(held) = state.tasks.held(task).filter(|_| !state.tasks.is_running(task)) else { return true };
+            let held = state.tasks.held(task).filter(|_| !state.tasks.is_running(task));
+            let Some(held) = held.or_else(|| state.tasks.guard(task).map(|why| format!("of its {why}"))) else {
+                return true;
+            };
             self.upgrades.remove(ticket);
             state.answer(*caller, Err(ChangeError::Conflict(format!("the requested run waits, because {held}"))));
             false

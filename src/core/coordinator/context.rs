@@ -284,6 +284,11 @@ impl Context<'_> {
             may_decide(task, shown, plan)?;
         }
         match state.tasks.check_idle(task) {
+            Err(TaskError::Active(_)) if let Some(guard) = state.tasks.guard(task).filter(|_| approved) => {
+                return Err(ChangeError::Conflict(format!(
+                    "the inputs of task '{task}' have changed since the plan; {guard}"
+                )));
+            }
             Err(TaskError::Active(_)) if approved => {
                 return Err(ChangeError::Conflict(format!(
                     "task '{task}' has a current or waiting run, which may make a new plan: check again (quorate task \

@@ -55,6 +55,7 @@ pub struct Stored {
     /// Their holds and marks.
     pub holds: BTreeMap<TaskName, Vec<Hold>>,
     pub(super) requests: BTreeMap<TaskName, RunRequest>,
+    guarded_requests: BTreeMap<TaskName, u64>,
     pub(super) stepped_down: Option<SteppedDown>,
     cancellations: BTreeMap<TaskName, Cancellation>,
     plans: BTreeMap<TaskName, PlanView>,
@@ -99,6 +100,7 @@ impl Stored {
         let plans = decode_all(&records::PLAN, values, &mut undecodable).into_iter();
         let plan_parts = plans.filter_map(|(task, plan)| Some((task, plan.parts()?))).collect();
         decode_all(&records::APPROVAL, values, &mut undecodable);
+        let guarded_requests = decode_all(&records::GUARDED_REQUEST, values, &mut undecodable);
         let plan_bases = decode_all(&records::PLAN_BASIS, values, &mut undecodable);
         decode_all(&records::RUN_REVISIONS, values, &mut undecodable);
         let revisions = decode_all(&records::REVISION, values, &mut undecodable);
@@ -113,6 +115,7 @@ impl Stored {
             revisions,
             holds,
             requests: RUN_REQUEST.all(values),
+            guarded_requests,
             stepped_down: STEPPED_DOWN.get(values, ""),
             pause: StoredPause::read(values),
             cancellations,
@@ -242,7 +245,7 @@ impl Recovery {
         state.tasks.restore(histories, &due);
         super::plans::take_over(state);
         for (task, RunRequest { ticket, by }) in requests {
-            state.tasks.note_promise(&task, ticket, by);
+            state.tasks.note_promise(&task, ticket, by, stored.guarded_requests.get(&task) == Some(&ticket));
         }
 
         let unfinished = self.note_former_runs(epoch, journal, state);

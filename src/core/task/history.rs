@@ -20,7 +20,7 @@ pub struct SavedHistory {
     pub events: VecDeque<RunEvent>,
     /// The fingerprint of the last successful run, if known.
     pub last_success: Option<Fingerprint>,
-    /// Hashed names of the instances that the last successful run had. Stored for tasks whose guards compare them.
+    /// Hashed names of the instances that were applied last. Stored for tasks whose guards compare them.
     pub applied: Option<BTreeSet<u64>>,
     /// Scheduled runs that were missed before this time are not made up for, in seconds since 1970.
     pub due_since: Option<i64>,
@@ -75,10 +75,10 @@ impl History {
         self.kept.run_inputs = basis.run_inputs.or(self.kept.run_inputs.take());
         if event.success {
             self.kept.last_success = basis.fingerprint;
+        }
+        if is_applied(&event) {
             self.kept.applied = basis.instances;
-            if event.cut_short.is_none()
-                && let Some(drift) = &mut self.kept.drift
-            {
+            if let Some(drift) = &mut self.kept.drift {
                 // The run has corrected all differences.
                 (drift.found, drift.error) = (None, None);
             }
@@ -102,7 +102,7 @@ impl History {
     /// The time from which the next drift check is counted. `None`: no check, as the newest run had no complete
     /// success.
     pub(super) fn drift_basis(&self) -> Option<DateTime<Local>> {
-        let newest = self.newest().filter(|event| event.success && event.cut_short.is_none())?;
+        let newest = self.newest().filter(|event| is_applied(event))?;
         let checked = self.kept.drift.as_ref().map(|drift| drift.checked);
         Some(checked.map_or(newest.end_time, |checked| checked.max(newest.end_time)))
     }
@@ -127,9 +127,9 @@ impl History {
         self.kept.applied.as_ref()
     }
 
-    /// The last successful run had these instances. Returns whether that is new.
+    /// The newest run had these instances. Returns whether it has applied them, and that is new.
     pub(super) fn set_applied(&mut self, instances: BTreeSet<u64>) -> bool {
-        self.kept.applied.replace(instances) != self.kept.applied
+        self.newest().is_some_and(is_applied) && self.kept.applied.replace(instances) != self.kept.applied
     }
 
     /// Whether the newest run was successful.
@@ -177,8 +177,9 @@ impl History {
         u32::try_from(failures).unwrap_or(u32::MAX)
     }
 
-    /// Adds the success of a run that had nothing to do. The basis of the run before stays valid.
-    pub(super) fn record_idle(&mut self, event: RunEvent) {
+    /// Adds the success of a run that had nothing to do. The basis of the run before stays valid, and so does its plan.
+    pub(super) fn record_idle(&mut self, mut event: RunEvent) {
+        event.cut_short = self.newest().and_then(|newest| newest.cut_short).filter(|how| *how == CutShort::Planned);
         let basis =
             Basis { fingerprint: self.kept.last_success, instances: self.kept.applied.clone(), run_inputs: None };
         self.record(event, basis);
@@ -201,6 +202,11 @@ impl History {
             Some(_) => Status::Errored,
         }
     }
+}
+
+/// Whether a run has succeeded, and has not stopped at its plan.
+fn is_applied(event: &RunEvent) -> bool {
+    event.success && event.cut_short.is_none()
 }
 
 /// The end of a long text, because the reason is there.

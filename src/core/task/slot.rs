@@ -331,7 +331,7 @@ impl Slot {
     /// Sets the definition of the task.
     pub(super) fn set_spec(&mut self, spec: TaskSpec) {
         if *self.definition.spec != spec {
-            self.inputs.queries = spec.queries();
+            (self.inputs.queries, self.inputs.stale) = (spec.queries(), true);
             self.definition.spec = spec.into();
             self.schedule.next_retry = None;
         }
@@ -359,8 +359,8 @@ impl Slot {
         }
     }
 
-    /// Whether somebody waits for its next or present run. Such a run starts even if nothing has changed, and neither a
-    /// guard nor parking prevents it.
+    /// Whether somebody waits for its next or present run. Such a run starts even if nothing has changed, and parking
+    /// does not prevent it.
     pub(super) fn is_requested(&self) -> bool {
         self.trial.is_some()
             || !self.requests.tickets.is_empty()
@@ -369,8 +369,18 @@ impl Slot {
 
     /// Whether the pause of the cluster keeps its next attempt from starting.
     pub(super) fn is_paused(&self) -> bool {
+        self.obstacles.is_paused && !self.is_open(self.requests.forced)
+    }
+
+    /// Whether a person has taken the responsibility for its next attempt, so that its guards do not apply.
+    pub(super) fn is_overruled(&self) -> bool {
+        self.trial.is_some() || self.is_open(self.requests.overruling)
+    }
+
+    /// Whether the request with this ticket waits for its next or present run.
+    fn is_open(&self, ticket: Option<u64>) -> bool {
         let mut tickets = self.requests.tickets.iter().chain(self.run.iter().flat_map(|run| &run.request.tickets));
-        self.obstacles.is_paused && !tickets.any(|ticket| Some(*ticket) == self.requests.forced)
+        tickets.any(|open| Some(*open) == ticket)
     }
 
     /// The current run, unless it is a trial run.

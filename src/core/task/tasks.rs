@@ -52,7 +52,7 @@ use super::slot::{
     Approval, Attempt, BufferState, Definition, Former, Moment, PendingTrigger, Run, RunRequest, RunWait, Slot, Step,
     Trial,
 };
-use super::spec::{Condition, Executor};
+use super::spec::{Condition, Executor, Guards};
 use super::{
     Assigner, ChangedKind, Cron, Data, Fingerprint, Inputs, Level, MODULE_HASH, Outcome, Output, Purpose, Query, RunId,
     SavedHistory, TaskName, TaskSpec, Trigger,
@@ -283,9 +283,10 @@ impl Tasks {
     }
 
     /// A former leader promised a run of this task under this ticket; the next lease starts it. `by` is for people.
-    pub fn note_promise(&mut self, task: &str, ticket: u64, by: Option<String>) {
-        if let Some(id) = self.slots.named(task) {
-            self.slots[id].requests.promised = Some((ticket, by));
+    /// `is_guarded`: see [`Tasks::is_guarded`].
+    pub fn note_promise(&mut self, task: &str, ticket: u64, by: Option<String>, is_guarded: bool) {
+        if let Some(requests) = self.slots.named(task).map(|id| &mut self.slots[id].requests) {
+            (requests.promised, requests.overruling) = (Some((ticket, by)), (!is_guarded).then_some(ticket));
         }
     }
 
@@ -594,7 +595,8 @@ impl Tasks {
         if slot.definition.enabled == enabled {
             return Ok(());
         }
-        slot.definition.enabled = enabled;
+        // A disabled module may get another revision or state, so its next tick is not skipped.
+        (slot.definition.enabled, slot.inputs.stale) = (enabled, true);
         slot.drop_pending(at);
         self.outbox.log(Level::Info, slot.name(), None, if enabled { "enabled" } else { "disabled" }.to_owned());
         self.settle(true, at);
@@ -626,6 +628,10 @@ impl Tasks {
         }
         self.tickets += 1;
         slot.requests.add([self.tickets], by);
+        // A person who asks while all is well has not accepted a loss that comes before a later attempt.
+        if self.sources.lacks(slot).is_some() || self.sources.refusal(slot).is_some() {
+            slot.requests.overruling = Some(self.tickets);
+        }
         slot.end_back_off(at);
         if slot.run.is_none() || slot.is_started() {
             slot.ask(Trigger::Request, None, at);
@@ -1178,6 +1184,18 @@ impl Tasks {
     /// Whether the newest event of this task is the success of this run.
     pub fn has_succeeded(&self, task: &str, run: RunId) -> bool {
         self.kept(task).and_then(|kept| kept.events.front()).is_some_and(|event| event.id == run && event.success)
+    }
+
+    /// Whether this task has guards that no request has overruled.
+    pub fn is_guarded(&self, task: &str) -> bool {
+        self.slots
+            .named_if(task, |slot| slot.definition.spec.guards != Guards::default() && !slot.is_overruled())
+            .is_some()
+    }
+
+    /// Why its guards keep this task from starting.
+    pub fn guard(&self, task: &str) -> Option<&str> {
+        self.slots[self.slots.named(task)?].obstacles.guard.as_deref()
     }
 
     /// The trigger of this task that no run has served.

@@ -7,6 +7,8 @@ pub(in crate::task) struct Requests {
     pub(in crate::task) tickets: Vec<u64>,
     /// The newest request that a pause does not hold back.
     pub(in crate::task) forced: Option<u64>,
+    /// The newest request that the guards do not hold back, because they would have refused the inputs at its time.
+    pub(in crate::task) overruling: Option<u64>,
     /// The caller that requested it last.
     pub(in crate::task) asked_by: Option<String>,
     /// A run that a former leader promised and that the next lease must start: its ticket, and who requested it.

@@ -35,7 +35,10 @@ impl Ending<'_> {
     pub(super) fn handle(&mut self, outcome: Outcome) {
         let is_check = self.slot.run.as_ref().is_some_and(|run| run.trigger == Trigger::DriftCheck);
         let former = self.slot.run.as_ref().and_then(|run| run.former);
-        let skipped = self.slot.tick_during_run(self.at.wall).filter(|_| !matches!(outcome, Outcome::Interrupted(_)));
+        let skipped = self
+            .slot
+            .tick_during_run(self.at.wall)
+            .filter(|_| !is_check && !matches!(outcome, Outcome::Interrupted(_)));
         match self.after_cancel(outcome) {
             outcome if self.slot.own_run().is_none() => self.tried(outcome),
             outcome if former == Some(Former::Task) => self.of_former_task(&outcome),

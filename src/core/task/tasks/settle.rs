@@ -100,7 +100,7 @@ impl Tasks {
         if has_jumped && slot.has_served_last_tick(at.wall) {
             return;
         }
-        if let Some(run) = slot.own_run() {
+        if let Some(run) = slot.own_run().filter(|run| run.trigger != Trigger::DriftCheck) {
             let text = format!("task '{}' is active and cannot be run at this time", slot.name());
             self.outbox.log(Level::Error, slot.name(), Some(run.id), text);
         } else if slot.has_news() {
@@ -132,10 +132,10 @@ impl Tasks {
         let slot = &mut self.slots[id];
         match (instances, &mut slot.run) {
             (Some(instances), Some(run)) => run.attempt.basis.instances = Some(instances),
-            (Some(instances), None) if slot.history.is_well() => {
+            (Some(instances), None) => {
                 slot.history_changed |= slot.history.set_applied(instances);
             }
-            _ => {}
+            (None, _) => {}
         }
         slot.last_run.adopted_inputs = None;
         slot.pending.take_if(|pending| is_served && pending.trigger == Trigger::TakeOver).is_some()

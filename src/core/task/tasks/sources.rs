@@ -57,10 +57,15 @@ impl Sources {
         })
     }
 
-    /// Why the guards of a task prevent its start. They do not apply to a run that an operator requests.
+    /// Why the guards of a task prevent its start. They do not, if an operator has overruled them.
     pub(super) fn guarded(&self, slot: &Slot) -> Option<String> {
+        if slot.is_overruled() { None } else { self.refusal(slot) }
+    }
+
+    /// Why the guards of a task refuse its present inputs.
+    pub(super) fn refusal(&self, slot: &Slot) -> Option<String> {
         let Guards { min_instances, max_change_percent } = slot.definition.spec.guards;
-        if slot.is_requested() || (min_instances.is_none() && max_change_percent.is_none()) {
+        if min_instances.is_none() && max_change_percent.is_none() {
             return None;
         }
         let now = self.instances(&slot.definition.spec);

@@ -283,6 +283,63 @@ fn a_new_guard_compares_with_the_success_before_it() {
 }
 
 #[test]
+fn a_guard_does_not_compare_with_a_plan() {
+    let mut world = World::new(vec![guarded()]);
+    world.lead(1);
+    world.data(&service("web"), instances(&["w1", "w2", "w3", "w4"]));
+    world.succeed();
+    world.data(&service("web"), instances(&["w1", "w2"]));
+    let plan = world.started();
+    world.finish(&plan, Outcome::Planned("it waits".to_owned()));
+    world.reload(guarded());
+    let check = world.started();
+    world.finish(&check, Outcome::Unchanged);
+    world.data(&service("web"), instances(&["w1"]));
+    assert!(world.starts.is_empty(), "three of four are gone");
+}
+
+#[test]
+fn a_request_does_not_overrule_a_guard_for_a_later_loss() {
+    let mut world = World::new(vec![guarded()]);
+    world.lead(1);
+    world.data(&service("web"), instances(&["w1", "w2", "w3"]));
+    world.succeed();
+    world.request("a").unwrap();
+    let first = world.started();
+    world.data(&service("web"), instances(&["w1"]));
+    world.fail(&first, "no");
+    world.pass(60.0);
+    assert!(world.starts.is_empty() && world.tasks.guard("a").is_some() && world.tasks.is_guarded("a"));
+    world.request("a").unwrap();
+    assert!(!world.tasks.is_guarded("a"));
+    world.succeed();
+    assert_eq!(world.served.len(), 2);
+}
+
+#[test]
+fn a_tick_is_skipped_only_while_the_last_run_still_counts() {
+    let condition = on_schedule("a", "* * * * *").condition;
+    let inputs = vec![ModuleInput::Services(Services::Names(vec![named("web")]))];
+    let spec = module(TaskSpec { condition, inputs, ..command("a") });
+    let mut world = World::new(vec![spec.clone()]);
+    world.lead(1);
+    world.data(&service("web"), instances(&["w1"]));
+    let first = world.started();
+    world.finish(&first, Outcome::Planned("it waits".to_owned()));
+    world.pass(60.0);
+    let outcomes: Vec<_> = world.events("a").iter().map(RunEvent::outcome).collect();
+    assert_eq!((world.take_starts(), outcomes), (vec![], vec!["planned"; 2]));
+
+    world.enable("a", false).unwrap();
+    world.enable("a", true).unwrap();
+    world.pass(60.0);
+    world.succeed();
+    world.replace(vec![TaskSpec { description: "other".to_owned(), ..spec }]);
+    world.pass(60.0);
+    world.succeed();
+}
+
+#[test]
 fn a_guard_compares_with_an_adopted_run() {
     for ends_first in [false, true] {
         let mut former = World::new(vec![guarded()]);

@@ -126,3 +126,14 @@ fn the_next_leader_checks_drift_on_schedule_and_not_at_take_over() {
     world.pass(60.0);
     assert_eq!(world.started().trigger, Trigger::DriftCheck);
 }
+
+#[test]
+fn a_tick_during_a_check_runs_after_it() {
+    let mut world =
+        applied(module(TaskSpec { condition: on_schedule("edge", "0 0 3 * *").condition, ..looking(false) }));
+    world.pass(HOUR);
+    let look = world.started();
+    world.pass(72.0 * HOUR);
+    world.finish(&look, Outcome::Success);
+    assert_eq!(world.take_starts(), ["edge schedule 0"]);
+}
