@@ -91,7 +91,7 @@ pub const CANCELLATION: Record<Cancellation> = Record::json("cancelled/", 5).own
 pub const PLAN: Record<plans::Record> = Record::binary("plan/", 5).owned_by(Owner::Task);
 /// The decision about that plan.
 pub const APPROVAL: Record<plans::Decision> = Record::json("approval/", 5).owned_by(Owner::Task);
-/// What that plan depends on besides its inputs. Older agents ignore it, so it is written for them too.
+/// What the leader knows about the making of that plan. Older agents ignore it, so it is written for them too.
 pub const PLAN_BASIS: Record<plans::Basis> = Record::json("plan-basis/", 6).owned_by(Owner::Task);
 /// The module, providers and variables that the runs of a task use.
 pub const REVISION: Record<Revision> = Record::json("revision/", 6).owned_by(Owner::Task);

@@ -225,6 +225,13 @@ impl Logs {
         drop(jobs.send(Job::Keep { epoch, live, at, is_over: true }));
     }
 
+    /// A run is over. If it has ended between two attempts, its log is still open.
+    pub(crate) fn complete(&self, run: RunId, epoch: Epoch) {
+        if self.of(run).is_some_and(|live| !live.state().over) {
+            self.ended(run, epoch, true);
+        }
+    }
+
     /// Whether the writer has nothing left to do for the logs of this agent's runs.
     pub(crate) fn are_written(&self) -> bool {
         self.lives().values().all(|live| live.state().pending == 0)

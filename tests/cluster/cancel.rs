@@ -55,6 +55,23 @@ fn a_run_is_cancelled_through_a_follower() {
 }
 
 #[test]
+fn the_log_of_a_run_that_ends_between_two_attempts_is_complete() {
+    let mut site = Site::new(1, "lan", "3200ms", Vec::new());
+    site.shape.more = "task {\n name = \"t\"\n command = [\"false\"]\n policy {\n base = \"10m\"\n }\n}\n".to_owned();
+    site.found();
+    let get = |path: &str| site[0].get(path).unwrap().json::<Value>();
+    for words in [["task", "cancel", "t"], ["task", "disable", "t"]] {
+        eventually("the task waits for its retry", || {
+            get("/v1/cluster/tasks")["tasks"][0]["activity"]["state"] == "retrying"
+        });
+        assert!(site.command(0, &words).status.success());
+        eventually("its log is closed", || get("/v1/runs")["runs"][0]["log"]["open"] == false);
+        site[0].send("POST", "/v1/tasks/t/run", None).unwrap();
+    }
+    site.end();
+}
+
+#[test]
 fn a_cancel_that_was_acknowledged_holds_though_the_leader_dies_at_once() {
     let mut site = Site::new(3, "lan", "3200ms", vec![slow_to_stop("long", "1s"), Task::once("one")]);
     site.found();

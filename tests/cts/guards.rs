@@ -45,3 +45,43 @@ fn only_a_request_after_the_loss_overrules_a_guard_under_the_next_leader() {
     fs::remove_file(&slow).unwrap();
     site.end();
 }
+
+#[test]
+fn an_approval_overrules_a_guard_only_for_the_loss_that_its_plan_has() {
+    let consul = Consul::start();
+    for id in ["w1", "w2", "w3"] {
+        consul.register("web", id, "10.0.0.1");
+    }
+    let mut site = Site::new(3, "lan", "1h", Vec::new());
+    let module = site.path().join("module");
+    fs::create_dir(&module).unwrap();
+    let text = "variable \"services\" {}\nresource \"terraform_data\" \"it\" { input = keys(var.services) }\n";
+    fs::write(module.join("main.tf"), text).unwrap();
+    site.shape.more = format!(
+        "consul {{ address = \"{}\" }}\nbuffer_period {{ enabled = false }}\ntask {{\n name = \"t\"\n module = {}\n \
+         approval = \"always\"\n min_instances = 3\n condition \"services\" {{ names = [\"web\"] }}\n}}\n",
+        consul.address(),
+        json!(module)
+    );
+    site.found();
+    let task = |agent: usize| site[agent].get("/v1/cluster/tasks").unwrap().json::<Value>()["tasks"][0].clone();
+    let is_guarded = |agent: usize| task(agent)["activity"].to_string().contains("guard: only 2 instances");
+    let approve = |agent: usize| {
+        let path = format!("/v1/tasks/t/approve?plan={}", task(agent)["plan"]["id"].as_str().unwrap());
+        site[agent].send("POST", &path, None).unwrap()
+    };
+    until("a plan waits", || task(0)["events"][0]["outcome"] == "planned");
+    consul.deregister("w3");
+    until("the guard stops the task", || is_guarded(0));
+    let refused = approve(0);
+    assert!(refused.status == 409 && refused.body.contains("guard: only 2 instances"), "{refused:?}");
+
+    assert_eq!(site[0].send("POST", "/v1/tasks/t/run", None).unwrap().status, 202);
+    until("a plan with the loss waits", || task(0)["events"][1]["outcome"] == "planned");
+    site[0].kill();
+    site.wait_leader(1, &[1, 2]);
+    until("the guard stops the take-over", || is_guarded(1));
+    assert_eq!(approve(1).status, 202);
+    until("the plan is applied", || task(1)["events"][0]["outcome"] == "success");
+    site.end();
+}

@@ -443,7 +443,12 @@ impl EventLoop {
             }
             Output::Publish => self.publish(),
             Output::Recap(recap) => self.published.events.begin(*recap, &self.published.cluster.borrow(), clock::utc()),
-            Output::Event(event) => self.published.events.add(ClusterEvent::Task(event), clock::utc()),
+            Output::Event(event) => {
+                if let Some(result) = event.result().filter(|result| !self.coordinator.is_open(result.id)) {
+                    self.execution.runner.logs.complete(result.id, Epoch(result.epoch));
+                }
+                self.published.events.add(ClusterEvent::Task(event), clock::utc());
+            }
             Output::MemberEvent(change) => self.published.events.add(ClusterEvent::Member(change), clock::utc()),
             Output::Expect(expected) => {
                 if let Some(consul) = &self.consul {

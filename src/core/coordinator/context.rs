@@ -283,12 +283,12 @@ impl Context<'_> {
         if state.settings.rules.keep(Rule::DecideOnce) {
             may_decide(task, shown, plan)?;
         }
+        if approved {
+            plans::check_guards(&spec, state)?;
+        }
         match state.tasks.check_idle(task) {
-            Err(TaskError::Active(_)) if let Some(guard) = state.tasks.guard(task).filter(|_| approved) => {
-                return Err(ChangeError::Conflict(format!(
-                    "the inputs of task '{task}' have changed since the plan; {guard}"
-                )));
-            }
+            // Its trigger waits for the guards, which the plan has overruled.
+            Err(TaskError::Active(_)) if state.tasks.guard(task).is_some() => {}
             Err(TaskError::Active(_)) if approved => {
                 return Err(ChangeError::Conflict(format!(
                     "task '{task}' has a current or waiting run, which may make a new plan: check again (quorate task \

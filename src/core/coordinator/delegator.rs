@@ -224,9 +224,19 @@ impl Delegator {
         self.delegations.adopt(assignment(&task, run, query.attempt, from.clone(), grace), lasts, now.mono);
         let trigger = Trigger::parse(&query.trigger).unwrap_or(Trigger::TakeOver);
         let (purpose, executor) = (Purpose::of(trigger), Some(from.clone()));
-        let (since, success, review) = (now.mono, None, None);
-        let attempt =
-            Attempt { task: task.clone(), epoch, purpose, grace, review, success, executor, since, start: None };
+        let (since, success, review, inputs) = (now.mono, None, None, None);
+        let attempt = Attempt {
+            task: task.clone(),
+            epoch,
+            purpose,
+            grace,
+            review,
+            inputs,
+            success,
+            executor,
+            since,
+            start: None,
+        };
         runs.begin(run, attempt);
         let adopted = AdoptedRun {
             task: task.clone(),

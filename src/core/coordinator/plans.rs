@@ -12,12 +12,13 @@ use std::sync::Arc;
 
 use tracing::info;
 
+use super::ChangeError;
 use super::state::State;
 use crate::records::PLAN_BASIS;
 use crate::records::plans::{self, Basis, PlanView, Record};
 use crate::rules::Rule;
 use crate::task::review::{Approval, Review};
-use crate::task::{Outcome, TaskName, TaskSpec};
+use crate::task::{Fingerprint, Outcome, TaskName, TaskSpec};
 
 /// The plan that a run must apply.
 #[derive(Debug, Clone)]
@@ -30,8 +31,15 @@ pub struct ApprovedPlan {
     pub is_outdated: bool,
 }
 
-/// Stores the plan of a run that had this review. `None`: the run is adopted, so no policy is known to have seen the plan.
-pub(super) fn keep(task: &TaskName, record: &Record, review: Option<Review>, state: &mut State) {
+/// Stores the plan of a run that had this review and these inputs. Both are unknown if the run is adopted. Then no policy
+/// is known to have seen the plan.
+pub(super) fn keep(
+    task: &TaskName,
+    record: &Record,
+    review: Option<Review>,
+    inputs: Option<Fingerprint>,
+    state: &mut State,
+) {
     let review = review.unwrap_or_else(|| Review { policy: Vec::new(), ..present_review(task, state) });
     // If only the answer was lost, there may already be a decision about the plan.
     if state.plans.get(task).is_some_and(|kept| kept.id == record.run) {
@@ -41,7 +49,7 @@ pub(super) fn keep(task: &TaskName, record: &Record, review: Option<Review>, sta
     state.plan_parts.extend(record.parts().map(|parts| (task.clone(), parts)));
     state.recorder.write(plans::keep(task, record));
     state.set_plan(task, record.shown(None));
-    record_basis(task, Basis { plan: record.run, review, is_state_replaced: false }, state);
+    record_basis(task, Basis { plan: record.run, review, inputs, is_state_replaced: false }, state);
 }
 
 /// Deletes the plan of a task, if it has one.
@@ -60,11 +68,24 @@ pub(super) fn approved(task: &TaskName, review: Option<&Review>, state: &State) 
     Some(ApprovedPlan { task: task.clone(), plan: plan.clone(), is_outdated })
 }
 
+/// Refuses an approval that would overrule the guards of a task for other inputs than those of its plan.
+pub(super) fn check_guards(spec: &TaskSpec, state: &State) -> Result<(), ChangeError> {
+    let task = &spec.name;
+    let Some(guard) = state.tasks.refusal(task) else { return Ok(()) };
+    if basis(task, state).and_then(|basis| basis.inputs) == Some(state.tasks.inputs_for(spec).hash(spec)) {
+        return Ok(());
+    }
+    Err(ChangeError::Conflict(format!(
+        "the plan of task '{task}' may be for other inputs than the present ones; {guard}"
+    )))
+}
+
 /// A person is about to replace or delete the state of a task.
 pub(super) fn note_state_replaced(task: &TaskName, state: &mut State) {
     let Some(plan) = state.plans.get(task).filter(|_| !state.undecodable.contains_key(task)) else { return };
-    let review = basis(task, state).map_or_else(|| present_review(task, state), |basis| basis.review.clone());
-    record_basis(task, Basis { plan: plan.id, review, is_state_replaced: true }, state);
+    let (review, inputs) =
+        basis(task, state).map_or_else(|| (present_review(task, state), None), |it| (it.review.clone(), it.inputs));
+    record_basis(task, Basis { plan: plan.id, review, inputs, is_state_replaced: true }, state);
 }
 
 /// A reload has changed this task. Call it before the task is triggered.

@@ -20,7 +20,7 @@ use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd, WireOutcome
 use crate::journal::{self, Begun, Entered, InputsHash, Placed};
 use crate::records::{self, Owner, PLAN, RUN, RUN_INPUTS, RUN_PLACE, RUN_START};
 use crate::task::review::Review;
-use crate::task::{Outcome, Purpose, RunId, Start, TaskName, Trigger};
+use crate::task::{Fingerprint, Outcome, Purpose, RunId, Start, TaskName, Trigger};
 
 /// Interval at which the request to end a run on another member is repeated.
 const CANCEL_PERIOD: Duration = Duration::from_secs(1);
@@ -34,6 +34,8 @@ pub(super) struct Attempt {
     pub(super) grace: Duration,
     /// The review of its plan. `None`: a former leader has started it.
     pub(super) review: Option<Review>,
+    /// The hash of its inputs, if its plan may wait for a person.
+    pub(super) inputs: Option<Fingerprint>,
     /// What this agent tells the voters if the attempt succeeds and it cannot store that (O16).
     pub(super) success: Option<Success>,
     /// `None`: this agent executes it under its own lease.
@@ -86,6 +88,7 @@ impl Attempt {
             purpose: start.purpose,
             grace: start.spec.grace,
             review: Some(start.spec.run.review.clone()),
+            inputs: start.spec.run.review.is_on().then(|| start.inputs.hash(&start.spec)),
             success: success_of(start, state.settings.rules).filter(|_| executor.is_none()),
             executor,
             since: state.time.now.mono,
@@ -181,8 +184,8 @@ impl Runs {
                 let Some(record) = PLAN.decode(&plan) else {
                     return state.emit(Output::Reply(id, Reply::Refused("the plan cannot be read".to_owned())));
                 };
-                let review = self.get(run).and_then(|attempt| attempt.review.clone());
-                plans::keep(&task, &record, review, state);
+                let (review, inputs) = self.get(run).map(|it| (it.review.clone(), it.inputs)).unwrap_or_default();
+                plans::keep(&task, &record, review, inputs, state);
             }
             Call::ForgetPlan { .. } => {
                 if plans::approved(&task, None, state).is_some() {

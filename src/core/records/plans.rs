@@ -88,13 +88,15 @@ pub struct Decision {
     pub at: i64,
 }
 
-/// What a plan depends on besides the inputs of its task, in the stored form.
+/// What the leader knows about the making of a plan, in the stored form.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Basis {
     /// The id of the plan. An older leader replaces a plan and leaves this record.
     pub plan: RunId,
     /// The review that it has passed.
     pub review: Review,
+    /// [`Inputs::hash`](crate::task::Inputs::hash) of its run, if that is known.
+    pub inputs: Option<Fingerprint>,
     /// A person has replaced or deleted the state since it was made.
     pub is_state_replaced: bool,
 }

@@ -629,7 +629,7 @@ impl Tasks {
         self.tickets += 1;
         slot.requests.add([self.tickets], by);
         // A person who asks while all is well has not accepted a loss that comes before a later attempt.
-        if self.sources.lacks(slot).is_some() || self.sources.refusal(slot).is_some() {
+        if self.sources.refusal(slot).is_some() {
             slot.requests.overruling = Some(self.tickets);
         }
         slot.end_back_off(at);
@@ -1196,6 +1196,11 @@ impl Tasks {
     /// Why its guards keep this task from starting.
     pub fn guard(&self, task: &str) -> Option<&str> {
         self.slots[self.slots.named(task)?].obstacles.guard.as_deref()
+    }
+
+    /// Why its guards refuse the present inputs of this task, also if nothing has triggered it.
+    pub fn refusal(&self, task: &str) -> Option<String> {
+        self.sources.refusal(&self.slots[self.slots.named(task)?])
     }
 
     /// The trigger of this task that no run has served.

@@ -158,7 +158,7 @@ impl Ending<'_> {
     }
 
     /// Ends the run as a failure, with the causes of its attempts.
-    fn give_up(&mut self) {
+    pub(super) fn give_up(&mut self) {
         let error = self.slot.conclude(false, None, self.at).unwrap_or_default();
         let text = format!("could not apply changes for task {}: {error}", self.slot.name());
         self.log(Level::Error, text);

@@ -26,6 +26,7 @@ impl Tasks {
         if self.lease.is_some() {
             for &id in &concerned {
                 changed |= self.note_obstacles(id);
+                changed |= self.end_guarded_run(id, at);
             }
         }
         if self.lease.is_some() && !self.stopping {
@@ -175,6 +176,19 @@ impl Tasks {
             }
             changed
         })
+    }
+
+    /// Ends a run whose next attempt a guard prevents. Returns whether there was one.
+    fn end_guarded_run(&mut self, id: SlotId, at: Moment) -> bool {
+        let slot = &self.slots[id];
+        let is_guarded = |_: &&Run| slot.obstacles.guard.is_some() && !slot.is_started();
+        let Some((run, trigger)) = slot.own_run().filter(is_guarded).map(|run| (run.id, run.trigger)) else {
+            return false;
+        };
+        self.ending(id, run, at).give_up();
+        // The task still owes that attempt.
+        self.slots[id].ask(trigger, None, at);
+        true
     }
 
     /// The next task to start, with its executor. A task without an executor does not block others.

@@ -62,10 +62,10 @@ impl Sources {
         if slot.is_overruled() { None } else { self.refusal(slot) }
     }
 
-    /// Why the guards of a task refuse its present inputs.
+    /// Why the guards of a task refuse its present inputs. They cannot say while one is missing.
     pub(super) fn refusal(&self, slot: &Slot) -> Option<String> {
         let Guards { min_instances, max_change_percent } = slot.definition.spec.guards;
-        if min_instances.is_none() && max_change_percent.is_none() {
+        if min_instances.is_none() && max_change_percent.is_none() || self.lacks(slot).is_some() {
             return None;
         }
         let now = self.instances(&slot.definition.spec);

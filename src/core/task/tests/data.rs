@@ -310,10 +310,24 @@ fn a_request_does_not_overrule_a_guard_for_a_later_loss() {
     world.fail(&first, "no");
     world.pass(60.0);
     assert!(world.starts.is_empty() && world.tasks.guard("a").is_some() && world.tasks.is_guarded("a"));
+    assert_eq!((world.tasks.has_run("a"), world.events("a")[0].is_failure(), world.served.len()), (false, true, 1));
     world.request("a").unwrap();
     assert!(!world.tasks.is_guarded("a"));
     world.succeed();
     assert_eq!(world.served.len(), 2);
+}
+
+#[test]
+fn a_request_before_the_first_answer_overrules_no_guard() {
+    let guards = Guards { min_instances: Some(2), max_change_percent: None };
+    let mut world = World::new(vec![TaskSpec { guards, ..on_services("a", &["web"]) }]);
+    world.lead(1);
+    world.request("a").unwrap();
+    world.data(&service("web"), instances(&[]));
+    assert!(world.starts.is_empty());
+    world.data(&service("web"), instances(&["w1", "w2"]));
+    world.succeed();
+    assert_eq!(world.served.len(), 1);
 }
 
 #[test]
