@@ -60,7 +60,7 @@ pub enum Happened {
     Released(Hold),
     /// A plan waits for a person, or is decided.
     Plan(Arc<PlanView>),
-    /// The plan is gone, because it was applied or a run found that nothing needs approval.
+    /// The plan is gone: it was applied, a run found that nothing needs approval, or its task has another review.
     PlanGone(Arc<PlanView>),
 }
 

@@ -29,7 +29,7 @@ impl RunRequest {
 }
 
 /// A cancelled run. It applies while that run is the newest in the journal, or if the run was cancelled before the
-/// journal had it. So it never needs to be deleted.
+/// journal had it. It is deleted only when a reload or an enabling triggers its task again.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Cancellation {
     run: RunId,

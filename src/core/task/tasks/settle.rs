@@ -118,8 +118,9 @@ impl Tasks {
         }
     }
 
-    /// An adopted run with the present inputs serves the take-over, whatever its result will be. With other inputs the
-    /// former leader had a trigger, so the task runs again. Returns whether the take-over was dropped.
+    /// An adopted run with the present inputs has their instances, and serves the take-over, whatever its result will
+    /// be. With other inputs the former leader had a trigger, so the task runs again.
+    /// Returns whether the take-over was dropped.
     fn compare_adopted(&mut self, id: SlotId) -> bool {
         let slot = &self.slots[id];
         let Some(adopted) = slot.last_run.adopted_inputs.filter(|_| self.sources.lacks(slot).is_none()) else {
