@@ -85,6 +85,7 @@ impl Replication {
         if !election.hear_leader(node, addr, from, epoch, now) {
             return;
         }
+        election.succession.repeat_farewell(node, addr);
         if node.acceptor.is_bound_to(epoch, from) {
             let lease_ms = millis(election.renew_grant(node, now));
             let clock_ms = u64::try_from(now.mono.as_millis()).unwrap_or(u64::MAX);

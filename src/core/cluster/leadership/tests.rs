@@ -298,3 +298,24 @@ fn a_leader_that_is_asked_to_step_down_does_not_wait_for_the_end_of_its_runs() {
     three[1].1.runs_stopped(now);
     assert_eq!(leaders(&deliver_messages(&mut three, now)), [(1, Epoch(2))]);
 }
+
+#[test]
+fn a_follower_that_stops_is_no_candidate() {
+    let mut three = led();
+    let now = at(Duration::ZERO);
+    three[1].1.step_down("it stops", true, now);
+    deliver_messages(&mut three, now);
+    three[0].1.step_down("asked to", false, now);
+    three[0].1.runs_stopped(now);
+    assert_eq!(leaders(&deliver_messages(&mut three, now)), [(3, Epoch(2))], "no time passes");
+}
+
+#[test]
+fn a_leader_that_has_missed_a_farewell_does_not_hand_over_to_that_follower() {
+    let mut three = led_by_the_second();
+    three[0].1.step_down("it stops", true, at(Duration::ZERO));
+    let mut alone = [three.remove(0)];
+    pass(&mut alone, Duration::ZERO, Duration::from_millis(500));
+    three.extend(alone);
+    assert_eq!(hand_overs(&pass(&mut three, Duration::from_millis(500), Duration::from_secs(15))), [false; 0]);
+}

@@ -1,6 +1,7 @@
 //! The next candidate: the lowest id alive that is able to work and has not given up the leadership (the Omega rule).
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorate_proto::message::{Body, Process};
@@ -207,16 +208,23 @@ impl Succession {
 
     /// Withdraws a process that says, itself or through its guardian, that it never leads again. Late news does not count,
     /// because the agent may be back: a release that another voter passes on, or one that has waited for a run.
+    /// A follower has no epoch to release, and names 0.
     pub(crate) fn note_farewell(&mut self, node: &Node, from: &Process, body: &Body) {
         let (Body::Release { epoch, holder, leaving: true, .. } | Body::LeaseEnded { epoch, holder, .. }) = body else {
             return;
         };
-        if holder == from
-            && holder.id != node.me.id
-            && *epoch >= node.acceptor.highest()
-            && !node.processes.is_past(holder)
-        {
+        let is_late = *epoch != Epoch(0) && *epoch < node.acceptor.highest() || node.processes.is_past(holder);
+        if holder == from && holder.id != node.me.id && !is_late {
             self.withdraw(node, holder, None);
+        }
+    }
+
+    /// Tells a leader if this process never leads again. The leader may have started after the first farewell, and must
+    /// give this process neither the leadership nor a vote.
+    pub(crate) fn repeat_farewell(&self, node: &mut Node, leader: SocketAddr) {
+        if self.retired {
+            let holder = node.me.clone();
+            node.send(leader, Body::Release { epoch: Epoch(0), holder, successor: None, leaving: true });
         }
     }
 
