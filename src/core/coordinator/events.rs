@@ -19,7 +19,7 @@ use quorate_proto::{Epoch, MemberId};
 
 use super::Snapshot;
 use crate::cluster::member::MemberState;
-use crate::cluster::view::{MemberChange, MemberView};
+use crate::cluster::view::MemberChange;
 use crate::hold::Hold;
 use crate::records::plans::PlanView;
 use crate::task::drift::DriftState;
@@ -28,6 +28,9 @@ use crate::task::{Outcome, RunId, SavedHistory, TaskName, TaskReport, Tasks, Tri
 
 /// Limit of the ends that a new leader tells again.
 const REPEATED_MAX: usize = 500;
+
+/// The newest change of each member.
+type Members = BTreeMap<MemberId, MemberChange>;
 
 /// Something that has happened to a task.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -105,7 +108,7 @@ pub struct Recap {
 }
 
 impl Recap {
-    fn new(epoch: Epoch, found: &Snapshot, members: &[MemberView]) -> Self {
+    fn new(epoch: Epoch, found: &Snapshot, members: &Members) -> Self {
         let epochs = found.tasks.iter().flat_map(|task| &task.events).map(|event| event.epoch);
         let former = epochs.filter(|of| *of < epoch.0).max();
         let is_recent = |end: &TaskEvent| end.result().is_some_and(|it| Some(it.epoch) >= former);
@@ -120,7 +123,7 @@ impl Recap {
             found.tasks.iter().flat_map(|it| it.holds.iter().map(|hold| (&it.name, Happened::Held(hold.clone()))));
         let plans = found.plans.iter().map(|(task, plan)| (task, Happened::Plan(plan.clone())));
         let standing = holds.chain(plans).map(|(task, what)| TaskEvent { task: task.clone(), what }).collect();
-        let absent = members.iter().filter(|it| it.state != MemberState::Alive).map(MemberChange::from).collect();
+        let absent = members.values().filter(|it| it.state != Some(MemberState::Alive)).cloned().collect();
         Self { epoch, former, ended, is_cut, absent, standing }
     }
 }
@@ -152,30 +155,35 @@ pub(super) struct Events {
     /// Open runs that may be over without an entry in the history.
     doubtful: Vec<RunId>,
     noted: Vec<TaskEvent>,
-    /// The newest that is told about each member, or was so when this leader began.
-    members: BTreeMap<MemberId, (MemberState, bool)>,
+    /// A follower keeps them too. The view is no base for the changes that follow, because it can be older or newer.
+    members: Members,
 }
 
 impl Events {
-    /// A new leader has found these tasks and members.
-    pub(super) fn begin(epoch: Epoch, found: &Snapshot, members: &[MemberView]) -> (Self, Recap) {
+    /// A new leader has found these tasks.
+    pub(super) fn begin(&mut self, epoch: Epoch, found: &Snapshot) -> Recap {
         let cursor = |task: &Arc<TaskReport>| {
             let (newest, drifts_since) =
                 (task.events.first().map(|it| (it.id, it.epoch)), drifts_since(task.drift.as_ref()));
             (task.name.clone(), Cursor { newest, drifts_since })
         };
-        let (cursors, recap) = (found.tasks.iter().map(cursor).collect(), Recap::new(epoch, found, members));
-        let members = members.iter().map(|it| (it.id.clone(), (it.state, it.voter))).collect();
-        (Self { epoch: Some(epoch), cursors, members, ..Self::default() }, recap)
+        self.end();
+        (self.epoch, self.cursors) = (Some(epoch), found.tasks.iter().map(cursor).collect());
+        Recap::new(epoch, found, &self.members)
     }
 
-    /// Returns whether this change is to be told. The view at the start may have had it already.
+    /// The leadership is over.
+    pub(super) fn end(&mut self) {
+        *self = Self { members: std::mem::take(&mut self.members), ..Self::default() };
+    }
+
+    /// Returns whether this change is to be told.
     pub(super) fn note_member(&mut self, change: &MemberChange) -> bool {
         match change.state {
-            _ if self.epoch.is_none() => false,
-            Some(state) => self.members.insert(change.id.clone(), (state, change.voter)) != Some((state, change.voter)),
-            None => self.members.remove(&change.id).is_some(),
-        }
+            Some(_) => self.members.insert(change.id.clone(), change.clone()),
+            None => self.members.remove(&change.id),
+        };
+        self.epoch.is_some()
     }
 
     pub(super) fn note(&mut self, task: &TaskName, what: Happened) {

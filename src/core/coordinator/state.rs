@@ -132,7 +132,7 @@ impl State {
         self.revisions = Revisions::default();
         self.pause = Pausing::default();
         self.last_seen = LastSeen::default();
-        self.events = Events::default();
+        self.events.end();
         self.abilities.end();
         self.tasks.handle_lease_lost();
         // Without a watch the data would become outdated unnoticed.
@@ -176,8 +176,8 @@ impl State {
 
     /// The take-over is decided. Events follow from here on.
     pub(super) fn begin_events(&mut self, epoch: Epoch) {
-        let (events, recap) = Events::begin(epoch, &self.snapshot(), &self.view.members);
-        self.events = events;
+        let found = self.snapshot();
+        let recap = self.events.begin(epoch, &found);
         self.hold_event(Output::Recap(Box::new(recap)));
     }
 

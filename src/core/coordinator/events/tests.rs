@@ -15,6 +15,12 @@ fn wall() -> DateTime<Local> {
     DateTime::UNIX_EPOCH.into()
 }
 
+fn leading(found: &Snapshot) -> Events {
+    let mut events = Events::default();
+    events.begin(Epoch(9), found);
+    events
+}
+
 fn event(run: u64, epoch: u64, (success, cut_short): (bool, Option<CutShort>)) -> RunEvent {
     RunEvent {
         id: RunId::from_u128(run.into()),
@@ -77,7 +83,7 @@ fn only_a_run_that_made_something_well_is_a_recovery() {
 fn each_new_end_is_told_once_however_many_one_write_has() {
     let all: Vec<_> = (0..9).map(|run| event(run, 9, if run == 0 { BAD } else { GOOD })).collect();
     let (tasks, snapshot) = found(&all[..1]);
-    let (mut events, _) = Events::begin(Epoch(9), &snapshot, &[]);
+    let mut events = leading(&snapshot);
     events.note_history(&"web".into(), &history(&all));
     events.note_history(&"web".into(), &history(&all));
     let told = events.take(&tasks, wall());
@@ -88,9 +94,9 @@ fn each_new_end_is_told_once_however_many_one_write_has() {
 #[test]
 fn a_hold_that_is_released_at_once_is_told_too() {
     let (tasks, snapshot) = found(&[]);
-    let (mut events, _) = Events::begin(Epoch(9), &snapshot, &[]);
+    let mut events = leading(&snapshot);
     let holds = [Hold::new("web", Reason::Renamed, String::new())];
-    for (before, after) in [(&[][..], &holds[..]), (&holds, &holds), (&holds, &[])] {
+    for (before, after) in [(&[][..], &holds[..]), (&holds, &holds), (&holds, &Members::new())] {
         events.note_holds(&"web".into(), before, after);
     }
     assert_eq!(words(&events.take(&tasks, wall())), ["held: renamed", "released: renamed"]);
@@ -99,7 +105,7 @@ fn a_hold_that_is_released_at_once_is_told_too() {
 #[test]
 fn the_run_of_a_deleted_task_has_one_start_one_cancellation_and_one_end() {
     let ((mut tasks, snapshot), web) = (found(&[]), TaskName::from("web"));
-    let (mut events, _) = Events::begin(Epoch(9), &snapshot, &[]);
+    let mut events = leading(&snapshot);
     tasks.handle_lease(Epoch(9), Vec::new(), NOW, wall());
     let run = tasks.active_run(&web).unwrap().id;
     for _ in 0..2 {
@@ -119,9 +125,22 @@ fn the_run_of_a_deleted_task_has_one_start_one_cancellation_and_one_end() {
 fn a_new_leader_repeats_the_ends_of_the_epoch_before_and_the_plans() {
     let all = [event(1, 3, GOOD), event(4, 7, BAD), event(5, 7, GOOD)];
     let plans = [("web".into(), Arc::new(plans::sample(1).shown(None)))].into();
-    let recap = Recap::new(Epoch(9), &Snapshot { plans, ..found(&all).1 }, &[]);
+    let recap = Recap::new(Epoch(9), &Snapshot { plans, ..found(&all).1 }, &Members::new());
     assert_eq!(words(&recap.ended), ["ended: failure", "recovers"]);
     assert_eq!((recap.former, recap.is_cut, words(&recap.standing)), (Some(7), false, vec!["plan".to_owned()]));
     let many: Vec<_> = (1..=5).map(|run| event(run, 7, GOOD)).collect();
-    assert!(Recap::new(Epoch(9), &found(&many).1, &[]).is_cut, "a report has no more than these");
+    assert!(Recap::new(Epoch(9), &found(&many).1, &Members::new()).is_cut, "a report has no more than these");
+}
+
+#[test]
+fn a_new_leader_begins_with_the_changes_of_members_that_it_heard_as_a_follower() {
+    let change = |id, state| MemberChange { id: MemberId::new(id).unwrap(), state, voter: true, life: (1, 0, 0) };
+    let (down, alive) = (Some(MemberState::Down), Some(MemberState::Alive));
+    let mut events = leading(&found(&[]).1);
+    assert!(events.note_member(&change("a1", down)));
+    events.end();
+    for (id, state) in [("a2", down), ("a2", alive), ("a3", down), ("a3", None)] {
+        assert!(!events.note_member(&change(id, state)));
+    }
+    assert_eq!(events.begin(Epoch(10), &found(&[]).1).absent, [change("a1", down)]);
 }
