@@ -276,7 +276,9 @@ impl Recovery {
                 state.emit(Output::RunFound { task: task.clone(), run: id, agent, epoch });
             }
             let until = ends.get(&task).copied().unwrap_or(self.since);
-            let is_its_own = state.roster.is_known(&task) && !run.is_of_deleted_task();
+            // A restore brings a deleted task back without a note in the journal.
+            let is_of_deleted_task = run.is_of_deleted_task() || state.tasks.is_of_deleted_task(run.entered.run);
+            let is_its_own = state.roster.is_known(&task) && !is_of_deleted_task;
             state.lacks_former_end.extend(is_its_own.then(|| task.clone()));
             self.former.insert(task, FormerRun { run, until });
         }

@@ -1223,6 +1223,12 @@ impl Tasks {
         self.slots.of_run(run).is_some()
     }
 
+    /// Whether this run goes on, and a new task has the name of its deleted one.
+    pub fn is_of_deleted_task(&self, run: RunId) -> bool {
+        let run = self.slots.of_run(run).and_then(|id| self.slots[id].run.as_ref());
+        run.is_some_and(|run| run.former == Some(Former::Task))
+    }
+
     /// The trial runs that wait or run.
     pub fn trials(&self) -> impl Iterator<Item = RunId> {
         self.slots.tried().filter_map(|id| self.slots[id].trial_run())
