@@ -35,6 +35,7 @@ pub(super) struct Checks {
     /// When the newest acknowledged request for a run was sent, and when the newest such process began.
     pub(super) requested_at: Option<Real>,
     manual_run_at: Option<Real>,
+    restored_at: Option<Real>,
     /// The resources whose creation was acknowledged to Terraform.
     pub(super) resources: BTreeSet<u64>,
 }
@@ -75,10 +76,11 @@ impl Checks {
         self.served.extend(self.ticks.get(&run).cloned());
     }
 
-    /// A restore has taken the data back, so the cluster owes nothing for what came before.
-    pub(super) fn forget_past(&mut self) {
-        let (created, following) = (std::mem::take(&mut self.created), std::mem::take(&mut self.following));
-        *self = Self { created, following, applied: std::mem::take(&mut self.applied), ..Self::default() };
+    /// A restore has taken the data back, so the cluster owes nothing for what came before. A former leader may still
+    /// answer a request from that time.
+    pub(super) fn forget_past(&mut self, now: Real) {
+        let Self { created, following, applied, .. } = std::mem::take(self);
+        *self = Self { created, following, applied, restored_at: Some(now), ..Self::default() };
     }
 
     pub(super) fn note_report(&mut self, report: &RunReport) {
@@ -170,7 +172,7 @@ impl World {
             self.check_reviews()?;
             self.check_guarded()?;
         }
-        if self.checks.manual_run_at < self.checks.requested_at {
+        if self.checks.manual_run_at.max(self.checks.restored_at) < self.checks.requested_at {
             return Err(("request", format!("no run follows the request of {:?}", self.checks.requested_at)));
         }
         let histories = Stored::decode(&values).histories;

@@ -120,7 +120,7 @@ impl World {
         }
         (self.restores.completed, self.restores.is_paused) = (done, true);
         self.stats.count("restores");
-        self.checks.forget_past();
+        self.checks.forget_past(self.now);
     }
 
     /// A leader lets a run of a former one go on.

@@ -123,6 +123,8 @@ impl Scenario {
         faults: &[Fault::Kill, Fault::PowerLoss, Fault::SlowDisk, Fault::Terminate, Fault::Reload],
         ..Self::MIXED
     };
+    /// After each restore the same process leads, while its runs from before may still end.
+    const RESTORES_SINGLE: Self = Self { name: "agent-restores-single", ..Self::SINGLE };
     pub(super) const CALM: Self = Self { name: "agent-calm", faults: &[], ..Self::SINGLE };
     /// Agents check Consul, and lose it when these faults are over. A step-down would keep the lowest id from leading.
     const OUTAGES: Self = Self {
@@ -142,7 +144,8 @@ impl Scenario {
     const RENAMES: Self = Self { name: "agent-renames", ..Self::MIXED };
     const UNSAVED: Self = Self { name: "agent-unsaved", ..Self::MIXED };
     const UNSAVED_DELEGATED: Self = Self { name: "agent-unsaved-delegated", ..Self::DELEGATED };
-    pub(super) const ALL: [Self; 24] = [
+    pub(super) const ALL: [Self; 25] = [
+        Self::RESTORES_SINGLE,
         Self::EDITS,
         Self::EDITS_DELEGATED,
         Self::RESTORES,
@@ -224,7 +227,7 @@ impl Scenario {
     }
 
     pub(super) fn restores(&self) -> bool {
-        [Self::RESTORES.name, Self::RESTORES_DELEGATED.name].contains(&self.name)
+        [Self::RESTORES.name, Self::RESTORES_DELEGATED.name, Self::RESTORES_SINGLE.name].contains(&self.name)
     }
 
     pub(super) fn has_holds(&self) -> bool {
