@@ -4,8 +4,8 @@
 //! with its guardian, `successes` what that guardian tells, `executor` the messages of a member that executes runs, and
 //! `terraform` a Terraform whose resources are not idempotent, with its `state_handler`.
 //! `clients` and `faults` make things happen, `checks` judges them.
-//! `outages` takes Consul from some agents, `pause` and `holds` keep runs from starting. `reviews`, `guards`, `manual` and
-//! `renames` each add a task with its operator and its promises. In `unsaved`, applies leave their states in files.
+//! `outages` takes Consul from some agents, `pause` and `holds` keep runs from starting. `reviews`, `guards`, `manual`,
+//! `editions` and `renames` each add a task with its operator and its promises. In `unsaved`, applies leave their states in files.
 //! Two agents have a `witness` in Consul, `replacements` changes the voters, and `restores` takes the data back to a snapshot.
 //! `events` checks what the leaders tell. The environment is that of `cluster`.
 //!
@@ -15,6 +15,7 @@
 
 mod checks;
 mod clients;
+mod editions;
 mod events;
 mod executor;
 mod faults;

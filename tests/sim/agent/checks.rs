@@ -9,7 +9,7 @@ use quorate_core::task::{Data, Outcome, Purpose, Query, RunId, Seen, Start, Task
 use quorate_proto::MemberId;
 
 use super::faults::{CLOCK_ERROR_MAX, Fault};
-use super::scenario::{CALM_FROM, MANUAL, OF_API, query};
+use super::scenario::{CALM_FROM, EVEN_SECONDS, MANUAL, OF_API, on_schedule, query};
 use super::world::{Life, World};
 use crate::history::{self, Call};
 use crate::leadership::clock::Real;
@@ -54,6 +54,11 @@ impl Checks {
     pub(super) fn note_created(&mut self, spec: &TaskSpec, at: DateTime<Utc>, has_first_run: bool) {
         self.created.insert(definition(spec), at);
         self.following.extend((has_first_run && !spec.queries().is_empty()).then(|| definition(spec)));
+    }
+
+    /// From now on this task must follow Consul.
+    pub(super) fn follow(&mut self, spec: &TaskSpec) {
+        self.following.insert(definition(spec));
     }
 
     /// An operator keeps a task from following Consul.
@@ -103,6 +108,13 @@ impl World {
         }
     }
 
+    /// A leader reads or writes the stored data.
+    pub(super) fn check_has_not_given_up(&mut self, life: Life) {
+        if self.process(life).is_some_and(|process| process.coordinator.tenure().unreadable().is_some()) {
+            self.fail("unreadable", format!("n{} leads, although it cannot read the stored data", life.host + 1));
+        }
+    }
+
     /// A process begins.
     pub(super) fn check_spawn(&mut self, life: Life, start: &Start) {
         self.stats.count("processes");
@@ -123,7 +135,9 @@ impl World {
         let task = definition(&start.spec);
         // A tick is due by the clock of some leader.
         let error = if self.scenario.faults.contains(&Fault::SetClock) { CLOCK_ERROR_MAX } else { TimeDelta::zero() };
-        if tick > self.wall() + error || self.checks.created.get(&task).is_some_and(|created| tick < *created - error) {
+        let is_odd = start.spec.condition == on_schedule(EVEN_SECONDS) && tick.timestamp() % 2 == 1;
+        let is_earlier = self.checks.created.get(&task).is_some_and(|created| tick < *created - error);
+        if is_odd || is_earlier || tick > self.wall() + error {
             self.fail("tick", format!("{task:?} runs for {tick}, which was not due"));
         } else if self.checks.served.contains(&(task.clone(), tick)) {
             self.fail("tick", format!("{task:?} runs again for {tick}, which has succeeded"));

@@ -17,6 +17,10 @@ pub(super) enum Fault {
     KillLeader,
     /// The machine is gone with its runs and what it had not synced.
     PowerLoss,
+    /// The same, for some seconds.
+    LoseMachine,
+    /// The first agent restarts without the key of the stored data, or with it again.
+    LoseKey,
     /// One member is cut off, possibly for longer than a lease.
     Partition,
     CutLeader,
@@ -32,6 +36,10 @@ pub(super) enum Fault {
     Terminate,
     /// The files of one agent gain or lose a task.
     Reload,
+    /// The files of one agent, often the leader, get another edition.
+    Edit,
+    /// Consul answers no agent.
+    LoseConsul,
     FullDisk,
     /// The witness in Consul does not answer.
     LoseWitness,
@@ -62,6 +70,21 @@ impl World {
             (Fault::Kill, _) => self.kill(any, false),
             (Fault::KillLeader, _) => self.kill(leader, false),
             (Fault::PowerLoss, _) => self.kill(any, true),
+            (Fault::LoseMachine, _) => {
+                self.stats.count("machines lost");
+                self.hosts[any].away_until = self.now + 3 * length;
+                self.kill(any, true);
+            }
+            (Fault::LoseKey, _) => {
+                self.kill(0, false);
+                self.hosts[0].lacks_key ^= true;
+            }
+            (Fault::Edit, _) => self.edit(if length > SECOND { leader } else { any }),
+            (Fault::LoseConsul, _) => {
+                self.consul_down_until = self.consul_down_until.max(self.now + length);
+                self.answer_watches();
+                self.after(length, Self::answer_watches);
+            }
             (Fault::Partition, _) => self.cut(any, length, false),
             (Fault::CutLeader, _) => self.cut(leader, length, false),
             (Fault::Stall, _) => {
@@ -127,7 +150,7 @@ impl World {
 
     /// An agent reads its files again.
     pub(super) fn reload(&mut self, host: usize) {
-        let files = scenario::files(&self.scenario, self.module, self.hosts[host].has_extra_task);
+        let files = scenario::files(&self.scenario, self.module, &self.hosts[host]);
         if let Some(life) = self.life_of(host) {
             self.send_request(life, Request::Reload(files));
         }

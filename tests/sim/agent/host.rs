@@ -43,6 +43,11 @@ pub(super) struct Host {
     pub(super) disk: Disk,
     generation: Generation,
     pub(super) has_extra_task: bool,
+    pub(super) edition: usize,
+    /// Its agent does not start before this time.
+    pub(super) away_until: Real,
+    /// Its agent cannot decrypt the stored data.
+    pub(super) lacks_key: bool,
     /// The next start has an empty disk.
     pub(super) is_replaced: bool,
     /// How far its wall clock is ahead.
@@ -99,6 +104,9 @@ impl Host {
             id,
             generation: Generation(0),
             has_extra_task: false,
+            edition: 0,
+            away_until: 0,
+            lacks_key: false,
             is_replaced: false,
             wall_error: TimeDelta::zero(),
             process: None,
@@ -131,6 +139,9 @@ impl World {
     pub(super) fn start(&mut self, host: usize) {
         if self.hosts[host].process.is_some() {
             return;
+        }
+        if self.now < self.hosts[host].away_until {
+            return self.after(self.hosts[host].away_until - self.now, move |world| world.start(host));
         }
         let life = Life { host, number: u32::try_from(self.number()).unwrap() };
         let (time, agents, timing) = (self.time(host), self.hosts.len(), Profile::Local.timing());
@@ -181,8 +192,7 @@ impl World {
             committing_providers: BTreeSet::new(),
             rules: self.rules,
         };
-        let (files, view) =
-            (scenario::files(&self.scenario, self.module, machine.has_extra_task), Arc::new(cluster.view().clone()));
+        let (files, view) = (scenario::files(&self.scenario, self.module, machine), Arc::new(cluster.view().clone()));
         let coordinator = Coordinator::new(settings, files, view, seeds[1], time);
         machine.process = Some(Process {
             life,
@@ -495,8 +505,13 @@ impl World {
         let delay = self.rng.range(MS, 20 * MS);
         self.later(life, delay, move |world| {
             let data = Arc::new(Data::Kv([("k".to_owned(), world.consul.to_string())].into()));
-            let is_blind = world.outages.blind.contains(&life.host);
+            let (is_blind, is_down) = (world.outages.blind.contains(&life.host), world.now < world.consul_down_until);
             if !is_blind && world.process(life).is_some_and(|process| process.watches) {
+                let faults = is_down.then(|| (scenario::query(), "Consul does not answer".to_owned()));
+                world.with_coordinator(life, |it, _| it.handle_faults(faults.into_iter().collect()));
+                if is_down {
+                    return;
+                }
                 world.with_coordinator(life, |it, time| it.handle_data(&scenario::query(), &data, time));
                 if world.scenario.is_operated() {
                     let data = Arc::new(world.guarded.data());
@@ -536,6 +551,7 @@ impl World {
         match &output {
             Output::Run(start) => self.check_start(life, start, &self.hosts[life.host].id.clone()),
             Output::Assign(start, member) => self.check_start(life, start, member),
+            Output::Propose(..) | Output::Recover(_) => self.check_has_not_given_up(life),
             _ => {}
         }
         let Some(process) = self.process(life) else { return };
@@ -557,6 +573,11 @@ impl World {
             }
             Output::Recover(epoch) => {
                 let then = move |world: &mut Self, values: Values| {
+                    if world.hosts[life.host].lacks_key {
+                        world.stats.count("leaders without the key");
+                        let unreadable = Err("no key".to_owned());
+                        return world.with_coordinator(life, |it, time| it.handle_stored(epoch, unreadable, time));
+                    }
                     world.check_restored(life, epoch, &values);
                     let stored = Stored::decode(&values);
                     world.process(life).unwrap().told.committed = values;

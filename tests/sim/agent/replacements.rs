@@ -53,6 +53,7 @@ impl World {
         self.stats.count("disks lost");
         // Mostly the successor gets the vote before that. A leader that has never seen the lost voter would wait for minutes.
         let within = if self.rng.percent(50) { SECOND } else { 20 * SECOND };
+        self.hosts[host].away_until = self.now + self.rng.range(0, 4 * SECOND);
         let lost = self.hosts[host].disk.durable.instance;
         self.soon(within, move |world| world.force_leave(host, lost));
     }

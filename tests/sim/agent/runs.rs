@@ -44,6 +44,8 @@ pub(super) struct Child {
     pub(super) start: Start,
     /// When it is done, unless it is a Terraform.
     ends_at: Real,
+    /// When it is stopped for the timeout of its task.
+    deadline: Option<Real>,
     /// It finishes its work after SIGINT, if its grace allows.
     is_stubborn: bool,
     /// When SIGKILL follows the SIGINT that it got.
@@ -141,7 +143,8 @@ impl World {
         let apply =
             ([MODULE, RENAMED].contains(&start.task.as_str()) && start.purpose == Purpose::Apply).then(Apply::default);
         let (number, is_stubborn) = (self.number(), self.rng.percent(60));
-        let child = Child { life, start, ends_at: self.now + length, is_stubborn, kill_at: None, apply };
+        let deadline = start.spec.timeout.map(|timeout| self.now + Real::try_from(timeout.as_micros()).unwrap());
+        let child = Child { life, start, ends_at: self.now + length, deadline, is_stubborn, kill_at: None, apply };
         self.children.insert(number, child);
         self.look_at(number);
     }
@@ -185,9 +188,11 @@ impl World {
     fn look_at(&mut self, number: u64) {
         let now = self.now;
         let Some(child) = self.children.get(&number) else { return };
-        let must_end = !self.has_authority(child.life, child.start.run);
+        let must_end = !self.has_authority(child.life, child.start.run) || child.deadline.is_some_and(|at| now >= at);
         let child = self.children.get_mut(&number).unwrap();
         if must_end {
+            // The first reason counts.
+            child.deadline.take_if(|at| now < *at);
             let grace =
                 if child.is_stubborn || child.apply.is_some() { child.start.spec.grace } else { Duration::ZERO };
             child.kill_at.get_or_insert(now + Real::try_from(grace.as_micros()).unwrap());
@@ -210,7 +215,7 @@ impl World {
 
     /// A process ends with this status, or by a signal.
     fn exit(&mut self, number: u64, status: Option<i32>) {
-        let Child { life, start, kill_at, .. } = self.children.remove(&number).unwrap();
+        let Child { life, start, kill_at, deadline, .. } = self.children.remove(&number).unwrap();
         self.trace(|| format!("n{} the process of {} {} ends with {status:?}", life.host + 1, start.task, start.run));
         let (done, found) = match start.task.as_str() {
             _ if status != Some(0) => (Outcome::Failure("exit status 1".to_owned()), None),
@@ -219,7 +224,9 @@ impl World {
             LAB => self.finish_lab(&start),
             _ => (Outcome::Success, None),
         };
-        self.note_exit(start.run, status == Some(0), self.authority_left(life, start.run));
+        let is_late = kill_at.is_some() && deadline.is_some();
+        self.stats.add("timeouts", is_late.into());
+        self.note_exit(start.run, status == Some(0) && !is_late, self.authority_left(life, start.run));
         let Some(process) = self.process(life) else {
             if status == Some(0) && self.scenario.loses_no_result() {
                 self.checks.note_served(start.run);
@@ -235,6 +242,7 @@ impl World {
         let outcome = match (cancelled, kill_at, status) {
             (Some(by), ..) => Outcome::Cancelled(by),
             (_, None, _) => done,
+            _ if is_late => Outcome::TimedOut("it took too long".to_owned()),
             (.., Some(status)) if start.succeeds_although_stopped(status, self.rules) => Outcome::Success,
             _ => Outcome::Interrupted("stopped".to_owned()),
         };

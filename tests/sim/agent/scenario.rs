@@ -9,7 +9,9 @@ use quorate_core::task::spec::{
 };
 use quorate_core::task::{Query, TaskSpec};
 
+use super::editions;
 use super::faults::Fault;
+use super::host::Host;
 use crate::leadership::clock::Real;
 
 pub(super) const MS: Real = 1_000;
@@ -32,8 +34,12 @@ pub(super) const GUARDED: &str = "lb";
 pub(super) const MIN_INSTANCES: u16 = 2;
 /// A module on which a person uses Terraform.
 pub(super) const LAB: &str = "lab";
+/// A task with another definition in each edition of the files.
+pub(super) const EDITED: &str = "report";
 /// The names that clients create and delete.
 pub(super) const OF_API: [&str; 2] = ["t0", "t1"];
+
+pub(super) const EVEN_SECONDS: &str = "*/2 * * * * * *";
 
 const RETRY_LATER: RetryLater =
     RetryLater { enabled: Some(true), base: Duration::from_millis(300), cap: Duration::from_secs(1) };
@@ -141,10 +147,25 @@ impl Scenario {
         ..Self::MIXED
     };
     const EDITS_DELEGATED: Self = Self { name: "agent-edits-delegated", delegates: true, ..Self::EDITS };
+    const EDITIONS: Self = Self {
+        name: "agent-editions",
+        faults: &[Fault::Edit, Fault::Edit, Fault::LoseConsul, Fault::KillLeader, Fault::Stall, Fault::StepDown],
+        ..Self::MIXED
+    };
+    const EDITIONS_DELEGATED: Self = Self { name: "agent-editions-delegated", delegates: true, ..Self::EDITIONS };
+    /// Members are away for longer than the authority of their runs, and the first one may lack the key of the stored data.
+    const ABSENCES: Self = Self {
+        name: "agent-absences",
+        faults: &[Fault::LoseMachine, Fault::LoseKey, Fault::KillLeader, Fault::Partition, Fault::Terminate],
+        ..Self::DELEGATED
+    };
     const RENAMES: Self = Self { name: "agent-renames", ..Self::MIXED };
     const UNSAVED: Self = Self { name: "agent-unsaved", ..Self::MIXED };
     const UNSAVED_DELEGATED: Self = Self { name: "agent-unsaved-delegated", ..Self::DELEGATED };
-    pub(super) const ALL: [Self; 25] = [
+    pub(super) const ALL: [Self; 28] = [
+        Self::EDITIONS,
+        Self::EDITIONS_DELEGATED,
+        Self::ABSENCES,
         Self::RESTORES_SINGLE,
         Self::EDITS,
         Self::EDITS_DELEGATED,
@@ -181,6 +202,11 @@ impl Scenario {
         [Self::EDITS.name, Self::EDITS_DELEGATED.name].contains(&self.name)
     }
 
+    /// Whether it has [`EDITED`].
+    pub(super) fn has_editions(&self) -> bool {
+        self.faults.contains(&Fault::Edit)
+    }
+
     pub(super) fn renames(&self) -> bool {
         self.name == Self::RENAMES.name
     }
@@ -192,7 +218,7 @@ impl Scenario {
 
     /// Whether this task is in the files from the start to the end.
     pub(super) fn keeps(&self, task: &str) -> bool {
-        [BACKUP, MANUAL, REVIEWED, GUARDED].contains(&task) || task == MODULE && !self.renames()
+        [BACKUP, MANUAL, REVIEWED, GUARDED, EDITED].contains(&task) || task == MODULE && !self.renames()
     }
 
     /// What a band of this scenario must have done.
@@ -209,6 +235,10 @@ impl Scenario {
                 "manual runs",
                 "destructions",
             ]
+        } else if self.has_editions() {
+            &["timeouts", "outdated files"]
+        } else if self.faults.contains(&Fault::LoseMachine) {
+            &["machines lost", "leaders without the key"]
         } else if self.renames() {
             &["states moved"]
         } else if self.loses_states() {
@@ -248,7 +278,7 @@ impl Scenario {
     }
 }
 
-fn key() -> KvQuery {
+pub(super) fn key() -> KvQuery {
     KvQuery { path: "k".to_owned(), ..KvQuery::default() }
 }
 
@@ -285,10 +315,11 @@ pub(super) fn module(name: &str, condition: Condition) -> TaskSpec {
 }
 
 /// The tasks of the configuration files. Reloads add and remove the last one.
-pub(super) fn files(scenario: &Scenario, module_name: &str, has_extra: bool) -> Vec<TaskSpec> {
+pub(super) fn files(scenario: &Scenario, module_name: &str, host: &Host) -> Vec<TaskSpec> {
+    let has_extra = host.has_extra_task;
     let mut files = vec![
         module(module_name, on_consul()),
-        command(BACKUP, on_schedule("*/2 * * * * * *")),
+        command(BACKUP, on_schedule(EVEN_SECONDS)),
         command(MANUAL, on_schedule("0 0 1 1 * 2090")),
     ];
     if scenario.loses_states() {
@@ -298,6 +329,7 @@ pub(super) fn files(scenario: &Scenario, module_name: &str, has_extra: bool) -> 
     if scenario.is_operated() {
         files.extend(operated(scenario.has_edits() && has_extra));
     }
+    files.extend(scenario.has_editions().then(|| editions::task(host.edition)));
     files.extend(has_extra.then(|| command("extra", on_consul())));
     files.iter_mut().for_each(scenario.weaken);
     files

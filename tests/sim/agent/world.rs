@@ -59,6 +59,7 @@ pub(super) struct World {
     pub(super) contents: BTreeMap<BlobHash, Vec<u8>>,
     /// The value of the key in Consul. It only grows.
     pub(super) consul: u64,
+    pub(super) consul_down_until: Real,
     /// The living processes of runs, by a number.
     pub(super) children: BTreeMap<u64, Child>,
     /// The guardians of dead agents that have not sent their release.
@@ -109,6 +110,7 @@ impl World {
             tcp_cuts: BTreeSet::new(),
             contents: BTreeMap::new(),
             consul: 1,
+            consul_down_until: 0,
             children: BTreeMap::new(),
             orphans: Vec::new(),
             successes: BTreeMap::new(),
@@ -159,6 +161,9 @@ impl World {
             self.after(2 * SECOND, Self::operate_snapshots);
         }
         self.run_until(CALM_FROM)?;
+        if self.scenario.has_editions() {
+            self.agree_on_edition();
+        }
         let mut unmet = Ok(());
         while self.now < CALM_FROM + HEALS_WITHIN {
             self.run_until(self.now + 700 * MS)?;
