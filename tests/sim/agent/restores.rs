@@ -12,7 +12,7 @@ use quorate_core::task::{Purpose, RunId, Start};
 use quorate_proto::message::Entry;
 use quorate_proto::{Epoch, codec};
 
-use super::scenario::{MS, SECOND};
+use super::scenario::{MS, OF_API, SECOND};
 use super::world::{Life, World};
 
 /// Registers in one write. With few, faults come between the writes.
@@ -121,6 +121,15 @@ impl World {
         (self.restores.completed, self.restores.is_paused) = (done, true);
         self.stats.count("restores");
         self.checks.forget_past(self.now);
+        self.soon(SECOND, move |world| world.cancel_leftovers(life));
+    }
+
+    /// Runs from before the restore may still end, also those of tasks that were deleted since the snapshot.
+    fn cancel_leftovers(&mut self, life: Life) {
+        for task in OF_API {
+            self.checks.excuse(task);
+            self.send_request(life, Request::Cancel { by: self.caller(life), task: task.into(), force: false });
+        }
     }
 
     /// A leader lets a run of a former one go on.

@@ -96,7 +96,7 @@ fn a_hold_that_is_released_at_once_is_told_too() {
     let (tasks, snapshot) = found(&[]);
     let mut events = leading(&snapshot);
     let holds = [Hold::new("web", Reason::Renamed, String::new())];
-    for (before, after) in [(&[][..], &holds[..]), (&holds, &holds), (&holds, &Members::new())] {
+    for (before, after) in [(&[][..], &holds[..]), (&holds, &holds), (&holds, &[])] {
         events.note_holds(&"web".into(), before, after);
     }
     assert_eq!(words(&events.take(&tasks, wall())), ["held: renamed", "released: renamed"]);
