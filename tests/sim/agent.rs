@@ -103,7 +103,13 @@ fn seeds_that_once_found_a_defect_of_the_agent_pass() {
     let seeds = seeds.map(|(name, seed)| (name, seed, Rules::without(Rule::LateSuccess)));
     // A tick came again after a step of the clock, or under a leader whose clock was some seconds behind.
     let clocks = [73, 100, 113, 341, 376, 402, 666].map(|seed| ("agent-clocks", seed, Rules::default()));
-    for (name, seed, rules) in seeds.into_iter().chain(clocks) {
+    let events = [
+        // A new leader told that a member is suspect, and had already heard of its return.
+        ("agent-unsaved-delegated", 9_002_058, Rules::default()),
+        // The run of a deleted task ended twice, after a restore had brought the task back.
+        ("agent-restores-single", 732, Rules::default()),
+    ];
+    for (name, seed, rules) in seeds.into_iter().chain(clocks).chain(events) {
         let scenario = Scenario::ALL.iter().find(|scenario| scenario.name == name).unwrap();
         assert_eq!(run(scenario, rules, seed, false).result, Ok(()), "{name} {seed}");
     }
