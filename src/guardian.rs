@@ -65,6 +65,7 @@ mod server;
 mod signals;
 mod spawn_request;
 mod stderr;
+pub mod successes;
 mod tree;
 
 pub use client::{Containment, Guardian, GuardianError, GuardianEvent};

@@ -99,6 +99,7 @@ impl Agent {
             shutdown: shutdown.clone(),
             failed: channels.failed,
             guardian: from_execution.guardian,
+            successes: from_execution.successes,
             death_notice: channels.death_notice,
             consul: consul_queue,
             probes,

@@ -13,7 +13,7 @@ use std::fmt::Write as _;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
@@ -58,14 +58,9 @@ pub(super) struct RecordedRun {
 /// A record or `/proc` cannot be read, or a process cannot be killed.
 pub fn end_leftovers(data_dir: &Path) -> io::Result<usize> {
     let mut killed = 0;
-    for entry in fs::read_dir(data_dir)? {
-        let entry = entry?;
-        if !entry.file_name().to_string_lossy().starts_with(PREFIX) || !entry.file_type()?.is_file() {
-            continue;
-        }
-        if let Some(record) = Record::parse(&fs::read(entry.path())?) {
-            let (pid, start) = record.guardian;
-            if let Some(guardian) = tree::proc(pid).filter(|process| process.start == start && !process.zombie) {
+    for (path, record) in records(data_dir)? {
+        if let Some(record) = record {
+            if let Some(guardian) = living(record.guardian) {
                 // A stopped guardian would end nothing.
                 signals::send(&guardian, Signal::CONT);
                 continue;
@@ -73,9 +68,31 @@ pub fn end_leftovers(data_dir: &Path) -> io::Result<usize> {
             killed += record.kill()?;
         }
         // A record that stays names only processes that are gone.
-        drop(fs::remove_file(entry.path()));
+        drop(fs::remove_file(path));
     }
     Ok(killed)
+}
+
+/// The guardians of this data directory that have not ended. Blocks.
+pub(super) fn living_guardians(data_dir: &Path) -> Vec<ProcessId> {
+    let guardians = records(data_dir).unwrap_or_default().into_iter().filter_map(|(_, record)| Some(record?.guardian));
+    guardians.filter(|guardian| living(*guardian).is_some()).collect()
+}
+
+pub(super) fn living((pid, start): ProcessId) -> Option<Proc> {
+    tree::proc(pid).filter(|process| process.start == start && !process.zombie)
+}
+
+/// The files of records, each with its record if it has one.
+fn records(data_dir: &Path) -> io::Result<Vec<(PathBuf, Option<Record>)>> {
+    let mut records = Vec::new();
+    for entry in fs::read_dir(data_dir)? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with(PREFIX) && entry.file_type()?.is_file() {
+            records.push((entry.path(), Record::parse(&fs::read(entry.path())?)));
+        }
+    }
+    Ok(records)
 }
 
 impl Record {

@@ -146,6 +146,8 @@ pub struct OnSuccess {
     pub run: [u8; 16],
     /// Each is sent three times, and before [`OnDeath::release`].
     pub datagrams: Vec<Datagram>,
+    /// The path of the file that tells it to the next agent.
+    pub file: Vec<u8>,
 }
 
 /// A process to start when the agent has died while runs are active. They save their Terraform state through it.

@@ -162,6 +162,11 @@ impl Server {
             self.report_starts();
             self.handle_time(clock::now());
         }
+        for file in self.notices.success_files() {
+            if let Err(error) = super::successes::leave(file) {
+                print_stderr(&format!("cannot create {}, so a finished run may be repeated: {error}", file.display()));
+            }
+        }
         self.print_summary();
         Ok(())
     }

@@ -33,10 +33,9 @@ use crate::clock;
 use crate::cluster::leadership::{PastLeaders, Released};
 use crate::cluster::membership::Stats;
 use crate::cluster::settings::LeadershipMode;
-use crate::cluster::{Cluster, Event, Lease, Output, View};
+use crate::cluster::{Cluster, Event, Lease, Output, Success, View};
 use crate::report::metrics::{Direction, Metrics};
 use crate::rules::Rules;
-use crate::task::RunId;
 
 use addresses::Addresses;
 use command::{Command, ProposeError};
@@ -71,7 +70,7 @@ pub enum PeerEvent {
     /// Any other event.
     Event(Event),
     /// What the guardian may send for each run of [`Command::Unstored`].
-    OnSuccess(Vec<(RunId, Datagrams)>),
+    OnSuccess(Vec<(Success, Datagrams)>),
     /// The goodbye is sent; the thread has ended.
     Left,
 }

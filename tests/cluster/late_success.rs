@@ -1,33 +1,39 @@
-//! A scheduled command ends with status 0 after SIGINT, and its agent cannot store that. Profile `lan`, with a key.
+//! A scheduled command ends with status 0 after SIGINT, and its agent cannot store that. Clusters have the profile `lan`, with a key.
 
 use std::fs;
+use std::path::Path;
 
 use rustix::process::Signal;
 use serde_json::Value;
-use test_support::{Site, eventually, new_key};
+use test_support::{Sandbox, Site, eventually, new_key};
 
 use crate::interrupted::runs;
 
 const EVERY_SECOND: &str = "grace = \"10m\"\n condition \"schedule\" { cron = \"* * * * * * *\" }";
 const YEARLY: &str = "grace = \"10m\"\n condition \"schedule\" { cron = \"0 0 1 1 * 2090\" }";
 
-/// Three agents and the task `backup` with these options. Its first run waits for SIGINT, and then for the file `gate`.
+/// The task `backup` with these options. Its first run waits for SIGINT, and then for the file `gate`.
+fn backup(dir: &Path, options: &str) -> String {
+    let script = format!(
+        "cd {}; trap 'touch stopping; until [ -e gate ]; do sleep 0.02; done; exit 0' INT; \
+         echo $QUORATE_SCHEDULED_TIME >>ticks; [ $(wc -l <ticks) = 1 ] || exit 0; while :; do sleep 0.05; done",
+        dir.display()
+    );
+    format!("task {{\n name = \"backup\"\n command = [\"sh\", \"-c\", {script:?}]\n {options}\n}}\n")
+}
+
+/// Three agents with that task.
 fn site(options: &str) -> Site {
     site_with("1h", options)
 }
 
 fn site_with(settle: &'static str, options: &str) -> Site {
     let mut site = Site::new(3, "lan", settle, Vec::new());
-    let script = format!(
-        "cd {}; trap 'touch stopping; until [ -e gate ]; do sleep 0.02; done; exit 0' INT; \
-         echo $QUORATE_SCHEDULED_TIME >>ticks; [ $(wc -l <ticks) = 1 ] || exit 0; while :; do sleep 0.05; done",
-        site.path().display()
-    );
     site.shape.key = Some(new_key());
     if options.contains("run_on") {
         site.shape.in_cluster = String::from("executors = \"members\"");
     }
-    site.shape.more = format!("task {{\n name = \"backup\"\n command = [\"sh\", \"-c\", {script:?}]\n {options}\n}}\n");
+    site.shape.more = backup(site.path(), options);
     site.found();
     site
 }
@@ -96,6 +102,30 @@ fn a_tick_is_not_repeated_by_the_next_process_of_its_agent() {
     eventually("the lowest id leads again", || site[0].leads());
     assert_succeeds(&site);
     assert_later_ticks_run(site);
+}
+
+#[test]
+fn a_single_agent_learns_of_a_success_from_before_or_after_its_restart() {
+    for ends_before in [true, false] {
+        let sandbox = Sandbox::new();
+        let (config, ticks) = (backup(&sandbox.path(""), YEARLY), sandbox.path("ticks"));
+        let killed = sandbox.start(&config);
+        killed.wait_leading();
+        assert_eq!(killed.post("/v1/tasks/backup/run", "").0, 202);
+        eventually("the run has begun", || fs::read(&ticks).is_ok_and(|text| !text.is_empty()));
+        let guardian = killed.find_guardian().unwrap();
+        killed.kill();
+        if ends_before {
+            sandbox.file("gate", "");
+            eventually("the guardian has ended", || !guardian.is_alive());
+        }
+        let agent = sandbox.start(&config);
+        agent.wait_leading();
+        sandbox.file("gate", "");
+        assert_eq!(agent.event("backup")["success"], true);
+        let task = &agent.json("/v1/cluster/tasks")["tasks"][0];
+        assert_eq!((task["activity"]["state"].as_str(), agent.events("backup").len()), (Some("idle"), 1), "{task}");
+    }
 }
 
 #[test]

@@ -124,7 +124,7 @@ fn a_run_of_the_agent_is_a_function_of_its_seed() {
 
 #[test]
 fn removing_any_rule_of_the_agent_breaks_a_promise() {
-    let mutations: [(Rule, &Scenario, &[&str]); 18] = [
+    let mutations: [(Rule, &Scenario, &[&str]); 19] = [
         (Rule::OneOrder, &Scenario::STALLS, &["linearizable", "overlap", "one event"]),
         (Rule::ShowCommitted, &Scenario::STALLS, &["linearizable"]),
         (Rule::WaitForEarlierWrites, &Scenario::STALLS, &["state"]),
@@ -138,6 +138,7 @@ fn removing_any_rule_of_the_agent_breaks_a_promise() {
         (Rule::SuccessWithinGrace, &Scenario::HAND_OVERS, &["tick"]),
         (Rule::LateSuccess, &Scenario::ONE_FAULT, &["tick"]),
         (Rule::LateSuccess, &Scenario::ONE_FAULT_DELEGATED, &["tick"]),
+        (Rule::LateSuccess, &Scenario::ONE_FAULT_SINGLE, &["tick"]),
         (Rule::CancelOutlivesLeader, &Scenario::OPERATED_DELEGATED, &["cancel"]),
         (Rule::DecideOnce, &Scenario::OPERATED, &["approval"]),
         (Rule::PlanKeepsBasis, &Scenario::EDITS, &["outdated plan"]),

@@ -27,12 +27,12 @@ use crate::agent::event_stream::ClusterEvent;
 use crate::agent::request::Request;
 use crate::agent::settings::{Mode, Reloaded, Settings};
 use crate::clock;
-use crate::cluster::Event;
 use crate::cluster::member::MemberState;
 use crate::cluster::view::MemberView;
+use crate::cluster::{Event, Success};
 use crate::coordinator::{self, CallId, ClusterCommand, Coordinator, Output, Stored, Time};
 use crate::delegation::calls::{Call, Reply, RunEnd};
-use crate::guardian::{Datagram, GuardianEvent, OnDeath, OnSuccess};
+use crate::guardian::{Datagram, GuardianEvent, OnDeath};
 use crate::peer::gossip::PeerEvent;
 use crate::peer::gossip::command::{Command, ProposeError};
 use crate::peer::gossip::death_notice::{Datagrams, DeathNotice};
@@ -67,6 +67,8 @@ pub(super) struct Queues {
     pub(super) shutdown: CancellationToken,
     pub(super) failed: mpsc::UnboundedReceiver<String>,
     pub(super) guardian: mpsc::Receiver<GuardianEvent>,
+    /// The successes that the guardians of earlier agents have left.
+    pub(super) successes: mpsc::UnboundedReceiver<Success>,
     pub(super) death_notice: watch::Receiver<DeathNotice>,
     pub(super) consul: mpsc::UnboundedReceiver<Update>,
     pub(super) probes: Probes,
@@ -169,6 +171,10 @@ impl EventLoop {
         progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut unstored = self.execution.runner.processes.unstored.subscribe();
         self.handle_view(false);
+        // These must come before a lease, under which their runs could be repeated at once.
+        while let Ok(success) = queues.successes.try_recv() {
+            self.coordinator.handle_event(&Event::RunSucceeded(success), time());
+        }
         let end = loop {
             if let Some(end) = self.carry_out().await {
                 break end;
@@ -182,6 +188,7 @@ impl EventLoop {
                 }
                 Ok(()) = self.peer.views.changed() => self.handle_view(self.coordinator.tenure().epoch().is_some()),
                 Some(completion) = self.completions.recv() => self.handle_completion(completion),
+                Some(success) = queues.successes.recv() => self.coordinator.handle_event(&Event::RunSucceeded(success), time()),
                 Some(request) = queues.requests.recv() => self.handle_request(request),
                 Some((call, reply)) = queues.calls.recv() => self.handle_call(call, reply),
                 Some(found) = self.execution.revisions.found.recv() => self.handle_found(found),
@@ -191,7 +198,7 @@ impl EventLoop {
                     let notice = queues.death_notice.borrow_and_update().clone();
                     self.prepare_death_notice(notice);
                 }
-                Ok(()) = unstored.changed(), if self.settings.clustered => {
+                Ok(()) = unstored.changed() => {
                     let runs = unstored.borrow_and_update().clone();
                     self.command(Command::Unstored(runs)).await;
                 }
@@ -226,8 +233,7 @@ impl EventLoop {
             None => return Some(End::Failed("the gossip thread has ended by itself".to_owned())),
             Some(PeerEvent::Left) => return Some(End::Left),
             Some(PeerEvent::OnSuccess(runs)) => {
-                let of = |(run, all): (RunId, _)| OnSuccess { run: run.into_bytes(), datagrams: datagrams(all) };
-                self.execution.runner.processes.guardian.on_success(runs.into_iter().map(of).collect());
+                self.execution.prepare_successes(runs.into_iter().map(|(success, all)| (success, datagrams(all))));
             }
             Some(PeerEvent::Led { lease, keyring, released, leaderships }) => {
                 event_log::log(&Event::LeaseGained(lease));

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -16,10 +18,11 @@ use super::revisions::Revisions;
 use super::services::Services;
 use super::start::{Seeds, StartError};
 use crate::agent::settings::{Mode, Settings};
+use crate::cluster::Success;
 use crate::cluster::settings::LeadershipMode;
 use crate::coordinator::{Load, LogEnd, Output, RunReport};
 use crate::delegation::DelegationTiming;
-use crate::guardian::{Guardian, GuardianEvent};
+use crate::guardian::{Datagram, Guardian, GuardianEvent, OnSuccess, successes};
 use crate::peer::api_request::Forwarded;
 use crate::run::delegation::{self, DelegatedLeases, Executor, LeaderCall, Transport};
 use crate::run::logs::{self, LogWriter};
@@ -40,6 +43,7 @@ pub(super) struct Execution {
     pub(super) revisions: Revisions,
     /// The spans of runs whose end is being stored.
     storing: BTreeMap<RunId, Span>,
+    data_dir: PathBuf,
     /// Members execute runs, and this agent is one of them.
     pub(super) is_shared: bool,
 }
@@ -47,6 +51,7 @@ pub(super) struct Execution {
 /// The channels from these parts, and the data that other parts need.
 pub(super) struct RunChannels {
     pub(super) guardian: mpsc::Receiver<GuardianEvent>,
+    pub(super) successes: mpsc::UnboundedReceiver<Success>,
     pub(super) calls: mpsc::UnboundedReceiver<LeaderCall>,
     pub(super) log_reader: logs::LogReader,
     /// The address of the listener for runs, when it is ready.
@@ -68,11 +73,11 @@ impl Execution {
         // If this fails, the listener tries again and says why.
         let is_agent = settings.cluster.role == AgentRole::Agent;
         let state_socket = is_agent.then(|| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).ok()).flatten();
+        let data_dir = settings.storage.data_dir.clone();
+        let successes = successes::follow(&data_dir);
         let (guardian, guardian_notices) = match settings.cluster.role {
-            AgentRole::Agent => {
-                Guardian::start_recorded(&settings.runs.exe, &settings.storage.data_dir, state_socket.as_ref())
-                    .map_err(|source| StartError::Guardian { exe: settings.runs.exe.clone(), source })?
-            }
+            AgentRole::Agent => Guardian::start_recorded(&settings.runs.exe, &data_dir, state_socket.as_ref())
+                .map_err(|source| StartError::Guardian { exe: settings.runs.exe.clone(), source })?,
             AgentRole::Witness => Guardian::none(),
         };
         let name = &settings.cluster.name;
@@ -91,7 +96,7 @@ impl Execution {
         let transport = Transport { me: settings.id.clone(), views, control, coordinator };
         let leases = Arc::new(DelegatedLeases::new(seed.boot, timing, transport.clone()));
         let (state_listener_addr, address) = watch::channel(None);
-        let sources = Sources::new(vec![settings.storage.data_dir.clone(), settings.runs.working_dir.clone()]);
+        let sources = Sources::new(vec![data_dir.clone(), settings.runs.working_dir.clone()]);
         let copies = Arc::new(Copies::new(sources, settings.runs.terraform.clone()));
         let drafter = Drafter::new(copies.clone(), peer.replica.clone(), transport.clone(), services.survey.clone());
         let has_revisions = settings.cluster.role == AgentRole::Agent
@@ -130,11 +135,20 @@ impl Execution {
         });
         let is_shared = settings.runs.executors == Executors::Members && settings.cluster.role != AgentRole::Witness;
         delegation::start(is_shared, &executor, copies, runs);
-        let execution = Self { runner, executor, transport, revisions, storing: BTreeMap::new(), is_shared };
+        let execution = Self { runner, executor, transport, revisions, storing: BTreeMap::new(), data_dir, is_shared };
         Ok((
             execution,
-            RunChannels { guardian: guardian_notices, calls, log_reader, state_listener_addr, state_socket },
+            RunChannels { guardian: guardian_notices, successes, calls, log_reader, state_listener_addr, state_socket },
         ))
+    }
+
+    /// Tells the guardian what to send and to leave if these runs succeed, and this agent cannot store that.
+    pub(super) fn prepare_successes(&self, runs: impl Iterator<Item = (Success, Vec<Datagram>)>) {
+        let of = |(success, datagrams): (Success, _)| {
+            let file = successes::file_of(&self.data_dir, success).into_os_string().into_vec();
+            OnSuccess { run: success.run.into_bytes(), datagrams, file }
+        };
+        self.runner.processes.guardian.on_success(runs.map(of).collect());
     }
 
     /// The work for which a hand-over or the end of the agent waits.

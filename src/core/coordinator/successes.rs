@@ -2,7 +2,8 @@
 //!
 //! Such a command must not run twice for one tick. So its agent tells the voters, or its guardian does if the agent is dead
 //! or hangs. Each voter remembers that, because it may be the leader that finds the run without an end in the journal. It
-//! also passes it on, because that leader may be the next process of the dead agent.
+//! also passes it on, because that leader may be the next process of the dead agent. That process also finds the
+//! success in its data directory, in case no voter has heard it.
 
 use std::collections::VecDeque;
 use std::time::Duration;

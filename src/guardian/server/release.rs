@@ -1,7 +1,10 @@
 //! Sends the datagrams that a dead or hanging agent has prepared. Each is sent three times, each time from a new socket.
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
 use std::time::Duration;
 
 use crate::cluster::Now;
@@ -42,7 +45,7 @@ impl DeathNotices {
 
     /// Tells the successes that the agent cannot store any more. Returns the time until there is more to tell.
     pub(super) fn send_successes(&mut self, agent_ends: bool, now: Now) -> Option<Duration> {
-        let next = self.on_success.iter().filter_map(|OnSuccess { run, datagrams }| {
+        let next = self.on_success.iter().filter_map(|OnSuccess { run, datagrams, .. }| {
             let (ends, sending) = self.succeeded.get_mut(run)?;
             if !agent_ends && !ends.left(now).is_zero() {
                 return Some(ends.left(now));
@@ -50,6 +53,12 @@ impl DeathNotices {
             sending.get_or_insert_with(|| Sending::begin(now)).advance(self.prepared.from, datagrams, now)
         });
         next.min()
+    }
+
+    /// The files that tell of the successes that the agent has not stored.
+    pub(super) fn success_files(&self) -> impl Iterator<Item = &Path> {
+        let succeeded = self.on_success.iter().filter(|it| self.succeeded.contains_key(&it.run));
+        succeeded.map(|it| Path::new(OsStr::from_bytes(&it.file)))
     }
 
     /// Whether there is something to tell when nothing is left of the runs.
@@ -124,7 +133,11 @@ mod tests {
         let peer = UdpSocket::bind("127.0.0.1:0").unwrap();
         peer.set_nonblocking(true).unwrap();
         let to = peer.local_addr().unwrap();
-        let of = |run: u8| OnSuccess { run: [run; 16], datagrams: vec![Datagram { to, bytes: vec![run] }] };
+        let of = |run: u8| OnSuccess {
+            run: [run; 16],
+            datagrams: vec![Datagram { to, bytes: vec![run] }],
+            file: vec![b'0' + run],
+        };
         let at = |ms| Now { mono: Duration::from_millis(ms), boot: Duration::from_millis(ms) };
         let mut notices = DeathNotices::default();
         notices.prepare_successes([1, 2, 3, 4].map(of).to_vec());
@@ -138,6 +151,7 @@ mod tests {
             std::iter::from_fn(|| peer.recv(&mut bytes).ok().map(|_| bytes[0])).collect::<Vec<_>>()
         };
         assert_eq!([told(false, 499), told(false, 500), told(true, 501)], [vec![], vec![2], vec![3]]);
+        assert_eq!(notices.success_files().collect::<Vec<_>>(), ["2", "3"].map(Path::new));
     }
 
     #[test]

@@ -7,7 +7,6 @@ use tokio::sync::watch;
 
 use super::encryption::Encryption;
 use crate::cluster::{Cluster, Success};
-use crate::task::RunId;
 
 /// Encrypted datagrams and their receivers.
 pub type Datagrams = Vec<(SocketAddr, Vec<u8>)>;
@@ -74,10 +73,10 @@ impl DeathNotices {
     }
 
     /// For each of the unstored runs, the messages that say that it has succeeded.
-    pub(super) fn successes(&mut self, cluster: &Cluster, encryption: &mut Encryption) -> Vec<(RunId, Datagrams)> {
+    pub(super) fn successes(&mut self, cluster: &Cluster, encryption: &mut Encryption) -> Vec<(Success, Datagrams)> {
         let sealed = |success: &Success| {
             let (plain, to) = cluster.success_message(*success)?;
-            Some((success.run, seal(&plain, &to, &mut self.success_sealers, encryption)))
+            Some((*success, seal(&plain, &to, &mut self.success_sealers, encryption)))
         };
         self.unstored.iter().filter_map(sealed).collect()
     }

@@ -48,6 +48,9 @@ pub(super) struct Host {
     pub(super) away_until: Real,
     /// Its agent cannot decrypt the stored data.
     pub(super) lacks_key: bool,
+    /// The successes that guardians of dead agents will leave on its disk, and those that they have left.
+    pub(super) to_leave: Vec<(Life, cluster::Success)>,
+    pub(super) succeeded: Vec<cluster::Success>,
     /// The next start has an empty disk.
     pub(super) is_replaced: bool,
     /// How far its wall clock is ahead.
@@ -107,6 +110,8 @@ impl Host {
             edition: 0,
             away_until: 0,
             lacks_key: false,
+            to_leave: Vec::new(),
+            succeeded: Vec::new(),
             is_replaced: false,
             wall_error: TimeDelta::zero(),
             process: None,
@@ -149,6 +154,7 @@ impl World {
         let machine = &mut self.hosts[host];
         if std::mem::take(&mut machine.is_replaced) {
             machine.disk = Disk::new(life.number, Durable::fresh(machine.id.clone(), Instance(boot.0)));
+            machine.succeeded.clear();
         }
         machine.generation = Generation(machine.generation.0 + 1);
         let identity = Identity {
@@ -216,6 +222,7 @@ impl World {
             wakes: [None; 2],
         });
         self.trace(|| format!("n{} starts", host + 1));
+        self.read_successes(life);
         self.resolve_seeds(life);
         if self.scenario.delegates {
             self.poll_leader(life);

@@ -298,6 +298,7 @@ impl World {
             return;
         }
         let Some((_, guardian)) = self.orphans.extract_if(.., |(of, _)| *of == life).next() else { return };
+        self.leave_successes(life);
         let release = guardian.death_notice.map(|notice| (notice.release, notice.to));
         for (message, members) in release.into_iter().chain(guardian.runs_ended) {
             for to in members {

@@ -91,6 +91,8 @@ impl Scenario {
     };
     pub(super) const ONE_FAULT_DELEGATED: Self =
         Self { name: "agent-one-fault-delegated", delegates: true, ..Self::ONE_FAULT };
+    pub(super) const ONE_FAULT_SINGLE: Self =
+        Self { name: "agent-one-fault-single", agents: 1, faults: &[Fault::Kill, Fault::Terminate], ..Self::MIXED };
     /// Two agents and the witness in Consul.
     const PAIR: Self = Self {
         name: "agent-pair",
@@ -162,7 +164,8 @@ impl Scenario {
     const RENAMES: Self = Self { name: "agent-renames", ..Self::MIXED };
     const UNSAVED: Self = Self { name: "agent-unsaved", ..Self::MIXED };
     const UNSAVED_DELEGATED: Self = Self { name: "agent-unsaved-delegated", ..Self::DELEGATED };
-    pub(super) const ALL: [Self; 28] = [
+    pub(super) const ALL: [Self; 29] = [
+        Self::ONE_FAULT_SINGLE,
         Self::EDITIONS,
         Self::EDITIONS_DELEGATED,
         Self::ABSENCES,
@@ -249,6 +252,8 @@ impl Scenario {
             &["changes of the witness"]
         } else if self.faults.contains(&Fault::Leave) {
             &["agents that left", "disks lost", "voters removed"]
+        } else if self.name == Self::ONE_FAULT_SINGLE.name {
+            &["successes read from a disk"]
         } else if self.has_one_fault_at_a_time() {
             &["events about members"]
         } else {
@@ -274,7 +279,7 @@ impl Scenario {
     }
 
     pub(super) fn has_one_fault_at_a_time(&self) -> bool {
-        [Self::ONE_FAULT.name, Self::ONE_FAULT_DELEGATED.name].contains(&self.name)
+        [Self::ONE_FAULT.name, Self::ONE_FAULT_DELEGATED.name, Self::ONE_FAULT_SINGLE.name].contains(&self.name)
     }
 }
 

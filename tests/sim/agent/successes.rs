@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use quorate_core::cluster::{self, Event};
 use quorate_core::coordinator::success_of;
 use quorate_core::task::{RunId, Start};
 
@@ -16,6 +17,7 @@ const TELLINGS: u8 = 3;
 /// The message that an agent has prepared for the success of a run.
 pub(super) struct Success {
     pub(super) life: Life,
+    success: cluster::Success,
     message: (Vec<u8>, Vec<SocketAddr>),
     /// The run has succeeded, and its authority lasts until then.
     ends: Option<Real>,
@@ -27,7 +29,7 @@ impl World {
         if let Some(success) = success_of(start, self.rules)
             && let Some(message) = self.process(life).unwrap().cluster.success_message(success)
         {
-            self.successes.insert(start.run, Success { life, message, ends: None, told: 0 });
+            self.successes.insert(start.run, Success { life, success, message, ends: None, told: 0 });
         }
     }
 
@@ -40,11 +42,29 @@ impl World {
         self.tell_success(run);
     }
 
+    /// The guardian of a dead agent ends, and leaves its successes on the disk.
+    pub(super) fn leave_successes(&mut self, dead: Life) {
+        let host = &mut self.hosts[dead.host];
+        let before = host.succeeded.len();
+        host.succeeded.extend(host.to_leave.extract_if(.., |(life, _)| *life == dead).map(|(_, success)| success));
+        if let (true, Some(next)) = (host.succeeded.len() > before, self.life_of(dead.host)) {
+            self.later(next, 50 * MS, move |world| world.read_successes(next));
+        }
+    }
+
+    pub(super) fn read_successes(&mut self, life: Life) {
+        for success in self.hosts[life.host].succeeded.clone() {
+            self.stats.count("successes read from a disk");
+            self.with_coordinator(life, |it, time| it.handle_event(&Event::RunSucceeded(success), time));
+        }
+    }
+
     fn tell_success(&mut self, run: RunId) {
         let Some(mut success) = self.successes.remove(&run) else { return };
         let (life, now) = (success.life, self.now);
         let is_open = self.process(life).map(|it| it.coordinator.is_open(run) || it.executor.runs.epoch(run).is_some());
         if is_open == Some(false) || success.told == TELLINGS {
+            self.hosts[life.host].to_leave.extend(is_open.is_none().then_some((life, success.success)));
             return self.release(life);
         }
         if is_open.is_none() || success.ends <= Some(now) {

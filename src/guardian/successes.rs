@@ -1,0 +1,99 @@
+//! The successes of scheduled commands that a guardian leaves for the next agent of its data directory (docs/protocol.md, O16).
+//!
+//! No other agent may have heard of them. Each is an empty file, whose name has the run and its ticket. The guardian creates
+//! them when it ends, because a disk that hangs must not keep it from ending runs.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tracing::warn;
+
+use super::leftovers;
+use crate::cluster::Success;
+
+const PREFIX: &str = "succeeded-";
+/// An agent that has read a file may end before it stores the success. So it deletes only the files of this age.
+const KEPT_FOR: Duration = Duration::from_hours(7 * 24);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The file that tells of this success.
+pub fn file_of(data_dir: &Path, Success { run, ticket }: Success) -> PathBuf {
+    data_dir.join(format!("{PREFIX}{run}.{}", ticket.map(|ticket| ticket.to_string()).unwrap_or_default()))
+}
+
+fn parse(name: &str) -> Option<Success> {
+    let (run, ticket) = name.strip_prefix(PREFIX)?.split_once('.')?;
+    Some(Success { run: run.parse().ok()?, ticket: ticket.parse().ok() })
+}
+
+/// Creates such a file, so that it outlives the machine. Blocks.
+pub(super) fn leave(file: &Path) -> io::Result<()> {
+    File::create(file)?.sync_all()?;
+    file.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
+}
+
+/// The successes that earlier guardians have left, and then those of the guardians that still live. Call this before the
+/// own guardian starts. Blocks.
+pub fn follow(data_dir: &Path) -> mpsc::UnboundedReceiver<Success> {
+    let (sender, successes) = mpsc::unbounded_channel();
+    let (mut living, data_dir) = (leftovers::living_guardians(data_dir), data_dir.to_owned());
+    let pass_on = move || {
+        if let Err(error) = read(&data_dir, |success| sender.send(success).unwrap_or_default()) {
+            warn!(%error, "cannot read which runs of the last agent have succeeded: they may be repeated");
+        }
+    };
+    pass_on();
+    if !living.is_empty() {
+        thread::spawn(move || {
+            while !living.is_empty() {
+                thread::sleep(POLL_INTERVAL);
+                if living.extract_if(.., |guardian| leftovers::living(*guardian).is_none()).count() > 0 {
+                    pass_on();
+                }
+            }
+        });
+    }
+    successes
+}
+
+fn read(data_dir: &Path, mut take: impl FnMut(Success)) -> io::Result<()> {
+    for entry in fs::read_dir(data_dir)? {
+        let entry = entry?;
+        let Some(success) = entry.file_name().to_str().and_then(parse) else { continue };
+        take(success);
+        if entry.metadata()?.modified()?.elapsed().is_ok_and(|age| age > KEPT_FOR) {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::SystemTime;
+
+    use super::*;
+    use crate::task::RunId;
+
+    #[test]
+    fn each_start_reads_a_success_until_one_finds_it_old() {
+        let dir = tempfile::tempdir().unwrap();
+        let [old, new] = [(1, None), (2, Some(7))].map(|(run, ticket)| Success { run: RunId::from_u128(run), ticket });
+        for success in [old, new] {
+            leave(&file_of(dir.path(), success)).unwrap();
+        }
+        File::open(file_of(dir.path(), old)).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+        fs::write(dir.path().join("succeeded-notes.txt"), "").unwrap();
+        let start = || {
+            let mut successes = follow(dir.path());
+            let mut all: Vec<_> = std::iter::from_fn(|| successes.try_recv().ok()).collect();
+            all.sort_by_key(|success| success.run);
+            all
+        };
+        assert_eq!([start(), start()], [vec![old, new], vec![new]]);
+    }
+}
