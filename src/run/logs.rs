@@ -65,6 +65,8 @@ struct State {
     over: bool,
     /// A later run of the task has begun.
     is_followed: bool,
+    /// This agent has followed the run as its leader, and may also be its executor.
+    is_led: bool,
     /// The number of jobs of the writer for this log.
     pending: usize,
     /// Whether the text ends with a complete line.
@@ -89,6 +91,7 @@ impl Live {
             text: Text::new(max_size),
             over: false,
             is_followed: false,
+            is_led: false,
             pending: 0,
             at_line: true,
             grown: None,
@@ -197,6 +200,19 @@ impl Logs {
         live.state().over = false;
         self.begun.notify_one();
         live
+    }
+
+    /// The same for a leader, whose executor sends the log.
+    pub(crate) fn begin_as_leader(&self, task: &TaskName, run: RunId) {
+        self.begin(task, run).state().is_led = true;
+    }
+
+    /// An executor is done with a log. It stays if this agent has become the leader of the run.
+    pub(crate) fn release(&self, run: RunId) {
+        let mut lives = self.lives();
+        if lives.get(&run).is_some_and(|live| !live.state().is_led) {
+            lives.remove(&run);
+        }
     }
 
     /// Whether any log may still grow.

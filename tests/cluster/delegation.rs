@@ -99,6 +99,19 @@ fn a_run_goes_on_when_its_leader_is_killed_and_the_next_one_tells_its_end() {
 }
 
 #[test]
+fn an_executor_that_becomes_the_leader_stores_the_log_of_its_run_once() {
+    let site = shared(&[Shared { name: "long", milliseconds: 6_000, ids: &["a2"] }]);
+    assert_eq!(begun(&site, "long", 0), "a2");
+    site[0].kill_with_guardian();
+    site[1].wait_log("the run of the former leader continues");
+    went_well(&site, 1, "long");
+    eventually("the log is stored", || crate::interrupted::runs(&site, 2, "long")[0]["log"]["open"] == false);
+    let log = String::from_utf8(site.command(2, &["task", "logs", "long"]).stdout).unwrap();
+    assert_eq!((log.matches("by a2, epoch 1").count(), log.matches(" success\n").count()), (1, 1), "{log}");
+    site.end();
+}
+
+#[test]
 fn a_run_goes_on_when_its_leader_steps_down() {
     let site = shared(&[Shared { name: "long", milliseconds: 8_000, ids: &["a3"] }]);
     assert_eq!(begun(&site, "long", 0), "a3");

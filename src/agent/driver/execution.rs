@@ -181,13 +181,14 @@ impl Execution {
             }
             Output::StopExecuting(why) => self.executor.stop(&why),
             Output::Delegated { task, run, is_adopted } => {
-                logs.begin(&task, run);
+                logs.begin_as_leader(&task, run);
                 if !is_adopted {
                     runner.metrics.run_started(&task);
                 }
             }
             Output::Log(run, text) => {
-                if let Some(live) = logs.of(run) {
+                // A leader that has adopted its own run has the text already.
+                if let Some(live) = logs.of(run).filter(|_| !self.executor.leases.holds(run)) {
                     live.push(&text);
                 }
             }

@@ -121,7 +121,7 @@ impl Executor {
         self.report(&task, run, attempt, end).await;
         self.runner.processes.withdraw_success(run);
         self.runner.processes.interruptions.forget(run);
-        self.runner.logs.discard(run);
+        self.runner.logs.release(run);
         let mut delegated = lock(&self.leases.delegated);
         lock(&self.leases.runs).remove(&run);
         delegated.forget(run);
