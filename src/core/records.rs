@@ -32,7 +32,7 @@ use crate::journal::{Begun, Entered, InputsHash, Placed};
 use crate::parts::{PART_PREFIX, PartSet};
 use crate::revision::{Content, Revision};
 use crate::roster;
-use crate::task::{Query, Seen, TaskName};
+use crate::task::{Accepted, Query, Seen, TaskName};
 
 /// The definition of a task of the API, and the changes of any task at run time.
 pub const TASK: Record<roster::Record> = Record::json("task/", 1);
@@ -82,9 +82,9 @@ pub const WATCHED: Record<Watched> = Record::json("watched/", 6).owned_by(Owner:
 pub const RUN_REQUEST: Record<RunRequest> =
     Record::new("asked/", 1, Encoding::Own, |it| Some(RunRequest::encode(it)), |it| Some(RunRequest::decode(it)))
         .owned_by(Owner::Task);
-/// The ticket of the last request that has not overruled the guards of its task. Older agents ignore it, so it is written
-/// for them too.
-pub const GUARDED_REQUEST: Record<u64> = Record::json("guarded/", 6).owned_by(Owner::Task);
+/// The ticket of the last request to run a task with guards, and the loss that it accepts. Older agents ignore it, so it is
+/// written for them too.
+pub const ACCEPTED: Record<(u64, Accepted)> = Record::json("accepted/", 6).owned_by(Owner::Task);
 /// The last cancelled run.
 pub const CANCELLATION: Record<Cancellation> = Record::json("cancelled/", 5).owned_by(Owner::Task);
 /// A plan that needs approval.
@@ -182,7 +182,7 @@ pub const OF_COORDINATOR: &[Register] = &[
     RESOURCE_COUNTS.register,
     RESOURCE_NAMES.register,
     RUN_REQUEST.register,
-    GUARDED_REQUEST.register,
+    ACCEPTED.register,
     CANCELLATION.register,
     PLAN.register,
     APPROVAL.register,

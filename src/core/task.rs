@@ -15,6 +15,7 @@
 //!
 //! Authority (the lease is checked where the effect happens), the journal, delegated runs (`delegation`).
 
+mod accepted;
 mod assigner;
 pub mod consul_data;
 pub mod cron;
@@ -45,6 +46,7 @@ mod tests;
 mod unplaced;
 
 pub use crate::ids::{RunId, TaskName};
+pub use accepted::Accepted;
 pub use assigner::{Assigner, NoExecutor};
 pub use consul_data::{Data, Query};
 pub use cron::{Cron, CronError};

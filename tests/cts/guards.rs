@@ -42,6 +42,13 @@ fn only_a_request_after_the_loss_overrules_a_guard_under_the_next_leader() {
     until("the guard is overruled", || runs() == [2, 2, 1]);
     site[1].kill();
     until("the next leader repeats that run", || runs() == [2, 2, 1, 1]);
+
+    site.start(1);
+    until("a2 is back", || site[1].get("/readyz").is_some_and(|answer| answer.status == 200));
+    consul.deregister("w1");
+    site[0].kill();
+    site[1].wait_log("does not run, guard: only 0 instances");
+    assert_eq!(runs(), [2, 2, 1, 1], "the request has not accepted this loss");
     fs::remove_file(&slow).unwrap();
     site.end();
 }

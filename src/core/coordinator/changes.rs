@@ -14,7 +14,7 @@ use super::{Answer, CallId, ChangeError, Output, Plan, Request, RunMode, TrialRe
 use crate::access::Caller;
 use crate::cluster::Feature;
 use crate::cluster::settings::LeadershipMode;
-use crate::records::{GUARDED_REQUEST, RUN_REQUEST, RunRequest};
+use crate::records::{ACCEPTED, RUN_REQUEST, RunRequest};
 use crate::revision::RevisionId;
 use crate::task::manual::ManualRun;
 use crate::task::{Outcome, Purpose, RunId, TaskError, TaskName, TaskSpec};
@@ -247,7 +247,7 @@ impl Changes {
         let ticket = state.tasks.trigger_by(task, by.clone(), state.time.now, state.time.wall)?;
         self.stored.entry(task.clone()).or_default().insert(ticket);
         state.recorder.write([RUN_REQUEST.put(task, &RunRequest { ticket, by })]);
-        state.recorder.write(state.tasks.is_guarded(task).then(|| GUARDED_REQUEST.put(task, &ticket)));
+        state.recorder.write(state.tasks.accepted(task).map(|loss| ACCEPTED.put(task, &(ticket, loss.clone()))));
         Pausing::force(task, ticket, state);
         Ok(())
     }

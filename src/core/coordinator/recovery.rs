@@ -36,7 +36,7 @@ use crate::roster;
 use crate::rules::Rule;
 use crate::task::report::{CutShort, RunEvent};
 use crate::task::spec::Executor;
-use crate::task::{self, RunId, SavedHistory, TaskName, Trigger};
+use crate::task::{self, Accepted, RunId, SavedHistory, TaskName, Trigger};
 
 /// Limit of remembered processes that have ended.
 const ENDED_MAX: usize = 64;
@@ -55,7 +55,7 @@ pub struct Stored {
     /// Their holds and marks.
     pub holds: BTreeMap<TaskName, Vec<Hold>>,
     pub(super) requests: BTreeMap<TaskName, RunRequest>,
-    guarded_requests: BTreeMap<TaskName, u64>,
+    accepted: BTreeMap<TaskName, (u64, Accepted)>,
     pub(super) stepped_down: Option<SteppedDown>,
     cancellations: BTreeMap<TaskName, Cancellation>,
     plans: BTreeMap<TaskName, PlanView>,
@@ -100,7 +100,7 @@ impl Stored {
         let plans = decode_all(&records::PLAN, values, &mut undecodable).into_iter();
         let plan_parts = plans.filter_map(|(task, plan)| Some((task, plan.parts()?))).collect();
         decode_all(&records::APPROVAL, values, &mut undecodable);
-        let guarded_requests = decode_all(&records::GUARDED_REQUEST, values, &mut undecodable);
+        let accepted = decode_all(&records::ACCEPTED, values, &mut undecodable);
         let plan_bases = decode_all(&records::PLAN_BASIS, values, &mut undecodable);
         decode_all(&records::RUN_REVISIONS, values, &mut undecodable);
         let revisions = decode_all(&records::REVISION, values, &mut undecodable);
@@ -115,7 +115,7 @@ impl Stored {
             revisions,
             holds,
             requests: RUN_REQUEST.all(values),
-            guarded_requests,
+            accepted,
             stepped_down: STEPPED_DOWN.get(values, ""),
             pause: StoredPause::read(values),
             cancellations,
@@ -245,7 +245,8 @@ impl Recovery {
         state.tasks.restore(histories, &due);
         super::plans::take_over(state);
         for (task, RunRequest { ticket, by }) in requests {
-            state.tasks.note_promise(&task, ticket, by, stored.guarded_requests.get(&task) == Some(&ticket));
+            let accepted = stored.accepted.get(&task).filter(|(of, _)| *of == ticket);
+            state.tasks.note_promise(&task, ticket, by, accepted.map_or(Accepted::Everything, |(_, it)| it.clone()));
         }
 
         let unfinished = self.note_former_runs(epoch, journal, state);

@@ -34,7 +34,7 @@ use super::spec::{Buffer, TaskSpec};
 use super::unplaced::Unplaced;
 use crate::cluster::version::TooOld;
 use crate::hold::Hold;
-use crate::task::{RunId, TaskName};
+use crate::task::{Accepted, RunId, TaskName};
 
 /// A time on both clocks: the monotonic one for timers, the wall clock for people.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -372,9 +372,13 @@ impl Slot {
         self.obstacles.is_paused && !self.is_open(self.requests.forced)
     }
 
-    /// Whether a person has taken the responsibility for its next attempt, so that its guards do not apply.
-    pub(super) fn is_overruled(&self) -> bool {
-        self.trial.is_some() || self.is_open(self.requests.overruling)
+    /// The loss for which a person has taken the responsibility in its next attempt.
+    pub(super) fn accepted(&self) -> &Accepted {
+        match &self.requests.overruling {
+            _ if self.trial.is_some() => &Accepted::Everything,
+            Some((ticket, accepted)) if self.is_open(Some(*ticket)) => accepted,
+            _ => &Accepted::Nothing,
+        }
     }
 
     /// Whether the request with this ticket waits for its next or present run.

@@ -54,8 +54,8 @@ use super::slot::{
 };
 use super::spec::{Condition, Executor, Guards};
 use super::{
-    Assigner, ChangedKind, Cron, Data, Fingerprint, Inputs, Level, MODULE_HASH, Outcome, Output, Purpose, Query, RunId,
-    SavedHistory, TaskName, TaskSpec, Trigger,
+    Accepted, Assigner, ChangedKind, Cron, Data, Fingerprint, Inputs, Level, MODULE_HASH, Outcome, Output, Purpose,
+    Query, RunId, SavedHistory, TaskName, TaskSpec, Trigger,
 };
 use crate::cluster::version::TooOld;
 use crate::cluster::{ClusterVersion, Feature, Now};
@@ -283,10 +283,9 @@ impl Tasks {
     }
 
     /// A former leader promised a run of this task under this ticket; the next lease starts it. `by` is for people.
-    /// `is_guarded`: see [`Tasks::is_guarded`].
-    pub fn note_promise(&mut self, task: &str, ticket: u64, by: Option<String>, is_guarded: bool) {
+    pub fn note_promise(&mut self, task: &str, ticket: u64, by: Option<String>, accepted: Accepted) {
         if let Some(requests) = self.slots.named(task).map(|id| &mut self.slots[id].requests) {
-            (requests.promised, requests.overruling) = (Some((ticket, by)), (!is_guarded).then_some(ticket));
+            (requests.promised, requests.overruling) = (Some((ticket, by)), Some((ticket, accepted)));
         }
     }
 
@@ -630,7 +629,8 @@ impl Tasks {
         slot.requests.add([self.tickets], by);
         // A person who asks while all is well has not accepted a loss that comes before a later attempt.
         if self.sources.refusal(slot).is_some() {
-            slot.requests.overruling = Some(self.tickets);
+            let left = self.sources.instances(&slot.definition.spec);
+            slot.requests.overruling = Some((self.tickets, Accepted::Instances(left)));
         }
         slot.end_back_off(at);
         if slot.run.is_none() || slot.is_started() {
@@ -1186,11 +1186,10 @@ impl Tasks {
         self.kept(task).and_then(|kept| kept.events.front()).is_some_and(|event| event.id == run && event.success)
     }
 
-    /// Whether this task has guards that no request has overruled.
-    pub fn is_guarded(&self, task: &str) -> bool {
-        self.slots
-            .named_if(task, |slot| slot.definition.spec.guards != Guards::default() && !slot.is_overruled())
-            .is_some()
+    /// What the open requests of this task accept, if it has guards.
+    pub fn accepted(&self, task: &str) -> Option<&Accepted> {
+        let id = self.slots.named_if(task, |slot| slot.definition.spec.guards != Guards::default())?;
+        Some(self.slots[id].accepted())
     }
 
     /// Why its guards keep this task from starting.

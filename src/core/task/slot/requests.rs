@@ -1,5 +1,7 @@
 //! The requests of people to run a task.
 
+use crate::task::Accepted;
+
 /// The callers that wait for the next run of a task, or for the result of the last one.
 #[derive(Debug, Default)]
 pub(in crate::task) struct Requests {
@@ -7,8 +9,8 @@ pub(in crate::task) struct Requests {
     pub(in crate::task) tickets: Vec<u64>,
     /// The newest request that a pause does not hold back.
     pub(in crate::task) forced: Option<u64>,
-    /// The newest request that the guards do not hold back, because they would have refused the inputs at its time.
-    pub(in crate::task) overruling: Option<u64>,
+    /// The newest request that has overruled the guards, and how far.
+    pub(in crate::task) overruling: Option<(u64, Accepted)>,
     /// The caller that requested it last.
     pub(in crate::task) asked_by: Option<String>,
     /// A run that a former leader promised and that the next lease must start: its ticket, and who requested it.

@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::task::consul_data::Instance;
 use crate::task::slot::Slot;
 use crate::task::spec::{Buffer, Condition, Guards};
-use crate::task::{Data, Fingerprint, Inputs, Query, TaskSpec, Trigger};
+use crate::task::{Accepted, Data, Fingerprint, Inputs, Query, TaskSpec, Trigger};
 
 /// A new service appears in two answers on two connections: in that of the catalog and in that about its instances. The
 /// run that the first answer triggers should have the second one too. CTS sleeps a second before each answer of the
@@ -59,7 +59,19 @@ impl Sources {
 
     /// Why the guards of a task prevent its start. They do not, if an operator has overruled them.
     pub(super) fn guarded(&self, slot: &Slot) -> Option<String> {
-        if slot.is_overruled() { None } else { self.refusal(slot) }
+        match slot.accepted() {
+            Accepted::Nothing => self.refusal(slot),
+            Accepted::Instances(left) => self.refusal(slot).filter(|_| self.has_lost_more(&slot.definition.spec, left)),
+            Accepted::Everything => None,
+        }
+    }
+
+    /// Whether the guards refuse the change since a person has accepted that only these instances are left.
+    fn has_lost_more(&self, spec: &TaskSpec, left: &BTreeSet<u64>) -> bool {
+        let (Guards { min_instances, max_change_percent }, now) = (spec.guards, self.instances(spec));
+        let is_too_few = |min| now.len() < left.len().min(usize::try_from(min).unwrap_or(usize::MAX));
+        min_instances.is_some_and(is_too_few)
+            || max_change_percent.is_some_and(|percent| too_many_gone(left, &now, percent).is_some())
     }
 
     /// Why the guards of a task refuse its present inputs. They cannot say while one is missing.
@@ -79,8 +91,7 @@ impl Sources {
             ));
         }
         let (percent, applied) = (max_change_percent?, slot.history.applied()?);
-        let gone = applied.iter().filter(|key| !now.contains(key)).count();
-        (gone * 100 > applied.len() * usize::from(percent)).then(|| {
+        too_many_gone(applied, &now, percent).map(|gone| {
             format!(
                 "guard: {gone} of the {} instances that were applied last are gone and max_change_percent is {percent}; it runs \
                  when they are back, or by `quorate task run {}`",
@@ -113,6 +124,11 @@ impl Sources {
         }
         all
     }
+}
+
+/// The number of instances that are gone, if that is more than this share.
+fn too_many_gone(before: &BTreeSet<u64>, now: &BTreeSet<u64>, percent: u8) -> Option<usize> {
+    Some(before.difference(now).count()).filter(|gone| gone * 100 > before.len() * usize::from(percent))
 }
 
 /// Time for which a task without a buffer period waits for related data.

@@ -309,12 +309,38 @@ fn a_request_does_not_overrule_a_guard_for_a_later_loss() {
     world.data(&service("web"), instances(&["w1"]));
     world.fail(&first, "no");
     world.pass(60.0);
-    assert!(world.starts.is_empty() && world.tasks.guard("a").is_some() && world.tasks.is_guarded("a"));
+    assert!(world.starts.is_empty() && world.tasks.guard("a").is_some());
+    assert_eq!(world.tasks.accepted("a"), Some(&Accepted::Nothing));
     assert_eq!((world.tasks.has_run("a"), world.events("a")[0].is_failure(), world.served.len()), (false, true, 1));
     world.request("a").unwrap();
-    assert!(!world.tasks.is_guarded("a"));
     world.succeed();
     assert_eq!(world.served.len(), 2);
+}
+
+#[test]
+fn a_request_overrules_a_guard_only_for_the_loss_that_it_has_seen() {
+    let min = Guards { min_instances: Some(4), max_change_percent: None };
+    let share = Guards { min_instances: None, max_change_percent: Some(40) };
+    let cases: [(_, &[&str], _); 5] = [
+        (min, &["w1", "w2"], false),
+        (min, &["w1", "w2", "w9"], true),
+        (share, &["w1"], false),
+        (share, &["w1", "w2"], true),
+        (share, &["w3", "w4", "w5", "w6"], true),
+    ];
+    for (guards, later, is_tried_again) in cases {
+        let mut world = World::new(vec![TaskSpec { guards, ..guarded() }]);
+        world.lead(1);
+        world.data(&service("web"), instances(&["w1", "w2", "w3", "w4", "w5", "w6"]));
+        world.succeed();
+        world.data(&service("web"), instances(&["w1", "w2", "w3"]));
+        world.request("a").unwrap();
+        let first = world.started();
+        world.data(&service("web"), instances(later));
+        world.fail(&first, "no");
+        world.pass(60.0);
+        assert_eq!(!world.starts.is_empty(), is_tried_again, "{guards:?} {later:?}");
+    }
 }
 
 #[test]

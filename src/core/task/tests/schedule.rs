@@ -202,7 +202,7 @@ fn a_command_with_a_schedule_runs_again_if_it_was_interrupted() {
     // So does one that a person has requested.
     world.finish(&start, Outcome::Success);
     world.lose();
-    world.tasks.note_promise("a", 7, None, false);
+    world.tasks.note_promise("a", 7, None, Accepted::Everything);
     world.lead(3);
     assert_eq!(world.started().tickets, [7]);
 }

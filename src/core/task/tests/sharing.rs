@@ -88,7 +88,7 @@ fn a_full_cluster_leaves_no_timer_behind() {
 fn a_run_that_is_taken_over_keeps_the_promise_that_it_was_made_for() {
     for (of_run, served) in [(vec![41], true), (vec![40], false)] {
         let mut world = shared(vec![without_retry(command("t"))], &["a2", "a3"]);
-        world.tasks.note_promise("t", 41, Some("token b".to_owned()), false);
+        world.tasks.note_promise("t", 41, Some("token b".to_owned()), Accepted::Everything);
         let until = world.mono + Duration::from_secs(30);
         world.lead_after(2, vec![Unfinished { task: "t".into(), until, text: String::new() }]);
         assert!(world.tasks.adopt(adopted("t", &of_run), Epoch(2), world.now(), world.wall));
