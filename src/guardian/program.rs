@@ -29,6 +29,7 @@ pub(super) const BUILT_FROM: u64 = number(&[
     include_bytes!("spawn_request.rs"),
     include_bytes!("signals.rs"),
     include_bytes!("stderr.rs"),
+    include_bytes!("successes.rs"),
     include_bytes!("tree.rs"),
     include_bytes!("../core/cluster/clock.rs"),
     include_bytes!("../../proto/src/codec.rs"),

@@ -17,7 +17,7 @@ const TELLINGS: u8 = 3;
 /// The message that an agent has prepared for the success of a run.
 pub(super) struct Success {
     pub(super) life: Life,
-    success: cluster::Success,
+    run: cluster::Success,
     message: (Vec<u8>, Vec<SocketAddr>),
     /// The run has succeeded, and its authority lasts until then.
     ends: Option<Real>,
@@ -29,7 +29,7 @@ impl World {
         if let Some(success) = success_of(start, self.rules)
             && let Some(message) = self.process(life).unwrap().cluster.success_message(success)
         {
-            self.successes.insert(start.run, Success { life, success, message, ends: None, told: 0 });
+            self.successes.insert(start.run, Success { life, run: success, message, ends: None, told: 0 });
         }
     }
 
@@ -64,7 +64,7 @@ impl World {
         let (life, now) = (success.life, self.now);
         let is_open = self.process(life).map(|it| it.coordinator.is_open(run) || it.executor.runs.epoch(run).is_some());
         if is_open == Some(false) || success.told == TELLINGS {
-            self.hosts[life.host].to_leave.extend(is_open.is_none().then_some((life, success.success)));
+            self.hosts[life.host].to_leave.extend(is_open.is_none().then_some((life, success.run)));
             return self.release(life);
         }
         if is_open.is_none() || success.ends <= Some(now) {
