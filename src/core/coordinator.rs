@@ -8,6 +8,7 @@
 //! | [`changes`] | requests of operators that wait for a run; [`context`] has those that are decided at once |
 //! | [`manual`] | the callers that wait for a command of Terraform, or for the destruction of resources |
 //! | [`renames`] | whether a new task of the files must wait for the state of a removed one |
+//! | [`baselines`] | with which instances the guards compare after a task is removed or renamed |
 //! | [`plans`] | which plans wait for a person, and when one is out of date |
 //! | [`pausing`] | when the pause of the cluster begins and ends, and which requests pass it |
 //! | [`removals`] | requests to remove a member that is down |
@@ -28,6 +29,7 @@
 //! The driver passes an input, then calls [`Coordinator::poll_output`] until it returns nothing.
 
 mod ability;
+mod baselines;
 mod changes;
 mod context;
 mod delegator;

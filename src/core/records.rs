@@ -12,7 +12,7 @@ mod staged;
 mod terraform_runs;
 mod watched;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use quorate_proto::codec::{self, Wire};
@@ -101,6 +101,8 @@ pub const REVISION_CONTENT: Record<Content> = Record::binary("revision-content/"
 pub const RUN_REVISIONS: Record<history::StoredRevisions> = Record::binary("run-revisions/", 6).owned_by(Owner::Task);
 /// The holds and marks of a task. Older agents ignore them. Those about its state outlive the task, as the state does.
 pub const HOLDS: Record<Vec<Hold>> = Record::json("hold/", 6);
+/// Hashed names of the instances that a removed module has applied last. Older agents ignore it.
+pub const BASELINE: Record<BTreeSet<u64>> = Record::binary("baseline/", 6);
 /// A drained member, and who drained it.
 pub const DRAINED: Record<String> = Record::new(
     "drained/",
@@ -190,6 +192,7 @@ pub const OF_COORDINATOR: &[Register] = &[
     REVISION.register,
     RUN_REVISIONS.register,
     HOLDS.register,
+    BASELINE.register,
     DRAINED.register,
     STEPPED_DOWN.register,
     PAUSE.register,

@@ -92,3 +92,61 @@ fn an_approval_overrules_a_guard_only_for_the_loss_that_its_plan_has() {
     until("the plan is applied", || task(1)["events"][0]["outcome"] == "success");
     site.end();
 }
+
+#[test]
+fn a_guard_protects_the_resources_of_a_task_that_is_added_again_or_renamed() {
+    let consul = Consul::start();
+    for id in ["w1", "w2"] {
+        consul.register("web", id, "10.0.0.1");
+    }
+    let mut site = Site::new(3, "lan", "1h", Vec::new());
+    let module = site.path().join("module");
+    fs::create_dir(&module).unwrap();
+    let text = "variable \"services\" {}\nresource \"terraform_data\" \"it\" { for_each = var.services }\n";
+    fs::write(module.join("main.tf"), text).unwrap();
+    let files = |name: Option<&str>| {
+        let rest = "max_change_percent = 50\n condition \"services\" { names = [\"web\"] }";
+        let task = name.map(|name| format!("task {{\n name = {name:?}\n module = {}\n {rest}\n}}\n", json!(module)));
+        let address = consul.address();
+        format!(
+            "consul {{ address = \"{address}\" }}\nbuffer_period {{ enabled = false }}\n{}",
+            task.unwrap_or_default()
+        )
+    };
+    let reload = |site: &mut Site, name| {
+        site.shape.more = files(name);
+        for agent in (0..3).filter(|agent| site[*agent].is_running()) {
+            site.configure(agent);
+            assert!(site.command(agent, &["reload"]).status.success());
+        }
+    };
+    let task = |site: &Site| {
+        site[2].get("/v1/cluster/tasks").map(|answer| answer.json::<Value>()["tasks"][0].clone()).unwrap_or_default()
+    };
+    let is_guarded = |site: &Site, name: &str| {
+        let task = task(site);
+        task["name"] == name && task["activity"].to_string().contains("guard: 2 of the 2 instances")
+    };
+    site.shape.more = files(Some("old"));
+    site.found();
+    until("it has applied", || task(&site)["events"][0]["outcome"] == "success");
+
+    reload(&mut site, None);
+    for id in ["w1", "w2"] {
+        consul.deregister(id);
+    }
+    reload(&mut site, Some("old"));
+    until("the guard stops the task that is added again", || is_guarded(&site, "old"));
+
+    reload(&mut site, Some("new"));
+    until("it is held", || task(&site)["holds"][0]["reason"] == "renamed");
+    assert!(site.command(0, &["state", "move", "old", "new"]).status.success());
+    until("the guard stops the renamed task", || is_guarded(&site, "new"));
+    site[0].kill();
+    site[1].wait_log("does not run, guard: 2 of the 2 instances");
+
+    assert!(site.command(1, &["task", "run", "-wait", "new"]).status.success());
+    consul.register("web", "w3", "10.0.0.1");
+    until("it follows Consul again", || task(&site)["events"][1]["outcome"] == "success");
+    site.end();
+}

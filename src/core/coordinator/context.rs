@@ -9,7 +9,9 @@ use super::recorder::Held;
 use super::recovery::Recovery;
 use super::runs::Runs;
 use super::state::State;
-use super::{Answer, CallId, CancelledReport, ChangeError, InputsView, Output, Tenure, plans, renames, watched};
+use super::{
+    Answer, CallId, CancelledReport, ChangeError, InputsView, Output, Tenure, baselines, plans, renames, watched,
+};
 use crate::access::Caller;
 use crate::journal::Begun;
 use crate::records::plans::{Decision, PlanView};
@@ -102,6 +104,7 @@ impl Context<'_> {
                 let write = write.noting("deleted", &by.kept(), time.wall.timestamp());
                 self.state.record_task(&write);
                 self.state.roster.apply(write);
+                baselines::keep(task, self.state);
                 self.state.tasks.remove(task, time.now, time.wall);
                 self.state.watch();
             }
@@ -197,6 +200,9 @@ impl Context<'_> {
         let all = difference.added.iter().chain(&difference.changed).chain(&difference.removed);
         let switched: Vec<TaskName> =
             all.filter(|task| is_enabled(&before, task) != is_enabled(&self.state.roster, task)).cloned().collect();
+        for task in &difference.removed {
+            baselines::keep(task, self.state);
+        }
         self.state.tasks.begin_reload(tasks, now, wall);
         for task in &difference.changed {
             plans::handle_reload(task, self.state);

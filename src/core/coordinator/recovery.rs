@@ -55,6 +55,7 @@ pub struct Stored {
     /// Their holds and marks.
     pub holds: BTreeMap<TaskName, Vec<Hold>>,
     pub(super) requests: BTreeMap<TaskName, RunRequest>,
+    baselines: BTreeMap<TaskName, BTreeSet<u64>>,
     accepted: BTreeMap<TaskName, (u64, Accepted)>,
     pub(super) stepped_down: Option<SteppedDown>,
     cancellations: BTreeMap<TaskName, Cancellation>,
@@ -101,6 +102,7 @@ impl Stored {
         let plan_parts = plans.filter_map(|(task, plan)| Some((task, plan.parts()?))).collect();
         decode_all(&records::APPROVAL, values, &mut undecodable);
         let accepted = decode_all(&records::ACCEPTED, values, &mut undecodable);
+        let baselines = decode_all(&records::BASELINE, values, &mut undecodable);
         let plan_bases = decode_all(&records::PLAN_BASIS, values, &mut undecodable);
         decode_all(&records::RUN_REVISIONS, values, &mut undecodable);
         let revisions = decode_all(&records::REVISION, values, &mut undecodable);
@@ -115,6 +117,7 @@ impl Stored {
             revisions,
             holds,
             requests: RUN_REQUEST.all(values),
+            baselines,
             accepted,
             stepped_down: STEPPED_DOWN.get(values, ""),
             pause: StoredPause::read(values),
@@ -212,6 +215,7 @@ impl Recovery {
         let void: BTreeSet<&TaskName> =
             journal.0.iter().filter(|(task, run)| is_void(task, run)).map(|(task, _)| task).collect();
         adopt_files(records, state);
+        super::baselines::take_over(stored.baselines, &histories, state);
         state.watched = stored.watched;
         watched::compare(&[], state);
         state.abilities.restore(stored.unable);

@@ -259,6 +259,7 @@ impl State {
         let stored = self.stored_events.insert(task.clone(), kept.count).unwrap_or_default();
         self.recorder.write(history::entries(task, kept, stored, &self.view.version));
         self.events.note_history(task, kept);
+        super::baselines::note_history(task, self);
     }
 
     /// The next run of a task is not skipped, even if its inputs are those of the last success. Every leader knows that.
@@ -299,6 +300,8 @@ impl State {
         self.terraform_runs.remove(task);
         let is_undecodable = self.undecodable.remove(task).is_some();
         self.revisions.forget(task, is_undecodable, &mut self.recorder);
+        let is_unknown = is_undecodable && self.tasks.baseline(task).is_none();
+        self.recorder.write(is_unknown.then(|| records::BASELINE.delete(task)));
         if is_undecodable || !self.tasks.holds(task).is_empty() {
             let kept = self.tasks.holds(task).iter().filter(|hold| hold.reason.is_behind()).cloned().collect();
             self.record_holds(task, kept);

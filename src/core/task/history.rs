@@ -32,6 +32,13 @@ pub struct SavedHistory {
     pub run_inputs: Option<Arc<InputHashes>>,
 }
 
+impl SavedHistory {
+    /// Whether the newest run has succeeded, and has not stopped at its plan.
+    pub fn has_just_applied(&self) -> bool {
+        self.events.front().is_some_and(is_applied)
+    }
+}
+
 /// A cancelled run. The next leader does not start its task again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CancelledRun {
@@ -129,7 +136,7 @@ impl History {
 
     /// The newest run had these instances. Returns whether it has applied them, and that is new.
     pub(super) fn set_applied(&mut self, instances: BTreeSet<u64>) -> bool {
-        self.newest().is_some_and(is_applied) && self.kept.applied.replace(instances) != self.kept.applied
+        self.kept.has_just_applied() && self.kept.applied.replace(instances) != self.kept.applied
     }
 
     /// Whether the newest run was successful.

@@ -1192,6 +1192,26 @@ impl Tasks {
         Some(self.slots[id].accepted())
     }
 
+    /// The instances that the resources in the state of this name are for, as far as a guard has noted them.
+    pub fn baseline(&self, task: &str) -> Option<&BTreeSet<u64>> {
+        self.sources.baselines.get(task).or_else(|| self.kept(task)?.applied.as_ref())
+    }
+
+    /// Replaces the baselines that removed tasks have left.
+    pub fn restore_baselines(&mut self, baselines: BTreeMap<TaskName, BTreeSet<u64>>) {
+        self.sources.baselines = baselines;
+    }
+
+    /// Replaces one of them. Returns whether there was or is one.
+    pub fn set_baseline(&mut self, task: &TaskName, baseline: Option<BTreeSet<u64>>) -> bool {
+        let matters = self.sources.baselines.remove(task).is_some() || baseline.is_some();
+        self.sources.baselines.extend(baseline.map(|it| (task.clone(), it)));
+        if let Some(id) = self.slots.named(task).filter(|_| matters) {
+            self.slots.touch(id);
+        }
+        matters
+    }
+
     /// Why its guards keep this task from starting.
     pub fn guard(&self, task: &str) -> Option<&str> {
         self.slots[self.slots.named(task)?].obstacles.guard.as_deref()

@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::task::consul_data::Instance;
 use crate::task::slot::Slot;
 use crate::task::spec::{Buffer, Condition, Guards};
-use crate::task::{Accepted, Data, Fingerprint, Inputs, Query, TaskSpec, Trigger};
+use crate::task::{Accepted, Data, Fingerprint, Inputs, Query, TaskName, TaskSpec, Trigger};
 
 /// A new service appears in two answers on two connections: in that of the catalog and in that about its instances. The
 /// run that the first answer triggers should have the second one too. CTS sleeps a second before each answer of the
@@ -25,6 +25,8 @@ pub(in crate::task) struct Sources {
     pub(super) data: BTreeMap<Query, Arc<Data>>,
     /// Queries that fail at the moment, and why.
     pub(super) faults: BTreeMap<Query, String>,
+    /// The instances that removed tasks have applied last, by the name of their state.
+    pub(super) baselines: BTreeMap<TaskName, BTreeSet<u64>>,
 }
 
 impl Sources {
@@ -90,7 +92,7 @@ impl Sources {
                 slot.name()
             ));
         }
-        let (percent, applied) = (max_change_percent?, slot.history.applied()?);
+        let (percent, applied) = (max_change_percent?, self.baselines.get(slot.name()).or(slot.history.applied())?);
         too_many_gone(applied, &now, percent).map(|gone| {
             format!(
                 "guard: {gone} of the {} instances that were applied last are gone and max_change_percent is {percent}; it runs \

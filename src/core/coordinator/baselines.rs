@@ -1,0 +1,52 @@
+//! `max_change_percent` compares with the instances that a module has applied last. Its resources outlive the task, and so
+//! does this baseline: it guards the next task that gets the state, until that has applied.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::state::State;
+use crate::records::BASELINE;
+use crate::task::{SavedHistory, TaskName};
+
+/// The baselines that a new leader knows: the stored ones, and those of tasks that its files lack.
+pub(super) fn take_over(
+    mut stored: BTreeMap<TaskName, BTreeSet<u64>>,
+    histories: &BTreeMap<TaskName, SavedHistory>,
+    state: &mut State,
+) {
+    let lacking = histories.iter().filter(|(task, _)| !state.roster.has(task));
+    stored.extend(lacking.filter_map(|(task, history)| Some((task.clone(), history.applied.clone()?))));
+    state.tasks.restore_baselines(stored);
+}
+
+/// A task is about to be removed.
+pub(super) fn keep(task: &TaskName, state: &mut State) {
+    if state.tasks.spec(task).is_some_and(|spec| spec.module().is_some()) {
+        set(task, of(task, state), state);
+    }
+}
+
+/// The state of a task is deleted, or moved to the task `to`.
+pub(super) fn pass_on(former: &TaskName, to: Option<&TaskName>, state: &mut State) {
+    if let Some(to) = to {
+        set(to, of(former, state), state);
+    }
+    set(former, None, state);
+}
+
+/// The history of a task is written.
+pub(super) fn note_history(task: &TaskName, state: &mut State) {
+    if state.tasks.kept(task).is_some_and(SavedHistory::has_just_applied) {
+        set(task, None, state);
+    }
+}
+
+fn of(task: &TaskName, state: &State) -> Option<BTreeSet<u64>> {
+    state.tasks.baseline(task).cloned()
+}
+
+fn set(task: &TaskName, baseline: Option<BTreeSet<u64>>, state: &mut State) {
+    let entry = baseline.as_ref().map_or_else(|| BASELINE.delete(task), |it| BASELINE.put(task, it));
+    if state.tasks.set_baseline(task, baseline) {
+        state.recorder.write([entry]);
+    }
+}
