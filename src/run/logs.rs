@@ -158,6 +158,8 @@ enum Job {
         /// The time when this was noticed, in seconds since 1970.
         at: i64,
     },
+    /// These runs of a former leader have ended. It may have been lost before it stored the ends of their logs.
+    Complete { epoch: Epoch, runs: Vec<(TaskName, RunId)> },
     /// The stored log of this run is not needed.
     Drop { epoch: Epoch, task: TaskName, run: RunId },
     /// A task is deleted.
@@ -291,6 +293,13 @@ impl Logs {
         self.ask(Job::CutOff { epoch, task: task.clone(), run, said: said.to_owned(), at });
     }
 
+    /// A leadership begins, and finds that these runs have ended. `is_here`: whether this agent still has a run.
+    pub(crate) fn take_over(&self, epoch: Epoch, ended: Vec<(TaskName, RunId)>, is_here: impl Fn(RunId) -> bool) {
+        // Nothing would close the log of a run that was between two attempts.
+        self.lives().retain(|run, live| live.state().over || is_here(*run));
+        self.ask(Job::Complete { epoch, runs: ended });
+    }
+
     fn ask(&self, job: Job) {
         if let Some(jobs) = &self.jobs {
             self.waiting.fetch_add(1, Ordering::AcqRel);
@@ -299,11 +308,21 @@ impl Logs {
         }
     }
 
-    /// The run is over, and its log is not stored.
-    pub(crate) fn close(&self, run: RunId) {
+    /// This agent stops following a run that it executes for a leader, so the log goes on.
+    pub(crate) fn hand_over(&self, run: RunId) {
         if let Some(live) = self.of(run) {
-            live.state().over = true;
+            live.state().is_led = false;
         }
+    }
+
+    /// The run is over for this agent, and its log is not stored. The copy of an executor's log is removed, because the
+    /// next leader may get more of it.
+    pub(crate) fn close(&self, run: RunId) {
+        self.lives().retain(|of, live| {
+            let mut state = live.state();
+            state.over |= *of == run;
+            *of != run || !state.is_led
+        });
     }
 
     /// Removes a log that is not needed.
@@ -371,6 +390,19 @@ mod tests {
         logs.begin(&"web".into(), run(3));
         logs.discard(run(3));
         assert!(logs.of(run(3)).is_none());
+    }
+
+    #[test]
+    fn a_former_leader_keeps_no_incomplete_log() {
+        let logs = Logs::new(Bounds::default(), None);
+        logs.begin_as_leader(&"delegated".into(), run(1));
+        for (task, number) in [("complete", 2), ("pausing", 3), ("ending", 4)] {
+            logs.begin(&task.into(), run(number));
+        }
+        logs.close(run(1));
+        logs.close(run(2));
+        logs.take_over(Epoch(2), Vec::new(), |it| it == run(4));
+        assert_eq!([1, 2, 3, 4].map(|number| logs.of(run(number)).is_some()), [false, true, false, true]);
     }
 
     #[test]

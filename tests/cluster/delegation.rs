@@ -112,6 +112,21 @@ fn an_executor_that_becomes_the_leader_stores_the_log_of_its_run_once() {
 }
 
 #[test]
+fn a_leader_that_returns_shows_the_whole_log_of_a_run_that_it_had_handed_over() {
+    let site = shared(&[Shared { name: "long", milliseconds: 6_000, ids: &["a3"] }]);
+    assert_eq!(begun(&site, "long", 0), "a3");
+    assert!(site.command(0, &["step-down"]).status.success());
+    site[1].wait_log("the run of the former leader continues");
+    eventually("it has ended", || site.resource.runs_of("long")[0].ended);
+    let log = |agent| String::from_utf8(site.command(agent, &["task", "logs", "long"]).stdout).unwrap();
+    eventually("a2 has the end of the log", || log(1).ends_with(" success\n"));
+    assert!(site[1].stop().success());
+    site.wait_leader(0, &[0, 2]);
+    eventually("a1 has it too", || log(0).ends_with(" success\n"));
+    site.end();
+}
+
+#[test]
 fn a_run_goes_on_when_its_leader_steps_down() {
     let site = shared(&[Shared { name: "long", milliseconds: 8_000, ids: &["a3"] }]);
     assert_eq!(begun(&site, "long", 0), "a3");

@@ -448,7 +448,10 @@ impl EventLoop {
                 }
             }
             Output::Publish => self.publish(),
-            Output::Recap(recap) => self.published.events.begin(*recap, &self.published.cluster.borrow(), clock::utc()),
+            Output::Recap(recap) => {
+                self.execution.take_over(&recap, |run| self.coordinator.is_open(run));
+                self.published.events.begin(*recap, &self.published.cluster.borrow(), clock::utc());
+            }
             Output::Event(event) => {
                 if let Some(result) = event.result().filter(|result| !self.coordinator.is_open(result.id)) {
                     self.execution.runner.logs.complete(result.id, Epoch(result.epoch));

@@ -20,7 +20,7 @@ use super::start::{Seeds, StartError};
 use crate::agent::settings::{Mode, Settings};
 use crate::cluster::Success;
 use crate::cluster::settings::LeadershipMode;
-use crate::coordinator::{Load, LogEnd, Output, RunReport};
+use crate::coordinator::{Load, LogEnd, Output, Recap, RunReport};
 use crate::delegation::DelegationTiming;
 use crate::guardian::{Datagram, Guardian, GuardianEvent, OnSuccess, successes};
 use crate::peer::api_request::Forwarded;
@@ -217,9 +217,16 @@ impl Execution {
         match report.log {
             LogEnd::Store { epoch, is_over } => runner.logs.ended(run, epoch, is_over),
             LogEnd::Continue => {}
+            LogEnd::Close if self.executor.leases.holds(run) => runner.logs.hand_over(run),
             LogEnd::Close => runner.logs.close(run),
             LogEnd::Discard => runner.logs.discard(run),
         }
+    }
+
+    /// A leadership begins. `is_open`: whether the coordinator has a run.
+    pub(super) fn take_over(&self, recap: &Recap, is_open: impl Fn(RunId) -> bool) {
+        let ended = recap.ended.iter().filter_map(|end| Some((end.task.clone(), end.result()?.id))).collect();
+        self.runner.logs.take_over(recap.epoch, ended, |run| is_open(run) || self.executor.leases.holds(run));
     }
 
     /// See [`Runner::close`].

@@ -30,6 +30,7 @@ const GROWTH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const PRUNE_INTERVAL: Duration = Duration::from_mins(10);
 /// Limit of registers that are deleted in one batch by that check.
 const PRUNE_BATCH_MAX: usize = 500;
+const END_LOST: &str = "the run has ended; the rest of its log was lost with a leader";
 
 /// See the module.
 pub(crate) struct LogWriter {
@@ -96,10 +97,33 @@ impl LogWriter {
                 jobs.push(job);
             }
             self.logs.waiting.fetch_sub(jobs.len(), Ordering::AcqRel);
+            let (completions, jobs): (Vec<Job>, Vec<Job>) =
+                jobs.into_iter().partition(|job| matches!(job, Job::Complete { .. }));
             // Except for a short moment after a change of leaders, all jobs have the same epoch.
             let epochs: BTreeSet<Epoch> = jobs.iter().map(epoch_of).collect();
             for epoch in epochs {
                 self.write(epoch, jobs.iter().filter(|job| epoch_of(job) == epoch)).await;
+            }
+            for job in completions {
+                if let Job::Complete { epoch, runs } = job {
+                    self.complete(epoch, runs).await;
+                }
+            }
+        }
+    }
+
+    /// Ends the stored logs of these runs that are still open.
+    async fn complete(&self, epoch: Epoch, runs: Vec<(TaskName, RunId)>) {
+        for (task, run) in runs {
+            let index = self.index(&mut Batch::default(), &task).await.unwrap_or_default();
+            if index.find(run).is_none_or(|stored| !stored.is_open()) {
+                continue;
+            }
+            if self.logs.of(run).is_some() {
+                self.logs.ended(run, epoch, true);
+            } else {
+                let job = Job::CutOff { epoch, task, run, said: END_LOST.to_owned(), at: clock::utc().timestamp() };
+                self.write(epoch, [&job].into_iter()).await;
             }
         }
     }
@@ -124,6 +148,7 @@ impl LogWriter {
             let task = match job {
                 Job::Keep { live, .. } => &live.task,
                 Job::CutOff { task, .. } | Job::Drop { task, .. } | Job::Forget { task, .. } => task,
+                Job::Complete { .. } => continue,
             };
             // An unreadable index is not overwritten.
             let was_changed = batch.indexes.contains_key(task);
@@ -140,7 +165,14 @@ impl LogWriter {
             match job {
                 Job::Keep { live, at, is_over, .. } => {
                     let had_some = !index.is_empty();
-                    let text = live.state().text.clone();
+                    let mut text = live.state().text.clone();
+                    // An adopted run may end before its executor has sent the log again.
+                    if index.find(live.run).is_some_and(|stored| stored.len > text.len()) {
+                        text = self.begun(task, live.run, &index).await;
+                        if *is_over {
+                            text.push(&line(END_LOST, text.is_at_line()));
+                        }
+                    }
                     batch.keep(&mut index, (task, live.run), &text, bounds, *at);
                     if !is_over {
                         index.leave_open(live.run);
@@ -164,6 +196,7 @@ impl LogWriter {
                         batch.indexes.insert(task.clone(), index);
                     }
                 }
+                Job::Complete { .. } => {}
                 Job::Forget { .. } if index.is_empty() && !was_changed => {}
                 Job::Forget { task, .. } => {
                     batch.entries.extend(index.slots().map(|slot| (slot_key(task, slot), None)));
@@ -240,9 +273,11 @@ impl LogWriter {
 
 fn epoch_of(job: &Job) -> Epoch {
     match job {
-        Job::Keep { epoch, .. } | Job::CutOff { epoch, .. } | Job::Drop { epoch, .. } | Job::Forget { epoch, .. } => {
-            *epoch
-        }
+        Job::Keep { epoch, .. }
+        | Job::CutOff { epoch, .. }
+        | Job::Drop { epoch, .. }
+        | Job::Forget { epoch, .. }
+        | Job::Complete { epoch, .. } => *epoch,
     }
 }
 

@@ -11,6 +11,9 @@ use crate::api::bodies::LogPiece;
 use crate::api::handlers::query::form_pairs;
 use crate::api::limits;
 
+/// So many bytes tell two logs apart.
+const TAIL_MAX: usize = 256;
+
 /// The parameters of a log stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct LogQuery {
@@ -50,15 +53,54 @@ pub(super) struct Log {
     next: u64,
     /// The end of the text at the first request: without `follow`, the stream ends there.
     until: Option<u64>,
-    /// The end of the log was lost together with its executor.
-    is_cut: bool,
+    /// The last bytes before `next`.
+    tail: String,
+    /// A new leader has only so many bytes, fewer than the client. It gets the others again if the run goes on.
+    behind: Option<u64>,
 }
 
 impl Log {
     /// `None`: the client does not want a stream.
     pub(super) fn new(path: &str, query: &str, accept: &str, last: Option<&str>) -> Option<Self> {
         let wanted = LogQuery::of(query, accept, last)?;
-        Some(Self { path: path.to_owned(), wanted, next: wanted.offset, until: None, is_cut: false })
+        Some(Self {
+            path: path.to_owned(),
+            wanted,
+            next: wanted.offset,
+            until: None,
+            tail: String::new(),
+            behind: None,
+        })
+    }
+
+    /// Where the next piece begins. The tail shows whether a leader that was behind has got the same text.
+    fn offset(&self) -> u64 {
+        self.next - self.behind.map_or(0, |_| self.tail.len() as u64)
+    }
+
+    /// The part of a piece that the client lacks. `None`: the stream must ask again.
+    fn join(&mut self, mut piece: LogPiece, out: &mut StreamOutput) -> Option<LogPiece> {
+        let (is_short, is_asked) = (piece.bytes < self.next, piece.offset == self.offset());
+        if is_short && self.wanted.follow && !piece.over {
+            self.behind = Some(piece.bytes);
+            return None;
+        }
+        let behind = self.behind.take();
+        if is_short || behind.is_some() && is_asked && !piece.text.starts_with(&self.tail) {
+            let stored = behind.unwrap_or(piece.bytes).min(piece.bytes);
+            out.chunks.push_back(self.lost(self.next - stored));
+            (self.next, self.tail) = (stored, String::new());
+            return None;
+        }
+        if behind.is_some() && is_asked {
+            (piece.offset, piece.text) = (self.next, piece.text.split_off(self.tail.len()));
+        }
+        if piece.offset != self.next {
+            self.tail.clear();
+        }
+        self.tail.push_str(&piece.text);
+        self.tail = self.tail.split_off(self.tail.ceil_char_boundary(self.tail.len().saturating_sub(TAIL_MAX)));
+        Some(piece)
     }
 
     /// Ends the stream. `why`: the reason, if the log is not complete.
@@ -91,7 +133,7 @@ impl Log {
 
 impl Source for Log {
     fn target(&self) -> String {
-        format!("{}?format=json&offset={}", self.path, self.next)
+        format!("{}?format=json&offset={}", self.path, self.offset())
     }
 
     fn is_events(&self) -> bool {
@@ -99,10 +141,10 @@ impl Source for Log {
     }
 
     fn take(&mut self, body: &[u8], out: &mut StreamOutput) -> Result<(), serde_json::Error> {
-        let piece: LogPiece = serde_json::from_slice(body)?;
-        if piece.bytes < self.next && !std::mem::replace(&mut self.is_cut, true) {
-            out.chunks.push_back(self.lost(self.next - piece.bytes));
-        }
+        let Some(piece) = self.join(serde_json::from_slice(body)?, out) else {
+            out.pause = limits::STREAM_PAUSE;
+            return Ok(());
+        };
         self.next = piece.next;
         let until = *self.until.get_or_insert(piece.bytes);
         if piece.left_out > 0 {
@@ -150,6 +192,39 @@ impl Source for Log {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// What a client gets while the leaders have these logs, one after the other. Only the last one is complete.
+    fn followed(logs: &[&str]) -> String {
+        let mut stream = Log::new("/log", "follow", "", None).unwrap();
+        let mut out = StreamOutput { chunks: [].into(), pause: Duration::ZERO, is_over: false };
+        for place in (0..logs.len()).chain([logs.len() - 1; 2]) {
+            let (log, over) = (logs[place], place == logs.len() - 1);
+            let offset = log.len().min(stream.offset().try_into().unwrap());
+            let piece = json!({
+                "run": "", "task": "", "offset": offset, "left_out": 0, "text": log[offset..], "next": log.len(),
+                "bytes": log.len(), "over": over, "request_id": "",
+            });
+            if !out.is_over {
+                stream.take(piece.to_string().as_bytes(), &mut out).unwrap();
+            }
+        }
+        assert!(out.is_over);
+        out.chunks.iter().map(|chunk| String::from_utf8_lossy(chunk)).collect()
+    }
+
+    #[test]
+    fn a_new_leader_that_gets_the_log_again_repeats_nothing() {
+        assert_eq!(followed(&["ab", "abcd", "a", "", "abcde", "abcdef"]), "abcdef");
+        assert_eq!(followed(&["abcd", "", "abcdef"]), "abcdef");
+    }
+
+    #[test]
+    fn the_end_of_an_interrupted_run_follows_the_notice_about_the_lost_part() {
+        let lost = "\n[... the agent that ran it was lost: the last 3 bytes above are not stored ...]\n";
+        assert_eq!(followed(&["abcd", "a", "a end"]), format!("abcd{lost} end"));
+        assert_eq!(followed(&["abcd", "a", "a."]), format!("abcd{lost}."));
+        assert_eq!(followed(&["abcd", "a"]), format!("abcd{lost}"));
+    }
 
     #[test]
     fn options_are_read_from_the_query_and_the_headers() {
