@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::state::State;
-use crate::records::BASELINE;
+use crate::records::{APPLIED, BASELINE};
 use crate::task::{SavedHistory, TaskName};
 
 /// The baselines that a new leader knows: the stored ones, and those of tasks that its files lack.
@@ -27,10 +27,21 @@ pub(super) fn keep(task: &TaskName, state: &mut State) {
 
 /// The state of a task is deleted, or moved to the task `to`.
 pub(super) fn pass_on(former: &TaskName, to: Option<&TaskName>, state: &mut State) {
-    if let Some(to) = to {
-        set(to, of(former, state), state);
-    }
+    let baseline = of(former, state);
+    state.recorder.write(baseline.is_some().then(|| APPLIED.delete(former)));
+    state.tasks.forget_applied(former);
     set(former, None, state);
+    if let Some(to) = to {
+        set(to, baseline, state);
+    }
+}
+
+/// A person replaces the state of a task. If that may be a renamed one, the state is probably that of its former name.
+pub(super) fn note_state_replaced(task: &TaskName, state: &mut State) {
+    let mut formers = state.renames.get(task).into_iter().flat_map(|rename| &rename.from);
+    if let Some(baseline) = formers.find_map(|former| of(&former.name, state)) {
+        set(task, Some(baseline), state);
+    }
 }
 
 /// The history of a task is written.

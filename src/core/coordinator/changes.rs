@@ -104,6 +104,7 @@ impl Changes {
             }
             Request::ReplaceState { task } => {
                 super::plans::note_state_replaced(&task, cx.state);
+                super::baselines::note_state_replaced(&task, cx.state);
                 Ok(done(()))
             }
             Request::StateGone { task, to } => {

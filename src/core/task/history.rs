@@ -84,7 +84,8 @@ impl History {
             self.kept.last_success = basis.fingerprint;
         }
         if is_applied(&event) {
-            self.kept.applied = basis.instances;
+            // If it was applied without a guard, an empty set replaces the stored one.
+            self.kept.applied = basis.instances.or(self.kept.applied.as_ref().map(|_| BTreeSet::new()));
             if let Some(drift) = &mut self.kept.drift {
                 // The run has corrected all differences.
                 (drift.found, drift.error) = (None, None);
@@ -132,6 +133,11 @@ impl History {
     /// The inputs of the last successful run, if they are stored.
     pub(super) fn applied(&self) -> Option<&BTreeSet<u64>> {
         self.kept.applied.as_ref()
+    }
+
+    /// The state with their resources is gone. Returns whether they were known.
+    pub(super) fn forget_applied(&mut self) -> bool {
+        self.kept.applied.take().is_some()
     }
 
     /// The newest run had these instances. Returns whether it has applied them, and that is new.

@@ -1194,7 +1194,16 @@ impl Tasks {
 
     /// The instances that the resources in the state of this name are for, as far as a guard has noted them.
     pub fn baseline(&self, task: &str) -> Option<&BTreeSet<u64>> {
-        self.sources.baselines.get(task).or_else(|| self.kept(task)?.applied.as_ref())
+        self.sources.baselines.get(task).or_else(|| self.kept(task)?.applied.as_ref()).filter(|it| !it.is_empty())
+    }
+
+    /// The state of this task is gone, so its guards have nothing to compare with.
+    pub fn forget_applied(&mut self, task: &str) {
+        if let Some(id) = self.slots.named(task)
+            && self.slots[id].history.forget_applied()
+        {
+            self.slots.touch(id);
+        }
     }
 
     /// Replaces the baselines that removed tasks have left.

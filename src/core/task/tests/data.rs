@@ -344,6 +344,23 @@ fn a_request_overrules_a_guard_only_for_the_loss_that_it_has_seen() {
 }
 
 #[test]
+fn the_instances_of_an_earlier_apply_are_not_stored_beyond_one_without_a_guard() {
+    let mut world = World::new(vec![guarded()]);
+    world.lead(1);
+    world.data(&service("web"), instances(&["w1", "w2", "w3"]));
+    world.succeed();
+    assert_eq!(world.tasks.baseline("a").map(BTreeSet::len), Some(3));
+    world.replace(vec![TaskSpec { guards: Guards::default(), ..guarded() }]);
+    world.data(&service("web"), instances(&["w4"]));
+    world.succeed();
+    assert_eq!(
+        world.tasks.kept("a").unwrap().applied,
+        Some(BTreeSet::new()),
+        "`None` would leave the register as it is"
+    );
+}
+
+#[test]
 fn a_request_before_the_first_answer_overrules_no_guard() {
     let guards = Guards { min_instances: Some(2), max_change_percent: None };
     let mut world = World::new(vec![TaskSpec { guards, ..on_services("a", &["web"]) }]);
