@@ -67,6 +67,8 @@ struct State {
     is_followed: bool,
     /// This agent has followed the run as its leader, and may also be its executor.
     is_led: bool,
+    /// The run is adopted, and the text begins with its present attempt. The next write puts the stored ones before it.
+    lacks_start: bool,
     /// The number of jobs of the writer for this log.
     pending: usize,
     /// Whether the text ends with a complete line.
@@ -92,6 +94,7 @@ impl Live {
             over: false,
             is_followed: false,
             is_led: false,
+            lacks_start: false,
             pending: 0,
             at_line: true,
             grown: None,
@@ -205,8 +208,11 @@ impl Logs {
     }
 
     /// The same for a leader, whose executor sends the log.
-    pub(crate) fn begin_as_leader(&self, task: &TaskName, run: RunId) {
-        self.begin(task, run).state().is_led = true;
+    pub(crate) fn begin_as_leader(&self, task: &TaskName, run: RunId, is_adopted: bool) {
+        let live = self.begin(task, run);
+        let mut state = live.state();
+        state.is_led = true;
+        state.lacks_start |= is_adopted && self.jobs.is_some();
     }
 
     /// An executor is done with a log. It stays if this agent has become the leader of the run.
@@ -395,7 +401,7 @@ mod tests {
     #[test]
     fn a_former_leader_keeps_no_incomplete_log() {
         let logs = Logs::new(Bounds::default(), None);
-        logs.begin_as_leader(&"delegated".into(), run(1));
+        logs.begin_as_leader(&"delegated".into(), run(1), false);
         for (task, number) in [("complete", 2), ("pausing", 3), ("ending", 4)] {
             logs.begin(&task.into(), run(number));
         }

@@ -127,6 +127,30 @@ fn a_leader_that_returns_shows_the_whole_log_of_a_run_that_it_had_handed_over() 
 }
 
 #[test]
+fn the_log_of_an_adopted_retry_has_all_attempts() {
+    let site = Site::new(3, "lan", "1h", Vec::new());
+    let (failed, gate) = (site.path().join("failed"), site.path().join("gate"));
+    let script =
+        "[ -e $0 ] || { touch $0; echo one; exit 1; }; echo two; until [ -e $1 ]; do sleep 0.05; done; echo three";
+    let command = json!(["sh", "-c", script, failed, gate]);
+    let task = format!("task {{\n name = \"t\"\n command = {command}\n run_on {{ ids = [\"a3\"] }}\n}}\n");
+    let site = shared_at(site, &[], &task);
+    let log = |agent| String::from_utf8(site.command(agent, &["task", "logs", "t"]).stdout).unwrap();
+    eventually("the retry is under way", || log(0).ends_with("two\n"));
+    assert!(site.command(0, &["step-down"]).status.success());
+    site[1].wait_log("the run of the former leader continues");
+    std::fs::write(gate, "").unwrap();
+    eventually("it has succeeded", || log(1).ends_with(" success\n"));
+    let log = log(1);
+    assert_eq!(
+        log.lines().filter(|line| !line.starts_with("==>")).collect::<Vec<_>>(),
+        ["one", "two", "three"],
+        "{log}"
+    );
+    site.end();
+}
+
+#[test]
 fn a_run_goes_on_when_its_leader_steps_down() {
     let site = shared(&[Shared { name: "long", milliseconds: 8_000, ids: &["a3"] }]);
     assert_eq!(begun(&site, "long", 0), "a3");

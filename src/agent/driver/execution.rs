@@ -181,7 +181,7 @@ impl Execution {
             }
             Output::StopExecuting(why) => self.executor.stop(&why),
             Output::Delegated { task, run, is_adopted } => {
-                logs.begin_as_leader(&task, run);
+                logs.begin_as_leader(&task, run, is_adopted);
                 if !is_adopted {
                     runner.metrics.run_started(&task);
                 }

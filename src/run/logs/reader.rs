@@ -127,19 +127,22 @@ impl LogReader {
     /// A piece of the log of a run, and whether it is the last one.
     pub async fn read(&self, task: &str, run: RunId, from: u64, max: usize) -> Result<(Piece, bool), NoLog> {
         let damaged = || NoLog::Unreadable("it is damaged".to_owned());
-        if let Some(live) = self.live(task, run) {
+        let live = self.live(task, run);
+        if let Some(live) = live.as_ref().filter(|live| !live.state().lacks_start) {
             return live.read(from, max).ok_or_else(damaged);
         }
         let unreadable = |why: Unreadable| NoLog::Unreadable(why.reason());
         let index = self.replica.get(&index_key(task)).await.map_err(unreadable)?;
         let index = Index::decode(index.as_deref());
-        let kept = index.find(run).ok_or(NoLog::NotKept(run))?;
+        let Some(kept) = index.find(run) else {
+            return live.ok_or(NoLog::NotKept(run))?.read(from, max).ok_or_else(damaged);
+        };
         let key = slot_key(task, kept.slot);
         let value = self.replica.get(&key).await.map_err(unreadable)?.ok_or(NoLog::NotKept(run))?;
         // Another run may have got the slot in the meantime.
         let text = Text::decode(&value, run).ok_or(NoLog::NotKept(run))?;
         let piece = text.read(from, max).ok_or_else(damaged)?;
-        let over = piece.next >= text.len() && !kept.is_open();
+        let over = piece.next >= text.len() && !kept.is_open() && live.is_none();
         Ok((piece, over))
     }
 

@@ -111,6 +111,37 @@ impl Text {
         Some(Self { max, ..Self::decode(bytes, run)? })
     }
 
+    /// Continues a stored log with the text of an attempt, of which it may have the beginning already.
+    pub(super) fn continue_with(&mut self, attempt: &Self) {
+        let begin = attempt.read(0, BLOCK_MIN).map(|piece| piece.text).unwrap_or_default();
+        // That line has the time of the attempt.
+        let Some(first_line) = begin.split_inclusive('\n').next() else { return };
+        self.cut_before(first_line);
+        let mut from = 0;
+        while let Some(piece) = attempt.read(from, BLOCK_MAX).filter(|piece| !piece.text.is_empty()) {
+            self.push(&piece.text);
+            from = piece.next;
+        }
+    }
+
+    /// Removes this line and all that follows it, if a block has it.
+    fn cut_before(&mut self, line: &str) {
+        let cut = |(place, block): (usize, &Block)| {
+            let text = block.text()?;
+            Some((place, Block::of(block.offset, &text[..text.find(line)?])))
+        };
+        let Some((place, last)) = self.head.iter().chain(&self.tail).enumerate().find_map(cut) else { return };
+        self.len = last.end();
+        if let Some(place) = place.checked_sub(self.head.len()) {
+            self.tail.truncate(place);
+            self.tail.push_back(last);
+        } else {
+            self.tail.clear();
+            self.head.truncate(place);
+            self.head.push(last);
+        }
+    }
+
     /// Whether the text ends with a complete line.
     pub(super) fn is_at_line(&self) -> bool {
         let last = self.read(self.len.saturating_sub(1), 1);
@@ -232,6 +263,27 @@ mod tests {
     use super::*;
 
     const MAX: usize = 16 * 1024;
+
+    #[test]
+    fn an_attempt_replaces_its_stored_beginning() {
+        let run = RunId::from_u128(1);
+        let of = |all: &str| {
+            let mut text = Text::new(MAX);
+            text.push(all);
+            text
+        };
+        let long =
+            (0..3_000_u32).map(|n| blake3::hash(&n.to_be_bytes()).to_string()).collect::<Vec<_>>().join("\n") + "\n";
+        for (earlier, begun) in [("", "==> 2\nb"), ("==> 1\na\n", ""), ("==> 1\na\n", "==> 2\nb"), (&long, "==> 2\nb")]
+        {
+            let mut text = Text::reopened(&of(&format!("{earlier}{begun}")).encode(run), run, MAX).unwrap();
+            text.continue_with(&of("==> 2\nbc\n"));
+            let text = Text::decode(&text.encode(run), run).unwrap();
+            assert_eq!(text.read(earlier.len() as u64, MAX).unwrap().text, "==> 2\nbc\n");
+            assert_eq!(text.len(), earlier.len() as u64 + 9);
+            assert!(text.read(0, MAX).unwrap().text.starts_with(&earlier[..earlier.len().min(8)]));
+        }
+    }
 
     #[test]
     fn a_stored_log_can_be_appended_to() {

@@ -165,14 +165,7 @@ impl LogWriter {
             match job {
                 Job::Keep { live, at, is_over, .. } => {
                     let had_some = !index.is_empty();
-                    let mut text = live.state().text.clone();
-                    // An adopted run may end before its executor has sent the log again.
-                    if index.find(live.run).is_some_and(|stored| stored.len > text.len()) {
-                        text = self.begun(task, live.run, &index).await;
-                        if *is_over {
-                            text.push(&line(END_LOST, text.is_at_line()));
-                        }
-                    }
+                    let text = self.text_of(live, &index, *is_over).await;
                     batch.keep(&mut index, (task, live.run), &text, bounds, *at);
                     if !is_over {
                         index.leave_open(live.run);
@@ -215,7 +208,33 @@ impl LogWriter {
         }
     }
 
-    /// The part of an interrupted run's log that a former leader stored. It is often empty.
+    /// The text to store for a run.
+    async fn text_of(&self, live: &Live, index: &Index, is_over: bool) -> Text {
+        let (lacks_start, len) = {
+            let state = live.state();
+            (state.lacks_start, state.text.len())
+        };
+        if !lacks_start && index.find(live.run).is_none_or(|stored| stored.len <= len) {
+            return live.state().text.clone();
+        }
+        let mut stored = self.begun(&live.task, live.run, index).await;
+        let mut state = live.state();
+        if lacks_start && state.text.len() > 0 {
+            let mut whole = stored.clone();
+            whole.continue_with(&state.text);
+            (state.text, state.lacks_start) = (whole, false);
+        }
+        if state.text.len() >= stored.len() {
+            return state.text.clone();
+        }
+        // An adopted run may end before its executor has sent the log again.
+        if is_over {
+            stored.push(&line(END_LOST, stored.is_at_line()));
+        }
+        stored
+    }
+
+    /// The part of a run's log that a former leader stored. It is often empty.
     async fn begun(&self, task: &str, run: RunId, index: &Index) -> Text {
         let max = self.bounds.max_size;
         let found = match index.find(run) {

@@ -88,7 +88,7 @@ impl Log {
         let behind = self.behind.take();
         if is_short || behind.is_some() && is_asked && !piece.text.starts_with(&self.tail) {
             let stored = behind.unwrap_or(piece.bytes).min(piece.bytes);
-            out.chunks.push_back(self.lost(self.next - stored));
+            out.chunks.push_back(self.lost(stored));
             (self.next, self.tail) = (stored, String::new());
             return None;
         }
@@ -114,9 +114,10 @@ impl Log {
     }
 
     /// The client has more of the log than the cluster has stored, because the leader was lost.
-    fn lost(&self, bytes: u64) -> Bytes {
+    fn lost(&self, stored: u64) -> Bytes {
+        let bytes = self.next - stored;
         if self.wanted.events {
-            return event("lost", None, &json!({"bytes": bytes}));
+            return event("lost", Some(&stored.to_string()), &json!({"bytes": bytes}));
         }
         Bytes::from(format!(
             "\n[... the agent that ran it was lost: the last {bytes} bytes above are not stored ...]\n"
