@@ -8,6 +8,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::net;
+use crate::processes::state;
+use crate::wait::eventually;
 
 /// A child process. It is killed when this is dropped.
 #[derive(Debug)]
@@ -45,6 +47,10 @@ impl Running {
         let mut child = self.child();
         if matches!(child.try_wait(), Ok(None)) {
             kill_process(Pid::from_child(&child), signal).expect("signal a child");
+            // Until one thread has taken the signal, the others go on and may answer requests.
+            if signal == Signal::STOP {
+                eventually("it has stopped", || state(child.id()).is_none_or(|state| "TZ".contains(state)));
+            }
         }
     }
 
