@@ -1,8 +1,10 @@
 //! The list of everything that the cluster stores: the name of each kind of register, its type, its encoding, the
 //! cluster version that brought it, and whether it is encrypted. docs/storage.md has the same list for operators.
 //!
-//! A new record needs one constant here and its place in [`ALL`]. Stored names and bytes never change.
+//! A new record needs one constant here and its place in [`ALL`], and it is [`extensible`]. A new fact about something
+//! that has such a record is a new field of it. Stored names and bytes never change.
 
+pub mod extensible;
 pub mod history;
 mod pause;
 pub mod plans;
@@ -20,6 +22,7 @@ use quorate_proto::message::{Entry, VOTERS_KEY};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub use self::extensible::UnknownFields;
 pub use self::pause::Pause;
 pub use self::rename::{FormerTask, Rename};
 pub use self::requests::{Cancellation, RunRequest, SteppedDown};

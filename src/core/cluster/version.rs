@@ -8,7 +8,8 @@
 //! |---|---|
 //! | 1 | 0.1.0, commit `700a805e` |
 //! | 5 | 0.1.0, commit `b0012e1c` |
-//! | 6 | 0.2.0 |
+//! | 6 | 0.2.0, commit `c97e6bac` |
+//! | 7 | 0.3.0 |
 //!
 //! # Not here
 //!
@@ -64,6 +65,8 @@ pub enum Feature {
     Relays,
     /// The voters hear of a scheduled command that has succeeded when its agent cannot store that.
     LateSuccess,
+    /// An event and a journal entry are one record each, which can gain fields.
+    ExtensibleRecords,
 }
 
 impl Feature {
@@ -83,6 +86,7 @@ impl Feature {
             | Self::RetryLater
             | Self::Relays
             | Self::LateSuccess => 6,
+            Self::ExtensibleRecords => 7,
         }
     }
 
@@ -104,6 +108,7 @@ impl Feature {
             Self::Revisions => "storing the revisions of tasks",
             Self::Ability => "the hand-over to an agent that is able to work",
             Self::LateSuccess => "counting the success of a run whose agent is lost",
+            Self::ExtensibleRecords => "storing events and runs as extensible records",
             Self::Relays => "relays between learners",
             Self::RetryLater => "`retry_later` with `executors = \"members\"`",
         }

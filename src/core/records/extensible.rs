@@ -1,0 +1,90 @@
+//! The parts of a record that a later release can extend.
+//!
+//! Such a record is a JSON object, declared with `Record::json`. Three rules let releases share it:
+//!
+//! 1. A field that is added after a release is optional: `#[serde(default, skip_serializing_if = "is_default")]`.
+//! 2. The record has `#[serde(flatten)] unknown: UnknownFields`, and so has each nested object that may gain fields.
+//! 3. Code changes the value that it has read. It does not build a new one, which would drop the unknown fields.
+//!
+//! A field that an older leader must not ignore also needs a [`Feature`](crate::cluster::Feature).
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// The fields of a record that a later release has written.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct UnknownFields(BTreeMap<String, serde_json::Value>);
+
+/// Whether a field can be left out.
+pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+/// Stores a `Vec<u8>` or `[u8; N]` as base64, with `#[serde(with = "extensible::bytes")]`.
+pub mod bytes {
+    use base64::Engine as _;
+    use base64::engine::general_purpose::STANDARD;
+    use serde::de::Error as _;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    /// Writes the field.
+    pub fn serialize<S: Serializer>(bytes: &impl AsRef<[u8]>, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&STANDARD.encode(bytes))
+    }
+
+    /// Reads the field.
+    pub fn deserialize<'de, D: Deserializer<'de>, T: TryFrom<Vec<u8>>>(deserializer: D) -> Result<T, D::Error> {
+        let bytes = STANDARD.decode(String::deserialize(deserializer)?).map_err(D::Error::custom)?;
+        T::try_from(bytes).map_err(|_| D::Error::custom("wrong number of bytes"))
+    }
+}
+
+/// Stores a time as microseconds since 1970, with `#[serde(with = "extensible::time")]`.
+pub mod time {
+    use chrono::{DateTime, Local, TimeZone};
+    use serde::de::Error as _;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    /// Writes the field.
+    pub fn serialize<S: Serializer>(time: &DateTime<Local>, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_i64(time.timestamp_micros())
+    }
+
+    /// Reads the field.
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<DateTime<Local>, D::Error> {
+        let time = Local.timestamp_micros(i64::deserialize(deserializer)?).single();
+        time.ok_or_else(|| D::Error::custom("time out of range"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::{Deserialize, Serialize, UnknownFields, is_default};
+    use crate::records::Record;
+
+    #[derive(Debug, Serialize, Deserialize)]
+    struct Sample {
+        #[serde(with = "super::bytes")]
+        hash: [u8; 2],
+        #[serde(default, skip_serializing_if = "is_default")]
+        count: u64,
+        #[serde(flatten)]
+        unknown: UnknownFields,
+    }
+
+    const SAMPLE: Record<Sample> = Record::json("sample/", 7);
+
+    #[test]
+    fn a_changed_record_keeps_the_fields_of_a_later_release() {
+        let mut stored = json!({"hash": "AQI=", "later": {"list": [u64::MAX, -1, null, "text"]}});
+        let mut sample = SAMPLE.decode(stored.to_string().as_bytes()).unwrap();
+        assert_eq!((sample.hash, sample.count), ([1, 2], 0));
+        sample.count = 3;
+        stored["count"] = json!(3);
+        assert_eq!(serde_json::from_slice::<Value>(&SAMPLE.put("a", &sample).value.unwrap()).unwrap(), stored);
+    }
+}
