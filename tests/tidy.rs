@@ -17,6 +17,7 @@ const CORE: &[(&str, &[&str])] = &[
     ("journal", &["cluster", "records", "task"]),               // One layer with `records`, which names its types.
     ("roster", &["task"]),
     ("parts", &[]),
+    ("extensible", &[]), // Every module may use it.
     ("state", &["hold", "ids", "parts"]),
     ("keyring", &[]),
     ("access", &[]),
@@ -83,7 +84,7 @@ fn modules_use_only_lower_layers() {
         lines_of("src/core/lib").into_iter().filter(|(_, _, text)| text.trim_start_matches("pub ").starts_with("mod "));
     assert_eq!(declared.count(), CORE.len(), "every module of the core needs its row");
     for (module, may) in CORE {
-        let is_in_core = |named: &str| CORE.iter().any(|(name, _)| *name == named);
+        let is_in_core = |named: &str| named != "extensible" && CORE.iter().any(|(name, _)| *name == named);
         wrong.extend(uses_of("src/core", module, |named| is_in_core(named) && !may.contains(&named)));
     }
     for (layer, modules) in LAYERS.iter().enumerate() {

@@ -8,11 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::time::Duration;
 
-use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::{BootNonce, Epoch, MemberId};
+use serde::{Deserialize, Serialize};
 
 use crate::cluster::leadership::Released;
-use crate::records::{RUN, RUN_INPUTS, RUN_PLACE, RUN_START, Values};
+use crate::extensible::{self, UnknownFields, is_default};
+use crate::records::{self, Undecodable, Values};
 use crate::task::{Outcome, RunId, TaskName};
 
 /// Clock bound ρ, as in `cluster::leadership`.
@@ -20,10 +21,12 @@ const RATE_BOUND: f64 = 0.01;
 /// Time for killing and reaping processes after the grace.
 const KILL_LATENCY: Duration = Duration::from_secs(1);
 
-/// The newest run of a task.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-#[bincode(crate = "quorate_proto::bincode_derive")]
-pub struct Entered {
+/// Stands for the trigger of a run whose task was deleted.
+const OF_DELETED_TASK: &str = "deleted";
+
+/// The newest run of a task. The record is [`extensible`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JournalEntry {
     /// The fencing token: epoch and run.
     pub epoch: Epoch,
     /// The run.
@@ -36,83 +39,54 @@ pub struct Entered {
     pub finished: bool,
     /// It was stopped before its own end, so it is unknown what it did.
     pub interrupted: bool,
-}
-
-/// More data about a delegated run, besides [`Entered`]: register `placed/<task>`.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-#[bincode(crate = "quorate_proto::bincode_derive")]
-pub struct Placed {
-    /// The run. If `run/<task>` has another one, this register is outdated.
-    pub run: RunId,
-    /// The process of the member.
-    pub boot: BootNonce,
-    /// How long the run can continue after its leader has stopped acting, in milliseconds (`delegation`, D4).
-    pub outlives_ms: u64,
-}
-
-/// The start of a run in the journal, for a leader that finds the run interrupted: register `begun/<task>`.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-#[bincode(crate = "quorate_proto::bincode_derive")]
-pub struct Begun {
-    /// The run. If `run/<task>` has another one, this register is outdated.
-    pub run: RunId,
-    /// The trigger, as in the event of the run.
-    pub trigger: String,
-    /// The start, in microseconds since 1970.
-    pub at: i64,
-    /// The run does not apply the inputs, so the next leader does not run the task because of it.
-    pub only_looks: bool,
-}
-
-/// Stands for the trigger of a run whose task was deleted.
-const OF_DELETED_TASK: &str = "deleted";
-
-impl Begun {
-    /// Replaces the start of a run when a new task gets the name of its deleted one. No leader repeats or adopts that run.
-    pub fn of_deleted_task(run: RunId) -> Self {
-        Self { run, trigger: OF_DELETED_TASK.to_owned(), at: 0, only_looks: true }
-    }
-}
-
-/// The inputs of a delegated run, for a leader that adopts it: register `inputs/<task>`.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-#[bincode(crate = "quorate_proto::bincode_derive")]
-pub struct InputsHash {
-    /// The run.
-    pub run: RunId,
-    /// 0, or the number of the retry. Each attempt has the newest inputs.
-    pub attempt: u32,
-    /// [`Inputs::hash`](crate::task::Inputs::hash)
-    pub hash: [u8; 32],
-}
-
-/// Processes whose guardian has said that nothing of their runs is left.
-pub type EndedProcesses = BTreeSet<(MemberId, BootNonce)>;
-
-/// The journal as a new leader finds it, by task.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Journal(pub BTreeMap<TaskName, NewestRun>);
-
-/// All that the journal says about the newest run of a task.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NewestRun {
-    /// Its entry.
-    pub entered: Entered,
     /// Its process, if it was delegated.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub placed: Option<Placed>,
     /// Its start, if its leader stored that.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub begun: Option<Begun>,
-    /// Its inputs, if it was delegated.
-    pub inputs: Option<InputsHash>,
+    /// Its inputs, if it was delegated. They are in a register of their own, because the entry is not encrypted.
+    #[serde(skip)]
+    pub inputs: Option<RunInputs>,
+    /// The fields of a later release.
+    #[serde(flatten)]
+    pub unknown: UnknownFields,
 }
 
-impl NewestRun {
-    /// Whether it was stopped, or nobody saw its end.
-    pub fn is_interrupted(&self) -> bool {
-        !self.entered.finished || self.entered.interrupted
+impl JournalEntry {
+    /// A run that has not ended.
+    pub fn new(epoch: Epoch, run: RunId, agent: MemberId, grace_ms: u64) -> Self {
+        Self {
+            epoch,
+            run,
+            agent,
+            grace_ms,
+            finished: false,
+            interrupted: false,
+            placed: None,
+            begun: None,
+            inputs: None,
+            unknown: UnknownFields::default(),
+        }
     }
 
-    /// See [`Begun::of_deleted_task`].
+    /// The entry after the end of its run.
+    #[must_use]
+    pub fn ended(self, interrupted: bool) -> Self {
+        Self { finished: true, interrupted, ..self }
+    }
+
+    /// Whether it was stopped, or nobody saw its end.
+    pub fn is_interrupted(&self) -> bool {
+        !self.finished || self.interrupted
+    }
+
+    /// A new task gets the name of this run's deleted task. No leader repeats or adopts the run.
+    pub fn disown(&mut self) {
+        self.begun = Some(Begun { trigger: OF_DELETED_TASK.to_owned(), at: 0, only_looks: true });
+    }
+
+    /// See [`Self::disown`].
     pub fn is_of_deleted_task(&self) -> bool {
         self.begun.as_ref().is_some_and(|begun| begun.trigger == OF_DELETED_TASK)
     }
@@ -123,16 +97,59 @@ impl NewestRun {
     }
 }
 
+/// Where a delegated run is executed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Placed {
+    /// The process of the member.
+    pub boot: BootNonce,
+    /// How long the run can continue after its leader has stopped acting, in milliseconds (`delegation`, D4).
+    pub outlives_ms: u64,
+}
+
+/// The start of a run, for a leader that finds the run interrupted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Begun {
+    /// The trigger, as in the event of the run.
+    pub trigger: String,
+    /// The start, in microseconds since 1970.
+    pub at: i64,
+    /// The run does not apply the inputs, so the next leader does not run the task because of it.
+    pub only_looks: bool,
+}
+
+/// The inputs of a run, for a leader that adopts it. The record is [`extensible`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunInputs {
+    /// The run. If the journal has another one, this record is outdated.
+    pub run: RunId,
+    /// 0, or the number of the retry. Each attempt has the newest inputs.
+    pub attempt: u32,
+    /// [`Inputs::hash`](crate::task::Inputs::hash)
+    #[serde(with = "extensible::bytes")]
+    pub hash: [u8; 32],
+    /// The fields of a later release.
+    #[serde(flatten)]
+    pub unknown: UnknownFields,
+}
+
+impl RunInputs {
+    /// The record of one attempt.
+    pub fn new(run: RunId, attempt: u32, hash: [u8; 32]) -> Self {
+        Self { run, attempt, hash, unknown: UnknownFields::default() }
+    }
+}
+
+/// Processes whose guardian has said that nothing of their runs is left.
+pub type EndedProcesses = BTreeSet<(MemberId, BootNonce)>;
+
+/// The journal as a new leader finds it, by task.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Journal(pub BTreeMap<TaskName, JournalEntry>);
+
 impl Journal {
-    /// The journal among these values. Registers about older runs are left out.
+    /// The entries among these values that can be decoded.
     pub fn read(values: &Values) -> Self {
-        let newest = |(task, entered): (TaskName, Entered)| {
-            let placed = RUN_PLACE.get(values, &task).filter(|it| it.run == entered.run);
-            let begun = RUN_START.get(values, &task).filter(|it| it.run == entered.run);
-            let inputs = RUN_INPUTS.get(values, &task).filter(|it| it.run == entered.run);
-            (task, NewestRun { entered, placed, begun, inputs })
-        };
-        Self(RUN.all(values).into_iter().map(newest).collect())
+        records::journal::read(values, &mut Undecodable::new())
     }
 }
 
@@ -179,10 +196,10 @@ pub fn unfinished(
     epoch: Epoch,
     over_for: impl Fn(Epoch) -> Duration,
 ) -> Vec<Unfinished> {
-    let open = journal.0.iter().filter(|(_, run)| !run.entered.finished && run.entered.epoch < epoch);
-    let unfinished = open.filter_map(|(task, NewestRun { entered: e, placed, .. })| {
+    let open = journal.0.iter().filter(|(_, run)| !run.finished && run.epoch < epoch);
+    let unfinished = open.filter_map(|(task, e)| {
         let wait = wait(Duration::from_millis(e.grace_ms));
-        let (wait, what) = match placed {
+        let (wait, what) = match &e.placed {
             Some(placed) if ended.contains(&(e.agent.clone(), placed.boot)) => return None,
             Some(placed) => (wait + Duration::from_millis(placed.outlives_ms), "run"),
             None if released.contains(&(e.epoch, e.agent.clone())) => return None,
@@ -198,17 +215,11 @@ pub fn unfinished(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::records::RUN;
 
-    fn entered(epoch: u64, finished: bool) -> Entered {
+    fn entered(epoch: u64, finished: bool) -> JournalEntry {
         let agent = MemberId::new("a1").unwrap();
-        Entered {
-            epoch: Epoch(epoch),
-            run: RunId::from_bytes([7; 16]),
-            agent,
-            grace_ms: 10_000,
-            finished,
-            interrupted: false,
-        }
+        JournalEntry { finished, ..JournalEntry::new(Epoch(epoch), RunId::from_bytes([7; 16]), agent, 10_000) }
     }
 
     fn read<const N: usize>(entries: [quorate_proto::message::Entry; N]) -> Journal {
@@ -219,9 +230,9 @@ mod tests {
         read([RUN.put("fw", &entered(epoch, finished))])
     }
 
-    fn placed(run: u8) -> Journal {
-        let placed = Placed { run: RunId::from_bytes([run; 16]), boot: BootNonce([3; 16]), outlives_ms: 2_500 };
-        read([RUN.put("fw", &entered(6, false)), RUN_PLACE.put("fw", &placed)])
+    fn placed() -> Journal {
+        let placed = Placed { boot: BootNonce([3; 16]), outlives_ms: 2_500 };
+        read([RUN.put("fw", &JournalEntry { placed: Some(placed), ..entered(6, false) })])
     }
 
     fn released(by: &[(u64, &str)]) -> Released {
@@ -263,15 +274,14 @@ mod tests {
     fn a_losing_claimant_does_not_release_the_runs_of_its_epoch() {
         assert_eq!(found(&journal(6, false), &[(6, "a2")], &[]).len(), 1);
         // The executor may be the loser. It released its claim, not the run that it executes for the winner.
-        assert_eq!(found(&placed(7), &[(6, "a1")], &[]).len(), 1);
+        assert_eq!(found(&placed(), &[(6, "a1")], &[]).len(), 1);
     }
 
     #[test]
     fn a_run_made_for_another_leader_may_live_longer_and_is_over_when_its_process_is() {
-        let waits = found(&placed(7), &[], &[4]);
+        let waits = found(&placed(), &[], &[4]);
         assert!(waits[0].wait > Duration::from_millis(13_500) && waits[0].wait < Duration::from_secs(15), "{waits:?}");
-        assert!(found(&placed(7), &[], &[3]).is_empty());
-        assert_eq!(found(&placed(8), &[], &[3]).len(), 1, "that was about another run");
+        assert!(found(&placed(), &[], &[3]).is_empty());
     }
 
     #[test]

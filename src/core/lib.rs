@@ -10,6 +10,7 @@ pub mod cluster;
 pub mod commit;
 pub mod coordinator;
 pub mod delegation;
+pub mod extensible;
 pub mod hold;
 mod ids;
 pub mod journal;

@@ -1,11 +1,14 @@
 //! The list of everything that the cluster stores: the name of each kind of register, its type, its encoding, the
 //! cluster version that brought it, and whether it is encrypted. docs/storage.md has the same list for operators.
 //!
-//! A new record needs one constant here and its place in [`ALL`], and it is [`extensible`]. A new fact about something
+//! A new record needs one constant here and its place in `CURRENT` or [`ALL`], and it is [`extensible`]. A new fact about something
 //! that has such a record is a new field of it. Stored names and bytes never change.
 
-pub mod extensible;
 pub mod history;
+mod input_hashes;
+pub mod journal;
+mod json;
+mod legacy;
 mod pause;
 pub mod plans;
 mod rename;
@@ -22,7 +25,7 @@ use quorate_proto::message::{Entry, VOTERS_KEY};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub use self::extensible::UnknownFields;
+pub use self::input_hashes::StoredInputHashes;
 pub use self::pause::Pause;
 pub use self::rename::{FormerTask, Rename};
 pub use self::requests::{Cancellation, RunRequest, SteppedDown};
@@ -30,53 +33,39 @@ pub use self::terraform_runs::TerraformRuns;
 pub use self::watched::Watched;
 use crate::cluster::leadership::registers::{TIEBREAKER_KEY, UNABLE_PREFIX};
 use crate::cluster::leadership::restore;
+pub use crate::extensible::{self, UnknownFields};
 use crate::hold::Hold;
-use crate::journal::{Begun, Entered, InputsHash, Placed};
+use crate::journal::{JournalEntry, RunInputs};
 use crate::parts::{PART_PREFIX, PartSet};
 use crate::revision::{Content, Revision};
 use crate::roster;
+use crate::task::report::RunEvent;
 use crate::task::{Accepted, Query, Seen, TaskName};
 
 /// The definition of a task of the API, and the changes of any task at run time.
 pub const TASK: Record<roster::Record> = Record::json("task/", 1);
-/// The newest run of a task, which is its fence.
-pub const RUN: Record<Entered> = Record::binary("run/", 1).unencrypted().owned_by(Owner::Run);
-/// The process that executes a delegated run.
-pub const RUN_PLACE: Record<Placed> = Record::binary("placed/", 5).unencrypted().owned_by(Owner::Run);
-/// The start of the newest run.
-pub const RUN_START: Record<Begun> = Record::binary("begun/", 5).unencrypted().owned_by(Owner::Run);
-/// The inputs of a delegated run.
-pub const RUN_INPUTS: Record<InputsHash> = Record::binary("inputs/", 5).owned_by(Owner::Run);
-/// The newest events of a task.
-pub const HISTORY: Record<history::Newest> = Record::binary("history/", 1).owned_by(Owner::Task);
-/// Blocks of older events.
-pub const HISTORY_BLOCKS: [Record<history::Block>; 3] = [
-    Record::binary("history-0/", 5).owned_by(Owner::Task),
-    Record::binary("history-1/", 5).owned_by(Owner::Task),
-    Record::binary("history-2/", 5).owned_by(Owner::Task),
-];
-/// Older events as cluster version 1 stores them.
-pub const HISTORY_OLD: Record<Vec<history::Stored>> = Record::binary("history-old/", 1).owned_by(Owner::Task);
-/// The outcomes that the events of cluster version 1 cannot hold. Older agents ignore it, so it is written for them too.
-pub const OUTCOMES: Record<history::Outcomes> = Record::binary("outcomes/", 6).owned_by(Owner::Task);
+/// The newest run of a task, which is its fence. It is unencrypted, so it has no data of users. `journal` writes it.
+pub const RUN: Record<JournalEntry> =
+    Record::upgraded("run/", 1, |it| json::decode(it).or_else(|| legacy::journal::decode(it)))
+        .unencrypted()
+        .owned_by(Owner::Run);
+/// The inputs of that run, which are encrypted.
+pub const RUN_INPUTS: Record<RunInputs> =
+    Record::upgraded("inputs/", 5, |it| json::decode(it).or_else(|| legacy::journal::decode_inputs(it)))
+        .owned_by(Owner::Run);
+/// The history of a task, with its newest events. [`history`] reads and writes it.
+pub const HISTORY: Register = Register { owner: Owner::Task, ..Register::new("history/", 1, Encoding::Json) };
+/// Its older events.
+pub const OLDER_EVENTS: Record<Vec<RunEvent>> = Record::compressed_json("events/", 7).owned_by(Owner::Task);
 /// Hashed names of the instances that were applied last.
 pub const APPLIED: Record<Vec<u64>> = Record::binary("applied/", 1).owned_by(Owner::Task);
-/// The changed inputs of the newest runs.
-pub const INPUT_CHANGES: Record<Vec<history::StoredChanges>> = Record::binary("changed/", 5).owned_by(Owner::Task);
-/// The executors and exit codes of the newest runs.
-pub const RUN_EXECUTORS: Record<history::StoredExecutors> = Record::binary("made/", 5).owned_by(Owner::Task);
 /// Names and hashes of the inputs of the newest run.
-pub const INPUT_HASHES: Record<history::StoredInputHashes> = Record::binary("fed/", 5).owned_by(Owner::Task);
-/// The result of the newest drift check.
-pub const DRIFT: Record<history::StoredDrift> = Record::json("drift/", 5).owned_by(Owner::Task);
+pub const INPUT_HASHES: Record<StoredInputHashes> = Record::binary("fed/", 5).owned_by(Owner::Task);
 /// The newest runs of Terraform's own commands. Older agents ignore it.
-pub const TERRAFORM_RUNS: Record<TerraformRuns> = Record::binary("terraform-runs/", 6).owned_by(Owner::Task);
-/// The resources that this check has found.
-pub const DRIFTED_RESOURCES: Record<history::StoredResources> = Record::binary("drifted/", 6).owned_by(Owner::Task);
-/// How many resources the newest runs have changed.
-pub const RESOURCE_COUNTS: Record<Vec<history::StoredCounts>> = Record::binary("counts/", 6).owned_by(Owner::Task);
-/// The addresses of these resources.
-pub const RESOURCE_NAMES: Record<Vec<history::StoredResources>> = Record::binary("resources/", 6).owned_by(Owner::Task);
+pub const TERRAFORM_RUNS: Record<TerraformRuns> = Record::upgraded("terraform-runs/", 6, |it| {
+    json::decode(it).or_else(|| legacy::history::decode_terraform_runs(it))
+})
+.owned_by(Owner::Task);
 /// The tasks that a new one may continue. Older agents ignore it.
 pub const RENAME: Record<Rename> = Record::json("renamed/", 6).owned_by(Owner::Task);
 /// The present and the earlier conditions and module inputs of a task of the files.
@@ -100,8 +89,6 @@ pub const PLAN_BASIS: Record<plans::Basis> = Record::json("plan-basis/", 6).owne
 pub const REVISION: Record<Revision> = Record::json("revision/", 6).owned_by(Owner::Task);
 /// Their files. A new leader does not read them.
 pub const REVISION_CONTENT: Record<Content> = Record::binary("revision-content/", 6).owned_by(Owner::Task);
-/// The revisions of the newest runs.
-pub const RUN_REVISIONS: Record<history::StoredRevisions> = Record::binary("run-revisions/", 6).owned_by(Owner::Task);
 /// The holds and marks of a task. Older agents ignore them. Those about its state outlive the task, as the state does.
 pub const HOLDS: Record<Vec<Hold>> = Record::json("hold/", 6);
 /// Hashed names of the instances that a removed module has applied last. Older agents ignore it.
@@ -163,29 +150,20 @@ pub const RESTORING: Register = Register::new(restore::STAGED_PREFIX, 6, Encodin
 pub const REPLACED: Register = Register::new(restore::REPLACED_KEY, 6, Encoding::Own).unencrypted();
 
 /// The registers that the coordinator writes, and reads when it begins to lead.
-pub const OF_COORDINATOR: &[Register] = &[
+pub const OF_COORDINATOR: &[Register] = &joined::<{ CURRENT.len() + legacy::ALL.len() }>(CURRENT, legacy::ALL);
+
+/// Those of them that the newest cluster version writes.
+const CURRENT: &[Register] = &[
     TASK.register,
     RUN.register,
-    RUN_PLACE.register,
-    RUN_START.register,
     RUN_INPUTS.register,
-    HISTORY.register,
-    HISTORY_BLOCKS[0].register,
-    HISTORY_BLOCKS[1].register,
-    HISTORY_BLOCKS[2].register,
-    HISTORY_OLD.register,
-    OUTCOMES.register,
+    HISTORY,
+    OLDER_EVENTS.register,
     APPLIED.register,
-    INPUT_CHANGES.register,
-    RUN_EXECUTORS.register,
     INPUT_HASHES.register,
-    DRIFT.register,
     RENAME.register,
     WATCHED.register,
     TERRAFORM_RUNS.register,
-    DRIFTED_RESOURCES.register,
-    RESOURCE_COUNTS.register,
-    RESOURCE_NAMES.register,
     RUN_REQUEST.register,
     ACCEPTED.register,
     CANCELLATION.register,
@@ -193,7 +171,6 @@ pub const OF_COORDINATOR: &[Register] = &[
     APPROVAL.register,
     PLAN_BASIS.register,
     REVISION.register,
-    RUN_REVISIONS.register,
     HOLDS.register,
     BASELINE.register,
     DRAINED.register,
@@ -215,6 +192,18 @@ pub const ALL: &[&[Register]] = &[
 
 /// Decrypted values, by key.
 pub type Values = BTreeMap<String, Vec<u8>>;
+
+/// Tasks with a record that cannot be decoded, and the key of that record.
+pub type Undecodable = BTreeMap<TaskName, String>;
+
+/// Two lists as one, of length `N`.
+const fn joined<const N: usize>(first: &[Register], second: &[Register]) -> [Register; N] {
+    let mut all = [first[0]; N];
+    let (start, end) = all.split_at_mut(first.len());
+    start.copy_from_slice(first);
+    end.copy_from_slice(second);
+    all
+}
 
 /// Whether the value of this key is encrypted when `at_rest` is on. Unknown keys are.
 pub fn is_encrypted(key: &str) -> bool {
@@ -282,6 +271,13 @@ impl Register {
     pub fn has(&self, key: &str) -> bool {
         if self.name.ends_with('/') { key.starts_with(self.name) } else { key == self.name }
     }
+
+    /// All values of this kind by name.
+    pub fn each<'a>(&self, values: &'a Values) -> impl Iterator<Item = (&'a str, &'a [u8])> + use<'a> {
+        let prefix = self.name;
+        let from = values.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+        from.map_while(move |(key, value)| Some((key.strip_prefix(prefix)?, value.as_slice())))
+    }
 }
 
 /// A kind of register with the type of its values.
@@ -302,6 +298,16 @@ impl<T: Wire> Record<T> {
 impl<T: Serialize + DeserializeOwned> Record<T> {
     const fn json(name: &'static str, version: u8) -> Self {
         Self::new(name, version, Encoding::Json, |it| serde_json::to_vec(it).ok(), |it| serde_json::from_slice(it).ok())
+    }
+
+    /// JSON that is compressed when it is large.
+    const fn compressed_json(name: &'static str, version: u8) -> Self {
+        Self::upgraded(name, version, json::decode)
+    }
+
+    /// The same for a record that had another form before: `decode` reads both.
+    const fn upgraded(name: &'static str, version: u8, decode: fn(&[u8]) -> Option<T>) -> Self {
+        Self::new(name, version, Encoding::Json, |it| Some(json::encode(it)), decode)
     }
 }
 
@@ -348,14 +354,25 @@ impl<T> Record<T> {
 
     /// All values of this kind by name. `None`: it cannot be decoded.
     pub fn each<'a>(&self, values: &'a Values) -> impl Iterator<Item = (&'a str, Option<T>)> + use<'a, T> {
-        let (prefix, decode) = (self.register.name, self.decode);
-        let from = values.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
-        from.map_while(move |(key, value)| Some((key.strip_prefix(prefix)?, decode(value))))
+        let decode = self.decode;
+        self.register.each(values).map(move |(name, value)| (name, decode(value)))
     }
 
     /// The values of this kind that can be decoded, by name.
     pub fn all(&self, values: &Values) -> BTreeMap<TaskName, T> {
         self.each(values).filter_map(|(name, value)| Some((name.into(), value?))).collect()
+    }
+
+    /// The same, and the keys of the other values are added to `undecodable`.
+    pub fn decode_all(&self, values: &Values, undecodable: &mut Undecodable) -> BTreeMap<TaskName, T> {
+        let mut decoded = BTreeMap::new();
+        for (task, value) in self.each(values) {
+            match value {
+                Some(value) => drop(decoded.insert(task.into(), value)),
+                None => drop(undecodable.insert(task.into(), self.register.key(task))),
+            }
+        }
+        decoded
     }
 }
 

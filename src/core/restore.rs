@@ -9,8 +9,7 @@ use quorate_proto::message::decode_voters;
 use quorate_proto::{ClusterId, Epoch, codec};
 
 use crate::cluster::leadership::restore::{LostCluster, RESTORED_EPOCHS, Restore};
-use crate::journal::Entered;
-use crate::records::{self, Register};
+use crate::records::{self, Owner, Register};
 
 /// The lost clusters that a cluster remembers, and the voters of each. All of them fit into a small value.
 const LOST_MAX: usize = 8;
@@ -30,14 +29,10 @@ const OF_MEMBERS: &[Register] = &[
     records::UNABLE.register,
 ];
 /// The cluster keeps its own, and gets those that it lacks. Its runs may still be alive, and its tokens are in use.
-const MERGED: &[Register] = &[
-    records::RUN.register,
-    records::RUN_PLACE.register,
-    records::RUN_START.register,
-    records::RUN_INPUTS.register,
-    records::TOKEN,
-    records::ACCESS,
-];
+fn merged() -> impl Iterator<Item = &'static Register> {
+    let journal = records::OF_COORDINATOR.iter().filter(|register| register.owner == Owner::Run);
+    journal.chain(&[records::TOKEN, records::ACCESS])
+}
 
 fn is_among(kinds: &[Register], key: &str) -> bool {
     kinds.iter().any(|kind| kind.has(key))
@@ -111,7 +106,7 @@ impl Selection {
                 lost.push(cluster);
             }
         }
-        let kept = OF_MEMBERS.iter().chain(MERGED).map(|kind| kind.name.to_owned()).collect();
+        let kept = OF_MEMBERS.iter().chain(merged()).map(|kind| kind.name.to_owned()).collect();
         Restore { id, staged, epoch, kept, lost }
     }
 }
@@ -119,8 +114,7 @@ impl Selection {
 /// A run that was under way at the time of the snapshot counts as interrupted. Its lock stays, so that the next run finds a
 /// lost apply. `None`: the value is not that of such a run.
 fn interrupted(key: &str, value: &[u8]) -> Option<Vec<u8>> {
-    let run = records::RUN.register.has(key).then(|| records::RUN.decode(value))?.filter(|run| !run.finished)?;
-    records::RUN.put("", &Entered { finished: true, interrupted: true, ..run }).value
+    records::RUN.register.has(key).then(|| records::journal::interrupt(value))?
 }
 
 #[cfg(test)]
@@ -129,6 +123,7 @@ mod tests {
     use quorate_proto::message::INLINE_MAX;
 
     use super::*;
+    use crate::journal::JournalEntry;
     use crate::task::RunId;
 
     const NOW: u64 = 1_800_000_000_000;
@@ -171,16 +166,9 @@ mod tests {
     #[test]
     fn a_run_that_was_under_way_is_interrupted() {
         let agent = MemberId::new("a1").unwrap();
-        let run = Entered {
-            epoch: Epoch(7),
-            run: RunId::from_bytes([1; 16]),
-            agent,
-            grace_ms: 1,
-            finished: false,
-            interrupted: false,
-        };
+        let run = JournalEntry::new(Epoch(7), RunId::from_bytes([1; 16]), agent, 1);
         let restored = selection(2).select("run/a", records::RUN.put("a", &run).value.unwrap()).unwrap();
-        assert_eq!(records::RUN.decode(&restored), Some(Entered { finished: true, interrupted: true, ..run }));
+        assert_eq!(records::RUN.decode(&restored), Some(run.ended(true)));
     }
 
     #[test]

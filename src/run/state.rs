@@ -399,7 +399,7 @@ mod tests {
     use quorate_proto::at_rest::{KeyId, OpenError};
 
     use super::*;
-    use crate::journal::Entered;
+    use crate::journal::JournalEntry;
     use crate::state::Caller;
     use crate::task::TaskName;
 
@@ -415,14 +415,7 @@ mod tests {
 
     impl Slow {
         fn new(looks: usize) -> Self {
-            let entered = Entered {
-                epoch: Epoch(6),
-                run: RunId::from_bytes([1; 16]),
-                agent: agent("a1"),
-                grace_ms: 0,
-                finished: false,
-                interrupted: false,
-            };
+            let entered = JournalEntry::new(Epoch(6), RunId::from_bytes([1; 16]), agent("a1"), 0);
             let entry = RUN.put("fw", &entered);
             let registers = Mutex::new(BTreeMap::from([(entry.key, entry.value.unwrap())]));
             Self { registers, looks: Mutex::new(looks), ..Self::default() }

@@ -11,6 +11,7 @@ use quorate::cluster::member::MemberState;
 use quorate::cluster::settings::LeadershipMode;
 use quorate::cluster::version::{ClusterVersion, NEWEST};
 use quorate::cluster::view::MemberView;
+use quorate::records::UnknownFields;
 use quorate::task::report::{ActiveRun, Activity, RunEvent, Status, TaskReport};
 use quorate::task::{RunId, Trigger};
 use quorate_proto::identity::AgentRole;
@@ -100,6 +101,7 @@ pub(super) fn tasks() -> Arc<[Arc<TaskReport>]> {
         agent: None,
         exit_code: None,
         revision: None,
+        unknown: UnknownFields::default(),
         asked_by: None,
         resources: None,
         changed: None,

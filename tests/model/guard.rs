@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use quorate_core::cluster::Durable;
 use quorate_core::cluster::Lease;
-use quorate_core::journal::{EndedProcesses, Entered, Journal, unfinished};
+use quorate_core::journal::{EndedProcesses, Journal, JournalEntry, unfinished};
 use quorate_core::records::RUN;
 use quorate_core::task::RunId;
+use quorate_proto::Epoch;
 use quorate_proto::message::Message;
-use quorate_proto::{Epoch, codec};
 
 use crate::config::{Config, DriverBug, GRACE_MS, member};
 use crate::host::{Host, Outcome, Write};
@@ -46,7 +46,7 @@ pub(crate) struct Run {
 /// The token that the task's journal entry on this disk holds: it never falls (I8).
 pub(crate) fn fence(disk: &Durable) -> Option<Epoch> {
     let (_, value) = disk.registers.get(&format!("run/{TASK}"))?;
-    Some(codec::decode_frame::<Entered>(value.as_ref()?.inline()?).ok()?.epoch)
+    Some(RUN.decode(value.as_ref()?.inline()?)?.epoch)
 }
 
 impl Guard {
@@ -152,7 +152,7 @@ impl Host {
 
     fn enter(&mut self, epoch: Epoch, finished: bool) -> bool {
         let run = RunId::from_bytes([u8::try_from(epoch.0).unwrap(); 16]);
-        let entered = Entered { epoch, run, agent: member(self.id), grace_ms: GRACE_MS, finished, interrupted: false };
+        let entered = JournalEntry { finished, ..JournalEntry::new(epoch, run, member(self.id), GRACE_MS) };
         let entries = [RUN.put(TASK, &entered)];
         let now = self.now();
         let id = self.machine.propose(&entries, now);

@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use quorate::api::{RunListener, serve_runs};
 use quorate::cluster::settings::LeadershipMode;
-use quorate::journal::Entered;
+use quorate::journal::JournalEntry;
 use quorate::peer::at_rest::Unreadable;
 use quorate::peer::gossip::command::ProposeError;
 use quorate::run::state::{Registers, RunCredentials, StateHandler};
@@ -105,14 +105,7 @@ impl Cluster {
 
     /// Writes the entry of a run into the journal.
     pub(crate) fn journal(&self, token: Token, finished: bool) {
-        let entered = Entered {
-            epoch: token.epoch,
-            run: token.run,
-            agent: id("a1"),
-            grace_ms: 10_000,
-            finished,
-            interrupted: false,
-        };
+        let entered = JournalEntry { finished, ..JournalEntry::new(token.epoch, token.run, id("a1"), 10_000) };
         let entry = quorate::records::RUN.put("edge", &entered);
         self.fake.0.lock().unwrap().registers.insert(entry.key, entry.value.unwrap());
     }

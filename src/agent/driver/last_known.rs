@@ -45,11 +45,8 @@ async fn last_known(
 ) -> Result<LastKnown, Unreadable> {
     let values = replica
         .values(
-            &[
-                &history::REGISTERS[..],
-                &[TASK.register, RUN.register, PAUSE.register, REVISION.register, HOLDS.register],
-            ]
-            .concat(),
+            &[history::REGISTERS, &[TASK.register, RUN.register, PAUSE.register, REVISION.register, HOLDS.register]]
+                .concat(),
         )
         .await?;
     let Stored { records, histories: kept, journal, revisions, holds, .. } = Stored::decode(&values);
@@ -79,8 +76,8 @@ fn newest(kept: &BTreeMap<TaskName, SavedHistory>) -> Option<DateTime<Utc>> {
 
 /// The last known runs, by task.
 fn active_runs(journal: Journal) -> BTreeMap<TaskName, String> {
-    let active = journal.0.into_iter().filter(|(_, run)| !run.entered.finished);
-    active.map(|(task, run)| (task, run.entered.agent.to_string())).collect()
+    let active = journal.0.into_iter().filter(|(_, run)| !run.finished);
+    active.map(|(task, run)| (task, run.agent.to_string())).collect()
 }
 
 /// The report of a task while there is no leader. Nothing runs then.

@@ -13,9 +13,8 @@ use super::{
     Answer, CallId, CancelledReport, ChangeError, InputsView, Output, Tenure, baselines, plans, renames, watched,
 };
 use crate::access::Caller;
-use crate::journal::Begun;
 use crate::records::plans::{Decision, PlanView};
-use crate::records::{self, APPROVAL, CANCELLATION, Cancellation, DRAINED, Owner, RUN_REQUEST, RUN_START, TASK};
+use crate::records::{self, APPROVAL, CANCELLATION, Cancellation, DRAINED, Owner, RUN_REQUEST, TASK};
 use crate::roster::{Difference, Roster, Write};
 use crate::rules::Rule;
 use crate::task::{RunId, Seen, TaskError, TaskName, TaskSpec, Trigger};
@@ -92,8 +91,10 @@ impl Context<'_> {
     fn wait_for_former_run(&mut self, task: &TaskName) {
         let time = self.state.time;
         if let Some(it) = self.recovery.alive(task, self.state) {
-            self.state.tasks.hold_until(task, &it.run.entered.agent, it.until, time.now, time.wall);
-            self.state.recorder.write([RUN_START.put(task, &Begun::of_deleted_task(it.run.entered.run))]);
+            self.state.tasks.hold_until(task, &it.run.agent, it.until, time.now, time.wall);
+            let mut entry = it.run.clone();
+            entry.disown();
+            self.state.record_run(task, &entry);
         }
     }
 

@@ -235,7 +235,8 @@ impl Delegator {
             success,
             executor,
             since,
-            start: None,
+            entry: journal::JournalEntry { epoch, finished: false, interrupted: false, ..former.run.clone() },
+            is_entered: true,
         };
         runs.begin(run, attempt);
         let adopted = AdoptedRun {

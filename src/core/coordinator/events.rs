@@ -20,6 +20,7 @@ use quorate_proto::{Epoch, MemberId};
 use super::Snapshot;
 use crate::cluster::member::MemberState;
 use crate::cluster::view::MemberChange;
+use crate::extensible::UnknownFields;
 use crate::hold::Hold;
 use crate::records::plans::PlanView;
 use crate::task::drift::DriftState;
@@ -306,6 +307,7 @@ impl Open {
             agent: run.agent,
             exit_code,
             revision: None,
+            unknown: UnknownFields::default(),
         };
         TaskEvent { task, what: Happened::Ended { event, recovers: false } }
     }

@@ -20,17 +20,17 @@ use super::revisions::Revisions;
 use super::state::{State, undecodable};
 use super::successes::Heard;
 use super::{LastSeen, Output, renames, watched};
-use crate::cluster::Feature;
 use crate::cluster::leadership::{PastLeaders, Released};
 use crate::cluster::member::MemberState;
 use crate::delegation::calls::ExecutorProcess;
 use crate::delegation::{self, Inherited};
+use crate::extensible::UnknownFields;
 use crate::hold::Hold;
-use crate::journal::{self, EndedProcesses, Entered, Journal, NewestRun};
+use crate::journal::{self, EndedProcesses, Journal, JournalEntry};
 use crate::parts::PartSet;
 use crate::records::plans::{self, PlanView};
-use crate::records::{self, Cancellation, Owner, Record, RunRequest, SteppedDown, Values, history};
-use crate::records::{CANCELLATION, DRAINED, HISTORY, HISTORY_BLOCKS, RUN, RUN_REQUEST, STEPPED_DOWN, TASK};
+use crate::records::{self, Cancellation, Owner, RunRequest, SteppedDown, Values, history};
+use crate::records::{CANCELLATION, DRAINED, RUN_REQUEST, STEPPED_DOWN, TASK};
 use crate::revision::Revision;
 use crate::roster;
 use crate::rules::Rule;
@@ -48,6 +48,7 @@ pub struct Stored {
     pub records: BTreeMap<TaskName, roster::Record>,
     /// Their events.
     pub histories: BTreeMap<TaskName, SavedHistory>,
+    stored_events: BTreeMap<TaskName, history::Written>,
     /// Their newest runs.
     pub journal: Journal,
     /// Their revisions.
@@ -77,43 +78,26 @@ impl Stored {
     /// Decodes the values of `records::OF_COORDINATOR`. With many tasks this takes long, so it is no input.
     pub fn decode(values: &Values) -> Self {
         let mut undecodable = BTreeMap::new();
-        let records = decode_all(&TASK, values, &mut undecodable);
-        let cancellations = decode_all(&CANCELLATION, values, &mut undecodable);
-        let terraform_runs = decode_all(&records::TERRAFORM_RUNS, values, &mut undecodable);
-        let holds = decode_all(&records::HOLDS, values, &mut undecodable);
-        let renames = decode_all(&records::RENAME, values, &mut undecodable);
-        let watched = decode_all(&records::WATCHED, values, &mut undecodable);
-        let last_seen = LastSeen::new(decode_all(&records::SEEN, values, &mut undecodable));
-        decode_all(&RUN, values, &mut undecodable);
-        decode_all(&records::RUN_PLACE, values, &mut undecodable);
-        decode_all(&records::RUN_START, values, &mut undecodable);
-        decode_all(&records::RUN_INPUTS, values, &mut undecodable);
-        decode_all(&records::HISTORY_OLD, values, &mut undecodable);
-        decode_all(&records::OUTCOMES, values, &mut undecodable);
-        decode_all(&records::APPLIED, values, &mut undecodable);
-        decode_all(&records::INPUT_CHANGES, values, &mut undecodable);
-        decode_all(&records::INPUT_HASHES, values, &mut undecodable);
-        decode_all(&records::RUN_EXECUTORS, values, &mut undecodable);
-        decode_all(&records::DRIFT, values, &mut undecodable);
-        decode_all(&records::DRIFTED_RESOURCES, values, &mut undecodable);
-        decode_all(&records::RESOURCE_COUNTS, values, &mut undecodable);
-        decode_all(&records::RESOURCE_NAMES, values, &mut undecodable);
-        let plans = decode_all(&records::PLAN, values, &mut undecodable).into_iter();
+        let records = TASK.decode_all(values, &mut undecodable);
+        let cancellations = CANCELLATION.decode_all(values, &mut undecodable);
+        let terraform_runs = records::TERRAFORM_RUNS.decode_all(values, &mut undecodable);
+        let holds = records::HOLDS.decode_all(values, &mut undecodable);
+        let renames = records::RENAME.decode_all(values, &mut undecodable);
+        let watched = records::WATCHED.decode_all(values, &mut undecodable);
+        let last_seen = LastSeen::new(records::SEEN.decode_all(values, &mut undecodable));
+        let plans = records::PLAN.decode_all(values, &mut undecodable).into_iter();
         let plan_parts = plans.filter_map(|(task, plan)| Some((task, plan.parts()?))).collect();
-        decode_all(&records::APPROVAL, values, &mut undecodable);
-        let accepted = decode_all(&records::ACCEPTED, values, &mut undecodable);
-        let baselines = decode_all(&records::BASELINE, values, &mut undecodable);
-        let plan_bases = decode_all(&records::PLAN_BASIS, values, &mut undecodable);
-        decode_all(&records::RUN_REVISIONS, values, &mut undecodable);
-        let revisions = decode_all(&records::REVISION, values, &mut undecodable);
-        for block in &HISTORY_BLOCKS {
-            decode_all(block, values, &mut undecodable);
-        }
-        let newest = decode_all(&HISTORY, values, &mut undecodable).into_iter();
+        records::APPROVAL.decode_all(values, &mut undecodable);
+        let accepted = records::ACCEPTED.decode_all(values, &mut undecodable);
+        let baselines = records::BASELINE.decode_all(values, &mut undecodable);
+        let plan_bases = records::PLAN_BASIS.decode_all(values, &mut undecodable);
+        let revisions = records::REVISION.decode_all(values, &mut undecodable);
+        let (histories, stored_events) = history::read(values, &mut undecodable);
         Self {
             records,
-            histories: newest.map(|(task, newest)| (task.clone(), history::read(&task, newest, values))).collect(),
-            journal: Journal::read(values),
+            histories,
+            stored_events,
+            journal: records::journal::read(values, &mut undecodable),
             revisions,
             holds,
             requests: RUN_REQUEST.all(values),
@@ -136,26 +120,10 @@ impl Stored {
     }
 }
 
-/// The values of one kind, by task. The keys of those that cannot be decoded are added to `undecodable`.
-fn decode_all<T>(
-    record: &Record<T>,
-    values: &Values,
-    undecodable: &mut BTreeMap<TaskName, String>,
-) -> BTreeMap<TaskName, T> {
-    let mut decoded = BTreeMap::new();
-    for (task, value) in record.each(values) {
-        match value {
-            Some(value) => drop(decoded.insert(task.into(), value)),
-            None => drop(undecodable.insert(task.into(), record.register.key(task))),
-        }
-    }
-    decoded
-}
-
 /// An interrupted run of a former leader.
 #[derive(Debug)]
 pub(super) struct FormerRun {
-    pub(super) run: NewestRun,
+    pub(super) run: JournalEntry,
     /// It is certainly over at this time of `Now::mono`.
     pub(super) until: Duration,
 }
@@ -199,11 +167,7 @@ impl Recovery {
         state.revisions = Revisions::new(stored.revisions, &histories, &journal);
         state.terraform_runs = stored.terraform_runs;
         (state.plan_parts, state.plan_bases) = (stored.plan_parts, stored.plan_bases);
-        state.stored_events = histories.iter().map(|(task, history)| (task.clone(), history.count)).collect();
-        if !state.view.version.allows(Feature::HistoryBlocks) {
-            // A newer leader may have left blocks, so the first write of each history is a whole one.
-            state.stored_events.clear();
-        }
+        state.stored_events = stored.stored_events;
         let reads_holds = state.settings.rules.keep(Rule::HoldOutlivesLeader);
         state.tasks.restore_holds(if reads_holds { stored.holds } else { BTreeMap::new() });
         state.renames = stored.renames;
@@ -226,7 +190,7 @@ impl Recovery {
         for (task, record) in state.roster.records() {
             histories.entry(task.clone()).or_default().due_since = record.due_since();
         }
-        let homes = journal.0.iter().map(|(task, run)| (task.clone(), run.entered.agent.clone())).collect();
+        let homes = journal.0.iter().map(|(task, run)| (task.clone(), run.agent.clone())).collect();
         let members = state.view.members.iter();
         let alive = members.filter(|it| it.state == MemberState::Alive && it.role == AgentRole::Agent);
         let alive = alive.filter(|it| state.view.version.may_execute(&it.id));
@@ -275,14 +239,14 @@ impl Recovery {
         let mut unfinished: Vec<_> = unfinished.collect();
         let ends: BTreeMap<&TaskName, Duration> = unfinished.iter().map(|it| (&it.task, it.until)).collect();
         // A run whose end is in the journal may have no event, because its next attempt never started.
-        for (task, run) in journal.0.into_iter().filter(|(_, run)| run.is_interrupted() && run.entered.epoch < epoch) {
-            if !run.entered.finished && heard_success(&run, state).is_none() {
-                let (id, agent) = (run.entered.run, run.entered.agent.clone());
+        for (task, run) in journal.0.into_iter().filter(|(_, run)| run.is_interrupted() && run.epoch < epoch) {
+            if !run.finished && heard_success(&run, state).is_none() {
+                let (id, agent) = (run.run, run.agent.clone());
                 state.emit(Output::RunFound { task: task.clone(), run: id, agent, epoch });
             }
             let until = ends.get(&task).copied().unwrap_or(self.since);
             // A restore brings a deleted task back without a note in the journal.
-            let is_of_deleted_task = run.is_of_deleted_task() || state.tasks.is_of_deleted_task(run.entered.run);
+            let is_of_deleted_task = run.is_of_deleted_task() || state.tasks.is_of_deleted_task(run.run);
             let is_its_own = state.roster.is_known(&task) && !is_of_deleted_task;
             state.lacks_former_end.extend(is_its_own.then(|| task.clone()));
             self.former.insert(task, FormerRun { run, until });
@@ -311,9 +275,9 @@ impl Recovery {
         from: &ExecutorProcess,
         state: &State,
     ) -> Option<FormerRun> {
-        let FormerRun { run: NewestRun { entered, placed, .. }, until } = self.former.get(task)?;
+        let FormerRun { run: entered, until } = self.former.get(task)?;
         let (id, executor) = (entered.run, entered.agent.clone());
-        let inherited = Inherited { run: id, executor, boot: placed.as_ref()?.boot, until: *until };
+        let inherited = Inherited { run: id, executor, boot: entered.placed.as_ref()?.boot, until: *until };
         let is_it =
             inherited.may_be_adopted(delegation::Rules::default(), run, &from.id, from.boot, state.time.now.mono);
         let is_its_own = state.roster.has(task) && state.lacks_former_end.contains(task);
@@ -327,7 +291,7 @@ impl Recovery {
     /// An agent reports that no run that it started under this epoch is alive.
     pub(super) fn handle_released(&mut self, epoch: Epoch, by: &MemberId, state: &mut State) {
         self.released.insert((epoch, by.clone()));
-        self.end_wait(by, state, |run| run.placed.is_none() && run.entered.epoch == epoch);
+        self.end_wait(by, state, |run| run.placed.is_none() && run.epoch == epoch);
     }
 
     /// A guardian reports that nothing is left of the runs that a process executed.
@@ -339,12 +303,12 @@ impl Recovery {
         self.end_wait(&process.id, state, |run| run.placed.as_ref().is_some_and(|it| it.boot == process.boot));
     }
 
-    fn end_wait(&mut self, by: &MemberId, state: &mut State, is_over: impl Fn(&NewestRun) -> bool) {
+    fn end_wait(&mut self, by: &MemberId, state: &mut State, is_over: impl Fn(&JournalEntry) -> bool) {
         let now = state.time.now;
         for (task, it) in &mut self.former {
-            if it.run.entered.agent == *by && is_over(&it.run) && it.until > now.mono {
+            if it.run.agent == *by && is_over(&it.run) && it.until > now.mono {
                 it.until = now.mono;
-                let epoch = it.run.entered.epoch;
+                let epoch = it.run.epoch;
                 info!(task = task.as_str(), %epoch, member = %by, agent = %by, "the interrupted run has ended, as its agent reports");
                 state.tasks.handle_unfinished_over(task, now, state.time.wall);
             }
@@ -381,14 +345,14 @@ impl Recovery {
         }
     }
 
-    fn note_lost_apply(&self, task: &TaskName, run: &NewestRun, state: &mut State) {
-        let Entered { epoch, agent, finished, .. } = &run.entered;
+    fn note_lost_apply(&self, task: &TaskName, run: &JournalEntry, state: &mut State) {
+        let JournalEntry { epoch, agent, finished, .. } = run;
         let was_ended = match &run.placed {
             Some(placed) => self.ended.contains(&(agent.clone(), placed.boot)),
             None => self.released.contains(&(*epoch, agent.clone())),
         };
         if !finished && !was_ended && !run.only_looks() {
-            state.note_lost_apply(task, run.entered.run, agent);
+            state.note_lost_apply(task, run.run, agent);
         }
     }
 
@@ -398,7 +362,7 @@ impl Recovery {
 }
 
 /// Whether a run is for a tick or a request from before its task was created again, enabled or given another schedule.
-fn serves_former_schedule(run: &NewestRun, due_since: Option<i64>) -> bool {
+fn serves_former_schedule(run: &JournalEntry, due_since: Option<i64>) -> bool {
     run.begun.as_ref().is_some_and(|begun| {
         let second = Some(begun.at.div_euclid(1_000_000));
         match Trigger::parse(&begun.trigger) {
@@ -410,8 +374,8 @@ fn serves_former_schedule(run: &NewestRun, due_since: Option<i64>) -> bool {
 }
 
 /// The newest run of a task that was no inspection or check. Those replace it in the journal.
-fn newest_apply(run: Option<&NewestRun>, history: Option<&SavedHistory>) -> Option<RunId> {
-    let entered = run.filter(|run| !run.only_looks()).map(|run| run.entered.run);
+fn newest_apply(run: Option<&JournalEntry>, history: Option<&SavedHistory>) -> Option<RunId> {
+    let entered = run.filter(|run| !run.only_looks()).map(|run| run.run);
     let Some((newest, events)) = history.and_then(|it| Some((it.events.front()?, &it.events))) else { return entered };
     // A run that is cancelled early has an event and no journal entry. The journal then has one of the runs before it.
     let is_later = |entered: &RunId| {
@@ -441,26 +405,26 @@ fn adopt_files(records: BTreeMap<TaskName, roster::Record>, state: &mut State) {
 }
 
 /// The success of a run without an end in the journal, if this agent has heard of one.
-fn heard_success(run: &NewestRun, state: &State) -> Option<Heard> {
-    state.successes.of(run.entered.run).filter(|_| !run.entered.finished)
+fn heard_success(run: &JournalEntry, state: &State) -> Option<Heard> {
+    state.successes.of(run.run).filter(|_| !run.finished)
 }
 
 /// Ends an interrupted run in the journal, and gives it its event.
-fn close(task: &TaskName, run: &NewestRun, state: &mut State) {
+fn close(task: &TaskName, run: &JournalEntry, state: &mut State) {
     let Some(epoch) = state.recorder.epoch().filter(|_| !state.undecodable.contains_key(task)) else { return };
     if !state.roster.is_known(task) {
         return state.recorder.write(records::forget(Owner::Run, task));
     }
     if !state.lacks_former_end.remove(task) {
         // The run belongs to a deleted task of this name, so it is neither an event of the new one nor repeated.
-        return state
-            .recorder
-            .write([RUN.put(task, &Entered { finished: true, interrupted: false, ..run.entered.clone() })]);
+        let mut ended = run.clone().ended(false);
+        ended.disown();
+        return state.record_run(task, &ended);
     }
     let success = heard_success(run, state);
-    if !run.entered.finished {
+    if !run.finished {
         let interrupted = !run.only_looks() && success.is_none();
-        state.recorder.write([RUN.put(task, &Entered { finished: true, interrupted, ..run.entered.clone() })]);
+        state.record_run(task, &run.clone().ended(interrupted));
     }
     let Some(event) = event_of(run, state.time.wall) else { return };
     let event = RunEvent { revision: state.revisions.id(task), ..event };
@@ -469,7 +433,7 @@ fn close(task: &TaskName, run: &NewestRun, state: &mut State) {
     // A run that changes nothing causes no event. Of these runs only drift checks have a log, which gets its end too.
     let has_log = match Trigger::parse(&event.trigger) {
         _ if let Some(Heard { success, at, .. }) = success => {
-            let agent = &run.entered.agent;
+            let agent = &run.agent;
             info!(task = task.as_str(), run = %id, member = %agent, "the run of a former leader has succeeded");
             // The clock of this agent may be behind that of the former leader.
             let (end_time, exit_code) = (at.max(event.start_time), Some(0));
@@ -478,7 +442,7 @@ fn close(task: &TaskName, run: &NewestRun, state: &mut State) {
         }
         Some(Trigger::Terraform) => state.record_terraform_run(task, event),
         Some(Trigger::Destroy) => state.tasks.note_cut_off(task, event),
-        trigger if run.only_looks() => trigger == Some(Trigger::DriftCheck) && !run.entered.finished,
+        trigger if run.only_looks() => trigger == Some(Trigger::DriftCheck) && !run.finished,
         _ => state.tasks.note_cut_off(task, event),
     };
     if has_log {
@@ -489,23 +453,24 @@ fn close(task: &TaskName, run: &NewestRun, state: &mut State) {
 const LEADER_LOST: &str = "its leader was lost before the run was over";
 
 /// The event of an interrupted run, if its start is known.
-fn event_of(run: &NewestRun, end_time: DateTime<Local>) -> Option<RunEvent> {
+fn event_of(run: &JournalEntry, end_time: DateTime<Local>) -> Option<RunEvent> {
     let begun = run.begun.as_ref()?;
     Some(RunEvent {
-        id: run.entered.run,
+        id: run.run,
         success: false,
         start_time: DateTime::from_timestamp_micros(begun.at)?.with_timezone(&Local),
         end_time,
         error: Some(LEADER_LOST.to_owned()),
-        epoch: run.entered.epoch.0,
+        epoch: run.epoch.0,
         trigger: begun.trigger.clone(),
         cut_short: Some(CutShort::Interrupted),
         asked_by: None,
         resources: None,
         changed: None,
-        agent: Some(run.entered.agent.clone()),
+        agent: Some(run.agent.clone()),
         exit_code: None,
         revision: None,
+        unknown: UnknownFields::default(),
     })
 }
 
@@ -513,23 +478,17 @@ fn event_of(run: &NewestRun, end_time: DateTime<Local>) -> Option<RunEvent> {
 mod tests {
     use super::*;
 
-    fn entered(number: u128, only_looks: bool) -> NewestRun {
+    fn entered(number: u128, only_looks: bool) -> JournalEntry {
         let (run, agent) = (RunId::from_u128(number), MemberId::new("a1").unwrap());
-        let entered = Entered { epoch: Epoch(1), run, agent, grace_ms: 0, finished: true, interrupted: false };
-        let begun = Some(journal::Begun { run, trigger: "request".to_owned(), at: 0, only_looks });
-        NewestRun { entered, placed: None, begun, inputs: None }
+        let begun = Some(journal::Begun { trigger: "request".to_owned(), at: 0, only_looks });
+        JournalEntry { begun, ..JournalEntry::new(Epoch(1), run, agent, 0).ended(false) }
     }
 
     #[test]
     fn a_tick_from_before_the_creation_of_a_task_is_not_repeated() {
         let run = |trigger: &str| {
-            let begun = journal::Begun {
-                run: RunId::from_u128(1),
-                trigger: trigger.to_owned(),
-                at: 9_000_021,
-                only_looks: false,
-            };
-            NewestRun { begun: Some(begun), ..entered(1, false) }
+            let begun = journal::Begun { trigger: trigger.to_owned(), at: 9_000_021, only_looks: false };
+            JournalEntry { begun: Some(begun), ..entered(1, false) }
         };
         let is_former = |due_since| serves_former_schedule(&run("schedule"), due_since);
         assert_eq!([None, Some(8), Some(9), Some(10)].map(is_former), [false, false, true, true]);

@@ -90,7 +90,7 @@ impl Revisions {
             let mut successes = history.events.iter().filter(|event| event.success).peekable();
             successes.peek()?;
             // The first release noted the agent only in the journal.
-            let newest = journal.0.get(task).filter(|run| !run.only_looks()).map(|run| run.entered.agent.clone());
+            let newest = journal.0.get(task).filter(|run| !run.only_looks()).map(|run| run.agent.clone());
             Some((task.clone(), newest.or_else(|| successes.find_map(|event| event.agent.clone()))?))
         };
         let last_agents =

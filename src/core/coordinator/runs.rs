@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_proto::message::Entry;
 use quorate_proto::{Epoch, MemberId};
 
 use super::recorder::Held;
@@ -17,8 +16,8 @@ use super::{CallId, LogEnd, Output, RunReport, plans, revisions};
 use crate::cluster::Success;
 use crate::commit::ProposeError;
 use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd, WireOutcome};
-use crate::journal::{self, Begun, Entered, InputsHash, Placed};
-use crate::records::{self, Owner, PLAN, RUN, RUN_INPUTS, RUN_PLACE, RUN_START};
+use crate::journal::{self, Begun, JournalEntry, Placed, RunInputs};
+use crate::records::{self, Owner, PLAN};
 use crate::task::review::Review;
 use crate::task::{Fingerprint, Outcome, Purpose, RunId, Start, TaskName, Trigger};
 
@@ -42,8 +41,10 @@ pub(super) struct Attempt {
     pub(super) executor: Option<ExecutorProcess>,
     /// When this leader began to follow it.
     pub(super) since: Duration,
-    /// What is written with its journal entry. `None`: the journal has it, or may have it.
-    pub(super) start: Option<Vec<Entry>>,
+    /// Its journal entry.
+    pub(super) entry: JournalEntry,
+    /// The journal has that entry, or may have it.
+    pub(super) is_entered: bool,
 }
 
 /// The request to end a run on another member.
@@ -76,12 +77,12 @@ impl Attempt {
     pub(super) fn new(start: &Start, executor: Option<ExecutorProcess>, state: &State) -> Self {
         let (task, run) = (&start.task, start.run);
         let (trigger, at) = (start.trigger.as_str().to_owned(), start.began(state.time.wall).timestamp_micros());
-        let mut entries =
-            vec![RUN_START.put(task, &Begun { run, trigger, at, only_looks: start.purpose != Purpose::Apply })];
-        if executor.is_some() {
-            let hash = start.inputs.hash(&start.spec);
-            entries.push(RUN_INPUTS.put(task, &InputsHash { run, attempt: start.attempt, hash }));
-        }
+        let agent = executor.as_ref().map_or(&state.settings.me, |process| &process.id).clone();
+        let entry = JournalEntry {
+            begun: Some(Begun { trigger, at, only_looks: start.purpose != Purpose::Apply }),
+            inputs: executor.is_some().then(|| RunInputs::new(run, start.attempt, start.inputs.hash(&start.spec))),
+            ..JournalEntry::new(start.epoch, run, agent, millis(start.spec.grace))
+        };
         Self {
             task: task.as_str().into(),
             epoch: start.epoch,
@@ -92,17 +93,13 @@ impl Attempt {
             success: success_of(start, state.settings.rules).filter(|_| executor.is_none()),
             executor,
             since: state.time.now.mono,
-            start: Some(entries),
+            entry,
+            is_entered: false,
         }
     }
 
     fn agent(&self, state: &State) -> MemberId {
         self.executor.as_ref().map_or(&state.settings.me, |process| &process.id).clone()
-    }
-
-    fn entered(&self, run: RunId, state: &State) -> Entered {
-        let (agent, grace_ms) = (self.agent(state), millis(self.grace));
-        Entered { epoch: self.epoch, run, agent, grace_ms, finished: false, interrupted: false }
     }
 }
 
@@ -213,23 +210,20 @@ impl Runs {
     /// Writes an attempt to the journal under this leader's epoch.
     pub(super) fn enter(&mut self, run: RunId, state: &mut State) {
         let Some(attempt) = self.attempts.get_mut(&run) else { return };
-        let mut entries = attempt.start.take().unwrap_or_default();
-        entries.push(RUN.put(&attempt.task, &attempt.entered(run, state)));
-        if let Some(ExecutorProcess { boot, .. }) = attempt.executor {
-            let outlives_ms = millis(state.settings.delegation.outlives);
-            entries.push(RUN_PLACE.put(&attempt.task, &Placed { run, boot, outlives_ms }));
-        }
-        state.recorder.write(entries);
+        let outlives_ms = millis(state.settings.delegation.outlives);
+        attempt.entry.placed = attempt.executor.as_ref().map(|process| Placed { boot: process.boot, outlives_ms });
+        attempt.is_entered = true;
+        state.record_run(&attempt.task, &attempt.entry);
         state.events.note_start(&attempt.task, run, &state.tasks);
     }
 
     /// A new task has the name of a deleted one. No later leader takes the run of that one for a run of the new task.
     pub(super) fn disown(&mut self, task: &TaskName, state: &mut State) {
-        for (run, attempt) in self.attempts.iter_mut().filter(|(_, attempt)| attempt.task == *task) {
-            let begun = RUN_START.put(task, &Begun::of_deleted_task(*run));
-            match &mut attempt.start {
-                Some(entries) => *entries = vec![begun],
-                None => state.recorder.write([begun]),
+        for attempt in self.attempts.values_mut().filter(|attempt| attempt.task == *task) {
+            attempt.entry.disown();
+            // The entry of an earlier leadership is a former run to this one, and may have been closed.
+            if attempt.is_entered && state.recorder.epoch() == Some(attempt.epoch) {
+                state.record_run(task, &attempt.entry);
             }
         }
     }
@@ -262,21 +256,21 @@ impl Runs {
 
     /// Nothing is left of an attempt, and it is unknown what it did. The reason is for people.
     pub(super) fn end_unseen(&mut self, run: RunId, why: String, state: &mut State) {
-        let counts = self.get(run).is_some_and(|attempt| attempt.start.is_none());
+        let counts = self.get(run).is_some_and(|attempt| attempt.is_entered);
         self.end(run, RunEnd { counts, interrupted: true, ..RunEnd::not_begun(why) }, state);
     }
 
     /// The next leader decides about an attempt on another member, which may go on.
     pub(super) fn abandon(&mut self, run: RunId, state: &mut State) {
         if let Some(attempt) = self.attempts.get_mut(&run) {
-            attempt.start = Some(Vec::new());
+            attempt.is_entered = false;
         }
         self.end(run, RunEnd::not_begun("the leadership ended; the next leader decides".to_owned()), state);
     }
 
     /// This end, if it is the success of a scheduled command under a leadership that this agent has lost.
     pub(super) fn late_success(&self, run: RunId, end: &RunEnd, state: &State) -> Option<Success> {
-        let is_late = |attempt: &&Attempt| attempt.start.is_none() && state.recorder.epoch() != Some(attempt.epoch);
+        let is_late = |attempt: &&Attempt| attempt.is_entered && state.recorder.epoch() != Some(attempt.epoch);
         self.get(run).filter(is_late)?.success.filter(|_| end.outcome == WireOutcome::Success)
     }
 
@@ -285,7 +279,7 @@ impl Runs {
         self.cancels.remove(&run);
         let Some(attempt) = self.attempts.remove(&run) else { return };
         let (now, wall) = (state.time.now, state.time.wall);
-        let (is_entered, is_ours) = (attempt.start.is_none(), state.recorder.epoch() == Some(attempt.epoch));
+        let (is_entered, is_ours) = (attempt.is_entered, state.recorder.epoch() == Some(attempt.epoch));
         let mut outcome = Outcome::from(end.outcome);
         let success = attempt.success.filter(|_| is_entered && outcome == Outcome::Success);
         if is_entered {
@@ -313,8 +307,7 @@ impl Runs {
         if is_entered && is_ours {
             // After a failed attempt the next leader makes the next attempt. After a check it has nothing to do.
             let interrupted = (end.interrupted || is_open) && attempt.purpose == Purpose::Apply;
-            let finished = Entered { finished: true, interrupted, ..attempt.entered(run, state) };
-            state.recorder.write([RUN.put(&attempt.task, &finished)]);
+            state.record_run(&attempt.task, &attempt.entry.clone().ended(interrupted));
         }
         if is_ours && !exists && !is_first_run {
             state.forget_task(&attempt.task);

@@ -17,9 +17,10 @@ use super::{Answer, CallId, ChangeError, ExecutorView, Mode, Output, Settings, S
 use crate::cluster::view::MemberChange;
 use crate::cluster::{Feature, View};
 use crate::hold::{Change, Hold, Reason};
+use crate::journal::JournalEntry;
 use crate::parts::PartSet;
 use crate::records::plans::{Basis, PlanView};
-use crate::records::{self, HOLDS, Owner, TASK, TERRAFORM_RUNS, TerraformRuns, history};
+use crate::records::{self, HOLDS, Owner, TASK, TerraformRuns, history};
 use crate::roster::{LastChanges, Roster, Write};
 use crate::rules::Rule;
 use crate::task::report::RunEvent;
@@ -46,8 +47,8 @@ pub(super) struct State {
     pub(super) revisions: Revisions,
     /// Tasks with a record that this agent cannot decode, and its key. They do not run, so nothing overwrites it.
     pub(super) undecodable: BTreeMap<TaskName, String>,
-    /// The number of events of each task when its history was last written.
-    pub(super) stored_events: BTreeMap<TaskName, u64>,
+    /// What the registers have of each history.
+    pub(super) stored_events: BTreeMap<TaskName, history::Written>,
     /// Tasks whose history waits for the end of a former leader's run. A task that is created again does not inherit that.
     pub(super) lacks_former_end: BTreeSet<TaskName>,
     pub(super) terraform_runs: BTreeMap<TaskName, TerraformRuns>,
@@ -116,10 +117,6 @@ impl State {
     }
 
     pub(super) fn set_view(&mut self, view: Arc<View>) {
-        if view.version.number != self.view.version.number {
-            // The form of the histories may change.
-            self.stored_events.clear();
-        }
         self.view = view;
         self.tasks.handle_version(&self.view.version, self.time.now, self.time.wall);
     }
@@ -252,11 +249,16 @@ impl State {
         self.recorder.write([entry]);
     }
 
+    /// Writes the journal entry of a task.
+    pub(super) fn record_run(&mut self, task: &TaskName, entry: &JournalEntry) {
+        self.recorder.write(records::journal::entries(task, entry, &self.view.version));
+    }
+
     /// Writes the changed history of a task.
     pub(super) fn record_history(&mut self, task: &TaskName) {
         let may_write = self.is_recovered && !self.undecodable.contains_key(task);
         let Some(kept) = self.tasks.kept(task).filter(|kept| may_write && kept.count > 0) else { return };
-        let stored = self.stored_events.insert(task.clone(), kept.count).unwrap_or_default();
+        let stored = self.stored_events.entry(task.clone()).or_default();
         self.recorder.write(history::entries(task, kept, stored, &self.view.version));
         self.events.note_history(task, kept);
         super::baselines::note_history(task, self);
@@ -283,7 +285,7 @@ impl State {
         }
         let runs = self.terraform_runs.entry(task.clone()).or_default();
         let is_new = runs.add(event);
-        self.recorder.write(is_new.then(|| TERRAFORM_RUNS.put(task, runs)));
+        self.recorder.write(is_new.then(|| runs.entry(task, &self.view.version)));
         is_new
     }
 

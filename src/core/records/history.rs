@@ -1,523 +1,124 @@
-//! The stored history of a task: its events, and the inputs of its last successful run.
+//! Reads and writes the history of a task.
 //!
-//! `history/<task>` has the newest events, at most [`EVENTS_PER_BLOCK`], and is written after every run. Older events
-//! are in blocks of [`EVENTS_PER_BLOCK`] each, `history-<n>/<task>`, which are written once; the oldest block is
-//! replaced by the next one. All fit into their registers, so a run costs one write. For tasks whose guards compare
-//! instances, `applied/<task>` has the hashed names of the instances. `made/<task>` has the executors of the runs and
-//! their exit codes.
-//!
-//! Agents of cluster version 1 know neither blocks nor other outcomes than success and failure. For them the newest
-//! register has at most [`FIRST_RECENT`] events, `history-old/<task>` all older ones, and `outcomes/<task>` the rest.
+//! `history/<task>` is written after every run. It has at most [`NEWEST_MAX`] events, so that it usually fits into its
+//! register. When it is full, its events join the older ones in `events/<task>`.
 
-mod resources;
-mod run_details;
-
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use chrono::{DateTime, Local, TimeZone};
-use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::message::Entry;
 use serde::{Deserialize, Serialize};
 
-pub use self::resources::{StoredCounts, StoredResources};
-pub use self::run_details::{StoredChanges, StoredExecutors, StoredInputHashes, StoredRevisions};
-use self::run_details::{add_changes, add_executors, add_revisions, changed_entry};
-use super::{APPLIED, DRIFT, HISTORY, HISTORY_BLOCKS, HISTORY_OLD, INPUT_CHANGES, INPUT_HASHES, RUN_EXECUTORS};
-use super::{OUTCOMES, RUN_REVISIONS, Record, Register, Values};
+use super::{APPLIED, HISTORY, INPUT_HASHES, OLDER_EVENTS, Register, Undecodable, Values, joined, json, legacy};
 use crate::cluster::{ClusterVersion, Feature};
-use crate::task::drift::{DriftFound, DriftState};
-use crate::task::report::{CutShort, EVENTS_MAX, RunEvent};
-use crate::task::{RunId, SavedHistory, TaskName};
+use crate::task::report::{EVENTS_MAX, RunEvent};
+use crate::task::{SavedHistory, TaskName};
 
-/// The registers that [`read`] and [`all`] need.
-pub const REGISTERS: [Register; 14] = [
-    RUN_REVISIONS.register,
-    HISTORY.register,
-    HISTORY_BLOCKS[0].register,
-    HISTORY_BLOCKS[1].register,
-    HISTORY_BLOCKS[2].register,
-    HISTORY_OLD.register,
-    APPLIED.register,
-    DRIFT.register,
-    super::DRIFTED_RESOURCES.register,
-    super::RESOURCE_COUNTS.register,
-    super::RESOURCE_NAMES.register,
-    INPUT_CHANGES.register,
-    RUN_EXECUTORS.register,
-    INPUT_HASHES.register,
-];
-/// The separator between the trigger of a run and the person who requested it. Agents that do not know it show both as
-/// one text.
-const REQUESTER_SEPARATOR: &str = " by ";
-/// The largest number of events in the newest register, and the number in a block.
-const EVENTS_PER_BLOCK: u64 = 30;
-/// The largest number of events in the newest register under cluster version 1.
-const FIRST_RECENT: u64 = 10;
-/// The number of stored blocks.
-const BLOCKS: u64 = HISTORY_BLOCKS.len() as u64;
+/// The registers that [`read`] needs.
+pub const REGISTERS: &[Register] = &joined::<{ 4 + legacy::history::REGISTERS.len() }>(
+    &[HISTORY, OLDER_EVENTS.register, APPLIED.register, INPUT_HASHES.register],
+    legacy::history::REGISTERS,
+);
+/// The largest number of events in `history/<task>`.
+const NEWEST_MAX: u64 = 8;
+/// The older events name so many resources in all. The rest is only counted, because a new leader reads every event.
+const OLDER_NAMES_MAX: usize = 200;
 
-/// The newest register.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-#[bincode(crate = "quorate_proto::bincode_derive")]
-pub struct Newest {
-    count: u64,
-    last_success: Option<[u8; 32]>,
-    events: Vec<Stored>,
+/// The value of `history/<task>`. It is written from references.
+#[derive(Serialize, Deserialize)]
+struct Newest<History, Event> {
+    history: History,
+    events: Vec<Event>,
 }
 
-/// A block of older events: the `number`th of the task.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-#[bincode(crate = "quorate_proto::bincode_derive")]
-pub struct Block {
-    number: u64,
-    events: Vec<Stored>,
+/// What the registers have of a history, so that a write can leave out what has not changed.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Written {
+    /// The task has no stored history.
+    #[default]
+    Nothing,
+    /// So many events in the present form.
+    Events(u64),
+    /// An older form. With the cluster version and the number of events, if this leader has written it.
+    Legacy(Option<(u8, u64)>),
 }
 
-/// An event; times are microseconds since 1970 in UTC.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-#[bincode(crate = "quorate_proto::bincode_derive")]
-pub struct Stored {
-    id: RunId,
-    outcome: StoredOutcome,
-    start: i64,
-    end: i64,
-    epoch: u64,
-    trigger: String,
-    error: Option<String>,
-}
-
-/// The outcome. In older versions this was `false` or `true`, with the same bytes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-#[bincode(crate = "quorate_proto::bincode_derive")]
-enum StoredOutcome {
-    Failure,
-    Success,
-    Cancelled,
-    TimedOut,
-    /// Its plan waits for a person.
-    Planned,
-    /// Its agent died or lost its authority.
-    Interrupted,
-}
-
-impl From<&RunEvent> for Stored {
-    fn from(event: &RunEvent) -> Self {
-        Self {
-            id: event.id,
-            outcome: match (event.success, event.cut_short) {
-                (true, Some(CutShort::Planned)) => StoredOutcome::Planned,
-                (true, _) => StoredOutcome::Success,
-                (false, None | Some(CutShort::Planned)) => StoredOutcome::Failure,
-                (false, Some(CutShort::Cancelled)) => StoredOutcome::Cancelled,
-                (false, Some(CutShort::TimedOut)) => StoredOutcome::TimedOut,
-                (false, Some(CutShort::Interrupted)) => StoredOutcome::Interrupted,
-            },
-            start: event.start_time.timestamp_micros(),
-            end: event.end_time.timestamp_micros(),
-            epoch: event.epoch,
-            trigger: match &event.asked_by {
-                None => event.trigger.clone(),
-                Some(by) => format!("{}{REQUESTER_SEPARATOR}{by}", event.trigger),
-            },
-            error: event.error.clone(),
+/// The writes for a changed history.
+pub fn entries(task: &str, kept: &SavedHistory, written: &mut Written, version: &ClusterVersion) -> Vec<Entry> {
+    let mut entries = Vec::new();
+    if version.allows(Feature::ExtensibleRecords) {
+        if let Written::Legacy(_) = written {
+            entries.extend(legacy::history::REGISTERS.iter().map(|register| Entry::new(register.key(task), None)));
         }
-    }
-}
-
-impl From<Stored> for RunEvent {
-    fn from(stored: Stored) -> Self {
-        let (trigger, asked_by) = match stored.trigger.split_once(REQUESTER_SEPARATOR) {
-            None => (stored.trigger, None),
-            Some((trigger, by)) => (trigger.to_owned(), Some(by.to_owned())),
+        entries.extend(events(task, kept, if let Written::Events(count) = *written { count } else { 0 }));
+        *written = Written::Events(kept.count);
+    } else if kept.count > 0 {
+        let stored = match *written {
+            Written::Legacy(Some((number, count))) if number == version.number => count,
+            _ => 0,
         };
-        Self {
-            id: stored.id,
-            success: matches!(stored.outcome, StoredOutcome::Success | StoredOutcome::Planned),
-            start_time: at(stored.start),
-            end_time: at(stored.end),
-            error: stored.error,
-            epoch: stored.epoch,
-            trigger,
-            cut_short: match stored.outcome {
-                StoredOutcome::Failure | StoredOutcome::Success => None,
-                StoredOutcome::Cancelled => Some(CutShort::Cancelled),
-                StoredOutcome::TimedOut => Some(CutShort::TimedOut),
-                StoredOutcome::Planned => Some(CutShort::Planned),
-                StoredOutcome::Interrupted => Some(CutShort::Interrupted),
-            },
-            asked_by,
-            resources: None,
-            changed: None,
-            agent: None,
-            exit_code: None,
-            revision: None,
-        }
+        entries = legacy::history::entries(task, kept, stored, version);
+        *written = Written::Legacy(Some((version.number, kept.count)));
     }
-}
-
-fn at(micros: i64) -> DateTime<Local> {
-    Local.timestamp_micros(micros).single().unwrap_or_default()
-}
-
-fn block(number: u64) -> &'static Record<Block> {
-    &HISTORY_BLOCKS[usize::try_from(number % BLOCKS).unwrap_or_default()]
-}
-
-/// The registers to write for a changed history with at least one event. `stored`: the number of events at the last write.
-/// The number of events in the newest register depends only on the total number of events, so a new leader starts a block
-/// at the same event.
-pub fn entries(task: &str, kept: &SavedHistory, stored: u64, version: &ClusterVersion) -> Vec<Entry> {
-    let form = if version.allows(Feature::HistoryBlocks) { events_in_blocks } else { events_of_version_1 };
-    let mut entries = form(task, kept, stored);
-    entries.extend(changed_entry(task, kept));
-    entries.extend(resources::entries(task, kept));
-    let executors = StoredExecutors::of(&kept.events);
-    if !executors.runs.is_empty() {
-        entries.push(RUN_EXECUTORS.put(task, &executors));
-    }
-    entries.extend(StoredRevisions::of(&kept.events).map(|revisions| RUN_REVISIONS.put(task, &revisions)));
     entries.extend(kept.run_inputs.as_deref().map(|hashes| INPUT_HASHES.put(task, &hashes.into())));
     entries.extend(kept.applied.as_ref().map(|applied| APPLIED.put(task, &applied.iter().copied().collect())));
-    entries.extend(kept.drift.as_ref().map(|drift| DRIFT.put(task, &drift.into())));
     entries
 }
 
-fn events_in_blocks(task: &str, kept: &SavedHistory, stored: u64) -> Vec<Entry> {
-    let in_blocks = (kept.count - 1) / EVENTS_PER_BLOCK * EVENTS_PER_BLOCK;
-    let recent = usize::try_from(kept.count - in_blocks).unwrap_or(1);
-    let events = |skip, take| kept.events.iter().skip(skip).take(take).map(Stored::from).collect::<Vec<_>>();
-    let newest = Newest { count: kept.count, last_success: kept.last_success, events: events(0, recent) };
-    let mut entries = vec![HISTORY.put(task, &newest)];
-    if stored <= in_blocks && kept.events.len() > recent {
-        let number = (in_blocks / EVENTS_PER_BLOCK).saturating_sub(1);
-        let size = usize::try_from(EVENTS_PER_BLOCK).unwrap_or(usize::MAX);
-        entries.push(block(number).put(task, &Block { number, events: events(recent, size) }));
+/// The writes of the events, of which `stored` are written. Only their number decides which are the older ones, so all
+/// leaders agree on that.
+fn events(task: &str, kept: &SavedHistory, stored: u64) -> Vec<Entry> {
+    let older = kept.count.saturating_sub(1) / NEWEST_MAX * NEWEST_MAX;
+    let recent = usize::try_from(kept.count - older).unwrap_or(1);
+    let newest = Newest { history: kept, events: kept.events.iter().take(recent).collect() };
+    let mut entries = vec![Entry::new(HISTORY.key(task), Some(json::encode(&newest)))];
+    if older > 0 && stored <= older {
+        let mut events: Vec<RunEvent> = kept.events.iter().skip(recent).cloned().collect();
+        let mut names_left = OLDER_NAMES_MAX;
+        for resources in events.iter_mut().filter_map(|event| event.resources.as_mut()) {
+            if resources.named.len() > names_left {
+                *resources = Arc::new((**resources).clone().naming(names_left));
+            }
+            names_left -= resources.named.len();
+        }
+        entries.push(OLDER_EVENTS.put(task, &events));
     }
     entries
 }
 
-fn events_of_version_1(task: &str, kept: &SavedHistory, stored: u64) -> Vec<Entry> {
-    let older = (kept.count - 1) / FIRST_RECENT * FIRST_RECENT;
-    let (mut events, mut outcomes) = (Vec::new(), Vec::new());
-    for event in &kept.events {
-        let whole = Stored::from(event);
-        let outcome = if event.success { StoredOutcome::Success } else { StoredOutcome::Failure };
-        outcomes.extend((outcome != whole.outcome).then_some((whole.id, whole.outcome)));
-        events.push(Stored { outcome, ..whole });
+/// The history of each task among these values, and how it is stored.
+pub fn read(
+    values: &Values,
+    undecodable: &mut Undecodable,
+) -> (BTreeMap<TaskName, SavedHistory>, BTreeMap<TaskName, Written>) {
+    let mut older = OLDER_EVENTS.decode_all(values, undecodable);
+    let mut applied = APPLIED.decode_all(values, undecodable);
+    let mut inputs = INPUT_HASHES.decode_all(values, undecodable);
+    legacy::history::check(values, undecodable);
+    let (mut histories, mut written) = (BTreeMap::new(), BTreeMap::new());
+    for (task, value) in HISTORY.each(values) {
+        let mut kept = if let Some(Newest { history, events }) = json::decode::<Newest<SavedHistory, RunEvent>>(value) {
+            written.insert(task.into(), Written::Events(history.count));
+            let older = older.remove(task).filter(|_| history.count > NEWEST_MAX).unwrap_or_default();
+            SavedHistory { events: events.into_iter().chain(older).take(EVENTS_MAX).collect(), ..history }
+        } else if let Some(kept) = legacy::history::read(task, value, values) {
+            written.insert(task.into(), Written::Legacy(None));
+            kept
+        } else {
+            undecodable.insert(task.into(), HISTORY.key(task));
+            continue;
+        };
+        kept.applied = applied.remove(task).map(|names| names.into_iter().collect());
+        kept.run_inputs = inputs.remove(task).map(|hashes| Arc::new(hashes.read()));
+        histories.insert(task.into(), kept);
     }
-    let old = events.split_off(usize::try_from(kept.count - older).unwrap_or(1).min(events.len()));
-    let mut entries = vec![HISTORY.put(task, &Newest { count: kept.count, last_success: kept.last_success, events })];
-    entries.extend((stored <= older && !old.is_empty()).then(|| HISTORY_OLD.put(task, &old)));
-    entries.extend((!outcomes.is_empty()).then(|| OUTCOMES.put(task, &Outcomes(outcomes))));
-    entries
+    (histories, written)
 }
 
-/// The runs whose outcome is neither success nor failure.
-#[derive(Debug, Default, Encode, Decode)]
-#[bincode(crate = "quorate_proto::bincode_derive")]
-pub struct Outcomes(Vec<(RunId, StoredOutcome)>);
-
-/// The result of the newest drift check in the form that all versions read. Times are microseconds since 1970.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct StoredDrift {
-    checked: i64,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    found: Option<StoredFound>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    error: Option<String>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-struct StoredFound {
-    since: i64,
-    run: RunId,
-    text: String,
-}
-
-impl From<&DriftState> for StoredDrift {
-    fn from(state: &DriftState) -> Self {
-        let micros = |at: DateTime<Local>| at.timestamp_micros();
-        let found = state.found.as_ref().map(|found| StoredFound {
-            since: micros(found.since),
-            run: found.run,
-            text: found.text.clone(),
-        });
-        Self { checked: micros(state.checked), found, error: state.error.clone() }
-    }
-}
-
-impl From<StoredDrift> for DriftState {
-    fn from(stored: StoredDrift) -> Self {
-        let found = stored.found.map(|found| DriftFound {
-            since: at(found.since),
-            run: found.run,
-            text: found.text,
-            resources: None,
-        });
-        Self { checked: at(stored.checked), found, error: stored.error }
-    }
-}
-
-/// Combines the registers of a task. Unreadable parts are left out.
-pub fn read(task: &str, newest: Newest, values: &Values) -> SavedHistory {
-    let (mut events, old) = (newest.events, HISTORY_OLD.get(values, task).unwrap_or_default());
-    let last = newest.count.saturating_sub(1) / EVENTS_PER_BLOCK;
-    // In the form of version 1, the newest events may not reach back to the last block.
-    let has_gap = !old.is_empty() && (events.len() as u64) < newest.count - last * EVENTS_PER_BLOCK;
-    for number in (last.saturating_sub(BLOCKS)..last).rev().filter(|_| !has_gap) {
-        let Some(block) = block(number).get(values, task).filter(|block| block.number == number) else { break };
-        events.extend(block.events);
-    }
-    let known_ids: BTreeSet<RunId> = events.iter().map(|event| event.id).collect();
-    events.extend(old.into_iter().filter(|event| !known_ids.contains(&event.id)));
-    let outcomes: BTreeMap<_, _> = OUTCOMES.get(values, task).unwrap_or_default().0.into_iter().collect();
-    let whole = |event: Stored| Stored { outcome: outcomes.get(&event.id).copied().unwrap_or(event.outcome), ..event };
-    let mut events: VecDeque<RunEvent> = events.into_iter().take(EVENTS_MAX).map(whole).map(RunEvent::from).collect();
-    add_changes(task, &mut events, values);
-    resources::add_to_events(task, &mut events, values);
-    add_executors(task, &mut events, values);
-    add_revisions(task, &mut events, values);
-    SavedHistory {
-        count: newest.count,
-        events,
-        last_success: newest.last_success,
-        applied: APPLIED.get(values, task).map(|names| names.into_iter().collect()),
-        due_since: None,
-        drift: DRIFT.get(values, task).map(|stored| resources::add_to_drift(task, stored.into(), values)),
-        cancelled: None,
-        run_inputs: INPUT_HASHES.get(values, task).map(|hashes| Arc::new(hashes.read())),
-    }
-}
-
-/// The history of each task among these values.
+/// The histories that can be decoded.
 pub fn all(values: &Values) -> BTreeMap<TaskName, SavedHistory> {
-    HISTORY.each(values).filter_map(|(task, newest)| Some((task.into(), read(task, newest?, values)))).collect()
+    read(values, &mut Undecodable::new()).0
 }
 
 #[cfg(test)]
-mod tests {
-    use quorate_proto::message::INLINE_MAX;
-    use quorate_proto::{MemberId, codec};
-
-    use super::*;
-    use crate::task::{ChangedKind, InputChange, InputChanges, InputHashes};
-
-    /// The writes for one more event.
-    fn entries(task: &str, kept: &SavedHistory) -> Vec<Entry> {
-        super::entries(task, kept, kept.count - 1, &ClusterVersion::default())
-    }
-
-    fn read(task: &str, newest: &[u8], others: &Values) -> SavedHistory {
-        super::read(task, HISTORY.decode(newest).unwrap(), others)
-    }
-
-    #[test]
-    fn a_write_of_several_events_does_not_skip_a_block() {
-        let (mut kept, mut values) = (SavedHistory::default(), Values::new());
-        for n in 1..=70 {
-            kept.count = n;
-            kept.events.push_front(event(n));
-            if n % 7 == 0 {
-                values.extend(
-                    super::entries("t", &kept, n - 7, &ClusterVersion::default())
-                        .into_iter()
-                        .map(|it| (it.key, it.value.unwrap())),
-                );
-            }
-        }
-        assert_eq!(all(&values)["t"].events, kept.events);
-    }
-
-    #[test]
-    fn no_event_or_outcome_is_lost_whenever_the_form_changes() {
-        for period in [7, 13, 25, 41, 200] {
-            let (mut kept, mut values) = (SavedHistory::default(), Values::new());
-            for n in 1..=130 {
-                kept.count = n;
-                kept.events.push_front(event(n));
-                kept.events.truncate(EVENTS_MAX);
-                let number = if (n / period).is_multiple_of(2) { 1 } else { 5 };
-                let stored = if n.is_multiple_of(period) { 0 } else { n - 1 };
-                let written = super::entries("t", &kept, stored, &ClusterVersion { number, ..Default::default() });
-                values.extend(written.into_iter().map(|it| (it.key, it.value.unwrap())));
-                let read = all(&values).remove("t").unwrap().events;
-                assert!(read.iter().take(91).eq(kept.events.iter().take(91)), "period {period}, after {n}");
-                if number == 1 {
-                    // The first release reads these two registers, and an outcome as a boolean.
-                    let old = HISTORY_OLD.get(&values, "t").unwrap_or_default();
-                    let first = [HISTORY.get(&values, "t").unwrap().events, old].concat();
-                    assert!(first.iter().all(|it| codec::encode(&it.outcome).unwrap()[0] < 2));
-                    let ids = first.iter().take(91).map(|it| it.id);
-                    assert!(ids.eq(kept.events.iter().take(91).map(|it| it.id)), "after {n}");
-                }
-            }
-        }
-    }
-
-    fn event(n: u64) -> RunEvent {
-        RunEvent {
-            id: RunId::from_u128(u128::from(n) << 64),
-            success: !n.is_multiple_of(3),
-            start_time: at(1_000_000 + i64::try_from(n).unwrap()),
-            end_time: at(2_000_000),
-            error: n.is_multiple_of(3).then(|| format!("error {n}")),
-            epoch: n,
-            trigger: "schedule".to_owned(),
-            asked_by: n.is_multiple_of(7).then(|| format!("token {n} at 127.0.0.1:7 through a1 by way of x")),
-            resources: None,
-            changed: None,
-            cut_short: (n % 6 == 3).then_some(match n % 4 {
-                1 => CutShort::Cancelled,
-                _ if n.is_multiple_of(5) => CutShort::Interrupted,
-                _ => CutShort::TimedOut,
-            }),
-            agent: Some(MemberId::new(format!("agent-{}", n % 5)).unwrap()),
-            exit_code: Some(i32::try_from(n % 256).unwrap()),
-            revision: None,
-        }
-    }
-
-    #[test]
-    fn every_count_of_events_is_read_back_as_it_was_kept() {
-        let (mut kept, mut newest, mut others) = (SavedHistory::default(), Vec::new(), BTreeMap::new());
-        for n in 1..400 {
-            kept.count = n;
-            kept.events.push_front(event(n));
-            kept.events.truncate(EVENTS_MAX);
-            kept.last_success = Some([u8::try_from(n % 251).unwrap(); 32]);
-            kept.applied = Some(BTreeSet::from([n, n + 1]));
-            for entry in entries("t", &kept) {
-                let value = entry.value.unwrap();
-                match entry.key.as_str() {
-                    "history/t" => newest = value,
-                    key => drop(others.insert(key.to_owned(), value)),
-                }
-            }
-            let back = read("t", &newest, &others);
-            assert!(back.events.iter().eq(kept.events.iter().take(back.events.len())), "after {n}");
-            assert_eq!((back.count, back.last_success), (kept.count, kept.last_success));
-            assert_eq!(back.applied, kept.applied);
-            assert!(back.events.len() >= kept.events.len().min(91), "after {n}: {}", back.events.len());
-        }
-        assert_eq!(others.len(), 5, "three blocks, the instances, and who made them");
-        let forgotten: Vec<String> =
-            crate::records::forget(crate::records::Owner::Task, "t").into_iter().map(|entry| entry.key).collect();
-        assert!(others.keys().all(|key| forgotten.contains(key)), "{forgotten:?}");
-    }
-
-    #[test]
-    fn a_history_in_the_format_before_blocks_is_read() {
-        let old: Vec<Stored> = (1..=20).rev().map(|n| Stored::from(&event(n))).collect();
-        let others = BTreeMap::from([("history-old/t".to_owned(), codec::encode(&old).unwrap())]);
-        let newest = Newest {
-            count: 22,
-            last_success: None,
-            events: (20..=22).rev().map(|n| Stored::from(&event(n))).collect(),
-        };
-        let back = read("t", &codec::encode(&newest).unwrap(), &others);
-        let old = (1..=22).rev().map(|n| RunEvent { agent: None, exit_code: None, ..event(n) });
-        assert!(back.events.into_iter().eq(old), "each once");
-    }
-
-    #[test]
-    fn the_outcome_of_a_run_is_stored_in_the_format_of_older_agents() {
-        let byte = |outcome: StoredOutcome| codec::encode(&outcome).unwrap();
-        assert_eq!(byte(StoredOutcome::Failure), codec::encode(&false).unwrap());
-        assert_eq!(byte(StoredOutcome::Success), codec::encode(&true).unwrap());
-        assert_eq!(byte(StoredOutcome::Cancelled).len(), 1);
-    }
-
-    #[test]
-    fn every_register_stays_small_enough_to_be_a_register() {
-        let mut kept = SavedHistory::default();
-        for n in 1..=200 {
-            kept.count = n;
-            let times = (at(1_800_000_000_000_000), at(1_800_000_000_000_000 + i64::try_from(n).unwrap()));
-            let (start_time, end_time, trigger) = (times.0, times.1, "catalog-services".to_owned());
-            let (error, asked_by, epoch) = (None, None, 1 << 40);
-            kept.events.push_front(RunEvent { start_time, end_time, error, epoch, trigger, asked_by, ..event(n) });
-            for Entry { key, value } in entries("t", &kept) {
-                let size = value.unwrap().len() + quorate_proto::at_rest::OVERHEAD;
-                assert!(size <= INLINE_MAX, "{key} has {size} bytes");
-            }
-        }
-    }
-
-    #[test]
-    fn input_changes_are_kept_for_as_many_recent_runs_as_fit() {
-        let change = |n: u64| {
-            let name = format!("service-{n}");
-            let names = vec![InputChange { kind: ChangedKind::Service, name, added: 1, removed: 0, changed: 2 }];
-            Some(Arc::new(InputChanges { names, more: 3 }))
-        };
-        let (mut kept, mut others, mut newest) = (SavedHistory::default(), BTreeMap::new(), Vec::new());
-        for n in 1..=100 {
-            kept.count = n;
-            // A run that was not compared with an earlier one has no entry.
-            let changed = if n == 99 { None } else { change(n) };
-            kept.events.push_front(RunEvent { changed, ..event(n) });
-            for Entry { key, value } in entries("t", &kept) {
-                let value = value.unwrap();
-                assert!(value.len() + quorate_proto::at_rest::OVERHEAD <= INLINE_MAX, "{key} has {}", value.len());
-                if key == "history/t" { newest = value } else { drop(others.insert(key, value)) }
-            }
-        }
-        let back = read("t", &newest, &others);
-        assert_eq!((&back.events[0].changed, &back.events[1].changed), (&change(100), &None));
-        let known = back.events.iter().filter(|event| event.changed.is_some()).count();
-        assert!((20..90).contains(&known), "{known}");
-        assert!(back.events.iter().skip(2).take(known - 1).all(|event| event.changed.is_some()), "the newest");
-    }
-
-    #[test]
-    fn counts_of_resources_outlast_their_names_and_both_stay_in_their_registers() {
-        use crate::task::resource_changes::{Action, ResourceChange, ResourceChanges};
-        let changes = |count: u64| {
-            let created = (0..count).map(|n| ResourceChange::new(Action::Create, &format!("module.t.{n:050}")));
-            Some(Arc::new(ResourceChanges::of(created.collect())))
-        };
-        let (mut kept, mut values) = (SavedHistory::default(), Values::new());
-        let found = DriftFound { since: at(1), run: event(7).id, text: String::new(), resources: changes(3) };
-        kept.drift = Some(DriftState { checked: at(1), found: Some(found), error: None });
-        for n in 1..=80 {
-            kept.count = n;
-            kept.events.push_front(RunEvent { resources: changes(n), ..event(n) });
-            values.extend(entries("t", &kept).into_iter().map(|it| (it.key, it.value.unwrap())));
-            assert!(values.values().all(|value| value.len() + quorate_proto::at_rest::OVERHEAD <= INLINE_MAX));
-        }
-        let back = all(&values).remove("t").unwrap();
-        for (event, count) in back.events.iter().zip((1..=80).rev()) {
-            let ResourceChanges { summary, named, more } = event.resources.as_deref().unwrap();
-            assert_eq!((summary.add, named.len() as u64 + more, named.is_empty()), (count, count, count < 80));
-        }
-        assert_eq!(back.drift, kept.drift);
-    }
-
-    #[test]
-    fn inputs_of_the_newest_run_are_kept_up_to_a_limit() {
-        let run_inputs = |names: u32| {
-            let things = (0..names).map(|n| ((ChangedKind::Key, format!("key-{n}")), BTreeMap::from([(0, n)])));
-            Some(Arc::new(InputHashes { things: Some(things.collect()) }))
-        };
-        let kept = |names| {
-            let kept = SavedHistory {
-                count: 1,
-                events: [event(1)].into(),
-                run_inputs: run_inputs(names),
-                ..SavedHistory::default()
-            };
-            let written = entries("t", &kept);
-            let others = written.into_iter().map(|entry| (entry.key, entry.value.unwrap())).collect();
-            read("t", &codec::encode(&Newest { count: 1, last_success: None, events: Vec::new() }).unwrap(), &others)
-                .run_inputs
-        };
-        assert_eq!(kept(20), run_inputs(20));
-        assert_eq!(kept(1000).unwrap().things, None);
-    }
-
-    #[test]
-    fn an_unreadable_value_is_no_history() {
-        assert_eq!(all(&Values::from([("history/t".to_owned(), vec![9, 9])])), BTreeMap::new());
-    }
-}
+pub(super) mod tests;

@@ -4,6 +4,7 @@ use chrono::{DateTime, Local, TimeZone};
 use serde::{Deserialize, Serialize};
 
 use crate::access::Caller;
+use crate::extensible::UnknownFields;
 use crate::task::report::{CutShort, RunEvent};
 use crate::task::{CancelledRun, Cancelling, RunId};
 
@@ -95,6 +96,7 @@ impl Cancellation {
                 agent: None,
                 exit_code: None,
                 revision: None,
+                unknown: UnknownFields::default(),
             },
             watched: self.watched,
             queued: self.queued,

@@ -3,10 +3,11 @@
 //! They are kept apart from the task's events: they say nothing about its status or its inputs, and many of them must not
 //! displace the event of its last apply.
 
-use quorate_proto::MemberId;
-use quorate_proto::bincode_derive::{Decode, Encode};
+use quorate_proto::message::Entry;
+use serde::{Deserialize, Serialize};
 
-use super::history::Stored;
+use super::{TERRAFORM_RUNS, legacy};
+use crate::cluster::{ClusterVersion, Feature};
 use crate::task::report::RunEvent;
 
 /// The number of stored runs of a task.
@@ -15,9 +16,8 @@ const RUNS_MAX: usize = 20;
 const ERROR_MAX: usize = 512;
 
 /// The newest runs of one task, newest first.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
-#[bincode(crate = "quorate_proto::bincode_derive")]
-pub struct TerraformRuns(Vec<(Stored, Option<MemberId>, Option<i32>)>);
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TerraformRuns(pub(super) Vec<RunEvent>);
 
 impl TerraformRuns {
     /// Adds a run that is over. Returns whether it is new.
@@ -28,13 +28,22 @@ impl TerraformRuns {
         if let Some(error) = &mut event.error {
             error.truncate(error.floor_char_boundary(ERROR_MAX));
         }
-        self.0.insert(0, (Stored::from(&event), event.agent, event.exit_code));
+        self.0.insert(0, event);
         self.0.truncate(RUNS_MAX);
         true
     }
 
     /// The runs as events.
     pub fn events(&self) -> impl Iterator<Item = RunEvent> {
-        self.0.iter().cloned().map(|(stored, agent, exit_code)| RunEvent { agent, exit_code, ..stored.into() })
+        self.0.iter().cloned()
+    }
+
+    /// The write of the runs.
+    pub fn entry(&self, task: &str, version: &ClusterVersion) -> Entry {
+        if version.allows(Feature::ExtensibleRecords) {
+            TERRAFORM_RUNS.put(task, self)
+        } else {
+            legacy::history::terraform_runs_entry(task, self)
+        }
     }
 }

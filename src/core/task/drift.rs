@@ -7,6 +7,7 @@ use chrono::{DateTime, Local, SubsecRound};
 use serde::{Deserialize, Serialize};
 
 use super::resource_changes::ResourceChanges;
+use crate::extensible;
 use crate::task::RunId;
 
 /// The drift settings of a task.
@@ -20,9 +21,10 @@ pub struct Drift {
 }
 
 /// The result of the last check, also for the next leader.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DriftState {
     /// When it ended.
+    #[serde(with = "extensible::time")]
     pub checked: DateTime<Local>,
     /// The difference; `None`: none is known.
     pub found: Option<DriftFound>,
@@ -31,9 +33,10 @@ pub struct DriftState {
 }
 
 /// A difference that a check has found.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DriftFound {
     /// When a check first found it.
+    #[serde(with = "extensible::time")]
     pub since: DateTime<Local>,
     /// The last check that found it. Its log has the whole plan.
     pub run: RunId,

@@ -4,32 +4,45 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use chrono::{DateTime, Local};
+use serde::{Deserialize, Serialize};
 
 use super::drift::DriftState;
 use super::fingerprint::Fingerprint;
 use super::input_changes::InputHashes;
 use super::output::Trigger;
 use super::report::{CutShort, ERROR_MAX, EVENTS_MAX, EVENTS_SHOWN, RunEvent, Status};
+use crate::extensible::{UnknownFields, is_default};
 
-/// The stored history of one task, which the next leader restores ([`super::Tasks::restore`]).
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+/// The stored history of one task, which the next leader restores ([`super::Tasks::restore`]). The fields that serde
+/// skips are stored in other places (`records::history`).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedHistory {
     /// The number of all events so far.
     pub count: u64,
     /// Newest first, at most [`EVENTS_MAX`].
+    #[serde(skip)]
     pub events: VecDeque<RunEvent>,
     /// The fingerprint of the last successful run, if known.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub last_success: Option<Fingerprint>,
     /// Hashed names of the instances that were applied last. Stored for tasks whose guards compare them.
+    #[serde(skip)]
     pub applied: Option<BTreeSet<u64>>,
     /// Scheduled runs that were missed before this time are not made up for, in seconds since 1970.
+    #[serde(skip)]
     pub due_since: Option<i64>,
     /// The result of the last drift check.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub drift: Option<DriftState>,
     /// Its newest run, if that was cancelled.
+    #[serde(skip)]
     pub cancelled: Option<CancelledRun>,
     /// The inputs of the newest run.
+    #[serde(skip)]
     pub run_inputs: Option<Arc<InputHashes>>,
+    /// The fields of a later release.
+    #[serde(flatten)]
+    pub unknown: UnknownFields,
 }
 
 impl SavedHistory {
@@ -349,6 +362,7 @@ mod tests {
             agent: None,
             exit_code: None,
             revision: None,
+            unknown: UnknownFields::default(),
         }
     }
 

@@ -7,12 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::consul_data::{Data, Instance};
 use super::output::Inputs;
 use super::spec::{TaskSpec, Work};
+use crate::extensible::is_default;
 
 /// How many names are listed for one run. People read no more, and the stored list stays small.
 pub(super) const NAMES_MAX: usize = 12;
@@ -22,7 +23,8 @@ const NAME_MAX: usize = 96;
 const KEPT_MAX: usize = 100;
 
 /// The kind of a changed input.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub enum ChangedKind {
     /// Instances of a service.
     Service,
@@ -60,26 +62,30 @@ impl ChangedKind {
 }
 
 /// The changes of the inputs with one name.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InputChange {
     /// Its kind.
     pub kind: ChangedKind,
     /// Its name.
     pub name: String,
     /// Added things with this name, such as instances of a service.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub added: u32,
     /// Removed things.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub removed: u32,
     /// Changed things.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub changed: u32,
 }
 
 /// All changes before one run.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InputChanges {
     /// The first [`NAMES_MAX`], by kind and name.
     pub names: Vec<InputChange>,
     /// How many more there were.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub more: u32,
 }
 

@@ -4,46 +4,61 @@ use std::sync::Arc;
 
 use chrono::{DateTime, Local};
 use quorate_proto::MemberId;
+use serde::{Deserialize, Serialize};
 
 use super::drift::DriftState;
 use super::input_changes::InputChanges;
 use super::output::Trigger;
 use super::resource_changes::ResourceChanges;
+use crate::extensible::{self, UnknownFields, is_default};
 use crate::hold::Hold;
 use crate::revision::RevisionId;
 use crate::task::{RunId, TaskName};
 
-/// Record of one run.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// The record of one run. It is stored as it is, and is [`extensible`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunEvent {
     /// Unique.
     pub id: RunId,
     /// Whether it was successful.
     pub success: bool,
     /// When it was decided (CTS: before rendering).
+    #[serde(with = "extensible::time")]
     pub start_time: DateTime<Local>,
     /// When the last attempt ended.
+    #[serde(with = "extensible::time")]
     pub end_time: DateTime<Local>,
     /// Why it failed.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub error: Option<String>,
     /// Under which epoch it ran.
     pub epoch: u64,
     /// The trigger: `take-over`, `schedule`, `members`, `request`.
     pub trigger: String,
     /// The reason why it ended early, if it did.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub cut_short: Option<CutShort>,
     /// The caller that requested it.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub asked_by: Option<String>,
     /// The changes of its inputs since the run before; `None`: unknown.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub changed: Option<Arc<InputChanges>>,
     /// The resources that it changed; `None`: unknown, or it ran no module.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub resources: Option<Arc<ResourceChanges>>,
     /// The agent that executed it, if that is known.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub agent: Option<MemberId>,
     /// The exit code of its last process; `None`: the process was stopped or killed, or the code is unknown.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub exit_code: Option<i32>,
     /// The revision that it used, if it had one.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub revision: Option<RevisionId>,
+    /// The fields of a later release.
+    #[serde(flatten)]
+    pub unknown: UnknownFields,
 }
 
 impl RunEvent {
@@ -76,7 +91,8 @@ impl RunEvent {
 }
 
 /// The reason why a run ended early. There is no further attempt of such a run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub enum CutShort {
     /// Somebody cancelled it.
     Cancelled,

@@ -3,14 +3,17 @@
 use std::fmt;
 
 use quorate_proto::bincode_derive::{Decode, Encode};
-use serde::Deserialize;
 use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
+
+use crate::extensible::is_default;
 
 /// The most resources that a run or a drift check names. Its log has all of them.
 pub const NAMED_MAX: usize = 50;
 
 /// What happens to a resource. The order is that of lists: what destroys comes first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 #[bincode(crate = "quorate_proto::bincode_derive")]
 pub enum Action {
     /// Drift: it was deleted outside of Terraform.
@@ -56,7 +59,7 @@ impl Action {
 }
 
 /// One action on one resource. A resource that is moved and updated has two.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize, Deserialize)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
 pub struct ResourceChange {
     /// What happens.
@@ -64,6 +67,7 @@ pub struct ResourceChange {
     /// Terraform's address.
     pub address: String,
     /// The address before a move.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub previous_address: Option<String>,
 }
 
@@ -121,22 +125,29 @@ struct PlannedActions {
 }
 
 /// How many resources change. A replacement counts as one to add and one to destroy, as Terraform counts.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
 pub struct Summary {
     /// Created.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub add: u64,
     /// Changed in place.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub change: u64,
     /// Destroyed.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub destroy: u64,
     /// Outputs that get another value.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub outputs: u64,
     /// Moved to another address.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub moved: u64,
     /// Imported.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub imported: u64,
     /// Removed from the state, and not destroyed.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub forgotten: u64,
 }
 
@@ -186,14 +197,16 @@ impl fmt::Display for Summary {
 }
 
 /// The changes of a run, or the findings of a drift check.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
 pub struct ResourceChanges {
     /// The counts of all.
     pub summary: Summary,
     /// The first ones, sorted.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub named: Vec<ResourceChange>,
     /// How many more there are.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub more: u64,
 }
 

@@ -33,6 +33,7 @@ use super::retry_later;
 use super::spec::{Buffer, TaskSpec};
 use super::unplaced::Unplaced;
 use crate::cluster::version::TooOld;
+use crate::extensible::UnknownFields;
 use crate::hold::Hold;
 use crate::task::{Accepted, RunId, TaskName};
 
@@ -209,6 +210,7 @@ impl Run {
             agent: self.attempt.executor.clone(),
             exit_code: self.attempt.exit_code,
             revision: self.attempt.revision,
+            unknown: UnknownFields::default(),
         }
     }
 }
@@ -706,6 +708,7 @@ impl Slot {
             agent: None,
             exit_code: None,
             revision: None,
+            unknown: UnknownFields::default(),
         });
         self.history_changed = true;
     }

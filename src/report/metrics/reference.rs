@@ -15,6 +15,7 @@ use crate::cluster::member::MemberState;
 use crate::generated;
 use crate::hold::{Hold, Reason};
 use crate::records::Pause;
+use crate::records::UnknownFields;
 use crate::records::plans::{PlanView, Summary};
 use crate::report::health::{Check, Dependency, Finding, Findings, Health};
 use crate::report::tasks_snapshot::{ConsulReport, ExecutorView, TasksSnapshot};
@@ -74,6 +75,7 @@ fn report() -> TaskReport {
         agent: None,
         exit_code: None,
         revision: None,
+        unknown: UnknownFields::default(),
         asked_by: None,
         resources: None,
         changed: None,

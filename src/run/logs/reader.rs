@@ -64,7 +64,7 @@ impl LogReader {
 
     /// The events of the runs that have ended, of one task or of all, newest first.
     pub async fn ended(&self, task: Option<&str>) -> Result<BTreeMap<TaskName, VecDeque<RunEvent>>, Unreadable> {
-        let registers = [&history::REGISTERS[..], &[TERRAFORM_RUNS.register]].concat();
+        let registers = [history::REGISTERS, &[TERRAFORM_RUNS.register]].concat();
         let values = match task {
             None => self.replica.values(&registers).await?,
             Some(task) => self.replica.values_of(&registers, task).await?,

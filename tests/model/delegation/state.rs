@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use quorate_core::cluster::Now;
 use quorate_core::delegation::{Attempt, DelegatedRuns, Delegations, Inherited, Rule, Rules};
-use quorate_core::journal::{Entered, Placed};
-use quorate_core::records::{RUN, RUN_PLACE};
+use quorate_core::journal::{JournalEntry, Placed};
+use quorate_core::records::RUN;
 use quorate_core::task::RunId;
 use quorate_proto::message::Entry;
-use quorate_proto::{BootNonce, Epoch, MemberId, codec};
+use quorate_proto::{BootNonce, Epoch, MemberId};
 
 /// Seconds of a leader's lease when it is renewed.
 pub(super) const LEASE: u64 = 2;
@@ -104,7 +104,6 @@ pub(crate) struct State {
     pub(super) given: Vec<Delegations>,
     /// The journal: registers as production writes them.
     pub(super) runs: BTreeMap<String, Vec<u8>>,
-    pub(super) placed: BTreeMap<String, Vec<u8>>,
     pub(super) writing: Option<Writing>,
     /// The run that the newest leader has found, and until when the task waits for it.
     pub(super) inherited: Option<Inherited>,
@@ -216,7 +215,6 @@ impl State {
             lease_ends: LEASE,
             given: vec![Delegations::new(bounds.rules); bounds.leaders],
             runs: BTreeMap::new(),
-            placed: BTreeMap::new(),
             writing: None,
             inherited: None,
             waits_until: Duration::ZERO,
@@ -260,28 +258,24 @@ impl State {
 
     pub(super) fn write(&mut self, entry: Entry) {
         let Entry { key, value: Some(value) } = entry else { panic!("a register") };
-        let registers = if key.starts_with("run/") { &mut self.runs } else { &mut self.placed };
-        registers.insert(key, value);
+        self.runs.insert(key, value);
     }
 
-    pub(super) fn newest(&self) -> Option<Entered> {
-        self.runs.values().next().map(|value| codec::decode_frame(value).unwrap())
+    pub(super) fn newest(&self) -> Option<JournalEntry> {
+        self.runs.values().next().map(|value| RUN.decode(value).unwrap())
     }
 
     pub(super) fn enter(&mut self, leader: usize, run: RunId, place: usize, boot: Option<u8>) {
         let (agent, epoch) = (member(place), epoch(leader));
-        let grace_ms = GRACE * 1000;
-        self.write(RUN.put(TASK, &Entered { epoch, run, agent, grace_ms, finished: false, interrupted: false }));
-        if let Some(boot) = boot {
-            self.write(RUN_PLACE.put(TASK, &Placed { run, boot: nonce(boot), outlives_ms: (LEASE + KEEP) * 1000 }));
-        }
+        let placed = boot.map(|boot| Placed { boot: nonce(boot), outlives_ms: (LEASE + KEEP) * 1000 });
+        self.write(RUN.put(TASK, &JournalEntry { placed, ..JournalEntry::new(epoch, run, agent, GRACE * 1000) }));
     }
 
     /// Notes that the newest run is over and that the leader knows it.
     pub(super) fn close(&mut self, it: AttemptId, how: &'static str) {
         self.over = Some((it, how));
         if let Some(entered) = self.newest().filter(|entered| entered.run == run(it.0)) {
-            self.write(RUN.put(TASK, &Entered { finished: true, ..entered }));
+            self.write(RUN.put(TASK, &JournalEntry { finished: true, ..entered }));
         }
     }
 

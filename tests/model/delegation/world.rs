@@ -57,7 +57,7 @@ impl World {
         (state.leader + 1 < self.bounds.leaders && state.now >= state.lease_ends).then_some(())?;
         state.leader += 1;
         (state.lease_ends, state.writing, state.local) = (state.now + LEASE, None, None);
-        let journal = Journal::read(&state.runs.clone().into_iter().chain(state.placed.clone()).collect());
+        let journal = Journal::read(&state.runs);
         // The new leader has heard of no leadership between the run's and its own.
         let over_for = |_| Duration::ZERO;
         let found = journal::unfinished(&journal, &Released::default(), &state.ended, epoch(state.leader), over_for);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_core::cluster::member::MemberState;
 use quorate_core::cluster::view::MemberChange;
 use quorate_core::coordinator::{Happened, Recap, Snapshot, TaskEvent};
-use quorate_core::records::{HISTORY, RUN, Values, history};
+use quorate_core::records::{RUN, Values, history};
 use quorate_core::rules::{Rule, Rules};
 use quorate_core::task::{RunId, TaskName, Trigger};
 use quorate_proto::message::Entry;
@@ -50,7 +50,9 @@ impl Told {
     }
 
     fn is_in_history(&self, task: &TaskName, run: RunId) -> bool {
-        let stored = HISTORY.get(&self.committed, task).map(|newest| history::read(task, newest, &self.committed));
+        let keys = history::REGISTERS.iter().map(|register| register.key(task));
+        let values = keys.filter_map(|key| self.committed.get(&key).map(|value| (key, value.clone()))).collect();
+        let stored = history::all(&values).remove(task);
         stored.is_some_and(|stored| stored.events.iter().any(|event| event.id == run))
     }
 

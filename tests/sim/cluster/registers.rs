@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use quorate_core::cluster::leadership::registers::Registers;
 use quorate_core::cluster::{Cluster, Durable};
-use quorate_core::journal::Entered;
+use quorate_core::records::RUN;
 use quorate_proto::message::{Put, VOTERS_KEY, Value, Voters, decode_voters};
-use quorate_proto::{Epoch, Stamp, codec};
+use quorate_proto::{Epoch, Stamp};
 
 use super::host::RunNumber;
 
@@ -34,7 +34,7 @@ pub(super) fn journal(registers: &Registers) -> BTreeMap<String, Vec<u8>> {
 pub(super) fn newest_runs(journal: &BTreeMap<String, Vec<u8>>) -> BTreeMap<usize, (Epoch, RunNumber)> {
     let read = |(key, value): (&String, &Vec<u8>)| {
         let task = task_of(key)?;
-        let entered: Entered = codec::decode_frame(value).ok()?;
+        let entered = RUN.decode(value)?;
         let run = u64::from_be_bytes(entered.run.into_bytes()[..8].try_into().ok()?);
         Some((task, (entered.epoch, run)))
     };

@@ -3,7 +3,7 @@
 //! deadline. It releases the lease of a dead agent when all its runs have ended.
 
 use quorate_core::cluster::Cluster;
-use quorate_core::journal::Entered;
+use quorate_core::journal::JournalEntry;
 use quorate_core::task::RunId;
 use quorate_proto::Epoch;
 use quorate_proto::message::Put;
@@ -117,7 +117,7 @@ impl World {
         let mut id = [0; 16];
         id[..8].copy_from_slice(&run.to_be_bytes());
         let id = RunId::from_bytes(id);
-        let entered = Entered { epoch: held.epoch, run: id, agent, grace_ms: GRACE / MS, finished, interrupted: false };
+        let entered = JournalEntry { finished, ..JournalEntry::new(held.epoch, id, agent, GRACE / MS) };
         let entry = quorate_core::records::RUN.put(&format!("t{}", held.task), &entered);
         let purpose = if finished { Purpose::Ended(run) } else { Purpose::Started(run) };
         let key = entry.key.clone();

@@ -34,6 +34,7 @@ fn event(run: u64, epoch: u64, (success, cut_short): (bool, Option<CutShort>)) -
         agent: None,
         exit_code: None,
         revision: None,
+        unknown: UnknownFields::default(),
         asked_by: None,
         resources: None,
         changed: None,

@@ -10,7 +10,8 @@ use quorate_proto::codec::{self, Wire};
 use quorate_proto::message::Entry;
 
 use super::run_details::{REGISTER_SIZE_MAX, short};
-use crate::records::{DRIFTED_RESOURCES, RESOURCE_COUNTS, RESOURCE_NAMES, Values};
+use super::{DRIFTED_RESOURCES, RESOURCE_COUNTS, RESOURCE_NAMES};
+use crate::records::Values;
 use crate::task::SavedHistory;
 use crate::task::drift::DriftState;
 use crate::task::report::RunEvent;
@@ -19,7 +20,7 @@ use crate::task::resource_changes::{ResourceChanges, Summary};
 /// The counts of one run.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
-pub struct StoredCounts {
+pub(super) struct StoredCounts {
     run: [u8; 8],
     summary: Summary,
     /// The length of the whole list.
@@ -29,7 +30,7 @@ pub struct StoredCounts {
 /// The resources of one run or drift check.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
-pub struct StoredResources {
+pub(super) struct StoredResources {
     run: [u8; 8],
     resources: ResourceChanges,
 }

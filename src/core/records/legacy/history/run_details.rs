@@ -1,4 +1,4 @@
-//! Additional data about the runs of a task: changed inputs, executors, and the inputs of the newest run. Each has its
+//! Additional data about the runs of a task: changed inputs, executors, and revisions. Each has its
 //! own register, so that older agents can still read the events.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -8,10 +8,11 @@ use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::message::Entry;
 use quorate_proto::{MemberId, codec};
 
-use crate::records::{INPUT_CHANGES, RUN_EXECUTORS, RUN_REVISIONS, Values};
+use super::{INPUT_CHANGES, RUN_EXECUTORS, RUN_REVISIONS};
+use crate::records::Values;
 use crate::revision::RevisionId;
 use crate::task::report::RunEvent;
-use crate::task::{ChangedKind, InputChange, InputChanges, InputHashes, RunId, SavedHistory};
+use crate::task::{ChangedKind, InputChange, InputChanges, RunId, SavedHistory};
 
 /// The largest size of one of these registers in bytes, before encryption. The newest runs come first.
 pub(super) const REGISTER_SIZE_MAX: usize = 1536;
@@ -19,7 +20,7 @@ pub(super) const REGISTER_SIZE_MAX: usize = 1536;
 /// The changed inputs of one run.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
-pub struct StoredChanges {
+pub(super) struct StoredChanges {
     run: RunId,
     /// Number of the kind in [`ChangedKind::ALL`], name, added, removed, changed.
     names: Vec<(u8, String, u32, u32, u32)>,
@@ -73,7 +74,7 @@ pub(super) fn add_changes(task: &str, events: &mut VecDeque<RunEvent>, values: &
 /// The executors of runs, and the exit codes of their last processes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
-pub struct StoredExecutors {
+pub(super) struct StoredExecutors {
     agents: Vec<MemberId>,
     /// The beginning of the run's id, the index of its agent in `agents`, and its exit code.
     pub(super) runs: Vec<([u8; 8], u8, Option<i32>)>,
@@ -121,7 +122,7 @@ pub(super) fn add_executors(task: &str, events: &mut VecDeque<RunEvent>, values:
 /// The revision of each of the newest runs, by the beginning of the run's id.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
-pub struct StoredRevisions(Vec<([u8; 8], RevisionId)>);
+pub(super) struct StoredRevisions(Vec<([u8; 8], RevisionId)>);
 
 impl StoredRevisions {
     /// `None`: the newest run has no revision, so nothing is new.
@@ -137,38 +138,5 @@ pub(super) fn add_revisions(task: &str, events: &mut VecDeque<RunEvent>, values:
     let by_run: BTreeMap<[u8; 8], RevisionId> = all.into_iter().collect();
     for event in events {
         event.revision = by_run.get(&short(event.id)).copied();
-    }
-}
-
-/// A kind and a name, with the hashes of the inputs.
-type NamedHashes = (u8, String, Vec<(u32, u32)>);
-
-/// [`InputHashes`]: index of the kind in [`ChangedKind::ALL`], name, hashes. `None`: there were too many.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-#[bincode(crate = "quorate_proto::bincode_derive")]
-pub struct StoredInputHashes(Option<Vec<NamedHashes>>);
-
-impl From<&InputHashes> for StoredInputHashes {
-    fn from(run_inputs: &InputHashes) -> Self {
-        let number = |kind: ChangedKind| ChangedKind::ALL.iter().position(|known| *known == kind);
-        let stored = run_inputs.things.iter().flatten().filter_map(|((kind, name), of)| {
-            let of = of.iter().map(|(which, what)| (*which, *what)).collect();
-            Some((u8::try_from(number(*kind)?).ok()?, name.clone(), of))
-        });
-        let stored = Self(run_inputs.things.is_some().then(|| stored.collect()));
-        let fits = codec::encode(&stored).is_ok_and(|bytes| bytes.len() <= REGISTER_SIZE_MAX);
-        if fits { stored } else { Self(None) }
-    }
-}
-
-impl StoredInputHashes {
-    pub(super) fn read(self) -> InputHashes {
-        let things = self.0.map(|all| {
-            let things = all.into_iter().filter_map(|(kind, name, of)| {
-                Some(((*ChangedKind::ALL.get(usize::from(kind))?, name), of.into_iter().collect()))
-            });
-            things.collect()
-        });
-        InputHashes { things }
     }
 }

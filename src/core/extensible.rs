@@ -6,7 +6,7 @@
 //! 2. The record has `#[serde(flatten)] unknown: UnknownFields`, and so has each nested object that may gain fields.
 //! 3. Code changes the value that it has read. It does not build a new one, which would drop the unknown fields.
 //!
-//! A field that an older leader must not ignore also needs a [`Feature`](crate::cluster::Feature).
+//! A field that an older leader must not ignore also needs a `Feature` of the cluster version.
 
 use std::collections::BTreeMap;
 
@@ -61,10 +61,9 @@ pub mod time {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::{Deserialize, Serialize, UnknownFields, is_default};
-    use crate::records::Record;
 
     #[derive(Debug, Serialize, Deserialize)]
     struct Sample {
@@ -76,15 +75,13 @@ mod tests {
         unknown: UnknownFields,
     }
 
-    const SAMPLE: Record<Sample> = Record::json("sample/", 7);
-
     #[test]
     fn a_changed_record_keeps_the_fields_of_a_later_release() {
         let mut stored = json!({"hash": "AQI=", "later": {"list": [u64::MAX, -1, null, "text"]}});
-        let mut sample = SAMPLE.decode(stored.to_string().as_bytes()).unwrap();
+        let mut sample: Sample = serde_json::from_str(&stored.to_string()).unwrap();
         assert_eq!((sample.hash, sample.count), ([1, 2], 0));
         sample.count = 3;
         stored["count"] = json!(3);
-        assert_eq!(serde_json::from_slice::<Value>(&SAMPLE.put("a", &sample).value.unwrap()).unwrap(), stored);
+        assert_eq!(serde_json::to_value(sample).unwrap(), stored);
     }
 }

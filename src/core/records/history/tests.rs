@@ -1,0 +1,158 @@
+//! Tests of the stored history, and of its migration.
+
+use std::collections::BTreeSet;
+
+use chrono::{DateTime, Local};
+use quorate_proto::MemberId;
+use quorate_proto::message::INLINE_MAX;
+
+use super::*;
+use crate::extensible::UnknownFields;
+use crate::task::drift::{DriftFound, DriftState};
+use crate::task::report::CutShort;
+use crate::task::resource_changes::{Action, ResourceChange, ResourceChanges};
+use crate::task::{ChangedKind, InputHashes, RunId};
+
+/// A leader with one task, and the registers.
+#[derive(Default)]
+struct Leader {
+    kept: SavedHistory,
+    written: Written,
+    values: Values,
+}
+
+impl Leader {
+    fn add(&mut self, event: RunEvent) {
+        self.kept.count += 1;
+        self.kept.events.push_front(event);
+        self.kept.events.truncate(EVENTS_MAX);
+    }
+
+    fn write(&mut self, number: u8) {
+        let version = ClusterVersion { number, ..ClusterVersion::default() };
+        for Entry { key, value } in entries("t", &self.kept, &mut self.written, &version) {
+            assert!(REGISTERS.iter().any(|register| register.has(&key)), "readers would not find {key}");
+            match value {
+                Some(value) => self.values.insert(key, value),
+                None => self.values.remove(&key),
+            };
+        }
+    }
+
+    fn successor(&self) -> Self {
+        let (mut histories, written) = read(&self.values, &mut Undecodable::new());
+        Self { kept: histories.remove("t").unwrap(), written: written["t"], values: self.values.clone() }
+    }
+}
+
+#[test]
+fn a_history_is_read_back_however_many_events_a_write_has() {
+    for period in [1, 3, 8, 19] {
+        let mut leader = Leader::default();
+        for n in 1..=120 {
+            leader.add(event(n));
+            (leader.kept.last_success, leader.kept.applied) = (Some([7; 32]), Some(BTreeSet::from([n])));
+            if n % period == 0 {
+                leader.write(7);
+                assert_eq!(leader.successor().kept, leader.kept, "period {period}, after {n}");
+            }
+        }
+    }
+}
+
+#[test]
+fn the_first_write_of_version_7_keeps_everything_and_deletes_the_old_registers() {
+    for (version, count) in [(1, 9), (1, 45), (5, 31), (6, 16), (6, 130)] {
+        let mut leader = Leader::default();
+        let found = DriftFound { since: at(1), run: event(7).id, text: "x".to_owned(), resources: Some(created(3)) };
+        leader.kept.drift = Some(DriftState { checked: at(1), found: Some(found), error: None });
+        for n in 1..=count {
+            leader.add(RunEvent { resources: Some(created(2)), ..event(n) });
+            leader.write(version);
+        }
+        let mut upgraded = leader.successor();
+        assert_eq!((upgraded.kept.events.len(), &upgraded.kept.drift), (leader.kept.events.len(), &leader.kept.drift));
+        upgraded.write(7);
+        assert_eq!(upgraded.values.keys().collect::<Vec<_>>(), ["events/t", "history/t"]);
+        assert_eq!(upgraded.successor().kept, upgraded.kept);
+        // The version in force falls while older agents are a majority.
+        upgraded.write(version);
+        assert_eq!(upgraded.successor().kept, upgraded.kept);
+    }
+}
+
+#[test]
+fn the_fields_of_a_later_release_outlive_many_writes() {
+    let later: UnknownFields = serde_json::from_str(r#"{"later": [1]}"#).unwrap();
+    let mut leader = Leader::default();
+    leader.kept.unknown = later.clone();
+    leader.add(RunEvent { unknown: later.clone(), ..event(1) });
+    for n in 2..20 {
+        leader.add(event(n));
+        leader.write(7);
+        leader = leader.successor();
+    }
+    assert_eq!((&leader.kept.unknown, &leader.kept.events[18].unknown), (&later, &later));
+}
+
+#[test]
+fn the_newest_events_fit_into_their_register_and_old_ones_keep_their_counts() {
+    let mut leader = Leader::default();
+    for n in 1..=60 {
+        leader.add(RunEvent { resources: Some(created(10)), ..event(n) });
+        leader.write(7);
+        assert!(leader.values["history/t"].len() + quorate_proto::at_rest::OVERHEAD <= INLINE_MAX);
+    }
+    let events = leader.successor().kept.events;
+    assert_eq!(events[20].resources, Some(created(10)));
+    assert_eq!(events[59].resources.as_deref(), Some(&Arc::unwrap_or_clone(created(10)).naming(0)));
+}
+
+#[test]
+fn inputs_of_the_newest_run_are_kept_up_to_a_limit() {
+    let run_inputs = |names: u32| {
+        let things = (0..names).map(|n| ((ChangedKind::Key, format!("key-{n}")), BTreeMap::from([(0, n)])));
+        Some(Arc::new(InputHashes { things: Some(things.collect()) }))
+    };
+    let stored = |names| {
+        let mut leader = Leader::default();
+        leader.kept.run_inputs = run_inputs(names);
+        leader.write(7);
+        leader.successor().kept.run_inputs
+    };
+    assert_eq!(stored(20), run_inputs(20));
+    assert_eq!(stored(1000).unwrap().things, None);
+}
+
+fn at(micros: i64) -> DateTime<Local> {
+    DateTime::from_timestamp_micros(micros).unwrap().into()
+}
+
+fn created(count: u64) -> Arc<ResourceChanges> {
+    let created = (0..count).map(|n| ResourceChange::new(Action::Create, &format!("module.t.rule.web[{n}]")));
+    Arc::new(ResourceChanges::of(created.collect()))
+}
+
+pub(in crate::records) fn event(n: u64) -> RunEvent {
+    RunEvent {
+        id: RunId::from_u128(u128::from(n) << 64),
+        success: !n.is_multiple_of(3),
+        start_time: at(1_000_000 + i64::try_from(n).unwrap()),
+        end_time: at(2_000_000),
+        error: n.is_multiple_of(3).then(|| format!("error {n}")),
+        epoch: n,
+        trigger: "schedule".to_owned(),
+        asked_by: n.is_multiple_of(7).then(|| format!("token {n} at 127.0.0.1:7 through a1 by way of x")),
+        resources: None,
+        changed: None,
+        cut_short: (n % 6 == 3).then_some(match n % 4 {
+            1 => CutShort::Cancelled,
+            _ if n.is_multiple_of(5) => CutShort::Interrupted,
+            _ => CutShort::TimedOut,
+        }),
+        agent: Some(MemberId::new(format!("agent-{}", n % 5)).unwrap()),
+        exit_code: Some(i32::try_from(n % 256).unwrap()),
+        revision: None,
+        unknown: UnknownFields::default(),
+    }
+}

@@ -1,0 +1,42 @@
+//! The stored names and hashes of the inputs of a task's newest run.
+
+use quorate_proto::bincode_derive::{Decode, Encode};
+use quorate_proto::codec;
+
+use crate::task::{ChangedKind, InputHashes};
+
+/// The largest size in bytes, before encryption. It fits into a register.
+const SIZE_MAX: usize = 1536;
+
+/// A kind and a name, with the hashes of the inputs.
+type NamedHashes = (u8, String, Vec<(u32, u32)>);
+
+/// [`InputHashes`]: index of the kind in [`ChangedKind::ALL`], name, hashes. `None`: there were too many.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+pub struct StoredInputHashes(Option<Vec<NamedHashes>>);
+
+impl From<&InputHashes> for StoredInputHashes {
+    fn from(run_inputs: &InputHashes) -> Self {
+        let number = |kind: ChangedKind| ChangedKind::ALL.iter().position(|known| *known == kind);
+        let stored = run_inputs.things.iter().flatten().filter_map(|((kind, name), of)| {
+            let of = of.iter().map(|(which, what)| (*which, *what)).collect();
+            Some((u8::try_from(number(*kind)?).ok()?, name.clone(), of))
+        });
+        let stored = Self(run_inputs.things.is_some().then(|| stored.collect()));
+        let fits = codec::encode(&stored).is_ok_and(|bytes| bytes.len() <= SIZE_MAX);
+        if fits { stored } else { Self(None) }
+    }
+}
+
+impl StoredInputHashes {
+    pub(super) fn read(self) -> InputHashes {
+        let things = self.0.map(|all| {
+            let things = all.into_iter().filter_map(|(kind, name, of)| {
+                Some(((*ChangedKind::ALL.get(usize::from(kind))?, name), of.into_iter().collect()))
+            });
+            things.collect()
+        });
+        InputHashes { things }
+    }
+}

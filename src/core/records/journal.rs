@@ -1,0 +1,84 @@
+//! Reads and writes the journal of runs.
+
+use quorate_proto::message::Entry;
+
+use super::{RUN, RUN_INPUTS, Undecodable, Values, legacy};
+use crate::cluster::{ClusterVersion, Feature};
+use crate::journal::{Journal, JournalEntry};
+
+/// The journal among these values.
+pub fn read(values: &Values, undecodable: &mut Undecodable) -> Journal {
+    let mut journal = Journal(RUN.decode_all(values, undecodable));
+    legacy::journal::complete(&mut journal, values, undecodable);
+    for (task, inputs) in RUN_INPUTS.decode_all(values, undecodable) {
+        if let Some(entry) = journal.0.get_mut(&task).filter(|entry| entry.run == inputs.run) {
+            entry.inputs = Some(inputs);
+        }
+    }
+    journal
+}
+
+/// The writes of an entry.
+pub fn entries(task: &str, entry: &JournalEntry, version: &ClusterVersion) -> Vec<Entry> {
+    if !version.allows(Feature::ExtensibleRecords) {
+        return legacy::journal::entries(task, entry);
+    }
+    let inputs = entry.inputs.as_ref().map(|inputs| RUN_INPUTS.put(task, inputs));
+    [RUN.put(task, entry)].into_iter().chain(inputs).collect()
+}
+
+/// Marks the run in a value of `run/<task>` as interrupted, in the form that the value has. `None`: the run has ended.
+pub fn interrupt(value: &[u8]) -> Option<Vec<u8>> {
+    let entry = RUN.decode(value).filter(|entry| !entry.finished)?.ended(true);
+    let is_legacy = legacy::journal::decode(value).is_some();
+    if is_legacy { legacy::journal::fence("", &entry).value } else { RUN.put("", &entry).value }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::{BootNonce, Epoch, MemberId};
+
+    use super::*;
+    use crate::journal::{Begun, Placed, RunInputs};
+    use crate::task::RunId;
+
+    /// The binary form of this epoch is the first byte of a JSON object.
+    fn local(run: u128) -> JournalEntry {
+        JournalEntry::new(Epoch(b'{'.into()), RunId::from_u128(run), MemberId::new("a1").unwrap(), 10)
+    }
+
+    fn delegated(run: u128) -> JournalEntry {
+        JournalEntry {
+            placed: Some(Placed { boot: BootNonce([3; 16]), outlives_ms: 9 }),
+            begun: Some(Begun { trigger: "schedule".to_owned(), at: 5, only_looks: false }),
+            inputs: Some(RunInputs::new(RunId::from_u128(run), 2, [7; 32])),
+            ..local(run)
+        }
+    }
+
+    fn written(entry: &JournalEntry, number: u8) -> Values {
+        let entries = entries("t", entry, &ClusterVersion { number, ..ClusterVersion::default() });
+        entries.into_iter().map(|it| (it.key, it.value.unwrap())).collect()
+    }
+
+    #[test]
+    fn an_entry_replaces_the_one_before_in_every_form() {
+        for (before, after) in [(6, 6), (6, 7), (7, 6), (7, 7)] {
+            for entry in [delegated(1).ended(true), delegated(2), local(2)] {
+                let mut values = written(&delegated(1), before);
+                values.extend(written(&entry, after));
+                assert_eq!(Journal::read(&values).0["t"], entry, "from version {before} to {after}");
+            }
+        }
+    }
+
+    #[test]
+    fn an_interrupted_entry_keeps_its_form_and_the_fields_of_a_later_release() {
+        let entry = JournalEntry { unknown: serde_json::from_str(r#"{"later": 1}"#).unwrap(), ..delegated(1) };
+        assert!(written(&entry, 7)["run/t"].ends_with(br#""later":1}"#));
+        for version in [6, 7] {
+            let expected = written(&entry.clone().ended(true), version).remove("run/t");
+            assert_eq!(interrupt(&written(&entry, version)["run/t"]), expected);
+        }
+    }
+}

@@ -1,0 +1,516 @@
+//! The events of a task in up to eleven registers, and its drift in two.
+//!
+//! `history/<task>` has the newest events, at most [`EVENTS_PER_BLOCK`], and is written after every run. Older events
+//! are in blocks of [`EVENTS_PER_BLOCK`] each, `history-<n>/<task>`, which are written once; the oldest block is
+//! replaced by the next one. All fit into their registers, so a run costs one write. Each detail of the runs has another
+//! register.
+//!
+//! Agents of cluster version 1 know neither blocks nor other outcomes than success and failure. For them the newest
+//! register has at most [`FIRST_RECENT`] events, `history-old/<task>` all older ones, and `outcomes/<task>` the rest.
+
+mod resources;
+mod run_details;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use chrono::{DateTime, Local, TimeZone};
+use quorate_proto::MemberId;
+use quorate_proto::bincode_derive::{Decode, Encode};
+use quorate_proto::message::Entry;
+use serde::{Deserialize, Serialize};
+
+use self::resources::{StoredCounts, StoredResources};
+use self::run_details::{StoredChanges, StoredExecutors, StoredRevisions};
+use self::run_details::{add_changes, add_executors, add_revisions, changed_entry};
+use crate::cluster::{ClusterVersion, Feature};
+use crate::extensible::UnknownFields;
+use crate::records::{Owner, Record, Register, TerraformRuns, Undecodable, Values};
+use crate::task::drift::{DriftFound, DriftState};
+use crate::task::report::{CutShort, EVENTS_MAX, RunEvent};
+use crate::task::{RunId, SavedHistory};
+
+const HISTORY: Record<Newest> = Record::binary("history/", 1);
+const HISTORY_BLOCKS: [Record<Block>; 3] = [
+    Record::binary("history-0/", 5).owned_by(Owner::Task),
+    Record::binary("history-1/", 5).owned_by(Owner::Task),
+    Record::binary("history-2/", 5).owned_by(Owner::Task),
+];
+const HISTORY_OLD: Record<Vec<Stored>> = Record::binary("history-old/", 1).owned_by(Owner::Task);
+const OUTCOMES: Record<Outcomes> = Record::binary("outcomes/", 6).owned_by(Owner::Task);
+const INPUT_CHANGES: Record<Vec<StoredChanges>> = Record::binary("changed/", 5).owned_by(Owner::Task);
+const RUN_EXECUTORS: Record<StoredExecutors> = Record::binary("made/", 5).owned_by(Owner::Task);
+const RUN_REVISIONS: Record<StoredRevisions> = Record::binary("run-revisions/", 6).owned_by(Owner::Task);
+const RESOURCE_COUNTS: Record<Vec<StoredCounts>> = Record::binary("counts/", 6).owned_by(Owner::Task);
+const RESOURCE_NAMES: Record<Vec<StoredResources>> = Record::binary("resources/", 6).owned_by(Owner::Task);
+const DRIFT: Record<StoredDrift> = Record::json("drift/", 5).owned_by(Owner::Task);
+const DRIFTED_RESOURCES: Record<StoredResources> = Record::binary("drifted/", 6).owned_by(Owner::Task);
+const TERRAFORM_RUNS: Record<Vec<TerraformRun>> = Record::binary("terraform-runs/", 6);
+
+/// An event, its agent and its exit code.
+type TerraformRun = (Stored, Option<MemberId>, Option<i32>);
+
+/// The registers that [`read`] needs beside `history/<task>`.
+pub(in crate::records) const REGISTERS: &[Register] = &[
+    HISTORY_BLOCKS[0].register,
+    HISTORY_BLOCKS[1].register,
+    HISTORY_BLOCKS[2].register,
+    HISTORY_OLD.register,
+    OUTCOMES.register,
+    INPUT_CHANGES.register,
+    RUN_EXECUTORS.register,
+    RUN_REVISIONS.register,
+    RESOURCE_COUNTS.register,
+    RESOURCE_NAMES.register,
+    DRIFT.register,
+    DRIFTED_RESOURCES.register,
+];
+/// The separator between the trigger of a run and the person who requested it. Agents that do not know it show both as
+/// one text.
+const REQUESTER_SEPARATOR: &str = " by ";
+/// The largest number of events in the newest register, and the number in a block.
+const EVENTS_PER_BLOCK: u64 = 30;
+/// The largest number of events in the newest register under cluster version 1.
+const FIRST_RECENT: u64 = 10;
+/// The number of stored blocks.
+const BLOCKS: u64 = HISTORY_BLOCKS.len() as u64;
+
+/// The newest register.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+struct Newest {
+    count: u64,
+    last_success: Option<[u8; 32]>,
+    events: Vec<Stored>,
+}
+
+/// A block of older events: the `number`th of the task.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+struct Block {
+    number: u64,
+    events: Vec<Stored>,
+}
+
+/// An event; times are microseconds since 1970 in UTC.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+struct Stored {
+    id: RunId,
+    outcome: StoredOutcome,
+    start: i64,
+    end: i64,
+    epoch: u64,
+    trigger: String,
+    error: Option<String>,
+}
+
+/// The outcome. In older versions this was `false` or `true`, with the same bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+enum StoredOutcome {
+    Failure,
+    Success,
+    Cancelled,
+    TimedOut,
+    /// Its plan waits for a person.
+    Planned,
+    /// Its agent died or lost its authority.
+    Interrupted,
+}
+
+impl From<&RunEvent> for Stored {
+    fn from(event: &RunEvent) -> Self {
+        Self {
+            id: event.id,
+            outcome: match (event.success, event.cut_short) {
+                (true, Some(CutShort::Planned)) => StoredOutcome::Planned,
+                (true, _) => StoredOutcome::Success,
+                (false, None | Some(CutShort::Planned)) => StoredOutcome::Failure,
+                (false, Some(CutShort::Cancelled)) => StoredOutcome::Cancelled,
+                (false, Some(CutShort::TimedOut)) => StoredOutcome::TimedOut,
+                (false, Some(CutShort::Interrupted)) => StoredOutcome::Interrupted,
+            },
+            start: event.start_time.timestamp_micros(),
+            end: event.end_time.timestamp_micros(),
+            epoch: event.epoch,
+            trigger: match &event.asked_by {
+                None => event.trigger.clone(),
+                Some(by) => format!("{}{REQUESTER_SEPARATOR}{by}", event.trigger),
+            },
+            error: event.error.clone(),
+        }
+    }
+}
+
+impl From<Stored> for RunEvent {
+    fn from(stored: Stored) -> Self {
+        let (trigger, asked_by) = match stored.trigger.split_once(REQUESTER_SEPARATOR) {
+            None => (stored.trigger, None),
+            Some((trigger, by)) => (trigger.to_owned(), Some(by.to_owned())),
+        };
+        Self {
+            id: stored.id,
+            success: matches!(stored.outcome, StoredOutcome::Success | StoredOutcome::Planned),
+            start_time: at(stored.start),
+            end_time: at(stored.end),
+            error: stored.error,
+            epoch: stored.epoch,
+            trigger,
+            cut_short: match stored.outcome {
+                StoredOutcome::Failure | StoredOutcome::Success => None,
+                StoredOutcome::Cancelled => Some(CutShort::Cancelled),
+                StoredOutcome::TimedOut => Some(CutShort::TimedOut),
+                StoredOutcome::Planned => Some(CutShort::Planned),
+                StoredOutcome::Interrupted => Some(CutShort::Interrupted),
+            },
+            asked_by,
+            resources: None,
+            changed: None,
+            agent: None,
+            exit_code: None,
+            revision: None,
+            unknown: UnknownFields::default(),
+        }
+    }
+}
+
+fn at(micros: i64) -> DateTime<Local> {
+    Local.timestamp_micros(micros).single().unwrap_or_default()
+}
+
+fn block(number: u64) -> &'static Record<Block> {
+    &HISTORY_BLOCKS[usize::try_from(number % BLOCKS).unwrap_or_default()]
+}
+
+/// The registers to write for a changed history with at least one event. `stored`: the number of events at the last write.
+/// The number of events in the newest register depends only on the total number of events, so a new leader starts a block
+/// at the same event.
+pub(in crate::records) fn entries(
+    task: &str,
+    kept: &SavedHistory,
+    stored: u64,
+    version: &ClusterVersion,
+) -> Vec<Entry> {
+    let form = if version.allows(Feature::HistoryBlocks) { events_in_blocks } else { events_of_version_1 };
+    let mut entries = form(task, kept, stored);
+    entries.extend(changed_entry(task, kept));
+    entries.extend(resources::entries(task, kept));
+    let executors = StoredExecutors::of(&kept.events);
+    if !executors.runs.is_empty() {
+        entries.push(RUN_EXECUTORS.put(task, &executors));
+    }
+    entries.extend(StoredRevisions::of(&kept.events).map(|revisions| RUN_REVISIONS.put(task, &revisions)));
+    entries.extend(kept.drift.as_ref().map(|drift| DRIFT.put(task, &drift.into())));
+    entries
+}
+
+fn events_in_blocks(task: &str, kept: &SavedHistory, stored: u64) -> Vec<Entry> {
+    let in_blocks = (kept.count - 1) / EVENTS_PER_BLOCK * EVENTS_PER_BLOCK;
+    let recent = usize::try_from(kept.count - in_blocks).unwrap_or(1);
+    let events = |skip, take| kept.events.iter().skip(skip).take(take).map(Stored::from).collect::<Vec<_>>();
+    let newest = Newest { count: kept.count, last_success: kept.last_success, events: events(0, recent) };
+    let mut entries = vec![HISTORY.put(task, &newest)];
+    let size = usize::try_from(EVENTS_PER_BLOCK).unwrap_or(usize::MAX);
+    let unwritten =
+        (0..in_blocks / EVENTS_PER_BLOCK).rev().take_while(|number| stored <= (number + 1) * EVENTS_PER_BLOCK);
+    for (number, skip) in unwritten.zip((recent..kept.events.len()).step_by(size)).take(HISTORY_BLOCKS.len()) {
+        entries.push(block(number).put(task, &Block { number, events: events(skip, size) }));
+    }
+    entries
+}
+
+fn events_of_version_1(task: &str, kept: &SavedHistory, stored: u64) -> Vec<Entry> {
+    let older = (kept.count - 1) / FIRST_RECENT * FIRST_RECENT;
+    let (mut events, mut outcomes) = (Vec::new(), Vec::new());
+    for event in &kept.events {
+        let whole = Stored::from(event);
+        let outcome = if event.success { StoredOutcome::Success } else { StoredOutcome::Failure };
+        outcomes.extend((outcome != whole.outcome).then_some((whole.id, whole.outcome)));
+        events.push(Stored { outcome, ..whole });
+    }
+    let old = events.split_off(usize::try_from(kept.count - older).unwrap_or(1).min(events.len()));
+    let mut entries = vec![HISTORY.put(task, &Newest { count: kept.count, last_success: kept.last_success, events })];
+    entries.extend((stored <= older && !old.is_empty()).then(|| HISTORY_OLD.put(task, &old)));
+    entries.extend((!outcomes.is_empty()).then(|| OUTCOMES.put(task, &Outcomes(outcomes))));
+    entries
+}
+
+/// The runs whose outcome is neither success nor failure.
+#[derive(Debug, Default, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+struct Outcomes(Vec<(RunId, StoredOutcome)>);
+
+/// The result of the newest drift check in the form that all versions read. Times are microseconds since 1970.
+#[derive(Debug, Serialize, Deserialize)]
+struct StoredDrift {
+    checked: i64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    found: Option<StoredFound>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct StoredFound {
+    since: i64,
+    run: RunId,
+    text: String,
+}
+
+impl From<&DriftState> for StoredDrift {
+    fn from(state: &DriftState) -> Self {
+        let micros = |at: DateTime<Local>| at.timestamp_micros();
+        let found = state.found.as_ref().map(|found| StoredFound {
+            since: micros(found.since),
+            run: found.run,
+            text: found.text.clone(),
+        });
+        Self { checked: micros(state.checked), found, error: state.error.clone() }
+    }
+}
+
+impl From<StoredDrift> for DriftState {
+    fn from(stored: StoredDrift) -> Self {
+        let found = stored.found.map(|found| DriftFound {
+            since: at(found.since),
+            run: found.run,
+            text: found.text,
+            resources: None,
+        });
+        Self { checked: at(stored.checked), found, error: stored.error }
+    }
+}
+
+/// Combines the registers of a task. Unreadable parts are left out.
+pub(in crate::records) fn read(task: &str, newest: &[u8], values: &Values) -> Option<SavedHistory> {
+    let newest = HISTORY.decode(newest)?;
+    let (mut events, old) = (newest.events, HISTORY_OLD.get(values, task).unwrap_or_default());
+    let last = newest.count.saturating_sub(1) / EVENTS_PER_BLOCK;
+    // In the form of version 1, the newest events may not reach back to the last block.
+    let has_gap = !old.is_empty() && (events.len() as u64) < newest.count - last * EVENTS_PER_BLOCK;
+    for number in (last.saturating_sub(BLOCKS)..last).rev().filter(|_| !has_gap) {
+        let Some(block) = block(number).get(values, task).filter(|block| block.number == number) else { break };
+        events.extend(block.events);
+    }
+    let known_ids: BTreeSet<RunId> = events.iter().map(|event| event.id).collect();
+    events.extend(old.into_iter().filter(|event| !known_ids.contains(&event.id)));
+    let outcomes: BTreeMap<_, _> = OUTCOMES.get(values, task).unwrap_or_default().0.into_iter().collect();
+    let whole = |event: Stored| Stored { outcome: outcomes.get(&event.id).copied().unwrap_or(event.outcome), ..event };
+    let mut events: VecDeque<RunEvent> = events.into_iter().take(EVENTS_MAX).map(whole).map(RunEvent::from).collect();
+    add_changes(task, &mut events, values);
+    resources::add_to_events(task, &mut events, values);
+    add_executors(task, &mut events, values);
+    add_revisions(task, &mut events, values);
+    let drift = DRIFT.get(values, task).map(|stored| resources::add_to_drift(task, stored.into(), values));
+    Some(SavedHistory {
+        count: newest.count,
+        events,
+        last_success: newest.last_success,
+        drift,
+        ..SavedHistory::default()
+    })
+}
+
+/// Finds the values of [`REGISTERS`] that cannot be decoded.
+pub(in crate::records) fn check(values: &Values, undecodable: &mut Undecodable) {
+    for block in &HISTORY_BLOCKS {
+        block.decode_all(values, undecodable);
+    }
+    HISTORY_OLD.decode_all(values, undecodable);
+    OUTCOMES.decode_all(values, undecodable);
+    INPUT_CHANGES.decode_all(values, undecodable);
+    RUN_EXECUTORS.decode_all(values, undecodable);
+    RUN_REVISIONS.decode_all(values, undecodable);
+    RESOURCE_COUNTS.decode_all(values, undecodable);
+    RESOURCE_NAMES.decode_all(values, undecodable);
+    DRIFT.decode_all(values, undecodable);
+    DRIFTED_RESOURCES.decode_all(values, undecodable);
+}
+
+pub(in crate::records) fn terraform_runs_entry(task: &str, runs: &TerraformRuns) -> Entry {
+    TERRAFORM_RUNS.put(task, &runs.events().map(|event| (Stored::from(&event), event.agent, event.exit_code)).collect())
+}
+
+pub(in crate::records) fn decode_terraform_runs(bytes: &[u8]) -> Option<TerraformRuns> {
+    let event = |(stored, agent, exit_code): TerraformRun| RunEvent { agent, exit_code, ..stored.into() };
+    Some(TerraformRuns(TERRAFORM_RUNS.decode(bytes)?.into_iter().map(event).collect()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use quorate_proto::codec;
+    use quorate_proto::message::INLINE_MAX;
+
+    use super::*;
+    use crate::records::history::all;
+    use crate::records::history::tests::event;
+    use crate::task::{ChangedKind, InputChange, InputChanges};
+
+    /// The writes for one more event.
+    fn entries(task: &str, kept: &SavedHistory) -> Vec<Entry> {
+        super::entries(task, kept, kept.count - 1, &ClusterVersion::default())
+    }
+
+    fn read(task: &str, newest: &[u8], others: &Values) -> SavedHistory {
+        super::read(task, newest, others).unwrap()
+    }
+
+    #[test]
+    fn a_write_of_several_events_does_not_skip_a_block() {
+        let (mut kept, mut values) = (SavedHistory::default(), Values::new());
+        for n in 1..=70 {
+            kept.count = n;
+            kept.events.push_front(event(n));
+            if n % 7 == 0 {
+                values.extend(
+                    super::entries("t", &kept, n - 7, &ClusterVersion::default())
+                        .into_iter()
+                        .map(|it| (it.key, it.value.unwrap())),
+                );
+            }
+        }
+        assert_eq!(all(&values)["t"].events, kept.events);
+    }
+
+    #[test]
+    fn no_event_or_outcome_is_lost_whenever_the_form_changes() {
+        for period in [7, 13, 25, 41, 200] {
+            let (mut kept, mut values) = (SavedHistory::default(), Values::new());
+            for n in 1..=130 {
+                kept.count = n;
+                kept.events.push_front(event(n));
+                kept.events.truncate(EVENTS_MAX);
+                let number = if (n / period).is_multiple_of(2) { 1 } else { 5 };
+                let stored = if n.is_multiple_of(period) { 0 } else { n - 1 };
+                let written = super::entries("t", &kept, stored, &ClusterVersion { number, ..Default::default() });
+                values.extend(written.into_iter().map(|it| (it.key, it.value.unwrap())));
+                let read = all(&values).remove("t").unwrap().events;
+                assert!(read.iter().take(91).eq(kept.events.iter().take(91)), "period {period}, after {n}");
+                if number == 1 {
+                    // The first release reads these two registers, and an outcome as a boolean.
+                    let old = HISTORY_OLD.get(&values, "t").unwrap_or_default();
+                    let first = [HISTORY.get(&values, "t").unwrap().events, old].concat();
+                    assert!(first.iter().all(|it| codec::encode(&it.outcome).unwrap()[0] < 2));
+                    let ids = first.iter().take(91).map(|it| it.id);
+                    assert!(ids.eq(kept.events.iter().take(91).map(|it| it.id)), "after {n}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn every_count_of_events_is_read_back_as_it_was_kept() {
+        let (mut kept, mut newest, mut others) = (SavedHistory::default(), Vec::new(), BTreeMap::new());
+        for n in 1..400 {
+            kept.count = n;
+            kept.events.push_front(event(n));
+            kept.events.truncate(EVENTS_MAX);
+            kept.last_success = Some([u8::try_from(n % 251).unwrap(); 32]);
+            for entry in entries("t", &kept) {
+                let value = entry.value.unwrap();
+                match entry.key.as_str() {
+                    "history/t" => newest = value,
+                    key => drop(others.insert(key.to_owned(), value)),
+                }
+            }
+            let back = read("t", &newest, &others);
+            assert!(back.events.iter().eq(kept.events.iter().take(back.events.len())), "after {n}");
+            assert_eq!((back.count, back.last_success), (kept.count, kept.last_success));
+            assert!(back.events.len() >= kept.events.len().min(91), "after {n}: {}", back.events.len());
+        }
+        assert_eq!(others.len(), 4, "three blocks, and who made them");
+        let forgotten: Vec<String> =
+            crate::records::forget(crate::records::Owner::Task, "t").into_iter().map(|entry| entry.key).collect();
+        assert!(others.keys().all(|key| forgotten.contains(key)), "{forgotten:?}");
+    }
+
+    #[test]
+    fn a_history_in_the_format_before_blocks_is_read() {
+        let old: Vec<Stored> = (1..=20).rev().map(|n| Stored::from(&event(n))).collect();
+        let others = BTreeMap::from([("history-old/t".to_owned(), codec::encode(&old).unwrap())]);
+        let newest = Newest {
+            count: 22,
+            last_success: None,
+            events: (20..=22).rev().map(|n| Stored::from(&event(n))).collect(),
+        };
+        let back = read("t", &codec::encode(&newest).unwrap(), &others);
+        let old = (1..=22).rev().map(|n| RunEvent { agent: None, exit_code: None, ..event(n) });
+        assert!(back.events.into_iter().eq(old), "each once");
+    }
+
+    #[test]
+    fn the_outcome_of_a_run_is_stored_in_the_format_of_older_agents() {
+        let byte = |outcome: StoredOutcome| codec::encode(&outcome).unwrap();
+        assert_eq!(byte(StoredOutcome::Failure), codec::encode(&false).unwrap());
+        assert_eq!(byte(StoredOutcome::Success), codec::encode(&true).unwrap());
+        assert_eq!(byte(StoredOutcome::Cancelled).len(), 1);
+    }
+
+    #[test]
+    fn every_register_stays_small_enough_to_be_a_register() {
+        let mut kept = SavedHistory::default();
+        for n in 1..=200 {
+            kept.count = n;
+            let times = (at(1_800_000_000_000_000), at(1_800_000_000_000_000 + i64::try_from(n).unwrap()));
+            let (start_time, end_time, trigger) = (times.0, times.1, "catalog-services".to_owned());
+            let (error, asked_by, epoch) = (None, None, 1 << 40);
+            kept.events.push_front(RunEvent { start_time, end_time, error, epoch, trigger, asked_by, ..event(n) });
+            for Entry { key, value } in entries("t", &kept) {
+                let size = value.unwrap().len() + quorate_proto::at_rest::OVERHEAD;
+                assert!(size <= INLINE_MAX, "{key} has {size} bytes");
+            }
+        }
+    }
+
+    #[test]
+    fn input_changes_are_kept_for_as_many_recent_runs_as_fit() {
+        let change = |n: u64| {
+            let name = format!("service-{n}");
+            let names = vec![InputChange { kind: ChangedKind::Service, name, added: 1, removed: 0, changed: 2 }];
+            Some(Arc::new(InputChanges { names, more: 3 }))
+        };
+        let (mut kept, mut others, mut newest) = (SavedHistory::default(), BTreeMap::new(), Vec::new());
+        for n in 1..=100 {
+            kept.count = n;
+            // A run that was not compared with an earlier one has no entry.
+            let changed = if n == 99 { None } else { change(n) };
+            kept.events.push_front(RunEvent { changed, ..event(n) });
+            for Entry { key, value } in entries("t", &kept) {
+                let value = value.unwrap();
+                assert!(value.len() + quorate_proto::at_rest::OVERHEAD <= INLINE_MAX, "{key} has {}", value.len());
+                if key == "history/t" { newest = value } else { drop(others.insert(key, value)) }
+            }
+        }
+        let back = read("t", &newest, &others);
+        assert_eq!((&back.events[0].changed, &back.events[1].changed), (&change(100), &None));
+        let known = back.events.iter().filter(|event| event.changed.is_some()).count();
+        assert!((20..90).contains(&known), "{known}");
+        assert!(back.events.iter().skip(2).take(known - 1).all(|event| event.changed.is_some()), "the newest");
+    }
+
+    #[test]
+    fn counts_of_resources_outlast_their_names_and_both_stay_in_their_registers() {
+        use crate::task::resource_changes::{Action, ResourceChange, ResourceChanges};
+        let changes = |count: u64| {
+            let created = (0..count).map(|n| ResourceChange::new(Action::Create, &format!("module.t.{n:050}")));
+            Some(Arc::new(ResourceChanges::of(created.collect())))
+        };
+        let (mut kept, mut values) = (SavedHistory::default(), Values::new());
+        let found = DriftFound { since: at(1), run: event(7).id, text: String::new(), resources: changes(3) };
+        kept.drift = Some(DriftState { checked: at(1), found: Some(found), error: None });
+        for n in 1..=80 {
+            kept.count = n;
+            kept.events.push_front(RunEvent { resources: changes(n), ..event(n) });
+            values.extend(entries("t", &kept).into_iter().map(|it| (it.key, it.value.unwrap())));
+            assert!(values.values().all(|value| value.len() + quorate_proto::at_rest::OVERHEAD <= INLINE_MAX));
+        }
+        let back = all(&values).remove("t").unwrap();
+        for (event, count) in back.events.iter().zip((1..=80).rev()) {
+            let ResourceChanges { summary, named, more } = event.resources.as_deref().unwrap();
+            assert_eq!((summary.add, named.len() as u64 + more, named.is_empty()), (count, count, count < 80));
+        }
+        assert_eq!(back.drift, kept.drift);
+    }
+}

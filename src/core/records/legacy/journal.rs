@@ -1,0 +1,71 @@
+//! A journal entry in four registers. `run/<task>` names the run, and each of the others counts only if it names the same.
+
+use quorate_proto::bincode_derive::{Decode, Encode};
+use quorate_proto::message::Entry;
+use quorate_proto::{BootNonce, Epoch, MemberId};
+
+use crate::journal::{Begun, Journal, JournalEntry, Placed, RunInputs};
+use crate::records::{Owner, Record, Register, Undecodable, Values};
+use crate::task::RunId;
+
+const RUN: Record<Entered> = Record::binary("run/", 1);
+/// The run, the process of its executor, and for how many milliseconds it can outlive its leader.
+const PLACE: Record<(RunId, BootNonce, u64)> = Record::binary("placed/", 5).unencrypted().owned_by(Owner::Run);
+/// The run, its trigger, its start, and whether it only looks.
+const START: Record<(RunId, String, i64, bool)> = Record::binary("begun/", 5).unencrypted().owned_by(Owner::Run);
+/// The run, its attempt, and the hash of its inputs.
+const INPUTS: Record<(RunId, u32, [u8; 32])> = Record::binary("inputs/", 5);
+
+pub(in crate::records) const REGISTERS: &[Register] = &[PLACE.register, START.register];
+
+#[derive(Debug, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+struct Entered {
+    epoch: Epoch,
+    run: RunId,
+    agent: MemberId,
+    grace_ms: u64,
+    finished: bool,
+    interrupted: bool,
+}
+
+/// The part of an entry that `run/<task>` has.
+pub(in crate::records) fn decode(bytes: &[u8]) -> Option<JournalEntry> {
+    let Entered { epoch, run, agent, grace_ms, finished, interrupted } = RUN.decode(bytes)?;
+    Some(JournalEntry { finished, interrupted, ..JournalEntry::new(epoch, run, agent, grace_ms) })
+}
+
+pub(in crate::records) fn decode_inputs(bytes: &[u8]) -> Option<RunInputs> {
+    INPUTS.decode(bytes).map(|(run, attempt, hash)| RunInputs::new(run, attempt, hash))
+}
+
+/// Adds what the other registers say to the entries that lack it.
+pub(in crate::records) fn complete(journal: &mut Journal, values: &Values, undecodable: &mut Undecodable) {
+    for (task, (run, boot, outlives_ms)) in PLACE.decode_all(values, undecodable) {
+        if let Some(entry) = journal.0.get_mut(&task).filter(|entry| entry.run == run) {
+            entry.placed.get_or_insert(Placed { boot, outlives_ms });
+        }
+    }
+    for (task, (run, trigger, at, only_looks)) in START.decode_all(values, undecodable) {
+        if let Some(entry) = journal.0.get_mut(&task).filter(|entry| entry.run == run) {
+            entry.begun.get_or_insert(Begun { trigger, at, only_looks });
+        }
+    }
+}
+
+/// The write of `run/<task>`.
+pub(in crate::records) fn fence(task: &str, entry: &JournalEntry) -> Entry {
+    let JournalEntry { epoch, run, grace_ms, finished, interrupted, .. } = *entry;
+    RUN.put(task, &Entered { epoch, run, agent: entry.agent.clone(), grace_ms, finished, interrupted })
+}
+
+pub(in crate::records) fn entries(task: &str, entry: &JournalEntry) -> Vec<Entry> {
+    let run = entry.run;
+    let entries = [
+        Some(fence(task, entry)),
+        entry.placed.as_ref().map(|it| PLACE.put(task, &(run, it.boot, it.outlives_ms))),
+        entry.begun.as_ref().map(|it| START.put(task, &(run, it.trigger.clone(), it.at, it.only_looks))),
+        entry.inputs.as_ref().map(|it| INPUTS.put(task, &(run, it.attempt, it.hash))),
+    ];
+    entries.into_iter().flatten().collect()
+}
