@@ -35,6 +35,7 @@ use tokio_util::sync::CancellationToken;
 pub use self::fuzzing::request as fuzz_request;
 use self::handlers::rendered::Rendered;
 pub use self::limits::Limits;
+pub(crate) use self::routes::{Endpoint, endpoints};
 pub use self::server::backend::{RunListener, serve_runs, serve_runs_on};
 use self::server::forward::serve_forwarded;
 pub use self::server::leader::answer_state;

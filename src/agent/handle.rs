@@ -10,13 +10,17 @@ use super::backup::Backup;
 use super::event_stream::EventStream;
 use super::keyring;
 use super::member_health::MemberHealthService;
+use super::request;
 use crate::clock;
 use crate::cluster::Lease;
 use crate::run::logs;
 use crate::run::state::service::ClusterState;
 
 pub use super::past_leader::{LEADERSHIPS_MAX, PastLeader};
-pub use super::request::{CancelledReport, ChangeError, InputsView, LastKnown, Plan, ReloadReport, Request, RunMode};
+pub use super::request::{
+    Answer, AskError, CancelledReport, ChangeError, FromAnswer, InputsView, LastKnown, Message, Plan, ReloadReport,
+    ReplyTo, Request, RunMode,
+};
 pub use super::settings::TaskObjects;
 pub use super::snapshot::ClusterSnapshot;
 pub use crate::access::Caller;
@@ -26,13 +30,16 @@ pub use crate::report::health::{Check, Health};
 pub use crate::report::metrics::text::MetricsText;
 pub use crate::report::tasks_snapshot::{ConsulFault, ConsulReport, ExecutorView, TasksSnapshot};
 
+/// Timeout of a request to the agent. A hand-over waits for the grace of runs.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
+
 /// The access of the API and the command line to the agent. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Handle {
     /// The current state of the agent.
     pub snapshots: Snapshots,
     /// The requests to the agent. The queue is bounded, so the API waits when it is full.
-    pub requests: mpsc::Sender<Request>,
+    pub requests: mpsc::Sender<Message>,
     /// The requests for the leader, while this agent follows.
     pub to_leader: mpsc::Sender<Forward>,
     /// The Terraform state that the cluster keeps; `None`: it keeps none.
@@ -69,6 +76,25 @@ pub struct Snapshots {
 }
 
 impl Handle {
+    /// Asks the coordinator, and waits up to [`REQUEST_TIMEOUT`] for its answer.
+    pub async fn ask<T: FromAnswer>(&self, request: Request) -> Result<T, AskError> {
+        tokio::time::timeout(REQUEST_TIMEOUT, self.ask_without_timeout(request))
+            .await
+            .map_err(|_| AskError::NoAnswer)?
+    }
+
+    /// The same for a request whose answer may wait for the end of a run.
+    pub async fn ask_without_timeout<T: FromAnswer>(&self, request: Request) -> Result<T, AskError> {
+        request::ask(&self.requests, request).await
+    }
+
+    /// Sends a message that the loop serves by itself, and waits up to [`REQUEST_TIMEOUT`] for its answer.
+    pub async fn send<T>(&self, message: impl FnOnce(ReplyTo<T>) -> Message) -> Result<T, AskError> {
+        tokio::time::timeout(REQUEST_TIMEOUT, request::send(&self.requests, message))
+            .await
+            .map_err(|_| AskError::NoAnswer)?
+    }
+
     /// The cluster now.
     pub fn cluster(&self) -> Arc<ClusterSnapshot> {
         let may_be_deposed = self.may_be_deposed();

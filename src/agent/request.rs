@@ -1,23 +1,111 @@
-//! The requests of the API to the agent, and their answers.
+//! The messages to the loop of an agent, and their answers.
+//!
+//! What an operator can ask for is a [`Request`] of the coordinator. The loop passes it on unread.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use chrono::{DateTime, Utc};
 use quorate_proto::MemberId;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 
-use crate::access::Caller;
 use crate::coordinator::UpgradeReport;
-pub use crate::coordinator::{CancelledReport, ChangeError, InputsView, Plan, RunMode};
+pub use crate::coordinator::{Answer, CancelledReport, ChangeError, InputsView, Plan, Request, RunMode};
 use crate::records::Pause;
 use crate::report::tasks_snapshot::TasksSnapshot;
-use crate::revision::RevisionId;
 use crate::roster::{self, Differs};
 use crate::run::plans::{PlanDetail, PlanView};
-use crate::task::manual::{ManualResult, ManualRun};
-use crate::task::{RunId, TaskName, TaskSpec};
+use crate::task::manual::ManualResult;
+use crate::task::{RunId, TaskName};
+
+/// Where the loop sends its answer.
+pub type ReplyTo<T> = oneshot::Sender<Result<T, ChangeError>>;
+
+/// A message to the loop of the agent.
+#[derive(Debug)]
+pub enum Message {
+    /// A request for the coordinator. The loop serves the other messages by itself.
+    Request(Request, ReplyTo<Answer>),
+    /// Read the configuration files again.
+    Reload(ReplyTo<ReloadReport>),
+    /// Another agent reports how its files differ from this leader's. Empty: they are equal again.
+    Differences(MemberId, BTreeMap<TaskName, Differs>),
+    /// Read the plan of a task (leader only).
+    ShowPlan(TaskName, ReplyTo<PlanDetail>),
+    /// Read this agent's own data about the tasks, while there is no leader.
+    LastKnown(ReplyTo<LastKnown>),
+    /// Check that the loop answers.
+    Pulse(ReplyTo<()>),
+}
+
+/// Why a message has no result.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum AskError {
+    /// The agent has answered with an error.
+    #[error(transparent)]
+    Refused(#[from] ChangeError),
+    /// The loop has ended. Nothing was done.
+    #[error("this agent is stopping; nothing was done")]
+    Stopping,
+    /// The agent did not answer in time, or stopped meanwhile. Whether it did anything is unknown.
+    #[error("the agent did not answer in time, so the outcome is unknown; check the status")]
+    NoAnswer,
+}
+
+/// Sends a message and waits for its answer, without a timeout.
+pub(super) async fn send<T>(
+    queue: &mpsc::Sender<Message>,
+    message: impl FnOnce(ReplyTo<T>) -> Message,
+) -> Result<T, AskError> {
+    let (reply, answer) = oneshot::channel();
+    queue.send(message(reply)).await.map_err(|_| AskError::Stopping)?;
+    Ok(answer.await.map_err(|_| AskError::NoAnswer)??)
+}
+
+/// The same for a request to the coordinator.
+pub(super) async fn ask<T: FromAnswer>(queue: &mpsc::Sender<Message>, request: Request) -> Result<T, AskError> {
+    let answer = send(queue, |reply| Message::Request(request, reply)).await?;
+    let mismatch = || ChangeError::Failed(format!("internal error: the answer is no {}", std::any::type_name::<T>()));
+    Ok(T::from_answer(answer).ok_or_else(mismatch)?)
+}
+
+/// The content of one kind of [`Answer`].
+pub trait FromAnswer: Sized {
+    /// `None`: the answer is of another kind.
+    fn from_answer(answer: Answer) -> Option<Self>;
+}
+
+/// For callers that only need to know that the request was served.
+impl FromAnswer for () {
+    fn from_answer(_: Answer) -> Option<Self> {
+        Some(())
+    }
+}
+
+macro_rules! answers {
+    ($($content:ty: $($pattern:pat => $value:expr),+;)*) => {$(
+        impl FromAnswer for $content {
+            fn from_answer(answer: Answer) -> Option<Self> {
+                match answer {
+                    $($pattern => Some($value),)+
+                    _ => None,
+                }
+            }
+        }
+    )*};
+}
+
+answers! {
+    Option<Plan>: Answer::Plan(plan) => Some(plan), Answer::Done => None;
+    (RunId, ManualResult): Answer::Manual(run, result) => (run, result);
+    CancelledReport: Answer::Cancelled(report) => report;
+    PlanView: Answer::Decided(plan) => plan;
+    UpgradeReport: Answer::Upgrade(report) => report;
+    Option<String>: Answer::Held(why) => why;
+    Option<Arc<Pause>>: Answer::Pause(pause) => pause;
+    InputsView: Answer::Inputs(inputs) => inputs;
+    Option<MemberId>: Answer::SteppedDown(successor) => Some(successor), Answer::Done => None;
+}
 
 /// The result of a reload.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -39,203 +127,4 @@ pub struct LastKnown {
     pub tasks: TasksSnapshot,
     /// The last moment at which they were known to be current.
     pub since: DateTime<Utc>,
-}
-
-/// Requests to the agent.
-#[derive(Debug)]
-pub enum Request {
-    /// Read the configuration files again. `Err`: they cannot be read, nothing changed.
-    Reload(oneshot::Sender<Result<ReloadReport, String>>),
-    /// Another agent reports how its files differ from this leader's. Only from the control connection.
-    Differences {
-        /// The other agent.
-        agent: MemberId,
-        /// The differences; empty: there are none any more.
-        differs: BTreeMap<TaskName, Differs>,
-    },
-    /// Create a task (leader only). The answer has a plan for [`RunMode::Inspect`].
-    Create {
-        /// The caller.
-        by: Caller,
-        /// The new task.
-        spec: Box<TaskSpec>,
-        /// How to run it.
-        run: RunMode,
-        /// Answered when a majority has stored the task and the requested run has ended.
-        reply: oneshot::Sender<Result<Option<Plan>, ChangeError>>,
-    },
-    /// Delete a task (leader only). It is removed when its last run has ended.
-    Delete {
-        /// The caller.
-        by: Caller,
-        /// The task.
-        task: TaskName,
-        /// Answered when a majority has stored the deletion.
-        reply: oneshot::Sender<Result<(), ChangeError>>,
-    },
-    /// Run a task now, by hand (leader only). Answered when the run is decided, not when it ends.
-    Run {
-        /// The caller.
-        by: Caller,
-        /// The task.
-        task: TaskName,
-        /// `Err`: it cannot run.
-        reply: oneshot::Sender<Result<(), ChangeError>>,
-    },
-    /// Use Terraform on a task (leader only).
-    Manual {
-        /// The caller.
-        by: Caller,
-        /// The task.
-        task: TaskName,
-        /// What to do.
-        run: ManualRun,
-        /// Answered at the end of the run, with its id and its result.
-        reply: oneshot::Sender<Result<(RunId, ManualResult), ChangeError>>,
-    },
-    /// A person is about to replace or delete the state of a task (leader only).
-    ReplaceState {
-        /// The task.
-        task: TaskName,
-        /// Answered when a majority has stored that its waiting plan, if there is one, is out of date.
-        reply: oneshot::Sender<Result<(), ChangeError>>,
-    },
-    /// The state of a task is deleted or moved (leader only).
-    StateGone {
-        /// The task.
-        task: TaskName,
-        /// The task that has the state now.
-        to: Option<TaskName>,
-        /// Answered when a majority has stored that no task waits for this any more.
-        reply: oneshot::Sender<Result<(), ChangeError>>,
-    },
-    /// Cancel the current run of a task (leader only). Answered when a majority has stored it, not when the run has
-    /// ended.
-    Cancel {
-        /// The task.
-        task: TaskName,
-        /// The caller.
-        by: Caller,
-        /// Whether to send SIGKILL at once.
-        force: bool,
-        /// `Err`: the task has no run, or it is unknown whether the run was cancelled.
-        reply: oneshot::Sender<Result<CancelledReport, ChangeError>>,
-    },
-    /// Let a task go on without the data that Consul hides (leader only).
-    AcceptHidden {
-        /// The caller.
-        by: Caller,
-        /// The task.
-        task: TaskName,
-        /// Answered when a majority has stored it.
-        reply: oneshot::Sender<Result<(), ChangeError>>,
-    },
-    /// The plan of a task (leader only).
-    ShowPlan {
-        /// The task.
-        task: TaskName,
-        /// `Err`: there is none.
-        reply: oneshot::Sender<Result<PlanDetail, ChangeError>>,
-    },
-    /// The current inputs of a task (leader only).
-    ShowInputs {
-        /// Which task.
-        task: TaskName,
-        /// `Err`: there is no such task.
-        reply: oneshot::Sender<Result<InputsView, ChangeError>>,
-    },
-    /// Approve or reject the waiting plan (leader only). An approved plan is applied at once.
-    Decide {
-        /// The task.
-        task: TaskName,
-        /// The id of the plan. If another plan waits, the request is refused.
-        plan: RunId,
-        /// True: approve; false: reject.
-        approved: bool,
-        /// The caller who decides.
-        by: Caller,
-        /// Answered when a majority has stored the decision.
-        reply: oneshot::Sender<Result<PlanView, ChangeError>>,
-    },
-    /// Plan an upgrade of a task, or confirm a planned one (leader only).
-    Upgrade {
-        /// The caller.
-        by: Caller,
-        /// The task.
-        task: TaskName,
-        /// The planned revision; `None`: plan one.
-        revision: Option<RevisionId>,
-        /// Answered when the plan is made, or when the run with the new revision has ended.
-        reply: oneshot::Sender<Result<UpgradeReport, ChangeError>>,
-    },
-    /// Drain a member, or end that (leader only). A drained member gets no new runs.
-    Drain {
-        /// The member.
-        member: MemberId,
-        /// True: no new runs; false: new runs again.
-        drained: bool,
-        /// The caller.
-        by: Caller,
-        /// Answered when a majority has stored it.
-        reply: oneshot::Sender<Result<(), ChangeError>>,
-    },
-    /// Change the holds of a task (leader only).
-    ChangeHolds {
-        /// The task.
-        task: TaskName,
-        /// The changes, in order.
-        changes: Vec<crate::hold::Change>,
-        /// Answered when a majority has stored them: why the task is held afterwards, if it is.
-        reply: oneshot::Sender<Result<Option<String>, ChangeError>>,
-    },
-    /// Pause the cluster (leader only).
-    Pause {
-        /// The caller.
-        by: Caller,
-        /// Why, for people.
-        reason: String,
-        /// After this time the pause ends by itself.
-        duration: Option<Duration>,
-        /// The pause, when a majority has stored it.
-        reply: oneshot::Sender<Result<Option<Arc<Pause>>, ChangeError>>,
-    },
-    /// End the pause (leader only).
-    Resume {
-        /// The caller.
-        by: Caller,
-        /// The pause that has ended, when a majority has stored that.
-        reply: oneshot::Sender<Result<Option<Arc<Pause>>, ChangeError>>,
-    },
-    /// This request for a run, which a pause does not refuse.
-    Forced(Box<Self>),
-    /// Check that the loop of the agent answers.
-    Pulse(oneshot::Sender<()>),
-    /// This agent's own data about the tasks, while there is no leader. `Err`: it cannot be given, for this reason.
-    LastKnown(oneshot::Sender<Result<LastKnown, String>>),
-    /// Hand over the leadership now. The answer is the successor, or the reason why there is none.
-    StepDown(oneshot::Sender<Result<Option<MemberId>, String>>),
-    /// Remove a member that is down, and its vote (leader only).
-    ForceLeave {
-        /// The caller.
-        by: Caller,
-        /// The member.
-        member: MemberId,
-        /// Answered when a majority has stored it.
-        reply: oneshot::Sender<Result<(), ChangeError>>,
-    },
-    /// Leave the cluster for good, then stop the process.
-    Leave(oneshot::Sender<Result<(), String>>),
-    /// Enable or disable a task (leader only).
-    SetEnabled {
-        /// The caller.
-        by: Caller,
-        /// The task.
-        task: TaskName,
-        /// True: enable; false: disable.
-        enabled: bool,
-        /// How to run it.
-        run: RunMode,
-        /// Answered when a majority has stored it. The answer has a plan for [`RunMode::Inspect`].
-        reply: oneshot::Sender<Result<Option<Plan>, ChangeError>>,
-    },
 }

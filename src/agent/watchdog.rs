@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
-use super::request::Request;
+use super::request::{self, Message};
 use crate::peer::replica::Replica;
 
 /// The longest time in which a healthy agent answers. A busy machine may need long, and the watchdog has its own
@@ -18,18 +18,14 @@ const NO_KEY: &str = "pulse/";
 #[derive(Debug, Clone)]
 pub struct Watchdog {
     pub(super) replica: Replica,
-    pub(super) requests: mpsc::Sender<Request>,
+    pub(super) requests: mpsc::Sender<Message>,
 }
 
 impl Watchdog {
     /// Asks the loop and the gossip thread, and waits for their answers.
     pub async fn is_alive(&self) -> bool {
-        let (reply, answer) = oneshot::channel();
-        let both = async {
-            self.requests.send(Request::Pulse(reply)).await.is_ok()
-                && answer.await.is_ok()
-                && self.replica.answers(NO_KEY).await
-        };
+        let both =
+            async { request::send(&self.requests, Message::Pulse).await.is_ok() && self.replica.answers(NO_KEY).await };
         tokio::time::timeout(RESPONSE_TIMEOUT, both).await.unwrap_or(false)
     }
 }

@@ -23,7 +23,7 @@ pub fn request(bytes: &[u8]) -> bool {
     for (_, value) in form_pairs(query) {
         drop(duration::parse(&value));
     }
-    drop((operation.need(), call.task_name()));
+    drop((operation.need(), call.task()));
     drop(flag(call.query, "force"));
     drop(patch::run_mode(form_pairs(query).into_iter().map(|(_, value)| value)));
     drop(executors::wanted(body));

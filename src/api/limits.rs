@@ -107,8 +107,8 @@ pub(super) const WAIT_MAX: Duration = Duration::from_mins(10);
 /// Long poll without `wait`, as in Consul.
 pub(super) const WAIT_DEFAULT: Duration = Duration::from_mins(5);
 
-/// Timeout of a command to the agent. A hand-over waits for the grace of runs.
-pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_mins(1);
+/// Timeout of a command to the agent.
+pub(super) const COMMAND_TIMEOUT: Duration = crate::agent::handle::REQUEST_TIMEOUT;
 
 /// How long a request that ends a run waits for that end. It is less than [`COMMAND_TIMEOUT`], so that there is time
 /// for the answer.

@@ -1,7 +1,8 @@
 //! The table of routes: all that the server, the metrics, the audit trail and the documents know of a method and a path.
 //!
-//! A row is `METHOD path => who handler, permission, [columns] => description`:
+//! A row is `METHOD path, NAME => who handler, permission, [columns] => description`:
 //!
+//! - the *name* is optional. It defines the [`Endpoint`] with which the command line calls the route;
 //! - *who* answers is `agent` (each one by itself), `leader` (followers forward), `state` (the leader's service for
 //!   Terraform state) or `peer` (calls between agents);
 //! - the *permission* is a [`Permission`](route::Permission), and the *columns* are methods of [`Route`];
@@ -12,6 +13,7 @@
 
 #[cfg(test)]
 mod description;
+mod endpoint;
 #[cfg(test)]
 mod openapi;
 mod operation;
@@ -19,6 +21,7 @@ mod operation;
 mod reference;
 mod route;
 
+pub(crate) use self::endpoint::Endpoint;
 pub(crate) use self::operation::Operation;
 use self::route::{
     ADMIN, ADMIN_NAMED, ADMIN_TASK, ADMIN_WHOLE, BY_METHOD, OPERATE, OPERATE_TASK, OPERATE_WHOLE, READ, READ_TASK,
@@ -53,7 +56,7 @@ routes! {
             .long_poll()
             .ok::<Cluster>()
             .fails(&[400, 405]);
-    GET "/v1/cluster" => agent async cluster::overview, READ =>
+    GET "/v1/cluster", GET_CLUSTER => agent async cluster::overview, READ =>
         describe("getClusterDetails", "The cluster with details, also of a single agent")
             .long_poll()
             .one_of("full", &["true"],
@@ -63,11 +66,11 @@ routes! {
             .fails(&[400]);
 
     // This agent.
-    GET "/livez" => agent fn health::live, READ =>
+    GET "/livez", GET_LIVE => agent fn health::live, READ =>
         describe("getLive", "Whether the process answers")
             .flag("verbose", "List every check, passed or not.")
             .answers::<Liveness>(200, "It answers.").or_text("text/plain");
-    GET "/readyz" => agent fn health::ready, READ =>
+    GET "/readyz", GET_READY => agent fn health::ready, READ =>
         describe("getReady", "Whether this agent can process changes")
             .flag("verbose", "List every check, passed or not.")
             .answers::<Readiness>(200, "It can; also on a follower.")
@@ -85,9 +88,9 @@ routes! {
             .answers_text(200, "The metrics.").or_text("application/openmetrics-text");
     GET "/openapi.json" => agent fn agent::openapi, READ =>
         describe("getOpenapi", "This document").answers::<Object>(200, "This document.");
-    POST "/v1/cluster/leave" => agent async members::leave, ADMIN_WHOLE, [audit("cluster.leave")] =>
+    POST "/v1/cluster/leave", LEAVE => agent async members::leave, ADMIN_WHOLE, [audit("cluster.leave")] =>
         describe("leave", "Remove this agent from the cluster and stop it").ok::<Left>().fails(&[409, 503, 504]);
-    POST "/v1/cluster/reload" => agent async agent::reload, ADMIN_WHOLE, [audit("cluster.reload")] =>
+    POST "/v1/cluster/reload", RELOAD => agent async agent::reload, ADMIN_WHOLE, [audit("cluster.reload")] =>
         describe("reload", "Reload the configuration files of this agent").ok::<Reloaded>().fails(&[400, 503, 504]);
 
     // The status of tasks.
@@ -101,16 +104,16 @@ routes! {
         describe("getTaskStatus", "Status of one task").status_filter().ok::<StatusByTask>().fails(&[404, 405]);
     ANY "/v1/status/tasks/{name}" => leader fn refusal::unsupported_status, ADMIN_TASK, [slashes];
     // `quorate status` needs this on every agent, and CTS does not have it.
-    GET "/v1/cluster/tasks" => leader fn status::cluster_tasks, READ, [stale, never_redirected] =>
+    GET "/v1/cluster/tasks", GET_CLUSTER_TASKS => leader fn status::cluster_tasks, READ, [stale, never_redirected] =>
         describe("getClusterTasks", "The tasks with their current activity")
             .text("task", "Only this task; can be repeated.")
             .ok::<ClusterTasksBody>();
 
     // Tasks.
-    GET "/v1/tasks" => leader fn tasks::list, READ, [stale] =>
+    GET "/v1/tasks", GET_TASKS => leader fn tasks::list, READ, [stale] =>
         describe("getAllTasks", "The definitions of all tasks").ok::<TasksResponse>();
     // The task is named in the body, so the handler checks the permission again.
-    POST "/v1/tasks" => leader async tasks::create, ADMIN, [audit("task.create"), json_only] =>
+    POST "/v1/tasks", CREATE_TASK => leader async tasks::create, ADMIN, [audit("task.create"), json_only] =>
         describe("createTask", "Create a task")
             .flag("force", "true: run although the cluster is paused.")
             .run_mode()
@@ -121,12 +124,13 @@ routes! {
     PATCH "/v1/tasks" => leader async patch::patch, OPERATE_WHOLE;
     DELETE "/v1/tasks" => leader async tasks::delete, ADMIN_WHOLE;
     ANY "/v1/tasks" => leader fn refusal::unsupported_task, BY_METHOD;
-    POST "/v1/tasks/{name}/run" => leader async tasks::run, OPERATE_TASK, [slashes, audit("task.run")] =>
+    POST "/v1/tasks/{name}/run", RUN_TASK => leader async tasks::run, OPERATE_TASK, [slashes, audit("task.run")] =>
         describe("runTask", "Run a task now; an addition to CTS")
             .flag("force", "true: run although the cluster is paused.")
             .answers::<RequestId>(202, "It runs, or runs next.")
             .fails(&[404, 409, 500]);
-    POST "/v1/tasks/{name}/cancel" => leader async cancel::cancel, OPERATE_TASK, [slashes, audit("task.cancel")] =>
+    POST "/v1/tasks/{name}/cancel", CANCEL_TASK => leader async cancel::cancel, OPERATE_TASK,
+        [slashes, audit("task.cancel")] =>
         describe("cancelTask", "Cancel the current run of a task; an addition to CTS")
             .about(
                 "The run gets SIGINT, and SIGKILL after its grace. Its event has the outcome cancelled. It is not \
@@ -135,7 +139,8 @@ routes! {
             .flag("force", "true: SIGKILL at once.")
             .answers::<Cancelled>(202, "A majority has stored the request; the run is ending.")
             .fails(&[404, 409, 500]);
-    POST "/v1/tasks/{name}/accept-hidden" => leader async hidden::accept, ADMIN_WHOLE, [slashes, audit("task.accept-hidden")] =>
+    POST "/v1/tasks/{name}/accept-hidden", ACCEPT_HIDDEN => leader async hidden::accept, ADMIN_WHOLE,
+        [slashes, audit("task.accept-hidden")] =>
         describe("acceptHidden", "Go on without the data that Consul hides; an addition to CTS")
             .about(
                 "For rights that were taken from Consul's token on purpose. The queries of the task that fail are no \
@@ -143,7 +148,8 @@ routes! {
                  the leader's token may read. 409 if no query of the task fails.")
             .answers::<RequestId>(202, "A majority has stored it.")
             .fails(&[404, 409, 500]);
-    POST "/v1/tasks/{name}/approve" => leader async approve::approve, OPERATE_TASK, [slashes, audit("task.approve")] =>
+    POST "/v1/tasks/{name}/approve", APPROVE_PLAN => leader async approve::approve, OPERATE_TASK,
+        [slashes, audit("task.approve")] =>
         describe("approvePlan", "Apply the waiting plan; an addition to CTS")
             .flag("force", "true: run although the cluster is paused.")
             .about(
@@ -154,7 +160,8 @@ routes! {
             .required()
             .answers::<PlanDecided>(202, "A majority has stored the approval; the plan is being applied.")
             .fails(&[404, 409, 500]);
-    POST "/v1/tasks/{name}/reject" => leader async approve::reject, OPERATE_TASK, [slashes, audit("task.reject")] =>
+    POST "/v1/tasks/{name}/reject", REJECT_PLAN => leader async approve::reject, OPERATE_TASK,
+        [slashes, audit("task.reject")] =>
         describe("rejectPlan", "Reject the waiting plan; an addition to CTS")
             .about("Nothing is changed. The next trigger of the task makes a new plan; a take-over does not.")
             .query("plan", json!({"type": "string", "format": "uuid"}), "Id of the plan; 409 if another plan waits.")
@@ -162,7 +169,8 @@ routes! {
             .answers::<PlanDecided>(200, "A majority has stored the decision.")
             .fails(&[404, 409, 500]);
     // It brings other code into the task, as creating one does.
-    POST "/v1/tasks/{name}/upgrade" => leader async upgrade::upgrade, ADMIN_TASK, [slashes, audit("task.upgrade")] =>
+    POST "/v1/tasks/{name}/upgrade", UPGRADE_TASK => leader async upgrade::upgrade, ADMIN_TASK,
+        [slashes, audit("task.upgrade")] =>
         describe("upgradeTask", "Give a task the newest module and providers that it allows; an addition to CTS")
             .flag("force", "true: run although the cluster is paused.")
             .about(
@@ -173,11 +181,13 @@ routes! {
             .text("revision", "Id of the planned revision; 409 if the task or the leader has changed since.")
             .answers::<Upgrade>(200, "The revisions before and after.")
             .fails(&[404, 409, 500]);
-    POST "/v1/tasks/{name}/inspect" => leader async manual::inspect, OPERATE_TASK, [slashes, audit("task.inspect")] =>
+    POST "/v1/tasks/{name}/inspect", INSPECT_TASK => leader async manual::inspect, OPERATE_TASK,
+        [slashes, audit("task.inspect")] =>
         describe("inspectTask", "Plan a task and apply nothing; an addition to CTS")
             .answers::<InspectResult>(200, "The plan.")
             .fails(&[404, 409]);
-    POST "/v1/tasks/{name}/terraform" => leader async manual::terraform, ADMIN_TASK, [slashes, audit("task.terraform")] =>
+    POST "/v1/tasks/{name}/terraform", RUN_TERRAFORM => leader async manual::terraform, ADMIN_TASK,
+        [slashes, audit("task.terraform")] =>
         describe("runTerraform", "Run one of Terraform's own commands on a task; an addition to CTS")
             .about(
                 "For import, state list, state show, state mv, state rm, output, taint and the like. The answer comes \
@@ -185,7 +195,8 @@ routes! {
             .takes::<TerraformWanted>()
             .answers::<TerraformResult>(200, "The command has ended, with any exit code.")
             .fails(&[404, 409, 500]);
-    POST "/v1/tasks/{name}/destroy" => leader async manual::destroy, ADMIN_TASK, [slashes, audit("task.destroy")] =>
+    POST "/v1/tasks/{name}/destroy", DESTROY_TASK => leader async manual::destroy, ADMIN_TASK,
+        [slashes, audit("task.destroy")] =>
         describe("destroyTask", "Destroy the resources of a task and disable it; an addition to CTS")
             .flag("force", "true: run although the cluster is paused.")
             .about(
@@ -197,7 +208,7 @@ routes! {
             .answers::<DestroyResult>(200, "The plan, and whether it was applied.")
             .fails(&[404, 409, 500]);
     // A plan shows values of the task's variables and resources.
-    GET "/v1/tasks/{name}/plan" => leader async approve::show, OPERATE_TASK, [slashes, read_timeout] =>
+    GET "/v1/tasks/{name}/plan", GET_PLAN => leader async approve::show, OPERATE_TASK, [slashes, read_timeout] =>
         describe("showPlan", "The plan that waits for approval; an addition to CTS")
             .about(
                 "Terraform's text and the changes as in terraform show -json, without sensitive values. 404: there is \
@@ -205,7 +216,7 @@ routes! {
             .answers::<PlanText>(200, "The plan.")
             .fails(&[404, 500]);
     // Inputs have values of keys and metadata of services.
-    GET "/v1/tasks/{name}/inputs" => leader async approve::inputs, OPERATE_TASK, [slashes, read_timeout] =>
+    GET "/v1/tasks/{name}/inputs", GET_INPUTS => leader async approve::inputs, OPERATE_TASK, [slashes, read_timeout] =>
         describe("showInputs", "The current inputs of a task; an addition to CTS")
             .about(
                 "The inputs of a run that would start now, by the names of the module's variables: services, \
@@ -214,7 +225,8 @@ routes! {
             .fails(&[404, 500]);
     GET "/v1/tasks/{name}" => leader fn tasks::get, READ_TASK, [slashes, stale] =>
         describe("getTask", "The definition of a task").ok::<TaskResponse>().fails(&[404]);
-    PATCH "/v1/tasks/{name}" => leader async patch::patch, OPERATE_TASK, [slashes, audit("task.update"), repeatable] =>
+    PATCH "/v1/tasks/{name}", UPDATE_TASK => leader async patch::patch, OPERATE_TASK,
+        [slashes, audit("task.update"), repeatable] =>
         describe("updateTask", "Enable or disable a task")
             .flag("force", "true: run although the cluster is paused.")
             .run_mode()
@@ -222,7 +234,7 @@ routes! {
             .takes_written("TaskPatch")
             .ok::<PatchResponse>()
             .fails(&[404, 409, 500]);
-    DELETE "/v1/tasks/{name}" => leader async tasks::delete, ADMIN_TASK, [slashes, audit("task.delete")] =>
+    DELETE "/v1/tasks/{name}", DELETE_TASK => leader async tasks::delete, ADMIN_TASK, [slashes, audit("task.delete")] =>
         describe("deleteTask", "Delete a task when it does not run")
             .flag("cancel", "true: cancel the current run and wait up to 40 s for its end.")
             .answers::<Deleted>(202, "Marked for deletion.")
@@ -235,7 +247,7 @@ routes! {
     ANY "/v1/tasks/{name}" => leader fn refusal::unsupported_task, ADMIN_TASK, [slashes];
 
     // Runs and events. The task of a run is not known yet, so the handler checks the permission again.
-    GET "/v1/runs" => leader async runs::list, READ, [stale_if_found] =>
+    GET "/v1/runs", GET_RUNS => leader async runs::list, READ, [stale_if_found] =>
         describe("getRuns", "Runs of all tasks, newest first; an addition to CTS")
             .about(
                 "Current runs, and the last 100 runs of each task. Errors of runs are shown to callers with the role \
@@ -250,7 +262,8 @@ routes! {
             .ok::<Runs>()
             .fails(&[500]);
     ANY "/v1/runs" => leader fn refusal::at_leader, ADMIN;
-    GET "/v1/runs/{run}/log" => leader async runs::log, OPERATE, [slashes, stale_if_found, stream(Streamed::Log)] =>
+    GET "/v1/runs/{run}/log", GET_RUN_LOG => leader async runs::log, OPERATE,
+        [slashes, stale_if_found, stream(Streamed::Log)] =>
         describe("getRunLog", "The log of a run; an addition to CTS")
             .about(
                 "Plain text; with Accept: text/event-stream server-sent events (log, left-out, lost, end, each with \
@@ -261,7 +274,7 @@ routes! {
             .one_of("format", &["json"], "One piece of up to about 256 KiB, as JSON; the next piece begins at `next`.")
             .answers::<LogPiece>(200, "The log.").or_text("text/plain").or_text("text/event-stream")
             .fails(&[404, 500]);
-    GET "/v1/runs/{run}" => leader async runs::one, READ, [slashes, stale_if_found] =>
+    GET "/v1/runs/{run}", GET_RUN => leader async runs::one, READ, [slashes, stale_if_found] =>
         describe("getRun", "One run; an addition to CTS").ok::<RunText>().fails(&[404, 500]);
     ANY "/v1/runs/{run}" => leader fn refusal::at_leader, ADMIN, [slashes];
     GET "/v1/events" => leader fn events::answer, READ, [read_timeout, stream(Streamed::Events)] =>
@@ -281,19 +294,21 @@ routes! {
             .fails(&[500]);
 
     // The leadership and the executors.
-    POST "/v1/cluster/step-down" => leader async cluster::step_down, OPERATE_WHOLE, [audit("cluster.step-down")] =>
+    POST "/v1/cluster/step-down", STEP_DOWN => leader async cluster::step_down, OPERATE_WHOLE,
+        [audit("cluster.step-down")] =>
         describe("stepDown", "Hand over the leadership").ok::<SteppedDown>().fails(&[409]);
     ANY "/v1/cluster/step-down" => leader fn refusal::at_leader, OPERATE_WHOLE;
-    POST "/v1/cluster/force-leave" => leader async members::force_leave, ADMIN_WHOLE, [audit("cluster.force-leave")] =>
+    POST "/v1/cluster/force-leave", FORCE_LEAVE => leader async members::force_leave, ADMIN_WHOLE,
+        [audit("cluster.force-leave")] =>
         describe("forceLeave", "Remove a member that is down, and its vote")
             .takes::<ForceLeaveWanted>()
             .answers::<Left>(200, "A majority has stored the new voters.")
             .fails(&[409]);
-    GET "/v1/cluster/executors" => leader fn executors::list, READ =>
+    GET "/v1/cluster/executors", GET_EXECUTORS => leader fn executors::list, READ =>
         describe("getExecutors", "The executors with their load; an addition to CTS")
             .about("Only with delegation (executors = \"members\").")
             .ok::<Executors>();
-    PUT "/v1/cluster/drain" => leader async executors::drain, OPERATE_WHOLE, [audit("cluster.drain")] =>
+    PUT "/v1/cluster/drain", DRAIN => leader async executors::drain, OPERATE_WHOLE, [audit("cluster.drain")] =>
         describe("drainMember", "Drain a member (give it no new runs), or end the drain; an addition to CTS")
             .about(
                 "Current runs there finish. A majority stores the drain, so it survives restarts of the member and a \
@@ -304,9 +319,10 @@ routes! {
     ANY "/v1/cluster/drain" => leader fn refusal::at_leader, OPERATE_WHOLE;
 
     // The pause.
-    GET "/v1/cluster/pause" => leader fn pause::show, READ, [stale, never_redirected] =>
+    GET "/v1/cluster/pause", GET_PAUSE => leader fn pause::show, READ, [stale, never_redirected] =>
         describe("getPause", "Whether the cluster is paused; an addition to CTS").ok::<PauseStatus>();
-    POST "/v1/cluster/pause" => leader async pause::pause, OPERATE_WHOLE, [audit("cluster.pause"), never_redirected] =>
+    POST "/v1/cluster/pause", PAUSE => leader async pause::pause, OPERATE_WHOLE,
+        [audit("cluster.pause"), never_redirected] =>
         describe("pause", "Pause the cluster, or replace the reason and end of its pause; an addition to CTS")
             .about(
                 "No run starts by itself, and active runs finish. Requests for runs get 409 unless they have \
@@ -314,24 +330,24 @@ routes! {
             .takes::<PauseWanted>()
             .answers::<PauseStatus>(200, "A majority has stored the pause.")
             .fails(&[409]);
-    POST "/v1/cluster/resume" => leader async pause::resume, OPERATE_WHOLE, [audit("cluster.resume")] =>
+    POST "/v1/cluster/resume", RESUME => leader async pause::resume, OPERATE_WHOLE, [audit("cluster.resume")] =>
         describe("resume", "End the pause, so that each triggered task runs once; an addition to CTS")
             .answers::<PauseStatus>(200, "The cluster is not paused.");
 
     // The keys of the cluster's traffic.
-    GET "/v1/keyring" => agent async keyring::list, READ =>
+    GET "/v1/keyring", GET_KEYRING => agent async keyring::list, READ =>
         describe("getKeyring", "The keys of the cluster's traffic by fingerprint, with the members that have them")
             .answers::<Keyring>(200, "The keys.")
             .answers::<Failure>(409, "The traffic of the cluster is not encrypted.")
             .fails(&[501]);
-    POST "/v1/keyring/install" => leader async keyring::install, ADMIN_WHOLE, [audit("keyring.install")] =>
+    POST "/v1/keyring/install", INSTALL_KEY => leader async keyring::install, ADMIN_WHOLE, [audit("keyring.install")] =>
         describe("installKey", "Add a new key, with which every member can decrypt")
             .takes_written("NewKey")
             .ok::<KeyringChanged>()
             .answers::<Failure>(409,
                 "The change would not be safe, or the traffic of the cluster is not encrypted. Nothing changed.")
             .fails(&[501]);
-    POST "/v1/keyring/use" => leader async keyring::make_primary, ADMIN_WHOLE, [audit("keyring.use")] =>
+    POST "/v1/keyring/use", USE_KEY => leader async keyring::make_primary, ADMIN_WHOLE, [audit("keyring.use")] =>
         describe("useKey", "Make a key the primary one, with which every member encrypts")
             .flag("force", "Continue although some connected members are not ready.")
             .takes::<NamedKey>()
@@ -340,7 +356,7 @@ routes! {
             .answers::<Failure>(409,
                 "The change would not be safe, or the traffic of the cluster is not encrypted. Nothing changed.")
             .fails(&[501]);
-    POST "/v1/keyring/remove" => leader async keyring::remove, ADMIN_WHOLE, [audit("keyring.remove")] =>
+    POST "/v1/keyring/remove", REMOVE_KEY => leader async keyring::remove, ADMIN_WHOLE, [audit("keyring.remove")] =>
         describe("removeKey", "Remove a key")
             .flag("force", "Continue although some connected members are not ready.")
             .takes::<NamedKey>()
@@ -351,23 +367,25 @@ routes! {
             .fails(&[501]);
 
     // Terraform state. Its content has secrets in plain text.
-    GET "/v1/cluster/state" => state fn state::list, READ, [body(STATE_BODY)] =>
+    GET "/v1/cluster/state", GET_STATES => state fn state::list, READ, [body(STATE_BODY)] =>
         describe("getStates", "All Terraform states that the cluster stores, without their contents")
             .about("The same path with a slash at its end works too, and is deprecated.")
             .ok::<States>()
             .fails(&[500, 501]);
-    GET "/v1/cluster/state/{name}" => state fn state::get, ADMIN_TASK, [body(STATE_CONTENT)] =>
+    GET "/v1/cluster/state/{name}", GET_STATE => state fn state::get, ADMIN_TASK, [body(STATE_CONTENT)] =>
         describe("getState", "The exact content of a Terraform state")
             .query("version", json!({"type": "integer", "minimum": 0}), "As the history counts them.")
             .answers::<Object>(200, "The content.")
             .fails(&[404, 500, 501]);
-    PUT "/v1/cluster/state/{name}" => state fn state::push, ADMIN_TASK, [body(STATE_CONTENT), audit("state.push")] =>
+    PUT "/v1/cluster/state/{name}", PUSH_STATE => state fn state::push, ADMIN_TASK,
+        [body(STATE_CONTENT), audit("state.push")] =>
         describe("putState", "Replace a Terraform state")
             .query("force", json!({"type": "boolean"}), "Skip the checks of lineage and serial.")
             .takes::<Object>()
             .answers::<StatePushed>(200, "A majority has stored it.")
             .fails(&[404, 409, 423, 500, 501]);
-    GET "/v1/cluster/state/{name}/history" => state fn state::history, READ_TASK, [body(STATE_BODY), label(STATE)] =>
+    GET "/v1/cluster/state/{name}/history", GET_STATE_HISTORY => state fn state::history, READ_TASK,
+        [body(STATE_BODY), label(STATE)] =>
         describe("getStateHistory", "The versions of one Terraform state").ok::<TaskState>().fails(&[404, 500, 501]);
     // Addresses have keys from the inputs of the task.
     GET "/v1/cluster/state/{name}/resources" => leader async state_resources::list, OPERATE_TASK, [label(STATE)] =>
@@ -381,18 +399,18 @@ routes! {
                 "The largest number of resources in the answer.")
             .ok::<StateResources>()
             .fails(&[404, 409, 500, 501]);
-    POST "/v1/cluster/state/{name}/restore" => state fn state::restore, ADMIN_TASK,
+    POST "/v1/cluster/state/{name}/restore", RESTORE_STATE => state fn state::restore, ADMIN_TASK,
         [body(STATE_BODY), label(STATE), audit("state.restore")] =>
         describe("restoreState", "Make an old version the current one")
             .query("version", json!({"type": "integer", "minimum": 0}), "As the history counts them.").required()
             .answers::<RequestId>(200, "A majority has stored it.")
             .fails(&[404, 409, 423, 500, 501]);
-    POST "/v1/cluster/state/{name}/dismiss" => state fn state::dismiss, ADMIN_TASK,
+    POST "/v1/cluster/state/{name}/dismiss", DISMISS_STATE => state fn state::dismiss, ADMIN_TASK,
         [body(STATE_BODY), label(STATE), audit("state.dismiss")] =>
         describe("dismissState", "Release the holds and marks of a task, and forget its unsaved states")
             .answers::<RequestId>(200, "A majority has stored it.")
             .fails(&[404, 409, 500, 501]);
-    POST "/v1/cluster/state/{name}/move" => leader async state_move::move_to, ADMIN_TASK,
+    POST "/v1/cluster/state/{name}/move", MOVE_STATE => leader async state_move::move_to, ADMIN_TASK,
         [body(STATE_BODY), label(STATE), audit("state.move")] =>
         describe("moveState", "Give a Terraform state to a task with another name")
             .about(
@@ -401,7 +419,7 @@ routes! {
             .text("to", "The new name.").required()
             .answers::<StatePushed>(200, "A majority has stored it.")
             .fails(&[404, 409, 500]);
-    DELETE "/v1/cluster/state/{name}" => leader async state_move::delete, ADMIN_TASK,
+    DELETE "/v1/cluster/state/{name}", DELETE_STATE => leader async state_move::delete, ADMIN_TASK,
         [body(STATE_CONTENT), audit("state.delete")] =>
         describe("deleteState", "Delete a Terraform state with all its versions")
             .about("The resources stay. Refused while the task is enabled or runs.")
@@ -410,14 +428,14 @@ routes! {
     ANY "/v1/cluster/state/{name}" => leader fn state::refuse, ADMIN_TASK, [slashes, body(STATE_CONTENT)];
 
     // Snapshots. They have all states, and the hashes of the tokens.
-    GET "/v1/snapshot" => leader async snapshot::step, ADMIN_NAMED,
+    GET "/v1/snapshot", SAVE_SNAPSHOT => leader async snapshot::step, ADMIN_NAMED,
         [body(SNAPSHOT_BODY), never_redirected, audit("snapshot.save"), stream(Streamed::Save)] =>
         describe("saveSnapshot", "A snapshot of all that the cluster stores")
             .about("A transfer that fails ends before the announced length. Encrypted values stay encrypted.")
             .flag("stale", "The copy of this agent, also without a leader. It may lack the newest writes.")
             .answers_bytes(200, "The file.")
             .fails(&[409, 500, 501]);
-    PUT "/v1/snapshot" => leader async snapshot::step, ADMIN_NAMED,
+    PUT "/v1/snapshot", RESTORE_SNAPSHOT => leader async snapshot::step, ADMIN_NAMED,
         [body(SNAPSHOT_BODY), never_redirected, audit("snapshot.restore"), stream(Streamed::Restore)] =>
         describe("restoreSnapshot", "Replace the data of the cluster by a snapshot, and pause the cluster")
             .about("All of it is restored, or nothing. After the status 504 it is unknown which.")
@@ -425,7 +443,8 @@ routes! {
             .takes_bytes()
             .ok::<SnapshotRestored>()
             .fails(&[409, 500, 501]);
-    POST "/v1/snapshot/check" => leader async snapshot::check, ADMIN_NAMED, [never_redirected, audit("snapshot.check")] =>
+    POST "/v1/snapshot/check", CHECK_SNAPSHOT => leader async snapshot::check, ADMIN_NAMED,
+        [never_redirected, audit("snapshot.check")] =>
         describe("checkSnapshot", "Whether the cluster would restore a snapshot with this header; changes nothing")
             .restore_options()
             .takes::<SnapshotHeader>()
@@ -433,27 +452,29 @@ routes! {
             .fails(&[409, 500, 501]);
 
     // Tokens.
-    GET "/v1/tokens" => leader async tokens::list, ADMIN_NAMED =>
+    GET "/v1/tokens", GET_TOKENS => leader fn tokens::list, ADMIN_NAMED =>
         describe("getTokens", "All tokens, without their secrets").ok::<Tokens>().fails(&[409]);
-    POST "/v1/tokens" => leader async tokens::create, ADMIN_NAMED, [audit("token.create")] =>
+    POST "/v1/tokens", CREATE_TOKEN => leader async tokens::create, ADMIN_NAMED, [audit("token.create")] =>
         describe("createToken", "Create a token; only this answer has its secret")
             .takes::<TokenWanted>()
             .answers::<TokenMade>(201, "Done.")
             .fails(&[409]);
     ANY "/v1/tokens" => leader fn refusal::at_leader, ADMIN_NAMED;
-    GET "/v1/tokens/self" => leader fn tokens::who, READ =>
+    GET "/v1/tokens/self", GET_OWN_TOKEN => leader fn tokens::who, READ =>
         describe("getTokenSelf", "The identity and rights of the caller").ok::<TokenSelf>().fails(&[409]);
     ANY "/v1/tokens/self" => leader fn refusal::at_leader, ADMIN_NAMED;
-    POST "/v1/tokens/bootstrap" => leader async tokens::bootstrap, ADMIN_NAMED, [audit("token.bootstrap")] =>
+    POST "/v1/tokens/bootstrap", BOOTSTRAP_TOKEN => leader async tokens::bootstrap, ADMIN_NAMED,
+        [audit("token.bootstrap")] =>
         describe("bootstrapToken", "Create the first token, once, over admin.sock in an agent's data directory")
             .answers::<TokenMade>(201, "Done.")
             .fails(&[409]);
     ANY "/v1/tokens/bootstrap" => leader fn refusal::at_leader, ADMIN_NAMED;
-    GET "/v1/tokens/{accessor}" => leader async tokens::show, ADMIN_NAMED =>
+    GET "/v1/tokens/{accessor}", GET_TOKEN => leader fn tokens::show, ADMIN_NAMED =>
         describe("getToken", "One token").ok::<TokenText>().fails(&[404, 409]);
-    DELETE "/v1/tokens/{accessor}" => leader async tokens::revoke, ADMIN_NAMED, [audit("token.revoke")] =>
+    DELETE "/v1/tokens/{accessor}", REVOKE_TOKEN => leader async tokens::revoke, ADMIN_NAMED, [audit("token.revoke")] =>
         describe("revokeToken", "Revoke a token").ok::<TokenRevoked>().fails(&[404, 409]);
-    POST "/v1/tokens/{accessor}/rotate" => leader async tokens::rotate, ADMIN_NAMED, [audit("token.rotate")] =>
+    POST "/v1/tokens/{accessor}/rotate", ROTATE_TOKEN => leader async tokens::rotate, ADMIN_NAMED,
+        [audit("token.rotate")] =>
         describe("rotateToken", "Replace the secret of a token").ok::<TokenMade>().fails(&[404, 409]);
     ANY "/v1/tokens/{accessor}" => leader fn refusal::at_leader, ADMIN_NAMED, [slashes];
 

@@ -14,6 +14,7 @@ use super::address::Address;
 use super::client_error::ClientError;
 use super::color::{clean, clean_lines};
 use super::token_source::Token;
+use crate::api::Endpoint;
 use crate::api::bodies::Failure;
 use crate::tls::{self, Probe, TlsProblem, causes};
 
@@ -55,7 +56,7 @@ impl Client {
     }
 
     fn with(address: &Address, request_timeout: Option<Duration>) -> Result<Self, ClientError> {
-        let place = Endpoint::of(&address.url()?)?;
+        let place = Origin::of(&address.url()?)?;
         let setting = |why: &dyn std::fmt::Display| ClientError::Setting(why.to_string());
         // Without TLS, the certificate files are not read.
         let trust = if place.is_sealed() { address.trust()?.client() } else { tls::Client::default() };
@@ -89,18 +90,32 @@ impl Client {
         })
     }
 
-    pub(super) fn get(&self, path: &str) -> Result<Value, ClientError> {
-        self.answer(self.request(Method::GET, path))
+    /// Sends a request without a body.
+    pub(super) fn call(&self, endpoint: Endpoint) -> Result<Value, ClientError> {
+        // Some proxies refuse a POST without a length.
+        let is_post = endpoint.method() == "POST";
+        let request = self.request(endpoint);
+        self.answer(if is_post { request.header("content-length", 0) } else { request })
+    }
+
+    /// The same with a typed answer.
+    pub(super) fn fetch<T: serde::de::DeserializeOwned>(&self, endpoint: Endpoint) -> Result<T, ClientError> {
+        self.typed(&self.call(endpoint)?)
+    }
+
+    /// Sends a request with a JSON body.
+    pub(super) fn send(&self, endpoint: Endpoint, body: &Value) -> Result<Value, ClientError> {
+        self.answer(self.request(endpoint).json(body))
     }
 
     /// Passes the answer to `take` piece by piece. The inner error is one of `take`, which ends the request.
     pub(super) fn stream(
         &self,
-        path: &str,
+        endpoint: Endpoint,
         mut take: impl FnMut(&[u8]) -> std::io::Result<()>,
     ) -> Result<std::io::Result<()>, ClientError> {
         // Without a timeout, because a run may print nothing for hours.
-        let request = self.plain(Method::GET, path);
+        let request = self.plain(endpoint);
         let outcome = self.runtime.block_on(async {
             let mut response = request.send().await.map_err(Some)?;
             if !response.status().is_success() {
@@ -117,30 +132,14 @@ impl Client {
         answered.map_err(|(status, body)| self.refusal(status, &body))
     }
 
-    pub(super) fn post(&self, path: &str) -> Result<Value, ClientError> {
-        self.answer(self.request(Method::POST, path).header("content-length", 0))
-    }
-
-    pub(super) fn post_json(&self, path: &str, body: &Value) -> Result<Value, ClientError> {
-        self.answer(self.request(Method::POST, path).json(body))
-    }
-
-    pub(super) fn delete(&self, path: &str) -> Result<Value, ClientError> {
-        self.answer(self.request(Method::DELETE, path))
-    }
-
-    pub(super) fn patch(&self, path: &str, body: &Value) -> Result<Value, ClientError> {
-        self.answer(self.request(Method::PATCH, path).json(body))
-    }
-
     /// Returns the answer unparsed, for Terraform states.
-    pub(super) fn get_bytes(&self, path: &str) -> Result<Vec<u8>, ClientError> {
-        self.read(self.request(Method::GET, path))
+    pub(super) fn get_bytes(&self, endpoint: Endpoint) -> Result<Vec<u8>, ClientError> {
+        self.read(self.request(endpoint))
     }
 
     /// Reads a path that answers 200 or 503 with a body. Returns whether it was 200, and the body.
-    pub(super) fn get_whether(&self, path: &str) -> Result<(bool, Value), ClientError> {
-        let request = self.request(Method::GET, path);
+    pub(super) fn get_whether(&self, endpoint: Endpoint) -> Result<(bool, Value), ClientError> {
+        let request = self.request(endpoint);
         let (status, body) = self.runtime.block_on(whole(request)).map_err(|error| self.no_answer(error))?;
         if !status.is_success() && status != StatusCode::SERVICE_UNAVAILABLE {
             return Err(self.refusal(status, &body));
@@ -151,20 +150,20 @@ impl Client {
         }
     }
 
-    pub(super) fn put_bytes(&self, path: &str, body: &[u8]) -> Result<Value, ClientError> {
-        let request = self.request(Method::PUT, path).header("content-type", "application/json");
+    pub(super) fn put_bytes(&self, endpoint: Endpoint, body: &[u8]) -> Result<Value, ClientError> {
+        let request = self.request(endpoint).header("content-type", "application/json");
         self.answer(request.body(body.to_vec()))
     }
 
     /// Sends a body of this size, which `next` returns piece by piece. An empty piece is its end.
     pub(super) fn put_pieces(
         &self,
-        path: &str,
+        endpoint: Endpoint,
         size: u64,
         next: impl FnMut() -> std::io::Result<Vec<u8>> + Send + 'static,
     ) -> Result<Value, ClientError> {
         let pieces = std::iter::repeat_with(next).take_while(|piece| !piece.as_ref().is_ok_and(Vec::is_empty));
-        let request = self.plain(Method::PUT, path).header("content-type", "application/octet-stream");
+        let request = self.plain(endpoint).header("content-type", "application/octet-stream");
         let body = reqwest::Body::wrap_stream(futures_util::stream::iter(pieces));
         self.answer(request.header("content-length", size).body(body))
     }
@@ -174,8 +173,8 @@ impl Client {
         T::deserialize(value).map_err(|error| ClientError::Strange(self.shown.clone(), error.to_string()))
     }
 
-    fn request(&self, method: Method, path: &str) -> RequestBuilder {
-        let request = self.plain(method, path);
+    fn request(&self, endpoint: Endpoint) -> RequestBuilder {
+        let request = self.plain(endpoint);
         match self.request_timeout {
             Some(request_timeout) => request.timeout(request_timeout),
             None => request,
@@ -183,8 +182,10 @@ impl Client {
     }
 
     /// A request without a timeout.
-    fn plain(&self, method: Method, path: &str) -> RequestBuilder {
-        let mut request = self.http.request(method, format!("{}{path}", self.base));
+    fn plain(&self, endpoint: Endpoint) -> RequestBuilder {
+        let (method, target) = endpoint.into_parts();
+        let method = Method::from_bytes(method.as_bytes()).expect("each route has a valid method");
+        let mut request = self.http.request(method, format!("{}{target}", self.base));
         let header = self.token.as_ref().and_then(|token| HeaderValue::try_from(token.bearer()).ok());
         if let Some(mut header) = header {
             header.set_sensitive(true);
@@ -294,7 +295,7 @@ fn io_kind(error: &reqwest::Error) -> Option<ErrorKind> {
 
 /// The address of an agent.
 #[derive(Debug, PartialEq, Eq)]
-struct Endpoint {
+struct Origin {
     /// The address as the user wrote it, with its scheme and without a slash at the end.
     shown: String,
     /// The beginning of request URLs.
@@ -302,7 +303,7 @@ struct Endpoint {
     socket: Option<PathBuf>,
 }
 
-impl Endpoint {
+impl Origin {
     fn of(address: &str) -> Result<Self, ClientError> {
         let shown = if address.contains("://") { address.to_owned() } else { format!("http://{address}") };
         if let Some(path) = shown.strip_prefix("unix://").filter(|path| !path.is_empty()) {
@@ -335,12 +336,12 @@ mod tests {
 
     #[test]
     fn an_address_may_lack_its_scheme() {
-        let base = |address: &str| Endpoint::of(address).map(|place| place.base);
+        let base = |address: &str| Origin::of(address).map(|place| place.base);
         assert_eq!(base("10.0.0.1:8558").unwrap(), "http://10.0.0.1:8558");
         assert_eq!(base("http://a:1/").unwrap(), "http://a:1");
         assert_eq!(base("https://a:1").unwrap(), "https://a:1");
         assert!(base("ftp://a:1").is_err() && base("unix://").is_err());
-        let socket = Endpoint::of("unix:///run/q.sock").unwrap();
+        let socket = Origin::of("unix:///run/q.sock").unwrap();
         assert_eq!((socket.shown.as_str(), socket.socket), ("unix:///run/q.sock", Some("/run/q.sock".into())));
     }
 

@@ -11,6 +11,7 @@ use super::client::Client;
 use super::color::clean;
 use super::output::{Failure, pretty, print_stdout};
 use crate::api::bodies::{Cluster, DrainWanted, Drained, Executors};
+use crate::api::endpoints::{DRAIN, GET_CLUSTER, GET_EXECUTORS};
 use crate::clock;
 use crate::task::duration;
 
@@ -48,10 +49,10 @@ pub(super) fn run(args: &DrainArgs) -> Result<(), Failure> {
     };
     let member = match &args.id {
         Some(id) => id.clone(),
-        None => client.typed::<Cluster>(&client.get("/v1/cluster")?)?.observed_by,
+        None => client.fetch::<Cluster>(GET_CLUSTER)?.observed_by,
     };
     let body = json!(DrainWanted { member, drained: !args.off });
-    let value = client.put_bytes("/v1/cluster/drain", body.to_string().as_bytes());
+    let value = client.send(DRAIN, &body);
     let value = value.map_err(|error| failed(error.to_string()))?;
     let done: Drained = client.typed(&value)?;
     print_stdout(&if args.json { pretty(&value) } else { text(&done) })?;
@@ -78,7 +79,7 @@ fn text(done: &Drained) -> String {
 fn until_idle(client: &Client, member: &str, wait: Duration, quiet: bool) -> Result<(), Failure> {
     let until = clock::now().mono + wait;
     loop {
-        let value = client.get("/v1/cluster/executors");
+        let value = client.call(GET_EXECUTORS);
         let running = match value.and_then(|value| client.typed::<Executors>(&value)) {
             // A member that is not in the list has no known runs.
             Ok(found) => Ok(found.executors.iter().find(|it| it.id == member).map_or(0, |it| it.running)),

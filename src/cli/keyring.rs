@@ -16,7 +16,9 @@ use super::keygen;
 use super::list_args::ListArgs;
 use super::output::{Failure, pretty, print_stdout};
 use super::table::{Table, cell, plain};
+use crate::api::Endpoint;
 use crate::api::bodies::{Keyring, KeyringChanged, KeyringMember};
+use crate::api::endpoints::{GET_KEYRING, INSTALL_KEY, REMOVE_KEY, USE_KEY};
 use crate::keyring::{key_of_text, key_text};
 use crate::text_file::{self, SECRET_MAX};
 
@@ -77,17 +79,17 @@ pub(super) fn run(command: KeyringCommand) -> Result<(), Failure> {
         KeyringCommand::List(args) => list(&args),
         KeyringCommand::Install(args) => install(&args),
         KeyringCommand::Use(args) => {
-            change(&args, "use", "unable to use the key", "encrypts with the key", "is already the primary key")
+            change(&args, USE_KEY, "unable to use the key", "encrypts with the key", "is already the primary key")
         }
         KeyringCommand::Remove(args) => {
-            change(&args, "remove", "unable to remove the key", "has removed the key", "is already removed")
+            change(&args, REMOVE_KEY, "unable to remove the key", "has removed the key", "is already removed")
         }
     }
 }
 
 fn list(args: &ListArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
-    let value = client.get("/v1/keyring").map_err(|error| Failure::new(format!("unable to list the keys\n{error}")))?;
+    let value = client.call(GET_KEYRING).map_err(|error| Failure::new(format!("unable to list the keys\n{error}")))?;
     if args.json {
         return print_stdout(&pretty(&value));
     }
@@ -100,7 +102,7 @@ fn install(args: &InstallArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
     let key = if args.generate {
         // Check first that an agent answers and has keys, before a file is written.
-        client.get("/v1/keyring").map_err(|error| failed(error.to_string()))?;
+        client.call(GET_KEYRING).map_err(|error| failed(error.to_string()))?;
         let key = keygen::key()?;
         create(&args.file, &key).map_err(failed)?;
         key
@@ -108,7 +110,7 @@ fn install(args: &InstallArgs) -> Result<(), Failure> {
         read(&args.file).map_err(failed)?
     };
     let made = args.generate.then(|| format!("the new key is in {}", args.file.display()));
-    let value = client.post_json("/v1/keyring/install", &json!({"key": key})).map_err(|error| {
+    let value = client.send(INSTALL_KEY, &json!({"key": key})).map_err(|error| {
         let kept = made.as_ref().map_or_else(String::new, |made| format!("\n{made}; install it from there"));
         failed(format!("{error}{kept}"))
     })?;
@@ -121,16 +123,14 @@ fn install(args: &InstallArgs) -> Result<(), Failure> {
     }
 }
 
-fn change(args: &NamedArgs, what: &str, failed: &str, done: &str, already: &str) -> Result<(), Failure> {
+fn change(args: &NamedArgs, endpoint: Endpoint, failed: &str, done: &str, already: &str) -> Result<(), Failure> {
     let fail = |why: String| Failure::new(format!("{failed}\n{why}"));
     let body = match (&args.key_file, &args.fingerprint) {
         (Some(file), _) => json!({"key": read(file).map_err(fail)?}),
         (None, print) => json!({"fingerprint": print}),
     };
     let client = Client::new(&args.address)?;
-    let query = if args.force { "?force=true" } else { "" };
-    let value =
-        client.post_json(&format!("/v1/keyring/{what}{query}"), &body).map_err(|error| fail(error.to_string()))?;
+    let value = client.send(endpoint.flag("force", args.force), &body).map_err(|error| fail(error.to_string()))?;
     print_change(&client, &value, args.json, done, already)
 }
 

@@ -11,6 +11,7 @@ use super::output::{Failure, pretty, print_stdout};
 use super::table::{Table, cell, plain};
 use super::time;
 use crate::api::bodies::{Cluster, LeadershipBody};
+use crate::api::endpoints::GET_CLUSTER;
 use crate::clock;
 
 /// Lines of one reason.
@@ -28,7 +29,7 @@ pub(super) struct LeadersArgs {
 
 pub(super) fn run(args: &LeadersArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
-    let cluster: Cluster = client.typed(&client.get("/v1/cluster?full=true")?)?;
+    let cluster: Cluster = client.fetch(GET_CLUSTER.with("full", true))?;
     let (mut leaders, stored) =
         cluster.details.map_or_else(Default::default, |details| (details.leaderships, details.leaderships_kept));
     leaders.reverse();

@@ -12,6 +12,7 @@ use super::color::clean;
 use super::confirm::Approval;
 use super::output::{Failure, pretty, print_stdout};
 use crate::api::bodies::{Cluster, ForceLeaveWanted, Left, SteppedDown};
+use crate::api::endpoints::{FORCE_LEAVE, GET_CLUSTER, LEAVE, STEP_DOWN};
 
 /// Flags of `leave`.
 #[derive(Debug, Args)]
@@ -55,7 +56,7 @@ pub(super) fn run_leave(args: &LeaveArgs) -> Result<(), Failure> {
     if !args.approval.is_given() && !has_no_input() && !confirmed(&client, &args.approval)? {
         return Ok(());
     }
-    let value = with_context(client.post("/v1/cluster/leave"), "unable to leave")?;
+    let value = with_context(client.call(LEAVE), "unable to leave")?;
     let left: Left = client.typed(&value)?;
     print_stdout(&if args.json {
         pretty(&value)
@@ -73,7 +74,7 @@ pub(super) fn run_force_leave(args: &ForceLeaveArgs) -> Result<(), Failure> {
     if !args.approval.given_for(&question, &format!("removing '{id}'"), &format!("removing '{id}' from the cluster"))? {
         return Ok(());
     }
-    let answer = client.post_json("/v1/cluster/force-leave", &json!(ForceLeaveWanted { member: args.id.clone() }));
+    let answer = client.send(FORCE_LEAVE, &json!(ForceLeaveWanted { member: args.id.clone() }));
     let value = with_context(answer, &format!("unable to remove '{id}'"))?;
     let left: Left = client.typed(&value)?;
     print_stdout(&if args.json { pretty(&value) } else { format!("==> {id} is removed\n{}", afterwards(&left)) })
@@ -107,7 +108,7 @@ fn has_no_input() -> bool {
 
 /// Asks for confirmation, with the name of the agent, because the address may be that of another one.
 fn confirmed(client: &Client, approval: &Approval) -> Result<bool, Failure> {
-    let cluster: Cluster = client.typed(&with_context(client.get("/v1/cluster"), "unable to leave")?)?;
+    let cluster: Cluster = client.typed(&with_context(client.call(GET_CLUSTER), "unable to leave")?)?;
     let agent = clean(&cluster.observed_by);
     let losses = cluster.details.as_ref().and_then(|it| it.losses_survived.zip(it.losses_survived_after_leave));
     let fewer = losses.filter(|(before, after)| after < before).map_or_else(String::new, |(before, after)| {
@@ -122,7 +123,7 @@ fn confirmed(client: &Client, approval: &Approval) -> Result<bool, Failure> {
 
 pub(super) fn run_step_down(args: &StepDownArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
-    let value = with_context(client.post("/v1/cluster/step-down"), "unable to step down")?;
+    let value = with_context(client.call(STEP_DOWN), "unable to step down")?;
     let down: SteppedDown = client.typed(&value)?;
     let former = clean(&down.former);
     print_stdout(&match down.successor {

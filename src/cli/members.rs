@@ -12,6 +12,7 @@ use super::table::{Table, cell, plain, yes};
 use super::watch::{RenderedReport, watch};
 use super::{status, time};
 use crate::api::bodies::{Cluster, ExecutorBody, Executors, Member};
+use crate::api::endpoints::{GET_CLUSTER, GET_EXECUTORS};
 use crate::clock;
 
 /// Flags of `members`.
@@ -37,11 +38,10 @@ pub(super) fn run(args: &MembersArgs) -> Result<(), Failure> {
 }
 
 fn fetch(client: &Client, args: &MembersArgs, color: Color, index: Option<u64>) -> Result<RenderedReport, ClientError> {
-    let query = index.map_or_else(String::new, |index| format!("?index={index}&wait=30s"));
-    let mut value = client.get(&format!("/v1/cluster{query}"))?;
+    let mut value = client.call(GET_CLUSTER.with_some("index", index).with_some("wait", index.and(Some("30s"))))?;
     let mut cluster: Cluster = client.typed(&value)?;
     // Gossip does not carry commits, so the agent asks the members.
-    let full = client.get("/v1/cluster?full=true").and_then(|value| client.typed::<Cluster>(&value));
+    let full = client.fetch::<Cluster>(GET_CLUSTER.with("full", true));
     if let (Some(details), Ok(Cluster { details: Some(full), .. })) = (&mut cluster.details, full) {
         details.vitals = full.vitals;
     }
@@ -51,7 +51,7 @@ fn fetch(client: &Client, args: &MembersArgs, color: Color, index: Option<u64>) 
         }
     }
     // Only the leader knows which members execute runs. Without a leader, that column is missing.
-    let executors = client.get("/v1/cluster/executors").and_then(|value| client.typed::<Executors>(&value));
+    let executors = client.fetch::<Executors>(GET_EXECUTORS);
     let executors = executors.map_or_else(|_| Vec::new(), |answer| answer.executors);
     if !executors.is_empty() {
         value["executors"] = serde_json::json!(executors);

@@ -9,7 +9,9 @@ use super::client::Client;
 use super::color::clean;
 use super::output::{Failure, pretty, print_stdout};
 use super::time;
+use crate::api::Endpoint;
 use crate::api::bodies::{PauseBody, PauseStatus, PauseWanted};
+use crate::api::endpoints::{GET_PAUSE, PAUSE, RESUME};
 use crate::clock;
 use crate::task::duration;
 
@@ -48,18 +50,14 @@ pub(super) struct Force {
 }
 
 impl Force {
-    /// The path with the flag in its query.
-    pub(super) fn on(&self, path: &str) -> String {
-        match (self.force, path.contains('?')) {
-            (false, _) => path.to_owned(),
-            (true, false) => format!("{path}?force=true"),
-            (true, true) => format!("{path}&force=true"),
-        }
+    /// Adds the flag to a request.
+    pub(super) fn on(&self, endpoint: Endpoint) -> Endpoint {
+        endpoint.flag("force", self.force)
     }
 
     /// Whether a pause would refuse a run. Says so then. In doubt it does not: the leader decides anyway.
     pub(super) fn run_must_wait(&self, client: &Client) -> Result<bool, Failure> {
-        let ask = || client.get("/v1/cluster/pause").and_then(|value| client.typed::<PauseStatus>(&value)).ok()?.pause;
+        let ask = || client.fetch::<PauseStatus>(GET_PAUSE).ok()?.pause;
         let Some(pause) = (!self.force).then(ask).flatten() else { return Ok(false) };
         let pause = clean(&text(&pause, clock::wall().fixed_offset()));
         print_stdout(&format!("==> The cluster is paused {pause}\n    The task runs when the pause is over.\n\n"))?;
@@ -89,7 +87,7 @@ pub(super) fn text(pause: &PauseBody, now: DateTime<FixedOffset>) -> String {
 pub(super) fn run_pause(args: &PauseArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
     let wanted = PauseWanted { reason: args.reason.clone().unwrap_or_default(), duration: args.duration.clone() };
-    let value = client.post_json("/v1/cluster/pause", &json!(wanted));
+    let value = client.send(PAUSE, &json!(wanted));
     let value = value.map_err(|error| Failure::new(format!("unable to pause\n{error}")))?;
     if args.json {
         return print_stdout(&pretty(&value));
@@ -106,8 +104,7 @@ pub(super) fn run_pause(args: &PauseArgs) -> Result<(), Failure> {
 
 pub(super) fn run_resume(args: &ResumeArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
-    let value =
-        client.post("/v1/cluster/resume").map_err(|error| Failure::new(format!("unable to resume\n{error}")))?;
+    let value = client.call(RESUME).map_err(|error| Failure::new(format!("unable to resume\n{error}")))?;
     if args.json {
         return print_stdout(&pretty(&value));
     }

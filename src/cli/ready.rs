@@ -9,6 +9,7 @@ use super::address::Address;
 use super::client::Client;
 use super::color::clean;
 use super::output::{Failure, pretty, print_stdout};
+use crate::api::endpoints::{GET_LIVE, GET_READY};
 use crate::clock;
 use crate::task::duration;
 
@@ -52,7 +53,7 @@ pub(super) fn run(args: &ReadyArgs) -> Result<(), Failure> {
     loop {
         let is_last = until.is_none_or(|until| clock::now().mono >= until);
         if args.json {
-            match client.get_whether("/readyz") {
+            match client.get_whether(GET_READY) {
                 Ok((true, body)) => return print_stdout(&pretty(&body)),
                 Ok((false, body)) if is_last => return print_stdout(&pretty(&body)).and(Err(Failure::new(""))),
                 Err(error) if is_last => return Err(error.into()),
@@ -71,10 +72,10 @@ pub(super) fn run(args: &ReadyArgs) -> Result<(), Failure> {
 
 fn ask(client: &Client, live: bool) -> Result<&'static str, Failure> {
     if live {
-        client.get_bytes("/livez")?;
+        client.get_bytes(GET_LIVE)?;
         return Ok("alive\n");
     }
-    let (ready, body) = client.get_whether("/readyz")?;
+    let (ready, body) = client.get_whether(GET_READY)?;
     if ready {
         return Ok("ready\n");
     }

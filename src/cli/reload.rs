@@ -7,6 +7,7 @@ use super::client::Client;
 use super::color::clean;
 use super::output::{Failure, pretty, print_stdout};
 use crate::api::bodies::Reloaded as Body;
+use crate::api::endpoints::RELOAD;
 
 /// Flags of `reload`.
 #[derive(Debug, Args)]
@@ -20,7 +21,7 @@ pub(super) struct ReloadArgs {
 
 pub(super) fn run(args: &ReloadArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
-    let value = client.post("/v1/cluster/reload");
+    let value = client.call(RELOAD);
     let value = value.map_err(|error| Failure::new(format!("unable to reload\n{error}")))?;
     let body: Body = client.typed(&value)?;
     print_stdout(&if args.json { pretty(&value) } else { text(&body) })

@@ -13,9 +13,9 @@ use super::color::{Color, Style, clean};
 use super::list_args::ListArgs;
 use super::output::{Failure, pretty, print_stderr, print_stdout, print_stdout_bytes};
 use super::table::{Table, cell, plain};
-use super::task::encode;
 use super::time;
 use crate::api::bodies::{States, TaskState};
+use crate::api::endpoints::{DISMISS_STATE, GET_STATE, GET_STATE_HISTORY, GET_STATES, PUSH_STATE, RESTORE_STATE};
 use crate::clock;
 use crate::state::holds::size_warning;
 use crate::state::{CONTENT_MAX, Summary, VersionSummary};
@@ -131,13 +131,9 @@ pub(super) fn run(command: StateCommand) -> Result<(), Failure> {
     }
 }
 
-fn path(task: &str) -> String {
-    format!("/v1/cluster/state/{}", encode(task))
-}
-
 fn list(args: &ListArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
-    let value = client.get("/v1/cluster/state")?;
+    let value = client.call(GET_STATES)?;
     if args.json {
         return print_stdout(&pretty(&value));
     }
@@ -147,7 +143,7 @@ fn list(args: &ListArgs) -> Result<(), Failure> {
 
 fn history(args: &HistoryArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
-    let value = client.get(&format!("{}/history", path(&args.task)))?;
+    let value = client.call(GET_STATE_HISTORY.of(&args.task))?;
     if args.json {
         return print_stdout(&pretty(&value));
     }
@@ -157,10 +153,9 @@ fn history(args: &HistoryArgs) -> Result<(), Failure> {
 
 fn pull(args: &PullArgs) -> Result<(), Failure> {
     let client = Client::for_states(&args.address)?;
-    let query = args.version.map_or_else(String::new, |version| format!("?version={version}"));
     let task = clean(&args.task);
     let content = client
-        .get_bytes(&format!("{}{query}", path(&args.task)))
+        .get_bytes(GET_STATE.of(&args.task).with_some("version", args.version))
         .map_err(|error| Failure::new(format!("unable to pull the state of '{task}'\n{error}")))?;
     print_stdout_bytes(&content)
 }
@@ -170,8 +165,7 @@ fn push(args: &PushArgs) -> Result<(), Failure> {
     let failed = |why: String| Failure::new(format!("unable to push the state of '{task}'\n{why}"));
     let content = read(&args.file).map_err(failed)?;
     let client = Client::for_states(&args.address)?;
-    let query = if args.force { "?force=true" } else { "" };
-    let answer = client.put_bytes(&format!("{}{query}", path(&args.task)), &content);
+    let answer = client.put_bytes(PUSH_STATE.of(&args.task).flag("force", args.force), &content);
     if let Some(warning) = answer.map_err(|error| failed(error.to_string()))?["warning"].as_str() {
         print_stderr(&format!("==> Warning: {}", clean(warning)));
     }
@@ -199,7 +193,7 @@ fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     let client = Client::for_states(&args.address)?;
     let (task, version) = (clean(&args.task), args.version);
     client
-        .post(&format!("{}/restore?version={version}", path(&args.task)))
+        .call(RESTORE_STATE.of(&args.task).with("version", version))
         .map_err(|error| Failure::new(format!("unable to restore the state of '{task}'\n{error}")))?;
     print_stdout(&format!("==> version {version} of the state of '{task}' is the current one again\n"))
 }
@@ -207,7 +201,7 @@ fn restore(args: &RestoreArgs) -> Result<(), Failure> {
 fn dismiss(args: &DismissArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
     let task = clean(&args.task);
-    client.post(&format!("{}/dismiss", path(&args.task))).map_err(|error| {
+    client.call(DISMISS_STATE.of(&args.task)).map_err(|error| {
         Failure::new(format!("unable to dismiss the holds and unsaved states of '{task}'\n{error}"))
     })?;
     print_stdout(&format!(

@@ -29,6 +29,7 @@ use super::table::{Cell, Table, WIDTH, cell, plain, wrap, yes};
 use super::time;
 use super::watch::{RenderedReport, watch};
 use crate::api::bodies::{AccessBody, Cluster, ClusterTasksBody, ConsulBody, ExecutorBody, States, WitnessBody};
+use crate::api::endpoints::{GET_CLUSTER, GET_CLUSTER_TASKS, GET_STATES};
 use crate::clock;
 use crate::state::SetAsideSummary;
 
@@ -65,12 +66,11 @@ pub(super) fn run(args: &StatusArgs) -> Result<(), Failure> {
 }
 
 fn fetch(client: &Client, args: &StatusArgs, color: Color, index: Option<u64>) -> Result<RenderedReport, ClientError> {
-    let query = index.map_or_else(String::new, |index| format!("?index={index}&wait={WATCH_WAIT}"));
-    let value = client.get(&format!("/v1/cluster{query}"))?;
+    let value = client.call(GET_CLUSTER.with_some("index", index).with_some("wait", index.and(Some(WATCH_WAIT))))?;
     let cluster: Cluster = client.typed(&value)?;
-    let tasks = client.get("/v1/cluster/tasks");
+    let tasks = client.call(GET_CLUSTER_TASKS);
     // Agents that store no state refuse this request. Then there is nothing to show.
-    let states = client.get("/v1/cluster/state").and_then(|states| client.typed::<States>(&states));
+    let states = client.fetch::<States>(GET_STATES);
     let known = tasks.as_ref().ok().and_then(|tasks| client.typed::<ClusterTasksBody>(tasks).ok());
     let left = states.as_ref().map(|states| without_task::names(&states.states, known.as_ref())).unwrap_or_default();
     let aside: Vec<SetAsideSummary> =

@@ -30,10 +30,10 @@ use super::status::{activity, ended, holds, run_took, status, status_style};
 use super::table::{Table, WIDTH, cell, plain, wrap, yes};
 use super::time;
 use crate::api::bodies::{ClusterTaskBody, ClusterTasksBody, DriftBody, PlanBody, TaskChange};
+use crate::api::endpoints::GET_CLUSTER_TASKS;
 use crate::clock;
 use crate::task::cron::Upcoming;
 
-pub(super) use self::names::encode;
 use self::names::one_name;
 
 /// Maximum lines of an error. `status` shows fewer.
@@ -139,7 +139,7 @@ pub(super) fn run(command: TaskCommand, program: Program) -> Result<(), Failure>
 
 fn list(args: &ListArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
-    let value = client.get("/v1/cluster/tasks")?;
+    let value = client.call(GET_CLUSTER_TASKS)?;
     if args.json {
         return print_stdout(&pretty(&value));
     }
@@ -151,9 +151,7 @@ fn list(args: &ListArgs) -> Result<(), Failure> {
 fn show(args: &ShowArgs) -> Result<(), Failure> {
     let name = one_name(&args.names, "show")?;
     let client = Client::new(&args.address)?;
-    // No task has a name that would need escapes.
-    let query = if crate::terraform::hcl::is_identifier(name) { format!("?task={name}") } else { String::new() };
-    let mut value = client.get(&format!("/v1/cluster/tasks{query}"))?;
+    let mut value = client.call(GET_CLUSTER_TASKS.with("task", name))?;
     let tasks: ClusterTasksBody = client.typed(&value)?;
     let Some(position) = tasks.tasks.iter().position(|task| task.name == name) else {
         return Err(Failure::new(format!("a task with name '{}' does not exist", clean(name))));
@@ -466,12 +464,6 @@ RUN   ENDED                TOOK   TRIGGER    EPOCH  OUTCOME
         assert_eq!(one_as_json(Some(task.clone()), &tasks), task);
         tasks.stale_since = Some("2026-11-23T04:02:00Z".to_owned());
         assert_eq!(one_as_json(Some(task), &tasks)["stale_since"], "2026-11-23T04:02:00Z");
-    }
-
-    #[test]
-    fn names_are_encoded_for_the_path() {
-        assert_eq!(encode("web-1_a"), "web-1_a");
-        assert_eq!(encode("a/b?c d"), "a%2Fb%3Fc%20d");
     }
 
     #[test]

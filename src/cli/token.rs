@@ -18,10 +18,12 @@ use super::exit::Exit;
 use super::list_args::ListArgs;
 use super::output::{Failure, pretty, print_stderr, print_stdout};
 use super::table::{Table, cell, plain};
-use super::task::encode;
 use super::time;
 use super::time::in_hours;
 use crate::api::bodies::{TokenBody, TokenMade, TokenSelf, TokenText, Tokens};
+use crate::api::endpoints::{
+    BOOTSTRAP_TOKEN, CREATE_TOKEN, GET_OWN_TOKEN, GET_TOKEN, GET_TOKENS, REVOKE_TOKEN, ROTATE_TOKEN,
+};
 use crate::clock;
 use crate::config::{self, Overrides};
 
@@ -143,7 +145,7 @@ fn bootstrap(args: &BootstrapArgs) -> Result<(), Failure> {
     let is_elsewhere = args.data_dir.is_none() && args.config.is_empty() && args.address.is_given();
     let address = if is_elsewhere { args.address.clone() } else { args.address.at_socket(&socket(args)?) };
     let client = Client::new(&address)?;
-    let value = client.post("/v1/tokens/bootstrap").map_err(|error| match &error {
+    let value = client.call(BOOTSTRAP_TOKEN).map_err(|error| match &error {
         ClientError::Refused(_) | ClientError::Unreachable(..) => Failure::new(format!(
             "unable to {what}\n{error}\nis the agent running with an `access` block, and is this its data directory? \
              (-data-dir, -config-file); only the agent's user and root may use the socket"
@@ -178,15 +180,14 @@ fn create(args: &CreateArgs) -> Result<(), Failure> {
         "description": args.description,
         "ttl": args.ttl.as_deref().map(in_hours),
     });
-    let value = client.post_json("/v1/tokens", &body).map_err(|error| failed("create a token", &error))?;
+    let value = client.send(CREATE_TOKEN, &body).map_err(|error| failed("create a token", &error))?;
     print_created(&client, &value, args.json, "a token")
 }
 
 fn rotate(args: &RotateArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
-    let path = format!("/v1/tokens/{}/rotate", encode(&args.accessor));
     let what = format!("rotate the token {}", clean(&args.accessor));
-    let value = client.post(&path).map_err(|error| failed(&what, &error))?;
+    let value = client.call(ROTATE_TOKEN.of(&args.accessor)).map_err(|error| failed(&what, &error))?;
     print_created(&client, &value, args.json, "the new secret of a token")
 }
 
@@ -207,7 +208,7 @@ fn print_created(client: &Client, value: &Value, json: bool, what: &str) -> Resu
 
 fn list(args: &ListArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
-    let value = client.get("/v1/tokens").map_err(|error| failed("list the tokens", &error))?;
+    let value = client.call(GET_TOKENS).map_err(|error| failed("list the tokens", &error))?;
     if args.json {
         return print_stdout(&pretty(&value));
     }
@@ -219,12 +220,12 @@ fn show(args: &ShowArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
     let now = clock::wall().fixed_offset();
     let Some(accessor) = &args.accessor else {
-        let value = client.get("/v1/tokens/self").map_err(|error| failed("show your own rights", &error))?;
+        let value = client.call(GET_OWN_TOKEN).map_err(|error| failed("show your own rights", &error))?;
         let who: TokenSelf = client.typed(&value)?;
         return print_stdout(&if args.json { pretty(&value) } else { render_self(&who) });
     };
     let what = format!("show the token {}", clean(accessor));
-    let value = client.get(&format!("/v1/tokens/{}", encode(accessor)));
+    let value = client.call(GET_TOKEN.of(accessor));
     let value = value.map_err(|error| failed(&what, &error))?;
     let text: TokenText = client.typed(&value)?;
     print_stdout(&if args.json { pretty(&value) } else { render(&text.token, now) })
@@ -234,9 +235,7 @@ fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
     for accessor in &args.accessors {
         let shown = clean(accessor);
-        client
-            .delete(&format!("/v1/tokens/{}", encode(accessor)))
-            .map_err(|error| failed(&format!("revoke the token {shown}"), &error))?;
+        client.call(REVOKE_TOKEN.of(accessor)).map_err(|error| failed(&format!("revoke the token {shown}"), &error))?;
         print_stdout(&format!("==> the token {shown} is revoked\n"))?;
     }
     Ok(())

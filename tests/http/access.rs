@@ -8,8 +8,11 @@ use quorate::access::{
     Anonymous, CertificateRule, Identity, Record, Role, Rules, ScopedRoles, Secret, TokenIdentity, TokenTable,
 };
 use quorate::agent::access::Authorizer;
-use quorate::agent::handle::{ApiRequest, ApiResponse, Caller, Forward, ForwardError, Forwarded, LastKnown, Request};
+use quorate::agent::handle::{
+    ApiRequest, ApiResponse, Caller, Forward, ForwardError, Forwarded, LastKnown, Message, Request,
+};
 use quorate::api::FollowerRequests;
+use quorate::coordinator;
 use serde_json::json;
 use tokio::sync::oneshot;
 
@@ -209,9 +212,9 @@ fn creating_a_task_needs_permission_for_its_name() {
     assert!(message(&refused).starts_with("this needs the role admin for the task db"));
     let (addr, made) = (agent.addr, body("web-2"));
     let client = std::thread::spawn(move || with(addr, "POST", "/v1/tasks", &bearer(ADMIN), &made));
-    let Request::Create { spec, reply, .. } = agent.asked() else { panic!("a task is made") };
+    let Message::Request(Request::Create { spec, .. }, reply) = agent.asked() else { panic!("a task is made") };
     assert_eq!(spec.name, "web-2");
-    reply.send(Ok(None)).unwrap();
+    reply.send(Ok(coordinator::Answer::Done)).unwrap();
     assert_eq!(client.join().unwrap().status, 201);
 }
 
@@ -301,7 +304,7 @@ fn an_agent_without_a_leader_shows_its_copy_only_to_permitted_callers() {
         reply.send(Err(none)).unwrap();
         // When an agent does not know a token, it asks its leader first.
         if token != UNKNOWN_TOKEN {
-            let Request::LastKnown(reply) = agent.asked() else { panic!("the copy is asked for") };
+            let Message::LastKnown(reply) = agent.asked() else { panic!("the copy is asked for") };
             let known = quorate::agent::handle::TasksSnapshot { tasks: tasks(), ..Default::default() };
             drop(reply.send(Ok(LastKnown { tasks: known, since: at("2026-11-23T04:00:00Z") })));
         }

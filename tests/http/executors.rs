@@ -1,6 +1,7 @@
 //! Members that execute runs: who they are, the switch that drains one, and tasks without an executor.
 
 use quorate::agent::handle::ExecutorView;
+use quorate::coordinator::{self, Request};
 
 use super::*;
 
@@ -52,10 +53,10 @@ fn the_leader_drains_a_member() {
     {
         let client = agent.spawn("PUT", "/v1/cluster/drain", body);
         match agent.asked() {
-            Request::Drain { member, drained, by, reply } => {
+            Message::Request(Request::Drain { member, drained, by }, reply) => {
                 assert_eq!((member.as_str(), drained), ("cts-01", expected));
                 assert!(by.address.starts_with("127.0.0.1:"), "{by}");
-                reply.send(Ok(())).unwrap();
+                reply.send(Ok(coordinator::Answer::Done)).unwrap();
             }
             other => panic!("{other:?}"),
         }
@@ -69,7 +70,7 @@ fn the_leader_drains_a_member() {
     }
     let client = agent.spawn("PUT", "/v1/cluster/drain", r#"{"member": "cts-09", "drained": true}"#);
     match agent.asked() {
-        Request::Drain { reply, .. } => {
+        Message::Request(Request::Drain { .. }, reply) => {
             reply.send(Err(ChangeError::Invalid("there is no member cts-09".to_owned()))).unwrap();
         }
         other => panic!("{other:?}"),

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::agent::handle::{
-    ApiResponse, CancelledReport, ChangeError, Forward, ForwardError, LastKnown, Request, TasksSnapshot,
+    Answer, ApiResponse, CancelledReport, ChangeError, Forward, ForwardError, LastKnown, Message, Request,
+    TasksSnapshot,
 };
 use quorate::api::FollowerRequests;
 use quorate::task::RunId;
@@ -36,8 +37,8 @@ fn without_a_leader_a_follower_says_so_and_when_to_come_back() {
         let why = "2 of 3 voters are down".to_owned();
         reply.send(Err(ForwardError::NoLeader { why, retry_after: Duration::from_millis(2500) })).unwrap();
         // The agent has no key to decrypt its own copy. It must not answer as if there were no tasks.
-        let Request::LastKnown(reply) = agent.asked() else { panic!("a read is answered from the copy") };
-        drop(reply.send(Err("it is sealed".to_owned())));
+        let Message::LastKnown(reply) = agent.asked() else { panic!("a read is answered from the copy") };
+        drop(reply.send(Err(ChangeError::Failed("it is sealed".to_owned()))));
         let answer = client.join().unwrap();
         assert_eq!(answer.status, 503);
         assert_eq!(answer.header("retry-after"), Some("3"));
@@ -54,7 +55,7 @@ fn a_single_agent_that_does_not_lead_answers_reads_from_its_disk_and_refuses_cha
     agent.change(|snapshot| (snapshot.high_availability, snapshot.view.leader) = (false, None));
     agent.tasks.send_replace(Arc::default());
     let client = agent.spawn("GET", "/v1/tasks/web", "");
-    let Request::LastKnown(reply) = agent.asked() else { panic!("there is nobody else to ask") };
+    let Message::LastKnown(reply) = agent.asked() else { panic!("there is nobody else to ask") };
     let tasks = TasksSnapshot { specs: [Arc::new(spec("web"))].into(), ..TasksSnapshot::default() };
     drop(reply.send(Ok(LastKnown { tasks, since: at("2026-11-23T04:00:00Z") })));
     let answer = client.join().unwrap();
@@ -74,7 +75,7 @@ fn reads_without_a_leader_are_answered_from_the_copy_and_say_how_old_it_is() {
         let error =
             ForwardError::NoLeader { why: "a majority is away".to_owned(), retry_after: Duration::from_secs(1) };
         reply.send(Err(error)).unwrap();
-        let Request::LastKnown(reply) = agent.asked() else { panic!("then the copy") };
+        let Message::LastKnown(reply) = agent.asked() else { panic!("then the copy") };
         let tasks = TasksSnapshot { tasks: tasks(), specs: [Arc::new(spec("web"))].into(), ..TasksSnapshot::default() };
         drop(reply.send(Ok(LastKnown { tasks, since: at("2026-11-23T04:00:00.250Z") })));
         let answer = client.join().unwrap();
@@ -110,7 +111,7 @@ fn a_cancel_carries_its_requester_and_origin() {
     let mut agent = ApiServer::leading();
     let client = agent.spawn("POST", "/v1/tasks/web/cancel?force=true&caller=somebody", "");
     match agent.asked() {
-        Request::Cancel { task, by, force, reply } => {
+        Message::Request(Request::Cancel { task, by, force }, reply) => {
             assert_eq!((task.as_str(), by.agent.as_str(), force), ("web", "cts-02", true));
             assert!(by.address.starts_with("127.0.0.1:"), "{by:?}");
             let report = CancelledReport {
@@ -121,7 +122,7 @@ fn a_cancel_carries_its_requester_and_origin() {
                 ends_within: Some(Duration::ZERO),
                 queued: Some("services"),
             };
-            reply.send(Ok(report)).unwrap();
+            reply.send(Ok(Answer::Cancelled(report))).unwrap();
         }
         other => panic!("{other:?}"),
     }
@@ -133,7 +134,7 @@ fn a_cancel_carries_its_requester_and_origin() {
     assert!(body["message"].as_str().unwrap().contains("starts when this one has ended"), "{body}");
 
     let client = agent.spawn("POST", "/v1/tasks/new/cancel", "");
-    let Request::Cancel { reply, .. } = agent.asked() else { panic!("a cancel") };
+    let Message::Request(Request::Cancel { .. }, reply) = agent.asked() else { panic!("a cancel") };
     reply.send(Err(ChangeError::Conflict("task 'new' is not running".to_owned()))).unwrap();
     assert_eq!(client.join().unwrap().status, 409);
     assert_eq!(agent.call("POST", "/v1/tasks/web/cancel?force=perhaps", "").status, 400);
@@ -144,15 +145,17 @@ fn a_cancel_carries_its_requester_and_origin() {
 fn a_task_is_disabled_and_deleted_with_a_run_under_way() {
     let mut agent = ApiServer::leading();
     let client = agent.spawn("PATCH", "/v1/tasks/web", r#"{"enabled":false}"#);
-    let Request::SetEnabled { reply, .. } = agent.asked() else { panic!("a flag") };
-    reply.send(Ok(None)).unwrap();
+    let Message::Request(Request::SetEnabled { .. }, reply) = agent.asked() else { panic!("a flag") };
+    reply.send(Ok(Answer::Done)).unwrap();
     let answer = client.join().unwrap();
     assert_eq!((answer.status, &answer.json()["active_run"]["trigger"]), (200, &json!("services")));
 
     let client = agent.spawn("DELETE", "/v1/tasks/web?cancel=true", "");
-    let Request::Delete { reply, .. } = agent.asked() else { panic!("a deletion") };
-    reply.send(Ok(())).unwrap();
-    let Request::Cancel { reply, by, force: false, .. } = agent.asked() else { panic!("and the end of the run") };
+    let Message::Request(Request::Delete { .. }, reply) = agent.asked() else { panic!("a deletion") };
+    reply.send(Ok(Answer::Done)).unwrap();
+    let Message::Request(Request::Cancel { by, force: false, .. }, reply) = agent.asked() else {
+        panic!("and the end of the run")
+    };
     let report = CancelledReport {
         run: RunId::from_u128(9),
         start_time: at("2026-11-23T04:00:00Z").into(),
@@ -161,7 +164,7 @@ fn a_task_is_disabled_and_deleted_with_a_run_under_way() {
         ends_within: Some(Duration::from_secs(1)),
         queued: None,
     };
-    reply.send(Ok(report)).unwrap();
+    reply.send(Ok(Answer::Cancelled(report))).unwrap();
     agent.tasks.send_modify(|tasks| {
         Arc::make_mut(tasks).tasks = tasks.tasks.iter().filter(|task| task.name != "web").cloned().collect();
     });
@@ -171,7 +174,7 @@ fn a_task_is_disabled_and_deleted_with_a_run_under_way() {
     assert!(body["cancelled_run"]["cancelled_by"].is_string());
 
     let client = agent.spawn("PATCH", "/v1/tasks/new?run=now", r#"{"enabled":true}"#);
-    let Request::SetEnabled { reply, .. } = agent.asked() else { panic!("a flag") };
+    let Message::Request(Request::SetEnabled { .. }, reply) = agent.asked() else { panic!("a flag") };
     reply
         .send(Err(ChangeError::Conflict("task 'new' is active and cannot be updated at this time".to_owned())))
         .unwrap();
@@ -185,7 +188,7 @@ fn a_leader_that_does_not_answer_is_504() {
     let Forward { reply, .. } = agent.passed_on();
     let error = ForwardError::NoAnswer { leader: id("cts-01"), waited: Duration::from_secs(5) };
     reply.send(Err(error)).unwrap();
-    let Request::LastKnown(reply) = agent.asked() else { panic!("a read is answered from the copy") };
+    let Message::LastKnown(reply) = agent.asked() else { panic!("a read is answered from the copy") };
     drop(reply);
     let answer = client.join().unwrap();
     assert_eq!(answer.status, 504);
@@ -265,7 +268,7 @@ fn step_down_and_leave_say_what_happened() {
     let mut agent = ApiServer::leading();
     let client = agent.spawn("POST", "/v1/cluster/step-down", "");
     match agent.asked() {
-        Request::StepDown(reply) => reply.send(Ok(Some(id("cts-01")))).unwrap(),
+        Message::Request(Request::StepDown, reply) => reply.send(Ok(Answer::SteppedDown(id("cts-01")))).unwrap(),
         other => panic!("{other:?}"),
     }
     let answer = client.join().unwrap();
@@ -274,7 +277,9 @@ fn step_down_and_leave_say_what_happened() {
 
     let client = agent.spawn("POST", "/v1/cluster/step-down", "");
     match agent.asked() {
-        Request::StepDown(reply) => reply.send(Err("nobody could follow".to_owned())).unwrap(),
+        Message::Request(Request::StepDown, reply) => {
+            reply.send(Err(ChangeError::Failed("nobody could follow".to_owned()))).unwrap()
+        }
         other => panic!("{other:?}"),
     }
     let answer = client.join().unwrap();
@@ -283,7 +288,7 @@ fn step_down_and_leave_say_what_happened() {
 
     let client = agent.spawn("POST", "/v1/cluster/leave", "");
     match agent.asked() {
-        Request::Leave(reply) => reply.send(Ok(())).unwrap(),
+        Message::Request(Request::Leave, reply) => reply.send(Ok(Answer::Done)).unwrap(),
         other => panic!("{other:?}"),
     }
     assert_eq!(client.join().unwrap().json()["left"], "cts-02");

@@ -11,7 +11,7 @@ use self::samples::{follower, tasks};
 use chrono::{DateTime, Utc};
 use quorate::agent::access::Authorizer;
 use quorate::agent::handle::{
-    ApiRequest, ApiResponse, Caller, ChangeError, Check, ClusterSnapshot, Forward, Forwarded, Handle, Health, Request,
+    ApiRequest, ApiResponse, Caller, ChangeError, Check, ClusterSnapshot, Forward, Forwarded, Handle, Health, Message,
     Snapshots, TaskObjects, TasksSnapshot,
 };
 use quorate::api::{self, FollowerRequests, Limits, Server, Settings};
@@ -139,7 +139,7 @@ struct ApiServer {
     addr: SocketAddr,
     cluster: watch::Sender<Arc<ClusterSnapshot>>,
     health: watch::Sender<Health>,
-    requests: mpsc::Receiver<Request>,
+    requests: mpsc::Receiver<Message>,
     to_leader: mpsc::Receiver<Forward>,
     forward: mpsc::Sender<Forwarded>,
     shutdown: CancellationToken,
@@ -151,7 +151,7 @@ type Ends = (
     watch::Sender<Arc<ClusterSnapshot>>,
     watch::Sender<Arc<TasksSnapshot>>,
     watch::Sender<Health>,
-    mpsc::Receiver<Request>,
+    mpsc::Receiver<Message>,
 );
 
 /// Task objects with a few fields. Their full meaning does not matter here.
@@ -284,7 +284,7 @@ impl ApiServer {
     }
 
     /// The next request of the API to the agent.
-    fn asked(&mut self) -> Request {
+    fn asked(&mut self) -> Message {
         self.requests.blocking_recv().unwrap()
     }
 

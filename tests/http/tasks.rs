@@ -1,6 +1,6 @@
 //! Tasks are created, changed and deleted.
 
-use quorate::agent::handle::{ChangeError, Plan, Request, RunMode};
+use quorate::agent::handle::{Answer, ChangeError, Message, Plan, Request, RunMode};
 use serde_json::json;
 
 use super::{ApiServer, contract, exchange, get};
@@ -10,9 +10,9 @@ fn a_task_is_enabled_by_patch() {
     let mut agent = ApiServer::leading();
     let client = agent.spawn("PATCH", "/v1/tasks/new", r#"{"enabled":true}"#);
     match agent.asked() {
-        Request::SetEnabled { task, enabled, reply, .. } => {
+        Message::Request(Request::SetEnabled { task, enabled, .. }, reply) => {
             assert_eq!((task.as_str(), enabled), ("new", true));
-            reply.send(Ok(None)).unwrap();
+            reply.send(Ok(Answer::Done)).unwrap();
         }
         other => panic!("{other:?}"),
     }
@@ -36,9 +36,9 @@ fn a_task_is_made_inspected_and_deleted() {
         let mut agent = ApiServer::leading();
         let client = agent.spawn("POST", path, body);
         match agent.asked() {
-            Request::Create { spec, run, reply, .. } => {
+            Message::Request(Request::Create { spec, run, .. }, reply) => {
                 assert_eq!((spec.name.as_str(), run), ("more", mode));
-                reply.send(Ok(plan.clone())).unwrap();
+                reply.send(Ok(plan.clone().map_or(Answer::Done, Answer::Plan))).unwrap();
             }
             other => panic!("{other:?}"),
         }
@@ -51,9 +51,9 @@ fn a_task_is_made_inspected_and_deleted() {
     let mut agent = ApiServer::leading();
     let client = agent.spawn("DELETE", "/v1/tasks/more", "");
     match agent.asked() {
-        Request::Delete { task, reply, .. } => {
+        Message::Request(Request::Delete { task, .. }, reply) => {
             assert_eq!(task, "more");
-            reply.send(Ok(())).unwrap();
+            reply.send(Ok(Answer::Done)).unwrap();
         }
         other => panic!("{other:?}"),
     }
@@ -122,7 +122,7 @@ fn a_failed_patch_says_why() {
     let mut agent = ApiServer::leading();
     let client = agent.spawn("PATCH", "/v1/tasks/new", r#"{"enabled":true}"#);
     match agent.asked() {
-        Request::SetEnabled { reply, .. } => {
+        Message::Request(Request::SetEnabled { .. }, reply) => {
             reply.send(Err(ChangeError::Failed("the disk is full".to_owned()))).unwrap();
         }
         other => panic!("{other:?}"),

@@ -18,13 +18,13 @@ use super::files::{Files, ReloadReply};
 use super::peer_handle::PeerHandle;
 use super::probes::Probes;
 use super::publish::Published;
-use super::requests::{self, Callers, Routed};
+use super::requests::{self, Callers};
 use super::revisions::Found;
 use super::{Seeds, coordinator_settings, last_known};
 use crate::agent::access::Authorizer;
 use crate::agent::event_log;
 use crate::agent::event_stream::ClusterEvent;
-use crate::agent::request::Request;
+use crate::agent::request::Message;
 use crate::agent::settings::{Mode, Reloaded, Settings};
 use crate::clock;
 use crate::cluster::member::MemberState;
@@ -61,7 +61,7 @@ const GOSSIP_LINGER: Duration = Duration::from_millis(250);
 /// The inputs of the loop.
 pub(super) struct Queues {
     pub(super) notices: mpsc::UnboundedReceiver<PeerEvent>,
-    pub(super) requests: mpsc::Receiver<Request>,
+    pub(super) requests: mpsc::Receiver<Message>,
     pub(super) calls: mpsc::UnboundedReceiver<LeaderCall>,
     pub(super) hang_up: mpsc::Receiver<()>,
     pub(super) shutdown: CancellationToken,
@@ -189,7 +189,7 @@ impl EventLoop {
                 Ok(()) = self.peer.views.changed() => self.handle_view(self.coordinator.tenure().epoch().is_some()),
                 Some(completion) = self.completions.recv() => self.handle_completion(completion),
                 Some(success) = queues.successes.recv() => self.coordinator.handle_event(&Event::RunSucceeded(success), time()),
-                Some(request) = queues.requests.recv() => self.handle_request(request),
+                Some(message) = queues.requests.recv() => self.handle_message(message),
                 Some((call, reply)) = queues.calls.recv() => self.handle_call(call, reply),
                 Some(found) = self.execution.revisions.found.recv() => self.handle_found(found),
                 Some(update) = queues.consul.recv() => self.handle_consul(Some(update)),
@@ -323,14 +323,14 @@ impl EventLoop {
         }
     }
 
-    fn handle_request(&mut self, request: Request) {
-        match requests::route(request) {
-            Routed::Coordinator(request, answer) => {
-                let id = self.callers.add(answer);
+    fn handle_message(&mut self, message: Message) {
+        match message {
+            Message::Request(request, reply) => {
+                let id = self.callers.add(Box::new(|result| drop(reply.send(result))));
                 self.coordinator.handle_request(id, request, time());
             }
-            Routed::Reload(reply) => self.begin_reload(Some(reply)),
-            Routed::Differences(agent, mut differs) => {
+            Message::Reload(reply) => self.begin_reload(Some(reply)),
+            Message::Differences(agent, mut differs) => {
                 // A record may outlive its task in the files of all agents.
                 let files = self.coordinator.roster().files();
                 differs.retain(|task, how| *how != Differs::MissingHere || files.iter().any(|it| it.name == *task));
@@ -338,15 +338,15 @@ impl EventLoop {
                     self.publish();
                 }
             }
-            Routed::ShowPlan(task, reply) => {
+            Message::ShowPlan(task, reply) => {
                 requests::show_plan(self.coordinator.snapshot(), &self.peer.replica, task, reply);
             }
-            Routed::LastKnown(reply) => {
+            Message::LastKnown(reply) => {
                 let roster = (!self.settings.is_witness).then(|| self.coordinator.roster().clone());
                 last_known::answer(&self.peer.replica, roster, self.published.history.current_until(), reply);
             }
             // The answer shows that this loop works.
-            Routed::Pulse(reply) => drop(reply.send(())),
+            Message::Pulse(reply) => drop(reply.send(Ok(()))),
         }
     }
 

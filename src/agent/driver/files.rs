@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use tracing::{debug, error, info, warn};
 
 use super::peer_handle::PeerHandle;
 use super::requests::Answerer;
 use crate::access::Caller;
-use crate::agent::request::ReloadReport;
+use crate::agent::request::{ChangeError, ReloadReport, ReplyTo};
 use crate::agent::settings::{Reload, Reloaded};
 use crate::cluster::View;
 use crate::coordinator::{Answer, Coordinator};
@@ -26,7 +26,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 pub const DIFFERENCES_PATH: &str = "/v1/cluster/files";
 
 /// The caller of a reload. A signal has none.
-pub(super) type ReloadReply = Option<oneshot::Sender<Result<ReloadReport, String>>>;
+pub(super) type ReloadReply = Option<ReplyTo<ReloadReport>>;
 
 /// See the module. Cheap to clone.
 #[derive(Clone)]
@@ -86,8 +86,8 @@ impl Files {
                 info!("configuration reloaded; the tasks come from the leader's files");
                 tokio::spawn(this.compare(roster, reply, report));
             }
-            Err(crate::coordinator::ChangeError::Invalid(why)) => refuse(reply, why),
-            Err(error) => send(reply, Err(error.to_string())),
+            Err(ChangeError::Invalid(why)) => refuse(reply, why),
+            Err(error) => send(reply, Err(error)),
         };
         Some((tasks, Box::new(answerer)))
     }
@@ -106,7 +106,7 @@ impl Files {
             Err(why) => {
                 // The leader's tasks are unknown here. The next comparison reports the differences.
                 debug!(reason = %why, "the configuration files could not be compared with the leader's");
-                return send(reply, Err(format!("the configuration is read again, but {why}")));
+                return send(reply, Err(ChangeError::Failed(format!("the configuration is read again, but {why}"))));
             }
         }
         let differs = roster.differences();
@@ -132,10 +132,10 @@ fn refuse(reply: ReloadReply, report: String) {
     for line in report.lines().filter(|line| !line.trim().is_empty()) {
         error!("{line}");
     }
-    send(reply, Err(report));
+    send(reply, Err(ChangeError::Invalid(report)));
 }
 
-fn send(reply: ReloadReply, result: Result<ReloadReport, String>) {
+fn send(reply: ReloadReply, result: Result<ReloadReport, ChangeError>) {
     if let Some(reply) = reply {
         // The client may have left.
         drop(reply.send(result));

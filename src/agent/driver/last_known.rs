@@ -5,9 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use chrono::{DateTime, Utc};
-use tokio::sync::oneshot;
 
-use crate::agent::request::LastKnown;
+use crate::agent::request::{ChangeError, LastKnown, ReplyTo};
 use crate::coordinator::Stored;
 use crate::journal::Journal;
 use crate::peer::at_rest::Unreadable;
@@ -23,16 +22,17 @@ pub(super) fn answer(
     replica: &Replica,
     roster: Option<Roster>,
     until: (Option<DateTime<Utc>>, DateTime<Utc>),
-    reply: oneshot::Sender<Result<LastKnown, String>>,
+    reply: ReplyTo<LastKnown>,
 ) {
     let Some(roster) = roster else {
         // A witness has never read the files of the other agents. Its list would be incomplete and look complete.
         let why = "this agent is a witness: it has no tasks, and only agents with the files know them";
-        return drop(reply.send(Err(why.to_owned())));
+        return drop(reply.send(Err(ChangeError::Failed(why.to_owned()))));
     };
     let (replica, (current, began)) = (replica.committed(), until);
     tokio::spawn(async move {
-        drop(reply.send(last_known(&replica, roster, current, began).await.map_err(|why| why.to_string())));
+        let known = last_known(&replica, roster, current, began).await;
+        drop(reply.send(known.map_err(|why| ChangeError::Failed(why.to_string()))));
     });
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, watch};
 
 use super::peer_handle::PeerHandle;
 use super::publish::Published;
@@ -13,7 +13,7 @@ use crate::agent::handle::{Handle, Snapshots};
 use crate::agent::keyring::KeyringService;
 use crate::agent::member_health::MemberHealthService;
 use crate::agent::notices::{self, Notifier};
-use crate::agent::request::{ChangeError, Request};
+use crate::agent::request::{self, AskError, ChangeError, FromAnswer, Message, Request};
 use crate::agent::settings::Settings;
 use crate::peer::forward;
 use crate::report::metrics::Sources;
@@ -40,7 +40,7 @@ impl Services {
         settings: &Settings,
         peer: &PeerHandle,
         published: &Published,
-        requests: mpsc::Sender<Request>,
+        requests: mpsc::Sender<Message>,
     ) -> Self {
         let (replica, views, control) = (&peer.replica, &peer.views, &peer.control);
         let authorizer =
@@ -73,7 +73,7 @@ impl Services {
         peer: &PeerHandle,
         published: &Published,
         log_reader: LogReader,
-        requests: mpsc::Sender<Request>,
+        requests: mpsc::Sender<Message>,
         senders: Vec<Sender>,
     ) -> Handle {
         let (cluster, tasks) = (published.cluster.subscribe(), published.tasks.subscribe());
@@ -112,25 +112,19 @@ impl Services {
 }
 
 /// The way from the service for states to the holds of the coordinator.
-fn holds(requests: mpsc::Sender<Request>) -> ChangeHolds {
-    Box::new(move |task, changes| {
-        let requests = requests.clone();
-        Box::pin(async move {
-            let (reply, answer) = oneshot::channel();
-            drop(requests.send(Request::ChangeHolds { task, changes, reply }).await);
-            answer.await.unwrap_or(Err(ChangeError::NotLeading))
-        })
-    })
+fn holds(requests: mpsc::Sender<Message>) -> ChangeHolds {
+    Box::new(move |task, changes| Box::pin(ask(requests.clone(), Request::ChangeHolds { task, changes })))
 }
 
 /// The same to its plans.
-fn plans(requests: mpsc::Sender<Request>) -> ReplaceState {
-    Box::new(move |task| {
-        let requests = requests.clone();
-        Box::pin(async move {
-            let (reply, answer) = oneshot::channel();
-            drop(requests.send(Request::ReplaceState { task, reply }).await);
-            answer.await.unwrap_or(Err(ChangeError::NotLeading))
-        })
+fn plans(requests: mpsc::Sender<Message>) -> ReplaceState {
+    Box::new(move |task| Box::pin(ask(requests.clone(), Request::ReplaceState { task })))
+}
+
+/// An agent whose loop has ended does not lead.
+async fn ask<T: FromAnswer>(requests: mpsc::Sender<Message>, request: Request) -> Result<T, ChangeError> {
+    request::ask(&requests, request).await.map_err(|error| match error {
+        AskError::Refused(error) => error,
+        AskError::Stopping | AskError::NoAnswer => ChangeError::NotLeading,
     })
 }

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use actix_web::http::StatusCode;
 
-use super::call::Call;
+use super::error::ApiError;
 use crate::access::{Identity, Need, Role, Scope, ScopedRoles, Unknown};
-use crate::agent::handle::{ApiResponse, TasksSnapshot};
+use crate::agent::handle::TasksSnapshot;
 use crate::task::report::TaskReport;
 use crate::task::resource_changes::ResourceChanges;
 
@@ -30,24 +30,6 @@ pub(crate) enum Refused {
 }
 
 impl Refused {
-    pub(crate) fn response(&self, call: &Call<'_>) -> ApiResponse {
-        let (status, text) = match self {
-            Self::Unauthenticated(text) => (StatusCode::UNAUTHORIZED, text.clone()),
-            Self::Forbidden(text) => (StatusCode::FORBIDDEN, text.clone()),
-            Self::Locked(left) => {
-                let text = format!(
-                    "too many wrong tokens: tokens from this address are refused for another {} s",
-                    left.as_secs() + 1
-                );
-                (StatusCode::TOO_MANY_REQUESTS, text)
-            }
-            Self::Unsettled { status, text, .. } => {
-                (StatusCode::from_u16(*status).unwrap_or(StatusCode::BAD_GATEWAY), text.clone())
-            }
-        };
-        call.error(status, call.shape, &text)
-    }
-
     /// After how long the client should try again.
     pub(crate) fn retry_after(&self) -> Option<Duration> {
         match self {
@@ -59,6 +41,24 @@ impl Refused {
 
     pub(crate) fn wrong_token(why: &str) -> Self {
         Self::Unauthenticated(format!("the token is refused: {why}"))
+    }
+}
+
+impl From<Refused> for ApiError {
+    fn from(refused: Refused) -> Self {
+        match refused {
+            Refused::Unauthenticated(text) => Self::new(StatusCode::UNAUTHORIZED, text),
+            Refused::Forbidden(text) => Self::new(StatusCode::FORBIDDEN, text),
+            Refused::Locked(left) => {
+                let seconds = left.as_secs() + 1;
+                let text =
+                    format!("too many wrong tokens: tokens from this address are refused for another {seconds} s");
+                Self::new(StatusCode::TOO_MANY_REQUESTS, text)
+            }
+            Refused::Unsettled { status, text, .. } => {
+                Self::new(StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_GATEWAY), text)
+            }
+        }
     }
 }
 

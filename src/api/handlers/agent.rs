@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use actix_web::http::{StatusCode, header};
 
-use super::call::{AtAgent, Call, handle_request};
-use super::error::{JSON, Shape, json};
+use super::call::{AtAgent, Call};
+use super::error::{ApiError, ApiResult, JSON, json};
 use super::schema;
-use crate::agent::handle::{ApiResponse, Request};
+use crate::agent::handle::{ApiResponse, Message};
 use crate::api::bodies::Reloaded;
 use crate::report::audit::Trail;
 use crate::report::metrics::{CLASSIC_CONTENT_TYPE, CONTENT_TYPE};
@@ -31,13 +31,10 @@ pub(crate) fn openapi(_: &AtAgent<'_>, _: &Call<'_>) -> ApiResponse {
 }
 
 /// This agent reloads its own files.
-pub(crate) async fn reload(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResponse {
+pub(crate) async fn reload(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResult {
     at.api.audit.iter().for_each(Trail::reopen);
-    let report = match handle_request(&at.api.handle, Request::Reload).await {
-        Ok(Ok(report)) => report,
-        Ok(Err(why)) => return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &why),
-        Err(silence) => return call.error(silence.status(), Shape::WithId, silence.text()),
-    };
+    let report = at.api.handle.send(Message::Reload).await;
+    let report = report.map_err(|error| ApiError::refused_with(StatusCode::BAD_REQUEST, error))?;
     let body = Reloaded {
         agent: at.api.handle.cluster().view.observer.to_string(),
         leading: report.leading,
@@ -47,9 +44,9 @@ pub(crate) async fn reload(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResponse {
         still_deleted: texts(&report.difference.still_deleted),
         differs: by_text(&report.differs),
         needs_restart: report.needs_restart,
-        request_id: call.request_id.to_owned(),
+        request_id: call.id(),
     };
-    json(StatusCode::OK, &body)
+    Ok(json(StatusCode::OK, &body))
 }
 
 /// Names of tasks, as bodies have them.

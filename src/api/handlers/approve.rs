@@ -3,12 +3,11 @@
 
 use actix_web::http::StatusCode;
 
-use super::call::{AtLeader, Call, handle_request};
-use super::error::{Shape, json};
-use super::query::form_pairs;
-use super::refusal::refused_change;
+use super::call::{AtLeader, Call};
+use super::error::{ApiError, ApiResult, json};
+use super::query::values;
 use super::time::rfc3339;
-use crate::agent::handle::{ApiResponse, Handle, InputsView, Request, RunMode};
+use crate::agent::handle::{AskError, ChangeError, Handle, InputsView, Message, Request};
 use crate::api::bodies::{InputsBody, PlanBody, PlanDecided, PlanDecision, PlanText};
 use crate::run::plans::PlanView;
 use crate::task::RunId;
@@ -32,80 +31,49 @@ pub(crate) fn shown(plan: &PlanView) -> PlanBody {
 }
 
 /// `GET /v1/tasks/{name}/plan`.
-pub(crate) async fn show(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
-    let handle = at.handle;
-    let name = match call.task_name() {
-        Ok(name) => name,
-        Err(text) => return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text),
+pub(crate) async fn show(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+    let task = call.task()?;
+    let detail = match at.handle.send(|reply| Message::ShowPlan(task.clone(), reply)).await {
+        Err(AskError::Refused(ChangeError::Conflict(text))) => return Err(ApiError::not_found(text)),
+        answer => answer?,
     };
-    match handle_request(handle, |reply| Request::ShowPlan { task: name.as_str().into(), reply }).await {
-        Ok(Ok(detail)) => {
-            // It was valid JSON when it was stored.
-            let changes = serde_json::from_str(&detail.changes).unwrap_or_default();
-            let resources = ResourceChange::of_plan(&detail.changes).iter().map(Into::into).collect();
-            let (request_id, plan) = (call.request_id.to_owned(), shown(&detail.shown));
-            json(StatusCode::OK, &PlanText { request_id, task: name, plan, resources, text: detail.text, changes })
-        }
-        Ok(Err(crate::agent::handle::ChangeError::Conflict(text))) => {
-            call.error(StatusCode::NOT_FOUND, Shape::WithId, &text)
-        }
-        Ok(Err(error)) => refused_change(handle, call, &error, RunMode::Later),
-        Err(silence) => call.error(silence.status(), Shape::WithId, silence.text()),
-    }
+    // It was valid JSON when it was stored.
+    let changes = serde_json::from_str(&detail.changes).unwrap_or_default();
+    let resources = ResourceChange::of_plan(&detail.changes).iter().map(Into::into).collect();
+    let (task, plan) = (task.to_string(), shown(&detail.shown));
+    Ok(json(StatusCode::OK, &PlanText { request_id: call.id(), task, plan, resources, text: detail.text, changes }))
 }
 
 /// `GET /v1/tasks/{name}/inputs`.
-pub(crate) async fn inputs(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
-    let handle = at.handle;
-    let name = match call.task_name() {
-        Ok(name) => name,
-        Err(text) => return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text),
-    };
-    match handle_request(handle, |reply| Request::ShowInputs { task: name.as_str().into(), reply }).await {
-        Ok(Ok(InputsView { inputs, missing })) => {
-            let answered_by = handle.cluster().view.observer.to_string();
-            let request_id = call.request_id.to_owned();
-            json(StatusCode::OK, &InputsBody { request_id, task: name, answered_by, inputs, missing })
-        }
-        Ok(Err(error)) => refused_change(handle, call, &error, RunMode::Later),
-        Err(silence) => call.error(silence.status(), Shape::WithId, silence.text()),
-    }
+pub(crate) async fn inputs(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+    let task = call.task()?;
+    let InputsView { inputs, missing } = at.handle.ask(Request::ShowInputs { task: task.clone() }).await?;
+    let (task, answered_by) = (task.to_string(), at.cluster.view.observer.to_string());
+    Ok(json(StatusCode::OK, &InputsBody { request_id: call.id(), task, answered_by, inputs, missing }))
 }
 
 /// `POST /v1/tasks/{name}/approve?plan=ID`.
-pub(crate) async fn approve(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
+pub(crate) async fn approve(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     decide(at.handle, call, true).await
 }
 
 /// `POST /v1/tasks/{name}/reject?plan=ID`.
-pub(crate) async fn reject(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
+pub(crate) async fn reject(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     decide(at.handle, call, false).await
 }
 
-async fn decide(handle: &Handle, call: &Call<'_>, approved: bool) -> ApiResponse {
-    let (name, plan) = match (call.task_name(), plan_in(call.query)) {
-        (Ok(name), Ok(plan)) => (name, plan),
-        (Err(text), _) | (_, Err(text)) => return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text),
-    };
-    let by = call.caller.clone();
-    let make = |reply| super::pause::forced(call, Request::Decide { task: name.into(), plan, approved, by, reply });
-    match handle_request(handle, make).await {
-        Ok(Ok(plan)) => {
-            let status = if approved { StatusCode::ACCEPTED } else { StatusCode::OK };
-            json(status, &PlanDecided { request_id: call.request_id.to_owned(), plan: shown(&plan) })
-        }
-        Ok(Err(error)) => refused_change(handle, call, &error, RunMode::Later),
-        Err(silence) => call.error(silence.status(), Shape::WithId, silence.text()),
-    }
+async fn decide(handle: &Handle, call: &Call<'_>, approved: bool) -> ApiResult {
+    let request = Request::Decide { by: call.by(), task: call.task()?, plan: plan_in(call.query)?, approved };
+    let plan = handle.ask(call.forced(request)).await?;
+    let status = if approved { StatusCode::ACCEPTED } else { StatusCode::OK };
+    Ok(json(status, &PlanDecided { request_id: call.id(), plan: shown(&plan) }))
 }
 
 /// The id of the plan, which is required, so that nobody approves a plan without having read it.
-fn plan_in(query: &str) -> Result<RunId, String> {
-    let found = form_pairs(query).into_iter().find(|(key, _)| key == "plan").map(|(_, value)| value);
-    let Some(text) = found else {
-        return Err("the parameter plan is missing: the id of the plan, as GET /v1/tasks/NAME/plan shows it".to_owned());
-    };
-    text.parse::<RunId>().map_err(|_| format!("'{text}' is not the id of a plan"))
+fn plan_in(query: &str) -> ApiResult<RunId> {
+    let missing = "the parameter plan is missing: the id of the plan, as GET /v1/tasks/NAME/plan shows it";
+    let text = values(query, "plan").next().ok_or_else(|| ApiError::invalid(missing))?;
+    text.parse::<RunId>().map_err(|_| ApiError::invalid(format!("'{text}' is not the id of a plan")))
 }
 
 #[cfg(test)]
@@ -116,6 +84,9 @@ mod tests {
     fn the_plan_that_is_decided_is_named() {
         let id = RunId::from_u128(7);
         assert_eq!(plan_in(&format!("x=1&plan={id}")), Ok(id));
-        assert!(plan_in("").unwrap_err().contains("is missing") && plan_in("plan=x").unwrap_err().contains("'x'"));
+        assert!(
+            plan_in("").unwrap_err().to_string().contains("is missing")
+                && plan_in("plan=x").unwrap_err().to_string().contains("'x'")
+        );
     }
 }

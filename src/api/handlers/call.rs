@@ -1,16 +1,15 @@
-//! What a handler gets, and how it asks the agent.
+//! What a handler gets.
 
-use std::borrow::Cow;
-
-use actix_web::http::StatusCode;
 use actix_web::http::header::HeaderMap;
 use chrono::{DateTime, Utc};
 
-use super::error::{Shape, error};
+use super::error::{ApiError, ApiResult, Shape};
 use super::path::percent_decode;
+use super::query::{flag, values};
 use crate::access::ScopedRoles;
-use crate::agent::handle::{ApiResponse, Caller, ClusterSnapshot, Handle, Request, TasksSnapshot};
-use crate::api::{ApiContext, limits};
+use crate::agent::handle::{Caller, ClusterSnapshot, Handle, Request, TasksSnapshot};
+use crate::api::ApiContext;
+use crate::task::TaskName;
 
 /// The parts of a request. None of them is trusted, because they may come from another agent.
 #[derive(Debug)]
@@ -30,14 +29,37 @@ pub(crate) struct Call<'a> {
 }
 
 impl Call<'_> {
-    pub(crate) fn error(&self, status: StatusCode, shape: Shape, message: &str) -> ApiResponse {
-        error(status, shape, message, self.request_id)
+    /// The task that the path names.
+    pub(crate) fn task(&self) -> ApiResult<TaskName> {
+        let name = percent_decode(self.parameter).filter(|name| !name.contains('/')).map(|name| TaskName::from(&*name));
+        name.ok_or_else(|| {
+            ApiError::invalid(format!("unsupported path '{}': the name of a task has no '/'", self.path))
+        })
     }
 
-    /// The name of the task in the path. `Err`: it contains a slash or is not text.
-    pub(crate) fn task_name(&self) -> Result<String, String> {
-        let name = percent_decode(self.parameter).filter(|name| !name.contains('/')).map(Cow::into_owned);
-        name.ok_or_else(|| format!("unsupported path '{}': the name of a task has no '/'", self.path))
+    /// The first value of a parameter of the query.
+    pub(crate) fn value(&self, name: &str) -> Option<String> {
+        values(self.query, name).next()
+    }
+
+    /// A parameter of the query that is true or false.
+    pub(crate) fn flag(&self, name: &str) -> ApiResult<bool> {
+        flag(self.query, name)
+    }
+
+    /// The caller, for a [`Request`].
+    pub(crate) fn by(&self) -> Caller {
+        self.caller.clone()
+    }
+
+    /// The id of the request, for the body of its answer.
+    pub(crate) fn id(&self) -> String {
+        self.request_id.to_owned()
+    }
+
+    /// Marks the request as forced if the query has `force=true`. Any other value forces nothing.
+    pub(crate) fn forced(&self, request: Request) -> Request {
+        if self.flag("force") == Ok(true) { Request::Forced(Box::new(request)) } else { request }
     }
 }
 
@@ -58,57 +80,4 @@ pub(crate) struct AtLeader<'a> {
 pub(crate) struct AtAgent<'a> {
     pub(crate) api: &'a ApiContext,
     pub(crate) headers: &'a HeaderMap,
-}
-
-/// CTS's message for an unknown task.
-pub(crate) fn unknown_task(name: &str) -> String {
-    format!("a task with name '{name}' does not exist or has not been initialized yet")
-}
-
-/// Why the agent did not answer a [`Request`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum NoAnswer {
-    /// The agent is stopping. Nothing was done.
-    Stopping,
-    /// The agent did not answer in time, or stopped meanwhile. Whether it did anything is unknown.
-    Unknown,
-}
-
-impl NoAnswer {
-    pub(crate) fn status(self) -> StatusCode {
-        match self {
-            Self::Stopping => StatusCode::SERVICE_UNAVAILABLE,
-            Self::Unknown => StatusCode::GATEWAY_TIMEOUT,
-        }
-    }
-
-    pub(crate) fn text(self) -> &'static str {
-        match self {
-            Self::Stopping => "this agent is stopping; nothing was done",
-            Self::Unknown => "the agent did not answer in time, so the outcome is unknown; check the status",
-        }
-    }
-}
-
-/// Sends a request to the agent and waits for the answer, at most [`limits::COMMAND_TIMEOUT`].
-pub(crate) async fn handle_request<T>(
-    handle: &Handle,
-    make: impl FnOnce(tokio::sync::oneshot::Sender<T>) -> Request,
-) -> Result<T, NoAnswer> {
-    let (reply, answer) = tokio::sync::oneshot::channel();
-    let ask = async {
-        handle.requests.send(make(reply)).await.map_err(|_| NoAnswer::Stopping)?;
-        answer.await.map_err(|_| NoAnswer::Unknown)
-    };
-    tokio::time::timeout(limits::COMMAND_TIMEOUT, ask).await.unwrap_or(Err(NoAnswer::Unknown))
-}
-
-/// Asks the agent to create, enable or disable a task. There is no timeout, because this may run Terraform.
-pub(crate) async fn ask_for_change<T>(
-    handle: &Handle,
-    make: impl FnOnce(tokio::sync::oneshot::Sender<T>) -> Request,
-) -> Result<T, NoAnswer> {
-    let (reply, answer) = tokio::sync::oneshot::channel();
-    handle.requests.send(make(reply)).await.map_err(|_| NoAnswer::Stopping)?;
-    answer.await.map_err(|_| NoAnswer::Unknown)
 }

@@ -2,39 +2,19 @@
 
 use actix_web::http::StatusCode;
 
-use super::call::{AtLeader, Call, NoAnswer, handle_request};
-use super::error::{Shape, json};
-use super::query::flag;
-use super::refusal::refused_change;
+use super::call::{AtLeader, Call};
+use super::error::{ApiError, ApiResult, json};
 use super::time::nanos;
-use crate::agent::handle::{ApiResponse, CancelledReport, ChangeError, Handle, Request, RunMode};
+use crate::agent::handle::{AskError, CancelledReport, ChangeError, Handle, Request};
 use crate::api::bodies::{AffectedRuns, Cancelled, CurrentRun, Queued};
 use crate::api::limits;
 use crate::task::duration;
 
 /// `POST /v1/tasks/{name}/cancel[?force=true]`.
-pub(crate) async fn cancel(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
-    let handle = at.handle;
-    let refuse = |text: &str| call.error(StatusCode::BAD_REQUEST, Shape::WithId, text);
-    let (name, force) = match (call.task_name(), flag(call.query, "force")) {
-        (Ok(name), Ok(force)) => (name, force),
-        (Err(text), _) | (_, Err(text)) => return refuse(&text),
-    };
-    match ask(handle, call, &name, force).await {
-        Ok(Ok(report)) => json(StatusCode::ACCEPTED, &shown(&report, call.request_id)),
-        Ok(Err(error)) => refused_change(handle, call, &error, RunMode::Later),
-        Err(silence) => call.error(silence.status(), Shape::WithId, silence.text()),
-    }
-}
-
-async fn ask(
-    handle: &Handle,
-    call: &Call<'_>,
-    name: &str,
-    force: bool,
-) -> Result<Result<CancelledReport, ChangeError>, NoAnswer> {
-    let by = call.caller.clone();
-    handle_request(handle, |reply| Request::Cancel { task: name.into(), by, force, reply }).await
+pub(crate) async fn cancel(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+    let request = Request::Cancel { by: call.by(), task: call.task()?, force: call.flag("force")? };
+    let report = at.handle.ask(request).await?;
+    Ok(json(StatusCode::ACCEPTED, &shown(&report, call.request_id)))
 }
 
 fn shown(report: &CancelledReport, request_id: &str) -> Cancelled {
@@ -76,17 +56,19 @@ fn active(handle: &Handle, name: &str) -> Option<CurrentRun> {
 
 /// Ends the run of a task that was just disabled or deleted, and waits for its end for a limited time. `Ok`: the
 /// cancelled run, if there was one.
-async fn end(handle: &Handle, call: &Call<'_>, name: &str) -> Result<Option<CurrentRun>, ApiResponse> {
-    let report = match ask(handle, call, name, false).await {
-        Ok(Ok(report)) => report,
+async fn end(handle: &Handle, call: &Call<'_>, name: &str) -> ApiResult<Option<CurrentRun>> {
+    let request = Request::Cancel { by: call.by(), task: name.into(), force: false };
+    let report: CancelledReport = match handle.ask(request).await {
         // Nothing runs, so nothing is to be cancelled.
-        Ok(Err(ChangeError::Conflict(_) | ChangeError::Unknown(_))) => return Ok(None),
+        Err(AskError::Refused(ChangeError::Conflict(_) | ChangeError::Unknown(_))) => return Ok(None),
         // A 503 would say that nothing has changed.
-        Ok(Err(ChangeError::NotLeading | ChangeError::Lost)) | Err(_) => {
+        Err(
+            AskError::Refused(ChangeError::NotLeading | ChangeError::Lost) | AskError::Stopping | AskError::NoAnswer,
+        ) => {
             let text = format!("the change is stored, but its run may still be active: see `quorate task show {name}`");
-            return Err(call.error(StatusCode::GATEWAY_TIMEOUT, Shape::WithId, &text));
+            return Err(ApiError::new(StatusCode::GATEWAY_TIMEOUT, text));
         }
-        Ok(Err(error)) => return Err(refused_change(handle, call, &error, RunMode::Later)),
+        answer => answer?,
     };
     let mut tasks = handle.snapshots.tasks.clone();
     let over = tasks.wait_for(|tasks| {
@@ -99,12 +81,7 @@ async fn end(handle: &Handle, call: &Call<'_>, name: &str) -> Result<Option<Curr
 }
 
 /// Ends the run if that was requested. Returns the cancelled run and the run that is still active.
-pub(crate) async fn and_end(
-    handle: &Handle,
-    call: &Call<'_>,
-    name: &str,
-    cancels: bool,
-) -> Result<AffectedRuns, ApiResponse> {
+pub(crate) async fn and_end(handle: &Handle, call: &Call<'_>, name: &str, cancels: bool) -> ApiResult<AffectedRuns> {
     let cancelled_run = if cancels { end(handle, call, name).await? } else { None };
     Ok(AffectedRuns { cancelled_run, active_run: active(handle, name) })
 }

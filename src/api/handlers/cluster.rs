@@ -7,14 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_web::http::StatusCode;
+use quorate_proto::MemberId;
 use quorate_proto::identity::AgentRole;
 
-use super::call::{AtAgent, AtLeader, Call, handle_request};
-use super::error::{Shape, json};
-use super::query::form_pairs;
+use super::call::{AtAgent, AtLeader, Call};
+use super::error::{ApiError, ApiResult, json};
+use super::query::{form_pairs, number};
 use super::time::rfc3339;
 use crate::access::Role;
-use crate::agent::handle::{ApiResponse, ClusterSnapshot, PastLeader, Request};
+use crate::agent::handle::{ClusterSnapshot, PastLeader, Request};
 use crate::agent::member_health::MemberHealth;
 use crate::api::bodies::{
     AccessBody, Cluster, ClusterVersionBody, Details, LeadershipBody, Member, MemberHealthBody, Quorum, SteppedDown,
@@ -29,27 +30,20 @@ use crate::cluster::view::{MemberView, TiebreakerView};
 use crate::task::duration;
 
 /// `GET /v1/status/cluster`: 405 without high availability, as in CTS.
-pub(crate) async fn status(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResponse {
+pub(crate) async fn status(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResult {
     if !at.api.handle.snapshots.cluster.borrow().high_availability {
         let text = "this endpoint is only available with high availability configured";
-        return call.error(StatusCode::METHOD_NOT_ALLOWED, Shape::WithId, text);
+        return Err(ApiError::new(StatusCode::METHOD_NOT_ALLOWED, text));
     }
-    match poll(at.api, call).await {
-        Ok(snapshot) => {
-            let render = || json(StatusCode::OK, &body(&snapshot, &at.api.service_name, call.request_id));
-            at.api.cluster_status.answer(&snapshot, call.request_id, render)
-        }
-        Err(refused) => refused,
-    }
+    let snapshot = poll(at.api, call).await?;
+    let render = || json(StatusCode::OK, &body(&snapshot, &at.api.service_name, call.request_id));
+    Ok(at.api.cluster_status.answer(&snapshot, call.request_id, render))
 }
 
 /// `GET /v1/cluster`: the same with details, also for a single agent.
-pub(crate) async fn overview(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResponse {
+pub(crate) async fn overview(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResult {
     let context = at.api;
-    let snapshot = match poll(context, call).await {
-        Ok(snapshot) => snapshot,
-        Err(refused) => return refused,
-    };
+    let snapshot = poll(context, call).await?;
     let mut details = details(context, &snapshot);
     add_leader_account(context, &snapshot, &mut details).await;
     if form_pairs(call.query).iter().any(|(key, value)| key == "full" && value == "true") {
@@ -63,12 +57,12 @@ pub(crate) async fn overview(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResponse {
             snapshot.view.observer
         ));
     }
-    json(StatusCode::OK, &answer)
+    Ok(json(StatusCode::OK, &answer))
 }
 
 /// The cluster now, or at the end of a long poll.
-async fn poll(context: &ApiContext, call: &Call<'_>) -> Result<Arc<ClusterSnapshot>, ApiResponse> {
-    let poll = LongPoll::parse(call.query).map_err(|why| call.error(StatusCode::BAD_REQUEST, Shape::WithId, &why))?;
+async fn poll(context: &ApiContext, call: &Call<'_>) -> ApiResult<Arc<ClusterSnapshot>> {
+    let poll = LongPoll::parse(call.query)?;
     let Some(LongPoll { index, wait }) = poll else { return Ok(context.handle.cluster()) };
     Ok(tokio::select! {
         snapshot = context.handle.cluster_after(index, wait) => snapshot,
@@ -85,17 +79,15 @@ struct LongPoll {
 
 impl LongPoll {
     /// `None`: the request does not wait. As in Consul, `wait` has no effect without `index`.
-    fn parse(query: &str) -> Result<Option<Self>, String> {
+    fn parse(query: &str) -> ApiResult<Option<Self>> {
         let (mut index, mut wait) = (None, limits::WAIT_DEFAULT);
         for (key, value) in form_pairs(query) {
             match key.as_str() {
-                "index" => {
-                    let parsed = value.parse().map_err(|_| format!("index must be a number, not {value:?}"))?;
-                    index = Some(parsed);
-                }
+                "index" => index = Some(number("index", &value)?),
                 "wait" => {
-                    wait = duration::parse(&value)
-                        .map_err(|_| format!("wait must be a duration such as 30s or 1m30s, not {value:?}"))?;
+                    wait = duration::parse(&value).map_err(|_| {
+                        ApiError::invalid(format!("wait must be a duration such as 30s or 1m30s, not {value:?}"))
+                    })?;
                 }
                 _ => {}
             }
@@ -255,20 +247,11 @@ fn member_body(snapshot: &ClusterSnapshot, member: &MemberView, service_name: &s
 }
 
 /// `POST /v1/cluster/step-down`.
-pub(crate) async fn step_down(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
-    let handle = at.handle;
-    match handle_request(handle, Request::StepDown).await {
-        Ok(Ok(successor)) => {
-            let body = SteppedDown {
-                former: handle.cluster().view.observer.to_string(),
-                successor: successor.map(|id| id.to_string()),
-                request_id: call.request_id.to_owned(),
-            };
-            json(StatusCode::OK, &body)
-        }
-        Ok(Err(why)) => call.error(StatusCode::CONFLICT, Shape::WithId, &why),
-        Err(silence) => call.error(silence.status(), Shape::WithId, silence.text()),
-    }
+pub(crate) async fn step_down(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+    let successor = at.handle.ask::<Option<MemberId>>(Request::StepDown).await;
+    let successor = successor.map_err(|error| ApiError::refused_with(StatusCode::CONFLICT, error))?;
+    let (former, successor) = (at.cluster.view.observer.to_string(), successor.map(|id| id.to_string()));
+    Ok(json(StatusCode::OK, &SteppedDown { former, successor, request_id: call.id() }))
 }
 
 #[cfg(test)]

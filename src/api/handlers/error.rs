@@ -1,12 +1,117 @@
-//! Errors as CTS clients expect them: two shapes of body, chosen by the path.
+//! The errors of handlers, and their bodies. As in CTS, the path decides which of two shapes a body has.
+
+use std::fmt::Display;
 
 use actix_web::http::StatusCode;
 
-use crate::agent::handle::ApiResponse;
+use super::call::Call;
+use crate::agent::handle::{ApiResponse, AskError, ChangeError, RunMode};
 use crate::api::bodies::{Failure, Message};
 
 /// The `Content-Type` of most answers.
 pub(crate) const JSON: &str = "application/json";
+
+/// What a handler returns.
+pub(crate) type ApiResult<T = ApiResponse> = Result<T, ApiError>;
+
+/// Why a request has failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ApiError {
+    /// This agent was asked as the leader and does not lead. The server adds what it knows about the leader.
+    #[error("no agent leads at the moment")]
+    NotLeading,
+    /// An error in the shape of its route.
+    #[error("{1}")]
+    Status(StatusCode, String),
+    /// An error that CTS sends without `request_id`, although other errors of its route have one.
+    #[error("{1}")]
+    Plain(StatusCode, String),
+}
+
+impl ApiError {
+    pub(crate) fn new(status: StatusCode, message: impl Display) -> Self {
+        Self::Status(status, format!("{message}"))
+    }
+
+    /// 400: the request is wrong.
+    pub(crate) fn invalid(message: impl Display) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, message)
+    }
+
+    pub(crate) fn not_found(message: impl Display) -> Self {
+        Self::new(StatusCode::NOT_FOUND, message)
+    }
+
+    /// 409: the request is not possible now.
+    pub(crate) fn conflict(message: impl Display) -> Self {
+        Self::new(StatusCode::CONFLICT, message)
+    }
+
+    pub(crate) fn unknown_task(name: &str) -> Self {
+        ChangeError::Unknown(name.into()).into()
+    }
+
+    /// For routes that answer every refusal of the agent with one status.
+    pub(crate) fn refused_with(status: StatusCode, error: AskError) -> Self {
+        if let AskError::Refused(why) = error { Self::new(status, why) } else { error.into() }
+    }
+
+    /// For requests with the parameter `run`. CTS answers 400 if an inspection fails.
+    pub(crate) fn of_run(run: RunMode, error: AskError) -> Self {
+        match error {
+            AskError::Refused(ChangeError::Failed(why)) if run == RunMode::Inspect => Self::invalid(why),
+            error => error.into(),
+        }
+    }
+
+    /// See [`Self::Plain`].
+    pub(crate) fn plain(self) -> Self {
+        Self::Plain(self.status(), self.to_string())
+    }
+
+    pub(crate) fn status(&self) -> StatusCode {
+        match self {
+            Self::NotLeading => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Status(status, _) | Self::Plain(status, _) => *status,
+        }
+    }
+
+    pub(crate) fn response(&self, call: &Call<'_>) -> ApiResponse {
+        let shape = if matches!(self, Self::Plain(..)) { Shape::Plain } else { call.shape };
+        error(self.status(), shape, &self.to_string(), call.request_id)
+    }
+}
+
+impl From<ChangeError> for ApiError {
+    fn from(error: ChangeError) -> Self {
+        let status = match error {
+            ChangeError::NotLeading => return Self::NotLeading,
+            ChangeError::Exists(_) | ChangeError::Invalid(_) => StatusCode::BAD_REQUEST,
+            ChangeError::Unknown(_) => StatusCode::NOT_FOUND,
+            ChangeError::Conflict(_) | ChangeError::Cancelled(_) => StatusCode::CONFLICT,
+            ChangeError::Failed(_) => StatusCode::INTERNAL_SERVER_ERROR,
+            ChangeError::Lost => StatusCode::GATEWAY_TIMEOUT,
+        };
+        Self::new(status, error)
+    }
+}
+
+impl From<AskError> for ApiError {
+    fn from(error: AskError) -> Self {
+        match error {
+            AskError::Refused(error) => error.into(),
+            AskError::Stopping => Self::new(StatusCode::SERVICE_UNAVAILABLE, error),
+            AskError::NoAnswer => Self::new(StatusCode::GATEWAY_TIMEOUT, error),
+        }
+    }
+}
+
+/// A handler that cannot fail returns a bare response.
+impl From<ApiResponse> for ApiResult {
+    fn from(response: ApiResponse) -> Self {
+        Ok(response)
+    }
+}
 
 /// The shape of an error's body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

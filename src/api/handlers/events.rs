@@ -5,14 +5,12 @@ use actix_web::http::StatusCode;
 
 use super::approve;
 use super::call::{AtLeader, Call};
-use super::error::{Shape, json};
+use super::error::{ApiError, ApiResult, json};
 use super::query::form_pairs;
-use super::refusal::no_leader;
 use super::runs;
 use super::time::rfc3339;
 use crate::access::Role;
 use crate::agent::event_stream::{Batch, ClusterEvent, Entry};
-use crate::agent::handle::ApiResponse;
 use crate::api::bodies::{EventBody, EventsBody, RunBody};
 use crate::cluster::view::MemberChange;
 use crate::coordinator::{Happened, TaskEvent};
@@ -34,7 +32,7 @@ struct Filter {
 }
 
 impl Filter {
-    fn parse(query: &str) -> Result<Self, String> {
+    fn parse(query: &str) -> ApiResult<Self> {
         let mut filter = Self::default();
         for (key, value) in form_pairs(query) {
             match key.as_str() {
@@ -42,17 +40,18 @@ impl Filter {
                 "kind" => {
                     for kind in value.split(',') {
                         if !KINDS.contains(&kind) {
-                            return Err(format!(
+                            return Err(ApiError::invalid(format!(
                                 "unknown kind of events '{kind}', expected one of: {}",
                                 KINDS.join(", ")
-                            ));
+                            )));
                         }
                         filter.kinds.push(kind.to_owned());
                     }
                 }
                 "after" => {
                     let place = value.split_once('-').and_then(|(a, b)| Some((a.parse().ok()?, b.parse().ok()?)));
-                    filter.after = Some(place.ok_or_else(|| format!("'{value}' is not the id of an event"))?);
+                    filter.after =
+                        Some(place.ok_or_else(|| ApiError::invalid(format!("'{value}' is not the id of an event")))?);
                 }
                 _ => {}
             }
@@ -72,14 +71,9 @@ impl Filter {
 }
 
 /// Answers with the events after a given one, as the leader.
-pub(crate) fn answer(known: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
-    let filter = match Filter::parse(call.query) {
-        Ok(filter) => filter,
-        Err(text) => return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text),
-    };
-    let Some(batch) = known.handle.event_stream.after(filter.after, BATCH) else {
-        return no_leader(call, known.cluster);
-    };
+pub(crate) fn answer(known: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+    let filter = Filter::parse(call.query)?;
+    let batch = known.handle.event_stream.after(filter.after, BATCH).ok_or(ApiError::NotLeading)?;
     let Batch { epoch, entries, gap, upto } = batch;
     let may_see = |shown: &EventBody| {
         shown.task.as_ref().is_none_or(|task| known.roles.allow_task(Role::Read, task)) && filter.wants(shown)
@@ -88,9 +82,9 @@ pub(crate) fn answer(known: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
         events: entries.iter().map(|entry| shown(known, epoch, entry)).filter(may_see).collect(),
         gap,
         next: format!("{epoch}-{upto}"),
-        request_id: call.request_id.to_owned(),
+        request_id: call.id(),
     };
-    json(StatusCode::OK, &body)
+    Ok(json(StatusCode::OK, &body))
 }
 
 fn shown(known: &AtLeader<'_>, epoch: u64, entry: &Entry) -> EventBody {

@@ -3,10 +3,9 @@
 use actix_web::http::StatusCode;
 use quorate_proto::MemberId;
 
-use super::call::{AtLeader, Call, handle_request};
-use super::error::{Shape, json};
-use super::refusal::refused_change;
-use crate::agent::handle::{ApiResponse, ExecutorView, Request, RunMode};
+use super::call::{AtLeader, Call};
+use super::error::{ApiError, ApiResult, json};
+use crate::agent::handle::{ApiResponse, ExecutorView, Request};
 use crate::api::bodies::{DrainWanted, Drained, ExecutorBody, Executors};
 
 /// Converts a member for answers.
@@ -28,40 +27,27 @@ pub(crate) fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
         answered_by: cluster.view.observer.to_string(),
         shared: !tasks.executors.is_empty(),
         executors: tasks.executors.iter().map(shown).collect(),
-        request_id: call.request_id.to_owned(),
+        request_id: call.id(),
     };
     json(StatusCode::OK, &body)
 }
 
 /// `PUT /v1/cluster/drain`, as the leader.
-pub(crate) async fn drain(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
-    let handle = at.handle;
-    let (member, drained) = match wanted(call.body) {
-        Ok(wanted) => wanted,
-        Err(text) => return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text),
-    };
-    let (by, id) = (call.caller.clone(), member.clone());
-    match handle_request(handle, |reply| Request::Drain { member: id, drained, by, reply }).await {
-        Ok(Ok(())) => {
-            let tasks = handle.tasks();
-            let running = tasks.executors.iter().find(|it| it.id == member).map_or(0, |it| it.running);
-            let (member, request_id) = (member.to_string(), call.request_id.to_owned());
-            json(StatusCode::OK, &Drained { member, drained, running, request_id })
-        }
-        Ok(Err(error)) => refused_change(handle, call, &error, RunMode::Later),
-        Err(silence) => call.error(silence.status(), Shape::WithId, silence.text()),
-    }
+pub(crate) async fn drain(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+    let (member, drained) = wanted(call.body)?;
+    at.handle.ask::<()>(Request::Drain { by: call.by(), member: member.clone(), drained }).await?;
+    let running = at.handle.tasks().executors.iter().find(|it| it.id == member).map_or(0, |it| it.running);
+    Ok(json(StatusCode::OK, &Drained { member: member.to_string(), drained, running, request_id: call.id() }))
 }
 
 /// The member in the request, and whether it is to be drained.
-pub(crate) fn wanted(body: &[u8]) -> Result<(MemberId, bool), String> {
+pub(crate) fn wanted(body: &[u8]) -> ApiResult<(MemberId, bool)> {
     let wanted: DrainWanted = serde_json::from_slice(body).map_err(|error| {
-        format!("the request's body must be a JSON object such as {{\"member\": \"a2\", \"drained\": true}}: {error}")
+        ApiError::invalid(format!(
+            "the request's body must be a JSON object such as {{\"member\": \"a2\", \"drained\": true}}: {error}"
+        ))
     })?;
-    match MemberId::new(wanted.member.as_str()) {
-        Ok(member) => Ok((member, wanted.drained)),
-        Err(error) => Err(format!("'{}' is not a valid member id: {error}", wanted.member.escape_debug())),
-    }
+    Ok((super::members::member_id(&wanted.member)?, wanted.drained))
 }
 
 #[cfg(test)]
@@ -79,7 +65,7 @@ mod tests {
             (r#"{"member": "a2", "drained": true, "force": true}"#, "unknown field `force`"),
             (r#"{"member": "a 2", "drained": true}"#, "is not a valid member id"),
         ] {
-            let said = wanted(body.as_bytes()).unwrap_err();
+            let said = wanted(body.as_bytes()).unwrap_err().to_string();
             assert!(said.contains(why), "{body}: {said}");
         }
     }

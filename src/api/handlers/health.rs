@@ -3,7 +3,7 @@
 use actix_web::http::StatusCode;
 
 use super::call::{AtAgent, Call};
-use super::error::{Shape, json, text};
+use super::error::{ApiError, ApiResult, json, text};
 use super::query::form_pairs;
 use crate::agent::handle::{ApiResponse, TasksSnapshot};
 use crate::api::bodies::{Check, Health, Liveness, Readiness, Reason};
@@ -70,10 +70,10 @@ pub(crate) fn live(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResponse {
 }
 
 /// `GET /v1/health`, as in CTS.
-pub(crate) fn healthy(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResponse {
+pub(crate) fn healthy(at: &AtAgent<'_>, _: &Call<'_>) -> ApiResult {
     match at.api.handle.health().not_ready {
-        None => json(StatusCode::OK, &Health {}),
-        Some(why) => call.error(StatusCode::SERVICE_UNAVAILABLE, Shape::Plain, &why),
+        None => Ok(json(StatusCode::OK, &Health {})),
+        Some(why) => Err(ApiError::Plain(StatusCode::SERVICE_UNAVAILABLE, why)),
     }
 }
 

@@ -5,31 +5,23 @@ use std::collections::BTreeMap;
 use actix_web::http::StatusCode;
 use quorate_proto::seal::Key;
 
-use super::call::{AtAgent, AtLeader, Call, NoAnswer};
-use super::error::{Shape, error, json};
-use super::query::flag;
-use super::refusal::no_leader;
-use crate::agent::handle::{ApiResponse, Handle};
-use crate::agent::keyring::{Changed, KeyReference, KeyringError, KeyringRequest, Listed};
+use super::call::{AtAgent, AtLeader, Call};
+use super::error::{ApiError, ApiResult, json};
+use crate::agent::handle::{AskError, Handle};
+use crate::agent::keyring::{Changed, KeyReference, KeyringError, KeyringRequest, KeyringService, Listed};
 use crate::api::bodies::{Keyring, KeyringChanged, KeyringKey, KeyringMember, NamedKey};
 use crate::api::limits;
 use crate::keyring::{MemberKeyState, Refusal, key_of_text};
 
 /// `GET /v1/keyring`.
-pub(crate) async fn list(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResponse {
-    let (handle, request_id) = (&at.api.handle, call.request_id);
-    let Some(service) = &handle.keyring else {
-        return error(
-            StatusCode::NOT_IMPLEMENTED,
-            Shape::WithId,
-            "this agent has no keys: the cluster's traffic is not encrypted",
-            request_id,
-        );
-    };
-    match service.list().await {
-        Ok(listed) => json(StatusCode::OK, &shown(handle, &listed, request_id)),
-        Err(why) => error(status(&why), Shape::WithId, &why.to_string(), request_id),
-    }
+pub(crate) async fn list(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResult {
+    let listed = service(&at.api.handle)?.list().await?;
+    Ok(json(StatusCode::OK, &shown(&at.api.handle, &listed, call.request_id)))
+}
+
+fn service(handle: &Handle) -> ApiResult<&KeyringService> {
+    let missing = "this agent has no keys: the cluster's traffic is not encrypted";
+    handle.keyring.as_deref().ok_or_else(|| ApiError::new(StatusCode::NOT_IMPLEMENTED, missing))
 }
 
 fn shown(handle: &Handle, listed: &[Listed], request_id: &str) -> Keyring {
@@ -71,69 +63,59 @@ fn shown(handle: &Handle, listed: &[Listed], request_id: &str) -> Keyring {
 }
 
 /// `POST /v1/keyring/install`.
-pub(crate) async fn install(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
-    change(at.handle, call, new_key(call.body).map(KeyringRequest::Install)).await
+pub(crate) async fn install(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+    change(at.handle, call, KeyringRequest::Install(new_key(call.body)?)).await
 }
 
 /// `POST /v1/keyring/use`.
-pub(crate) async fn make_primary(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
-    change(at.handle, call, named_key(call.body).map(KeyringRequest::Use)).await
+pub(crate) async fn make_primary(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+    change(at.handle, call, KeyringRequest::Use(named_key(call.body)?)).await
 }
 
 /// `POST /v1/keyring/remove`.
-pub(crate) async fn remove(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
-    change(at.handle, call, named_key(call.body).map(KeyringRequest::Remove)).await
+pub(crate) async fn remove(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+    change(at.handle, call, KeyringRequest::Remove(named_key(call.body)?)).await
 }
 
-async fn change(handle: &Handle, call: &Call<'_>, wanted: Result<KeyringRequest, String>) -> ApiResponse {
-    let refuse = |text: &str| call.error(StatusCode::BAD_REQUEST, Shape::WithId, text);
-    let (wanted, force) = match (wanted, flag(call.query, "force")) {
-        (Ok(wanted), Ok(force)) => (wanted, force),
-        (Err(text), _) | (_, Err(text)) => return refuse(&text),
-    };
-    let Some(service) = &handle.keyring else {
-        return call.error(
-            StatusCode::NOT_IMPLEMENTED,
-            Shape::WithId,
-            "this agent has no keys: the cluster's traffic is not encrypted",
-        );
-    };
-    match tokio::time::timeout(limits::COMMAND_TIMEOUT, service.change(wanted, force)).await {
-        Ok(Ok(changed)) => json(StatusCode::OK, &done(&changed, call.request_id)),
-        Ok(Err(KeyringError::NotLeading)) => no_leader(call, &handle.cluster()),
-        Ok(Err(why)) => call.error(status(&why), Shape::WithId, &why.to_string()),
-        Err(_) => call.error(NoAnswer::Unknown.status(), Shape::WithId, NoAnswer::Unknown.text()),
-    }
+async fn change(handle: &Handle, call: &Call<'_>, wanted: KeyringRequest) -> ApiResult {
+    let force = call.flag("force")?;
+    let changed = tokio::time::timeout(limits::COMMAND_TIMEOUT, service(handle)?.change(wanted, force)).await;
+    let changed = changed.map_err(|_| AskError::NoAnswer)??;
+    Ok(json(StatusCode::OK, &done(&changed, call.request_id)))
 }
 
 /// The key and the fingerprint in a body. Errors do not repeat the input, because it may be a key.
-fn read(body: &[u8]) -> Result<(Option<Key>, Option<String>), String> {
+fn read(body: &[u8]) -> ApiResult<(Option<Key>, Option<String>)> {
     let NamedKey { key, fingerprint } = serde_json::from_slice(body)
-        .map_err(|_| "a JSON object with \"key\" or \"fingerprint\" is expected".to_owned())?;
+        .map_err(|_| ApiError::invalid("a JSON object with \"key\" or \"fingerprint\" is expected"))?;
     let wrong = "\"key\" must be 32 bytes in base64, as `quorate keygen` prints them";
-    Ok((key.map(|text| key_of_text(&text).ok_or(wrong)).transpose()?, fingerprint))
+    Ok((key.map(|text| key_of_text(&text).ok_or_else(|| ApiError::invalid(wrong))).transpose()?, fingerprint))
 }
 
-fn new_key(body: &[u8]) -> Result<Key, String> {
-    read(body)?.0.ok_or_else(|| "\"key\" is missing: the new key".to_owned())
+fn new_key(body: &[u8]) -> ApiResult<Key> {
+    read(body)?.0.ok_or_else(|| ApiError::invalid("\"key\" is missing: the new key"))
 }
 
-fn named_key(body: &[u8]) -> Result<KeyReference, String> {
+fn named_key(body: &[u8]) -> ApiResult<KeyReference> {
     match read(body)? {
         (Some(key), None) => Ok(KeyReference::Key(key)),
         (None, Some(print)) => Ok(KeyReference::Fingerprint(print)),
-        _ => Err("exactly one of \"key\" and \"fingerprint\" is expected".to_owned()),
+        _ => Err(ApiError::invalid("exactly one of \"key\" and \"fingerprint\" is expected")),
     }
 }
 
-fn status(why: &KeyringError) -> StatusCode {
-    match why {
-        KeyringError::Refused(Refusal::Unknown(_)) => StatusCode::NOT_FOUND,
-        KeyringError::Plain | KeyringError::NoMajority | KeyringError::Refused(_) | KeyringError::StillSeals { .. } => {
-            StatusCode::CONFLICT
-        }
-        KeyringError::NotLeading => StatusCode::SERVICE_UNAVAILABLE,
-        KeyringError::Failed(_) | KeyringError::Lost => StatusCode::INTERNAL_SERVER_ERROR,
+impl From<KeyringError> for ApiError {
+    fn from(error: KeyringError) -> Self {
+        let status = match error {
+            KeyringError::Refused(Refusal::Unknown(_)) => StatusCode::NOT_FOUND,
+            KeyringError::Plain
+            | KeyringError::NoMajority
+            | KeyringError::Refused(_)
+            | KeyringError::StillSeals { .. } => StatusCode::CONFLICT,
+            KeyringError::NotLeading => return Self::NotLeading,
+            KeyringError::Failed(_) | KeyringError::Lost => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        Self::new(status, error)
     }
 }
 
@@ -160,7 +142,7 @@ mod tests {
         assert!(matches!(named, Ok(KeyReference::Fingerprint(_))));
         for body in ["", "[]", r#"{"key": "c2VjcmV0"}"#, r#"{"key": 7}"#, r#"{"fingerprint": "c2VjcmV0"}"#, "c2VjcmV0"]
         {
-            let why = new_key(body.as_bytes()).unwrap_err();
+            let why = new_key(body.as_bytes()).unwrap_err().to_string();
             assert!(!why.contains("c2VjcmV0"), "{why}");
         }
         assert!(named_key(b"{}").is_err());

@@ -1,15 +1,14 @@
-//! The pause of the cluster: `/v1/cluster/pause` and `/v1/cluster/resume`, and the requests that pass it.
+//! The pause of the cluster: `/v1/cluster/pause` and `/v1/cluster/resume`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use actix_web::http::StatusCode;
 
-use super::call::{AtLeader, Call, handle_request};
-use super::error::{Shape, json};
-use super::query::flag;
-use super::refusal::refused_change;
+use super::call::{AtLeader, Call};
+use super::error::{ApiError, ApiResult, json};
 use super::time::rfc3339;
-use crate::agent::handle::{ApiResponse, Request, RunMode, TasksSnapshot};
+use crate::agent::handle::{ApiResponse, Request, TasksSnapshot};
 use crate::api::bodies::{PauseBody, PauseStatus, PauseWanted};
 use crate::records::Pause;
 use crate::task::duration;
@@ -24,37 +23,22 @@ pub(crate) fn shown(pause: &Pause) -> PauseBody {
     PauseBody { by, reason, since: rfc3339(pause.since()), until: pause.until().map(rfc3339) }
 }
 
-/// The request, marked to pass a pause if the call has `force=true`. Any other value forces nothing.
-pub(crate) fn forced(call: &Call<'_>, request: Request) -> Request {
-    if flag(call.query, "force") == Ok(true) { Request::Forced(Box::new(request)) } else { request }
-}
-
 /// `GET /v1/cluster/pause`.
 pub(crate) fn show(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
     answer(at.tasks, None, call)
 }
 
 /// `POST /v1/cluster/pause`.
-pub(crate) async fn pause(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
-    let (reason, duration) = match wanted(call.body) {
-        Ok(wanted) => wanted,
-        Err(text) => return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text),
-    };
-    let by = call.caller.clone();
-    match handle_request(at.handle, |reply| Request::Pause { by, reason, duration, reply }).await {
-        Ok(Ok(pause)) => answer(&TasksSnapshot { pause, ..TasksSnapshot::clone(&at.handle.tasks()) }, None, call),
-        Ok(Err(error)) => refused_change(at.handle, call, &error, RunMode::Later),
-        Err(silence) => call.error(silence.status(), Shape::WithId, silence.text()),
-    }
+pub(crate) async fn pause(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+    let (reason, duration) = wanted(call.body)?;
+    let pause = at.handle.ask(Request::Pause { by: call.by(), reason, duration }).await?;
+    Ok(answer(&TasksSnapshot { pause, ..TasksSnapshot::clone(&at.handle.tasks()) }, None, call))
 }
 
 /// `POST /v1/cluster/resume`.
-pub(crate) async fn resume(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
-    match handle_request(at.handle, |reply| Request::Resume { by: call.caller.clone(), reply }).await {
-        Ok(Ok(ended)) => answer(&at.handle.tasks(), ended.as_deref(), call),
-        Ok(Err(error)) => refused_change(at.handle, call, &error, RunMode::Later),
-        Err(silence) => call.error(silence.status(), Shape::WithId, silence.text()),
-    }
+pub(crate) async fn resume(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+    let ended: Option<Arc<Pause>> = at.handle.ask(Request::Resume { by: call.by() }).await?;
+    Ok(answer(&at.handle.tasks(), ended.as_deref(), call))
 }
 
 fn answer(tasks: &TasksSnapshot, ended: Option<&Pause>, call: &Call<'_>) -> ApiResponse {
@@ -64,26 +48,30 @@ fn answer(tasks: &TasksSnapshot, ended: Option<&Pause>, call: &Call<'_>) -> ApiR
         pause: tasks.pause.as_deref().map(shown),
         ended: ended.map(shown),
         running: running.map(|task| task.name.to_string()).collect(),
-        request_id: call.request_id.to_owned(),
+        request_id: call.id(),
     };
     json(StatusCode::OK, &body)
 }
 
 /// The reason and the duration in the request. The body may be empty.
-pub(crate) fn wanted(body: &[u8]) -> Result<(String, Option<Duration>), String> {
+pub(crate) fn wanted(body: &[u8]) -> ApiResult<(String, Option<Duration>)> {
     let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
     let PauseWanted { reason, duration } = serde_json::from_slice(body).map_err(|error| {
-        format!(r#"the request's body must be a JSON object such as {{"reason": "move", "duration": "2h"}}: {error}"#)
+        ApiError::invalid(format!(
+            r#"the request's body must be a JSON object such as {{"reason": "move", "duration": "2h"}}: {error}"#
+        ))
     })?;
     if reason.chars().count() > REASON_MAX {
-        return Err(format!("the reason has more than {REASON_MAX} characters: shorten it"));
+        return Err(ApiError::invalid(format!("the reason has more than {REASON_MAX} characters: shorten it")));
     }
     let parse = |text: String| match duration::parse(&text) {
         Ok(Duration::ZERO) => {
-            Err("the duration of a pause cannot be 0: leave it out for a pause without an end".into())
+            Err(ApiError::invalid("the duration of a pause cannot be 0: leave it out for a pause without an end"))
         }
         Ok(duration) => Ok(duration),
-        Err(why) => Err(format!("the duration '{}' {why}: write it as 90m or 2h", text.escape_debug())),
+        Err(why) => {
+            Err(ApiError::invalid(format!("the duration '{}' {why}: write it as 90m or 2h", text.escape_debug())))
+        }
     };
     Ok((reason, duration.map(parse).transpose()?))
 }
@@ -103,7 +91,7 @@ mod tests {
             (r#"{"for": "5m"}"#, "unknown field `for`"),
             (&format!(r#"{{"reason": "{}"}}"#, "é".repeat(501)), "more than 500"),
         ] {
-            let said = wanted(body.as_bytes()).unwrap_err();
+            let said = wanted(body.as_bytes()).unwrap_err().to_string();
             assert!(said.contains(why), "{body}: {said}");
         }
     }

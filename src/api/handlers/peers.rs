@@ -6,33 +6,32 @@ use actix_web::http::StatusCode;
 use quorate_proto::MemberId;
 
 use super::call::Call;
-use super::error::{Shape, json};
-use super::query::form_pairs;
+use super::error::{ApiError, ApiResult, json};
 use super::refusal::no_leader;
-use crate::agent::handle::{ApiResponse, Handle, Request};
+use crate::agent::handle::{ApiResponse, Handle, Message};
 use crate::roster::Differs;
 use crate::run::state::service::PASS_ON;
 use crate::task::TaskName;
 
 /// A request about Terraform state, for a run on the other agent.
-pub(crate) async fn state(handle: &Handle, call: &Call<'_>) -> ApiResponse {
+pub(crate) async fn state(handle: &Handle, call: &Call<'_>) -> ApiResult {
     match &handle.state {
-        Some(service) => service.answer_peer(call.body, call.query == PASS_ON).await,
-        None => missing(call, "this agent stores no Terraform state"),
+        Some(service) => Ok(service.answer_peer(call.body, call.query == PASS_ON).await),
+        None => Err(ApiError::not_found("this agent stores no Terraform state")),
     }
 }
 
-pub(crate) fn keyring(handle: &Handle, call: &Call<'_>) -> ApiResponse {
+pub(crate) fn keyring(handle: &Handle, _: &Call<'_>) -> ApiResult {
     match &handle.keyring {
-        Some(service) => service.answer_peer(),
-        None => missing(call, "this agent has no keys: the cluster's traffic is not encrypted"),
+        Some(service) => Ok(service.answer_peer()),
+        None => Err(ApiError::not_found("this agent has no keys: the cluster's traffic is not encrypted")),
     }
 }
 
-pub(crate) fn health(handle: &Handle, call: &Call<'_>) -> ApiResponse {
+pub(crate) fn health(handle: &Handle, _: &Call<'_>) -> ApiResult {
     match &handle.member_health {
-        Some(service) => service.answer_peer(),
-        None => missing(call, "this agent does not report its health"),
+        Some(service) => Ok(service.answer_peer()),
+        None => Err(ApiError::not_found("this agent does not report its health")),
     }
 }
 
@@ -43,22 +42,17 @@ pub(crate) fn tokens_used(handle: &Handle, call: &Call<'_>) -> ApiResponse {
 }
 
 /// Another agent reports how its files differ.
-pub(crate) async fn differences(handle: &Handle, call: &Call<'_>) -> ApiResponse {
+pub(crate) async fn differences(handle: &Handle, call: &Call<'_>) -> ApiResult {
     let cluster = handle.cluster();
     if cluster.high_availability && !handle.tasks().leading {
-        return no_leader(call, &cluster);
+        return Err(no_leader(&cluster));
     }
-    let agent = form_pairs(call.query).into_iter().find_map(|(key, value)| (key == "agent").then_some(value));
-    let agent = agent.and_then(|agent| MemberId::new(agent).ok());
+    let agent = call.value("agent").and_then(|agent| MemberId::new(agent).ok());
     let differs = serde_json::from_slice::<BTreeMap<TaskName, Differs>>(call.body).ok();
     let (Some(agent), Some(differs)) = (agent, differs) else {
-        return call.error(StatusCode::BAD_REQUEST, Shape::WithId, "an agent and how its files differ is expected");
+        return Err(ApiError::invalid("an agent and how its files differ is expected"));
     };
-    let sent = handle.requests.send(Request::Differences { agent, differs }).await;
+    let sent = handle.requests.send(Message::Differences(agent, differs)).await;
     let status = if sent.is_ok() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    json(status, &serde_json::json!({}))
-}
-
-fn missing(call: &Call<'_>, why: &str) -> ApiResponse {
-    call.error(StatusCode::NOT_FOUND, Shape::WithId, why)
+    Ok(json(status, &serde_json::json!({})))
 }

@@ -1,19 +1,33 @@
 //! The query of a request.
 
+use std::str::FromStr;
+
+use super::error::{ApiError, ApiResult};
+
 /// The pairs of a query, decoded.
 pub(crate) fn form_pairs(query: &str) -> Vec<(String, String)> {
     actix_web::web::Query::<Vec<(String, String)>>::from_query(query)
         .map_or_else(|_| Vec::new(), actix_web::web::Query::into_inner)
 }
 
+/// All values of one parameter.
+pub(crate) fn values(query: &str, name: &str) -> impl Iterator<Item = String> {
+    form_pairs(query).into_iter().filter(move |(key, _)| key == name).map(|(_, value)| value)
+}
+
+/// Parses the value of a parameter that is a number.
+pub(crate) fn number<T: FromStr>(name: &str, value: &str) -> ApiResult<T> {
+    value.parse().map_err(|_| ApiError::invalid(format!("{name} must be a number, not {value:?}")))
+}
+
 /// A parameter that is true or false. `Err`: it is neither.
-pub(crate) fn flag(query: &str, name: &str) -> Result<bool, String> {
-    match form_pairs(query).into_iter().find(|(key, _)| key == name).map(|(_, value)| value).as_deref() {
+pub(crate) fn flag(query: &str, name: &str) -> ApiResult<bool> {
+    match values(query, name).next().as_deref() {
         None | Some("false" | "0") => Ok(false),
         Some("" | "true" | "1") => Ok(true),
-        Some(other) => {
-            Err(format!("unsupported {name} parameter value '{other}': only 'true' and 'false' are supported"))
-        }
+        Some(other) => Err(ApiError::invalid(format!(
+            "unsupported {name} parameter value '{other}': only 'true' and 'false' are supported"
+        ))),
     }
 }
 

@@ -9,11 +9,11 @@ use chrono::{DateTime, Local};
 
 use super::access;
 use super::call::{AtLeader, Call};
-use super::error::{Shape, json};
-use super::query::form_pairs;
+use super::error::{ApiError, ApiResult, json};
+use super::query::{form_pairs, number};
 use super::time::{nanos, rfc3339};
 use crate::access::{Role, ScopedRoles};
-use crate::agent::handle::{ApiResponse, ClusterSnapshot};
+use crate::agent::handle::ClusterSnapshot;
 use crate::api::bodies::{ChangedInputsBody, InputChanged, LogBody, LogPiece, RunBody, RunText, Runs};
 use crate::peer::at_rest::Unreadable;
 use crate::run::logs::{LogReader, LogState, NoLog};
@@ -46,7 +46,7 @@ impl Filter {
     }
 }
 
-pub(crate) async fn list(known: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
+pub(crate) async fn list(known: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     let (mut wanted, mut limit, mut filter) = (None, LIMIT, Filter::default());
     for (key, value) in form_pairs(call.query) {
         match key.as_str() {
@@ -55,22 +55,16 @@ pub(crate) async fn list(known: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
             "outcome" if OUTCOMES.contains(&value.as_str()) => filter.outcomes.push(value),
             "outcome" => {
                 let text = format!("outcome must be one of {}, not {value:?}", OUTCOMES.join(", "));
-                return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text);
+                return Err(ApiError::invalid(text));
             }
             "changes" => {
                 let Ok(flag) = value.parse() else {
                     let text = format!("changes must be true or false, not {value:?}");
-                    return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text);
+                    return Err(ApiError::invalid(text));
                 };
                 filter.with_changes = flag;
             }
-            "limit" => {
-                let Ok(number) = value.parse() else {
-                    let text = format!("limit must be a number, not {value:?}");
-                    return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text);
-                };
-                limit = LIMIT_MAX.min(number);
-            }
+            "limit" => limit = LIMIT_MAX.min(number("limit", &value)?),
             _ => {}
         }
     }
@@ -82,10 +76,7 @@ pub(crate) async fn list(known: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
     }
     let reader = known.handle.logs.as_deref();
     let ended: BTreeMap<TaskName, VecDeque<RunEvent>> = match reader {
-        Some(reader) => match reader.ended(wanted.as_deref()).await {
-            Ok(ended) => ended,
-            Err(error) => return unreadable(call, &error),
-        },
+        Some(reader) => reader.ended(wanted.as_deref()).await?,
         None => BTreeMap::new(),
     };
     let mut ended: Vec<(&str, &RunEvent)> = ended
@@ -101,22 +92,22 @@ pub(crate) async fn list(known: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
     runs.truncate(limit);
     ended.truncate(limit - runs.len());
     runs.extend(ended.into_iter().map(|(task, event)| of_event(task, event, known.roles)));
-    if let Some(reader) = reader
-        && let Err(error) = add_logs(reader, &mut runs).await
-    {
-        return unreadable(call, &error);
+    if let Some(reader) = reader {
+        add_logs(reader, &mut runs).await?;
     }
     let body = Runs {
         answered_by: known.cluster.view.observer.to_string(),
         stale_since: known.stale.map(rfc3339),
         runs,
-        request_id: call.request_id.to_owned(),
+        request_id: call.id(),
     };
-    json(StatusCode::OK, &body)
+    Ok(json(StatusCode::OK, &body))
 }
 
-fn unreadable(call: &Call<'_>, error: &Unreadable) -> ApiResponse {
-    call.error(StatusCode::INTERNAL_SERVER_ERROR, Shape::WithId, &error.to_string())
+impl From<Unreadable> for ApiError {
+    fn from(error: Unreadable) -> Self {
+        Self::new(StatusCode::INTERNAL_SERVER_ERROR, error)
+    }
 }
 
 async fn add_logs(reader: &LogReader, runs: &mut [RunBody]) -> Result<(), Unreadable> {
@@ -160,77 +151,59 @@ async fn find(known: &AtLeader<'_>, id: RunId) -> Result<Option<RunBody>, Unread
     Ok(Some(RunBody { log, ..shown }))
 }
 
-fn unknown(call: &Call<'_>, id: RunId) -> ApiResponse {
-    let text = NoLog::NoRun(id).to_string();
-    call.error(StatusCode::NOT_FOUND, Shape::WithId, &text)
+impl From<NoLog> for ApiError {
+    fn from(error: NoLog) -> Self {
+        match error {
+            NoLog::NoRun(_) | NoLog::NotKept(_) => Self::not_found(error),
+            NoLog::Unreadable(_) => Self::new(StatusCode::INTERNAL_SERVER_ERROR, error),
+        }
+    }
 }
 
-fn run_in_path(call: &Call<'_>) -> Result<RunId, ApiResponse> {
+fn run_in_path(call: &Call<'_>) -> ApiResult<RunId> {
     let id = call.parameter;
     id.parse::<RunId>().map_err(|_| {
         let text = format!("{id:?} is not the id of a run: it is a UUID, as `/v1/runs` and events have it");
-        call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text)
+        ApiError::invalid(text)
     })
 }
 
-pub(crate) async fn one(known: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
-    let id = match run_in_path(call) {
-        Ok(id) => id,
-        Err(refused) => return refused,
-    };
-    let run = match find(known, id).await {
-        Ok(Some(run)) => run,
-        Ok(None) => return unknown(call, id),
-        Err(error) => return unreadable(call, &error),
-    };
+pub(crate) async fn one(known: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+    let id = run_in_path(call)?;
+    let run = find(known, id).await?.ok_or(NoLog::NoRun(id))?;
     let stale_since = known.stale.map(rfc3339);
-    json(StatusCode::OK, &RunText { run, stale_since, request_id: call.request_id.to_owned() })
+    Ok(json(StatusCode::OK, &RunText { run, stale_since, request_id: call.id() }))
 }
 
-pub(crate) async fn log(known: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
-    let id = match run_in_path(call) {
-        Ok(id) => id,
-        Err(refused) => return refused,
-    };
-    let offset = form_pairs(call.query).into_iter().find(|(key, _)| key == "offset").map(|(_, value)| value);
+pub(crate) async fn log(known: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+    let id = run_in_path(call)?;
+    let offset = call.value("offset");
     let Ok(offset) = offset.as_deref().unwrap_or("0").parse::<u64>() else {
         let text = "offset must be a number of bytes: the `next` of the piece before";
-        return call.error(StatusCode::BAD_REQUEST, Shape::WithId, text);
+        return Err(ApiError::invalid(text));
     };
-    let found = match find(known, id).await {
-        Ok(found) => found,
-        Err(error) => return unreadable(call, &error),
-    };
-    let (Some(reader), Some(run)) = (&known.handle.logs, found) else { return unknown(call, id) };
+    let found = find(known, id).await?;
+    let (Some(reader), Some(run)) = (&known.handle.logs, found) else { return Err(NoLog::NoRun(id).into()) };
     if !known.roles.allow_task(Role::Operate, &run.task) {
         let text = format!(
             "this needs the role operate for the task {}; {} has {}",
             run.task, call.caller.identity, known.roles
         );
-        return call.error(StatusCode::FORBIDDEN, Shape::WithId, &text);
+        return Err(ApiError::new(StatusCode::FORBIDDEN, text));
     }
-    match reader.read(&run.task, id, offset, LOG_BYTES_MAX).await {
-        Ok((piece, over)) => {
-            let body = LogPiece {
-                run: id.to_string(),
-                task: run.task,
-                offset: piece.from,
-                left_out: piece.left_out,
-                text: piece.text,
-                next: piece.next,
-                bytes: piece.whole,
-                over,
-                request_id: call.request_id.to_owned(),
-            };
-            json(StatusCode::OK, &body)
-        }
-        Err(error @ (NoLog::NoRun(_) | NoLog::NotKept(_))) => {
-            call.error(StatusCode::NOT_FOUND, Shape::WithId, &error.to_string())
-        }
-        Err(error @ NoLog::Unreadable(_)) => {
-            call.error(StatusCode::INTERNAL_SERVER_ERROR, Shape::WithId, &error.to_string())
-        }
-    }
+    let (piece, over) = reader.read(&run.task, id, offset, LOG_BYTES_MAX).await?;
+    let body = LogPiece {
+        run: id.to_string(),
+        task: run.task,
+        offset: piece.from,
+        left_out: piece.left_out,
+        text: piece.text,
+        next: piece.next,
+        bytes: piece.whole,
+        over,
+        request_id: call.id(),
+    };
+    Ok(json(StatusCode::OK, &body))
 }
 
 fn log_body(log: &LogState) -> LogBody {

@@ -6,8 +6,8 @@ use quorate_proto::Epoch;
 use serde::{Deserialize, Serialize};
 
 use super::call::{AtLeader, Call};
-use super::error::{Shape, json};
-use super::query::{flag, form_pairs};
+use super::error::{ApiError, ApiResult, json};
+use super::query::{flag, number, values};
 use crate::agent::backup::{Backup, BackupError, Outcome, RestoreOptions};
 use crate::agent::handle::{ApiResponse, Handle};
 use crate::api::bodies::{RequestId, SnapshotChecked, SnapshotHeader, SnapshotRestored};
@@ -40,21 +40,19 @@ pub(crate) enum Step {
 pub(crate) type Begun = (u64, u64);
 
 /// Answers one step as the leader.
-pub(crate) async fn step(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
+pub(crate) async fn step(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     answer(at.handle, call).await
 }
 
 /// Answers one step on this agent.
-pub(crate) async fn answer(handle: &Handle, call: &Call<'_>) -> ApiResponse {
-    let Some(backup) = &handle.backup else { return not_stored(call) };
-    match serde_json::from_str(call.query) {
-        Ok(step) => take(backup, step, call).await.unwrap_or_else(|error| refusal(call, &error)),
-        Err(_) => call.error(StatusCode::BAD_REQUEST, Shape::WithId, "the leader does not know this step: upgrade it"),
-    }
+pub(crate) async fn answer(handle: &Handle, call: &Call<'_>) -> ApiResult {
+    let backup = backup(handle)?;
+    let unknown = |_| ApiError::invalid("the leader does not know this step: upgrade it");
+    Ok(take(backup, serde_json::from_str(call.query).map_err(unknown)?, call).await?)
 }
 
 async fn take(backup: &Backup, step: Step, call: &Call<'_>) -> Result<ApiResponse, BackupError> {
-    let (Backup { saves, restores }, request_id) = (backup, call.request_id.to_owned());
+    let (Backup { saves, restores }, request_id) = (backup, call.id());
     match step {
         Step::BeginSave { stale } => return Ok(json(StatusCode::OK, &saves.begin(stale).await?)),
         Step::Read(id) => {
@@ -82,39 +80,35 @@ async fn take(backup: &Backup, step: Step, call: &Call<'_>) -> Result<ApiRespons
 }
 
 /// `POST /v1/snapshot/check`.
-pub(crate) async fn check(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
-    let Some(backup) = &at.handle.backup else { return not_stored(call) };
+pub(crate) async fn check(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+    let backup = backup(at.handle)?;
     let header = serde_json::from_slice::<SnapshotHeader>(call.body);
-    let header = header.map_err(|error| format!("the body must be the header of a snapshot: {error}"));
-    let (header, options) = match header.and_then(|header| Ok((header, options(call.query)?))) {
-        Ok(asked) => asked,
-        Err(why) => return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &why),
-    };
-    let (cluster_name, request_id) = (at.cluster.view.name.clone(), call.request_id.to_owned());
-    match backup.restores.check(&header, options).await {
-        Ok(warnings) => json(StatusCode::OK, &SnapshotChecked { cluster_name, warnings, request_id }),
-        Err(error) => refusal(call, &error),
-    }
+    let header =
+        header.map_err(|error| ApiError::invalid(format!("the body must be the header of a snapshot: {error}")))?;
+    let warnings = backup.restores.check(&header, options(call.query)?).await?;
+    let cluster_name = at.cluster.view.name.clone();
+    Ok(json(StatusCode::OK, &SnapshotChecked { cluster_name, warnings, request_id: call.id() }))
 }
 
 /// The options in the query of a client.
-pub(crate) fn options(query: &str) -> Result<RestoreOptions, String> {
-    let given = form_pairs(query).into_iter().find(|(key, _)| key == "min_epoch");
-    let number = given.map(|(_, text)| text.parse().map_err(|_| format!("min_epoch must be a number, not {text:?}")));
-    Ok(RestoreOptions { force: flag(query, "force")?, min_epoch: number.transpose()?.unwrap_or(0) })
+pub(crate) fn options(query: &str) -> ApiResult<RestoreOptions> {
+    let min_epoch = values(query, "min_epoch").next().map_or(Ok(0), |text| number("min_epoch", &text));
+    Ok(RestoreOptions { force: flag(query, "force")?, min_epoch: min_epoch? })
 }
 
-fn not_stored(call: &Call<'_>) -> ApiResponse {
-    call.error(StatusCode::NOT_IMPLEMENTED, Shape::WithId, "this agent stores no data")
+fn backup(handle: &Handle) -> ApiResult<&Backup> {
+    handle.backup.as_deref().ok_or_else(|| ApiError::new(StatusCode::NOT_IMPLEMENTED, "this agent stores no data"))
 }
 
-fn refusal(call: &Call<'_>, error: &BackupError) -> ApiResponse {
-    let status = match error {
-        BackupError::Interrupted => StatusCode::SERVICE_UNAVAILABLE,
-        BackupError::Invalid(_) => StatusCode::BAD_REQUEST,
-        BackupError::Conflict(_) => StatusCode::CONFLICT,
-        BackupError::Unreadable(_) => StatusCode::INTERNAL_SERVER_ERROR,
-        BackupError::Unknown => StatusCode::GATEWAY_TIMEOUT,
-    };
-    call.error(status, Shape::WithId, &error.to_string())
+impl From<BackupError> for ApiError {
+    fn from(error: BackupError) -> Self {
+        let status = match error {
+            BackupError::Interrupted => StatusCode::SERVICE_UNAVAILABLE,
+            BackupError::Invalid(_) => StatusCode::BAD_REQUEST,
+            BackupError::Conflict(_) => StatusCode::CONFLICT,
+            BackupError::Unreadable(_) => StatusCode::INTERNAL_SERVER_ERROR,
+            BackupError::Unknown => StatusCode::GATEWAY_TIMEOUT,
+        };
+        Self::new(status, error)
+    }
 }

@@ -3,8 +3,8 @@
 use actix_web::http::StatusCode;
 
 use super::call::{AtLeader, Call};
-use super::error::{JSON, Shape, json};
-use super::query::form_pairs;
+use super::error::{ApiError, ApiResult, JSON, json};
+use super::query::number;
 use super::refusal::at_leader;
 use crate::access::{Role, ScopedRoles};
 use crate::agent::handle::{ApiResponse, TasksSnapshot};
@@ -15,67 +15,60 @@ use crate::state::{Caller, Request, StateAnswer, StateCall, StateService};
 const SIMILAR_MAX: usize = 5;
 
 /// Reads what an operator wants of a state. `Err`: a parameter is wrong.
-pub(crate) type Reader = fn(&Call<'_>) -> Result<Request, String>;
+pub(crate) type Reader = fn(&Call<'_>) -> ApiResult<Request>;
 
 #[expect(clippy::unnecessary_wraps, reason = "it is a `Reader`")]
-pub(crate) fn list(_: &Call<'_>) -> Result<Request, String> {
+pub(crate) fn list(_: &Call<'_>) -> ApiResult<Request> {
     Ok(Request::List)
 }
 
-pub(crate) fn get(call: &Call<'_>) -> Result<Request, String> {
+pub(crate) fn get(call: &Call<'_>) -> ApiResult<Request> {
     Ok(Request::Get { version: version(call)? })
 }
 
-pub(crate) fn push(call: &Call<'_>) -> Result<Request, String> {
+pub(crate) fn push(call: &Call<'_>) -> ApiResult<Request> {
     Ok(Request::Push { content: call.body.to_vec(), force: force(call)? })
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "it is a `Reader`")]
-pub(crate) fn history(_: &Call<'_>) -> Result<Request, String> {
+pub(crate) fn history(_: &Call<'_>) -> ApiResult<Request> {
     Ok(Request::Show)
 }
 
-pub(crate) fn restore(call: &Call<'_>) -> Result<Request, String> {
-    let version = version(call)?.ok_or("the parameter version is missing: restore?version=N (see history)")?;
+pub(crate) fn restore(call: &Call<'_>) -> ApiResult<Request> {
+    let version = version(call)?
+        .ok_or_else(|| ApiError::invalid("the parameter version is missing: restore?version=N (see history)"))?;
     Ok(Request::Restore { version })
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "it is a `Reader`")]
-pub(crate) fn dismiss(_: &Call<'_>) -> Result<Request, String> {
+pub(crate) fn dismiss(_: &Call<'_>) -> ApiResult<Request> {
     Ok(Request::Dismiss)
 }
 
 /// Refuses another method or path below the state of a task.
-pub(crate) fn refuse(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
-    match (Call { parameter: call.parameter.split('/').next().unwrap_or_default(), ..*call }).task_name() {
-        Ok(_) => at_leader(at, call),
-        Err(why) => call.error(StatusCode::BAD_REQUEST, Shape::WithId, &why),
-    }
+pub(crate) fn refuse(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+    Call { parameter: call.parameter.split('/').next().unwrap_or_default(), ..*call }.task()?;
+    at_leader(at, call)
 }
 
 /// Answers an operator's request as the leader.
-pub(crate) async fn as_leader(at: &AtLeader<'_>, call: &Call<'_>, read: Reader) -> ApiResponse {
+pub(crate) async fn as_leader(at: &AtLeader<'_>, call: &Call<'_>, read: Reader) -> ApiResult {
     let Some(service) = &at.handle.state else {
-        return call.error(StatusCode::NOT_IMPLEMENTED, Shape::WithId, "this agent stores no Terraform state");
+        return Err(ApiError::new(StatusCode::NOT_IMPLEMENTED, "this agent stores no Terraform state"));
     };
-    let asked = match parse(call, read) {
-        Ok(asked) => asked,
-        Err(refused) => return refused,
-    };
+    let asked = parse(call, read)?;
     let warning = unknown_task(&asked, at.tasks, at.roles);
-    let response = answer(&service.forwardable(), call, asked, at.roles).await;
-    if warning.is_none() || response.status != StatusCode::OK.as_u16() {
-        return response;
+    let response = answer(&service.forwardable(), call, asked, at.roles).await?;
+    if warning.is_none() {
+        return Ok(response);
     }
-    json(StatusCode::OK, &StatePushed { request_id: call.request_id.to_owned(), warning })
+    Ok(json(StatusCode::OK, &StatePushed { request_id: call.id(), warning }))
 }
 
 /// The request of an operator.
-pub(crate) fn parse(call: &Call<'_>, read: Reader) -> Result<StateCall, ApiResponse> {
-    let asked = call
-        .task_name()
-        .and_then(|task| Ok(StateCall { task: task.into(), caller: Caller::Operator, request: read(call)? }));
-    asked.map_err(|why| call.error(StatusCode::BAD_REQUEST, Shape::WithId, &why))
+pub(crate) fn parse(call: &Call<'_>, read: Reader) -> ApiResult<StateCall> {
+    Ok(StateCall { task: call.task()?, caller: Caller::Operator, request: read(call)? })
 }
 
 /// Answers with one call of `service`. A list has only the states that the caller may see.
@@ -84,7 +77,7 @@ pub(crate) async fn answer(
     call: &Call<'_>,
     asked: StateCall,
     roles: &ScopedRoles,
-) -> ApiResponse {
+) -> ApiResult {
     let mut answer = service.handle(asked).await;
     if let StateAnswer::Listed(states) = &mut answer {
         states.retain(|state| roles.allow_task(Role::Read, &state.task));
@@ -119,21 +112,20 @@ fn similar<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Vec<&'a str>
     near.into_iter().take(SIMILAR_MAX).map(|(_, task)| task).collect()
 }
 
-fn version(call: &Call<'_>) -> Result<Option<u64>, String> {
-    let given = form_pairs(call.query).into_iter().find(|(key, _)| key == "version");
-    given.map(|(_, text)| text.parse().map_err(|_| format!("version must be a number, not {text:?}"))).transpose()
+fn version(call: &Call<'_>) -> ApiResult<Option<u64>> {
+    call.value("version").map(|text| number("version", &text)).transpose()
 }
 
-fn force(call: &Call<'_>) -> Result<bool, String> {
-    match form_pairs(call.query).into_iter().find(|(key, _)| key == "force") {
+fn force(call: &Call<'_>) -> ApiResult<bool> {
+    match call.value("force") {
         None => Ok(false),
-        Some((_, text)) => text.parse().map_err(|_| format!("force must be true or false, not {text:?}")),
+        Some(text) => text.parse().map_err(|_| ApiError::invalid(format!("force must be true or false, not {text:?}"))),
     }
 }
 
-fn write(call: &Call<'_>, answer: StateAnswer) -> ApiResponse {
-    let request_id = call.request_id.to_owned();
-    match answer {
+fn write(call: &Call<'_>, answer: StateAnswer) -> ApiResult {
+    let request_id = call.id();
+    Ok(match answer {
         StateAnswer::Content { content, .. } => {
             ApiResponse { status: 200, content_type: JSON.to_owned(), body: content }
         }
@@ -142,9 +134,9 @@ fn write(call: &Call<'_>, answer: StateAnswer) -> ApiResponse {
         StateAnswer::Listed(states) => json(StatusCode::OK, &States { states, request_id }),
         other => {
             let (status, why) = refusal(&other);
-            call.error(status, Shape::WithId, &why)
+            return Err(ApiError::new(status, why));
         }
-    }
+    })
 }
 
 /// Status and text for an answer that is not a success.
@@ -190,7 +182,7 @@ mod tests {
         let Handler::State(read) = operation.route.handler else {
             return Err(if call.is_known_path { 405 } else { 404 });
         };
-        parse(&call, read).map(|asked| then(&call, asked)).map_err(|refused| refused.status)
+        parse(&call, read).map(|asked| then(&call, asked)).map_err(|refused| refused.status().as_u16())
     }
 
     fn parsed(method: &str, target: &str) -> Result<(String, Request), u16> {

@@ -4,11 +4,10 @@ use actix_web::http::StatusCode;
 use tokio::sync::Semaphore;
 
 use super::call::{AtLeader, Call};
-use super::error::{Shape, json};
-use super::query::form_pairs;
+use super::error::{ApiError, ApiResult, json};
+use super::query::{form_pairs, number};
 use super::state;
 use crate::access::Role;
-use crate::agent::handle::ApiResponse;
 use crate::api::bodies::{StateOutput, StateResource, StateResources};
 use crate::state::{StateAnswer, StateService as _};
 use crate::terraform::state_json::{Output, State};
@@ -32,25 +31,18 @@ struct Wanted {
     sees_values: bool,
 }
 
-pub(crate) async fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
-    let refuse = |status, text: &str| call.error(status, Shape::WithId, text);
+pub(crate) async fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     let Some(service) = &at.handle.state else {
-        return refuse(StatusCode::NOT_IMPLEMENTED, "this agent stores no Terraform state");
+        return Err(ApiError::new(StatusCode::NOT_IMPLEMENTED, "this agent stores no Terraform state"));
     };
-    let asked = match state::parse(call, state::get) {
-        Ok(asked) => asked,
-        Err(refused) => return refused,
-    };
+    let asked = state::parse(call, state::get)?;
     let task = asked.task.clone();
     let mut wanted =
         Wanted { search: String::new(), limit: LIMIT, sees_values: at.roles.allow_task(Role::Admin, &task) };
     for (key, value) in form_pairs(call.query) {
-        match (key.as_str(), value.parse::<usize>()) {
-            ("search", _) => wanted.search = value.to_lowercase(),
-            ("limit", Ok(limit)) => wanted.limit = limit.min(LIMIT_MAX),
-            ("limit", Err(_)) => {
-                return refuse(StatusCode::BAD_REQUEST, &format!("limit must be a number, not {value:?}"));
-            }
+        match key.as_str() {
+            "search" => wanted.search = value.to_lowercase(),
+            "limit" => wanted.limit = LIMIT_MAX.min(number("limit", &value)?),
             _ => {}
         }
     }
@@ -59,19 +51,17 @@ pub(crate) async fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
         StateAnswer::Content { content, .. } => content,
         other => {
             let (status, why) = state::refusal(&other);
-            return refuse(status, &why);
+            return Err(ApiError::new(status, why));
         }
     };
-    let request_id = call.request_id.to_owned();
+    let request_id = call.id();
     let read = tokio::task::spawn_blocking(move || {
         let _turn = turn;
         State::read(&content).map(|state| body(&state, &wanted, request_id))
     });
-    match read.await {
-        Ok(Ok(body)) => json(StatusCode::OK, &body),
-        Ok(Err(why)) => refuse(StatusCode::CONFLICT, &format!("the state of '{task}' cannot be listed: {why}")),
-        Err(error) => refuse(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
-    }
+    let read = read.await.map_err(|error| ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, error))?;
+    let body = read.map_err(|why| ApiError::conflict(format!("the state of '{task}' cannot be listed: {why}")))?;
+    Ok(json(StatusCode::OK, &body))
 }
 
 fn body(state: &State<'_>, wanted: &Wanted, request_id: String) -> StateResources {

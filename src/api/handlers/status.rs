@@ -4,8 +4,8 @@ use actix_web::http::StatusCode;
 
 use super::activity::now_body;
 use super::agent::{by_text, texts};
-use super::call::{AtLeader, Call, unknown_task};
-use super::error::{Shape, json};
+use super::call::{AtLeader, Call};
+use super::error::{ApiError, ApiResult, json};
 use super::executors;
 use super::query::form_pairs;
 use super::time::{nanos, rfc3339};
@@ -40,7 +40,7 @@ pub(crate) fn cluster_tasks(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
         pause: tasks.pause.as_deref().map(super::pause::shown),
         deleted: texts(&tasks.deleted),
         trials: tasks.trials.iter().map(ToString::to_string).collect(),
-        request_id: call.request_id.to_owned(),
+        request_id: call.id(),
     };
     json(StatusCode::OK, &body)
 }
@@ -83,7 +83,7 @@ struct Filter {
 }
 
 impl Filter {
-    fn parse(query: &str) -> Result<Self, String> {
+    fn parse(query: &str) -> ApiResult<Self> {
         let mut filter = Self::default();
         let (mut includes, mut statuses) = (0, 0);
         for (key, value) in form_pairs(query) {
@@ -91,7 +91,9 @@ impl Filter {
                 "include" => {
                     includes += 1;
                     if value != "events" {
-                        return Err(format!("unsupported include value '{value}': only 'events' is supported"));
+                        return Err(ApiError::invalid(format!(
+                            "unsupported include value '{value}': only 'events' is supported"
+                        )));
                     }
                     filter.events = true;
                 }
@@ -100,20 +102,20 @@ impl Filter {
                     let known = [Status::Successful, Status::Errored, Status::Critical, Status::Unknown];
                     filter.status = known.into_iter().find(|status| value.eq_ignore_ascii_case(status.as_str()));
                     if filter.status.is_none() {
-                        return Err(format!(
+                        return Err(ApiError::invalid(format!(
                             "unsupported status value '{value}': only 'successful', 'errored', 'critical' and 'unknown' \
                              are supported"
-                        ));
+                        )));
                     }
                 }
                 _ => {}
             }
         }
         if includes > 1 {
-            return Err("cannot support more than one include parameter".to_owned());
+            return Err(ApiError::invalid("cannot support more than one include parameter"));
         }
         if statuses > 1 {
-            return Err("cannot support more than one status query parameter".to_owned());
+            return Err(ApiError::invalid("cannot support more than one status query parameter"));
         }
         Ok(filter)
     }
@@ -124,30 +126,20 @@ impl Filter {
 }
 
 /// `GET /v1/status/tasks`, and the same for one task.
-pub(crate) fn statuses(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
+pub(crate) fn statuses(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     let tasks = at.tasks;
-    let bad = |text: &str| call.error(StatusCode::BAD_REQUEST, Shape::Plain, text);
-    let name = match call.task_name() {
-        Ok(name) => name,
-        Err(text) => return bad(&text),
-    };
-    let filter = match Filter::parse(call.query) {
-        Ok(filter) => filter,
-        Err(text) => return bad(&text),
-    };
+    let name = call.task()?;
+    let filter = Filter::parse(call.query)?;
     let body: TaskStatuses = if name.is_empty() {
         let kept = tasks.tasks.iter().filter(|task| filter.keeps(task));
         kept.map(|task| (task.name.to_string(), status_body(task, filter.events))).collect()
     } else {
-        let Some(task) = tasks.tasks.iter().find(|task| task.name == name) else {
-            let text = unknown_task(&name);
-            return call.error(StatusCode::NOT_FOUND, Shape::Plain, &text);
-        };
+        let task = tasks.tasks.iter().find(|task| task.name == name).ok_or_else(|| ApiError::unknown_task(&name))?;
         // CTS ignores the filter for a single task that has not run yet.
         let kept = task.events.is_empty() || filter.keeps(task);
         kept.then(|| (task.name.to_string(), status_body(task, filter.events))).into_iter().collect()
     };
-    json(StatusCode::OK, &body)
+    Ok(json(StatusCode::OK, &body))
 }
 
 fn status_body(task: &TaskReport, events: bool) -> TaskStatus {

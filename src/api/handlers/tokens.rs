@@ -4,100 +4,84 @@ use actix_web::http::StatusCode;
 use chrono::{DateTime, SecondsFormat};
 
 use super::call::{AtLeader, Call};
-use super::error::{Shape, json};
-use super::refusal::no_leader;
+use super::error::{ApiError, ApiResult, json};
 use crate::access::{Identity, Record};
 use crate::agent::access::{Authorizer, CreatedToken, NewToken, TokenStoreError};
-use crate::agent::handle::{ApiResponse, Handle};
+use crate::agent::handle::ApiResponse;
 use crate::api::bodies::{TokenBody, TokenMade, TokenRevoked, TokenRole, TokenSelf, TokenText, TokenWanted, Tokens};
 use crate::task::duration;
 
 /// `GET /v1/tokens`.
-pub(crate) async fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
-    with_tokens(at, call, async |authorizer| {
-        let tokens =
-            authorizer.token_table().tokens().iter().map(|(accessor, record)| shown(accessor, record)).collect();
-        Ok(json(StatusCode::OK, &Tokens { tokens, request_id: call.request_id.to_owned() }))
-    })
-    .await
+pub(crate) fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+    let authorizer = authorizer(at)?;
+    let tokens = authorizer.token_table().tokens().iter().map(|(accessor, record)| shown(accessor, record)).collect();
+    Ok(json(StatusCode::OK, &Tokens { tokens, request_id: call.id() }))
 }
 
 /// `POST /v1/tokens`.
-pub(crate) async fn create(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
-    with_tokens(at, call, async |authorizer| {
-        let wanted = wanted(call.body).map_err(TokenStoreError::Invalid)?;
-        Ok(created_response(call, StatusCode::CREATED, &authorizer.create(wanted, call.caller).await?))
-    })
-    .await
+pub(crate) async fn create(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+    let authorizer = authorizer(at)?;
+    let wanted = wanted(call.body)?;
+    Ok(created_response(call, StatusCode::CREATED, &authorizer.create(wanted, call.caller).await?))
 }
 
 /// `POST /v1/tokens/bootstrap`.
-pub(crate) async fn bootstrap(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
-    with_tokens(at, call, async |authorizer| {
-        Ok(created_response(call, StatusCode::CREATED, &authorizer.bootstrap(call.caller).await?))
-    })
-    .await
+pub(crate) async fn bootstrap(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+    let authorizer = authorizer(at)?;
+    Ok(created_response(call, StatusCode::CREATED, &authorizer.bootstrap(call.caller).await?))
 }
 
 /// `GET /v1/tokens/{accessor}`.
-pub(crate) async fn show(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
-    with_tokens(at, call, async |authorizer| {
-        let (accessor, token_table) = (call.parameter, authorizer.token_table());
-        let record = token_table.get(accessor).ok_or_else(|| TokenStoreError::Unknown(accessor.to_owned()))?;
-        Ok(json(StatusCode::OK, &TokenText { token: shown(accessor, record), request_id: call.request_id.to_owned() }))
-    })
-    .await
+pub(crate) fn show(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+    let authorizer = authorizer(at)?;
+    let (accessor, token_table) = (call.parameter, authorizer.token_table());
+    let record = token_table.get(accessor).ok_or_else(|| TokenStoreError::Unknown(accessor.to_owned()))?;
+    Ok(json(StatusCode::OK, &TokenText { token: shown(accessor, record), request_id: call.id() }))
 }
 
 /// `DELETE /v1/tokens/{accessor}`.
-pub(crate) async fn revoke(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
-    with_tokens(at, call, async |authorizer| {
-        authorizer.revoke(call.parameter, call.caller).await?;
-        let (revoked, request_id) = (call.parameter.to_owned(), call.request_id.to_owned());
-        Ok(json(StatusCode::OK, &TokenRevoked { revoked, request_id }))
-    })
-    .await
+pub(crate) async fn revoke(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+    let authorizer = authorizer(at)?;
+    authorizer.revoke(call.parameter, call.caller).await?;
+    let (revoked, request_id) = (call.parameter.to_owned(), call.id());
+    Ok(json(StatusCode::OK, &TokenRevoked { revoked, request_id }))
 }
 
 /// `POST /v1/tokens/{accessor}/rotate`.
-pub(crate) async fn rotate(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
-    with_tokens(at, call, async |authorizer| {
-        Ok(created_response(call, StatusCode::OK, &authorizer.rotate(call.parameter, call.caller).await?))
-    })
-    .await
+pub(crate) async fn rotate(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+    let authorizer = authorizer(at)?;
+    Ok(created_response(call, StatusCode::OK, &authorizer.rotate(call.parameter, call.caller).await?))
 }
 
-/// Answers with `work` if access is controlled. Otherwise there are no tokens.
-async fn with_tokens(
-    at: &AtLeader<'_>,
-    call: &Call<'_>,
-    work: impl AsyncFnOnce(&Authorizer) -> Result<ApiResponse, TokenStoreError>,
-) -> ApiResponse {
+/// There are tokens only if access is controlled.
+fn authorizer<'a>(at: &AtLeader<'a>) -> Result<&'a Authorizer, TokenStoreError> {
     let authorizer = &at.handle.authorizer;
-    let outcome = if authorizer.rules().is_some() { work(authorizer).await } else { Err(TokenStoreError::Off) };
-    outcome.unwrap_or_else(|error| refusal(at.handle, call, &error))
+    if authorizer.rules().is_some() { Ok(authorizer) } else { Err(TokenStoreError::Off) }
 }
 
-fn refusal(handle: &Handle, call: &Call<'_>, error: &TokenStoreError) -> ApiResponse {
-    let status = match error {
-        TokenStoreError::NotLeading => return no_leader(call, &handle.cluster()),
-        TokenStoreError::Unknown(_) => StatusCode::NOT_FOUND,
-        TokenStoreError::Invalid(_) => StatusCode::BAD_REQUEST,
-        TokenStoreError::Off | TokenStoreError::Conflict(_) => StatusCode::CONFLICT,
-        TokenStoreError::Lost => StatusCode::GATEWAY_TIMEOUT,
-    };
-    call.error(status, Shape::WithId, &error.to_string())
+impl From<TokenStoreError> for ApiError {
+    fn from(error: TokenStoreError) -> Self {
+        let status = match error {
+            TokenStoreError::NotLeading => return Self::NotLeading,
+            TokenStoreError::Unknown(_) => StatusCode::NOT_FOUND,
+            TokenStoreError::Invalid(_) => StatusCode::BAD_REQUEST,
+            TokenStoreError::Off | TokenStoreError::Conflict(_) => StatusCode::CONFLICT,
+            TokenStoreError::Lost => StatusCode::GATEWAY_TIMEOUT,
+        };
+        Self::new(status, error)
+    }
 }
 
-fn wanted(body: &[u8]) -> Result<NewToken, String> {
+fn wanted(body: &[u8]) -> ApiResult<NewToken> {
     let read: TokenWanted = serde_json::from_slice(body).map_err(|error| {
-        format!(
+        ApiError::invalid(format!(
             "the request's body must be like {{\"role\": \"read\", \"tasks\": [\"web-*\"], \"ttl\": \"720h\"}}: {error}"
-        )
+        ))
     })?;
     let seconds = |text: &String| {
-        let ttl = duration::parse(text).map_err(|_| format!("ttl must be a duration such as 720h, not {text:?}"))?;
-        i64::try_from(ttl.as_secs()).map_err(|_| format!("the ttl {text:?} is too long"))
+        let ttl = duration::parse(text)
+            .map_err(|_| ApiError::invalid(format!("ttl must be a duration such as 720h, not {text:?}")))?;
+        i64::try_from(ttl.as_secs()).map_err(|_| ApiError::invalid(format!("the ttl {text:?} is too long")))
     };
     let ttl = read.ttl.as_ref().filter(|text| !text.is_empty()).map(seconds).transpose()?;
     Ok(NewToken { role: read.role, tasks: read.tasks, description: read.description, ttl })
@@ -105,7 +89,7 @@ fn wanted(body: &[u8]) -> Result<NewToken, String> {
 
 fn created_response(call: &Call<'_>, status: StatusCode, made: &CreatedToken) -> ApiResponse {
     let token = shown(&made.accessor, &made.record);
-    json(status, &TokenMade { token, secret: made.secret.reveal(), request_id: call.request_id.to_owned() })
+    json(status, &TokenMade { token, secret: made.secret.reveal(), request_id: call.id() })
 }
 
 /// `GET /v1/tokens/self`: who the caller is, and what it may do. It works without access control too.
@@ -131,7 +115,7 @@ pub(crate) fn who(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
         anonymous: authorizer.rules().map_or("write", |rules| rules.default.as_str()).to_owned(),
         roles: if authorizer.rules().is_some() { own.collect() } else { Vec::new() },
         token,
-        request_id: call.request_id.to_owned(),
+        request_id: call.id(),
     };
     json(StatusCode::OK, &body)
 }
@@ -178,7 +162,7 @@ mod tests {
             (br#"{"role": "read", "ttl": "-1h"}"#, "such as 720h"),
             (br"", "the request's body must be like"),
         ] {
-            let text = wanted(body).unwrap_err();
+            let text = wanted(body).unwrap_err().to_string();
             assert!(text.contains(part), "{text}");
         }
     }

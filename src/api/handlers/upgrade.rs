@@ -3,12 +3,11 @@
 use actix_web::http::StatusCode;
 use chrono::DateTime;
 
-use super::call::{AtLeader, Call, ask_for_change};
-use super::error::{Shape, json};
+use super::call::{AtLeader, Call};
+use super::error::{ApiError, ApiResult, json};
 use super::query::form_pairs;
-use super::refusal::refused_change;
 use super::time::rfc3339;
-use crate::agent::handle::{ApiResponse, Request, RunMode};
+use crate::agent::handle::{Request, RunMode};
 use crate::api::bodies::{RevisionBody, RevisionModule, Upgrade};
 use crate::coordinator::UpgradeReport;
 use crate::revision::{Package, Revision, RevisionId};
@@ -41,51 +40,37 @@ pub(super) fn shown(revision: &Revision) -> RevisionBody {
     }
 }
 
-pub(crate) async fn upgrade(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
-    let (task, wanted) = match (call.task_name(), wanted(call.query)) {
-        (Ok(task), Ok(wanted)) => (task, wanted),
-        (Err(text), _) | (_, Err(text)) => return call.error(StatusCode::BAD_REQUEST, Shape::WithId, &text),
-    };
+pub(crate) async fn upgrade(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+    let (task, wanted) = (call.task()?.to_string(), wanted(call.query)?);
     let ask = async |revision: Option<RevisionId>| {
-        let (by, task) = (call.caller.clone(), task.clone());
         let mode = if revision.is_some() { RunMode::Now } else { RunMode::Inspect };
-        match ask_for_change(at.handle, |reply| {
-            super::pause::forced(call, Request::Upgrade { by, task: task.into(), revision, reply })
-        })
-        .await
-        {
-            Ok(answer) => answer.map_err(|error| refused_change(at.handle, call, &error, mode)),
-            Err(silence) => Err(call.error(silence.status(), Shape::WithId, silence.text())),
-        }
+        let request = call.forced(Request::Upgrade { by: call.by(), task: task.as_str().into(), revision });
+        at.handle.ask_without_timeout::<UpgradeReport>(request).await.map_err(|error| ApiError::of_run(mode, error))
     };
-    let report = match ask(if let Wanted::Planned(id) = wanted { Some(id) } else { None }).await {
-        Ok(planned) if wanted == Wanted::Both && planned.is_new() => {
-            ask(Some(planned.to.id())).await.map(|done| UpgradeReport { plan: planned.plan, ..done })
-        }
-        other => other,
-    };
-    let report = match report {
-        Ok(report) => report,
-        Err(refusal) => return refusal,
-    };
+    let mut report = ask(if let Wanted::Planned(id) = wanted { Some(id) } else { None }).await?;
+    if wanted == Wanted::Both && report.is_new() {
+        let done = ask(Some(report.to.id())).await?;
+        report = UpgradeReport { plan: report.plan, ..done };
+    }
     let upgraded = wanted != Wanted::Plan && report.is_new();
     let UpgradeReport { from, to, plan, has_run: ran } = report;
     let (changes_present, plan) = plan.map(|plan| (plan.changes_present, plan.text)).unzip();
-    let (request_id, from, to) = (call.request_id.to_owned(), from.as_deref().map(shown), shown(&to));
-    json(StatusCode::OK, &Upgrade { request_id, task, from, to, changes_present, plan, upgraded, ran })
+    let (request_id, from, to) = (call.id(), from.as_deref().map(shown), shown(&to));
+    Ok(json(StatusCode::OK, &Upgrade { request_id, task, from, to, changes_present, plan, upgraded, ran }))
 }
 
 /// A mistyped parameter must not turn a plan into a change.
-fn wanted(query: &str) -> Result<Wanted, String> {
+fn wanted(query: &str) -> ApiResult<Wanted> {
     let mut pairs = form_pairs(query);
     pairs.retain(|(key, _)| key != "force");
     match &pairs[..] {
         [] => Ok(Wanted::Both),
         [(key, value)] if key == "run" && value == "inspect" => Ok(Wanted::Plan),
-        [(key, value)] if key == "revision" => {
-            value.parse().map(Wanted::Planned).map_err(|why| format!("{value:?} is not the id of a revision: {why}"))
-        }
-        _ => Err("an upgrade takes run=inspect, or revision=ID, or no parameter".to_owned()),
+        [(key, value)] if key == "revision" => value
+            .parse()
+            .map(Wanted::Planned)
+            .map_err(|why| ApiError::invalid(format!("{value:?} is not the id of a revision: {why}"))),
+        _ => Err(ApiError::invalid("an upgrade takes run=inspect, or revision=ID, or no parameter")),
     }
 }
 

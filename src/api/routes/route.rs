@@ -5,9 +5,9 @@ use std::time::Duration;
 use futures_util::future::LocalBoxFuture;
 
 use crate::access::Role;
-use crate::agent::handle::{ApiResponse, Handle};
+use crate::agent::handle::Handle;
 use crate::api::handlers::call::{AtAgent, AtLeader, Call};
-use crate::api::handlers::error::Shape;
+use crate::api::handlers::error::{ApiResult, Shape};
 use crate::api::handlers::state;
 use crate::api::limits::{self, Body};
 
@@ -28,7 +28,7 @@ pub(crate) struct Route {
     pub(super) action: Option<&'static str>,
     /// The path in metrics and in the audit trail. The number of labels is limited, whatever clients send.
     pub(crate) label: &'static str,
-    /// The shape of errors that do not come from the handler: no leader, too large, ...
+    /// The shape of its errors.
     pub(crate) shape: Shape,
     pub(crate) body: Body,
     /// The content type must be that of JSON.
@@ -41,7 +41,7 @@ pub(crate) struct Route {
     pub(crate) stream: Option<Streamed>,
 }
 
-type Answering<'a> = LocalBoxFuture<'a, ApiResponse>;
+type Answering<'a> = LocalBoxFuture<'a, ApiResult>;
 
 /// Who answers, and with which function.
 #[derive(Debug, Clone, Copy)]
@@ -221,21 +221,26 @@ macro_rules! handler {
     (agent $($rest:tt)+) => { handler!(Agent: $($rest)+) };
     (leader $($rest:tt)+) => { handler!(Leader: $($rest)+) };
     (peer $($rest:tt)+) => { handler!(Peer: $($rest)+) };
-    ($who:ident: fn $function:path) => { Handler::$who(|at, call| Box::pin(std::future::ready($function(at, call)))) };
+    ($who:ident: fn $function:path) => { Handler::$who(|at, call| Box::pin(std::future::ready($function(at, call).into()))) };
     ($who:ident: async $function:path) => { Handler::$who(|at, call| Box::pin($function(at, call))) };
 }
 pub(super) use handler;
 
-/// Defines `TABLE`, and in test builds `descriptions`, which has one item for each row.
+/// Defines `TABLE` and `endpoints`, and in test builds `descriptions`, which has one item for each row.
 macro_rules! routes {
     ($(
-        $method:ident $path:expr => $who:ident $form:tt $function:path, $permission:ident
+        $method:ident $path:expr $(, $name:ident)? => $who:ident $form:tt $function:path, $permission:ident
         $(, [$($column:ident $(($value:expr))?),*])? $(=> $description:expr)?;
     )*) => {
         static TABLE: &[Route] = &[$(
             Route::new(stringify!($method), $path, handler!($who $form $function), $permission)
                 $($(.$column($($value)?))*)?
         ),*];
+
+        /// The routes that the command line calls.
+        pub(crate) mod endpoints {
+            $($(pub(crate) const $name: super::Endpoint = super::Endpoint::new(stringify!($method), $path);)?)*
+        }
 
         #[cfg(test)]
         fn descriptions() -> Vec<Option<description::Description>> {

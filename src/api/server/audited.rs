@@ -10,8 +10,8 @@ use actix_web::http::StatusCode;
 use serde_json::{Value, json as object};
 
 use crate::access::Identity;
-use crate::agent::handle::{ApiRequest, ApiResponse, Caller, Handle, LastKnown, Request};
-use crate::api::handlers::call::{Call, handle_request};
+use crate::agent::handle::{ApiRequest, ApiResponse, Caller, Handle, LastKnown, Message};
+use crate::api::handlers::call::Call;
 use crate::api::handlers::error::{Shape, error, message};
 use crate::api::handlers::path::percent_decode;
 use crate::api::handlers::query::form_pairs;
@@ -232,9 +232,8 @@ impl Inner {
         let name = self.line.task.as_deref()?;
         let mut tasks = self.handle.tasks();
         if !tasks.leading {
-            let known = handle_request(&self.handle, Request::LastKnown);
-            let LastKnown { tasks: copy, .. } =
-                tokio::time::timeout(limits::READ_TIMEOUT, known).await.ok()?.ok()?.ok()?;
+            let known = self.handle.send(Message::LastKnown);
+            let LastKnown { tasks: copy, .. } = tokio::time::timeout(limits::READ_TIMEOUT, known).await.ok()?.ok()?;
             tasks = std::sync::Arc::new(copy);
         }
         tasks.tasks.iter().find(|task| task.name == name).map(|task| task.enabled)

@@ -8,9 +8,11 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use super::answer::Answer;
 use super::audited::Draft;
 use super::{large_state, leader, stale};
-use crate::agent::handle::{ApiRequest, ApiResponse, ClusterSnapshot, Forward, ForwardError, Forwarded, Handle};
-use crate::api::handlers::call::{Call, NoAnswer};
-use crate::api::handlers::error::Shape;
+use crate::agent::handle::{
+    ApiRequest, ApiResponse, AskError, ClusterSnapshot, Forward, ForwardError, Forwarded, Handle,
+};
+use crate::api::handlers::call::Call;
+use crate::api::handlers::error::ApiError;
 use crate::api::routes::{Operation, WithoutLeader};
 use crate::api::{FollowerRequests, limits};
 use crate::report::audit::Trail;
@@ -56,11 +58,11 @@ fn redirect(call: &Call<'_>, cluster: &ClusterSnapshot) -> ApiResponse {
             format!("redirect requests to leader '{}' at {}:{}", leader.id, leader.address, leader.api_addr.port())
         }
     };
-    call.error(StatusCode::BAD_REQUEST, Shape::Plain, &text)
+    ApiError::invalid(text).plain().response(call)
 }
 
 /// The result of a request to the leader.
-type ForwardResult = Result<Result<ApiResponse, ForwardError>, NoAnswer>;
+type ForwardResult = Result<Result<ApiResponse, ForwardError>, AskError>;
 
 /// Sends the request to the leader once.
 async fn ask(handle: &Handle, operation: &Operation, request: &ApiRequest) -> ForwardResult {
@@ -68,11 +70,11 @@ async fn ask(handle: &Handle, operation: &Operation, request: &ApiRequest) -> Fo
     let ask = async {
         let (needs_caller, reason) = (handle.authorizer.rules().is_some(), handle.cluster().view.reason.clone());
         let forward = Forward { request: request.clone(), needs_caller, reason, reply };
-        handle.to_leader.send(forward).await.map_err(|_| NoAnswer::Stopping)?;
-        answer.await.map_err(|_| NoAnswer::Unknown)
+        handle.to_leader.send(forward).await.map_err(|_| AskError::Stopping)?;
+        answer.await.map_err(|_| AskError::NoAnswer)
     };
     match operation.route.timeout {
-        Some(timeout) => tokio::time::timeout(timeout, ask).await.unwrap_or(Err(NoAnswer::Unknown)),
+        Some(timeout) => tokio::time::timeout(timeout, ask).await.unwrap_or(Err(AskError::NoAnswer)),
         None => ask.await,
     }
 }
@@ -102,27 +104,26 @@ pub(crate) async fn send(handle: &Handle, operation: &Operation, request: ApiReq
         let next = tokio::time::timeout(limits::NEXT_LEADER_TIMEOUT, ask_next(handle, operation, &request)).await;
         outcome = next.unwrap_or(outcome);
     }
-    let shape = call.shape;
     match outcome {
         Ok(Ok(response)) => response.into(),
         Ok(Err(error @ ForwardError::Lost { .. })) => Answer {
-            response: call.error(StatusCode::SERVICE_UNAVAILABLE, shape, &error.to_string()),
+            response: ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error).response(&call),
             // The leader may have done the work already, so the client must not repeat the request automatically.
             retry_after: None,
             stale: None,
         },
         Ok(Err(error @ ForwardError::NoLeader { retry_after, .. })) => Answer {
-            response: call.error(StatusCode::SERVICE_UNAVAILABLE, shape, &error.to_string()),
+            response: ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error).response(&call),
             retry_after: Some(retry_after),
             stale: None,
         },
         Ok(Err(error @ ForwardError::TooOld { .. })) => {
-            call.error(StatusCode::SERVICE_UNAVAILABLE, shape, &error.to_string()).into()
+            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error).response(&call).into()
         }
         Ok(Err(error @ ForwardError::NoAnswer { .. })) => {
-            call.error(StatusCode::GATEWAY_TIMEOUT, shape, &error.to_string()).into()
+            ApiError::new(StatusCode::GATEWAY_TIMEOUT, error).response(&call).into()
         }
-        Err(silence) => call.error(silence.status(), shape, silence.text()).into(),
+        Err(silence) => ApiError::from(silence).response(&call).into(),
     }
 }
 

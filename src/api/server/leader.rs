@@ -7,35 +7,46 @@ use crate::access::ScopedRoles;
 use crate::agent::handle::{ApiRequest, ApiResponse, Handle};
 use crate::api::handlers::access::{self, Refused};
 use crate::api::handlers::call::{AtLeader, Call};
+use crate::api::handlers::error::{ApiError, ApiResult};
 use crate::api::handlers::{refusal, state};
 use crate::api::routes::{Handler, Operation};
 use crate::state::StateService;
 
 /// Errors are part of the answer.
 pub(super) async fn answer(handle: &Handle, operation: &Operation, mut request: ApiRequest) -> ApiResponse {
-    let call = operation.call(&request);
+    let result = serve(handle, operation, &mut request).await;
+    response(result, handle, &operation.call(&request))
+}
+
+/// Turns the result of a handler into its answer.
+pub(super) fn response(result: ApiResult, handle: &Handle, call: &Call<'_>) -> ApiResponse {
+    match result {
+        Ok(response) => response,
+        Err(ApiError::NotLeading) => refusal::no_leader(&handle.cluster()).response(call),
+        Err(error) => error.response(call),
+    }
+}
+
+async fn serve(handle: &Handle, operation: &Operation, request: &mut ApiRequest) -> ApiResult {
+    let call = operation.call(request);
     let limit = operation.route.body.bytes;
     if request.body.len() > limit {
         let why = BodyError::TooLarge(limit);
-        return call.error(why.status(), call.shape, &why.to_string());
+        return Err(ApiError::new(why.status(), why));
     }
     if !operation.is_plain {
-        return refusal::empty_part(&call);
+        return Err(refusal::empty_part(&call));
     }
     if let Handler::Peer(handler) = operation.route.handler {
         return handler(handle, &call).await;
     }
-    let admitted = admit(handle, operation, &mut request);
-    let call = operation.call(&request);
-    let roles = match admitted {
-        Ok(roles) => roles,
-        Err(refused) => return refused.response(&call),
-    };
+    let roles = admit(handle, operation, request)?;
+    let call = operation.call(request);
     let cluster = handle.cluster();
     // One snapshot for the whole request. It also says whether it comes from a leader.
     let tasks = handle.tasks();
     if !tasks.leading {
-        return refusal::no_leader(&call, &cluster);
+        return Err(ApiError::NotLeading);
     }
     let tasks = access::visible(&tasks, &roles);
     dispatch(operation, &AtLeader { handle, cluster: &cluster, tasks: &tasks, roles: &roles, stale: None }, &call).await
@@ -51,12 +62,12 @@ pub(super) fn admit(handle: &Handle, operation: &Operation, request: &mut ApiReq
 }
 
 /// Calls the handler of a permitted request.
-pub(super) async fn dispatch(operation: &Operation, at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
+pub(super) async fn dispatch(operation: &Operation, at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     match operation.route.handler {
         Handler::Leader(handler) => handler(at, call).await,
         Handler::State(read) => state::as_leader(at, call, read).await,
         // No agent of this version forwards such a request.
-        Handler::Agent(_) | Handler::Peer(_) => refusal::no_path(call),
+        Handler::Agent(_) | Handler::Peer(_) => Err(refusal::no_path(call)),
     }
 }
 
@@ -64,9 +75,9 @@ pub(super) async fn dispatch(operation: &Operation, at: &AtLeader<'_>, call: &Ca
 pub async fn answer_state(service: &dyn StateService, request: &ApiRequest, roles: &ScopedRoles) -> ApiResponse {
     let operation = Operation::of_forwarded(request);
     let call = operation.call(request);
-    let Handler::State(read) = operation.route.handler else { return refusal::no_path(&call) };
-    match state::parse(&call, read) {
-        Ok(asked) => state::answer(service, &call, asked, roles).await,
-        Err(refused) => refused,
-    }
+    let result = async {
+        let Handler::State(read) = operation.route.handler else { return Err(refusal::no_path(&call)) };
+        state::answer(service, &call, state::parse(&call, read)?, roles).await
+    };
+    result.await.unwrap_or_else(|error| error.response(&call))
 }

@@ -15,7 +15,7 @@ use super::stream::{Busy, TableEntry};
 use super::{authentication, body, caller, follow, forward, stale};
 use crate::agent::handle::{ApiRequest, ApiResponse};
 use crate::api::handlers::call::AtAgent;
-use crate::api::handlers::error::{Shape, error};
+use crate::api::handlers::error::{ApiError, Shape, error};
 use crate::api::handlers::refusal;
 use crate::api::handlers::time::rfc3339;
 use crate::api::routes::{Handler, Operation, Streamed};
@@ -106,13 +106,15 @@ async fn accept(
         return Err(ApiResponse { status: 200, content_type: String::new(), body: Vec::new() }.into());
     }
     if !operation.is_plain {
-        return Err(refusal::empty_part(&operation.call(&request)).into());
+        let call = operation.call(&request);
+        return Err(refusal::empty_part(&call).response(&call).into());
     }
     let checked = authentication::check_request(http, context, operation, &mut request.caller).await;
     draft.set_caller(&request.caller);
     if let Err(refused) = checked {
-        let response = refused.response(&operation.call(&request));
-        return Err(Answer { response, retry_after: refused.retry_after(), stale: None });
+        let retry_after = refused.retry_after();
+        let response = ApiError::from(refused).response(&operation.call(&request));
+        return Err(Answer { response, retry_after, stale: None });
     }
     if route.json_only {
         body::is_json(http).map_err(refuse_body)?;
@@ -137,7 +139,8 @@ async fn dispatch(
 ) -> (Answer, Option<OpenStream>) {
     if let Handler::Agent(handler) = operation.route.handler {
         let at = AtAgent { api: context, headers: http.headers() };
-        return (handler(&at, &operation.call(&request)).await.into(), None);
+        let call = operation.call(&request);
+        return (handler(&at, &call).await.unwrap_or_else(|error| error.response(&call)).into(), None);
     }
     // The future of each request is allocated and copied, and those that ask the leader are the largest.
     Box::pin(ask_leader(http, context, operation, request, draft)).await

@@ -14,7 +14,7 @@ use super::stream::Busy;
 use super::{forward, leader};
 use crate::agent::backup::PIECE;
 use crate::agent::handle::{ApiRequest, ApiResponse, Handle};
-use crate::api::handlers::error::{Shape, error, message};
+use crate::api::handlers::error::{ApiError, Shape, error, message};
 use crate::api::handlers::query::flag;
 use crate::api::handlers::snapshot::{self, Begun, Step};
 use crate::api::routes::Operation;
@@ -39,7 +39,7 @@ impl Transfer {
     /// Answers `GET`. The snapshot follows the head of the answer.
     pub(crate) async fn save(mut self) -> Result<(Answer, Download), Answer> {
         let stale = flag(self.operation.call(&self.request).query, "stale");
-        self.is_stale = stale.map_err(|why| self.error(StatusCode::BAD_REQUEST, &why))?;
+        self.is_stale = stale.map_err(|why| why.response(&self.operation.call(&self.request)))?;
         let (id, left) = self.begin(Step::BeginSave { stale: self.is_stale }).await.map_err(|refused| {
             let (status, advice) = match refused.status {
                 503 | 504 => (StatusCode::SERVICE_UNAVAILABLE, message(&refused.body).unwrap_or_default()),
@@ -74,7 +74,7 @@ impl Transfer {
 
     async fn upload(&self, payload: &mut Payload) -> Result<ApiResponse, ApiResponse> {
         let options = snapshot::options(self.operation.call(&self.request).query);
-        let options = options.map_err(|why| self.error(StatusCode::BAD_REQUEST, &why))?;
+        let options = options.map_err(|why| why.response(&self.operation.call(&self.request)))?;
         let (id, epoch) = self.begin(Step::BeginRestore { force: options.force, min_epoch: options.min_epoch }).await?;
         let outcome = async {
             self.write(id, payload).await?;
@@ -148,8 +148,8 @@ impl Transfer {
         let response = if self.is_stale {
             let admitted = leader::admit(&self.handle, &self.operation, &mut request);
             let call = self.operation.call(&request);
-            admitted.map_err(|refused| refused.response(&call))?;
-            snapshot::answer(&self.handle, &call).await
+            admitted.map_err(|refused| ApiError::from(refused).response(&call))?;
+            snapshot::answer(&self.handle, &call).await.map_err(|error| error.response(&call))?
         } else {
             forward::resolve(&self.handle, FollowerRequests::Forward, &self.operation, request).await.response
         };

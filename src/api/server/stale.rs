@@ -5,9 +5,9 @@ use tracing::debug;
 
 use super::answer::Answer;
 use super::leader;
-use crate::agent::handle::{ApiRequest, Handle, LastKnown, Request};
+use crate::agent::handle::{ApiRequest, Handle, LastKnown, Message};
 use crate::api::handlers::access;
-use crate::api::handlers::call::{AtLeader, handle_request};
+use crate::api::handlers::call::AtLeader;
 use crate::api::limits;
 use crate::api::routes::{Operation, WithoutLeader};
 
@@ -19,14 +19,14 @@ pub(crate) const SINCE: &str = "x-quorate-stale-since";
 /// Answers from this agent's copy. Returns `otherwise`, the answer without a leader, if the copy cannot be read in
 /// time.
 pub(crate) async fn instead(handle: &Handle, operation: &Operation, request: &ApiRequest, otherwise: Answer) -> Answer {
-    let known = tokio::time::timeout(limits::READ_TIMEOUT, handle_request(handle, Request::LastKnown)).await;
+    let known = tokio::time::timeout(limits::READ_TIMEOUT, handle.send(Message::LastKnown)).await;
     let LastKnown { tasks, since } = match known {
-        Ok(Ok(Ok(known))) => known,
-        Ok(Ok(Err(why))) => {
-            debug!(reason = why, "this agent's own data cannot be shown");
+        Ok(Ok(known)) => known,
+        Ok(Err(why)) => {
+            debug!(reason = %why, "this agent's own data cannot be shown");
             return otherwise;
         }
-        Ok(Err(_)) | Err(_) => return otherwise,
+        Err(_) => return otherwise,
     };
     let mut request = request.clone();
     // The missing leader may know a token that this agent does not know. Then the copy is not shown.
@@ -34,7 +34,8 @@ pub(crate) async fn instead(handle: &Handle, operation: &Operation, request: &Ap
     let cluster = handle.cluster();
     let tasks = access::visible(&tasks, &roles);
     let at = AtLeader { handle, cluster: &cluster, tasks: &tasks, roles: &roles, stale: Some(since) };
-    let response = leader::dispatch(operation, &at, &operation.call(&request)).await;
+    let call = operation.call(&request);
+    let response = leader::response(leader::dispatch(operation, &at, &call).await, handle, &call);
     if operation.route.without_leader == WithoutLeader::OwnCopyIfFound && response.status != StatusCode::OK.as_u16() {
         return otherwise;
     }

@@ -9,7 +9,9 @@ use serde_json::{Value, json};
 
 use super::file::{self, Verified};
 use super::progress::Progress;
+use crate::api::Endpoint;
 use crate::api::bodies::{SnapshotChecked, SnapshotRestored};
+use crate::api::endpoints::{CHECK_SNAPSHOT, RESTORE_SNAPSHOT};
 use crate::cli::address::Address;
 use crate::cli::client::Client;
 use crate::cli::client_error::ClientError;
@@ -48,8 +50,8 @@ pub(super) fn run(args: &RestoreArgs) -> Result<(), Failure> {
     let failed = |why: String| Failure::new(format!("unable to restore {}\n{why}", args.file.display()));
     let Verified { header, size, gaps } = file::verify(&args.file, |_, _| {}).map_err(failed)?;
     let client = Client::new(&args.address)?;
-    let query = format!("force={}&min_epoch={}", args.force, args.min_epoch.unwrap_or(0));
-    let checked = check(&client, &query, &header).map_err(failed)?;
+    let with_options = |endpoint: Endpoint| endpoint.flag("force", args.force).with_some("min_epoch", args.min_epoch);
+    let checked = check(&client, &with_options(CHECK_SNAPSHOT), &header).map_err(failed)?;
     let SnapshotChecked { cluster_name, warnings, .. } = client.typed(&checked)?;
     let warnings = [warnings, gaps].concat();
     super::warn(&warnings);
@@ -64,7 +66,7 @@ pub(super) fn run(args: &RestoreArgs) -> Result<(), Failure> {
     let source = File::open(&args.file).map_err(|error| failed(error.to_string()))?;
     let mut progress = Progress::new("restoring");
     let next = move || file::piece(&source).inspect(|piece| progress.advance(piece.len(), Some(size)));
-    let mut answer = client.put_pieces(&format!("/v1/snapshot?{query}"), size, next).map_err(|error| match error {
+    let mut answer = client.put_pieces(with_options(RESTORE_SNAPSHOT), size, next).map_err(|error| match error {
         ClientError::Unreachable(..) => failed(format!(
             "{error}\nthe cluster has restored all of it or nothing: after a restore, `quorate status` on another agent \
              names the snapshot as the reason of the pause"
@@ -85,10 +87,10 @@ pub(super) fn run(args: &RestoreArgs) -> Result<(), Failure> {
 }
 
 /// Asks whether the cluster would take the snapshot. A new cluster may still be electing its first leader.
-fn check(client: &Client, query: &str, header: &Header) -> Result<Value, String> {
+fn check(client: &Client, endpoint: &Endpoint, header: &Header) -> Result<Value, String> {
     let until = clock::now().mono + LEADER_TIMEOUT;
     loop {
-        match client.post_json(&format!("/v1/snapshot/check?{query}"), &json!(header)) {
+        match client.send(endpoint.clone(), &json!(header)) {
             Err(ClientError::Refusal { status, .. })
                 if matches!(status.as_u16(), 503 | 504) && clock::now().mono < until =>
             {

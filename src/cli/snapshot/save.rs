@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::file::{PIECE, Unverified, Verified};
 use super::progress::Progress;
+use crate::api::endpoints::SAVE_SNAPSHOT;
 use crate::cli::address::Address;
 use crate::cli::client::Client;
 use crate::cli::client_error::ClientError;
@@ -65,8 +66,7 @@ pub(super) fn run(args: &SaveArgs) -> Result<(), Failure> {
 fn from_agent(args: &SaveArgs, file: &mut Unverified) -> Result<(), String> {
     let client = Client::new(&args.address).map_err(|error| error.to_string())?;
     let (mut reader, mut progress, mut has_begun) = (Reader::default(), Progress::new("saving"), false);
-    let path = if args.stale { "/v1/snapshot?stale=true" } else { "/v1/snapshot" };
-    let streamed = client.stream(path, |bytes| {
+    let streamed = client.stream(SAVE_SNAPSHOT.flag("stale", args.stale), |bytes| {
         has_begun = true;
         if reader.size().is_none() {
             reader.push(bytes).map_err(|why| std::io::Error::other(format!("the answer is not usable: {why}")))?;

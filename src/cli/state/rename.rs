@@ -7,9 +7,8 @@ use super::super::client::Client;
 use super::super::color::clean;
 use super::super::confirm::Approval;
 use super::super::output::{Failure, pretty, print_stderr, print_stdout};
-use super::super::task::encode;
-use super::path;
 use crate::api::bodies::TaskState;
+use crate::api::endpoints::{DELETE_STATE, GET_STATE_HISTORY, MOVE_STATE};
 
 /// Flags of `state move`.
 #[derive(Debug, Args)]
@@ -47,7 +46,7 @@ pub(in crate::cli) struct DeleteArgs {
 pub(super) fn move_to(args: &MoveArgs) -> Result<(), Failure> {
     let client = Client::without_timeout(&args.address)?;
     let (from, to) = (clean(&args.from), clean(&args.to));
-    let there = client.get(&format!("{}/history", path(&args.to))).and_then(|it| client.typed::<TaskState>(&it));
+    let there = client.fetch::<TaskState>(GET_STATE_HISTORY.of(&args.to));
     let question = format!(
         "==> '{to}' has a state. Do you want to replace it with that of '{from}'?\n     - This is refused if it has \
          resources of its own.\n"
@@ -57,7 +56,7 @@ pub(super) fn move_to(args: &MoveArgs) -> Result<(), Failure> {
         return Ok(());
     }
     let answer = client
-        .post(&format!("{}/move?to={}", path(&args.from), encode(&args.to)))
+        .call(MOVE_STATE.of(&args.from).with("to", &args.to))
         .map_err(|error| Failure::new(format!("unable to move the state of '{from}'\n{error}")))?;
     if let Some(warning) = answer["warning"].as_str() {
         print_stderr(&format!("==> Warning: {}", clean(warning)));
@@ -69,7 +68,7 @@ pub(super) fn delete(args: &DeleteArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
     let task = clean(&args.task);
     let failed = |error| Failure::new(format!("unable to delete the state of '{task}'\n{error}"));
-    let history = client.get(&format!("{}/history", path(&args.task))).map_err(failed)?;
+    let history = client.call(GET_STATE_HISTORY.of(&args.task)).map_err(failed)?;
     let state = client.typed::<TaskState>(&history)?.state;
     let question = format!(
         "==> Do you want to delete the state of '{task}' with all its versions?\n     - This cannot be undone; 'quorate \
@@ -80,6 +79,6 @@ pub(super) fn delete(args: &DeleteArgs) -> Result<(), Failure> {
     if exists && !args.approval.given_after("", &question, &format!("deleting the state of '{task}'"), args.json)? {
         return Ok(());
     }
-    let answer = client.delete(&path(&args.task)).map_err(failed)?;
+    let answer = client.call(DELETE_STATE.of(&args.task)).map_err(failed)?;
     print_stdout(&if args.json { pretty(&answer) } else { format!("==> the state of '{task}' is deleted\n") })
 }

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use crate::api::bodies::{Cluster, ClusterTasksBody, MemberHealthBody};
+use crate::api::endpoints::GET_CLUSTER;
 use crate::cli::client::Client;
 
 /// What the members report; empty if no task has a revision, or if it is not known.
 pub(super) fn members(client: &Client, tasks: Option<&ClusterTasksBody>) -> BTreeMap<String, MemberHealthBody> {
-    let ask = || Some(client.typed::<Cluster>(&client.get("/v1/cluster?full=true").ok()?).ok()?.details?.vitals);
+    let ask = || Some(client.fetch::<Cluster>(GET_CLUSTER.with("full", true)).ok()?.details?.vitals);
     let has_revision = tasks.is_some_and(|all| all.tasks.iter().any(|task| task.revision.is_some()));
     has_revision.then(ask).flatten().unwrap_or_default()
 }

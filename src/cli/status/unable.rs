@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::api::bodies::Cluster;
+use crate::api::endpoints::GET_CLUSTER;
 use crate::cli::client::Client;
 
 /// The reasons, by member and check.
@@ -12,7 +13,7 @@ pub(super) type Unable = BTreeMap<String, BTreeMap<String, String>>;
 pub(super) fn fetch(client: &Client, cluster: &Cluster) -> Unable {
     let asked = || {
         cluster.details.as_ref().filter(|details| details.high_availability)?;
-        client.typed::<Cluster>(&client.get("/v1/cluster?full=true").ok()?).ok()?.details
+        client.fetch::<Cluster>(GET_CLUSTER.with("full", true)).ok()?.details
     };
     let members = asked().map(|details| details.vitals).unwrap_or_default().into_iter();
     members.map(|(id, health)| (id, health.cannot_work)).filter(|(_, reasons)| !reasons.is_empty()).collect()

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::api::bodies::{Cluster, ClusterTasksBody, MemberHealthBody};
+use crate::api::endpoints::{GET_CLUSTER, GET_TASKS};
 use crate::cli::client::Client;
 
 /// Asks the members only if a task has a schedule. `None`: there is nothing to say, or it is not known.
@@ -10,12 +11,12 @@ pub(super) fn warning(client: &Client, cluster: &Cluster, tasks: &ClusterTasksBo
     if !cluster.details.as_ref()?.high_availability || tasks.tasks.iter().all(|task| task.next_run.is_none()) {
         return None;
     }
-    let full: Cluster = client.typed(&client.get("/v1/cluster?full=true").ok()?).ok()?;
+    let full: Cluster = client.fetch(GET_CLUSTER.with("full", true)).ok()?;
     let mut members = full.details?.vitals;
     // A witness never leads.
     members.retain(|id, _| !full.members.iter().any(|member| member.id == *id && member.is_witness()));
     let zones = differing(&members)?;
-    let definitions = client.get("/v1/tasks").ok()?;
+    let definitions = client.call(GET_TASKS).ok()?;
     let is_local = |task: &&serde_json::Value| {
         task["condition"].get("schedule").is_some_and(|schedule| schedule.get("timezone").is_none())
     };

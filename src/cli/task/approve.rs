@@ -8,9 +8,11 @@ use super::super::color::{Color, Style, clean};
 use super::super::confirm::{Approval, indented};
 use super::super::output::{Failure, pretty, print_stdout};
 use super::super::pause::Force;
-use super::names::{encode, one_name};
+use super::names::one_name;
 use super::resources;
+use crate::api::Endpoint;
 use crate::api::bodies::{PlanBody, PlanText};
+use crate::api::endpoints::{APPROVE_PLAN, GET_PLAN, REJECT_PLAN};
 
 /// Flags of `task plan`.
 #[derive(Debug, Args)]
@@ -45,7 +47,7 @@ pub(in super::super) struct DecideArgs {
 pub(super) fn plan(args: &PlanArgs) -> Result<(), Failure> {
     let name = one_name(&args.names, "plan")?;
     let client = Client::new(&args.address)?;
-    let value = client.get(&format!("/v1/tasks/{}/plan", encode(name)))?;
+    let value = client.call(GET_PLAN.of(name))?;
     if args.json {
         return print_stdout(&pretty(&value));
     }
@@ -53,20 +55,20 @@ pub(super) fn plan(args: &PlanArgs) -> Result<(), Failure> {
 }
 
 pub(super) fn approve(args: &DecideArgs) -> Result<(), Failure> {
-    decide(args, "approve", "approving")
+    decide(args, APPROVE_PLAN, "approve", "approving")
 }
 
 pub(super) fn reject(args: &DecideArgs) -> Result<(), Failure> {
-    decide(args, "reject", "rejecting")
+    decide(args, REJECT_PLAN, "reject", "rejecting")
 }
 
 /// Shows the plan, asks for confirmation, and approves or rejects exactly this plan.
-fn decide(args: &DecideArgs, what: &str, doing: &str) -> Result<(), Failure> {
+fn decide(args: &DecideArgs, endpoint: Endpoint, what: &str, doing: &str) -> Result<(), Failure> {
     let name = one_name(&args.names, what)?;
     let client = Client::new(&args.address)?;
-    let (shown, path) = (clean(name), format!("/v1/tasks/{}", encode(name)));
+    let shown = clean(name);
     let failed = |error: String| Failure::new(format!("unable to {what} the plan of '{shown}'\n{error}"));
-    let value = client.get(&format!("{path}/plan")).map_err(|error| failed(error.to_string()))?;
+    let value = client.call(GET_PLAN.of(name)).map_err(|error| failed(error.to_string()))?;
     let plan: PlanText = client.typed(&value)?;
     let id = &plan.plan.id;
     if let Some(wanted) = args.plan.as_ref().filter(|wanted| *wanted != id) {
@@ -79,9 +81,7 @@ fn decide(args: &DecideArgs, what: &str, doing: &str) -> Result<(), Failure> {
     if !args.approval.given(&format!("\n==> Do you want to {what} this plan of '{shown}'?"), doing, name)? {
         return Ok(());
     }
-    client
-        .post(&args.force.on(&format!("{path}/{what}?plan={}", encode(id))))
-        .map_err(|error| failed(error.to_string()))?;
+    client.call(args.force.on(endpoint.of(name).with("plan", id))).map_err(|error| failed(error.to_string()))?;
     match what {
         "approve" => print_stdout(&format!(
             "==> The plan of '{shown}' is approved and is applied now: quorate task logs {shown}\n"

@@ -10,8 +10,9 @@ use super::super::client::Client;
 use super::super::client_error::ClientError;
 use super::super::color::clean;
 use super::super::output::{Failure, print_stdout};
-use super::names::{encode, one_name};
+use super::names::one_name;
 use crate::api::bodies::{ClusterTaskBody, ClusterTasksBody};
+use crate::api::endpoints::{CANCEL_TASK, GET_CLUSTER_TASKS};
 use crate::clock;
 
 /// Interval of the requests for the state of the run.
@@ -49,8 +50,7 @@ pub(super) fn cancel(args: &CancelArgs) -> Result<(), Failure> {
     let name = one_name(&args.names, "cancel")?;
     let client = Client::new(&args.address)?;
     let shown = clean(name);
-    let query = if args.force { "?force=true" } else { "" };
-    let answer = client.post(&format!("/v1/tasks/{}/cancel{query}", encode(name)));
+    let answer = client.call(CANCEL_TASK.of(name).flag("force", args.force));
     let cancelled: Cancelled = answer
         .and_then(|value| client.typed(&value))
         .map_err(|error| Failure::new(format!("unable to cancel '{shown}'\n{error}")))?;
@@ -70,7 +70,7 @@ pub(super) fn cancel(args: &CancelArgs) -> Result<(), Failure> {
 
 /// The outcome of the run; `None`: it still runs, or the outcome is unknown.
 fn outcome(client: &Client, name: &str, run: &str) -> Result<Option<String>, Failure> {
-    let tasks: ClusterTasksBody = match client.get("/v1/cluster/tasks").and_then(|value| client.typed(&value)) {
+    let tasks: ClusterTasksBody = match client.fetch(GET_CLUSTER_TASKS) {
         Ok(tasks) => tasks,
         // The leadership may be changing. The run ends anyway.
         Err(ClientError::Refusal { status, .. }) if status.is_server_error() => return Ok(None),

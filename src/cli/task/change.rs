@@ -11,7 +11,8 @@ use super::super::color::clean;
 use super::super::confirm::{Approval, indented};
 use super::super::output::{Failure, print_stdout};
 use super::super::pause::Force;
-use super::names::{encode, one_name};
+use super::names::one_name;
+use crate::api::endpoints::{DELETE_TASK, UPDATE_TASK};
 
 /// Flags of `task disable`.
 #[derive(Debug, Args)]
@@ -71,12 +72,13 @@ struct Inspection {
 pub(super) fn enable(args: &ApproveArgs) -> Result<(), Failure> {
     let name = one_name(&args.names, "enable")?;
     let client = Client::without_timeout(&args.address)?;
-    let path = format!("/v1/tasks/{}", encode(name));
     let shown = clean(name);
     let failed = |what: &str, error: &ClientError| Failure::new(format!("unable to {what} '{shown}'\n{error}"));
-    let patch = |run: &str| client.patch(&args.force.on(&format!("{path}{run}")), &json!({"enabled": true}));
+    let patch = |run: Option<&str>| {
+        client.send(args.force.on(UPDATE_TASK.of(name).with_some("run", run)), &json!({"enabled": true}))
+    };
     print_stdout(&format!("==> Inspecting what enabling '{shown}' would change...\n\n"))?;
-    let inspected = patch("?run=inspect").and_then(|value| client.typed::<Inspected>(&value));
+    let inspected = patch(Some("inspect")).and_then(|value| client.typed::<Inspected>(&value));
     let Inspection { changes_present, plan } = inspected.map_err(|error| failed("generate plan for", &error))?.inspect;
     print_stdout(&format!("{}\n", indented(&plan)))?;
     if changes_present {
@@ -91,9 +93,9 @@ pub(super) fn enable(args: &ApproveArgs) -> Result<(), Failure> {
     }
     if changes_present && !args.force.run_must_wait(&client)? {
         print_stdout(&format!("==> Enabling and running '{shown}'...\n\n"))?;
-        patch("?run=now").map_err(|error| failed("enable and run", &error))?;
+        patch(Some("now")).map_err(|error| failed("enable and run", &error))?;
     } else {
-        patch("").map_err(|error| failed("enable", &error))?;
+        patch(None).map_err(|error| failed("enable", &error))?;
     }
     print_stdout(&format!("==> '{shown}' enable complete!\n"))
 }
@@ -103,13 +105,9 @@ pub(super) fn disable(args: &DisableArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
     let shown = clean(name);
     let answer = client
-        .patch(&format!("/v1/tasks/{}{}", encode(name), query(args.cancel)), &json!({"enabled": false}))
+        .send(UPDATE_TASK.of(name).flag("cancel", args.cancel), &json!({"enabled": false}))
         .map_err(|error| Failure::new(format!("unable to disable '{shown}'\n{error}")))?;
     print_stdout(&format!("==> '{shown}' disable complete!\n{}", runs(&answer, name)))
-}
-
-fn query(cancel: bool) -> &'static str {
-    if cancel { "?cancel=true" } else { "" }
 }
 
 /// The text about the current or cancelled run in an answer.
@@ -136,7 +134,7 @@ pub(super) fn delete(args: &DeleteArgs) -> Result<(), Failure> {
         return Ok(());
     }
     let answer = client
-        .delete(&format!("/v1/tasks/{}{}", encode(name), query(args.cancel)))
+        .call(DELETE_TASK.of(name).flag("cancel", args.cancel))
         .map_err(|error| Failure::new(format!("unable to delete '{shown}'\n{}", error.with_reason())))?;
     let runs = runs(&answer, name);
     let in_files = if answer.get("in_files").is_some() {

@@ -15,6 +15,7 @@ use super::super::env::Environment;
 use super::super::exit::Exit;
 use super::super::output::{Failure, pretty, print_stderr, print_stdout};
 use super::super::pause::Force;
+use crate::api::endpoints::CREATE_TASK;
 use crate::config::task_file;
 use crate::task::spec::HIDDEN;
 use crate::terraform::template::is_template;
@@ -77,7 +78,7 @@ pub(super) fn create(args: &CreateArgs) -> Result<(), Failure> {
     let failed =
         |what: &str, error: &ClientError| Failure::new(format!("unable to {what} '{shown}'\n{}", error.with_reason()));
     print_stdout(&format!("==> Inspecting what creating task '{shown}' would change...\n\n"))?;
-    let answer = client.post_json("/v1/tasks?run=inspect", &request);
+    let answer = client.send(CREATE_TASK.with("run", "inspect"), &request);
     let inspected: Inspected =
         answer.and_then(|value| client.typed(&value)).map_err(|error| failed("generate plan for", &error))?;
     print_stdout(&format!(
@@ -104,7 +105,7 @@ pub(super) fn create(args: &CreateArgs) -> Result<(), Failure> {
     } else {
         format!("==> Creating task '{shown}'...\n\n")
     })?;
-    let answer = client.post_json(&args.force.on(if waits { "/v1/tasks" } else { "/v1/tasks?run=now" }), &request);
+    let answer = client.send(args.force.on(if waits { CREATE_TASK } else { CREATE_TASK.with("run", "now") }), &request);
     let created: Created = answer.and_then(|value| client.typed(&value)).map_err(|error| failed("create", &error))?;
     print_stdout(&format!("==> Task '{shown}' created\n    Request ID: '{}'\n", clean(&created.request_id)))
 }

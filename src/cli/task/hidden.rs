@@ -7,7 +7,8 @@ use super::super::client::Client;
 use super::super::color::clean;
 use super::super::confirm::Approval;
 use super::super::output::{Failure, print_stdout};
-use super::names::{encode, one_name};
+use super::names::one_name;
+use crate::api::endpoints::ACCEPT_HIDDEN;
 
 /// Flags of `task accept-hidden`.
 #[derive(Debug, Args)]
@@ -31,7 +32,7 @@ pub(super) fn accept(args: &AcceptArgs) -> Result<(), Failure> {
     if !args.approval.given(&question, "accepting hidden data for", name)? {
         return Ok(());
     }
-    let answer = client.post(&format!("/v1/tasks/{}/accept-hidden", encode(name)));
+    let answer = client.call(ACCEPT_HIDDEN.of(name));
     answer.map_err(|error| Failure::new(format!("unable to accept hidden data for '{shown}'\n{error}")))?;
     print_stdout(&format!("==> '{shown}' goes on with what the leader's token may read\n"))
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use crate::api::bodies::{ChangedInputsBody, InputsBody, Runs};
+use crate::api::endpoints::{GET_INPUTS, GET_RUNS};
 use crate::cli::client::Client;
 use crate::cli::color::{Color, clean};
 use crate::cli::output::Failure;
@@ -15,14 +16,14 @@ const ROWS: usize = 50;
 
 /// Asks for the current inputs of the task.
 pub(super) fn ask(client: &Client, name: &str) -> Result<(Value, InputsBody), Failure> {
-    let value = client.get(&format!("/v1/tasks/{}/inputs", super::encode(name)))?;
+    let value = client.call(GET_INPUTS.of(name))?;
     let shown = client.typed(&value)?;
     Ok((value, shown))
 }
 
 /// The changed inputs of the newest runs, by run. Empty if the agent is an older version.
 pub(super) fn changes(client: &Client, name: &str) -> BTreeMap<String, String> {
-    let found = client.get(&format!("/v1/runs?limit=5&task={}", super::encode(name)));
+    let found = client.call(GET_RUNS.with("limit", 5).with("task", name));
     let runs = found.ok().and_then(|value| client.typed::<Runs>(&value).ok());
     let runs = runs.into_iter().flat_map(|runs| runs.runs);
     runs.filter_map(|run| Some((run.id, changed(run.changed.as_ref()?)))).collect()

@@ -10,8 +10,9 @@ use super::super::client::Client;
 use super::super::client_error::ClientError;
 use super::super::color::{clean, clean_shown};
 use super::super::output::{Failure, on_terminal, pretty, print_stdout};
-use super::{encode, one_name};
+use super::one_name;
 use crate::api::bodies::{RunBody, RunText, Runs};
+use crate::api::endpoints::{GET_RUN, GET_RUN_LOG, GET_RUNS};
 use crate::task::Trigger;
 
 /// Number and pauses of the requests for the result of a run whose log is complete.
@@ -44,7 +45,7 @@ pub(super) fn logs(args: &LogsArgs) -> Result<(), Failure> {
         None => choose(&runs(&client, name)?, args.run.as_deref(), name)?,
     };
     if args.json {
-        return print_stdout(&pretty(&client.get(&format!("/v1/runs/{}", encode(&run.id)))?));
+        return print_stdout(&pretty(&client.call(GET_RUN.of(&run.id))?));
     }
     let is_whole = print(&client, &run.id, name, args.follow)?;
     if is_whole && args.follow { went_well(&client, &run) } else { Ok(()) }
@@ -52,11 +53,9 @@ pub(super) fn logs(args: &LogsArgs) -> Result<(), Failure> {
 
 /// Prints the log of a run. Returns whether the reader has taken all of it.
 pub(super) fn print(client: &Client, run: &str, name: &str, follows: bool) -> Result<bool, Failure> {
-    let follow = if follows { "?follow=true" } else { "" };
-    let path = format!("/v1/runs/{}/log{follow}", encode(run));
     let (mut out, for_people) = (std::io::stdout().lock(), on_terminal());
     let mut characters = Vec::new();
-    let outcome = client.stream(&path, |bytes| {
+    let outcome = client.stream(GET_RUN_LOG.of(run).flag("follow", follows), |bytes| {
         if !for_people {
             return out.write_all(bytes).and_then(|()| out.flush());
         }
@@ -78,7 +77,7 @@ pub(super) fn print(client: &Client, run: &str, name: &str, follows: bool) -> Re
 /// A run by its whole id. This also finds drift checks, which are not in the list of runs.
 fn whole_id(client: &Client, wanted: &str, name: &str) -> Option<RunBody> {
     let id = uuid::Uuid::parse_str(wanted).ok()?;
-    let found: RunText = client.typed(&client.get(&format!("/v1/runs/{id}")).ok()?).ok()?;
+    let found: RunText = client.fetch(GET_RUN.of(&id.to_string())).ok()?;
     Some(found.run).filter(|run| run.task == name)
 }
 
@@ -93,7 +92,7 @@ fn went_well(client: &Client, run: &RunBody) -> Result<(), Failure> {
     }
     let mut last = None;
     for _ in 0..RESULT_RETRIES.0 {
-        last = client.get(&format!("/v1/runs/{}", encode(&run.id))).ok();
+        last = client.call(GET_RUN.of(&run.id)).ok();
         let known: Option<RunText> = last.as_ref().and_then(|value| client.typed(value).ok());
         if let Some(ended) = known.map(|known| known.run).filter(|run| run.outcome.is_some()) {
             return verdict(&ended);
@@ -124,9 +123,8 @@ fn read_failure(error: &ClientError, name: &str) -> Failure {
 }
 
 fn runs(client: &Client, name: &str) -> Result<Vec<RunBody>, Failure> {
-    let path = format!("/v1/runs?limit=1000&task={}", encode(name));
     let runs: Runs =
-        client.get(&path).and_then(|value| client.typed(&value)).map_err(|error| read_failure(&error, name))?;
+        client.fetch(GET_RUNS.with("limit", 1000).with("task", name)).map_err(|error| read_failure(&error, name))?;
     Ok(runs.runs)
 }
 

@@ -13,9 +13,10 @@ use super::super::confirm::{Approval, indented};
 use super::super::exit::Exit;
 use super::super::output::{Failure, pretty, print_stderr, print_stdout};
 use super::super::pause::Force;
-use super::names::{encode, one_name};
+use super::names::one_name;
 use super::run::current;
 use crate::api::bodies::{DestroyResult, InspectResult, TerraformResult};
+use crate::api::endpoints::{DESTROY_TASK, INSPECT_TASK, RUN_TERRAFORM};
 
 /// Number and pauses of the looks at a task whose run may be about to end.
 const BUSY_RETRIES: (u32, Duration) = (50, Duration::from_millis(200));
@@ -79,7 +80,7 @@ pub(super) fn terraform(args: &TerraformArgs) -> Result<(), Failure> {
     let client = Client::without_timeout(&args.address)?;
     wait_briefly(&client, name);
     let value = client
-        .post_json(&format!("/v1/tasks/{}/terraform", encode(name)), &json!({"args": args.words}))
+        .send(RUN_TERRAFORM.of(name), &json!({"args": args.words}))
         .map_err(|error| failed("run Terraform on", name, &error))?;
     let result: TerraformResult = client.typed(&value)?;
     print_stdout(&if args.json { pretty(&value) } else { result.stdout })?;
@@ -96,8 +97,7 @@ pub(super) fn inspect(args: &InspectArgs) -> Result<(), Failure> {
     let name = one_name(&args.names, "inspect")?;
     let client = Client::without_timeout(&args.address)?;
     wait_briefly(&client, name);
-    let value =
-        client.post(&format!("/v1/tasks/{}/inspect", encode(name))).map_err(|it| failed("inspect", name, &it))?;
+    let value = client.call(INSPECT_TASK.of(name)).map_err(|it| failed("inspect", name, &it))?;
     if args.json {
         return print_stdout(&pretty(&value));
     }
@@ -110,9 +110,9 @@ pub(super) fn inspect(args: &InspectArgs) -> Result<(), Failure> {
 pub(super) fn destroy(args: &DestroyArgs) -> Result<(), Failure> {
     let name = one_name(&args.names, "destroy")?;
     let client = Client::without_timeout(&args.address)?;
-    let (shown, path) = (clean(name), format!("/v1/tasks/{}/destroy", encode(name)));
+    let shown = clean(name);
     wait_briefly(&client, name);
-    let planned = client.post(&format!("{path}?run=inspect")).and_then(|value| client.typed::<DestroyResult>(&value));
+    let planned = client.fetch::<DestroyResult>(DESTROY_TASK.of(name).with("run", "inspect"));
     let planned = planned.map_err(|error| failed("plan the destruction of", name, &error))?;
     let afterwards = if args.delete { "deleted" } else { "disabled" };
     let count = planned.resources.len();
@@ -126,7 +126,8 @@ pub(super) fn destroy(args: &DestroyArgs) -> Result<(), Failure> {
         return Ok(());
     }
     wait_briefly(&client, name);
-    let value = client.post(&args.force.on(&format!("{path}?plan={}&delete={}", encode(&planned.plan), args.delete)));
+    let value =
+        client.call(args.force.on(DESTROY_TASK.of(name).with("plan", &planned.plan).flag("delete", args.delete)));
     let value = value.map_err(|error| failed("destroy", name, &error))?;
     if args.json {
         return print_stdout(&pretty(&value));

@@ -1,4 +1,4 @@
-//! Names of tasks, on the command line and in paths.
+//! Names of tasks on the command line.
 
 use super::super::exit::Exit;
 use super::super::output::Failure;
@@ -23,13 +23,4 @@ pub(super) fn one_name<'a>(names: &'a [String], command: &str) -> Result<&'a str
         return Err(Failure::with(Exit::Missing, text));
     };
     Ok(name)
-}
-
-/// A name as one part of a path.
-pub(in crate::cli) fn encode(name: &str) -> String {
-    let part = |byte: u8| {
-        let literal = byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte);
-        if literal { char::from(byte).to_string() } else { format!("%{byte:02X}") }
-    };
-    name.bytes().map(part).collect()
 }

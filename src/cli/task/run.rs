@@ -12,8 +12,9 @@ use super::super::color::clean;
 use super::super::output::{Failure, pretty, print_stderr, print_stdout};
 use super::super::pause::Force;
 use super::logs;
-use super::names::{encode, one_name};
+use super::names::one_name;
 use crate::api::bodies::{ClusterTaskBody, ClusterTasksBody, RunBody, RunText, Runs};
+use crate::api::endpoints::{GET_CLUSTER_TASKS, GET_RUNS, RUN_TASK};
 use crate::task::Trigger;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -44,7 +45,7 @@ pub(super) fn run(args: &RunArgs) -> Result<(), Failure> {
     let shown = clean(name);
     let failed = |error: ClientError| Failure::new(format!("unable to run '{shown}'\n{error}"));
     let before = if args.wait { runs(&client, name).map_err(failed)?.runs } else { Vec::new() };
-    let answer = client.post(&args.force.on(&format!("/v1/tasks/{}/run", encode(name)))).map_err(failed)?;
+    let answer = client.call(args.force.on(RUN_TASK.of(name))).map_err(failed)?;
     if !args.wait {
         let text = format!("==> Task '{shown}' runs as soon as it is free ('task show' shows the result).\n");
         return print_stdout(&if args.json { pretty(&answer) } else { text });
@@ -137,12 +138,12 @@ impl Search {
 }
 
 fn runs(client: &Client, name: &str) -> Result<Runs, ClientError> {
-    client.typed(&client.get(&format!("/v1/runs?limit=1000&task={}", encode(name)))?)
+    client.fetch(GET_RUNS.with("limit", 1000).with("task", name))
 }
 
 /// A task with its current activity; `None`: it does not exist.
 pub(super) fn current(client: &Client, name: &str) -> Result<Option<ClusterTaskBody>, ClientError> {
-    let tasks: ClusterTasksBody = client.typed(&client.get(&format!("/v1/cluster/tasks?task={}", encode(name)))?)?;
+    let tasks: ClusterTasksBody = client.fetch(GET_CLUSTER_TASKS.with("task", name))?;
     Ok(tasks.tasks.into_iter().find(|task| task.name == name))
 }
 

@@ -14,8 +14,10 @@ use super::super::color::{clean, clean_lines};
 use super::super::confirm::{Approval, indented};
 use super::super::output::{Failure, pretty, print_stdout};
 use super::super::pause::Force;
-use super::names::{encode, one_name};
+use super::names::one_name;
+use crate::api::Endpoint;
 use crate::api::bodies::{ClusterTasksBody, RevisionBody, Upgrade};
+use crate::api::endpoints::{GET_CLUSTER_TASKS, GET_PLAN, UPGRADE_TASK};
 
 /// Interval of the check whether the run of the task has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -40,16 +42,19 @@ pub(in super::super) struct UpgradeArgs {
 pub(super) fn upgrade(args: &UpgradeArgs) -> Result<(), Failure> {
     let name = one_name(&args.names, "upgrade")?;
     let (client, shown) = (Client::without_timeout(&args.address)?, clean(name));
-    let post = |query: &str| -> Result<Value, Failure> {
-        let answer =
-            post_when_free(&client, name, &args.force.on(&format!("/v1/tasks/{}/upgrade{query}", encode(name))));
+    let post = |endpoint: Endpoint| -> Result<Value, Failure> {
+        let answer = post_when_free(&client, name, &args.force.on(endpoint.of(name)));
         answer.map_err(|error| Failure::new(format!("unable to upgrade '{shown}'\n{error}")))
     };
     if args.json {
-        return print_stdout(&pretty(&post(if args.approval.is_given() { "" } else { "?run=inspect" })?));
+        return print_stdout(&pretty(&post(if args.approval.is_given() {
+            UPGRADE_TASK
+        } else {
+            UPGRADE_TASK.with("run", "inspect")
+        })?));
     }
     print_stdout(&format!("==> Fetching the newest module and providers that '{shown}' allows...\n\n"))?;
-    let Upgrade { from, to, plan, .. } = client.typed(&post("?run=inspect")?)?;
+    let Upgrade { from, to, plan, .. } = client.typed(&post(UPGRADE_TASK.with("run", "inspect"))?)?;
     let id = clean(&to.id);
     if from.as_ref().is_some_and(|from| from.id == to.id) {
         return print_stdout(&format!("==> '{shown}' has the newest revision already: {id}\n"));
@@ -63,8 +68,8 @@ pub(super) fn upgrade(args: &UpgradeArgs) -> Result<(), Failure> {
     if !args.approval.given(&question, "upgrading", name)? {
         return Ok(());
     }
-    let Upgrade { ran, .. } = client.typed(&post(&format!("?revision={}", encode(&to.id)))?)?;
-    let waits = || client.get(&format!("/v1/tasks/{}/plan", encode(name))).is_ok();
+    let Upgrade { ran, .. } = client.typed(&post(UPGRADE_TASK.with("revision", &to.id))?)?;
+    let waits = || client.call(GET_PLAN.of(name)).is_ok();
     let end = match ran {
         false => "it is disabled, so nothing was applied".to_owned(),
         true if waits() => format!("its plan waits for approval: quorate task approve {shown}"),
@@ -74,9 +79,9 @@ pub(super) fn upgrade(args: &UpgradeArgs) -> Result<(), Failure> {
 }
 
 /// A task that has a run refuses the request, so this waits for the end of that run.
-fn post_when_free(client: &Client, name: &str, path: &str) -> Result<Value, ClientError> {
+fn post_when_free(client: &Client, name: &str, endpoint: &Endpoint) -> Result<Value, ClientError> {
     let is_busy = || {
-        let tasks = client.get(&format!("/v1/cluster/tasks?task={}", encode(name)));
+        let tasks = client.call(GET_CLUSTER_TASKS.with("task", name));
         let tasks =
             tasks.and_then(|tasks| client.typed::<ClusterTasksBody>(&tasks)).map(|all| all.tasks).unwrap_or_default();
         tasks.iter().any(|task| task.name == name && ["running", "retrying"].contains(&task.activity.state.as_str()))
@@ -85,7 +90,7 @@ fn post_when_free(client: &Client, name: &str, path: &str) -> Result<Value, Clie
         while is_busy() {
             std::thread::sleep(POLL_INTERVAL);
         }
-        let answer = client.post(path);
+        let answer = client.call(endpoint.clone());
         if !matches!(&answer, Err(ClientError::Refusal { status: StatusCode::CONFLICT, .. })) || !is_busy() {
             return answer;
         }

@@ -1,0 +1,71 @@
+//! A route as a client calls it.
+
+use std::fmt::{Display, Write as _};
+
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+
+/// Everything but the unreserved characters of RFC 3986.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+
+/// The method and path of a row, with the parameter and the query of one request.
+#[derive(Debug, Clone)]
+pub(crate) struct Endpoint {
+    method: &'static str,
+    path: &'static str,
+    parameter: String,
+    query: String,
+}
+
+impl Endpoint {
+    pub(super) const fn new(method: &'static str, path: &'static str) -> Self {
+        Self { method, path, parameter: String::new(), query: String::new() }
+    }
+
+    /// Sets the parameter in the path: the task, run or token.
+    pub(crate) fn of(self, parameter: &str) -> Self {
+        Self { parameter: utf8_percent_encode(parameter, ESCAPED).to_string(), ..self }
+    }
+
+    /// Adds a parameter to the query.
+    pub(crate) fn with(mut self, name: &str, value: impl Display) -> Self {
+        let separator = if self.query.is_empty() { '?' } else { '&' };
+        write!(self.query, "{separator}{name}={}", utf8_percent_encode(&format!("{value}"), ESCAPED))
+            .expect("a string takes any text");
+        self
+    }
+
+    /// Adds a parameter if it has a value.
+    pub(crate) fn with_some(self, name: &str, value: Option<impl Display>) -> Self {
+        match value {
+            Some(value) => self.with(name, value),
+            None => self,
+        }
+    }
+
+    /// Adds `name=true` if the flag is set.
+    pub(crate) fn flag(self, name: &str, is_set: bool) -> Self {
+        self.with_some(name, is_set.then_some(true))
+    }
+
+    pub(crate) fn method(&self) -> &'static str {
+        self.method
+    }
+
+    /// The method, and the path with its query.
+    pub(crate) fn into_parts(self) -> (&'static str, String) {
+        let part = |part: &'static str| if part.starts_with('{') { self.parameter.as_str() } else { part };
+        (self.method, self.path.split('/').map(part).collect::<Vec<_>>().join("/") + &self.query)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::api::endpoints::RUN_TASK;
+
+    #[test]
+    fn names_and_values_are_encoded() {
+        assert_eq!(RUN_TASK.of("web-1_a").flag("force", false).into_parts(), ("POST", "/v1/tasks/web-1_a/run".into()));
+        let (_, target) = RUN_TASK.of("a/b?c d").with("to", "x&y").flag("force", true).into_parts();
+        assert_eq!(target, "/v1/tasks/a%2Fb%3Fc%20d/run?to=x%26y&force=true");
+    }
+}
