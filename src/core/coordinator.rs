@@ -90,7 +90,7 @@ use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd};
 use crate::revision::Finding;
 use crate::roster::Roster;
 use crate::rules::Rule;
-use crate::task::{self, Data, MemberInput, Purpose, Query, RunId, TaskSpec};
+use crate::task::{self, Data, MemberInput, Query, RunId, RunKind, TaskSpec};
 
 /// See the module.
 #[derive(Debug)]
@@ -254,7 +254,13 @@ impl Coordinator {
                 state.emit(Output::Answer(id, Ok(Answer::Done)));
             }
             Request::Reload(files) => {
-                let context = Context { tenure: &self.tenure, recovery: &self.recovery, runs: &mut self.runs, state };
+                let context = Context {
+                    tenure: &self.tenure,
+                    recovery: &self.recovery,
+                    runs: &mut self.runs,
+                    state,
+                    force: false,
+                };
                 for task in context.reload(id, files) {
                     self.changes.outdate(&task);
                 }
@@ -263,7 +269,13 @@ impl Coordinator {
                 self.removals.begin(id, member.clone(), by, state);
             }
             request if self.tenure.may_answer(&request, state) => {
-                let context = Context { tenure: &self.tenure, recovery: &self.recovery, runs: &mut self.runs, state };
+                let context = Context {
+                    tenure: &self.tenure,
+                    recovery: &self.recovery,
+                    runs: &mut self.runs,
+                    state,
+                    force: false,
+                };
                 self.changes.handle(id, request, context);
             }
             _ => state.emit(Output::Answer(id, Err(ChangeError::NotLeading))),
@@ -337,19 +349,19 @@ impl Coordinator {
         }
     }
 
-    /// What the driver needs to find the revision of a current run, with its epoch and purpose. `None`: the cluster version
+    /// What the driver needs to find the revision of a current run, with its epoch and kind. `None`: the cluster version
     /// has no revisions. `Err`: this leader does not know the run at that process.
     pub fn revision_facts(
         &self,
         from: &ExecutorProcess,
         run: RunId,
-    ) -> Result<Option<(Epoch, Purpose, RevisionFacts)>, Reply> {
+    ) -> Result<Option<(Epoch, RunKind, RevisionFacts)>, Reply> {
         let state = &self.state;
         let attempt = self.runs.get(run).filter(|attempt| state.recorder.epoch() == Some(attempt.epoch));
         let (attempt, task) = attempt.zip(self.runs.task_at(from, run)).ok_or(Reply::NotLeading)?;
         let spec = state.tasks.spec(task).ok_or(Reply::NotLeading)?;
         let has_revisions = state.view.version.allows(Feature::Revisions) || state.revisions.stored.contains_key(task);
-        Ok(has_revisions.then(|| (attempt.epoch, attempt.purpose, state.revisions.facts(spec.clone()))))
+        Ok(has_revisions.then(|| (attempt.epoch, attempt.kind, state.revisions.facts(spec.clone()))))
     }
 
     /// The tasks and their revisions, while this agent leads.
@@ -430,7 +442,9 @@ impl Coordinator {
 
     fn drain_tasks(&mut self) {
         let state = &mut self.state;
-        while let Some(output) = state.tasks.poll_output() {
+        loop {
+            state.tasks.settle_changes(state.time.now, state.time.wall);
+            let Some(output) = state.tasks.poll_output() else { break };
             match output {
                 task::Output::Start(mut start) => {
                     self.recovery.settle(&start.task, state);
@@ -445,8 +459,13 @@ impl Coordinator {
                     self.sequence.handle_tried(outcome, &self.changes.take_plan(run), state);
                 }
                 task::Output::Tried { run, outcome } => {
-                    let context =
-                        Context { tenure: &self.tenure, recovery: &self.recovery, runs: &mut self.runs, state };
+                    let context = Context {
+                        tenure: &self.tenure,
+                        recovery: &self.recovery,
+                        runs: &mut self.runs,
+                        state,
+                        force: false,
+                    };
                     self.changes.handle_tried(run, outcome, context);
                 }
                 task::Output::TerraformEnded(task, event) => {
@@ -455,7 +474,7 @@ impl Coordinator {
                 task::Output::Log(line) => log(&line),
             }
         }
-        self.changes.answer_held(state);
+        self.changes.answer_stuck(state);
     }
 
     /// The writes before this are committed.

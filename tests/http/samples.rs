@@ -108,6 +108,7 @@ pub(super) fn tasks() -> Arc<[Arc<TaskReport>]> {
     };
     let task = |name: &str, enabled, status, events, activity| {
         Arc::new(TaskReport {
+            obstacles: Vec::new(),
             name: name.into(),
             enabled,
             status,

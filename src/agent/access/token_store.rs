@@ -30,7 +30,7 @@ pub struct NewToken {
     pub role: Role,
     /// The tasks that it applies to; empty: all.
     pub tasks: Vec<String>,
-    /// Its purpose.
+    /// Its kind.
     pub description: String,
     /// Its lifetime in seconds; `None`: until it is revoked.
     pub ttl: Option<i64>,

@@ -83,8 +83,8 @@ fn active_runs(journal: Journal) -> BTreeMap<TaskName, String> {
 /// The report of a task while there is no leader. Nothing runs then.
 fn waiting(report: TaskReport, active_runs: &BTreeMap<TaskName, String>) -> TaskReport {
     let activity = match active_runs.get(&report.name) {
-        Some(agent) => Activity::Waiting(format!("for a leader; a run on {agent} was under way")),
-        None if report.enabled => Activity::Waiting("for a leader".to_owned()),
+        Some(agent) => Activity::Waiting { why: format!("for a leader; a run on {agent} was under way"), until: None },
+        None if report.enabled => Activity::Waiting { why: "for a leader".to_owned(), until: None },
         None => Activity::Idle,
     };
     TaskReport { activity, ..report }

@@ -46,7 +46,7 @@ impl Revisions {
     pub(super) fn answer(&self, coordinator: &Coordinator, call: &Call, reply: oneshot::Sender<Reply>) {
         let (Call::Revision { from, run, .. } | Call::RevisionContent { from, run, .. }) = call else { return };
         let run = *run;
-        let (epoch, purpose, facts) = match coordinator.revision_facts(from, run) {
+        let (epoch, kind, facts) = match coordinator.revision_facts(from, run) {
             Ok(Some(known)) if self.is_on => known,
             Ok(_) => return drop(reply.send(Reply::Done)),
             Err(refusal) => return drop(reply.send(refusal)),
@@ -64,7 +64,7 @@ impl Revisions {
         }
         let takes_edits = matches!(call, Call::Revision { takes_edits: true, .. });
         tokio::spawn(async move {
-            let ordered = drafter.order((run, epoch, purpose), takes_edits, facts).await;
+            let ordered = drafter.order((run, epoch, kind), takes_edits, facts).await;
             let (answer, findings) = ordered.unwrap_or_else(|why| (Reply::Refused(why), Vec::new()));
             drop(finder.send(Found { epoch, findings, reply: Some((reply, answer)) }));
         });

@@ -61,11 +61,7 @@ pub(super) fn now_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTaskB
             until = Some(nanos(*at));
             "retrying"
         }
-        Activity::Waiting(text) => {
-            why = Some(text.clone());
-            "waiting"
-        }
-        Activity::Held { why: text, until: end } => {
+        Activity::Waiting { why: text, until: end } => {
             (why, until) = (Some(text.clone()), end.map(nanos));
             "waiting"
         }

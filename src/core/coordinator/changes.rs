@@ -16,15 +16,14 @@ use crate::cluster::Feature;
 use crate::cluster::settings::LeadershipMode;
 use crate::records::{ACCEPTED, RUN_REQUEST, RunRequest};
 use crate::revision::RevisionId;
-use crate::task::manual::ManualRun;
-use crate::task::{Outcome, Purpose, RunId, TaskError, TaskName, TaskSpec};
+use crate::task::{Obstacle, ObstacleKind, Outcome, RunId, RunKind, TaskError, TaskName, TaskSpec};
 
 /// A request that waits for its trial run.
 #[derive(Debug)]
 struct Trial {
     caller: CallId,
     task: TaskName,
-    purpose: Purpose,
+    kind: RunKind,
     next: Next,
     /// The task was changed meanwhile. The older request must not undo that.
     is_outdated: bool,
@@ -71,9 +70,9 @@ impl Changes {
     pub(super) fn end(&mut self, state: &mut State) {
         let Self { trials, manual, waiting, .. } = std::mem::take(self);
         manual.end(state);
-        for Trial { caller, purpose, .. } in trials.into_values() {
+        for Trial { caller, kind, .. } in trials.into_values() {
             // After a run with effects the client must not repeat the request by itself.
-            let error = if purpose == Purpose::Apply { ChangeError::Lost } else { ChangeError::NotLeading };
+            let error = if kind.applies() { ChangeError::Lost } else { ChangeError::NotLeading };
             state.emit(Output::Answer(caller, Err(error)));
         }
         for (caller, _) in waiting.into_values() {
@@ -85,8 +84,9 @@ impl Changes {
     pub(super) fn handle(&mut self, id: CallId, request: Request, mut cx: Context<'_>) {
         let done = |()| Progress::Changed(Answer::Done);
         let (request, force) = if let Request::Forced(request) = request { (*request, true) } else { (request, false) };
+        cx.force = force;
         let progress = match request {
-            _ if let (true, Err(paused)) = (applies(&request, cx.state), cx.state.pause.permit(force)) => Err(paused),
+            _ if let Err(stopped) = admit(&request, force, cx.state) => Err(stopped),
             Request::Pause { by, reason, duration } => Pausing::pause(&by, reason, duration, cx.state)
                 .map(|()| Progress::Changed(Answer::Pause(cx.state.pause.current().cloned()))),
             Request::Resume { by } => Ok(Progress::Changed(Answer::Pause(Pausing::resume(&by.kept(), cx.state)))),
@@ -94,11 +94,7 @@ impl Changes {
             Request::Create { by, spec, run } => self.create(id, *spec, run, by, &mut cx),
             Request::Delete { by, task } => cx.delete(&task, &by).map(|()| self.outdate(&task)).map(done),
             Request::SetEnabled { by, task, enabled, run } => self.set_enabled(id, &task, enabled, run, by, &mut cx),
-            Request::Run { by, task } => cx
-                .task(&task)
-                .and_then(|spec| cx.state.check_runnable(&spec))
-                .and_then(|()| self.request_run(&task, &by, cx.state))
-                .map(done),
+            Request::Run { by, task } => cx.task(&task).and_then(|_| self.request_run(&task, &by, &mut cx)).map(done),
             Request::Manual { by, task, run } => {
                 self.manual.begin(id, task, run, by, &mut cx).map(|()| Progress::WaitsForRun)
             }
@@ -116,7 +112,7 @@ impl Changes {
             }
             Request::Decide { by, task, plan, approved } => cx.decide(&task, plan, approved, &by).and_then(|decided| {
                 if approved {
-                    self.request_run(&task, &by, cx.state)?;
+                    self.request_run(&task, &by, &mut cx)?;
                 }
                 Ok(Progress::Changed(Answer::Decided(decided)))
             }),
@@ -151,17 +147,17 @@ impl Changes {
         cx: &mut Context<'_>,
     ) -> Result<Progress, ChangeError> {
         cx.check_new(&spec)?;
-        let purpose = match run {
-            RunMode::Inspect => return self.try_out(id, spec, Purpose::Inspect, Next::ShowPlan, cx),
-            RunMode::Now if spec.enabled => Purpose::Apply,
-            _ if spec.module().is_some() => Purpose::Prepare,
+        let kind = match run {
+            RunMode::Inspect => return self.try_out(id, spec, RunKind::Inspect, Next::ShowPlan, cx),
+            RunMode::Now if spec.enabled => RunKind::FirstApply,
+            _ if spec.module().is_some() => RunKind::Prepare,
             // Another definition is tried under this name, or its process has not ended.
             _ if cx.state.tasks.all_specs().any(|other| other.name == spec.name) => {
                 return Err(TaskError::Active(spec.name).into());
             }
             _ => return cx.create(spec, &by).map(|()| Progress::Changed(Answer::Done)),
         };
-        self.try_out(id, spec.clone(), purpose, Next::Create(Box::new(spec), by), cx)
+        self.try_out(id, spec.clone(), kind, Next::Create(Box::new(spec), by), cx)
     }
 
     fn set_enabled(
@@ -178,14 +174,13 @@ impl Changes {
         let spec = TaskSpec { enabled, ..before };
         match run {
             RunMode::Inspect if !enabled => return Ok(Progress::Unchanged(Answer::Plan(Plan::default()))),
-            RunMode::Inspect => return self.try_out(id, spec, Purpose::Inspect, Next::ShowPlan, cx),
-            RunMode::Later if needs_check => return self.try_out(id, spec, Purpose::Prepare, Next::Enable(by), cx),
+            RunMode::Inspect => return self.try_out(id, spec, RunKind::Inspect, Next::ShowPlan, cx),
+            RunMode::Later if needs_check => return self.try_out(id, spec, RunKind::Prepare, Next::Enable(by), cx),
             // The answer would wait for a run that may hang.
             RunMode::Now if enabled && cx.state.tasks.is_running(task) => {
                 return Err(TaskError::Active(task.clone()).into());
             }
             RunMode::Now if enabled && cx.tenure.is_handing_over() => return Err(ChangeError::NotLeading),
-            RunMode::Now if enabled => cx.state.check_runnable(&spec)?,
             RunMode::Now | RunMode::Later => {}
         }
         cx.set_enabled(task, enabled, &by)?;
@@ -196,7 +191,7 @@ impl Changes {
         let time = cx.state.time;
         let ticket = cx.state.tasks.trigger_by(task, Some(by.kept()), time.now, time.wall)?;
         self.waiting.insert(ticket, (id, task.clone()));
-        Pausing::force(task, ticket, cx.state);
+        cx.waive(task, ticket);
         Ok(Progress::WaitsForRun)
     }
 
@@ -218,7 +213,7 @@ impl Changes {
         }
         view.version.require(Feature::Revisions).map_err(|why| ChangeError::Conflict(why.to_string()))?;
         let Some(revision) = revision else {
-            let progress = self.try_out(id, spec, Purpose::Inspect, Next::ShowUpgrade, cx)?;
+            let progress = self.try_out(id, spec, RunKind::Inspect, Next::ShowUpgrade, cx)?;
             cx.state.revisions.begin_upgrade(task);
             return Ok(progress);
         };
@@ -228,12 +223,11 @@ impl Changes {
         if cx.tenure.is_handing_over() {
             return Err(ChangeError::NotLeading);
         }
-        cx.state.check_runnable(&spec)?;
         let report = revisions::confirm(task, revision, cx.state)?;
         if !spec.enabled {
             return Ok(Progress::Changed(Answer::Upgrade(report)));
         }
-        self.request_run(task, by, cx.state)?;
+        self.request_run(task, by, cx)?;
         let ticket = self.stored.get(task).and_then(BTreeSet::last).copied().unwrap_or_default();
         self.waiting.insert(ticket, (id, task.clone()));
         self.upgrades.insert(ticket, UpgradeReport { has_run: true, ..report });
@@ -242,14 +236,14 @@ impl Changes {
 
     // Requested runs.
 
-    /// The run starts also during a pause, so [`applies`] must know the request.
-    fn request_run(&mut self, task: &TaskName, by: &Caller, state: &mut State) -> Result<(), ChangeError> {
+    fn request_run(&mut self, task: &TaskName, by: &Caller, cx: &mut Context<'_>) -> Result<(), ChangeError> {
+        let state = &mut *cx.state;
         let by = Some(by.kept());
         let ticket = state.tasks.trigger_by(task, by.clone(), state.time.now, state.time.wall)?;
         self.stored.entry(task.clone()).or_default().insert(ticket);
         state.recorder.write([RUN_REQUEST.put(task, &RunRequest { ticket, by })]);
         state.recorder.write(state.tasks.accepted(task).map(|loss| ACCEPTED.put(task, &(ticket, loss.clone()))));
-        Pausing::force(task, ticket, state);
+        cx.waive(task, ticket);
         Ok(())
     }
 
@@ -271,15 +265,12 @@ impl Changes {
         }
     }
 
-    /// Answers the callers whose task has become held or is stopped by a guard, because their runs wait for a person.
-    pub(super) fn answer_held(&mut self, state: &mut State) {
+    /// Answers the callers whose run has met a lasting obstacle.
+    pub(super) fn answer_stuck(&mut self, state: &mut State) {
         self.waiting.retain(|ticket, (caller, task)| {
-            let held = state.tasks.held(task).filter(|_| !state.tasks.is_running(task));
-            let Some(held) = held.or_else(|| state.tasks.guard(task).map(|why| format!("of its {why}"))) else {
-                return true;
-            };
+            let Some(obstacle) = state.tasks.stuck_at(task).map(Obstacle::to_string) else { return true };
             self.upgrades.remove(ticket);
-            state.answer(*caller, Err(ChangeError::Conflict(format!("the requested run waits, because {held}"))));
+            state.answer(*caller, Err(ChangeError::Conflict(format!("the requested run waits: {obstacle}"))));
             false
         });
     }
@@ -290,15 +281,15 @@ impl Changes {
         &mut self,
         caller: CallId,
         spec: TaskSpec,
-        purpose: Purpose,
+        kind: RunKind,
         next: Next,
         cx: &mut Context<'_>,
     ) -> Result<Progress, ChangeError> {
         cx.check_triable(&spec)?;
         let (task, state) = (spec.name.clone(), &mut *cx.state);
         let by = if let Next::Create(_, by) | Next::Enable(by) = &next { Some(by.kept()) } else { None };
-        let run = state.tasks.begin_trial(spec, purpose, by, state.time.now, state.time.wall)?;
-        self.trials.insert(run, Trial { caller, task, purpose, next, is_outdated: false });
+        let run = state.tasks.begin_trial(spec, kind, by, state.time.now, state.time.wall)?;
+        self.trials.insert(run, Trial { caller, task, kind, next, is_outdated: false });
         state.watch();
         Ok(Progress::WaitsForRun)
     }
@@ -329,8 +320,8 @@ impl Changes {
             return self.manual.handle_tried(run, outcome, &mut cx);
         }
         let plan = self.take_plan(run);
-        let Some(Trial { caller, task, purpose, next, is_outdated }) = self.trials.remove(&run) else { return };
-        let only_looked = purpose != Purpose::Apply;
+        let Some(Trial { caller, task, kind, next, is_outdated }) = self.trials.remove(&run) else { return };
+        let only_looked = !kind.applies();
         let is_upgrade = matches!(next, Next::ShowUpgrade);
         let planned = is_upgrade.then(|| cx.state.revisions.end_planning(&task, outcome == Outcome::Success)).flatten();
         let result = ChangeError::of_trial(outcome).and_then(|()| match next {
@@ -362,15 +353,30 @@ impl Changes {
     }
 }
 
-/// Whether a request starts a run that may change something. One for an unknown task gets that refusal instead.
-fn applies(request: &Request, state: &State) -> bool {
+/// Asks the gate about the run that a request would start. A request for an unknown task is refused later.
+fn admit(request: &Request, force: bool, state: &State) -> Result<(), ChangeError> {
+    let ask = |task: &TaskName, run| state.roster.task(task).map_or(Ok(()), |spec| state.admit(&spec, run, force));
+    let ask_enabled = |spec: TaskSpec, force| state.admit(&TaskSpec { enabled: true, ..spec }, RunKind::Apply, force);
     match request {
-        Request::Create { spec, run: RunMode::Now, .. } => spec.enabled,
-        Request::SetEnabled { task, enabled: true, run: RunMode::Now, .. }
-        | Request::Run { task, .. }
-        | Request::Manual { task, run: ManualRun::Destroy { .. }, .. }
-        | Request::Decide { task, approved: true, .. } => state.roster.has(task),
-        Request::Upgrade { task, revision: Some(_), .. } => state.roster.task(task).is_some_and(|spec| spec.enabled),
-        _ => false,
+        Request::Create { spec, run: RunMode::Now, .. } if spec.enabled && !state.roster.has(&spec.name) => {
+            state.admit(spec, RunKind::FirstApply, force)
+        }
+        Request::Run { task, .. } => ask(task, RunKind::Apply),
+        Request::Manual { task, run, .. } => ask(task, run.kind()),
+        Request::SetEnabled { task, enabled: true, run: RunMode::Now, .. } => {
+            state.roster.task(task).map_or(Ok(()), |spec| ask_enabled(spec, force))
+        }
+        Request::Upgrade { task, revision: Some(_), .. } if let Some(spec) = state.roster.task(task) => {
+            // A disabled task only gets the revision.
+            let force = force || !spec.enabled;
+            ask_enabled(spec, force)
+        }
+        Request::Decide { task, approved: true, .. } if let Some(spec) = state.roster.task(task) => {
+            // An approved plan may wait for its time.
+            let all = state.tasks.refusals(&spec, RunKind::Apply, force, state.time.now, state.time.wall);
+            let refusal = all.iter().find(|it| it.until().is_none() || it.kind == ObstacleKind::Paused);
+            refusal.map_or(Ok(()), |obstacle| Err(ChangeError::stopped(task, obstacle)))
+        }
+        _ => Ok(()),
     }
 }

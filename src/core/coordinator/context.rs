@@ -28,6 +28,8 @@ pub(super) struct Context<'a> {
     pub(super) recovery: &'a Recovery,
     pub(super) runs: &'a mut Runs,
     pub(super) state: &'a mut State,
+    /// The request has `-force`.
+    pub(super) force: bool,
 }
 
 impl Context<'_> {
@@ -35,6 +37,13 @@ impl Context<'_> {
     pub(super) fn task(&self, task: &TaskName) -> Result<TaskSpec, ChangeError> {
         self.state.check_decodable(task)?;
         self.state.roster.task(task).ok_or_else(|| ChangeError::Unknown(task.clone()))
+    }
+
+    /// Gives the requested run with this ticket the waivers of its request.
+    pub(super) fn waive(&mut self, task: &TaskName, ticket: u64) {
+        if self.force {
+            super::Pausing::force(task, ticket, self.state);
+        }
     }
 
     /// Checks that this task may be created, and returns its record.
@@ -228,13 +237,10 @@ impl Context<'_> {
             self.state.events.note_holds(task, &[], self.state.tasks.holds(task));
             self.runs.disown(task, self.state);
             self.wait_for_former_run(task);
-            let why = self.state.check_decodable(task).err();
-            self.state.tasks.block(task, why.map(|why| why.to_string()));
         }
+        self.state.stop_undecodable();
         watched::compare(before.files(), self.state);
-        for (task, why) in renames::read_states(self.state) {
-            self.state.tasks.block(&task, Some(why));
-        }
+        renames::read_states(self.state);
         self.trigger_changed(&difference.added.iter().chain(&difference.changed).collect::<Vec<_>>());
         self.state.watch();
         self.state.prepare_disabled();
@@ -282,9 +288,6 @@ impl Context<'_> {
         by: &Caller,
     ) -> Result<PlanView, ChangeError> {
         let spec = self.task(task)?;
-        if approved {
-            self.state.check_runnable(&spec)?;
-        }
         let state = &mut *self.state;
         let shown = state.plans.get(task).ok_or_else(|| ChangeError::no_plan(task))?;
         if state.settings.rules.keep(Rule::DecideOnce) {
@@ -293,17 +296,10 @@ impl Context<'_> {
         if approved {
             plans::check_guards(&spec, state)?;
         }
-        match state.tasks.check_idle(task) {
-            // Its trigger waits for the guards, which the plan has overruled.
-            Err(TaskError::Active(_)) if state.tasks.guard(task).is_some() => {}
-            Err(TaskError::Active(_)) if approved => {
-                return Err(ChangeError::Conflict(format!(
-                    "task '{task}' has a current or waiting run, which may make a new plan: check again (quorate task \
-                     plan {task})"
-                )));
-            }
-            Err(error) if approved => return Err(error.into()),
-            _ => {}
+        if approved && state.tasks.is_busy(task) {
+            return Err(ChangeError::Conflict(format!(
+                "task '{task}' has a current or waiting run, which may make a new plan: check again (quorate task plan {task})"
+            )));
         }
         let by = by.kept();
         info!(task = task.as_str(), %plan, by, "{}", if approved { "the plan is approved" } else { "the plan is rejected" });

@@ -19,7 +19,7 @@ use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd, RunQuery, W
 use crate::delegation::{self, Assignment, Delegations};
 use crate::journal;
 use crate::task::spec::Executor;
-use crate::task::{AdoptedRun, Purpose, RunId, Start, TaskName, Trigger};
+use crate::task::{AdoptedRun, RunId, RunKind, Start, TaskName, Trigger};
 
 /// Interval of the check for runs that are certainly over, and for silent members.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -223,12 +223,12 @@ impl Delegator {
         let lasts = former.until.saturating_sub(now.mono + journal::wait(grace));
         self.delegations.adopt(assignment(&task, run, query.attempt, from.clone(), grace), lasts, now.mono);
         let trigger = Trigger::parse(&query.trigger).unwrap_or(Trigger::TakeOver);
-        let (purpose, executor) = (Purpose::of(trigger), Some(from.clone()));
+        let (kind, executor) = (RunKind::of(trigger), Some(from.clone()));
         let (since, success, review, inputs) = (now.mono, None, None, None);
         let attempt = Attempt {
             task: task.clone(),
             epoch,
-            purpose,
+            kind,
             grace,
             review,
             inputs,
@@ -349,7 +349,7 @@ impl Delegator {
         }
         for Assignment { task, run, executor, .. } in self.delegations.take_over(now) {
             info!(task = task.as_str(), %run, member = %executor, "the run is certainly over: its member has been silent for too long");
-            if runs.get(run).is_some_and(|attempt| attempt.purpose == Purpose::Apply) {
+            if runs.get(run).is_some_and(|attempt| attempt.kind.applies()) {
                 state.note_lost_apply(&task, run, &executor);
             }
             runs.end_unseen(run, format!("{executor} is silent"), state);

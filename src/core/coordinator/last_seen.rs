@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use quorate_proto::message::Entry;
 
 use crate::records::SEEN;
-use crate::task::{Purpose, Query, Seen, Start, TaskName};
+use crate::task::{Query, Seen, Start, TaskName};
 
 /// Limit of the bytes of all names that are stored for one task.
 const BYTES_MAX: usize = 1024 * 1024;
@@ -37,7 +37,7 @@ impl LastSeen {
 
     /// An attempt starts. Returns the write of its names, if they differ from the stored ones.
     pub(super) fn note(&mut self, start: &Start) -> Option<Entry> {
-        if start.purpose != Purpose::Apply {
+        if !start.kind.applies() {
             return None;
         }
         let mut room = BYTES_MAX;

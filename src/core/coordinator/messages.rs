@@ -22,8 +22,9 @@ use crate::revision::RevisionId;
 use crate::roster::{Difference, RosterError};
 use crate::rules::Rules;
 use crate::task::manual::{ManualResult, ManualRun};
+use crate::task::obstacle::Waiver;
 use crate::task::spec::Executor;
-use crate::task::{self, Outcome, Query, RunId, Seen, Start, TaskError, TaskName, TaskSpec};
+use crate::task::{self, Obstacle, Outcome, Query, RunId, Seen, Start, TaskError, TaskName, TaskSpec};
 
 /// The time of an input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -250,6 +251,13 @@ impl ChangeError {
     /// The error for a task without a plan that waits.
     pub fn no_plan(task: &str) -> Self {
         Self::Conflict(format!("no plan of task '{task}' waits for approval"))
+    }
+
+    /// The error for a run that this obstacle stops.
+    pub(super) fn stopped(task: &str, obstacle: &Obstacle) -> Self {
+        let may_force = obstacle.kind.waiver() == Waiver::Force;
+        let hint = if may_force { " (or pass it once with -force; in the API: force=true)" } else { "" };
+        Self::Conflict(format!("task '{task}' cannot run now: {obstacle}{hint}"))
     }
 
     /// The error of a trial run, if it has failed.

@@ -14,7 +14,7 @@ use crate::access::Caller;
 use crate::cluster::Feature;
 use crate::records::{PAUSE, Pause, RESUMED, TASK, Values};
 use crate::rules::Rule;
-use crate::task::TaskName;
+use crate::task::{ObstacleKind, TaskName};
 
 /// How often the wall clock is compared with the end of a pause. Timers do not notice when somebody sets it.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -53,16 +53,6 @@ pub(super) struct Pausing {
 impl Pausing {
     pub(super) fn current(&self) -> Option<&Arc<Pause>> {
         self.current.as_ref()
-    }
-
-    /// Refuses a request for a run that may change something, unless it is forced.
-    pub(super) fn permit(&self, force: bool) -> Result<(), ChangeError> {
-        let Some(pause) = self.current.as_ref().filter(|_| !force) else { return Ok(()) };
-        Err(ChangeError::Conflict(format!(
-            "the cluster is {}. End the pause with `quorate resume`, or run this in spite of it with -force (in the API: \
-             force=true)",
-            pause.text()
-        )))
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Duration> {
@@ -119,19 +109,24 @@ impl Pausing {
         Some(ended)
     }
 
-    /// The requested run with this ticket has passed [`Self::permit`], so it starts also during a pause.
+    /// The requested run with this ticket has `-force`, so it passes the obstacles that allow that.
     pub(super) fn force(task: &TaskName, ticket: u64, state: &mut State) {
-        let Some(pause) = state.pause.current.as_mut().map(Arc::make_mut) else { return };
-        pause.forced.insert(task.clone(), ticket);
-        state.recorder.write([PAUSE.put("", pause)]);
-        state.tasks.force(task, ticket, state.time.now, state.time.wall);
+        let passes = state.tasks.forceable(task);
+        if passes.is_empty() {
+            return;
+        }
+        if let Some(pause) = state.pause.current.as_mut().map(Arc::make_mut) {
+            pause.forced.insert(task.clone(), ticket);
+            state.recorder.write([PAUSE.put("", pause)]);
+        }
+        state.tasks.force(task, ticket, passes);
     }
 
     /// The tasks have their lease. The forced runs that the former leader has not finished start.
     pub(super) fn continue_forced(state: &mut State) {
         let Some(pause) = state.pause.current.clone() else { return };
         for (task, ticket) in &pause.forced {
-            state.tasks.force(task, *ticket, state.time.now, state.time.wall);
+            state.tasks.force(task, *ticket, vec![ObstacleKind::Paused]);
         }
     }
 
@@ -150,8 +145,8 @@ impl Pausing {
     }
 
     fn set(pause: Option<Pause>, state: &mut State) {
-        state.tasks.set_paused(pause.is_some(), state.time.now, state.time.wall);
         (state.pause.current, state.is_outdated) = (pause.map(Arc::new), true);
+        state.tasks.set_pause(state.pause.current.as_deref().map(Pause::obstacle), state.time.now, state.time.wall);
         Self::schedule(true, state);
     }
 }

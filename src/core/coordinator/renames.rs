@@ -14,7 +14,7 @@ use crate::hold::{Change, Hold, Reason, dismiss_command};
 use crate::records::{FormerTask, RENAME, Rename};
 use crate::roster::{Origin, Record, Roster, Write};
 use crate::task::report::CutShort;
-use crate::task::{SavedHistory, TaskName, Trigger};
+use crate::task::{ObstacleKind, SavedHistory, TaskName, Trigger};
 
 const READING: &str = "for a look at the state of a removed task with the same module";
 
@@ -66,17 +66,19 @@ pub(super) fn note(suspects: BTreeMap<TaskName, Rename>, state: &mut State) {
     }
 }
 
-/// Asks for the states that decide about the suspects. Returns the tasks that must wait for the answer, and why.
-pub(super) fn read_states(state: &mut State) -> BTreeMap<TaskName, String> {
-    let (mut tasks, mut blocked) = (BTreeSet::new(), BTreeMap::new());
+/// Asks for the states that decide about the suspects. They wait for the answer.
+pub(super) fn read_states(state: &mut State) {
+    let (mut tasks, mut blocked) = (BTreeSet::new(), Vec::new());
     for (task, rename) in state.renames.iter().filter(|(task, _)| is_decidable(task, state)) {
         tasks.extend(rename.from.iter().map(|former| former.name.clone()).chain([task.clone()]));
-        blocked.extend((!rename.is_held).then(|| (task.clone(), READING.to_owned())));
+        blocked.extend((!rename.is_held).then(|| task.clone()));
     }
     if let Some(epoch) = state.recorder.epoch().filter(|_| !tasks.is_empty()) {
         state.emit(Output::ReadStates(epoch, tasks));
     }
-    blocked
+    for task in &blocked {
+        state.tasks.place_obstacle(task, ObstacleKind::RenameCheck.by_itself(READING));
+    }
 }
 
 /// A leader with other files leaves a suspect as it is.
@@ -156,10 +158,7 @@ fn settle(task: &TaskName, mut rename: Rename, state: &mut State) {
         state.change_holds(task, &Change::Place(hold(task, &rename.from, state.settings.keeps_states)));
         state.renames.insert(task.clone(), rename);
     }
-    if !state.undecodable.contains_key(task) {
-        state.tasks.block(task, None);
-        state.tasks.handle_timeout(state.time.now, state.time.wall);
-    }
+    state.tasks.lift_obstacle(task, ObstacleKind::RenameCheck);
 }
 
 fn hold(task: &TaskName, from: &[FormerTask], is_in_cluster: bool) -> Hold {

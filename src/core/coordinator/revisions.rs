@@ -13,7 +13,7 @@ use crate::cluster::View;
 use crate::journal::Journal;
 use crate::records::{REVISION, REVISION_CONTENT};
 use crate::revision::{Content, Definition, Revision, RevisionId};
-use crate::task::{Purpose, SavedHistory, TaskName, TaskSpec};
+use crate::task::{RunKind, SavedHistory, TaskName, TaskSpec};
 
 /// The revision of each task that has one. Copies share the revisions.
 pub type RevisionsByTask = BTreeMap<TaskName, Arc<Revision>>;
@@ -160,7 +160,7 @@ pub fn own_instance(view: &View) -> String {
 /// A run has validated a draft of the revision `base`. Returns its name. `Err`: why it is not stored, for people.
 pub(super) fn keep(
     task: &TaskName,
-    purpose: Purpose,
+    kind: RunKind,
     (base, revision, content): (Option<RevisionId>, &[u8], &[u8]),
     state: &mut State,
 ) -> Result<RevisionId, String> {
@@ -175,7 +175,7 @@ pub(super) fn keep(
     if present != base && present != Some(id) {
         return Err(format!("the revision of task '{task}' has changed during the run"));
     }
-    if purpose != Purpose::Inspect {
+    if kind != RunKind::Inspect {
         store(task, revision, &content, state);
     } else if state.revisions.is_planning(task) {
         let drafted = Upgrade::Drafted { base, revision: Box::new(revision), content, is_planned: false };

@@ -19,7 +19,7 @@ use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd, WireOutcome
 use crate::journal::{self, Begun, JournalEntry, Placed, RunInputs};
 use crate::records::{self, Owner, PLAN};
 use crate::task::review::Review;
-use crate::task::{Fingerprint, Outcome, Purpose, RunId, Start, TaskName, Trigger};
+use crate::task::{Fingerprint, Outcome, RunId, RunKind, Start, TaskName, Trigger};
 
 /// Interval at which the request to end a run on another member is repeated.
 const CANCEL_PERIOD: Duration = Duration::from_secs(1);
@@ -29,7 +29,7 @@ const CANCEL_PERIOD: Duration = Duration::from_secs(1);
 pub(super) struct Attempt {
     pub(super) task: TaskName,
     pub(super) epoch: Epoch,
-    pub(super) purpose: Purpose,
+    pub(super) kind: RunKind,
     pub(super) grace: Duration,
     /// The review of its plan. `None`: a former leader has started it.
     pub(super) review: Option<Review>,
@@ -79,14 +79,14 @@ impl Attempt {
         let (trigger, at) = (start.trigger.as_str().to_owned(), start.began(state.time.wall).timestamp_micros());
         let agent = executor.as_ref().map_or(&state.settings.me, |process| &process.id).clone();
         let entry = JournalEntry {
-            begun: Some(Begun { trigger, at, only_looks: start.purpose != Purpose::Apply }),
+            begun: Some(Begun { trigger, at, only_looks: !start.kind.applies() }),
             inputs: executor.is_some().then(|| RunInputs::new(run, start.attempt, start.inputs.hash(&start.spec))),
             ..JournalEntry::new(start.epoch, run, agent, millis(start.spec.grace))
         };
         Self {
             task: task.as_str().into(),
             epoch: start.epoch,
-            purpose: start.purpose,
+            kind: start.kind,
             grace: start.spec.grace,
             review: Some(start.spec.run.review.clone()),
             inputs: start.spec.run.review.is_on().then(|| start.inputs.hash(&start.spec)),
@@ -191,8 +191,8 @@ impl Runs {
                 plans::forget(&task, state);
             }
             Call::KeepRevision { base, revision, content, .. } => {
-                let purpose = self.get(run).map_or(Purpose::Inspect, |attempt| attempt.purpose);
-                match revisions::keep(&task, purpose, (base, &revision, &content), state) {
+                let kind = self.get(run).map_or(RunKind::Inspect, |attempt| attempt.kind);
+                match revisions::keep(&task, kind, (base, &revision, &content), state) {
                     Ok(revision) => state.tasks.note_revision(run, Some(revision)),
                     Err(why) => return state.emit(Output::Reply(id, Reply::Refused(why))),
                 }
@@ -287,7 +287,7 @@ impl Runs {
             let is_taken = success.is_some() && state.is_recovered && state.tasks.has_succeeded(&attempt.task, run);
             let journalled = if is_ours || is_taken { Ok(()) } else { Err(ProposeError::NotLeader) };
             outcome = journal::outcome(outcome, journalled);
-            let review = attempt.review.as_ref().filter(|_| is_ours && attempt.purpose == Purpose::Apply);
+            let review = attempt.review.as_ref().filter(|_| is_ours && attempt.kind.applies());
             let counts = review.is_none_or(|review| plans::handle_end(&attempt.task, review, &outcome, state));
             state.tasks.note_end(run, attempt.agent(state), end.exit_code, end.fingerprint.filter(|_| counts), wall);
         }
@@ -297,7 +297,6 @@ impl Runs {
         }
         state.events.note_attempt(run, &outcome, end.exit_code);
         let is_first_run = state.tasks.is_provisional(&attempt.task);
-        let is_trial = state.tasks.trials().any(|trial| trial == run);
         state.tasks.handle_run_finished(run, outcome.clone(), now, wall);
         if is_ours && state.tasks.pending_trigger(&attempt.task) == Some(Trigger::Reload) {
             state.end_cancellation(&attempt.task);
@@ -306,30 +305,24 @@ impl Runs {
         let exists = state.roster.has(&attempt.task);
         if is_entered && is_ours {
             // After a failed attempt the next leader makes the next attempt. After a check it has nothing to do.
-            let interrupted = (end.interrupted || is_open) && attempt.purpose == Purpose::Apply;
+            let interrupted = (end.interrupted || is_open) && attempt.kind.applies();
             state.record_run(&attempt.task, &attempt.entry.clone().ended(interrupted));
         }
         if is_ours && !exists && !is_first_run {
             state.forget_task(&attempt.task);
             state.recorder.write(records::forget(Owner::Run, &attempt.task));
         }
-        let has_succeeded = matches!(outcome, Outcome::Success | Outcome::Planned(_));
-        if is_ours && exists && outcome == Outcome::Success && attempt.purpose == Purpose::Apply {
+        if is_ours && exists && outcome == Outcome::Success && attempt.kind.applies() {
             let agent = attempt.agent(state);
             state.revisions.note_success(&attempt.task, agent);
         }
-        let has_event = match attempt.purpose {
-            Purpose::Apply if is_trial => is_first_run && has_succeeded,
-            Purpose::Apply | Purpose::Terraform => exists,
-            Purpose::Destroy => exists && outcome != Outcome::Unchanged,
-            // Hundreds of drift checks without a difference would displace the useful logs.
-            Purpose::Drift => exists && outcome != Outcome::Success,
-            Purpose::Inspect | Purpose::Prepare => false,
-        };
+        let has_task = if attempt.kind == RunKind::FirstApply { is_first_run } else { exists };
         let log = match is_entered {
-            true if has_event => LogEnd::Store { epoch: attempt.epoch, is_over: !is_open },
+            true if has_task && attempt.kind.keeps_log(&outcome) => {
+                LogEnd::Store { epoch: attempt.epoch, is_over: !is_open }
+            }
             false if is_open => LogEnd::Continue,
-            false if !is_trial => LogEnd::Close,
+            false if !attempt.kind.is_trial() => LogEnd::Close,
             _ => LogEnd::Discard,
         };
         let begun = end.counts.then_some(attempt.since);

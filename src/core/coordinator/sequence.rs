@@ -8,14 +8,14 @@ use tracing::info;
 use super::recorder::Held;
 use super::state::State;
 use super::{ChangeError, Mode, Output, Plan};
-use crate::task::{Outcome, Purpose, RunId, TaskName, TaskSpec};
+use crate::task::{Outcome, RunId, RunKind, TaskName, TaskSpec};
 
 /// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Sequence {
     /// The tasks that have not had their turn.
     tasks: VecDeque<TaskSpec>,
-    current: Option<(RunId, TaskName, Purpose)>,
+    current: Option<(RunId, TaskName, RunKind)>,
 }
 
 impl Sequence {
@@ -46,11 +46,11 @@ impl Sequence {
     }
 
     pub(super) fn handle_tried(&mut self, outcome: Outcome, plan: &Plan, state: &mut State) {
-        let Some((_, task, purpose)) = self.current.take() else { return };
+        let Some((_, task, kind)) = self.current.take() else { return };
         match ChangeError::of_trial(outcome) {
             Err(error) => return fail(&task, &error.to_string(), state),
-            Ok(()) if purpose == Purpose::Prepare => info!(task_name = task.as_str(), "task is disabled, not run"),
-            Ok(()) if purpose == Purpose::Inspect => {
+            Ok(()) if kind == RunKind::Prepare => info!(task_name = task.as_str(), "task is disabled, not run"),
+            Ok(()) if kind == RunKind::Inspect => {
                 info!(task_name = task.as_str(), "inspection results, plan:\n{}", plan.text);
             }
             Ok(()) => {}
@@ -62,14 +62,14 @@ impl Sequence {
         let once = state.settings.mode == Mode::Once;
         while let Some(spec) = self.tasks.pop_front() {
             let task = spec.name.clone();
-            let purpose = match (once, spec.enabled) {
+            let kind = match (once, spec.enabled) {
                 (true, true) => {
                     info!(task_name = task.as_str(), "running task once");
-                    Purpose::Apply
+                    RunKind::FirstApply
                 }
                 // This finds errors in the disabled task now.
-                (true, false) => Purpose::Prepare,
-                (false, true) => Purpose::Inspect,
+                (true, false) => RunKind::Prepare,
+                (false, true) => RunKind::Inspect,
                 (false, false) => {
                     info!(
                         task_name = task.as_str(),
@@ -80,11 +80,10 @@ impl Sequence {
                 }
             };
             let (now, wall) = (state.time.now, state.time.wall);
-            let begun = state
-                .check_decodable(&task)
-                .and_then(|()| Ok(state.tasks.begin_trial(spec, purpose, None, now, wall)?));
+            let begun =
+                state.check_decodable(&task).and_then(|()| Ok(state.tasks.begin_trial(spec, kind, None, now, wall)?));
             return match begun {
-                Ok(run) => self.current = Some((run, task, purpose)),
+                Ok(run) => self.current = Some((run, task, kind)),
                 Err(error) => fail(&task, &error.to_string(), state),
             };
         }

@@ -25,7 +25,7 @@ use crate::roster::{LastChanges, Roster, Write};
 use crate::rules::Rule;
 use crate::task::report::RunEvent;
 use crate::task::spec::Work;
-use crate::task::{Assigner, Query, RunId, TaskName, TaskSpec, Tasks};
+use crate::task::{Assigner, ObstacleKind, Query, RunId, RunKind, TaskName, TaskSpec, Tasks};
 
 /// See the module.
 #[derive(Debug)]
@@ -301,6 +301,7 @@ impl State {
         self.watched.remove(task);
         self.terraform_runs.remove(task);
         let is_undecodable = self.undecodable.remove(task).is_some();
+        self.tasks.lift_obstacle(task, ObstacleKind::Unreadable);
         self.revisions.forget(task, is_undecodable, &mut self.recorder);
         let is_unknown = is_undecodable && self.tasks.baseline(task).is_none();
         self.recorder.write(is_unknown.then(|| records::BASELINE.delete(task)));
@@ -385,10 +386,19 @@ impl State {
         self.undecodable.get(task).map_or(Ok(()), |key| Err(ChangeError::Conflict(undecodable(task, key))))
     }
 
-    /// Refuses a run that would wait: for the cluster version, or because its task is held.
-    pub(super) fn check_runnable(&self, spec: &TaskSpec) -> Result<(), ChangeError> {
-        self.check_version(spec)?;
-        self.tasks.held(&spec.name).map_or(Ok(()), |why| Err(ChangeError::Conflict(why)))
+    /// Refuses a request for a run that a lasting obstacle would stop.
+    pub(super) fn admit(&self, spec: &TaskSpec, run: RunKind, force: bool) -> Result<(), ChangeError> {
+        let refusals = self.tasks.refusals(spec, run, force, self.time.now, self.time.wall);
+        refusals.first().map_or(Ok(()), |obstacle| Err(ChangeError::stopped(&spec.name, obstacle)))
+    }
+
+    /// Stops the tasks that have a record which this agent cannot decode.
+    pub(super) fn stop_undecodable(&mut self) {
+        for (task, key) in &self.undecodable {
+            let obstacle =
+                ObstacleKind::Unreadable.by_person(format!("quorate task delete {task}"), undecodable(task, key));
+            self.tasks.place_obstacle(task, obstacle);
+        }
     }
 
     /// An older leader would start the run without its options.
@@ -424,7 +434,7 @@ impl State {
 }
 
 /// Why a task with such a record does not run, for people.
-pub(super) fn undecodable(task: &TaskName, key: &str) -> String {
+fn undecodable(task: &TaskName, key: &str) -> String {
     format!(
         "the stored record {key:?} cannot be read, so task '{task}' is left as it is: a newer version may have written \
          it. Upgrade this agent, or delete the task"

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use chrono::{DateTime, SecondsFormat, Utc};
 use serde::{Deserialize, Serialize};
 
-use crate::task::TaskName;
+use crate::task::{Obstacle, ObstacleKind, TaskName};
 
 /// While this is stored, no run starts by itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +38,15 @@ impl Pause {
     /// When it ends by itself, on the clock of the leader.
     pub fn until(&self) -> Option<DateTime<Utc>> {
         self.until.and_then(DateTime::from_timestamp_millis)
+    }
+
+    /// What it is to each task.
+    pub fn obstacle(&self) -> Obstacle {
+        let text = format!("the cluster is {}", self.text());
+        match self.until() {
+            Some(end) => ObstacleKind::Paused.until(end.into(), format!("{text}; `quorate resume` ends that sooner")),
+            None => ObstacleKind::Paused.by_person("quorate resume", text),
+        }
     }
 
     /// Who paused, until when and why, as the end of a sentence.

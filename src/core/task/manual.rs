@@ -3,7 +3,7 @@
 //! A manual run is a trial run on the leader. It has the journal entry, the fence and the files of any other run. Its caller
 //! waits for it, and nobody repeats it.
 
-use super::output::{Purpose, Trigger};
+use super::{RunKind, Trigger};
 use crate::task::TaskName;
 
 /// The commands that a person may run. The others change resources past `policy` and `approval`, or change the directory.
@@ -60,12 +60,12 @@ pub enum ManualRun {
 }
 
 impl ManualRun {
-    /// The purpose of its run.
-    pub fn purpose(&self) -> Purpose {
+    /// The kind of its run.
+    pub fn kind(&self) -> RunKind {
         match self {
-            Self::Terraform(_) | Self::MoveState { .. } => Purpose::Terraform,
-            Self::PlanDestroy => Purpose::Inspect,
-            Self::Destroy { .. } => Purpose::Destroy,
+            Self::Terraform(_) | Self::MoveState { .. } => RunKind::Terraform,
+            Self::PlanDestroy => RunKind::Inspect,
+            Self::Destroy { .. } => RunKind::Destroy,
         }
     }
 

@@ -16,7 +16,7 @@ use super::report::RunEvent;
 use super::run_data::{Subject, parts};
 use super::spec::TaskSpec;
 use crate::rules::{Rule, Rules};
-use crate::task::{RunId, TaskName};
+use crate::task::{RunId, RunKind, TaskName};
 
 /// An action for the coordinator, in order.
 #[derive(Debug, Clone, PartialEq)]
@@ -62,7 +62,7 @@ pub struct Start {
     /// Why it runs.
     pub trigger: Trigger,
     /// What it does.
-    pub purpose: Purpose,
+    pub kind: RunKind,
     /// What it does in place of the task's own work.
     pub manual: Option<ManualRun>,
     /// The time of the schedule that it serves. A repeat of an interrupted run has the same.
@@ -82,42 +82,6 @@ pub struct Start {
     pub asked: Option<TriggerTimes>,
     /// The tickets of the requests for it, see [`super::Tasks::trigger`].
     pub tickets: Vec<u64>,
-}
-
-/// What a run does.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Purpose {
-    /// Apply the changes.
-    Apply,
-    /// Only plan the changes.
-    Inspect,
-    /// Check whether the resources still are as the last run made them.
-    Drift,
-    /// Initialise and validate.
-    Prepare,
-    /// Run one of Terraform's own commands.
-    Terraform,
-    /// Destroy the resources.
-    Destroy,
-}
-
-impl Purpose {
-    /// The purpose of a run that is no trial run.
-    pub fn of(trigger: Trigger) -> Self {
-        if trigger == Trigger::DriftCheck { Self::Drift } else { Self::Apply }
-    }
-
-    /// The word for the log.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Apply => "running",
-            Self::Inspect => "inspecting",
-            Self::Drift => "looking for drift of",
-            Self::Prepare => "preparing",
-            Self::Terraform => "running a command of Terraform on",
-            Self::Destroy => "destroying the resources of",
-        }
-    }
 }
 
 /// When a run was triggered, by `Now::mono`.
@@ -146,7 +110,7 @@ impl Start {
 
     /// Whether it may write the task's state.
     pub fn writes_state(&self) -> bool {
-        self.purpose == Purpose::Apply || self.manual.as_ref().is_some_and(ManualRun::writes_state)
+        self.kind.applies() || self.manual.as_ref().is_some_and(ManualRun::writes_state)
     }
 
     /// [`Start::tick`] as a command gets it.
@@ -167,7 +131,7 @@ impl Start {
 
     /// Whether the voters hear of its success if its agent cannot store that.
     pub fn tells_success(&self, rules: Rules) -> bool {
-        self.purpose == Purpose::Apply && self.spec.runs_only_on_schedule() && rules.keep(Rule::LateSuccess)
+        self.kind.applies() && self.spec.runs_only_on_schedule() && rules.keep(Rule::LateSuccess)
     }
 
     /// Whether the task must run again after this outcome, even if nothing has changed.
@@ -178,7 +142,7 @@ impl Start {
             Outcome::TimedOut(_) => !self.spec.runs_only_on_schedule(),
             _ => false,
         };
-        self.purpose == Purpose::Apply && is_cut_short
+        self.kind.applies() && is_cut_short
     }
 }
 
@@ -349,7 +313,7 @@ mod tests {
             run: RunId::from_u128(0),
             epoch: Epoch(7),
             trigger: Trigger::TakeOver,
-            purpose: Purpose::Apply,
+            kind: RunKind::Apply,
             manual: None,
             tick: None,
             attempt: 0,

@@ -13,7 +13,7 @@ use super::resource_changes::ResourceChanges;
 use crate::extensible::{self, UnknownFields, is_default};
 use crate::hold::Hold;
 use crate::revision::RevisionId;
-use crate::task::{RunId, TaskName};
+use crate::task::{Obstacle, RunId, TaskName};
 
 /// The record of one run. It is stored as it is, and is [`extensible`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -168,10 +168,8 @@ pub enum Activity {
     Running(DateTime<Local>),
     /// Waits for the next attempt at this time.
     Retrying(DateTime<Local>),
-    /// Waits for an executor or for its inputs. The text is for people.
-    Waiting(String),
-    /// Waits for an interrupted run of a former leader.
-    Held {
+    /// An obstacle keeps it from running.
+    Waiting {
         /// The reason, for people.
         why: String,
         /// The latest end of the wait; `None`: it lasts until an event ends it.
@@ -192,6 +190,8 @@ pub struct TaskReport {
     pub events: Vec<RunEvent>,
     /// Its present activity.
     pub activity: Activity,
+    /// What is in its way, the most important first.
+    pub obstacles: Vec<Obstacle>,
     /// `module` source or the command, for people and for CTS's event config.
     pub source: String,
     /// Provider instance ids.

@@ -26,16 +26,14 @@ use super::fingerprint::Fingerprint;
 use super::history::{Basis, History, failure_text};
 use super::input_changes::InputChanges;
 use super::manual::ManualRun;
-use super::output::{Purpose, Trigger, TriggerTimes};
+use super::obstacle::Waiver;
+use super::output::{Trigger, TriggerTimes};
 use super::report::{CutShort, RunEvent};
 use super::resource_changes::ResourceChanges;
 use super::retry_later;
 use super::spec::{Buffer, TaskSpec};
-use super::unplaced::Unplaced;
-use crate::cluster::version::TooOld;
 use crate::extensible::UnknownFields;
-use crate::hold::Hold;
-use crate::task::{Accepted, RunId, TaskName};
+use crate::task::{Accepted, Obstacle, ObstacleKind, RunId, RunKind, TaskName};
 
 /// A time on both clocks: the monotonic one for timers, the wall clock for people.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,20 +84,32 @@ pub(super) enum BufferState {
 #[derive(Debug)]
 pub(super) struct RunWait {
     pub(super) until: Duration,
-    pub(super) text: String,
+    pub(super) obstacle: Obstacle,
+}
+
+impl RunWait {
+    pub(super) fn new(until: Duration, text: String, at: Moment) -> Self {
+        let obstacle = match until {
+            Duration::MAX => ObstacleKind::FormerRun.by_itself(text),
+            _ => ObstacleKind::FormerRun.until(at.plus(until.saturating_sub(at.mono)).wall, text),
+        };
+        Self { until, obstacle }
+    }
 }
 
 /// A trial run that has not started.
 #[derive(Debug)]
 pub(super) struct Trial {
     pub(super) id: RunId,
-    pub(super) purpose: Purpose,
+    pub(super) kind: RunKind,
     pub(super) trigger: Trigger,
     pub(super) manual: Option<ManualRun>,
     /// The definition to try.
     pub(super) spec: Arc<TaskSpec>,
     pub(super) by: Option<String>,
     pub(super) since: Duration,
+    /// The obstacles that its request has passed with `-force`.
+    pub(super) forced: Vec<ObstacleKind>,
 }
 
 /// A current run: one attempt after another, until one is successful or none is left.
@@ -107,8 +117,7 @@ pub(super) struct Trial {
 pub(super) struct Run {
     pub(super) id: RunId,
     pub(super) trigger: Trigger,
-    pub(super) purpose: Purpose,
-    pub(super) is_trial: bool,
+    pub(super) kind: RunKind,
     pub(super) epoch: Epoch,
     pub(super) began: DateTime<Local>,
     pub(super) attempt: Attempt,
@@ -177,8 +186,7 @@ impl Run {
         Self {
             id,
             trigger,
-            purpose: Purpose::of(trigger),
-            is_trial: false,
+            kind: RunKind::of(trigger),
             epoch,
             began,
             attempt: Attempt::default(),
@@ -225,26 +233,6 @@ pub(super) enum Step {
     Due(Duration),
 }
 
-/// The conditions that prevent a task from starting.
-#[derive(Debug, Default)]
-pub(super) struct Obstacles {
-    pub(super) hold: Option<RunWait>,
-    /// Why nothing of it may run under this leader, for people.
-    pub(super) blocked: Option<String>,
-    /// It uses a feature that the cluster version does not allow yet.
-    pub(super) too_old: Option<TooOld>,
-    /// The cluster is paused.
-    pub(super) is_paused: bool,
-    /// An input has not arrived yet.
-    pub(super) lacks_inputs: bool,
-    /// It has failed too often. Nothing starts before this time.
-    pub(super) parked: Option<Moment>,
-    /// Why its guards prevent a start, for people. This is logged once.
-    pub(super) guard: Option<String>,
-    /// Why no member takes it now.
-    pub(super) unplaced: Option<Unplaced>,
-}
-
 /// The state of one task.
 #[derive(Debug)]
 pub(super) struct Slot {
@@ -254,9 +242,17 @@ pub(super) struct Slot {
     pub(super) requests: Requests,
     pub(super) pending: Option<PendingTrigger>,
     pub(super) trial: Option<Trial>,
-    pub(super) obstacles: Obstacles,
-    /// Its stored holds and marks.
-    pub(super) holds: Vec<Hold>,
+    pub(super) former_run: Option<RunWait>,
+    /// It has failed too often, and is left alone until this time.
+    pub(super) parked: Option<Moment>,
+    /// Why no member takes its run now.
+    pub(super) unplaced: Option<NoExecutor>,
+    /// What the gate has found at the last review.
+    pub(super) obstacles: Vec<Obstacle>,
+    /// The next time at which one of them ends.
+    pub(super) obstacle_ends: Option<DateTime<Local>>,
+    /// The obstacle about which the log has warned.
+    pub(super) logged: Option<Obstacle>,
     pub(super) run: Option<Run>,
     pub(super) last_run: LastRun,
     pub(super) history: History,
@@ -317,8 +313,12 @@ impl Slot {
             requests: Requests::default(),
             pending: None,
             trial: None,
-            obstacles: Obstacles::default(),
-            holds: Vec::new(),
+            former_run: None,
+            parked: None,
+            unplaced: None,
+            obstacles: Vec::new(),
+            obstacle_ends: None,
+            logged: None,
             run: None,
             last_run: LastRun::default(),
             history: History::default(),
@@ -346,7 +346,7 @@ impl Slot {
         if !self.requests.tickets.is_empty() {
             self.ask(Trigger::Request, None, at);
         }
-        if let Some(run) = self.run.as_mut().filter(|run| !run.is_trial && run.request.tickets.is_empty()) {
+        if let Some(run) = self.run.as_mut().filter(|run| !run.kind.is_trial() && run.request.tickets.is_empty()) {
             run.former.get_or_insert(Former::Condition);
             if !self.is_started() {
                 self.conclude(false, None, at);
@@ -369,39 +369,37 @@ impl Slot {
             || self.run.as_ref().is_some_and(|run| !run.request.tickets.is_empty())
     }
 
-    /// Whether the pause of the cluster keeps its next attempt from starting.
-    pub(super) fn is_paused(&self) -> bool {
-        self.obstacles.is_paused && !self.is_open(self.requests.forced)
-    }
-
     /// The loss for which a person has taken the responsibility in its next attempt.
     pub(super) fn accepted(&self) -> &Accepted {
         match &self.requests.overruling {
-            _ if self.trial.is_some() => &Accepted::Everything,
-            Some((ticket, accepted)) if self.is_open(Some(*ticket)) => accepted,
+            Some((ticket, accepted)) if self.is_open(*ticket) => accepted,
             _ => &Accepted::Nothing,
         }
     }
 
     /// Whether the request with this ticket waits for its next or present run.
-    fn is_open(&self, ticket: Option<u64>) -> bool {
+    fn is_open(&self, ticket: u64) -> bool {
         let mut tickets = self.requests.tickets.iter().chain(self.run.iter().flat_map(|run| &run.request.tickets));
-        tickets.any(|open| Some(*open) == ticket)
+        tickets.any(|open| *open == ticket)
     }
 
     /// The current run, unless it is a trial run.
     pub(super) fn own_run(&self) -> Option<&Run> {
-        self.run.as_ref().filter(|run| !run.is_trial)
+        self.run.as_ref().filter(|run| !run.kind.is_trial())
     }
 
     /// The current run, unless only its caller sees it.
     pub(super) fn shown_run(&self) -> Option<&Run> {
-        self.run.as_ref().filter(|run| !run.is_trial || matches!(run.purpose, Purpose::Terraform | Purpose::Destroy))
+        self.run.as_ref().filter(|run| run.kind.is_shown())
     }
 
     /// Its trial run, waiting or started.
     pub(super) fn trial_run(&self) -> Option<RunId> {
-        self.run.as_ref().filter(|run| run.is_trial).map(|run| run.id).or(self.trial.as_ref().map(|trial| trial.id))
+        self.run
+            .as_ref()
+            .filter(|run| run.kind.is_trial())
+            .map(|run| run.id)
+            .or(self.trial.as_ref().map(|trial| trial.id))
     }
 
     pub(super) fn is_started(&self) -> bool {
@@ -438,12 +436,12 @@ impl Slot {
         }
     }
 
-    /// Handles the timers that have expired. Returns whether anything changed, and the text of a hold that ended.
+    /// Handles the timers that have expired. Returns whether anything changed, and the text of a wait that ended.
     pub(super) fn expire_timers(&mut self, now: Moment) -> (bool, Option<String>) {
         let mut changed = false;
-        let over = self.obstacles.hold.take_if(|hold| hold.until <= now.mono).map(|hold| hold.text);
+        let over = self.former_run.take_if(|hold| hold.until <= now.mono).map(|wait| wait.obstacle.text);
         changed |= over.is_some();
-        changed |= self.obstacles.parked.take_if(|until| until.mono <= now.mono).is_some();
+        changed |= self.parked.take_if(|until| until.mono <= now.mono).is_some();
         if self.schedule.next_check.take_if(|next| *next <= now.mono).is_some() && self.is_idle() {
             self.ask(Trigger::DriftCheck, None, now);
             changed = true;
@@ -470,46 +468,52 @@ impl Slot {
         (changed, over)
     }
 
-    /// The newest stored hold that keeps it from applying.
-    pub(super) fn held(&self) -> Option<&Hold> {
-        self.holds.iter().rfind(|hold| hold.blocks)
-    }
-
-    /// Since when it could start, if it can.
-    pub(super) fn ready(&self) -> Option<Duration> {
-        let parked = self.obstacles.parked.is_some() && !self.is_requested();
-        if self.obstacles.hold.is_some() || self.obstacles.blocked.is_some() {
-            return None;
-        }
-        if let Some(trial) = &self.trial {
-            return Some(trial.since);
-        }
-        if !self.definition.is_wanted() || self.is_paused() || parked || self.obstacles.too_old.is_some() {
-            return None;
-        }
-        if self.held().is_some() {
-            return None;
-        }
-        match (&self.run, &self.pending) {
-            (Some(Run { step: Step::Due(since), .. }), _)
-            | (None, Some(PendingTrigger { buffer_state: BufferState::Due(since), .. })) => Some(*since),
+    /// The kind of its next run or attempt and since when that is due, whatever is in the way.
+    fn due(&self) -> Option<(RunKind, Duration)> {
+        match (&self.trial, &self.run, &self.pending) {
+            (Some(trial), ..) => Some((trial.kind, trial.since)),
+            _ if !self.definition.exists() => None,
+            (_, Some(Run { step: Step::Due(since), kind, .. }), _) => Some((*kind, *since)),
+            (_, None, Some(PendingTrigger { buffer_state: BufferState::Due(since), trigger, .. })) => {
+                Some((RunKind::of(*trigger), *since))
+            }
             _ => None,
         }
     }
 
-    /// Why no member takes it, if that was not logged yet. The reason is dropped when the task could not start anyway.
-    pub(super) fn newly_unplaced(&mut self) -> Option<NoExecutor> {
-        if self.ready().is_none() {
-            self.obstacles.unplaced = None;
+    /// The obstacles that stop a run of this kind, and that no open request has waived.
+    pub(super) fn stopped_by(&self, run: RunKind) -> impl Iterator<Item = &Obstacle> {
+        self.obstacles.iter().filter(move |it| it.kind.stops(run) && !self.waives(it.kind))
+    }
+
+    fn waives(&self, kind: ObstacleKind) -> bool {
+        match (kind.waiver(), &self.trial, &self.requests.forced) {
+            (Waiver::Request, ..) => self.is_requested(),
+            (Waiver::Force, Some(trial), _) => trial.forced.contains(&kind),
+            (Waiver::Force, _, Some((ticket, passes))) => self.is_open(*ticket) && passes.contains(&kind),
+            // An accepted loss is no obstacle in the first place.
+            (Waiver::Force | Waiver::Loss | Waiver::None, ..) => false,
         }
-        let unplaced = self.obstacles.unplaced.as_mut().filter(|unplaced| !unplaced.is_logged)?;
-        unplaced.is_logged = true;
-        Some(unplaced.why.clone())
+    }
+
+    /// Its obstacles that `-force` passes.
+    pub(super) fn forceable(&self) -> Vec<ObstacleKind> {
+        self.obstacles.iter().map(|it| it.kind).filter(|kind| kind.waiver() == Waiver::Force).collect()
+    }
+
+    /// Since when it could start, if it can.
+    pub(super) fn ready(&self) -> Option<Duration> {
+        self.due().filter(|(kind, _)| self.stopped_by(*kind).next().is_none()).map(|(_, since)| since)
+    }
+
+    /// The lasting obstacle for which its due run waits.
+    pub(super) fn stuck_at(&self) -> Option<&Obstacle> {
+        self.stopped_by(self.due()?.0).find(|it| it.is_lasting())
     }
 
     /// Its timers: when, and why.
     pub(super) fn deadlines(&self) -> impl Iterator<Item = (Duration, &'static str)> {
-        let hold = self.obstacles.hold.as_ref().map(|hold| (hold.until, "unfinished run over"));
+        let hold = self.former_run.as_ref().map(|hold| (hold.until, "unfinished run over"));
         let pending = self.pending.as_ref().and_then(|pending| match pending.buffer_state {
             BufferState::Buffering { ends, .. } => Some((ends.mono, "buffer period over")),
             BufferState::Due(_) => None,
@@ -518,7 +522,7 @@ impl Slot {
             Step::Pausing(until) => Some((until.mono, "retry")),
             Step::Started | Step::Due(_) => None,
         });
-        let parked = self.obstacles.parked.map(|until| (until.mono, "parked long enough"));
+        let parked = self.parked.map(|until| (until.mono, "parked long enough"));
         let check = self.schedule.next_check.map(|next| (next, "check for drift"));
         let retry = self.schedule.next_retry.map(|next| (next.mono, "run again after a failure"));
         [hold, pending, run, parked, check, retry].into_iter().flatten()
@@ -527,7 +531,8 @@ impl Slot {
     /// Forgets all that came with a lease. A process under way stays known until its end is reported.
     pub(super) fn forget(&mut self) {
         (self.pending, self.trial) = (None, None);
-        self.obstacles = Obstacles::default();
+        (self.former_run, self.parked, self.unplaced, self.logged) = (None, None, None, None);
+        self.obstacles.clear();
         self.last_run.adopted_inputs = None;
         self.inputs.forget_runs();
         self.requests.forget();
@@ -539,8 +544,7 @@ impl Slot {
     pub(super) fn drop_pending(&mut self, at: Moment) {
         self.pending = None;
         self.schedule.clear();
-        self.obstacles.guard = None;
-        self.obstacles.parked = None;
+        self.parked = None;
         self.requests.refuse("the task was disabled");
         if !self.is_started() {
             self.conclude(false, None, at);
@@ -569,8 +573,7 @@ impl Slot {
     }
 
     fn may_retry(&self) -> bool {
-        let is_held = self.obstacles.blocked.is_some() || self.obstacles.too_old.is_some() || self.held().is_some();
-        self.is_idle() && !is_held && !self.is_paused()
+        self.is_idle() && !self.stopped_by(RunKind::Apply).any(Obstacle::is_lasting)
     }
 
     /// If the clock was set back, this is at most one wait from now.
@@ -578,11 +581,11 @@ impl Slot {
         let failed = self.history.newest().filter(|event| event.is_failure())?;
         let wait = retry_later::wait(&self.definition.spec, self.history.failures())?;
         let due = at.plus(wait.saturating_sub((at.wall - failed.end_time).to_std().unwrap_or_default()));
-        Some(self.obstacles.parked.filter(|until| until.mono > due.mono).unwrap_or(due))
+        Some(self.parked.filter(|until| until.mono > due.mono).unwrap_or(due))
     }
 
     fn is_idle(&self) -> bool {
-        self.definition.is_wanted() && self.obstacles.hold.is_none() && self.pending.is_none() && self.run.is_none()
+        self.definition.is_wanted() && self.former_run.is_none() && self.pending.is_none() && self.run.is_none()
     }
 
     /// When the next drift check is due. If the clock was set back, this is at most one interval from now.
@@ -717,7 +720,7 @@ impl Slot {
     fn park(&mut self, at: Moment) {
         let (failures, park) = (self.history.failures(), self.definition.spec.park);
         let park = park.filter(|park| failures >= park.after.max(1));
-        self.obstacles.parked = park.map(|park| {
+        self.parked = park.map(|park| {
             let doublings = (failures - park.after.max(1)).min(16);
             at.plus(park.base.saturating_mul(1 << doublings).min(park.cap))
         });

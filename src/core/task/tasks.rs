@@ -14,7 +14,7 @@
 //!   creation is *provisional*: nobody sees it, but it is triggered like any task, so no change during its first run is lost.
 //!
 //! This file has the inputs. They change [`slots`] and [`sources`], and end in [`settle`], which starts the runs.
-//! [`ending`] decides what the end of an attempt means.
+//! [`gate`] finds what is in their way. [`ending`] decides what the end of an attempt means.
 //!
 //! # Steps of the wall clock
 //!
@@ -24,6 +24,7 @@
 //! clock, and the schedule starts again from the corrected time. If the clock then returns, its last moment is not repeated.
 
 mod ending;
+mod gate;
 mod outbox;
 mod settle;
 mod slots;
@@ -54,8 +55,8 @@ use super::slot::{
 };
 use super::spec::{Condition, Executor, Guards};
 use super::{
-    Accepted, Assigner, ChangedKind, Cron, Data, Fingerprint, Inputs, Level, MODULE_HASH, Outcome, Output, Purpose,
-    Query, RunId, SavedHistory, TaskName, TaskSpec, Trigger,
+    Accepted, Assigner, ChangedKind, Cron, Data, Fingerprint, Inputs, Level, MODULE_HASH, Obstacle, ObstacleKind,
+    Outcome, Output, Query, RunId, RunKind, SavedHistory, TaskName, TaskSpec, Trigger,
 };
 use crate::cluster::version::TooOld;
 use crate::cluster::{ClusterVersion, Feature, Now};
@@ -163,7 +164,11 @@ pub struct Tasks {
     lease: Option<Epoch>,
     stopping: bool,
     only_trials: bool,
-    is_paused: bool,
+    /// See [`Self::unsettle`].
+    is_unsettled: bool,
+    pause: Option<Obstacle>,
+    /// The obstacles that the coordinator has found.
+    placed: BTreeMap<TaskName, BTreeMap<ObstacleKind, Obstacle>>,
     version: ClusterVersion,
     /// The holds and marks, by task. They may be older than their task.
     holds: BTreeMap<TaskName, Vec<Hold>>,
@@ -188,7 +193,9 @@ impl Tasks {
             lease: None,
             stopping: false,
             only_trials: false,
-            is_paused: false,
+            is_unsettled: false,
+            pause: None,
+            placed: BTreeMap::new(),
             version: ClusterVersion::default(),
             holds: BTreeMap::new(),
             sources: Sources::default(),
@@ -206,31 +213,16 @@ impl Tasks {
     /// This agent leads from now on: every enabled task runs once, unless nothing it depends on has changed. A command
     /// with a schedule does not. A task that was due while there was no leader runs in any case.
     pub fn handle_lease(&mut self, epoch: Epoch, unfinished: Vec<Unfinished>, now: Now, wall: DateTime<Local>) {
-        self.handle_lease_with(epoch, unfinished, BTreeMap::new(), now, wall);
-    }
-
-    /// The same, but these tasks are blocked from the start, each for its reason: see [`Tasks::block`].
-    pub fn handle_lease_with(
-        &mut self,
-        epoch: Epoch,
-        unfinished: Vec<Unfinished>,
-        blocked: BTreeMap<TaskName, String>,
-        now: Now,
-        wall: DateTime<Local>,
-    ) {
         let at = Moment { mono: now.mono, wall };
-        self.handle_lease_lost();
-        for (task, why) in blocked {
-            self.block(&task, Some(why));
-        }
+        self.forget_lease();
         self.lease = Some(epoch);
         // Every leader gives different tickets.
         self.tickets = self.tickets.max(epoch.0.wrapping_shl(32));
         for Unfinished { task, until, text } in unfinished {
             match self.slots.named(&task).map(|id| &mut self.slots[id]) {
                 Some(slot) => {
-                    let until = slot.obstacles.hold.as_ref().map_or(until, |hold| hold.until.max(until));
-                    slot.obstacles.hold = Some(RunWait { until, text: text.clone() });
+                    let until = slot.former_run.as_ref().map_or(until, |hold| hold.until.max(until));
+                    slot.former_run = Some(RunWait::new(until, text.clone(), at));
                     self.outbox.log(Level::Info, &task, None, format!("waits: {text}"));
                 }
                 None => {
@@ -260,7 +252,7 @@ impl Tasks {
             if let Some(tick) = missed {
                 slot.schedule.last_tick = Some(tick);
                 // The unfinished run of a task that waits may be the run of this tick.
-                if slot.obstacles.hold.is_none() {
+                if slot.former_run.is_none() {
                     let text = format!("was due at {tick} while there was no leader: it runs now");
                     self.outbox.log(Level::Info, slot.name(), None, text);
                 }
@@ -322,13 +314,17 @@ impl Tasks {
 
     /// A hand-over begins. Current runs may end, but nothing new starts, not even retries.
     pub fn stop_starting(&mut self) {
-        self.stopping = true;
+        (self.stopping, self.is_unsettled) = (true, true);
         self.slots.touch_all();
-        self.outbox.changed();
     }
 
     /// This agent leads no longer: nothing starts until the next `handle_lease`.
     pub fn handle_lease_lost(&mut self) {
+        self.placed.clear();
+        self.forget_lease();
+    }
+
+    fn forget_lease(&mut self) {
         self.lease = None;
         self.stopping = false;
         self.slots.iter_mut().for_each(Slot::forget);
@@ -447,6 +443,7 @@ impl Tasks {
 
     /// Refuses the requests for a removed task. Its slot stays at the end while it has a process.
     fn retire(&mut self, mut slot: Slot) {
+        self.placed.remove(slot.name());
         slot.requests.refuse("the task is gone");
         if let Some(trial) = slot.trial.take() {
             let outcome = Outcome::Interrupted("the task is gone".to_owned());
@@ -534,8 +531,7 @@ impl Tasks {
         for query in before.keys().chain(self.sources.faults.keys()) {
             self.slots.users(query).into_iter().for_each(|id| self.slots.touch(id));
         }
-        self.fail_stuck_trials();
-        self.outbox.changed();
+        self.is_unsettled = true;
     }
 
     /// Forgets all answers. Their watches have ended, so the answers would become outdated without notice.
@@ -656,7 +652,7 @@ impl Tasks {
         for task in tasks {
             let runs = |slot: &Slot| slot.definition.runs_at_reload();
             if let Some(slot) = self.slots.named_if(task, runs).map(|id| &mut self.slots[id]) {
-                slot.obstacles.parked = None;
+                slot.parked = None;
                 slot.end_back_off(at);
                 slot.ask(Trigger::Reload, None, at);
             }
@@ -708,9 +704,8 @@ impl Tasks {
     }
 
     fn why_idle(&self, id: SlotId) -> String {
-        let slot = &self.slots[id];
-        match slot.activity(|_| "for its turn".to_owned(), self.last) {
-            Activity::Waiting(why) | Activity::Held { why, .. } => format!(" (it waits: {why})"),
+        match self.slots[id].activity() {
+            Activity::Waiting { why, .. } => format!(" (it waits: {why})"),
             Activity::Buffering(_) => " (its trigger is in the buffer period)".to_owned(),
             Activity::Idle | Activity::Running(_) | Activity::Retrying(_) => String::new(),
         }
@@ -723,12 +718,12 @@ impl Tasks {
     pub fn begin_trial(
         &mut self,
         spec: TaskSpec,
-        purpose: Purpose,
+        kind: RunKind,
         by: Option<String>,
         now: Now,
         wall: DateTime<Local>,
     ) -> Result<RunId, TaskError> {
-        self.begin(spec, purpose, None, by, Moment { mono: now.mono, wall })
+        self.begin(spec, kind, None, by, Moment { mono: now.mono, wall })
     }
 
     /// Asks for a manual run, which is a trial run too.
@@ -740,13 +735,13 @@ impl Tasks {
         now: Now,
         wall: DateTime<Local>,
     ) -> Result<RunId, TaskError> {
-        self.begin(spec, run.purpose(), Some(run), Some(by), Moment { mono: now.mono, wall })
+        self.begin(spec, run.kind(), Some(run), Some(by), Moment { mono: now.mono, wall })
     }
 
     fn begin(
         &mut self,
         spec: TaskSpec,
-        purpose: Purpose,
+        kind: RunKind,
         manual: Option<ManualRun>,
         by: Option<String>,
         at: Moment,
@@ -754,7 +749,7 @@ impl Tasks {
         self.lease.filter(|_| !self.stopping).ok_or(TaskError::NotLeading)?;
         let is_busy = |slot: &Slot| match slot.name() {
             name if *name == spec.name => {
-                slot.run.is_some() || slot.trial.is_some() || slot.obstacles.hold.is_some() && !self.only_trials
+                slot.run.is_some() || slot.trial.is_some() || slot.former_run.is_some() && !self.only_trials
             }
             name => slot.definition.provisional && name.eq_ignore_ascii_case(&spec.name),
         };
@@ -769,7 +764,11 @@ impl Tasks {
         let run = run_id(&mut self.rng);
         let trigger = if self.only_trials { Trigger::TakeOver } else { Trigger::Request };
         let trigger = manual.as_ref().map_or(trigger, ManualRun::trigger);
-        self.slots[id].trial = Some(Trial { id: run, purpose, trigger, manual, spec: spec.into(), by, since: at.mono });
+        // The request was admitted, so it passes what is in its way now.
+        self.note_obstacles(id, at);
+        let forced = self.slots[id].forceable();
+        self.slots[id].trial =
+            Some(Trial { id: run, kind, trigger, manual, spec: spec.into(), by, since: at.mono, forced });
         self.settle(true, at);
         Ok(run)
     }
@@ -790,7 +789,7 @@ impl Tasks {
     pub fn cancel_trial(&mut self, task: &str, by: &str) -> Option<(RunId, bool)> {
         let id = self.slots.named(task)?;
         let slot = &mut self.slots[id];
-        if let Some(run) = slot.run.as_mut().filter(|run| run.is_trial) {
+        if let Some(run) = slot.run.as_mut().filter(|run| run.kind.is_trial()) {
             run.cancelled.get_or_insert_with(|| by.to_owned());
             return Some((run.id, true));
         }
@@ -867,8 +866,9 @@ impl Tasks {
     }
 
     fn ending(&mut self, id: SlotId, run: RunId, at: Moment) -> Ending<'_> {
-        let Self { slots, lease, assigner, rng, outbox, .. } = self;
-        Ending { slot: &mut slots[id], run, at, lease: *lease, assigner: assigner.as_ref(), rng, outbox }
+        let Self { slots, lease, assigner, rng, outbox, holds, .. } = self;
+        let holds = holds.get(slots[id].name()).map_or(&[][..], Vec::as_slice);
+        Ending { slot: &mut slots[id], holds, run, at, lease: *lease, assigner: assigner.as_ref(), rng, outbox }
     }
 
     // What keeps a task from starting.
@@ -876,58 +876,14 @@ impl Tasks {
     /// The unfinished run of this task is known to be over, so the task may start.
     pub fn handle_unfinished_over(&mut self, task: &str, now: Now, wall: DateTime<Local>) {
         let at = Moment { mono: now.mono, wall };
-        let held = self.slots.named(task).and_then(|id| self.slots[id].obstacles.hold.take());
+        let held = self.slots.named(task).and_then(|id| self.slots[id].former_run.take());
         self.settle(held.is_some(), at);
-    }
-
-    /// During a pause only trial runs and forced runs start. Triggers stay, and active processes go on.
-    pub fn set_paused(&mut self, is_paused: bool, now: Now, wall: DateTime<Local>) {
-        if std::mem::replace(&mut self.is_paused, is_paused) == is_paused {
-            return;
-        }
-        for slot in self.slots.iter_mut() {
-            if is_paused {
-                if slot.trial.as_ref().is_some_and(|trial| trial.purpose == Purpose::Apply) {
-                    self.outbox
-                        .drop_trial(slot, Outcome::Cancelled("the cluster was paused before its run began".to_owned()));
-                }
-            } else if let (Some(tick), Some(pending)) = (slot.missed_tick(wall), &mut slot.pending)
-                && matches!(pending.trigger, Trigger::TakeOver | Trigger::Reload | Trigger::DriftCheck)
-            {
-                // A task with a trigger gets no ticks, and these triggers may end without a change.
-                (pending.trigger, slot.schedule.last_tick) = (Trigger::Schedule, Some(tick));
-            }
-        }
-        self.settle(true, Moment { mono: now.mono, wall });
-    }
-
-    /// The requested run with this ticket starts also during a pause, with all its attempts.
-    pub fn force(&mut self, task: &str, ticket: u64, now: Now, wall: DateTime<Local>) {
-        let Some(slot) = self.slots.named(task).map(|id| &mut self.slots[id]) else { return };
-        slot.requests.forced = Some(ticket);
-        if slot.requests.tickets.contains(&ticket) {
-            // The trigger of a take-over can be days old by now, and is not why the task runs.
-            let is_stale = |it: &&mut PendingTrigger| it.trigger == Trigger::TakeOver && !slot.last_run.interrupted;
-            if let Some(pending) = slot.pending.as_mut().filter(is_stale) {
-                pending.trigger = Trigger::Request;
-            }
-            self.settle(true, Moment { mono: now.mono, wall });
-        }
-    }
-
-    /// Nothing of this task starts until the lease ends, or until a call without a reason. Its triggers stay.
-    pub fn block(&mut self, task: &str, why: Option<String>) {
-        if let Some(id) = self.slots.named(task) {
-            self.slots[id].obstacles.blocked = why;
-            self.outbox.changed();
-        }
     }
 
     /// Replaces all holds by those that former leaders stored. Call it before [`Tasks::handle_lease`].
     pub fn restore_holds(&mut self, holds: BTreeMap<TaskName, Vec<Hold>>) {
         self.holds = holds;
         self.slots.touch_all();
-        self.note_holds();
     }
 
     /// Replaces the holds of a task. A released task keeps its triggers, and runs again if its last run had failed.
@@ -1014,7 +970,7 @@ impl Tasks {
         let AdoptedRun { task, run, executor, trigger, began, attempt, tickets, inputs } = adopted;
         let Some(id) = self.slots.named_if(&task, |slot| slot.run.is_none()) else { return false };
         let slot = &mut self.slots[id];
-        slot.obstacles.hold = None;
+        slot.former_run = None;
         let (own, others) = std::mem::take(&mut slot.requests.tickets).into_iter().partition(|it| tickets.contains(it));
         slot.requests.tickets = others;
         let is_promised = slot.definition.enabled && !slot.requests.tickets.is_empty();
@@ -1049,10 +1005,11 @@ impl Tasks {
 
     /// A run of a former leader may be alive until `until`, so its task waits.
     pub fn hold_until(&mut self, task: &str, executor: &MemberId, until: Duration, now: Now, wall: DateTime<Local>) {
+        let at = Moment { mono: now.mono, wall };
         if let Some(id) = self.slots.named_if(task, |slot| slot.run.is_none()) {
-            self.slots[id].obstacles.hold = Some(RunWait { until, text: format!("waiting for the run of {executor}") });
+            self.slots[id].former_run = Some(RunWait::new(until, format!("waiting for the run of {executor}"), at));
         }
-        self.settle(true, Moment { mono: now.mono, wall });
+        self.settle(true, at);
     }
 
     // Questions.
@@ -1060,16 +1017,13 @@ impl Tasks {
     /// The reports about all tasks, in the order of the configuration. Removed tasks come last, until their process has
     /// ended. For a task without changes, the report is the same object as before.
     pub fn reports(&mut self) -> Arc<[Arc<TaskReport>]> {
-        self.slots.reports(|slot| slot.report(|slot| waits_for(slot, &self.sources, self.stopping), self.last))
+        self.slots.reports(|slot| slot.report(self.holds.get(slot.name()).map_or(&[], Vec::as_slice)))
     }
 
     /// The same reports, all built again.
     #[cfg(test)]
     pub(super) fn uncached_reports(&self) -> Vec<TaskReport> {
-        self.slots
-            .iter()
-            .map(|slot| slot.report(|slot| waits_for(slot, &self.sources, self.stopping), self.last))
-            .collect()
+        self.slots.iter().map(|slot| slot.report(self.holds(slot.name()))).collect()
     }
 
     /// Makes the next input look at every task.
@@ -1161,14 +1115,11 @@ impl Tasks {
         needs.into_iter().filter(|(is_needed, _)| *is_needed).try_for_each(|(_, feature)| self.version.require(feature))
     }
 
-    /// `Err`: this task has a run or is about to start one, or it is disabled.
-    pub fn check_idle(&self, task: &str) -> Result<(), TaskError> {
-        let slot = &self.slots[self.existing(task)?];
-        let is_due = slot.pending.is_some() && !slot.is_paused();
-        if slot.run.is_some() || slot.trial.is_some() || is_due || slot.obstacles.hold.is_some() {
-            return Err(TaskError::Active(task.into()));
-        }
-        if slot.definition.enabled { Ok(()) } else { Err(TaskError::Disabled(task.into())) }
+    /// Whether this task has a run, or is about to start one.
+    pub fn is_busy(&self, task: &str) -> bool {
+        let is_about_to =
+            |slot: &Slot| slot.pending.is_some() && !slot.stopped_by(RunKind::Apply).any(Obstacle::is_lasting);
+        self.has_run(task) || self.slots.named_if(task, |slot| is_about_to(slot) || slot.former_run.is_some()).is_some()
     }
 
     /// Whether this name belongs to a task that is tried before its creation.
@@ -1221,13 +1172,8 @@ impl Tasks {
         matters
     }
 
-    /// Why its guards keep this task from starting.
-    pub fn guard(&self, task: &str) -> Option<&str> {
-        self.slots[self.slots.named(task)?].obstacles.guard.as_deref()
-    }
-
     /// Why its guards refuse the present inputs of this task, also if nothing has triggered it.
-    pub fn refusal(&self, task: &str) -> Option<String> {
+    pub fn refusal(&self, task: &str) -> Option<Obstacle> {
         self.sources.refusal(&self.slots[self.slots.named(task)?])
     }
 
@@ -1281,23 +1227,5 @@ impl Tasks {
     /// The slot in which this run has a process.
     fn started(&self, run: RunId) -> Option<SlotId> {
         self.slots.of_run(run).filter(|id| self.slots[*id].is_started())
-    }
-}
-
-/// The reason why a due task waits.
-fn waits_for(slot: &Slot, sources: &Sources, stopping: bool) -> String {
-    if stopping {
-        "for the next leader".to_owned()
-    } else if slot.is_paused() {
-        let has_failed = slot.run.as_ref().is_some_and(|run| !run.causes.is_empty());
-        format!("until the pause ends{}", if has_failed { ", after an attempt that has failed" } else { "" })
-    } else if let Some(lacking) = sources.lacks(slot) {
-        lacking
-    } else if let Some(guard) = &slot.obstacles.guard {
-        guard.clone()
-    } else if let Some(unplaced) = &slot.obstacles.unplaced {
-        unplaced.text()
-    } else {
-        "for another run to end".to_owned()
     }
 }

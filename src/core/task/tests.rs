@@ -3,6 +3,7 @@
 mod cancel;
 mod data;
 mod drift;
+mod gate;
 mod holds;
 mod indexes;
 mod lease;
@@ -59,6 +60,10 @@ fn module(spec: TaskSpec) -> TaskSpec {
 
 fn without_retry(spec: TaskSpec) -> TaskSpec {
     TaskSpec { retry: Retry { retries: 0, ..Retry::default() }, ..spec }
+}
+
+fn pause() -> Obstacle {
+    ObstacleKind::Paused.by_person("quorate resume", "the cluster is paused")
 }
 
 fn member(id: &str) -> MemberInput {
@@ -188,6 +193,7 @@ impl World {
     }
 
     fn drain(&mut self) {
+        self.tasks.settle_changes(self.now(), self.wall);
         while let Some(output) = self.tasks.poll_output() {
             match output {
                 Output::Start(start) => self.starts.push(start),

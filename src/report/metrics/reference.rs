@@ -86,6 +86,7 @@ fn report() -> TaskReport {
         status: Status::Successful,
         events: vec![event],
         activity: Activity::Idle,
+        obstacles: Vec::new(),
         source: String::new(),
         providers: Vec::new(),
         next_run: Some(moment),

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::task::spec::{TaskSpec, Work};
-use crate::task::{Data, Fingerprint, Inputs, Purpose, Query, RunId, Start, Trigger};
+use crate::task::{Data, Fingerprint, Inputs, Query, RunId, RunKind, Start, Trigger};
 use crate::terraform;
 
 /// A run as the leader sends it to an executor. It is JSON, so that an executor understands a leader whose version
@@ -78,7 +78,7 @@ impl StartRecord {
             run: self.run,
             epoch: Epoch(self.epoch),
             trigger,
-            purpose: Purpose::of(trigger),
+            kind: RunKind::of(trigger),
             manual: None,
             tick: self.tick.and_then(|tick| chrono::DateTime::from_timestamp(tick, 0)),
             attempt: self.attempt,

@@ -21,7 +21,7 @@ use crate::records::REVISION_CONTENT;
 use crate::revision::{Baseline, Cause, Content, Digest, Finding, Leader, Order, OwnCopy, Part, Revision, RevisionId};
 use crate::run::delegation::Transport;
 use crate::task::spec::{TaskSpec, Work};
-use crate::task::{Purpose, RunId, TaskName};
+use crate::task::{RunId, RunKind, TaskName};
 use crate::terraform::fingerprint;
 use crate::terraform::revision::list_packed;
 
@@ -57,14 +57,15 @@ impl Drafter {
     /// The answer to a run that asks for its revision, and what the coordinator must know before the run gets it.
     pub(crate) async fn order(
         self: &Arc<Self>,
-        (run, epoch, purpose): (RunId, Epoch, Purpose),
+        (run, epoch, kind): (RunId, Epoch, RunKind),
         takes_edits: bool,
         facts: RevisionFacts,
     ) -> Result<(Reply, Vec<Finding>), String> {
         let RevisionFacts { spec, stored, last_agent, is_upgrade } = facts;
         let (spec, view) = (Arc::new(spec), self.transport.views.borrow().clone());
         let (task, leader) = (&spec.name, leader(&view, epoch));
-        let is_kept = takes_edits && matches!(purpose, Purpose::Apply | Purpose::Prepare) || is_upgrade;
+        let is_kept =
+            takes_edits && matches!(kind, RunKind::Apply | RunKind::FirstApply | RunKind::Prepare) || is_upgrade;
         let (base, mut content) = match (&stored, &last_agent) {
             (Some(stored), _) => (Some(stored.clone()), None),
             (None, Some(agent)) => {

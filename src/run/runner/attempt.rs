@@ -22,7 +22,7 @@ use crate::coordinator::{Plan, TrialResult};
 use crate::delegation::calls::RunEnd;
 use crate::guardian::Spawn;
 use crate::task::spec::Work;
-use crate::task::{Fingerprint, Outcome, Purpose, Start};
+use crate::task::{Fingerprint, Outcome, RunKind, Start};
 
 /// See the module.
 pub(super) struct Attempt<'a> {
@@ -36,7 +36,7 @@ pub(super) struct Attempt<'a> {
 
 impl<'a> Attempt<'a> {
     pub(super) fn new(runner: &'a Runner, start: &'a Start) -> Self {
-        let counts = matches!(start.purpose, Purpose::Apply | Purpose::Drift | Purpose::Destroy);
+        let counts = start.kind.is_counted();
         Self { runner, start, begun: clock::now().mono, counts }
     }
 
@@ -97,7 +97,7 @@ impl<'a> Attempt<'a> {
             // agent.
             *why = run.mask().hide_text(why);
         }
-        if let Some(changes) = run.resources.take(start.purpose, &attempted.outcome, run.mask()) {
+        if let Some(changes) = run.resources.take(start.kind, &attempted.outcome, run.mask()) {
             runner.authority.delegated.report_changes(start.run, changes).await;
         }
         Attempted { exit_code: run.exit_code.into_inner().unwrap_or_else(PoisonError::into_inner), ..attempted }
@@ -122,7 +122,7 @@ impl<'a> Attempt<'a> {
         let (start, task, counts) = (run.start, &run.start.task, self.counts);
         let hasher = self.hasher(run);
         // The fingerprint is needed before the start only if the run is skipped when nothing has changed.
-        let applies = start.purpose == Purpose::Apply;
+        let applies = start.kind.applies();
         let known = match start.unless.filter(|_| applies) {
             Some(_) => match run.wait_for(hasher.fingerprint()).await {
                 Ok(fingerprint) => Some(fingerprint),
@@ -137,7 +137,7 @@ impl<'a> Attempt<'a> {
             return Attempted { fingerprint, ..Outcome::Unchanged.into() };
         }
         self.open();
-        if counts || start.purpose == Purpose::Terraform {
+        if counts || start.kind == RunKind::Terraform {
             let trigger = start.trigger.as_str();
             let tried = if start.attempt == 0 { String::new() } else { format!(", retry {}", start.attempt) };
             let began = format!("run {} of {task} by {}, epoch {}: {trigger}{tried}", start.run, run.me, start.epoch);
@@ -223,8 +223,8 @@ enum Ready<'a> {
 
 /// Returns the outcome of a run that was not stopped, and what its caller gets.
 async fn execute(start: &Start, ready: Result<Ready<'_>, Stopped>) -> Result<(Outcome, Option<TrialResult>), Stopped> {
-    let Start { task, run, epoch, trigger, purpose, .. } = start;
-    info!(task = task.as_str(), %run, %epoch, trigger = trigger.as_str(), attempt = start.attempt, "{} task", purpose.as_str());
+    let Start { task, run, epoch, trigger, kind, .. } = start;
+    info!(task = task.as_str(), %run, %epoch, trigger = trigger.as_str(), attempt = start.attempt, "{} task", kind.as_str());
     match ready? {
         Ready::Command(command, spawn) => command.execute(spawn).await.map(|()| (Outcome::Success, None)),
         // The future of a module is large, and thousands of commands may run at the same time.

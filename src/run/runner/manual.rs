@@ -9,7 +9,7 @@ use super::stopped::Stopped;
 use super::workspace::exit_of;
 use crate::guardian::Exit;
 use crate::task::manual::{DestroyPlan, ManualResult, ManualRun, Printed, TerraformCommand};
-use crate::task::{Outcome, Purpose};
+use crate::task::{Outcome, RunKind};
 use crate::terraform::{self, Action, StepKind, plan_json};
 
 /// Limit of standard output in bytes. With the escapes of JSON, it must fit into an answer between agents.
@@ -38,7 +38,7 @@ impl Manual<'_> {
 
     /// Initialises the directory if that is needed.
     async fn prepare(&self, migration: Migration) -> Result<(), Stopped> {
-        Box::pin(self.steps.run(migration, Purpose::Prepare, None)).await.map(drop)
+        Box::pin(self.steps.run(migration, RunKind::Prepare, None)).await.map(drop)
     }
 
     async fn command(&self, command: &TerraformCommand) -> Result<(Outcome, ManualResult), Stopped> {

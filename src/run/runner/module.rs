@@ -15,7 +15,7 @@ use super::unsaved_state::StateGuard;
 use super::workspace::Workspace;
 use crate::coordinator::TrialResult;
 use crate::task::spec::TerraformWork;
-use crate::task::{Outcome, Purpose};
+use crate::task::{Outcome, RunKind};
 use crate::terraform::{self, Chosen, initialised, workspace};
 
 /// One attempt of a task with a module.
@@ -104,13 +104,13 @@ impl<'a> ModuleRun<'a> {
             let (outcome, result) = Box::pin(Manual { steps, migration }.run(wanted)).await?;
             return Ok((outcome, Some(TrialResult::Manual(result))));
         }
-        let is_reviewed = start.purpose == Purpose::Apply && start.spec.run.review.is_on();
+        let is_reviewed = start.kind.applies() && start.spec.run.review.is_on();
         let outcome = if is_reviewed {
             Box::pin(steps.run_reviewed(migration)).await
         } else {
-            steps.run(migration, start.purpose, None).await
+            steps.run(migration, start.kind, None).await
         };
-        if is_reviewed || start.purpose == Purpose::Drift {
+        if is_reviewed || start.kind == RunKind::DriftCheck {
             steps.review.remove_plan().await;
         }
         outcome

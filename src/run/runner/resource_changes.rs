@@ -4,7 +4,7 @@ use std::sync::{Mutex, PoisonError};
 
 use super::mask::Mask;
 use crate::task::resource_changes::{ResourceChange, ResourceChanges};
-use crate::task::{Outcome, Purpose};
+use crate::task::{Outcome, RunKind};
 use crate::terraform::resource_changes::Collector;
 
 /// See the module. It is empty until Terraform says something about resources.
@@ -18,12 +18,12 @@ impl ChangedResources {
     }
 
     /// The changes of an attempt that has ended, without secrets in their addresses. `None`: unknown.
-    pub(super) fn take(&self, purpose: Purpose, outcome: &Outcome, mask: &Mask) -> Option<ResourceChanges> {
+    pub(super) fn take(&self, kind: RunKind, outcome: &Outcome, mask: &Mask) -> Option<ResourceChanges> {
         let collector = self.0.lock().unwrap_or_else(PoisonError::into_inner).take()?;
         let changes = match outcome {
             Outcome::Drifted(_) => collector.drifted(),
             Outcome::Planned(_) => collector.planned()?,
-            _ if matches!(purpose, Purpose::Apply | Purpose::Destroy) => {
+            _ if matches!(kind, RunKind::Apply | RunKind::FirstApply | RunKind::Destroy) => {
                 collector.applied(*outcome == Outcome::Success)?
             }
             _ => return None,

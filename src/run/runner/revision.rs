@@ -12,7 +12,7 @@ use crate::run::delegation::DelegatedLeases;
 use crate::run::revisions::{Copies, definition, plain_variables};
 use crate::task::manual::ManualRun;
 use crate::task::spec::{TaskSpec, Work};
-use crate::task::{Purpose, RunId, Start};
+use crate::task::{RunId, RunKind, Start};
 use crate::terraform::revision::{InstallError, Installation};
 use crate::terraform::{self, RequiredProvider};
 
@@ -62,7 +62,7 @@ impl RunRevisions {
     ) -> Result<Option<(Box<Start>, Arc<RunRevision>)>, Stopped> {
         let Work::Terraform(work) = &start.spec.work else { return Ok(None) };
         // A check for drift, a destruction and most commands of Terraform are about what is applied.
-        let takes_edits = start.manual.as_ref().is_none_or(ManualRun::takes_edits) && start.purpose != Purpose::Drift;
+        let takes_edits = start.manual.as_ref().is_none_or(ManualRun::takes_edits) && start.kind != RunKind::DriftCheck;
         let (order, content) = answer(self.leader.ask_revision(start.run, takes_edits).await)?;
         let Some(order) = order else { return Ok(None) };
         let order: Order = serde_json::from_slice(&order).map_err(|_| unreadable())?;

@@ -8,7 +8,7 @@ use super::state_migration::{Migration, StateMigration};
 use super::stopped::Stopped;
 use super::workspace::{Workspace, exit_of};
 use crate::coordinator::{Plan, TrialResult};
-use crate::task::{Outcome, Purpose};
+use crate::task::{Outcome, RunKind};
 use crate::terraform::{self, Action, StepKind, initialised, plan_json};
 
 /// The steps of one run in its workspace.
@@ -33,7 +33,7 @@ impl Steps<'_> {
                 Review::Stored
             }
         };
-        let outcome = self.run(migration, Purpose::Apply, Some(review)).await;
+        let outcome = self.run(migration, RunKind::Apply, Some(review)).await;
         // An older waiting plan is out of date now, unless the effect of this run is unknown.
         match &outcome {
             Ok((Outcome::Planned(_), _)) | Err(Stopped::Interrupted(_) | Stopped::Lost(_)) => {}
@@ -46,11 +46,11 @@ impl Steps<'_> {
     pub(super) async fn run(
         &self,
         migration: Migration,
-        purpose: Purpose,
+        kind: RunKind,
         reviewed: Option<Review<'_>>,
     ) -> Result<(Outcome, Option<TrialResult>), Stopped> {
         let (workspace, run, task) = (self.workspace, self.workspace.run, &self.workspace.run.start.task);
-        let mut steps = self.begin(migration, purpose, reviewed).await?;
+        let mut steps = self.begin(migration, kind, reviewed).await?;
         let (mut json, mut waits) = (Vec::new(), None);
         loop {
             match steps.next() {
@@ -73,14 +73,14 @@ impl Steps<'_> {
                         steps.leave_plan();
                     }
                 },
-                Action::Exec(step) => self.exec(&mut steps, step, purpose, &mut json).await?,
+                Action::Exec(step) => self.exec(&mut steps, step, kind, &mut json).await?,
             }
         }
         workspace.settle_revision().await?;
         if steps.plan().is_some_and(|plan| !plan.changes) {
             run.resources.with(|it| it.handle_plan(Vec::new()));
         }
-        if purpose == Purpose::Apply && waits.is_none() {
+        if kind.applies() && waits.is_none() {
             workspace.call_handlers().await?;
         }
         for warning in steps.take_warnings() {
@@ -98,7 +98,7 @@ impl Steps<'_> {
     async fn begin(
         &self,
         migration: Migration,
-        purpose: Purpose,
+        kind: RunKind,
         reviewed: Option<Review<'_>>,
     ) -> Result<terraform::Run, Stopped> {
         let (workspace, run) = (self.workspace, self.workspace.run);
@@ -106,19 +106,19 @@ impl Steps<'_> {
         if migration.is_pushed {
             steps = steps.with_earlier_state();
         }
-        Ok(match purpose {
-            Purpose::Apply => match reviewed {
+        Ok(match kind {
+            RunKind::Apply | RunKind::FirstApply => match reviewed {
                 None => steps,
                 Some(Review::New | Review::SameAs(_)) => steps.reviewed(),
                 Some(Review::Stored) => steps.approved(),
             },
-            Purpose::Inspect => steps.inspecting(),
+            RunKind::Inspect => steps.inspecting(),
             // If the inputs differ from those of the newest run, the differences are no drift.
-            Purpose::Drift => {
+            RunKind::DriftCheck => {
                 let now = run.wait_for(self.hasher.fingerprint()).await?;
                 steps.looking_for_drift(now.is_some() && now == run.start.unless && !run.secrets.is_dynamic())
             }
-            Purpose::Prepare | Purpose::Terraform | Purpose::Destroy => steps.preparing(),
+            RunKind::Prepare | RunKind::Terraform | RunKind::Destroy => steps.preparing(),
         })
     }
 
@@ -127,11 +127,11 @@ impl Steps<'_> {
         &self,
         steps: &mut terraform::Run,
         step: terraform::Step,
-        purpose: Purpose,
+        kind: RunKind,
         json: &mut Vec<u8>,
     ) -> Result<(), Stopped> {
         let (workspace, run) = (self.workspace, self.workspace.run);
-        let shows_drift = purpose == Purpose::Drift && step.kind == StepKind::ShowPlan;
+        let shows_drift = kind == RunKind::DriftCheck && step.kind == StepKind::ShowPlan;
         let ended = match workspace.step(step, &workspace.env, json).await {
             // The plan is too large to be read, so its differences count as they are.
             Err(Stopped::Failed(_)) if shows_drift => {

@@ -17,7 +17,7 @@ use crate::journal;
 use crate::run::state::service::ClusterState;
 use crate::run::state::unsaved::{Delivery, RETRY_PAUSE, UnsavedState};
 use crate::state::{Caller, Request, StateAnswer, StateCall, StateService, quoted};
-use crate::task::Purpose;
+use crate::task::ObstacleKind;
 use crate::task::spec::{TaskSpec, Work};
 use crate::terraform::backend_http::{self, ERRORED};
 use crate::terraform::directory::Directory;
@@ -40,14 +40,16 @@ pub(super) struct StateGuard<'a> {
 }
 
 impl StateGuard<'_> {
-    /// Before the first step: delivers what earlier runs have left, and refuses an apply of a held task.
+    /// Before the first step: delivers what earlier runs have left, and ends the run if that holds its task.
     pub(super) async fn check_state_is_current(&self) -> Result<ErroredAt, Stopped> {
         let kept = self.workspace.is_kept();
         if kept && self.run.wait_for(self.deliver_unsaved()).await?.contains(&Delivery::Unanswered) {
             return Err(Stopped::Interrupted("an earlier run has left a state that is not stored yet".to_owned()));
         }
         match self.run.wait_for(self.settle()).await? {
-            StateAnswer::Conflict(held) if self.run.start.purpose == Purpose::Apply => Err(Stopped::Interrupted(held)),
+            StateAnswer::Conflict(held) if ObstacleKind::Held.stops(self.run.start.kind) => {
+                Err(Stopped::Interrupted(held))
+            }
             StateAnswer::NoLeader(why) | StateAnswer::Unknown(why) if kept => {
                 Err(Stopped::Interrupted(format!("the state in the cluster cannot be read: {why}")))
             }

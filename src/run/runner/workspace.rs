@@ -16,7 +16,7 @@ use super::terraform_tools::TerraformTools;
 use crate::guardian::{Exit, Spawn, Stream};
 use crate::state::CONTENT_MAX;
 use crate::state::holds::mebibytes;
-use crate::task::Purpose;
+use crate::task::RunKind;
 use crate::task::plan_filter::PlanFilter;
 use crate::terraform::directory::Directory;
 use crate::terraform::{self, Chosen, StepKind};
@@ -176,7 +176,7 @@ impl Workspace<'_> {
     async fn data(&self, mut spawn: Spawn, is_plan: bool, printed: &mut Vec<u8>) -> Result<ProcessResult, Stopped> {
         let start = self.run.start;
         let mut file: io::Result<Option<File>> = Ok(None);
-        if is_plan && start.purpose != Purpose::Drift && !start.spec.run.review.policy.is_empty() {
+        if is_plan && start.kind != RunKind::DriftCheck && !start.spec.run.review.policy.is_empty() {
             let dir = self.run.dir().to_owned();
             let created = tokio::task::spawn_blocking(move || Directory::existing(&dir)?.create(JSON_FILE).map(Some));
             file = created.await.map_err(io::Error::other).flatten();

@@ -18,7 +18,7 @@ fn start(trigger: Trigger, attempt: u32, asked: Option<TriggerTimes>) -> Start {
         run: RunId::from_u128(7),
         epoch: Epoch(3),
         trigger,
-        purpose: crate::task::Purpose::of(trigger),
+        kind: crate::task::RunKind::of(trigger),
         manual: None,
         tick: None,
         attempt,

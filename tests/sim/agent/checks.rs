@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use chrono::{DateTime, TimeDelta, Utc};
 use quorate_core::coordinator::{RunReport, Stored};
 use quorate_core::records::Values;
-use quorate_core::task::{Data, Outcome, Purpose, Query, RunId, Seen, Start, TaskName, TaskSpec};
+use quorate_core::task::{Data, Outcome, Query, RunId, Seen, Start, TaskName, TaskSpec};
 use quorate_proto::MemberId;
 
 use super::faults::{CLOCK_ERROR_MAX, Fault};
@@ -68,7 +68,7 @@ impl Checks {
 
     /// A process has done its work. `must_count`: nothing can keep that from a majority.
     pub(super) fn note_success(&mut self, start: &Start, must_count: bool) {
-        if let (Purpose::Apply, Some(value)) = (start.purpose, consul_value(start)) {
+        if let (true, Some(value)) = (start.kind.applies(), consul_value(start)) {
             self.applied.insert(definition(&start.spec), value);
         }
         if must_count {
@@ -124,7 +124,7 @@ impl World {
             return self
                 .fail("overlap", format!("{} of {} begins while {run} lives on n{host}", start.run, start.task));
         }
-        if self.scenario.keeps(&start.task) && start.purpose == Purpose::Apply && self.now < CALM_FROM {
+        if self.scenario.keeps(&start.task) && start.kind.applies() && self.now < CALM_FROM {
             self.checks.runs.insert(start.run, start.task.clone());
         }
         if start.task == MANUAL {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_core::access::Caller;
 use quorate_core::coordinator::{Answer as Served, ChangeError, Request, RunMode};
-use quorate_core::task::{Purpose, Start, TaskSpec};
+use quorate_core::task::{RunKind, Start, TaskSpec};
 use quorate_proto::MemberId;
 
 use super::scenario::{self, MANUAL, MS, OF_API};
@@ -108,7 +108,7 @@ impl World {
     pub(super) fn check_drain(&mut self, start: &Start, member: &MemberId) {
         if self.clients.is_drained
             && *member == self.hosts[0].id
-            && matches!(start.purpose, Purpose::Apply | Purpose::Drift)
+            && matches!(start.kind, RunKind::Apply | RunKind::FirstApply | RunKind::DriftCheck)
         {
             self.fail("drain", format!("{} of {} goes to the drained member", start.run, start.task));
         }

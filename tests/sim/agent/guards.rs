@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use quorate_core::coordinator::{Answer, ChangeError, Request, RunMode};
 use quorate_core::task::consul_data::Instance;
-use quorate_core::task::{Data, Outcome, Purpose, RunId, Start, Trigger};
+use quorate_core::task::{Data, Outcome, RunId, Start, Trigger};
 
 use super::checks::Broken;
 use super::scenario::{CALM_FROM, GUARDED, MIN_INSTANCES, MS, SECOND, services_query};
@@ -37,7 +37,7 @@ impl Guarded {
 
     /// A process of the task has come to its end.
     pub(super) fn finish(&mut self, start: &Start) -> Outcome {
-        if start.purpose != Purpose::Apply {
+        if !start.kind.applies() {
             return Outcome::Success;
         }
         self.newest = None;
@@ -119,7 +119,7 @@ impl World {
 
     /// A leader decides to start an attempt.
     pub(super) fn check_guards(&mut self, start: &Start) {
-        if start.task != GUARDED || start.purpose != Purpose::Apply {
+        if start.task != GUARDED || !start.kind.applies() {
             return;
         }
         self.stats.add("later retries", u64::from(start.trigger == Trigger::Retry));

@@ -2,7 +2,7 @@
 
 use quorate_core::coordinator::{Answer, ChangeError, Request};
 use quorate_core::hold::{Change, Hold, Reason};
-use quorate_core::task::{Purpose, Start};
+use quorate_core::task::Start;
 
 use super::scenario::{MODULE, MS};
 use super::world::World;
@@ -45,7 +45,7 @@ impl World {
 
     /// A leader decides to start an attempt. `is_current`: no later leader can have acknowledged anything.
     pub(super) fn check_holds(&mut self, start: &Start, is_current: bool) {
-        if self.holds.is_held && is_current && start.task == MODULE && start.purpose == Purpose::Apply {
+        if self.holds.is_held && is_current && start.task == MODULE && start.kind.applies() {
             self.fail("hold", format!("attempt {} of {} applies a held task", start.attempt, start.run));
         }
     }

@@ -5,7 +5,7 @@ use quorate_core::delegation::calls::{Call, Reply};
 use quorate_core::records::{REVISION, REVISION_CONTENT};
 use quorate_core::revision::{Content, Digest, Revision, RevisionId};
 use quorate_core::task::manual::{DestroyPlan, ManualResult, ManualRun, Printed, TerraformCommand};
-use quorate_core::task::{Outcome, Purpose, Start};
+use quorate_core::task::{Outcome, RunKind, Start};
 
 use super::scenario::{LAB, MS};
 use super::world::{Life, World};
@@ -63,7 +63,7 @@ impl World {
 
     /// A process of the task begins.
     pub(super) fn check_lab(&mut self, start: &Start) {
-        if start.purpose == Purpose::Apply && self.lab.is_destroyed {
+        if start.kind.applies() && self.lab.is_destroyed {
             self.fail("destroy", format!("{} creates the destroyed resources again", start.run));
         }
     }
@@ -88,7 +88,7 @@ impl World {
 
     /// As the runner: stores the first revision or the draft of an upgrade, and ends the attempt.
     pub(super) fn end_lab(&mut self, life: Life, start: &Start, outcome: Outcome) {
-        let (from, run, is_stored) = (self.me(life), start.run, start.purpose != Purpose::Inspect);
+        let (from, run, is_stored) = (self.me(life), start.run, start.kind != RunKind::Inspect);
         let leader = self.leader_of(life, run).filter(|leader| self.leader() == Some(*leader));
         let facts = leader.and_then(|it| self.process(it).unwrap().coordinator.revision_facts(&from, run).ok());
         let Some((.., facts)) = facts.flatten().filter(|_| outcome == Outcome::Success) else {

@@ -2,7 +2,7 @@
 
 use quorate_core::access::Caller;
 use quorate_core::coordinator::{Answer, ChangeError, Request};
-use quorate_core::task::{Purpose, Start};
+use quorate_core::task::{RunKind, Start};
 
 use super::scenario::{MANUAL, MS};
 use super::world::World;
@@ -52,7 +52,7 @@ impl World {
 
     /// A leader decides to start an attempt. `is_current`: no later leader can have acknowledged anything.
     pub(super) fn check_pause(&mut self, start: &Start, is_current: bool) {
-        let only_looks = matches!(start.purpose, Purpose::Inspect | Purpose::Prepare);
+        let only_looks = matches!(start.kind, RunKind::Inspect | RunKind::Prepare);
         let is_forced = start.task == MANUAL && !start.tickets.is_empty();
         if self.operator.is_paused && is_current && !only_looks && !is_forced {
             self.fail("pause", format!("{} of {} starts during a pause", start.run, start.task));

@@ -8,7 +8,7 @@ use quorate_core::commit::ProposeError;
 use quorate_core::coordinator::Request;
 use quorate_core::records::{PAUSE, Pause, Values};
 use quorate_core::restore::{self, Selection};
-use quorate_core::task::{Purpose, RunId, Start};
+use quorate_core::task::{RunId, Start};
 use quorate_proto::message::Entry;
 use quorate_proto::{Epoch, codec};
 
@@ -142,7 +142,7 @@ impl World {
 
     /// The current leader starts an attempt.
     pub(super) fn check_restore_pause(&mut self, start: &Start) {
-        if self.restores.is_paused && start.purpose == Purpose::Apply {
+        if self.restores.is_paused && start.kind.applies() {
             self.fail("restore", format!("{} of {} starts before the operator resumes", start.run, start.task));
         }
     }

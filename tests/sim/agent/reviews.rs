@@ -6,7 +6,7 @@ use quorate_core::coordinator::{Answer, ChangeError, Request};
 use quorate_core::delegation::calls::{Call, Reply};
 use quorate_core::records::{PLAN, plans};
 use quorate_core::task::spec::Review;
-use quorate_core::task::{Outcome, Purpose, RunId, Start, Trigger};
+use quorate_core::task::{Outcome, RunId, RunKind, Start, Trigger};
 
 use super::checks::{Broken, consul_value};
 use super::scenario::{MS, REVIEWED};
@@ -88,7 +88,7 @@ impl World {
     pub(super) fn begin_reviewed(&mut self, life: Life, start: &Start) -> bool {
         if start.trigger == Trigger::DriftCheck {
             self.stats.count("drift checks");
-            if start.purpose != Purpose::Drift || start.writes_state() || !start.tickets.is_empty() {
+            if start.kind != RunKind::DriftCheck || start.writes_state() || !start.tickets.is_empty() {
                 self.fail("drift", format!("the check {} would apply, or serve a request", start.run));
             } else if self.reviews.has_plan {
                 self.fail("drift", format!("the check {} begins while a plan waits", start.run));
@@ -120,7 +120,7 @@ impl World {
     /// A process of the task has done its work: it applies its plan if that still fits, or makes a new one.
     pub(super) fn finish_reviewed(&mut self, start: &Start) -> Outcome {
         let reviews = &mut self.reviews;
-        if start.purpose == Purpose::Drift {
+        if start.kind == RunKind::DriftCheck {
             return reviews.real.map_or_else(|| Outcome::Drifted("changed".to_owned()), |_| Outcome::Success);
         }
         let wanted = (reviews.serial, consul_value(start).unwrap());
@@ -144,7 +144,7 @@ impl World {
                 let plan = PLAN.put(REVIEWED, &plans::Record { run, ..plans::sample(0) }).value.unwrap();
                 Call::KeepPlan { from, run, plan }
             }
-            Outcome::Success | Outcome::Failure(_) if start.purpose == Purpose::Apply => {
+            Outcome::Success | Outcome::Failure(_) if start.kind.applies() => {
                 self.reviews.has_plan = false;
                 self.reviews.deletions += 1;
                 Call::ForgetPlan { from, run }

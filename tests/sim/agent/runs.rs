@@ -7,7 +7,7 @@ use quorate_core::cluster::settings::Profile;
 use quorate_core::cluster::{DeathNotice, Lease};
 use quorate_core::coordinator::TrialResult;
 use quorate_core::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd};
-use quorate_core::task::{Fingerprint, Outcome, Purpose, RunId, Start};
+use quorate_core::task::{Fingerprint, Outcome, RunId, Start};
 use quorate_proto::Epoch;
 
 use super::scenario::{GUARDED, LAB, MODULE, MS, RENAMED, REVIEWED, SECOND};
@@ -82,11 +82,8 @@ impl World {
 
     /// Takes an attempt. Returns the call that enters it in the journal, unless it is not needed.
     pub(super) fn prepare(&mut self, life: Life, start: Start, is_delegated: bool) -> Option<Call> {
-        let (run, attempt, is_needed) = (
-            start.run,
-            start.attempt,
-            start.purpose != Purpose::Apply || start.unless != Some(Self::fingerprint(life, &start)),
-        );
+        let (run, attempt, is_needed) =
+            (start.run, start.attempt, !start.kind.applies() || start.unless != Some(Self::fingerprint(life, &start)));
         self.process(life)?.attempts.insert(run, Attempt { start, is_delegated, cancelled: None, found: None });
         if !is_needed {
             self.stats.count("runs not needed");
@@ -107,7 +104,7 @@ impl World {
     }
 
     fn guards_state(&self, start: &Start) -> bool {
-        self.scenario.loses_states() && start.task == MODULE && start.purpose == Purpose::Apply
+        self.scenario.loses_states() && start.task == MODULE && start.kind.applies()
     }
 
     /// Starts the process, if the attempt still has authority.
@@ -140,8 +137,7 @@ impl World {
         } else {
             self.rng.around(120 * MS)
         };
-        let apply =
-            ([MODULE, RENAMED].contains(&start.task.as_str()) && start.purpose == Purpose::Apply).then(Apply::default);
+        let apply = ([MODULE, RENAMED].contains(&start.task.as_str()) && start.kind.applies()).then(Apply::default);
         let (number, is_stubborn) = (self.number(), self.rng.percent(60));
         let deadline = start.spec.timeout.map(|timeout| self.now + Real::try_from(timeout.as_micros()).unwrap());
         let child = Child { life, start, ends_at: self.now + length, deadline, is_stubborn, kill_at: None, apply };

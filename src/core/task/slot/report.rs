@@ -1,15 +1,14 @@
 //! The report about a task.
 
-use std::time::Duration;
-
-use super::{BufferState, Moment, PendingTrigger, Run, Slot, Step};
+use super::{BufferState, Run, Slot, Step};
+use crate::hold::Hold;
 use crate::task::report::{ActiveRun, Activity, TaskReport};
 use crate::task::spec::Work;
-use crate::task::unplaced::Unplaced;
+use crate::task::{Obstacle, ObstacleKind, RunKind};
 
 impl Slot {
-    /// The report for people. `queued`: what a task that could start waits for.
-    pub(in crate::task) fn report(&self, queued: impl FnOnce(&Self) -> String, at: Option<Moment>) -> TaskReport {
+    /// The report for people.
+    pub(in crate::task) fn report(&self, holds: &[Hold]) -> TaskReport {
         let (source, providers) = match &self.definition.spec.work {
             Work::Command { argv } => (argv.join(" "), Vec::new()),
             Work::Terraform(work) => (work.module.clone(), work.providers.clone()),
@@ -19,20 +18,21 @@ impl Slot {
             enabled: self.definition.enabled,
             status: self.history.status(),
             events: self.history.events(),
-            activity: self.activity(queued, at),
+            activity: self.activity(),
+            obstacles: self.shown_obstacles(),
             source,
             providers,
             next_run: self.schedule.next,
             next_retry: self.schedule.next_retry.map(|next| next.wall),
             progress: None,
             deleted: self.definition.removed,
-            holds: self.holds.clone(),
+            holds: holds.to_vec(),
             run: self.active_run(),
             grace: self.definition.spec.grace,
             timeout: self.definition.spec.timeout,
             drift: self.history.kept().drift.clone(),
             agent: self.last_run.home.clone(),
-            unplaced: self.obstacles.unplaced.as_ref().filter(|unplaced| unplaced.is_for_good()).map(Unplaced::text),
+            unplaced: self.unplaced.as_ref().filter(|unplaced| unplaced.is_for_good()).map(ToString::to_string),
         }
     }
 
@@ -47,39 +47,48 @@ impl Slot {
         })
     }
 
-    pub(in crate::task) fn activity(&self, queued: impl FnOnce(&Self) -> String, at: Option<Moment>) -> Activity {
-        let parked = self.obstacles.parked.filter(|_| !self.is_requested());
-        let is_tried = self.trial.is_some() || self.run.is_some() && self.shown_run().is_none();
-        match (&self.run, &self.obstacles.hold, &self.pending) {
-            (.., None) if is_tried => Activity::Idle,
-            _ if is_tried => Activity::Held { why: "it is being inspected".to_owned(), until: None },
-            (Some(Run { step: Step::Started, began, .. }), ..) => Activity::Running(*began),
-            _ if let Some(why) = &self.obstacles.blocked => Activity::Held { why: why.clone(), until: None },
-            _ if let Some(hold) = self.held() => {
-                Activity::Held { why: format!("held ({}) until: {}", hold.reason.as_str(), hold.command), until: None }
+    /// What the gate has found and no request has waived, and how far the next run has come.
+    pub(in crate::task) fn shown_obstacles(&self) -> Vec<Obstacle> {
+        self.obstacles.iter().filter(|it| !self.waives(it.kind)).cloned().chain(self.progress()).collect()
+    }
+
+    pub(in crate::task) fn progress(&self) -> Option<Obstacle> {
+        use ObstacleKind::{BufferPeriod, NoExecutor, Queued, Retry, Running};
+        Some(match (&self.run, self.pending.as_ref().map(|pending| pending.buffer_state)) {
+            _ if let Some(why) = &self.unplaced => {
+                if why.is_for_good() { NoExecutor } else { Queued }.by_itself(why.to_string())
             }
-            _ if let (Some(why), true) = (&self.obstacles.too_old, self.definition.enabled) => {
-                Activity::Held { why: why.to_string(), until: None }
+            (Some(run), _) if !run.kind.is_shown() => Running.by_itself("an inspection of the task is running"),
+            (Some(Run { step: Step::Started, .. }), _) => Running.by_itself("the task is running"),
+            (Some(Run { step: Step::Pausing(until), .. }), _) => {
+                Retry.until(until.wall, "an attempt has failed, and a retry follows")
             }
-            (_, None, _) if let Some(until) = parked => Activity::Held {
-                why: format!("parked: its last {} runs failed", self.history.failures()),
-                until: Some(until.wall),
-            },
-            (_, Some(hold), Some(_)) => Activity::Held {
-                why: hold.text.clone(),
-                until: at
-                    .filter(|_| hold.until != Duration::MAX)
-                    .map(|at| at.plus(hold.until.saturating_sub(at.mono)).wall),
-            },
-            (Some(Run { step: Step::Pausing(until), .. }), ..) => Activity::Retrying(until.wall),
-            (Some(Run { step: Step::Due(_), .. }), ..)
-            | (None, None, Some(PendingTrigger { buffer_state: BufferState::Due(_), .. })) => {
-                Activity::Waiting(queued(self))
+            (None, Some(BufferState::Buffering { ends, .. })) => {
+                BufferPeriod.until(ends.wall, "the task gathers changes in its buffer period")
             }
-            (None, None, Some(PendingTrigger { buffer_state: BufferState::Buffering { ends, .. }, .. })) => {
-                Activity::Buffering(ends.wall)
-            }
-            (None, _, None) => Activity::Idle,
+            _ => return self.ready().map(|_| Queued.by_itself("the task waits for another run to end")),
+        })
+    }
+
+    pub(in crate::task) fn activity(&self) -> Activity {
+        if let Some(run) = self.shown_run().filter(|_| self.is_started()) {
+            return Activity::Running(run.began);
+        }
+        let has_work = self.pending.is_some() || self.own_run().is_some();
+        // These are shown also while nothing is due.
+        let is_standing = |kind| match kind {
+            ObstacleKind::Unreadable | ObstacleKind::Held | ObstacleKind::Parked => true,
+            kind => kind == ObstacleKind::ClusterVersion && self.definition.enabled,
+        };
+        let stopped =
+            self.stopped_by(RunKind::Apply).find(|it| self.due().is_some() && has_work || is_standing(it.kind));
+        let Some(obstacle) = stopped.cloned().or_else(|| self.progress().filter(|_| has_work)) else {
+            return Activity::Idle;
+        };
+        match (obstacle.kind, obstacle.until()) {
+            (ObstacleKind::Retry, Some(until)) => Activity::Retrying(until),
+            (ObstacleKind::BufferPeriod, Some(until)) => Activity::Buffering(until),
+            (_, until) => Activity::Waiting { why: obstacle.to_string(), until },
         }
     }
 }

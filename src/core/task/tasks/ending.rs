@@ -10,11 +10,12 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::outbox::Outbox;
+use crate::hold::Hold;
 use crate::task::history::Basis;
 use crate::task::report::CutShort;
 use crate::task::slot::{Approval, Former, Moment, Run, Slot, Step};
 use crate::task::spec::{Buffer, Retry};
-use crate::task::{Assigner, Level, Outcome, Output, Purpose, RunId, Trigger};
+use crate::task::{Assigner, Level, Outcome, Output, RunId, RunKind, Trigger};
 
 /// Pause before an interrupted run starts again under the same lease, so that the cause has time to disappear.
 const INTERRUPTED_PAUSE: Duration = Duration::from_secs(1);
@@ -22,6 +23,7 @@ const INTERRUPTED_PAUSE: Duration = Duration::from_secs(1);
 /// The current run of a slot, whose attempt has ended.
 pub(super) struct Ending<'a> {
     pub(super) slot: &'a mut Slot,
+    pub(super) holds: &'a [Hold],
     pub(super) run: RunId,
     pub(super) at: Moment,
     pub(super) lease: Option<Epoch>,
@@ -140,7 +142,7 @@ impl Ending<'_> {
         let (slot, at) = (&mut *self.slot, self.at);
         let (retry, is_wanted) = (slot.definition.spec.retry, slot.definition.is_wanted());
         // Another attempt would not know what this one has made.
-        let is_behind = slot.holds.iter().any(|hold| hold.blocks || hold.run == Some(self.run));
+        let is_behind = self.holds.iter().any(|hold| hold.blocks || hold.run == Some(self.run));
         let Some(here) = &mut slot.run else { return };
         here.causes.push(cause.to_owned());
         if here.approval == Approval::Used {
@@ -213,18 +215,18 @@ impl Ending<'_> {
     /// events of their task.
     fn tried(&mut self, outcome: Outcome) {
         let (slot, at) = (&mut *self.slot, self.at);
-        let purpose = slot.run.as_ref().map(|run| run.purpose);
-        let applied = purpose == Some(Purpose::Apply);
+        let kind = slot.run.as_ref().map(|run| run.kind);
+        let applied = kind == Some(RunKind::FirstApply);
         let (error, cut_short) = ending(&outcome);
         match &outcome {
-            _ if purpose == Some(Purpose::Terraform) => {
+            _ if kind == Some(RunKind::Terraform) => {
                 let event = slot.run.take().map(|run| run.event(error, cut_short, at.wall));
                 if let Some(event) = event {
                     self.outbox.push(Output::TerraformEnded(slot.name().clone(), event));
                 }
             }
             Outcome::Unchanged => slot.run = None,
-            _ if let (Some(Purpose::Destroy), Some(run)) = (purpose, &mut slot.run) => {
+            _ if let (Some(RunKind::Destroy), Some(run)) = (kind, &mut slot.run) => {
                 // The resources match no inputs any more, so no later run is skipped.
                 (run.attempt.basis, slot.inputs.stale) = (Basis::default(), true);
                 run.causes.extend(error.clone());

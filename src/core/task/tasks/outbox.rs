@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use crate::task::slot::Slot;
-use crate::task::{Level, Log, Outcome, Output, RunId, TaskName};
+use crate::task::{Level, Log, ObstacleKind, Outcome, Output, RunId, TaskName};
 
 /// The outputs, oldest first.
 #[derive(Debug, Default)]
@@ -29,6 +29,19 @@ impl Outbox {
         // Each event is one line, also if the output of a failed program has several.
         let text = if text.contains('\n') { text.split_whitespace().collect::<Vec<_>>().join(" ") } else { text };
         self.push(Output::Log(Log { level, task: task.clone(), run, text }));
+    }
+
+    /// Logs that a due task is stuck, or is so no longer. Returns whether that is new.
+    pub(super) fn log_obstacle(&mut self, slot: &mut Slot) -> bool {
+        let stuck = slot.stuck_at().filter(|it| !it.is_chosen()).cloned();
+        let stuck = stuck.or_else(|| slot.progress().filter(|it| it.kind == ObstacleKind::NoExecutor));
+        let (level, text) = match (std::mem::replace(&mut slot.logged, stuck), &slot.logged) {
+            (before, Some(now)) if before.as_ref() != Some(now) => (Level::Warn, format!("does not run, {now}")),
+            (Some(before), None) => (Level::Info, format!("waits no longer: {}", before.kind.name())),
+            _ => return false,
+        };
+        self.log(level, slot.name(), None, text);
+        true
     }
 
     /// Ends a trial run that has not started.

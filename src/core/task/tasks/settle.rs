@@ -10,28 +10,27 @@ use rand::rngs::StdRng;
 
 use super::slots::SlotId;
 use super::{CLOCK_CHECK_INTERVAL, Tasks};
-use crate::cluster::Feature;
+use crate::cluster::{Feature, Now};
 use crate::task::history::Basis;
 use crate::task::input_changes::RunInputs;
-use crate::task::slot::{Attempt, CLOCK_STEP_MAX, Moment, PendingTrigger, Run, RunRequest, Slot, Step, Trial};
-use crate::task::unplaced::Unplaced;
-use crate::task::{Level, Outcome, Output, Purpose, RunId, Start, Trigger};
+use crate::task::slot::{Attempt, CLOCK_STEP_MAX, Moment, PendingTrigger, Run, RunRequest, Step, Trial};
+use crate::task::{Level, ObstacleKind, Outcome, Output, RunId, Start, Trigger};
 
 impl Tasks {
     /// The work after each input. `changed`: the input has changed a report.
     pub(super) fn settle(&mut self, mut changed: bool, at: Moment) {
-        changed |= self.note_holds();
+        changed |= std::mem::take(&mut self.is_unsettled);
         changed |= self.pass_time(at);
         let mut concerned = self.slots.take_touched();
-        if self.lease.is_some() {
-            for &id in &concerned {
-                changed |= self.note_obstacles(id);
-                changed |= self.end_guarded_run(id, at);
-            }
+        for &id in &concerned {
+            changed |= self.note_obstacles(id, at);
+            changed |= self.end_guarded_run(id, at);
         }
-        if self.lease.is_some() && !self.stopping {
+        if self.lease.is_some() {
             while let Some((id, place)) = self.next_to_start(at) {
-                if !self.stays_cancelled(id) {
+                // An earlier start of this round may be in its way.
+                self.note_obstacles(id, at);
+                if self.slots[id].ready().is_some() && !self.stays_cancelled(id) {
                     self.start(id, place, at);
                 }
                 self.slots.reindex(id);
@@ -49,23 +48,19 @@ impl Tasks {
         }
     }
 
-    /// Gives each touched task its holds, and fails the trial runs that would apply in spite of one. Returns whether
-    /// anything has changed.
-    pub(super) fn note_holds(&mut self) -> bool {
-        let mut changed = false;
-        for id in self.slots.touched() {
-            let held = self.held(self.slots[id].name());
-            let slot = &mut self.slots[id];
-            let holds = self.holds.get(slot.name()).map_or(&[][..], Vec::as_slice);
-            if slot.holds != holds {
-                slot.holds = holds.to_vec();
-                changed = true;
-            }
-            if let Some(why) = held.filter(|_| slot.trial.as_ref().is_some_and(|it| it.purpose == Purpose::Apply)) {
-                self.outbox.drop_trial(slot, Outcome::Failure(why));
-            }
+    /// A fact about this task has changed, without a time. [`Self::settle_changes`] or the next input acts on it.
+    pub(super) fn unsettle(&mut self, task: &str) {
+        if let Some(id) = self.slots.named(task) {
+            self.slots.touch(id);
+            self.is_unsettled = true;
         }
-        changed
+    }
+
+    /// Acts on the calls that had no time. Call it before [`Self::poll_output`].
+    pub fn settle_changes(&mut self, now: Now, wall: DateTime<Local>) {
+        if self.is_unsettled {
+            self.settle(true, Moment { mono: now.mono, wall });
+        }
     }
 
     /// Handles the timers and ticks up to this time, and starts nothing. Returns whether anything changed.
@@ -143,52 +138,17 @@ impl Tasks {
         slot.pending.take_if(|pending| is_served && pending.trigger == Trigger::TakeOver).is_some()
     }
 
-    /// Notes what keeps a task from starting: the pause, the cluster version, missing inputs, or its guards. Returns
-    /// whether that has changed for people.
-    fn note_obstacles(&mut self, id: SlotId) -> bool {
-        let too_old = self.check_version(&self.slots[id].definition.spec).err();
-        self.slots.review(id, |slot| {
-            let mut changed = false;
-            let mut log = |slot: &Slot, obstacle: Option<String>, otherwise: &str| {
-                let (level, text) =
-                    obstacle.map_or_else(|| (Level::Info, otherwise.to_owned()), |text| (Level::Warn, text));
-                self.outbox.log(level, slot.name(), None, text);
-                changed = true;
-            };
-            if too_old != slot.obstacles.too_old {
-                log(
-                    slot,
-                    too_old.as_ref().map(|why| format!("waits: {why}")),
-                    "the cluster version allows its runs now",
-                );
-                slot.obstacles.too_old = too_old;
-            }
-            slot.obstacles.is_paused = self.is_paused;
-            slot.obstacles.lacks_inputs = self.sources.lacks(slot).is_some();
-            let could_start = slot.ready().is_some() && !slot.obstacles.lacks_inputs;
-            let guard = if could_start { self.sources.guarded(slot) } else { None };
-            if guard != slot.obstacles.guard {
-                log(
-                    slot,
-                    guard.as_ref().map(|why| format!("does not run, {why}")),
-                    "its guard no longer prevents a run",
-                );
-                slot.obstacles.guard = guard;
-            }
-            changed
-        })
-    }
-
     /// Ends a run whose next attempt a guard prevents. Returns whether there was one.
     fn end_guarded_run(&mut self, id: SlotId, at: Moment) -> bool {
         let slot = &self.slots[id];
-        let is_guarded = |_: &&Run| slot.obstacles.guard.is_some() && !slot.is_started();
+        let is_guarded = |_: &&Run| slot.stuck_at().is_some_and(|it| it.kind == ObstacleKind::Guard);
         let Some((run, trigger)) = slot.own_run().filter(is_guarded).map(|run| (run.id, run.trigger)) else {
             return false;
         };
         self.ending(id, run, at).give_up();
         // The task still owes that attempt.
         self.slots[id].ask(trigger, None, at);
+        self.note_obstacles(id, at);
         true
     }
 
@@ -207,9 +167,9 @@ impl Tasks {
             last = Some(turn);
             let slot = &self.slots[turn.id];
             let found = assigner.find(slot.name(), &slot.definition.spec.run.run_on, at.mono);
-            let unplaced = found.clone().err().map(|why| Unplaced::after(slot.obstacles.unplaced.as_ref(), why));
-            if unplaced != slot.obstacles.unplaced {
-                self.slots[turn.id].obstacles.unplaced = unplaced;
+            let unplaced = found.clone().err();
+            if unplaced != slot.unplaced {
+                self.slots[turn.id].unplaced = unplaced;
                 self.slots.reindex(turn.id);
             }
             if let Ok(place) = found {
@@ -222,11 +182,10 @@ impl Tasks {
 
     /// A trial run that needs no executor and can start. Its caller waits, so it does not count against `max_parallel`.
     fn next_local_trial(&self) -> Option<SlotId> {
-        let is_local = |trial: &Trial| trial.purpose != Purpose::Apply || self.assigner.is_none() || self.only_trials;
-        let can_start = |slot: &Slot| slot.ready().is_some() && !slot.obstacles.lacks_inputs;
+        let is_local = |trial: &Trial| !trial.kind.applies() || self.assigner.is_none() || self.only_trials;
         self.slots
             .tried()
-            .find(|id| self.slots[*id].trial.as_ref().is_some_and(is_local) && can_start(&self.slots[*id]))
+            .find(|id| self.slots[*id].trial.as_ref().is_some_and(is_local) && self.slots[*id].ready().is_some())
     }
 
     /// Whether a task that could start stays cancelled: its only trigger is the take-over, and nothing has triggered it
@@ -255,7 +214,7 @@ impl Tasks {
         let mut trial = slot.trial.take();
         let manual = trial.as_mut().and_then(|trial| trial.manual.take());
         // Each attempt has the newest inputs, so it serves all triggers so far, unless it only looks for a caller.
-        let serves = trial.as_ref().is_none_or(|trial| trial.purpose == Purpose::Apply);
+        let serves = trial.as_ref().is_none_or(|trial| trial.kind.applies());
         let pending = slot.pending.take_if(|_| serves);
         slot.last_run.adopted_inputs = None;
         let asked = pending.as_ref().map(PendingTrigger::times);
@@ -265,8 +224,7 @@ impl Tasks {
         let began = slot.schedule.last_tick.filter(|tick| trigger == Trigger::Schedule && *tick > at.wall);
         let run = slot.run.get_or_insert_with(|| match trial {
             Some(trial) => Run {
-                purpose: trial.purpose,
-                is_trial: true,
+                kind: trial.kind,
                 request: RunRequest { tickets: Vec::new(), asked_by: trial.by },
                 ..Run::new(trial.id, trial.trigger, epoch, at.wall)
             },
@@ -277,12 +235,12 @@ impl Tasks {
         let instances = compares.then(|| self.sources.instances(&slot.definition.spec));
         let basis = Basis { fingerprint: None, instances, run_inputs: None };
         run.attempt = Attempt { number: run.attempt.number, basis, ..Attempt::default() };
-        if !run.is_trial {
+        if !run.kind.is_trial() {
             run.request.tickets.append(&mut slot.requests.tickets);
             run.request.asked_by = slot.requests.asked_by.take().or(run.request.asked_by.take());
         }
-        let purpose = run.purpose;
-        if purpose == Purpose::Apply {
+        let kind = run.kind;
+        if kind.applies() {
             slot.inputs.stale = false;
         }
         (slot.schedule.next_check, slot.schedule.next_retry) = (None, None);
@@ -299,7 +257,7 @@ impl Tasks {
         let task = slot.name().clone();
         let inputs = self.inputs_for(&spec);
         let executor = self.assign(id, run, place);
-        if purpose == Purpose::Apply {
+        if kind.applies() {
             self.note_inputs(id, attempt == 0, RunInputs { spec: spec.clone(), inputs: inputs.clone() });
         }
         let start = Start {
@@ -307,7 +265,7 @@ impl Tasks {
             run,
             epoch,
             trigger,
-            purpose,
+            kind,
             manual,
             tick: None,
             attempt,
@@ -338,14 +296,16 @@ impl Tasks {
         }
     }
 
-    /// Fails the trial runs that might wait for ever: for an answer of Consul, or for an executor.
-    pub(super) fn fail_stuck_trials(&mut self) {
+    /// Fails the trial runs that might wait for ever: for a person, a failing source or an executor.
+    fn fail_stuck_trials(&mut self) {
         for id in self.slots.tried().filter(|id| self.slots[*id].trial.is_some()).collect::<Vec<_>>() {
             let slot = &self.slots[id];
-            let unplaced = slot.obstacles.unplaced.as_ref().filter(|unplaced| unplaced.is_for_good());
-            let unplaced = unplaced.map(|it| format!("no member takes the run: {}", it.why));
-            if let Some(why) = self.sources.fault(slot).or(unplaced) {
-                self.outbox.drop_trial(&mut self.slots[id], Outcome::Failure(why));
+            let unplaced = slot.unplaced.as_ref().filter(|unplaced| unplaced.is_for_good());
+            let unplaced = unplaced.map(|why| format!("no member takes the run: {why}"));
+            let refused = slot.stuck_at().map(|it| Outcome::Cancelled(format!("the run has not begun: {it}")));
+            if let Some(outcome) = refused.or(self.sources.fault(slot).or(unplaced).map(Outcome::Failure)) {
+                self.outbox.drop_trial(&mut self.slots[id], outcome);
+                self.is_unsettled = true;
             }
         }
     }
@@ -356,15 +316,10 @@ impl Tasks {
         // An older member refuses a run with a trigger that it does not know.
         let may_retry = self.assigner.is_none() || self.version.allows(Feature::RetryLater);
         self.slots.review(id, |slot| {
-            let mut changed = false;
-            if leads
-                && !self.stopping
-                && let Some(why) = slot.newly_unplaced()
-            {
-                let level = if why.is_for_good() { Level::Warn } else { Level::Info };
-                self.outbox.log(level, slot.name(), None, why.to_string());
-                changed = true;
+            if slot.ready().is_none() {
+                slot.unplaced = None;
             }
+            let mut changed = self.outbox.log_obstacle(slot);
             if leads && !self.only_trials {
                 let before = slot.schedule.next;
                 changed |= slot.update_retry(may_retry, at);

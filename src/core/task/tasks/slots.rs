@@ -12,8 +12,7 @@ use chrono::{DateTime, Local};
 
 use crate::task::report::{RunEvent, TaskReport};
 use crate::task::slot::{Moment, Slot};
-use crate::task::unplaced::Unplaced;
-use crate::task::{Query, RunId, TaskName};
+use crate::task::{NoExecutor, Query, RunId, TaskName};
 
 /// The place of a slot: in the order of the configuration, with removed tasks last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -254,15 +253,14 @@ struct Keys {
 impl Keys {
     fn of(id: SlotId, slot: &Slot) -> Self {
         let is_whole = !slot.history.newest().is_some_and(RunEvent::is_interrupted);
-        let ready = slot.ready().filter(|_| slot.obstacles.guard.is_none() && !slot.obstacles.lacks_inputs);
         Self {
             run: slot.run.as_ref().map(|run| run.id),
             is_started: slot.is_started(),
             is_tried: slot.trial_run().is_some(),
             timer: slot.deadlines().min(),
-            tick: slot.schedule.next,
-            turn: ready.map(|since| Turn { is_whole, since, id }),
-            waits_for_capacity: slot.obstacles.unplaced.as_ref().is_some_and(Unplaced::waits_for_capacity),
+            tick: slot.schedule.next.into_iter().chain(slot.obstacle_ends).min(),
+            turn: slot.ready().map(|since| Turn { is_whole, since, id }),
+            waits_for_capacity: matches!(slot.unplaced, Some(NoExecutor::Full(_))),
         }
     }
 }

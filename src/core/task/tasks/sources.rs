@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::task::consul_data::Instance;
 use crate::task::slot::Slot;
 use crate::task::spec::{Buffer, Condition, Guards};
-use crate::task::{Accepted, Data, Fingerprint, Inputs, Query, TaskName, TaskSpec, Trigger};
+use crate::task::{Accepted, Data, Fingerprint, Inputs, Obstacle, ObstacleKind, Query, TaskName, TaskSpec, Trigger};
 
 /// A new service appears in two answers on two connections: in that of the catalog and in that about its instances. The
 /// run that the first answer triggers should have the second one too. CTS sleeps a second before each answer of the
@@ -39,16 +39,25 @@ impl Sources {
         Inputs { members: self.members.clone().filter(|_| spec.takes_members()), data: data.collect() }
     }
 
-    /// The missing inputs of a task, as text.
-    pub(super) fn lacks(&self, slot: &Slot) -> Option<String> {
+    /// The first input that a task still needs.
+    pub(super) fn lacks(&self, slot: &Slot) -> Option<Obstacle> {
         if slot.definition.takes_members() && self.members.is_none() {
-            return Some("for the first view of the members".to_owned());
+            return Some(ObstacleKind::NoInputs.by_itself("the task waits for the first view of the members"));
         }
         let query = slot.inputs.queries.iter().find(|query| !self.data.contains_key(query))?;
-        Some(match self.faults.get(query) {
-            Some(why) => format!("for Consul's first answer about {query}: {why}"),
-            None => format!("for Consul's first answer about {query}"),
-        })
+        let why = self.faults.get(query).map(|why| format!(": {why}")).unwrap_or_default();
+        Some(
+            ObstacleKind::NoInputs
+                .by_itself(format!("the task waits for the first answer of {} about {query}{why}", "Consul")),
+        )
+    }
+
+    /// The first query of a task that fails at the moment.
+    pub(super) fn failing(&self, slot: &Slot) -> Option<Obstacle> {
+        let (query, why) = slot.inputs.queries.iter().find_map(|query| self.faults.get_key_value(query))?;
+        Some(
+            ObstacleKind::SourceFailing.by_itself(format!("{} gives no current answer about {query}: {why}", "Consul")),
+        )
     }
 
     /// Why an answer that a task lacks may never come.
@@ -60,7 +69,7 @@ impl Sources {
     }
 
     /// Why the guards of a task prevent its start. They do not, if an operator has overruled them.
-    pub(super) fn guarded(&self, slot: &Slot) -> Option<String> {
+    pub(super) fn guarded(&self, slot: &Slot) -> Option<Obstacle> {
         match slot.accepted() {
             Accepted::Nothing => self.refusal(slot),
             Accepted::Instances(left) => self.refusal(slot).filter(|_| self.has_lost_more(&slot.definition.spec, left)),
@@ -77,30 +86,22 @@ impl Sources {
     }
 
     /// Why the guards of a task refuse its present inputs. They cannot say while one is missing.
-    pub(super) fn refusal(&self, slot: &Slot) -> Option<String> {
+    pub(super) fn refusal(&self, slot: &Slot) -> Option<Obstacle> {
         let Guards { min_instances, max_change_percent } = slot.definition.spec.guards;
         if min_instances.is_none() && max_change_percent.is_none() || self.lacks(slot).is_some() {
             return None;
         }
         let now = self.instances(&slot.definition.spec);
-        if let Some(min) = min_instances
-            && now.len() < usize::try_from(min).unwrap_or(usize::MAX)
+        let text = if let Some(min) =
+            min_instances.filter(|min| now.len() < usize::try_from(*min).unwrap_or(usize::MAX))
         {
-            return Some(format!(
-                "guard: only {} instances are there and min_instances is {min}; it runs when there are more, or by `quorate task run {}`",
-                now.len(),
-                slot.name()
-            ));
-        }
-        let (percent, applied) = (max_change_percent?, self.baselines.get(slot.name()).or(slot.history.applied())?);
-        too_many_gone(applied, &now, percent).map(|gone| {
-            format!(
-                "guard: {gone} of the {} instances that were applied last are gone and max_change_percent is {percent}; it runs \
-                 when they are back, or by `quorate task run {}`",
-                applied.len(),
-                slot.name()
-            )
-        })
+            format!("only {} instances are there and min_instances is {min}", now.len())
+        } else {
+            let (percent, applied) = (max_change_percent?, self.baselines.get(slot.name()).or(slot.history.applied())?);
+            let (gone, all) = (too_many_gone(applied, &now, percent)?, applied.len());
+            format!("{gone} of the {all} instances that were applied last are gone and max_change_percent is {percent}")
+        };
+        Some(ObstacleKind::Guard.by_person(format!("quorate task run {}", slot.name()), text))
     }
 
     /// A hash of what its condition sees. Other inputs trigger nothing, so they do not count.

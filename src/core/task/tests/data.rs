@@ -27,7 +27,7 @@ pub(super) fn instances(ids: &[&str]) -> Data {
 }
 
 impl World {
-    fn data(&mut self, query: &Query, data: Data) {
+    pub(super) fn data(&mut self, query: &Query, data: Data) {
         self.tasks.handle_data(query, &Arc::new(data), self.now(), self.wall);
         self.drain();
     }
@@ -40,7 +40,7 @@ impl World {
     }
 
     /// Ends the current run with success.
-    fn succeed(&mut self) -> Start {
+    pub(super) fn succeed(&mut self) -> Start {
         let start = self.started();
         self.finish(&start, Outcome::Success);
         start
@@ -53,8 +53,8 @@ fn a_take_over_waits_for_the_first_answer_of_every_query() {
     world.lead(1);
     world.data(&service("web"), instances(&["w1"]));
     assert!(world.starts.is_empty(), "db is not known yet");
-    let Activity::Waiting(why) = world.report("a").activity else { panic!("it waits") };
-    assert_eq!(why, "for Consul's first answer about service \"db\"");
+    let Activity::Waiting { why, .. } = world.report("a").activity else { panic!("it waits") };
+    assert_eq!(why, "no-inputs: the task waits for the first answer of Consul about service \"db\"");
     world.data(&service("db"), instances(&[]));
     let start = world.succeed();
     assert_eq!((start.trigger, start.inputs.data.len()), (Trigger::TakeOver, 2));
@@ -75,11 +75,12 @@ fn a_failing_query_is_not_shown_for_another_one_of_the_same_service() {
     let mut world = World::new(vec![on("a", &filtered), on("b", &team)]);
     world.lead(1);
     world.tasks.handle_faults(BTreeMap::from([(Query::Service(filtered), "Selector is not valid".to_owned())]));
+    world.drain();
     let waits = |world: &World, name: &str| {
-        let Activity::Waiting(why) = world.report(name).activity else { panic!("{name} waits") };
+        let Activity::Waiting { why, .. } = world.report(name).activity else { panic!("{name} waits") };
         why
     };
-    let first = "for Consul's first answer about service \"web\"";
+    let first = "no-inputs: the task waits for the first answer of Consul about service \"web\"";
     assert_eq!(waits(&world, "a"), format!("{first} with filter `wrong`: Selector is not valid"));
     assert_eq!(waits(&world, "b"), format!("{first} in namespace \"team\""));
 }
@@ -234,7 +235,7 @@ fn too_few_instances_are_not_acted_on() {
     world.succeed();
     world.data(&service("web"), instances(&["w1"]));
     assert!(world.starts.is_empty());
-    let Activity::Waiting(why) = world.report("a").activity else { panic!("it is held") };
+    let Activity::Waiting { why, .. } = world.report("a").activity else { panic!("it is held") };
     assert!(why.starts_with("guard: only 1 instances are there and min_instances is 2"), "{why}");
     world.data(&service("web"), instances(&["w1", "w4"]));
     world.succeed();
@@ -309,7 +310,7 @@ fn a_request_does_not_overrule_a_guard_for_a_later_loss() {
     world.data(&service("web"), instances(&["w1"]));
     world.fail(&first, "no");
     world.pass(60.0);
-    assert!(world.starts.is_empty() && world.tasks.guard("a").is_some());
+    assert!(world.starts.is_empty() && world.tasks.stuck_at("a").is_some());
     assert_eq!(world.tasks.accepted("a"), Some(&Accepted::Nothing));
     assert_eq!((world.tasks.has_run("a"), world.events("a")[0].is_failure(), world.served.len()), (false, true, 1));
     world.request("a").unwrap();
@@ -446,7 +447,7 @@ fn a_task_that_keeps_failing_is_parked_for_longer_each_time() {
     fail(&mut world, "1");
     fail(&mut world, "2");
     assert!(world.starts.is_empty(), "parked");
-    assert!(matches!(world.report("a").activity, Activity::Held { until: Some(_), .. }));
+    assert!(matches!(world.report("a").activity, Activity::Waiting { until: Some(_), .. }));
     world.pass(59.0);
     assert!(world.starts.is_empty());
     world.pass(1.0);

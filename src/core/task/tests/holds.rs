@@ -24,7 +24,9 @@ fn no_retry_follows_an_apply_whose_state_was_not_stored() {
     world.members(&["a", "b"]);
     world.pass(7200.0);
     assert!(world.starts.is_empty() && !world.events("net")[0].success);
-    assert!(matches!(world.activity("net"), Activity::Held { why, .. } if why.contains("quorate state dismiss net")));
+    assert!(
+        matches!(world.activity("net"), Activity::Waiting { why, .. } if why.contains("quorate state dismiss net"))
+    );
     world.hold("net", Vec::new());
     assert_eq!(world.take_starts(), ["net members 0"], "the trigger was kept");
 }
@@ -59,9 +61,9 @@ fn a_held_task_can_be_inspected_but_not_applied_on_trial() {
     let spec = module(command("net"));
     let mut world = World::calm(vec![spec.clone()]);
     world.hold("net", vec![unsaved()]);
-    for (purpose, starts) in [(Purpose::Apply, 0), (Purpose::Inspect, 1)] {
-        world.tasks.begin_trial(spec.clone(), purpose, None, world.now(), world.wall).unwrap();
+    for (kind, starts) in [(RunKind::FirstApply, 0), (RunKind::Inspect, 1)] {
+        world.tasks.begin_trial(spec.clone(), kind, None, world.now(), world.wall).unwrap();
         world.drain();
-        assert_eq!(world.starts.len(), starts, "{purpose:?}");
+        assert_eq!(world.starts.len(), starts, "{kind:?}");
     }
 }

@@ -53,8 +53,9 @@ fn apply(world: &mut World, (input, a, b): (u8, usize, usize), epoch: u64) {
         10 | 11 => drop(tasks.trigger(&task, now, wall)),
         12 => drop(tasks.set_enabled(&task, !b.is_multiple_of(4), now, wall)),
         13 => drop(tasks.cancel(&task, "me", now, wall)),
-        14 => tasks.set_paused(b.is_multiple_of(4), now, wall),
-        15 => tasks.block(&task, b.is_multiple_of(4).then(why)),
+        14 => tasks.set_pause(b.is_multiple_of(4).then(pause), now, wall),
+        15 if b.is_multiple_of(4) => tasks.place_obstacle(&task, ObstacleKind::RenameCheck.by_itself(why())),
+        15 => tasks.lift_obstacle(&task, ObstacleKind::RenameCheck),
         16 => {
             let hold = b.is_multiple_of(3).then(|| Hold::new(&task, Reason::Renamed, why()));
             tasks.set_holds(&task, hold.into_iter().collect(), now, wall);
@@ -64,7 +65,7 @@ fn apply(world: &mut World, (input, a, b): (u8, usize, usize), epoch: u64) {
             specs.rotate_left(b % 3);
             tasks.replace(specs, now, wall);
         }
-        19 => drop(tasks.begin_trial(spec, if yes { Purpose::Apply } else { Purpose::Inspect }, None, now, wall)),
+        19 => drop(tasks.begin_trial(spec, if yes { RunKind::FirstApply } else { RunKind::Inspect }, None, now, wall)),
         20 if yes => tasks.confirm(&task, now, wall),
         20 => drop(tasks.cancel_trial(&task, "me")),
         21 => tasks.handle_executors(yes.then(|| (other, executor())).into_iter().collect(), now, wall),

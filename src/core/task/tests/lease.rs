@@ -34,7 +34,7 @@ fn at_most_max_parallel_run_and_the_rest_follow_in_order() {
     world.lead(1);
     let first = world.starts[0].clone();
     assert_eq!(world.take_starts(), ["a take-over 0", "b take-over 0"]);
-    assert!(matches!(world.activity("c"), Activity::Waiting(text) if text.contains("another run")));
+    assert!(matches!(world.activity("c"), Activity::Waiting { why: text, .. } if text.contains("another run")));
     // A later request for `a` does not overtake `c`.
     world.pass(1.0);
     world.request("a").unwrap();
@@ -49,7 +49,9 @@ fn an_unfinished_run_holds_back_its_task_alone_until_its_time() {
     let unfinished = |task: &str| Unfinished { task: task.into(), until, text: "run of cts-01".to_owned() };
     world.lead_after(2, vec![unfinished("a"), unfinished("gone")]);
     assert_eq!(world.take_starts(), ["b take-over 0"]);
-    assert!(matches!(world.activity("a"), Activity::Held { why, until: Some(_) } if why == "run of cts-01"));
+    assert!(
+        matches!(world.activity("a"), Activity::Waiting { why, until: Some(_) } if why == "former-run: run of cts-01")
+    );
     assert!(world.logged("is not configured"));
     world.pass(29.9);
     assert_eq!(world.take_starts(), [""; 0]);
@@ -206,7 +208,7 @@ fn a_task_that_is_disabled_between_two_attempts_has_failed() {
     let mut world = World::new(vec![command("a")]);
     world.lead(1);
     let start = world.started();
-    let refusal = world.tasks.begin_trial(command("a"), Purpose::Inspect, None, world.now(), world.wall).unwrap_err();
+    let refusal = world.tasks.begin_trial(command("a"), RunKind::Inspect, None, world.now(), world.wall).unwrap_err();
     assert_eq!(refusal.to_string(), "task 'a' is active and cannot be updated at this time");
     world.fail(&start, "no");
     world.enable("a", false).unwrap();

@@ -11,8 +11,8 @@ fn manual(world: &mut World, run: ManualRun) -> Start {
     world.started()
 }
 
-fn try_out(world: &mut World, spec: TaskSpec, purpose: Purpose) -> Start {
-    world.tasks.begin_trial(spec, purpose, None, world.now(), world.wall).unwrap();
+fn try_out(world: &mut World, spec: TaskSpec, kind: RunKind) -> Start {
+    world.tasks.begin_trial(spec, kind, None, world.now(), world.wall).unwrap();
     world.drain();
     world.started()
 }
@@ -20,7 +20,7 @@ fn try_out(world: &mut World, spec: TaskSpec, purpose: Purpose) -> Start {
 #[test]
 fn a_provisional_task_is_hidden_and_keeps_its_first_run_and_its_triggers() {
     let mut world = World::calm(Vec::new());
-    let first = try_out(&mut world, on_members("new", None), Purpose::Apply);
+    let first = try_out(&mut world, on_members("new", None), RunKind::FirstApply);
     world.members(&["a", "b"]);
     world.finish(&first, Outcome::Success);
     assert_eq!((world.take_starts(), world.tasks.reports().len()), (vec![], 0));
@@ -33,7 +33,7 @@ fn a_provisional_task_is_hidden_and_keeps_its_first_run_and_its_triggers() {
 #[test]
 fn an_inspection_is_no_event_has_no_retry_and_serves_no_trigger() {
     let mut world = World::calm(vec![on_members("a", None)]);
-    let inspection = try_out(&mut world, on_members("a", None), Purpose::Inspect);
+    let inspection = try_out(&mut world, on_members("a", None), RunKind::Inspect);
     world.members(&["a", "b"]);
     assert_eq!((world.take_starts(), world.report("a").run), (vec![], None));
     world.fail(&inspection, "no");
@@ -44,10 +44,10 @@ fn an_inspection_is_no_event_has_no_retry_and_serves_no_trigger() {
 #[test]
 fn a_provisional_task_ends_with_the_lease_and_keeps_its_name_while_its_process_lives() {
     let mut world = World::calm(Vec::new());
-    let first = try_out(&mut world, command("new"), Purpose::Apply);
+    let first = try_out(&mut world, command("new"), RunKind::FirstApply);
     world.lose();
     world.lead(2);
-    let again = world.tasks.begin_trial(command("new"), Purpose::Apply, None, world.now(), world.wall);
+    let again = world.tasks.begin_trial(command("new"), RunKind::FirstApply, None, world.now(), world.wall);
     assert_eq!(again, Err(TaskError::Active("new".into())));
     world.finish(&first, Outcome::Success);
     assert_eq!(world.tasks.all_specs().count(), 0);

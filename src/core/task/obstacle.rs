@@ -1,0 +1,202 @@
+//! What is in the way of a task, and what ends the wait.
+//!
+//! A new obstacle is one row of the table below, and the line that finds it in `tasks/gate.rs`. Scheduler, requests,
+//! reports, metrics and notices follow from the row.
+
+use std::fmt;
+
+use chrono::{DateTime, Local};
+
+use super::RunKind;
+
+const ALL: &[RunKind] = RunKind::ALL;
+const CHANGES: &[RunKind] = &[RunKind::Apply, RunKind::FirstApply, RunKind::DriftCheck, RunKind::Destroy];
+const OWN: &[RunKind] = &[RunKind::Apply, RunKind::DriftCheck];
+const NONE: &[RunKind] = &[];
+
+macro_rules! obstacles {
+    ($($(#[$doc:meta])* $kind:ident = $name:literal, stops $stops:expr, $waiver:expr, $wait:expr;)*) => {
+        /// The kinds of obstacles. Of several, the earliest is shown as the reason why a task is behind.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum ObstacleKind {
+            $($(#[$doc])* $kind,)*
+        }
+
+        impl ObstacleKind {
+            /// All of them, in order.
+            pub const ALL: &[Self] = &[$(Self::$kind),*];
+
+            fn row(self) -> Row {
+                match self {
+                    $(Self::$kind => Row { name: $name, stops: $stops, waiver: $waiver, wait: $wait },)*
+                }
+            }
+        }
+    };
+}
+
+obstacles! {
+    /// A person has disabled the task.
+    Disabled = "disabled", stops OWN, Waiver::None, Wait::Chosen;
+    /// The leader cannot decode a stored record of the task.
+    Unreadable = "unreadable", stops ALL, Waiver::None, Wait::Behind;
+    /// The task has a [`Hold`](crate::hold::Hold).
+    Held = "held", stops CHANGES, Waiver::None, Wait::Delay;
+    /// The task uses a feature that an agent of the cluster lacks.
+    ClusterVersion = "cluster-version", stops OWN, Waiver::None, Wait::Delay;
+    /// A person has paused the cluster.
+    Paused = "paused", stops CHANGES, Waiver::Force, Wait::Chosen;
+    /// The leader reads states to find out whether the task is a renamed one.
+    RenameCheck = "rename-check", stops ALL, Waiver::None, Wait::Delay;
+    /// A run of a former leader may still be alive.
+    FormerRun = "former-run", stops ALL, Waiver::None, Wait::Delay;
+    /// A source has not given its first answer.
+    NoInputs = "no-inputs", stops ALL, Waiver::None, Wait::Delay;
+    /// `min_instances` or `max_change_percent` refuses the present inputs.
+    Guard = "guard", stops OWN, Waiver::Loss, Wait::Delay;
+    /// The task has failed too often in a row.
+    Parked = "parked", stops OWN, Waiver::Request, Wait::Delay;
+    /// This leader starts nothing more.
+    HandOver = "hand-over", stops ALL, Waiver::None, Wait::Delay;
+    /// A query fails, so changes go unnoticed. Runs get its last answer.
+    SourceFailing = "source-failing", stops NONE, Waiver::None, Wait::Behind;
+
+    // The rest stops no run. It says how far the next run has come.
+
+    /// No member takes the run. The scheduler keeps asking.
+    NoExecutor = "no-executor", stops NONE, Waiver::None, Wait::Delay;
+    /// The task has a process.
+    Running = "running", stops NONE, Waiver::None, Wait::Delay;
+    /// An attempt has failed, and the next one follows.
+    Retry = "retry", stops NONE, Waiver::None, Wait::Delay;
+    /// The task gathers more triggers.
+    BufferPeriod = "buffer-period", stops NONE, Waiver::None, Wait::Delay;
+    /// Other runs use all capacity.
+    Queued = "queued", stops NONE, Waiver::None, Wait::Delay;
+}
+
+struct Row {
+    name: &'static str,
+    stops: &'static [RunKind],
+    waiver: Waiver,
+    wait: Wait,
+}
+
+/// What lets one requested run pass an obstacle.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Waiver {
+    /// Nothing.
+    None,
+    /// The request itself.
+    Request,
+    /// The request, for the loss of instances at its time: see [`Accepted`](super::Accepted).
+    Loss,
+    /// `-force`, if the obstacle was there at the time of the request.
+    Force,
+}
+
+/// What an obstacle means for those who watch the task.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Wait {
+    /// It matters only while the task is behind.
+    Delay,
+    /// The same, and a person has chosen it, so it alarms nobody.
+    Chosen,
+    /// The task is behind for as long as it lasts.
+    Behind,
+}
+
+impl ObstacleKind {
+    /// The name in the API, in metrics and in the manual. It never changes.
+    pub fn name(self) -> &'static str {
+        self.row().name
+    }
+
+    /// Whether a run of this kind needs a waiver to start.
+    pub fn stops(self, run: RunKind) -> bool {
+        self.row().stops.contains(&run)
+    }
+
+    /// What lets a run pass.
+    pub fn waiver(self) -> Waiver {
+        self.row().waiver
+    }
+
+    /// What it means for those who watch the task.
+    pub fn wait(self) -> Wait {
+        self.row().wait
+    }
+
+    /// An obstacle that ends at this time.
+    pub fn until(self, time: DateTime<Local>, text: impl Into<String>) -> Obstacle {
+        Obstacle { kind: self, text: text.into(), ends: Ends::At(time) }
+    }
+
+    /// An obstacle that ends without a command, at an unknown time.
+    pub fn by_itself(self, text: impl Into<String>) -> Obstacle {
+        Obstacle { kind: self, text: text.into(), ends: Ends::ByItself }
+    }
+
+    /// An obstacle that this command ends.
+    pub fn by_person(self, command: impl Into<String>, text: impl Into<String>) -> Obstacle {
+        Obstacle { kind: self, text: text.into(), ends: Ends::ByPerson { command: command.into() } }
+    }
+}
+
+/// One thing that is in the way of one task.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Obstacle {
+    /// Its kind.
+    pub kind: ObstacleKind,
+    /// A sentence for people. The role `read` sees it, so it has no inputs and no output of a run.
+    pub text: String,
+    /// What ends it.
+    pub ends: Ends,
+}
+
+/// What ends an obstacle.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Ends {
+    /// This time, at the latest.
+    At(DateTime<Local>),
+    /// Something that needs no command.
+    ByItself,
+    /// A person.
+    ByPerson {
+        /// A whole command line.
+        command: String,
+    },
+}
+
+impl Obstacle {
+    /// The time that ends it.
+    pub fn until(&self) -> Option<DateTime<Local>> {
+        if let Ends::At(time) = self.ends { Some(time) } else { None }
+    }
+
+    /// The command that ends it.
+    pub fn command(&self) -> Option<&str> {
+        if let Ends::ByPerson { command } = &self.ends { Some(command) } else { None }
+    }
+
+    /// Whether a person has chosen this wait.
+    pub fn is_chosen(&self) -> bool {
+        self.kind.wait() == Wait::Chosen
+    }
+
+    /// Whether it may last for hours. A request for a run that it stops is refused, and does not wait.
+    pub fn is_lasting(&self) -> bool {
+        self.command().is_some() || self.is_chosen() || self.kind == ObstacleKind::ClusterVersion
+    }
+}
+
+impl fmt::Display for Obstacle {
+    /// One line with the command, and with the name under which the manual explains it.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if !self.text.contains(self.kind.name()) {
+            write!(f, "{}: ", self.kind.name())?;
+        }
+        f.write_str(&self.text)?;
+        self.command().map_or(Ok(()), |command| write!(f, ". To go on, run: {command}"))
+    }
+}

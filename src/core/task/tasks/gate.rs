@@ -1,0 +1,130 @@
+//! The gate: the one place that finds the obstacles of a task. Scheduler, requests and reports read what it has found.
+
+use chrono::{DateTime, Local};
+
+use super::Tasks;
+use super::slots::SlotId;
+use crate::cluster::Now;
+use crate::task::obstacle::Waiver;
+use crate::task::slot::{Moment, PendingTrigger, Slot};
+use crate::task::{Obstacle, ObstacleKind, RunKind, TaskName, TaskSpec, Trigger};
+
+impl Tasks {
+    /// The obstacles of a task, in the order of their kinds. Whatever this reads must touch the slot when it changes.
+    fn find_obstacles(&self, slot: &Slot, at: Moment) -> Vec<Obstacle> {
+        use ObstacleKind::{ClusterVersion, Disabled, HandOver, Held, Parked};
+        if slot.definition.removed {
+            return Vec::new();
+        }
+        let (task, spec) = (slot.name(), &*slot.definition.spec);
+        let found = [
+            (!slot.definition.enabled)
+                .then(|| Disabled.by_person(format!("quorate task enable {task}"), "the task is disabled")),
+            self.holds(task).iter().rfind(|hold| hold.blocks).map(|hold| {
+                Held.by_person(&hold.command, format!("the task is held ({}): {}", hold.reason.as_str(), hold.text))
+            }),
+            self.check_version(spec).err().map(|why| ClusterVersion.by_itself(why.to_string())),
+            self.pause.clone(),
+            slot.former_run.as_ref().map(|wait| wait.obstacle.clone()),
+            self.sources.lacks(slot),
+            self.sources.guarded(slot),
+            slot.parked.filter(|until| until.mono > at.mono).map(|until| {
+                Parked
+                    .until(until.wall, format!("the task is parked: its last {} runs failed", slot.history.failures()))
+            }),
+            self.stopping.then(|| HandOver.by_itself("the task waits for the next leader")),
+            self.sources.failing(slot),
+        ];
+        let placed = self.placed.get(task).into_iter().flat_map(|placed| placed.values().cloned());
+        let mut all: Vec<Obstacle> = found.into_iter().flatten().chain(placed).collect();
+        all.sort_by_key(|obstacle| obstacle.kind);
+        all
+    }
+
+    /// Brings the obstacles of a slot up to date. Returns whether they have changed.
+    pub(super) fn note_obstacles(&mut self, id: SlotId, at: Moment) -> bool {
+        let found = self.find_obstacles(&self.slots[id], at);
+        self.slots.review(id, |slot| {
+            slot.obstacle_ends = found.iter().filter_map(Obstacle::until).filter(|end| *end > at.wall).min();
+            std::mem::replace(&mut slot.obstacles, found) != slot.obstacles
+        })
+    }
+
+    /// The obstacles that refuse a request for a run of this task, which need not exist.
+    pub fn refusals(
+        &self,
+        spec: &TaskSpec,
+        run: RunKind,
+        force: bool,
+        now: Now,
+        wall: DateTime<Local>,
+    ) -> Vec<Obstacle> {
+        let at = Moment { mono: now.mono, wall };
+        let mut found = match self.existing(&spec.name) {
+            Ok(id) => self.find_obstacles(&self.slots[id], at),
+            Err(_) => self.find_obstacles(&Slot::new(spec.clone(), None), at),
+        };
+        let is_waived = |kind: ObstacleKind| match kind.waiver() {
+            // The request may be the one that enables the task.
+            Waiver::None => kind == ObstacleKind::Disabled && spec.enabled,
+            Waiver::Request | Waiver::Loss => true,
+            Waiver::Force => force,
+        };
+        found.retain(|it| it.kind.stops(run) && it.is_lasting() && !is_waived(it.kind));
+        found
+    }
+
+    /// The lasting obstacle for which the next run of this task waits.
+    pub fn stuck_at(&self, task: &str) -> Option<&Obstacle> {
+        self.slots[self.slots.named(task)?].stuck_at()
+    }
+
+    /// Gives a task an obstacle that the coordinator has found. It replaces one of its kind, and ends with the lease or the task.
+    pub fn place_obstacle(&mut self, task: &TaskName, obstacle: Obstacle) {
+        self.placed.entry(task.clone()).or_default().insert(obstacle.kind, obstacle);
+        self.unsettle(task);
+    }
+
+    /// Removes such an obstacle.
+    pub fn lift_obstacle(&mut self, task: &str, kind: ObstacleKind) {
+        if self.placed.get_mut(task).is_some_and(|placed| placed.remove(&kind).is_some()) {
+            self.unsettle(task);
+        }
+    }
+
+    /// Begins, changes or ends the pause of the cluster. Triggers stay, and active processes go on.
+    pub fn set_pause(&mut self, pause: Option<Obstacle>, now: Now, wall: DateTime<Local>) {
+        if std::mem::replace(&mut self.pause, pause) == self.pause {
+            return;
+        }
+        self.slots.touch_all();
+        for slot in self.slots.iter_mut().filter(|_| self.pause.is_none()) {
+            if let (Some(tick), Some(pending)) = (slot.missed_tick(wall), &mut slot.pending)
+                && matches!(pending.trigger, Trigger::TakeOver | Trigger::Reload | Trigger::DriftCheck)
+            {
+                // A task with a trigger gets no ticks, and these triggers may end without a change.
+                (pending.trigger, slot.schedule.last_tick) = (Trigger::Schedule, Some(tick));
+            }
+        }
+        self.settle(true, Moment { mono: now.mono, wall });
+    }
+
+    /// The present obstacles of a task that `-force` passes.
+    pub fn forceable(&self, task: &str) -> Vec<ObstacleKind> {
+        self.slots.named(task).map(|id| self.slots[id].forceable()).unwrap_or_default()
+    }
+
+    /// The requested run with this ticket passes these obstacles, with all its attempts.
+    pub fn force(&mut self, task: &str, ticket: u64, passes: Vec<ObstacleKind>) {
+        let Some(slot) = self.slots.named(task).map(|id| &mut self.slots[id]) else { return };
+        slot.requests.forced = Some((ticket, passes));
+        // The trigger of a take-over can be days old by now, and is not why the task runs.
+        let is_stale = |it: &&mut PendingTrigger| it.trigger == Trigger::TakeOver && !slot.last_run.interrupted;
+        if let Some(pending) =
+            slot.pending.as_mut().filter(is_stale).filter(|_| slot.requests.tickets.contains(&ticket))
+        {
+            pending.trigger = Trigger::Request;
+        }
+        self.unsettle(task);
+    }
+}

@@ -1,0 +1,82 @@
+//! Which obstacle stops which kind of run, and what passes it.
+
+use super::data::{instances, on_services, service};
+use super::*;
+use crate::hold::{Hold, Reason};
+
+/// `x`: the run does not start. The last two columns are an apply on request, and one with `-force`.
+const TABLE: &str = "
+                    apply  first  drift  inspect  prepare  terraform  destroy  request  force
+    disabled        x      .      x      .        .        .          .        x        x
+    unreadable      x      x      x      x        x        x          x        x        x
+    held            x      x      x      .        .        .          x        x        x
+    cluster-version x      .      x      .        .        .          .        x        x
+    paused          x      x      x      .        .        .          x        x        .
+    rename-check    x      x      x      x        x        x          x        x        x
+    former-run      x      x      x      x        x        x          x        x        x
+    no-inputs       x      x      x      x        x        x          x        x        x
+    guard           x      .      x      .        .        .          .        x        x
+    parked          x      .      x      .        .        .          .        .        .
+    hand-over       x      x      x      x        x        x          x        x        x
+";
+
+/// Whether a run starts that meets this obstacle. `force`: `None` if nobody has asked for it.
+fn starts(obstacle: ObstacleKind, run: RunKind, force: Option<bool>) -> bool {
+    let mut spec = module(on_members("a", None));
+    spec.run.drift = Some(Drift { every: Duration::from_secs(5), corrects: false });
+    let (mut world, task) = (World::calm(vec![spec.clone()]), spec.name.clone());
+    // The obstacle comes after a trial run was admitted.
+    world.tasks.place_obstacle(&task, ObstacleKind::RenameCheck.by_itself("not yet"));
+    if run.is_trial() {
+        world.tasks.begin_trial(spec, run, None, world.now(), world.wall).unwrap();
+    }
+    world.tasks.lift_obstacle(&task, ObstacleKind::RenameCheck);
+    world.tasks.place_obstacle(&task, obstacle.by_itself("it is in the way"));
+    match (run, force) {
+        (_, Some(force)) => {
+            let ticket = world.request("a").unwrap();
+            world.tasks.force("a", ticket, if force { world.tasks.forceable("a") } else { Vec::new() });
+        }
+        (RunKind::Apply, _) => world.members(&["a", "b"]),
+        (RunKind::DriftCheck, _) => world.pass(5.0),
+        _ => {}
+    }
+    world.drain();
+    world.starts.iter().any(|start| start.kind == run)
+}
+
+#[test]
+fn each_obstacle_stops_the_runs_of_its_row_and_those_without_a_row_stop_none() {
+    let rows: Vec<Vec<&str>> = TABLE.lines().skip(2).map(|line| line.split_whitespace().collect()).collect();
+    for &obstacle in ObstacleKind::ALL {
+        let requests = [false, true].map(|force| (RunKind::Apply, Some(force)));
+        let runs = RunKind::ALL.iter().map(|run| (*run, None)).chain(requests);
+        let found: Vec<_> = runs.map(|(run, force)| if starts(obstacle, run, force) { "." } else { "x" }).collect();
+        let row = rows.iter().find(|row| row.first() == Some(&obstacle.name()));
+        assert_eq!(found, row.map_or(&["."; 9][..], |row| &row[1..]), "{}", obstacle.name());
+    }
+}
+
+#[test]
+fn a_held_name_refuses_a_creation_and_a_destruction_also_with_force() {
+    let mut world = World::calm(vec![module(command("old"))]);
+    for (task, run) in [("old", RunKind::Destroy), ("new", RunKind::FirstApply)] {
+        let hold = Hold::new(task, Reason::UnsavedState, "not saved".to_owned());
+        world.tasks.set_holds(task, vec![hold], world.now(), world.wall);
+        let refusals = |run| world.tasks.refusals(&module(command(task)), run, true, world.now(), world.wall);
+        assert_eq!(refusals(run)[0].command(), Some(&*format!("quorate state dismiss {task}")));
+        assert_eq!(refusals(RunKind::Terraform), []);
+    }
+}
+
+#[test]
+fn a_cancellation_names_what_the_task_waits_for() {
+    let guards = Guards { min_instances: Some(2), max_change_percent: None };
+    let mut world = World::calm(vec![TaskSpec { guards, ..on_services("a", &["web"]) }]);
+    world.data(&service("web"), instances(&["w1"]));
+    for (is_paused, command) in [(false, "quorate task run a"), (true, "quorate resume")] {
+        world.tasks.set_pause(is_paused.then(pause), world.now(), world.wall);
+        let said = world.tasks.cancel("a", "me", world.now(), world.wall).unwrap_err().to_string();
+        assert!(said.contains(command), "{said}");
+    }
+}
