@@ -20,3 +20,11 @@ pub use error::ConsulError;
 pub use registration::Registrar;
 pub use settings::Settings;
 pub use watcher::{Health, Update, Watcher};
+
+use crate::task::Query;
+use crate::task::consul_query::ConsulQuery;
+
+/// The query, if it is one to Consul.
+pub fn own(query: &Query) -> Option<ConsulQuery> {
+    if let Query::Consul(query) = query { Some(query.clone()) } else { None }
+}

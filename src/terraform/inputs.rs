@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
-use crate::task::consul_data::{Data, Query};
 use crate::task::members::{self, MemberInput};
 use crate::task::run_data::{Subject, parts};
 use crate::task::spec::TaskSpec;
+use crate::task::{Attribute, Data, Instance, Query};
 
 use super::hcl::{Expr, Type};
 
@@ -62,19 +62,14 @@ pub(super) fn members_type() -> Type {
 
 /// The attributes of a service, in the order of service definition protocol v0.
 pub(super) fn services_type() -> Type {
-    let strings =
-        |names: &[&str]| names.iter().map(|name| ((*name).to_owned(), Type::Word("string"))).collect::<Vec<_>>();
-    let of = |name: &str, of| vec![(name.to_owned(), of)];
-    let text_map = || Type::map(Type::Word("string"));
-    let attributes = [
-        strings(&["id", "name", "kind", "address"]),
-        of("port", Type::Word("number")),
-        of("meta", text_map()),
-        of("tags", Type::list(Type::Word("string"))),
-        strings(&["namespace", "status", "node", "node_id", "node_address", "node_datacenter"]),
-        of("node_tagged_addresses", text_map()),
-        of("node_meta", text_map()),
-        of("cts_user_defined_meta", text_map()),
-    ];
-    Type::map(Type::Object(attributes.concat()))
+    let attributes = Instance::default().attributes(&BTreeMap::new()).map(|(name, attribute)| {
+        let of = match attribute {
+            Attribute::Text(_) => Type::Word("string"),
+            Attribute::Number(_) => Type::Word("number"),
+            Attribute::List(_) => Type::list(Type::Word("string")),
+            Attribute::Map(_) => Type::map(Type::Word("string")),
+        };
+        (name.to_owned(), of)
+    });
+    Type::map(Type::Object(attributes.into()))
 }

@@ -14,25 +14,25 @@ mod rights;
 mod watcher;
 
 use quorate::source::consul::{Registrar, settings::Registration};
-use quorate::task::consul_data::{KvQuery, Query, RegexpQuery, ServiceQuery};
+use quorate::task::consul_query::{ConsulQuery, KvQuery, RegexpQuery, ServiceQuery};
 use rand::SeedableRng as _;
 use serde_json::json;
 
 use agent::WatchedConsul;
 
 /// Services by name.
-fn service(name: &str) -> Query {
-    Query::Service(ServiceQuery { name: name.to_owned(), ..ServiceQuery::default() })
+fn service(name: &str) -> ConsulQuery {
+    ConsulQuery::Service(ServiceQuery { name: name.to_owned(), ..ServiceQuery::default() })
 }
 
 /// Services by regexp.
-fn regexp(regexp: &str) -> Query {
-    Query::Services(RegexpQuery { regexp: regexp.to_owned(), ..RegexpQuery::default() })
+fn regexp(regexp: &str) -> ConsulQuery {
+    ConsulQuery::Services(RegexpQuery { regexp: regexp.to_owned(), ..RegexpQuery::default() })
 }
 
 /// A key, or a prefix.
-fn key(path: &str, recurse: bool) -> Query {
-    Query::Kv(KvQuery { path: path.to_owned(), recurse, ..KvQuery::default() })
+fn key(path: &str, recurse: bool) -> ConsulQuery {
+    ConsulQuery::Kv(KvQuery { path: path.to_owned(), recurse, ..KvQuery::default() })
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate::source::consul::Settings;
-use quorate::task::consul_data::{Query, ServiceQuery};
+use quorate::task::consul_query::{ConsulQuery, ServiceQuery};
 use serde_json::json;
 
 use super::agent::WatchedConsul;
@@ -24,7 +24,7 @@ fn connections(port: u16) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 async fn five_hundred_services_need_fewer_than_ten_connections() {
     let consul = WatchedConsul::start();
-    let queries: Vec<Query> = (0..500).map(|n| service(&format!("s{n}"))).collect();
+    let queries: Vec<ConsulQuery> = (0..500).map(|n| service(&format!("s{n}"))).collect();
     for n in 0..500 {
         consul.register_node(&format!("n{}", n % 10), &format!("s{n}"), "passing");
     }
@@ -48,7 +48,7 @@ async fn five_hundred_services_need_fewer_than_ten_connections() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_consul_that_refuses_connections_is_watched_with_a_few() {
     let consul = WatchedConsul::with_connections(15);
-    let queries: Vec<Query> = (0..25).map(|n| service(&format!("s{n}"))).collect();
+    let queries: Vec<ConsulQuery> = (0..25).map(|n| service(&format!("s{n}"))).collect();
     for n in 0..25 {
         consul.register_node("n", &format!("s{n}"), "passing");
     }
@@ -75,10 +75,10 @@ async fn no_kind_of_change_goes_unnoticed_when_services_are_watched_together() {
     register("10.0.0.1", "1", plain(), "passing", "");
     let filtered = |name: &str| {
         let filter = "Checks.Status != \"\" or Service.ID != \"\"".to_owned();
-        Query::Service(ServiceQuery { name: name.to_owned(), filter, ..ServiceQuery::default() })
+        ConsulQuery::Service(ServiceQuery { name: name.to_owned(), filter, ..ServiceQuery::default() })
     };
     let others: Vec<String> = (0..40).map(|n| format!("other-{n}")).collect();
-    let queries: Vec<Query> = others.iter().map(String::as_str).chain(["web"]).map(filtered).collect();
+    let queries: Vec<ConsulQuery> = others.iter().map(String::as_str).chain(["web"]).map(filtered).collect();
     let web = filtered("web");
     let settings = Settings { watch_connections: 40, ..consul.settings() };
     let mut watcher = TestWatcher::start(&settings, &queries).await;

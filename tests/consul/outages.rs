@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::task::consul_data::Data;
+use quorate::task::Data;
 
 use super::agent::WatchedConsul;
 use super::watcher::TestWatcher;

@@ -1,6 +1,7 @@
 //! Every kind of query follows its changes.
 
-use quorate::task::consul_data::{CatalogQuery, Data, Query, ServiceQuery};
+use quorate::task::Data;
+use quorate::task::consul_query::{CatalogQuery, ConsulQuery, ServiceQuery};
 use serde_json::json;
 
 use super::agent::WatchedConsul;
@@ -36,7 +37,7 @@ async fn follow_health(consul: &WatchedConsul) {
     consul.register_node("a", "web", "passing");
     consul.register_node("b", "web", "critical");
     let filter = "Checks.Status != \"\"".to_owned();
-    let all = Query::Service(ServiceQuery { name: "web".to_owned(), filter, ..ServiceQuery::default() });
+    let all = ConsulQuery::Service(ServiceQuery { name: "web".to_owned(), filter, ..ServiceQuery::default() });
     let found = regexp("^we");
     let mut alone = TestWatcher::start(&consul.settings(), &[service("web")]).await;
     let mut watcher = TestWatcher::start(&consul.settings(), &[all.clone(), found.clone()]).await;
@@ -64,7 +65,7 @@ async fn follow_health(consul: &WatchedConsul) {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_catalog_and_keys_are_followed() {
     let consul = WatchedConsul::start();
-    let catalog = Query::Catalog(CatalogQuery { regexp: "^web".to_owned(), ..CatalogQuery::default() });
+    let catalog = ConsulQuery::Catalog(CatalogQuery { regexp: "^web".to_owned(), ..CatalogQuery::default() });
     let (one, prefix) = (key("a b", false), key("a", true));
     let mut watcher = TestWatcher::start(&consul.settings(), &[catalog.clone(), one.clone(), prefix.clone()]).await;
     watcher.until("first answers", |it| it.last.len() == 3).await;
@@ -93,7 +94,7 @@ async fn questions_that_cannot_be_answered_are_refused_in_consuls_words() {
     let consul = WatchedConsul::start();
     let of = |datacenter: &str, namespace: &str, filter: &str| {
         let [datacenter, namespace, filter] = [datacenter, namespace, filter].map(ToOwned::to_owned);
-        Query::Service(ServiceQuery { name: "web".to_owned(), datacenter, namespace, filter })
+        ConsulQuery::Service(ServiceQuery { name: "web".to_owned(), datacenter, namespace, filter })
     };
     let cases = [
         (of("nowhere", "", ""), "Unexpected response code: 500 (No path to datacenter)"),

@@ -1,7 +1,8 @@
 //! What a token may not read is never taken for absent.
 
 use quorate::source::consul::{ConsulError, Settings};
-use quorate::task::consul_data::{CatalogQuery, Data, Query};
+use quorate::task::Data;
+use quorate::task::consul_query::{CatalogQuery, ConsulQuery};
 use serde_json::json;
 
 use super::agent::WatchedConsul;
@@ -19,8 +20,8 @@ const LIMITED: [&str; 6] = [
     "key_prefix \"old/\"",
 ];
 
-fn catalog(regexp: &str) -> Query {
-    Query::Catalog(CatalogQuery { regexp: regexp.to_owned(), ..CatalogQuery::default() })
+fn catalog(regexp: &str) -> ConsulQuery {
+    ConsulQuery::Catalog(CatalogQuery { regexp: regexp.to_owned(), ..CatalogQuery::default() })
 }
 
 /// Gives the token the right to read these, and forbids those.
@@ -45,8 +46,9 @@ fn fill(consul: &WatchedConsul) {
     consul.put_key("app/y", "1");
 }
 
-async fn until_hidden(watcher: &mut TestWatcher, query: &Query, missing: &str) {
-    let is_named = |(failed, error): &(Query, ConsulError)| failed == query && error.to_string().contains(missing);
+async fn until_hidden(watcher: &mut TestWatcher, query: &ConsulQuery, missing: &str) {
+    let is_named =
+        |(failed, error): &(ConsulQuery, ConsulError)| failed == query && error.to_string().contains(missing);
     watcher.until(&format!("{query} lacks {missing}"), |it| it.failures.iter().any(is_named)).await;
     watcher.until_known_as_fault(query).await;
 }
@@ -81,7 +83,7 @@ async fn a_first_answer_without_rights_does_not_count(consul: &WatchedConsul) {
     let without_nodes = [(service("web"), "its token lacks node:read"), (regexp("^web"), "its token lacks node:read")];
     grant(consul, &["service_prefix \"\"", "node \"n1\""], &[]);
     for (settings, cases) in [(consul.settings(), &anonymous[..]), (with_token(consul), &without_nodes[..])] {
-        let queries: Vec<Query> = cases.iter().map(|(query, _)| query.clone()).collect();
+        let queries: Vec<ConsulQuery> = cases.iter().map(|(query, _)| query.clone()).collect();
         let mut watcher = TestWatcher::start(&settings, &queries).await;
         for (query, missing) in cases {
             until_hidden(&mut watcher, query, missing).await;

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::source::consul::{ConsulError, Settings, Update, Watcher};
-use quorate::task::consul_data::{Data, Instance, Query};
+use quorate::task::consul_query::ConsulQuery;
+use quorate::task::{Data, Instance};
 use tokio::sync::mpsc::UnboundedReceiver;
 
 /// Long, because the machine may be busy. Updates normally arrive within milliseconds.
@@ -14,14 +15,14 @@ const TOLD_MAX: Duration = Duration::from_mins(1);
 pub(crate) struct TestWatcher {
     pub(crate) inner: Watcher,
     updates: UnboundedReceiver<Update>,
-    pub(crate) last: BTreeMap<Query, Arc<Data>>,
+    pub(crate) last: BTreeMap<ConsulQuery, Arc<Data>>,
     /// All answers, in their order.
-    pub(crate) told: Vec<(Query, Arc<Data>)>,
-    pub(crate) failures: Vec<(Query, ConsulError)>,
+    pub(crate) told: Vec<(ConsulQuery, Arc<Data>)>,
+    pub(crate) failures: Vec<(ConsulQuery, ConsulError)>,
 }
 
 impl TestWatcher {
-    pub(crate) async fn start(settings: &Settings, queries: &[Query]) -> Self {
+    pub(crate) async fn start(settings: &Settings, queries: &[ConsulQuery]) -> Self {
         let (inner, updates) = Watcher::new(settings, 1).await.unwrap();
         inner.set_queries(queries.iter().cloned().collect());
         Self { inner, updates, last: BTreeMap::new(), told: Vec::new(), failures: Vec::new() }
@@ -46,7 +47,7 @@ impl TestWatcher {
     }
 
     /// Waits until the health report names the fault.
-    pub(crate) async fn until_known_as_fault(&self, query: &Query) {
+    pub(crate) async fn until_known_as_fault(&self, query: &ConsulQuery) {
         let is_known = async {
             while !self.inner.health().faults.contains_key(query) {
                 tokio::time::sleep(Duration::from_millis(10)).await;
@@ -67,7 +68,7 @@ impl TestWatcher {
     }
 
     /// Waits until the query returns these instances, as `node/id`.
-    pub(crate) async fn until_instances(&mut self, query: &Query, expected: &[&str]) {
+    pub(crate) async fn until_instances(&mut self, query: &ConsulQuery, expected: &[&str]) {
         self.until(&format!("{query:?} is {expected:?}"), |it| {
             it.instances(query).is_some_and(|found| {
                 found.iter().map(|it| format!("{}/{}", it.node, it.id)).collect::<Vec<_>>() == expected
@@ -77,14 +78,14 @@ impl TestWatcher {
     }
 
     /// Waits until the query returns these pairs.
-    pub(crate) async fn until_pairs(&mut self, query: &Query, expected: &[(&str, &str)]) {
+    pub(crate) async fn until_pairs(&mut self, query: &ConsulQuery, expected: &[(&str, &str)]) {
         let expected = expected.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
         let expected = Data::Kv(expected);
         self.until(&format!("{query:?} is {expected:?}"), |it| it.last.get(query).is_some_and(|it| **it == expected))
             .await;
     }
 
-    pub(crate) fn instances(&self, query: &Query) -> Option<&[Instance]> {
+    pub(crate) fn instances(&self, query: &ConsulQuery) -> Option<&[Instance]> {
         match &**self.last.get(query)? {
             Data::Services(all) => Some(all),
             _ => None,

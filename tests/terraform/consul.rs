@@ -1,6 +1,7 @@
 //! Values from Consul arrive in the module unchanged.
 
-use quorate::task::consul_data::{CatalogQuery, Instance, KvQuery, RegexpQuery};
+use quorate::task::Instance;
+use quorate::task::consul_query::{CatalogQuery, KvQuery, RegexpQuery};
 use quorate::task::spec::Services;
 
 use super::*;
@@ -35,7 +36,7 @@ fn services_of_a_regexp_reach_the_module_with_all_attributes() {
         ..Instance::default()
     };
     let instances = HOSTILE.iter().map(|id| instance(id)).collect();
-    bench.data = BTreeMap::from([(Query::Services(query), Arc::new(Data::Services(Arc::new(instances))))]);
+    bench.data = BTreeMap::from([(Query::from(query), Arc::new(Data::Services(Arc::new(instances))))]);
     let run = bench.run();
     assert_eq!(run.result, Ok(()), "{}", run.printed());
     let kept = bench.kept();
@@ -66,8 +67,8 @@ fn catalog_and_keys_reach_the_module_with_any_content() {
     let names: BTreeMap<String, Vec<String>> =
         HOSTILE.iter().map(|text| ((*text).to_owned(), vec![(*text).to_owned()])).collect();
     bench.data = BTreeMap::from([
-        (Query::Catalog(catalog), Arc::new(Data::Catalog(names.clone()))),
-        (Query::Kv(kv), Arc::new(Data::Kv(pairs.clone()))),
+        (Query::from(catalog), Arc::new(Data::Catalog(names.clone()))),
+        (Query::from(kv), Arc::new(Data::Kv(pairs.clone()))),
     ]);
     let run = bench.run();
     assert_eq!(run.result, Ok(()), "{}", run.printed());

@@ -12,9 +12,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
 
-use quorate::task::MemberInput;
-use quorate::task::consul_data::{Data, Query};
 use quorate::task::spec::{Condition, ModuleInput, TaskSpec, TerraformWork, Work};
+use quorate::task::{Data, MemberInput, Query};
 use quorate::terraform::{
     Action, Binary, Chosen, DefaultBackend, Exit, Inputs, Plan, Provider, Run, Settings, Step, StepKind, Written,
     backend, binary, env, initialised, workspace,

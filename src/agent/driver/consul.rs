@@ -6,9 +6,8 @@ use tracing::{info, warn};
 
 use crate::clock;
 use crate::report::tasks_snapshot::{ConsulFault, ConsulReport};
-use crate::source::consul::{Client, Health, Watcher};
-use crate::task::Seen;
-use crate::task::consul_data::Query;
+use crate::source::consul::{Client, Health, Watcher, own};
+use crate::task::{Query, Seen};
 
 /// The watches of this agent.
 #[derive(Debug)]
@@ -38,7 +37,7 @@ impl ConsulWatches {
     /// Watches exactly these queries.
     pub(super) fn watch(&mut self, queries: BTreeSet<Query>) {
         if self.asked != queries {
-            self.watcher.set_queries(queries.clone());
+            self.watcher.set_queries(queries.iter().filter_map(own).collect());
             self.asked = queries;
         }
         // The faults are reported again, to a task that has just begun to need one of these queries.
@@ -47,7 +46,7 @@ impl ConsulWatches {
 
     /// See [`Watcher::expect`].
     pub(super) fn expect(&self, expected: BTreeMap<Query, Seen>) {
-        self.watcher.expect(expected);
+        self.watcher.expect(expected.into_iter().filter_map(|(query, seen)| Some((own(&query)?, seen))).collect());
     }
 
     pub(super) fn client(&self) -> Client {
@@ -64,6 +63,7 @@ impl ConsulWatches {
             return None;
         }
         let Health { faults, waiting } = self.watcher.health();
+        let faults: BTreeMap<_, _> = faults.into_iter().map(|(query, error)| (Query::Consul(query), error)).collect();
         let before = self.report.clone();
         self.report.faults = by_text(&faults, &before.faults);
         (self.report.watched, self.report.waiting) = (self.asked.len(), waiting);

@@ -45,7 +45,7 @@ use crate::run::delegation::LeaderCall;
 use crate::run::runner::RunOutcome;
 use crate::source::consul::Update;
 use crate::source::members;
-use crate::task::{MemberInput, RunId};
+use crate::task::{MemberInput, Query, RunId};
 
 /// Interval at which a follower compares its files with the leader's.
 const FILES_PERIOD: Duration = Duration::from_secs(5);
@@ -381,10 +381,10 @@ impl EventLoop {
         let Some(consul) = &mut self.consul else { return };
         match update {
             // This is from a watch that has ended. A new watch asks again.
-            Some(update) if !consul.watches(&update.query) => {}
+            Some(update) if !consul.watches(&Query::Consul(update.query.clone())) => {}
             Some(Update { query, data: Ok(data), answered, .. }) => {
                 tracing::debug!(%query, took = ?answered.elapsed(), "the tasks have new data from Consul");
-                self.coordinator.handle_data(&query, &data, time());
+                self.coordinator.handle_data(&Query::Consul(query), &data, time());
             }
             Some(_) | None => {
                 if let Some(faults) = consul.changed_faults() {

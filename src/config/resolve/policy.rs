@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::config::diagnostic::{Diagnostic, Problems};
 use crate::config::raw::task::{RawPolicy, RawTask};
 use crate::config::read::Spanned;
-use crate::task::consul_data::Query;
+use crate::task::Query;
 use crate::task::duration::show;
 use crate::task::spec::{Condition, Guards, Park, Retry, RetryLater, Work};
 
@@ -92,7 +92,7 @@ pub(super) fn guards(task: &RawTask, queries: &[Query], problems: &mut Problems)
         let diagnostic = Diagnostic::error("`max_change_percent` must be a number from 1 to 100");
         problems.add(diagnostic.at(&given.span, "percent of the instances that were applied last"));
     }
-    let watches = queries.iter().any(|query| matches!(query, Query::Service(_) | Query::Services(_)));
+    let watches = queries.iter().any(Query::lists_instances);
     let keys = [
         ("min_instances", task.min_instances.as_ref().map(|it| &it.key)),
         ("max_change_percent", percent.map(|it| &it.key)),

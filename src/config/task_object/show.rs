@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 
 use crate::config::object_context::ObjectContext;
-use crate::task::consul_data::KvQuery;
+use crate::task::consul_query::KvQuery;
 use crate::task::duration;
 use crate::task::spec::{Approval, Condition, HIDDEN, ModuleInput, Services, TaskSpec, Work};
 use crate::terraform::template::is_template_variable;
@@ -117,6 +117,12 @@ fn services(services: &Services) -> Value {
             "regexp": query.regexp, "datacenter": query.datacenter, "namespace": query.namespace,
             "filter": query.filter, "cts_user_defined_meta": meta,
         }),
+        Services::Inventory { query, meta } => {
+            let mut body = json!(query.services);
+            body["inventory"] = json!(query.inventory);
+            body["cts_user_defined_meta"] = json!(meta);
+            body
+        }
     }
 }
 

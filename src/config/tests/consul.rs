@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use super::*;
-use crate::task::consul_data::{KvQuery, Query};
+use crate::task::Query;
+use crate::task::consul_query::KvQuery;
 use crate::task::spec::{Condition, Guards, ModuleInput, Park, Services, Work};
 
 fn with(text: &str, env: &[(&str, &str)]) -> Settings {
@@ -103,7 +104,7 @@ fn conditions_and_inputs_resolve_to_their_queries() {
     assert_eq!((query.regexp.as_str(), query.datacenter.as_str(), query.filter.as_str()), ("^web", "dc2", "f"));
     let kv = KvQuery { path: "fw/mode".to_owned(), recurse: true, namespace: "ns".to_owned(), ..KvQuery::default() };
     assert_eq!(task_.inputs, [ModuleInput::ConsulKv(kv.clone())]);
-    assert_eq!(task_.queries(), [Query::Services(query.clone()), Query::Kv(kv)]);
+    assert_eq!(task_.queries(), [Query::from(query.clone()), Query::from(kv)]);
     let old = settings.metadata.warnings.iter().filter(|warning| warning.message.contains("is the old name of"));
     assert_eq!(old.count(), 1, "{:?}", settings.metadata.warnings);
 }

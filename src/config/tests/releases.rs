@@ -11,7 +11,8 @@ use quorate_proto::hex;
 use super::{good, task};
 use crate::config::Settings;
 use crate::roster::{self, Origin, Roster};
-use crate::task::consul_data::Instance;
+use crate::task::Instance;
+use crate::task::consul_query::ConsulQuery;
 use crate::task::spec::Work;
 use crate::task::{self, Data, MemberInput, Query, TaskSpec};
 use crate::terraform::binary::Kind;
@@ -107,7 +108,9 @@ fn answer(query: &Query) -> Data {
     let pairs = BTreeMap::from([("edge/on".to_owned(), "a \"text\" with ${braces}\n".to_owned())]);
     let tags = vec!["blue".to_owned(), "v2".to_owned()];
     match query {
-        Query::Service(_) | Query::Services(_) => Data::Services(
+        Query::Consul(ConsulQuery::Catalog(_)) => Data::Catalog(BTreeMap::from([("web".to_owned(), tags)])),
+        Query::Consul(ConsulQuery::Kv(_)) => Data::Kv(pairs),
+        _ => Data::Services(
             vec![Instance {
                 id: "web-1".to_owned(),
                 name: "web".to_owned(),
@@ -122,7 +125,5 @@ fn answer(query: &Query) -> Data {
             }]
             .into(),
         ),
-        Query::Catalog(_) => Data::Catalog(BTreeMap::from([("web".to_owned(), tags)])),
-        Query::Kv(_) => Data::Kv(pairs),
     }
 }

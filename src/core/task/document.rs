@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use serde::{Serialize, Serializer};
 use serde_json::{Map, Value};
 
-use super::consul_data::{Data, Instance, Query};
 use super::output::Inputs;
 use super::run_data::Subject;
 use super::spec::Services;
+use super::{Data, Instance, Query};
 
 /// A JSON object, with its fields in order.
 #[derive(Debug)]
@@ -53,8 +53,8 @@ impl<'a> Field<'a> {
         let query = match subject {
             Subject::Members => return inputs.members.as_ref().map(Self::Members),
             Subject::Services(wanted) => return Some(Self::Services(services(inputs, wanted))),
-            Subject::Catalog(query) => Query::Catalog(query.clone()),
-            Subject::Kv(query) => Query::Kv(query.clone()),
+            Subject::Catalog(query) => Query::from(query.clone()),
+            Subject::Kv(query) => Query::from(query.clone()),
         };
         match inputs.data.get(&query)?.as_ref() {
             Data::Catalog(names) => Some(Self::Catalog(names)),
@@ -70,12 +70,8 @@ impl<'a> Field<'a> {
 
 /// The instances by their keys. Of those with the same key, the last one takes the place of the first.
 fn services<'a>(inputs: &'a Inputs, wanted: &'a Services) -> Vec<(String, Service<'a>)> {
-    let queries = match wanted {
-        Services::Names(names) => names.iter().map(|it| (Query::Service(it.query.clone()), &it.meta)).collect(),
-        Services::Regexp { query, meta } => vec![(Query::Services(query.clone()), meta)],
-    };
     let (mut all, mut places) = (Vec::new(), BTreeMap::new());
-    for (query, meta) in queries {
+    for (query, meta) in wanted.with_meta() {
         let Some(Data::Services(instances)) = inputs.data.get(&query).map(AsRef::as_ref) else { continue };
         for instance in instances.iter() {
             let entry = (instance.key(), Service { instance, meta });
@@ -97,25 +93,7 @@ pub(super) struct Service<'a> {
 
 impl Serialize for Service<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        use serde::ser::SerializeStruct as _;
-        let (it, mut fields) = (self.instance, serializer.serialize_struct("Service", 16)?);
-        fields.serialize_field("id", &it.id)?;
-        fields.serialize_field("name", &it.name)?;
-        fields.serialize_field("kind", &it.kind)?;
-        fields.serialize_field("address", &it.address)?;
-        fields.serialize_field("port", &it.port)?;
-        fields.serialize_field("meta", &it.meta)?;
-        fields.serialize_field("tags", &it.tags)?;
-        fields.serialize_field("namespace", &it.namespace)?;
-        fields.serialize_field("status", &it.status)?;
-        fields.serialize_field("node", &it.node)?;
-        fields.serialize_field("node_id", &it.node_id)?;
-        fields.serialize_field("node_address", &it.node_address)?;
-        fields.serialize_field("node_datacenter", &it.node_datacenter)?;
-        fields.serialize_field("node_tagged_addresses", &it.node_tagged_addresses)?;
-        fields.serialize_field("node_meta", &it.node_meta)?;
-        fields.serialize_field("cts_user_defined_meta", self.meta)?;
-        fields.end()
+        in_order(&self.instance.attributes(self.meta), serializer)
     }
 }
 
@@ -128,7 +106,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::task::consul_data::ServiceQuery;
+    use crate::task::consul_query::ServiceQuery;
     use crate::task::spec::NamedService;
 
     #[test]
@@ -147,7 +125,7 @@ mod tests {
                 fields.insert("cts_user_defined_meta".into(), serde_json::json!({"of": name}));
                 expected.insert(instance.key(), fields.into());
             }
-            inputs.data.insert(Query::Service(named(name).query), Arc::new(Data::Services(Arc::new(instances.into()))));
+            inputs.data.insert(Query::from(named(name).query), Arc::new(Data::Services(Arc::new(instances.into()))));
         }
         let wanted = Services::Names(vec![named("web"), named("db")]);
         let text = serde_json::to_string(&Field::of(&inputs, Subject::Services(&wanted))).unwrap();

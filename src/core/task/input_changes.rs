@@ -10,9 +10,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::consul_data::{Data, Instance};
 use super::output::Inputs;
 use super::spec::{TaskSpec, Work};
+use super::{Data, Instance};
 use crate::extensible::is_default;
 
 /// How many names are listed for one run. People read no more, and the stored list stays small.
@@ -128,11 +128,7 @@ impl RunInputs {
     /// The form that is stored.
     pub(super) fn hashes(&self) -> InputHashes {
         let members = objects(self.inputs.members.as_ref());
-        let data = self.inputs.data.values().map(|data| match data.as_ref() {
-            Data::Services(all) => all.len(),
-            Data::Catalog(all) => all.len(),
-            Data::Kv(all) => all.len(),
-        });
+        let data = self.inputs.data.values().map(|data| data.len());
         if members.len() + data.sum::<usize>() + variables(&self.spec).len() > KEPT_MAX {
             return InputHashes { things: None };
         }
@@ -320,7 +316,8 @@ fn instances(of: Option<&Data>) -> BTreeMap<(&str, String), &Instance> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::consul_data::{CatalogQuery, KvQuery, Query, ServiceQuery};
+    use super::super::Query;
+    use super::super::consul_query::{CatalogQuery, KvQuery, ServiceQuery};
     use super::super::tests::command;
     use super::*;
 
@@ -341,9 +338,9 @@ mod tests {
 
     #[test]
     fn names_are_reported_with_counts_and_no_values() {
-        let web = || Query::Service(ServiceQuery { name: "web".to_owned(), ..ServiceQuery::default() });
-        let kv = || Query::Kv(KvQuery { path: "cfg".to_owned(), recurse: true, ..KvQuery::default() });
-        let catalog = || Query::Catalog(CatalogQuery::default());
+        let web = || Query::from(ServiceQuery { name: "web".to_owned(), ..ServiceQuery::default() });
+        let kv = || Query::from(KvQuery { path: "cfg".to_owned(), recurse: true, ..KvQuery::default() });
+        let catalog = || Query::from(CatalogQuery::default());
         let pair = |key: &str, value: &str| (key.to_owned(), value.to_owned());
         let before = run_inputs(
             &["a1", "a2"],

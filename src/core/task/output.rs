@@ -8,13 +8,13 @@ use chrono::{DateTime, Local, SecondsFormat, Utc};
 use quorate_proto::{Epoch, MemberId};
 use serde_json::Value;
 
-use super::consul_data::{Data, Query};
 use super::document::{Document, Field};
 use super::fingerprint::Fingerprint;
 use super::manual::ManualRun;
 use super::report::RunEvent;
 use super::run_data::{Subject, parts};
 use super::spec::TaskSpec;
+use super::{Data, Query};
 use crate::rules::{Rule, Rules};
 use crate::task::{RunId, RunKind, TaskName};
 
@@ -151,7 +151,7 @@ impl Start {
 pub struct Inputs {
     /// The members as [`super::members::render`] gives them; `None`: this task does not use them.
     pub members: Option<Value>,
-    /// Consul's answers, one for each query of the task.
+    /// The answers of the sources, one for each query of the task.
     pub data: BTreeMap<Query, Arc<Data>>,
 }
 
@@ -192,7 +192,7 @@ pub enum Trigger {
     Schedule,
     /// The members changed.
     Members,
-    /// Its services in Consul changed.
+    /// Its services changed.
     Services,
     /// The set of service names changed.
     CatalogServices,

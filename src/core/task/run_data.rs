@@ -1,6 +1,6 @@
 //! The data for a run: that of the task's condition, then that of its module inputs, each at most once per variable.
 
-use super::consul_data::{CatalogQuery, KvQuery};
+use super::consul_query::{CatalogQuery, KvQuery};
 use super::spec::{Condition, ModuleInput, Services, TaskSpec};
 
 /// The data of one condition or module input.

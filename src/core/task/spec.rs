@@ -1,19 +1,19 @@
 //! The resolved definition of a task, without any configuration text.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::consul_data::{CatalogQuery, KvQuery, Query, RegexpQuery, ServiceQuery};
+use super::consul_query::{CatalogQuery, KvQuery, RegexpQuery, ServiceQuery};
 pub use super::drift::Drift;
 pub use super::retry_later::RetryLater;
 pub use super::review::{Approval, Review};
 pub use super::run_on::{Executor, Executors, RunOn};
 pub use super::run_options::{HIDDEN, Inherit, Limits, RunAs, RunEnv, RunOptions};
-use crate::task::TaskName;
+use crate::task::{InventoryQuery, Query, SourceId, TaskName};
 
 /// A task: when to run what.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,6 +96,11 @@ impl TaskSpec {
         }
         queries
     }
+
+    /// The sources of its queries.
+    pub fn sources(&self) -> BTreeSet<SourceId> {
+        self.queries().iter().map(Query::source).collect()
+    }
 }
 
 /// The condition that triggers a task.
@@ -141,12 +146,12 @@ pub enum Condition {
 }
 
 impl Condition {
-    /// The queries that it watches in Consul.
+    /// The queries that it watches.
     pub fn queries(&self) -> Vec<Query> {
         match self {
             Self::Services { services, .. } => services.queries(),
-            Self::CatalogServices { catalog, .. } => vec![Query::Catalog(catalog.clone())],
-            Self::ConsulKv { kv, .. } => vec![Query::Kv(kv.clone())],
+            Self::CatalogServices { catalog, .. } => vec![Query::from(catalog.clone())],
+            Self::ConsulKv { kv, .. } => vec![Query::from(kv.clone())],
             Self::Schedule { .. } | Self::Members { .. } | Self::None => Vec::new(),
         }
     }
@@ -177,12 +182,12 @@ pub enum ModuleInput {
 }
 
 impl ModuleInput {
-    /// The queries to Consul that it needs.
+    /// The queries that it needs.
     pub fn queries(&self) -> Vec<Query> {
         match self {
             Self::Members => Vec::new(),
             Self::Services(services) => services.queries(),
-            Self::ConsulKv(kv) => vec![Query::Kv(kv.clone())],
+            Self::ConsulKv(kv) => vec![Query::from(kv.clone())],
         }
     }
 }
@@ -201,6 +206,13 @@ pub enum Services {
         /// `cts_user_defined_meta`, copied to every service.
         meta: BTreeMap<String, String>,
     },
+    /// Services of an inventory. The other variants are Consul's.
+    Inventory {
+        /// Which inventory and which services.
+        query: InventoryQuery,
+        /// `cts_user_defined_meta`, copied to every service.
+        meta: BTreeMap<String, String>,
+    },
 }
 
 /// One service with what CTS lets the user add to it.
@@ -215,9 +227,15 @@ pub struct NamedService {
 impl Services {
     /// One query for each name, or one for all.
     pub fn queries(&self) -> Vec<Query> {
+        self.with_meta().into_iter().map(|(query, _)| query).collect()
+    }
+
+    /// The same, each with the `cts_user_defined_meta` of its instances.
+    pub fn with_meta(&self) -> Vec<(Query, &BTreeMap<String, String>)> {
         match self {
-            Self::Names(services) => services.iter().map(|it| Query::Service(it.query.clone())).collect(),
-            Self::Regexp { query, .. } => vec![Query::Services(query.clone())],
+            Self::Names(services) => services.iter().map(|it| (it.query.clone().into(), &it.meta)).collect(),
+            Self::Regexp { query, meta } => vec![(query.clone().into(), meta)],
+            Self::Inventory { query, meta } => vec![(Query::Inventory(query.clone()), meta)],
         }
     }
 }

@@ -14,7 +14,8 @@ use regex::Regex;
 use super::answer::Content;
 use super::error::ConsulError;
 use super::request::{Endpoint, Scope};
-use crate::task::consul_data::{CatalogQuery, Data, Query, RegexpQuery};
+use crate::task::Data;
+use crate::task::consul_query::{CatalogQuery, ConsulQuery, RegexpQuery};
 
 /// Up to this many services are cheaper to read than the node dump.
 const DUMP_ABOVE: usize = 32;
@@ -38,10 +39,12 @@ pub(super) struct Compiled {
 
 impl Compiled {
     /// Refuses an invalid regexp.
-    pub(super) fn new(query: &Query) -> Result<Self, ConsulError> {
+    pub(super) fn new(query: &ConsulQuery) -> Result<Self, ConsulError> {
         let text = match query {
-            Query::Services(RegexpQuery { regexp, .. }) | Query::Catalog(CatalogQuery { regexp, .. }) => regexp,
-            Query::Service(_) | Query::Kv(_) => return Ok(Self { regexp: None }),
+            ConsulQuery::Services(RegexpQuery { regexp, .. }) | ConsulQuery::Catalog(CatalogQuery { regexp, .. }) => {
+                regexp
+            }
+            ConsulQuery::Service(_) | ConsulQuery::Kv(_) => return Ok(Self { regexp: None }),
         };
         let compiled = crate::source::regexp::compile(text)
             .map_err(|why| ConsulError::Query(format!("regexp {text:?}: {why}")))?;
@@ -61,15 +64,15 @@ pub(super) fn sentinels(scope: &Scope) -> [Endpoint; 3] {
 
 /// The endpoints with the data of a query. For a regexp, [`catalog`] has the names.
 pub(super) fn basis<'a>(
-    query: &Query,
+    query: &ConsulQuery,
     compiled: &Compiled,
     get: impl Fn(&Endpoint) -> Option<&'a Content>,
 ) -> Vec<Endpoint> {
     match query {
-        Query::Service(query) => vec![Endpoint::of_service(query)],
-        Query::Kv(query) => vec![Endpoint::Kv(query.clone())],
-        Query::Catalog(_) => vec![catalog(query)],
-        Query::Services(regexp) => match get(&catalog(query)) {
+        ConsulQuery::Service(query) => vec![Endpoint::of_service(query)],
+        ConsulQuery::Kv(query) => vec![Endpoint::Kv(query.clone())],
+        ConsulQuery::Catalog(_) => vec![catalog(query)],
+        ConsulQuery::Services(regexp) => match get(&catalog(query)) {
             Some(Content::Catalog(names)) => names
                 .keys()
                 .filter(|name| compiled.matches(name))
@@ -81,12 +84,12 @@ pub(super) fn basis<'a>(
 }
 
 /// The list of names that a regexp is applied to.
-pub(super) fn catalog(query: &Query) -> Endpoint {
+pub(super) fn catalog(query: &ConsulQuery) -> Endpoint {
     let (scope, node_meta) = match query {
-        Query::Catalog(query) => (scope(&query.datacenter, &query.namespace), query.node_meta.clone()),
-        Query::Services(query) => (scope(&query.datacenter, &query.namespace), BTreeMap::new()),
-        Query::Service(query) => (scope(&query.datacenter, &query.namespace), BTreeMap::new()),
-        Query::Kv(query) => (scope(&query.datacenter, &query.namespace), BTreeMap::new()),
+        ConsulQuery::Catalog(query) => (scope(&query.datacenter, &query.namespace), query.node_meta.clone()),
+        ConsulQuery::Services(query) => (scope(&query.datacenter, &query.namespace), BTreeMap::new()),
+        ConsulQuery::Service(query) => (scope(&query.datacenter, &query.namespace), BTreeMap::new()),
+        ConsulQuery::Kv(query) => (scope(&query.datacenter, &query.namespace), BTreeMap::new()),
     };
     Endpoint::Catalog { scope, node_meta }
 }
@@ -98,7 +101,7 @@ fn scope(datacenter: &str, namespace: &str) -> Scope {
 /// All endpoints that the queries need, and how each is asked. `single_max`: how many services of one datacenter and
 /// namespace are watched one by one.
 pub(super) fn endpoints<'a>(
-    queries: &BTreeMap<Query, Compiled>,
+    queries: &BTreeMap<ConsulQuery, Compiled>,
     single_max: usize,
     get: impl Fn(&Endpoint) -> Option<&'a Content>,
 ) -> BTreeMap<Endpoint, Kind> {
@@ -107,11 +110,13 @@ pub(super) fn endpoints<'a>(
     for (query, compiled) in queries {
         let asked = basis(query, compiled, &get);
         match query {
-            Query::Kv(_) | Query::Catalog(_) => plan.extend(asked.into_iter().map(|endpoint| (endpoint, Kind::Watch))),
-            Query::Services(_) | Query::Service(_) => {
+            ConsulQuery::Kv(_) | ConsulQuery::Catalog(_) => {
+                plan.extend(asked.into_iter().map(|endpoint| (endpoint, Kind::Watch)))
+            }
+            ConsulQuery::Services(_) | ConsulQuery::Service(_) => {
                 let names = catalog(query);
                 services.entry(names.scope()).or_default().extend(asked);
-                if matches!(query, Query::Services(_)) {
+                if matches!(query, ConsulQuery::Services(_)) {
                     plan.insert(names, Kind::Watch);
                 }
             }
@@ -138,17 +143,17 @@ fn is_dump_useful<'a>(scope: &Scope, watched: usize, get: impl Fn(&Endpoint) -> 
 
 /// The answer to a query, once everything that it needs is there.
 pub(super) fn compose<'a>(
-    query: &Query,
+    query: &ConsulQuery,
     compiled: &Compiled,
     get: impl Fn(&Endpoint) -> Option<&'a Content>,
 ) -> Option<Data> {
     let content = |endpoint: &Endpoint| get(endpoint);
     match query {
-        Query::Service(query) => match content(&Endpoint::of_service(query))? {
+        ConsulQuery::Service(query) => match content(&Endpoint::of_service(query))? {
             Content::Service(found) => Some(Data::Services(Arc::clone(found))),
             _ => None,
         },
-        Query::Services(_) => {
+        ConsulQuery::Services(_) => {
             content(&catalog(query))?;
             let mut all = Vec::new();
             for endpoint in basis(query, compiled, &get) {
@@ -158,14 +163,14 @@ pub(super) fn compose<'a>(
             all.sort_by(|a, b| (&a.node, &a.id).cmp(&(&b.node, &b.id)));
             Some(Data::Services(all.into()))
         }
-        Query::Catalog(_) => match content(&catalog(query))? {
+        ConsulQuery::Catalog(_) => match content(&catalog(query))? {
             Content::Catalog(names) => {
                 let matching = names.iter().filter(|(name, _)| compiled.matches(name));
                 Some(Data::Catalog(matching.map(|(name, tags)| (name.clone(), tags.clone())).collect()))
             }
             _ => None,
         },
-        Query::Kv(query) => match content(&Endpoint::Kv(query.clone()))? {
+        ConsulQuery::Kv(query) => match content(&Endpoint::Kv(query.clone()))? {
             Content::Kv(pairs) => Some(Data::Kv(Arc::unwrap_or_clone(Arc::clone(pairs)))),
             _ => None,
         },
@@ -175,13 +180,4 @@ pub(super) fn compose<'a>(
 /// Whether all entries of the endpoint belong to the queries that use it. The catalog also has other services.
 pub(super) fn is_of_one_query(endpoint: &Endpoint) -> bool {
     matches!(endpoint, Endpoint::Service { .. } | Endpoint::Kv(_))
-}
-
-/// Whether an answer is empty.
-pub(super) fn is_empty(data: &Data) -> bool {
-    match data {
-        Data::Services(all) => all.is_empty(),
-        Data::Catalog(all) => all.is_empty(),
-        Data::Kv(all) => all.is_empty(),
-    }
 }

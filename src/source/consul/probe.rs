@@ -10,11 +10,13 @@ use super::plan;
 use super::request::{Endpoint, Scope};
 use super::rights::{self, Right};
 use super::watcher::fetch_once;
+use crate::task::consul_query::ConsulQuery;
 use crate::task::{Query, Seen};
 
 /// Checks that each datacenter of the queries answers and has a leader.
 pub async fn reach(client: &Client, queries: &BTreeSet<Query>) -> Result<(), ConsulError> {
-    let datacenters: BTreeSet<String> = queries.iter().map(|query| plan::catalog(query).scope().datacenter).collect();
+    let datacenters: BTreeSet<String> =
+        queries.iter().filter_map(super::own).map(|query| plan::catalog(&query).scope().datacenter).collect();
     for datacenter in datacenters {
         let mut url = client.url(&Endpoint::Leader.path());
         if !datacenter.is_empty() {
@@ -40,16 +42,17 @@ struct OfScope {
     /// For what the last runs have seen.
     certain: BTreeSet<Right>,
     /// Queries of which no run has seen anything, each with the rights that are enough for it.
-    open: Vec<(Query, Vec<Right>)>,
+    open: Vec<(ConsulQuery, Vec<Right>)>,
 }
 
 impl NeededRights {
     /// `seen`: the names in the inputs of the last runs.
     pub fn new(queries: &BTreeSet<Query>, seen: &BTreeMap<Query, Seen>) -> Self {
         let mut scopes = BTreeMap::<Scope, OfScope>::new();
-        for query in queries {
+        for asked in queries {
+            let Query::Consul(query) = asked else { continue };
             let scope = scopes.entry(plan::catalog(query).scope()).or_default();
-            match seen.get(query) {
+            match seen.get(asked) {
                 Some(seen) => scope.certain.extend(rights::of(seen)),
                 None => scope.open.push((query.clone(), rights::for_all_of(query))),
             }

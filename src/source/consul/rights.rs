@@ -21,8 +21,8 @@ use super::client::{Client, READ_TIMEOUT};
 use super::error::ConsulError;
 use super::plan::{self, Compiled};
 use super::request::{Endpoint, Scope};
-use crate::task::Seen;
-use crate::task::consul_data::{CatalogQuery, Data, Query, RegexpQuery};
+use crate::task::consul_query::{CatalogQuery, ConsulQuery, RegexpQuery};
+use crate::task::{Data, Seen};
 
 /// The endpoint with which Consul's web page asks for its rights. It needs none itself.
 const AUTHORIZE: [&str; 4] = ["v1", "internal", "acl", "authorize"];
@@ -72,7 +72,7 @@ impl Before {
         match self {
             Self::Nothing => true,
             Self::Run(seen) => seen.is_empty(),
-            Self::Answer(data) => plan::is_empty(data),
+            Self::Answer(data) => data.is_empty(),
         }
     }
 
@@ -89,7 +89,7 @@ impl Before {
 /// An answer that may lack hidden entries.
 #[derive(Debug, Clone)]
 pub(super) struct Inquiry {
-    pub(super) query: Query,
+    pub(super) query: ConsulQuery,
     pub(super) before: Before,
     pub(super) data: Arc<Data>,
     /// Consul has said that it left out instances or keys of this query.
@@ -106,10 +106,10 @@ pub(super) enum Clearance {
 }
 
 /// Whether the answer counts only after [`verify`].
-pub(super) fn is_doubtful(query: &Query, before: &Before, data: &Data) -> bool {
+pub(super) fn is_doubtful(query: &ConsulQuery, before: &Before, data: &Data) -> bool {
     // Consul refuses a single key with 403.
-    let is_list = !matches!(query, Query::Kv(query) if !query.recurse);
-    is_list && before.vanished(data).map_or_else(|| plan::is_empty(data), |rights| !rights.is_empty())
+    let is_list = !matches!(query, ConsulQuery::Kv(query) if !query.recurse);
+    is_list && before.vanished(data).map_or_else(|| data.is_empty(), |rights| !rights.is_empty())
 }
 
 /// The rights to read these names.
@@ -120,8 +120,8 @@ pub(super) fn of(seen: &Seen) -> Vec<Right> {
 }
 
 /// With these rights, an empty first answer counts.
-pub(super) fn for_all_of(query: &Query) -> Vec<Right> {
-    let needs_nodes = matches!(query, Query::Service(_) | Query::Services(_));
+pub(super) fn for_all_of(query: &ConsulQuery) -> Vec<Right> {
+    let needs_nodes = matches!(query, ConsulQuery::Service(_) | ConsulQuery::Services(_));
     subjects(query).into_iter().chain(needs_nodes.then(|| Right::Node(String::new()))).collect()
 }
 
@@ -129,7 +129,7 @@ pub(super) fn for_all_of(query: &Query) -> Vec<Right> {
 pub(super) async fn verify(client: &Client, inquiry: &Inquiry) -> Result<Clearance, ConsulError> {
     let Inquiry { query, before, data, is_filtered } = inquiry;
     let scope = plan::catalog(query).scope();
-    let needs_nodes = matches!(query, Query::Service(_) | Query::Services(_));
+    let needs_nodes = matches!(query, ConsulQuery::Service(_) | ConsulQuery::Services(_));
     let hides_all = || {
         let what = if needs_nodes { "node:read or service:read for all instances" } else { "key:read for all keys" };
         client.hidden(format!("{what} that exist"))
@@ -139,14 +139,15 @@ pub(super) async fn verify(client: &Client, inquiry: &Inquiry) -> Result<Clearan
         if !denied.is_empty() {
             return Err(lacks(client, &denied));
         }
-        let is_blind = *is_filtered && matches!(before, Before::Run(_)) && plan::is_empty(data);
+        let is_blind = *is_filtered && matches!(before, Before::Run(_)) && data.is_empty();
         return if is_blind { Err(hides_all()) } else { Ok(Clearance::Allowed) };
     }
     let (subjects, any_node) = (subjects(query), Right::Node(String::new()));
     let denied = denied(client, &scope, &for_all_of(query)).await?;
     if let Some(denied) = &denied {
         if subjects.iter().all(|right| denied.contains(right)) {
-            let (Query::Services(RegexpQuery { regexp, .. }) | Query::Catalog(CatalogQuery { regexp, .. })) = query
+            let (ConsulQuery::Services(RegexpQuery { regexp, .. }) | ConsulQuery::Catalog(CatalogQuery { regexp, .. })) =
+                query
             else {
                 return Err(lacks(client, &subjects));
             };
@@ -165,11 +166,11 @@ pub(super) async fn verify(client: &Client, inquiry: &Inquiry) -> Result<Clearan
 }
 
 /// One of these rights shows that the token is meant for the query.
-fn subjects(query: &Query) -> Vec<Right> {
+fn subjects(query: &ConsulQuery) -> Vec<Right> {
     match query {
-        Query::Service(query) => vec![Right::Service(query.name.clone())],
-        Query::Kv(query) => vec![Right::Key(query.path.clone())],
-        Query::Services(RegexpQuery { regexp, .. }) | Query::Catalog(CatalogQuery { regexp, .. }) => {
+        ConsulQuery::Service(query) => vec![Right::Service(query.name.clone())],
+        ConsulQuery::Kv(query) => vec![Right::Key(query.path.clone())],
+        ConsulQuery::Services(RegexpQuery { regexp, .. }) | ConsulQuery::Catalog(CatalogQuery { regexp, .. }) => {
             words(regexp).into_iter().map(Right::Service).collect()
         }
     }
@@ -196,12 +197,12 @@ fn words(regexp: &str) -> Vec<String> {
 }
 
 /// A service of the query that the token sees in the catalog. The catalog does not depend on health or on nodes.
-async fn listed(client: &Client, query: &Query) -> Result<Option<String>, ConsulError> {
+async fn listed(client: &Client, query: &ConsulQuery) -> Result<Option<String>, ConsulError> {
     let [catalog, ..] = plan::sentinels(&plan::catalog(query).scope());
     let Content::Catalog(names) = client.ask(&catalog).await? else { return Ok(None) };
     let compiled = Compiled::new(query)?;
     let is_meant = |name: &&String| match query {
-        Query::Service(query) => query.name.eq_ignore_ascii_case(name),
+        ConsulQuery::Service(query) => query.name.eq_ignore_ascii_case(name),
         _ => compiled.matches(name),
     };
     Ok(names.keys().find(is_meant).cloned())
@@ -209,7 +210,7 @@ async fn listed(client: &Client, query: &Query) -> Result<Option<String>, Consul
 
 /// Whether a token that may read only some nodes sees an instance of the query, healthy or not. If there is no
 /// instance, any node will do.
-async fn sees_nodes(client: &Client, query: &Query) -> Result<bool, ConsulError> {
+async fn sees_nodes(client: &Client, query: &ConsulQuery) -> Result<bool, ConsulError> {
     let scope = plan::catalog(query).scope();
     let endpoint = match listed(client, query).await? {
         Some(name) => Endpoint::Service { scope, name, filter: String::new(), passing: false },
@@ -292,7 +293,7 @@ pub(super) fn lacks(client: &Client, rights: &[Right]) -> ConsulError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::task::consul_data::Instance;
+    use crate::task::Instance;
 
     #[test]
     fn only_rights_that_the_new_answer_does_not_prove_are_asked_for() {

@@ -17,8 +17,8 @@ use super::plan::{self, Compiled};
 use super::request::Endpoint;
 use super::rights::{self, Before, Clearance, Inquiry};
 use super::watches::{Output, Watches};
-use crate::task::Seen;
-use crate::task::consul_data::{Data, KvQuery, Query};
+use crate::task::consul_query::{ConsulQuery, KvQuery};
+use crate::task::{Data, Seen};
 
 /// Requests at a time of one [`Watcher::fetch_once`].
 const FETCH_MAX: usize = 3;
@@ -27,7 +27,7 @@ const FETCH_MAX: usize = 3;
 #[derive(Debug)]
 pub struct Update {
     /// The query.
-    pub query: Query,
+    pub query: ConsulQuery,
     /// Its new answer, or the current error. After an error the last answer stays valid, and requests go on. An error
     /// is reported once, and again when its text changes.
     pub data: Result<Arc<Data>, ConsulError>,
@@ -39,7 +39,7 @@ pub struct Update {
 #[derive(Debug, Clone, Default)]
 pub struct Health {
     /// Queries that cannot be asked at the moment, and why.
-    pub faults: BTreeMap<Query, ConsulError>,
+    pub faults: BTreeMap<ConsulQuery, ConsulError>,
     /// Queries without a first answer.
     pub waiting: usize,
 }
@@ -82,14 +82,14 @@ impl Watcher {
     }
 
     /// Watches exactly these queries. New ones are reported as soon as they are answered. The others continue.
-    pub fn set_queries(&self, queries: BTreeSet<Query>) {
+    pub fn set_queries(&self, queries: BTreeSet<ConsulQuery>) {
         // This fails only when the runtime ends.
         drop(self.commands.send(Command::Watch(queries)));
     }
 
     /// Compares the next answers to these queries with these names, in place of any earlier answer. Call it before the
     /// queries are watched.
-    pub fn expect(&self, expected: BTreeMap<Query, Seen>) {
+    pub fn expect(&self, expected: BTreeMap<ConsulQuery, Seen>) {
         drop(self.commands.send(Command::Expect(expected)));
     }
 
@@ -104,7 +104,7 @@ impl Watcher {
     }
 
     /// One answer, without retries: for checking a new task, for `-once` and `-inspect`.
-    pub async fn fetch_once(&self, query: &Query) -> Result<Data, ConsulError> {
+    pub async fn fetch_once(&self, query: &ConsulQuery) -> Result<Data, ConsulError> {
         fetch_once(&self.client, query).await
     }
 
@@ -145,10 +145,10 @@ pub async fn kv_get(client: &Client, path: &str) -> Result<Option<String>, Consu
 }
 
 /// One answer, without retries. An empty one counts only if the token may read the data.
-pub async fn fetch_once(client: &Client, query: &Query) -> Result<Data, ConsulError> {
+pub async fn fetch_once(client: &Client, query: &ConsulQuery) -> Result<Data, ConsulError> {
     let compiled = Compiled::new(query)?;
     let mut found: BTreeMap<Endpoint, Content> = BTreeMap::new();
-    if let Query::Services(_) = query {
+    if let ConsulQuery::Services(_) = query {
         let catalog = plan::catalog(query);
         let names = client.ask(&catalog).await?;
         found.insert(catalog, names);
@@ -173,8 +173,8 @@ pub async fn fetch_once(client: &Client, query: &Query) -> Result<Data, ConsulEr
 
 #[derive(Debug)]
 enum Command {
-    Watch(BTreeSet<Query>),
-    Expect(BTreeMap<Query, Seen>),
+    Watch(BTreeSet<ConsulQuery>),
+    Expect(BTreeMap<ConsulQuery, Seen>),
 }
 
 /// The end of a request.

@@ -35,8 +35,8 @@ use super::plan::{self, Compiled, Kind};
 use super::query_schedule::{Class, Failures, QuerySchedule, Slot};
 use super::request::{Blocking, Endpoint, Scope};
 use super::rights::{Before, Inquiry};
-use crate::task::Seen;
-use crate::task::consul_data::{Data, Query};
+use crate::task::consul_query::ConsulQuery;
+use crate::task::{Data, Seen};
 
 /// The shortest time between two requests to one endpoint. Up to a fifth is added at random.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
@@ -71,7 +71,7 @@ pub(super) enum Output {
     /// The request is no longer needed.
     Cancel(u64),
     /// A new answer, or an error.
-    Notice(Query, Result<Arc<Data>, ConsulError>),
+    Notice(ConsulQuery, Result<Arc<Data>, ConsulError>),
 }
 
 #[derive(Debug, Default)]
@@ -89,14 +89,14 @@ struct ConfirmationPeriod {
 /// The watched queries, and what was reported about them.
 #[derive(Default)]
 struct Queries {
-    compiled: BTreeMap<Query, Compiled>,
-    topics: BTreeMap<Query, Topic>,
+    compiled: BTreeMap<ConsulQuery, Compiled>,
+    topics: BTreeMap<ConsulQuery, Topic>,
     /// What the last runs have seen, for queries without a first answer.
-    expected: BTreeMap<Query, Arc<Seen>>,
+    expected: BTreeMap<ConsulQuery, Arc<Seen>>,
     /// The queries that use the answer of an endpoint.
-    readers: BTreeMap<Endpoint, Vec<Query>>,
+    readers: BTreeMap<Endpoint, Vec<ConsulQuery>>,
     /// Queries with an empty answer that is held back.
-    doubted: BTreeSet<Query>,
+    doubted: BTreeSet<ConsulQuery>,
     /// Answers that wait for their clearance.
     held: Held,
     /// Queries without a first answer.
@@ -106,7 +106,7 @@ struct Queries {
 }
 
 impl Queries {
-    fn before(&self, query: &Query) -> Before {
+    fn before(&self, query: &ConsulQuery) -> Before {
         match self.topics.get(query).and_then(|topic| topic.published.clone()) {
             Some(data) => Before::Answer(data),
             None => self.expected.get(query).cloned().map(Before::Run).unwrap_or_default(),
@@ -143,7 +143,7 @@ impl Watches {
     }
 
     /// Compares the next answers to these queries with these names, in place of any earlier answer.
-    pub(super) fn expect(&mut self, expected: BTreeMap<Query, Seen>, now: Duration) {
+    pub(super) fn expect(&mut self, expected: BTreeMap<ConsulQuery, Seen>, now: Duration) {
         for (query, seen) in expected {
             self.release(&query);
             self.queries.expected.remove(&query);
@@ -157,7 +157,7 @@ impl Watches {
     }
 
     /// Watches these queries and no others. A new query with a known answer is reported at once.
-    pub(super) fn set_queries(&mut self, queries: &BTreeSet<Query>, now: Duration) {
+    pub(super) fn set_queries(&mut self, queries: &BTreeSet<ConsulQuery>, now: Duration) {
         let gone: Vec<_> = self.queries.compiled.keys().filter(|it| !queries.contains(it)).cloned().collect();
         for query in &gone {
             self.release(query);
@@ -262,7 +262,7 @@ impl Watches {
     }
 
     /// The errors of the queries, and the number of queries without a first answer.
-    pub(super) fn faults(&self) -> (BTreeMap<Query, ConsulError>, usize) {
+    pub(super) fn faults(&self) -> (BTreeMap<ConsulQuery, ConsulError>, usize) {
         let failing: Vec<_> =
             self.slots.iter().filter_map(|(endpoint, slot)| Some((endpoint, slot.failures.error.as_ref()?))).collect();
         let mut faults: BTreeMap<_, _> =
@@ -307,10 +307,10 @@ impl Watches {
             self.schedule.set_due(&endpoint, &mut slot, due);
             self.slots.insert(endpoint, slot);
         }
-        let mut readers: BTreeMap<Endpoint, Vec<Query>> = BTreeMap::new();
+        let mut readers: BTreeMap<Endpoint, Vec<ConsulQuery>> = BTreeMap::new();
         for (query, compiled) in &self.queries.compiled {
             let basis = plan::basis(query, compiled, |endpoint| self.content(endpoint));
-            let names = matches!(query, Query::Services(_)).then(|| plan::catalog(query));
+            let names = matches!(query, ConsulQuery::Services(_)).then(|| plan::catalog(query));
             for endpoint in basis.into_iter().chain(names) {
                 readers.entry(endpoint).or_default().push(query.clone());
             }
@@ -432,23 +432,25 @@ impl Watches {
     }
 
     /// The queries that an answer may affect: those that use it, and those with an empty answer that is held back.
-    fn concerned(&self, endpoint: &Endpoint, has_changed: bool) -> BTreeSet<Query> {
+    fn concerned(&self, endpoint: &Endpoint, has_changed: bool) -> BTreeSet<ConsulQuery> {
         let is_unanswered =
-            |query: &Query| self.queries.topics.get(query).is_some_and(|topic| topic.published.is_none());
+            |query: &ConsulQuery| self.queries.topics.get(query).is_some_and(|topic| topic.published.is_none());
         let readers = self.queries.readers.get(endpoint).into_iter().flatten();
         let concerned = readers.filter(|query| has_changed || is_unanswered(query));
         concerned.chain(&self.queries.doubted).cloned().collect()
     }
 
     /// Whether an answer or a failure of the endpoint affects the query.
-    fn depends(&self, query: &Query, endpoint: &Endpoint) -> bool {
+    fn depends(&self, query: &ConsulQuery, endpoint: &Endpoint) -> bool {
         match (query, endpoint) {
-            (Query::Kv(query), Endpoint::Kv(asked)) => query == asked,
-            (Query::Service(query), Endpoint::Service { .. }) => Endpoint::of_service(query) == *endpoint,
-            (Query::Services(query), Endpoint::Service { name, .. }) => Endpoint::of_match(query, name) == *endpoint,
-            (Query::Catalog(_), Endpoint::Catalog { .. }) => plan::catalog(query) == *endpoint,
-            (Query::Services(_), _) => plan::sentinels(&plan::catalog(query).scope()).contains(endpoint),
-            (Query::Service(service), _) => {
+            (ConsulQuery::Kv(query), Endpoint::Kv(asked)) => query == asked,
+            (ConsulQuery::Service(query), Endpoint::Service { .. }) => Endpoint::of_service(query) == *endpoint,
+            (ConsulQuery::Services(query), Endpoint::Service { name, .. }) => {
+                Endpoint::of_match(query, name) == *endpoint
+            }
+            (ConsulQuery::Catalog(_), Endpoint::Catalog { .. }) => plan::catalog(query) == *endpoint,
+            (ConsulQuery::Services(_), _) => plan::sentinels(&plan::catalog(query).scope()).contains(endpoint),
+            (ConsulQuery::Service(service), _) => {
                 let is_read = self.slots.get(&Endpoint::of_service(service)).is_some_and(|it| it.kind == Kind::Read);
                 is_read && plan::sentinels(&plan::catalog(query).scope()).contains(endpoint)
             }
@@ -457,7 +459,7 @@ impl Watches {
     }
 
     /// Reports the data of a query if it is new and trusted.
-    fn evaluate(&mut self, query: &Query, now: Duration) {
+    fn evaluate(&mut self, query: &ConsulQuery, now: Duration) {
         let Some(compiled) = self.queries.compiled.get(query) else { return };
         let get = |endpoint: &Endpoint| self.content(endpoint);
         let Some(data) = plan::compose(query, compiled, get) else { return };
@@ -472,7 +474,7 @@ impl Watches {
             self.queries.doubted.remove(query);
             return self.release(query);
         }
-        if plan::is_empty(&data) && !was_empty {
+        if data.is_empty() && !was_empty {
             let kept =
                 topic.confirmation.filter(|confirmation| shaken.is_none_or(|shaken| shaken <= confirmation.since));
             let confirmation = kept.unwrap_or_else(|| {
@@ -488,7 +490,7 @@ impl Watches {
         self.publish_if_cleared(query, Arc::new(data), now);
     }
 
-    fn publish(&mut self, query: &Query, data: Arc<Data>) {
+    fn publish(&mut self, query: &ConsulQuery, data: Arc<Data>) {
         self.release(query);
         if let Some(topic) = self.queries.topics.get_mut(query) {
             let is_first = topic.published.is_none();

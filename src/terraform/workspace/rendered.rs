@@ -1,4 +1,4 @@
-//! `terraform.tfvars`: data from Consul and the cluster, with the same text as in CTS.
+//! `terraform.tfvars`: data from the sources and the cluster, with the same text as in CTS.
 //!
 //! The only difference is that every string is escaped. CTS copies values of keys and tags of the catalog unescaped, so
 //! a quote or `${` breaks the file or changes its meaning.
@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use super::super::hcl::{Body, Expr};
 use super::super::inputs::Inputs;
 use super::WorkspaceError;
-use crate::task::consul_data::{Data, Instance, Query};
 use crate::task::run_data::{Subject, parts};
-use crate::task::spec::{NamedService, Services, TaskSpec};
+use crate::task::spec::{Services, TaskSpec};
+use crate::task::{Attribute, Data, Instance, Query};
 
 /// All rendered parts, a blank line between them. `services` is always there, and last when no part renders it.
 pub(super) fn body(task: &TaskSpec, inputs: &Inputs) -> Result<Body, WorkspaceError> {
@@ -25,11 +25,11 @@ pub(super) fn body(task: &TaskSpec, inputs: &Inputs) -> Result<Body, WorkspaceEr
                 has_services = true;
                 Expr::Map(instances(services, inputs)?)
             }
-            Subject::Catalog(query) => match answer(inputs, Query::Catalog(query.clone()))? {
+            Subject::Catalog(query) => match answer(inputs, Query::from(query.clone()))? {
                 Data::Catalog(names) => Expr::Entries(names.iter().map(|(name, tags)| tagged(name, tags)).collect()),
                 _ => return Err(WorkspaceError::WrongData("catalog_services")),
             },
-            Subject::Kv(query) => match answer(inputs, Query::Kv(query.clone()))? {
+            Subject::Kv(query) => match answer(inputs, Query::from(query.clone()))? {
                 Data::Kv(pairs) => {
                     Expr::Entries(pairs.iter().map(|(path, value)| (path.clone(), Expr::string(value))).collect())
                 }
@@ -64,57 +64,34 @@ fn tagged(name: &str, tags: &[String]) -> (String, Expr) {
 /// Services by name, instances in the order of the answer.
 fn instances(services: &Services, inputs: &Inputs) -> Result<Vec<(String, Expr)>, WorkspaceError> {
     let mut found = Vec::new();
-    let mut add = |query: Query, meta: &BTreeMap<String, String>| match answer(inputs, query)? {
-        Data::Services(instances) => {
-            found.extend(instances.iter().map(|instance| (instance.key(), object(instance, meta))));
-            Ok(())
-        }
-        _ => Err(WorkspaceError::WrongData("services")),
-    };
-    match services {
-        Services::Names(names) => {
-            for service in sorted(names) {
-                add(Query::Service(service.query.clone()), &service.meta)?;
-            }
-        }
-        Services::Regexp { query, meta } => add(Query::Services(query.clone()), meta)?,
+    for (query, meta) in by_name(services).with_meta() {
+        let Data::Services(instances) = answer(inputs, query)? else {
+            return Err(WorkspaceError::WrongData("services"));
+        };
+        found.extend(instances.iter().map(|instance| (instance.key(), object(instance, meta))));
     }
     Ok(found)
 }
 
 /// By name, as CTS renders them whatever the order of the configuration.
-pub(super) fn sorted(names: &[NamedService]) -> Vec<&NamedService> {
-    let mut sorted: Vec<_> = names.iter().collect();
-    sorted.sort_by(|a, b| a.query.name.cmp(&b.query.name));
+pub(super) fn by_name(services: &Services) -> Services {
+    let mut sorted = services.clone();
+    if let Services::Names(names) = &mut sorted {
+        names.sort_by(|a, b| a.query.name.cmp(&b.query.name));
+    }
     sorted
 }
 
-/// The attributes in the order of service definition protocol v0.
 fn object(instance: &Instance, meta: &BTreeMap<String, String>) -> Expr {
-    let map = |map: &BTreeMap<String, String>| {
-        Expr::Object(map.iter().map(|(key, value)| (key.clone(), Expr::string(value))).collect())
-    };
-    let mut tags = instance.tags.clone();
-    tags.sort();
-    let attributes = [
-        ("id", Expr::string(&instance.id)),
-        ("name", Expr::string(&instance.name)),
-        ("kind", Expr::string(&instance.kind)),
-        ("address", Expr::string(&instance.address)),
-        ("port", Expr::Number(instance.port.into())),
-        ("meta", map(&instance.meta)),
-        ("tags", Expr::List(tags.into_iter().map(Expr::String).collect())),
-        ("namespace", Expr::string(&instance.namespace)),
-        ("status", Expr::string(&instance.status)),
-        ("node", Expr::string(&instance.node)),
-        ("node_id", Expr::string(&instance.node_id)),
-        ("node_address", Expr::string(&instance.node_address)),
-        ("node_datacenter", Expr::string(&instance.node_datacenter)),
-        ("node_tagged_addresses", map(&instance.node_tagged_addresses)),
-        ("node_meta", map(&instance.node_meta)),
-        ("cts_user_defined_meta", map(meta)),
-    ];
-    Expr::Object(attributes.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())
+    let attributes = instance.attributes(meta).map(|(name, attribute)| match attribute {
+        Attribute::Text(text) => (name.to_owned(), Expr::string(text)),
+        Attribute::Number(number) => (name.to_owned(), Expr::Number(number.into())),
+        Attribute::List(tags) => tagged(name, tags),
+        Attribute::Map(map) => {
+            (name.to_owned(), Expr::Object(map.iter().map(|(key, value)| (key.clone(), Expr::string(value))).collect()))
+        }
+    });
+    Expr::Object(attributes.into())
 }
 
 #[cfg(test)]

@@ -2,8 +2,8 @@
 //!
 //! Operators can read the queries to Consul there. No program reads this file.
 
-use super::rendered::sorted;
-use crate::task::consul_data::{CatalogQuery, KvQuery};
+use super::rendered::by_name;
+use crate::task::consul_query::{CatalogQuery, KvQuery};
 use crate::task::run_data::{Part, Subject, parts};
 use crate::task::spec::{Services, TaskSpec};
 
@@ -19,18 +19,7 @@ pub(super) fn text(task: &TaskSpec) -> String {
 
 fn part(part: &Part<'_>) -> String {
     let calls: String = match part.subject {
-        Subject::Services(Services::Names(names)) => sorted(names)
-            .into_iter()
-            .map(|it| {
-                let words = options(&[&it.query.name], &it.query.datacenter, &it.query.namespace, &it.query.filter);
-                instances(&format!("service {words}"), part.rendered)
-            })
-            .collect(),
-        Subject::Services(Services::Regexp { query, .. }) => {
-            let regexp = format!("regexp={}", query.regexp);
-            let words = options(&[&regexp], &query.datacenter, &query.namespace, &query.filter);
-            instances(&format!("servicesRegex {words}"), part.rendered)
-        }
+        Subject::Services(wanted) => services(wanted, part.rendered),
         Subject::Catalog(query) => catalog(query, part.rendered),
         Subject::Kv(query) => keys(query, part.rendered),
         Subject::Members => {
@@ -39,6 +28,26 @@ fn part(part: &Part<'_>) -> String {
         }
     };
     if part.rendered { format!("{} = {{\n{calls}}}\n", part.subject.variable()) } else { calls }
+}
+
+fn services(wanted: &Services, rendered: bool) -> String {
+    match by_name(wanted) {
+        Services::Names(names) => names
+            .into_iter()
+            .map(|it| {
+                let words = options(&[&it.query.name], &it.query.datacenter, &it.query.namespace, &it.query.filter);
+                instances(&format!("service {words}"), rendered)
+            })
+            .collect(),
+        Services::Regexp { query, .. } => {
+            let regexp = format!("regexp={}", query.regexp);
+            let words = options(&[&regexp], &query.datacenter, &query.namespace, &query.filter);
+            instances(&format!("servicesRegex {words}"), rendered)
+        }
+        Services::Inventory { query, .. } => {
+            instances(&format!("inventory {} {}", quoted(&query.inventory), query.services), rendered)
+        }
+    }
 }
 
 fn instances(call: &str, rendered: bool) -> String {
@@ -103,7 +112,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::task::consul_data::ServiceQuery;
+    use crate::task::consul_query::ServiceQuery;
     use crate::task::run_data::Part;
     use crate::task::spec::NamedService;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_core::task::consul_data::{KvQuery, ServiceQuery};
+use quorate_core::task::consul_query::{KvQuery, ServiceQuery};
 use quorate_core::task::spec::{
     Approval, Buffer, Condition, Drift, Guards, NamedService, Park, Retry, RetryLater, Services, TerraformWork, Work,
 };
@@ -288,7 +288,7 @@ pub(super) fn key() -> KvQuery {
 }
 
 pub(super) fn query() -> Query {
-    Query::Kv(key())
+    Query::from(key())
 }
 
 fn service() -> ServiceQuery {
@@ -296,7 +296,7 @@ fn service() -> ServiceQuery {
 }
 
 pub(super) fn services_query() -> Query {
-    Query::Service(service())
+    Query::from(service())
 }
 
 pub(super) fn on_consul() -> Condition {

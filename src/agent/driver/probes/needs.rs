@@ -11,7 +11,7 @@ use crate::report::health::{Dependency, Finding, Findings};
 use crate::roster::Roster;
 use crate::run::runner::Runner;
 use crate::source::vault::Access;
-use crate::task::consul_data::KvQuery;
+use crate::task::consul_query::KvQuery;
 use crate::task::spec::Executor;
 use crate::task::{Query, TaskSpec};
 use crate::terraform::template::{self, Lookup};
@@ -39,7 +39,7 @@ impl Needs {
         match lookup {
             Lookup::Key(path) if path != COMPUTED => {
                 let path = path.trim_start_matches('/').to_owned();
-                self.queries.insert(Query::Kv(KvQuery { path, ..KvQuery::default() }));
+                self.queries.insert(Query::from(KvQuery { path, ..KvQuery::default() }));
             }
             Lookup::Secret(path) if path != COMPUTED => drop(self.secrets.insert((path, Access::Read))),
             Lookup::SecretWrite(path, _) if path != COMPUTED => drop(self.secrets.insert((path, Access::Write))),

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::task::consul_data::Instance;
 use crate::task::slot::Slot;
 use crate::task::spec::{Buffer, Condition, Guards};
-use crate::task::{Accepted, Data, Fingerprint, Inputs, Obstacle, ObstacleKind, Query, TaskName, TaskSpec, Trigger};
+use crate::task::{
+    Accepted, Data, Fingerprint, Inputs, Instance, Obstacle, ObstacleKind, Query, TaskName, TaskSpec, Trigger,
+};
 
 /// A new service appears in two answers on two connections: in that of the catalog and in that about its instances. The
 /// run that the first answer triggers should have the second one too. CTS sleeps a second before each answer of the
@@ -48,7 +49,7 @@ impl Sources {
         let why = self.faults.get(query).map(|why| format!(": {why}")).unwrap_or_default();
         Some(
             ObstacleKind::NoInputs
-                .by_itself(format!("the task waits for the first answer of {} about {query}{why}", "Consul")),
+                .by_itself(format!("the task waits for the first answer of {} about {query}{why}", query.source())),
         )
     }
 
@@ -56,7 +57,8 @@ impl Sources {
     pub(super) fn failing(&self, slot: &Slot) -> Option<Obstacle> {
         let (query, why) = slot.inputs.queries.iter().find_map(|query| self.faults.get_key_value(query))?;
         Some(
-            ObstacleKind::SourceFailing.by_itself(format!("{} gives no current answer about {query}: {why}", "Consul")),
+            ObstacleKind::SourceFailing
+                .by_itself(format!("{} gives no current answer about {query}: {why}", query.source())),
         )
     }
 
@@ -64,7 +66,7 @@ impl Sources {
     pub(super) fn fault(&self, slot: &Slot) -> Option<String> {
         let mut missing = slot.inputs.queries.iter().filter(|query| !self.data.contains_key(query));
         missing.find_map(|query| {
-            Some(format!("unable to retrieve data from Consul: {query}: {}", self.faults.get(query)?))
+            Some(format!("unable to retrieve data from {}: {query}: {}", query.source(), self.faults.get(query)?))
         })
     }
 

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::*;
-use crate::task::consul_data::{CatalogQuery, Data, Instance, KvQuery, Query, ServiceQuery};
+use crate::task::consul_query::{CatalogQuery, KvQuery, ServiceQuery};
+use crate::task::{Data, Instance, Query};
 
 fn named(name: &str) -> NamedService {
     let query = ServiceQuery { name: name.to_owned(), ..ServiceQuery::default() };
@@ -17,7 +18,7 @@ pub(super) fn on_services(name: &str, services: &[&str]) -> TaskSpec {
 }
 
 pub(super) fn service(name: &str) -> Query {
-    Query::Service(named(name).query)
+    Query::from(named(name).query)
 }
 
 pub(super) fn instances(ids: &[&str]) -> Data {
@@ -74,7 +75,7 @@ fn a_failing_query_is_not_shown_for_another_one_of_the_same_service() {
     let (filtered, team) = (of("wrong", ""), of("", "team"));
     let mut world = World::new(vec![on("a", &filtered), on("b", &team)]);
     world.lead(1);
-    world.tasks.handle_faults(BTreeMap::from([(Query::Service(filtered), "Selector is not valid".to_owned())]));
+    world.tasks.handle_faults(BTreeMap::from([(Query::from(filtered), "Selector is not valid".to_owned())]));
     world.drain();
     let waits = |world: &World, name: &str| {
         let Activity::Waiting { why, .. } = world.report(name).activity else { panic!("{name} waits") };
@@ -129,7 +130,7 @@ fn only_catalog_names_and_any_key_change_trigger_a_run() {
     let names = TaskSpec { condition, ..command("names") };
     let condition = Condition::ConsulKv { kv: kv.clone(), use_as_module_input: true };
     let keys = TaskSpec { condition, ..command("keys") };
-    let (catalog, kv) = (Query::Catalog(catalog), Query::Kv(kv));
+    let (catalog, kv) = (Query::from(catalog), Query::from(kv));
     let with = |names: &[(&str, &str)]| {
         Data::Catalog(names.iter().map(|(name, tag)| ((*name).to_owned(), vec![(*tag).to_owned()])).collect())
     };
@@ -156,10 +157,10 @@ fn the_instances_of_a_new_service_are_in_the_run_that_its_name_triggers() {
     let inputs = vec![ModuleInput::Services(Services::Names(vec![named("web")]))];
     let mut world = World::new(vec![TaskSpec { condition, inputs, ..command("a") }]);
     world.lead(1);
-    world.data(&Query::Catalog(catalog.clone()), Data::Catalog(BTreeMap::new()));
+    world.data(&Query::from(catalog.clone()), Data::Catalog(BTreeMap::new()));
     world.data(&service("web"), instances(&[]));
     world.succeed();
-    world.data(&Query::Catalog(catalog), Data::Catalog(BTreeMap::from([("web".to_owned(), Vec::new())])));
+    world.data(&Query::from(catalog), Data::Catalog(BTreeMap::from([("web".to_owned(), Vec::new())])));
     assert!(world.starts.is_empty());
     world.pass(0.1);
     world.data(&service("web"), instances(&["w1"]));

@@ -15,7 +15,8 @@ use crate::source::consul::error::ConsulError;
 use crate::source::consul::plan;
 use crate::source::consul::request::Endpoint;
 use crate::source::consul::rights::{self, Clearance, Inquiry};
-use crate::task::consul_data::{Data, Query};
+use crate::task::Data;
+use crate::task::consul_query::ConsulQuery;
 
 /// Inquiries at a time. Each has its own connection.
 const INQUIRIES_MAX: usize = 2;
@@ -26,7 +27,7 @@ pub(super) const CACHE_TIME: Duration = Duration::from_secs(35);
 
 /// The answers that are held back.
 #[derive(Debug, Default)]
-pub(super) struct Held(BTreeMap<Query, HeldAnswer>);
+pub(super) struct Held(BTreeMap<ConsulQuery, HeldAnswer>);
 
 #[derive(Debug)]
 struct HeldAnswer {
@@ -48,12 +49,12 @@ enum Stage {
 
 impl Held {
     /// Why answers are held back, as far as people must know it.
-    pub(super) fn errors(&self) -> impl Iterator<Item = (&Query, &ConsulError)> {
+    pub(super) fn errors(&self) -> impl Iterator<Item = (&ConsulQuery, &ConsulError)> {
         self.0.iter().filter_map(|(query, held)| Some((query, held.error.as_ref()?)))
     }
 
     /// The next inquiry and its time, if there is room for one.
-    pub(super) fn next(&self) -> Option<(Duration, &Query)> {
+    pub(super) fn next(&self) -> Option<(Duration, &ConsulQuery)> {
         let out = self.0.values().filter(|held| matches!(held.stage, Stage::Asked { .. })).count();
         let due = self.0.iter().filter_map(|(query, held)| match held.stage {
             Stage::Due(due) => Some((due, query)),
@@ -65,7 +66,7 @@ impl Held {
 
 impl Watches {
     /// Reports the data, at once or after its clearance.
-    pub(super) fn publish_if_cleared(&mut self, query: &Query, data: Arc<Data>, now: Duration) {
+    pub(super) fn publish_if_cleared(&mut self, query: &ConsulQuery, data: Arc<Data>, now: Duration) {
         if !rights::is_doubtful(query, &self.queries.before(query), &data) {
             return self.publish(query, data);
         }
@@ -82,7 +83,7 @@ impl Watches {
     }
 
     /// Forgets the answer that is held back for the query.
-    pub(super) fn release(&mut self, query: &Query) {
+    pub(super) fn release(&mut self, query: &ConsulQuery) {
         let Some(held) = self.queries.held.0.remove(query) else { return };
         self.queries.faults_moved |= held.error.is_some();
         if let Stage::Asked { ticket, .. } = held.stage {
@@ -144,7 +145,7 @@ impl Watches {
         self.handle_timeout(now);
     }
 
-    fn refuse(&mut self, query: &Query, error: ConsulError, again: Duration) {
+    fn refuse(&mut self, query: &ConsulQuery, error: ConsulError, again: Duration) {
         let Some(held) = self.queries.held.0.get_mut(query) else { return };
         (held.is_stale, held.stage, held.refusals) = (true, Stage::Due(again), held.refusals.saturating_add(1));
         if held.error.replace(error.clone()).as_ref() != Some(&error) {
@@ -154,10 +155,10 @@ impl Watches {
     }
 
     /// The endpoints whose answers make the data of a query.
-    fn sources(&self, query: &Query) -> Vec<Endpoint> {
+    fn sources(&self, query: &ConsulQuery) -> Vec<Endpoint> {
         let Some(compiled) = self.queries.compiled.get(query) else { return Vec::new() };
         let mut all = plan::basis(query, compiled, |endpoint| self.content(endpoint));
-        all.extend(matches!(query, Query::Services(_)).then(|| plan::catalog(query)));
+        all.extend(matches!(query, ConsulQuery::Services(_)).then(|| plan::catalog(query)));
         all
     }
 }

@@ -1,6 +1,7 @@
 use super::*;
 use crate::source::consul::rights::Clearance;
-use crate::task::consul_data::{Instance, KvQuery, RegexpQuery, ServiceQuery};
+use crate::task::Instance;
+use crate::task::consul_query::{KvQuery, RegexpQuery, ServiceQuery};
 
 mod clearance;
 mod connection_limit;
@@ -15,23 +16,23 @@ struct Bench {
     known: BTreeMap<Endpoint, Option<u64>>,
     /// How long the newest blocking query waits for a change.
     waits: BTreeMap<Endpoint, Duration>,
-    notices: Vec<(Query, Result<Arc<Data>, ConsulError>)>,
+    notices: Vec<(ConsulQuery, Result<Arc<Data>, ConsulError>)>,
     /// The result of every inquiry.
     rights: Result<Clearance, ConsulError>,
 }
 
-fn service(name: &str) -> Query {
-    Query::Service(ServiceQuery { name: name.into(), ..ServiceQuery::default() })
+fn service(name: &str) -> ConsulQuery {
+    ConsulQuery::Service(ServiceQuery { name: name.into(), ..ServiceQuery::default() })
 }
 
-fn key(path: &str) -> Query {
-    Query::Kv(KvQuery { path: path.into(), ..KvQuery::default() })
+fn key(path: &str) -> ConsulQuery {
+    ConsulQuery::Kv(KvQuery { path: path.into(), ..KvQuery::default() })
 }
 
-fn at(query: &Query) -> Endpoint {
+fn at(query: &ConsulQuery) -> Endpoint {
     match query {
-        Query::Service(query) => Endpoint::of_service(query),
-        Query::Kv(query) => Endpoint::Kv(query.clone()),
+        ConsulQuery::Service(query) => Endpoint::of_service(query),
+        ConsulQuery::Kv(query) => Endpoint::Kv(query.clone()),
         _ => panic!("{query:?}"),
     }
 }
@@ -54,16 +55,16 @@ fn away() -> ConsulError {
 }
 
 impl Bench {
-    fn new(queries: &[Query]) -> Self {
+    fn new(queries: &[ConsulQuery]) -> Self {
         Self::with(32, queries)
     }
 
     /// Watches them together, however few they are.
-    fn together(queries: &[Query]) -> Self {
+    fn together(queries: &[ConsulQuery]) -> Self {
         Self::with(0, queries)
     }
 
-    fn with(single_max: usize, queries: &[Query]) -> Self {
+    fn with(single_max: usize, queries: &[ConsulQuery]) -> Self {
         let mut bench = Self {
             watches: Watches::new(single_max, 1),
             now: Duration::from_secs(1),
@@ -115,7 +116,7 @@ impl Bench {
         self.out[endpoint].1
     }
 
-    fn news(&mut self) -> Vec<(Query, usize)> {
+    fn news(&mut self) -> Vec<(ConsulQuery, usize)> {
         let told = std::mem::take(&mut self.notices);
         let size = |data: Arc<Data>| match &*data {
             Data::Services(all) => all.len(),
@@ -273,7 +274,7 @@ fn answer_all(bench: &mut Bench, index: u64, catalog: &Content, health: &Content
 
 #[test]
 fn many_services_need_few_requests_at_a_time_and_changes_are_read() {
-    let queries: Vec<Query> = (0..500).map(|n| service(&format!("s{n:03}"))).collect();
+    let queries: Vec<ConsulQuery> = (0..500).map(|n| service(&format!("s{n:03}"))).collect();
     let mut bench = Bench::new(&queries);
     let sentinels: Vec<_> = bench.out.keys().cloned().collect();
     assert_eq!(sentinels.len(), 3, "no service before the sentinels");
@@ -318,7 +319,7 @@ fn many_services_need_few_requests_at_a_time_and_changes_are_read() {
 
 #[test]
 fn a_known_index_is_not_read_again_unless_consul_has_failed() {
-    let queries: Vec<Query> = (0..50).map(|n| service(&format!("s{n:02}"))).collect();
+    let queries: Vec<ConsulQuery> = (0..50).map(|n| service(&format!("s{n:02}"))).collect();
     let mut bench = Bench::new(&queries);
     let all: Vec<String> = (0..50).map(|n| format!("s{n:02}")).collect();
     let catalog = names(&all.iter().map(String::as_str).collect::<Vec<_>>());
@@ -357,8 +358,8 @@ fn a_known_index_is_not_read_again_unless_consul_has_failed() {
 
 #[test]
 fn with_a_connection_for_each_service_a_change_costs_one_request() {
-    let regexp = Query::Services(RegexpQuery { regexp: "^s".into(), ..RegexpQuery::default() });
-    let Query::Services(query) = &regexp else { panic!() };
+    let regexp = ConsulQuery::Services(RegexpQuery { regexp: "^s".into(), ..RegexpQuery::default() });
+    let ConsulQuery::Services(query) = &regexp else { panic!() };
     let all: Vec<String> = (0..32).map(|n| format!("s{n:02}")).collect();
     let mut all: Vec<&str> = all.iter().map(String::as_str).collect();
     let mut bench = Bench::new(std::slice::from_ref(&regexp));
@@ -383,7 +384,7 @@ fn with_a_connection_for_each_service_a_change_costs_one_request() {
 
 #[test]
 fn a_change_while_its_read_is_out_is_read_again() {
-    let regexp = Query::Services(RegexpQuery { regexp: "^web".into(), ..RegexpQuery::default() });
+    let regexp = ConsulQuery::Services(RegexpQuery { regexp: "^web".into(), ..RegexpQuery::default() });
     let mut bench = Bench::together(std::slice::from_ref(&regexp));
     answer_all(&mut bench, 5, &names(&["consul", "web"]), &checks(&[("web", 1)]), |_| instances(&["a"]));
     assert_eq!(bench.news(), [(regexp.clone(), 1)]);
@@ -402,7 +403,7 @@ fn a_change_while_its_read_is_out_is_read_again() {
 
 #[test]
 fn a_regexp_takes_in_new_names_and_drops_old_ones() {
-    let regexp = Query::Services(RegexpQuery { regexp: "^web".into(), ..RegexpQuery::default() });
+    let regexp = ConsulQuery::Services(RegexpQuery { regexp: "^web".into(), ..RegexpQuery::default() });
     let mut bench = Bench::new(std::slice::from_ref(&regexp));
     answer_all(&mut bench, 5, &names(&["consul"]), &checks(&[]), |_| instances(&["a"]));
     assert_eq!(bench.news(), [(regexp.clone(), 0)]);
@@ -410,7 +411,7 @@ fn a_regexp_takes_in_new_names_and_drops_old_ones() {
     let catalog = bench.out.keys().find(|it| matches!(it, Endpoint::Catalog { .. })).cloned().unwrap();
     bench.reply(&catalog, Ok((6, names(&["consul", "web-1", "web-2"]))));
     for name in ["web-1", "web-2"] {
-        let Query::Services(query) = &regexp else { panic!() };
+        let ConsulQuery::Services(query) = &regexp else { panic!() };
         bench.reply(&Endpoint::of_match(query, name), Ok((6, instances(&["a"]))));
     }
     assert_eq!(bench.news(), [(regexp.clone(), 2)]);
@@ -421,7 +422,7 @@ fn a_regexp_takes_in_new_names_and_drops_old_ones() {
 
 #[test]
 fn a_sentinel_that_failed_marks_everything_when_it_is_back() {
-    let regexp = Query::Services(RegexpQuery::default());
+    let regexp = ConsulQuery::Services(RegexpQuery::default());
     let mut bench = Bench::together(std::slice::from_ref(&regexp));
     let catalog = names(&["a", "b"]);
     answer_all(&mut bench, 5, &catalog, &checks(&[("a", 1)]), |_| instances(&["i"]));
@@ -446,7 +447,7 @@ fn equal_queries_share_a_watch_and_those_no_longer_wanted_end() {
     bench.watches.set_queries(&BTreeSet::from([other.clone()]), bench.now);
     bench.drain();
     assert_eq!(bench.out.keys().collect::<Vec<_>>(), [&at(&other)]);
-    let bad = Query::Services(RegexpQuery { regexp: "(".into(), ..RegexpQuery::default() });
+    let bad = ConsulQuery::Services(RegexpQuery { regexp: "(".into(), ..RegexpQuery::default() });
     bench.watches.set_queries(&BTreeSet::from([bad]), bench.now);
     bench.drain();
     assert!(matches!(bench.notices.last(), Some((_, Err(ConsulError::Query(_))))));

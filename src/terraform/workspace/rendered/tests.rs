@@ -4,8 +4,8 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::task::consul_data::{CatalogQuery, KvQuery, RegexpQuery, ServiceQuery};
-use crate::task::spec::{Condition, ModuleInput, TerraformWork, Work};
+use crate::task::consul_query::{CatalogQuery, KvQuery, RegexpQuery, ServiceQuery};
+use crate::task::spec::{Condition, ModuleInput, NamedService, TerraformWork, Work};
 
 #[test]
 fn services_are_rendered_as_cts_does() {
@@ -78,7 +78,7 @@ fn parts_follow_the_condition_then_the_inputs_and_entries_stand_alone() {
     ]);
     let pairs = BTreeMap::from([("edge/a".to_owned(), "1".to_owned()), ("edge/long".to_owned(), "two".to_owned())]);
     let inputs = Inputs::default()
-        .with([(Query::Catalog(catalog), Arc::new(Data::Catalog(names))), (Query::Kv(kv), Arc::new(Data::Kv(pairs)))]);
+        .with([(Query::from(catalog), Arc::new(Data::Catalog(names))), (Query::from(kv), Arc::new(Data::Kv(pairs)))]);
     check(
         &task,
         &inputs,
@@ -110,10 +110,10 @@ fn without_an_answer_nothing_is_rendered() {
     let kv = KvQuery { path: "edge".to_owned(), ..KvQuery::default() };
     let task = task(Condition::ConsulKv { kv: kv.clone(), use_as_module_input: true }, Vec::new());
     let error = body(&task, &Inputs::default()).unwrap_err();
-    assert!(matches!(&error, WorkspaceError::NoData(query) if **query == Query::Kv(kv.clone())), "{error}");
-    let wrong = Inputs::default().with([(Query::Kv(kv.clone()), Arc::new(Data::Services(Arc::default())))]);
+    assert!(matches!(&error, WorkspaceError::NoData(query) if **query == Query::from(kv.clone())), "{error}");
+    let wrong = Inputs::default().with([(Query::from(kv.clone()), Arc::new(Data::Services(Arc::default())))]);
     assert!(matches!(body(&task, &wrong), Err(WorkspaceError::WrongData("consul_kv"))));
-    let absent = Inputs::default().with([(Query::Kv(kv), Arc::new(Data::Kv(BTreeMap::new())))]);
+    let absent = Inputs::default().with([(Query::from(kv), Arc::new(Data::Kv(BTreeMap::new())))]);
     check(&task, &absent, "consul_kv = {\n}\n\nservices = {\n}\n");
 }
 
@@ -144,8 +144,8 @@ proptest! {
         let task = task(condition, vec![ModuleInput::ConsulKv(kv.clone()), ModuleInput::Services(services.clone())]);
         let names = BTreeMap::from([(any.clone(), vec![text(5), text(3)]), (text(1), Vec::new())]);
         let inputs = Inputs::default().with([
-            (Query::Catalog(catalog), Arc::new(Data::Catalog(names.clone()))),
-            (Query::Kv(kv), Arc::new(Data::Kv(map.clone()))),
+            (Query::from(catalog), Arc::new(Data::Catalog(names.clone()))),
+            (Query::from(kv), Arc::new(Data::Kv(map.clone()))),
             (services.queries()[0].clone(), Arc::new(Data::Services(vec![instance.clone()].into()))),
         ]);
         let rendered = body(&task, &inputs).unwrap().to_text();
@@ -182,7 +182,7 @@ fn named(name: &str, meta: &BTreeMap<String, String>) -> NamedService {
 }
 
 fn service(name: &str) -> Query {
-    Query::Service(ServiceQuery { name: name.to_owned(), ..ServiceQuery::default() })
+    Query::from(ServiceQuery { name: name.to_owned(), ..ServiceQuery::default() })
 }
 
 fn web() -> Instance {

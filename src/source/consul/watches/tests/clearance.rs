@@ -11,7 +11,7 @@ fn on_nodes(nodes: &[&str]) -> Content {
 }
 
 /// A service with instances on two nodes, at index 7.
-fn watching() -> (Bench, Query) {
+fn watching() -> (Bench, ConsulQuery) {
     let web = service("web");
     let mut bench = Bench::new(std::slice::from_ref(&web));
     bench.rights = Ok(Clearance::Allowed);
@@ -92,7 +92,7 @@ fn a_lower_index_of_the_streaming_backend_is_no_restart_and_its_older_data_is_no
 }
 
 /// A new leader. The last run had instances on two nodes.
-fn taking_over() -> (Bench, Query) {
+fn taking_over() -> (Bench, ConsulQuery) {
     let (mut bench, web) = (Bench::new(&[]), service("web"));
     let seen = Seen { nodes: ["a", "b"].map(String::from).into(), ..Seen::default() };
     bench.watches.expect([(web.clone(), seen)].into(), bench.now);

@@ -1,8 +1,8 @@
 use super::*;
-use crate::task::consul_data::CatalogQuery;
+use crate::task::consul_query::CatalogQuery;
 
 /// Nine services and these queries. All have an answer, and wait for changes.
-fn nine_and(more: &[Query]) -> Bench {
+fn nine_and(more: &[ConsulQuery]) -> Bench {
     let services = (0..9).map(|n| service(&format!("s{n}")));
     let mut bench = Bench::new(&services.chain(more.iter().cloned()).collect::<Vec<_>>());
     answer_watches(&mut bench);
@@ -83,7 +83,7 @@ fn an_outage_is_not_a_limit_but_a_refusal_after_it_is() {
 fn refused_watches_of_keys_and_of_the_catalog_count_too() {
     let scope = Scope { datacenter: "dc2".into(), ..Scope::default() };
     let catalog = CatalogQuery { datacenter: "dc2".into(), ..CatalogQuery::default() };
-    let queries = [key("k"), Query::Catalog(catalog)];
+    let queries = [key("k"), ConsulQuery::Catalog(catalog)];
     for refused in [at(&queries[0]), Endpoint::Catalog { scope, node_meta: BTreeMap::new() }] {
         let mut bench = nine_and(&queries);
         fail_while_others_work(&mut bench, &refused, &away());
@@ -109,7 +109,7 @@ fn only_errors_of_a_connection_limit_count() {
 
 #[test]
 fn few_services_are_watched_one_by_one_all_the_time() {
-    let keys: Vec<Query> = (0..20).map(|n| key(&format!("k{n}"))).collect();
+    let keys: Vec<ConsulQuery> = (0..20).map(|n| key(&format!("k{n}"))).collect();
     let mut bench = Bench::new(&[&keys[..], &[service("s0"), service("s1")]].concat());
     answer_watches(&mut bench);
     bench.pass(200);

@@ -1,26 +1,31 @@
-//! Queries to Consul for the inputs of tasks, and their answers in the form that the other modules use.
-//!
-//! Tasks with the same query share one watch in Consul. Answers are complete and sorted, so equal states of Consul give
-//! equal data.
+//! What tasks can ask of Consul. These types are part of the definition of a task, whose JSON is hashed.
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+
+use super::Query;
 
 /// One query to Consul.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Query {
-    /// The instances of one service. Answered with [`Data::Services`].
+pub enum ConsulQuery {
+    /// The instances of one service.
     Service(ServiceQuery),
-    /// The instances of all services whose names match. Answered with [`Data::Services`].
+    /// The instances of all services whose names match.
     Services(RegexpQuery),
-    /// Names of services and their tags. Answered with [`Data::Catalog`].
+    /// Names of services and their tags.
     Catalog(CatalogQuery),
-    /// One key, or all under a prefix. Answered with [`Data::Kv`].
+    /// One key, or all under a prefix.
     Kv(KvQuery),
+}
+
+impl ConsulQuery {
+    /// Whether its answer is a list of instances.
+    pub fn lists_instances(&self) -> bool {
+        matches!(self, Self::Service(_) | Self::Services(_))
+    }
 }
 
 /// The instances of one service: `/v1/health/service/<name>`.
@@ -75,72 +80,7 @@ pub struct KvQuery {
     pub namespace: String,
 }
 
-/// One answer.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Data {
-    /// Sorted by service name, then node, then id (for a regexp: by node, then id).
-    Services(Arc<Vec<Instance>>),
-    /// Name to sorted tags.
-    Catalog(BTreeMap<String, Vec<String>>),
-    /// Full path to value; empty when the key is absent. Bytes of a value that are not UTF-8 are replaced.
-    Kv(BTreeMap<String, String>),
-}
-
-/// One instance of a service, as `terraform.tfvars` shows it (as in CTS, without `cts_user_defined_meta`).
-#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Instance {
-    /// Service id, unique on its node.
-    pub id: String,
-    /// Service name.
-    pub name: String,
-    /// Empty, `connect-proxy`, ...
-    pub kind: String,
-    /// The service's address, else the node's.
-    pub address: String,
-    /// Its port; 0: none.
-    pub port: u16,
-    /// Its metadata.
-    pub meta: BTreeMap<String, String>,
-    /// Sorted.
-    pub tags: Vec<String>,
-    /// Empty on community Consul.
-    pub namespace: String,
-    /// Worst state of its checks: `passing`, `warning`, `critical`, `maintenance`.
-    pub status: String,
-    /// Name of its node.
-    pub node: String,
-    /// Id of its node.
-    pub node_id: String,
-    /// Address of its node.
-    pub node_address: String,
-    /// Datacenter of its node.
-    pub node_datacenter: String,
-    /// Tagged addresses of its node.
-    pub node_tagged_addresses: BTreeMap<String, String>,
-    /// Metadata of its node.
-    pub node_meta: BTreeMap<String, String>,
-    /// Hash of the whole answer of Consul about it, checks and weights included: CTS also runs a task when only data
-    /// that the variables do not show has changed.
-    pub revision: u64,
-}
-
-impl Instance {
-    /// Its key in `services`: `ID.Node.Namespace.Datacenter`, empty parts left out, as in CTS.
-    pub fn key(&self) -> String {
-        let parts = [&self.id, &self.node, &self.namespace, &self.node_datacenter];
-        let mut key = String::new();
-        for part in parts.into_iter().filter(|part| !part.is_empty()) {
-            if !key.is_empty() {
-                key.push('.');
-            }
-            key.push_str(part);
-        }
-        key
-    }
-}
-
-impl fmt::Display for Query {
+impl fmt::Display for ConsulQuery {
     /// For people: `service "web"`, `key "a/b"`, with its datacenter, namespace and filter.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (datacenter, namespace, filter) = match self {
@@ -171,5 +111,29 @@ impl fmt::Display for Query {
             write!(f, " with filter `{filter}`")?;
         }
         Ok(())
+    }
+}
+
+impl From<ServiceQuery> for Query {
+    fn from(query: ServiceQuery) -> Self {
+        Self::Consul(ConsulQuery::Service(query))
+    }
+}
+
+impl From<RegexpQuery> for Query {
+    fn from(query: RegexpQuery) -> Self {
+        Self::Consul(ConsulQuery::Services(query))
+    }
+}
+
+impl From<CatalogQuery> for Query {
+    fn from(query: CatalogQuery) -> Self {
+        Self::Consul(ConsulQuery::Catalog(query))
+    }
+}
+
+impl From<KvQuery> for Query {
+    fn from(query: KvQuery) -> Self {
+        Self::Consul(ConsulQuery::Kv(query))
     }
 }

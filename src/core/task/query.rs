@@ -1,0 +1,110 @@
+//! What a task asks of a source. Tasks with an equal query share its answer, which is [`super::Data`].
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::consul_query::ConsulQuery;
+
+/// Something outside of the cluster that answers queries. Each agent has its own settings for it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SourceId {
+    /// The Consul of the `consul` block.
+    Consul,
+    /// The `inventory` block with this name.
+    Inventory(String),
+}
+
+impl fmt::Display for SourceId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Consul => f.write_str("Consul"),
+            Self::Inventory(name) => write!(f, "inventory {name:?}"),
+        }
+    }
+}
+
+/// One query to one source.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Query {
+    /// Some instances of an inventory.
+    Inventory(InventoryQuery),
+    /// It has no tag, because releases store and send it without one.
+    #[serde(untagged)]
+    Consul(ConsulQuery),
+}
+
+impl Query {
+    /// The source that answers it.
+    pub fn source(&self) -> SourceId {
+        match self {
+            Self::Inventory(query) => SourceId::Inventory(query.inventory.clone()),
+            Self::Consul(_) => SourceId::Consul,
+        }
+    }
+
+    /// Whether its answer is a list of instances.
+    pub fn lists_instances(&self) -> bool {
+        match self {
+            Self::Inventory(_) => true,
+            Self::Consul(query) => query.lists_instances(),
+        }
+    }
+}
+
+impl fmt::Display for Query {
+    /// For people, without the source.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Inventory(query) => query.services.fmt(f),
+            Self::Consul(query) => query.fmt(f),
+        }
+    }
+}
+
+/// The passing instances of some services of an inventory.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct InventoryQuery {
+    /// The name of the inventory.
+    pub inventory: String,
+    /// Which of its services.
+    pub services: Selector,
+}
+
+/// Selects services by their names.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Selector {
+    /// Exactly these.
+    Names(BTreeSet<String>),
+    /// RE2, unanchored; empty matches all.
+    Regexp(String),
+}
+
+impl fmt::Display for Selector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Names(names) => {
+                let quoted: Vec<String> = names.iter().map(|name| format!("{name:?}")).collect();
+                write!(f, "{} {}", if names.len() == 1 { "service" } else { "services" }, quoted.join(", "))
+            }
+            Self::Regexp(regexp) => write!(f, "services matching \"{regexp}\""),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::task::consul_query::KvQuery;
+
+    #[test]
+    fn a_query_to_consul_has_the_form_of_the_releases() {
+        let stored = r#"{"kv":{"path":"a","recurse":false,"datacenter":"","namespace":""}}"#;
+        let query = Query::from(KvQuery { path: "a".to_owned(), ..KvQuery::default() });
+        assert_eq!(serde_json::to_string(&query).unwrap(), stored);
+        assert_eq!(serde_json::from_str::<Query>(stored).unwrap(), query);
+    }
+}
