@@ -21,6 +21,8 @@ use crate::{access, cluster, source};
 pub trait Reload: std::fmt::Debug + Send + Sync {
     /// The tasks that the files define now, or why they cannot be read (the text of a report; nothing changes then).
     fn load(&self) -> Result<Reloaded, String>;
+    /// The variable files of the tasks. Each [`Self::load`] adds to this list.
+    fn variable_files(&self) -> terraform::revision::VariableFiles;
 }
 
 /// Converts task objects of the API. Implemented where the configuration is read.

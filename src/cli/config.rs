@@ -49,6 +49,7 @@ pub(super) fn run(command: ConfigCommand) -> ExitCode {
         }
         let uses = StartResources { data_dir: true, listens: true };
         let mut found = preflight::start_problems(settings, &world.env, uses);
+        found.extend(preflight::stored_files(settings));
         found.extend(kept.map(StartProblem::note));
         check = check.on_machine(found.into_iter().map(StartProblem::finding).collect());
     }

@@ -126,7 +126,12 @@ pub(super) fn settings(raw: &RawRoot, world: &ConfigContext<'_>, problems: &mut 
     let asked = raw.consul.is_some() || asks.consul || backend || queries || witness;
     let settings = Settings {
         id: id(raw, world, problems)?,
-        metadata: Metadata { is_id_given: raw.id.is_some(), env_names: EnvNames::default(), warnings: Vec::new() },
+        metadata: Metadata {
+            is_id_given: raw.id.is_some(),
+            env_names: EnvNames::default(),
+            variable_files: variables::files(raw, world),
+            warnings: Vec::new(),
+        },
         api: ApiSettings {
             addr: http_addr,
             tls: http_tls,

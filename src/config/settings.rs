@@ -72,6 +72,8 @@ pub struct Metadata {
     pub is_id_given: bool,
     /// Environment variables that are treated as secrets.
     pub env_names: EnvNames,
+    /// The variable files of all tasks. No module is stored with them.
+    pub variable_files: Vec<PathBuf>,
     /// Warnings and notes; none of them stops the agent.
     pub warnings: Vec<Diagnostic>,
 }

@@ -75,7 +75,7 @@ impl Definition {
 }
 
 /// A directory that `terraform init` installs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Package {
     /// The hash of its files.
     pub digest: Digest,
@@ -90,6 +90,12 @@ pub struct Package {
     /// Its version, if it came from a registry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
+    /// `false`: release 0.2 has hashed it, without modes and with another choice of files.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_modes: bool,
+    /// The paths that a local one reads and that are not stored, relative to its directory. Each agent must have them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub needs: Vec<String>,
 }
 
 /// Why a revision was made.

@@ -4,7 +4,7 @@
 //! exists only while another process runs is a note, because that process may be this agent; everything else is an
 //! error.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 
@@ -13,13 +13,16 @@ use super::start_problem::{StartProblem, chain};
 use crate::agent::{StartError, check};
 use crate::api;
 use crate::api::listen::Addr;
+use crate::cluster::settings::LeadershipMode;
 use crate::config::{ADMIN_SOCKET, Settings};
 use crate::report::audit::{self, LogFile};
 use crate::report::notify;
 use crate::report::syslog::{Socket, Syslog};
 use crate::report::telemetry;
+use crate::revision::Definition;
 use crate::source::{consul, vault};
 use crate::task::spec::{TaskSpec, Work};
+use crate::terraform::revision::{Sources, VariableFiles};
 use crate::terraform::template::{self, Lookup, RunTexts, Texts};
 use crate::terraform::{handler, module_variables, workspace};
 
@@ -107,6 +110,21 @@ pub(crate) fn start_problems(
         add(handler.map(drop).map_err(|why| cannot_run(task, &why)));
     }
     found
+}
+
+/// Warnings about the files that revisions will store. An agent gives them when it stores a revision.
+pub(crate) fn stored_files(settings: &Settings) -> Vec<StartProblem> {
+    if settings.cluster.as_ref().is_some_and(|ha| ha.cluster.mode == LeadershipMode::Alive) {
+        return Vec::new();
+    }
+    let variable_files = VariableFiles::of(&settings.metadata.variable_files);
+    let sources = Sources::new(&settings.data_dir, &settings.runs.working_dir, variable_files);
+    let directory = |task: &TaskSpec| {
+        let Work::Terraform(work) = &task.work else { return None };
+        Definition { module: work.module.clone(), ..Definition::default() }.directory().map(str::to_owned)
+    };
+    let directories: BTreeSet<String> = settings.tasks.iter().filter_map(directory).collect();
+    directories.iter().flat_map(|path| sources.warnings(path)).map(StartProblem::note).collect()
 }
 
 /// The runs of a task will fail, but the agent starts.

@@ -7,6 +7,7 @@ use super::objects::Objects;
 use super::service_manager::ServiceManager;
 use crate::agent::settings::{Reload, Reloaded};
 use crate::config::{self, Overrides, REPORT_WIDTH, Settings};
+use crate::terraform::revision::VariableFiles;
 
 /// The source of the configuration, to read it again.
 #[derive(Debug)]
@@ -18,6 +19,7 @@ pub(super) struct Files {
     manager: ServiceManager,
     /// Reads task objects of the API, which have the global buffer period too.
     objects: Objects,
+    variable_files: VariableFiles,
 }
 
 impl Files {
@@ -28,7 +30,8 @@ impl Files {
         manager: ServiceManager,
         objects: Objects,
     ) -> Self {
-        Self { paths, overrides, running: without_tasks(running.clone()), manager, objects }
+        let variable_files = VariableFiles::of(&running.metadata.variable_files);
+        Self { paths, overrides, running: without_tasks(running.clone()), manager, objects, variable_files }
     }
 }
 
@@ -37,6 +40,10 @@ impl Reload for Files {
         let loaded = self.read(&Environment::read());
         self.manager.ready();
         loaded
+    }
+
+    fn variable_files(&self) -> VariableFiles {
+        self.variable_files.clone()
     }
 }
 
@@ -48,6 +55,7 @@ impl Files {
             settings.id = self.running.id.clone(); // A restart would keep it too.
         }
         let tasks = settings.tasks.clone();
+        self.variable_files.add(&settings.metadata.variable_files);
         self.objects.set_defaults(&settings.api.objects);
         Ok(Reloaded { tasks, needs_restart: changed(&self.running, &without_tasks(settings)) })
     }
@@ -60,6 +68,7 @@ fn without_tasks(mut settings: Settings) -> Settings {
     settings.api.objects.buffer = None;
     settings.api.objects.timezone = None;
     settings.metadata.warnings = Vec::new();
+    settings.metadata.variable_files = Vec::new();
     settings.metadata.is_id_given = false;
     settings
 }

@@ -10,7 +10,9 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::LazyLock;
 
+use regex::bytes::Regex;
 use serde::Deserialize;
 
 use super::Binary;
@@ -79,6 +81,9 @@ fn fingerprint(dir: &Path, binary: &Binary) -> io::Result<String> {
             }
             add(&name);
             add(&content);
+            if has_computed_source(&content) {
+                add(&directory.read("variables.auto.tfvars", FILE_MAX).or_else(absent)?);
+            }
         }
     }
     Ok(hash.finalize().to_hex().to_string())
@@ -88,15 +93,25 @@ fn absent(error: io::Error) -> io::Result<Vec<u8>> {
     if error.kind() == io::ErrorKind::NotFound { Ok(Vec::new()) } else { Err(error) }
 }
 
+/// Whether Terraform or OpenTofu reads a file of this name as a part of its module.
+pub(super) fn is_configuration(name: &str) -> bool {
+    [".tf", ".tf.json", ".tofu", ".tofu.json"].iter().any(|end| name.ends_with(end))
+}
+
+/// Whether this configuration may call a module whose source or version comes from a variable.
+fn has_computed_source(content: &[u8]) -> bool {
+    static COMPUTED: LazyLock<Option<Regex>> = LazyLock::new(|| {
+        Regex::new(r#"(?-u)\bmodule[ "](?s:.)*\b(source|version)"?\s*[=:]\s*([^"\s]|".*[$%]\{)"#).ok()
+    });
+    COMPUTED.as_ref().is_none_or(|computed| computed.is_match(content))
+}
+
 /// The configuration files of one module, sorted by name.
-fn configuration(module: &Directory) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
+pub(super) fn configuration(module: &Directory) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
     let mut files = Vec::new();
     for name in module.names()?.take(FILES_MAX) {
         let name = name?;
-        let is_configuration = name
-            .to_str()
-            .is_some_and(|name| [".tf", ".tf.json", ".tofu", ".tofu.json"].iter().any(|end| name.ends_with(end)));
-        if is_configuration {
+        if name.to_str().is_some_and(is_configuration) {
             files.push((name.as_encoded_bytes().to_owned(), module.read_configuration(&name, FILE_MAX)?));
         }
     }
@@ -121,6 +136,9 @@ mod tests {
         check_forgets(&dir, &dir.join("main.tf"), "a changed configuration");
         check_forgets(&dir, &dir.join(".terraform.lock.hcl"), "a changed lock file");
         check_forgets(&dir, &dir.join(".terraform/environment"), "another workspace");
+        fs::write(module.join("main.tf"), r#"module "part" { source = "git::x?ref=${var.release}" }"#).unwrap();
+        remember(&dir, &binary(11)).unwrap();
+        check_forgets(&dir, &dir.join("variables.auto.tfvars"), "a variable in a source");
     }
 
     #[test]
@@ -128,6 +146,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let (dir, module) = initialised(root.path());
         fs::write(module.join("README.md"), "new").unwrap();
+        fs::write(dir.join("variables.auto.tfvars"), "zone = 1").unwrap();
         fs::write(dir.join("terraform.tfvars"), "services = {}").unwrap();
         assert!(is_initialised(&dir, Some("edge"), &binary(11)));
     }

@@ -5,16 +5,33 @@
 //! a revision is installed by writing these three things, and the generated files of a task stay as they are.
 //!
 //! A local package stays a link while the agent's own directory has the files of the revision. Otherwise it is a copy.
+//!
+//! | module | what it does |
+//! |---|---|
+//! | `tree`, `ignore`, `path_uses`, `selection`, `outputs` | list a package, and decide which of its files count |
+//! | `files`, `pack`, `sources` | hash, compare and pack them |
+//! | `install`, `installed`, `placement`, `manifest`, `lock` | write the directory of a task |
+//! | `capture` | reads it back |
 
+mod capture;
+mod files;
+mod ignore;
 mod install;
+mod installed;
 mod lock;
 mod manifest;
+mod outputs;
+mod pack;
+mod path_uses;
+mod placement;
+mod selection;
 mod sources;
 #[cfg(test)]
 mod tests;
 mod tree;
 
-pub use self::install::{InstallError, Installation};
+pub use self::files::{PackError, list_packed};
+pub use self::install::{InstallError, Installation, Program};
 pub use self::lock::unlock_outdated;
-pub use self::sources::Sources;
-pub use self::tree::list_packed;
+pub use self::placement::{MovedModule, Placement};
+pub use self::sources::{Sources, VariableFiles, Writing, pack_to_send};

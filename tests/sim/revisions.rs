@@ -39,7 +39,7 @@ fn definition() -> Definition {
 
 fn draft(content: u64, origin: Origin) -> Revision {
     let path = Some(definition().module);
-    let package = Package { digest: Digest::of(&content), is_stored: true, path, commit: None, version: None };
+    let package = Package { digest: Digest::of(&content), is_stored: true, path, ..Package::default() };
     Revision { definition: definition(), packages: [(TASK.to_owned(), package)].into(), origin, ..Revision::default() }
 }
 

@@ -96,7 +96,8 @@ impl Execution {
         let transport = Transport { me: settings.id.clone(), views, control, coordinator };
         let leases = Arc::new(DelegatedLeases::new(seed.boot, timing, transport.clone()));
         let (state_listener_addr, address) = watch::channel(None);
-        let sources = Sources::new(vec![data_dir.clone(), settings.runs.working_dir.clone()]);
+        let variable_files = settings.tasks.reload.as_ref().map(|files| files.variable_files()).unwrap_or_default();
+        let sources = Sources::new(&data_dir, &settings.runs.working_dir, variable_files);
         let copies = Arc::new(Copies::new(sources, settings.runs.terraform.clone()));
         let drafter = Drafter::new(copies.clone(), peer.replica.clone(), transport.clone(), services.survey.clone());
         let has_revisions = settings.cluster.role == AgentRole::Agent

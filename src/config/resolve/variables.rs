@@ -3,12 +3,13 @@
 //! The values are constants in Terraform's language, HCL 2, unlike the rest of the configuration. No message quotes one.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::ConfigContext;
 use crate::config::diagnostic::{Diagnostic, Problems};
 use crate::config::json;
+use crate::config::raw::RawRoot;
 use crate::config::raw::task::RawTask;
 use crate::config::read::Spanned;
 use crate::config::source::text;
@@ -48,6 +49,12 @@ pub(super) fn variables(
         }
     }
     all
+}
+
+/// The variable files of all tasks.
+pub(super) fn files(raw: &RawRoot, world: &ConfigContext<'_>) -> Vec<PathBuf> {
+    let lists = raw.task.iter().flat_map(|tasks| &tasks.value.0).flat_map(|task| &task.value.variable_files);
+    lists.flat_map(|files| &files.value).map(|file| world.path(&file.value)).collect()
 }
 
 /// Checks whether a template is the whole value, without quotes. Its result is checked when it is filled in.

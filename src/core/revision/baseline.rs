@@ -298,7 +298,7 @@ mod tests {
     /// As `a1` has made it under epoch 1.
     fn revision(copy: &OwnCopy) -> Revision {
         let path = Some(copy.definition.module.clone());
-        let package = Package { digest: copy.files["edge"], is_stored: true, path, commit: None, version: None };
+        let package = Package { digest: copy.files["edge"], is_stored: true, path, ..Package::default() };
         Revision {
             number: 1,
             definition: copy.definition.clone(),

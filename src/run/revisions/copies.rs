@@ -13,7 +13,7 @@ use crate::delegation::calls::{Call, Reply};
 use crate::revision::{Cause, Content, Definition, Digest, Listing, Origin, OwnCopy, Part, Revision};
 use crate::task::TaskName;
 use crate::task::spec::{TaskSpec, TerraformWork, Work};
-use crate::terraform::revision::{Installation, Sources};
+use crate::terraform::revision::{Installation, Program, Sources};
 use crate::terraform::{self, fingerprint};
 
 /// What an agent reports about its copies.
@@ -31,7 +31,7 @@ pub struct Survey {
 /// See the module. Methods that take a task block on the disk.
 #[derive(Debug)]
 pub(crate) struct Copies {
-    pub(crate) sources: Sources,
+    pub(crate) sources: Arc<Sources>,
     settings: terraform::Settings,
     known: Mutex<Known>,
 }
@@ -69,7 +69,7 @@ pub(super) fn list_variables(variables: &BTreeMap<String, String>) -> Listing {
 
 impl Copies {
     pub(crate) fn new(sources: Sources, settings: terraform::Settings) -> Self {
-        Self { sources, settings, known: Mutex::default() }
+        Self { sources: Arc::new(sources), settings, known: Mutex::default() }
     }
 
     /// The copy of a task. `revision` names its nested packages.
@@ -79,7 +79,11 @@ impl Copies {
         let nested = revision.iter().flat_map(|it| &it.packages).filter(|(key, _)| spec.name != **key);
         let nested = nested.filter_map(|(key, package)| Some((key.as_str(), package.path.as_deref()?)));
         let paths = definition.directory().map(|path| (spec.name.as_str(), path)).into_iter().chain(nested);
-        let files = paths.filter_map(|(key, path)| Some((key.to_owned(), self.sources.digest(path)?))).collect();
+        let digest = |key: &str, path: &str| {
+            let equal = revision.and_then(|it| it.packages.get(key)).filter(|it| self.sources.has(path, it));
+            equal.map(|package| package.digest).or_else(|| self.sources.digest(path))
+        };
+        let files = paths.filter_map(|(key, path)| Some((key.to_owned(), digest(key, path)?))).collect();
         Some(OwnCopy { definition, variables: Digest::of(&plain_variables(spec, work)), files })
     }
 
@@ -114,7 +118,14 @@ impl Copies {
         let (mut revision, mut content) = self.first(spec, work, view);
         let definition = revision.definition.clone();
         let (dir, task, is_shared) = (&spec.working_dir, spec.name.as_str(), spec.run.run_as.is_some());
-        let installation = Installation { dir, task, definition: &definition, sources: &self.sources, is_shared };
+        let installation = Installation {
+            dir,
+            task,
+            definition: &definition,
+            sources: &self.sources,
+            is_shared,
+            program: &Program::default(),
+        };
         installation.capture(&mut revision, &mut content).ok()?;
         revision.packages.contains_key(task).then_some((revision, content))
     }

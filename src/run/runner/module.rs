@@ -16,6 +16,7 @@ use super::workspace::Workspace;
 use crate::coordinator::TrialResult;
 use crate::task::spec::TerraformWork;
 use crate::task::{Outcome, RunKind};
+use crate::terraform::revision::Program;
 use crate::terraform::{self, Chosen, initialised, workspace};
 
 /// One attempt of a task with a module.
@@ -38,15 +39,6 @@ impl<'a> ModuleRun<'a> {
         let binary = run.wait_for(terraform.binary(&environment.own)).await?.map_err(Stopped::failed)?;
         let (shared, own) = (secrets.clone(), work.clone());
         state.env.extend(blocking(move || workspace::by_env(&shared.spec, &own, &shared.settings)).await?);
-        let is_initialised = loop {
-            match (self.write_files(&binary, &state).await?, &run.revision) {
-                (None, Some(revision)) => run.wait_for(revision.fetch()).await??,
-                (written, _) => break written.unwrap_or_default(),
-            }
-        };
-        if let Some(line) = run.revision.as_ref().and_then(|revision| revision.copy_note()) {
-            run.note(&line);
-        }
         // As in CTS, providers take credentials from the environment of the agent. Variables that would change the run
         // are left out.
         let base = environment.of_run(&run.start.spec, secrets).into_iter();
@@ -55,27 +47,43 @@ impl<'a> ModuleRun<'a> {
         // Variables that the operator sets for runs are never left out, and replace others of the same name.
         env.retain(|(name, _)| !secrets.set.contains_key(name));
         env.extend(secrets.set.clone());
+        let program = Program::new(binary.kind, &env);
+        let (is_initialised, notes) = loop {
+            match (self.write_files(&binary, &program, &state).await?, &run.revision) {
+                (None, Some(revision)) => run.wait_for(revision.fetch()).await??,
+                (written, _) => break written.unwrap_or_default(),
+            }
+        };
+        for line in notes {
+            run.note(&line);
+        }
         let own = environment.own.iter().filter_map(|(k, v)| Some((k.to_str()?.to_owned(), v.to_str()?.to_owned())));
         let handlers =
             terraform::handler::for_task(&secrets.settings, work, &own.collect()).map_err(Stopped::Failed)?;
-        Ok(Workspace { run, terraform, progress, state, in_cluster, binary, env, handlers, is_initialised })
+        Ok(Workspace { run, terraform, progress, state, in_cluster, binary, program, env, handlers, is_initialised })
     }
 
-    /// Returns whether the directory is initialised. `None`: the files of the revision must be fetched first.
-    async fn write_files(&self, binary: &terraform::Binary, state: &Chosen) -> Result<Option<bool>, Stopped> {
-        let run = self.run;
+    /// Returns whether the directory is initialised, and lines for the log. `None`: the files of the revision must be
+    /// fetched first.
+    async fn write_files(
+        &self,
+        binary: &terraform::Binary,
+        program: &Program,
+        state: &Chosen,
+    ) -> Result<Option<(bool, Vec<String>)>, Stopped> {
+        let (run, program) = (self.run, program.clone());
         let (secrets, revision, inputs) = (run.secrets.clone(), run.revision.clone(), inputs_of(run.start));
         let (dir, work, binary, state) =
             (run.dir().to_owned(), secrets.work(self.work).clone(), binary.clone(), state.clone());
         let write = move || {
             workspace::write(&dir, &secrets.spec, &work, &inputs, &binary, &secrets.settings, &state)
                 .map_err(Stopped::failed)?;
-            if !revision.map_or(Ok(true), |revision| revision.install())? {
+            let Some(notes) = revision.map_or(Ok(Some(Vec::new())), |revision| revision.install(&program))? else {
                 return Ok(None);
-            }
+            };
             let workspace = state.has_workspaces().then_some(secrets.spec.name.as_str());
-            let is_initialised = initialised::is_initialised(&dir, workspace, &binary);
-            secrets.chown_directory().map(|()| Some(is_initialised)).map_err(Stopped::Failed)
+            let is_initialised = program.has_usual_data_dir() && initialised::is_initialised(&dir, workspace, &binary);
+            secrets.chown_directory().map(|()| Some((is_initialised, notes))).map_err(Stopped::Failed)
         };
         let _together = self.terraform.workspaces.read().await;
         tokio::task::spawn_blocking(write).await.map_err(Stopped::failed)?
@@ -90,6 +98,9 @@ impl<'a> ModuleRun<'a> {
         let review = PlanReview { run, env: &workspace.env, service, hasher, guard };
         let errored_at = Box::pin(guard.check_state_is_current()).await?;
         let outcome = Box::pin(self.with_state(Steps { workspace, states, review, hasher })).await;
+        if let Some(revision) = &run.revision {
+            revision.end_writing().await;
+        }
         states.end().await;
         match outcome {
             Err(stopped) => Err(Box::pin(guard.secure_state(errored_at, stopped)).await),

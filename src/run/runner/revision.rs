@@ -3,8 +3,9 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_proto::codec;
+use tracing::warn;
 
-use super::stopped::Stopped;
+use super::stopped::{Stopped, blocking};
 use crate::delegation::calls::{Call, Reply};
 use crate::records::REVISION_CONTENT;
 use crate::revision::{Content, Definition, Digest, Order, Revision, RevisionId};
@@ -13,7 +14,7 @@ use crate::run::revisions::{Copies, definition, plain_variables};
 use crate::task::manual::ManualRun;
 use crate::task::spec::{TaskSpec, Work};
 use crate::task::{RunId, RunKind, Start};
-use crate::terraform::revision::{InstallError, Installation};
+use crate::terraform::revision::{InstallError, Installation, Placement, Program, Writing};
 use crate::terraform::{self, RequiredProvider};
 
 /// Gives runs their revisions.
@@ -40,8 +41,16 @@ struct Progress {
     content: Option<Arc<Content>>,
     /// `init` has run since the directory was compared with the revision.
     is_unchecked: bool,
-    /// See [`Installation::has_copy`].
-    has_copy: bool,
+    /// The directories of this agent into which the run may write.
+    writing: Option<Vec<Writing>>,
+}
+
+/// A completed draft.
+struct Captured {
+    revision: Revision,
+    /// Encoded.
+    content: Vec<u8>,
+    warnings: Vec<String>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -70,7 +79,7 @@ impl RunRevisions {
         let mut content = content.map(|bytes| REVISION_CONTENT.decode(&bytes).ok_or_else(unreadable)).transpose()?;
         let (own, mut pinned, mut work) = (definition(work, settings), revision.definition.clone(), work.clone());
         if let (Some(here), Some(there)) = (own.directory(), pinned.directory()) {
-            pinned.module = format!("{here}{}", &pinned.module[there.len()..]);
+            pinned.module = pinned.module.replacen(there, here, 1);
         }
         (work.module, work.version) = (pinned.module.clone(), pinned.version.clone());
         if Digest::of(&plain_variables(&start.spec, &work)) != revision.variables {
@@ -84,7 +93,7 @@ impl RunRevisions {
         }
         let spec = Arc::new(TaskSpec { work: Work::Terraform(work), ..TaskSpec::clone(&start.spec) });
         let progress =
-            Mutex::new(Progress { order, content: content.map(Arc::new), is_unchecked: false, has_copy: false });
+            Mutex::new(Progress { order, content: content.map(Arc::new), is_unchecked: false, writing: None });
         let (run, copies, leader) = (start.run, self.copies.clone(), self.leader.clone());
         let revision = RunRevision { run, spec: spec.clone(), definition: pinned, copies, leader, progress };
         Ok(Some((Box::new(Start { spec, ..start.clone() }), Arc::new(revision))))
@@ -119,32 +128,86 @@ impl RunRevision {
         hash.map(Digest::whole)
     }
 
-    /// Puts the revision into the task's directory. `false`: call [`Self::fetch`] and try again. Blocks on the disk.
-    pub(super) fn install(&self) -> Result<bool, Stopped> {
+    /// Puts the revision into the task's directory, and returns lines for the log of the run. `None`: call
+    /// [`Self::fetch`] and try again. Blocks on the disk.
+    pub(super) fn install(&self, program: &Program) -> Result<Option<Vec<String>>, Stopped> {
         let (order, content) = {
             let progress = lock(&self.progress);
             (progress.order.clone(), progress.content.clone())
         };
-        let (installation, content) = (self.installation(), content.as_deref());
-        let installed = match (&order.stored, &order.draft) {
-            (Some(stored), Some(draft)) => {
-                installation.set_aside(stored, draft).and_then(|()| installation.install(draft, content))
+        let installation = self.installation(program);
+        let draft = order.draft.map(|draft| Revision { is_validated: false, ..draft });
+        let revision = draft.as_ref().or(order.stored.as_ref()).ok_or_else(unreadable)?;
+        let install = || {
+            if let Some((stored, draft)) = order.stored.as_ref().zip(draft.as_ref()) {
+                installation.set_aside(stored, draft)?;
             }
-            (None, Some(draft)) => installation.install(draft, content),
-            (Some(stored), None) => installation.install(stored, content).and_then(|()| installation.remove_aside()),
-            (None, None) => return Err(unreadable()),
+            let unpacked = installation.install(revision, content.as_deref())?;
+            if draft.is_none() {
+                installation.remove_aside()?;
+            }
+            self.notes(&installation, revision, &unpacked)
         };
-        lock(&self.progress).has_copy = installed.is_ok() && installation.has_copy();
-        match installed {
-            Err(InstallError::NeedsContent) if content.is_none() => Ok(false),
-            installed => installed.map(|()| true).map_err(|error| self.failure(&error)),
+        match install() {
+            Err(InstallError::NeedsContent) if content.is_none() => Ok(None),
+            installed => installed.map(Some).map_err(|error| self.failure(&error)),
         }
     }
 
-    /// A line for the log of a run that does not use this agent's files of a local module.
-    pub(super) fn copy_note(&self) -> Option<String> {
-        let path = self.definition.directory().filter(|_| lock(&self.progress).has_copy)?;
-        Some(format!("this agent has other files or none at {path}: the run uses those of the revision"))
+    /// Says where the run uses other files than a person may expect.
+    fn notes(
+        &self,
+        installation: &Installation<'_>,
+        revision: &Revision,
+        unpacked: &[String],
+    ) -> Result<Vec<String>, InstallError> {
+        let (task, mut notes) = (self.spec.name.as_str(), Vec::new());
+        let upgrade = format!("`quorate task upgrade {task}`");
+        for key in installation.placement()?.copies() {
+            let Some(package) = revision.packages.get(key) else { continue };
+            let own = self.definition.directory().filter(|_| key == task);
+            if let Some(path) = package.path.as_deref().map(|path| own.unwrap_or(path)) {
+                notes.push(format!("this agent has other files or none at {path}: the run uses those of the revision"));
+            } else if own.is_none() && unpacked.iter().any(|it| it == key) {
+                let version = package.version.as_ref().or(package.commit.as_ref());
+                let version = version.map_or_else(String::new, |it| format!(" ({it})"));
+                notes
+                    .push(format!("module {key:?} comes from the revision{version}; {upgrade} fetches the newest one"));
+            }
+        }
+        if installation.is_unpinned(revision) {
+            let text = format!("an earlier release has not stored all modules of this revision; {upgrade} stores them");
+            warn!(task, "{text}");
+            notes.push(text);
+        }
+        Ok(notes)
+    }
+
+    /// Looks at the installed modules, on a thread that may block.
+    pub(super) async fn with_placement<T: Send + 'static>(
+        self: &Arc<Self>,
+        program: &Program,
+        look: impl FnOnce(&Placement) -> T + Send + 'static,
+    ) -> Result<T, Stopped> {
+        let (this, program) = (self.clone(), program.clone());
+        blocking(move || this.installation(&program).placement().map(|placement| look(&placement))).await
+    }
+
+    /// From now on, what changes in the directories that run in place may be the output of this run.
+    pub(super) async fn begin_writing(self: &Arc<Self>, program: &Program) -> Result<(), Stopped> {
+        if lock(&self.progress).writing.is_none() {
+            let sources = self.copies.sources.clone();
+            let begin = move |it: &Placement| it.linked().iter().filter_map(|it| sources.begin_writing(it)).collect();
+            let writing = self.with_placement(program, begin).await?;
+            lock(&self.progress).writing = Some(writing);
+        }
+        Ok(())
+    }
+
+    /// No process of the run is left.
+    pub(super) async fn end_writing(&self) {
+        let writing = lock(&self.progress).writing.take();
+        drop(tokio::task::spawn_blocking(move || drop(writing)).await);
     }
 
     /// Gets the files of the revision from the leader.
@@ -160,19 +223,21 @@ impl RunRevision {
     }
 
     /// The directory is initialised and valid. Checks that it has the revision, or completes the draft and has it stored.
-    /// Returns a line for the log of the run if there was a draft.
-    pub(super) async fn settle(self: &Arc<Self>) -> Result<Option<String>, Stopped> {
+    /// Returns lines for the log of the run if there was a draft.
+    pub(super) async fn settle(self: &Arc<Self>, program: Program) -> Result<Vec<String>, Stopped> {
         let (order, content) = {
             let mut progress = lock(&self.progress);
             if !std::mem::take(&mut progress.is_unchecked) && progress.order.draft.is_none() {
-                return Ok(None);
+                return Ok(Vec::new());
             }
             (progress.order.clone(), progress.content.clone())
         };
         let (this, is_kept, base) = (self.clone(), order.is_kept, order.stored.as_ref().map(Revision::id));
-        let read = tokio::task::spawn_blocking(move || this.read_back(order, content.as_deref())).await;
+        let read = tokio::task::spawn_blocking(move || this.read_back(&program, order, content.as_deref())).await;
         let read = read.map_err(|error| Stopped::Failed(error.to_string()))?;
-        let Some((revision, content)) = read.map_err(|error| self.failure(&error))? else { return Ok(None) };
+        let Some(Captured { revision, content, mut warnings }) = read.map_err(|error| self.failure(&error))? else {
+            return Ok(Vec::new());
+        };
         if is_kept {
             let (from, run) = (self.leader.from(), self.run);
             let record = serde_json::to_vec(&revision).unwrap_or_default();
@@ -182,12 +247,21 @@ impl RunRevision {
         let (id, cause) = (revision.id(), revision.origin.cause.as_str());
         let line = if base == Some(id) { format!("revision {id}") } else { format!("revision {id} (new: {cause})") };
         lock(&self.progress).order = Order { stored: Some(revision), draft: None, is_kept };
-        Ok(Some(line))
+        for warning in &mut warnings {
+            warn!(task = self.spec.name.as_str(), "{warning}");
+            warning.insert_str(0, "warning: ");
+        }
+        Ok([vec![line], warnings].concat())
     }
 
-    /// Returns the completed draft with its encoded content, if there is one.
-    fn read_back(&self, order: Order, content: Option<&Content>) -> Result<Option<(Revision, Vec<u8>)>, InstallError> {
-        let installation = self.installation();
+    /// Returns the completed draft, if there is one.
+    fn read_back(
+        &self,
+        program: &Program,
+        order: Order,
+        content: Option<&Content>,
+    ) -> Result<Option<Captured>, InstallError> {
+        let installation = self.installation(program);
         let Some(mut draft) = order.draft else {
             return order
                 .stored
@@ -198,7 +272,7 @@ impl RunRevision {
         let pinned: Vec<_> = draft.packages.iter().filter(|(_, it)| !it.is_stored && it.path.is_none()).collect();
         let pinned: Vec<_> = pinned.into_iter().map(|(key, package)| (key.clone(), package.digest)).collect();
         let (mut content, leaders) = (content.cloned().unwrap_or_default(), draft.leaders.clone());
-        installation.capture(&mut draft, &mut content)?;
+        let warnings = installation.capture(&mut draft, &mut content)?;
         let is_replaced =
             |(key, digest): &(String, Digest)| draft.packages.get(key).is_some_and(|it| it.digest != *digest);
         if let Some((key, _)) = pinned.into_iter().find(is_replaced) {
@@ -206,16 +280,17 @@ impl RunRevision {
         }
         let revision = Revision { is_validated: true, leaders, ..draft.after(order.stored.as_ref()) };
         installation.mark(&revision)?;
-        Ok(Some((revision, codec::encode(&content).map_err(std::io::Error::other)?)))
+        Ok(Some(Captured { revision, content: codec::encode(&content).map_err(std::io::Error::other)?, warnings }))
     }
 
-    fn installation(&self) -> Installation<'_> {
+    fn installation<'a>(&'a self, program: &'a Program) -> Installation<'a> {
         Installation {
             dir: &self.spec.working_dir,
             task: &self.spec.name,
             definition: &self.definition,
             sources: &self.copies.sources,
             is_shared: self.spec.run.run_as.is_some(),
+            program,
         }
     }
 

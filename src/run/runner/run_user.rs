@@ -108,14 +108,13 @@ impl RunUser {
             // Links, sockets and deleted files are left out.
             let Ok(inner) = rustix::fs::openat(dir, name, flags, Mode::empty()) else { continue };
             let about = rustix::fs::fstat(&inner)?;
-            if about.st_uid != own {
-                continue;
-            }
+            // The agent also writes into directories that the user has from an earlier run.
+            let (is_ours, is_users) = (about.st_uid == own, about.st_uid == self.user.uid);
             match rustix::fs::FileType::from_raw_mode(about.st_mode) {
-                rustix::fs::FileType::Directory if depth < DEPTH_MAX => {
+                rustix::fs::FileType::Directory if (is_ours || is_users) && depth < DEPTH_MAX => {
                     self.chown_all(inner.as_fd(), own, depth + 1, left)?;
                 }
-                rustix::fs::FileType::RegularFile if about.st_nlink == 1 => self.chown_one(inner.as_fd())?,
+                rustix::fs::FileType::RegularFile if is_ours && about.st_nlink == 1 => self.chown_one(inner.as_fd())?,
                 _ => {}
             }
         }

@@ -35,6 +35,7 @@ pub(super) struct Workspace<'a> {
     /// `None`: another backend than the cluster has the state.
     pub(super) in_cluster: Option<OpenState<'a>>,
     pub(super) binary: terraform::Binary,
+    pub(super) program: terraform::revision::Program,
     pub(super) env: Vec<(String, String)>,
     pub(super) handlers: Vec<terraform::handler::Handler>,
     pub(super) is_initialised: bool,
@@ -112,10 +113,10 @@ impl Workspace<'_> {
     /// Checks that the directory has the revision, or has its draft stored.
     pub(super) async fn settle_revision(&self) -> Result<(), Stopped> {
         let Some(revision) = &self.run.revision else { return Ok(()) };
-        if let Some(line) = self.run.wait_for(revision.settle()).await?? {
+        for line in self.run.wait_for(revision.settle(self.program.clone())).await?? {
             self.run.note(&line);
         }
-        Ok(())
+        revision.begin_writing(&self.program).await
     }
 
     /// Calls the handlers of the providers, after an apply.

@@ -1,28 +1,18 @@
 //! The packages and the lock file in the directory of one task.
 
-use std::collections::BTreeMap;
-use std::ffi::CString;
-use std::fs::File;
 use std::io;
-use std::os::fd::AsFd as _;
-use std::path::Path;
-use std::time::UNIX_EPOCH;
+use std::path::{Path, PathBuf};
 
-use rustix::fs::Mode;
-use serde::{Deserialize, Serialize};
-
+use super::capture::Capture;
+use super::installed::{Installed, Marks};
 use super::manifest::{self, Manifest, is_key};
-use super::tree::{self, Tree};
+use super::pack::Pack;
+use super::placement::{self, Placement};
 use super::{Sources, lock};
-use crate::revision::{Content, Definition, Digest, FILES_SIZE_MAX, Package, Revision};
+use crate::revision::{Content, Definition, Digest, Package, Revision};
+use crate::terraform::binary::Kind;
 use crate::terraform::directory::{Directory, DirectoryError};
-
-/// The file in `.terraform/modules` that says what is installed.
-const MARKS_FILE: &str = ".quorate-revision";
-/// The beginning of the name of a package that is set aside.
-const ASIDE_PREFIX: &str = ".quorate-aside-";
-/// The largest manifest that is read.
-const MANIFEST_MAX: u64 = 4 << 20;
+use crate::terraform::initialised::is_configuration;
 
 /// Why a revision is not in the directory of its task. The next attempt begins again.
 #[derive(Debug, thiserror::Error)]
@@ -32,11 +22,24 @@ pub enum InstallError {
     NeedsContent,
     /// The cluster does not have the files of a package, and those of this agent are others.
     #[error(
-        "this agent's files of module {0:?} differ from those of the task's revision, and the cluster does not store \
-         them: the limit is {limit} MiB compressed. Give this agent the same files, or make the module smaller",
-        limit = FILES_SIZE_MAX >> 20
+        "this agent's files of module {0:?} differ from those of the task's revision, and the cluster could not store \
+         them. Give this agent the same files, with the same modes"
     )]
     NotStored(String),
+    /// A copy of this package would not find this path.
+    #[error(
+        "the module uses {outside:?}, which lies outside of its directory, so it cannot run from the stored copy. Give \
+         this agent the files of the revision at {directory}"
+    )]
+    UsesOutside {
+        /// The place of the package on this agent.
+        directory: String,
+        /// Relative to it.
+        outside: String,
+    },
+    /// One of [`Package::needs`].
+    #[error("the module reads {}, which the cluster does not store and this agent lacks", .0.display())]
+    Lacks(PathBuf),
     /// `init` has replaced a part of the revision. The text names it.
     #[error(
         "`init` has installed another {0} than the task's revision has; `quorate task upgrade` accepts new versions"
@@ -50,19 +53,42 @@ pub enum InstallError {
     Directory(#[from] DirectoryError),
 }
 
-/// What this agent has installed. With it a run need not read the packages, and files that a module writes there stay.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Marks {
-    /// The hash of the packages and of the module's source for which the manifest was written.
-    manifest: Digest,
-    /// By key: the hash of a package that is no link, and its directory.
-    copies: BTreeMap<String, (Digest, DirectoryId)>,
-    /// The hash of the versions that `init` has left in the lock file. It adds and removes those that only the state needs.
-    lock: Digest,
+/// The program that uses the directory of a task.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Program {
+    /// Terraform and OpenTofu have different registries.
+    pub kind: Kind,
+    /// Where it keeps what `init` installs: absolute, or relative to the task's directory.
+    pub data_dir: PathBuf,
 }
 
-/// The number of a directory and the time of its creation. They change when `init` replaces it.
-type DirectoryId = (u64, u64);
+impl Default for Program {
+    fn default() -> Self {
+        Self { kind: Kind::Terraform, data_dir: ".terraform".into() }
+    }
+}
+
+impl Program {
+    /// For a process with this environment.
+    pub fn new(kind: Kind, env: &[(String, String)]) -> Self {
+        let given = env.iter().find(|(name, value)| name == "TF_DATA_DIR" && !value.is_empty());
+        Self { kind, data_dir: given.map_or_else(|| Self::default().data_dir, |(_, value)| value.into()) }
+    }
+
+    /// Whether its data is in `.terraform`.
+    pub fn has_usual_data_dir(&self) -> bool {
+        self.data_dir == Self::default().data_dir
+    }
+
+    /// Opens its data for the task in `dir`, and makes the directory if it is missing.
+    pub(super) fn open_data(&self, dir: &Path) -> io::Result<Directory> {
+        let (task, whole) = (Directory::existing(dir)?, dir.join(&self.data_dir));
+        match whole.strip_prefix(dir) {
+            Ok(below) => below.iter().try_fold(task, |dir, name| dir.open_inside(&name.to_string_lossy())),
+            Err(_) => std::fs::create_dir_all(&whole).and_then(|()| Directory::followed(&whole)),
+        }
+    }
+}
 
 /// See the module. Every method blocks on the disk.
 #[derive(Debug, Clone, Copy)]
@@ -77,66 +103,152 @@ pub struct Installation<'a> {
     pub sources: &'a Sources,
     /// Runs have another user, who can make links in the directory. So their targets are not stored.
     pub is_shared: bool,
+    /// The program of the runs.
+    pub program: &'a Program,
 }
 
 impl Installation<'_> {
-    /// Makes the directory have this revision. Without `content` it succeeds only if little is to do.
-    pub fn install(&self, revision: &Revision, content: Option<&Content>) -> Result<(), InstallError> {
-        let directory = Directory::existing(self.dir)?;
-        let modules = directory.open_inside(".terraform")?.open_inside("modules")?;
-        let before = marks(&modules);
+    /// Makes the directory have this revision. Without `content` it succeeds only if little is to do. Returns the keys of
+    /// the packages that it has unpacked.
+    pub fn install(&self, revision: &Revision, content: Option<&Content>) -> Result<Vec<String>, InstallError> {
+        let (directory, modules) = (Directory::existing(self.dir)?, self.modules()?);
         let mut now = Marks { manifest: self.manifest_digest(revision), ..Marks::default() };
-        let present = modules.read(manifest::FILE, MANIFEST_MAX).ok();
-        let mut is_current = before.manifest == now.manifest && present.is_some();
+        let mut is_current = modules.marks.manifest == now.manifest && modules.manifest().is_ok();
         if is_current {
-            now.lock = before.lock;
+            now.lock = modules.marks.lock;
         }
         let locked = lock::versions(&lock::read(&directory)?);
-        let has_lock = locked == revision.providers || Digest::of(&locked) == now.lock;
+        let has_lock = lock::pins(&locked, &revision.providers, self.program.kind) || self.lock_digest()? == now.lock;
         if content.is_none() && !(is_current && has_lock) {
             return Err(InstallError::NeedsContent);
         }
+        let mut unpacked = Vec::new();
         for (key, package) in revision.packages.iter().filter(|(key, _)| is_key(key)) {
-            let link = self.path_of(key, package).filter(|path| self.sources.digest(path) == Some(package.digest));
+            let link = self.equal_directory(key, package, content, &modules.marks, &mut now)?;
             let is_there = match link {
-                Some(path) => link_target(&modules, key).as_deref() == Some(path),
-                None => copy_digest(&modules, key, &before) == Some(package.digest),
+                Some(path) => modules.link_target(key).as_deref() == Some(path),
+                None => modules.has_copy(key, package),
             };
             if !is_there {
-                let content = content.ok_or(InstallError::NeedsContent)?;
-                // If this is cut short, the next run writes the manifest.
-                modules.remove(MARKS_FILE)?;
+                let packed = content.ok_or(InstallError::NeedsContent)?.packages.get(key);
                 is_current = false;
-                replace(&modules, key, package, link, content)?;
+                replace(&modules, key, package, link, packed)?;
+                unpacked.extend(packed.filter(|_| link.is_none()).map(|_| key.clone()));
             }
-            now.copies.extend(directory_id(&modules, key).map(|id| (key.clone(), (package.digest, id))));
+            self.supply_private(&modules, key, package)?;
+            now.copies.extend(modules.directory_id(key).map(|id| (key.clone(), (package.digest, id))));
         }
         if let Some(content) = content {
             if !is_current {
-                self.write_manifest(&modules, revision, content, present.as_deref())?;
+                self.write_manifest(&modules, revision, content)?;
             }
+            self.check_copies(&modules, revision)?;
             match content.lock.as_deref().filter(|_| !has_lock) {
                 Some("") => drop(directory.remove(lock::FILE)?),
-                Some(text) => drop(directory.replace(lock::FILE, text.as_bytes())?),
+                Some(text) => {
+                    directory.replace(lock::FILE, lock::for_program(text, self.program.kind).as_bytes())?;
+                }
                 None => {}
             }
         }
-        if content.is_some() || now != before {
-            write_marks(&modules, &now)?;
+        if content.is_some() || now != modules.marks {
+            modules.write_marks(&now)?;
+        }
+        Ok(unpacked)
+    }
+
+    /// This agent's directory of a local package, if it has the same files.
+    fn equal_directory<'p>(
+        &'p self,
+        key: &str,
+        package: &'p Package,
+        content: Option<&Content>,
+        before: &Marks,
+        now: &mut Marks,
+    ) -> Result<Option<&'p str>, InstallError> {
+        let Some(path) = self.path_of(key, package) else { return Ok(None) };
+        if self.sources.has(path, package) {
+            return Ok(Some(path));
+        }
+        let Some(files) = self.sources.files(path).filter(|_| package.is_stored) else { return Ok(None) };
+        let both = (package.digest, files.digest());
+        let is_equal = match before.compared.get(key) {
+            Some((then, is_equal)) if *then == both => *is_equal,
+            _ => match content.ok_or(InstallError::NeedsContent)?.packages.get(key) {
+                Some(packed) => files.equal(&Pack::read(packed)?),
+                None => false,
+            },
+        };
+        now.compared.insert(key.to_owned(), (both, is_equal));
+        Ok(is_equal.then_some(path))
+    }
+
+    /// Checks that this agent has what a local package needs beside its stored files, and gives a copy links to it.
+    fn supply_private(&self, modules: &Installed, key: &str, package: &Package) -> Result<(), InstallError> {
+        let Some(root) = self.path_of(key, package) else { return Ok(()) };
+        if let Some(lacking) = package.needs.iter().map(|need| Path::new(root).join(need)).find(|it| !it.exists()) {
+            return Err(InstallError::Lacks(lacking));
+        }
+        if modules.directory_id(key).is_some() {
+            package.needs.iter().try_for_each(|path| modules.link_private(key, root, path))?;
+            // A script may read the others. A read-only copy goes without them.
+            let own = self.sources.read(root).map(|(_, files)| files.private().collect::<Vec<_>>()).unwrap_or_default();
+            own.iter().filter(|path| !is_configuration(path)).for_each(|it| drop(modules.link_private(key, root, it)));
         }
         Ok(())
+    }
+
+    /// Refuses the copy of a local package that uses files around its directory.
+    fn check_copies(&self, modules: &Installed, revision: &Revision) -> Result<(), InstallError> {
+        let list = modules.manifest()?;
+        for (key, package) in revision.packages.iter().filter(|(key, _)| modules.directory_id(key).is_some()) {
+            if let Some(directory) = self.path_of(key, package)
+                && let Some(outside) = placement::outside(self.dir, &list, key)
+            {
+                return Err(InstallError::UsesOutside { directory: directory.to_owned(), outside });
+            }
+        }
+        Ok(())
+    }
+
+    fn write_manifest(&self, modules: &Installed, revision: &Revision, content: &Content) -> Result<(), InstallError> {
+        let mut list = match content.manifest.as_deref().filter(|_| !self.is_unpinned(revision)) {
+            Some(stored) => {
+                let mut list = Manifest::parse(stored).unwrap_or_default();
+                list.retain(|key| revision.packages.contains_key(key));
+                list
+            }
+            None => modules.manifest().unwrap_or_default(),
+        };
+        if self.definition.is_local() && revision.packages.contains_key(self.task) {
+            list.set_local(self.task, &self.definition.module);
+        }
+        placement::place(&mut list, self.dir, &self.program.data_dir, |key| modules.link_target(key).is_some());
+        Ok(modules.dir.replace(manifest::FILE, &list.to_bytes()).map(drop)?)
+    }
+
+    /// Whether release 0.2 has stored this revision without its module. Such a task runs with what its directory has.
+    pub fn is_unpinned(&self, revision: &Revision) -> bool {
+        let is_former = revision.is_validated && revision.packages.values().all(|package| !package.has_modes);
+        let has_missed_nested = !self.program.has_usual_data_dir() && revision.packages.len() == 1;
+        is_former && (!revision.packages.contains_key(self.task) || has_missed_nested)
     }
 
     /// A draft will download these packages again. Those that the cluster does not store are set aside, so that the task
     /// can still run if the draft is not kept.
     pub fn set_aside(&self, stored: &Revision, draft: &Revision) -> Result<(), InstallError> {
-        let modules = Directory::existing(self.dir)?.open_inside(".terraform")?.open_inside("modules")?;
-        let is_at_risk =
-            |(key, it): &(&String, &Package)| !it.is_stored && it.path.is_none() && !draft.packages.contains_key(*key);
-        for (key, package) in stored.packages.iter().filter(is_at_risk) {
-            if is_key(key) && copy_digest(&modules, key, &marks(&modules)) == Some(package.digest) {
-                remove(&modules, &aside(key, package))?;
-                modules.rename(key, &aside(key, package))?;
+        let modules = self.modules()?;
+        let mut at_risk = unstored_downloads(stored).filter(|(key, _)| !draft.packages.contains_key(*key));
+        Ok(at_risk.try_for_each(|(key, package)| modules.set_aside(&modules, key, package))?)
+    }
+
+    /// Takes the downloads that the cluster does not store from a directory in which the revision was prepared.
+    pub fn take_downloads(&self, revision: &Revision, prepared: &Path) -> Result<(), InstallError> {
+        for (key, package) in unstored_downloads(revision) {
+            let modules = self.modules()?;
+            if !modules.has_copy(key, package) {
+                let from = Installation { dir: prepared, program: &Program::default(), ..*self }.modules()?;
+                modules.set_aside(&from, key, package)?;
             }
         }
         Ok(())
@@ -144,51 +256,29 @@ impl Installation<'_> {
 
     /// The directory has the stored revision, so nothing that was set aside is needed.
     pub fn remove_aside(&self) -> Result<(), InstallError> {
-        let modules = Directory::existing(self.dir)?.inside(".terraform")?.inside("modules")?;
-        for name in modules.names()?.collect::<io::Result<Vec<_>>>()? {
-            if let Some(name) = name.to_str().filter(|name| name.starts_with(ASIDE_PREFIX)) {
-                remove(&modules, name)?;
-            }
-        }
-        Ok(())
-    }
-
-    fn write_manifest(
-        &self,
-        modules: &Directory,
-        revision: &Revision,
-        content: &Content,
-        present: Option<&[u8]>,
-    ) -> Result<(), DirectoryError> {
-        let mut list = content.manifest.as_deref().or(present).and_then(Manifest::parse).unwrap_or_default();
-        if content.manifest.is_some() {
-            list.retain(|key| revision.packages.contains_key(key));
-        }
-        if self.definition.is_local() && revision.packages.contains_key(self.task) {
-            list.set_local(self.task, &self.definition.module);
-        }
-        list.place_relative(self.dir, |key| link_target(modules, key).is_some());
-        modules.replace(manifest::FILE, &list.to_bytes()).map(drop)
+        Ok(self.modules()?.remove_aside()?)
     }
 
     /// Checks that `init` has left the revision as it is.
     pub fn verify(&self, revision: &Revision) -> Result<(), InstallError> {
-        let directory = Directory::existing(self.dir)?;
-        let modules = directory.inside(".terraform")?.inside("modules")?;
-        let marks = marks(&modules);
-        for module in read_manifest(&modules)?.packages() {
-            let found = match link_target(&modules, &module.key) {
-                Some(path) => self.sources.digest(&path),
-                None => copy_digest(&modules, &module.key, &marks),
+        let modules = self.modules()?;
+        for key in modules.manifest()?.packages().map(|module| &module.key) {
+            let is_there = |package: &Package| match modules.link_target(key) {
+                Some(path) => {
+                    let equal = self.equal_directory(key, package, None, &modules.marks, &mut Marks::default());
+                    equal.is_ok_and(|equal| equal == Some(&path))
+                }
+                None => modules.has_copy(key, package),
             };
-            match revision.packages.get(&module.key) {
-                package if found == package.map(|package| package.digest) => {}
-                Some(package) if !package.is_stored => return Err(InstallError::NotStored(module.key.clone())),
-                _ => return Err(InstallError::Replaced(format!("version of module {:?}", module.key))),
+            match revision.packages.get(key) {
+                Some(package) if is_there(package) => {}
+                Some(package) if !package.is_stored => return Err(InstallError::NotStored(key.clone())),
+                None if self.is_unpinned(revision) || !modules.dir.path().join(key).exists() => {}
+                _ => return Err(InstallError::Replaced(format!("version of module {key:?}"))),
             }
         }
-        for (provider, version) in lock::versions(&lock::read(&directory)?) {
-            if revision.providers.get(&provider).is_some_and(|wanted| *wanted != version) {
+        for (provider, version) in lock::versions(&lock::read(&Directory::existing(self.dir)?)?) {
+            if lock::pinned(&revision.providers, &provider).is_some_and(|wanted| *wanted != version) {
                 return Err(InstallError::Replaced(format!("version of provider {provider}")));
             }
         }
@@ -196,159 +286,69 @@ impl Installation<'_> {
     }
 
     /// Completes a draft with what is in the directory. The packages that the draft has put there stay as they are.
-    pub fn capture(&self, draft: &mut Revision, content: &mut Content) -> Result<(), InstallError> {
-        let directory = Directory::existing(self.dir)?;
-        let modules = directory.inside(".terraform")?.inside("modules")?;
-        let (marks, list) = (marks(&modules), read_manifest(&modules)?);
-        let is_kept = |key: &str, package: &Package| match link_target(&modules, key) {
-            Some(path) => self.path_of(key, package) == Some(&path),
-            None => copy_digest(&modules, key, &marks) == Some(package.digest),
-        };
-        draft.packages.retain(|key, package| list.packages().any(|it| it.key == *key) && is_kept(key, package));
-        content.packages.retain(|key, _| draft.packages.contains_key(key));
-        for module in list.packages() {
-            let key = &module.key;
-            if draft.packages.contains_key(key) {
-                continue;
-            }
-            let package = match link_target(&modules, key) {
-                // Terraform keeps the entry of a module that is not called any more.
-                Some(path) if self.sources.digest(&path).is_none() => continue,
-                Some(path) if self.is_shared && self.definition.directory() != Some(&path) => {
-                    let package = self.sources.pack(key, &path, &mut Content::default())?;
-                    Package { is_stored: false, ..package }
-                }
-                Some(path) => self.sources.pack(key, &path, content)?,
-                None => {
-                    let Ok(copy) = modules.inside(key) else { continue };
-                    let read = open_copy(&modules, key)?.read(content.room())?;
-                    let is_stored = read.packed.is_some();
-                    content.packages.extend(read.packed.map(|packed| (key.clone(), packed)));
-                    let (commit, version) = (commit(&copy), module.version.clone());
-                    Package { digest: read.digest, is_stored, path: None, commit, version }
-                }
-            };
-            draft.packages.insert(key.clone(), package);
-        }
-        let text = lock::read(&directory)?;
-        draft.providers = lock::versions(&text);
-        (content.manifest, content.lock, content.id) = (Some(list.to_bytes()), Some(text), draft.id());
-        Ok(())
+    /// Returns warnings about what is stored and what is not.
+    pub fn capture(&self, draft: &mut Revision, content: &mut Content) -> Result<Vec<String>, InstallError> {
+        let modules = &self.modules()?;
+        let mut list = modules.manifest()?;
+        // Another task may have used the directory before.
+        list.retain(|key| key.split('.').next() == Some(self.task));
+        Capture { installation: self, modules, list: &list, content, warnings: Vec::new() }.complete(draft)
     }
 
     /// Notes that the directory has this revision, which was captured or verified there.
     pub fn mark(&self, revision: &Revision) -> Result<(), InstallError> {
-        let directory = Directory::existing(self.dir)?;
-        let lock = Digest::of(&lock::versions(&lock::read(&directory)?));
-        let modules = directory.inside(".terraform")?.inside("modules")?;
-        let copy =
-            |(key, package): (&String, &Package)| Some((key.clone(), (package.digest, directory_id(&modules, key)?)));
+        let modules = self.modules()?;
+        let copy = |(key, it): (&String, &Package)| Some((key.clone(), (it.digest, modules.directory_id(key)?)));
         let copies = revision.packages.iter().filter_map(copy).collect();
-        Ok(write_marks(&modules, &Marks { manifest: self.manifest_digest(revision), copies, lock })?)
+        let (manifest, lock) = (self.manifest_digest(revision), self.lock_digest()?);
+        Ok(modules.write_marks(&Marks { manifest, copies, lock, compared: modules.marks.compared.clone() })?)
     }
 
-    /// Whether the task's module is local, and the directory has a copy in place of this agent's files.
-    pub fn has_copy(&self) -> bool {
-        self.definition.is_local() && self.dir.join(".terraform/modules").join(self.task).read_link().is_err()
+    /// Where the installed modules are.
+    pub fn placement(&self) -> Result<Placement, InstallError> {
+        let modules = self.modules()?;
+        Ok(Placement { dir: self.dir.to_owned(), list: modules.manifest()?, modules })
     }
 
     /// Where this agent has a local package.
-    fn path_of<'p>(&'p self, key: &str, package: &'p Package) -> Option<&'p str> {
+    pub(super) fn path_of<'p>(&'p self, key: &str, package: &'p Package) -> Option<&'p str> {
         let path = package.path.as_deref()?;
         Some(self.definition.directory().filter(|_| key == self.task).unwrap_or(path))
+    }
+
+    fn modules(&self) -> io::Result<Installed> {
+        Ok(Installed::new(self.program.open_data(self.dir)?.open_inside("modules")?))
     }
 
     fn manifest_digest(&self, revision: &Revision) -> Digest {
         Digest::of(&(revision.code(), &self.definition.module))
     }
+
+    fn lock_digest(&self) -> io::Result<Digest> {
+        let versions = lock::versions(&lock::read(&Directory::existing(self.dir)?)?);
+        Ok(Digest::of(&(versions, self.program.kind.to_string())))
+    }
 }
 
-/// Puts a link or the stored files in the place of a package. For one that is too large, `init` tries a download.
+fn unstored_downloads(revision: &Revision) -> impl Iterator<Item = (&String, &Package)> {
+    revision.packages.iter().filter(|(key, package)| is_key(key) && !package.is_stored && package.path.is_none())
+}
+
+/// Puts a link or the stored files in the place of a package. For a download that is not stored, `init` tries again.
 fn replace(
-    modules: &Directory,
+    modules: &Installed,
     key: &str,
     package: &Package,
     link: Option<&str>,
-    content: &Content,
+    packed: Option<&Vec<u8>>,
 ) -> Result<(), InstallError> {
-    let packed = content.packages.get(key);
     if link.is_none() && packed.is_none() && package.path.is_some() {
         return Err(InstallError::NotStored(key.to_owned()));
     }
-    remove(modules, key)?;
-    if let Some(path) = link {
-        rustix::fs::symlinkat(path, modules, key).map_err(io::Error::from)?;
-    } else if let Some(packed) = packed {
-        rustix::fs::mkdirat(modules, key, Mode::from_raw_mode(0o750)).map_err(io::Error::from)?;
-        tree::unpack(packed, tree::inside(modules, key)?.as_fd())?;
-    } else if directory_id(modules, &aside(key, package)).is_some() {
-        modules.rename(&aside(key, package), key)?;
-    }
-    Ok(())
-}
-
-fn aside(key: &str, package: &Package) -> String {
-    format!("{ASIDE_PREFIX}{}", Digest::of(&(key, package.digest)).short())
-}
-
-fn remove(modules: &Directory, name: &str) -> io::Result<()> {
-    tree::remove(modules.as_fd(), &CString::new(name).map_err(io::Error::other)?)
-}
-
-fn marks(modules: &Directory) -> Marks {
-    serde_json::from_slice(&modules.read(MARKS_FILE, MANIFEST_MAX).unwrap_or_default()).unwrap_or_default()
-}
-
-fn write_marks(modules: &Directory, marks: &Marks) -> Result<(), DirectoryError> {
-    modules.replace(MARKS_FILE, &serde_json::to_vec(marks).unwrap_or_default()).map(drop)
-}
-
-fn read_manifest(modules: &Directory) -> io::Result<Manifest> {
-    let list = Manifest::parse(&modules.read(manifest::FILE, MANIFEST_MAX)?);
-    list.ok_or_else(|| io::Error::other(format!("{} is not a list of modules", manifest::FILE)))
-}
-
-fn link_target(modules: &Directory, key: &str) -> Option<String> {
-    rustix::fs::readlinkat(modules, key, Vec::new()).ok()?.into_string().ok()
-}
-
-/// `None`: the package is missing, or is a link.
-fn directory_id(modules: &Directory, key: &str) -> Option<DirectoryId> {
-    let about = File::from(tree::inside(modules, key).ok()?).metadata().ok()?;
-    let created =
-        about.created().ok().and_then(|at| u64::try_from(at.duration_since(UNIX_EPOCH).ok()?.as_nanos()).ok());
-    Some((std::os::unix::fs::MetadataExt::ino(&about), created.unwrap_or_default()))
-}
-
-fn open_copy(modules: &Directory, key: &str) -> io::Result<Tree> {
-    Ok(Tree { root: tree::inside(modules, key)?, follows_links: false, left_out: Vec::new() })
-}
-
-/// The hash of a package that is no link, as it was installed.
-fn copy_digest(modules: &Directory, key: &str, marks: &Marks) -> Option<Digest> {
-    let id = directory_id(modules, key)?;
-    let marked = marks.copies.get(key).filter(|(_, then)| *then == id).map(|(digest, _)| *digest);
-    marked.or_else(|| Some(open_copy(modules, key).ok()?.read(0).ok()?.digest))
-}
-
-/// The commit of a clone.
-fn commit(package: &Directory) -> Option<String> {
-    let git = package.inside(".git").ok()?;
-    let text = |dir: &Directory, name: &str| String::from_utf8(dir.read(name, MANIFEST_MAX).ok()?).ok();
-    let head = text(&git, "HEAD")?;
-    let found = match head.trim().strip_prefix("ref: ") {
-        None => head.clone(),
-        Some(branch) => {
-            let loose = || {
-                let (dirs, name) = branch.rsplit_once('/').filter(|_| !branch.contains(".."))?;
-                let dir = dirs.split('/').try_fold(package.inside(".git").ok()?, |dir, name| dir.inside(name).ok())?;
-                text(&dir, name)
-            };
-            let packed =
-                || Some(text(&git, "packed-refs")?.lines().find_map(|line| line.strip_suffix(branch))?.to_owned());
-            loose().or_else(packed)?
-        }
-    };
-    let found = found.trim();
-    (matches!(found.len(), 40 | 64) && found.bytes().all(|digit| digit.is_ascii_hexdigit())).then(|| found.to_owned())
+    modules.remove(key)?;
+    Ok(match (link, packed) {
+        (Some(path), _) => modules.link(key, path),
+        (None, Some(packed)) => modules.unpack(key, packed),
+        (None, None) => modules.bring_back(key, package),
+    }?)
 }

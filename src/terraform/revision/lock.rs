@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
+use crate::terraform::binary::Kind;
 use crate::terraform::directory::Directory;
 
 /// The name of the file.
@@ -38,6 +39,35 @@ pub(super) fn versions(text: &str) -> BTreeMap<String, String> {
         Some((provider?.to_owned(), quoted(line.trim_start().strip_prefix("version")?)?.to_owned()))
     };
     lines(text).filter_map(version).collect()
+}
+
+/// The address that a provider without a host has for this program, if `address` is the one of the other program.
+fn translated(address: &str, to: Kind) -> Option<String> {
+    let (terraform, tofu) = ("registry.terraform.io/", "registry.opentofu.org/");
+    let (from, to) = if to == Kind::OpenTofu { (terraform, tofu) } else { (tofu, terraform) };
+    address.strip_prefix(from).map(|name| format!("{to}{name}"))
+}
+
+/// The version that a revision has for a provider, whichever program has made it.
+pub(super) fn pinned<'a>(pins: &'a BTreeMap<String, String>, address: &str) -> Option<&'a String> {
+    let twin = translated(address, Kind::OpenTofu).or_else(|| translated(address, Kind::Terraform));
+    pins.get(address).or_else(|| pins.get(&twin?))
+}
+
+/// Whether a file with the `locked` versions binds this program to the `wanted` ones.
+pub(super) fn pins(locked: &BTreeMap<String, String>, wanted: &BTreeMap<String, String>, program: Kind) -> bool {
+    locked == wanted && wanted.keys().all(|address| translated(address, program).is_none())
+}
+
+/// The file with each provider of the other program's registry also under this program's address. The registries have
+/// their own builds, so the checksums do not apply there. `init` removes the entries that it does not need.
+pub(super) fn for_program(text: &str, program: Kind) -> String {
+    let versions = versions(text);
+    let twins = versions.iter().filter_map(|(address, version)| {
+        let twin = translated(address, program).filter(|twin| !versions.contains_key(twin))?;
+        Some(format!("\nprovider \"{twin}\" {{\n  version = \"{version}\"\n}}\n"))
+    });
+    std::iter::once(text.to_owned()).chain(twins).collect()
 }
 
 /// `init` has failed and `said` why. Removes the providers whose locked version the constraints do not allow, so that

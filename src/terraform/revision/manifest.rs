@@ -1,10 +1,9 @@
 //! `modules.json`, Terraform's list of the installed modules.
 
-use std::collections::BTreeMap;
-use std::path::{Component, Path, PathBuf};
-
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+
+use super::path_uses::join;
 
 /// The name of the file.
 pub(super) const FILE: &str = "modules.json";
@@ -12,7 +11,7 @@ pub(super) const FILE: &str = "modules.json";
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Manifest {
     #[serde(rename = "Modules")]
-    modules: Vec<Module>,
+    pub(super) modules: Vec<Module>,
 }
 
 /// One call of a module.
@@ -24,15 +23,22 @@ pub(super) struct Module {
     source: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) version: Option<String>,
-    dir: String,
+    /// The value of `path.module`.
+    pub(super) dir: String,
     #[serde(flatten)]
     rest: Map<String, Value>,
 }
 
 impl Module {
     /// Whether it is in the package of its caller.
-    fn is_relative(&self) -> bool {
+    pub(super) fn is_relative(&self) -> bool {
         self.source.starts_with("./") || self.source.starts_with("../")
+    }
+
+    /// Its source without the directory in the package.
+    pub(super) fn package_source(&self) -> &str {
+        let source = self.source.strip_prefix("file://").unwrap_or(&self.source);
+        source.split("//").next().unwrap_or_default()
     }
 }
 
@@ -59,43 +65,31 @@ impl Manifest {
     /// The module of the task is local, and has this source on this agent.
     pub(super) fn set_local(&mut self, task: &str, source: &str) {
         let inner = source.trim_start_matches("file://").split_once("//").map_or("", |(_, inner)| inner);
-        let dir = joined(Path::new(&format!(".terraform/modules/{task}")), inner).to_string_lossy().into_owned();
+        let dir = join(&format!(".terraform/modules/{task}"), inner);
         self.modules.retain(|module| module.key != task);
         self.modules.push(Module { key: task.to_owned(), source: source.to_owned(), dir, ..Module::default() });
     }
 
-    /// Gives each relative module the directory that `init` would give it in the task's directory `dir`: Terraform
-    /// resolves the link of a local package. Without an entry it would download the modules that such a module calls.
-    pub(super) fn place_relative(&mut self, dir: &Path, is_link: impl Fn(&str) -> bool) {
-        self.modules.sort_by(|a, b| a.key.cmp(&b.key));
-        let mut placed: BTreeMap<String, (PathBuf, bool)> = BTreeMap::new();
-        for module in &mut self.modules {
-            let caller = module.key.rsplit_once('.').and_then(|(caller, _)| placed.get(caller));
-            let (place, is_linked) = match caller.filter(|_| module.is_relative()) {
-                Some((of_caller, is_linked)) => (joined(of_caller, &module.source), *is_linked),
-                None => (PathBuf::from(&module.dir), is_link(&module.key)),
-            };
-            let real = (is_linked && module.is_relative()).then(|| dir.join(&place).canonicalize().ok()).flatten();
-            module.dir = real.as_ref().unwrap_or(&place).to_string_lossy().into_owned();
-            placed.insert(module.key.clone(), (place, is_linked));
+    /// The key of the package of a module, and its directory in that package.
+    pub(super) fn locate<'a>(&'a self, module: &'a Module) -> Option<(&'a str, String)> {
+        if !module.is_relative() {
+            let dir = format!("{}/", module.dir);
+            let (_, inner) = dir.split_once(&format!("modules/{}/", module.key))?;
+            return Some((&module.key, join(inner, "")));
         }
+        let (caller, _) = module.key.rsplit_once('.')?;
+        let (package, of_caller) = self.locate(self.modules.iter().find(|it| it.key == caller)?)?;
+        Some((package, join(&of_caller, &module.source)))
+    }
+
+    /// The directories of a package that are called as modules.
+    pub(super) fn directories(&self, package: &str) -> Vec<String> {
+        let located = self.modules.iter().filter_map(|module| self.locate(module));
+        located.filter(|(key, _)| *key == package).map(|(_, dir)| dir).collect()
     }
 }
 
 /// Whether this can be the name of a package's directory.
 pub(super) fn is_key(key: &str) -> bool {
     !key.is_empty() && !key.starts_with('.') && !key.contains(['/', '\0'])
-}
-
-/// Joins paths without looking at the disk.
-fn joined(base: &Path, relative: &str) -> PathBuf {
-    let mut path = base.to_owned();
-    for part in Path::new(relative).components() {
-        match part {
-            Component::ParentDir => drop(path.pop()),
-            Component::Normal(name) => path.push(name),
-            Component::CurDir | Component::RootDir | Component::Prefix(_) => {}
-        }
-    }
-    path
 }

@@ -1,68 +1,242 @@
 //! The directories in which the operator keeps local modules on this agent.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use rustix::fs::Mode;
+use tracing::{info, warn};
 
-use super::tree::{Tree, directory_flags};
+use super::files::{self, Files, PackError};
+use super::outputs::Outputs;
+use super::tree::{Inode, Tree};
 use crate::clock;
 use crate::revision::{Content, Digest, Listing, Package};
+use crate::terraform::directory::{Directory, read_regular};
 
-/// A hash is remembered only for files that are so many seconds old. Two writes in a short time may have the same stamp.
+/// Hashes are remembered only for files that are so many seconds old. Two writes in a short time may have the same stamp.
 const SETTLED: i64 = 2;
+/// The largest record of [`Outputs`] that is read.
+const RECORD_MAX: u64 = 256 << 20;
+
+/// The variable files that this agent's tasks have named since its start. Its clones share the list.
+#[derive(Debug, Clone, Default)]
+pub struct VariableFiles(Arc<Mutex<BTreeSet<PathBuf>>>);
+
+impl VariableFiles {
+    /// A list of these files.
+    pub fn of(paths: &[PathBuf]) -> Self {
+        Self(Arc::new(Mutex::new(paths.iter().cloned().collect())))
+    }
+
+    /// Adds these files.
+    pub fn add(&self, paths: &[PathBuf]) {
+        lock(&self.0).extend(paths.iter().cloned());
+    }
+}
 
 /// Reads local packages. It reads the files of an unchanged one only once. Every method blocks on the disk.
 #[derive(Debug, Default)]
 pub struct Sources {
     /// The directories of the agent, which may be inside of a module.
     own: Vec<PathBuf>,
-    /// By path: the stamp of a package, and its hash.
-    known: Mutex<BTreeMap<String, (blake3::Hash, Option<Digest>)>>,
+    variable_files: VariableFiles,
+    /// The directory for the records of what runs have written. `None`: they are kept in memory only.
+    records: Option<PathBuf>,
+    known: Mutex<BTreeMap<String, Arc<Mutex<Known>>>>,
+}
+
+/// What is known about one package.
+#[derive(Debug, Default)]
+struct Known {
+    /// Its files, and the number of variable files when they were read.
+    settled: Option<(Files, usize)>,
+    /// The [`files::former_digest`] of those files.
+    former_digest: Option<Digest>,
+    outputs: Outputs,
+}
+
+/// While this exists, a run may write into a package. Dropping it blocks on the disk.
+#[derive(Debug)]
+pub struct Writing {
+    sources: Arc<Sources>,
+    path: String,
+}
+
+impl Drop for Writing {
+    fn drop(&mut self) {
+        drop(self.sources.observe(&self.path, Outputs::end, |_, _| {}));
+    }
 }
 
 impl Sources {
-    /// `own`: the directories that the agent writes to.
-    pub fn new(own: Vec<PathBuf>) -> Self {
-        Self { own, known: Mutex::default() }
+    /// For an agent with these directories.
+    pub fn new(data_dir: &Path, working_dir: &Path, variable_files: VariableFiles) -> Self {
+        let (own, records) = (vec![data_dir.to_owned(), working_dir.to_owned()], data_dir.join("module-outputs"));
+        Self { own, variable_files, records: Some(records), known: Mutex::default() }
     }
 
     /// The hash of a package. `None`: this agent has no files there, or cannot read them.
     pub fn digest(&self, path: &str) -> Option<Digest> {
-        let tree = self.open(path).ok()?;
-        let (stamp, written) = tree.stamp().ok()?;
-        let known = || self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, digest)) = known().get(path).filter(|(then, _)| *then == stamp) {
-            return *digest;
-        }
-        let is_settled = written + SETTLED < clock::utc().timestamp();
-        let read = tree.read(0).ok()?;
-        let digest = (!read.files.is_empty()).then_some(read.digest);
-        if is_settled {
-            known().insert(path.to_owned(), (stamp, digest));
-        }
-        digest
+        self.files(path).map(|files| files.digest())
+    }
+
+    /// Whether the directory has the files of this package, also if an earlier release has hashed them.
+    pub fn has(&self, path: &str, package: &Package) -> bool {
+        let former = || {
+            let known = self.known(path);
+            let mut known = lock(&known);
+            known.former_digest = known.former_digest.or_else(|| files::former_digest(&self.open(path).ok()?).ok());
+            known.former_digest
+        };
+        self.digest(path)
+            .is_some_and(|it| it == package.digest || !package.has_modes && former() == Some(package.digest))
     }
 
     /// The files of a package. `None`: they cannot be read.
     pub fn list(&self, path: &str) -> Option<Listing> {
-        Some(self.open(path).ok()?.read(0).ok()?.files)
+        Some(self.read(path).ok()?.1.listing())
     }
 
-    /// Reads a package, and puts its files into `content` under this key if there is room.
+    /// Reads a package, and puts its files into `content` under this key if they can be stored.
     pub fn pack(&self, key: &str, path: &str, content: &mut Content) -> io::Result<Package> {
-        content.packages.remove(key);
-        let read = self.open(path)?.read(content.room())?;
-        let is_stored = read.packed.is_some();
-        content.packages.extend(read.packed.map(|packed| (key.to_owned(), packed)));
-        Ok(Package { digest: read.digest, is_stored, path: Some(path.to_owned()), commit: None, version: None })
+        let (tree, files) = self.read(path)?;
+        Ok(Package { path: Some(path.to_owned()), ..store(key, &tree, &files, content).0 })
+    }
+
+    /// What an operator should know before this package is stored. It writes nothing.
+    pub fn warnings(&self, path: &str) -> Vec<String> {
+        let Ok((tree, entries)) = self.open(path).and_then(|tree| tree.list(false).map(|all| (tree, all))) else {
+            return Vec::new();
+        };
+        let mut files = Files::read(&tree, entries, &inodes(lock(&self.variable_files.0).iter()));
+        lock(&self.known(path)).outputs.clone().observe(&mut files);
+        match files.pack(&tree, Content::default().room()) {
+            Ok(_) => files.exposed(Path::new(path)),
+            Err(why) => vec![not_stored(path, &why)],
+        }
+    }
+
+    /// A run is about to use this package in place.
+    pub fn begin_writing(self: &Arc<Self>, path: &str) -> Option<Writing> {
+        self.observe(path, |_| {}, Outputs::begin).ok()?;
+        Some(Writing { sources: self.clone(), path: path.to_owned() })
+    }
+
+    /// `None`: there are none, or they cannot be read.
+    pub(super) fn files(&self, path: &str) -> Option<Files> {
+        self.read(path).ok().map(|(_, files)| files).filter(|files| files.versions().next().is_some())
+    }
+
+    pub(super) fn read(&self, path: &str) -> io::Result<(Tree, Files)> {
+        self.observe(path, |_| {}, |_, _| {})
+    }
+
+    /// Reads a package between two changes of what is known about its outputs.
+    fn observe(
+        &self,
+        path: &str,
+        first: impl FnOnce(&mut Outputs),
+        then: impl FnOnce(&mut Outputs, &Files),
+    ) -> io::Result<(Tree, Files)> {
+        let known = self.known(path);
+        let mut known = lock(&known);
+        let before = known.outputs.clone();
+        first(&mut known.outputs);
+        let tree = self.open(path)?;
+        let mut files = self.hashed(&tree, &mut known)?;
+        known.outputs.observe(&mut files);
+        then(&mut known.outputs, &files);
+        if known.outputs != before {
+            self.record(path, &before, &known.outputs);
+        }
+        Ok((tree, files))
+    }
+
+    fn hashed(&self, tree: &Tree, known: &mut Known) -> io::Result<Files> {
+        let (entries, count) = (tree.list(false)?, lock(&self.variable_files.0).len());
+        if let Some((files, then)) = &known.settled
+            && *then == count
+            && files.all.iter().map(|file| &file.entry).eq(&entries)
+        {
+            return Ok(files.clone());
+        }
+        let now = clock::utc().timestamp();
+        let is_settled = entries.iter().all(|entry| entry.stamp.1 + SETTLED < now);
+        let variable_files = inodes(lock(&self.variable_files.0).iter());
+        let files = Files::read(tree, entries, &variable_files);
+        (known.settled, known.former_digest) = (is_settled.then(|| (files.clone(), count)), None);
+        Ok(files)
+    }
+
+    fn known(&self, path: &str) -> Arc<Mutex<Known>> {
+        let recorded = || {
+            let bytes = read_regular(&self.records.as_ref()?.join(record_name(path)), RECORD_MAX).ok()?;
+            serde_json::from_slice(&bytes).ok()
+        };
+        let new = || Arc::new(Mutex::new(Known { outputs: recorded().unwrap_or_default(), ..Known::default() }));
+        lock(&self.known).entry(path.to_owned()).or_insert_with(new).clone()
+    }
+
+    fn record(&self, path: &str, before: &Outputs, now: &Outputs) {
+        let before: BTreeSet<&String> = before.paths().collect();
+        let new: Vec<&String> = now.paths().filter(|file| !before.contains(file)).collect();
+        if let Some(file) = new.first() {
+            let files = new.len();
+            info!(module = path, files, "{file:?} has changed during a run, so it counts as output and not as an edit");
+        }
+        let Some(records) = &self.records else { return };
+        let bytes = serde_json::to_vec(now).unwrap_or_default();
+        if let Err(error) = Directory::open(records).and_then(|it| it.replace(&record_name(path), &bytes)) {
+            warn!(module = path, %error, "after a restart, the files that runs have written will count as an edit");
+        }
     }
 
     fn open(&self, path: &str) -> io::Result<Tree> {
-        let root = rustix::fs::open(path, directory_flags(), Mode::empty())?;
-        let own = self.own.iter().filter_map(|dir| rustix::fs::stat(dir).ok());
-        Ok(Tree { root, follows_links: true, left_out: own.map(|about| (about.st_dev, about.st_ino)).collect() })
+        Tree::local(Path::new(path), inodes(self.own.iter()))
     }
+}
+
+/// Packs a module that no agent needs to have. Returns it with warnings for the person who sends it.
+pub fn pack_to_send(
+    key: &str,
+    directory: &str,
+    variable_files: &[PathBuf],
+    content: &mut Content,
+) -> Result<(Package, Vec<String>), PackError> {
+    let sources = Sources { variable_files: VariableFiles::of(variable_files), ..Sources::default() };
+    let (tree, files) = sources.read(directory)?;
+    if let Some(path) = files.private_configuration("") {
+        return Err(PackError::Incomplete(path));
+    }
+    let (package, stored) = store(key, &tree, &files, content);
+    stored?;
+    let mut missing = files.private_inputs("");
+    missing.extend(files.uses.all().filter(|it| it.is_outside()).map(|it| it.fixed_part().to_owned()));
+    let missing = missing.iter().map(|path| format!("the module uses {path:?}, which is not sent with it"));
+    Ok((package, missing.chain(files.exposed(Path::new(directory))).collect()))
+}
+
+/// Describes a package, and puts its files into `content` if they can be stored.
+pub(super) fn store(key: &str, tree: &Tree, files: &Files, content: &mut Content) -> (Package, Result<(), PackError>) {
+    content.packages.remove(key);
+    let stored = files.pack(tree, content.room()).map(|packed| drop(content.packages.insert(key.to_owned(), packed)));
+    (Package { digest: files.digest(), is_stored: stored.is_ok(), has_modes: true, ..Package::default() }, stored)
+}
+
+/// The warning about a module whose files the cluster does not get.
+pub(super) fn not_stored(module: &str, why: &PackError) -> String {
+    format!("the module {module} is not stored, so only agents with equal files can run it: {why}")
+}
+
+fn record_name(path: &str) -> String {
+    format!("{}.json", Digest::of(&path).short())
+}
+
+fn inodes<'a>(paths: impl Iterator<Item = &'a PathBuf>) -> Vec<Inode> {
+    paths.filter_map(|path| rustix::fs::stat(path).ok()).map(|about| (about.st_dev, about.st_ino)).collect()
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

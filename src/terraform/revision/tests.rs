@@ -1,11 +1,12 @@
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use rand::{Rng as _, SeedableRng as _};
 
 use super::*;
-use crate::revision::{Content, Definition, FILES_SIZE_MAX, Revision};
+use crate::revision::{Content, Definition, Digest, FILES_SIZE_MAX, Revision};
 
 const LOCK: &str = "# A comment.\n\nprovider \"r.io/a/one\" {\n  version     = \"1.0.0\"\n  constraints = \"1.0.0\"\n}\n\n\
                     provider \"r.io/a/two\" {\n  version = \"2.0.0\"\n  hashes = [\n    \"h1:x\",\n  ]\n}\n";
@@ -42,12 +43,13 @@ fn above_the_limit_only_the_same_files_are_used() {
     let mut noise = vec![0; FILES_SIZE_MAX + 1024];
     rand::rngs::StdRng::from_seed([1; 32]).fill_bytes(&mut noise);
     fs::write(site.module.join("large"), noise).unwrap();
-    let (revision, content) = site.draft();
+    let (revision, content, warnings) = site.captured();
     assert!(!revision.is_stored() && content.packages.is_empty());
+    assert!(warnings[0].contains("the limit is 8 MiB"), "{warnings:?}");
     site.installation().install(&revision, Some(&content)).unwrap();
     fs::write(site.module.join("main.tf"), "other").unwrap();
     let refusal = site.installation().install(&revision, Some(&content)).unwrap_err().to_string();
-    assert!(refusal.contains("the limit is 8 MiB"), "{refusal}");
+    assert!(refusal.contains("Give this agent the same files"), "{refusal}");
 }
 
 #[test]
@@ -113,13 +115,156 @@ fn only_the_provider_that_does_not_match_is_unlocked() {
     assert_eq!(left, [("r.io/a/two".to_owned(), "2.0.0".to_owned())].into());
 }
 
+#[test]
+fn a_module_that_is_too_deep_is_compared_although_it_is_not_stored() {
+    let (from, to) = (Site::new(), Site::new());
+    from.put(&format!("{}file", "d/".repeat(70)), "deep", 0o644);
+    let (revision, content, warnings) = from.captured();
+    assert!(warnings[0].contains("only agents with equal files"), "{warnings:?}");
+    assert!(matches!(to.installation().install(&revision, Some(&content)), Err(InstallError::NotStored(_))));
+}
+
+#[test]
+fn private_files_are_not_stored_and_a_copy_gets_those_of_its_agent() {
+    let (from, to) = (Site::new(), Site::new());
+    from.put("main.tf", r#"locals { key = file("${path.module}/keys/id") }"#, 0o644);
+    from.put(".terraformignore", ".env\nkeys/\n", 0o644);
+    let before = from.digest();
+    for path in [".env", ".env.swp", "keys/id", "prod.values", "prod.values~", "other.tfvars", "terraform.tfstate"] {
+        from.put(path, "secret", 0o600);
+    }
+    for (target, link) in [(".env", "settings"), ("keys/id", "id"), ("prod.values", "values")] {
+        symlink(target, from.module.join(link)).unwrap();
+    }
+    assert_eq!(from.digest(), before);
+    from.put("token", "forgotten", 0o600);
+    from.put("../certificates/ca.pem", "outside", 0o644);
+    symlink("../certificates", from.module.join("tls")).unwrap();
+    let (revision, content, warnings) = from.captured();
+    assert!(pack::Pack::read(&content.packages["edge"]).unwrap().items.iter().all(|item| item.content != b"secret"));
+    let named: Vec<_> = warnings.iter().map(|text| text.split('"').nth(1).unwrap()).collect();
+    assert_eq!(named, ["tls/ca.pem", "token"]);
+    assert_eq!(from.sources.warnings(&from.definition.module), warnings);
+
+    assert!(matches!(to.installation().install(&revision, Some(&content)), Err(InstallError::Lacks(_))));
+    to.put("keys/id", "its own", 0o600);
+    to.installation().install(&revision, Some(&content)).unwrap();
+    assert_eq!(fs::read_to_string(to.installed().join("keys/id")).unwrap(), "its own");
+}
+
+#[test]
+fn a_module_whose_configuration_is_ignored_is_not_stored_in_part() {
+    let site = Site::new();
+    site.put("part/rules.tf", "", 0o644);
+    site.put(".terraformignore", "rules.*", 0o644);
+    let (revision, _, warnings) = site.captured();
+    assert!(!revision.is_stored() && warnings[0].contains("part/rules.tf"), "{warnings:?}");
+}
+
+#[test]
+fn what_a_run_writes_is_no_edit_and_what_a_person_edits_meanwhile_is_one() {
+    let mut site = Site::new();
+    let module = r#"resource "a" "b" {
+      provisioner "local-exec" { command = "cd ${path.module} && render ${path.module}/rules > ${path.module}/log" }
+      text = file("${path.module}/banner")
+    }"#;
+    for (path, text) in [("main.tf", module), ("rules", ""), ("banner", ""), ("placeholder", "")] {
+        site.put(path, text, 0o644);
+    }
+    let mut before = site.digest();
+    site.put("log", "of a run before this agent", 0o644);
+    let run = site.sources.begin_writing(&site.definition.module);
+    site.put("out/backends", "1", 0o644);
+    assert_eq!(site.digest(), before, "during the run");
+    site.put("placeholder", "1", 0o644);
+    std::mem::forget(run);
+    site.restart();
+    assert_eq!(site.digest(), before, "after the agent was killed");
+    site.put("placeholder", "of a person", 0o644);
+    assert_ne!(site.digest(), before);
+    for path in ["rules", "banner", "more.tf"] {
+        before = site.digest();
+        let run = site.sources.begin_writing(&site.definition.module);
+        site.put(path, "edited", 0o644);
+        drop(run);
+        assert_ne!(site.digest(), before, "{path}");
+    }
+}
+
+#[test]
+fn a_module_that_reads_around_its_directory_runs_only_in_place() {
+    let (from, to) = (Site::new(), Site::new());
+    for site in [&from, &to] {
+        site.put("part/main.tf", r#"locals { all = fileset(path.module, "../../acl/*") }"#, 0o644);
+    }
+    from.put("../acl/ssh", "22", 0o644);
+    let (revision, content, _) = from.captured();
+    let install = || to.installation().install(&revision, Some(&content));
+    assert!(matches!(install(), Err(InstallError::Lacks(_))));
+    to.put("../acl/ssh", "22", 0o644);
+    install().unwrap();
+    to.put("main.tf", "stale", 0o644);
+    assert!(matches!(install(), Err(InstallError::UsesOutside { outside, .. }) if outside == "../acl"));
+    assert!(to.installation().install(&revision, None).is_err(), "nor does the next attempt use the copy");
+}
+
+#[test]
+fn a_directory_that_is_called_twice_is_local_in_both_calls() {
+    let site = Site::new();
+    let second = site.dir.join(".terraform/modules/edge.second");
+    fs::create_dir_all(&second).unwrap();
+    symlink(&site.module, site.dir.join(".terraform/modules/edge.first")).unwrap();
+    let list = r#"{"Modules":[{"Key":"edge.first","Source":"file:///m","Dir":".terraform/modules/edge.first"},
+        {"Key":"edge.second","Source":"file:///m//b","Dir":".terraform/modules/edge.second/b"}]}"#;
+    fs::write(site.dir.join(".terraform/modules/modules.json"), list).unwrap();
+    let (mut revision, mut content) = Default::default();
+    site.installation().capture(&mut revision, &mut content).unwrap();
+    assert_eq!(revision.packages["edge.first"], revision.packages["edge.second"]);
+    assert_eq!(fs::read_link(second).unwrap(), site.module);
+}
+
+#[test]
+fn a_package_of_the_former_release_still_runs_in_place() {
+    let site = Site::new();
+    site.put("main.tf", "first", 0o644);
+    let (mut revision, content) = site.draft();
+    site.put("main.tf", "first", 0o600);
+    site.put("#alerts.json", "", 0o644);
+    let package = revision.packages.get_mut("edge").unwrap();
+    assert!(!site.sources.has(&site.definition.module, package));
+    package.has_modes = false;
+    site.installation().install(&revision, Some(&content)).unwrap();
+    assert_eq!(fs::read_link(site.installed()).unwrap(), site.module);
+
+    // That release reads a pack so.
+    let mut entries = Vec::new();
+    std::io::copy(&mut flate2::read::DeflateDecoder::new(&content.packages["edge"][..]), &mut entries).unwrap();
+    assert_eq!(entries, b"f\x07\0\0\0\0\0\0\0main.tf\x05\0\0\0\0\0\0\0first");
+}
+
+#[test]
+fn a_provider_keeps_its_version_with_the_other_program() {
+    let mut site = Site::new();
+    let text = LOCK.replace("r.io", "registry.terraform.io");
+    fs::write(site.dir.join(lock::FILE), &text).unwrap();
+    let (revision, content, _) = site.captured();
+    site.installation().mark(&revision).unwrap();
+    site.program.kind = crate::terraform::binary::Kind::OpenTofu;
+    site.installation().install(&revision, Some(&content)).unwrap();
+    let locked = lock::versions(&fs::read_to_string(site.dir.join(lock::FILE)).unwrap());
+    assert_eq!(locked["registry.opentofu.org/a/two"], "2.0.0");
+    fs::write(site.dir.join(lock::FILE), LOCK.replace("r.io", "registry.opentofu.org").replace("2.0", "3.0")).unwrap();
+    assert!(matches!(site.installation().verify(&revision), Err(InstallError::Replaced(_))));
+}
+
 /// An agent with a local module, and the directory of the task `edge`.
 struct Site {
     root: tempfile::TempDir,
     dir: PathBuf,
     module: PathBuf,
     definition: Definition,
-    sources: Sources,
+    sources: Arc<Sources>,
+    program: Program,
 }
 
 impl Site {
@@ -130,7 +275,38 @@ impl Site {
         fs::create_dir(&module).unwrap();
         fs::write(module.join("main.tf"), "first").unwrap();
         let definition = Definition { module: module.display().to_string(), ..Definition::default() };
-        Self { root, dir, module, definition, sources: Sources::default() }
+        let mut site = Self { root, dir, module, definition, sources: Arc::default(), program: Program::default() };
+        site.restart();
+        site
+    }
+
+    fn restart(&mut self) {
+        let variable_files = VariableFiles::of(&[self.module.join("prod.values")]);
+        self.sources = Arc::new(Sources::new(&self.root.path().join("data"), &self.dir, variable_files));
+    }
+
+    fn put(&self, path: &str, text: &str, mode: u32) {
+        let path = self.module.join(path);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(&path, text).unwrap();
+        fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+    }
+
+    fn digest(&self) -> Digest {
+        self.sources.digest(&self.definition.module).unwrap()
+    }
+
+    /// The revision and the warnings after an `init` that has installed the module with its nested module `part`.
+    fn captured(&self) -> (Revision, Content, Vec<String>) {
+        let (mut revision, mut content) = self.draft();
+        self.installation().install(&revision, Some(&content)).unwrap();
+        let list = serde_json::json!({"Modules": [
+            {"Key": "edge", "Source": self.definition.module, "Dir": ".terraform/modules/edge"},
+            {"Key": "edge.part", "Source": "./part", "Dir": self.module.join("part")},
+        ]});
+        fs::write(self.dir.join(".terraform/modules/modules.json"), list.to_string()).unwrap();
+        let warnings = self.installation().capture(&mut revision, &mut content).unwrap();
+        (revision, content, warnings)
     }
 
     fn installation(&self) -> Installation<'_> {
@@ -140,6 +316,7 @@ impl Site {
             definition: &self.definition,
             sources: &self.sources,
             is_shared: false,
+            program: &self.program,
         }
     }
 

@@ -1,174 +1,190 @@
-//! The files of a package: hashes, packs, unpacks and removes them.
+//! The directory of a package: lists, opens and removes its entries.
 //!
 //! Everything works with open handles. In a task's directory no link is followed, because the user of a run may have
-//! made it. Files of Terraform, Git and editors are no part of a package.
+//! made it.
 
+use std::borrow::Cow;
 use std::ffi::{CStr, CString, OsStr};
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, Read as _};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
 
-use flate2::Compression;
-use flate2::read::DeflateDecoder;
-use flate2::write::DeflateEncoder;
-use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat};
+use rustix::fs::{AtFlags, FileType, Mode, OFlags};
 use rustix::io::Errno;
 
-use crate::revision::{Digest, Listing};
+use super::ignore::{self, IgnoreRules};
+use crate::terraform::initialised::is_configuration;
 
-/// The most entries and levels of a package.
-const ENTRIES_MAX: usize = 200_000;
-const DEPTH_MAX: usize = 64;
-/// The most bytes of a stored package before compression.
-const UNPACKED_MAX: u64 = 64 << 20;
+/// The most entries and levels that are listed. Beyond the first limit only configuration files are.
+const ENTRIES_MAX: usize = 1_000_000;
+const DEPTH_MAX: usize = 256;
+/// The part of a text file that is read.
+const TEXT_MAX: u64 = 16 << 20;
 
-/// The kinds of entries in a pack.
-const DIRECTORY: u8 = b'd';
-const LINK: u8 = b'l';
-const FILE: u8 = b'f';
-const PROGRAM: u8 = b'x';
-
-/// The device and the number of a directory.
+/// The device and the number of a file.
 pub(super) type Inode = (u64, u64);
+/// The size of a file and the time of its last change, in seconds and nanoseconds.
+pub(super) type Stamp = (u64, i64, u64);
 
 /// An open package.
 pub(super) struct Tree {
     pub(super) root: OwnedFd,
     /// It is a directory of the operator, whose links stand for what they point to.
-    pub(super) follows_links: bool,
+    pub(super) is_local: bool,
     /// Directories that are no part of it.
-    pub(super) left_out: Vec<Inode>,
+    pub(super) foreign: Vec<Inode>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Directory,
+    Link,
+    File,
 }
 
 /// An entry of a package.
-struct Entry<'a> {
-    parent: BorrowedFd<'a>,
-    name: &'a CStr,
-    path: &'a [u8],
-    kind: u8,
-    about: &'a Stat,
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Entry {
+    pub(super) path: Vec<u8>,
+    /// In a local package, a link has the kind, the mode and the inode of its target.
+    pub(super) kind: Kind,
+    pub(super) mode: u32,
+    pub(super) inode: Inode,
+    pub(super) stamp: Stamp,
+    /// The text of a link.
+    pub(super) target: Option<Vec<u8>>,
+    /// A `.terraformignore` names it.
+    pub(super) is_ignored: bool,
 }
 
-/// The result of [`Tree::read`].
-pub(super) struct Contents {
-    pub(super) digest: Digest,
-    pub(super) files: Listing,
-    /// `None`: there was no room for it, or a file cannot be read.
-    pub(super) packed: Option<Vec<u8>>,
+impl Entry {
+    /// Its path as text.
+    pub(super) fn name(&self) -> Cow<'_, str> {
+        String::from_utf8_lossy(&self.path)
+    }
 }
 
 impl Tree {
-    /// A hash that changes with every write to the package, and the second of the last write. It reads no file.
-    pub(super) fn stamp(&self) -> io::Result<(blake3::Hash, i64)> {
-        let (mut hash, mut newest) = (blake3::Hasher::new(), 0);
-        self.walk(&mut |Entry { path, kind, about, .. }| {
-            if kind != DIRECTORY {
-                let times = (about.st_mtime, about.st_mtime_nsec, about.st_ctime, about.st_ctime_nsec);
-                write!(hash, "{}{kind} {} {} {times:?}", path.escape_ascii(), about.st_ino, about.st_size)?;
-                newest = newest.max(about.st_ctime);
-            }
-            Ok(())
-        })?;
-        Ok((hash.finalize(), newest))
+    /// Opens a directory of the operator.
+    pub(super) fn local(path: &Path, foreign: Vec<Inode>) -> io::Result<Self> {
+        Ok(Self { root: rustix::fs::open(path, directory_flags(), Mode::empty())?, is_local: true, foreign })
     }
 
-    /// Hashes the files, and packs them if that takes at most `room` bytes.
-    pub(super) fn read(&self, room: usize) -> io::Result<Contents> {
-        let (mut hash, mut files, mut size) = (blake3::Hasher::new(), Listing::new(), 0);
-        let mut pack = (room > 0).then(|| DeflateEncoder::new(Vec::new(), Compression::default()));
-        self.walk(&mut |Entry { parent, name, path, kind, about }| {
-            size += path.len() as u64 + u64::try_from(about.st_size).unwrap_or_default();
-            pack.take_if(|pack| size > UNPACKED_MAX || pack.get_ref().len() > room);
-            let (mut content, mut of_content) = (Vec::new(), blake3::Hasher::new());
-            match kind {
-                DIRECTORY => {}
-                LINK => content = rustix::fs::readlinkat(parent, name, Vec::new())?.into_bytes(),
-                _ => match self.open_file(parent, name) {
-                    Ok(file) if pack.is_some() => drop(file.take(UNPACKED_MAX).read_to_end(&mut content)?),
-                    Ok(file) => drop(of_content.update_reader(file)?),
-                    // Terraform may not need it. Its name still counts.
-                    Err(_) => pack = None,
-                },
-            }
-            // Git does not keep empty directories, so directories do not count.
-            if kind != DIRECTORY {
-                let of_content = of_content.update(&content).finalize();
-                files.extend([listed(path, of_content)]);
-                write_entry(&mut hash, kind, path, of_content.as_bytes())?;
-            }
-            pack.as_mut().map_or(Ok(()), |pack| write_entry(pack, kind, path, &content))
-        })?;
-        let packed = pack.map(DeflateEncoder::finish).transpose()?.filter(|packed| packed.len() <= room);
-        Ok(Contents { digest: Digest::halves(*hash.finalize().as_bytes()).0, files, packed })
+    /// Opens a download or a copy.
+    pub(super) fn installed(modules: impl AsFd, key: &str) -> io::Result<Self> {
+        Ok(Self { root: inside(modules, key)?, is_local: false, foreign: Vec::new() })
     }
 
-    fn open_file(&self, parent: BorrowedFd<'_>, name: &CStr) -> io::Result<File> {
-        let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC | self.links();
-        let file = File::from(rustix::fs::openat(parent, name, flags, Mode::empty())?);
+    /// The entries in the order of their names, a directory before its entries. `enters_ignored`: with those of ignored
+    /// directories.
+    pub(super) fn list(&self, enters_ignored: bool) -> io::Result<Vec<Entry>> {
+        let root = rustix::fs::fstat(&self.root)?;
+        let (above, rules) = (vec![(root.st_dev, root.st_ino)], IgnoreRules::default());
+        let mut walk = Walk { tree: self, enters_ignored, above, rules, entries: Vec::new() };
+        walk.enter(self.root.as_fd(), &[])?;
+        Ok(walk.entries)
+    }
+
+    pub(super) fn mode(&self) -> io::Result<u32> {
+        Ok(rustix::fs::fstat(&self.root)?.st_mode & 0o777)
+    }
+
+    /// Opens a regular file.
+    pub(super) fn open(&self, path: &[u8]) -> io::Result<File> {
+        let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
+        let file = File::from(if self.is_local {
+            rustix::fs::openat(&self.root, path, flags, Mode::empty())?
+        } else {
+            let (parent, name) = parent_of(self.root.as_fd(), path)?;
+            rustix::fs::openat(parent, name, flags | OFlags::NOFOLLOW, Mode::empty())?
+        });
         if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("it is not a regular file")) }
     }
 
-    fn links(&self) -> OFlags {
-        if self.follows_links { OFlags::empty() } else { OFlags::NOFOLLOW }
+    pub(super) fn text(&self, path: &[u8]) -> io::Result<String> {
+        let mut bytes = Vec::new();
+        self.open(path)?.take(TEXT_MAX).read_to_end(&mut bytes)?;
+        Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
+}
 
-    fn walk(&self, visit: &mut dyn FnMut(Entry<'_>) -> io::Result<()>) -> io::Result<()> {
-        let root = rustix::fs::fstat(&self.root)?;
-        let mut left = ENTRIES_MAX;
-        self.walk_in(self.root.as_fd(), &[], &mut vec![(root.st_dev, root.st_ino)], &mut left, visit)
-    }
+struct Walk<'a> {
+    tree: &'a Tree,
+    enters_ignored: bool,
+    /// The directories on the way to the present one.
+    above: Vec<Inode>,
+    rules: IgnoreRules,
+    entries: Vec<Entry>,
+}
 
-    /// Visits in the order of the names, a directory before its entries. `above`: the directories on the way here.
-    fn walk_in(
-        &self,
-        parent: BorrowedFd<'_>,
-        prefix: &[u8],
-        above: &mut Vec<Inode>,
-        left: &mut usize,
-        visit: &mut dyn FnMut(Entry<'_>) -> io::Result<()>,
-    ) -> io::Result<()> {
-        let too_large = || io::Error::other(format!("it has more than {ENTRIES_MAX} files or {DEPTH_MAX} levels"));
-        let links = if self.follows_links { AtFlags::empty() } else { AtFlags::SYMLINK_NOFOLLOW };
-        for name in names(parent)?.iter().filter(|name| !is_ignored(name.to_bytes())) {
-            *left = left.checked_sub(1).filter(|_| above.len() <= DEPTH_MAX).ok_or_else(too_large)?;
-            // A link that leads nowhere, or a file that was just removed.
-            let Ok(about) = rustix::fs::statat(parent, name, links) else { continue };
-            let (path, inode) = ([prefix, name.to_bytes()].concat(), (about.st_dev, about.st_ino));
-            let kind = match FileType::from_raw_mode(about.st_mode) {
-                FileType::Directory if !above.contains(&inode) && !self.left_out.contains(&inode) => DIRECTORY,
-                FileType::Symlink => LINK,
-                FileType::RegularFile if about.st_mode & 0o100 == 0 => FILE,
-                FileType::RegularFile => PROGRAM,
-                _ => continue,
-            };
-            visit(Entry { parent, name, path: &path, kind, about: &about })?;
-            if kind == DIRECTORY {
-                let inner = match rustix::fs::openat(parent, name, directory_flags() | self.links(), Mode::empty()) {
-                    // Such as `lost+found`.
-                    Err(Errno::ACCESS) => continue,
+impl Walk<'_> {
+    fn enter(&mut self, dir: BorrowedFd<'_>, prefix: &[u8]) -> io::Result<()> {
+        let names = names(dir)?;
+        if names.iter().any(|name| name.to_bytes() == ignore::FILE.as_bytes()) {
+            // If the file cannot be read, nothing of the package is stored.
+            let text = self.tree.text(&[prefix, ignore::FILE.as_bytes()].concat()).unwrap_or_default();
+            self.rules.add(&String::from_utf8_lossy(prefix), &text);
+        }
+        for name in names.iter().filter(|name| !is_foreign(name.to_bytes())) {
+            let Some(entry) = self.entry(dir, prefix, name) else { continue };
+            let is_wanted = !entry.is_ignored || self.enters_ignored || self.rules.has_exceptions();
+            let is_entered = entry.kind == Kind::Directory && is_wanted && self.above.len() <= DEPTH_MAX;
+            let (inode, prefix) = (entry.inode, [&entry.path[..], b"/"].concat());
+            if self.entries.len() < ENTRIES_MAX || is_configuration(&entry.name()) {
+                self.entries.push(entry);
+            }
+            if is_entered {
+                let links = if self.tree.is_local { OFlags::empty() } else { OFlags::NOFOLLOW };
+                let inner = match rustix::fs::openat(dir, name, directory_flags() | links, Mode::empty()) {
+                    // Such as `lost+found`, or one that a run has just removed.
+                    Err(Errno::ACCESS | Errno::NOENT) => continue,
                     inner => inner?,
                 };
-                above.push(inode);
-                self.walk_in(inner.as_fd(), &[&path[..], b"/"].concat(), above, left, visit)?;
-                above.pop();
+                self.above.push(inode);
+                self.enter(inner.as_fd(), &prefix)?;
+                self.above.pop();
             }
         }
         Ok(())
     }
+
+    /// `None`: a link that leads nowhere or in a circle, a special file, or one that was just removed.
+    fn entry(&self, dir: BorrowedFd<'_>, prefix: &[u8], name: &CStr) -> Option<Entry> {
+        let (mut about, mut target) = (rustix::fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW).ok()?, None);
+        if FileType::from_raw_mode(about.st_mode) == FileType::Symlink {
+            target = Some(rustix::fs::readlinkat(dir, name, Vec::new()).ok()?.into_bytes());
+            if self.tree.is_local {
+                about = rustix::fs::statat(dir, name, AtFlags::empty()).ok()?;
+            }
+        }
+        let (path, inode) = ([prefix, name.to_bytes()].concat(), (about.st_dev, about.st_ino));
+        let kind = match FileType::from_raw_mode(about.st_mode) {
+            FileType::Directory if !self.above.contains(&inode) && !self.tree.foreign.contains(&inode) => {
+                Kind::Directory
+            }
+            FileType::Symlink => Kind::Link,
+            FileType::RegularFile => Kind::File,
+            _ => return None,
+        };
+        let (slash, stamp) = match kind {
+            Kind::Directory => ("/", Stamp::default()),
+            Kind::Link | Kind::File => ("", (about.st_size.unsigned_abs(), about.st_ctime, about.st_ctime_nsec)),
+        };
+        let is_ignored = self.rules.ignores(&format!("{}{slash}", String::from_utf8_lossy(&path)));
+        Some(Entry { path, kind, mode: about.st_mode & 0o777, inode, stamp, target, is_ignored })
+    }
 }
 
-/// Names that begin with two dots are the versions of a volume of Kubernetes.
-fn is_ignored(name: &[u8]) -> bool {
-    let ends = [&b"~"[..], b".swp", b".swo", b".swx", b".tfstate", b".tfstate.backup"];
-    [&b".terraform"[..], b".git", b".DS_Store", b"__pycache__"].contains(&name)
-        || [&b".."[..], b".#", b"#"].iter().any(|start| name.starts_with(start))
-        || ends.iter().any(|end| name.ends_with(end))
+/// The data of Terraform and Git, and the versions of a volume of Kubernetes, such as `..2026_01_31_12_00_00.1`.
+fn is_foreign(name: &[u8]) -> bool {
+    matches!(name, b".terraform" | b".git" | b"..data" | b"..data_tmp" | [b'.', b'.', b'0'..=b'9', ..])
 }
 
 fn names(dir: BorrowedFd<'_>) -> io::Result<Vec<CString>> {
     let mut names = Vec::new();
-    for entry in rustix::fs::Dir::read_from(dir)?.take(ENTRIES_MAX + 3) {
+    for entry in rustix::fs::Dir::read_from(dir)? {
         let name = entry?.file_name().to_owned();
         if name.as_c_str() != c"." && name.as_c_str() != c".." {
             names.push(name);
@@ -178,27 +194,7 @@ fn names(dir: BorrowedFd<'_>) -> io::Result<Vec<CString>> {
     Ok(names)
 }
 
-fn write_entry(to: &mut impl Write, kind: u8, path: &[u8], content: &[u8]) -> io::Result<()> {
-    to.write_all(&[kind])?;
-    for part in [path, content] {
-        to.write_all(&(part.len() as u64).to_le_bytes())?;
-        to.write_all(part)?;
-    }
-    Ok(())
-}
-
-fn read_part(from: &mut impl Read) -> io::Result<Vec<u8>> {
-    let (mut length, mut part) = ([0; 8], Vec::new());
-    from.read_exact(&mut length)?;
-    let length = u64::from_le_bytes(length);
-    if from.take(length).read_to_end(&mut part)? as u64 == length { Ok(part) } else { Err(damaged()) }
-}
-
-fn damaged() -> io::Error {
-    io::Error::other("the stored files are damaged")
-}
-
-pub(super) fn directory_flags() -> OFlags {
+fn directory_flags() -> OFlags {
     OFlags::DIRECTORY | OFlags::CLOEXEC | OFlags::RDONLY
 }
 
@@ -207,58 +203,31 @@ pub(super) fn inside(parent: impl AsFd, name: impl rustix::path::Arg) -> io::Res
     Ok(rustix::fs::openat(parent, name, directory_flags() | OFlags::NOFOLLOW, Mode::empty())?)
 }
 
-fn listed(path: &[u8], content: blake3::Hash) -> (String, Digest) {
-    (String::from_utf8_lossy(path).into_owned(), Digest::halves(*content.as_bytes()).0)
-}
-
-/// The files of a pack.
-pub fn list_packed(packed: &[u8]) -> io::Result<Listing> {
-    let mut pack = io::BufReader::new(DeflateDecoder::new(packed).take(2 * UNPACKED_MAX));
-    let (mut kind, mut files) = ([0], Listing::new());
-    while pack.read(&mut kind)? == 1 {
-        let (path, content) = (read_part(&mut pack)?, read_part(&mut pack)?);
-        files.extend((kind != [DIRECTORY]).then(|| listed(&path, blake3::hash(&content))));
-    }
-    Ok(files)
-}
-
-/// Writes the files of a pack into an empty directory.
-pub(super) fn unpack(packed: &[u8], into: BorrowedFd<'_>) -> io::Result<()> {
-    let mut pack = io::BufReader::new(DeflateDecoder::new(packed).take(2 * UNPACKED_MAX));
-    let mut kind = [0];
-    while pack.read(&mut kind)? == 1 {
-        let (path, content) = (read_part(&mut pack)?, read_part(&mut pack)?);
-        let mut names: Vec<&OsStr> = path.split(|byte| *byte == b'/').map(OsStr::from_bytes).collect();
-        if names.iter().any(|name| name.is_empty() || *name == "." || *name == "..") {
-            return Err(damaged());
-        }
-        let name = names.pop().ok_or_else(damaged)?;
-        let parent = names.into_iter().try_fold(into.try_clone_to_owned()?, inside)?;
-        match kind[0] {
-            DIRECTORY => rustix::fs::mkdirat(&parent, name, Mode::from_raw_mode(0o750))?,
-            LINK => rustix::fs::symlinkat(OsStr::from_bytes(&content), &parent, name)?,
-            kind => {
-                let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-                let mode = Mode::from_raw_mode(if kind == PROGRAM { 0o750 } else { 0o640 });
-                File::from(rustix::fs::openat(&parent, name, flags, mode)?).write_all(&content)?;
-            }
-        }
-    }
-    Ok(())
+/// Opens the directory of a path below `root` without following a link. Returns it with the last name of the path.
+pub(super) fn parent_of<'p>(root: BorrowedFd<'_>, path: &'p [u8]) -> io::Result<(OwnedFd, &'p OsStr)> {
+    let mut names: Vec<&OsStr> = path.split(|byte| *byte == b'/').map(OsStr::from_bytes).collect();
+    let is_plain = names.iter().all(|name| !name.is_empty() && *name != "." && *name != "..");
+    let name = names.pop().filter(|_| is_plain);
+    let name = name.ok_or_else(|| io::Error::other(format!("\"{}\" is no path in a module", path.escape_ascii())))?;
+    Ok((names.into_iter().try_fold(root.try_clone_to_owned()?, inside)?, name))
 }
 
 /// Removes a file, a link, or a directory with everything in it.
-pub(super) fn remove(parent: BorrowedFd<'_>, name: &CStr) -> io::Result<()> {
-    remove_at(parent, name, 0)
+pub(super) fn remove(parent: impl AsFd, name: &str) -> io::Result<()> {
+    remove_at(parent.as_fd(), &CString::new(name)?, 0)
 }
 
 fn remove_at(parent: BorrowedFd<'_>, name: &CStr, depth: usize) -> io::Result<()> {
     match rustix::fs::unlinkat(parent, name, AtFlags::empty()) {
         Ok(()) | Err(Errno::NOENT) => return Ok(()),
-        Err(Errno::ISDIR) if depth <= 2 * DEPTH_MAX => {}
+        Err(Errno::ISDIR) if depth <= DEPTH_MAX => {}
         Err(error) => return Err(error.into()),
     }
     let dir = inside(parent, name)?;
+    // The copy of a read-only directory is read-only too.
+    if rustix::fs::fstat(&dir)?.st_mode & 0o200 == 0 {
+        rustix::fs::fchmod(&dir, Mode::RWXU)?;
+    }
     for inner in names(dir.as_fd())? {
         remove_at(dir.as_fd(), &inner, depth + 1)?;
     }

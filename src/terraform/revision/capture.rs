@@ -1,0 +1,134 @@
+//! Completes a draft with the packages and the providers that `init` has installed.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use super::files::{Files, PackError};
+use super::install::{InstallError, Installation};
+use super::installed::{Installed, NOTE_MAX};
+use super::lock;
+use super::manifest::{Manifest, Module};
+use super::path_uses::Access;
+use super::sources::{not_stored, store};
+use super::tree::Tree;
+use crate::revision::{Content, Package, Revision};
+use crate::terraform::directory::Directory;
+
+/// One reading of a task's directory.
+pub(super) struct Capture<'a> {
+    pub(super) installation: &'a Installation<'a>,
+    pub(super) modules: &'a Installed,
+    pub(super) list: &'a Manifest,
+    pub(super) content: &'a mut Content,
+    pub(super) warnings: Vec<String>,
+}
+
+impl Capture<'_> {
+    /// Returns the warnings.
+    pub(super) fn complete(mut self, draft: &mut Revision) -> Result<Vec<String>, InstallError> {
+        let (installation, modules, list) = (self.installation, self.modules, self.list);
+        self.link_repeated(draft)?;
+        let is_kept = |key: &str, package: &Package| match modules.link_target(key) {
+            Some(path) => installation.path_of(key, package) == Some(&path),
+            None => modules.has_copy(key, package),
+        };
+        draft.packages.retain(|key, package| list.packages().any(|it| it.key == *key) && is_kept(key, package));
+        self.content.packages.retain(|key, _| draft.packages.contains_key(key));
+        for module in list.packages() {
+            let (key, kept) = (&module.key, draft.packages.remove(&module.key));
+            let package = match modules.link_target(key) {
+                Some(path) if Path::new(&path).exists() => Some(self.local(key, &path, kept)?),
+                None if kept.is_none() && modules.directory_id(key).is_some() => Some(self.download(module)?),
+                // Terraform keeps the entry of a module that is not called any more.
+                _ => kept,
+            };
+            draft.packages.extend(package.map(|package| (key.clone(), package)));
+        }
+        let text = lock::read(&Directory::existing(installation.dir)?)?;
+        draft.providers = lock::versions(&text);
+        let content = self.content;
+        (content.manifest, content.lock, content.id) = (Some(list.to_bytes()), Some(text), draft.id());
+        Ok(self.warnings)
+    }
+
+    /// Terraform links the first call of a directory, and makes copies for further calls. An edit must reach all of them.
+    fn link_repeated(&self, draft: &Revision) -> std::io::Result<()> {
+        let modules = self.modules;
+        for first in self.list.packages() {
+            let Some(path) = modules.link_target(&first.key) else { continue };
+            for Module { key, .. } in self.list.packages().filter(|it| it.package_source() == first.package_source()) {
+                let is_ours = |it: &Package| it.path.is_some() && modules.has_copy(key, it);
+                let is_copy = modules.directory_id(key).is_some() && key != self.installation.task;
+                if is_copy && !draft.packages.get(key).is_some_and(is_ours) {
+                    modules.remove(key)?;
+                    modules.link(key, &path)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn local(&mut self, key: &str, path: &str, kept: Option<Package>) -> std::io::Result<Package> {
+        let Installation { sources, definition, is_shared, .. } = *self.installation;
+        let ((tree, files), dirs) = (sources.read(path)?, self.list.directories(key));
+        let mut package = kept.map_or_else(|| sources.pack(key, path, self.content), Ok)?;
+        let refusal = if is_shared && definition.directory() != Some(path) {
+            Some(PackError::Untrusted)
+        } else if package.is_stored {
+            dirs.iter().find_map(|dir| files.private_configuration(dir)).map(PackError::Incomplete)
+        } else {
+            Some(files.pack(&tree, self.content.room()).err().unwrap_or(PackError::TooLarge))
+        };
+        match refusal {
+            Some(why) => self.leave_out(key, &mut package, path, &why),
+            None => self.warnings.extend(files.exposed(Path::new(path))),
+        }
+        let mut needs: BTreeSet<String> = dirs.iter().flat_map(|dir| files.private_inputs(dir)).collect();
+        let read = dirs.iter().flat_map(|dir| files.uses.of_module(dir)).filter(|it| it.access == Access::Read);
+        needs.extend(read.filter(|it| it.is_outside()).map(|it| it.fixed_part().to_owned()));
+        package.needs = needs.into_iter().filter(|need| Path::new(path).join(need).exists()).collect();
+        Ok(package)
+    }
+
+    fn download(&mut self, module: &Module) -> std::io::Result<Package> {
+        let (key, dir) = (&module.key, &self.modules.dir);
+        let tree = Tree::installed(dir, key)?;
+        let files = Files::installed(&tree)?;
+        let (mut package, stored) = store(key, &tree, &files, self.content);
+        let needed = |dir: &String| files.private_configuration(dir).or_else(|| files.private_inputs(dir).pop_first());
+        let missing = self.list.directories(key).iter().find_map(needed);
+        let missing = missing.or_else(|| files.private().find(|path| files.uses.names(path)));
+        if let Some(why) = stored.err().or(missing.map(PackError::Incomplete)) {
+            self.leave_out(key, &mut package, key, &why);
+        }
+        Ok(Package { commit: commit(&dir.inside(key)?), version: module.version.clone(), ..package })
+    }
+
+    fn leave_out(&mut self, key: &str, package: &mut Package, name: &str, why: &PackError) {
+        package.is_stored = false;
+        self.content.packages.remove(key);
+        self.warnings.push(not_stored(name, why));
+    }
+}
+
+/// The commit of a clone.
+fn commit(package: &Directory) -> Option<String> {
+    let git = package.inside(".git").ok()?;
+    let text = |dir: &Directory, name: &str| String::from_utf8(dir.read(name, NOTE_MAX).ok()?).ok();
+    let head = text(&git, "HEAD")?;
+    let found = match head.trim().strip_prefix("ref: ") {
+        None => head.clone(),
+        Some(branch) => {
+            let loose = || {
+                let (dirs, name) = branch.rsplit_once('/').filter(|_| !branch.contains(".."))?;
+                let dir = dirs.split('/').try_fold(package.inside(".git").ok()?, |dir, name| dir.inside(name).ok())?;
+                text(&dir, name)
+            };
+            let packed =
+                || Some(text(&git, "packed-refs")?.lines().find_map(|line| line.strip_suffix(branch))?.to_owned());
+            loose().or_else(packed)?
+        }
+    };
+    let found = found.trim();
+    (matches!(found.len(), 40 | 64) && found.bytes().all(|digit| digit.is_ascii_hexdigit())).then(|| found.to_owned())
+}

@@ -1,0 +1,251 @@
+//! The files of a package at one moment: their hash, their pack, and the comparison with a stored pack.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Read as _};
+use std::path::Path;
+
+use super::pack::{self, Item, Pack, Packer, UNPACKED_MAX};
+use super::path_uses::{Access, PathUse};
+use super::selection::{self, Role, Uses, split, was_left_out};
+use super::tree::{Entry, Inode, Kind, Tree};
+use crate::revision::{Digest, FILES_SIZE_MAX, Listing};
+use crate::terraform::initialised::is_configuration;
+
+/// The most entries and levels of a stored package.
+const ENTRIES_MAX: usize = 200_000;
+const DEPTH_MAX: usize = 64;
+
+/// Why the files of a package cannot be stored.
+#[derive(Debug, thiserror::Error)]
+pub enum PackError {
+    /// It is above a limit.
+    #[error(
+        "it is too large: the limit is {} MiB compressed, {} MiB before compression, {ENTRIES_MAX} files and {DEPTH_MAX} \
+         levels. Name the files that it does not need in .terraformignore",
+        FILES_SIZE_MAX >> 20,
+        UNPACKED_MAX >> 20
+    )]
+    TooLarge,
+    /// This file cannot be read.
+    #[error("{0:?} cannot be read: {1}")]
+    Unreadable(String, io::Error),
+    /// A copy without this file would be another module.
+    #[error("the module needs {0:?}, which .terraformignore names")]
+    Incomplete(String),
+    /// The user of the runs may have chosen the directory.
+    #[error("a task with `run_as` calls it by an absolute path")]
+    Untrusted,
+    /// The directory cannot be read.
+    #[error("its directory cannot be read: {0}")]
+    Io(#[from] io::Error),
+}
+
+/// The hash of a file's content, and its mode.
+pub(super) type Version = ([u8; 32], u32);
+
+#[derive(Debug, Clone)]
+pub(super) struct File {
+    pub(super) entry: Entry,
+    pub(super) role: Role,
+    /// What the hash of the package has of it. `None`: it is not compared.
+    pub(super) version: Option<Version>,
+}
+
+impl File {
+    fn is_stored(&self) -> bool {
+        match self.role {
+            Role::Source | Role::Incidental => true,
+            Role::Private => false,
+            // The module came with this file, and runs have changed it.
+            Role::Output => self.version.is_some(),
+        }
+    }
+}
+
+/// See the module.
+#[derive(Debug, Clone)]
+pub(super) struct Files {
+    pub(super) all: Vec<File>,
+    pub(super) uses: Uses,
+}
+
+impl Files {
+    /// Reads a download or a copy.
+    pub(super) fn installed(tree: &Tree) -> io::Result<Self> {
+        Ok(Self::read(tree, tree.list(true)?, &[]))
+    }
+
+    pub(super) fn read(tree: &Tree, entries: Vec<Entry>, variable_files: &[Inode]) -> Self {
+        let uses = Uses::read(tree, &entries);
+        let roles = selection::roles(&entries, &uses, tree.is_local, variable_files);
+        let file = |(entry, role): (Entry, Role)| {
+            // Terraform reads a configuration file even if it is ignored. Git does not keep directories.
+            let counts = role == Role::Source || !tree.is_local || entry.is_ignored && is_configuration(&entry.name());
+            // The modes of a download depend on the umask of the agent.
+            let mode = if tree.is_local { entry.mode } else { pack::usual_mode(pack::letter(entry.kind, entry.mode)) };
+            let version = (counts && entry.kind != Kind::Directory).then(|| (hash(tree, &entry), mode));
+            File { entry, role, version }
+        };
+        Self { all: entries.into_iter().zip(roles).map(file).collect(), uses }
+    }
+
+    /// The files that are compared.
+    pub(super) fn versions(&self) -> impl Iterator<Item = (&Entry, Version)> {
+        self.all.iter().filter_map(|file| Some((&file.entry, file.version?)))
+    }
+
+    pub(super) fn digest(&self) -> Digest {
+        digest(self.versions())
+    }
+
+    pub(super) fn listing(&self) -> Listing {
+        self.versions().map(|(entry, version)| (entry.name().into_owned(), listed(entry.kind, version))).collect()
+    }
+
+    /// The paths that stay on this agent.
+    pub(super) fn private(&self) -> impl Iterator<Item = String> {
+        self.all.iter().filter(|file| file.role == Role::Private).map(|file| file.entry.name().into_owned())
+    }
+
+    /// Packs the files into at most `room` bytes.
+    pub(super) fn pack(&self, tree: &Tree, room: usize) -> Result<Vec<u8>, PackError> {
+        let stored: Vec<&File> = self.all.iter().filter(|file| file.is_stored()).collect();
+        let size: u64 = stored.iter().map(|file| file.entry.path.len() as u64 + file.entry.stamp.0).sum();
+        let is_deep = |file: &&File| file.entry.name().matches('/').count() >= DEPTH_MAX;
+        if size > UNPACKED_MAX || stored.len() > ENTRIES_MAX || stored.iter().any(is_deep) {
+            return Err(PackError::TooLarge);
+        }
+        let plain = stored.iter().map(|file| &file.entry).filter(|entry| entry.target.is_none());
+        let inodes: BTreeMap<_, _> = plain.map(|entry| (entry.name(), entry.inode)).collect();
+        let mut packer = Packer::new(tree.mode()?);
+        for File { entry, role, .. } in stored {
+            let mut content = entry.target.clone().filter(|_| entry.kind == Kind::Link).unwrap_or_default();
+            if entry.kind == Kind::File {
+                match tree.open(&entry.path).and_then(|file| file.take(UNPACKED_MAX).read_to_end(&mut content)) {
+                    Ok(_) => {}
+                    Err(_) if *role == Role::Incidental => continue,
+                    Err(error) => return Err(PackError::Unreadable(entry.name().into_owned(), error)),
+                }
+            }
+            // A link to another stored entry stays a link.
+            let stays = |target: &Vec<u8>| {
+                let path = selection::link_target(&entry.name(), target);
+                !target.starts_with(b"/") && inodes.get(path.as_str()) == Some(&entry.inode)
+            };
+            let link = entry.target.clone().filter(stays).unwrap_or_default();
+            if packer.add(&Item { path: entry.path.clone(), kind: entry.kind, mode: entry.mode, content, link })? > room
+            {
+                return Err(PackError::TooLarge);
+            }
+        }
+        Some(packer.finish()?).filter(|packed| packed.len() <= room).ok_or(PackError::TooLarge)
+    }
+
+    /// Whether a pack has the same files, apart from those that this agent does not compare. The agent that made the pack
+    /// may not have known that runs write one of them.
+    pub(super) fn equal(&self, pack: &Pack) -> bool {
+        let files = self.all.iter().filter(|file| file.entry.kind != Kind::Directory);
+        let mut own: BTreeMap<&[u8], &File> = files.map(|file| (&file.entry.path[..], file)).collect();
+        let has_modes = pack.mode.is_some();
+        let is_equal = |item: &Item| match own.remove(&item.path[..]) {
+            Some(File { role: Role::Source | Role::Private, version: Some((hash, mode)), .. }) => {
+                let bits = if has_modes { 0o777 } else { 0o100 };
+                blake3::hash(&item.content) == *hash && item.mode & bits == mode & bits
+            }
+            Some(_) => true,
+            None => self.uses.role(&String::from_utf8_lossy(&item.path)) != Role::Source,
+        };
+        let is_extra = |file: &&File| {
+            file.role != Role::Output && file.version.is_some() && (has_modes || !was_left_out(&file.entry.name()))
+        };
+        pack.items.iter().filter(|item| item.kind != Kind::Directory).all(is_equal) && !own.values().any(is_extra)
+    }
+
+    /// A private path that has configuration of the module in this directory.
+    pub(super) fn private_configuration(&self, dir: &str) -> Option<String> {
+        self.private().find(|path| Path::new(dir).starts_with(path) || split(path).0 == dir && is_configuration(path))
+    }
+
+    /// The private paths that the module in this directory reads, or gives to a resource.
+    pub(super) fn private_inputs(&self, dir: &str) -> BTreeSet<String> {
+        let is_at = |it: &PathUse, path: &str| Path::new(it.fixed_part()).starts_with(path);
+        let reads = |it: &PathUse, path: &str| {
+            matches!(it.access, Access::Read | Access::Argument)
+                && (is_at(it, path) || it.is_specific() && it.matches(path))
+        };
+        let uses = self.uses.of_module(dir);
+        let is_written = |path: &str| uses.iter().any(|it| it.access == Access::Write && is_at(it, path));
+        let is_input = |path: &String| uses.iter().any(|it| reads(it, path)) && !is_written(path);
+        self.private().filter(is_input).collect()
+    }
+
+    /// A warning for each stored file of the local package at `root` that may be a secret.
+    pub(super) fn exposed(&self, root: &Path) -> Vec<String> {
+        let real = root.canonicalize().unwrap_or_else(|_| root.to_owned());
+        let (mut warnings, mut closed) = (Vec::new(), BTreeSet::new());
+        for File { entry, .. } in self.all.iter().filter(|file| file.is_stored()) {
+            let (name, path) = (entry.name(), root.join(&*entry.name()));
+            let is_closed = entry.mode & 0o044 == 0 || closed.contains(split(&name).0);
+            let why = if entry.kind == Kind::Directory {
+                closed.extend(is_closed.then(|| name.to_string()));
+                continue;
+            } else if path.canonicalize().is_ok_and(|path| !path.starts_with(&real)) {
+                "it lies outside of the module"
+            } else if is_closed {
+                "only its owner may read it"
+            } else {
+                continue;
+            };
+            warnings.push(format!(
+                "{name:?} is stored with the module {}, although {why}. All agents and snapshots get it: name it in \
+                 .terraformignore to keep it here",
+                root.display()
+            ));
+        }
+        warnings
+    }
+}
+
+/// The hash that release 0.2 gave this package: without modes, and with its own choice of files.
+pub(super) fn former_digest(tree: &Tree) -> io::Result<Digest> {
+    let entries = tree.list(true)?;
+    let files = entries.iter().filter(|entry| entry.kind != Kind::Directory && !was_left_out(&entry.name()));
+    Ok(digest(files.map(|it| (it, (hash(tree, it), pack::usual_mode(pack::letter(it.kind, it.mode)))))))
+}
+
+/// The files of a pack that are compared.
+pub fn list_packed(packed: &[u8]) -> io::Result<Listing> {
+    let listed = |item: Item| {
+        let version = (*blake3::hash(&item.content).as_bytes(), item.mode);
+        (String::from_utf8_lossy(&item.path).into_owned(), listed(item.kind, version))
+    };
+    let files = Pack::read(packed)?.items.into_iter().filter(|item| item.kind != Kind::Directory).map(listed);
+    Ok(files.filter(|(path, _)| Uses::default().role(path) != Role::Incidental).collect())
+}
+
+/// A file that cannot be read counts as an empty one: Terraform may not need it.
+fn hash(tree: &Tree, entry: &Entry) -> [u8; 32] {
+    let of_file = || Some(blake3::Hasher::new().update_reader(tree.open(&entry.path).ok()?).ok()?.finalize());
+    let hash = if entry.kind == Kind::Link { entry.target.as_deref().map(blake3::hash) } else { of_file() };
+    hash.unwrap_or_else(|| blake3::hash(&[])).into()
+}
+
+/// The usual modes add nothing, so that most packages have the same hash in all releases.
+fn with_mode(kind: Kind, (hash, mode): Version) -> [u8; 32] {
+    let is_usual = mode == pack::usual_mode(pack::letter(kind, mode));
+    if is_usual { hash } else { blake3::keyed_hash(&hash, &mode.to_le_bytes()).into() }
+}
+
+fn listed(kind: Kind, version: Version) -> Digest {
+    Digest::halves(with_mode(kind, version)).0
+}
+
+fn digest<'a>(files: impl Iterator<Item = (&'a Entry, Version)>) -> Digest {
+    let mut hash = blake3::Hasher::new();
+    for (entry, version) in files {
+        let letter = pack::letter(entry.kind, version.1);
+        // Writing to a hasher cannot fail.
+        pack::write_entry(&mut hash, letter, &entry.path, &with_mode(entry.kind, version)).unwrap_or_default();
+    }
+    Digest::halves(hash.finalize().into()).0
+}

@@ -1,0 +1,82 @@
+//! The rules of a `.terraformignore`, as Terraform reads them.
+//!
+//! They differ from those of Git in two points: only a slash at the beginning ties a pattern to the directory of the file,
+//! and `!` can bring back a file whose directory is ignored.
+
+use regex::Regex;
+
+/// The name of the file.
+pub(super) const FILE: &str = ".terraformignore";
+
+/// The rules of all such files of a package. The last one that matches decides.
+#[derive(Debug, Default)]
+pub(super) struct IgnoreRules(Vec<Rule>);
+
+#[derive(Debug)]
+struct Rule {
+    pattern: Regex,
+    ignores: bool,
+}
+
+impl IgnoreRules {
+    /// Adds the file of the directory `prefix`, which is empty or ends with a slash.
+    pub(super) fn add(&mut self, prefix: &str, text: &str) {
+        let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+        for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
+            let (ignores, line) = line.strip_prefix('!').map_or((true, line), |rest| (false, rest));
+            let above = if line.starts_with('/') { "" } else { "(.*/)?" };
+            let below = if line.ends_with('/') { "/.*" } else { "(/.*)?" };
+            let glob = line.trim_matches('/');
+            let compile = |name: String| Regex::new(&format!("(?s)^{}{above}{name}{below}$", regex::escape(prefix)));
+            let pattern = compile(translate(glob)).or_else(|_| compile(regex::escape(glob)));
+            self.0.extend(pattern.map(|pattern| Rule { pattern, ignores }));
+        }
+    }
+
+    /// The path of a directory ends with a slash.
+    pub(super) fn ignores(&self, path: &str) -> bool {
+        self.0.iter().rfind(|rule| rule.pattern.is_match(path)).is_some_and(|rule| rule.ignores)
+    }
+
+    /// Whether an ignored directory can have files that are not ignored.
+    pub(super) fn has_exceptions(&self) -> bool {
+        self.0.iter().any(|rule| !rule.ignores)
+    }
+}
+
+/// The regular expression for a pattern.
+fn translate(glob: &str) -> String {
+    let (mut expression, mut letters) = (String::new(), glob.chars().peekable());
+    while let Some(letter) = letters.next() {
+        match letter {
+            '*' if letters.next_if_eq(&'*').is_some() => {
+                expression += if letters.next_if_eq(&'/').is_some() { "(.*/)?" } else { ".*" };
+            }
+            '*' => expression += "[^/]*",
+            '?' => expression += "[^/]",
+            '[' if letters.next_if(|next| matches!(next, '!' | '^')).is_some() => expression += "[^",
+            '[' | ']' | '-' => expression.push(letter),
+            '\\' => expression += &regex::escape(&letters.next().unwrap_or('\\').to_string()),
+            _ => expression += &regex::escape(&letter.to_string()),
+        }
+    }
+    expression
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_matching_rule_decides() {
+        let mut rules = IgnoreRules::default();
+        rules.add("", "# secrets\r\n.env\r\nkeys/\n!keys/*.pub\n/top\na/**/z\nid_[0-9]\nodd[\n");
+        rules.add("part/", "/own\n");
+        for path in [".env", "x/.env", "keys/", "x/keys/id", "top/x", "a/z", "a/b/c/z", "id_1", "odd[", "part/own"] {
+            assert!(rules.ignores(path), "{path}");
+        }
+        for path in ["xenv", "keys", "keys/id.pub", "x/top", "id_x", "own", "# secrets"] {
+            assert!(!rules.ignores(path), "{path}");
+        }
+    }
+}

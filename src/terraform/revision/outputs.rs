@@ -1,0 +1,90 @@
+//! Tells the files that runs write into a local package from the edits of people.
+//!
+//! The system does not say who has written a file. A change during a run is the run's, unless the module uses that file
+//! as an input, or its configuration has changed too. Until somebody changes the file between two runs, the package is
+//! compared as if the run had not written it.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use super::files::{Files, Version};
+use super::path_uses::Access;
+use super::selection::{Role, Uses};
+use super::tree::Stamp;
+use crate::terraform::initialised::is_configuration;
+
+/// What runs have written into one package. It is kept in a file, so that a restart makes no edit of it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Outputs {
+    written: BTreeMap<String, Output>,
+    /// The files before the runs that are under way.
+    before: Option<BTreeMap<String, Version>>,
+    /// The number of these runs.
+    #[serde(skip)]
+    runs: usize,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Output {
+    /// As the run has left it.
+    stamp: Stamp,
+    /// The file before any run wrote it. `None`: there was none.
+    original: Option<Version>,
+    /// Whether the module named it then. If that changes, a person has made an input of it.
+    is_named: bool,
+}
+
+impl Outputs {
+    /// A run begins with these files, which [`Self::observe`] has seen.
+    pub(super) fn begin(&mut self, files: &Files) {
+        self.runs += 1;
+        self.before = Some(files.versions().map(|(entry, version)| (entry.name().into_owned(), version)).collect());
+    }
+
+    /// A run has ended. Call [`Self::observe`] next.
+    pub(super) fn end(&mut self) {
+        self.runs = self.runs.saturating_sub(1);
+    }
+
+    pub(super) fn paths(&self) -> impl Iterator<Item = &String> {
+        self.written.keys()
+    }
+
+    /// Finds the outputs among the present files, and gives them their role and their original version.
+    pub(super) fn observe(&mut self, files: &mut Files) {
+        let is_edited = |before: &BTreeMap<String, Version>| {
+            files.versions().any(|(it, now)| is_configuration(&it.name()) && before.get(&*it.name()) != Some(&now))
+        };
+        let before = self.before.as_ref().filter(|before| !is_edited(before));
+        let (mut known, uses) = (std::mem::take(&mut self.written), &files.uses);
+        for file in files.all.iter_mut().filter(|file| file.role == Role::Source && file.version.is_some()) {
+            let (path, stamp) = (file.entry.name().into_owned(), file.entry.stamp);
+            let stays = |it: &Output| (self.before.is_some() || it.stamp == stamp) && it.is_named == uses.names(&path);
+            let new = || {
+                let original = before?.get(&path).copied();
+                (original != file.version && may_write(uses, &path, original)).then_some(original)
+            };
+            if let Some(original) = known.remove(&path).filter(stays).map(|it| it.original).or_else(new) {
+                (file.role, file.version) = (Role::Output, original);
+                self.written.insert(path.clone(), Output { stamp, original, is_named: uses.names(&path) });
+            }
+        }
+        if self.runs == 0 {
+            self.before = None;
+        }
+    }
+}
+
+/// Whether a run, and not a person, has probably made or changed this file.
+fn may_write(uses: &Uses, path: &str, original: Option<Version>) -> bool {
+    if uses.reads(path) || path.ends_with(super::ignore::FILE) {
+        return false;
+    }
+    let Some((_, mode)) = original else { return true };
+    let is_program = mode & 0o100 != 0 || Path::new(path).extension().is_some_and(|it| it == "sh" || it == "py");
+    let has_writer = uses.all().any(|it| it.access == Access::Other || it.access == Access::Write && it.covers(path));
+    has_writer && !is_program && !uses.names(path)
+}

@@ -1,0 +1,162 @@
+//! The stored form of a package: two streams of deflate, one after the other.
+//!
+//! The first has the kind, the path and the content of each entry. The second has its mode, and the text of a link whose
+//! target the first has in its place. Release 0.2 writes and reads only the first.
+
+use std::fs::File;
+use std::io::{self, BufRead as _, Read, Write};
+use std::os::fd::BorrowedFd;
+
+use flate2::Compression;
+use flate2::bufread::DeflateDecoder;
+use flate2::write::DeflateEncoder;
+use rustix::fs::{Mode, OFlags};
+
+use super::tree::{self, Kind};
+
+/// The most bytes of a stored package before compression.
+pub(super) const UNPACKED_MAX: u64 = 64 << 20;
+
+/// An entry of a pack.
+pub(super) struct Item {
+    pub(super) path: Vec<u8>,
+    pub(super) kind: Kind,
+    pub(super) mode: u32,
+    /// The bytes of a file, or the text of a link.
+    pub(super) content: Vec<u8>,
+    /// Unless it is empty, a link with this text stands for the entry.
+    pub(super) link: Vec<u8>,
+}
+
+/// The byte for a kind of entry, in a pack and in the hash of a package.
+pub(super) fn letter(kind: Kind, mode: u32) -> u8 {
+    match kind {
+        Kind::Directory => b'd',
+        Kind::Link => b'l',
+        Kind::File if mode & 0o100 == 0 => b'f',
+        Kind::File => b'x',
+    }
+}
+
+/// The mode that Git gives such an entry with the usual umask.
+pub(super) fn usual_mode(letter: u8) -> u32 {
+    if letter == b'f' { 0o644 } else { 0o755 }
+}
+
+pub(super) fn write_entry(to: &mut impl Write, letter: u8, path: &[u8], content: &[u8]) -> io::Result<()> {
+    to.write_all(&[letter])?;
+    write_part(to, path)?;
+    write_part(to, content)
+}
+
+fn write_part(to: &mut impl Write, part: &[u8]) -> io::Result<()> {
+    to.write_all(&(part.len() as u64).to_le_bytes())?;
+    to.write_all(part)
+}
+
+/// Makes a pack.
+pub(super) struct Packer {
+    contents: DeflateEncoder<Vec<u8>>,
+    details: Vec<u8>,
+}
+
+impl Packer {
+    /// `mode`: that of the package's own directory.
+    pub(super) fn new(mode: u32) -> Self {
+        Self { contents: DeflateEncoder::new(Vec::new(), Compression::default()), details: mode.to_le_bytes().into() }
+    }
+
+    /// Returns a size that the pack will have at least.
+    pub(super) fn add(&mut self, item: &Item) -> io::Result<usize> {
+        write_entry(&mut self.contents, letter(item.kind, item.mode), &item.path, &item.content)?;
+        self.details.extend(item.mode.to_le_bytes());
+        write_part(&mut self.details, &item.link)?;
+        Ok(self.contents.get_ref().len())
+    }
+
+    pub(super) fn finish(self) -> io::Result<Vec<u8>> {
+        let mut both = DeflateEncoder::new(self.contents.finish()?, Compression::default());
+        both.write_all(&self.details)?;
+        both.finish()
+    }
+}
+
+/// The entries of a pack.
+pub(super) struct Pack {
+    pub(super) items: Vec<Item>,
+    /// The mode of the package's own directory. `None`: the pack has no modes, and its items have the usual ones.
+    pub(super) mode: Option<u32>,
+}
+
+impl Pack {
+    pub(super) fn read(mut packed: &[u8]) -> io::Result<Self> {
+        let mut items = Vec::new();
+        let mut contents = io::BufReader::new(DeflateDecoder::new(&mut packed).take(2 * UNPACKED_MAX));
+        while let Some(&letter) = contents.fill_buf()?.first() {
+            contents.consume(1);
+            let kind = match letter {
+                b'd' => Kind::Directory,
+                b'l' => Kind::Link,
+                _ => Kind::File,
+            };
+            let (path, content) = (read_part(&mut contents)?, read_part(&mut contents)?);
+            items.push(Item { path, kind, mode: usual_mode(letter), content, link: Vec::new() });
+        }
+        if packed.is_empty() {
+            return Ok(Self { items, mode: None });
+        }
+        let mut details = io::BufReader::new(DeflateDecoder::new(packed).take(UNPACKED_MAX));
+        let mode = Some(read_mode(&mut details)?);
+        for item in &mut items {
+            (item.mode, item.link) = (read_mode(&mut details)?, read_part(&mut details)?);
+        }
+        Ok(Self { items, mode })
+    }
+
+    /// Writes the entries into an empty directory.
+    pub(super) fn unpack(&self, into: BorrowedFd<'_>) -> io::Result<()> {
+        let (mut directories, mut items) = (Vec::new(), self.items.iter().peekable());
+        while let Some(item) = items.next() {
+            let (parent, name) = tree::parent_of(into, &item.path)?;
+            match item.kind {
+                _ if !item.link.is_empty() => {
+                    rustix::fs::symlinkat(&item.link[..], &parent, name)?;
+                    let below = [&item.path[..], b"/"].concat();
+                    while items.next_if(|next| next.path.starts_with(&below)).is_some() {}
+                }
+                Kind::Link => rustix::fs::symlinkat(&item.content[..], &parent, name)?,
+                Kind::Directory => {
+                    rustix::fs::mkdirat(&parent, name, Mode::RWXU)?;
+                    directories.push(item);
+                }
+                Kind::File => {
+                    let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+                    let mut file = File::from(rustix::fs::openat(&parent, name, flags, Mode::RUSR)?);
+                    file.write_all(&item.content)?;
+                    rustix::fs::fchmod(file, Mode::from_raw_mode(item.mode))?;
+                }
+            }
+        }
+        // A directory may be read-only, so it gets its mode last. This agent must be able to enter it.
+        let of_directory = |mode: u32| Mode::from_raw_mode(mode | 0o500);
+        for item in directories {
+            let (parent, name) = tree::parent_of(into, &item.path)?;
+            rustix::fs::fchmod(tree::inside(parent, name)?, of_directory(item.mode))?;
+        }
+        Ok(rustix::fs::fchmod(into, of_directory(self.mode.unwrap_or(usual_mode(b'd'))))?)
+    }
+}
+
+fn read_mode(from: &mut impl Read) -> io::Result<u32> {
+    let mut mode = [0; 4];
+    from.read_exact(&mut mode)?;
+    Ok(u32::from_le_bytes(mode) & 0o777)
+}
+
+fn read_part(from: &mut impl Read) -> io::Result<Vec<u8>> {
+    let (mut length, mut part) = ([0; 8], Vec::new());
+    from.read_exact(&mut length)?;
+    let length = u64::from_le_bytes(length);
+    let is_whole = from.take(length).read_to_end(&mut part)? as u64 == length;
+    if is_whole { Ok(part) } else { Err(io::Error::other("the stored files are damaged")) }
+}

@@ -1,0 +1,302 @@
+//! Finds what a module does with `path.module`: which files it reads and writes, and where the path reaches a resource.
+//!
+//! It reads the text and evaluates nothing, so it follows a path through a local value but not through a variable or a
+//! script. The check of the first plan (`run::runner::first_run`) is there for what it misses.
+
+use std::collections::BTreeMap;
+
+/// What a module does with a path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Access {
+    /// A function such as `file` or `fileset` reads it.
+    Read,
+    /// A resource or a command creates a file there.
+    Write,
+    /// It is an argument of a resource, so the state has it.
+    Argument,
+    /// A command, a data source or another module gets it.
+    Other,
+}
+
+/// One place in a module that uses its path.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct PathUse {
+    pub(super) access: Access,
+    /// Relative to the package. `*` stands for text that is computed.
+    pub(super) pattern: String,
+}
+
+impl PathUse {
+    pub(super) fn is_outside(&self) -> bool {
+        self.pattern.split('/').next() == Some("..")
+    }
+
+    /// Whether it says anything about a name. `path.module` alone does not.
+    pub(super) fn is_specific(&self) -> bool {
+        self.pattern.contains(|letter| !matches!(letter, '*' | '/'))
+    }
+
+    /// The path up to the first name that is computed.
+    pub(super) fn fixed_part(&self) -> &str {
+        match self.pattern.split_once('*') {
+            Some((fixed, _)) => fixed.rsplit_once('/').map_or("", |(dir, _)| dir),
+            None => &self.pattern,
+        }
+    }
+
+    pub(super) fn matches(&self, path: &str) -> bool {
+        let mut parts = self.pattern.split('*');
+        let Some(rest) = parts.next().and_then(|first| path.strip_prefix(first)) else { return false };
+        let Some(last) = parts.next_back() else { return rest.is_empty() };
+        parts.try_fold(rest, |rest, part| Some(rest.split_once(part)?.1)).is_some_and(|rest| rest.ends_with(last))
+    }
+
+    /// Whether it matches this path or a directory above it.
+    pub(super) fn covers(&self, path: &str) -> bool {
+        self.matches(path) || path.match_indices('/').any(|(end, _)| self.matches(&path[..end]))
+    }
+}
+
+/// The uses in the configuration files of the module that is in the directory `dir` of its package.
+pub(super) fn find(dir: &str, texts: &[String]) -> Vec<PathUse> {
+    if !texts.iter().any(|text| text.contains("path.module")) {
+        return Vec::new();
+    }
+    let mut paths = BTreeMap::from([("path.module".to_owned(), dir.to_owned())]);
+    let mut uses = Vec::new();
+    // Each pass follows one more local value.
+    for _ in 0..4 {
+        let known = paths.len();
+        uses = texts.iter().flat_map(|text| Scanner::new(text, &mut paths).scan()).collect();
+        if paths.len() == known {
+            break;
+        }
+    }
+    uses
+}
+
+/// Joins relative paths without looking at the disk. The result may begin with `..`.
+pub(super) fn join(dir: &str, relative: &str) -> String {
+    let mut names = Vec::new();
+    for name in dir.split('/').chain(relative.split('/')) {
+        match name {
+            "" | "." => {}
+            ".." if names.last().is_some_and(|last| *last != "..") => drop(names.pop()),
+            name => names.push(name),
+        }
+    }
+    names.join("/")
+}
+
+/// A part of the text that is not closed yet.
+#[derive(Debug, Clone, Copy)]
+enum Open<'a> {
+    /// A block or an object, with the text before it in its line.
+    Braces(&'a str),
+    /// Parentheses, with the name of their function.
+    Call(&'a str),
+    Quotes,
+    /// With the word that ends it.
+    Heredoc(&'a str),
+    Interpolation,
+}
+
+struct Scanner<'a> {
+    text: &'a str,
+    at: usize,
+    open: Vec<Open<'a>>,
+    /// The last name before an equals sign.
+    attribute: &'a str,
+    /// The references that stand for a path.
+    paths: &'a mut BTreeMap<String, String>,
+    uses: Vec<PathUse>,
+}
+
+impl<'a> Scanner<'a> {
+    fn new(text: &'a str, paths: &'a mut BTreeMap<String, String>) -> Self {
+        Self { text, at: 0, open: Vec::new(), attribute: "", paths, uses: Vec::new() }
+    }
+
+    fn scan(mut self) -> Vec<PathUse> {
+        while self.at < self.text.len() {
+            let rest = &self.text[self.at..];
+            let length = match self.open.last() {
+                Some(Open::Quotes) => self.in_string(rest, None),
+                Some(&Open::Heredoc(end)) => self.in_string(rest, Some(end)),
+                _ => self.in_code(rest),
+            };
+            self.at = self.text.ceil_char_boundary(self.at + length);
+        }
+        self.uses
+    }
+
+    /// Returns the number of bytes that it has read.
+    fn in_string(&mut self, rest: &str, heredoc: Option<&str>) -> usize {
+        match (rest.as_bytes(), heredoc) {
+            ([b'$', b'$', b'{', ..] | [b'%', b'%', b'{', ..], _) => return 3,
+            ([b'$' | b'%', b'{', ..], _) => {
+                self.open.push(Open::Interpolation);
+                return 2;
+            }
+            ([b'\\', ..], None) => return 2,
+            ([b'"', ..], None) => drop(self.open.pop()),
+            ([b'\n', ..], Some(_)) if rest[1..].lines().next().map(str::trim) == heredoc => drop(self.open.pop()),
+            _ => {}
+        }
+        1
+    }
+
+    /// Returns the number of bytes that it has read.
+    fn in_code(&mut self, rest: &'a str) -> usize {
+        let (before, line) = (&self.text[..self.at], || rest.lines().next().unwrap_or_default());
+        match rest.as_bytes() {
+            [b'#', ..] | [b'/', b'/', ..] => return line().len(),
+            [b'/', b'*', ..] => return rest.find("*/").map_or(rest.len(), |end| end + 2),
+            [b'<', b'<', ..] => {
+                self.open.push(Open::Heredoc(line().trim_start_matches(['<', '-']).trim()));
+                return line().len();
+            }
+            // A quote in an expression of a JSON file.
+            [b'\\', ..] => return 2,
+            [b'"', ..] => self.open.push(Open::Quotes),
+            [b'{', ..] => self.open.push(Open::Braces(before.rsplit(['\n', '{']).next().unwrap_or_default().trim())),
+            [b'(', ..] => self.open.push(Open::Call(before.rsplit(ends_word).next().unwrap_or_default())),
+            [b'}' | b')', ..] => drop(self.open.pop()),
+            _ => {
+                let (word, after) = rest.split_at(rest.find(ends_word).unwrap_or(rest.len()));
+                if let Some(path) = self.paths.get(word).cloned() {
+                    self.note(path, before, after);
+                } else if !word.is_empty() && after.trim_start().starts_with('=') {
+                    self.attribute = word;
+                }
+                return word.len().max(1);
+            }
+        }
+        1
+    }
+
+    /// A reference to `path` stands between these texts.
+    fn note(&mut self, mut path: String, before: &str, mut after: &str) {
+        for open in self.open.iter().rev() {
+            let Open::Call(name @ ("dirname" | "abspath")) = open else { break };
+            let Some(rest) = after.strip_prefix(')') else { break };
+            (path, after) = (join(&path, if *name == "dirname" { ".." } else { "" }), rest);
+        }
+        let access = self.access(before);
+        if let Some(rest) = after.trim_start().strip_prefix('}').filter(|rest| rest.starts_with(['/', '"'])) {
+            let (name, rest) = leading_path(rest, self.attribute != "command" || access == Access::Read);
+            (path, after) = (join(&path, &name), rest.strip_prefix('"').unwrap_or(rest));
+        }
+        if self.is_in_call(|name| name == "fileset") {
+            let glob = after.strip_prefix(',').and_then(|rest| rest.trim_start().strip_prefix('"'));
+            path = join(&path, &glob.map_or_else(|| "*".to_owned(), |glob| leading_path(glob, true).0));
+        }
+        let is_local_value = match self.open.as_slice() {
+            [Open::Braces("locals"), inner @ ..] => {
+                inner.iter().all(|it| matches!(it, Open::Quotes | Open::Interpolation | Open::Call("abspath")))
+            }
+            _ => false,
+        };
+        if is_local_value && access == Access::Other {
+            self.paths.entry(format!("local.{}", self.attribute)).or_insert(path);
+        } else {
+            self.uses.push(PathUse { access, pattern: path });
+        }
+    }
+
+    fn access(&self, before: &str) -> Access {
+        let block = if let Some(Open::Braces(header)) = self.open.first() { *header } else { "" };
+        let (is_resource, is_file) = (block.starts_with("resource"), block.contains("\"local_"));
+        let is_in_provisioner =
+            self.open.iter().any(|it| matches!(it, Open::Braces(header) if header.starts_with("provisioner")));
+        let command = before.trim_end_matches(['$', '{', '"', '\'', '\\', ' ']);
+        let is_redirected = command.ends_with('>') || command.trim_end_matches(" -a").ends_with(" tee");
+        if self.is_in_call(|name| name.starts_with("file") || name == "templatefile") {
+            Access::Read
+        } else if is_in_provisioner && is_redirected && !command.ends_with("=>")
+            || is_resource && is_file && self.attribute == "filename"
+            || self.attribute == "output_path"
+        {
+            Access::Write
+        } else if is_resource && !is_file && !is_in_provisioner && !self.is_in_call(|name| name == "basename") {
+            Access::Argument
+        } else {
+            Access::Other
+        }
+    }
+
+    /// Whether the place is an argument of such a function. The variables of a template are not.
+    fn is_in_call(&self, is_it: impl Fn(&str) -> bool) -> bool {
+        let mut around = self.open.iter().rev().take_while(|it| !matches!(it, Open::Braces(_)));
+        around.any(|it| matches!(it, Open::Call(name) if is_it(name)))
+    }
+}
+
+fn ends_word(letter: char) -> bool {
+    !letter.is_alphanumeric() && !matches!(letter, '_' | '-' | '.')
+}
+
+/// The path at the beginning of the rest of a string, and the text after it.
+fn leading_path(text: &str, has_blanks: bool) -> (String, &str) {
+    let (mut path, mut depth, mut end) = (String::new(), 0_usize, text.len());
+    for (at, letter) in text.char_indices() {
+        match letter {
+            '{' | '[' => {
+                path.extend((depth == 0).then_some('*'));
+                depth += 1;
+            }
+            '}' | ']' if depth > 0 => depth -= 1,
+            _ if depth > 0 => {}
+            '$' if text[at..].starts_with("${") => {}
+            '?' => path.push('*'),
+            _ if "\"'\\\r\n;&|<>)".contains(letter) || letter == ' ' && !has_blanks => {
+                end = at;
+                break;
+            }
+            _ => path.push(letter),
+        }
+    }
+    (path.replace("**/", "*"), &text[end..])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Access::{Argument, Other, Read, Write};
+    use super::*;
+
+    #[test]
+    fn each_use_has_its_access_and_its_path() {
+        let text = r#"
+            # file("${path.module}/../../comment")
+            /* "${path.module}/comment" */
+            resource "fw_rule" "é" {
+              for_each = fileset(local.acl, "**/*.txt")
+              text     = templatefile("${path.module}/my ${var.kind["a"]}.tpl", { note = "$${path.module} # }" })
+              template = "${path.module}/template.zip"
+              provisioner "local-exec" {
+                command = <<-END
+                  sh ${path.module}/render.sh "unbalanced > '${path.module}/out.cfg' # }
+                END
+              }
+            }
+            resource "local_file" "x" { filename = "${dirname(path.module)}/hosts/${each.key}" }
+            locals {
+              acl = "${path.module}/../../acl"
+            }"#;
+        let found = find("part", &[text.to_owned()]);
+        let expected = [
+            (Read, "../acl/**.txt"),
+            (Read, "part/my *.tpl"),
+            (Argument, "part/template.zip"),
+            (Other, "part/render.sh"),
+            (Write, "part/out.cfg"),
+            (Write, "hosts/*"),
+        ];
+        assert_eq!(found.iter().map(|it| (it.access, it.pattern.as_str())).collect::<Vec<_>>(), expected);
+        assert!(found[0].is_outside() && found[0].fixed_part() == "../acl");
+        assert!(found[1].matches("part/my a.tpl") && !found[1].matches("part/my a.tpl.old"));
+        for (end, _) in text.char_indices() {
+            assert!(find("", &[text[..end].to_owned()]).len() <= expected.len(), "a text that is cut at {end}");
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Where each module of a task lies, and what depends on that.
+//!
+//! `path.module` of a package is `.terraform/modules/<key>` on every agent. For a module that a local package calls by
+//! a relative path, Terraform resolves the link. So that module has its real path if it runs in place, and another one
+//! in a copy. States have the real paths, from CTS on, so they cannot be made equal.
+
+use std::path::{Component, Path, PathBuf};
+
+use super::installed::Installed;
+use super::manifest::{Manifest, Module};
+use super::path_uses::{self, Access, PathUse};
+use crate::revision::Content;
+use crate::terraform::directory::{Directory, DirectoryError};
+use crate::terraform::initialised::configuration;
+
+/// The modules in the directory of a task. Every method blocks on the disk.
+pub struct Placement {
+    pub(super) dir: PathBuf,
+    pub(super) list: Manifest,
+    pub(super) modules: Installed,
+}
+
+/// A module that gives its path to a resource, and has another path than where its revision was made.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "module {key:?} gives its path to a resource. That is {here} on this agent and {there} in the revision, so the first \
+     run here would wait for approval. Give this agent the files of the revision at the same path"
+)]
+pub struct MovedModule {
+    key: String,
+    here: String,
+    there: String,
+}
+
+impl Placement {
+    /// The directories of this agent that run in place.
+    pub fn linked(&self) -> Vec<String> {
+        self.list.packages().filter_map(|module| self.modules.link_target(&module.key)).collect()
+    }
+
+    /// The keys of the packages that are copies or downloads.
+    pub fn copies(&self) -> impl Iterator<Item = &str> {
+        self.list.packages().map(|it| it.key.as_str()).filter(|key| self.modules.directory_id(key).is_some())
+    }
+
+    /// The id of the last run that has applied the packages as they are installed now.
+    pub fn applied_by(&self) -> Option<String> {
+        self.modules.applied_by()
+    }
+
+    /// This run has applied them.
+    pub fn note_applied(&self, run: &str) -> Result<(), DirectoryError> {
+        self.modules.note_applied(run)
+    }
+
+    /// Whether a module uses files around its package, which may differ between agents.
+    pub fn uses_outside(&self) -> bool {
+        self.list.packages().any(|package| outside(&self.dir, &self.list, &package.key).is_some())
+    }
+
+    /// The values of `path.module` that may differ between agents and may reach a resource. Each comes with the directory
+    /// of its module in the package, with which it ends on every agent.
+    pub fn exposed_paths(&self) -> Vec<(String, String)> {
+        let exposed = self.list.modules.iter().filter(|it| it.is_relative() && exposes_path(&self.dir.join(&it.dir)));
+        exposed.filter_map(|module| Some((module.dir.clone(), self.list.locate(module)?.1))).collect()
+    }
+
+    /// Compares the paths that are arguments of resources with those where the revision was made.
+    pub fn check_paths(&self, content: &Content) -> Result<(), MovedModule> {
+        let stored = content.manifest.as_deref().and_then(Manifest::parse).unwrap_or_default();
+        for here in self.list.modules.iter().filter(|module| module.is_relative()) {
+            if let Some(there) = stored.modules.iter().find(|it| it.key == here.key && it.dir != here.dir)
+                && uses(&self.dir.join(&here.dir), "").iter().any(|it| it.access == Access::Argument)
+            {
+                return Err(MovedModule { key: here.key.clone(), here: here.dir.clone(), there: there.dir.clone() });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Gives each module the directory that `init` would give it in the task's directory `dir`. Without an entry Terraform
+/// would download the modules that it calls. A module that may have left its path in the state keeps that path, if it
+/// leads to the same files.
+pub(super) fn place(list: &mut Manifest, dir: &Path, data_dir: &Path, is_link: impl Fn(&str) -> bool) {
+    list.modules.sort_by(|a, b| a.key.cmp(&b.key));
+    let place = |module: &Module| {
+        let (package, inner) = list.locate(module)?;
+        let whole = data_dir.join("modules").join(package).join(&inner);
+        let plain: PathBuf = whole.components().filter(|part| *part != Component::CurDir).collect();
+        let real = (module.is_relative() && is_link(package)).then(|| dir.join(&plain).canonicalize().ok()).flatten();
+        let stays = |real: &PathBuf| {
+            plain == Path::new(&module.dir) && exposes_path(real) && !uses(real, &inner).iter().any(PathUse::is_outside)
+        };
+        let real = real.filter(|real| !stays(real));
+        Some(real.unwrap_or(plain).to_string_lossy().into_owned())
+    };
+    let places: Vec<Option<String>> = list.modules.iter().map(place).collect();
+    for (module, place) in list.modules.iter_mut().zip(places) {
+        if let Some(place) = place {
+            module.dir = place;
+        }
+    }
+}
+
+/// A path outside of this package that one of its modules reaches only if it runs in place.
+pub(super) fn outside(dir: &Path, list: &Manifest, package: &str) -> Option<String> {
+    list.modules.iter().find_map(|module| {
+        let (_, inner) = list.locate(module).filter(|(key, _)| *key == package)?;
+        // Terraform's functions remove `..` from a path without following the link of the package.
+        let leaves = |it: &PathUse| it.is_outside() && (module.is_relative() || it.access != Access::Read);
+        uses(&dir.join(&module.dir), &inner).into_iter().find(leaves).map(|it| it.fixed_part().to_owned())
+    })
+}
+
+fn exposes_path(module: &Path) -> bool {
+    uses(module, "").iter().any(|it| it.access != Access::Read)
+}
+
+/// `inner`: the directory of the module in its package.
+fn uses(module: &Path, inner: &str) -> Vec<PathUse> {
+    let files = Directory::followed(module).and_then(|module| configuration(&module)).unwrap_or_default();
+    let texts: Vec<String> = files.iter().map(|(_, text)| String::from_utf8_lossy(text).into_owned()).collect();
+    path_uses::find(inner, &texts)
+}

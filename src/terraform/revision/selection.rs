@@ -1,0 +1,162 @@
+//! Decides which entries of a package are stored, and which are compared.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::path_uses::{self, Access, PathUse};
+use super::tree::{Entry, Inode, Kind, Tree};
+use crate::terraform::initialised::is_configuration;
+
+/// What an entry is to its package.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Role {
+    /// It is stored, and a change of it is an edit.
+    Source,
+    /// An editor or an interpreter has left it. It is stored, because an archive of its directory has it, but a change of
+    /// it is no edit.
+    Incidental,
+    /// It stays on its agent: an ignored file, a variable file or a state.
+    Private,
+    /// Runs write it.
+    Output,
+}
+
+/// What the modules of a package do with their paths, by their directories.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Uses(BTreeMap<String, Vec<PathUse>>);
+
+impl Uses {
+    pub(super) fn read(tree: &Tree, entries: &[Entry]) -> Self {
+        let mut texts: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for entry in entries.iter().filter(|entry| is_configuration(&entry.name())) {
+            texts.entry(split(&entry.name()).0.to_owned()).or_default().extend(tree.text(&entry.path));
+        }
+        Self(texts.into_iter().map(|(dir, texts)| (dir.clone(), path_uses::find(&dir, &texts))).collect())
+    }
+
+    pub(super) fn of_module(&self, dir: &str) -> &[PathUse] {
+        self.0.get(dir).map_or(&[], Vec::as_slice)
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = &PathUse> {
+        self.0.values().flatten()
+    }
+
+    /// Whether a function of Terraform may read this file.
+    pub(super) fn reads(&self, path: &str) -> bool {
+        self.all().any(|it| it.access == Access::Read && it.covers(path))
+    }
+
+    /// Whether a module names this file or its directory, and not as a place to write to.
+    pub(super) fn names(&self, path: &str) -> bool {
+        let names = |dir: &str, it: &PathUse| {
+            it.access != Access::Write && it.pattern != dir && it.is_specific() && it.covers(path)
+        };
+        self.0.iter().any(|(dir, uses)| uses.iter().any(|it| names(dir, it)))
+    }
+
+    /// Whether the text of a module says that runs write this file.
+    fn writes(&self, path: &str) -> bool {
+        let writes = |dir: &str, it: &PathUse| {
+            let is_any_file = it.pattern.trim_end_matches(['*', '/', '.']) == dir;
+            it.access == Access::Write
+                && (it.pattern == path || !is_any_file && it.matches(path) && !self.names(path) && !self.reads(path))
+        };
+        !is_configuration(path) && self.0.iter().any(|(dir, uses)| uses.iter().any(|it| writes(dir, it)))
+    }
+
+    /// The role of a file of a local package, as far as its path says it.
+    pub(super) fn role(&self, path: &str) -> Role {
+        let original = original(path);
+        let is_value = |path: &str| {
+            [".tfvars", ".tfvars.json"].iter().any(|end| path.ends_with(end)) && !self.names(path)
+                || [".tfstate", ".tfstate.backup"].iter().any(|end| path.ends_with(end))
+        };
+        if is_value(original.as_deref().unwrap_or(path)) {
+            Role::Private
+        } else if self.writes(path) {
+            Role::Output
+        } else if original.is_some() || path.split('/').any(|name| ["__pycache__", ".DS_Store"].contains(&name)) {
+            Role::Incidental
+        } else {
+            Role::Source
+        }
+    }
+}
+
+/// The role of each entry. `variable_files`: those of this agent's tasks.
+pub(super) fn roles(entries: &[Entry], uses: &Uses, is_local: bool, variable_files: &[Inode]) -> Vec<Role> {
+    let is_private = |entry: &&Entry| entry.is_ignored || variable_files.contains(&entry.inode);
+    let private: BTreeSet<String> = entries.iter().filter(is_private).map(|it| it.name().into_owned()).collect();
+    // A link leads to a private file or directory under another name.
+    let targets: BTreeSet<Inode> =
+        entries.iter().filter(is_private).filter(|it| it.target.is_none()).map(|it| it.inode).collect();
+    let is_alias = |entry: &&Entry| {
+        let target = entry.target.as_ref().filter(|_| is_local).map(|target| link_target(&entry.name(), target));
+        let is_below = |target: &str| !entries.iter().any(|it| it.name() == target) && lies_in(target, &private);
+        target.is_some_and(|target| targets.contains(&entry.inode) || is_below(&target))
+    };
+    let aliases: BTreeSet<String> = if private.is_empty() {
+        BTreeSet::new()
+    } else {
+        entries.iter().filter(is_alias).map(|it| it.name().into_owned()).collect()
+    };
+    let role = |entry: &Entry| {
+        let path = entry.name();
+        let is_backup = original(&path).is_some_and(|it| private.contains(&it) || private.contains(&hidden(&it)));
+        if private.contains(&*path) || is_backup || lies_in(&path, &aliases) {
+            Role::Private
+        } else if is_local && entry.kind != Kind::Directory {
+            uses.role(&path)
+        } else {
+            Role::Source
+        }
+    };
+    let mut roles: Vec<Role> = entries.iter().map(role).collect();
+    // An ignored directory is stored if a file in it is.
+    let mut needed = BTreeSet::new();
+    for (entry, role) in entries.iter().zip(&mut roles).rev() {
+        if needed.contains(&*entry.name()) {
+            *role = Role::Source;
+        }
+        needed.extend((*role != Role::Private).then(|| split(&entry.name()).0.to_owned()));
+    }
+    roles
+}
+
+/// The directory and the last name of a path.
+pub(super) fn split(path: &str) -> (&str, &str) {
+    path.rsplit_once('/').unwrap_or(("", path))
+}
+
+/// The path in the package to which a relative link points.
+pub(super) fn link_target(path: &str, target: &[u8]) -> String {
+    path_uses::join(split(path).0, &String::from_utf8_lossy(target))
+}
+
+/// Whether the set has this path or a directory above it.
+fn lies_in(path: &str, set: &BTreeSet<String>) -> bool {
+    set.contains(path) || path.match_indices('/').any(|(end, _)| set.contains(&path[..end]))
+}
+
+/// If this is a backup, a swap file or a lock of an editor, the file to which it belongs.
+fn original(path: &str) -> Option<String> {
+    let (dir, name) = split(path);
+    let swapped = || [".swp", ".swo", ".swx"].iter().find_map(|end| name.strip_prefix('.')?.strip_suffix(end));
+    let of_emacs = || name.strip_prefix(".#").or_else(|| name.strip_prefix('#')?.strip_suffix('#'));
+    name.strip_suffix('~').or_else(swapped).or_else(of_emacs).map(|name| path_uses::join(dir, name))
+}
+
+/// The path with a dot before its last name. `.env` and `env` have the same swap file.
+fn hidden(path: &str) -> String {
+    let (dir, name) = split(path);
+    path_uses::join(dir, &format!(".{name}"))
+}
+
+/// Whether release 0.2 left this path out of a package.
+pub(super) fn was_left_out(path: &str) -> bool {
+    path.split('/').any(|name| {
+        [".DS_Store", "__pycache__"].contains(&name)
+            || ["..", ".#", "#"].iter().any(|start| name.starts_with(start))
+            || ["~", ".swp", ".swo", ".swx", ".tfstate", ".tfstate.backup"].iter().any(|end| name.ends_with(end))
+    })
+}
