@@ -2,6 +2,9 @@
 
 use std::fmt;
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+
+use crate::task::address::Credentials;
 use crate::task::spec::HIDDEN;
 
 /// A name with one of these parts has a secret as its value.
@@ -94,6 +97,28 @@ pub fn without_credentials(address: &str) -> String {
         None => rest,
     };
     format!("{scheme}{}", host.split(QUERY).next().unwrap_or_default())
+}
+
+/// The texts by which the credentials of an address are found in the output of a program, which may escape them anew.
+pub fn credentials_of(address: &str) -> Vec<String> {
+    /// A shorter user or parameter may be a common word, so it is looked for with the sign beside it.
+    const TOKEN_MIN: usize = 12;
+    /// What Go escapes in a query.
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    let Credentials { user, parameters } = Credentials::of(address);
+    let mut found = Vec::new();
+    if let Some(range) = user {
+        let (name, password) = address[range.clone()].split_once(':').unwrap_or((&address[range.clone()], ""));
+        found.push(if password.is_empty() { &address[range.start..=range.end] } else { password });
+        found.extend((name.len() >= TOKEN_MIN).then_some(name));
+    }
+    found.extend(parameters.into_iter().map(|it| &address[it.start - usize::from(it.len() < TOKEN_MIN)..it.end]));
+    let forms = |text: &str| {
+        let plain = percent_decode_str(text).decode_utf8_lossy().into_owned();
+        let escaped = utf8_percent_encode(&plain, ESCAPED).to_string();
+        [text.to_owned(), escaped.replace("%2B", "+"), escaped, plain]
+    };
+    found.into_iter().flat_map(forms).collect()
 }
 
 #[cfg(test)]

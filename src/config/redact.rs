@@ -339,7 +339,8 @@ impl<'a> Scanner<'a> {
     fn hide_credentials(&mut self, range: Range<usize>) {
         let text = &self.shown.text[range.clone()];
         // The scheme may be missing or misspelt.
-        let is_address = !text.contains(' ') && text.contains('@');
+        let is_address = !text.contains(' ')
+            && (text.contains('@') || text.contains('/') && text.contains('?') && text.contains('='));
         let Some(rest) = text.split_once("://").map(|(_, rest)| rest).or(is_address.then_some(text)) else { return };
         let start = range.end - rest.len();
         let host = rest.rfind('@').unwrap_or(0);

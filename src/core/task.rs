@@ -16,6 +16,7 @@
 //! Authority (the lease is checked where the effect happens), the journal, delegated runs (`delegation`).
 
 mod accepted;
+pub mod address;
 mod assigner;
 pub mod consul_query;
 pub mod cron;

@@ -163,7 +163,7 @@ impl TaskSummary {
             },
             runs: match &task.work {
                 Work::Command { argv } => argv.join(" "),
-                Work::Terraform(work) => format!("module {}", work.module),
+                Work::Terraform(work) => format!("module {}", crate::task::address::hide_credentials(&work.module)),
             },
             buffer: task
                 .buffer

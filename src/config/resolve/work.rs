@@ -111,6 +111,10 @@ fn module(module: &Spanned<String>, world: &ConfigContext<'_>, problems: &mut Pr
     if text.is_empty() {
         problems.add(Diagnostic::error("module for the task is required").at(&module.span, "an empty text"));
     }
+    if text.contains(crate::task::spec::HIDDEN) {
+        let diagnostic = Diagnostic::error("`module` lacks its credentials, which the API does not show");
+        problems.add(diagnostic.at(&module.span, "a copy of a shown address").help("write the whole address"));
+    }
     let relative = text.starts_with("./") || text.starts_with("../") || text == "." || text == "..";
     if !relative && !text.starts_with('/') {
         return text.clone();

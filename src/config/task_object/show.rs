@@ -3,6 +3,7 @@
 use serde_json::{Map, Value, json};
 
 use crate::config::object_context::ObjectContext;
+use crate::task::address::hide_credentials;
 use crate::task::consul_query::KvQuery;
 use crate::task::duration;
 use crate::task::spec::{Approval, Condition, HIDDEN, ModuleInput, Services, TaskSpec, Work};
@@ -12,9 +13,12 @@ use crate::terraform::template::is_template_variable;
 ///
 /// It has `buffer_period` if that differs from the global one, and a disabled one for a schedule, as in CTS.
 ///
-/// Values of sensitive variables are hidden, so that the object cannot be used as a definition.
+/// Sensitive variables and credentials of the module are hidden, so that the object cannot be used as a definition.
 pub fn to_object(spec: &TaskSpec, context: &ObjectContext) -> Value {
     let mut object = whole(spec, context);
+    if let Some(module) = spec.module() {
+        object["module"] = hide_credentials(module).into();
+    }
     for name in &spec.run.sensitive {
         if let Some(value) =
             object["variables"].get_mut(name).filter(|value| !value.as_str().is_some_and(is_template_variable))

@@ -291,7 +291,10 @@ impl fmt::Debug for TerraformWork {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let variables: Vec<&String> = self.variables.keys().collect();
         let mut shown = f.debug_struct("TerraformWork");
-        shown.field("module", &self.module).field("version", &self.version).field("providers", &self.providers);
+        shown
+            .field("module", &super::address::hide_credentials(&self.module))
+            .field("version", &self.version)
+            .field("providers", &self.providers);
         shown.field("variables", &variables).finish()
     }
 }

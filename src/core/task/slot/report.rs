@@ -11,7 +11,7 @@ impl Slot {
     pub(in crate::task) fn report(&self, holds: &[Hold]) -> TaskReport {
         let (source, providers) = match &self.definition.spec.work {
             Work::Command { argv } => (argv.join(" "), Vec::new()),
-            Work::Terraform(work) => (work.module.clone(), work.providers.clone()),
+            Work::Terraform(work) => (crate::task::address::hide_credentials(&work.module), work.providers.clone()),
         };
         TaskReport {
             name: self.definition.spec.name.clone(),

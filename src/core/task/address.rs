@@ -1,0 +1,117 @@
+//! The credentials in the address of a module, as in `git::https://user:PASSWORD@host/repo` or `?private_token=TOKEN`.
+
+use std::ops::Range;
+
+use super::spec::HIDDEN;
+
+/// The parameters that say what to download. Any other one may be a credential.
+const PUBLIC_PARAMETERS: [&str; 13] = [
+    "archive",
+    "at",
+    "aws_profile",
+    "checksum",
+    "depth",
+    "digest",
+    "format",
+    "path",
+    "ref",
+    "region",
+    "rev",
+    "sha",
+    "tag",
+];
+
+/// The text with the credentials of each address in it hidden. Use it wherever the source of a module is shown.
+pub fn hide_credentials(text: &str) -> String {
+    let hide = |word: &str| {
+        let address = word.trim_end().trim_end_matches(['"', '\'', ':', ',', '.']);
+        let mut shown = word.to_owned();
+        let Credentials { user, parameters } = Credentials::of(address);
+        for range in user.into_iter().chain(parameters).rev() {
+            // A part that is hidden already ends at its blank.
+            if !HIDDEN.split(' ').any(|half| word[range.clone()].ends_with(half)) {
+                shown.replace_range(range, HIDDEN);
+            }
+        }
+        shown
+    };
+    text.split_inclusive(char::is_whitespace).map(hide).collect()
+}
+
+/// Where an address has credentials.
+#[derive(Debug, Default)]
+pub struct Credentials {
+    /// The user with the password. With HTTP also a user alone, which is then a token.
+    pub user: Option<Range<usize>>,
+    /// The values of parameters.
+    pub parameters: Vec<Range<usize>>,
+}
+
+impl Credentials {
+    /// Looks at an address, which need not be a valid URL. A local path has no credentials.
+    pub fn of(address: &str) -> Self {
+        if address.starts_with(['/', '.']) || address.starts_with("file://") {
+            return Self::default();
+        }
+        let user = user(address);
+        let host = user.as_ref().map_or(0, |user| user.end);
+        let query = address[host..].split_once('?').map_or("", |(_, query)| query);
+        let (mut start, mut parameters) = (address.len() - query.len(), Vec::new());
+        for pair in query.split('&') {
+            let (name, value) = pair.split_once('=').unwrap_or(("", pair));
+            let end = start + pair.len();
+            if !value.is_empty() && !PUBLIC_PARAMETERS.contains(&name) && !name.ends_with("version") {
+                parameters.push(end - value.len()..end);
+            }
+            start = end + 1;
+        }
+        Self { user, parameters }
+    }
+}
+
+fn user(address: &str) -> Option<Range<usize>> {
+    let (scheme, rest) = address.split_once("://").or_else(|| address.split_once("::")).unwrap_or(("", address));
+    let authority = rest.split(['/', '?', '#']).next()?;
+    // A password with one of these signs ends the authority early. What is left of it is no port.
+    let is_cut = address.contains("://")
+        && authority.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_err() && !port.ends_with(']'));
+    let length = authority.rfind('@').or_else(|| rest.find('@').filter(|_| is_cut))?;
+    let start = address.len() - rest.len();
+    (rest[..length].contains(':') || scheme.contains("http")).then_some(start..start + length)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_credentials_are_hidden() {
+        for (text, shown) in [
+            ("git::https://me:p@ss@host/fw.git//sub?ref=v1", "git::https://*@host/fw.git//sub?ref=v1"),
+            ("git::https://token@host/fw.git", "git::https://*@host/fw.git"),
+            ("https://me:a/b?c@host/fw.zip", "https://*@host/fw.zip"),
+            (
+                "https://host:8443/fw?private_token=a@b&archive=zip&sig=é",
+                "https://host:8443/fw?private_token=*&archive=zip&sig=*",
+            ),
+            ("git@host:fw.git?sshkey=a2V5==", "git@host:fw.git?sshkey=*"),
+            (
+                "from \"https://host/?token=a\": why?\n'ssh://a:b@host'",
+                "from \"https://host/?token=*\": why?\n'ssh://*@host'",
+            ),
+        ] {
+            let shown = shown.replace('*', HIDDEN);
+            assert_eq!(hide_credentials(text), shown);
+            assert_eq!(hide_credentials(&shown), shown);
+        }
+        for text in [
+            "git::ssh://git@host/fw?ref=fw@1",
+            "git::git@host:fw",
+            "https://host/fw@1.zip",
+            "/srv/a:b@c?d",
+            "acme/fw/aws",
+        ] {
+            assert_eq!(hide_credentials(text), text);
+        }
+    }
+}
