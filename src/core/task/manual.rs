@@ -33,8 +33,39 @@ const COMMANDS: [&str; 20] = [
 const WRITING: [&str; 8] =
     ["state mv", "state rm", "state replace-provider", "import", "taint", "untaint", "refresh", "force-unlock"];
 /// Flags that name a file or directory, which would be on the leader's machine.
-const FILE_FLAGS: [&str; 9] =
-    ["state", "state-out", "backup", "backup-out", "out", "generate-config-out", "config", "var-file", "plan"];
+const FILE_FLAGS: [&str; 16] = [
+    "state",
+    "state-out",
+    "backup",
+    "backup-out",
+    "out",
+    "generate-config-out",
+    "config",
+    "var-file",
+    "plan",
+    "backend-config",
+    "exclude-file",
+    "json-into",
+    "module",
+    "policies",
+    "target-file",
+    "test-directory",
+];
+/// The commands whose plain argument is a file or directory.
+const WITH_PATH: [&str; 5] = ["show", "plan", "refresh", "validate", "graph"];
+/// Their flags whose value may be the next word.
+const VALUE_FLAGS: [&str; 10] = [
+    "var",
+    "target",
+    "exclude",
+    "replace",
+    "invoke",
+    "parallelism",
+    "lock-timeout",
+    "type",
+    "module-depth",
+    "deprecation",
+];
 /// Limit of all arguments together, in bytes.
 const ARGUMENTS_MAX: usize = 64 << 10;
 
@@ -119,6 +150,11 @@ pub enum CommandError {
     /// A flag names a file.
     #[error("-{0} cannot be used: the command runs in the task's directory on the leader, with the task's own files")]
     File(&'static str),
+    /// A plain argument names a file.
+    #[error(
+        "`terraform {0}` cannot be given a file or directory: it runs on the leader, with the task's own files and state"
+    )]
+    Path(&'static str),
     /// The lock is switched off.
     #[error("-lock cannot be used: every run takes the lock of the state")]
     Lock,
@@ -163,6 +199,9 @@ impl TerraformCommand {
                 return Err(CommandError::Lock);
             }
         }
+        if WITH_PATH.contains(&name) && has_plain_argument(&arguments) {
+            return Err(CommandError::Path(name));
+        }
         Ok(Self { name, arguments })
     }
 
@@ -183,10 +222,32 @@ impl TerraformCommand {
         [self.name].into_iter().chain(addresses).collect::<Vec<_>>().join(" ")
     }
 
+    /// Whether its standard output is JSON: one document, or one in each line.
+    pub fn prints_json(&self) -> bool {
+        let is_json =
+            |word: &String| word.starts_with('-') && word.trim_start_matches('-').split('=').next() == Some("json");
+        self.name == "state pull" || self.arguments.iter().any(is_json)
+    }
+
     /// Whether this exit code is a success.
     pub fn succeeds_with(&self, code: i32) -> bool {
         code == 0 || code == 2 && self.arguments.iter().any(|word| word.trim_start_matches('-') == "detailed-exitcode")
     }
+}
+
+/// Whether a word is neither a flag nor the value of one. After `--`, every word is plain.
+fn has_plain_argument(arguments: &[String]) -> bool {
+    let mut words = arguments.iter();
+    while let Some(word) = words.next() {
+        let flag = word.trim_start_matches('-');
+        if flag == word || flag.is_empty() {
+            return true;
+        }
+        if VALUE_FLAGS.contains(&flag) {
+            words.next();
+        }
+    }
+    false
 }
 
 /// What a command of Terraform has printed, without the secrets that the agent knows.
@@ -253,6 +314,18 @@ mod tests {
         assert_eq!(parse("plan -out x"), Err(CommandError::File("out")));
         assert_eq!(parse("taint -lock=0 a.b"), Err(CommandError::Lock));
         assert_eq!(parse("output \0"), Err(CommandError::Malformed));
+    }
+
+    #[test]
+    fn no_argument_names_the_files_of_another_task() {
+        for line in ["show ../db/terraform.tfstate", "show -json x", "show -- -x", "show -var a=b x"] {
+            assert_eq!(parse(line), Err(CommandError::Path("show")), "{line}");
+        }
+        assert_eq!(parse("validate ../db"), Err(CommandError::Path("validate")));
+        assert_eq!(parse("show -json -module=../db"), Err(CommandError::File("module")));
+        for line in ["show -json", "plan -target a.b -var c=d", "output name", "import a.b ../id"] {
+            assert!(parse(line).is_ok(), "{line}");
+        }
     }
 
     #[test]

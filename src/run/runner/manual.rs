@@ -62,7 +62,12 @@ impl Manual<'_> {
             Exit::Signal(signal) => 128 + signal,
         };
         let shown = |bytes: &[u8]| String::from_utf8_lossy(&mask.hide(bytes)).into_owned();
-        let printed = Printed { stdout: shown(&stdout), stderr: shown(&ended.stderr), exit_code };
+        let json = command.prints_json().then(|| mask.hide_documents(&stdout)).flatten();
+        let mut printed =
+            Printed { stdout: json.unwrap_or_else(|| shown(&stdout)), stderr: shown(&ended.stderr), exit_code };
+        if command.name() == "state pull" && printed.stdout.contains(crate::task::spec::HIDDEN) {
+            printed.stderr += "Warning: secrets are hidden in this state, so it is no backup. Do not push it.\n";
+        }
         let outcome = if command.succeeds_with(exit_code) {
             Outcome::Success
         } else {

@@ -110,6 +110,22 @@ impl Mask {
         self.hide_json(changes, false)
     }
 
+    /// Hides the secrets in one or more documents of JSON, which stay JSON. `None`: the bytes are something else.
+    pub(super) fn hide_documents(&self, bytes: &[u8]) -> Option<String> {
+        let (mut documents, mut shown) =
+            (serde_json::Deserializer::from_slice(bytes).into_iter::<Value>(), String::new());
+        loop {
+            let start = documents.byte_offset();
+            let Some(document) = documents.next().transpose().ok()? else { return Some(shown) };
+            let text = std::str::from_utf8(&bytes[start..documents.byte_offset()]).ok()?.trim();
+            shown += &match self.hide_json(&document, true) {
+                hidden if hidden == document => format!("{text}\n"),
+                hidden if text.contains('\n') => format!("{hidden:#}\n"),
+                hidden => format!("{hidden}\n"),
+            };
+        }
+    }
+
     /// `is_data`: the value is that of a resource, so its keys and numbers come from the module too.
     fn hide_json(&self, value: &Value, is_data: bool) -> Value {
         let field = |(key, value): (&String, &Value)| match key.as_str() {
@@ -240,6 +256,14 @@ mod tests {
         let plan = change(serde_json::json!({"on": true, "port": 8080, "n": 1, "hunter2": ["pw=hunter2"]}));
         let shown = change(serde_json::json!({"on": true, "port": HIDDEN, "n": 1, HIDDEN: [format!("pw={HIDDEN}")]}));
         assert_eq!(mask.hide_changes(&plan), shown);
+    }
+
+    #[test]
+    fn documents_of_json_stay_json() {
+        let mask = Mask::of(&["5432", "true", "a\"b\\c"].map(str::to_owned)).unwrap();
+        let shown = mask.hide_documents(b"[5432, true, \"a\\\"b\\\\c\"]\n[1.50, true]\n").unwrap();
+        assert_eq!(shown, format!("[\"{HIDDEN}\",true,\"{HIDDEN}\"]\n[1.50, true]\n"));
+        assert_eq!(mask.hide_documents(b"{} port 5432"), None);
     }
 
     #[test]
