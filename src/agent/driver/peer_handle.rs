@@ -105,9 +105,12 @@ impl LocalResources {
         let metrics = Arc::new(Metrics::new());
         let unix_ms = u64::try_from(clock::utc().timestamp_millis()).unwrap_or(0);
         let open = Store::open(&settings.storage.data_dir, &settings.id, seed.instance, unix_ms);
-        let (store, opened) =
+        let (store, mut opened) =
             open.map_err(|source| StartError::Store { path: settings.storage.data_dir.clone(), source })?;
         end_leftovers(settings).await?;
+        if settings.network.is_none() && opened.peers.is_empty() {
+            opened.durable.end_own_lease();
+        }
         let (bind, advertise, configured) = match &settings.network {
             Some(network) => (network.bind, network.advertise, network.ring.clone()),
             None => (SocketAddr::from(([127, 0, 0, 1], 0)), None, None),

@@ -61,6 +61,16 @@ impl Durable {
             commits: 0,
         }
     }
+
+    /// For a single agent at its start: ends the lease of its earlier process, so that no quiet period follows (R12).
+    ///
+    /// That process is over, because this one has the lock of the data directory. The journal covers its runs. In a
+    /// cluster this would be wrong: other members may execute runs under that lease.
+    pub fn end_own_lease(&mut self) {
+        if let Some(promise) = self.promised.as_mut().filter(|promise| promise.holder.instance == self.instance) {
+            promise.lease = Duration::ZERO;
+        }
+    }
 }
 
 /// One change of the durable state. A batch of them is one transaction.

@@ -29,6 +29,10 @@ const FOUND_TTL: Duration = Duration::from_secs(3);
 /// How long the founders may take to accept before an operator is told what to do (F5).
 const STUCK_AFTER: Duration = Duration::from_secs(30);
 
+/// The advice while a seed is missing (F2).
+const MISSING_SEED: &str = "a new cluster waits for every address in `join`: if a machine was replaced or is gone for good, \
+                            correct `join` on all agents and restart them";
+
 /// The key of the alarm about a member of another cluster, before its id.
 pub(crate) const OTHER_CLUSTER: &str = "cluster:";
 
@@ -195,7 +199,11 @@ impl FoundingMachine {
         if self.record.accepted.is_none() {
             match self.candidate_proposal(node) {
                 Ok(proposal) => self.accept(node, proposal, now),
-                Err(waits_for) => self.waits_for = waits_for,
+                Err(waits_for) if waits_for == self.waits_for => {}
+                Err(waits_for) => {
+                    tracing::info!("{waits_for}");
+                    self.waits_for = waits_for;
+                }
             }
         } else {
             self.check_formed(node, succession, now);
@@ -238,6 +246,7 @@ impl FoundingMachine {
             }
         }
         let mut founders: BTreeMap<MemberId, Instance> = BTreeMap::new();
+        let disagreements = odd.len();
         for seed in &f.seeds.names {
             let addrs = f.seeds.addresses.get(seed).map_or(&[][..], Vec::as_slice);
             let [addr] = addrs else {
@@ -258,6 +267,9 @@ impl FoundingMachine {
                 }
                 None => {}
             }
+        }
+        if odd.len() > disagreements {
+            odd.push(MISSING_SEED.to_owned());
         }
         if !odd.is_empty() {
             return Err(format!("founding: {}", odd.join("; ")));
