@@ -9,6 +9,7 @@ use super::read::Spanned;
 use super::resolve::ConfigContext;
 use super::settings::{HTTP_ADDR, Settings};
 use super::span::Span;
+use crate::task::cron::weekdays_that_cts_misreads;
 use crate::task::spec::{Condition, ModuleInput, Services, Work};
 
 /// All differences, grouped by topic.
@@ -134,6 +135,15 @@ fn tasks(raw: &RawRoot, settings: &Settings, found: &mut Vec<Diagnostic>) {
                  break the file of variables or are evaluated"
             );
             tell(message, "remove the escapes that you added in Consul for CTS");
+        }
+        if let Condition::Schedule { cron, .. } = &task.condition {
+            for days in weekdays_that_cts_misreads(cron) {
+                let message = format!(
+                    "task {name} reads the weekdays {days:?} as cron does: CTS ends a range to Sunday on Saturday, and takes \
+                     a number with a leading zero for Sunday"
+                );
+                tell(message, "a list of names, such as FRI,SAT,SUN, means the same to both");
+            }
         }
         if !task.enabled && task.buffer.is_some() {
             tell(

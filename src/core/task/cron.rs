@@ -44,6 +44,7 @@ use chrono::{DateTime, FixedOffset, Offset as _, TimeZone};
 
 use calendar::Calendar;
 pub use doubt::{Doubt, doubts, with_second_first};
+pub use field::weekdays_that_cts_misreads;
 pub use upcoming::Upcoming;
 pub use zone::Zone;
 

@@ -91,6 +91,26 @@ pub(super) fn calendar(text: &str) -> Result<Calendar, CronError> {
     })
 }
 
+/// The entries of a schedule's weekdays that mean other days to CTS. Its parser takes a number with a leading zero for
+/// Sunday, and ends a range on Saturday if it is written to end on Sunday.
+pub fn weekdays_that_cts_misreads(text: &str) -> Vec<&str> {
+    let fields = pieces(text, char::is_whitespace);
+    let Some(field) = fields.get(if fields.len() > 6 { 5 } else { 4 }) else { return Vec::new() };
+    let day = |text: &str| if text.starts_with('0') { Some(0) } else { WEEKDAY.value(text).map(|day| day % 7) };
+    let as_cts = |entry: &str| {
+        let (days, rest) = entry.split_at(entry.find(['/', '#', 'l']).unwrap_or(entry.len()));
+        Some(match days.split_once('-') {
+            Some((first, last)) => {
+                format!("{}-{}{rest}", day(first)?, Some(day(last)?).filter(|it| *it > 0).unwrap_or(6))
+            }
+            None => format!("{}{rest}", day(days)?),
+        })
+    };
+    let read = |text: &str| week_days(&Piece { text, at: 0 }).ok();
+    let differs = |entry: &&str| as_cts(&entry.to_ascii_lowercase()).is_some_and(|other| read(&other) != read(entry));
+    field.text.split(',').filter(differs).collect()
+}
+
 fn shorthand(piece: &Piece<'_>) -> Result<&'static str, CronError> {
     match piece.text.to_ascii_lowercase().as_str() {
         "@yearly" | "@annually" => Ok("0 0 1 1 *"),

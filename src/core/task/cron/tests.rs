@@ -212,6 +212,17 @@ fn a_schedule_that_never_runs_or_looks_like_another_dialect_is_doubted() {
     }
 }
 
+#[test]
+fn weekdays_that_mean_other_days_to_cts_are_found() {
+    for days in ["1-7", "0-0", "06", "FRI-SUN", "01-05", "1-7/2", "05L", "03#2"] {
+        assert_eq!(super::weekdays_that_cts_misreads(&format!("0 0 * * 2,{days}")), [days]);
+        assert_eq!(super::weekdays_that_cts_misreads(&format!("0 0 0 * * {days} *")), [days]);
+    }
+    for text in ["0 06 1-7 06 *", "0 0 * * 0-7,7,07,00,MON-FRI,*/2,2-7/2,5L", "@weekly"] {
+        assert_eq!(super::weekdays_that_cts_misreads(text), [""; 0]);
+    }
+}
+
 proptest! {
     #[test]
     fn no_text_panics(text in "\\PC{0,40}") {
