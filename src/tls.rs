@@ -13,8 +13,10 @@ mod error_text;
 mod files;
 mod issued;
 mod names;
+mod p521;
 mod pinned;
 mod probe;
+mod refusal;
 mod verify;
 
 use std::path::PathBuf;
@@ -25,7 +27,7 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, InconsistentKeys, RootCertStore};
 
-pub use self::error_text::{TlsProblem, causes, explain, tls_problem};
+pub use self::error_text::{TlsProblem, causes, client_refusal, explain, tls_problem};
 pub use self::files::{FILE_MAX, FileError, certificates, private_key};
 pub use self::names::{names, not_after};
 pub use self::probe::Probe;
@@ -139,7 +141,9 @@ impl Authorities {
 
 /// The cryptography of every connection.
 pub fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::aws_lc_rs::default_provider())
+    let mut provider = rustls::crypto::aws_lc_rs::default_provider();
+    provider.kx_groups.push(&p521::P521);
+    Arc::new(provider)
 }
 
 #[cfg(test)]

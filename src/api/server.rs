@@ -346,10 +346,11 @@ async fn prepare_connection(stream: Stream, tls: Option<TlsAcceptor>) -> Option<
         (Stream::Plain(stream), tls) => {
             prepare(&stream);
             let Some(tls) = tls else { return Some(Stream::Plain(stream)) };
+            let client = stream.peer_addr().ok();
             match tls.accept(stream).await {
                 Ok(stream) => Some(Stream::Sealed(Box::new(stream))),
                 Err(error) => {
-                    tracing::debug!(%error, "a handshake failed");
+                    tls::report_failed_handshake(&error, client);
                     None
                 }
             }

@@ -241,6 +241,7 @@ impl Client {
         let hung_up = !error.is_connect() && !error.is_timeout();
         let tls_problem = match (tls::tls_problem(error, self.has_client_certificate), &self.probe) {
             (None, Some(probe)) if hung_up => probe.reason(),
+            (vague @ Some(TlsProblem::HandshakeFailure), Some(probe)) => probe.reason().or(vague),
             // A server that does not speak HTTP may speak TLS. If it does, that is the reason.
             (None, None) if hung_up && self.speaks_tls() => Some(TlsProblem::ServerNeedsTls),
             (tls_problem, _) => tls_problem,

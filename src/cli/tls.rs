@@ -37,7 +37,8 @@ pub(super) fn explain(tls_problem: TlsProblem) -> String {
         TlsProblem::ServerNeedsTls => "\nwrite https:// in the address (-http-addr)",
         TlsProblem::UnknownAuthority => "\nname the authority with -ca-cert or -ca-path",
         TlsProblem::ClientCertificateRequired => "\nshow one with -client-cert and -client-key",
-        TlsProblem::Purpose | TlsProblem::Expired | TlsProblem::Refused => "",
+        TlsProblem::Refused => "\nthe log of the agent has the reason",
+        _ => "",
     };
     format!("{tls_problem}{help}")
 }

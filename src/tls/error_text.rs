@@ -4,7 +4,7 @@ use std::error::Error;
 use std::fmt;
 use std::io;
 
-use rustls::{AlertDescription, CertificateError, InvalidMessage};
+use rustls::{AlertDescription, CertificateError, InvalidMessage, PeerIncompatible};
 
 /// Why a TLS connection fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,7 +23,19 @@ pub enum TlsProblem {
     ClientCertificateRequired,
     /// The server does not trust the client's certificate.
     Refused,
+    /// The server finds the client's certificate expired.
+    ClientExpired,
+    /// A certificate of the other side, or its authority, has an RSA key that is too short.
+    ShortKey,
+    /// A certificate of the other side has a signature that cannot be checked.
+    UnsupportedSignature,
+    /// The server has neither TLS 1.2 nor 1.3.
+    OldProtocol,
+    /// The server has ended the handshake without a precise reason. A [`super::Probe`] may find one.
+    HandshakeFailure,
 }
+
+impl Error for TlsProblem {}
 
 impl fmt::Display for TlsProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -37,6 +49,17 @@ impl fmt::Display for TlsProblem {
             }
             Self::ClientCertificateRequired => "the server refuses the connection: certificate required",
             Self::Refused => "the server does not trust the client's certificate: bad certificate",
+            Self::ClientExpired => "the server refuses the client's certificate: it has expired or is not yet valid",
+            Self::ShortKey => "the certificate or its authority has an RSA key of less than 2048 bits: replace that key",
+            Self::UnsupportedSignature => {
+                "the certificate is signed with an unsupported algorithm, such as SHA-1 or the curve P-224: sign it with \
+                 SHA-256, SHA-384 or SHA-512, and with a key for RSA, P-256, P-384, P-521 or Ed25519"
+            }
+            Self::OldProtocol => "the server supports neither TLS 1.2 nor TLS 1.3",
+            Self::HandshakeFailure => {
+                "the server reports a handshake failure: it needs a key for RSA with 2048 bits or more, P-256, P-384, P-521 or \
+                 Ed25519, and a cipher with ECDHE and AES-GCM or ChaCha20"
+            }
         })
     }
 }
@@ -55,16 +78,26 @@ pub fn tls_problem(error: &(dyn Error + 'static), shown: bool) -> Option<TlsProb
             | CertificateError::NotValidYet
             | CertificateError::NotValidYetContext { .. },
         ) => Some(TlsProblem::Expired),
+        rustls::Error::InvalidCertificate(
+            CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+            | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
+        ) => Some(TlsProblem::UnsupportedSignature),
+        rustls::Error::InvalidCertificate(CertificateError::Other(other)) => other.0.downcast_ref().copied(),
+        rustls::Error::PeerIncompatible(PeerIncompatible::ServerDoesNotSupportTls12Or13) => {
+            Some(TlsProblem::OldProtocol)
+        }
         rustls::Error::AlertReceived(alert) => match alert {
+            AlertDescription::ProtocolVersion => Some(TlsProblem::OldProtocol),
+            AlertDescription::HandshakeFailure | AlertDescription::InsufficientSecurity => {
+                Some(TlsProblem::HandshakeFailure)
+            }
+            AlertDescription::CertificateExpired => Some(TlsProblem::ClientExpired),
             AlertDescription::CertificateRequired => Some(TlsProblem::ClientCertificateRequired),
             // Older servers have no special alert for this.
-            AlertDescription::BadCertificate | AlertDescription::HandshakeFailure if !shown => {
-                Some(TlsProblem::ClientCertificateRequired)
-            }
+            AlertDescription::BadCertificate if !shown => Some(TlsProblem::ClientCertificateRequired),
             AlertDescription::UnknownCA
             | AlertDescription::BadCertificate
             | AlertDescription::CertificateUnknown
-            | AlertDescription::CertificateExpired
             | AlertDescription::UnsupportedCertificate
             | AlertDescription::DecryptError => Some(TlsProblem::Refused),
             _ => None,
@@ -76,6 +109,16 @@ pub fn tls_problem(error: &(dyn Error + 'static), shown: bool) -> Option<TlsProb
 /// A clear text for a TLS error; `None`: it is another error, or its own text is clear.
 pub fn explain(error: &(dyn Error + 'static)) -> Option<String> {
     tls_problem(error, true).map(|tls_problem| tls_problem.to_string())
+}
+
+/// Why a server of ours has refused the certificate of a client; `None`: the handshake failed for another reason.
+pub fn client_refusal(error: &(dyn Error + 'static)) -> Option<String> {
+    let rustls::Error::InvalidCertificate(why) = cause(error)? else { return None };
+    Some(match tls_problem(error, true) {
+        Some(TlsProblem::Purpose) => "the certificate is not made for a client (its key usage)".to_owned(),
+        Some(problem) => problem.to_string(),
+        None => why.to_string(),
+    })
 }
 
 /// The causes of an error, without the text of the error itself. That text has the address of the request, and the path

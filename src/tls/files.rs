@@ -14,9 +14,9 @@ use crate::text_file::{self, ReadError};
 /// Largest file that is read: the bundle of all public authorities has a quarter of a megabyte.
 pub const FILE_MAX: u64 = 4 << 20;
 
-/// `ring` says only that it cannot parse such a key.
-const UNSUPPORTED: &str = "the key is damaged or of an unsupported kind: make one for ECDSA with P-256 or P-384, Ed25519, or \
-                           RSA with 2048 to 8192 bits (P-521 is not supported)";
+/// The library says only that it cannot parse such a key.
+const UNSUPPORTED: &str = "the key is too short, damaged or of an unsupported kind: make one for RSA with 2048 to 8192 bits, \
+                           ECDSA with P-256, P-384 or P-521, or Ed25519";
 
 /// A file or directory that cannot be used. Nothing was connected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

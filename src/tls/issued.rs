@@ -39,6 +39,16 @@ impl Issuers<'_> {
         if !is_understood(&parsed) {
             return Err(CertificateError::UnhandledCriticalExtension.into());
         }
+        let algorithm = value(certificate).and_then(|(all, _)| Some(value(value(all)?.1)?.0));
+        if !self.algorithms.all.iter().any(|it| Some(it.signature_alg_id().as_ref()) == algorithm) {
+            let signature_algorithm_id = algorithm.unwrap_or_default().to_vec();
+            let supported_algorithms = Vec::new();
+            return Err(CertificateError::UnsupportedSignatureAlgorithmContext {
+                signature_algorithm_id,
+                supported_algorithms,
+            }
+            .into());
+        }
         if self.verify_issued(certificate, &parsed, purpose, now, 0) {
             Ok(())
         } else {
@@ -140,11 +150,11 @@ fn is_understood(certificate: &X509Certificate<'_>) -> bool {
 }
 
 /// The first DER value in these bytes, and the bytes after it.
-fn value(der: &[u8]) -> Option<(&[u8], &[u8])> {
+pub(super) fn value(der: &[u8]) -> Option<(&[u8], &[u8])> {
     Any::from_der(der).ok().map(|(rest, any)| (any.data, rest))
 }
 
 /// The contents of a DER bit string without unused bits.
-fn bits(der: &[u8]) -> Option<&[u8]> {
+pub(super) fn bits(der: &[u8]) -> Option<&[u8]> {
     value(der)?.0.strip_prefix(&[0])
 }

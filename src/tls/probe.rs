@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, ClientConnection, StreamOwned};
+use rustls::{AlertDescription, ClientConfig, ClientConnection, StreamOwned};
 
 use super::Client;
 use super::error_text::{self, TlsProblem};
@@ -83,7 +83,7 @@ impl Probe {
                     socket.set_write_timeout(Some(STEP_TIMEOUT))?;
                     let mut stream = StreamOwned::new(connection, socket);
                     while stream.conn.is_handshaking() {
-                        stream.conn.complete_io(&mut stream.sock)?;
+                        stream.conn.complete_io(&mut stream.sock).map_err(|error| precise(error, &stream.conn))?;
                     }
                     return Ok(stream);
                 }
@@ -92,4 +92,13 @@ impl Probe {
         }
         Err(refused)
     }
+}
+
+/// TLS 1.2 has no alert for a missing client certificate. But a server that has shown its own has agreed to all else.
+fn precise(error: io::Error, connection: &ClientConnection) -> io::Error {
+    let is_vague = error_text::tls_problem(&error, true) == Some(TlsProblem::HandshakeFailure);
+    if is_vague && connection.peer_certificates().is_some() {
+        return io::Error::other(rustls::Error::AlertReceived(AlertDescription::BadCertificate));
+    }
+    error
 }

@@ -336,7 +336,7 @@ fn an_unsupported_key_is_refused_with_the_supported_kinds() {
     let text = "-----BEGIN PRIVATE KEY-----\nMBkCAQAwEAYHKoZIzj0CAQYFK4EEACMEAjAA\n-----END PRIVATE KEY-----\n";
     std::fs::write(&path, text).unwrap();
     let error = private_key(&path).unwrap_err().to_string();
-    assert!(error.contains("ECDSA with P-256 or P-384") && error.contains("P-521 is not supported"), "{error}");
+    assert!(error.contains("ECDSA with P-256, P-384 or P-521") && error.contains("damaged"), "{error}");
 }
 
 #[test]

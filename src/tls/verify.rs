@@ -17,6 +17,7 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 
 use super::issued::{self, Issuers};
 use super::pinned::{self, Purpose};
+use super::refusal;
 
 /// Authorities, and each of their certificates as it is.
 #[derive(Debug)]
@@ -37,17 +38,6 @@ impl Trusted {
 
 fn is_one_of(exact: &BTreeSet<[u8; 32]>, certificate: &CertificateDer<'_>) -> bool {
     exact.contains(blake3::hash(certificate).as_bytes())
-}
-
-/// Reports an unknown issuer in two more cases: an authority with the right name and another key, and a self-signed
-/// certificate, where `webpki` reports first that it is an authority.
-fn prefer_unknown_issuer(error: Error, certificate: &CertificateDer<'_>) -> Error {
-    let is_unknown_issuer = match &error {
-        Error::InvalidCertificate(CertificateError::BadSignature) => true,
-        Error::InvalidCertificate(CertificateError::Other(_)) => pinned::is_self_issued(certificate),
-        _ => false,
-    };
-    if is_unknown_issuer { CertificateError::UnknownIssuer.into() } else { error }
 }
 
 /// Checks servers.
@@ -136,15 +126,16 @@ impl ServerCertVerifier for Servers {
             verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
             return Ok(ServerCertVerified::assertion());
         }
+        let cause = |error| refusal::of_chain(error, end_entity, intermediates, roots);
         if issued::is_odd(end_entity) {
             let algorithms = &self.provider.signature_verification_algorithms;
             let issuers = Issuers { roots, between: intermediates, algorithms };
-            issuers.check(end_entity, Purpose::Server, now)?;
+            issuers.check(end_entity, Purpose::Server, now).map_err(cause)?;
             verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
             return Ok(ServerCertVerified::assertion());
         }
         let outcome = webpki.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
-        outcome.map_err(|error| prefer_unknown_issuer(error, end_entity))
+        outcome.map_err(cause)
     }
 
     fn verify_tls12_signature(
@@ -153,6 +144,7 @@ impl ServerCertVerifier for Servers {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
+        refusal::check_key(cert)?;
         verify_tls12_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
     }
 
@@ -162,6 +154,7 @@ impl ServerCertVerifier for Servers {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
+        refusal::check_key(cert)?;
         verify_tls13_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
     }
 
@@ -211,15 +204,14 @@ impl ClientCertVerifier for Clients {
             pinned::check(end_entity, Purpose::Client, now)?;
             return Ok(ClientCertVerified::assertion());
         }
+        let cause = |error| refusal::of_chain(error, end_entity, intermediates, &self.roots);
         if issued::is_odd(end_entity) {
             let algorithms = &self.provider.signature_verification_algorithms;
             let issuers = Issuers { roots: &self.roots, between: intermediates, algorithms };
-            issuers.check(end_entity, Purpose::Client, now)?;
+            issuers.check(end_entity, Purpose::Client, now).map_err(cause)?;
             return Ok(ClientCertVerified::assertion());
         }
-        self.webpki
-            .verify_client_cert(end_entity, intermediates, now)
-            .map_err(|error| prefer_unknown_issuer(error, end_entity))
+        self.webpki.verify_client_cert(end_entity, intermediates, now).map_err(cause)
     }
 
     fn verify_tls12_signature(
@@ -228,6 +220,7 @@ impl ClientCertVerifier for Clients {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
+        refusal::check_key(cert)?;
         match issued::old_key(cert) {
             Some(key) => issued::verify_handshake(&key, message, dss, &self.provider.signature_verification_algorithms),
             None => self.webpki.verify_tls12_signature(message, cert, dss),
@@ -240,6 +233,7 @@ impl ClientCertVerifier for Clients {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
+        refusal::check_key(cert)?;
         let algorithms = &self.provider.signature_verification_algorithms;
         match issued::old_key(cert) {
             Some(key) => verify_tls13_signature_with_raw_key(message, &key, dss, algorithms),

@@ -191,7 +191,7 @@ fn get(
     identity: Option<&str>,
     sandbox: &Sandbox,
 ) -> Result<(u16, String), String> {
-    drop(rustls::crypto::ring::default_provider().install_default());
+    drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
     let read = |name: &str| std::fs::read(sandbox.path(name)).unwrap();
     let mut builder = Client::builder().timeout(Duration::from_secs(30)).no_proxy();
     if let Some(name) = authority {

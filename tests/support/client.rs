@@ -11,7 +11,7 @@ pub type Answer = (u16, HeaderMap, String);
 
 static CLIENT: LazyLock<Client> = LazyLock::new(|| {
     // reqwest wants settings for TLS, although no request here uses it.
-    let trust = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    let trust = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
         .with_safe_default_protocol_versions()
         .expect("versions that ring has")
         .with_root_certificates(rustls::RootCertStore::empty())

@@ -6,8 +6,10 @@
 //! New connections get a renewed certificate. New authorities and settings need a restart.
 
 use std::fs;
+use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use rustls::ServerConfig;
@@ -17,7 +19,7 @@ use rustls::sign::CertifiedKey;
 
 use crate::agent::handle::MetricsText;
 pub use crate::tls::Authorities;
-use crate::tls::{FileError, certificates, not_after, private_key, provider};
+use crate::tls::{FileError, certificates, client_refusal, not_after, private_key, provider};
 
 /// The `tls` block.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -95,6 +97,20 @@ impl Tls {
             fs::metadata(path).map(|meta| (meta.ino(), meta.size(), meta.mtime(), meta.mtime_nsec())).ok()
         };
         (of(&self.cert), of(&self.key))
+    }
+}
+
+/// Logs why a handshake has failed. TLS cannot tell a client what is wrong with its certificate, so that is a warning.
+/// Anybody can cause one, so there is one in a second at most.
+pub(super) fn report_failed_handshake(error: &std::io::Error, client: Option<SocketAddr>) {
+    static LAST_WARNING: AtomicU64 = AtomicU64::new(u64::MAX);
+    let (second, client) = (crate::clock::now().mono.as_secs(), client.map(tracing::field::display));
+    if let Some(reason) = client_refusal(error)
+        && LAST_WARNING.swap(second, Ordering::Relaxed) != second
+    {
+        tracing::warn!(client, reason, "the API has refused the certificate of a client");
+    } else {
+        tracing::debug!(client, %error, "a handshake failed");
     }
 }
 
