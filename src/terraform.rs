@@ -24,6 +24,7 @@ pub mod backend;
 pub mod backend_http;
 pub mod binary;
 pub mod cache;
+pub mod drift;
 pub mod env;
 pub mod events;
 pub mod fingerprint;

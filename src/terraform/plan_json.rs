@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 
 pub use crate::records::plans::Summary;
-use crate::task::resource_changes::{Action, ResourceChange};
+use crate::task::resource_changes::ResourceChange;
 
 /// Replaces a sensitive value.
 const HIDDEN: &str = "(sensitive value)";
@@ -45,48 +45,6 @@ pub fn read(printed: &[u8]) -> Result<ParsedPlan, String> {
     changes.insert("resource_changes".to_owned(), Value::Array(changed));
     changes.insert("output_changes".to_owned(), Value::Object(outputs));
     Ok(ParsedPlan { summary, resources, changes: Value::Object(changes) })
-}
-
-/// Whether a plan of `-refresh-only` only writes empty values in another way. Many providers store `null` when they
-/// create a resource, and `{}`, `[]` or `""` when they read it. False for anything that is no such plan.
-pub fn only_respells(printed: &str) -> bool {
-    let Ok(plan) = serde_json::from_str::<Value>(printed) else { return false };
-    let resources: Vec<&Value> = plan["resource_drift"].as_array().into_iter().flatten().collect();
-    let is_same = |change: &Value| is_equivalent(&change["before"], &change["after"]);
-    let is_updated = |resource: &&Value| resource["change"]["actions"][0] == "update" && is_same(&resource["change"]);
-    let mut outputs = plan["output_changes"].as_object().into_iter().flatten();
-    !resources.is_empty() && resources.iter().all(is_updated) && outputs.all(|(_, change)| is_same(change))
-}
-
-/// The resources that a plan of `-refresh-only` finds changed or deleted, without those that it only respells.
-pub fn drifted(printed: &[u8]) -> Vec<ResourceChange> {
-    let plan: Value = serde_json::from_slice(printed).unwrap_or_default();
-    let drifted = plan["resource_drift"].as_array().into_iter().flatten().filter_map(|resource| {
-        let change = &resource["change"];
-        let action = match change["actions"][0].as_str()? {
-            "delete" => Action::Gone,
-            "update" if !is_equivalent(&change["before"], &change["after"]) => Action::Changed,
-            _ => return None,
-        };
-        Some(ResourceChange::new(action, resource["address"].as_str()?))
-    });
-    drifted.collect()
-}
-
-fn is_equivalent(one: &Value, other: &Value) -> bool {
-    match (one, other) {
-        (Value::Null, value) | (value, Value::Null) => {
-            value.is_null() || *value == json!({}) || *value == json!([]) || value == ""
-        }
-        (Value::Object(one), Value::Object(other)) => {
-            one.len() == other.len()
-                && one.iter().all(|(name, value)| other.get(name).is_some_and(|other| is_equivalent(value, other)))
-        }
-        (Value::Array(one), Value::Array(other)) => {
-            one.len() == other.len() && one.iter().zip(other).all(|(one, other)| is_equivalent(one, other))
-        }
-        _ => one == other,
-    }
 }
 
 /// Whether two plans, as [`ParsedPlan::changes`] in JSON, make the same changes. Attributes that a plan leaves alone
@@ -184,34 +142,6 @@ fn hide(value: &Value, marks: &Value) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn an_empty_value_in_place_of_null_is_no_drift() {
-        let respells = |action: &str, before: Value, after: Value| {
-            let drift = json!([{"change": {"actions": [action], "before": before, "after": after}}]);
-            only_respells(&json!({"resource_drift": drift}).to_string())
-        };
-        let before = json!({"meta": null, "partition": null, "check": [{"tags": null, "header": []}]});
-        assert!(respells(
-            "update",
-            before,
-            json!({"meta": {}, "partition": "", "check": [{"tags": [], "header": null}]})
-        ));
-        for (before, after) in [
-            (json!(null), json!(["a"])),
-            (json!(null), json!([{}])),
-            (json!({"a": "1"}), json!({})),
-            (json!({}), json!({"a": ""})),
-            (json!("a"), json!("")),
-        ] {
-            assert!(
-                !respells("update", json!({"meta": null, "it": before}), json!({"meta": {}, "it": after})),
-                "{after}"
-            );
-        }
-        assert!(!respells("delete", json!({}), Value::Null));
-        assert!(!only_respells("{}") && !only_respells(""));
-    }
 
     #[test]
     fn moves_and_imports_stay_in_a_plan_that_is_too_large_for_its_values() {

@@ -6,28 +6,11 @@ use serde::Deserialize;
 
 use crate::task::resource_changes::{Action, ResourceChange};
 
-/// The ends of the headings in the text of a plan.
-const HEADINGS: [(&str, Action); 12] = [
-    (" will be created", Action::Create),
-    (" will be updated in-place", Action::Update),
-    (" will be destroyed", Action::Delete),
-    (" is tainted, so must be replaced", Action::Replace),
-    (" is tainted, so it must be replaced", Action::Replace),
-    (" must be replaced", Action::Replace),
-    (" will be replaced, as requested", Action::Replace),
-    (" will be replaced due to changes in replace_triggered_by", Action::Replace),
-    (" will be imported", Action::Import),
-    (" will no longer be managed by Terraform, but will not be destroyed", Action::Forget),
-    (" will no longer be managed by Terraform", Action::Forget),
-    (" will be removed from the OpenTofu state but will not be destroyed", Action::Forget),
-];
-
 /// See the module.
 #[derive(Debug, Clone, Default)]
 pub struct Collector {
     planned: BTreeSet<ResourceChange>,
     done: BTreeSet<ResourceChange>,
-    drifted: BTreeSet<ResourceChange>,
     /// `planned` is a whole plan that was read as JSON.
     has_plan: bool,
     /// An apply has printed events. Terraform before 1.0 does not.
@@ -63,23 +46,9 @@ impl Collector {
         }
     }
 
-    /// Takes a line of the text of a plan.
-    pub fn handle_plan_line(&mut self, line: &str) {
-        // Lines of values have a deeper indentation.
-        let Some(heading) = line.strip_prefix("  # ").or_else(|| line.strip_prefix(" # ")) else { return };
-        let change = HEADINGS.iter().find_map(|(end, action)| Some((heading.strip_suffix(end)?, *action)));
-        let moved = || heading.split_once(" has moved to ").map(|(from, to)| ResourceChange::moved(from, to));
-        self.planned.extend(change.map(|(address, action)| ResourceChange::new(action, address)).or_else(moved));
-    }
-
     /// Takes all changes of a plan, in place of those of an earlier one.
     pub fn handle_plan(&mut self, changes: Vec<ResourceChange>) {
         (self.planned, self.has_plan) = (changes.into_iter().collect(), true);
-    }
-
-    /// Takes the resources that differ from the state.
-    pub fn handle_drift(&mut self, drifted: Vec<ResourceChange>) {
-        self.drifted.extend(drifted);
     }
 
     /// What the plan would change; `None`: unknown.
@@ -102,13 +71,6 @@ impl Collector {
         });
         let of_state = self.planned.iter().filter(|change| has_succeeded && change.action.is_of_state());
         self.has_events.then(|| done.chain(of_state.cloned()).collect())
-    }
-
-    /// The resources that differ from the state, and the others that a run would change.
-    pub fn drifted(self) -> Vec<ResourceChange> {
-        let known: BTreeSet<&str> = self.drifted.iter().map(|change| change.address.as_str()).collect();
-        let others = self.planned.iter().filter(|change| !known.contains(change.address.as_str()));
-        self.drifted.iter().chain(others).cloned().collect()
     }
 }
 
@@ -161,15 +123,5 @@ mod tests {
         }
         assert_eq!(words(&collector.clone().applied(false).unwrap()), ["replace a.b"]);
         assert_eq!(words(&collector.applied(true).unwrap()), ["replace a.b", "move a.new"]);
-    }
-
-    #[test]
-    fn a_drift_names_each_resource_once() {
-        let mut collector = Collector::default();
-        collector.handle_drift(vec![ResourceChange::new(Action::Gone, "a.b")]);
-        let text =
-            "  # a.b will be created\n  # a.c[\"x y\"] is tainted, so must be replaced\n      # a.text will be created";
-        text.lines().for_each(|line| collector.handle_plan_line(line));
-        assert_eq!(words(&collector.drifted()), ["gone a.b", "replace a.c[\"x y\"]"]);
     }
 }

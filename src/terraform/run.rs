@@ -30,8 +30,10 @@ use std::time::Duration;
 use self::step_output::StepOutput;
 use super::Binary;
 use super::diagnostics::{self, Validation};
+use super::drift::{self, Drift, PlanInputs};
+use super::events;
 use super::steps::{self, Step, StepKind};
-use super::{events, plan_json};
+use crate::task::address::hide_credentials;
 
 /// How many bytes of Terraform's text an error contains at most. The end is kept, because the reason is there.
 pub const ERROR_TEXT_MAX: usize = 16 * 1024;
@@ -89,7 +91,7 @@ enum RunPurpose {
     Prepare,
     Review,
     Approved,
-    Drift,
+    Drift(PlanInputs),
 }
 
 /// The plan of a run.
@@ -123,8 +125,6 @@ pub struct Run {
     findings: Findings,
     collisions: Collisions,
     purpose: RunPurpose,
-    /// A check for drift also asks what a run would change.
-    asks_plan: bool,
     hide: Option<Arc<dyn Hide>>,
 }
 
@@ -157,7 +157,7 @@ struct Findings {
     /// Why the approved plan could not be applied any more.
     stale: Option<String>,
     /// The result of a check for drift.
-    drift: Option<String>,
+    drift: Option<Drift>,
 }
 
 impl Run {
@@ -172,7 +172,6 @@ impl Run {
             findings: Findings::default(),
             collisions: Collisions::default(),
             purpose: RunPurpose::Apply,
-            asks_plan: false,
             hide: None,
         }
     }
@@ -206,22 +205,17 @@ impl Run {
         self.with_purpose(RunPurpose::Approved)
     }
 
-    /// The same, but it only looks for drift: whether real resources differ from the state and, with `asks_plan`, from
-    /// the configuration. [`Self::drift`] has the result.
+    /// The same, but it only looks for drift. [`Self::drift`] has the result.
     #[must_use]
-    pub fn looking_for_drift(mut self, asks_plan: bool) -> Self {
-        self.asks_plan = asks_plan || !self.supports_refresh_only();
-        self.with_purpose(RunPurpose::Drift)
+    pub fn looking_for_drift(self, inputs: PlanInputs) -> Self {
+        // The plans of older versions do not say what has changed outside of Terraform.
+        let inputs = if self.binary.version.at_least(1, 0) { inputs } else { PlanInputs::AsApplied };
+        self.with_purpose(RunPurpose::Drift(inputs))
     }
 
-    /// `plan -refresh-only` came with Terraform 0.15.4. It is used from 1.0 on.
-    fn supports_refresh_only(&self) -> bool {
-        self.binary.version.at_least(1, 0)
-    }
-
-    /// The drift that was found, for people; `None`: there is none.
-    pub fn drift(&self) -> Option<&str> {
-        self.findings.drift.as_deref()
+    /// The drift that was found; `None`: there is none.
+    pub fn drift(&self) -> Option<&Drift> {
+        self.findings.drift.as_ref()
     }
 
     /// The same, but it ends when everything is initialised and valid, as for a task that is disabled.
@@ -282,20 +276,14 @@ impl Run {
         Stage::At(if self.setup.pushes { StepKind::StatePush } else { StepKind::Validate })
     }
 
-    /// The stage after a check for drift has compared the state with the real resources.
-    fn refreshed(&self) -> Stage {
-        if self.asks_plan { Stage::At(StepKind::Plan) } else { Stage::Over(Ok(())) }
-    }
-
     /// The stage after everything is prepared.
     fn last(&self) -> Stage {
         match self.purpose {
             RunPurpose::Apply => Stage::At(StepKind::Apply),
             RunPurpose::Prepare => Stage::Over(Ok(())),
-            RunPurpose::Review => Stage::At(StepKind::SavePlan),
+            RunPurpose::Review | RunPurpose::Drift(_) => Stage::At(StepKind::SavePlan),
             RunPurpose::Approved => Stage::At(StepKind::ApplyPlan),
-            RunPurpose::Drift if self.supports_refresh_only() => Stage::At(StepKind::PlanRefresh),
-            RunPurpose::Plan | RunPurpose::Drift => Stage::At(StepKind::Plan),
+            RunPurpose::Plan => Stage::At(StepKind::Plan),
         }
     }
 
@@ -375,21 +363,10 @@ impl Run {
                 Stage::Pushed(Some(tail(&self.shown(output.stderr))))
             }
             StepKind::Validate if ended_by_itself => self.validated(exit, &output),
-            StepKind::PlanRefresh if exit == Exit::Code(2) => Stage::At(StepKind::ShowPlan),
-            StepKind::PlanRefresh if ok => self.refreshed(),
-            StepKind::ShowPlan if self.purpose == RunPurpose::Drift => {
-                if !(ok && plan_json::only_respells(&printed)) {
-                    self.findings.drift = Some("objects have changed outside of Terraform".to_owned());
-                }
-                self.refreshed()
-            }
-            StepKind::Plan if ok && self.purpose == RunPurpose::Drift => {
-                if exit == Exit::Code(2) {
-                    let would = printed.lines().find(|line| line.starts_with("Plan: ")).unwrap_or("outputs differ");
-                    let outside = self.findings.drift.take().map_or_else(String::new, |text| format!("{text}; "));
-                    self.findings.drift = Some(format!("{outside}a run would change something: {}", self.shown(would)));
-                }
-                Stage::Over(Ok(()))
+            StepKind::SavePlan if ok && matches!(self.purpose, RunPurpose::Drift(_)) => Stage::At(StepKind::ShowPlan),
+            StepKind::ShowPlan if ok && let RunPurpose::Drift(inputs) = self.purpose => {
+                let found = drift::find(&printed, inputs).map(|drift| self.findings.drift = drift);
+                Stage::Over(found.map_err(|error| self.shown(&format!("cannot read the plan as JSON: {error}"))))
             }
             StepKind::Plan if ok => {
                 self.findings.plan = Some(Plan { text: self.shown(&printed), changes: exit == Exit::Code(2) });
@@ -402,7 +379,7 @@ impl Run {
             }
             StepKind::ShowPlan if ok => Stage::Review,
             StepKind::Apply | StepKind::ApplyPlan if ok => Stage::Over(Ok(())),
-            StepKind::Apply | StepKind::ApplyPlan | StepKind::Plan | StepKind::PlanRefresh | StepKind::SavePlan
+            StepKind::Apply | StepKind::ApplyPlan | StepKind::Plan | StepKind::SavePlan
                 if ended_by_itself && !self.setup.initialises && output.wants_init() =>
             {
                 self.setup.initialises = true;
@@ -443,6 +420,8 @@ impl Run {
             Exit::Signal(signal) => format!("ended by signal {signal}"),
         };
         let text = if output.stderr.trim().is_empty() { output.stdout } else { output.stderr };
+        // `init` also names the sources of nested modules, whose credentials the agent does not know.
+        let text = &if kind == StepKind::Init { hide_credentials(&self.shown(text)) } else { text.to_owned() };
         let is_double = kind == StepKind::StatePush && output.has_another_state();
         let advice = if is_double { Some(TWO_STATES) } else { diagnostics::advice(text) };
         let text = format!("error tf-{} for '{}': {how}\n\n{}", kind.as_str(), self.task, tail(&self.shown(text)));

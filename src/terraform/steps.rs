@@ -29,9 +29,6 @@ pub enum StepKind {
     Validate,
     /// Shows what would change.
     Plan,
-    /// Shows how real resources differ from the state. The configuration does not matter. Keeps the plan in
-    /// [`PLAN_FILE`].
-    PlanRefresh,
     /// The same as `Plan`, and keeps the plan in [`PLAN_FILE`].
     SavePlan,
     /// Prints the kept plan as JSON.
@@ -44,7 +41,7 @@ pub enum StepKind {
 
 impl StepKind {
     /// All steps.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 11] = [
         Self::Init,
         Self::WorkspaceNew,
         Self::WorkspaceSelect,
@@ -52,7 +49,6 @@ impl StepKind {
         Self::StatePush,
         Self::Validate,
         Self::Plan,
-        Self::PlanRefresh,
         Self::SavePlan,
         Self::ShowPlan,
         Self::ApplyPlan,
@@ -68,7 +64,7 @@ impl StepKind {
             Self::StatePull => "state-pull",
             Self::StatePush => "state-push",
             Self::Validate => "validate",
-            Self::Plan | Self::PlanRefresh | Self::SavePlan => "plan",
+            Self::Plan | Self::SavePlan => "plan",
             Self::ShowPlan => "show",
             Self::Apply | Self::ApplyPlan => "apply",
         }
@@ -124,15 +120,6 @@ pub fn step(binary: &Binary, task: &str, kind: StepKind) -> Step {
             "-parallelism=10",
             "-refresh=true",
         ],
-        StepKind::PlanRefresh => &[
-            "plan",
-            "-no-color",
-            "-input=false",
-            "-detailed-exitcode",
-            "-refresh-only",
-            "-lock-timeout=0s",
-            "-parallelism=10",
-        ],
         StepKind::ShowPlan => &["show", "-no-color", "-json", PLAN_FILE],
         StepKind::ApplyPlan => &["apply", "-no-color", "-input=false", "-lock=true", "-parallelism=10"],
         StepKind::Apply => {
@@ -140,13 +127,12 @@ pub fn step(binary: &Binary, task: &str, kind: StepKind) -> Step {
         }
     };
     let tolerated: &[&str] = if kind == StepKind::WorkspaceNew { &["already exists"] } else { &[] };
-    let ok_exit_codes: &[i32] =
-        if matches!(kind, StepKind::Plan | StepKind::PlanRefresh | StepKind::SavePlan) { &[0, 2] } else { &[0] };
+    let ok_exit_codes: &[i32] = if matches!(kind, StepKind::Plan | StepKind::SavePlan) { &[0, 2] } else { &[0] };
     let events = matches!(kind, StepKind::Apply | StepKind::ApplyPlan) && supports_json_events(binary);
     let program = std::iter::once(binary.path.clone().into_os_string());
     let argv = program.chain(words.iter().map(OsString::from)).chain(events.then(|| "-json".into()));
     let file: Option<OsString> = match kind {
-        StepKind::SavePlan | StepKind::PlanRefresh => Some(format!("-out={PLAN_FILE}").into()),
+        StepKind::SavePlan => Some(format!("-out={PLAN_FILE}").into()),
         // The file must be the last argument.
         StepKind::ApplyPlan => Some(PLAN_FILE.into()),
         _ => None,

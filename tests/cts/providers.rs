@@ -24,21 +24,58 @@ fn install_from(sandbox: &mut CtsSandbox, mirror: &Path, more: &str) {
     sandbox.driver = format!("run_env {{\n set = {{ TF_CLI_CONFIG_FILE = {} }}\n}}\n", json!(file));
 }
 
+/// A refresh finds differences in all of it: empty values of the node, the data source, the order of sensitive values.
+const REFRESHED: &str = r#"
+resource "consul_node" "it" {
+  name    = "router"
+  address = "10.0.0.1"
+  lifecycle { ignore_changes = [meta] }
+}
+data "consul_nodes" "all" {}
+resource "terraform_data" "secrets" {
+  count = 8
+  input = { a = sensitive("a"), b = sensitive("b"), c = sensitive("c") }
+}
+"#;
+
 #[test]
-fn empty_values_that_a_refresh_fills_in_are_no_drift() {
+fn drift_is_what_a_run_would_change() {
+    check_drift("");
+}
+
+#[test]
+fn drift_is_the_same_with_the_newest_terraform() {
+    check_drift(&format!("path = {}", json!(conda("terraform").join("bin"))));
+}
+
+#[test]
+fn drift_is_the_same_with_opentofu() {
+    check_drift(&format!("path = {}", json!(conda("opentofu").join("bin"))));
+}
+
+fn check_drift(driver: &str) {
     let consul = Consul::start();
     let mut sandbox = CtsSandbox::new(&consul);
     install_from(&mut sandbox, &conda("terraform-provider-consul").join("plugins"), "");
-    let node = "resource \"consul_node\" \"it\" {\n name = \"router\"\n address = \"10.0.0.1\"\n}";
-    sandbox.module("node", &module("consul", node));
-    let agent = sandbox.ready(&task("edge", "node", &format!("drift {{ every = \"10s\" }}\n{SERVICES}")));
+    sandbox.driver = format!("{}driver \"terraform\" {{ {driver} }}\n", sandbox.driver);
+    sandbox.module("node", &module("consul", REFRESHED));
+    let rest = "drift { every = \"10s\" }\ncondition \"schedule\" { cron = \"@yearly\" }\nmodule_input \"services\" { names = [\"api\"] }";
+    let agent = sandbox.ready(&task("edge", "node", rest));
     assert_eq!(agent.status("edge"), "successful");
-    let drift = wait_for("a check", || {
-        Some(agent.get("cluster/tasks")["tasks"][0]["drift"].clone()).filter(|drift| drift["checked"].is_string())
-    });
-    assert!(drift["found"].is_null(), "{drift}");
-    until("the refresh has found differences", || sandbox.log().contains("step=\"show\""));
-    assert!(!sandbox.of("edge", "quorate.tfplan").exists());
+    let drift = || agent.get("cluster/tasks")["tasks"][0]["drift"].clone();
+    let change = |address: &str| {
+        consul.put("catalog/register", &json!({"Node": "router", "Address": address, "NodeMeta": {"rack": "7"}}));
+    };
+    change("10.0.0.1");
+    let first = wait_for("a check", || Some(drift()).filter(|drift| drift["checked"].is_string()));
+    assert!(first["found"].is_null() && first["error"].is_null(), "{first}");
+
+    // Real drift is found although the inputs have changed too.
+    consul.register("api", "api-1", "10.0.1.1");
+    change("10.0.0.2");
+    let found = wait_for("drift", || Some(drift()["found"]["resources"].clone()).filter(|it| !it.is_null()));
+    assert_eq!(found, json!([{"address": "module.edge.consul_node.it", "action": "changed"}]));
+    until("the plan is removed", || !sandbox.of("edge", "quorate.tfplan").exists());
 }
 
 #[test]

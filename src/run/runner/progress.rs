@@ -12,6 +12,7 @@ use super::resource_changes::ChangedResources;
 use crate::clock;
 use crate::guardian::Stream;
 use crate::task::TaskName;
+use crate::task::address::hide_credentials;
 use crate::task::report::Progress;
 use crate::terraform::StepKind;
 use crate::terraform::events::{self, Changes, Lines};
@@ -137,17 +138,14 @@ impl<'a> Listener<'a> {
         let mut moved = false;
         for line in lines {
             moved |= is_events && self.changes.handle_line(&line);
-            match self.collects {
-                Some(resources) if is_events => resources.with(|it| it.handle_event(&line)),
-                Some(resources) if self.step == StepKind::Plan && stream == Stream::Stdout => {
-                    resources.with(|it| it.handle_plan_line(&String::from_utf8_lossy(&line)));
-                }
-                _ => {}
+            if let Some(resources) = self.collects.filter(|_| is_events) {
+                resources.with(|it| it.handle_event(&line));
             }
             if self.log {
                 let line = String::from_utf8_lossy(&line);
                 let text = if is_events { events::message(&line) } else { line };
                 let text = self.mask.hide_text(&text);
+                let text = if self.step == StepKind::Init { hide_credentials(&text) } else { text };
                 let text = text.trim_end();
                 if !text.is_empty() {
                     info!(task = self.task, step = self.step.as_str(), "{text}");

@@ -21,8 +21,7 @@ impl ChangedResources {
     pub(super) fn take(&self, kind: RunKind, outcome: &Outcome, mask: &Mask) -> Option<ResourceChanges> {
         let collector = self.0.lock().unwrap_or_else(PoisonError::into_inner).take()?;
         let changes = match outcome {
-            Outcome::Drifted(_) => collector.drifted(),
-            Outcome::Planned(_) => collector.planned()?,
+            Outcome::Drifted(_) | Outcome::Planned(_) => collector.planned()?,
             _ if matches!(kind, RunKind::Apply | RunKind::FirstApply | RunKind::Destroy) => {
                 collector.applied(*outcome == Outcome::Success)?
             }

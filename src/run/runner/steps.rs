@@ -9,7 +9,8 @@ use super::stopped::Stopped;
 use super::workspace::{Workspace, exit_of};
 use crate::coordinator::{Plan, TrialResult};
 use crate::task::{Outcome, RunKind};
-use crate::terraform::{self, Action, StepKind, initialised, plan_json};
+use crate::terraform::drift::PlanInputs;
+use crate::terraform::{self, Action, StepKind, initialised};
 
 /// The steps of one run in its workspace.
 #[derive(Clone, Copy)]
@@ -73,7 +74,7 @@ impl Steps<'_> {
                         steps.leave_plan();
                     }
                 },
-                Action::Exec(step) => self.exec(&mut steps, step, kind, &mut json).await?,
+                Action::Exec(step) => self.exec(&mut steps, step, &mut json).await?,
             }
         }
         workspace.settle_revision().await?;
@@ -88,7 +89,10 @@ impl Steps<'_> {
         }
         let outcome = match (waits, steps.drift()) {
             (Some(text), _) => Outcome::Planned(text),
-            (None, Some(text)) => Outcome::Drifted(text.to_owned()),
+            (None, Some(drift)) => {
+                run.resources.with(|it| it.handle_plan(drift.resources.clone()));
+                Outcome::Drifted(drift.text.clone())
+            }
             (None, None) => Outcome::Success,
         };
         let plan = steps.plan().map(|plan| Plan { changes_present: plan.changes, text: plan.text.clone() });
@@ -113,39 +117,23 @@ impl Steps<'_> {
                 Some(Review::Stored) => steps.approved(),
             },
             RunKind::Inspect => steps.inspecting(),
-            // If the inputs differ from those of the newest run, the differences are no drift.
             RunKind::DriftCheck => {
                 let now = run.wait_for(self.hasher.fingerprint()).await?;
-                steps.looking_for_drift(now.is_some() && now == run.start.unless && !run.secrets.is_dynamic())
+                let is_same = now.is_some() && now == run.start.unless && !run.secrets.is_dynamic();
+                steps.looking_for_drift(if is_same { PlanInputs::AsApplied } else { PlanInputs::Changed })
             }
             RunKind::Prepare | RunKind::Terraform | RunKind::Destroy => steps.preparing(),
         })
     }
 
     /// Runs one step, and tells `steps` its result.
-    async fn exec(
-        &self,
-        steps: &mut terraform::Run,
-        step: terraform::Step,
-        kind: RunKind,
-        json: &mut Vec<u8>,
-    ) -> Result<(), Stopped> {
-        let (workspace, run) = (self.workspace, self.workspace.run);
-        let shows_drift = kind == RunKind::DriftCheck && step.kind == StepKind::ShowPlan;
-        let ended = match workspace.step(step, &workspace.env, json).await {
-            // The plan is too large to be read, so its differences count as they are.
-            Err(Stopped::Failed(_)) if shows_drift => {
-                steps.handle_exit(terraform::Exit::Code(1), &[], &[]);
-                return Ok(());
-            }
-            ended => ended?,
-        };
-        if shows_drift {
-            let drifted = plan_json::drifted(json);
-            run.resources.with(|it| it.handle_drift(drifted));
-        }
+    async fn exec(&self, steps: &mut terraform::Run, step: terraform::Step, json: &mut Vec<u8>) -> Result<(), Stopped> {
+        let prints_json = step.kind == StepKind::ShowPlan;
+        let ended = self.workspace.step(step, &self.workspace.env, json).await?;
         let was_stale = steps.stale().is_some();
-        steps.handle_exit(exit_of(&ended), if shows_drift { json } else { &ended.stdout }, &ended.stderr);
+        let exit = exit_of(&ended);
+        let stdout = if prints_json && exit == terraform::Exit::Code(0) { &*json } else { &ended.stdout };
+        steps.handle_exit(exit, stdout, &ended.stderr);
         if let Some(why) = steps.stale().filter(|_| !was_stale) {
             self.review.note_outdated(why.lines().next().unwrap_or_default());
         }

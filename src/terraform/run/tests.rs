@@ -105,25 +105,18 @@ fn a_reviewed_run_stops_at_its_plan() {
 }
 
 #[test]
-fn a_drift_check_changes_nothing_and_reports_differences() {
-    let look = |asks_plan, refresh, plan| {
-        let mut run = run(false).looking_for_drift(asks_plan);
-        step(&mut run, StepKind::PlanRefresh, Exit::Code(refresh), "", "");
-        if refresh == 2 {
-            step(&mut run, StepKind::ShowPlan, Exit::Code(0), "{}", "");
-        }
-        if asks_plan {
-            step(&mut run, StepKind::Plan, Exit::Code(plan), "..\nPlan: 0 to add, 1 to change, 0 to destroy.\n", "");
-        }
-        assert_eq!(run.next(), Action::Done(Ok(())));
-        run.drift().map(str::to_owned)
+fn a_drift_check_judges_the_content_of_its_plan() {
+    let check = |json| {
+        let mut run = run(false).looking_for_drift(PlanInputs::AsApplied);
+        step(&mut run, StepKind::SavePlan, Exit::Code(2), "", "");
+        step(&mut run, StepKind::ShowPlan, Exit::Code(0), json, "");
+        (run.next() == Action::Done(Ok(())), run.drift().map(|drift| drift.text.clone()))
     };
-    assert_eq!((look(false, 0, 0), look(true, 0, 0)), (None, None));
-    let outside = "objects have changed outside of Terraform";
-    assert_eq!(look(false, 2, 0).as_deref(), Some(outside));
+    assert_eq!(check("{}"), (true, None));
+    assert_eq!(check("{"), (false, None));
+    let update = r#"{"resource_changes": [{"address": "a.b", "change": {"actions": ["update"]}}]}"#;
     let would = "a run would change something: Plan: 0 to add, 1 to change, 0 to destroy.";
-    assert_eq!(look(true, 0, 2).as_deref(), Some(would));
-    assert_eq!(look(true, 2, 2), Some(format!("{outside}; {would}")));
+    assert_eq!(check(update), (true, Some(would.to_owned())));
 }
 
 #[test]
