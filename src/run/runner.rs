@@ -13,6 +13,7 @@
 mod attempt;
 mod authority;
 mod command;
+mod directory_locks;
 mod fingerprint;
 mod interruption;
 mod manual;

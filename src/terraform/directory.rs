@@ -233,6 +233,13 @@ fn check_length(length: u64, bytes_max: u64) -> io::Result<()> {
     Ok(())
 }
 
+/// The path with its links resolved, as far as it exists.
+pub fn real_path(path: &Path) -> PathBuf {
+    let resolved = |above: &Path| Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?));
+    let found = path.ancestors().find_map(resolved).unwrap_or_else(|| path.to_owned());
+    found.components().collect()
+}
+
 #[cfg(test)]
 mod tests {
     use std::fs;

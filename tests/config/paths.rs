@@ -98,7 +98,7 @@ fn files_are_read_as_any_editor_saves_them() {
 }
 
 #[test]
-fn a_path_for_a_shell_is_refused_unless_it_is_in_use() {
+fn a_path_for_a_shell_gets_a_warning() {
     let dir = directory(&[]);
     for (config, key, path) in [
         ("data_dir = \"P\"", "data_dir", "~/quorate"),
@@ -112,8 +112,6 @@ fn a_path_for_a_shell_is_refused_unless_it_is_in_use() {
     ] {
         let config = config.replace("\"P\"", &format!("\"{path}\""));
         let said = format!("`{key}` is not expanded as in a shell: \"{path}\" means {path}");
-        assert_eq!(findings_of(&dir, &config)[0], format!("error: {said}"));
-        fs::create_dir_all(dir.path().join(path).parent().unwrap()).unwrap();
         assert_eq!(findings_of(&dir, &config)[0], format!("warning: {said}"));
     }
     assert!(findings(&dir, &["~x/a.hcl"])[0].contains("are not expanded"));
@@ -148,7 +146,7 @@ fn generated_files_replace_nothing_of_the_user() {
     );
     assert_eq!(
         first("tasks", &[task("a", "./fw", ""), task("b", "./fw", "working_dir = \"tasks/a\"")]),
-        "error: the tasks \"a\" and \"b\" overwrite each other's files in tasks/a"
+        "warning: the tasks \"a\" and \"b\" run in turn, because both have their files in tasks/a"
     );
     assert!(first("quorate-data", &[task("blobs", "./fw", "")]).starts_with("error: the directory of task"));
     assert!(first(".", &[task("fw", "./fw/inner", "")]).starts_with("warning: the module fw/inner is inside"));

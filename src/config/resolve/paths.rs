@@ -10,6 +10,7 @@ use crate::config::raw::task::RawTask;
 use crate::config::read::Spanned;
 use crate::config::span::Span;
 use crate::task::spec::{TaskSpec, Work};
+use crate::terraform::directory::real_path;
 use crate::terraform::workspace::is_generated_name;
 use crate::text_file::is_for_shell;
 
@@ -28,7 +29,7 @@ pub(super) fn created(raw: &RawRoot, world: &ConfigContext<'_>, problems: &mut P
     }
 }
 
-/// A path with `~` or `$HOME` is refused, unless a directory of that very name exists: an agent may have its data there.
+/// Warns about a path with `~` or `$HOME`, which is used as it is written.
 fn literal(key: &str, path: &Spanned<String>, world: &ConfigContext<'_>, problems: &mut Problems) {
     let text = &path.value;
     if text.trim() != text {
@@ -38,12 +39,8 @@ fn literal(key: &str, path: &Spanned<String>, world: &ConfigContext<'_>, problem
     let parts: Vec<&str> = text.split('/').collect();
     let Some(at) = parts.iter().position(|part| is_for_shell(part)) else { return };
     let message = format!("`{key}` is not expanded as in a shell: {text:?} means {}", world.path(text).display());
-    let diagnostic = if world.path(&parts[..=at].join("/")).exists() {
-        Diagnostic::warning(message)
-            .help("to use another place, stop the agent, move it there and write the whole path")
-    } else {
-        Diagnostic::error(message).help("write the whole path; if you mean this very name, create it first")
-    };
+    let help = "for another place, write the whole path; if it is in use, stop the agent and move it there first";
+    let diagnostic = Diagnostic::warning(message).help(help);
     problems.add(diagnostic.at(&path.span, format!("`{}` is taken as it stands", parts[at])));
 }
 
@@ -60,9 +57,9 @@ pub(super) fn overlaps(
     problems: &mut Problems,
 ) {
     let mut directories: BTreeMap<PathBuf, Owner<'_>> = BTreeMap::new();
-    let data_dir = real(data_dir);
+    let data_dir = real_path(data_dir);
     for (block, spec) in blocks(raw).zip(specs) {
-        let (dir, owner) = (real(&spec.working_dir), Owner::new(block, spec));
+        let (dir, owner) = (real_path(&spec.working_dir), Owner::new(block, spec));
         holds_data(&owner, &dir, &data_dir, problems);
         match directories.get(&dir) {
             // Tasks of the same name have their own error.
@@ -83,7 +80,7 @@ pub(in crate::config) fn own_overlaps(
     world: &ConfigContext<'_>,
     problems: &mut Problems,
 ) {
-    let directories = BTreeMap::from([(real(&spec.working_dir), Owner::new(block, spec))]);
+    let directories = BTreeMap::from([(real_path(&spec.working_dir), Owner::new(block, spec))]);
     sources(block, spec, &directories, world, problems);
 }
 
@@ -119,12 +116,12 @@ fn holds_data(owner: &Owner<'_>, dir: &Path, data_dir: &Path, problems: &mut Pro
 
 fn shared(first: &Owner<'_>, second: &Owner<'_>, dir: &Path, problems: &mut Problems) {
     let (one, other) = (&first.spec.name, &second.spec.name);
-    let message = format!("the tasks {one:?} and {other:?} overwrite each other's files in {}", dir.display());
-    let diagnostic = match (first.generates(), second.generates()) {
-        (true, true) => Diagnostic::error(message),
-        (false, false) => Diagnostic::warning(message),
+    let effect = match (first.generates(), second.generates()) {
+        (true, true) => "run in turn, because both have their files in",
+        (false, false) => "overwrite each other's files in",
         _ => return,
     };
+    let diagnostic = Diagnostic::warning(format!("the tasks {one:?} and {other:?} {effect} {}", dir.display()));
     problems.add(diagnostic.at(second.place, "this directory again").at(first.place, "first here").help(OWN_DIRECTORY));
 }
 
@@ -144,7 +141,7 @@ fn sources(
         diagnostic.at(owner.place, "its files are generated in the same directory").help(OWN_DIRECTORY)
     };
     for file in block.value.variable_files.iter().flat_map(|files| &files.value) {
-        let path = real(&world.path(&file.value));
+        let path = real_path(&world.path(&file.value));
         let is_generated = path.file_name().and_then(|name| name.to_str()).is_some_and(is_generated_name);
         if let Some(owner) = path.parent().and_then(generated_in).filter(|_| is_generated) {
             problems.add(overwrites(owner, "variable file", &path, &file.span));
@@ -159,7 +156,7 @@ fn sources(
     if !local.is_absolute() {
         return;
     }
-    let module = real(local);
+    let module = real_path(local);
     if let Some(owner) = generated_in(&module) {
         problems.add(overwrites(owner, "module", &module, &given.span));
     } else if let Some(owner) = module.ancestors().find_map(generated_in) {
@@ -167,11 +164,4 @@ fn sources(
         let warning = Diagnostic::warning(message).at(&given.span, "it is lost when that directory is deleted");
         problems.add(warning.help(OWN_DIRECTORY));
     }
-}
-
-/// The path with its links resolved, as far as it exists.
-fn real(path: &Path) -> PathBuf {
-    let resolved = |above: &Path| Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?));
-    let found = path.ancestors().find_map(resolved).unwrap_or_else(|| path.to_owned());
-    found.components().collect()
 }

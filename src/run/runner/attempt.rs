@@ -66,6 +66,13 @@ impl<'a> Attempt<'a> {
             };
         }
         let (interruption, settings) = (&runner.processes.interruptions.of(start.run), &runner.terraform.settings);
+        let _directory = match start.spec.module() {
+            Some(_) => match interruption.or(runner.terraform.directories.lock(&start.spec.working_dir)).await {
+                Ok(lock) => Some(lock),
+                Err(stopped) => return Outcome::from(stopped).into(),
+            },
+            None => None,
+        };
         let pinned = match interruption.or(runner.terraform.revisions.pin(start, settings)).await.flatten() {
             Ok(pinned) => pinned,
             Err(failed @ Stopped::Failed(_)) => return self.not_started(failed),

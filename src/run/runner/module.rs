@@ -85,7 +85,6 @@ impl<'a> ModuleRun<'a> {
             let is_initialised = program.has_usual_data_dir() && initialised::is_initialised(&dir, workspace, &binary);
             secrets.chown_directory().map(|()| Some((is_initialised, notes))).map_err(Stopped::Failed)
         };
-        let _together = self.terraform.workspaces.read().await;
         tokio::task::spawn_blocking(write).await.map_err(Stopped::failed)?
     }
 

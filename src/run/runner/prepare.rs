@@ -30,7 +30,7 @@ pub(super) async fn disabled(
         let name = task.name.clone();
         let state = state.without_run(terraform.settings.backend.as_ref(), state.consul.as_ref());
         // If the task is enabled now, its run writes the same files.
-        let _alone = terraform.workspaces.write().await;
+        let _alone = terraform.directories.lock(&task.working_dir).await;
         let write = move || workspace::prepare(&task.working_dir, &task, &work, &binary, &settings, &state);
         match tokio::task::spawn_blocking(write).await.map_err(|error| error.to_string()) {
             Ok(Ok(_)) => debug!(task = name.as_str(), "the directory of a disabled task is prepared"),

@@ -3,9 +3,10 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use tokio::sync::{OnceCell, RwLock};
+use tokio::sync::OnceCell;
 use tracing::{info, warn};
 
+use super::directory_locks::DirectoryLocks;
 use super::revision::RunRevisions;
 use crate::terraform;
 use crate::terraform::binary::{self, BinaryError};
@@ -18,8 +19,8 @@ pub(crate) struct TerraformTools {
     /// The caches of providers. Tasks with the same cache initialise one after the other.
     pub(super) caches: terraform::Caches,
     pub(super) called: terraform::handler::Called,
-    /// Locked while the directory of a task is written. Runs share the lock; preparing disabled tasks takes it alone.
-    pub(super) workspaces: RwLock<()>,
+    /// Whoever uses the directory of a module holds its lock.
+    pub(super) directories: DirectoryLocks,
     pub(super) revisions: RunRevisions,
 }
 
@@ -31,7 +32,7 @@ impl TerraformTools {
             binary: OnceCell::new(),
             caches: terraform::Caches::default(),
             called: terraform::handler::Called::default(),
-            workspaces: RwLock::new(()),
+            directories: DirectoryLocks::default(),
             revisions,
         }
     }

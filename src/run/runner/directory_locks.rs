@@ -1,0 +1,27 @@
+//! Lets modules that share a `working_dir` use it in turn. Each writes its own files there before it runs.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+
+use tokio::sync::{Mutex, OwnedMutexGuard};
+
+use crate::terraform::directory::real_path;
+
+/// A lock for each directory that is in use.
+#[derive(Debug, Default)]
+pub(super) struct DirectoryLocks(Mutex<BTreeMap<PathBuf, Weak<Mutex<()>>>>);
+
+impl DirectoryLocks {
+    /// Waits until all who came earlier have left the directory.
+    pub(super) async fn lock(&self, dir: &Path) -> OwnedMutexGuard<()> {
+        let given = dir.to_owned();
+        let dir = tokio::task::spawn_blocking(move || real_path(&given)).await.unwrap_or_else(|_| dir.to_owned());
+        let mut locks = self.0.lock().await;
+        locks.retain(|_, lock| lock.strong_count() > 0);
+        let lock = locks.get(&dir).and_then(Weak::upgrade).unwrap_or_default();
+        locks.insert(dir, Arc::downgrade(&lock));
+        drop(locks);
+        lock.lock_owned().await
+    }
+}
