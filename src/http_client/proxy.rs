@@ -1,10 +1,14 @@
 //! Chooses the proxy of a request from `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`, by the rules of Go. So one
 //! environment means the same to this program, Terraform, and the clients of Consul and Vault.
+//!
+//! Go ignores `ALL_PROXY`. Here it is the fallback for a scheme without a proxy of its own.
 
 use std::fmt;
 use std::net::IpAddr;
 
 use reqwest::Url;
+
+const FALLBACK: [&str; 2] = ["ALL_PROXY", "all_proxy"];
 
 /// The proxies of an environment.
 #[derive(Debug)]
@@ -20,6 +24,13 @@ pub(super) struct Proxy {
     /// May contain a user and a password.
     pub(super) url: Url,
     variable: &'static str,
+}
+
+impl Proxy {
+    /// Whether it is used only when a direct connection fails.
+    pub(super) fn is_fallback(&self) -> bool {
+        FALLBACK.contains(&self.variable)
+    }
 }
 
 impl fmt::Display for Proxy {
@@ -62,10 +73,11 @@ impl Proxies {
             let scheme = if value.contains("://") { "" } else { "http://" };
             Some(Proxy { url: Url::parse(&format!("{scheme}{}", value.trim())).ok()?, variable })
         };
+        let fallback = || proxy(FALLBACK).filter(|proxy| proxy.url.scheme().starts_with("http"));
         let exceptions = first(["NO_PROXY", "no_proxy"]).map(|(_, list)| list.to_lowercase()).unwrap_or_default();
         Self {
-            http: proxy(["HTTP_PROXY", "http_proxy"]),
-            https: proxy(["HTTPS_PROXY", "https_proxy"]),
+            http: proxy(["HTTP_PROXY", "http_proxy"]).or_else(fallback),
+            https: proxy(["HTTPS_PROXY", "https_proxy"]).or_else(fallback),
             exceptions: exceptions.split(',').filter_map(|entry| Exception::parse(entry.trim())).collect(),
         }
     }
@@ -149,7 +161,8 @@ mod tests {
         let env = [("http_proxy", "small:1"), ("HTTP_PROXY", "me:secret@big:2"), ("ALL_PROXY", "all:3")];
         let shown = proxy(&env, "http://consul:8500").unwrap();
         assert!(shown.starts_with("the proxy http://big:2 of HTTP_PROXY"), "{shown}");
-        assert_eq!(proxy(&env, "https://vault"), None);
+        assert_eq!(proxy(&env[..2], "https://vault"), None);
+        assert!(proxy(&env, "https://vault").unwrap().contains("of ALL_PROXY"));
         let shown = proxy(&[("HTTPS_PROXY", ""), ("https_proxy", "https://p")], "https://vault").unwrap();
         assert!(shown.starts_with("the proxy https://p of https_proxy"), "{shown}");
     }

@@ -48,7 +48,7 @@ pub(super) async fn post(
     if let Some(secret) = secret {
         request = request.header(SIGNATURE, signature(secret.expose(), &time, &body));
     }
-    let answer = request.header(TIME, time).body(body).send().await;
+    let answer = http_client::send(request.header(TIME, time).body(body)).await;
     let mut answer = answer.map_err(|error| http_client::reason(&error))?;
     let status = answer.status();
     if status.is_success() {

@@ -76,7 +76,7 @@ impl Exporter {
     /// Sends a batch once. `Ok`: the number of spans that the collector has refused.
     pub async fn send(&self, spans: Vec<SpanRecord>) -> Result<u64, SendError> {
         let body = message::body(&self.resource, spans);
-        let answer = self.client.post(self.endpoint.expose()).body(body).send().await;
+        let answer = http_client::send(self.client.post(self.endpoint.expose()).body(body)).await;
         let mut answer = answer.map_err(|error| SendError::Later(http_client::reason(&error), None))?;
         let status = answer.status();
         let wait = answer.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.trim().parse().ok());

@@ -124,7 +124,7 @@ impl Panos {
                 format!("{}{cause}", error.without_url())
             })
         };
-        let mut response = http.post(&self.url).form(form).send().await.map_err(failed)?;
+        let mut response = http_client::send(http.post(&self.url).form(form)).await.map_err(failed)?;
         let status = response.status();
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(failed)? {

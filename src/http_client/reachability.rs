@@ -1,0 +1,48 @@
+//! Remembers which servers accept a direct connection, so that `ALL_PROXY` is used only for the others.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use reqwest::Url;
+
+/// A firewall may drop the packets of a direct connection. The rest of a request's time is left for the proxy.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Whether a direct connection works, by host and port.
+#[derive(Debug)]
+pub(super) struct Reachability(Mutex<BTreeMap<String, bool>>);
+
+impl Reachability {
+    pub(super) const fn new() -> Self {
+        Self(Mutex::new(BTreeMap::new()))
+    }
+
+    /// `None`: nobody has tried it.
+    pub(super) fn is_direct(&self, url: &Url) -> Option<bool> {
+        self.known().get(&server(url)).copied()
+    }
+
+    /// Tries a direct connection, and returns whether it works.
+    pub(super) async fn probe(&self, url: &Url) -> bool {
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, tokio::net::TcpStream::connect(server(url))).await;
+        let is_direct = matches!(connected, Ok(Ok(_)));
+        self.known().insert(server(url), is_direct);
+        is_direct
+    }
+
+    /// The target of a redirect is reached in the same way as the server that names it.
+    pub(super) fn redirect(&self, from: &Url, to: &Url) {
+        if let Some(is_direct) = self.is_direct(from) {
+            self.known().insert(server(to), is_direct);
+        }
+    }
+
+    fn known(&self) -> MutexGuard<'_, BTreeMap<String, bool>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn server(url: &Url) -> String {
+    format!("{}:{}", url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or_default())
+}
