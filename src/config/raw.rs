@@ -116,6 +116,7 @@ raw! {
         version: String = "version",
         path: String = "path",
         log: bool = "log",
+        checksums: Vec<Spanned<String>> = "checksums",
         persist_log: bool = "persist_log",
         backend: Labelled = "backend",
         required_providers: BTreeMap<String, Spanned<RawRequirement>> = "required_providers",

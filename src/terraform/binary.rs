@@ -163,7 +163,8 @@ pub async fn find_or_install(settings: &Settings, path_env: &str, releases: &str
     match find(settings, path_env).await {
         Err(missing @ BinaryError::NotFound(_)) => {
             let into = settings.path.clone().unwrap_or_else(|| ".".into());
-            let installed = super::install::install(releases, settings.version.as_deref(), &into).await;
+            let installed =
+                super::install::install(releases, settings.version.as_deref(), &settings.checksums, &into).await;
             let path =
                 installed.map_err(|why| BinaryError::Install { missing: Box::new(missing), why: Box::new(why) })?;
             find(&Settings { path: Some(path), ..settings.clone() }, path_env).await

@@ -1,7 +1,8 @@
 //! Downloads the configured version of Terraform, using the release index and the file with checksums.
 //!
-//! `SHA256SUMS` must have HashiCorp's [`signature`], and the archive is checked against it before anything is written.
-//! So a mirror need not be trusted. The program gets its name only when it is complete.
+//! Before anything is written, the archive is checked against a checksum that the operator has pinned, or else against
+//! `SHA256SUMS` with HashiCorp's [`signature`]. So a mirror need not be trusted.
+//! The program gets its name only when it is complete.
 
 mod signature;
 
@@ -15,6 +16,7 @@ use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 
 use super::version::{VERSION_MIN, Version};
+use crate::secret::without_credentials;
 use crate::{http_client, tls};
 
 /// Where releases come from, unless a mirror is named.
@@ -33,8 +35,9 @@ const PROGRAM_MAX: u64 = 1024 * 1024 * 1024;
 pub enum InstallError {
     /// There is no such file, or no connection.
     #[error(
-        "cannot download {url}: {why}; put a terraform or tofu on the PATH, or set `path` in driver \"terraform\" to \
-         the directory that holds one"
+        "cannot download {}: {why}; put a terraform or tofu on the PATH, or set `path` in driver \"terraform\" to \
+         the directory that holds one",
+        without_credentials(.url)
     )]
     Download {
         /// The address of the file.
@@ -43,7 +46,7 @@ pub enum InstallError {
         why: String,
     },
     /// The file has the wrong content.
-    #[error("the download from {url} is not valid: {why}")]
+    #[error("the download from {} is not valid: {why}", without_credentials(.url))]
     Content {
         /// The address of the file.
         url: String,
@@ -52,8 +55,9 @@ pub enum InstallError {
     },
     /// HashiCorp has not signed the checksums.
     #[error(
-        "{url} has no valid signature of HashiCorp: {why}; a mirror must have this file and its signature as HashiCorp \
-         publishes them, or put a terraform or tofu on the PATH"
+        "{} has no valid signature of HashiCorp: {why}; copy HashiCorp's .sig file to the mirror, or pin the SHA-256 of the \
+         archive with `checksums = [\"..\"]` in driver \"terraform\", or put a terraform or tofu on the PATH",
+        without_credentials(.url)
     )]
     Signature {
         /// The address of the checksums.
@@ -75,8 +79,14 @@ pub enum InstallError {
 }
 
 /// Installs `terraform` into a directory, made if missing: this version, or the newest release. Returns its path.
-pub async fn install(base: &str, version: Option<&str>, into: &Path) -> Result<PathBuf, InstallError> {
-    install_checked(base, version, into, signature::verify).await
+/// `pinned`: the checksums that the archive may have; without any, HashiCorp must have signed its checksum.
+pub async fn install(
+    base: &str,
+    version: Option<&str>,
+    pinned: &[String],
+    into: &Path,
+) -> Result<PathBuf, InstallError> {
+    install_checked(base, version, pinned, into, signature::verify).await
 }
 
 /// Checks a signature (second) of a file (first). The error is for people.
@@ -85,6 +95,7 @@ type Verify = fn(&[u8], &[u8]) -> Result<(), &'static str>;
 async fn install_checked(
     base: &str,
     version: Option<&str>,
+    pinned: &[String],
     into: &Path,
     verify: Verify,
 ) -> Result<PathBuf, InstallError> {
@@ -96,16 +107,22 @@ async fn install_checked(
         None => newest(&http, base).await?.to_string(),
     };
     let name = format!("terraform_{version}_{platform}.zip");
-    let sums_url = format!("{base}/terraform/{version}/terraform_{version}_SHA256SUMS");
-    let sums = get(&http, &sums_url).await?;
-    check_signature(&http, &sums_url, &sums, verify).await?;
-    let wanted = checksum(&sums, &name)
-        .ok_or_else(|| InstallError::Content { url: sums_url, why: format!("it does not list {name}") })?;
+    let (wanted, origin) = if pinned.is_empty() {
+        let sums_url = format!("{base}/terraform/{version}/terraform_{version}_SHA256SUMS");
+        let sums = get(&http, &sums_url).await?;
+        check_signature(&http, &sums_url, &sums, verify).await?;
+        let wanted = checksum(&sums, &name)
+            .ok_or_else(|| InstallError::Content { url: sums_url, why: format!("it does not list {name}") })?;
+        (vec![wanted], "published")
+    } else {
+        (pinned.to_vec(), "pinned in `checksums`")
+    };
     let url = format!("{base}/terraform/{version}/{name}");
     let archive = get(&http, &url).await?;
     let found = hex(&Sha256::digest(&archive));
-    if found != wanted {
-        return Err(InstallError::Content { url, why: format!("its SHA-256 is {found}, but {wanted} is published") });
+    if !wanted.contains(&found) {
+        let wanted = wanted.join(" or ");
+        return Err(InstallError::Content { url, why: format!("its SHA-256 is {found}, but {wanted} is {origin}") });
     }
     let into = into.to_owned();
     let unpacked = tokio::task::spawn_blocking(move || unpack(&url, archive, &into)).await;
@@ -155,7 +172,7 @@ async fn get(http: &reqwest::Client, url: &str) -> Result<Vec<u8>, InstallError>
         let why = if error.is_status() { error.without_url().to_string() } else { tls::causes(&error) } + &via;
         InstallError::Download { url: url.to_owned(), why }
     };
-    let mut answer = match http.get(url).send().await.and_then(reqwest::Response::error_for_status) {
+    let mut answer = match http_client::send(http.get(url)).await.and_then(reqwest::Response::error_for_status) {
         Ok(answer) => answer,
         Err(error) if needs_tls(&error).await => {
             return Err(InstallError::Download {

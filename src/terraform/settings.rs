@@ -20,6 +20,8 @@ pub struct Settings {
     pub path: Option<PathBuf>,
     /// The version that the operator expects (`x.y.z`). A different one is a warning, never an error.
     pub version: Option<String>,
+    /// The SHA-256 that a downloaded archive may have, one for each platform. They replace HashiCorp's signature.
+    pub checksums: Vec<String>,
     /// Copy what Terraform prints to the agent's log.
     pub log: bool,
     /// Have Terraform write its trace log to `terraform.log` in the task's directory. Slow and large: for debugging.

@@ -61,12 +61,23 @@ fn translate(raw: &RawTerraformDriver, world: &ConfigContext<'_>, problems: &mut
     Settings {
         path: given(raw.path.as_ref()).map(|path| world.path(&path.value)),
         version: version.map(|version| version.value.clone()),
+        checksums: raw.checksums.iter().flat_map(|all| &all.value).map(|sum| checksum(sum, problems)).collect(),
         log: set(&raw.log),
         persist_log: set(&raw.persist_log),
         backend: raw.backend.as_ref().and_then(|backend| self::backend(&backend.value, version, problems)),
         required_providers: required(raw),
         providers: Vec::new(),
     }
+}
+
+fn checksum(raw: &Spanned<String>, problems: &mut Problems) -> String {
+    let sum = raw.value.trim_start_matches("sha256:").to_ascii_lowercase();
+    if sum.len() != 64 || !sum.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        let diagnostic =
+            Diagnostic::error("an entry of `checksums` is no SHA-256").at(&raw.span, "expected 64 hexadecimal digits");
+        problems.add(diagnostic.help("copy the checksum of Terraform's archive from HashiCorp's SHA256SUMS"));
+    }
+    sum
 }
 
 fn required(raw: &RawTerraformDriver) -> BTreeMap<String, RequiredProvider> {

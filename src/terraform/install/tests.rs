@@ -57,13 +57,26 @@ async fn checksums_count_only_with_the_signature_of_hashicorp() {
             _ if path.ends_with(ending) => (200, signature.to_vec()),
             _ => (404, Vec::new()),
         });
-        let error = super::install(&base.await, Some("1.9.8"), root.path()).await.unwrap_err().to_string();
+        let error = super::install(&base.await, Some("1.9.8"), &[], root.path()).await.unwrap_err().to_string();
         assert!(error.contains(why), "{error}");
     }
     let base = serve("1.9.8", &archive("terraform"), None).await;
-    let error = super::install(&base, None, root.path()).await.unwrap_err();
+    let error = super::install(&base, None, &[], root.path()).await.unwrap_err();
     assert!(matches!(error, InstallError::Signature { .. }), "{error}");
     assert_eq!(std::fs::read_dir(root.path()).unwrap().count(), 0);
+}
+
+#[tokio::test]
+async fn a_pinned_checksum_replaces_the_signature() {
+    let (root, archive) = (tempfile::tempdir().unwrap(), archive("terraform"));
+    let base = serve("1.9.8", &archive, None).await.replace("//", "//me:hunter2@");
+    let pinned = ["0".repeat(64), hex(&Sha256::digest(&archive))];
+    for (pinned, advice) in [(&pinned[..0], "pin the SHA-256"), (&pinned[..1], "0000 is pinned")] {
+        let error = super::install(&base, None, pinned, root.path()).await.unwrap_err().to_string();
+        assert!(error.contains(advice) && !error.contains("hunter2"), "{error}");
+    }
+    let path = super::install(&base, None, &pinned, root.path()).await.unwrap();
+    assert_eq!(std::fs::read(path).unwrap(), PROGRAM);
 }
 
 #[tokio::test]
@@ -78,7 +91,8 @@ async fn an_offline_error_says_what_to_do() {
 async fn plain_http_to_a_tls_port_is_named() {
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let key = rustls::pki_types::PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
-    let config = rustls::ServerConfig::builder().with_no_client_auth();
+    let config = rustls::ServerConfig::builder_with_provider(tls::provider());
+    let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
     let config = config.with_single_cert(vec![made.cert.der().clone()], key.into()).unwrap();
     let acceptor = tokio_rustls::TlsAcceptor::from(std::sync::Arc::new(config));
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -93,7 +107,8 @@ async fn plain_http_to_a_tls_port_is_named() {
 
 /// Only HashiCorp can sign, so the releases of these tests have a word in place of a signature.
 async fn install(base: &str, version: Option<&str>, into: &Path) -> Result<PathBuf, InstallError> {
-    install_checked(base, version, into, |_, signature| if signature == b"signed" { Ok(()) } else { Err("no") }).await
+    install_checked(base, version, &[], into, |_, signature| if signature == b"signed" { Ok(()) } else { Err("no") })
+        .await
 }
 
 async fn refuse(base: &str, into: &Path, why: &str) {
