@@ -19,6 +19,7 @@ mod config;
 mod config_args;
 mod confirm;
 mod drain;
+mod file_argument;
 mod keygen;
 mod keyring;
 mod leaders;

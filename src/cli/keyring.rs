@@ -1,9 +1,7 @@
 //! `quorate keyring list|install|use|remove`: manages the keys of the cluster's traffic. It reads keys from files or
 //! standard input, never from the command line, which every user of the machine can see.
 
-use std::fs::OpenOptions;
 use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
@@ -12,9 +10,10 @@ use serde_json::{Value, json};
 use super::address::Address;
 use super::client::Client;
 use super::color::{Color, Style, clean};
+use super::file_argument::{self, Destination};
 use super::keygen;
 use super::list_args::ListArgs;
-use super::output::{Failure, pretty, print_stdout};
+use super::output::{Failure, pretty, print_message, print_stdout};
 use super::table::{Table, cell, plain};
 use crate::api::Endpoint;
 use crate::api::bodies::{Keyring, KeyringChanged, KeyringMember};
@@ -47,7 +46,7 @@ pub(super) struct InstallArgs {
     /// Print JSON
     #[arg(long)]
     json: bool,
-    /// Create a key and write it to the file, which must not exist
+    /// Create a key and write it to the file, which must not exist; - writes it to standard output
     #[arg(long)]
     generate: bool,
     /// File with the key in base64; - reads it from standard input
@@ -100,25 +99,31 @@ fn list(args: &ListArgs) -> Result<(), Failure> {
 fn install(args: &InstallArgs) -> Result<(), Failure> {
     let failed = |why: String| Failure::new(format!("unable to install the key\n{why}"));
     let client = Client::new(&args.address)?;
-    let key = if args.generate {
+    let (key, is_printed) = if args.generate {
         // Check first that an agent answers and has keys, before a file is written.
         client.call(GET_KEYRING).map_err(|error| failed(error.to_string()))?;
         let key = keygen::key()?;
-        create(&args.file, &key).map_err(failed)?;
-        key
+        let is_printed = create(&args.file, &key)
+            .map_err(|error| failed(format!("cannot make {}: {error}", args.file.display())))?;
+        (key, is_printed)
     } else {
-        read(&args.file).map_err(failed)?
+        (read(&args.file).map_err(failed)?, false)
     };
-    let made = args.generate.then(|| format!("the new key is in {}", args.file.display()));
+    let place = if is_printed { "on standard output".to_owned() } else { format!("in {}", args.file.display()) };
+    let made = args.generate.then(|| format!("the new key is {place}"));
     let value = client.send(INSTALL_KEY, &json!({"key": key})).map_err(|error| {
         let kept = made.as_ref().map_or_else(String::new, |made| format!("\n{made}; install it from there"));
         failed(format!("{error}{kept}"))
     })?;
-    print_change(&client, &value, args.json, "can decrypt with the key", "is already installed")?;
+    print_message(
+        is_printed,
+        &change_text(&client, &value, args.json, "can decrypt with the key", "is already installed")?,
+    )?;
     match made {
-        Some(made) if !args.json => print_stdout(&format!(
-            "    {made}; put it in every agent's encrypt_file once it is in use (quorate keyring use)\n"
-        )),
+        Some(made) if !args.json => print_message(
+            is_printed,
+            &format!("    {made}; put it in every agent's encrypt_file once it is in use (quorate keyring use)\n"),
+        ),
         _ => Ok(()),
     }
 }
@@ -131,12 +136,12 @@ fn change(args: &NamedArgs, endpoint: Endpoint, failed: &str, done: &str, alread
     };
     let client = Client::new(&args.address)?;
     let value = client.send(endpoint.flag("force", args.force), &body).map_err(|error| fail(error.to_string()))?;
-    print_change(&client, &value, args.json, done, already)
+    print_stdout(&change_text(&client, &value, args.json, done, already)?)
 }
 
-fn print_change(client: &Client, value: &Value, as_json: bool, done: &str, already: &str) -> Result<(), Failure> {
+fn change_text(client: &Client, value: &Value, as_json: bool, done: &str, already: &str) -> Result<String, Failure> {
     let changed: KeyringChanged = client.typed(value)?;
-    print_stdout(&if as_json { pretty(value) } else { outcome(&changed, done, already) })
+    Ok(if as_json { pretty(value) } else { outcome(&changed, done, already) })
 }
 
 fn outcome(changed: &KeyringChanged, done: &str, already: &str) -> String {
@@ -186,12 +191,8 @@ fn render(keyring: &Keyring, color: Color) -> String {
 
 /// Reads a file with exactly one key.
 fn read(file: &Path) -> Result<String, String> {
-    let (name, text) = if file.as_os_str() == "-" {
-        ("standard input".to_owned(), text_file::read_stream(std::io::stdin().lock(), SECRET_MAX))
-    } else {
-        (text_file::name(file), text_file::read_argument(file, SECRET_MAX))
-    };
-    let text = text.map_err(|error| format!("{name} {error}"))?;
+    let name = if file == "-" { "standard input".to_owned() } else { text_file::name(file) };
+    let text = file_argument::read(file, SECRET_MAX).map_err(|error| format!("{name} {error}"))?;
     let keys: Vec<&str> = text_file::key_lines(&text).map(|(_, key)| key).collect();
     match keys[..] {
         [] => Err(format!("{name} contains no key; create one with `quorate keygen`, or use -generate")),
@@ -204,11 +205,17 @@ fn read(file: &Path) -> Result<String, String> {
     }
 }
 
-/// Writes the key to a new file that only its owner can read.
-fn create(file: &Path, key: &str) -> Result<(), String> {
-    let failed = |error: std::io::Error| format!("cannot make {}: {error}", file.display());
-    let mut made = OpenOptions::new().write(true).create_new(true).mode(0o600).open(file).map_err(failed)?;
-    made.write_all(format!("{key}\n").as_bytes()).and_then(|()| made.sync_all()).map_err(failed)
+/// Writes the key to a new file that only its owner can read, or to a stream. Returns whether that is standard output.
+fn create(file: &Path, key: &str) -> std::io::Result<bool> {
+    let mut destination = Destination::of(file)?;
+    match &mut destination {
+        Destination::File(path) => {
+            let mut made = file_argument::create_private(path)?;
+            writeln!(made, "{key}").and_then(|()| made.sync_all())?;
+        }
+        Destination::Stream(stream) | Destination::Stdout(stream) => writeln!(stream, "{key}")?,
+    }
+    Ok(destination.is_stdout())
 }
 
 #[cfg(test)]

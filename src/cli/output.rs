@@ -77,6 +77,15 @@ pub(super) fn print_stdout_bytes(bytes: &[u8]) -> Result<(), Failure> {
     }
 }
 
+/// Prints a message on standard output, or on standard error if standard output has data for another program.
+pub(super) fn print_message(stdout_has_data: bool, text: &str) -> Result<(), Failure> {
+    if !stdout_has_data {
+        return print_stdout(text);
+    }
+    print_stderr(text);
+    Ok(())
+}
+
 /// Prints on standard error. Errors of this are ignored.
 pub(super) fn print_stderr(text: &str) {
     let end = if text.ends_with('\n') { "" } else { "\n" };

@@ -19,7 +19,7 @@ use crate::api::endpoints::{DISMISS_STATE, GET_STATE, GET_STATE_HISTORY, GET_STA
 use crate::clock;
 use crate::state::holds::size_warning;
 use crate::state::{CONTENT_MAX, Summary, VersionSummary};
-use crate::text_file::{self, ReadError};
+use crate::text_file::ReadError;
 
 /// Lines of the note about a state that was not saved. It contains a command, which must not be cut.
 const ERRORED_LINES: usize = 8;
@@ -77,7 +77,7 @@ pub(super) struct PushArgs {
     /// Name of the task
     #[arg(value_name = "TASK NAME")]
     task: String,
-    /// File with the state
+    /// File with the state, or - for standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }
@@ -178,7 +178,7 @@ fn push(args: &PushArgs) -> Result<(), Failure> {
 /// Reads the file as UTF-8, in which Terraform reads a state; fails if it is too large.
 fn read(file: &Path) -> Result<Vec<u8>, String> {
     // UTF-16 has two bytes for each one of the state.
-    match text_file::read_argument(file, 2 * CONTENT_MAX as u64 + 2) {
+    match super::file_argument::read(file, 2 * CONTENT_MAX as u64 + 2) {
         Ok(text) if text.len() <= CONTENT_MAX => Ok(text.into_bytes()),
         Ok(_) | Err(ReadError::TooLarge(_)) => Err(format!(
             "{} has more than {CONTENT_MAX} bytes, the maximum ({} MiB)",

@@ -37,6 +37,21 @@ pub(super) fn collect(paths: &[PathBuf], cwd: &Path, problems: &mut Problems) ->
     files
 }
 
+/// Reads standard input, which has JSON if it begins with a brace.
+pub(super) fn standard_input(problems: &mut Problems) -> Vec<Arc<SourceFile>> {
+    const NAME: &str = "standard input";
+    match text_file::read_stream(std::io::stdin().lock(), FILE_MAX) {
+        Ok(text) => {
+            let format = if text.trim_start().starts_with('{') { Format::Json } else { Format::Hcl };
+            vec![SourceFile::new(NAME.to_owned(), text, format)]
+        }
+        Err(error) => {
+            problems.add(refused(Path::new(NAME), error));
+            Vec::new()
+        }
+    }
+}
+
 fn directory(path: &Path, place: &Path, files: &mut Vec<Arc<SourceFile>>, problems: &mut Problems) {
     let names: Result<Vec<_>, _> =
         fs::read_dir(place).and_then(|entries| entries.map(|entry| entry.map(|entry| entry.file_name())).collect());

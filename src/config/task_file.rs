@@ -24,7 +24,11 @@ use crate::terraform;
 /// Relative paths start at `cwd`.
 pub fn task_file(path: &Path, cwd: &Path) -> Result<(Value, Vec<Diagnostic>), String> {
     let mut problems = Problems::default();
-    let files = source::collect(&[path.to_owned()], cwd, &mut problems);
+    let files = if path == "-" {
+        source::standard_input(&mut problems)
+    } else {
+        source::collect(&[path.to_owned()], cwd, &mut problems)
+    };
     let mut raw = RawRoot::default();
     for file in &files {
         match parse(file) {

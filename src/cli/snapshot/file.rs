@@ -1,12 +1,12 @@
 //! Reads the file of a snapshot, and writes one so that its name only ever has a whole snapshot.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs::{self, File};
+use std::io::{self, IsTerminal, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 
 use super::progress::Progress;
+use crate::cli::file_argument::{self, Destination, directory};
 use crate::records::{REVISION, RUN, STATE};
 use crate::store::snapshot::{Header, Item, ReadError, Reader};
 
@@ -67,20 +67,39 @@ impl Survey {
     }
 }
 
-/// Verifies a whole file. `take` gets its registers, which count only after a success.
-pub(super) fn verify(path: &Path, mut take: impl FnMut(String, Vec<u8>)) -> Result<Verified, String> {
-    // A pipe cannot be read twice, and may never end.
-    if !fs::metadata(path).map_err(|error| error.to_string())?.is_file() {
-        return Err("it is not a regular file".to_owned());
+/// Opens a snapshot so that it can be read several times. That of a pipe is copied to a temporary file.
+pub(super) fn open(path: &Path) -> io::Result<File> {
+    let source = file_argument::open(path)?;
+    if source.metadata()?.is_file() {
+        return Ok(source);
     }
-    let file = File::open(path).map_err(|error| error.to_string())?;
+    refuse_terminal(&source)?;
+    let (mut copy, mut reader) = (file_argument::temporary()?, Reader::default());
+    loop {
+        let piece = piece(&source)?;
+        copy.write_all(&piece)?;
+        // Other data may never end. `verify` says what is wrong with it.
+        if piece.is_empty() || reader.push(&piece).is_err() {
+            return Ok(copy);
+        }
+    }
+}
+
+fn refuse_terminal(stream: &File) -> io::Result<()> {
+    if stream.is_terminal() { Err(io::Error::other("it is a terminal: use a file or a pipe")) } else { Ok(()) }
+}
+
+/// Verifies a whole file from its beginning, and rewinds it. `take` gets its registers, which count only after a success.
+pub(super) fn verify(mut file: &File, mut take: impl FnMut(String, Vec<u8>)) -> Result<Verified, String> {
+    file.rewind().map_err(|error| error.to_string())?;
     let (mut reader, mut progress, mut header) = (Reader::default(), Progress::new("verifying"), None);
     let mut survey = Survey::default();
     loop {
-        let piece = piece(&file).map_err(|error| error.to_string())?;
+        let piece = piece(file).map_err(|error| error.to_string())?;
         if piece.is_empty() {
             reader.finish().map_err(|why| why.to_string())?;
             let (header, size) = header.zip(reader.size()).ok_or_else(|| ReadError::Foreign.to_string())?;
+            file.rewind().map_err(|error| error.to_string())?;
             return Ok(Verified { header, size, gaps: survey.gaps() });
         }
         for item in reader.push(&piece).map_err(|why| why.to_string())? {
@@ -100,45 +119,56 @@ pub(super) fn verify(path: &Path, mut take: impl FnMut(String, Vec<u8>)) -> Resu
 #[derive(Debug)]
 pub(super) struct Unverified {
     file: File,
-    path: PathBuf,
-    target: PathBuf,
+    /// Its name beside the destination; `None`: it is for a stream, and has no name.
+    path: Option<PathBuf>,
+    destination: Destination,
 }
 
 impl Unverified {
-    pub(super) fn create(target: &Path) -> Result<Self, String> {
-        let name = target.file_name().filter(|_| !fs::metadata(target).is_ok_and(|existing| !existing.is_file()));
-        let name = name.filter(|name| *name != "-" && !target.as_os_str().as_encoded_bytes().ends_with(b"/"));
-        let mut name = name.ok_or("it is not a regular file: give the name of the file to write")?.to_owned();
-        name.push(format!(".{}.unverified", uuid::Uuid::new_v4().as_fields().0));
-        let path = target.with_file_name(name);
-        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
-        let file = file.map_err(|error| format!("cannot create a file in {}: {error}", directory(target).display()))?;
-        Ok(Self { file, path, target: target.to_owned() })
+    pub(super) fn create(destination: Destination) -> io::Result<Self> {
+        let (file, path) = match &destination {
+            Destination::File(target) => {
+                let name = target.file_name().filter(|_| !target.as_os_str().as_encoded_bytes().ends_with(b"/"));
+                let mut name = name.ok_or_else(|| io::Error::other("give the name of the file to write"))?.to_owned();
+                name.push(format!(".{}.unverified", uuid::Uuid::new_v4().as_fields().0));
+                let path = target.with_file_name(name);
+                (file_argument::create_private(&path)?, Some(path))
+            }
+            Destination::Stream(stream) | Destination::Stdout(stream) => {
+                refuse_terminal(stream)?;
+                (file_argument::temporary()?, None)
+            }
+        };
+        Ok(Self { file, path, destination })
     }
 
     pub(super) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.file.write_all(bytes)
     }
 
-    /// Reads it back from the disk, and gives it its name.
-    pub(super) fn keep(self) -> Result<Verified, String> {
+    /// Reads it back from the disk, and gives it its name or writes it to its stream.
+    pub(super) fn keep(mut self) -> Result<Verified, String> {
         self.file.sync_all().map_err(|error| error.to_string())?;
         // Without this, only the system's cache would be verified.
         rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed).ok();
-        let verified = verify(&self.path, |_, _| {}).map_err(|why| format!("what was written is not usable: {why}"))?;
-        let named = fs::rename(&self.path, &self.target).and_then(|()| File::open(directory(&self.target))?.sync_all());
-        named.map(|()| verified).map_err(|error| error.to_string())
+        let verified = verify(&self.file, |_, _| {}).map_err(|why| format!("what was written is not usable: {why}"))?;
+        let kept = match &mut self.destination {
+            Destination::File(target) => {
+                let named = self.path.iter().try_for_each(|path| fs::rename(path, &*target));
+                named.and_then(|()| File::open(directory(target))?.sync_all())
+            }
+            Destination::Stream(stream) | Destination::Stdout(stream) => io::copy(&mut self.file, stream).map(drop),
+        };
+        kept.map(|()| verified).map_err(|error| error.to_string())
     }
 }
 
 impl Drop for Unverified {
     fn drop(&mut self) {
-        fs::remove_file(&self.path).ok();
+        if let Some(path) = &self.path {
+            fs::remove_file(path).ok();
+        }
     }
-}
-
-fn directory(file: &Path) -> &Path {
-    file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 #[cfg(test)]

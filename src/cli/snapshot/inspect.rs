@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
-use std::path::{Path, PathBuf};
+use std::fs::File;
+use std::path::PathBuf;
 
 use clap::Args;
 use quorate_proto::at_rest::{Keys, OpenError, of_cluster_key};
@@ -31,7 +32,7 @@ pub(in crate::cli) struct InspectArgs {
     /// Print JSON
     #[arg(long)]
     json: bool,
-    /// The snapshot
+    /// The snapshot, or - for standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }
@@ -66,10 +67,11 @@ struct State {
 pub(super) fn run(args: &InspectArgs) -> Result<(), Failure> {
     let failed = |why: String| Failure::new(format!("unable to inspect {}\n{why}", args.file.display()));
     let keys = keys(&args.key_file).map_err(failed)?;
+    let snapshot = file::open(&args.file).map_err(|error| failed(error.to_string()))?;
     if let Some(task) = &args.state {
-        return print_stdout_bytes(&state_text(&args.file, task, &keys).map_err(failed)?);
+        return print_stdout_bytes(&state_text(&snapshot, task, &keys).map_err(failed)?);
     }
-    let report = report(&args.file, &keys).map_err(failed)?;
+    let report = report(&snapshot, &keys).map_err(failed)?;
     if args.json {
         return print_stdout(&pretty(&serde_json::json!(report)));
     }
@@ -92,9 +94,9 @@ fn keys(files: &[PathBuf]) -> Result<Keys, String> {
     Ok(Keys::new(&keys, false))
 }
 
-fn report(path: &Path, keys: &Keys) -> Result<Report, String> {
+fn report(snapshot: &File, keys: &Keys) -> Result<Report, String> {
     let (mut tasks, mut states) = (Vec::new(), Vec::new());
-    let Verified { header, size, gaps } = file::verify(path, |key, value| {
+    let Verified { header, size, gaps } = file::verify(snapshot, |key, value| {
         if let Some(name) = key.strip_prefix(TASK.register.name) {
             let record = keys.open(&key, value).ok().and_then(|value| TASK.decode(&value));
             if !record.as_ref().is_some_and(|record| record.deleted) {
@@ -120,10 +122,10 @@ fn state(task: &str, index: Option<&Document>) -> Option<State> {
 }
 
 /// The decrypted values of these registers.
-fn values(path: &Path, wanted: &BTreeSet<String>, keys: &Keys) -> Result<Values, String> {
+fn values(snapshot: &File, wanted: &BTreeSet<String>, keys: &Keys) -> Result<Values, String> {
     let mut found = BTreeMap::new();
     let Verified { header, .. } =
-        file::verify(path, |key, value| found.extend(wanted.contains(&key).then_some((key, value))))?;
+        file::verify(snapshot, |key, value| found.extend(wanted.contains(&key).then_some((key, value))))?;
     if let Some(key) = header.missing.iter().find(|key| wanted.contains(*key)) {
         return Err(format!("{} lacked the value of {key}: use the snapshot of another agent", header.agent));
     }
@@ -135,15 +137,15 @@ fn values(path: &Path, wanted: &BTreeSet<String>, keys: &Keys) -> Result<Values,
     found.into_iter().map(open).collect()
 }
 
-fn state_text(path: &Path, task: &str, keys: &Keys) -> Result<Vec<u8>, String> {
-    let value = |key: String| Ok::<_, String>(values(path, &[key].into(), keys)?.into_values().next());
+fn state_text(snapshot: &File, task: &str, keys: &Keys) -> Result<Vec<u8>, String> {
+    let value = |key: String| Ok::<_, String>(values(snapshot, &[key].into(), keys)?.into_values().next());
     let index = Document::decode(value(index_key(task))?.as_deref());
     let index = index.map_err(|error| format!("the state of '{task}' cannot be read: {error}"))?;
     let current = index.version(None).ok_or_else(|| format!("it has no state of '{task}'"))?;
     let stored = value(slot_key(task, current.number))?;
     let stored = stored.ok_or_else(|| format!("it lacks the content of the state of '{task}'"))?;
     let wanted: BTreeSet<String> = parts::keys_of(&stored).into_iter().collect();
-    let mut found = if wanted.is_empty() { Values::new() } else { values(path, &wanted, keys)? };
+    let mut found = if wanted.is_empty() { Values::new() } else { values(snapshot, &wanted, keys)? };
     parts::text(&stored, |key| found.remove(key))
         .map_err(|error| format!("the state of '{task}' cannot be read: {error}"))
 }

@@ -1,6 +1,5 @@
 //! `quorate snapshot restore`: verifies the file, asks the cluster and the operator, and sends it.
 
-use std::fs::File;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -39,7 +38,7 @@ pub(in crate::cli) struct RestoreArgs {
     /// Print JSON
     #[arg(long)]
     json: bool,
-    /// The snapshot
+    /// The snapshot, or - for standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]
@@ -48,7 +47,11 @@ pub(in crate::cli) struct RestoreArgs {
 
 pub(super) fn run(args: &RestoreArgs) -> Result<(), Failure> {
     let failed = |why: String| Failure::new(format!("unable to restore {}\n{why}", args.file.display()));
-    let Verified { header, size, gaps } = file::verify(&args.file, |_, _| {}).map_err(failed)?;
+    if args.file.as_os_str() == "-" && !args.approval.is_given() {
+        return Err(failed("standard input has the snapshot, so nobody can be asked: add -auto-approve".to_owned()));
+    }
+    let source = file::open(&args.file).map_err(|error| failed(error.to_string()))?;
+    let Verified { header, size, gaps } = file::verify(&source, |_, _| {}).map_err(failed)?;
     let client = Client::new(&args.address)?;
     let with_options = |endpoint: Endpoint| endpoint.flag("force", args.force).with_some("min_epoch", args.min_epoch);
     let checked = check(&client, &with_options(CHECK_SNAPSHOT), &header).map_err(failed)?;
@@ -63,7 +66,6 @@ pub(super) fn run(args: &RestoreArgs) -> Result<(), Failure> {
     if !args.approval.given_for(&question, "the restore", "the restore")? {
         return Ok(());
     }
-    let source = File::open(&args.file).map_err(|error| failed(error.to_string()))?;
     let mut progress = Progress::new("restoring");
     let next = move || file::piece(&source).inspect(|piece| progress.advance(piece.len(), Some(size)));
     let mut answer = client.put_pieces(with_options(RESTORE_SNAPSHOT), size, next).map_err(|error| match error {

@@ -13,7 +13,8 @@ use crate::cli::address::Address;
 use crate::cli::client::Client;
 use crate::cli::client_error::ClientError;
 use crate::cli::color::clean;
-use crate::cli::output::{Failure, pretty, print_stdout};
+use crate::cli::file_argument::Destination;
+use crate::cli::output::{Failure, pretty, print_message};
 use crate::cli::state::size;
 use crate::store::snapshot::{Origin, Reader, Source, Writer};
 use crate::store::{self, OpenError, Store};
@@ -30,7 +31,7 @@ pub(in crate::cli) struct SaveArgs {
     /// Print JSON
     #[arg(long)]
     json: bool,
-    /// The file to write; an existing one is replaced when the new one is verified
+    /// The file to write, or - for standard output; an existing one is replaced when the new one is verified
     #[arg(value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]
@@ -39,7 +40,9 @@ pub(in crate::cli) struct SaveArgs {
 
 pub(super) fn run(args: &SaveArgs) -> Result<(), Failure> {
     let name = args.file.display().to_string();
-    let saved = Unverified::create(&args.file).and_then(|mut file| {
+    let destination = Destination::of(&args.file);
+    let has_data = destination.as_ref().is_ok_and(Destination::is_stdout);
+    let saved = destination.and_then(Unverified::create).map_err(|error| error.to_string()).and_then(|mut file| {
         match &args.data_dir {
             Some(directory) => from_directory(directory, &mut file)?,
             None => from_agent(args, &mut file)?,
@@ -53,14 +56,13 @@ pub(super) fn run(args: &SaveArgs) -> Result<(), Failure> {
     if args.json {
         let mut value = json!(header);
         (value["file"], value["size"], value["warnings"]) = (name.into(), bytes.into(), warnings.into());
-        return print_stdout(&pretty(&value));
+        return print_message(has_data, &pretty(&value));
     }
     let (cluster, epoch) = (clean(&header.cluster_name), header.epoch);
-    print_stdout(&format!(
-        "==> saved and verified {}: cluster {cluster} at epoch {epoch}, {}\n",
-        clean(&name),
-        size(bytes)
-    ))
+    print_message(
+        has_data,
+        &format!("==> saved and verified {}: cluster {cluster} at epoch {epoch}, {}\n", clean(&name), size(bytes)),
+    )
 }
 
 fn from_agent(args: &SaveArgs, file: &mut Unverified) -> Result<(), String> {

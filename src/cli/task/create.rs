@@ -29,7 +29,7 @@ pub(in super::super) struct CreateArgs {
     address: Address,
     #[command(flatten)]
     approval: Approval,
-    /// File with one task block, written as in a configuration (.hcl or .json)
+    /// File with one task block, written as in a configuration (.hcl or .json), or - for standard input
     #[arg(long, value_name = "FILE")]
     task_file: Option<PathBuf>,
     /// Ignored, as in CTS

@@ -1,0 +1,90 @@
+//! The files that commands are given. `-` is standard input or output, and a link stands for the file behind it.
+
+use std::fs::{self, File, Metadata, OpenOptions};
+use std::io::{self, ErrorKind};
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+use crate::text_file::{self, ReadError};
+
+/// Opens a file or standard input.
+pub(super) fn open(path: &Path) -> io::Result<File> {
+    if path == "-" { Ok(io::stdin().as_fd().try_clone_to_owned()?.into()) } else { File::open(path) }
+}
+
+/// Reads the text of a file or of standard input.
+pub(super) fn read(path: &Path, bytes_max: u64) -> Result<String, ReadError> {
+    text_file::read_stream(open(path).map_err(|error| ReadError::of_opening(path, error))?, bytes_max)
+}
+
+/// Where a command writes.
+#[derive(Debug)]
+pub(super) enum Destination {
+    /// A regular file, which need not exist. This path is no link.
+    File(PathBuf),
+    /// A pipe, a device, or a file that the caller has opened. It cannot be replaced or read back.
+    Stream(File),
+    /// Standard output by any name. The messages of the command must go to standard error.
+    Stdout(File),
+}
+
+impl Destination {
+    pub(super) fn of(path: &Path) -> io::Result<Self> {
+        let stdout = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+        if path == "-" {
+            return Ok(Self::Stdout(stdout));
+        }
+        // This fails for a loop of links, and for a link that the system forbids this user to follow.
+        let existing = match fs::metadata(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            about => Some(about?),
+        };
+        if existing.as_ref().is_none_or(Metadata::is_file)
+            && let Some(file) = behind_links(path)
+        {
+            return Ok(Self::File(file));
+        }
+        let identity = |about: Metadata| (about.dev(), about.ino());
+        if existing.map(identity) == Some(identity(stdout.metadata()?)) {
+            return Ok(Self::Stdout(stdout));
+        }
+        OpenOptions::new().append(true).open(path).map(Self::Stream)
+    }
+
+    pub(super) fn is_stdout(&self) -> bool {
+        matches!(self, Self::Stdout(_))
+    }
+}
+
+/// The end of a chain of links. `None`: it leads to a file descriptor, as `/dev/stdout` does.
+fn behind_links(path: &Path) -> Option<PathBuf> {
+    let mut path = path.to_owned();
+    while let Ok(target) = fs::read_link(&path) {
+        if directory(&path).canonicalize().is_ok_and(|real| real.starts_with("/proc")) {
+            return None;
+        }
+        path = directory(&path).join(target);
+    }
+    Some(path)
+}
+
+/// The directory that has a file.
+pub(super) fn directory(file: &Path) -> &Path {
+    file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+/// Creates a file that must not exist, and that only its owner can read.
+pub(super) fn create_private(path: &Path) -> io::Result<File> {
+    let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path);
+    file.map_err(|error| {
+        io::Error::new(error.kind(), format!("cannot create a file in {}: {error}", directory(path).display()))
+    })
+}
+
+/// Creates a file without a name in `TMPDIR`.
+pub(super) fn temporary() -> io::Result<File> {
+    let path = std::env::temp_dir().join(format!("quorate-{}", uuid::Uuid::new_v4()));
+    let file = create_private(&path)?;
+    fs::remove_file(&path).map(|()| file)
+}
